@@ -30,6 +30,7 @@ pub(crate) mod frames;
 pub(crate) mod links;
 pub(crate) mod machine;
 pub mod member;
+pub(crate) mod migration;
 mod processes;
 pub(crate) mod recorder;
 pub mod timeline;
@@ -163,11 +164,12 @@ impl Env {
             | Event::WatchRequest { member, .. }
             | Event::WatchBytesRead { member, .. }
             | Event::V2Task { member, .. }
+            | Event::Migration { member, .. }
             | Event::Unsubscribe { member, .. } => *member,
             _ => return None,
         };
         let machine = &self.machines[member];
-        (machine.paused && machine.process.is_some()).then_some(member)
+        (machine.paused && machine.is_running()).then_some(member)
     }
 
     /// Returns the process on machine `member`, unless it has restarted since `epoch`.

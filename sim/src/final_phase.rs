@@ -31,6 +31,7 @@ use crate::plan::workload::v2;
 use crate::time::{MILLI, Nanos, SECOND};
 use crate::trace::Kind;
 
+mod after_migration;
 mod drills;
 mod idle_reads;
 mod idle_restarts;

@@ -6,6 +6,7 @@
 use crate::env::Env;
 use crate::env::member::Actions;
 use crate::final_phase::FinalPhase;
+use crate::migration::Migration;
 use crate::nemesis::Nemesis;
 use crate::oracles::Oracles;
 
@@ -23,6 +24,7 @@ pub(crate) struct Host<'a> {
     pub(crate) oracles: &'a mut Oracles,
     pub(crate) nemesis: &'a mut Nemesis,
     pub(crate) final_phase: &'a mut FinalPhase,
+    pub(crate) migration: Option<&'a mut Migration>,
     /// A reusable buffer for the outputs of a process. It is `None` while they are being performed.
     pub(crate) actions: &'a mut Option<Box<Actions>>,
 }

@@ -42,6 +42,7 @@
 //   nemesis      the faults
 //   actors       the clients
 //   final_phase  healing, probes and drills at the end of a run
+//   migration    the model etcd members and the operator of a run that migrates from etcd
 //   host         runs members' processes, and reports to the layers before it
 //   simulation   the event loop
 //   cluster, run the two ways to start a simulation
@@ -49,7 +50,6 @@
 //   explain      shrinks and displays failed runs
 //   chaos        tests an application in front of a `Cluster`
 //   failover     the failover policy of quoratectl and the proxies, in front of an embedded simulation
-//   migration    a second simulation on the same devices: the migration from a running etcd
 //
 // How to add:
 // - a fault: add a variant to `Fault`, and follow the steps in `plan/swarm/faults.rs`. If the fault keeps state, give

@@ -1,34 +1,35 @@
-//! Simulates a migration from a running etcd cluster to Quorate. `docs/internals/simulator.md` describes it.
+//! The parts that a run has only if it migrates from a running etcd cluster. `docs/internals/simulator.md` describes it.
 //!
-//! A run has its own event loop, so it does not affect the seeds of the other simulation.
+//! Quorate members, clients, faults and most oracles are those of every run. `plan/migration.rs` draws the steps.
 //!
 //! | File | Contents |
 //! |---|---|
-//! | `plan.rs` | the settings and the operator's steps that a seed draws |
-//! | `world.rs`, `machine.rs`, `process.rs` | the event loop, and the machines on which either program runs |
-//! | `etcd.rs` | the model of an etcd member |
-//! | `quorate.rs` | a Quorate member with the real adapter |
-//! | `operator.rs`, `clients.rs`, `faults.rs` | what happens to the cluster |
-//! | `oracles.rs` | the checks |
+//! | `scene.rs` | takes the migration's events out of the event loop, and carries etcd's packets |
+//! | `machine.rs`, `directory.rs` | which program a machine starts, and the conversion of its data |
+//! | `guest.rs`, `etcd.rs`, `forced.rs` | the processes that the host does not run |
+//! | `quorate.rs` | connects the adapter of a Quorate member to the network and the checks |
+//! | `operator.rs`, `faults.rs` | the operator's steps, and the faults that depend on who runs etcd |
+//! | `oracles.rs` | the checks of the migration's own invariants |
 
-mod call;
-mod clients;
 mod counts;
+mod directory;
 mod etcd;
 mod faults;
+mod forced;
+mod guest;
 mod machine;
 mod operator;
 mod oracles;
-mod plan;
-mod process;
 mod quorate;
-mod world;
+mod scene;
 
 pub use self::counts::{Count, Counts};
-use self::world::World;
+pub(crate) use self::scene::Migration;
 use crate::oracles::Violation;
-use crate::run::{catch_panic, on_own_thread};
-use crate::time::{Nanos, SECOND};
+use crate::plan::swarm::Setup;
+use crate::report::{self, Recording};
+use crate::run::run_counted;
+use crate::time::Nanos;
 
 /// The result of one migration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,11 +47,13 @@ pub struct Report {
 /// Runs the migration that `seed` draws. With `has_log`, the report includes one line per event.
 #[must_use]
 pub fn run(seed: u64, has_log: bool) -> Report {
-    on_own_thread(move || {
-        let mut world = World::new(seed, has_log);
-        let violation = catch_panic(|| world.run()).err().map(|violation| (violation, world.now()));
-        let mut counts = world.oracles.counts;
-        counts.add(Count::Seconds, world.now() / SECOND);
-        Report { hash: world.trace.hash(), counts, violation, log: world.trace.into_log() }
-    })
+    let (report::Report { hash, violation, log, .. }, counts) = run_setup(Setup::draw_migration(seed), has_log);
+    Report { hash, counts, violation, log }
+}
+
+/// Runs a setup from [`Setup::draw_migration`], which a schedule file may have changed.
+#[must_use]
+pub fn run_setup(setup: Setup, has_log: bool) -> (report::Report, Counts) {
+    let (report, _, counts) = run_counted(setup, Recording { log: has_log, ..Recording::default() });
+    (report, counts)
 }

@@ -5,6 +5,7 @@
 
 pub(crate) mod addresses;
 pub mod call;
+pub(crate) mod migration;
 pub(crate) mod recorded;
 pub mod schedule;
 pub mod script;

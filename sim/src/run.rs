@@ -11,6 +11,7 @@ use std::sync::{Arc, Once};
 
 use quorate_core::reach::Mark;
 
+use crate::migration::Counts;
 use crate::oracles::{Oracle, Verdict};
 use crate::plan::swarm::Setup;
 use crate::report::{Recording, Report};
@@ -68,8 +69,12 @@ pub fn run(setup: Setup, log: bool) -> Report {
 /// Panics if a thread cannot be started.
 #[must_use]
 pub fn run_recorded(setup: Setup, recording: Recording) -> Report {
-    let setup = Arc::new(setup);
-    on_own_thread(move || simulate_in_runtime(setup, recording).0)
+    run_counted(setup, recording).0
+}
+
+/// Runs `setup`, and also returns its marks and the counts of a migration.
+pub(crate) fn run_counted(setup: Setup, recording: Recording) -> (Report, FirstHits, Counts) {
+    on_own_thread(move || simulate_in_runtime(Arc::new(setup), recording))
 }
 
 /// The coverage marks that a run has reached, each with the simulated time of its first hit.
@@ -81,7 +86,8 @@ pub type FirstHits = Vec<(Mark, Nanos)>;
 /// Panics if a thread cannot be started.
 #[must_use]
 pub fn run_with_marks(setup: Setup) -> (Report, FirstHits) {
-    on_own_thread(move || simulate_in_runtime(Arc::new(setup), Recording::default()))
+    let (report, first_hits, _) = run_counted(setup, Recording::default());
+    (report, first_hits)
 }
 
 /// Runs `simulation` on a new thread, on which panics are left to [`catch_panic`].
@@ -104,7 +110,7 @@ pub(crate) fn catch_panic(run: impl FnOnce() -> Verdict) -> Verdict {
 }
 
 #[cfg(madsim)]
-fn simulate_in_runtime(setup: Arc<Setup>, recording: Recording) -> (Report, FirstHits) {
+fn simulate_in_runtime(setup: Arc<Setup>, recording: Recording) -> (Report, FirstHits, Counts) {
     let runtime = madsim::runtime::Runtime::with_seed_and_config(setup.seed, madsim::Config::default());
     runtime.block_on(async { simulate(setup, recording) })
 }
@@ -112,11 +118,12 @@ fn simulate_in_runtime(setup: Arc<Setup>, recording: Recording) -> (Report, Firs
 #[cfg(not(madsim))]
 use simulate as simulate_in_runtime;
 
-fn simulate(setup: Arc<Setup>, recording: Recording) -> (Report, FirstHits) {
+fn simulate(setup: Arc<Setup>, recording: Recording) -> (Report, FirstHits, Counts) {
     let mut world = World::new(setup, recording);
     let verdict = catch_panic(|| world.run());
     let first_hits = std::mem::take(&mut world.first_hits);
-    (report(world, verdict), first_hits)
+    let counts = world.migration.as_ref().map(|migration| migration.counts(&world.env)).unwrap_or_default();
+    (report(world, verdict), first_hits, counts)
 }
 
 /// Returns the report of a simulation that has ended with `verdict`.
@@ -157,7 +164,7 @@ mod tests {
     fn a_seed_gives_the_same_run_outside_the_madsim_runtime() {
         for seed in 0..4 {
             let setup = Setup::draw_with(seed, Some(15 * SECOND));
-            let (outside, _) = simulate(Arc::new(setup.clone()), Recording::default());
+            let (outside, ..) = simulate(Arc::new(setup.clone()), Recording::default());
             let inside = run(setup, false);
             assert_eq!((outside.hash, outside.events), (inside.hash, inside.events), "seed {seed}");
         }

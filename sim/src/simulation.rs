@@ -13,10 +13,11 @@ use crate::env::recorder::Recording;
 use crate::env::{Env, RunStage};
 use crate::final_phase::FinalPhase;
 use crate::host::Host;
+use crate::migration::Migration;
 use crate::nemesis::Nemesis;
 use crate::nemesis::upgrades::finalize;
 use crate::oracles::divergence::check_divergence_detected;
-use crate::oracles::{Oracle, Oracles, Verdict};
+use crate::oracles::{Oracle, Oracles, Verdict, Violation};
 use crate::plan::call::Answer;
 use crate::plan::swarm::Setup;
 use crate::time::{MICRO, MILLI, Nanos, SECOND};
@@ -37,6 +38,8 @@ pub(crate) struct World {
     nemesis: Nemesis,
     actors: Actors,
     final_phase: FinalPhase,
+    /// The etcd members and the operator, if the run is a migration.
+    pub(crate) migration: Option<Box<Migration>>,
     /// The buffer for [`Host::actions`].
     actions: Option<Box<Actions>>,
     /// The current simulated second, and the number of events in it so far.
@@ -51,12 +54,14 @@ impl World {
         let (oracles, nemesis, final_phase) = (Oracles::new(&setup), Nemesis::new(&setup), FinalPhase::new(&setup));
         let mut env = Env::new(setup, recording);
         let actors = Actors::new(&mut env);
+        let migration = Migration::start(&mut env);
         let mut world = Self {
             env,
             oracles,
             nemesis,
             actors,
             final_phase,
+            migration,
             actions: None,
             events_this_second: (0, 0),
             first_hits: Vec::new(),
@@ -108,7 +113,7 @@ impl World {
             }
         }
         self.check_whole_run()?;
-        crate::trials::run(&mut self.env)
+        if self.migration.is_some() { Ok(()) } else { crate::trials::run(&mut self.env) }
     }
 
     /// Records the marks in the bit set `new`.
@@ -152,10 +157,24 @@ impl World {
             self.env.postpone(link, until, event);
         } else if let Some((link, until)) = self.quiet_client(now, &event) {
             self.env.events.push(until, queue::client(link, 2), event);
-        } else if let Some(event) = self.host().pass_gate(now, event) {
+        } else if let Some(event) = self.host().pass_gate(now, event)
+            && let Some(event) = self.offer_to_migration(event)?
+        {
             self.dispatch(now, event)?;
         }
         Ok(())
+    }
+
+    /// Lets the migration handle `event`, if the run is one. Returns the event if it still has to be dispatched.
+    fn offer_to_migration(&mut self, event: Event) -> Result<Option<Event>, Violation> {
+        let Self { env, oracles, nemesis, actors, final_phase, migration: Some(migration), .. } = self else {
+            return Ok(Some(event));
+        };
+        let mut scene = migration.scene(env, oracles);
+        match event {
+            Event::FinalPhaseStep => scene.run_final_phase(final_phase, nemesis, actors).map(|()| None),
+            event => scene.intercept(event),
+        }
     }
 
     /// If `event` would make a client act while clients are pausing, returns that client and the time to try again.
@@ -163,8 +182,9 @@ impl World {
         let quiet_until = (self.env.stage == RunStage::Quiet).then_some(now + 50 * MILLI);
         match *event {
             Event::ClientStep { link, .. } => {
-                let until =
-                    quiet_until.or_else(|| self.env.setup.silent_until(now).filter(|_| !self.env.is_embedded))?;
+                let until = quiet_until.or_else(|| {
+                    self.env.setup.silent_until(now).filter(|_| !self.env.is_embedded && !self.env.is_healed)
+                })?;
                 // Clients resume at different times, so that a recorded script replays them in the same order.
                 self.actors.on_link(link).pauses_when_quiet().then_some((link, until + link as Nanos * MICRO))
             }
@@ -210,6 +230,7 @@ impl World {
             Event::DialPeers => self.host().dial_peers(now)?,
             Event::AskIfExcluded { member, epoch } => self.host().ask_if_excluded(now, member, epoch)?,
             Event::Retire { member, id } => env.retire(now, member, id),
+            Event::Migration { .. } | Event::MigrationTimer(_) => unreachable!("the migration has intercepted it"),
 
             // Clients
             Event::ClientStep { link, timer } => actors.on_link(link).step(env, oracles, now, link, timer),
@@ -271,7 +292,7 @@ impl World {
     }
 
     fn host(&mut self) -> Host<'_> {
-        let Self { env, oracles, nemesis, final_phase, actions, .. } = self;
-        Host { env, oracles, nemesis, final_phase, actions }
+        let Self { env, oracles, nemesis, final_phase, actions, migration, .. } = self;
+        Host { env, oracles, nemesis, final_phase, actions, migration: migration.as_deref_mut() }
     }
 }

@@ -31,6 +31,19 @@ fn file(name: &str, text: &str) -> PathBuf {
 }
 
 #[test]
+fn a_migration_replays_its_schedule_and_writes_a_report() {
+    let schedule = String::from_utf8(run(&["migration", "--seed", "0", "--print-schedule"]).stdout).unwrap();
+    let paths = [file("migration", &schedule), file("migration.html", ""), file("wipe", "1s wipe member=0 down=1s")];
+    let [schedule, page, wipe] = paths.each_ref().map(|path| path.to_str().unwrap());
+    let replayed = run(&["migration", "--seed", "0", "--schedule", schedule, "--report", page]);
+    assert!(replayed.status.success() && replayed.stderr.is_empty(), "{replayed:?}");
+    assert!(replayed.stdout.starts_with(&run(&["migration", "--seed", "0"]).stdout));
+    assert!(fs::read_to_string(page).unwrap().contains("starts etcd"));
+    refused(&["migration", "--seed", "0", "--schedule", wipe], "a migration supports neither damaged members");
+    paths.iter().for_each(|path| fs::remove_file(path).unwrap());
+}
+
+#[test]
 fn a_schedule_with_unknown_or_contradictory_entries_is_refused() {
     let entries = [
         ("5us fry member=1", "line 1: unknown fault fry"),

@@ -1,6 +1,8 @@
 //! Simulated migrations from a running etcd.
 
-use quorate_sim::migration::{Count, Counts, run};
+use quorate_sim::Totals;
+use quorate_sim::migration::{Count, Counts, run, run_setup};
+use quorate_sim::swarm::Setup;
 
 #[test]
 fn one_seed_passes() {
@@ -13,7 +15,7 @@ fn a_few_seeds_pass_and_reach_every_important_situation() {
     let mut counts = Counts::default();
     let mut missed = Count::ALL.to_vec();
     missed.retain(|it| ![Count::Stalemates, Count::Undecided].contains(it));
-    for seed in 0..200 {
+    for seed in 0..600 {
         let report = run(seed, false);
         assert_eq!(report.violation, None, "seed {seed}");
         counts.merge(&report.counts);
@@ -33,4 +35,17 @@ fn a_seed_gives_the_same_run_with_and_without_a_log() {
         assert_eq!((plain.hash, plain.counts), (logged.hash, logged.counts), "seed {seed}");
         assert_ne!(plain.hash, run(seed + 1, false).hash);
     }
+}
+
+#[test]
+#[ignore = "slow: simulates several runs"]
+fn migrations_have_the_workloads_of_other_runs() {
+    let mut totals = Totals::default();
+    let has_all = (0..200).any(|seed| {
+        totals.add(&run_setup(Setup::draw_migration(seed), false).0.totals);
+        let Totals { watch_events, renewals, commands_compared, audit, locks, caches, proxy, .. } = totals;
+        let optional = [audit.requests_denied, locks.handovers, caches.caches_compared, proxy.watchers_created];
+        ![watch_events, renewals, commands_compared].contains(&0) && !optional.contains(&0)
+    });
+    assert!(has_all, "{totals}");
 }

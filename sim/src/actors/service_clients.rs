@@ -18,6 +18,7 @@ use super::grpc_calls::{GrpcCalls, Head, Input, Output};
 use crate::env::event::{Event, queue};
 use crate::env::{Env, RunStage};
 use crate::oracles::{Oracle, Oracles, Verdict};
+use crate::plan::migration::Plan;
 use crate::plan::swarm::{Stream, stream};
 use crate::plan::workload::contender::QUEUE;
 use crate::reseed::reseeded;
@@ -59,6 +60,8 @@ struct OpenCall {
 impl ServiceClients {
     pub(super) fn new(env: &Env) -> Self {
         let is_drawn = stream(env.setup.seed, Stream::Contender, 1_001).chance(1, 3);
+        // The model etcd has neither service, so a waiting client would get no turn after the way back.
+        let is_drawn = is_drawn && !(env.setup.is_migration() && Plan::draw(env.setup.seed).goes_back);
         let contest = env.setup.contest.filter(|contest| is_drawn && contest.contenders > 0);
         let contenders = contest.map(|contest| [1, 2].map(|n| Contender::new(FIRST_CLIENT + n, contest.is_election)));
         Self {

@@ -24,6 +24,8 @@ pub(crate) struct StateDamage {
     pub(crate) was_sent_diverged_state: bool,
     /// When the member detected the divergence.
     pub(crate) detected_at: Option<Nanos>,
+    /// The member stores a wrong value for an entry of etcd, which state hashes do not cover.
+    pub(crate) differs_from_etcd: bool,
     /// The stored state has bit rot. Each scrub reports it again.
     pub(crate) has_bit_rot: bool,
     /// If the state was destroyed, the start of the log at that time.
@@ -42,7 +44,8 @@ impl StateDamage {
 impl Env {
     /// Whether the state of this member has diverged.
     pub(crate) fn is_diverged(&self, member: usize) -> bool {
-        self.machines[member].damage.diverged_since.is_some()
+        let damage = &self.machines[member].damage;
+        damage.diverged_since.is_some() || damage.differs_from_etcd
     }
 
     /// Whether the member is running with its log but without an applied state.

@@ -7,6 +7,7 @@ use quorate_member::applier;
 use quorate_member::rpc::Rpc;
 
 use super::member::{CallId, ResumedCall, Subscription, v2};
+use super::migration;
 use crate::plan::call::Answer;
 use crate::plan::schedule::Fault;
 use crate::plan::workload::Token;
@@ -87,6 +88,11 @@ pub(crate) enum Event {
     RenewLease { link: usize, lease: LeaseId },
     /// The clients of the Lock and Election services take their next steps.
     ServiceClientsTick,
+
+    /// A process receives a packet of etcd's protocol, or a model etcd works.
+    Migration { member: usize, work: migration::Work },
+    /// A timer of a migration fires.
+    MigrationTimer(migration::Timer),
 
     /// A timer of the gRPC proxy fires.
     Proxy(ProxyTimer),

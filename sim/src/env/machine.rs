@@ -7,7 +7,7 @@ use quorate_core::{FeatureLevel, LogIndex, NodeId};
 use super::connections::Connections;
 use super::damage::StateDamage;
 use super::event::Event;
-use super::member::Process;
+use super::member::{Process, following};
 use crate::devices::backend::SimBackends;
 use crate::devices::clock::{Clock, WallClock};
 use crate::devices::disk::SimDisk;
@@ -40,6 +40,12 @@ pub(crate) struct Machine {
     pub(crate) clock: Clock,
     pub(crate) wall: WallClock,
     pub(crate) process: Option<Process>,
+    /// A *guest* runs in place of `process`. That is a model etcd, or a member that was forced out of a migration.
+    pub(crate) has_guest: bool,
+    /// The additional start options of a member in a migration.
+    pub(crate) following: Option<following::Options>,
+    /// The applier begins no turn before this time.
+    pub(crate) applier_stalled_until: Nanos,
     /// Increases with every start and every crash. Events that were scheduled in an earlier epoch are ignored.
     pub(crate) epoch: u64,
     /// Frames that were sent before this epoch, and are still in flight, are lost.
@@ -100,6 +106,9 @@ impl Machine {
             clock: Clock::new(0, offset, ppm),
             wall: WallClock::new(setup.wall_clocks[number]),
             process: None,
+            has_guest: false,
+            following: None,
+            applier_stalled_until: 0,
             epoch: 0,
             frames_valid_since: 0,
             paused: false,
@@ -123,6 +132,11 @@ impl Machine {
             is_rolled_back: false,
             rng: setup.stream(Stream::Member, number),
         }
+    }
+
+    /// Whether a member's process or a guest runs, even if it is paused.
+    pub(crate) fn is_running(&self) -> bool {
+        self.process.is_some() || self.has_guest
     }
 
     /// Whether the member's votes count, its log is complete, and its state is undamaged, as last observed.

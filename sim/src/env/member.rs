@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_core::command::Command;
 use quorate_core::entry::{Entry, Payload};
+use quorate_core::error::Error;
 use quorate_core::format::codec;
 use quorate_core::operation::{Operation, Proposal};
 use quorate_core::replica::{self, Replica};
@@ -31,6 +32,8 @@ use crate::plan::workload::Token;
 mod actions;
 mod budget;
 mod calls;
+pub(crate) mod following;
+mod frontend;
 mod lifecycle;
 mod outputs;
 mod start;
@@ -42,7 +45,6 @@ pub use actions::{Actions, Committed, TransferAnswer};
 pub(crate) use calls::hash_password;
 use calls::{ActiveCall, CompactionWaiters};
 pub use calls::{CallProgress, ResumedCall};
-pub(crate) use start::SimStorage;
 pub use start::Start;
 pub use watches::WatchDecision;
 use watches::{Outbox, WatchRequests};
@@ -74,6 +76,8 @@ pub struct Process {
     boot_id: BootId,
     /// The first protocol rule that a step of the replica has broken.
     pub(crate) broken_rule: BrokenRule,
+    /// The adapter for etcd and its queues, in a migration.
+    pub(crate) following: Option<Box<following::Following>>,
     events: Vec<driver::io::Event>,
     effects: driver::io::Effects,
     log: LogWriter<SimDisk>,
@@ -163,13 +167,13 @@ impl Process {
     /// Whether the driver has pending input.
     #[must_use]
     pub fn has_input(&self) -> bool {
-        !self.events.is_empty()
+        !self.events.is_empty() || self.following.as_ref().is_some_and(|it| it.has_input())
     }
 
     /// When the driver's next turn is due at the latest.
     #[must_use]
     pub fn deadline(&self) -> Instant {
-        self.driver.deadline()
+        self.driver.deadline().min(self.following.as_ref().map_or(Instant::FAR, |it| it.deadline()))
     }
 
     /// Whether the log's thread is idle and has something to write.
@@ -330,7 +334,7 @@ impl Process {
 
     /// One turn of the driver.
     pub fn turn(&mut self, now: Instant, actions: &mut Actions) {
-        self.driver.run_turn(now, &mut self.events, &mut self.effects);
+        self.run_driver(now);
         let effects = &mut self.effects;
         actions.frames.append(&mut effects.frames);
         if let Some(through) = effects.persist_through.take() {
@@ -354,17 +358,7 @@ impl Process {
             self.applier_inputs.push_back(input);
         }
         for (id, answer) in std::mem::take(&mut effects.responses) {
-            self.responses += 1;
-            if let Some(call) = self.calls.remove(&id) {
-                actions.resumed_calls.push(ResumedCall::answered(call, id, answer));
-            } else if let Some(call) = self.v2.asked.remove(&id) {
-                self.v2.answered.push(v2::Task::answered(call, answer));
-            } else if let Some(to) = self.transfers.remove(&id) {
-                let statuses = [&self.status.raft].into_iter().chain(&self.effects.status_changes).cloned().collect();
-                actions.transfers.push(TransferAnswer { to, answer: answer.map(Into::into), statuses });
-            } else {
-                self.watch_confirmed(now, id, answer.map_err(Status::from), actions);
-            }
+            self.respond(now, id, answer, actions);
         }
         let effects = &mut self.effects;
         if let Some(status) = effects.status_changes.last() {
@@ -383,12 +377,34 @@ impl Process {
         actions.malformed += effects.malformed.drain(..).count();
     }
 
+    /// Passes the answer of consensus to the call or the stream that waits for it.
+    pub(crate) fn respond(
+        &mut self,
+        now: Instant,
+        id: RequestId,
+        answer: Result<replica::io::Response, Error>,
+        actions: &mut Actions,
+    ) {
+        self.responses += 1;
+        if let Some(call) = self.calls.remove(&id) {
+            actions.resumed_calls.push(ResumedCall::answered(call, id, answer));
+        } else if let Some(call) = self.v2.asked.remove(&id) {
+            self.v2.answered.push(v2::Task::answered(call, answer));
+        } else if let Some(to) = self.transfers.remove(&id) {
+            let statuses = [&self.status.raft].into_iter().chain(&self.effects.status_changes).cloned().collect();
+            actions.transfers.push(TransferAnswer { to, answer: answer.map(Into::into), statuses });
+        } else {
+            self.watch_confirmed(now, id, answer.map_err(Status::from), actions);
+        }
+    }
+
     /// The log's thread writes all pending records, and returns their number. Call [`Process::synced`] when the
     /// sync has finished.
     ///
     /// # Errors
     /// The disk failed: the process must exit.
     pub fn write(&mut self) -> io::Result<usize> {
+        self.following.iter_mut().for_each(|following| following.flush_archive());
         self.log.append()
     }
 

@@ -69,6 +69,7 @@ impl Env {
         } else {
             machine.clock.when(process.applier_deadline()).map(|at| at.max(now + MICRO))
         };
+        let apply = apply.map(|at| at.max(machine.applier_stalled_until));
         if let Some(at) = apply.filter(|&at| machine.next_apply.is_none_or(|next| at < next)) {
             machine.next_apply = Some(at);
             self.events.push(at, queue::member(member, 2), Event::Apply { member, epoch, at });
@@ -151,7 +152,7 @@ impl Env {
     /// Pauses the member's process for `span`.
     pub(crate) fn pause(&mut self, now: Nanos, member: usize, span: Nanos) {
         let machine = &mut self.machines[member];
-        if machine.process.is_some() && !machine.paused {
+        if machine.is_running() && !machine.paused {
             machine.paused = true;
             let epoch = machine.epoch;
             self.events.push(now + span, queue::NEMESIS, Event::EndFault(FaultEnd::Pause(member, epoch)));
@@ -173,7 +174,7 @@ impl Env {
         let waited = std::mem::take(&mut machine.deferred).into_iter();
         let waited = waited.filter(|event| !matches!(event, Event::Turn { .. } | Event::Apply { .. }));
         for (n, event) in waited.enumerate() {
-            let delay = if let Event::Frame { from, .. } = event { read[from] } else { 0 };
+            let delay = if let Event::Frame { from, .. } = event { read[from % read.len()] } else { 0 };
             self.events.push(now + delay + n as u64, queue::member(member, 5), event);
         }
         self.schedule_turns(now, member);
@@ -218,6 +219,10 @@ impl Env {
             machine.frames_valid_since = epoch;
         }
         machine.backends.crash();
+        machine.has_guest = false;
+        if let Some(following) = machine.following.as_ref().filter(|_| crash == CrashKind::Power) {
+            following.archive.power_cut(&mut machine.rng);
+        }
         let lost = match crash {
             CrashKind::Process => 0,
             CrashKind::LogBitRot => {

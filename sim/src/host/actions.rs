@@ -19,6 +19,9 @@ impl Host<'_> {
     /// Performs the outputs that the process of `member` has left in the buffer.
     pub(crate) fn perform_actions(&mut self, now: Nanos, member: usize) -> Verdict {
         let mut actions = self.actions.take().unwrap_or_default();
+        if let Some(migration) = &mut self.migration {
+            migration.scene(self.env, self.oracles).observe_member(member, &mut actions)?;
+        }
         let sends_diverged_state = self.perform_each_action(now, member, &mut actions)?;
         let is_over = std::mem::take(&mut actions.is_excluded);
         *self.actions = Some(actions);

@@ -89,7 +89,7 @@ impl Host<'_> {
     pub(super) fn tick_budget(&mut self, now: Nanos, member: usize) -> Verdict {
         let machine = &mut self.env.machines[member];
         let Some(process) = &mut machine.process else { return Ok(()) };
-        let evicted = process.tick_budget(machine.clock.read(now), now < self.env.setup.duration);
+        let evicted = process.tick_budget(machine.clock.read(now), !self.env.stage.is_final());
         memory::check_budget(member, process)?;
         evicted.into_iter().for_each(|subscription| self.env.break_stream(now, subscription));
         Ok(())

@@ -78,7 +78,13 @@ impl Host<'_> {
                 now: local,
             };
             let machine = &self.env.machines[member];
-            match Process::start(&start, &machine.disk, &machine.backends, &mut rng.clone()) {
+            match Process::start_with(
+                &start,
+                false,
+                (&machine.disk, &machine.backends),
+                &mut rng.clone(),
+                machine.following.as_ref(),
+            ) {
                 // The member's own log does not prove that its peers can restore it.
                 Err(BootError::AskOthers(_)) => match self.ask_members(member, id, true) {
                     Some(answer) => options = answer,

@@ -4,36 +4,38 @@
 //! are not deduplicated, and followers pass them on. The leader renews leases without asking a quorum. A member exits
 //! when a peer answers 410. Where a real etcd would panic, the model reports a violation.
 
+mod apply;
 mod clients;
 mod disk;
+mod frontend;
 mod leader;
 mod log;
 mod raft;
 pub(crate) mod request;
-mod state;
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::time::Duration;
 
 use prost::Message as _;
-use quorate_core::command::Command;
 use quorate_core::rng::Rng;
-use quorate_core::rows::{MemRows, Rows};
-use quorate_core::store::{Members, View};
+use quorate_core::store::Members;
 use quorate_core::{Instant, LeaseId, NodeId, Term};
-use quorate_etcd::etcd_dir::RawEntry;
 use quorate_etcd::peer::{Kind, Message};
 
 use self::clients::Waiting;
 pub(crate) use self::disk::Disk;
 use self::disk::Write;
-use self::raft::{ELECTION_TICKS, Raft, Report};
-use self::request::Content;
-use self::state::State;
+use self::raft::{ELECTION_TICKS, Raft, Report, Role};
 use super::counts::Count;
-use super::plan::{HEARTBEAT, Program};
-use super::process::{Action, Context, Input, Packet, Process};
+use super::directory::start_frontend;
+use super::guest::{Context, Guest, Input};
+use crate::env::Env;
+use crate::env::member::{Actions, Process};
+use crate::env::migration::{Database, Packet};
+use crate::env::timeline::TimelineEvent;
 use crate::oracles::{Oracle, Verdict};
+use crate::plan::migration::{HEARTBEAT, Program, place};
 
 /// The longest time that a stopping leader waits for its chosen successor. (etcd: ReqTimeout)
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(7);
@@ -43,7 +45,10 @@ const COMMIT_TICKS: u64 = 7;
 /// A running model etcd.
 pub(crate) struct Etcd {
     raft: Raft,
-    state: State,
+    /// The request handlers, the watches and the store.
+    frontend: Process,
+    /// The outputs of the frontend that have not been sent yet.
+    actions: Actions,
     disk: Disk,
     /// The write that is being synced, and the replies that wait for it.
     syncing: Option<(Write, Vec<Message>)>,
@@ -52,7 +57,7 @@ pub(crate) struct Etcd {
     /// The term and the vote in the last write.
     written: (u64, u64),
     /// A received snapshot that no write contains yet.
-    snapshot: Option<((u64, u64), MemRows)>,
+    snapshot: Option<((u64, u64), Database)>,
     next_tick: Instant,
     ticks: u64,
     waiting: Waiting,
@@ -64,14 +69,16 @@ pub(crate) struct Etcd {
 }
 
 impl Etcd {
-    pub(crate) fn start(id: NodeId, disk: Disk, now: Instant, mut rng: Rng) -> Self {
-        let state = State::load(id, disk.rows.clone());
-        let raft = Raft::new(id.0, disk.hard_state, disk.log.clone(), state.store.applied().0.0, rng.split(0));
+    pub(crate) fn start(env: &Env, id: NodeId, disk: Disk) -> Self {
+        let (machine, frontend) = (&env.machines[place(id)], start_frontend(env, id, &*disk.rows));
+        let (now, mut rng) = (machine.clock.read(env.events.now()), machine.rng.split(machine.epoch));
+        let raft = Raft::new(id.0, disk.hard_state, disk.log.clone(), frontend.store().applied().0.0, rng.split(0));
         let mut etcd = Self {
             written: (raft.term, raft.vote),
             waiting: Waiting::new(id, &mut rng),
             raft,
-            state,
+            frontend,
+            actions: Actions::default(),
             disk,
             syncing: None,
             held: Vec::new(),
@@ -87,11 +94,32 @@ impl Etcd {
     }
 
     /// Returns the directory after the process has ended. A write that was being synced may have reached it.
-    pub(crate) fn into_disk(mut self, is_synced: bool) -> Disk {
-        if let Some((write, _)) = self.syncing.filter(|_| is_synced) {
+    pub(crate) fn crash(mut self, env: &mut Env) -> Disk {
+        self.break_connections(env);
+        if let Some((write, _)) = self.syncing.filter(|_| self.rng.chance(1, 2)) {
             self.disk.store(write);
         }
         self.disk
+    }
+
+    pub(crate) fn is_serving(&self) -> bool {
+        self.members().get(self.id()).is_some_and(|own| !own.name.is_empty())
+    }
+
+    pub(crate) fn leader(&self) -> Option<NodeId> {
+        Some(NodeId(self.raft.leader)).filter(|id| id.0 != 0)
+    }
+
+    pub(crate) fn log_position(&self) -> (u64, u64) {
+        self.raft.log.position()
+    }
+
+    pub(crate) fn frontend(&self) -> &Process {
+        &self.frontend
+    }
+
+    fn database(&self) -> Database {
+        Rc::new(self.frontend.published().rows.clone())
     }
 
     pub(crate) fn term(&self) -> u64 {
@@ -108,7 +136,7 @@ impl Etcd {
     }
 
     fn members(&self) -> std::sync::Arc<Members> {
-        self.state.store.members()
+        self.frontend.store().members()
     }
 
     fn configure(&mut self) {
@@ -119,7 +147,7 @@ impl Etcd {
 
     fn receive(&mut self, from: NodeId, packet: Packet, cx: &mut Context<'_>) {
         match packet {
-            Packet::Gone => cx.out.push(Action::Exit),
+            Packet::Gone => cx.exits = true,
             _ if self.members().is_removed(from) => cx.send(from, Packet::Gone),
             Packet::Etcd(bytes) => {
                 let message = Message::decode(bytes).expect("the sender has encoded it");
@@ -133,13 +161,14 @@ impl Etcd {
                 if self.raft.log.start.0 > self.raft.applied {
                     self.raft.applied = self.raft.log.start.0;
                     self.snapshot = Some((self.raft.log.start, rows.clone()));
-                    self.state = State::load(self.id(), rows);
+                    self.break_connections(cx.env);
+                    (self.frontend, self.actions) = (start_frontend(cx.env, cx.id, &*rows), Actions::default());
                     self.configure();
                 }
             }
             Packet::Ask { question, process } => self.asked(from, question, process, cx),
-            Packet::Answer { question, answer, .. } => clients::renewal_answered(question, answer, cx),
-            Packet::Frame(_) | Packet::Dial => {}
+            Packet::Answer { question, answer, .. } => self.leader_answered(question, answer, cx),
+            Packet::Dial => {}
         }
     }
 
@@ -172,7 +201,7 @@ impl Etcd {
     /// Makes the applied state durable, and keeps only `kept` entries before it in the log.
     fn commit_database(&mut self, kept: u64) {
         if self.raft.applied <= self.raft.durable {
-            self.disk.rows = self.state.rows.clone();
+            self.disk.rows = self.database();
             let through = self.raft.applied.saturating_sub(kept);
             self.disk.log.compact(through);
             self.raft.log.compact(through);
@@ -192,14 +221,14 @@ impl Etcd {
                 Report::Elected => {
                     let log = &self.raft.log;
                     let holds = |index, term| index <= log.start.0 || log.term(index) == Some(term);
-                    cx.oracles.counts.add(Count::AbortedSwitches, u64::from(cx.oracles.log.is_led_by_quorate()));
-                    cx.oracles.log.elected(id, Program::Etcd, term, holds)?;
+                    cx.checks.counts.add(Count::AbortedSwitches, u64::from(cx.checks.log.is_led_by_quorate()));
+                    cx.checks.log.elected(id, Program::Etcd, term, holds)?;
                 }
                 Report::Created(entry) => {
                     let previous = self.raft.log.term(entry.index - 1).expect("a new entry's predecessor is kept");
-                    cx.oracles.log.created(entry, previous)?;
+                    cx.checks.log.created(entry, previous)?;
                 }
-                Report::ReadConfirmed(arrived) => cx.oracles.switch.check_etcd_read(id, arrived)?,
+                Report::ReadConfirmed(arrived) => cx.checks.switch.check_etcd_read(id, arrived)?,
                 Report::Panic(text) => return Err(Oracle::Harm.violation(format!("etcd {id} panics: {text}"))),
             }
         }
@@ -220,56 +249,47 @@ impl Etcd {
             Kind::ReadIndexReply if to == self.id() => self.waiting.read_confirmed(&message),
             // The model puts the snapshot's position in the message itself.
             Kind::Snapshot => {
-                let (index, term) = self.state.store.applied();
+                let (index, term) = self.frontend.store().applied();
                 (message.index, message.log_term) = (index.0, term.0);
-                cx.send(to, Packet::Snapshot(Box::new(message), self.state.rows.clone()));
+                cx.send(to, Packet::Snapshot(Box::new(message), self.database()));
             }
             _ => return cx.send_message(&message),
         }
         Ok(())
     }
 
-    fn apply_entry(&mut self, entry: &RawEntry, cx: &mut Context<'_>) -> Verdict {
-        let id = self.id();
-        let (request, command) = match request::decode(entry).expect("the oracles have checked the new entry") {
-            Content::Command(_, Command::Members(change), _)
-                if !state::is_valid(&self.members(), &change, cx.plan.learners_max) =>
-            {
-                cx.oracles.counts.add(Count::RefusedChanges, u64::from(self.raft.leads()));
-                (0, None)
-            }
-            Content::Command(request, command, author) => (request, Some((command, author))),
-            Content::Empty | Content::V2Put | Content::Alarm => (0, None),
+    /// Adds the role and the term to the timeline, if there is one.
+    fn note_status(&self, cx: &mut Context<'_>) {
+        let Some(timeline) = &mut cx.env.recorder.timeline else { return };
+        let role = match self.raft.role {
+            Role::Follower => "Follower",
+            Role::PreCandidate(_) => "PreCandidate",
+            Role::Candidate(_) => "Candidate",
+            Role::Leader(_) => "Leader",
         };
-        let mut batch = self.state.apply(entry, command);
-        self.raft.applied = entry.index;
-        cx.oracles.etcd_applied(cx.now, id, &batch, (&self.state.store.view(), &self.state.rows))?;
-        if let Some((_, result)) = batch.applied.results.pop() {
-            self.waiting.applied(request, result, cx);
-        }
-        self.track_leases(&batch.applied, cx.local);
-        if let Some(members) = batch.applied.members {
-            match members.is_removed(id) {
-                true => cx.out.push(Action::Exit),
-                false => self.configure(),
-            }
-        }
-        Ok(())
+        let (member, term, commit) = (place(cx.id), self.raft.term, self.raft.commit);
+        timeline.record_status(
+            cx.now,
+            member,
+            TimelineEvent::Status { member, role, recovery_state: "Normal", term, commit },
+        );
     }
 }
 
-impl Process for Etcd {
+impl Guest for Etcd {
     fn turn(&mut self, inputs: &mut Vec<Input>, cx: &mut Context<'_>) -> Verdict {
         for input in inputs.drain(..) {
             self.raft.now = cx.now;
             match input {
                 Input::Packet(from, Packet::Gone)
-                    if cx.oracles.switch.at.is_none() && !cx.oracles.state.members.is_removed(cx.id) =>
+                    if cx.checks.switch.at.is_none() && !cx.checks.state.members.is_removed(cx.id) =>
                 {
                     return Err(Oracle::Harm.violation(format!("member {from} makes etcd {} exit", cx.id)));
                 }
                 Input::Packet(from, packet) => self.receive(from, packet, cx),
-                Input::Call(call) => self.serve(call, cx),
+                Input::Event(event) => self.serve(event, cx),
+                Input::Write(author, command) => self.propose(command, &author),
+                Input::V2Put => self.put_v2(),
                 Input::Stop => self.stop(cx),
                 Input::MoveLeader(to) => self.raft.step(Message::new(Kind::TransferLeader, to.0, self.raft.id, 0)),
             }
@@ -278,11 +298,12 @@ impl Process for Etcd {
         if cx.local >= self.next_tick {
             self.tick(cx);
         }
+        self.run_frontend(cx);
         self.flush(cx)?;
-        self.finish_reads(cx);
+        self.note_status(cx);
         if self.stopping.is_some_and(|(successor, until)| self.raft.leader == successor || cx.local >= until) {
             self.commit_database(cx.plan.etcd_kept_entries);
-            cx.out.push(Action::Exit);
+            cx.exits = true;
         }
         Ok(())
     }
@@ -323,24 +344,7 @@ impl Process for Etcd {
             let entry = self.raft.log.get(self.raft.applied + 1).expect("unapplied entries are kept").clone();
             self.apply_entry(&entry, cx)?;
         }
-        self.flush(cx)?;
-        self.finish_reads(cx);
-        Ok(())
-    }
-
-    fn is_serving(&self) -> bool {
-        self.members().get(self.id()).is_some_and(|own| !own.name.is_empty())
-    }
-
-    fn leader(&self) -> Option<NodeId> {
-        Some(NodeId(self.raft.leader)).filter(|id| id.0 != 0)
-    }
-
-    fn log_position(&self) -> (u64, u64) {
-        self.raft.log.position()
-    }
-
-    fn state(&self) -> (View, &dyn Rows) {
-        (self.state.store.view(), &self.state.rows)
+        self.run_frontend(cx);
+        self.flush(cx)
     }
 }

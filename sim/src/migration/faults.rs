@@ -1,29 +1,34 @@
-//! The random faults of a migration. Each one ends by itself after a few seconds.
+//! Aims faults at the running members of a migration, at its leader and at the switch. A schedule cannot name those in
+//! advance, so [`Fault::DisruptTransitions`] turns these faults on, and shrinking replaces it by the recorded ones.
 
 use quorate_core::NodeId;
+use quorate_core::raft::Role;
 use quorate_core::rng::Rng;
 
-use super::counts::Count;
-use super::plan::pick;
-use super::process::Input;
-use super::world::{Event, World, place};
+use super::guest::Input;
+use super::scene::Scene;
 use crate::devices::clock::DRIFT_PPM_MAX;
-use crate::devices::network::Quality;
+use crate::env::migration::Timer;
+use crate::env::timeline::TimelineEvent;
+use crate::nemesis::faults::apply_fault;
+use crate::plan::addresses::initial_member_id;
+use crate::plan::migration::{pick, place};
+use crate::plan::schedule::Fault;
 use crate::time::{MILLI, Nanos, SECOND};
 use crate::trace::Kind;
 
-/// The longest duration of a fault.
-const DURATION_MAX: Nanos = 6 * SECOND;
+/// The longest duration of an aimed fault, and the longest time between two of them.
+const SPAN_MAX: Nanos = 6 * SECOND;
 
 #[derive(Clone, Copy, Debug)]
-enum Fault {
+enum Aimed {
     Kill,
     PowerCut,
-    PowerCutOfAll,
+    Blackout,
     Restart,
     Pause,
     SlowDisk,
-    StalledApplier,
+    SlowApplier,
     Isolation,
     /// The member receives, but cannot send.
     Mute,
@@ -33,143 +38,156 @@ enum Fault {
     CutFromEtcd,
     Partition,
     Drift,
-    MoveLeader,
+    Transfer,
 }
 
-const RANDOM: &[Fault] = {
-    use Fault::*;
-    &[
-        Kill,
-        Kill,
-        PowerCut,
-        PowerCut,
-        PowerCutOfAll,
-        Restart,
-        Pause,
-        SlowDisk,
-        StalledApplier,
-        Isolation,
-        Mute,
-        Deaf,
-        CutFromEtcd,
-        Partition,
-        Drift,
-        MoveLeader,
-    ]
-};
 /// The faults for a Quorate member that is about to switch.
-const AIMED: &[Fault] = &[Fault::Kill, Fault::PowerCut, Fault::Pause, Fault::Isolation, Fault::Mute, Fault::Deaf];
+const AT_SWITCH: &[Aimed] = &[Aimed::Kill, Aimed::PowerCut, Aimed::Pause, Aimed::Isolation, Aimed::Mute, Aimed::Deaf];
+/// The faults that are drawn at other times, in addition to [`AT_SWITCH`].
+const OTHERS: &[Aimed] = {
+    use Aimed::*;
+    &[Kill, PowerCut, Blackout, Restart, SlowDisk, SlowApplier, CutFromEtcd, Partition, Drift, Transfer]
+};
 
-pub(crate) struct Faults {
+pub(super) struct Faults {
     rng: Rng,
+    /// Faults are aimed at running members until this time.
+    until: Nanos,
     /// The number of faults that may still be aimed at a switch.
-    aimed_left: u64,
+    left_for_switch: u64,
+    /// The operator mutes the next Quorate member that takes this role before the switch.
+    pub(super) role_to_mute: Option<Role>,
     /// The time by which all faults so far have ended.
-    pub(crate) over_at: Nanos,
+    pub(super) over_at: Nanos,
 }
 
 impl Faults {
-    pub(crate) fn new(mut rng: Rng) -> Self {
-        Self { aimed_left: rng.below(5), rng, over_at: 0 }
+    pub(super) fn new(rng: Rng) -> Self {
+        Self { rng, until: 0, left_for_switch: 0, role_to_mute: None, over_at: 0 }
     }
 }
 
-impl World {
-    /// Draws the quality of the network, and schedules the first fault, unless the plan is calm.
-    pub(super) fn begin_faults(&mut self) {
-        if self.plan.is_calm() {
-            return self.faults.aimed_left = 0;
+impl Scene<'_> {
+    /// Notes a fault, and passes it to an etcd that has to act on it. Returns whether the nemesis has to apply it.
+    pub(super) fn observe_fault(&mut self, fault: Fault) -> bool {
+        let now = self.now();
+        self.faults.over_at = self.faults.over_at.max(now + fault.span());
+        match fault {
+            _ if self.env.is_healed => {}
+            Fault::DisruptTransitions { span } => {
+                (self.faults.until, self.faults.left_for_switch) = (now + span, self.faults.rng.below(5));
+                self.after(2 * SECOND, Timer::Fault(None));
+            }
+            Fault::Transfer { member } => {
+                self.leader().into_iter().for_each(|id| self.input(id, Input::MoveLeader(initial_member_id(member))));
+            }
+            // The build stays the same, so this is a graceful restart.
+            Fault::Upgrade { member, down, .. } => {
+                self.env.recorder.note(now, || TimelineEvent::Fault {
+                    text: "sends SIGTERM".into(),
+                    members: 1 << member,
+                    until: now,
+                });
+                match self.env.machines[member].has_guest {
+                    true => self.input(initial_member_id(member), Input::Stop),
+                    false => self.env.stop_gracefully(now, member, down),
+                }
+                return false;
+            }
+            _ => {}
         }
-        let rng = &mut self.faults.rng;
-        self.network.reset(Quality {
-            delay_tail: pick(rng, &[MILLI / 10, MILLI, 10 * MILLI]),
-            loss_ppm: pick(rng, &[0, 5_000, 50_000]),
-            duplicate_ppm: pick(rng, &[0, 20_000]),
-            reorder_ppm: pick(rng, &[0, 20_000]),
-            reorder_delay_max: pick(rng, &[10 * MILLI, 3 * SECOND]),
-            ..Quality::HEALTHY
-        });
-        self.faults.over_at = self.plan.faults_until;
-        self.after(2 * SECOND, Event::Fault(None));
+        true
     }
 
-    /// May inject a fault at a member that is within milliseconds of the switch.
-    pub(super) fn aim_fault(&mut self, id: NodeId) {
-        let Faults { rng, aimed_left, .. } = &mut self.faults;
-        if *aimed_left > 0 && rng.chance(1, 2) {
-            *aimed_left -= 1;
+    /// May inject a fault at a member that has just taken `role`, and is within milliseconds of the switch.
+    pub(super) fn disrupt_switch(&mut self, id: NodeId, role: Role) {
+        if self.faults.role_to_mute.take_if(|it| *it == role).is_some() {
+            let now = self.now();
+            self.note(|| format!("mutes member {id}"));
+            self.faults.over_at = self.faults.over_at.max(now + SPAN_MAX);
+            let cuts = self.cuts(SPAN_MAX, |from, _| from == id);
+            return cuts.into_iter().for_each(|fault| apply_fault(self.env, self.oracles, now, fault));
+        }
+        let Faults { rng, left_for_switch, .. } = self.faults;
+        if *left_for_switch > 0 && rng.chance(1, 2) {
+            *left_for_switch -= 1;
             match rng.below(6 * MILLI).checked_sub(3 * MILLI) {
-                Some(delay) => self.after(delay, Event::Fault(Some(id))),
+                Some(delay) => self.after(delay, Timer::Fault(Some(id))),
                 // This precedes the messages of the member's current turn.
-                None => self.inject(Fault::Mute, id),
+                None => self.inject(Aimed::Mute, id),
             }
         }
     }
 
-    pub(super) fn inject_fault(&mut self, target: Option<NodeId>) {
+    /// Injects a fault at `target`. Without one, chooses the leader or any running member, and schedules the next fault.
+    pub(super) fn aim_fault(&mut self, target: Option<NodeId>) {
         if let Some(id) = target {
-            let fault = pick(&mut self.faults.rng, AIMED);
-            return self.inject(fault, id);
+            let aimed = pick(&mut self.faults.rng, AT_SWITCH);
+            return self.inject(aimed, id);
         }
-        if self.now() >= self.plan.faults_until {
-            return self.network.reset(Quality::HEALTHY);
+        if self.now() >= self.faults.until {
+            return;
         }
         let leader = self.leader().filter(|_| self.faults.rng.chance(1, 2));
         let running = leader.map_or_else(|| self.running(|_, _| true), |leader| vec![leader]);
         if !running.is_empty() {
-            let (fault, id) = (pick(&mut self.faults.rng, RANDOM), pick(&mut self.faults.rng, &running));
-            self.inject(fault, id);
+            let rng = &mut self.faults.rng;
+            let (aimed, id) = (pick(rng, &[AT_SWITCH, OTHERS].concat()), pick(rng, &running));
+            self.inject(aimed, id);
         }
-        let delay = self.faults.rng.below(5 * SECOND);
-        self.after(delay, Event::Fault(None));
+        let delay = self.faults.rng.below(SPAN_MAX);
+        self.after(delay, Timer::Fault(None));
     }
 
-    fn inject(&mut self, fault: Fault, id: NodeId) {
-        let limit = pick(&mut self.faults.rng, &[SECOND, DURATION_MAX]);
-        let (now, duration) = (self.now(), MILLI + self.faults.rng.below(limit));
-        let until = now + duration;
-        self.faults.over_at = self.faults.over_at.max(until);
-        self.oracles.counts.add(Count::Faults, 1);
-        self.note(Kind::Fault, id, duration, || format!("{fault:?} for {} ms", duration / MILLI));
-        match fault {
-            Fault::Kill => self.kill(id, false, duration),
-            Fault::PowerCut => self.kill(id, true, duration),
-            Fault::PowerCutOfAll => self.ids().for_each(|id| self.kill(id, true, duration)),
-            Fault::Restart => self.input(id, Input::Stop),
-            Fault::Pause => self.machine_mut(id).paused_until = until,
-            Fault::SlowDisk => self.machine_mut(id).slow_disk_until = until,
-            Fault::StalledApplier => self.machine_mut(id).stalled_applier_until = until,
-            Fault::Isolation => self.cut(duration, |from, to| from == id || to == id),
-            Fault::Mute => self.cut(duration, |from, _| from == id),
-            Fault::Deaf => self.cut(duration, |_, to| to == id),
-            Fault::CutFromEtcd => self.cut_from_etcds(id, duration),
-            Fault::Partition => {
-                let sides = self.faults.rng.next_u64();
-                self.cut(duration, |from, to| sides >> from.0 & 1 != sides >> to.0 & 1);
-            }
-            Fault::Drift => {
-                let ppm = self.faults.rng.below(2 * DRIFT_PPM_MAX as u64) as i64 - DRIFT_PPM_MAX;
-                self.machine_mut(id).clock.set_rate(now, ppm);
-            }
-            Fault::MoveLeader => {
-                let ids: Vec<NodeId> = self.ids().collect();
-                let to = pick(&mut self.faults.rng, &ids);
-                self.input(id, Input::MoveLeader(to));
+    fn inject(&mut self, aimed: Aimed, id: NodeId) {
+        let now = self.now();
+        self.env.totals.faults += 1;
+        for fault in self.draw(aimed, id) {
+            self.env.trace.event(now, Kind::Fault, place(id), fault.span(), &[], || fault.to_string());
+            self.env.recorder.record_fault(now, fault);
+            if self.observe_fault(fault) {
+                apply_fault(self.env, self.oracles, now, fault);
             }
         }
     }
 
-    /// Cuts the directed links for which `is_cut` holds, for this duration.
-    pub(super) fn cut(&mut self, duration: Nanos, is_cut: impl Fn(NodeId, NodeId) -> bool) {
-        let all = self.ids().flat_map(|from| self.ids().map(move |to| (from, to)));
-        let links: Vec<(NodeId, NodeId)> = all.filter(|(from, to)| is_cut(*from, *to)).collect();
-        links.iter().for_each(|(from, to)| self.network.cut(place(*from), place(*to)));
-        self.after(duration, Event::Heal(links));
+    fn draw(&mut self, aimed: Aimed, id: NodeId) -> Vec<Fault> {
+        let (rng, member) = (&mut self.faults.rng, place(id));
+        let limit = pick(rng, &[SECOND, SPAN_MAX]);
+        let span @ down = MILLI + rng.below(limit);
+        vec![match aimed {
+            Aimed::Kill => Fault::Kill { member, down },
+            Aimed::PowerCut => Fault::Power { member, down },
+            Aimed::Blackout => Fault::Blackout { down },
+            Aimed::Restart => Fault::Upgrade { member, level: self.env.setup.first_level().0, down },
+            Aimed::Pause => Fault::Pause { member, span },
+            Aimed::SlowDisk => Fault::SlowDisk { member, factor: 500, span },
+            Aimed::SlowApplier => Fault::SlowApply { member, factor: 10_000, span },
+            Aimed::Isolation => Fault::Partition { side: 1 << member, span },
+            Aimed::Mute => return self.cuts(span, |from, _| from == id),
+            Aimed::Deaf => return self.cuts(span, |_, to| to == id),
+            Aimed::CutFromEtcd => return self.cuts(span, |from, to| from == id && self.member(to).runs_etcd()),
+            Aimed::Partition => Fault::Partition { side: 1 + rng.below((1 << self.sites.len()) - 2), span },
+            Aimed::Drift => {
+                Fault::ClockRate { member, ppm: rng.below(2 * DRIFT_PPM_MAX as u64) as i64 - DRIFT_PPM_MAX }
+            }
+            Aimed::Transfer => Fault::Transfer { member: pick(rng, &self.env.members()) },
+        }]
     }
 
-    /// Drops what member `id` sends to etcd members, for this duration.
-    pub(super) fn cut_from_etcds(&mut self, id: NodeId, duration: Nanos) {
-        let etcds = self.running(|_, machine| machine.runs_etcd());
-        self.cut(duration, |from, to| from == id && etcds.contains(&to));
+    /// Returns the faults that cut the directed links for which `is_cut` holds.
+    fn cuts(&self, span: Nanos, is_cut: impl Fn(NodeId, NodeId) -> bool) -> Vec<Fault> {
+        let links = self.ids().flat_map(|from| self.ids().map(move |to| (from, to)));
+        let links = links.filter(|(from, to)| from != to && is_cut(*from, *to));
+        links.map(|(from, to)| Fault::Cut { from: place(from), to: place(to), span }).collect()
+    }
+
+    /// Cuts the links to all etcd members from `sender`, or from all members. This is a step of the operator, so it is
+    /// not recorded as a fault.
+    pub(super) fn cut_from_etcds(&mut self, sender: Option<NodeId>, span: Nanos) {
+        let now = self.now();
+        for fault in self.cuts(span, |from, to| sender.is_none_or(|id| id == from) && self.member(to).runs_etcd()) {
+            apply_fault(self.env, self.oracles, now, fault);
+        }
     }
 }

@@ -1,174 +1,240 @@
-//! The machine of one member: its clock, its directory, and the start and end of its processes.
+//! Decides which program a machine starts, and describes a member in the same terms for both programs.
 
 use quorate_core::NodeId;
-use quorate_core::rng::Rng;
+use quorate_etcd::adapter::{self, Status};
 
 use super::counts::Count;
+use super::directory;
 use super::etcd::{self, Etcd};
-use super::plan::Program;
-use super::process::{Input, Process};
-use super::quorate::{self, Quorate};
-use super::world::{Event, World};
-use crate::devices::clock::Clock;
-use crate::oracles::{Oracle, Verdict, Violation};
-use crate::time::{Nanos, SECOND};
+use super::forced::Forced;
+use super::guest::{Guest, Input};
+use super::quorate::Observed;
+use super::scene::Scene;
+use crate::devices::disk::SimDisk;
+use crate::env::event::{Event, queue};
+use crate::env::machine::CrashKind;
+use crate::env::member::{Process, following};
+use crate::env::timeline::TimelineEvent;
+use crate::oracles::{Oracle, Violation};
+use crate::plan::addresses::initial_member_id;
+use crate::plan::migration::{Program, place};
+use crate::plan::workload::extremes::Extremes;
+use crate::time::Nanos;
 use crate::trace::Kind;
 
-/// The directory of a machine, and the process that runs on it.
-pub(crate) enum Software {
+/// The size that a large store reports.
+const LARGE_BYTES: u64 = 100 << 20;
+/// The size of the archive of etcd's entries. It makes a transfer span several files.
+const ARCHIVE_BYTES: u64 = 256 << 10;
+
+/// The program whose data a machine has.
+pub(super) enum Software {
     /// The member has never started.
     None,
     StoppedEtcd(etcd::Disk),
     Etcd(Box<Etcd>),
-    StoppedQuorate(quorate::Disk),
-    Quorate(Box<Quorate>, quorate::Disk),
+    /// The machine's own disks have the data, and the host runs the process.
+    Quorate,
+    Forced(Box<Forced>),
 }
 
-pub(crate) struct Machine {
+/// The state that a machine has in a migration, in addition to [`crate::env::machine::Machine`].
+pub(super) struct Site {
     /// The program of the next process.
-    pub(crate) program: Program,
-    pub(crate) software: Software,
-    /// Counts the starts and the ends of processes.
-    pub(crate) epoch: u64,
-    pub(crate) clock: Clock,
-    pub(crate) inbox: Vec<Input>,
-    /// The time at which each [`Task`](super::world::Task) runs next.
-    pub(crate) due: [Option<Nanos>; 3],
-    pub(crate) paused_until: Nanos,
-    pub(crate) slow_disk_until: Nanos,
-    pub(crate) stalled_applier_until: Nanos,
-    pub(crate) rng: Rng,
+    pub(super) program: Program,
+    pub(super) software: Software,
+    pub(super) inbox: Vec<Input>,
+    /// The time at which each [`Task`](crate::env::migration::Task) of the guest runs next.
+    pub(super) due: [Option<Nanos>; 3],
+    pub(super) observed: Observed,
+    /// The term and the index of the last entry that a Quorate member has received only as part of a state.
+    pub(super) originals_after: (u64, u64),
 }
 
-impl Machine {
-    pub(crate) fn new(program: Program, mut rng: Rng) -> Self {
-        Self {
-            program,
-            software: Software::None,
-            epoch: 0,
-            clock: Clock::new(0, rng.below(1000 * SECOND), 0),
-            inbox: Vec::new(),
-            due: [None; 3],
-            paused_until: 0,
-            slow_disk_until: 0,
-            stalled_applier_until: 0,
-            rng,
-        }
-    }
+/// A member and its process.
+#[derive(Clone, Copy)]
+pub(super) struct Member<'a> {
+    pub(super) program: Program,
+    pub(super) etcd: Option<&'a Etcd>,
+    pub(super) quorate: Option<&'a Process>,
+}
 
-    pub(crate) fn process(&self) -> Option<&dyn Process> {
-        match &self.software {
-            Software::Etcd(etcd) => Some(&**etcd),
-            Software::Quorate(quorate, _) => Some(&**quorate),
-            _ => None,
-        }
-    }
-
-    pub(crate) fn runs_etcd(&self) -> bool {
-        matches!(self.software, Software::Etcd(_))
-    }
-
-    pub(crate) fn quorate(&self) -> Option<&Quorate> {
-        if let Software::Quorate(quorate, _) = &self.software { Some(quorate) } else { None }
+impl Site {
+    pub(super) fn new(program: Program) -> Self {
+        let (inbox, due, observed, originals_after) = Default::default();
+        Self { program, software: Software::None, inbox, due, observed, originals_after }
     }
 }
 
 impl Software {
-    pub(crate) fn process(&mut self) -> Option<&mut dyn Process> {
+    pub(super) fn guest(&mut self) -> Option<&mut dyn Guest> {
         match self {
             Self::Etcd(etcd) => Some(&mut **etcd),
-            Self::Quorate(quorate, _) => Some(&mut **quorate),
+            Self::Forced(forced) => Some(&mut **forced),
             _ => None,
         }
     }
 }
 
-impl World {
-    /// Starts the machine's program, unless a process runs or the member was removed.
-    pub(super) fn start(&mut self, id: NodeId) -> Verdict {
-        if self.machine(id).process().is_some() || self.oracles.state.members.is_removed(id) {
-            return Ok(());
-        }
-        let (now, machine) = (self.now(), self.machine_mut(id));
-        machine.epoch += 1;
-        let (local, rng) = (machine.clock.read(now), machine.rng.split(machine.epoch));
-        let software = match self.prepare_directory(id, rng.split(0))? {
-            Software::StoppedEtcd(disk) => Software::Etcd(Box::new(Etcd::start(id, disk, local, rng))),
-            Software::StoppedQuorate(mut disk) => {
-                match Quorate::start(&disk, (id, &self.oracles.state.members), &self.plan, local, rng) {
-                    Ok(quorate) => {
-                        disk.is_excluded = false;
-                        self.oracles.switch.quorates.insert(id);
-                        Software::Quorate(Box::new(quorate), disk)
-                    }
-                    Err(error) => {
-                        return Err(Oracle::Recovery.violation(format!("member {id} does not start: {error}")));
-                    }
-                }
-            }
-            _ => unreachable!("the directory is prepared, and no process runs"),
-        };
-        let name = if matches!(software, Software::Etcd(_)) { "etcd" } else { "Quorate" };
-        self.note(Kind::Member, id, 0, || format!("starts {name}"));
-        self.machine_mut(id).software = software;
-        self.schedule(id);
-        Ok(())
+impl<'a> Member<'a> {
+    pub(super) fn runs_etcd(self) -> bool {
+        self.etcd.is_some()
     }
 
-    /// Takes the directory out of a machine without a process, and converts it for the machine's program.
-    fn prepare_directory(&mut self, id: NodeId, rng: Rng) -> Result<Software, Violation> {
-        let is_switched = self.oracles.switch.at.is_some();
-        let machine = self.machine_mut(id);
-        Ok(match (std::mem::replace(&mut machine.software, Software::None), machine.program) {
-            (Software::None, Program::Etcd) if id.0 <= self.plan.founders => {
-                Software::StoppedEtcd(etcd::Disk::of_founder(self.plan.founders))
-            }
-            (Software::None, Program::Etcd) => Software::StoppedEtcd(etcd::Disk::default()),
-            (Software::None, Program::Quorate) if is_switched => Software::StoppedQuorate(quorate::Disk::empty(rng)),
-            (Software::None, Program::Quorate) => {
-                self.oracles.counts.add(Count::Joins, 1);
-                Software::StoppedQuorate(quorate::Disk::joining_etcd(id, &self.oracles.state.members, rng))
-            }
-            (Software::StoppedEtcd(etcd), Program::Quorate) => {
-                match quorate::Disk::convert(id, &etcd, &self.plan, rng.clone()) {
-                    Ok(disk) => {
-                        self.oracles.counts.add(Count::Takeovers, 1);
-                        Software::StoppedQuorate(disk)
-                    }
-                    Err(error) if id.0 <= self.plan.founders => {
-                        return Err(
-                            Oracle::Recovery.violation(format!("member {id} cannot convert etcd's data: {error}"))
-                        );
-                    }
-                    // This etcd has not got as far as its own addition. After the switch, the member can recover without it.
-                    Err(_) if is_switched => Software::StoppedQuorate(quorate::Disk::empty(rng)),
-                    Err(_) => Software::StoppedEtcd(etcd),
-                }
-            }
-            (software, _) => software,
-        })
+    /// Returns the process that has the applied state.
+    pub(super) fn process(self) -> Option<&'a Process> {
+        self.quorate.or(self.etcd.map(Etcd::frontend))
+    }
+
+    /// Returns whether the member has started and is fit to serve clients.
+    pub(super) fn is_serving(self) -> bool {
+        self.etcd.is_some_and(Etcd::is_serving) || self.quorate.is_some_and(|it| it.gate().is_healthy())
+    }
+
+    /// Returns the leader that the member follows.
+    pub(super) fn leader(self) -> Option<NodeId> {
+        self.etcd.map_or_else(|| self.quorate?.status().leader, Etcd::leader)
+    }
+
+    /// Returns the term and the index of the last entry in the log of a running member.
+    pub(super) fn log_position(self) -> Option<(u64, u64)> {
+        self.etcd.map(Etcd::log_position).or(self.quorate.map(Process::log_position))
+    }
+
+    /// Returns the adapter's status, if this is a Quorate member that follows etcd.
+    pub(super) fn following(self) -> Option<&'a Status> {
+        self.quorate?.adapter_status()
+    }
+}
+
+impl Scene<'_> {
+    pub(super) fn member(&self, id: NodeId) -> Member<'_> {
+        let site = &self.sites[place(id)];
+        let etcd = if let Software::Etcd(etcd) = &site.software { Some(&**etcd) } else { None };
+        Member { program: site.program, etcd, quorate: self.env.machines[place(id)].process.as_ref() }
+    }
+
+    /// Returns the IDs of all members in the plan, including those that are not added yet or were removed.
+    pub(super) fn ids(&self) -> impl Iterator<Item = NodeId> + use<> {
+        (0..self.sites.len()).map(initial_member_id)
+    }
+
+    /// Returns the members that have a process and meet `condition`.
+    pub(super) fn running(&self, condition: impl Fn(NodeId, Member<'_>) -> bool) -> Vec<NodeId> {
+        self.ids().filter(|id| self.member(*id).process().is_some() && condition(*id, self.member(*id))).collect()
+    }
+
+    /// Starts member `id` now, unless it runs.
+    pub(super) fn start(&mut self, id: NodeId) {
+        let (now, member) = (self.now(), place(id));
+        let machine = &mut self.env.machines[member];
+        machine.id = Some(id);
+        self.env.events.push(now, queue::NEMESIS, Event::Start { member, epoch: machine.epoch });
     }
 
     /// Ends the process of member `id`, if one runs, and starts the next one after the time `down`.
     pub(super) fn kill(&mut self, id: NodeId, is_power_cut: bool, down: Nanos) {
-        if self.machine(id).process().is_none() {
-            return;
+        if self.env.machines[place(id)].is_running() {
+            self.env.kill(
+                self.now(),
+                place(id),
+                down,
+                if is_power_cut { CrashKind::Power } else { CrashKind::Process },
+            );
+            self.end_killed_guests();
         }
-        self.note(Kind::Member, id, down, || if is_power_cut { "loses power" } else { "exits" }.into());
-        self.oracles.watches.close(id);
-        let machine = self.machine_mut(id);
-        machine.software = match std::mem::replace(&mut machine.software, Software::None) {
-            Software::Etcd(etcd) => Software::StoppedEtcd(etcd.into_disk(!is_power_cut && machine.rng.chance(1, 2))),
-            Software::Quorate(quorate, disk) => {
-                drop(quorate);
-                disk.crash(is_power_cut.then_some(&mut machine.rng));
-                Software::StoppedQuorate(disk)
+    }
+
+    /// Drops the guests whose machines have crashed since the last call.
+    pub(super) fn end_killed_guests(&mut self) {
+        for (member, site) in self.sites.iter_mut().enumerate() {
+            if matches!(site.software, Software::Etcd(_) | Software::Forced(_)) && !self.env.machines[member].has_guest
+            {
+                (site.inbox, site.due) = Default::default();
+                if let Software::Etcd(etcd) = std::mem::replace(&mut site.software, Software::Quorate) {
+                    site.software = Software::StoppedEtcd(etcd.crash(self.env));
+                }
             }
-            _ => unreachable!("a process runs"),
+        }
+    }
+
+    /// Starts a guest, or prepares the disks for Quorate. Returns whether the host has to start a member.
+    pub(super) fn prepare_start(&mut self, member: usize, epoch: u64) -> Result<bool, Violation> {
+        let (now, id, machine) = (self.now(), initial_member_id(member), &mut self.env.machines[member]);
+        if machine.epoch != epoch || machine.is_running() {
+            return Ok(false);
+        }
+        if machine.id != Some(id) {
+            machine.following = None; // A drill of the final phase has added this member.
+            return Ok(true);
+        }
+        if self.checks.state.members.is_removed(id) {
+            self.env.retire(now, member, id);
+            return Ok(false);
+        }
+        let is_forced = self.set_options(member);
+        let (software, name) = match self.prepare_directory(id)? {
+            Some(disk) => (Software::Etcd(Box::new(Etcd::start(self.env, id, disk))), "etcd"),
+            None if is_forced => (Software::Forced(Box::new(Forced::start(self.env, id)?)), "a new cluster"),
+            None => {
+                self.checks.switch.quorates.insert(id);
+                self.sites[member].observed = Observed::default();
+                return Ok(true);
+            }
         };
-        machine.inbox.clear();
-        (machine.epoch, machine.due, machine.paused_until) = (machine.epoch + 1, [None; 3], 0);
-        let epoch = machine.epoch;
-        self.after(down, Event::Start { id, epoch });
+        let machine = &mut self.env.machines[member];
+        (machine.has_guest, machine.epoch, self.sites[member].software) = (true, epoch + 1, software);
+        self.oracles.leases.observe_start(now, member);
+        self.env.trace.event(now, Kind::Member, member, 0, &[], || format!("starts {name}"));
+        self.env.recorder.note(now, || TimelineEvent::Started { member, text: format!("starts {name}") });
+        self.schedule_guest(member);
+        Ok(false)
+    }
+
+    /// Sets the options with which Quorate starts on this machine. Returns whether they force a new cluster.
+    fn set_options(&mut self, member: usize) -> bool {
+        let (plan, machine) = (&self.plan, &mut self.env.machines[member]);
+        let adapter = adapter::Config {
+            forbids_unplanned_switch: plan.forbids_unplanned_switch,
+            learners_max: plan.learners_max,
+        };
+        let options = machine.following.get_or_insert_with(|| following::Options {
+            adapter,
+            is_forced: false,
+            history_bytes: plan.is_large.then_some(LARGE_BYTES),
+            archive: SimDisk::new(),
+            archive_bytes: if Extremes::draw(&self.env.setup).has_large_requests { LARGE_BYTES } else { ARCHIVE_BYTES },
+        });
+        (options.adapter, machine.joins) = (adapter, true);
+        options.is_forced
+    }
+
+    /// Returns the directory on which etcd starts, or `None` once the machine's disks are ready for Quorate.
+    fn prepare_directory(&mut self, id: NodeId) -> Result<Option<etcd::Disk>, Violation> {
+        let (is_switched, is_founder) = (self.checks.switch.at.is_some(), id.0 <= self.plan.founders);
+        let site = &mut self.sites[place(id)];
+        match (std::mem::replace(&mut site.software, Software::Quorate), site.program) {
+            (Software::None, _) if is_founder => return Ok(Some(etcd::Disk::of_founder(self.plan.founders))),
+            (Software::None, Program::Etcd) => return Ok(Some(etcd::Disk::default())),
+            (Software::StoppedEtcd(disk), Program::Etcd) => return Ok(Some(disk)),
+            (Software::None, Program::Quorate) if !is_switched => {
+                self.checks.counts.add(Count::Joins, 1);
+                directory::join_etcd(self.env, id, &self.checks.state.members);
+            }
+            (Software::StoppedEtcd(disk), Program::Quorate) => match directory::convert(self.env, id, &disk, self.plan)
+            {
+                Ok(()) => {
+                    self.checks.counts.add(Count::Takeovers, 1);
+                    site.originals_after = (disk.log.start.1, disk.log.start.0);
+                }
+                Err(error) if is_founder => {
+                    return Err(Oracle::Recovery.violation(format!("member {id} cannot convert etcd's data: {error}")));
+                }
+                // This etcd has not got as far as its own addition. After the switch, the member can recover without it.
+                Err(_) => return Ok(Some(disk).filter(|_| !is_switched)),
+            },
+            _ => {}
+        }
+        Ok(None)
     }
 }

@@ -1,11 +1,9 @@
 //! Checks the invariants of `docs/internals/migration.md`. This file passes each event to the checks that need it, and
 //! checks what the adapter reports. The operator checks invariants 8 and 9, which are about progress.
 
-mod leases;
 mod log;
 mod state;
 mod switch;
-mod watches;
 
 use std::collections::BTreeSet;
 
@@ -14,28 +12,27 @@ use quorate_core::format::codec;
 use quorate_core::operation::{Proposal, Provenance};
 use quorate_core::raft::{self, Role};
 use quorate_core::replica::Replica;
-use quorate_core::rows::Rows;
-use quorate_core::store::{Batch, View};
-use quorate_core::{BootId, LogIndex, NodeId, Revision, Term};
+use quorate_core::store::Applied;
+use quorate_core::{BootId, LogIndex, NodeId, Term};
 use quorate_etcd::adapter::{self, Status};
 use quorate_etcd::etcd_dir::{RawEntry, Rules, translate};
 use quorate_etcd::peer::{Kind, Message};
-use quorate_jepsen::witness::{self, Failure};
 use quorate_member::lifecycle::Gate;
 
 use super::counts::{Count, Counts};
 use super::etcd;
-use super::plan::{Plan, Program, TTL_MIN};
 use crate::oracles::{Oracle, Verdict, Violation};
+use crate::plan::migration::{Plan, Program, TTL_MIN};
 use crate::time::Nanos;
 
+/// The key whose value is wrong on a member whose state is made to differ. It sorts before the keys of clients.
+pub(super) const MARKER: &str = "!marker";
+
 /// Everything that the checks know about a run.
-pub(crate) struct Oracles {
+pub(crate) struct Checks {
     pub(crate) log: log::Log,
     pub(crate) switch: switch::Switch,
     pub(crate) state: state::State,
-    pub(crate) leases: leases::Leases,
-    pub(crate) watches: watches::Watches,
     pub(crate) counts: Counts,
     /// The time at which a member last applied a new entry, and the term of that entry.
     pub(crate) last_commit: (Nanos, Term),
@@ -44,14 +41,12 @@ pub(crate) struct Oracles {
     forwarded: BTreeSet<(BootId, u64)>,
 }
 
-impl Oracles {
+impl Checks {
     pub(crate) fn new(plan: &Plan) -> Self {
         let mut oracles = Self {
             log: log::Log::default(),
             switch: switch::Switch::default(),
             state: state::State::default(),
-            leases: leases::Leases::default(),
-            watches: watches::Watches::default(),
             counts: Counts::default(),
             last_commit: (0, Term(0)),
             rules: Rules { version: plan.version, learners_max: plan.learners_max, ttl_min: TTL_MIN },
@@ -83,8 +78,11 @@ impl Oracles {
             Kind::TransferLeader => self.counts.add(Count::Redirects, 1),
             Kind::Propose => {
                 let entry = translate(&RawEntry { term: 1, index: 1, ..message.entries[0].clone() }, &self.rules);
-                if let Some(Provenance::ViaEtcd { boot_id, sequence }) = entry.ok().as_ref().and_then(provenance) {
-                    self.forwarded.insert((boot_id, sequence));
+                if let Some(Provenance::ViaEtcd { boot_id, sequence }) = entry.ok().as_ref().and_then(provenance)
+                    && !self.forwarded.insert((boot_id, sequence))
+                {
+                    let text = format!("member {id} forwards proposal {sequence} again, which etcd could apply twice");
+                    return Err(Oracle::History.violation(text));
                 }
             }
             _ => {}
@@ -92,21 +90,25 @@ impl Oracles {
         Ok(())
     }
 
-    /// Checks an entry that an etcd has applied, and the state after it.
-    pub(crate) fn etcd_applied(&mut self, now: Nanos, id: NodeId, batch: &Batch, state: (&View, &dyn Rows)) -> Verdict {
-        let (index, term) = (batch.applied.index, batch.applied.term);
+    /// Checks an entry that an etcd has applied. Returns its translation, or an empty entry if it has none.
+    pub(crate) fn etcd_applied(
+        &mut self,
+        now: Nanos,
+        id: NodeId,
+        raw: &RawEntry,
+        applied: &Applied,
+    ) -> Result<Entry, Violation> {
+        let (index, term) = (applied.index, applied.term);
         self.commit(now, id, index, term)?;
-        if let Some(members) = &batch.applied.members {
+        if let Some(members) = &applied.members {
             self.switch.members_changed(index, members);
         }
-        self.watches.advance(id, batch.applied.revision);
-        self.leases.check_changes(now, &batch.applied.leases)?;
-        self.state.check_changes(now, id, &batch.events)?;
-        self.state.check(id, index, state)
+        Ok(translate(raw, &self.rules).unwrap_or(Entry { term, index, payload: Payload::Empty }))
     }
 
-    /// Checks an entry that a Quorate member passes to its applier.
-    pub(crate) fn quorate_commits(&mut self, now: Nanos, id: NodeId, entry: &Entry) -> Verdict {
+    /// Checks an entry that a Quorate member passes to its applier. Replaces a converted entry by its translation,
+    /// so that the other oracles see the same log on all members.
+    pub(crate) fn quorate_commits(&mut self, now: Nanos, id: NodeId, entry: &mut Entry) -> Verdict {
         let (is_new, provenance) = (self.commit(now, id, entry.index, entry.term)?, provenance(entry));
         if self.log.is_of_quorate(entry.term) {
             let is_reoffered = match provenance {
@@ -119,10 +121,11 @@ impl Oracles {
         // The state comparison covers the entries from a converted data directory.
         let is_converted = provenance == Some(Provenance::Converted(entry.index));
         let raw = self.log.in_log_of(entry.term.0, entry.index.0);
-        if !is_converted && raw.and_then(|raw| translate(raw, &self.rules).ok()).as_ref() != Some(entry) {
-            let text = format!("entry {} of member {id} is not the translation of etcd's", entry.index);
-            return Err(Oracle::Translation.violation(text));
-        }
+        let translation = raw.and_then(|raw| translate(raw, &self.rules).ok());
+        *entry = translation.filter(|it| is_converted || it == entry).ok_or_else(|| {
+            Oracle::Translation
+                .violation(format!("entry {} of member {id} is not the translation of etcd's", entry.index))
+        })?;
         Ok(())
     }
 
@@ -188,18 +191,6 @@ impl Oracles {
                 Err(Oracle::Translation.violation(format!("member {id} serves clients with {status:?}")))
             }
             _ => Ok(()),
-        }
-    }
-
-    /// Checks the history and the watches at the end of a run. The watches on `members` must have reached `through`.
-    pub(crate) fn check_history(&mut self, members: &[NodeId], through: Revision) -> Verdict {
-        match witness::check(&self.state.history) {
-            Ok(witness) => self.watches.check(&witness.kv, self.state.compacted(), (members, through)),
-            Err(Failure::Undecided(_)) => {
-                self.counts.add(Count::Undecided, 1);
-                Ok(())
-            }
-            Err(failure) => Err(Oracle::History.violation(failure.to_string())),
         }
     }
 }

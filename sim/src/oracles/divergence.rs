@@ -43,6 +43,9 @@ impl Divergence {
         member: usize,
         applied: &Applied,
     ) -> bool {
+        if env.machines[member].damage.differs_from_etcd {
+            return true;
+        }
         if env.machines[member].damage.diverged_since.is_none_or(|since| applied.index < since) {
             return false;
         }

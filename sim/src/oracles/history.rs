@@ -64,6 +64,9 @@ impl ClientHistory {
                 env.totals.corrupt_refusals += 1;
                 self.recorded.fail(id, now);
             }
+            Some(Err(CallError::Status(status))) if status == Error::FeatureLevelTooLow.into() => {
+                self.recorded.fail(id, now)
+            }
             Some(Err(CallError::Status(status))) => match wire::error(&status) {
                 Some(error) => {
                     validation::check(op, Some(&error))?;
@@ -137,7 +140,6 @@ impl ClientHistory {
         revision: Revision,
         mut changes: Vec<RevisionEvents>,
     ) -> Verdict {
-        let Some(process) = &env.machines[member].process else { return Ok(()) };
         if revision <= self.recorded_revision {
             return Ok(());
         }
@@ -150,9 +152,11 @@ impl ClientHistory {
                 changes.len()
             ));
         }
-        let applier::Published { view, rows, .. } = process.published();
-        let from = self.recorded_revision.max(view.compacted()).next();
-        if from <= revision {
+        if let Some(process) = &env.machines[member].process
+            && let applier::Published { view, rows, .. } = process.published()
+            && let from = self.recorded_revision.max(view.compacted()).next()
+            && from <= revision
+        {
             let (read, through) = match view.history(rows, from, revision, u64::MAX, false) {
                 Ok(read) => read,
                 Err(error) => return fail(format!("cannot read {from}: {error}")),

@@ -17,7 +17,7 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::command::{Command, Origin};
 use quorate_core::entry::{Configuration, Entry, Identity, Payload};
 use quorate_core::format::codec;
-use quorate_core::operation::{Operation, Proposal, Provenance};
+use quorate_core::operation::{Operation, Proposal};
 use quorate_core::raft::{Raft, Role, Status};
 use quorate_core::request::{Member, MemberChange};
 use quorate_core::store::Members;
@@ -154,14 +154,13 @@ impl Membership {
     }
 
     fn apply(&mut self, index: LogIndex, proposal: Proposal) -> Verdict {
-        let Proposal { provenance: Provenance::Quorate(origin), operation: Operation::V3(command), .. } = proposal
-        else {
+        let Proposal { provenance, operation: Operation::V3(command), .. } = proposal else {
             return Ok(());
         };
         if matches!(command, Command::Auth(_)) {
             self.has_auth = true;
         }
-        if !matches!(command, Command::Members(_) | Command::Publish(_)) || !self.origins.insert(origin) {
+        if !matches!(command, Command::Members(_) | Command::Publish(_)) || !self.origins.insert(provenance.into()) {
             return Ok(());
         }
         let mut records = self.latest().clone();
@@ -276,6 +275,9 @@ impl Membership {
         let (id, incarnation, status) = (raft.identity().member, raft.identity().incarnation, raft.status());
         self.logs.insert((id, incarnation), log);
         self.incarnations.insert(id, incarnation);
+        if raft.has_etcds_config() {
+            return Ok(()); // This configuration comes from the member records, and is not in the log.
+        }
         let (index, config) = (raft.config_index(), &status.config);
         let logged = raft.entry(index).map(|entry| &entry.payload);
         if index > raft.log_start() && !matches!(logged, Some(Payload::Config(logged)) if logged == config) {

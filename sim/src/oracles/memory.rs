@@ -36,6 +36,8 @@ pub fn check_commands(member: usize, process: &Process) -> Verdict {
     }
     match process.replica().memory_for_clients().0 {
         0 => Ok(()),
+        // The adapter holds the publication of the member's name until etcd has caught up.
+        _ if process.replica().follows_etcd() => Ok(()),
         bytes => leak(member, &format!("{bytes} bytes of commands that no request waits for")),
     }
 }

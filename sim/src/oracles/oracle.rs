@@ -62,7 +62,6 @@ oracles! {
     State = "state" in [
         "host/peers.rs",
         "migration/oracles/state.rs",
-        "migration/quorate.rs",
         "oracles/consensus.rs",
         "oracles/divergence.rs",
     ],
@@ -88,7 +87,6 @@ oracles! {
     History = "history" in [
         "failover/oracle.rs",
         "migration/oracles.rs",
-        "migration/oracles/state.rs",
         "oracles/history.rs",
         "oracles/incremental_check.rs",
     ],
@@ -105,7 +103,6 @@ oracles! {
     Lease = "lease" in [
         "failover/oracle.rs",
         "final_phase/drills/overload.rs",
-        "migration/oracles/leases.rs",
         "oracles/lease.rs",
         "oracles/lease/in_time.rs",
         "oracles/lease/time_to_live.rs",
@@ -119,7 +116,6 @@ oracles! {
         "actors/lock_clients.rs",
         "actors/watch_clients.rs",
         "failover/oracle.rs",
-        "migration/oracles/watches.rs",
         "oracles/watch.rs",
     ],
     /// Watchers that request it get progress notifications while nothing changes.
@@ -139,7 +135,7 @@ oracles! {
     Proxy = "proxy" in ["oracles/proxy.rs"],
     /// A diverged member is detected in time, stops serving and is excluded by an alarm, one at a time; a member that
     /// lost its state does not serve, and leads only if no other can.
-    Exclusion = "exclusion" in ["host/peers.rs", "migration/world.rs", "oracles/divergence.rs", "oracles/lost_state.rs"],
+    Exclusion = "exclusion" in ["host/peers.rs", "oracles/divergence.rs", "oracles/lost_state.rs"],
     /// A member restarts, distinguishes a damaged log from an intact one, keeps its log as long as its votes count,
     /// and stays out of the cluster if its log belongs to a former cluster.
     Recovery = "recovery" in [
@@ -147,6 +143,7 @@ oracles! {
         "host/actions.rs",
         "host/start.rs",
         "host/turns.rs",
+        "migration/forced.rs",
         "migration/machine.rs",
         "nemesis/former_member.rs",
         "oracles/lost_state.rs",
@@ -164,7 +161,7 @@ oracles! {
     /// A rolling restart of a healthy cluster fails no call, and no member reports a missing leader.
     Rolling = "rolling" in ["final_phase/rolling_restart.rs"],
     /// A member can store its applied state, and keeps the one that its durable log continues.
-    Backend = "backend" in ["host/turns.rs", "migration/quorate/applying.rs", "oracles/storage.rs"],
+    Backend = "backend" in ["host/turns.rs", "migration/forced.rs", "oracles/storage.rs"],
     /// A member can decode every frame that another member sends.
     Codec = "codec" in ["host/actions.rs"],
     /// A healed majority makes progress in bounded time, whatever is wrong with the other members. After all are
@@ -213,10 +210,10 @@ oracles! {
     /// In a migration, nothing makes an etcd panic or raises an alarm in it.
     Harm = "harm" in [
         "migration/etcd.rs",
+        "migration/forced.rs",
         "migration/operator/trials.rs",
         "migration/oracles/log.rs",
         "migration/quorate.rs",
-        "migration/quorate/forced.rs",
     ],
     /// Before the switch of a migration, the operator can return to a cluster of etcd alone.
     WayBack = "way-back" in ["migration/operator.rs"],

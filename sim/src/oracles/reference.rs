@@ -30,6 +30,7 @@ use super::{Oracle, Verdict, Violation};
 use crate::devices::clock::DRIFT_PPM_MAX;
 use crate::time::Nanos;
 
+mod etcd;
 mod lifetimes;
 mod rows;
 
@@ -302,8 +303,11 @@ impl Reference {
                 let Proposal { provenance, operation, author, .. } = codec::decode(bytes.0.clone())
                     .map_err(|error| Oracle::Reference.violation(format!("entry {}: {error}", entry.index)))?;
                 let origin = Origin::from(provenance);
-                if self.deduplication.admit(origin, entry.index) {
+                if provenance.is_in_etcd() || self.deduplication.admit(origin, entry.index) {
                     let result = match operation {
+                        Operation::V3(command) if provenance.is_in_etcd() => {
+                            self.execute_as_etcd(now, &author, command, entry.index)?
+                        }
                         Operation::V3(command) => {
                             let before = self.model.compacted();
                             let result = self.execute(&author, &command, entry.index);

@@ -20,6 +20,7 @@ mod choices;
 mod describe;
 mod draw;
 mod faults;
+mod migration;
 mod pace;
 pub mod policies;
 pub mod proxy;
@@ -412,7 +413,7 @@ impl Setup {
     /// Whether some entries take seconds to apply while faults are active (`env/member/work.rs`). A quarter of the seeds
     /// have such entries.
     pub(crate) fn has_huge_entries(&self) -> bool {
-        stream(self.seed, Stream::Extremes, 10).chance(1, 4)
+        !self.is_migration() && stream(self.seed, Stream::Extremes, 10).chance(1, 4)
     }
 
     /// The stream for a purpose and the number of a member, link or client.
@@ -471,6 +472,9 @@ impl Setup {
                 | Fault::IsolateLeaders { .. } => 0,
             };
             let wrong = match scheduled.fault {
+                fault if self.is_migration() && !self.fits_migration(fault) => {
+                    Some("a migration supports neither damaged members nor other feature levels")
+                }
                 Fault::SlowDisk { factor: 0, .. } | Fault::SlowApply { factor: 0, .. } => {
                     Some("the factor must not be 0")
                 }
@@ -576,7 +580,8 @@ impl Setup {
     #[must_use]
     pub fn file(&self) -> String {
         let mut lines = vec![self.describe()];
-        lines.extend(self.differences(&Self::draw(self.seed)).iter().map(ToString::to_string));
+        let drawn = if self.is_migration() { Self::draw_migration(self.seed) } else { Self::draw(self.seed) };
+        lines.extend(self.differences(&drawn).iter().map(ToString::to_string));
         lines.extend(self.timed_lines());
         lines.join("\n") + "\n"
     }
@@ -602,7 +607,7 @@ impl Setup {
             Setting::Script => self.script = Some(Arc::from([])),
             Setting::Clients(clients @ 0..=100) => self.clients = clients,
             Setting::Watchers(watchers @ 0..=100) => self.watchers = watchers,
-            Setting::Admins(admins @ 0..=8) if self.churn.is_some() || admins == 0 => {
+            Setting::Admins(admins @ 0..=8) if (self.churn.is_some() && !self.is_migration()) || admins == 0 => {
                 self.churn.iter_mut().for_each(|churn| churn.admins = admins);
             }
             Setting::Contenders(contenders @ 0..=8) if self.contest.is_some() || contenders == 0 => {

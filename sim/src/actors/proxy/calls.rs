@@ -138,6 +138,9 @@ pub(crate) fn break_call(env: &mut Env, now: Nanos, call: &PendingCall) {
 
 /// Returns the revision below which every running member refuses to read.
 fn compacted_on_all_members(env: &Env) -> i64 {
+    if env.machines.iter().any(|machine| machine.has_guest) {
+        return 0; // A model etcd may be behind all Quorate members.
+    }
     let processes = env.machines.iter().filter_map(|machine| machine.process.as_ref());
     processes.map(|process| process.published().view.compacted().0).min().unwrap_or(0)
 }

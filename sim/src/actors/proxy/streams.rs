@@ -232,7 +232,7 @@ impl Proxy {
     fn open_upstream(&mut self, env: &mut Env, oracles: &Oracles, now: Nanos, upstream: UpstreamId, connect: Connect) {
         // As in the server, only members that accept connections get a turn, if there are any.
         let listed = oracles.members_to_ask(env);
-        let running: Vec<usize> = listed.iter().copied().filter(|&it| env.machines[it].process.is_some()).collect();
+        let running: Vec<usize> = listed.iter().copied().filter(|&it| env.machines[it].is_running()).collect();
         let members = if running.is_empty() { listed } else { running };
         let member = members[usize::try_from(connect.turn % members.len() as u64).expect("few members")];
         self.streams_opened += 1;
@@ -263,7 +263,8 @@ impl Proxy {
 /// Whether the member on this machine accepts a watch stream that arrives now.
 pub(crate) fn accepts_streams(env: &Env, member: usize) -> bool {
     let machine = &env.machines[member];
-    let is_running = !machine.paused && machine.process.as_ref().is_some_and(|process| !process.is_learner());
+    let is_running =
+        !machine.paused && (machine.has_guest || machine.process.as_ref().is_some_and(|process| !process.is_learner()));
     is_running && !env.is_diverged(member) && !env.is_state_lost(member)
 }
 

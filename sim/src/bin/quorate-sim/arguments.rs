@@ -145,7 +145,7 @@ pub(crate) enum Command {
     /// summary counts how often the runs reached each important situation. These seeds are unrelated to those of the
     /// other commands.
     #[command(alias = "move")]
-    Migration(SeedArguments),
+    Migration(MigrationArguments),
     /// Require progress while faults stay
     ///
     /// Each seed keeps a majority healthy and gives the other members lasting faults, or slows down all members, or
@@ -176,6 +176,28 @@ pub(crate) struct SeedArguments {
     /// Enable this mutant (a deliberately planted bug), for example M05. Needs a build with `--features mutants`
     #[arg(long, value_name = "NAME")]
     pub(crate) mutant: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct MigrationArguments {
+    #[command(flatten)]
+    pub(crate) run: SeedArguments,
+    /// With `--seed`, print the schedule (the operator's steps, settings and faults) and exit without running it
+    #[arg(long, conflicts_with_all = ["seeds", "check", "log", "shrink", "report"])]
+    pub(crate) print_schedule: bool,
+    /// With `--seed`, run the schedule in this file instead of the generated one
+    #[arg(long, value_name = "FILE", conflicts_with = "seeds")]
+    pub(crate) schedule: Option<PathBuf>,
+    /// If the run of `--seed` fails, remove faults and requests while it still fails, and write its schedule to this file
+    #[arg(long, value_name = "FILE", conflicts_with = "seeds")]
+    pub(crate) shrink: Option<PathBuf>,
+    /// Stop the `--shrink` search after this many CPU seconds
+    #[arg(long, value_name = "SECONDS", default_value_t = 120.0, value_parser = positive_seconds)]
+    #[arg(requires = "shrink", conflicts_with = "seeds")]
+    pub(crate) shrink_cpu: f64,
+    /// With `--seed`, write the run to this file as an HTML page. With `--shrink`, the page shows the shrunk run
+    #[arg(long, value_name = "FILE", conflicts_with = "seeds")]
+    pub(crate) report: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]

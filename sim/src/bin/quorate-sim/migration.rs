@@ -1,30 +1,50 @@
 //! The `migration` subcommand: simulates migrations from a running etcd cluster.
 
 use std::io::{self, Write};
+use std::path::Path;
 use std::sync::Mutex;
 
-use quorate_sim::migration::{self, Count, Counts, Report};
+use anyhow::Context as _;
+use quorate_sim::migration::{self, Count, Counts};
+use quorate_sim::report::Report;
+use quorate_sim::swarm::{Choices, Setup};
 use quorate_sim::time::MILLI;
 
-use crate::arguments::SeedArguments;
+use crate::arguments::{MigrationArguments, SeedArguments};
 use crate::progress::Progress;
 use crate::seeds::Seeds;
-use crate::{limits, mutants, verdict};
+use crate::{limits, mutants, single, verdict};
 
 /// Runs the seed or the seeds, and returns whether all checks passed.
-pub(crate) fn run(arguments: &SeedArguments, out: &mut impl Write) -> anyhow::Result<bool> {
-    if let Some(name) = &arguments.mutant {
+pub(crate) fn run(arguments: &MigrationArguments, out: &mut impl Write) -> anyhow::Result<bool> {
+    let run = &arguments.run;
+    if let Some(name) = &run.mutant {
         mutants::plant(name)?;
     }
-    let (counts, failures) = match (arguments.seed, arguments.seeds) {
-        (Some(seed), _) => run_single(arguments, seed, out)?,
-        (None, Some(seeds)) => run_range(arguments, seeds, out)?,
+    match (run.seed, run.seeds) {
+        (Some(seed), _) => run_single(arguments, seed, out),
+        (None, Some(seeds)) => print_outcome(run, None, run_range(run, seeds, out)?, out),
         (None, None) => unreachable!("clap requires --seed or --seeds"),
-    };
-    write!(out, "{counts}")?;
+    }
+}
+
+/// Returns the command that runs `seed` again.
+fn command(arguments: &SeedArguments, seed: u64, schedule: Option<&Path>) -> String {
     let mutant = arguments.mutant.as_ref().map(|name| format!(" --mutant {name}")).unwrap_or_default();
+    let schedule = schedule.map(|path| format!(" --schedule {}", path.display())).unwrap_or_default();
+    format!("quorate-sim migration --seed {seed}{mutant}{schedule}")
+}
+
+/// Prints the summary and the verdict, and returns whether all checks passed.
+fn print_outcome(
+    arguments: &SeedArguments,
+    schedule: Option<&Path>,
+    (counts, failures): Outcome,
+    out: &mut impl Write,
+) -> anyhow::Result<bool> {
+    write!(out, "{counts}")?;
     for (seed, text) in &failures {
-        writeln!(out, "seed {seed} FAILED: {text}\nagain: quorate-sim migration --seed {seed}{mutant}")?;
+        writeln!(out, "seed {seed} FAILED: {text}\nagain: {}", command(arguments, *seed, schedule))?;
     }
     let (undecided, count) = (counts.get(Count::Undecided), arguments.seeds.map_or(1, Seeds::count));
     if undecided > limits::undecided_max(count) {
@@ -46,21 +66,46 @@ pub(crate) fn run(arguments: &SeedArguments, out: &mut impl Write) -> anyhow::Re
 /// The sum of the counts, and the seeds that failed with their reasons.
 type Outcome = (Counts, Vec<(u64, String)>);
 
-fn run_single(arguments: &SeedArguments, seed: u64, out: &mut impl Write) -> io::Result<Outcome> {
-    let report = migration::run(seed, arguments.log);
+fn run_single(arguments: &MigrationArguments, seed: u64, out: &mut impl Write) -> anyhow::Result<bool> {
+    let MigrationArguments { run, print_schedule, schedule, shrink, shrink_cpu, report: page } = arguments;
+    let mut setup = match schedule {
+        Some(path) => single::read_schedule(seed, Choices::migration(), path)?,
+        None => Setup::draw_migration(seed),
+    };
+    if *print_schedule {
+        write!(out, "{}", setup.to_text())?;
+        return Ok(true);
+    }
+    for path in shrink.iter().chain(page) {
+        single::check_writable(path).with_context(|| format!("writing {}", path.display()))?;
+    }
+    let (report, counts) = migration::run_setup(setup.clone(), run.log);
     report.log.iter().flatten().try_for_each(|line| writeln!(out, "{line}"))?;
     writeln!(out, "seed {seed}: trace hash {:016x}", report.hash)?;
-    Ok((report.counts, failure(arguments, seed, &report).map(|text| (seed, text)).into_iter().collect()))
+    let failures = failure(run, &setup, &report).map(|text| (seed, text)).into_iter().collect();
+    let passed = print_outcome(run, schedule.as_deref(), (counts, failures), out)?;
+    if let Some(path) = shrink
+        && let Some(shrunk) = single::shrink_and_print(&setup, &report, path, *shrink_cpu, out)?
+    {
+        writeln!(out, "again: {}", command(run, seed, Some(path)))?;
+        setup = shrunk.setup;
+    }
+    if let Some(path) = page {
+        single::write_page(&setup, &[], path)?;
+        writeln!(out, "report: {}", path.display())?;
+    }
+    Ok(passed)
 }
 
 fn run_range(arguments: &SeedArguments, seeds: Seeds, out: &mut impl Write) -> io::Result<Outcome> {
     let (progress, outcome) = (Progress::new(seeds.count()), Mutex::new(Outcome::default()));
     seeds.run_in_parallel(arguments.jobs, |seed| {
-        let report = migration::run(seed, false);
-        let failure = failure(arguments, seed, &report).inspect(|text| progress.failed(seed, text));
+        let setup = Setup::draw_migration(seed);
+        let (report, own_counts) = migration::run_setup(setup.clone(), false);
+        let failure = failure(arguments, &setup, &report).inspect(|text| progress.failed(seed, text));
         progress.done();
         let (counts, failures) = &mut *outcome.lock().expect("no thread panics while it holds the lock");
-        counts.merge(&report.counts);
+        counts.merge(&own_counts);
         failures.extend(failure.map(|text| (seed, text)));
         failures.is_empty() || arguments.keep_going
     });
@@ -72,11 +117,10 @@ fn run_range(arguments: &SeedArguments, seeds: Seeds, out: &mut impl Write) -> i
 }
 
 /// Returns why the run has failed, if it has. With `--check`, runs the seed again to compare the traces.
-fn failure(arguments: &SeedArguments, seed: u64, report: &Report) -> Option<String> {
+fn failure(arguments: &SeedArguments, setup: &Setup, report: &Report) -> Option<String> {
     match &report.violation {
         Some((violation, at)) => Some(format!("at {} ms, {violation}", at / MILLI)),
-        None => {
-            (arguments.check && migration::run(seed, false).hash != report.hash).then(|| "two runs of it differ".into())
-        }
+        None => (arguments.check && migration::run_setup(setup.clone(), false).0.hash != report.hash)
+            .then(|| "two runs of it differ".into()),
     }
 }

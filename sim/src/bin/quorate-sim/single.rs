@@ -81,7 +81,7 @@ pub(crate) fn write_page(setup: &Setup, points: &[Point], path: &Path) -> anyhow
 }
 
 /// Returns the setup that the schedule file at `path` describes.
-fn read_schedule(seed: u64, choices: Choices, path: &Path) -> anyhow::Result<Setup> {
+pub(crate) fn read_schedule(seed: u64, choices: Choices, path: &Path) -> anyhow::Result<Setup> {
     let text = File::open(path).and_then(|file| text_file::read(file, schedule::FILE_BYTES_MAX));
     let text = text.with_context(|| format!("reading {}", path.display()))?;
     let setup = Setup::from_text(seed, choices, &text).map_err(anyhow::Error::msg);
@@ -141,7 +141,7 @@ fn run_and_print(
 
 /// Searches for the smallest schedule that violates the same guarantee, writes it to `path`, and prints its timeline.
 /// Returns `None` if the run did not fail.
-fn shrink_and_print(
+pub(crate) fn shrink_and_print(
     setup: &Setup,
     report: &Report,
     path: &Path,

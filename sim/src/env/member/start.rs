@@ -20,7 +20,7 @@ use quorate_member::wal;
 use quorate_member::wire::{Limits, Responder};
 
 use super::calls::CompactionWaiters;
-use super::{Process, lifecycle, v2};
+use super::{Process, following, lifecycle, v2};
 use crate::devices::backend::SimBackends;
 use crate::devices::disk::SimDisk;
 use crate::oracles::rules::BrokenRule;
@@ -108,6 +108,17 @@ impl Process {
         backends: &SimBackends,
         rng: &mut Rng,
     ) -> Result<Self, BootError> {
+        Self::start_with(start, forces_new_cluster, (disk, backends), rng, None)
+    }
+
+    /// Does the work of [`Process::start_forcing`], with the options of a migration if there are any.
+    pub(crate) fn start_with(
+        start: &Start<'_>,
+        forces_new_cluster: bool,
+        (disk, backends): (&SimDisk, &SimBackends),
+        rng: &mut Rng,
+        following: Option<&following::Options>,
+    ) -> Result<Self, BootError> {
         let Start { member, joins, knobs, policies, now, .. } = *start;
         let voters = start.voters.clone();
         let active_configs = start.active_configs.clone();
@@ -140,6 +151,7 @@ impl Process {
         let boot_id = options.replica.boot_id();
         let mut storage = SimStorage { disk, backends };
         let Started { wal, applier, mut replica, result } = boot::start(&mut storage, options, &mut |_| {})?;
+        let following = following.map(|it| it.start(&mut replica, &applier.published().view, now));
         let responder = Responder { cluster: CLUSTER, member };
         let settings = Settings {
             responder,
@@ -162,6 +174,7 @@ impl Process {
             broken_rule: BrokenRule::attach(&mut replica, &applier.leases()),
             driver: Driver::new(replica),
             boot_id,
+            following,
             events: Vec::new(),
             effects: driver::io::Effects::default(),
             log: LogWriter::new(wal),

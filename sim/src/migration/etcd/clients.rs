@@ -4,30 +4,33 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::auth::ROOT;
-use quorate_core::command::Outcome;
+use quorate_core::auth::Author;
+use quorate_core::command::Command;
 use quorate_core::error::Error;
-use quorate_core::request::RangeRequest;
+use quorate_core::operation::Operation;
+use quorate_core::replica::io::{Request, Response};
+use quorate_core::request::RequestOp;
 use quorate_core::rng::Rng;
 use quorate_core::store::{Applied, LeaseChange};
-use quorate_core::{Instant, LeaseId, NodeId, Term, Ttl};
+use quorate_core::{Incarnation, Instant, LeaseId, NodeId, RequestId, Term, Ttl};
 use quorate_etcd::etcd_dir::RawEntry;
 use quorate_etcd::peer::{Answer, Kind, Message, Program, Question, Version};
-use quorate_jepsen::history::{Op, Response};
 
 use super::{Etcd, request};
-use crate::migration::call::{Call, Reply, Request, author};
-use crate::migration::plan::{ELECTION_TIMEOUT, HASH_TIME};
-use crate::migration::process::{Context, Packet, Process as _};
+use crate::env::migration::Packet;
+use crate::migration::guest::Context;
+use crate::migration::operator::root;
+use crate::oracles::lease::Requester;
+use crate::plan::migration::{ELECTION_TIMEOUT, HASH_TIME, place};
 
 /// The calls that an etcd has not answered yet. They have no timeout.
 pub(super) struct Waiting {
     /// The last request ID. As in etcd, it starts with 16 bits of the member's ID.
     last_id: u64,
-    /// The call for each proposal's ID.
-    writes: BTreeMap<u64, u64>,
-    /// The reads by their call, each with its read index once that is known.
-    reads: BTreeMap<u64, (RangeRequest, Option<u64>)>,
+    /// The frontend's request for each ID.
+    pub(super) requests: BTreeMap<u64, RequestId>,
+    /// The reads by their ID, each with the lease that it asks about, and with its read index once that is known.
+    reads: BTreeMap<u64, (Option<LeaseId>, Option<u64>)>,
     answers: Vec<Delayed>,
 }
 
@@ -43,7 +46,7 @@ impl Waiting {
     pub(super) fn new(member: NodeId, rng: &mut Rng) -> Self {
         Self {
             last_id: member.0 << 48 | rng.next_u64() >> 17,
-            writes: BTreeMap::new(),
+            requests: BTreeMap::new(),
             reads: BTreeMap::new(),
             answers: Vec::new(),
         }
@@ -54,23 +57,9 @@ impl Waiting {
         self.last_id
     }
 
-    /// Answers the call that waits for the request with this ID, whichever member has proposed it.
-    pub(super) fn applied(&mut self, id: u64, result: Result<Outcome, Error>, cx: &mut Context<'_>) {
-        if let Some(call) = self.writes.remove(&id) {
-            cx.reply(call, result.map(Reply::of));
-        }
-    }
-
     pub(super) fn read_confirmed(&mut self, reply: &Message) {
         let call = u64::from_be_bytes(reply.entries[0].data[..].try_into().expect("a read's name has 8 bytes"));
         self.reads.entry(call).and_modify(|(_, index)| *index = Some(reply.index));
-    }
-}
-
-/// Answers the client whose keep-alive was passed to the leader.
-pub(super) fn renewal_answered(question: Question, answer: Option<Answer>, cx: &mut Context<'_>) {
-    if let (Question::KeepAlive { request, .. }, Some(Answer::KeepAlive(ttl))) = (question, answer) {
-        cx.reply(request, Ok(Reply::KeptAlive(ttl)));
     }
 }
 
@@ -79,32 +68,79 @@ fn seconds(ttl: Ttl) -> Duration {
 }
 
 impl Etcd {
-    pub(super) fn serve(&mut self, Call { id, user, request }: Call, cx: &mut Context<'_>) {
-        if !self.is_serving() || !self.raft.voters.contains(&self.raft.id) || self.stopping.is_some() {
-            return cx.reply(id, Err(Error::NotSupportedForLearner));
+    /// Handles a request of the frontend that needs consensus.
+    pub(super) fn handle_request(&mut self, asked: RequestId, request: Request, cx: &mut Context<'_>) {
+        let id = self.waiting.next_id();
+        self.waiting.requests.insert(id, asked);
+        let (author, command) = match request {
+            Request::ReadIndex => return self.read(id, None),
+            Request::TimeToLive(lease) => return self.read(id, Some(lease)),
+            Request::KeepAlive(lease) => return self.ask_leader(Question::KeepAlive { lease, request: id }, cx),
+            Request::Command(Operation::V3(command)) => (Author::Nobody, command),
+            Request::CommandBy(author, Operation::V3(command)) => (author, command),
+            _ => return self.respond(id, Err(Error::FeatureLevelTooLow), cx),
+        };
+        // etcd's own members disagree about a txn that fails only because of a range that some of them skip.
+        let may_fail =
+            |op: &RequestOp| matches!(op, RequestOp::Range(it) if it.revision.is_some() || author != Author::Nobody);
+        let is_supported = match &command {
+            Command::Txn(txn) => {
+                !cx.plan.drops_unawaited_ranges() || !txn.success.iter().chain(&txn.failure).any(may_fail)
+            }
+            Command::RaiseAlarm(_) | Command::ClearAlarm(_) => false,
+            _ => true,
+        };
+        match is_supported {
+            true => self.submit(Kind::Propose, request::encode(id, command, &author)),
+            false => self.respond(id, Err(Error::FeatureLevelTooLow), cx),
         }
-        match request {
-            Request::Op(Op::Range(range)) => {
-                self.waiting.reads.insert(id, (range, None));
-                let data = Bytes::copy_from_slice(&id.to_be_bytes());
-                self.submit(Kind::ReadIndex, RawEntry { data, ..RawEntry::default() });
-            }
-            Request::KeepAlive(lease) => {
-                let question = Question::KeepAlive { lease, request: id };
-                match self.leader() {
-                    Some(leader) if leader == self.id() => renewal_answered(question, self.answer(question, cx), cx),
-                    Some(leader) => cx.ask(leader, question),
-                    None => {}
-                }
-            }
-            Request::OwnAlarm => {}
-            request => {
-                let proposal = self.waiting.next_id();
-                self.waiting.writes.insert(proposal, id);
-                let author = author(&self.state.store.view(), user);
-                self.submit(Kind::Propose, request::encode(proposal, &request, &author));
-            }
+    }
+
+    fn respond(&mut self, id: u64, answer: Result<Response, Error>, cx: &Context<'_>) {
+        if let Some(request) = self.waiting.requests.remove(&id) {
+            self.frontend.respond(cx.local, request, answer, &mut self.actions);
         }
+    }
+
+    fn read(&mut self, id: u64, lease: Option<LeaseId>) {
+        self.waiting.reads.insert(id, (lease, None));
+        self.submit(
+            Kind::ReadIndex,
+            RawEntry { data: Bytes::copy_from_slice(&id.to_be_bytes()), ..RawEntry::default() },
+        );
+    }
+
+    fn ask_leader(&mut self, question: Question, cx: &mut Context<'_>) {
+        match self.leader() {
+            Some(leader) if leader == self.id() => {
+                let answer = self.answer(question, cx);
+                self.leader_answered(question, answer, cx);
+            }
+            Some(leader) => cx.ask(leader, question),
+            None => self.leader_answered(question, None, cx),
+        }
+    }
+
+    /// Answers the client whose request about a lease was passed to the leader.
+    pub(super) fn leader_answered(&mut self, question: Question, answer: Option<Answer>, cx: &Context<'_>) {
+        let (Question::KeepAlive { request, .. } | Question::TimeToLive { request, .. }) = question else { return };
+        let answer = match answer {
+            Some(Answer::KeepAlive(ttl)) => Ok(Response::KeptAlive(ttl)),
+            Some(Answer::TimeToLive(left)) => Ok(Response::TimeToLive(left)),
+            _ => Err(Error::Timeout),
+        };
+        self.respond(request, answer, cx);
+    }
+
+    /// Proposes a command for which no client waits.
+    pub(super) fn propose(&mut self, command: Command, author: &Author) {
+        let entry = request::encode(self.waiting.next_id(), command, author);
+        self.submit(Kind::Propose, entry);
+    }
+
+    pub(super) fn put_v2(&mut self) {
+        let entry = request::v2_put(self.waiting.next_id());
+        self.submit(Kind::Propose, entry);
     }
 
     fn submit(&mut self, kind: Kind, entry: RawEntry) {
@@ -132,20 +168,19 @@ impl Etcd {
 
     /// Answers the reads whose read index is applied, and the requests on the peer URLs that are ready.
     pub(super) fn finish_reads(&mut self, cx: &mut Context<'_>) {
-        let (applied, state) = (self.raft.applied, &self.state);
-        let now = cx.local;
+        let (applied, now) = (self.raft.applied, cx.local);
         for Delayed { to, packet, .. } in self.waiting.answers.extract_if(.., |it| it.due <= now && it.index <= applied)
         {
             cx.send(to, packet);
         }
-        self.waiting.reads.retain(|call, (range, index)| {
-            let is_ready = index.is_some_and(|index| index <= applied);
-            if is_ready {
-                let result = state.store.view().range(&state.rows, range);
-                cx.reply(*call, result.map(|result| Reply::Op(Response::Range(result))));
+        let reads = self.waiting.reads.iter().filter(|(_, (_, index))| index.is_some_and(|index| index <= applied));
+        for (id, lease) in reads.map(|(id, (lease, _))| (*id, *lease)).collect::<Vec<_>>() {
+            self.waiting.reads.remove(&id);
+            match lease {
+                Some(lease) => self.ask_leader(Question::TimeToLive { lease, request: id }, cx),
+                None => self.respond(id, Ok(Response::Readable), cx),
             }
-            !is_ready
-        });
+        }
     }
 
     /// Returns the answer to a request on the peer URLs, or `None` for an error.
@@ -157,12 +192,19 @@ impl Etcd {
             }
             Question::Members => Some(Answer::Members(self.members().iter().cloned().collect())),
             Question::HashKv(revision) => {
-                let hash = self.state.store.view().hash_kv(&self.state.rows, Some(revision)).ok()?;
+                let state = self.frontend.published();
+                let hash = state.view.hash_kv(&state.rows, Some(revision)).ok()?;
                 Some(Answer::HashKv { hash: hash.hash, compacted: hash.compacted })
+            }
+            // A real etcd answers even if it is deposed, but that answer promises nothing, so the model withholds it.
+            Question::KeepAlive { .. } | Question::TimeToLive { .. }
+                if self.raft.applied < self.raft.commit || cx.checks.log.is_deposed(Term(self.raft.term)) =>
+            {
+                None
             }
             Question::KeepAlive { lease, .. } => self.renew(lease, cx),
             Question::Downgrade => self.leader().map(|_| Answer::Downgrade(false)),
-            Question::TimeToLive { .. } => None,
+            Question::TimeToLive { lease, .. } => self.time_to_live(lease, cx.local),
         }
     }
 
@@ -174,23 +216,26 @@ impl Etcd {
 
     /// Renews a lease without confirming the leadership.
     fn renew(&mut self, lease: LeaseId, cx: &mut Context<'_>) -> Option<Answer> {
-        if self.raft.applied < self.raft.commit {
-            return None;
-        }
-        let (term, record) = (Term(self.raft.term), self.state.store.view().lease(lease));
+        let record = self.frontend.published().view.lease(lease);
         let expiries = self.expiries()?;
         let Some((record, _)) = record else { return Some(Answer::KeepAlive(None)) };
         *expiries.get_mut(&lease).filter(|expiry| **expiry > cx.local)? = cx.local + seconds(record.lease.ttl);
-        if cx.oracles.log.is_deposed(term) {
-            cx.oracles.leases.renewed_by_deposed_etcd(lease, cx.now);
-        }
+        let requester = Requester::Member { id: cx.id, boot_id: Incarnation(0), request_id: 0 };
+        cx.oracles.leases.observe_renewal(place(cx.id), requester, lease);
+        cx.oracles.leases.observe_renewal_reply(cx.now, place(cx.id), &requester);
         Some(Answer::KeepAlive(Some(record.lease.ttl)))
+    }
+
+    fn time_to_live(&mut self, lease: LeaseId, now: Instant) -> Option<Answer> {
+        let granted = self.frontend.published().view.lease(lease).map(|(record, _)| record.lease.ttl);
+        let left = self.expiries()?.get(&lease).map(|expiry| Ttl(expiry.since(now).as_secs().cast_signed()));
+        Some(Answer::TimeToLive(granted.zip(left)))
     }
 
     /// Follows the grants and revocations of an applied entry. A new leader extends all leases.
     pub(super) fn track_leases(&mut self, applied: &Applied, now: Instant) {
         if self.expiries().is_none() && self.raft.leads() && applied.term.0 == self.raft.term {
-            let leases = self.state.store.leases().into_iter().map(|record| record.lease);
+            let leases = self.frontend.store().leases().into_iter().map(|record| record.lease);
             let expiries = leases.map(|lease| (lease.id, now + ELECTION_TIMEOUT + seconds(lease.ttl))).collect();
             self.expiries = Some((self.raft.term, expiries));
         }
@@ -209,10 +254,7 @@ impl Etcd {
         let is_due = self.ticks.is_multiple_of(5);
         let Some(expiries) = self.expiries().filter(|_| is_due) else { return };
         let expired: Vec<LeaseId> = expiries.iter().filter(|(_, at)| **at <= now).map(|(id, _)| *id).collect();
-        let root = author(&self.state.store.view(), ROOT);
-        for lease in expired {
-            let entry = request::encode(self.waiting.next_id(), &Request::Op(Op::LeaseRevoke(lease)), &root);
-            self.submit(Kind::Propose, entry);
-        }
+        let root = root(&self.frontend.published().view);
+        expired.into_iter().for_each(|lease| self.propose(Command::LeaseRevoke(lease), &root));
     }
 }

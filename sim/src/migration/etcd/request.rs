@@ -1,19 +1,19 @@
 //! Writes and reads the entries of a model etcd. It does not use the adapter's translation, which is under test.
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_api::{authpb, etcdserverpb as pb};
 use quorate_core::auth::{AuthCommand, AuthRevision, Author};
 use quorate_core::command::Command;
 use quorate_core::request::{Member, MemberChange};
-use quorate_core::{LeaseId, NodeId, Revision};
+use quorate_core::{Blob, LeaseId, NodeId, Revision};
 use quorate_etcd::etcd_dir::RawEntry;
 use quorate_jepsen::history::Op;
 use quorate_member::wire::{Limits, request, response};
 use serde_json::json;
 
-use crate::migration::call::Request;
-use crate::migration::plan::record;
+use crate::plan::migration::{TTL_MIN, record};
 
 /// The type of an entry that changes the members.
 pub(super) const MEMBERSHIP: i32 = 1;
@@ -23,7 +23,10 @@ pub(super) const MEMBERSHIP: i32 = 1;
 struct Replicated {
     #[prost(message, tag = "100")]
     header: Option<Header>,
-    #[prost(oneof = "Body", tags = "2, 4, 5, 6, 7, 8, 9, 10, 1000, 1100, 1104, 1200, 1203, 1301")]
+    #[prost(
+        oneof = "Body",
+        tags = "2, 4, 5, 6, 7, 8, 9, 10, 1000, 1011, 1012, 1100, 1101, 1103, 1104, 1105, 1200, 1201, 1203, 1204, 1301"
+    )]
     body: Option<Body>,
 }
 
@@ -57,14 +60,28 @@ enum Body {
     Alarm(pb::AlarmRequest),
     #[prost(message, tag = "1000")]
     AuthEnable(pb::AuthEnableRequest),
+    #[prost(message, tag = "1011")]
+    AuthDisable(pb::AuthDisableRequest),
+    #[prost(message, tag = "1012")]
+    Authenticate(Login),
     #[prost(message, tag = "1100")]
     UserAdd(pb::AuthUserAddRequest),
+    #[prost(message, tag = "1101")]
+    UserDelete(pb::AuthUserDeleteRequest),
+    #[prost(message, tag = "1103")]
+    UserChangePassword(pb::AuthUserChangePasswordRequest),
     #[prost(message, tag = "1104")]
     UserGrantRole(pb::AuthUserGrantRoleRequest),
+    #[prost(message, tag = "1105")]
+    UserRevokeRole(pb::AuthUserRevokeRoleRequest),
     #[prost(message, tag = "1200")]
     RoleAdd(pb::AuthRoleAddRequest),
+    #[prost(message, tag = "1201")]
+    RoleDelete(pb::AuthRoleDeleteRequest),
     #[prost(message, tag = "1203")]
     RoleGrantPermission(pb::AuthRoleGrantPermissionRequest),
+    #[prost(message, tag = "1204")]
+    RoleRevokePermission(pb::AuthRoleRevokePermissionRequest),
     #[prost(message, tag = "1301")]
     Publish(Publication),
 }
@@ -75,6 +92,15 @@ struct V2Request {
     method: String,
     #[prost(string, tag = "3")]
     path: String,
+}
+
+/// (etcd: InternalAuthenticateRequest)
+#[derive(Clone, PartialEq, prost::Message)]
+struct Login {
+    #[prost(string, tag = "1")]
+    name: String,
+    #[prost(string, tag = "3")]
+    simple_token: String,
 }
 
 /// (etcd: membershippb.ClusterMemberAttrSetRequest)
@@ -118,16 +144,29 @@ pub(crate) enum Content {
     Command(u64, Command, Author),
 }
 
-/// Returns the entry that proposes `request` under the ID `id`.
-pub(crate) fn encode(id: u64, request: &Request, author: &Author) -> RawEntry {
-    let body = match request {
-        Request::Op(op) => encode_op(op),
-        Request::Auth(command) => encode_auth(command.clone()),
-        Request::Members(change) => return encode_change(change),
-        Request::V2Put => Body::V2(V2Request { method: "PUT".into(), path: "/1/old".into() }),
-        Request::KeepAlive(_) | Request::OwnAlarm => unreachable!("etcd does not propose {request:?}"),
+/// Returns the entry that proposes `command` under the ID `id`.
+pub(super) fn encode(id: u64, command: Command, author: &Author) -> RawEntry {
+    use quorate_jepsen::wire::{encode, message};
+    let body = match command {
+        Command::Put(put) => Body::Put(message(encode(&Op::Put(put)))),
+        Command::DeleteRange(delete) => Body::DeleteRange(message(encode(&Op::DeleteRange(delete)))),
+        Command::Txn(txn) => Body::Txn(message(encode(&Op::Txn(txn)))),
+        Command::Compact { revision } => Body::Compaction(message(encode(&Op::Compact(revision)))),
+        Command::LeaseGrant(lease) => {
+            let lease_id = if lease.id.0 == 0 { id.cast_signed() } else { lease.id.0 };
+            Body::LeaseGrant(pb::LeaseGrantRequest { id: lease_id, ttl: lease.ttl.0 })
+        }
+        Command::LeaseRevoke(lease) => Body::LeaseRevoke(pb::LeaseRevokeRequest { id: lease.0 }),
+        Command::Auth(command) => encode_auth(command),
+        Command::Members(change) => return encode_change(&change),
+        other => unreachable!("no client of a migration sends {other:?}"),
     };
     entry(id, body, author)
+}
+
+/// Returns the entry that proposes a put of API version 2.
+pub(super) fn v2_put(id: u64) -> RawEntry {
+    entry(id, Body::V2(V2Request { method: "PUT".into(), path: "/1/old".into() }), &Author::Nobody)
 }
 
 /// Returns the entry in which a member publishes its name.
@@ -146,25 +185,18 @@ fn entry(id: u64, body: Body, author: &Author) -> RawEntry {
     RawEntry { data, ..RawEntry::default() }
 }
 
-fn encode_op(op: &Op) -> Body {
-    use quorate_jepsen::wire::{encode, message};
-    match op {
-        Op::Put(_) => Body::Put(message(encode(op))),
-        Op::DeleteRange(_) => Body::DeleteRange(message(encode(op))),
-        Op::Txn(_) => Body::Txn(message(encode(op))),
-        Op::Compact(_) => Body::Compaction(message(encode(op))),
-        Op::LeaseGrant { .. } => Body::LeaseGrant(message(encode(op))),
-        Op::LeaseRevoke(_) => Body::LeaseRevoke(message(encode(op))),
-        Op::Range(_) => unreachable!("a read is not proposed"),
-    }
-}
-
 fn encode_auth(command: AuthCommand) -> Body {
+    let base64 = |hash: Option<String>| BASE64_STANDARD.encode(hash.unwrap_or_default());
     match command {
         AuthCommand::Enable => Body::AuthEnable(pb::AuthEnableRequest {}),
-        AuthCommand::UserAdd { name, no_password, .. } => {
+        AuthCommand::UserAdd { name, no_password, password } => {
             let options = Some(authpb::UserAddOptions { no_password });
-            Body::UserAdd(pb::AuthUserAddRequest { name, options, ..Default::default() })
+            Body::UserAdd(pb::AuthUserAddRequest {
+                name,
+                options,
+                hashed_password: base64(password),
+                password: String::new(),
+            })
         }
         AuthCommand::UserGrantRole { name, role } => {
             Body::UserGrantRole(pb::AuthUserGrantRoleRequest { user: name, role })
@@ -174,7 +206,23 @@ fn encode_auth(command: AuthCommand) -> Body {
             let perm = permission.map(response::permission);
             Body::RoleGrantPermission(pb::AuthRoleGrantPermissionRequest { name, perm })
         }
-        other => unreachable!("no client sends {other:?}"),
+        AuthCommand::Disable => Body::AuthDisable(pb::AuthDisableRequest {}),
+        AuthCommand::OpenSession { name, secret, .. } => Body::Authenticate(Login { name, simple_token: secret }),
+        AuthCommand::UserDelete(name) => Body::UserDelete(pb::AuthUserDeleteRequest { name }),
+        AuthCommand::UserChangePassword { name, password } => {
+            Body::UserChangePassword(pb::AuthUserChangePasswordRequest {
+                name,
+                hashed_password: base64(password),
+                password: String::new(),
+            })
+        }
+        AuthCommand::UserRevokeRole { name, role } => {
+            Body::UserRevokeRole(pb::AuthUserRevokeRoleRequest { name, role })
+        }
+        AuthCommand::RoleDelete(role) => Body::RoleDelete(pb::AuthRoleDeleteRequest { role }),
+        AuthCommand::RoleRevokePermission { role, key, range_end } => {
+            Body::RoleRevokePermission(pb::AuthRoleRevokePermissionRequest { role, key: key.0, range_end: range_end.0 })
+        }
     }
 }
 
@@ -207,7 +255,7 @@ pub(crate) fn decode(entry: &RawEntry) -> Option<Content> {
         true => Author::Nobody,
         false => Author::User { name: user, revision: AuthRevision(auth_revision) },
     };
-    let limits = Limits::default();
+    let limits = Limits { request_bytes_max: u64::MAX, txn_ops_max: u32::MAX };
     // etcd authorizes compactions and grants only before it proposes them.
     let (command, author) = match body? {
         Body::V2(_) => return Some(Content::V2Put),
@@ -216,25 +264,52 @@ pub(crate) fn decode(entry: &RawEntry) -> Option<Content> {
         Body::DeleteRange(delete) => (Command::DeleteRange(request::delete_range(delete, limits).ok()?), author),
         Body::Txn(txn) => (Command::Txn(request::txn(txn, limits).ok()?), author),
         Body::Compaction(it) => (Command::Compact { revision: Revision(it.revision) }, Author::Member),
-        Body::LeaseGrant(grant) => (Command::LeaseGrant(request::lease_grant(&grant)), Author::Member),
+        Body::LeaseGrant(grant) => {
+            let grant = pb::LeaseGrantRequest { ttl: grant.ttl.max(TTL_MIN.0), ..grant };
+            (Command::LeaseGrant(request::lease_grant(&grant)), Author::Member)
+        }
         Body::LeaseRevoke(revoke) => (Command::LeaseRevoke(LeaseId(revoke.id)), author),
-        Body::AuthEnable(_) => (Command::Auth(AuthCommand::Enable), author),
-        Body::UserAdd(add) => {
-            let no_password = add.options.is_some_and(|options| options.no_password);
-            (Command::Auth(AuthCommand::UserAdd { name: add.name, password: None, no_password }), author)
-        }
-        Body::UserGrantRole(it) => (Command::Auth(AuthCommand::UserGrantRole { name: it.user, role: it.role }), author),
-        Body::RoleAdd(add) => (Command::Auth(AuthCommand::RoleAdd(add.name)), author),
-        Body::RoleGrantPermission(grant) => {
-            let permission = grant.perm.map(request::permission);
-            (Command::Auth(AuthCommand::RoleGrantPermission { role: grant.name, permission }), author)
-        }
         Body::Publish(Publication { member, attributes }) => {
             let Attributes { name, client_urls } = attributes?;
             (Command::Publish(Member { name, client_urls, ..record(NodeId(member)) }), Author::Member)
         }
+        body => (Command::Auth(decode_auth(body)?), author),
     };
     Some(Content::Command(id, command, author))
+}
+
+fn decode_auth(body: Body) -> Option<AuthCommand> {
+    let hash = |text: &str| String::from_utf8(BASE64_STANDARD.decode(text).ok()?).ok().filter(|it| !it.is_empty());
+    Some(match body {
+        Body::AuthEnable(_) => AuthCommand::Enable,
+        Body::AuthDisable(_) => AuthCommand::Disable,
+        Body::Authenticate(it) => {
+            AuthCommand::OpenSession { name: it.name, revision: AuthRevision(0), secret: it.simple_token }
+        }
+        Body::UserAdd(it) => {
+            let no_password = it.options.is_some_and(|options| options.no_password);
+            AuthCommand::UserAdd {
+                name: it.name,
+                password: hash(&it.hashed_password).filter(|_| !no_password),
+                no_password,
+            }
+        }
+        Body::UserDelete(it) => AuthCommand::UserDelete(it.name),
+        Body::UserChangePassword(it) => {
+            AuthCommand::UserChangePassword { name: it.name, password: hash(&it.hashed_password) }
+        }
+        Body::UserGrantRole(it) => AuthCommand::UserGrantRole { name: it.user, role: it.role },
+        Body::UserRevokeRole(it) => AuthCommand::UserRevokeRole { name: it.name, role: it.role },
+        Body::RoleAdd(it) => AuthCommand::RoleAdd(it.name),
+        Body::RoleDelete(it) => AuthCommand::RoleDelete(it.role),
+        Body::RoleGrantPermission(it) => {
+            AuthCommand::RoleGrantPermission { role: it.name, permission: it.perm.map(request::permission) }
+        }
+        Body::RoleRevokePermission(it) => {
+            AuthCommand::RoleRevokePermission { role: it.role, key: Blob(it.key), range_end: Blob(it.range_end) }
+        }
+        _ => return None,
+    })
 }
 
 /// Returns a change without limits, because the caller validates it.

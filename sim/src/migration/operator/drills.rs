@@ -8,11 +8,10 @@ use quorate_core::NodeId;
 use super::{POLL, Progress};
 use crate::devices::network::Quality;
 use crate::migration::counts::Count;
-use crate::migration::plan::{Program, Step, pick};
-use crate::migration::world::{World, place};
+use crate::migration::scene::Scene;
 use crate::oracles::{Oracle, Violation};
+use crate::plan::migration::{Program, Step, pick, place};
 use crate::time::{MILLI, Nanos, SECOND};
-use crate::trace::Kind;
 
 /// The time after a single failure within which another leader must commit: ten election timeouts.
 pub(super) const FAILOVER_MAX: Nanos = 10 * SECOND;
@@ -45,11 +44,11 @@ impl Drill {
     }
 }
 
-impl World {
+impl Scene<'_> {
     /// Returns whether all members follow one leader, and all but a differing one serve.
     pub(super) fn is_settled(&self) -> bool {
-        let follows = |id: NodeId| self.machine(id).process().is_some_and(|it| it.leader() == self.leader());
-        let is_fine = |id: NodeId| follows(id) && (self.is_ready(id) || self.oracles.state.differing == Some(id));
+        let follows = |id: NodeId| self.member(id).leader() == self.leader();
+        let is_fine = |id: NodeId| follows(id) && (self.is_ready(id) || self.checks.state.differing == Some(id));
         self.leader().is_some() && self.now() >= self.faults.over_at && self.members().into_iter().all(is_fine)
     }
 
@@ -57,12 +56,12 @@ impl World {
         let Some(leader) = self.leader().filter(|_| self.is_settled()) else { return Progress::After(POLL) };
         let voters = self.voters();
         let victim = if self.operator.rng.chance(3, 4) { leader } else { pick(&mut self.operator.rng, &voters) };
-        let has_other_etcd = voters.iter().any(|id| *id != victim && self.machine(*id).program == Program::Etcd);
+        let has_other_etcd = voters.iter().any(|id| *id != victim && self.member(*id).program == Program::Etcd);
         // Without another etcd, the failure would end the plan by a switch. `Step::KillEtcds` covers that more often.
         if !has_other_etcd && (self.plan.forbids_unplanned_switch || self.operator.rng.chance(3, 4)) {
             return Progress::Done;
         }
-        self.cut_from_etcds(victim, LAST_MOMENT);
+        self.cut_from_etcds(Some(victim), LAST_MOMENT);
         self.call_put(victim, "k0");
         self.operator.drill = Drill::Failing(victim);
         Progress::After(LAST_MOMENT)
@@ -90,12 +89,12 @@ impl World {
     }
 
     fn fail(&mut self, victim: NodeId) -> Progress {
-        self.note(Kind::Fault, victim, 0, || "the single failure".into());
+        self.note(|| format!("lets member {victim} fail"));
         let down = FAILOVER_MAX + SECOND;
         match self.operator.rng.below(3) {
             0 => self.ids().for_each(|other| {
-                self.network.cut(place(victim), place(other));
-                self.network.cut(place(other), place(victim));
+                self.env.network.cut(place(victim), place(other));
+                self.env.network.cut(place(other), place(victim));
             }),
             kind => self.kill(victim, kind == 1, down),
         }
@@ -104,10 +103,10 @@ impl World {
     }
 
     fn await_leader(&mut self, victim: NodeId, failed: Nanos) -> Result<Progress, Violation> {
-        if self.leader().is_some_and(|leader| leader != victim) && self.oracles.last_commit.0 > failed {
-            self.oracles.counts.add(Count::SingleFailures, 1);
-            self.network.reset(Quality::HEALTHY);
-            self.start(victim)?;
+        if self.leader().is_some_and(|leader| leader != victim) && self.checks.last_commit.0 > failed {
+            self.checks.counts.add(Count::SingleFailures, 1);
+            self.env.network.reset(Quality::HEALTHY);
+            self.start(victim);
             // The next step waits until the victim has caught up.
             self.operator.steps.insert(1, Step::AwaitServing(victim));
             return Ok(Progress::Done);
@@ -123,13 +122,13 @@ impl World {
     /// Sends puts to Quorate members in the first milliseconds of the switch, and later checks that all have succeeded.
     fn time_switch(&mut self, began: Nanos, mut puts: Vec<u64>) -> Result<Progress, Violation> {
         if self.now() >= began + PAUSE_MAX {
-            if self.oracles.switch.at.is_none() || !puts.iter().all(|put| self.clients.has_succeeded(*put)) {
+            if self.checks.switch.at.is_none() || !puts.iter().all(|put| self.operator.puts.has_succeeded(*put)) {
                 return Err(Oracle::Liveness.violation("a planned switch pauses writes for more than a second"));
             }
-            self.oracles.counts.add(Count::TimedSwitches, 1);
+            self.checks.counts.add(Count::TimedSwitches, 1);
             return Ok(Progress::Done);
         }
-        let quorates = self.running(|id, machine| !machine.runs_etcd() && self.is_ready(id));
+        let quorates = self.running(|id, member| !member.runs_etcd() && self.is_ready(id));
         let to = pick(&mut self.operator.rng, &quorates);
         puts.push(self.call_put(to, "k0"));
         let delay = if puts.len() < 6 { self.operator.rng.below(MILLI) } else { began + PAUSE_MAX - self.now() };

@@ -1,77 +1,61 @@
 //! The end of a run: all members run one program, serve, and have the same state. (Invariant 9)
 
-use quorate_core::auth::ROOT;
-use quorate_core::request::RangeRequest;
-use quorate_core::{NodeId, Revision};
-use quorate_jepsen::history::Op;
-
 use super::{POLL, Progress};
-use crate::migration::call::Request;
-use crate::migration::clients::all_keys;
+use crate::actors::Actors;
+use crate::final_phase::FinalPhase;
 use crate::migration::counts::Count;
-use crate::migration::plan::Program;
-use crate::migration::world::{World, place};
-use crate::oracles::Violation;
-use crate::time::{Nanos, SECOND};
+use crate::migration::scene::Scene;
+use crate::nemesis::Nemesis;
+use crate::oracles::Verdict;
+use crate::plan::migration::{Program, place};
+use crate::time::SECOND;
 
-#[derive(Debug, Default)]
-pub(super) struct Ending {
-    /// Whether the operator has given up on etcd before a switch.
-    pub(super) is_stalemate: bool,
-    /// The time at which the clients stopped, and the revision that the cluster had then.
-    stopped: Option<(Nanos, Revision)>,
-}
-
-impl World {
-    pub(super) fn end_run(&mut self) -> Result<Progress, Violation> {
-        let is_switched = self.oracles.switch.at.is_some();
-        let is_back = self.plan.goes_back && !is_switched && !self.operator.ending.is_stalemate;
+impl Scene<'_> {
+    pub(super) fn end_migration(&mut self) -> Progress {
+        let is_switched = self.checks.switch.at.is_some();
+        let is_back = self.plan.goes_back && !is_switched && !self.operator.is_stalemate;
         let members = self.members();
         if !is_back
             && let Some(&id) =
-                members.iter().find(|id| self.machine(**id).runs_etcd() || self.machine(**id).program == Program::Etcd)
+                members.iter().find(|id| self.member(**id).runs_etcd() || self.member(**id).program == Program::Etcd)
         {
-            let is_left_behind = is_switched && self.machine(id).program == Program::Etcd;
-            self.oracles.counts.add(Count::LeftBehind, u64::from(is_left_behind));
+            let is_left_behind = is_switched && self.member(id).program == Program::Etcd;
+            self.checks.counts.add(Count::LeftBehind, u64::from(is_left_behind));
             self.replace(id, false);
-            return Ok(Progress::After(self.operator.rng.below(3 * SECOND)));
+            return Progress::After(self.operator.rng.below(3 * SECOND));
         }
-        let is_rebuilt = self.oracles.state.differing.is_none_or(|id| !members.contains(&id));
-        if !self.is_settled() || !is_rebuilt || !(is_back || is_switched) {
-            return Ok(Progress::After(POLL));
+        let is_rebuilt = self.checks.state.differing.is_none_or(|id| !members.contains(&id));
+        let has_stranger = self.checks.state.members.iter().count() > members.len();
+        if !self.is_settled() || has_stranger || !is_rebuilt || !(is_back || is_switched) {
+            return Progress::After(POLL);
         }
-        self.clients.is_stopped = true;
-        let (stopped, revision) =
-            *self.operator.ending.stopped.get_or_insert((self.now(), self.oracles.state.revision()));
-        if !self.probe(&members, stopped) {
-            return Ok(Progress::After(POLL));
-        }
-        self.oracles.counts.add(Count::WaysBack, u64::from(is_back));
-        for &id in &members {
-            let process = self.machines[place(id)].process().expect("the cluster is settled");
-            let (view, rows) = process.state();
-            self.oracles.state.check_hash(id, revision, (&view, rows))?;
-        }
-        self.oracles.check_history(&members, revision)?;
-        Ok(Progress::Done)
+        self.checks.counts.add(Count::WaysBack, u64::from(is_back));
+        // A removed member may never learn of its removal.
+        self.ids().filter(|id| !members.contains(id)).for_each(|id| self.env.retire(self.now(), place(id), id));
+        Progress::Done
     }
 
-    /// Returns whether each member has served a put and a linearizable read since `since`. Sends the missing ones.
-    fn probe(&mut self, members: &[NodeId], since: Nanos) -> bool {
-        let mut is_complete = true;
-        for &id in members {
-            if self.machine(id).runs_etcd() && !self.voters().contains(&id) {
-                continue; // An etcd learner serves neither.
-            }
-            if self.clients.last_puts.get(&id) < Some(&since) {
-                self.call_put(id, "k0");
-            } else if self.clients.last_reads.get(&id) < Some(&since) {
-                self.call(id, ROOT, Request::Op(Op::Range(RangeRequest::new(all_keys()))));
-            } else {
-                continue;
-            }
-            is_complete = false;
+    /// Takes a step of the final phase. If the run's duration is over before the operator has finished, ends the run.
+    pub(crate) fn run_final_phase(
+        &mut self,
+        phase: &mut FinalPhase,
+        nemesis: &mut Nemesis,
+        actors: &mut Actors,
+    ) -> Verdict {
+        if !self.operator.is_done {
+            self.note(|| "stops, because the duration is over".into());
+            phase.cut_short();
+            return Ok(());
         }
-        is_complete
+        let is_brief = self.checks.switch.at.is_none() || !self.plan.has_whole_final_phase;
+        phase.step_after_migration(self.env, self.oracles, nemesis, actors, is_brief)?;
+        if phase.is_over() {
+            for id in self.members() {
+                let Some(state) = self.member(id).process().map(|it| it.published()) else { continue };
+                let (view, rows) = (state.view.clone(), state.rows.clone());
+                self.checks.state.check_hash(id, phase.probe.last_read.unwrap_or(view.revision()), (&view, &rows))?;
+            }
+        }
+        Ok(())
     }
 }

@@ -1,74 +1,72 @@
 //! Accepts a cluster without a leader only if it has a documented cause, and if a member reports that.
 
 use quorate_core::{NodeId, Term};
+use quorate_etcd::adapter::Stalemate;
 
 use crate::migration::counts::Count;
-use crate::migration::machine::Software;
-use crate::migration::process::Process as _;
-use crate::migration::world::World;
+use crate::migration::machine::Member;
+use crate::migration::scene::Scene;
 use crate::oracles::{Oracle, Verdict};
+use crate::plan::migration::place;
 use crate::time::{MILLI, Nanos, SECOND};
-use crate::trace::Kind;
 
 /// The time without faults and without a commit after which the operator stops waiting for etcd.
 const STALEMATE_AFTER: Nanos = 20 * SECOND;
 
-impl World {
+impl Scene<'_> {
     /// Handles the one situation in which neither program may be able to lead: a Quorate voter is ahead of every etcd
     /// voter and cannot pass its entries on, and Quorate has no majority or must not campaign. The operator then
     /// allows the switch and completes the migration.
     pub(super) fn resolve_stalemate(&mut self) -> Verdict {
-        let is_stuck = self.now() > self.oracles.last_commit.0.max(self.faults.over_at) + STALEMATE_AFTER;
-        if !is_stuck || self.oracles.switch.at.is_some() || self.operator.ending.is_stalemate {
+        let is_stuck = self.now() > self.checks.last_commit.0.max(self.faults.over_at) + STALEMATE_AFTER;
+        if !is_stuck || self.checks.switch.at.is_some() || self.operator.is_stalemate {
             return Ok(());
         }
         let voters = self.voters();
-        if voters.iter().any(|id| self.machine(*id).process().is_none()) {
+        if voters.iter().any(|id| self.member(*id).process().is_none()) {
             return Ok(()); // The operator is replacing that member.
         }
         let longest = |runs_etcd| {
-            let machines = voters.iter().map(|id| self.machine(*id)).filter(|it| it.runs_etcd() == runs_etcd);
-            machines.filter_map(|machine| Some(machine.process()?.log_position())).max()
+            let members = voters.iter().map(|id| self.member(*id)).filter(|it| it.runs_etcd() == runs_etcd);
+            members.filter_map(Member::log_position).max()
         };
-        let quorates = voters.iter().filter(|id| self.machine(**id).quorate().is_some()).count();
+        let quorates = voters.iter().filter(|id| self.member(**id).quorate.is_some()).count();
         let may_switch = 2 * quorates > voters.len() && !self.plan.forbids_unplanned_switch;
         if may_switch || longest(true).is_none_or(|etcd| Some(etcd) >= longest(false)) {
             return Err(Oracle::Liveness.violation(format!("the voters {voters:?} are healthy, but commit nothing")));
         }
         self.check_stalemate(&voters)?;
-        self.note(Kind::Check, NodeId(0), 0, || "operator: stalemate".into());
-        self.oracles.counts.add(Count::Stalemates, 1);
-        (self.operator.ending.is_stalemate, self.operator.since) = (true, None);
+        self.note(|| "stalemate".into());
+        self.checks.counts.add(Count::Stalemates, 1);
+        (self.operator.is_stalemate, self.operator.since) = (true, None);
         self.operator.steps.clear();
-        (self.plan.forbids_unplanned_switch, self.oracles.switch.is_unplanned_forbidden) = (false, false);
-        self.running(|_, machine| !machine.runs_etcd()).into_iter().for_each(|id| self.kill(id, false, MILLI));
+        (self.plan.forbids_unplanned_switch, self.checks.switch.is_unplanned_forbidden) = (false, false);
+        self.running(|_, member| !member.runs_etcd()).into_iter().for_each(|id| self.kill(id, false, MILLI));
         Ok(())
     }
 
     /// Checks that no Quorate voter can send its entries to the etcd voter with the longest log, and that one reports it.
     fn check_stalemate(&self, voters: &[NodeId]) -> Verdict {
-        let etcds = voters.iter().filter_map(|id| match &self.machine(*id).software {
-            Software::Etcd(etcd) => Some(etcd),
-            _ => None,
-        });
+        let etcds = voters.iter().filter_map(|id| self.member(*id).etcd);
         let etcd = etcds.max_by_key(|etcd| etcd.log_position()).expect("an etcd voter runs");
         let (theirs, their_term) = (etcd.log_position(), etcd.term());
         let mut is_reported = false;
         for id in voters {
-            let Software::Quorate(quorate, disk) = &self.machine(*id).software else { continue };
+            let (Some(quorate), site) = (self.member(*id).quorate, &self.sites[place(*id)]) else { continue };
             let ours @ (last_term, _) = quorate.log_position();
             // The member may have missed the last messages of the leader, which would have ended its suspicion.
-            let has_heard_new_log = quorate.new_log_heard.is_some_and(|at| at + SECOND > self.oracles.last_commit.0);
+            let has_heard_new_log =
+                site.observed.new_log_heard.is_some_and(|at| at + SECOND > self.checks.last_commit.0);
             let has_cause = their_term > last_term
                 || theirs.0 == 1
-                || (has_heard_new_log && quorate.suspects_restore())
+                || (has_heard_new_log && matches!(quorate.stalemate(), Some(Stalemate::NewLog(_))))
                 || !etcd.asks_for_vote(*id)
-                || theirs < disk.originals_after.get()
-                || self.oracles.log.is_of_quorate(Term(last_term));
+                || theirs < site.originals_after
+                || self.checks.log.is_of_quorate(Term(last_term));
             if ours > theirs && !has_cause {
                 return Err(Oracle::Liveness.violation(format!("member {id} does not pass its entries on to etcd")));
             }
-            is_reported |= quorate.stalemate_reported > Some(self.oracles.last_commit.0);
+            is_reported |= site.observed.stalemate_reported > Some(self.checks.last_commit.0);
         }
         if is_reported { Ok(()) } else { Err(Oracle::Liveness.violation("no member reports the stalemate")) }
     }

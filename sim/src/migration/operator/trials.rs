@@ -6,8 +6,9 @@ use super::drills::{Drill, FAILOVER_MAX};
 use super::{POLL, Progress, STEP_TIMEOUT};
 use crate::migration::counts::Count;
 use crate::migration::machine::Software;
-use crate::migration::world::World;
+use crate::migration::scene::Scene;
 use crate::oracles::{Oracle, Violation};
+use crate::plan::migration::place;
 use crate::time::{MILLI, Nanos, SECOND};
 
 /// The duration of a maintenance. The clients write more entries meanwhile than a short log keeps.
@@ -17,11 +18,11 @@ const TRIAL: Nanos = 3 * SECOND;
 /// The most puts that one client may complete while etcd applies nothing. Each etcd may finish one more batch as it stalls.
 const UNAPPLIED_PUTS_MAX: usize = 4;
 
-impl World {
+impl Scene<'_> {
     pub(super) fn begin_maintenance(&mut self) -> Progress {
         let Some(leader) = self.leader().filter(|_| self.is_settled()) else { return Progress::After(POLL) };
         let voters = self.voters();
-        let followers = self.running(|id, machine| machine.runs_etcd() && id != leader && voters.contains(&id));
+        let followers = self.running(|id, member| member.runs_etcd() && id != leader && voters.contains(&id));
         let (&[follower], 3) = (&followers[..], voters.len()) else { return Progress::Done };
         // With an older configuration on its disk, the follower could not win in a cluster of only etcd either.
         if self.now() < self.operator.since.unwrap_or_default() + SECOND {
@@ -39,19 +40,19 @@ impl World {
         if self.operator.rng.chance(1, 2) {
             self.ids().for_each(|id| self.kill(id, true, MILLI));
         }
-        self.start(follower)?;
-        self.oracles.counts.add(Count::Maintenances, 1);
+        self.start(follower);
+        self.checks.counts.add(Count::Maintenances, 1);
         self.operator.drill = Drill::Failed(leader, self.now());
         Ok(Progress::After(POLL))
     }
 
     pub(super) fn begin_flood(&mut self, to: NodeId) -> Progress {
-        if self.machine(to).runs_etcd() || !self.is_settled() {
-            return Progress::once(self.machine(to).runs_etcd());
+        if self.member(to).runs_etcd() || !self.is_settled() {
+            return Progress::once(self.member(to).runs_etcd());
         }
         let until = self.now() + TRIAL;
-        for id in self.running(|_, machine| machine.runs_etcd()) {
-            self.machine_mut(id).stalled_applier_until = until;
+        for id in self.running(|_, member| member.runs_etcd()) {
+            self.env.machines[place(id)].applier_stalled_until = until;
         }
         self.faults.over_at = until + SECOND;
         self.operator.drill = Drill::Flooding(until, Vec::new(), to);
@@ -59,15 +60,15 @@ impl World {
     }
 
     pub(super) fn flood(&mut self, until: Nanos, mut puts: Vec<u64>, to: NodeId) -> Result<Progress, Violation> {
-        let is_answered = puts.last().is_none_or(|put| self.clients.has_succeeded(*put));
+        let is_answered = puts.last().is_none_or(|put| self.operator.puts.has_succeeded(*put));
         if is_answered && self.now() >= until {
-            self.oracles.counts.add(Count::Floods, 1);
+            self.checks.counts.add(Count::Floods, 1);
             return Ok(Progress::Done);
         }
         if self.now() >= until + SECOND {
             return Err(Oracle::Liveness.violation(format!("member {to} holds a put although etcd has caught up")));
         }
-        let hashing_etcd = self.machine(to).quorate().and_then(|member| member.hashing_etcd);
+        let hashing_etcd = self.sites[place(to)].observed.hashing_etcd;
         if is_answered && hashing_etcd.is_some() && hashing_etcd == self.leader() && self.voters().contains(&to) {
             // A voter does not wait for a leader that hashes for it.
             puts.clear();
@@ -80,28 +81,29 @@ impl World {
         Ok(Progress::After(20 * MILLI))
     }
 
-    pub(super) fn force_canary(&mut self, id: NodeId) -> Result<Progress, Violation> {
+    pub(super) fn force_canary(&mut self, id: NodeId) -> Progress {
         if self.voters().contains(&id) || !self.is_settled() {
-            return Ok(Progress::once(self.voters().contains(&id)));
+            return Progress::once(self.voters().contains(&id));
         }
         self.kill(id, false, STEP_TIMEOUT);
         let now = self.now();
-        let machine = self.machine_mut(id);
-        let Software::StoppedQuorate(disk) = &mut machine.software else { unreachable!("a canary runs Quorate") };
-        disk.is_forced = true;
+        let machine = &mut self.env.machines[place(id)];
+        machine.following.as_mut().expect("the canary has started").is_forced = true;
         // This prolongs the time before the member has applied its own removal of the others.
-        machine.stalled_applier_until = now + machine.rng.below(SECOND);
-        self.start(id)?;
+        machine.applier_stalled_until = now + machine.rng.below(SECOND);
+        self.start(id);
         self.operator.drill = Drill::Forced(id);
-        Ok(Progress::After(TRIAL))
+        Progress::After(TRIAL)
     }
 
     pub(super) fn stop_forced_canary(&mut self, id: NodeId) -> Result<Progress, Violation> {
-        if self.machine(id).quorate().is_some_and(|it| it.following().is_some()) {
+        if self.faults.over_at + TRIAL <= self.now()
+            && matches!(&self.sites[place(id)].software, Software::Forced(it) if it.follows_etcd())
+        {
             return Err(Oracle::Liveness.violation(format!("the forced member {id} still follows etcd")));
         }
         self.kill(id, false, STEP_TIMEOUT);
-        self.oracles.counts.add(Count::ForcedCanaries, 1);
+        self.checks.counts.add(Count::ForcedCanaries, 1);
         Ok(Progress::Done)
     }
 }

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_core::entry::Record;
-use quorate_core::format::codec;
 use quorate_core::raft::{self, Body, Raft};
 use quorate_core::replica::PeerMessage;
 use quorate_core::{LogIndex, NodeId, Term};
 use quorate_etcd::etcd_dir::RawEntry;
 use quorate_etcd::peer::Message;
 
+use crate::env::frames::Summary;
 use crate::migration::etcd::request::{self, Content};
-use crate::migration::plan::Program;
 use crate::oracles::{Oracle, Verdict, Violation};
+use crate::plan::migration::Program;
 
 /// The leaders, the votes and the entries of a run.
 #[derive(Default)]
@@ -83,7 +83,8 @@ impl Log {
 
     /// Checks the vote in a frame of Quorate's protocol, if it has one.
     pub(crate) fn check_frame(&mut self, from: NodeId, to: NodeId, frame: &Bytes) -> Verdict {
-        match codec::decode(frame.clone()).expect("the driver has encoded it") {
+        let Summary::Short(message) = Summary::of(frame) else { return Ok(()) };
+        match message {
             PeerMessage::Raft(raft::Message { term, body: Body::Vote { .. }, .. }) => self.voted(from, term, from),
             PeerMessage::Raft(raft::Message { term, body: Body::VoteReply { granted: true, .. }, .. }) => {
                 self.voted(from, term, to)

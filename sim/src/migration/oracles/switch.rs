@@ -12,8 +12,8 @@ use quorate_etcd::etcd_dir::RawEntry;
 use super::log::Log;
 use crate::migration::counts::{Count, Counts};
 use crate::migration::etcd::request::{self, Content};
-use crate::migration::plan::removal;
 use crate::oracles::{Oracle, Verdict};
+use crate::plan::migration::removal;
 use crate::time::Nanos;
 
 #[derive(Default)]

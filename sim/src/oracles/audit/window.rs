@@ -199,7 +199,10 @@ impl Window<'_> {
             }
             BackgroundTask::Alarms => {
                 let alarms = self.reference.alarms_at(self.applied);
-                let is_right = named_alarms(bytes).iter().eq(alarms);
+                // Clients see an exclusion as a CORRUPT alarm.
+                let shown =
+                    |it: &Alarm| if it.excluded().is_some() { Alarm { kind: AlarmKind::Corrupt, ..*it } } else { *it };
+                let is_right = named_alarms(bytes).into_iter().eq(alarms.iter().map(shown));
                 if is_right { Ok(()) } else { Err(format!("the log implies {alarms:?}")) }
             }
             BackgroundTask::Leases => {

@@ -16,13 +16,21 @@ pub struct Choices {
     pub members: Option<usize>,
     /// The fault classes. A run omits the classes that its cluster or workload does not support.
     pub faults: Option<Classes>,
+    /// Whether the run migrates from etcd. Its seed then decides all other values.
+    pub is_migration: bool,
 }
 
 impl Choices {
     /// Returns these choices.
     #[must_use]
     pub fn new(duration: Option<Nanos>, members: Option<usize>, faults: Option<Classes>) -> Self {
-        Self { duration, members, faults }
+        Self { duration, members, faults, is_migration: false }
+    }
+
+    /// Returns the choice of a migration.
+    #[must_use]
+    pub fn migration() -> Self {
+        Self { is_migration: true, ..Self::default() }
     }
 }
 

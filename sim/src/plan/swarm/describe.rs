@@ -37,6 +37,9 @@ impl Setup {
         ];
         let mut lines = vec![format!("# seed {seed}: {members} members, {clients} clients, {keys} keys")];
         lines.extend(settings.map(|(label, text)| format!("# {label}: {}", text.as_deref().unwrap_or("none"))));
+        if self.is_migration() {
+            lines.extend(self.describe_migration());
+        }
         lines.join("\n")
     }
 }

@@ -18,6 +18,9 @@ impl Setup {
     /// Generates the run that `quorate-sim` performs for `seed`.
     #[must_use]
     pub fn generate(seed: u64, choices: Choices) -> Self {
+        if choices.is_migration {
+            return Self::draw_migration(seed);
+        }
         let steady = Self::draw_steady(seed, choices);
         let is_steady = choices.duration.is_some() || stream(seed, Stream::Setup, STREAM).chance(1, STEADY_ONE_IN);
         let mut setup = if is_steady { steady } else { steady.shortened() };

@@ -13,7 +13,12 @@ use crate::time::{MICRO, MILLI, Nanos, SECOND, format_span, parse_span};
 
 const MEMBERS: &str = "members";
 const FAULT_CLASSES: &str = "fault-classes";
+const MODE: &str = "mode";
 const FUTURE: &str = "reseed";
+
+/// The settings that a migration does not have, because the model etcd and the timed drills assume their values.
+const FIXED_IN_MIGRATION: [&str; 7] =
+    ["heartbeat", "election", "admin-pause", "turn-latency", "sync-latency", "apply-latency", "restore-latency"];
 
 const BYTES_MAX: u64 = 64 << 20;
 const COUNT_MAX: u64 = 1_000_000;
@@ -83,6 +88,7 @@ impl Setup {
     /// Returns the name, the place and the valid range of each setting that this run has.
     fn fields(&mut self) -> Vec<(&'static str, Field<'_>, RangeInclusive<u64>)> {
         use Field::{Count, Number, Span};
+        let is_migration = self.is_migration();
         let Self { knobs, latencies, mix, network, .. } = self;
         let pause = || MILLI..=10 * SECOND;
         let mut fields = vec![
@@ -127,6 +133,7 @@ impl Setup {
         fields.extend(self.control_plane.as_mut().map(|it| ("controller-pause", Span(&mut it.pause), pause())));
         fields
             .extend(self.policies.quota_bytes.as_mut().map(|bytes| ("quota-bytes", Number(bytes), 3_000..=BYTES_MAX)));
+        fields.retain(|(name, ..)| !is_migration || !FIXED_IN_MIGRATION.contains(name));
         fields
     }
 
@@ -135,9 +142,13 @@ impl Setup {
     pub fn to_text(&self) -> String {
         let mut lines = vec![self.describe()];
         lines.push("# Comments have no effect. To change the run, edit the lines below.".into());
-        lines.push(format!("set {MEMBERS}={}", self.members));
+        lines.push(if self.is_migration() {
+            format!("set {MODE}=migration")
+        } else {
+            format!("set {MEMBERS}={}", self.members)
+        });
         let own = Self::draw_steady(self.seed, Choices::new(None, Some(self.members), None));
-        if (own.classes, &own.degraded_links) != (self.classes, &self.degraded_links) {
+        if !self.is_migration() && (own.classes, &own.degraded_links) != (self.classes, &self.degraded_links) {
             lines.push(
                 "# The classes decide about clock drift and degraded links. They add no lines to this file.".into(),
             );
@@ -164,7 +175,15 @@ impl Setup {
         })?;
         choices.members = members.or(choices.members);
         choices.faults = lines.take(FAULT_CLASSES, str::parse::<Classes>)?.or(choices.faults);
-        let mut setup = Self::draw_steady(seed, choices);
+        let mode = lines.take(MODE, |value| (value == "migration").then_some(()).ok_or("expected migration".into()))?;
+        choices.is_migration |= mode.is_some();
+        let mut setup = match choices.is_migration {
+            true if choices != Choices::migration() => {
+                return Err("the members, the fault classes and --duration cannot be chosen for a migration".into());
+            }
+            true => Self::draw_migration(seed),
+            false => Self::draw_steady(seed, choices),
+        };
         for (name, field, range) in setup.fields() {
             lines.take(name, |value| field.set(value, &range))?;
         }
@@ -222,7 +241,12 @@ mod tests {
     #[test]
     fn a_file_restores_its_setup_without_any_flags() {
         let chosen = Choices::new(None, Some(7), Some("kill,clock".parse().unwrap()));
-        let all = [Choices::default(), chosen, Choices::new(Some(20 * SECOND), None, Some(Classes::all()))];
+        let all = [
+            Choices::default(),
+            Choices::migration(),
+            chosen,
+            Choices::new(Some(20 * SECOND), None, Some(Classes::all())),
+        ];
         for (seed, choices) in (0..300).zip(all.into_iter().cycle()) {
             let setup = Setup { future: (seed % 2 == 0).then_some((seed, 7)), ..Setup::generate(seed, choices) };
             assert_eq!(setup.contradicted_comments(&setup.to_text()), [0; 0]);

@@ -28,7 +28,7 @@ impl CorruptAlarms {
     #[must_use]
     pub fn draw(setup: &Setup) -> Self {
         let mut rng = setup.stream(Stream::Alarm, 0);
-        let is_drawn = rng.chance(1, 3) && setup.policies.restricts_clients();
+        let is_drawn = rng.chance(1, 3) && setup.policies.restricts_clients() && !setup.is_migration();
         let until = if is_drawn { setup.duration.saturating_sub(QUIET_TIME) } else { 0 };
         Self { rng, until, raised: Vec::new() }
     }

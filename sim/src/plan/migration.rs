@@ -1,13 +1,14 @@
-//! What a seed decides before its run: the settings of the members, and the steps of the operator.
+//! The plan of a migration from etcd: the settings of the etcd members, and the steps of the operator.
 
 use std::time::Duration;
 
-use quorate_core::auth::{AuthCommand, ROOT};
+use quorate_core::raft::Role;
 use quorate_core::request::{Member, MemberChange};
 use quorate_core::rng::Rng;
 use quorate_core::{NodeId, Ttl};
 use quorate_etcd::peer::Version;
 
+use super::addresses::peer_url;
 use crate::time::{MILLI, Nanos, SECOND};
 
 pub(crate) const HEARTBEAT: Duration = Duration::from_millis(100);
@@ -16,8 +17,6 @@ pub(crate) const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const TTL_MIN: Ttl = Ttl(2);
 /// The time that etcd needs to hash a large store.
 pub(crate) const HASH_TIME: Duration = Duration::from_millis(200);
-/// The user and the role that have only some permissions.
-pub(crate) const USER: &str = "alice";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Program {
@@ -29,8 +28,6 @@ pub(crate) enum Program {
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
     Wait(Nanos),
-    /// Sends a change of users or roles once, and does not wait for it.
-    Auth(AuthCommand),
     Change(MemberChange),
     /// Proposes a change once, and does not wait for it.
     Propose(MemberChange),
@@ -55,6 +52,10 @@ pub(crate) enum Step {
     StallAppliers(Nanos),
     /// Drops everything that is sent to an etcd for a moment, so that nothing commits.
     DeafenEtcds,
+    /// Stalls the disks of all etcd members for a moment, and writes an entry that only Quorate members store by then.
+    OutrunEtcds,
+    /// Makes the next Quorate member that takes this role unable to send for a while.
+    MuteAtSwitch(Role),
     /// Kills all etcd members, and restarts them after this time.
     KillEtcds(Nanos),
     /// Makes the state of this Quorate member differ, and waits until the member has noticed.
@@ -74,7 +75,6 @@ pub(crate) struct Plan {
     /// Whether the store counts as so large that etcd needs [`HASH_TIME`] to hash it.
     pub(crate) is_large: bool,
     pub(crate) etcd_kept_entries: u64,
-    pub(crate) quorate_kept_entries: u64,
     /// The time until which random faults are injected. With 0, only the operator's steps disturb the cluster.
     pub(crate) faults_until: Nanos,
     /// The number of voters at the start. Their IDs count from 1.
@@ -84,12 +84,19 @@ pub(crate) struct Plan {
     pub(crate) steps: Vec<Step>,
     /// Whether the steps end with etcd alone, unless an unplanned switch intervenes.
     pub(crate) goes_back: bool,
+    /// Whether a cluster that has switched goes through the whole final phase.
+    pub(crate) has_whole_final_phase: bool,
 }
 
 /// Returns the record of member `id` once it has published its name.
 pub(crate) fn record(id: NodeId) -> Member {
-    let (peer_urls, client_urls) = (vec![format!("http://m{id}:2380")], vec![format!("http://m{id}:2379")]);
-    Member { id, name: format!("m{id}"), peer_urls, client_urls, is_learner: false }
+    let (peer_urls, client_urls) = (vec![peer_url(place(id), 2380)], vec![peer_url(place(id), 2379)]);
+    Member { id, name: format!("m{}", place(id)), peer_urls, client_urls, is_learner: false }
+}
+
+/// Returns the number of the machine of member `id`.
+pub(crate) fn place(id: NodeId) -> usize {
+    id.0 as usize - 1
 }
 
 /// Returns the change that adds member `id`.
@@ -108,7 +115,8 @@ pub(crate) fn pick<T: Copy>(rng: &mut Rng, items: &[T]) -> T {
 }
 
 impl Plan {
-    pub(crate) fn draw(mut rng: Rng) -> Self {
+    pub(crate) fn draw(seed: u64) -> Self {
+        let mut rng = Rng::new(seed).split(1);
         let trials = rng.split(1);
         let version = pick(&mut rng, &[Version::new(3, 5, 37), Version::new(3, 6, 18), Version::new(3, 7, 5)]);
         let founders = pick(&mut rng, &[3, 3, 5]);
@@ -119,12 +127,12 @@ impl Plan {
             loses_410: rng.chance(1, 3),
             is_large: false,
             etcd_kept_entries: pick(&mut rng, &[5, 30, 5000]),
-            quorate_kept_entries: pick(&mut rng, &[30, 5000]),
             faults_until: if rng.chance(2, 5) { 0 } else { (15 + rng.below(30)) * SECOND },
             founders,
             programs: vec![Program::Etcd; founders as usize],
             steps: Vec::new(),
             goes_back: rng.chance(1, 3),
+            has_whole_final_phase: rng.chance(1, 8),
         };
         let mut script =
             Script { plan, rng, etcds: (1..=founders).map(NodeId).collect(), quorates: Vec::new(), canary: None };
@@ -151,6 +159,11 @@ impl Plan {
             }
         }
         self
+    }
+
+    /// Returns whether an etcd skips the top-level ranges of a txn unless its own client waits for the reply.
+    pub(crate) fn drops_unawaited_ranges(&self) -> bool {
+        self.version.minor < 7
     }
 
     /// Returns whether the run has no random faults.
@@ -238,9 +251,6 @@ impl Script {
 
     /// Adds what may happen between two steps of a migration.
     fn disturb(&mut self) {
-        if self.rng.chance(1, 8) {
-            self.enable_auth();
-        }
         self.wait();
         if self.rng.chance(1, 4) {
             // etcd refuses each of these changes when it applies the entry. The last one needs too many learners.
@@ -255,17 +265,6 @@ impl Script {
         if self.plan.is_calm() && self.rng.chance(1, 2) {
             self.push(Step::SingleFailure);
         }
-    }
-
-    fn enable_auth(&mut self) {
-        for name in [ROOT, USER] {
-            let (name, role) = (name.to_owned(), name.to_owned());
-            let user = AuthCommand::UserAdd { name: name.clone(), password: None, no_password: true };
-            for command in [user, AuthCommand::RoleAdd(role.clone()), AuthCommand::UserGrantRole { name, role }] {
-                self.plan.steps.extend([Step::Auth(command), Step::Wait(30 * MILLI)]);
-            }
-        }
-        self.push(Step::Auth(AuthCommand::Enable));
     }
 
     fn go_back(&mut self) {
@@ -286,9 +285,10 @@ impl Script {
     }
 
     fn switch(&mut self) {
-        match self.rng.below(5) {
+        match self.rng.below(6) {
             0 | 1 => self.switch_during_changes(),
-            2 => self.kill_etcds(),
+            // Only a calm run can time the planned switch.
+            choice if choice == 2 || (choice < 5 && !self.plan.is_calm()) => self.interrupt_switch(),
             _ => {
                 if self.plan.is_calm() && self.rng.chance(1, 4) {
                     self.push(Step::Differ(self.quorates[0]));
@@ -307,6 +307,18 @@ impl Script {
         }
     }
 
+    /// Kills all etcd members. In most runs, they return while the first attempt to switch is stuck.
+    fn interrupt_switch(&mut self) {
+        match self.rng.below(5) {
+            0 => return self.kill_etcds(),
+            1 | 2 => self.push(Step::MuteAtSwitch(Role::Leader)),
+            _ => {
+                self.plan.steps.extend([Step::MuteAtSwitch(Role::Candidate), Step::OutrunEtcds, Step::Wait(10 * MILLI)])
+            }
+        }
+        self.plan.steps.extend([Step::KillEtcds(4 * SECOND), Step::Wait(10 * SECOND)]);
+    }
+
     fn kill_etcds(&mut self) {
         let down = (2 + self.rng.below(6)) * SECOND;
         self.plan.steps.extend([Step::KillEtcds(down), Step::Wait(down + 3 * SECOND)]);
@@ -315,11 +327,11 @@ impl Script {
     /// Ends etcd's leadership while Quorate members have not applied several changes of members, or while a change
     /// is not committed.
     fn switch_during_changes(&mut self) {
-        if self.rng.chance(1, 2) {
+        if self.rng.chance(2, 3) {
             let time = (5 + self.rng.below(6)) * SECOND;
             self.push(Step::StallAppliers(time));
         }
-        for _ in 0..self.rng.below(3) {
+        for _ in 0..pick(&mut self.rng, &[0, 1, 2, 2]) {
             let id = self.new_member(Program::Quorate);
             self.push(Step::Change(addition(id, false)));
         }
