@@ -16,7 +16,7 @@ use super::faults::{self, Planned, TICK};
 use super::{Chaos, Run};
 use crate::cluster::gateway::connect_main_node;
 use crate::cluster::{CALLS_MAX, Cluster, nanos};
-use crate::oracles::{Verdict, Violation};
+use crate::oracles::{Oracle, Verdict, Violation};
 use crate::plan::swarm::{Knobs, Setup};
 use crate::report::{Recording, Report};
 use crate::run::{catch_panic, on_own_thread, report};
@@ -133,11 +133,11 @@ impl Trial {
             }
             if *reached > limit {
                 let text = format!("the test has not returned after {} s of simulated time", limit / SECOND);
-                return Err(Violation::new("time limit", text));
+                return Err(Oracle::TimeLimit.violation(text));
             }
         }
         if body.is_finished() && started.get().is_none() {
-            return Err(Violation::new("usage", "the test had no faults, because it did not await Run::copies"));
+            return Err(Oracle::Usage.violation("the test had no faults, because it did not await Run::copies"));
         }
         Ok(())
     }

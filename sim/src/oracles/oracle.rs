@@ -127,7 +127,13 @@ oracles! {
         "failover/oracle.rs",
     ],
     /// A lock has one holder, and an election one leader; all waiters get their turn.
-    Lock = "lock" in ["actors/lock_clients.rs", "oracles/lock.rs"],
+    Lock = "lock" in [
+        "actors/lock_clients.rs",
+        "actors/service_clients.rs",
+        "actors/service_clients/contender.rs",
+        "actors/service_clients/observer.rs",
+        "oracles/lock.rs",
+    ],
     /// The cache of a controller equals the store, and keeps up with it.
     Cache = "cache" in ["actors/control_plane.rs", "oracles/cache.rs"],
     /// A gRPC proxy answers its clients' watch requests in order, keeps their streams open, and serves only valid
@@ -225,11 +231,18 @@ oracles! {
     Standalone = "standalone" in ["final_phase/rehearsal.rs"],
     /// Each step of a member follows the rules of Raft and of Quorate's own protocols.
     Rules = "rules" in ["oracles/rules.rs"],
+    /// The test of an application returns within its limit of simulated time.
+    TimeLimit = "time limit" in ["chaos/trial.rs"],
+    /// The test of an application does not return before its faults have begun.
+    Usage = "usage" in ["chaos/trial.rs"],
+    /// Two runs of a seed have the same trace.
+    Determinism = "determinism" in ["bin/quorate-sim/results.rs"],
 }
 
 impl Oracle {
     /// Returns a violation of this oracle's promise. `text` describes what happened.
-    pub(crate) fn violation(self, text: impl Into<String>) -> Violation {
+    #[must_use]
+    pub fn violation(self, text: impl Into<String>) -> Violation {
         Violation::new(self.name(), text)
     }
 }
@@ -261,7 +274,9 @@ mod tests {
                 let code: String = text.split("#[cfg(test)]\nmod tests {").next().unwrap().split_whitespace().collect();
                 let file = path.strip_prefix(source).unwrap().to_str().unwrap();
                 assert!(file == "oracles/oracle.rs" || !code.contains("Violation::new("), "{file} bypasses `Oracle`");
-                for (at, _) in code.match_indices(".violation(") {
+                for (at, _) in
+                    code.match_indices(".violation(").filter(|(at, it)| !code[at + it.len()..].starts_with(')'))
+                {
                     let (_, variant) = code[..at].rsplit_once("Oracle::").expect("a variant comes first");
                     found.entry(variant.into()).or_default().insert(file.into());
                 }

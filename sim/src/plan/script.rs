@@ -531,7 +531,7 @@ mod tests {
             ("5us ask client=1 member=1 patience=1us Alarm=0802", "0802 is not a valid Alarm request"),
             ("5us watch client=1 client=1 member=2", "client= is given twice"),
             ("5us progress member=1", "progress has no member="),
-            ("soon progress client=1", "soon is not a duration in microseconds, such as 500us"),
+            ("soon progress client=1", "soon is not a duration such as 1.5s, 20ms or 500us, in whole microseconds"),
         ];
         for (line, because) in wrong {
             assert_eq!(line.parse::<ClientAction>(), Err(because.into()), "{line}");

@@ -30,7 +30,7 @@ pub(super) fn run(process: &Process, rng: &mut Rng) -> Outcome {
     let leases = |view: &View| view.lease_ids().into_iter().map(|id| view.lease(id)).collect::<Vec<_>>();
     require!(leases(&view) == leases(old), "the restored leases differ");
     require!(view.auth().state() == old.auth().state(), "the restored users and roles differ");
-    require!(view.v2().rows().into_iter().eq(old.v2().rows()), "the restored v2 data differs");
+    require!(view.v2().rows().eq(old.v2().rows()), "the restored v2 data differs");
     if bump > 0 {
         require!(view.compacted() == revision, "a bumped store is compacted at {}", view.compacted());
         return Ok(());

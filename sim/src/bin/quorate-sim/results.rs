@@ -5,9 +5,9 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use quorate_sim::check::Violation;
 use quorate_sim::report::{Report, Totals};
 use quorate_sim::time::{MILLI, Nanos};
+use quorate_sim::{Oracle, Violation};
 use serde_json::{Map, Value, json};
 
 use crate::arguments::Arguments;
@@ -26,7 +26,7 @@ pub(crate) struct SeedResult {
 
 impl SeedResult {
     pub(crate) fn new(report: &Report, took: Duration, is_nondeterministic: bool) -> Self {
-        let differs = || (Violation::new("determinism", "two runs of it differ"), report.totals.simulated_nanos);
+        let differs = || (Oracle::Determinism.violation("two runs of it differ"), report.totals.simulated_nanos);
         let violation = report.violation.clone().or_else(|| is_nondeterministic.then(differs));
         Self { seed: report.seed, hash: report.hash, took, violation, is_undecided: report.totals.undecided > 0 }
     }
