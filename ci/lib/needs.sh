@@ -121,7 +121,7 @@ build_program() {
   case $profile/$1 in
     quick/quorate) profile=release ;;
     # Without the tests, Cargo would enable other features of the dependencies, and compile them again.
-    quick/*) profile=dev settings=(--config .cargo/optimised.toml) targets=(--workspace --bins --tests) ;;
+    quick/*) profile=dev settings=(--config .cargo/optimised.toml) targets=(--workspace --bins --test '*') ;;
   esac
   [ $# -eq 1 ] || targets=(--package "$1" --features "$2")
   cargo build --locked --profile "$profile" "${settings[@]}" "${targets[@]}" >&2 && echo "$target/${profile/#dev/debug}/$1"
