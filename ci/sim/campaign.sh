@@ -14,7 +14,7 @@ cd "$(dirname "$(realpath "$0")")/../.."
 # These variables would override the compiler flags in .cargo/config.toml.
 unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
 
-# Counting marks is almost free: a seed takes a third of a second, and hits only a few thousand marks.
+# Counting marks is almost free: a seed hits only a few thousand marks.
 need quorate-sim-marks || exit 3
 "$SIM_BIN" migration --seeds 0..100 --jobs "${JOBS:-$(nproc)}"
 "$SIM_BIN" liveness --seeds 0..64 --jobs "${JOBS:-$(nproc)}"

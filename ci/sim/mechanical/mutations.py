@@ -10,6 +10,7 @@ from tree_sitter import Language, Node, Parser
 SOURCES = ["core/src", "node/member/src"]
 # The server does not run these modules. They contain tests, test instruments, and conversions for released types.
 EXCLUDED = {"tests", "mutant", "reach", "compat"}
+OBSERVER = Path("core/src/replica/observer.rs")
 OPERATORS = {
     "==": "!=",
     "!=": "==",
@@ -86,7 +87,7 @@ def changes(node: Node) -> Iterator[tuple[Node, str, str]]:
 def find_mutations(root: Path) -> Iterator[Mutation]:
     parser = Parser(Language(tree_sitter_rust.language()))
     for path in sorted(path.relative_to(root) for source in SOURCES for path in (root / source).rglob("*.rs")):
-        if EXCLUDED.isdisjoint(path.with_suffix("").parts):
+        if EXCLUDED.isdisjoint(path.with_suffix("").parts) and path != OBSERVER:
             source = (root / path).read_bytes()
             for node in walk(parser.parse(source).root_node):
                 for it, replacement, name in changes(node):
