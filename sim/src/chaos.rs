@@ -17,6 +17,7 @@ mod failure;
 mod faults;
 mod trial;
 
+use std::io::{self, Write as _};
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -147,15 +148,24 @@ impl Chaos {
             Err(text) => panic!("{text}"),
         };
         let body: Body = Arc::new(move |run| Box::pin(body(run)));
+        let mut missed = 0;
         let run_seed = |seed| {
             let trial = Trial::new(self, seed, &body);
             let outcome = trial.run(false);
+            missed += usize::from(outcome.has_missed_faults);
             match outcome.report.violation {
                 None => Ok(Passed { seed, hash: outcome.report.hash, totals: outcome.report.totals }),
                 Some(_) => Err(failure::explain(trial, outcome)),
             }
         };
-        seeds.map(run_seed).collect()
+        let passed: Vec<_> = seeds.map(run_seed).collect::<Result<_, _>>()?;
+        if 2 * missed > passed.len() {
+            // The test harness hides the `eprintln!` of a test that passes.
+            let text =
+                format!("warning: in {missed} of {} seeds, the copies finished before the first fault\n", passed.len());
+            let _ = io::stderr().write_all(text.as_bytes());
+        }
+        Ok(passed)
     }
 
     fn check(&self) -> Result<(), String> {

@@ -33,6 +33,7 @@ pub struct Run {
     pub(super) first_panic: FirstPanic,
     /// The time at which the copies were started.
     pub(super) started: Rc<Cell<Option<Nanos>>>,
+    pub(super) has_missed_faults: Rc<Cell<bool>>,
 }
 
 /// The machine of one copy of the application.
@@ -119,6 +120,7 @@ impl Run {
                 active.push(fault);
             }
         }
+        self.has_missed_faults.set(!self.trial.faults.is_empty() && planned.len() == self.trial.faults.len());
         copies.iter().for_each(|copy| Handle::current().kill(copy.id));
         self.until_healthy().await;
         copies.iter().filter(|copy| copy.state == State::Finished).count()

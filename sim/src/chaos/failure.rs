@@ -70,7 +70,7 @@ pub(super) fn explain(trial: Trial, outcome: Outcome) -> Failure {
     search.shrink(VARIATIONS);
     let violation = &search.violation().0;
     let message = match violation.kind() {
-        None | Some(Oracle::Assertion) => violation.text.clone(),
+        None | Some(Oracle::Assertion | Oracle::TimeLimit | Oracle::Usage) => violation.text.clone(),
         Some(_) => format!("the oracle `{}` reports a bug in Quorate: {}", violation.oracle, violation.text),
     };
     let describe = |fault: &Planned| {

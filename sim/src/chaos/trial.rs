@@ -46,6 +46,8 @@ pub(super) struct Outcome {
     pub(super) report: Report,
     /// The time at which the copies were started.
     pub(super) started: Option<Nanos>,
+    /// Whether all copies finished before the first fault.
+    pub(super) has_missed_faults: bool,
 }
 
 /// Returns the simulated time.
@@ -92,7 +94,7 @@ impl Trial {
         on_own_thread(move || {
             let recording = Recording { timeline, ..Recording::default() };
             let world = Rc::new(RefCell::new(World::new(Arc::new(trial.setup()), recording)));
-            let (started, mut reached) = (Rc::default(), 0);
+            let (started, missed, mut reached) = (Rc::default(), Rc::default(), 0);
             let runtime =
                 Runtime::with_seed_and_config(trial.seed ^ (trial.variation << 48), madsim::Config::default());
             let verdict = catch_panic(|| {
@@ -100,7 +102,14 @@ impl Trial {
                     connect_main_node();
                     let cluster = Rc::new(Cluster::drive(&world).0);
                     let (world, started) = (Rc::downgrade(&world), Rc::clone(&started));
-                    let run = Run { trial: trial.clone(), cluster, world, first_panic: FirstPanic::default(), started };
+                    let run = Run {
+                        trial: trial.clone(),
+                        cluster,
+                        world,
+                        first_panic: FirstPanic::default(),
+                        started,
+                        has_missed_faults: Rc::clone(&missed),
+                    };
                     trial.watch_over(run, &mut reached).await
                 })?;
                 world.borrow_mut().check_whole_run()
@@ -113,7 +122,7 @@ impl Trial {
             let world = Rc::into_inner(world).expect("tasks have only weak references").into_inner();
             let mut report = report(world, verdict);
             report.violation.iter_mut().for_each(|(_, at)| *at = reached + TICK);
-            Outcome { report, started: started.get() }
+            Outcome { report, started: started.get(), has_missed_faults: missed.get() }
         })
     }
 

@@ -86,12 +86,12 @@ pub(crate) fn read_schedule(seed: u64, choices: Choices, path: &Path) -> anyhow:
     let text = text.with_context(|| format!("reading {}", path.display()))?;
     let setup = Setup::from_text(seed, choices, &text).map_err(anyhow::Error::msg);
     let setup = setup.with_context(|| format!("in {}", path.display()))?;
-    for line in setup.contradicted_comments(&text) {
-        eprintln!(
-            "quorate-sim: warning: {}: the comment in line {line} does not describe this run: only `set` lines change \
-             the settings",
-            path.display()
-        );
+    let warn = |text: &str| eprintln!("quorate-sim: warning: {}: {text}", path.display());
+    if let Some(line) = setup.contradicted_comments(&text).first() {
+        warn(&format!("the comment in line {line} no longer matches the run, which follows the `set` lines"));
+    }
+    if choices.duration.is_some_and(|duration| duration != setup.duration) {
+        warn("`set duration` overrides --duration");
     }
     Ok(setup)
 }

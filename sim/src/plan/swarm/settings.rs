@@ -1,20 +1,25 @@
 //! Writes and reads a whole setup as a schedule file, with one `set name=value` line for each setting.
 //!
-//! [`Setting`](crate::plan::schedule::Setting) is a released type and cannot grow, so this module handles all other
+//! [`Setting`] is a released type and cannot grow, so this module handles all other
 //! settings, and leaves the remaining lines to [`schedule::parse`].
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use super::{Choices, Classes, Setup};
-use crate::plan::schedule;
+use super::{Choices, Classes, DURATION_MAX, Setup};
+use crate::plan::schedule::{self, Setting};
 use crate::time::{MICRO, MILLI, Nanos, SECOND, format_span, parse_span};
 
 const MEMBERS: &str = "members";
 const FAULT_CLASSES: &str = "fault-classes";
 const MODE: &str = "mode";
 const FUTURE: &str = "reseed";
+/// The duration that the seed has chosen. `--duration` overrides it, and `set duration` overrides both.
+const DEFAULT_DURATION: &str = "default-duration";
+
+/// The settings of features that only some seeds have.
+const OPTIONAL: [&str; 5] = ["late-start", "admin-pause", "contender-pause", "controller-pause", "quota-bytes"];
 
 /// The settings that a migration does not have, because the model etcd and the timed drills assume their values.
 const FIXED_IN_MIGRATION: [&str; 7] =
@@ -154,7 +159,11 @@ impl Setup {
             );
             lines.push(format!("set {FAULT_CLASSES}={}", self.classes));
         }
-        lines.extend(self.settings().map(|setting| setting.to_string()));
+        let is_generated = *self == Self::generate(self.seed, Choices::default());
+        lines.extend(self.settings().map(|setting| match setting {
+            Setting::Duration(span) if is_generated => format!("set {DEFAULT_DURATION}={}", format_span(span)),
+            _ => setting.to_string(),
+        }));
         lines.extend(self.clone().fields().iter().map(|(name, field, _)| format!("set {name}={}", field.text())));
         lines.extend(self.future.map(|(at, sample)| format!("set {FUTURE}={sample}@{}", format_span(at))));
         lines.extend(self.timed_lines());
@@ -167,7 +176,8 @@ impl Setup {
     /// # Errors
     /// Describes the first invalid line, or the values that contradict each other.
     pub fn from_text(seed: u64, mut choices: Choices, text: &str) -> Result<Self, String> {
-        let mut lines = SetLines::new(text);
+        let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
+        let mut lines = SetLines::new(&text);
         let members = lines.take(MEMBERS, |value| match (value.parse(), choices.members) {
             (Ok(members), Some(chosen)) if members != chosen => Err(format!("it contradicts --members {chosen}")),
             (Ok(members @ 1..=7), _) => Ok(members),
@@ -175,6 +185,10 @@ impl Setup {
         })?;
         choices.members = members.or(choices.members);
         choices.faults = lines.take(FAULT_CLASSES, str::parse::<Classes>)?.or(choices.faults);
+        let mut default = 0;
+        let range = 6 * SECOND..=DURATION_MAX;
+        let has_default = lines.take(DEFAULT_DURATION, |value| Field::Span(&mut default).set(value, &range))?;
+        choices.duration = choices.duration.or(has_default.map(|()| default));
         let mode = lines.take(MODE, |value| (value == "migration").then_some(()).ok_or("expected migration".into()))?;
         choices.is_migration |= mode.is_some();
         let mut setup = match choices.is_migration {
@@ -186,6 +200,9 @@ impl Setup {
         };
         for (name, field, range) in setup.fields() {
             lines.take(name, |value| field.set(value, &range))?;
+        }
+        for name in OPTIONAL.into_iter().chain(FIXED_IN_MIGRATION) {
+            lines.take(name, |_| Err::<(), _>(format!("the run of seed {seed} does not have this setting")))?;
         }
         setup.future = lines.take(FUTURE, |value| {
             let future = value.split_once('@').and_then(|(sample, at)| parse_span(at).zip(sample.parse().ok()));
@@ -225,7 +242,9 @@ impl Setup {
         let description = self.describe();
         let own: BTreeMap<_, _> = description.lines().filter_map(|line| line.split_once(':')).collect();
         let differs = |(label, value): (&str, &str)| own.get(label).is_some_and(|own| *own != value);
-        let lines = (1..).zip(text.lines()).filter(|(_, line)| line.trim().split_once(':').is_some_and(differs));
+        let lines = (1..)
+            .zip(text.lines().flat_map(|line| line.split('\r')))
+            .filter(|(_, line)| line.trim().split_once(':').is_some_and(differs));
         lines.map(|(number, _)| number).collect()
     }
 }
@@ -256,15 +275,28 @@ mod tests {
 
     #[test]
     fn edited_settings_take_effect() {
-        let setup = read("set members=7\nset election = 1.5s\nset keys=9\n1.5s kill member=6 down=20ms").unwrap();
+        let setup =
+            read("\u{feff}set members=7\r\nset election = 1.5s\rset keys=9\n1.5s kill member=6 down=20ms").unwrap();
         assert_eq!((setup.members, setup.clocks.len(), setup.knobs.election, setup.keys), (7, 7, 1_500 * MILLI, 9));
         assert_eq!(setup.schedule[0].to_string(), "1500000us kill member=6 down=20000us");
+    }
+
+    #[test]
+    fn a_chosen_duration_overrides_only_that_of_the_seed() {
+        let (text, chosen) =
+            (Setup::generate(1, Choices::default()).to_text(), Choices::new(Some(70 * SECOND), None, None));
+        assert_eq!(Setup::from_text(1, chosen, &text).unwrap().duration, 70 * SECOND);
+        assert_eq!(Setup::from_text(1, chosen, &(text + "set duration=80s")).unwrap().duration, 80 * SECOND);
     }
 
     #[test]
     fn invalid_settings_are_refused_with_their_line() {
         let cases = [
             ("\nset election=5", "line 2: set election=5: expected 100ms to 2s"),
+            (
+                "set members=1\nset late-start=1s",
+                "line 2: set late-start=1s: the run of seed 1 does not have this setting",
+            ),
             ("set members=9", "line 1: set members=9: expected 1 to 7"),
             ("set keys=5\nset keys=6", "line 2: set keys=6: it is set twice"),
             ("set keys=5\nset luck=6", "line 2: unknown setting luck"),

@@ -19,7 +19,7 @@ fn a_panic_in_a_spawned_task_fails_the_seed_and_needs_no_fault() {
 #[test]
 fn a_test_that_hangs_fails() {
     let failure = short().members(1).try_test(|_| std::future::pending()).unwrap_err();
-    assert!(failure.message.contains("has not returned after 126 s"), "{failure}");
+    assert!(failure.message.starts_with("the test has not returned after 126 s"), "{failure}");
 }
 
 #[test]
