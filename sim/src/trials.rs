@@ -26,6 +26,7 @@ macro_rules! require {
 mod backup;
 mod cluster;
 mod damage;
+mod delays;
 mod disaster;
 mod log;
 mod log_model;
@@ -57,7 +58,7 @@ pub fn run_alone(seed: u64) -> Verdict {
 
 /// Runs the log trial and one other. `process` has the final state of the main run.
 fn run_drawn(setup: &Setup, process: Option<&Process>, rng: &mut Rng) -> Verdict {
-    let kind = rng.below(10);
+    let kind = rng.below(12);
     log::run(rng).map_err(|error| Oracle::Recovery.violation(format!("log trial: {error}")))?;
     let mut on_cluster = |trial: fn(&mut TrialCluster, &mut Rng) -> Outcome| {
         let mut cluster = TrialCluster::new(setup, rng);
@@ -70,6 +71,7 @@ fn run_drawn(setup: &Setup, process: Option<&Process>, rng: &mut Rng) -> Verdict
         6 => return on_cluster(space::run).map_err(|error| Oracle::Space.violation(format!("space trial: {error}"))),
         7 => ("rows", process.map_or(Ok(()), |process| rows::run(process, rng))),
         8 => ("refusal", on_cluster(refusals::run)),
+        9..11 => ("delay", on_cluster(delays::run)),
         _ => ("backup", process.map_or(Ok(()), |process| backup::run(process, rng))),
     };
     outcome.map_err(|error| Oracle::Recovery.violation(format!("{name} trial: {error}")))

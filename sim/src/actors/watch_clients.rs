@@ -59,12 +59,20 @@ impl Actor for WatchClients {
             return;
         }
         let talks_to_removed_member = begun && !members.contains(&client.member);
-        if client.connected && (talks_to_removed_member || (!begun && client.wants_to_switch())) {
+        let lags = |member: &usize| {
+            env.machines[*member].process.as_ref().is_some_and(|it| it.published().view.revision().0 + 3 < newest.0)
+        };
+        let lagging = members
+            .iter()
+            .copied()
+            .find(lags)
+            .filter(|_| !begun && !lags(&client.member) && client.wants_lagging_member());
+        if client.connected && (talks_to_removed_member || lagging.is_some() || (!begun && client.wants_to_switch())) {
             self.close_watch_stream(env, now, number);
         }
         let client = &mut self.clients[number];
         if !client.connected {
-            let member = client.pick(&members);
+            let member = lagging.unwrap_or_else(|| client.pick(&members));
             let new = client.draw_watchers(newest, if begun { 0 } else { 3 });
             self.open_watch_stream(env, now, number, member, new);
         } else if client.wants_progress() {
@@ -73,9 +81,10 @@ impl Actor for WatchClients {
             if let Some(id) = client.draw_unwanted() {
                 self.cancel_watcher(env, now, number, id);
                 let oldest = oracles.history.compacted_revision.max(Revision(1));
-                if let Some((watcher, id)) = self.clients[number].draw_short_lived(oldest) {
+                if let Some(([watcher, successor], id)) = self.clients[number].draw_short_lived(oldest, newest) {
                     self.add_watchers(env, now, number, vec![watcher]);
                     self.cancel_watcher(env, now, number, id);
+                    self.add_watchers(env, now, number, vec![successor]);
                 }
             }
             let new = self.clients[number].draw_watchers(newest, 3);

@@ -17,6 +17,7 @@ use crate::plan::swarm::{Stream, pick};
 
 mod backup;
 mod budget;
+mod duplicates;
 mod integrity;
 mod keys;
 mod maintenance;
@@ -34,10 +35,11 @@ type Checked<T = ()> = Result<T, String>;
 type Exercise = fn(Standalone, &mut Rng) -> Checked;
 
 /// The exercises that begin with an empty store, each with its weight and its name.
-const EXERCISES: [(u64, (&str, Exercise)); 10] = [
+const EXERCISES: [(u64, (&str, Exercise)); 11] = [
     (3, ("keys", keys::exercise)),
     (1, ("namespace", keys::exercise_namespace)),
     (1, ("integrity", integrity::exercise)),
+    (1, ("duplicates", duplicates::exercise)),
     (2, ("users", users::exercise)),
     (2, ("members", members::exercise)),
     (1, ("maintenance", maintenance::exercise)),

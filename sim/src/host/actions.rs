@@ -12,7 +12,7 @@ use crate::nemesis::state_damage::{may_send_snapshot, stop_diverged_sender};
 use crate::nemesis::traffic::send_frame;
 use crate::oracles::divergence::check_divergence;
 use crate::oracles::{Oracle, Verdict, Violation, rules, transfer};
-use crate::time::{Nanos, long_tail};
+use crate::time::{MILLI, Nanos, long_tail};
 use crate::trace::Kind;
 
 impl Host<'_> {
@@ -99,7 +99,10 @@ impl Host<'_> {
         }
         if !actions.history.is_empty() {
             for read in actions.history.drain(..) {
-                let at = now + 1 + long_tail(&mut self.env.machines[member].rng, self.env.setup.latencies.apply);
+                let rng = &mut self.env.machines[member].rng;
+                // A slow read leaves time to cancel or replace its watchers.
+                let is_slow = !self.env.is_healed && !self.env.is_embedded && rng.chance(1, 4);
+                let at = now + 1 + long_tail(rng, if is_slow { 20 * MILLI } else { self.env.setup.latencies.apply });
                 let input = Box::new(read.run());
                 self.env.events.push(at, queue::member(member, 4), Event::HistoryRead { member, epoch, input });
             }

@@ -76,7 +76,7 @@ impl Rules {
 
     /// Checks a turn of the driver that ran at time `now` of the member's clock.
     pub(crate) fn check_turn(&mut self, member: usize, now: Instant, process: &Process) -> Verdict {
-        verdict(member, process.broken_rule.0.get().map_or(Ok(()), |rule| Err(rule.as_str())))?;
+        process.broken_rule.check(member)?;
         verdict(member, self.lifecycles.entry(member).or_default().check(now, process))
     }
 
@@ -114,6 +114,11 @@ pub(crate) fn check_restored(member: usize, process: &Process, index: LogIndex) 
 pub(crate) struct BrokenRule(Arc<OnceLock<String>>);
 
 impl BrokenRule {
+    /// Returns the broken rule as a violation by `member`.
+    pub(crate) fn check(&self, member: usize) -> Verdict {
+        verdict(member, self.0.get().map_or(Ok(()), |rule| Err(rule.as_str())))
+    }
+
     /// Starts to check a replica that has taken no step yet. `leases` are those of its applied state.
     pub(crate) fn attach(replica: &mut Replica, leases: &[LeaseRecord]) -> Self {
         let broken = Self::default();

@@ -49,6 +49,18 @@ pub(super) struct Node {
     pub(super) process: Option<Process>,
     /// The member has learned that the cluster has excluded its incarnation.
     pub(super) is_excluded: bool,
+    /// If this is set, frames to the member are collected here, with their senders, instead of arriving.
+    pub(super) held: Option<Vec<(NodeId, Bytes)>>,
+    pub(super) stall: Stall,
+}
+
+/// When a member's applier takes no turns.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Stall {
+    Never,
+    Always,
+    /// Once it is about to load a snapshot.
+    BeforeRestore,
 }
 
 pub(super) struct TrialCluster {
@@ -109,7 +121,7 @@ impl TrialCluster {
     fn add_node(&mut self, id: NodeId) {
         let state = SimBackends::new(Rng::new(self.rng.next_u64()), self.knobs.flush_batches);
         let disks = Disks { log: SimDisk::untracked(), state };
-        self.nodes.push(Node { id, disks, process: None, is_excluded: false });
+        self.nodes.push(Node { id, disks, process: None, is_excluded: false, held: None, stall: Stall::Never });
     }
 
     /// Starts a new cluster, and waits until it serves.
@@ -233,7 +245,12 @@ impl TrialCluster {
 
     fn run_turns(&mut self, member: usize) -> Outcome {
         let (now, node) = (Instant(self.now), &mut self.nodes[member]);
-        let applies = |it: &Process| it.can_apply() || it.applier_deadline() <= now;
+        let stall = node.stall;
+        let applies = |it: &Process| match stall {
+            Stall::Always => false,
+            Stall::BeforeRestore if it.is_to_restore() => false,
+            _ => it.can_apply() || it.applier_deadline() <= now,
+        };
         let has_work = |it: &Process| it.has_input() || it.deadline() <= now || applies(it);
         let Some(process) = node.process.as_mut().filter(|it| has_work(it)) else { return Ok(()) };
         let (from, mut actions) = (node.id, Actions::default());
@@ -255,12 +272,22 @@ impl TrialCluster {
         require!(actions.diverged.is_none(), "the state of member {member} has diverged");
         node.is_excluded |= actions.is_excluded;
         for frame in actions.frames {
-            let receiver = self.nodes.iter_mut().find(|node| node.id == frame.to).and_then(|it| it.process.as_mut());
-            if let Some(receiver) = receiver.filter(|receiver| !receiver.refuses(from)) {
+            let Some(node) = self.nodes.iter_mut().find(|node| node.id == frame.to) else { continue };
+            if let Some(held) = &mut node.held {
+                held.push((from, frame.bytes));
+            } else if let Some(receiver) = node.process.as_mut().filter(|receiver| !receiver.refuses(from)) {
                 receiver.receive(from, frame.bytes);
             }
         }
         Ok(())
+    }
+
+    /// Sends a request to a member.
+    pub(super) fn begin_call(&mut self, member: usize, rpc: Rpc, request: &impl Method) {
+        let (now, id, mut actions) = (Instant(self.now), CallId { client: 0, call: 0 }, Actions::default());
+        let process = self.process(member);
+        process.begin_call(now, id, rpc, None, request.encode_to_vec().into(), &mut actions);
+        self.answer = finish_call(process, now, &mut actions);
     }
 
     /// Sends a request to a member, and waits for the answer.
@@ -270,10 +297,7 @@ impl TrialCluster {
         rpc: Rpc,
         request: &M,
     ) -> Outcome<Result<M::Reply, Status>> {
-        let (now, id, mut actions) = (Instant(self.now), CallId { client: 0, call: 0 }, Actions::default());
-        let process = self.process(member);
-        process.begin_call(now, id, rpc, None, request.encode_to_vec().into(), &mut actions);
-        self.answer = finish_call(process, now, &mut actions);
+        self.begin_call(member, rpc, request);
         self.run_until(TIMEOUT, |cluster| cluster.answer.is_some())?;
         let answer = self.answer.take().ok_or_else(|| format!("member {member} does not answer a {rpc:?}"))?;
         Ok(answer.map(crate::plan::wire::message))

@@ -101,13 +101,23 @@ impl Standalone {
 
     /// Applies an operation to the store alone.
     pub(super) fn apply(&mut self, author: Author, operation: impl Into<Operation>) -> Result<OperationResult, Error> {
+        let origin = Origin { member: ID, incarnation: Incarnation(1), sequence: self.store.applied().0.next().0 };
+        self.apply_from(origin, author, operation).expect("a member gets the result of its own proposal")
+    }
+
+    /// Applies the proposal `origin`, and returns its result if the store reports one.
+    pub(super) fn apply_from(
+        &mut self,
+        origin: Origin,
+        author: Author,
+        operation: impl Into<Operation>,
+    ) -> Option<Result<OperationResult, Error>> {
         let index = self.store.applied().0.next();
-        let origin = Origin { member: ID, incarnation: Incarnation(1), sequence: index.0 };
         let payload = Payload::Command(codec::encode(&Proposal::new(Provenance::Quorate(origin), operation, author)));
         let mut batch = self.store.execute(&[Entry { term: Term(1), index, payload }], &self.rows);
         self.rows.write(&batch.writes);
         self.status.applied = index;
-        batch.applied.results.pop().expect("a member gets the result of its own proposal").1
+        batch.applied.results.pop().map(|(_, result)| result)
     }
 
     /// Applies a command that must succeed to the store and to the model.

@@ -114,11 +114,11 @@ impl ReplicaRules {
         self.requests.observe_raft(step);
         self.proposals.observe_raft(replica, step);
         self.snapshots.observe_raft(step);
+        self.leases.observe_raft(step);
         self.health.check_raft(step)?;
         if let raft::Input::Propose { commands } = step.input {
-            let is_appended = step.after.last > step.before.last;
             for command in commands.iter().filter_map(command) {
-                self.leases.check_proposal(step.now, &command, is_appended)?;
+                self.leases.check_proposal(step, &command, replica.applied_index())?;
                 self.health.check_proposal(step, &command)?;
             }
         }

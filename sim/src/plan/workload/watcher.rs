@@ -269,17 +269,18 @@ impl WatchClient {
         ids.get(choice).copied()
     }
 
-    /// Usually draws a watcher that starts at the `oldest` revision, to be canceled right after it is created. The
-    /// member is then still reading its history when the next watcher takes its ID. Returns the watcher and that ID.
+    /// Usually draws a watcher of the recent past, to be canceled right after it is created, and a successor that starts
+    /// at the `oldest` revision. The member is still reading the history for the first when the second takes its ID.
+    /// Returns both watchers and that ID.
     ///
     /// Call this only if every create has been answered, so that the ID is free.
-    pub(crate) fn draw_short_lived(&mut self, oldest: Revision) -> Option<(Watcher, i64)> {
+    pub(crate) fn draw_short_lived(&mut self, oldest: Revision, newest: Revision) -> Option<([Watcher; 2], i64)> {
         let mut rng = self.generator.rng().split(0x5407);
         // `cancel` passes this ID on, because it is not a multiple of 3. No other watcher of the stream asks for it.
         let id = self.free_id.unwrap_or(1_000 + 3 * i64::try_from(self.watchers.len()).expect("few watchers"));
-        let options = WatchOptions { no_put: true, prev_kv: rng.chance(1, 2), ..WatchOptions::everything() };
-        let watcher = Watcher { next: Some(oldest), wanted_id: id, ..Watcher::of(options, Vec::new()) };
-        rng.chance(2, 3).then_some((watcher, id))
+        let options = WatchOptions { no_delete: true, prev_kv: rng.chance(1, 2), ..WatchOptions::everything() };
+        let watcher = |start| Watcher { next: Some(start), wanted_id: id, ..Watcher::of(options.clone(), Vec::new()) };
+        rng.chance(2, 3).then(|| ([Revision(oldest.0.midpoint(newest.0).max(1)), oldest].map(watcher), id))
     }
 
     /// Cancels the watcher with this ID on the open stream. Returns the request to send. What was sent before the member
@@ -391,6 +392,11 @@ impl WatchClient {
         let blind =
             self.audits && self.watchers.iter().all(|watcher| watcher.finished || !watcher.options.is_everything());
         self.generator.chance(1, 20) || blind
+    }
+
+    /// Whether to move to a member that lags. The watchers then start in that member's future.
+    pub(crate) fn wants_lagging_member(&mut self) -> bool {
+        self.generator.chance(1, 3)
     }
 
     /// Sets whether the client occasionally reads slowly.

@@ -23,6 +23,8 @@ pub(super) struct Election {
     campaigns: u32,
     /// The timeouts that the member has let pass since it last knew a leader.
     skipped: u32,
+    /// The last two election timeouts, in nanoseconds.
+    timeouts: [u128; 2],
     /// The highest committed index that the member has acknowledged, and then lost in a rollback.
     lost: LogIndex,
     /// The leaders that a configuration has named, or that have answered the question about their cluster.
@@ -247,7 +249,7 @@ impl Election {
         Ok(has_voted)
     }
 
-    fn check_timer(&self, step: &Step<'_>, campaigns: bool, has_voted: bool) -> Check {
+    fn check_timer(&mut self, step: &Step<'_>, campaigns: bool, has_voted: bool) -> Check {
         let Step { before, after, settings, .. } = step;
         if after.role == Role::Leader || after.recovery_state != before.recovery_state {
             return Ok(());
@@ -264,6 +266,8 @@ impl Election {
                 "a pre-vote is retried soon, but not at once",
             )
         } else if has_voted || step.is_timer_due() || after.role != before.role || step.leaders_message().is_some() {
+            require(self.timeouts != [left.as_nanos(); 2], "each election timeout is drawn at random")?;
+            self.timeouts = [self.timeouts[1], left.as_nanos()];
             require(
                 (timeout..2 * timeout).contains(&left),
                 "the election timer restarts with one to two election timeouts",

@@ -7,9 +7,9 @@ use quorate_core::command::Command;
 use quorate_core::replica::io::{Input, Output, Request, Response};
 use quorate_core::replica::{LeaderReply, LeaderRequest, PeerMessage, Replica};
 use quorate_core::store::{LeaseChange, LeaseRecord};
-use quorate_core::{Incarnation, Instant, LeaseId, Ttl};
+use quorate_core::{Incarnation, Instant, LeaseId, LogIndex, Ttl, raft};
 
-use super::{Step, leads};
+use super::{RaftStep, Step, leads};
 use crate::oracles::rules::{Check, require};
 
 /// The pause before an expiry that the store has refused is proposed again.
@@ -23,6 +23,8 @@ struct Lease {
     earliest: Instant,
     /// Whether this leader has appended the lease's expiry.
     is_expiring: bool,
+    /// The first index of the last proposal in which this leader has appended a revocation of the lease.
+    revocation: LogIndex,
 }
 
 #[derive(Debug, Default)]
@@ -33,6 +35,10 @@ pub(super) struct Leases {
     is_timing: bool,
     /// The lease and the arrival time of each keep-alive at this leader, by the sender's boot ID and request ID.
     renewals: BTreeMap<(Incarnation, u64), (LeaseId, Instant)>,
+    /// The time at which each pending read index was requested from Raft.
+    reads: BTreeMap<u64, Instant>,
+    /// A quorum has confirmed this member's leadership after this time.
+    confirmed: Option<Instant>,
     /// The leases that this step has revoked.
     revoked: Vec<LeaseId>,
     /// The earliest timer when all timers were last checked, or zero if this step must check them.
@@ -59,7 +65,7 @@ impl Leases {
                     self.is_timing = leads(replica) && applied.term == replica.status().term;
                     for lease in self.leases.values_mut().take_while(|_| self.is_timing) {
                         lease.earliest = now + span(lease.checkpoint.unwrap_or(lease.ttl));
-                        lease.is_expiring = false;
+                        (lease.is_expiring, lease.revocation) = (false, LogIndex(0));
                     }
                     self.next_check = if leads(replica) { Instant(0) } else { self.next_check };
                 }
@@ -99,8 +105,25 @@ impl Leases {
         }
     }
 
-    pub(super) fn check_proposal(&mut self, now: Instant, command: &Command, is_appended: bool) -> Check {
+    pub(super) fn observe_raft(&mut self, step: &RaftStep<'_>) {
+        if let raft::Input::ReadIndex { read } = *step.input {
+            self.reads.insert(read, step.now);
+        }
+        for output in step.outputs {
+            match output {
+                raft::Output::ReadReady { read, .. } => self.confirmed = self.confirmed.max(self.reads.remove(read)),
+                raft::Output::ReadLost { read } => _ = self.reads.remove(read),
+                _ => {}
+            }
+        }
+    }
+
+    pub(super) fn check_proposal(&mut self, step: &RaftStep<'_>, command: &Command, applied: LogIndex) -> Check {
+        let (now, is_appended) = (step.now, step.after.last > step.before.last);
         match command {
+            Command::LeaseRevoke(id) if is_appended => {
+                self.leases.entry(*id).and_modify(|lease| lease.revocation = step.before.last.next());
+            }
             Command::LeaseExpire(ids) => {
                 self.next_check = Instant(0);
                 for id in ids {
@@ -108,6 +131,7 @@ impl Leases {
                     let lease = lease
                         .ok_or("a leader appends one expiry per lease, after it has applied an entry of its term")?;
                     require(now >= lease.earliest, "a lease does not expire before its TTL has passed")?;
+                    require(lease.revocation <= applied, "a lease does not expire while its revocation is in the log")?;
                     lease.is_expiring = is_appended;
                 }
             }
@@ -163,6 +187,9 @@ impl Leases {
                 _ => continue,
             };
             let (Some((id, arrived)), Some(ttl)) = (self.renewals.remove(&request), answer) else { continue };
+            // A follower repeats its keep-alives, so a reply to it may belong to an earlier copy.
+            let is_confirmed = self.confirmed >= Some(arrived) || matches!(output, Output::Send { .. });
+            require(is_confirmed, "a quorum confirms the leader between a keep-alive and its reply")?;
             if !self.revoked.contains(&id) {
                 require(
                     ttl == self.leases.get(&id).map(|lease| lease.ttl),
