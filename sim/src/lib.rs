@@ -44,8 +44,10 @@
 //   final_phase  healing, probes and drills at the end of a run
 //   migration    the model etcd members and the operator of a run that migrates from etcd
 //   host         runs members' processes, and reports to the layers before it
+//   trials       short experiments on separate disks, after a run
 //   simulation   the event loop
 //   cluster, run the two ways to start a simulation
+//   migrate      starts the simulation of a migration
 //   liveness     drives a simulation in which faults stay
 //   explain      shrinks and displays failed runs
 //   chaos        tests an application in front of a `Cluster`
@@ -84,9 +86,11 @@ mod explain;
 mod final_phase;
 #[cfg(not(feature = "mutants"))]
 mod host;
+mod migration;
 mod nemesis;
 #[cfg(not(feature = "mutants"))]
 mod oracles;
+mod panics;
 mod plan;
 mod reseed;
 mod simulation;
@@ -113,7 +117,7 @@ pub mod failover;
 #[doc(hidden)]
 pub mod liveness;
 #[doc(hidden)]
-pub mod migration;
+pub mod migrate;
 #[cfg(feature = "mutants")]
 #[doc(hidden)]
 pub mod mutants;
@@ -148,7 +152,7 @@ pub use self::{
     devices::{backend, clock, disk, network},
     env::{member, timeline},
     explain::{causality, page, shrink},
-    migration as moving,
+    migrate as moving,
     plan::{call, schedule, script, swarm, workload},
 };
 

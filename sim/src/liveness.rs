@@ -17,7 +17,7 @@ mod slow_links;
 
 use self::bench::Bench;
 use crate::oracles::{Verdict, Violation};
-use crate::run::{catch_panic, on_own_thread};
+use crate::panics::{catch_panic, on_own_thread};
 use crate::time::Nanos;
 
 /// The result of one run.

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use quorate_core::mutant::{self, Mutant};
 
-use crate::migration;
+use crate::migrate;
 use crate::plan::swarm::{Choices, Setup};
 use crate::run::{cpu_seconds, run};
 
@@ -215,7 +215,7 @@ fn attempt(mutant: Mutant, number: u64, first: u64, cpu_seconds_max: f64) -> Try
     for seed in first.. {
         let is_about_migration = mutant.id().starts_with('M');
         let violation = if is_about_migration {
-            migration::run(seed, false).violation
+            migrate::run(seed, false).violation
         } else {
             run(Setup::generate(seed, Choices::default()), false).violation
         };

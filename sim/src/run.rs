@@ -5,14 +5,13 @@
 //! without the flag by default. A test below runs seeds outside the runtime, and `ci/install.sh` compares
 //! the trace hashes of the two builds.
 
-use std::cell::RefCell;
-use std::panic::{self, AssertUnwindSafe};
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 
 use quorate_core::reach::Mark;
 
 use crate::migration::Counts;
-use crate::oracles::{Oracle, Verdict};
+use crate::oracles::Verdict;
+use crate::panics::{catch_panic, on_own_thread};
 use crate::plan::swarm::Setup;
 use crate::report::{Recording, Report};
 use crate::simulation::World;
@@ -20,39 +19,6 @@ use crate::time::Nanos;
 
 /// The highest seed at which a search may start. It leaves room for the seeds that follow.
 pub const FROM_MAX: u64 = u64::MAX / 2;
-
-thread_local! {
-    /// The message of the panic that this thread is about to catch.
-    static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
-    /// Whether this thread runs a simulation.
-    static IS_SIMULATION: RefCell<bool> = const { RefCell::new(false) };
-}
-
-/// Keeps the messages of panics inside a simulation, which become violations, off standard error.
-fn install_panic_hook() {
-    static ONCE: Once = Once::new();
-    ONCE.call_once(|| {
-        let usual = panic::take_hook();
-        panic::set_hook(Box::new(move |info| {
-            if IS_SIMULATION.with_borrow(|is_simulation| *is_simulation) {
-                let place = info.location().map_or(String::new(), |at| format!("{}:{}", at.file(), at.line()));
-                let payload = info.payload();
-                let text = payload.downcast_ref::<&str>().copied();
-                let text = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str));
-                let message = text.unwrap_or("a panic without a message");
-                let trace = std::backtrace::Backtrace::capture();
-                let trace = if trace.status() == std::backtrace::BacktraceStatus::Captured {
-                    format!("\n{trace}")
-                } else {
-                    String::new()
-                };
-                PANIC.set(Some(format!("{message} ({place}){trace}")));
-            } else {
-                usual(info);
-            }
-        }));
-    });
-}
 
 /// Runs `setup`. If `log` is true, the report includes one line per event.
 ///
@@ -88,25 +54,6 @@ pub type FirstHits = Vec<(Mark, Nanos)>;
 pub fn run_with_marks(setup: Setup) -> (Report, FirstHits) {
     let (report, first_hits, _) = run_counted(setup, Recording::default());
     (report, first_hits)
-}
-
-/// Runs `simulation` on a new thread, on which panics are left to [`catch_panic`].
-pub(crate) fn on_own_thread<T: Send + 'static>(simulation: impl FnOnce() -> T + Send + 'static) -> T {
-    install_panic_hook();
-    let body = move || {
-        IS_SIMULATION.set(true);
-        simulation()
-    };
-    let thread = std::thread::Builder::new().name("simulation".into()).spawn(body).expect("a thread can be started");
-    thread.join().expect("panics are caught inside")
-}
-
-/// Returns the verdict of `run`, or a violation if it panics.
-pub(crate) fn catch_panic(run: impl FnOnce() -> Verdict) -> Verdict {
-    panic::catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| {
-        let message = PANIC.take().unwrap_or_default();
-        Err(Oracle::Assertion.violation(message))
-    })
 }
 
 #[cfg(madsim)]

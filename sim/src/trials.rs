@@ -9,8 +9,8 @@ use self::cluster::TrialCluster;
 use crate::env::Env;
 use crate::env::member::Process;
 use crate::oracles::{Oracle, Verdict};
+use crate::panics::{catch_panic, on_own_thread};
 use crate::plan::swarm::{Setup, Stream};
-use crate::run::{catch_panic, on_own_thread};
 use crate::trace::Kind;
 
 /// Fails the trial with this message unless the condition holds.

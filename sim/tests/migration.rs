@@ -1,7 +1,7 @@
 //! Simulated migrations from a running etcd.
 
 use quorate_sim::Totals;
-use quorate_sim::migration::{Count, Counts, run, run_setup};
+use quorate_sim::migrate::{Count, Counts, run, run_setup};
 use quorate_sim::swarm::Setup;
 
 #[test]

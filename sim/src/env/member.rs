@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use quorate_core::command::Command;
@@ -26,7 +26,6 @@ use quorate_member::status::Status;
 
 use crate::devices::backend::{SimBackends, SimSnapshot};
 use crate::devices::disk::SimDisk;
-use crate::oracles::rules::BrokenRule;
 use crate::plan::workload::Token;
 
 mod actions;
@@ -69,6 +68,10 @@ pub struct Subscription {
     /// Its number among the client's connections.
     pub connection: u64,
 }
+
+/// The first protocol rule that a process has broken, if any. The observer of its replica sets it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct BrokenRule(pub(crate) Arc<OnceLock<String>>);
 
 /// A running member. Dropping it is a crash of its process.
 pub struct Process {

@@ -11,7 +11,7 @@ use quorate_member::wal;
 use super::Host;
 use crate::env::event::{Event, queue};
 use crate::env::machine::{CrashKind, Machine};
-use crate::env::member::{Process, Start};
+use crate::env::member::{BrokenRule, Process, Start};
 use crate::env::timeline::TimelineEvent;
 use crate::nemesis::faults::destroy_log;
 use crate::oracles::lost_state::check_started_state;
@@ -84,6 +84,7 @@ impl Host<'_> {
                 (&machine.disk, &machine.backends),
                 &mut rng.clone(),
                 machine.following.as_ref(),
+                BrokenRule::attach,
             ) {
                 // The member's own log does not prove that its peers can restore it.
                 Err(BootError::AskOthers(_)) => match self.ask_members(member, id, true) {

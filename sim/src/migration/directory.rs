@@ -16,7 +16,7 @@ use super::etcd;
 use crate::devices::backend::SimBackends;
 use crate::devices::disk::SimDisk;
 use crate::env::Env;
-use crate::env::member::{Process, Start, following};
+use crate::env::member::{BrokenRule, Process, Start, following};
 use crate::plan::addresses::CLUSTER;
 use crate::plan::migration::{Plan, TTL_MIN, place};
 use crate::plan::swarm::Stream;
@@ -107,7 +107,14 @@ pub(super) fn start_guest(
         now: env.machines[place(id)].clock.read(now),
     };
     let rng = &mut setup.stream(Stream::Process, place(id)).split(now);
-    Process::start_with(&start, options.is_some_and(|it| it.is_forced), (disk, backends), rng, options)
+    Process::start_with(
+        &start,
+        options.is_some_and(|it| it.is_forced),
+        (disk, backends),
+        rng,
+        options,
+        BrokenRule::attach,
+    )
 }
 
 /// Returns a log that has no entries after `index`.

@@ -3,8 +3,9 @@
 //! A guest has its machine's clock, and is killed, paused and slowed by the same faults as a member.
 
 use prost::Message as _;
-use quorate_core::auth::Author;
+use quorate_core::auth::{Author, ROOT};
 use quorate_core::command::Command;
+use quorate_core::store::View;
 use quorate_core::{Instant, NodeId};
 use quorate_etcd::peer::{Message, Question};
 
@@ -163,5 +164,13 @@ impl Scene<'_> {
                 );
             }
         }
+    }
+}
+
+/// Returns the author of a call by root to a member with the state `view`.
+pub(super) fn root(view: &View) -> Author {
+    match view.auth() {
+        auth if auth.is_enabled() => Author::User { name: ROOT.into(), revision: auth.revision() },
+        _ => Author::Nobody,
     }
 }

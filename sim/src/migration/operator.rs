@@ -17,7 +17,6 @@ use quorate_core::rng::Rng;
 
 use self::drills::Drill;
 use self::writes::Puts;
-pub(super) use self::writes::root;
 use super::counts::Count;
 use super::guest::Input;
 use super::machine::{Member, Software};

@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 
 use quorate_core::entry::Configuration;
 use quorate_core::raft::Output;
@@ -20,7 +19,7 @@ use quorate_core::{Instant, LogIndex};
 
 use super::reference::Reference;
 use super::{Oracle, Verdict};
-use crate::env::member::Process;
+use crate::env::member::{BrokenRule, Process};
 
 mod calls;
 mod lifecycle;
@@ -108,10 +107,6 @@ pub(crate) fn check_restored(member: usize, process: &Process, index: LogIndex) 
     let sessions = published.sessions.lock().expect("no holder panics").len() as u64;
     verdict(member, require(index.0 + sessions <= published.applied.0, "a snapshot closes all sessions"))
 }
-
-/// The first rule that one process has broken, if any.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct BrokenRule(Arc<OnceLock<String>>);
 
 impl BrokenRule {
     /// Returns the broken rule as a violation by `member`.

@@ -17,7 +17,7 @@ use quorate_member::wal;
 use super::{Outcome, below};
 use crate::devices::backend::SimBackends;
 use crate::devices::disk::SimDisk;
-use crate::env::member::{Actions, CallId, CallProgress, Process, Start};
+use crate::env::member::{Actions, BrokenRule, CallId, CallProgress, Process, Start};
 use crate::host::start::{StartOptions, ask_members};
 use crate::plan::addresses::{initial_member_id, peer_url};
 use crate::plan::swarm::policies::Policies;
@@ -195,7 +195,14 @@ impl TrialCluster {
             now: Instant(self.now),
         };
         let Disks { log, state } = &node.disks;
-        let mut process = Process::start_forcing(&start, self.forces_new_cluster, log, state, &mut self.rng)?;
+        let mut process = Process::start_with(
+            &start,
+            self.forces_new_cluster,
+            (log, state),
+            &mut self.rng,
+            None,
+            BrokenRule::attach,
+        )?;
         process.set_wall_clock(self.now / SECOND);
         process.allow_risky_changes();
         for other in self.nodes.iter_mut().filter_map(|node| node.process.as_mut()) {

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Mutex;
 
 use anyhow::Context as _;
-use quorate_sim::migration::{self, Count, Counts};
+use quorate_sim::migrate::{self, Count, Counts};
 use quorate_sim::report::Report;
 use quorate_sim::swarm::{Choices, Setup};
 use quorate_sim::time::MILLI;
@@ -79,7 +79,7 @@ fn run_single(arguments: &MigrationArguments, seed: u64, out: &mut impl Write) -
     for path in shrink.iter().chain(page) {
         single::check_writable(path).with_context(|| format!("writing {}", path.display()))?;
     }
-    let (report, counts) = migration::run_setup(setup.clone(), run.log);
+    let (report, counts) = migrate::run_setup(setup.clone(), run.log);
     report.log.iter().flatten().try_for_each(|line| writeln!(out, "{line}"))?;
     writeln!(out, "seed {seed}: trace hash {:016x}", report.hash)?;
     let failures = failure(run, &setup, &report).map(|text| (seed, text)).into_iter().collect();
@@ -101,7 +101,7 @@ fn run_range(arguments: &SeedArguments, seeds: Seeds, out: &mut impl Write) -> i
     let (progress, outcome) = (Progress::new(seeds.count()), Mutex::new(Outcome::default()));
     seeds.run_in_parallel(arguments.jobs, |seed| {
         let setup = Setup::draw_migration(seed);
-        let (report, own_counts) = migration::run_setup(setup.clone(), false);
+        let (report, own_counts) = migrate::run_setup(setup.clone(), false);
         let failure = failure(arguments, &setup, &report).inspect(|text| progress.failed(seed, text));
         progress.done();
         let (counts, failures) = &mut *outcome.lock().expect("no thread panics while it holds the lock");
@@ -120,7 +120,7 @@ fn run_range(arguments: &SeedArguments, seeds: Seeds, out: &mut impl Write) -> i
 fn failure(arguments: &SeedArguments, setup: &Setup, report: &Report) -> Option<String> {
     match &report.violation {
         Some((violation, at)) => Some(format!("at {} ms, {violation}", at / MILLI)),
-        None => (arguments.check && migration::run_setup(setup.clone(), false).0.hash != report.hash)
+        None => (arguments.check && migrate::run_setup(setup.clone(), false).0.hash != report.hash)
             .then(|| "two runs of it differ".into()),
     }
 }

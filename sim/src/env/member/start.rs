@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::time::Duration;
 
-use quorate_core::replica;
+use quorate_core::replica::{self, Replica};
 use quorate_core::request::Member as Published;
 use quorate_core::rng::Rng;
+use quorate_core::store::LeaseRecord;
 use quorate_core::{FeatureLevel, Generation, Incarnation, Instant, LogIndex, NodeId, raft, watch};
 use quorate_member::applier;
 use quorate_member::backend::{Backend as _, BackendError};
@@ -20,10 +21,9 @@ use quorate_member::wal;
 use quorate_member::wire::{Limits, Responder};
 
 use super::calls::CompactionWaiters;
-use super::{Process, following, lifecycle, v2};
+use super::{BrokenRule, Process, following, lifecycle, v2};
 use crate::devices::backend::SimBackends;
 use crate::devices::disk::SimDisk;
-use crate::oracles::rules::BrokenRule;
 use crate::plan::addresses::{CLUSTER, initial_member_id, peer_url};
 use crate::plan::swarm::policies::Policies;
 use crate::plan::swarm::{Churn, Knobs};
@@ -97,27 +97,18 @@ impl Process {
     /// # Errors
     /// The disks cannot be used.
     pub fn start(start: &Start<'_>, disk: &SimDisk, backends: &SimBackends, rng: &mut Rng) -> Result<Self, BootError> {
-        Self::start_forcing(start, false, disk, backends, rng)
+        Self::start_with(start, false, (disk, backends), rng, None, |_, _| BrokenRule::default())
     }
 
-    /// Does the work of [`Process::start`], with or without `--force-new-cluster`.
-    pub(crate) fn start_forcing(
-        start: &Start<'_>,
-        forces_new_cluster: bool,
-        disk: &SimDisk,
-        backends: &SimBackends,
-        rng: &mut Rng,
-    ) -> Result<Self, BootError> {
-        Self::start_with(start, forces_new_cluster, (disk, backends), rng, None)
-    }
-
-    /// Does the work of [`Process::start_forcing`], with the options of a migration if there are any.
+    /// Does the work of [`Process::start`], with `--force-new-cluster` or the options of a migration if they are given.
+    /// `observe` receives the replica and its leases before the first step.
     pub(crate) fn start_with(
         start: &Start<'_>,
         forces_new_cluster: bool,
         (disk, backends): (&SimDisk, &SimBackends),
         rng: &mut Rng,
         following: Option<&following::Options>,
+        observe: fn(&mut Replica, &[LeaseRecord]) -> BrokenRule,
     ) -> Result<Self, BootError> {
         let Start { member, joins, knobs, policies, now, .. } = *start;
         let voters = start.voters.clone();
@@ -171,7 +162,7 @@ impl Process {
             is_diverged: replica.is_diverged(),
         };
         Ok(Self {
-            broken_rule: BrokenRule::attach(&mut replica, &applier.leases()),
+            broken_rule: observe(&mut replica, &applier.leases()),
             driver: Driver::new(replica),
             boot_id,
             following,

@@ -18,8 +18,7 @@ use quorate_etcd::peer::{Answer, Kind, Message, Program, Question, Version};
 
 use super::{Etcd, request};
 use crate::env::migration::Packet;
-use crate::migration::guest::Context;
-use crate::migration::operator::root;
+use crate::migration::guest::{Context, root};
 use crate::oracles::lease::Requester;
 use crate::plan::migration::{ELECTION_TIMEOUT, HASH_TIME, place};
 

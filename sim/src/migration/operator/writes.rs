@@ -2,18 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::auth::{Author, ROOT};
+use quorate_core::auth::Author;
 use quorate_core::command::Command;
 use quorate_core::error::Error;
 use quorate_core::operation::OperationResult;
 use quorate_core::replica::io::{Request, Response};
 use quorate_core::request::{Alarm, AlarmKind, PutRequest};
-use quorate_core::store::View;
 use quorate_core::{Blob, NodeId, RequestId};
 use quorate_jepsen::history::{self, History, Op, OpId};
 
 use crate::env::member::following::Following;
-use crate::migration::guest::Input;
+use crate::migration::guest::{Input, root};
 use crate::migration::scene::Scene;
 use crate::plan::migration::{pick, place};
 use crate::time::Nanos;
@@ -52,14 +51,6 @@ impl Puts {
             history.answer(op, now, response);
             false
         });
-    }
-}
-
-/// Returns the author of a call by root to a member with the state `view`.
-pub(crate) fn root(view: &View) -> Author {
-    match view.auth() {
-        auth if auth.is_enabled() => Author::User { name: ROOT.into(), revision: auth.revision() },
-        _ => Author::Nobody,
     }
 }
 
