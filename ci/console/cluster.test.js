@@ -25,9 +25,14 @@ test('the page shows members, load, alarms and failures', async (t) => {
     const writes = page.getByRole('region', { name: 'Throughput' }).locator('dd').first();
     await eventually(async () => (await members[2].put('k', 'v')) && parseFloat(await writes.innerText()) > 0);
     await see(page, '.legend', /Write p99[\d.]+ m?s/);
+    await members[0].put('<i>/large', 'v'.repeat(2000));
     const { header } = await members[2].call('maintenance/alarm');
     await members[0].call('maintenance/alarm', { action: 'ACTIVATE', alarm: 'NOSPACE', memberID: header.member_id });
     await see(page, '.notice', 'NOSPACE alarm on c');
+    await see(page, '.usage tr', /^<i>\/12.02 KiB0 B$/);
+    await members[0].call('kv/deleterange', { key: btoa('<i>/large') });
+    await press(page, 'Refresh');
+    await see(page, '.usage tr', /^<i>\/00 B2.1 KiB$/);
     await checkAccessibility(page);
     await members[0].call('maintenance/alarm', { action: 'DEACTIVATE', alarm: 'NOSPACE', memberID: header.member_id });
 

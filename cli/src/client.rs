@@ -375,6 +375,21 @@ pub(crate) fn basic_authorization(credentials: &str) -> String {
     format!("Basic {}", BASE64_STANDARD.encode(credentials))
 }
 
+/// Whether a call that failed with `status` may succeed later.
+pub(crate) fn may_pass(status: &Status) -> bool {
+    let is_cut = matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled | Code::Unknown);
+    is_not_executed(status)
+        || outcome(status) == Outcome::Unknown
+        || is_cut && !status.message().starts_with("etcdserver: ")
+}
+
+/// Whether a write that failed with `status` has had no effect, and may succeed later.
+pub(crate) fn is_not_executed(status: &Status) -> bool {
+    // A learner keeps refusing.
+    outcome(status) == Outcome::NotExecuted && status.code() != Code::FailedPrecondition
+        || status.message() == "etcdserver: too many requests"
+}
+
 /// Marks `status` as a failure to log in.
 fn not_authenticated(mut status: Status) -> Status {
     status.metadata_mut().insert(NOT_AUTHENTICATED, tonic::metadata::MetadataValue::from_static("true"));

@@ -14,6 +14,8 @@ const CLOCK_DIFFERENCE: Duration = Duration::from_secs(1);
 const SLOW_ANSWER: Duration = Duration::from_millis(100);
 /// The largest tolerated p99 latency of WAL fsyncs. It equals the default heartbeat interval.
 const SLOW_SYNC_SECONDS: f64 = 0.1;
+/// A member that has used this percentage of its quota is short of space.
+const QUOTA_PERCENT: i64 = 80;
 
 /// The state collected from the given endpoints.
 #[derive(Clone, Debug, Default)]
@@ -112,6 +114,12 @@ impl Cluster {
         // A member that is cut off may still report the leader of an earlier term.
         let latest = self.answers().map(|answer| &answer.status).max_by_key(|it| (it.leader != 0, it.raft_term))?;
         Some((latest.leader, latest.raft_term))
+    }
+
+    /// Whether the NOSPACE alarm is active, or a member is close to its quota.
+    pub(crate) fn is_short_of_space(&self) -> bool {
+        self.alarms_in_status().contains("NOSPACE")
+            || self.answers().filter_map(quota_percent).any(|percent| percent >= QUOTA_PERCENT)
     }
 
     /// The names of the alarms that the members report in their status.
@@ -224,7 +232,7 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
             let problem = format!("has a slow disk: the p99 latency of WAL fsyncs is about {seconds} s");
             add(member, "slow-disk", problem, "move the data directory to a faster, dedicated disk");
         }
-        if let Some(percent) = quota_percent(answer).filter(|percent| *percent >= 80) {
+        if let Some(percent) = quota_percent(answer).filter(|percent| *percent >= QUOTA_PERCENT) {
             let problem = format!("has used {percent}% of its storage quota");
             let advice = format!("raise --quota-backend-bytes, or free space: {}", free_space(revision));
             add(member, "quota", problem, advice.trim_end_matches(", alarm disarm"));

@@ -16,6 +16,7 @@ mod escape;
 mod expiry;
 pub mod failure;
 mod global;
+mod history;
 pub mod json;
 mod key_range;
 pub mod logging;

@@ -201,6 +201,29 @@ fn quoratectl_has_every_command_and_flag_of_etcds_tools() {
 
 #[test]
 #[ignore = "needs etcd"]
+fn top_explains_that_etcd_does_not_support_it() {
+    let etcd = Etcd::start(&programs::etcd("etcd"));
+    let Outcome { code, error, .. } = run(quoratectl(), &etcd.endpoint, "top");
+    assert!(code == Some(1) && error.contains(" runs etcd "), "{error}");
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn usage_needs_a_snapshot_of_etcd() {
+    let (etcd, dir) = (Etcd::start(&programs::etcd("etcd")), tempfile::tempdir().unwrap());
+    let (ctl, file) = (|line: &str| run(quoratectl(), &etcd.endpoint, line), dir.path().join("etcd.db"));
+    let refused = ctl("usage");
+    assert!(refused.code == Some(1) && refused.error.contains("usage --snapshot FILE"), "{refused:?}");
+    for line in ["put a/k 1", "put a/k 22", "compaction 3", "put a/k 333", &format!("snapshot save {}", file.display())]
+    {
+        assert_eq!(ctl(line).code, Some(0), "{line}");
+    }
+    let read = ctl(&format!("usage --snapshot {}", file.display()));
+    assert!(read.stdout.contains(r"139 B     70 B     69 B         1          2  a/\n"), "{read:?}");
+}
+
+#[test]
+#[ignore = "needs etcd"]
 fn migrate_status_names_the_obstacles_of_a_real_etcd() {
     let etcd = Etcd::start(&programs::etcd("etcd"));
     let status = || run(quoratectl(), &etcd.endpoint, "migrate status");

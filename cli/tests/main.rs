@@ -15,3 +15,12 @@ mod processes;
 mod script_differential;
 mod scripts;
 mod v2_backup;
+
+use std::ops::Range;
+
+/// The seeds of a generated test: those in `QUORATE_SEEDS`, or else `default`.
+fn seeds(default: Range<u64>) -> Range<u64> {
+    let Ok(text) = std::env::var("QUORATE_SEEDS") else { return default };
+    let (first, end) = text.split_once("..").expect("QUORATE_SEEDS has the form 0..100");
+    first.parse().unwrap()..end.parse().unwrap()
+}

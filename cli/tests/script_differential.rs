@@ -6,7 +6,6 @@
 mod generate;
 mod recorder;
 
-use std::ops::Range;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
@@ -22,12 +21,6 @@ use crate::processes::{command, quoratectl};
 enum Outcome {
     Sent(Vec<Sent>),
     Refused(Option<i32>),
-}
-
-fn seeds() -> Range<u64> {
-    let Ok(text) = std::env::var("QUORATE_SEEDS") else { return 0..100 };
-    let (first, end) = text.split_once("..").expect("QUORATE_SEEDS has the form 0..100");
-    first.parse().unwrap()..end.parse().unwrap()
 }
 
 async fn run(program: &Path, arguments: &[&str], script: &[u8]) -> Outcome {
@@ -61,7 +54,7 @@ async fn run(program: &Path, arguments: &[&str], script: &[u8]) -> Outcome {
 async fn compare(arguments: &[&str], generate: fn(u64) -> Script) {
     let etcdctl = &programs::etcd_release("3.7", "etcdctl");
     let (mut different, mut accepted) = (Vec::new(), 0);
-    for seed in seeds() {
+    for seed in crate::seeds(0..100) {
         let Script { text, is_lossy } = generate(seed);
         let (theirs, ours) = tokio::join!(run(etcdctl, arguments, &text), run(quoratectl(), arguments, &text));
         accepted += usize::from(matches!(ours, Outcome::Sent(_)));
@@ -74,7 +67,7 @@ async fn compare(arguments: &[&str], generate: fn(u64) -> Script) {
         }
     }
     assert!(different.is_empty(), "{} differences:\n{}", different.len(), different.join("\n"));
-    assert!(accepted >= seeds().count() / 4, "only {accepted} scripts were valid");
+    assert!(accepted >= crate::seeds(0..100).count() / 4, "only {accepted} scripts were valid");
 }
 
 #[tokio::test]

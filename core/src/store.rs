@@ -50,6 +50,8 @@ mod revisions;
 mod rows;
 mod select;
 mod txn;
+#[doc(hidden)]
+pub mod usage;
 mod v2;
 mod value_parts;
 mod values;

@@ -5,6 +5,7 @@
 #![cfg(feature = "server")]
 
 mod applier;
+mod audit;
 mod auth;
 mod backend_crash;
 mod budget;

@@ -14,6 +14,8 @@ use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
 use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_api::mvccpb::event::EventType;
+use quorate_api::quorate::usage::v1::UsageRequest;
+use quorate_api::quorate::usage::v1::usage_client::UsageClient;
 use quorate_launcher::{Process, programs};
 use quorate_tls::{CipherSuites, Connector, Files, Options, TlsVersion, Trust};
 use rcgen::SerialNumber;
@@ -280,6 +282,8 @@ async fn a_namespace_is_a_whole_key_space_to_clients() {
     assert_eq!(watcher.next().await.events[0].kv.as_ref().unwrap().key, "k");
     let ask = pb::LeaseTimeToLiveRequest { id, keys: true };
     assert_eq!(lease.lease_time_to_live(ask).await.unwrap().into_inner().keys, ["k"]);
+    let usage = UsageClient::new(proxy.channel().await).usage(UsageRequest { limit: 9, ..Default::default() }).await;
+    assert_eq!(Vec::from_iter(usage.unwrap().into_inner().largest_keys.into_iter().map(|key| key.name)), ["k"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,8 +8,12 @@ use quorate_api::etcdserverpb::lease_client::LeaseClient;
 use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
 use quorate_api::etcdserverpb::*;
+use quorate_api::quorate::traffic::v1::traffic_client::TrafficClient;
+use quorate_api::quorate::traffic::v1::{SampleRequest, SampleResponse};
 use quorate_api::quorate::upgrade::v1::upgrade_client::UpgradeClient;
 use quorate_api::quorate::upgrade::v1::{FinalizeRequest, FinalizeResponse, LevelsRequest, LevelsResponse};
+use quorate_api::quorate::usage::v1::usage_client::UsageClient;
+use quorate_api::quorate::usage::v1::{UsageRequest, UsageResponse};
 use quorate_member::client::{Call, Kind};
 use quorate_member::rpc::Rpc;
 use quorate_member::service::Method as _;
@@ -136,9 +140,18 @@ calls! {
     /// Raises the cluster's feature level.
     #[doc(hidden)]
     finalize(FinalizeRequest) -> FinalizeResponse = UpgradeClient;
+    /// Returns the space that the keys below a prefix use.
+    #[doc(hidden)]
+    usage(UsageRequest) -> UsageResponse = UsageClient;
 }
 
 impl Client {
+    /// Counts one member's calls for the duration in `message`.
+    pub(crate) async fn sample(&self, message: SampleRequest) -> Result<SampleResponse, Status> {
+        self.call(Kind::Read, message, |attempt, request| async { TrafficClient::new(attempt).sample(request).await })
+            .await
+    }
+
     /// Renews a lease once. The TTL in the response is 0 if the lease does not exist. (etcd: LeaseKeepAlive)
     ///
     /// # Errors

@@ -105,7 +105,8 @@ pub(super) async fn of_failure(context: &Context, error: &str) -> Option<String>
     if error.contains("database space exceeded") {
         let revision = timeout(DIAGNOSIS_TIMEOUT, latest_revision(context)).await.ok().flatten();
         return Some(format!(
-            "The storage quota is exhausted. To free space, run these commands in order: {}.",
+            "The storage quota is exhausted. To free space, run these commands in order: {}. To see which \
+             keys use the space, run \"quoratectl usage\".",
             free_space(revision)
         ));
     }

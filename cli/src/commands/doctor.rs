@@ -12,7 +12,7 @@ use quorate_api::etcdserverpb::AlarmRequest;
 use crate::client::Client;
 use crate::commands::examine::{catch_up, examine_all, reports};
 use crate::commands::upgrade::pending;
-use crate::commands::{Context, client_of};
+use crate::commands::{Context, client_of, usage};
 use crate::doctor::{Cluster, Finding, Trouble, diagnose};
 use crate::download::check_file;
 use crate::escape::report;
@@ -48,6 +48,7 @@ pub(super) async fn doctor(context: &Context) -> Result<()> {
     for cluster in &mut examined.clusters {
         list_alarms(&client, cluster).await?;
         catch_up(&client, cluster).await;
+        notes.extend(usage::notes(&client, cluster, &context.program.name).await);
         notes.extend(move_notes(cluster, &reports(&client, cluster, &records).await, &context.program.name));
         notes.extend(pending(&client, cluster).await.into_iter().flat_map(|step| step.note(&context.program.name)));
     }

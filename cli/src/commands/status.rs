@@ -252,7 +252,7 @@ pub(super) fn table(header: [&str; 6], rows: impl Iterator<Item = [String; 6]>) 
 }
 
 /// Replaces the middle of a text that is wider than `width`, because names and addresses differ at either end.
-fn shorten(text: &str, width: usize) -> String {
+pub(super) fn shorten(text: &str, width: usize) -> String {
     let chars: Vec<char> = text.chars().collect();
     if chars.len() <= width {
         return text.to_owned();

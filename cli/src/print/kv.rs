@@ -32,14 +32,14 @@ impl Text {
 }
 
 /// Formats bytes for the `simple` format: unchanged, or as escapes such as `\x66` with `--hex`.
-pub(super) fn shown(bytes: &[u8], style: Style) -> Vec<u8> {
+pub(crate) fn shown(bytes: &[u8], style: Style) -> Vec<u8> {
     match style.hex {
         true => bytes.iter().flat_map(|byte| format!("\\x{byte:02x}").into_bytes()).collect(),
         false => bytes.to_vec(),
     }
 }
 
-pub(super) fn kv_json(kv: &KeyValue) -> String {
+pub(crate) fn kv_json(kv: &KeyValue) -> String {
     Object::new()
         .bytes("key", &kv.key)
         .number("create_revision", kv.create_revision)

@@ -1,11 +1,9 @@
 //! Tests the `make-mirror` command.
 
-mod relay;
-
 use rustix::process::Signal;
 
-use self::relay::Relay;
 use super::command::{Going, run};
+use super::relay::Relay;
 use super::server::Server;
 
 /// The value whose first write the relay holds back.

@@ -263,11 +263,11 @@ fn values<H: History>(history: &H, store: &Store, write: &mut WriteRow<'_, H::Er
 }
 
 /// The result of the first pass over a history.
-struct IndexedHistory {
+pub(super) struct IndexedHistory {
     /// A store whose index contains exactly the revisions to import.
-    store: Store,
-    revision: Revision,
-    floor: Revision,
+    pub(super) store: Store,
+    pub(super) revision: Revision,
+    pub(super) floor: Revision,
     /// The latest put of each key whose lease does not exist.
     detached: BTreeSet<(Revision, u32)>,
     /// See [`View::bump_mark`](super::View::bump_mark).
@@ -275,7 +275,7 @@ struct IndexedHistory {
 }
 
 impl IndexedHistory {
-    fn new<H: History>(history: &H, import: &Import) -> Result<Self, H::Error> {
+    pub(super) fn new<H: History>(history: &H, import: &Import) -> Result<Self, H::Error> {
         let mut store = Store::empty(None, FEATURE_LEVEL);
         for LeaseRecord { lease, remaining } in &import.leases {
             if lease.id.0 == 0 || lease.ttl.0 < 0 || lease.ttl > super::lease::TTL_MAX {

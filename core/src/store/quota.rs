@@ -31,7 +31,8 @@ pub(super) struct LogicalSize {
 /// The overhead that is counted for each change in addition to its key and value.
 const RECORD_BYTES: u64 = 64;
 
-fn cost(key: usize, value: usize) -> u64 {
+/// Returns the logical size of one change with these key and value sizes.
+pub(super) fn cost(key: usize, value: usize) -> u64 {
     key as u64 + value as u64 + RECORD_BYTES
 }
 

@@ -56,9 +56,23 @@ pub mod quorate {
     }
 
     #[doc(hidden)]
+    pub mod traffic {
+        pub mod v1 {
+            include!("generated/quorate.traffic.v1.rs");
+        }
+    }
+
+    #[doc(hidden)]
     pub mod upgrade {
         pub mod v1 {
             include!("generated/quorate.upgrade.v1.rs");
+        }
+    }
+
+    #[doc(hidden)]
+    pub mod usage {
+        pub mod v1 {
+            include!("generated/quorate.usage.v1.rs");
         }
     }
 }

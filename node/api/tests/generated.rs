@@ -7,7 +7,7 @@ use std::{env, fs};
 
 use prost::Message as _;
 
-const PROTOS: [&str; 8] = [
+const PROTOS: [&str; 10] = [
     "mvccpb/kv.proto",
     "authpb/auth.proto",
     "etcdserverpb/rpc.proto",
@@ -15,7 +15,9 @@ const PROTOS: [&str; 8] = [
     "v3electionpb/v3election.proto",
     "grpc/health/v1/health.proto",
     "quorate/peer/v1/peer.proto",
+    "quorate/traffic/v1/traffic.proto",
     "quorate/upgrade/v1/upgrade.proto",
+    "quorate/usage/v1/usage.proto",
 ];
 
 /// Writes messages, services and descriptors into `folder`.

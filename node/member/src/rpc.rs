@@ -6,6 +6,7 @@ mod row;
 
 use quorate_api::etcdserverpb as pb;
 use quorate_api::quorate::upgrade::v1 as upgrade;
+use quorate_api::quorate::usage::v1 as usage;
 
 use self::row::Outdated::{Keys, Permissions};
 use self::row::Shape::{BidiStream, ServerStream};
@@ -135,6 +136,9 @@ rpcs! {
 
     Levels(upgrade::LevelsRequest) => READ,
     Finalize(upgrade::FinalizeRequest) => WRITE,
+    Usage(usage::UsageRequest) => READ.json(&["quorate/usage"]),
+
+    Sample = "/quorate.traffic.v1.Traffic/Sample" => READ.unmeasured(),
 }
 
 impl Rpc {

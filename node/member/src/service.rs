@@ -22,6 +22,8 @@ mod range_stream;
 mod reply_size;
 pub mod subject;
 mod upgrade;
+#[doc(hidden)]
+pub mod usage;
 pub mod watch;
 
 use std::time::{Duration, SystemTime};

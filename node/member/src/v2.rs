@@ -14,6 +14,8 @@ mod keys;
 mod members;
 mod reply;
 mod route;
+#[doc(hidden)]
+pub mod summary;
 mod users;
 
 pub use self::call::Call;

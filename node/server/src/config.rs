@@ -37,6 +37,7 @@ use crate::http::HttpOptions;
 use crate::listener::Tuning;
 pub use crate::migration::MigrationFlags;
 use crate::peer::discovery::Discovery;
+use crate::telemetry::activity::audit;
 use crate::telemetry::logging::{LogFormat, LogOutput};
 use crate::telemetry::metrics::Detail;
 use crate::telemetry::slow::SlowLimits;
@@ -164,6 +165,8 @@ pub struct MemberConfig {
     pub(crate) has_console: bool,
     /// Whether etcd's v2 API is served. (`--enable-v2`)
     pub(crate) has_v2: bool,
+    /// The audit log, if it is enabled. (`--audit-log`)
+    pub(crate) audit: Option<audit::Options>,
     /// The flags for a migration from a running etcd.
     pub(crate) migration: MigrationFlags,
     /// The source address of connections to peers. (`--feature-gates=SetMemberLocalAddr=true`)

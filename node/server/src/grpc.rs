@@ -7,18 +7,21 @@ mod caller;
 mod calls;
 mod catch_up;
 mod concurrency;
+mod describe;
 pub mod exchange;
 mod format;
 mod health;
 mod measured;
 mod message;
 mod pieces;
+mod recording;
 mod reflection;
 mod resources;
 mod status;
 mod stream;
 mod stream_metrics;
 mod timed;
+mod traffic;
 mod unary;
 mod watch;
 
@@ -41,11 +44,13 @@ use tower_service::Service;
 
 pub(crate) use self::any_call::decode;
 pub use self::caller::Caller;
+pub(crate) use self::caller::ViaGateway;
 pub use self::catch_up::CatchUp;
 pub(crate) use self::format::Format;
 pub use self::measured::METHODS;
 use self::measured::method_index;
 pub use self::message::Reply;
+pub(crate) use self::recording::Recording;
 pub(crate) use self::resources::{Prepaid, Resources};
 pub(crate) use self::status::transport_error;
 pub use self::timed::SlowRequests;
@@ -54,6 +59,7 @@ use crate::auth::v2::Passwords;
 use crate::listener::not_found;
 use crate::migration::Migration;
 use crate::runtime::Member;
+use crate::telemetry::activity::Activity;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::spans::Spans;
 
@@ -75,6 +81,7 @@ pub struct Server<S> {
     pub catch_up: Arc<CatchUp>,
     pub(crate) resources: Resources,
     pub(crate) migration: Arc<Migration>,
+    pub(crate) activity: Arc<Activity>,
     pub(crate) v2_passwords: Passwords,
     /// The server itself, for work on other threads.
     pub(crate) this: Weak<Self>,
@@ -115,11 +122,12 @@ pub fn router<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>) -> Router
     }
 }
 
-/// Returns the routes of the streaming methods and of the lock, election and health services.
+/// Returns the routes of the streaming methods and of the lock, election, traffic and health services.
 fn other_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>) -> Router {
     let mut router = stream::routes(Router::new(), server);
     router = watch::route(router, server);
     router = concurrency::routes(router, server);
+    router = traffic::routes(router, server);
     health::routes(router, server)
 }
 

@@ -41,6 +41,8 @@ use crate::migration::{Migration, Stage};
 use crate::peer::etcd::Transport;
 use crate::peer::{self, Directory, exclusion};
 use crate::runtime::{Following, Member, Parts};
+use crate::telemetry::activity::Activity;
+use crate::telemetry::activity::audit::{self, AuditLog};
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::metrics::certificates::Source;
 use crate::telemetry::spans::Spans;
@@ -120,6 +122,7 @@ pub struct Running {
     background_tasks: Vec<tokio::task::AbortHandle>,
     directory: Arc<Directory>,
     spans: Option<Spans>,
+    activity: Arc<Activity>,
     /// Also keeps the data directory locked.
     data_dir: DataDir,
 }
@@ -135,6 +138,7 @@ pub fn launch_member(config: &MemberConfig, is_excluded: bool) -> Launching<'_> 
 
 async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, LaunchError> {
     let authenticator = Authenticator::new(config.bcrypt_cost, tokens(config)?);
+    config.audit.iter().try_for_each(audit::Options::check).map_err(io::Error::other)?;
     let found;
     let config = match &config.discovery {
         Some(discovery) if is_excluded || !config.is_initialized() => {
@@ -209,6 +213,8 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     // From here on, use the IDs recorded in the log.
     let settings = settings(config, Responder { cluster, member });
     let metrics = Arc::new(Metrics::new(member, grpc::METHODS, config.metrics));
+    let audit = config.audit.as_ref().map(|options| AuditLog::start(options, member, metrics.audit_dropped.clone()));
+    let activity = Arc::new(Activity::new(audit.transpose()?));
     let tls = |listeners: &[(Listener, Security)]| listeners.iter().find_map(|(_, security)| security.tls());
     let client_ports = [tls(&client_listeners), tls(&http_listeners), tls(&metrics_listeners)];
     metrics.certificates.add(client_ports.into_iter().flatten().flat_map(Source::of_client_port));
@@ -243,6 +249,7 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
         this: this.clone(),
         resources,
         migration,
+        activity: Arc::clone(&activity),
         v2_passwords: Passwords::default(),
         member: member.clone(),
         settings,
@@ -319,7 +326,7 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
         info!(address = listener.address(), "serving metrics");
         servers.spawn(listener::serve(listener, security, Tuning::default(), http::metrics_router(&server)));
     }
-    Ok(Running { member, client_servers, servers, background_tasks, directory, data_dir, spans })
+    Ok(Running { member, client_servers, servers, background_tasks, directory, data_dir, spans, activity })
 }
 
 impl Running {
@@ -398,6 +405,9 @@ impl Running {
             self.client_servers.shutdown().await;
             self.directory.close();
             self.servers.shutdown().await;
+            if let Some(audit) = &self.activity.audit {
+                audit.flush().await;
+            }
             if let Some(spans) = self.spans {
                 spans.stop().await;
             }

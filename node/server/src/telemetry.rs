@@ -1,5 +1,6 @@
-//! Logs, metrics and traces.
+//! Logs, metrics, traces, the audit log and traffic statistics.
 
+pub(crate) mod activity;
 pub mod logging;
 pub mod metrics;
 pub mod slow;

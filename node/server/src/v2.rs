@@ -2,6 +2,7 @@
 
 mod background;
 mod listing;
+mod recorded;
 mod statistics;
 mod watch;
 
@@ -23,6 +24,7 @@ use quorate_member::v2::io::{Event, Step};
 use quorate_member::v2::{self, Body, Call, Reply};
 
 pub(crate) use self::background::{run, warn_if_open};
+use self::recorded::{Meter, Recorded};
 use self::statistics::Statistics;
 use self::watch::Watches;
 use crate::auth::v2::credentials;
@@ -57,30 +59,49 @@ async fn serve<S: Rows + Send + Sync + 'static>(State(api): State<Arc<V2<S>>>, r
     if !v2::is_route(request.uri().path()) {
         return not_found(request).await;
     }
-    let reply = answer(&api, request).await.unwrap_or_else(|status| Reply::unavailable(&status.message));
-    respond(api, reply)
+    match answer(&api, request).await {
+        Ok((reply, meter)) => respond(api, reply, meter),
+        Err(status) => respond(api, Reply::unavailable(&status.message), Meter::default()),
+    }
 }
 
-/// Reads `request`, and performs the steps of its call.
-async fn answer<S: Rows + Send + Sync + 'static>(api: &V2<S>, request: Request) -> Result<Reply, Status> {
+/// Reads `request`, and returns its reply and the meter for the body.
+async fn answer<S: Rows + Send + Sync + 'static>(api: &V2<S>, request: Request) -> Result<(Reply, Meter), Status> {
     let server = &api.server;
     let ((parts, body), limits) = (request.into_parts(), server.settings.limits);
     let caller = Caller::anonymous(&parts.extensions);
     let (body, _charge) = server.resources.read_body(body, &parts.extensions, v2::body_bytes_max(&limits)).await?;
     let bytes = body.len() + parts.uri.path_and_query().map_or(0, |it| it.as_str().len());
     let is_large = bytes as u64 > server.resources.budget.limits().small_bytes;
+    let is_write = !parts.method.is_safe();
     let parse = move || Call::new(convert(&parts, body), &limits);
     let mut call = if is_large { server.offload(&caller, Cost::Short, |_, _| parse()).await? } else { parse() };
     if let Err(error) = server.pass_gate(false).await {
-        return Ok(call.failed(&error.into()));
+        return Ok((call.failed(&error.into()), Meter::default()));
     }
-    let mut event = Event::Received;
+    let mut recorded = Recorded::start(server, &caller, &call, is_write, bytes);
+    let reply = perform(api, &caller, &mut call, bytes, &mut recorded).await;
+    let meter = recorded.finish(&call, &reply);
+    Ok((reply?, meter))
+}
+
+/// Performs the steps of `call`, whose request has `bytes`.
+async fn perform<S: Rows + Send + Sync + 'static>(
+    api: &V2<S>,
+    caller: &Caller,
+    call: &mut Call,
+    bytes: usize,
+    recorded: &mut Recorded<'_, S>,
+) -> Result<Reply, Status> {
+    let (server, mut event) = (&api.server, Event::Received);
     loop {
+        recorded.event(call, &event);
         let step = call.advance(event, &server.snapshot().state());
+        recorded.step(&step);
         event = match step {
             Step::Request(request @ replica::io::Request::ReadIndex) => Event::Answered(server.request(request).await),
             Step::Request(request) => {
-                let answer = server.propose(&caller, request, bytes).await;
+                let answer = server.propose(caller, request, bytes).await;
                 Event::Answered(answer.inspect_err(|status| Limit::count_error(&status.message)))
             }
             Step::CheckPassword { password, hash } => {
@@ -112,14 +133,14 @@ fn convert(parts: &Parts, body: Bytes) -> v2::Request {
     }
 }
 
-fn respond<S: Rows + Send + Sync + 'static>(api: Arc<V2<S>>, reply: Reply) -> Response {
+fn respond<S: Rows + Send + Sync + 'static>(api: Arc<V2<S>>, reply: Reply, meter: Meter) -> Response {
     let Reply { status, headers, body } = reply;
     let body = match body {
         Body::Text(text) => text.into(),
-        Body::Listing(listing) => listing::body(*listing),
-        Body::Watch(body) => match watch::body(Arc::clone(&api), body) {
+        Body::Listing(listing) => listing::body(*listing, meter),
+        Body::Watch(body) => match watch::body(Arc::clone(&api), body, meter) {
             Some(body) => body,
-            None => return respond(api, Reply::unavailable("too many watches on this member")),
+            None => return respond(api, Reply::unavailable("too many watches on this member"), Meter::default()),
         },
     };
     let response =

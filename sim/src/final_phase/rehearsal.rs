@@ -24,6 +24,7 @@ mod maintenance;
 mod members;
 mod replies;
 mod standalone;
+mod usage;
 mod users;
 mod v2_history;
 mod v2_requests;

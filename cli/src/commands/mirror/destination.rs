@@ -15,12 +15,11 @@ use quorate_api::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RequestOp, StatusRequest, StatusResponse, TxnRequest, TxnResponse,
 };
 use quorate_api::mvccpb::KeyValue;
-use quorate_client::grpc::outcome;
-use quorate_member::client::{Outcome, backoff};
+use quorate_member::client::backoff;
 use tonic::{Code, Status};
 
 use crate::cause::why_none;
-use crate::client::Client;
+use crate::client::{Client, is_not_executed, may_pass};
 use crate::failure::{Failure, status_text};
 use crate::progress::Progress;
 use crate::{session, terminal};
@@ -150,21 +149,6 @@ impl<'a> Destination<'a> {
             }
         }
     }
-}
-
-/// Whether a call that failed with `status` may succeed later.
-fn may_pass(status: &Status) -> bool {
-    let is_cut = matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled | Code::Unknown);
-    is_not_executed(status)
-        || outcome(status) == Outcome::Unknown
-        || is_cut && !status.message().starts_with("etcdserver: ")
-}
-
-/// Whether a write that failed with `status` has had no effect, and may succeed later.
-fn is_not_executed(status: &Status) -> bool {
-    // A destination that is a learner keeps refusing.
-    outcome(status) == Outcome::NotExecuted && status.code() != Code::FailedPrecondition
-        || status.message() == "etcdserver: too many requests"
 }
 
 fn unconditional(changes: &[Change]) -> TxnRequest {

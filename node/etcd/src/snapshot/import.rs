@@ -7,6 +7,7 @@ use prost::Message as _;
 use quorate_api::{authpb, etcdserverpb as pb, mvccpb};
 use quorate_core::auth::{AuthRevision, local_hash};
 use quorate_core::request::{Alarm, AlarmKind, KeyValue, Lease, Member};
+use quorate_core::store::usage::Sizes;
 use quorate_core::store::{AuthState, Change, History, Import, ImportError, LeaseRecord, Members, User};
 use quorate_core::{Blob, LeaseId, LogIndex, NodeId, Revision, Term, Ttl, v2};
 use quorate_member::wire::request;
@@ -94,6 +95,17 @@ impl<S: Source> EtcdFile<S> {
         // A compaction at revision 0 removes nothing, but members that find it in the log set their floor to 0.
         plan.floor = self.newest_compaction()?;
         Ok(plan)
+    }
+
+    /// Returns the sizes that the file's contents would count against the quota after a restore.
+    ///
+    /// # Errors
+    /// Part of the file is malformed.
+    #[doc(hidden)]
+    pub fn sizes(&self) -> Result<Sizes, SnapshotError> {
+        let plan = self.import(LogIndex(1), Term(1))?;
+        self.is_importing.set(false); // No value will be looked up.
+        Sizes::of_import(self, &plan, self.v2()?)
     }
 
     /// Returns the v2 data in a backup that Quorate wrote. etcd's own files have none.

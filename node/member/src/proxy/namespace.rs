@@ -3,6 +3,9 @@
 use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
 use quorate_api::mvccpb::KeyValue;
+use quorate_api::quorate::usage::v1::{UsageRequest, UsageResponse};
+
+use crate::wire::request::prefix_end;
 
 /// The key prefix, which is empty if no namespace is set.
 #[derive(Clone, Debug, Default)]
@@ -72,6 +75,19 @@ impl Namespace {
         self.enter_range(&mut request.key, &mut request.range_end);
     }
 
+    /// Adds the prefix to the prefix of `request`, which may be empty.
+    #[doc(hidden)]
+    pub fn enter_usage(&self, request: &mut UsageRequest) {
+        request.prefix = [&self.0, &request.prefix[..]].concat().into();
+    }
+
+    /// Removes the prefix from all names in `reply`.
+    #[doc(hidden)]
+    pub fn leave_usage(&self, reply: &mut UsageResponse) {
+        let lists = [&mut reply.prefixes, &mut reply.largest_keys, &mut reply.most_rewritten_keys];
+        lists.into_iter().flatten().chain(&mut reply.total).for_each(|entry| self.leave_key(&mut entry.name));
+    }
+
     /// Adds the prefix to all comparisons and operations of `request`.
     pub fn enter_txn(&self, request: &mut pb::TxnRequest) {
         use pb::request_op::Request;
@@ -105,14 +121,6 @@ impl Namespace {
                 None => {}
             }
         }
-    }
-}
-
-/// Returns the first key after all keys that begin with `prefix`, or a zero byte if there is none.
-fn prefix_end(prefix: &[u8]) -> Bytes {
-    match prefix.iter().rposition(|&byte| byte < u8::MAX) {
-        Some(last) => [&prefix[..last], &[prefix[last] + 1]].concat().into(),
-        None => Bytes::from_static(&[0]),
     }
 }
 

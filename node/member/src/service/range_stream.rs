@@ -62,7 +62,14 @@ impl RangeStream {
     /// The permission that the caller needs.
     #[must_use]
     pub fn access(&self) -> Access<'_> {
-        Access::State(Need::Read(&self.request.range))
+        Access::State(Need::Read(self.keys()))
+    }
+
+    /// Returns the keys that the call reads.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn keys(&self) -> &KeyRange {
+        &self.request.range
     }
 
     /// Returns the next message, or `None` after the last. Only the last message has a header, `more` and `count`. The

@@ -11,6 +11,7 @@ use quorate_core::v2::{self, AuthChange, User, Watch};
 use super::io::{Event, Step};
 use super::reply::Failure;
 use super::route::{Need, Operation, Route};
+use super::summary::{self, Summary};
 use super::{Credentials, Reply, Request, keys, users};
 use crate::service::{ServerState, check_not_diverged, write_reply_too_large};
 use crate::status::Status;
@@ -52,6 +53,20 @@ impl Call {
     #[must_use]
     pub fn is_read(&self) -> bool {
         matches!(self.route.operation, Operation::Keys(keys::Operation::Read { .. }))
+    }
+
+    /// Returns the parts of the request that may be logged.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn summary(&self) -> Summary {
+        summary::of(&self.route.operation)
+    }
+
+    /// Returns the identity that the client claims.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn credentials(&self) -> &Credentials {
+        &self.credentials
     }
 
     /// Handles `event`, and returns the next step. `state` is the member's state after the event.

@@ -33,6 +33,14 @@ pub fn key_range(key: Bytes, range_end: Bytes) -> Result<KeyRange, Error> {
     })
 }
 
+/// Returns the first key after all keys that begin with `prefix`, or a zero byte if there is none.
+pub(crate) fn prefix_end(prefix: &[u8]) -> Bytes {
+    match prefix.iter().rposition(|&byte| byte < u8::MAX) {
+        Some(last) => [&prefix[..last], &[prefix[last] + 1]].concat().into(),
+        None => Bytes::from_static(&[0]),
+    }
+}
+
 /// Converts a role's permission.
 #[must_use]
 pub fn permission(permission: authpb::Permission) -> Permission {

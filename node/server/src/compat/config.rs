@@ -53,6 +53,7 @@ macro_rules! config {
                 migration: extras.migration,
                 // Newer settings have their defaults.
                 peer_source: None,
+                audit: None,
             }
         }
     };

@@ -23,7 +23,8 @@ use crate::http::{BrowserAccess, DebugPages, HttpOptions};
 use crate::listener::Tuning;
 use crate::peer::discovery::Discovery;
 use crate::peer::names;
-use crate::telemetry::logging::{LogFormat, LogOutput};
+use crate::telemetry::activity::audit;
+use crate::telemetry::logging::{LogFormat, LogOutput, Rotation};
 use crate::telemetry::metrics::Detail;
 use crate::telemetry::slow::SlowLimits;
 use crate::telemetry::spans;
@@ -217,6 +218,7 @@ impl MemberConfig {
             budget: MemoryBudget::from_flags(flags),
             has_console: flags.bool("enable-console"),
             has_v2: flags.bool("enable-v2"),
+            audit: audit_options(flags)?,
             migration: MigrationFlags {
                 forbids_unplanned_switch: flags.bool("forbid-unplanned-switch"),
                 learner_serves_all: flags.bool("learner-serves-all"),
@@ -338,4 +340,14 @@ fn level(text: &str) -> Result<tracing::Level, ConfigError> {
         "error" | "dpanic" | "panic" | "fatal" => tracing::Level::ERROR,
         _ => return Err(ConfigError::usage(format!("unrecognized level: {text:?}"))),
     })
+}
+
+fn audit_options(flags: &flags::Flags) -> Result<Option<audit::Options>, ConfigError> {
+    let rotation = Rotation::parse(flags.text("audit-log-rotation-config-json"))
+        .map_err(|error| ConfigError::invalid(format!("--audit-log-rotation-config-json: {error}")))?;
+    match flags.text("audit-log") {
+        "" => Ok(None),
+        "-" | "stdout" | "stderr" => Err(ConfigError::invalid("--audit-log takes a path, such as /dev/stdout")),
+        path => Ok(Some(audit::Options { path: path.into(), rotation })),
+    }
 }

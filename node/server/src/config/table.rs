@@ -266,6 +266,11 @@ pub(crate) const GROUPS: &[Group] = &[
             "Rotation settings: `maxsize` is the file size in MiB, `maxage` and `maxbackups` limit the age in days \
              and the number of old files (0 keeps all), `localtime` uses local time in their names, and `compress` \
              compresses them."),
+        served("audit-log", Text, "",
+            "Append one JSON line to this file for each write, administrative call, login and denial. See \
+             docs/operations/audit.md."),
+        served("audit-log-rotation-config-json", Text, "{\"maxsize\": 100, \"maxbackups\": 10}",
+            "Rotation settings of --audit-log, with the fields of --log-rotation-config-json."),
         served("warning-apply-duration", Duration, "100ms",
             "Log a warning if a read, or applying a batch of writes, takes longer than this."),
         served("warning-unary-request-duration", Duration, "300ms",

@@ -360,6 +360,13 @@ fn the_flags_for_a_migration_from_etcd_are_off_unless_a_flag_or_a_variable_sets_
 }
 
 #[test]
+fn the_audit_log_is_off_by_default_and_its_flags_are_checked() {
+    assert_eq!(config(&[]).audit, None);
+    assert!(refusal(&["--audit-log=stdout"], &[]).1.contains("/dev/stdout"));
+    assert!(refusal(&["--audit-log-rotation-config-json={"], &[]).1.contains("--audit-log-rotation-config-json: "));
+}
+
+#[test]
 fn the_console_is_off_by_default_and_needs_the_gateway() {
     assert!(!config(&[]).has_console);
     assert!(config(&["--enable-console"]).has_console);

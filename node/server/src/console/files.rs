@@ -55,6 +55,7 @@ pub(super) const FILES: &[(&str, &str)] = embed![
     "topology.js",
     "traffic.js",
     "types.js",
+    "usage-card.js",
     "value-view.js",
     "views.css",
     "watch.js",

@@ -37,7 +37,8 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             return Ok(());
         }
         self.pass_gate(wants_leader).await?;
-        let is_for_learners = path == Rpc::Snapshot.path() || self.migration.flags.learner_serves_all;
+        let is_for_learners =
+            [Rpc::Snapshot.path(), Rpc::Sample.path()].contains(&path) || self.migration.flags.learner_serves_all;
         service::admit(is_for_learners, &self.snapshot().state())
     }
 }

@@ -20,6 +20,10 @@ use crate::auth::v2::credentials;
 use crate::auth::{Signed, Tokens};
 use crate::listener::{CommonName, ConnectionInfo, RemoteAddress};
 
+/// A request extension on calls from the JSON gateway. It has the name in the client's certificate, which grants nothing.
+#[derive(Clone)]
+pub(crate) struct ViaGateway(pub(crate) Option<CommonName>);
+
 /// A caller's credentials. The certificate has been verified, but the token has not.
 #[derive(Clone, Debug, Default)]
 pub struct Caller {
@@ -27,6 +31,9 @@ pub struct Caller {
     token: Option<String>,
     /// The common name in the client's verified certificate.
     common_name: Option<String>,
+    /// The common name in a verified certificate that does not authenticate this call. It only labels the client.
+    label: Option<String>,
+    is_json: bool,
     /// The client's network address.
     address: Option<RemoteAddress>,
     /// The connection that is charged for the caller's memory.
@@ -42,10 +49,14 @@ impl Caller {
         let text = |name| metadata.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
         let bearer = |value: String| value.strip_prefix("Bearer ").map_or(value.clone(), str::to_owned);
         // A gateway's certificate identifies the gateway, not the client behind it.
-        let common_name = extensions.get::<CommonName>().filter(|_| !metadata.contains_key("grpcgateway-accept"));
+        let (certificate, gateway) = (extensions.get::<CommonName>(), extensions.get::<ViaGateway>());
+        let common_name = certificate.filter(|_| !metadata.contains_key("grpcgateway-accept"));
+        let label = certificate.or_else(|| gateway?.0.as_ref()).filter(|_| common_name.is_none());
         Self {
             token: text("token").or_else(|| text("authorization").map(bearer)),
             common_name: common_name.map(|name| name.0.clone()),
+            label: label.map(|name| name.0.clone()),
+            is_json: gateway.is_some(),
             address: extensions.get::<ConnectionInfo>().map(|connection| connection.address),
             client: extensions.get().cloned(),
             signed: OnceLock::new(),
@@ -54,7 +65,8 @@ impl Caller {
 
     /// Returns a caller without credentials on the connection that `extensions` describe.
     pub(crate) fn anonymous(extensions: &Extensions) -> Self {
-        Self { common_name: None, ..Self::of(&MetadataMap::new(), extensions) }
+        let caller = Self::of(&MetadataMap::new(), extensions);
+        Self { common_name: None, label: caller.common_name, ..caller }
     }
 
     /// Reads the credentials from `request`.
@@ -69,6 +81,15 @@ impl Caller {
 
     pub(crate) fn common_name(&self) -> Option<&str> {
         self.common_name.as_deref()
+    }
+
+    /// Returns the name in the client's verified certificate, even if it does not authenticate this call.
+    pub(super) fn certificate_name(&self) -> Option<&str> {
+        self.common_name().or(self.label.as_deref())
+    }
+
+    pub(super) fn is_json(&self) -> bool {
+        self.is_json
     }
 
     pub(super) fn client(&self) -> Option<&Client> {

@@ -12,6 +12,7 @@ use quorate_core::replica::io::{Request, Response};
 use quorate_core::rows::Rows;
 use quorate_member::budget::{Admission, Builder, Built, Charge, Client, Cost, Place, Progress, Refused, Unpaid};
 use quorate_member::lifecycle::admission_timeout;
+use quorate_member::rpc::Rpc;
 use quorate_member::service::call::MethodCall;
 use quorate_member::service::io::{Event, Step};
 use quorate_member::service::subject::Subject;
@@ -24,7 +25,8 @@ use super::format::{Encoded, Format};
 use super::message::Reply;
 use super::resources::RunToEnd;
 use super::timed::Timed;
-use super::{Caller, GaugeGuard, Server, method_index};
+use super::{Caller, GaugeGuard, Server, describe, method_index};
+use crate::telemetry::activity::record::{Record, Verdict};
 use quorate_system::priority;
 
 /// A decoded request.
@@ -32,6 +34,8 @@ pub(super) struct Incoming {
     /// The method's index in [`METHODS`](super::METHODS).
     pub(super) method: usize,
     pub(super) subject: Subject,
+    /// The description for the audit log and for `top`, if either is in use.
+    pub(super) record: Option<Box<Record>>,
     pub(super) call: Box<dyn AnyCall>,
     /// The size of the request message.
     pub(super) bytes: usize,
@@ -62,9 +66,12 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
     /// Returns the status that etcd would return.
     pub async fn call<M: Method>(&self, caller: &Caller, request: M) -> Result<M::Reply, Status> {
         let (method, subject, bytes) = (const { method_index(M::PATH) }, request.subject(), request.encoded_len());
+        // A caller without an address is the member itself, such as its health check.
+        let is_recorded = self.activity.is_observed() && caller.address().is_some();
+        let record = is_recorded.then(|| describe::request(Rpc::at(M::PATH)?, &request)).flatten();
         let call = MethodCall::new(request, caller.is_anonymous());
         let call = Box::new(call.with_learner_serving_all(self.migration.flags.learner_serves_all));
-        let incoming = Incoming { method, subject, call, bytes, charge: None };
+        let incoming = Incoming { method, subject, record, call, bytes, charge: None };
         let Answer::Message(reply) = self.answer(caller, incoming, None).await? else { unreachable!("no format") };
         let reply: Box<dyn Any> = reply;
         Ok(*reply.downcast().expect("a method has one type of replies"))
@@ -77,16 +84,28 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         incoming: Incoming,
         format: Option<&Format>,
     ) -> Result<Answer, Status> {
-        let Incoming { method, subject, call, bytes, charge } = incoming;
+        let Incoming { method, subject, record, call, bytes, charge } = incoming;
+        let mut recording = record.map(|mut record| {
+            record.received_bytes = bytes;
+            self.recording(caller, record)
+        });
         let mut timed = Timed::start(&self.metrics, &self.slow, method, subject, caller);
         let result = async {
             let is_heavy = self.is_heavy(method, bytes);
-            let call = self.run(caller, call, bytes, is_heavy, &mut timed).await?;
+            let record = recording.as_mut().map(|recording| &mut *recording.record);
+            let call = self.run(caller, call, bytes, is_heavy, &mut timed, record).await?;
             let place = if is_heavy { Place::Blocking } else { Place::Inline };
             self.reply(caller, call, place, format, charge).await
         };
         let result = result.await;
         timed.finish(&result);
+        if let Some(recording) = &mut recording {
+            match &result {
+                Ok(Answer::Message(reply)) => recording.record.succeeded(reply.encoded_len()),
+                Ok(Answer::Encoded(_, encoded)) => recording.record.succeeded(encoded.length),
+                Err(status) => recording.record.failed(status),
+            }
+        }
         result
     }
 
@@ -124,6 +143,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         bytes: usize,
         is_heavy: bool,
         timed: &mut Timed<'_>,
+        mut record: Option<&mut Record>,
     ) -> Result<Box<dyn AnyCall>, Status> {
         let mut event = Event::Received;
         loop {
@@ -138,11 +158,13 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             event = match step {
                 Step::Request(request) => {
                     timed.asks(&request);
+                    record.iter_mut().for_each(|record| record.asks(&request));
                     let answer = match request {
                         Request::Command(_) | Request::CommandBy(..) => self.propose(caller, request, bytes).await,
                         _ => self.request(request).await,
                     };
                     timed.answered();
+                    record.iter_mut().for_each(|record| record.answered(&answer));
                     Event::Answered(answer)
                 }
                 Step::HashPassword => Event::Hashed(Box::pin(self.authenticator.hash(call.password())).await?),
@@ -157,6 +179,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                     Event::Done
                 }
                 Step::Defragment => {
+                    record.iter_mut().for_each(|record| record.result = Verdict::Unknown);
                     Box::pin(self.defragment()).await?;
                     Event::Done
                 }

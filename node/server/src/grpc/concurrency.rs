@@ -15,10 +15,10 @@ use quorate_api::{etcdserverpb as pb, mvccpb};
 use quorate_core::error::Error;
 use quorate_core::request::KeyRange;
 use quorate_core::rows::Rows;
-use quorate_core::store::Need;
 use quorate_member::concurrency::{self, Campaign, Event, Observe, Recipe, Step};
 use quorate_member::lifecycle::StreamKind;
-use quorate_member::service::{Access, watch};
+use quorate_member::rpc::Rpc;
+use quorate_member::service::watch;
 use quorate_member::status::Status;
 use quorate_member::wire::response::key_value;
 use tonic::{Request, Response};
@@ -117,7 +117,7 @@ impl<S: Rows + Send + Sync + 'static, R: Recipe> Call<S, R> {
                 Step::AwaitChanges => watcher.as_mut().expect("the recipe has a watcher").changes(server).await,
                 Step::Authorize => {
                     let keys = &watcher.as_ref().expect("the recipe has a watcher").keys;
-                    server.authorize(caller, Access::State(Need::Read(keys))).await.map(|()| Event::Ready)
+                    server.authorize_read(Rpc::Observe, caller, keys).await.map(|()| Event::Ready)
                 }
                 Step::Send(reply) | Step::Reply(reply) => return Ok(reply),
             };

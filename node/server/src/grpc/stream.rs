@@ -112,8 +112,12 @@ impl<S: Rows + Send + Sync + 'static> ServerStreamingService<pb::SnapshotRequest
         Box::pin(async move {
             let metrics = server.metrics.method(Rpc::Snapshot.path());
             let (wanted, caller) = (wants_leader(request.metadata().as_ref()), Caller::from(&request));
-            server.authorize(&caller, Access::State(Need::Root)).await?;
-            server.authorize_v2_backup(&caller, &server.member.published().view).await?;
+            let mut allowed = server.authorize(&caller, Access::State(Need::Root)).await;
+            if allowed.is_ok() {
+                allowed = server.authorize_v2_backup(&caller, &server.member.published().view).await;
+            }
+            server.record_check(Rpc::Snapshot, &caller, None, allowed.as_ref().err());
+            allowed?;
             Ok(server.run_stream_of(StreamKind::Finite, wanted, REPLIES_AHEAD, |server, sender| async move {
                 server.send_snapshot(&caller, &sender, &metrics).await
             }))
@@ -180,7 +184,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         if let Some(request) = consensus_request {
             self.request(request).await?;
         }
-        self.authorize(&caller, range.access()).await?;
+        self.authorize_read(Rpc::RangeStream, &caller, range.keys()).await?;
         let charge =
             charge.map(|charge| self.resources.budget.park(&self.client(&caller).streams(), charge)).transpose()?;
         let chunks = self.run_stream_of(StreamKind::Finite, wanted, 1, |server, sender| {
@@ -225,9 +229,11 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         };
         let thread = std::thread::Builder::new().name("quorate-backup".to_owned()).spawn(read);
         thread.map_err(|error| Status::new(Code::ResourceExhausted, error.to_string()))?;
+        let identity = self.identity(caller);
         let send = async {
             while let Some(reply) = self.member.disk_timeout().wait("the read", messages.recv()).await?.transpose()? {
                 metrics.sent(reply.encoded_len());
+                self.activity.samples.count_sent(&identity, [(&[][..], reply.blob.len())]);
                 if replies.send(Ok(reply)).await.is_err() {
                     break;
                 }
@@ -306,6 +312,9 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             range = match self.offload(caller, Cost::Long, read).await?? {
                 Chunk::Read(range, Encoded { frame, length }) => {
                     metrics.sent(length);
+                    if self.activity.samples.is_counting() {
+                        self.activity.samples.count_sent(&self.identity(caller), [(&range.keys().start()[..], length)]);
+                    }
                     slot.send(Ok(frame));
                     range
                 }

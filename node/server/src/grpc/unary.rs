@@ -8,6 +8,7 @@ use axum::response::Response;
 use axum::routing::post_service;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use quorate_api::etcdserverpb::AuthenticateRequest;
 use quorate_core::rows::Rows;
 use quorate_member::budget::{Charge, Cost};
 use quorate_member::rpc::{Handler, Rpc, Shape};
@@ -21,23 +22,25 @@ use super::any_call::{AnyCall, decode};
 use super::calls::{Answer, Incoming};
 use super::format::Format;
 use super::status::transport_error;
-use super::{Caller, Server, exchange, method_index, wants_leader};
+use super::{Caller, Server, describe, exchange, method_index, wants_leader};
 use crate::listener::deadline::Deadline;
+use crate::telemetry::activity::record::Record;
 use crate::telemetry::metrics::MethodMetrics;
 use crate::telemetry::metrics::refusals::Limit;
 
 /// Decodes a request into a call and its summary for the log. The second argument is whether the caller is anonymous,
-/// and the third is whether a learner serves all calls.
-type Decode = fn(Bytes, bool, bool) -> Result<(Box<dyn AnyCall>, Subject), Status>;
+/// and the third is whether a learner serves all calls. The fourth is the method, if the call must be recorded.
+type Decode = fn(Bytes, bool, bool, Option<Rpc>) -> Result<(Box<dyn AnyCall>, Subject, Option<Box<Record>>), Status>;
 
 struct Decoder(Decode);
 
 impl Handler for Decoder {
     fn of<M: Method>() -> Self {
-        Self(|request, is_anonymous, learner_serves_all| {
+        Self(|request, is_anonymous, learner_serves_all, recorded| {
             let request: M = decode(request)?;
-            let subject = request.subject();
-            Ok((Box::new(MethodCall::new(request, is_anonymous).with_learner_serving_all(learner_serves_all)), subject))
+            let (subject, record) = (request.subject(), recorded.and_then(|rpc| describe::request(rpc, &request)));
+            let call = MethodCall::new(request, is_anonymous).with_learner_serving_all(learner_serves_all);
+            Ok((Box::new(call), subject, record))
         })
     }
 }
@@ -45,9 +48,11 @@ impl Handler for Decoder {
 /// Returns the decoder of `rpc`, or `None` if another module serves it.
 fn decoder(rpc: Rpc) -> Option<Decoder> {
     match rpc {
-        Rpc::Authenticate => Some(Decoder(|request, _, learner_serves_all| {
-            let call = AuthenticateCall::new(decode(request)?).with_learner_serving_all(learner_serves_all);
-            Ok((Box::new(call), Subject::default()))
+        Rpc::Authenticate => Some(Decoder(|request, _, learner_serves_all, recorded| {
+            let request: AuthenticateRequest = decode(request)?;
+            let record = recorded.and_then(|rpc| describe::request(rpc, &request));
+            let call = AuthenticateCall::new(request).with_learner_serving_all(learner_serves_all);
+            Ok((Box::new(call), Subject::default(), record))
         })),
         _ => rpc.handler().filter(|_| rpc.row().shape == Shape::Unary),
     }
@@ -55,10 +60,11 @@ fn decoder(rpc: Rpc) -> Option<Decoder> {
 
 /// Returns the routes of the unary methods that `quorate_member` handles.
 pub(super) fn routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>) -> Router {
-    let methods = Rpc::ALL.iter().filter_map(|&rpc| Some((rpc.path(), decoder(rpc)?)));
-    methods.fold(Router::new(), |router, (path, Decoder(decode))| {
+    let methods = Rpc::ALL.iter().filter_map(|&rpc| Some((rpc, decoder(rpc)?)));
+    methods.fold(Router::new(), |router, (rpc, Decoder(decode))| {
+        let path = rpc.path();
         let (metrics, method) = (server.metrics.method(path), method_index(path));
-        let unary = Unary { server: Arc::clone(server), metrics, method, decode };
+        let unary = Unary { server: Arc::clone(server), metrics, rpc, method, decode };
         router.route(path, post_service(tower::service_fn(move |request| unary.clone().serve(request).map(Ok).boxed())))
     })
 }
@@ -68,14 +74,15 @@ pub(super) fn routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>) -
 struct Unary<S> {
     server: Arc<Server<S>>,
     metrics: Arc<MethodMetrics>,
+    rpc: Rpc,
     method: usize,
     decode: Decode,
 }
 
 impl<S> Clone for Unary<S> {
     fn clone(&self) -> Self {
-        let Self { server, metrics, method, decode } = self;
-        Self { server: Arc::clone(server), metrics: Arc::clone(metrics), method: *method, decode: *decode }
+        let Self { server, metrics, rpc, method, decode } = self;
+        Self { server: Arc::clone(server), metrics: Arc::clone(metrics), rpc: *rpc, method: *method, decode: *decode }
     }
 }
 
@@ -115,7 +122,7 @@ impl<S: Rows + Send + Sync + 'static> Unary<S> {
         charge: Option<Charge>,
         format: &Format,
     ) -> Result<Response, Status> {
-        let Self { ref server, ref metrics, method, decode } = *self;
+        let Self { ref server, ref metrics, rpc, method, decode } = *self;
         let caller = Caller::from(&request);
         let admitted = server.pass_gate(wants_leader(request.metadata().as_ref())).await;
         let request = request.into_inner();
@@ -123,12 +130,14 @@ impl<S: Rows + Send + Sync + 'static> Unary<S> {
         metrics.received(bytes);
         admitted?;
         let (is_anonymous, learner_serves_all) = (caller.is_anonymous(), server.migration.flags.learner_serves_all);
-        let decode = move || decode(request, is_anonymous, learner_serves_all);
-        let (call, subject) = match server.is_heavy(method, bytes) {
+        let recorded = server.activity.is_observed().then_some(rpc);
+        let decode = move || decode(request, is_anonymous, learner_serves_all, recorded);
+        let (call, subject, record) = match server.is_heavy(method, bytes) {
             true => server.offload(&caller, Cost::Short, move |_, _| decode()).await?,
             false => decode(),
         }?;
-        let answer = server.answer(&caller, Incoming { method, subject, call, bytes, charge }, Some(format)).await?;
+        let incoming = Incoming { method, subject, record, call, bytes, charge };
+        let answer = server.answer(&caller, incoming, Some(format)).await?;
         let Answer::Encoded(pieces, encoded) = answer else { unreachable!("there is a format") };
         metrics.sent(encoded.length);
         Ok(format.unary_response(pieces, encoded.frame))

@@ -14,11 +14,9 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::Term;
 use quorate_core::error::Error;
 use quorate_core::rows::Rows;
-use quorate_core::store::Need;
-use quorate_core::watch::{Input, Response};
+use quorate_core::watch::{Delivered, Input, Response};
 use quorate_member::budget::Charge;
 use quorate_member::rpc::Rpc;
-use quorate_member::service::Access;
 use quorate_member::service::watch::{self, Encoder, Stream};
 use quorate_member::status::{Code, Status};
 use tonic::Streaming;
@@ -93,7 +91,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
     /// authorized only when it is created.
     async fn refusal(&self, caller: &Caller, request: &pb::WatchRequest) -> Option<Status> {
         let keys = watch::keys(request)?;
-        self.authorize(caller, Access::State(Need::Read(&keys))).await.err()
+        self.authorize_read(Rpc::Watch, caller, &keys).await.err()
     }
 
     /// Moves messages between the connection, a [`Stream`] and the hub, until the client leaves or the member stops.
@@ -113,6 +111,8 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             Output { stream: Stream::new(hub.id), encoder, format, metrics: self.metrics.method(Rpc::Watch.path()) };
         let mut delivery = Delivery { metrics: &self.metrics, began: None, events: 0 };
         let (mut batch, mut has_more_requests) = (Batch::default(), true);
+        // A sample may begin after the token has expired, so the client is identified at its first request.
+        let mut identity = None;
         loop {
             let reads_request =
                 has_more_requests && output.stream.accepts_requests(hub.backlog() + batch.responses.len());
@@ -123,6 +123,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                     Ok(Some(request)) => {
                         output.metrics.received(request.encoded_len());
                         let refusal = self.refusal(caller, &request).await;
+                        identity.get_or_insert_with(|| self.identity(caller));
                         if let Some(input) = output.stream.request(request, refusal.as_ref()) {
                             hub.send(input);
                         }
@@ -138,6 +139,8 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                     let mut next = first;
                     while let Some(response) = next {
                         delivery.add(response.events.len());
+                        let sizes = response.events.iter().map(key_and_bytes);
+                        self.activity.samples.count_sent(identity.as_deref().unwrap_or_default(), sizes);
                         batch.bytes += response.bytes();
                         batch.charges.extend(backlog.take(&response));
                         batch.responses.push(response);
@@ -171,6 +174,12 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             }
         }
     }
+}
+
+/// Returns the key of an event, and the size of its keys and values.
+fn key_and_bytes(delivered: &Delivered) -> (&[u8], usize) {
+    let pairs = [&delivered.event.kv].into_iter().chain(delivered.prev_kv.as_deref());
+    (&delivered.event.kv.key, pairs.map(|kv| kv.key.len() + kv.value.len()).sum())
 }
 
 /// Measures how long responses wait for the client's connection.

@@ -10,7 +10,7 @@ use quorate_member::status::{Code, Status};
 use tower_service::Service as _;
 
 use super::json::Converter;
-use crate::grpc::{Format, Prepaid};
+use crate::grpc::{Format, Prepaid, ViaGateway};
 use crate::listener::{ConnectionInfo, deadline};
 
 /// The size of a gRPC message's prefix, which holds the compression flag and the length.
@@ -54,6 +54,7 @@ impl Exchange {
         *request.headers_mut() = metadata(&head.headers)?;
         request.extensions_mut().insert(converter.client.clone());
         request.extensions_mut().insert(converter.format());
+        request.extensions_mut().insert(ViaGateway(head.extensions.get().cloned()));
         if let Some(connection) = head.extensions.get::<ConnectionInfo>() {
             request.extensions_mut().insert(*connection);
         }

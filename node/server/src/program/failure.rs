@@ -9,6 +9,7 @@ use tracing::error;
 
 use crate::config::{ClusterState, MemberConfig};
 use crate::launch::{JOIN_REFUSED, LaunchError};
+use crate::telemetry::activity::audit;
 use crate::telemetry::logging::LogOutput;
 use crate::terminal::{escape, is_called_etcd, is_read_by_person};
 
@@ -37,6 +38,9 @@ impl Failure {
             LaunchError::Tls(_) => ("cannot load the TLS certificates", None),
             LaunchError::Io(error) if error.get_ref().is_some_and(|inner| inner.is::<getrandom::Error>()) => {
                 ("cannot get random numbers from the system", None)
+            }
+            LaunchError::Io(error) if error.get_ref().is_some_and(|inner| inner.is::<audit::OpenError>()) => {
+                ("cannot open the audit log", None)
             }
             LaunchError::Io(error)
             | LaunchError::DataDir(DataDirError::Io { error, .. })

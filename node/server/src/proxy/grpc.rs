@@ -12,6 +12,7 @@ mod options;
 mod share;
 mod unary;
 mod upstream;
+mod usage;
 mod watch;
 
 use std::process::ExitCode;
@@ -161,6 +162,7 @@ fn routes(proxy: &Arc<Proxy>, options: &Options) -> Routes {
         .route(Rpc::LeaseKeepAlive.path(), post(keep_alive::serve))
         .route(Rpc::LeaseTimeToLive.path(), post(keep_alive::time_to_live))
         .route(Rpc::MemberList.path(), post(members::list))
+        .route(Rpc::Usage.path(), post(usage::serve))
         .fallback(forward::forward);
     if options.logs_calls {
         grpc = grpc.layer(from_fn(forward::log_call));

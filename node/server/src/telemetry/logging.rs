@@ -12,7 +12,7 @@
 mod background;
 mod output;
 mod readable;
-mod rotation;
+pub(crate) mod rotation;
 
 use std::fmt::{self, Write as _};
 use std::sync::OnceLock;

@@ -253,6 +253,8 @@ metrics! {
     request_bytes: gauge("quorate_request_bytes"),
     /// Number of calls that wait for memory, for their turn to propose, or for a thread.
     waiting_calls: gauges("quorate_waiting_calls", &["queue"]),
+    /// Number of audit records that were dropped because the file was blocked, too slow or not writable.
+    audit_dropped: counter("quorate_audit_records_dropped_total"),
     /// Whether this member follows a running etcd cluster (1) or not (0).
     following_etcd: gauge("quorate_migration_following_etcd"),
     /// Whether this member's state was equal to etcd's in the last comparison (1) or not (0), or -1 without a result.

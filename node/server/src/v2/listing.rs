@@ -8,13 +8,19 @@ use quorate_member::v2::ListingBody;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::recorded::Meter;
+
 /// How long a piece waits for the client. An unfinished listing keeps its version of all keys in memory.
 const UNREAD_MAX: Duration = Duration::from_secs(30);
 
 /// Returns the body for `listing`.
-pub(super) fn body(mut listing: ListingBody) -> Body {
+pub(super) fn body(mut listing: ListingBody, meter: Meter) -> Body {
     let first = listing.next().unwrap_or_default();
-    if listing.is_finished() { first.into() } else { paced([first].into_iter().chain(listing), UNREAD_MAX) }
+    meter.count(&first);
+    if listing.is_finished() {
+        return first.into();
+    }
+    paced([first].into_iter().chain(listing.inspect(move |piece| meter.count(piece))), UNREAD_MAX)
 }
 
 /// Returns a body of `pieces`. If a piece is not read within `timeout`, the rest is dropped and the body fails.

@@ -12,6 +12,7 @@ use quorate_member::lifecycle::StreamKind;
 use quorate_member::v2::{WatchBody, WatchProgress};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
+use super::recorded::Meter;
 use super::{V2, wall_clock};
 
 /// The most v2 watches that a member serves at once.
@@ -55,6 +56,7 @@ struct Open<S> {
     api: Arc<V2<S>>,
     id: u64,
     body: WatchBody,
+    meter: Meter,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -89,14 +91,14 @@ impl<S> Drop for Open<S> {
 }
 
 /// Returns the HTTP body of a watch, or `None` if the member has too many watches.
-pub(super) fn body<S: Rows + Send + Sync + 'static>(api: Arc<V2<S>>, body: WatchBody) -> Option<Body> {
+pub(super) fn body<S: Rows + Send + Sync + 'static>(api: Arc<V2<S>>, body: WatchBody, meter: Meter) -> Option<Body> {
     let watches = &api.watches;
     let permit = Arc::clone(&watches.room).try_acquire_owned().ok()?;
     let id = watches.next_id.fetch_add(1, Ordering::Relaxed);
-    let open = Open { api, id, body, _permit: permit };
+    let open = Open { api, id, body, meter, _permit: permit };
     Some(Body::from_stream(stream::unfold(Some(open), async |open: Option<Open<S>>| {
         let mut open = open?;
-        match open.next().await {
+        match open.next().await.inspect(|(text, _)| open.meter.count(text)) {
             Ok((text, continues)) => (!text.is_empty()).then(|| (Ok(text), continues.then_some(open))),
             Err(error) => Some((Err(error), None)),
         }

@@ -14,6 +14,7 @@ use quorate_member::proxy::namespace::Namespace;
 use super::backup::{check_history, readable_revision};
 use super::replies::{check_events, check_op, check_reply_limit, check_stream};
 use super::standalone::{Standalone, put};
+use super::usage::check_usage;
 use super::{Checked, same};
 use crate::plan::swarm::{Mix, pick};
 use crate::plan::workload::caller::one_of;
@@ -50,6 +51,9 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
     compact(&mut member, rng)?;
     use_keys(&mut member, rng, keys)?;
     member.store.check_deep(&member.rows);
+    if keys < 100 {
+        check_usage(&mut member, &mut rng.clone())?;
+    }
     check_history(&member.store.view(), &member.rows, &member.model).map(drop)
 }
 

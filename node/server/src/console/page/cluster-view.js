@@ -1,9 +1,10 @@
-// The Cluster page: health, alarms, members and charts.
+// The Cluster page: health, alarms, members, charts and the largest prefixes.
 
 import { createChart } from './chart.js';
 import { h, patch } from './dom.js';
 import { hexId, integer, latency, plural, rate, size } from './format.js';
 import { quantile, total } from './metrics.js';
+import { usageCard } from './usage-card.js';
 import { ROLES, badge, card, empty, notice } from './widgets.js';
 
 /** @import {Child} from './dom.js' */
@@ -12,7 +13,9 @@ import { ROLES, badge, card, empty, notice } from './widgets.js';
 
 /** @type {Record<string, string | undefined>} */
 const ALARM_ADVICE = {
-  NOSPACE: 'The store has reached its quota and refuses puts. Compact the history, then run "quoratectl alarm disarm".',
+  NOSPACE:
+    'The store has reached its quota and refuses puts. The largest prefixes are listed below. ' +
+    'Compact the history, then run "quoratectl alarm disarm".',
   CORRUPT: 'The state of a member is damaged or has diverged. Run "quoratectl doctor" for advice.',
 };
 
@@ -67,7 +70,7 @@ export function clusterView(monitor, signal) {
     { class: 'charts' },
     charts.map((chart) => chart.element),
   );
-  return { element: h('div', { class: 'stack' }, heading, overview, members, chartRow) };
+  return { element: h('div', { class: 'stack' }, heading, overview, members, chartRow, usageCard(monitor, signal)) };
 }
 
 /**

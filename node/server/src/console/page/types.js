@@ -46,6 +46,16 @@
  */
 
 /**
+ * The space that the keys below a prefix use.
+ * @typedef {object} UsageEntry
+ * @property {string} [name] In base64.
+ * @property {boolean} [truncated]
+ * @property {string} [keys]
+ * @property {string} [live_bytes]
+ * @property {string} [history_bytes]
+ */
+
+/**
  * The reply of each call that the page makes, by its path under `/v3/`.
  * @typedef {{
  *   'auth/authenticate': {token: string},
@@ -58,6 +68,7 @@
  *   'kv/txn': {header: Header, succeeded?: boolean},
  *   'lease/timetolive': {TTL?: string, grantedTTL?: string},
  *   'maintenance/status': Status,
+ *   'quorate/usage': {revision: string, total: UsageEntry, prefixes?: UsageEntry[]},
  * }} Replies
  */
 

@@ -32,6 +32,10 @@ use crate::timeouts::limit_silence;
 /// Sends a gRPC request to a member, and its reply to the client.
 pub(super) async fn forward(State(proxy): State<Arc<Proxy>>, request: Request) -> Response {
     let Some(rpc) = called_rpc(&request) else { return unknown(request).await };
+    // A sample describes one member, and names keys outside the proxy's namespace.
+    if rpc == Rpc::Sample {
+        return Status::failed_precondition("the gRPC proxy does not serve top: connect to a member").into_http();
+    }
     let change = Change::of_method(rpc.path()).map(|change| PendingChange::new(&proxy, change));
     let (parts, body) = match send(&proxy, rpc, request).await {
         Ok(response) => response.into_parts(),

@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
@@ -33,7 +34,7 @@ pub struct Rotation {
 
 /// Why `--log-rotation-config-json` is invalid. The texts are etcd's.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum RotationError {
+pub(crate) enum RotationError {
     #[error("improperly formatted log rotation config: {0}")]
     Syntax(serde_json::Error),
     #[error("invalid log rotation config: {0}")]
@@ -45,7 +46,7 @@ impl Rotation {
     ///
     /// # Errors
     /// Fails if `text` is not JSON or a field has the wrong type.
-    pub(super) fn parse(text: &str) -> Result<Self, RotationError> {
+    pub(crate) fn parse(text: &str) -> Result<Self, RotationError> {
         let value: Value = serde_json::from_str(text).map_err(RotationError::Syntax)?;
         let value = match value {
             Value::Object(fields) => fields.into_iter().map(|(name, value)| (name.to_lowercase(), value)).collect(),
@@ -60,9 +61,11 @@ impl Rotation {
 }
 
 /// The current log file.
-pub(super) struct RotatingFile {
+pub(crate) struct RotatingFile {
     file: File,
     bytes: u64,
+    /// The permissions of new files, before the umask.
+    mode: u32,
     names: Names,
     rotation: Rotation,
     /// The difference of local time to UTC when the process started.
@@ -72,20 +75,30 @@ pub(super) struct RotatingFile {
 impl RotatingFile {
     /// Opens the file at `path` for appending. Creates the file and its directory if necessary.
     pub(super) fn open(path: &Path, rotation: Rotation) -> io::Result<Self> {
+        Self::open_with_mode(path, rotation, 0o666)
+    }
+
+    /// Opens the file as [`RotatingFile::open`] does. New files get the permissions `mode`.
+    pub(crate) fn open_with_mode(path: &Path, rotation: Rotation, mode: u32) -> io::Result<Self> {
         let names = Names::new(path)?;
         fs::create_dir_all(&names.directory)?;
-        let file = open(path)?;
+        let file = open(path, mode)?;
         let bytes = file.metadata()?.len();
         // The local offset is only available while the process has a single thread, so fall back to UTC.
         let local = || UtcOffset::current_local_offset().unwrap_or(UtcOffset::UTC);
         let offset = if rotation.localtime { local() } else { UtcOffset::UTC };
-        let file = Self { file, bytes, names, rotation, offset };
+        let file = Self { file, bytes, mode, names, rotation, offset };
         file.tidy();
         Ok(file)
     }
 
+    /// Returns the current file.
+    pub(crate) fn file(&self) -> &File {
+        &self.file
+    }
+
     /// Appends `line`, to a new file if this one would get too large.
-    pub(super) fn write(&mut self, line: &[u8]) -> io::Result<()> {
+    pub(crate) fn write(&mut self, line: &[u8]) -> io::Result<()> {
         let bytes = line.len() as u64;
         // Rotation can fail on a full disk. In that case, keep writing to the old file.
         if self.bytes > 0 && self.bytes + bytes > self.rotation.bytes_max() {
@@ -98,8 +111,13 @@ impl RotatingFile {
     fn rotate(&mut self) -> io::Result<()> {
         let path = self.names.directory.join(&self.names.file);
         let old = self.names.old(OffsetDateTime::now_utc().to_offset(self.offset));
-        fs::rename(&path, self.names.directory.join(old))?;
-        self.file = open(&path)?;
+        let old = self.names.directory.join(old);
+        // A second rotation within one millisecond would overwrite the first file.
+        if old.exists() {
+            return Err(io::ErrorKind::AlreadyExists.into());
+        }
+        fs::rename(&path, old)?;
+        self.file = open(&path, self.mode)?;
         self.bytes = 0;
         self.tidy();
         Ok(())
@@ -121,8 +139,9 @@ impl RotatingFile {
     }
 }
 
-fn open(path: &Path) -> io::Result<File> {
-    File::options().append(true).create(true).open(path)
+/// Opens `path` for appending. A new file gets the permissions `mode`.
+pub(crate) fn open(path: &Path, mode: u32) -> io::Result<File> {
+    File::options().append(true).create(true).mode(mode).open(path)
 }
 
 /// The names of a log file and of its old versions: `etcd.log` and `etcd-2026-01-31T23-59-59.000.log`, which may be
@@ -193,7 +212,8 @@ impl Names {
 fn compress(path: &Path) -> io::Result<()> {
     let mut name = path.as_os_str().to_owned();
     name.push(COMPRESSED);
-    let mut compressed = GzEncoder::new(File::create(&name)?, Compression::default());
+    let copy = File::options().write(true).create(true).truncate(true).mode(fs::metadata(path)?.mode()).open(&name)?;
+    let mut compressed = GzEncoder::new(copy, Compression::default());
     io::copy(&mut File::open(path)?, &mut compressed)?;
     compressed.finish()?.flush()?;
     fs::remove_file(path)

@@ -1,0 +1,196 @@
+//! One screen of `top`: the samples of all members, as rates per second.
+
+use std::collections::BTreeMap;
+
+use quorate_api::quorate::traffic::v1::{Counts, SampleResponse};
+
+use crate::commands::status::{sentences, shorten};
+use crate::json::{self, Object};
+use crate::print::{Show, Style, Text};
+use crate::{escape, go};
+
+/// The names of a column.
+pub(super) struct Column {
+    /// The value of `--sort`.
+    pub(super) flag: &'static str,
+    header: &'static str,
+    field: &'static str,
+}
+
+pub(super) const COLUMNS: [Column; 5] = [
+    Column { flag: "calls", header: "CALLS/S", field: "calls" },
+    Column { flag: "writes", header: "WRITES/S", field: "writes" },
+    Column { flag: "errors", header: "ERRORS/S", field: "errors" },
+    Column { flag: "received", header: "RECV/S", field: "received_bytes" },
+    Column { flag: "sent", header: "SENT/S", field: "sent_bytes" },
+];
+
+/// With these widths, a line has 80 columns.
+const NAME_WIDTH: usize = 35;
+const NUMBER_WIDTH: usize = 8;
+
+/// The rate per second of each of [`COLUMNS`].
+#[derive(Clone, Copy, Default, PartialEq)]
+struct Rates([f64; COLUMNS.len()]);
+
+/// The busiest names, and the sum of all others.
+#[derive(Default)]
+struct Ranking {
+    rows: Vec<(Vec<u8>, Rates)>,
+    others: Rates,
+}
+
+/// The output for one interval.
+#[derive(Default)]
+pub(super) struct Frame {
+    /// The number of members that have delivered a sample.
+    members: usize,
+    /// The problem of each other member.
+    missing: Vec<String>,
+    total: Rates,
+    clients: Ranking,
+    prefixes: Ranking,
+}
+
+fn columns(counts: &Counts) -> [u64; COLUMNS.len()] {
+    [counts.calls, counts.writes, counts.errors, counts.received_bytes, counts.sent_bytes]
+}
+
+fn total(sample: &SampleResponse) -> [u64; COLUMNS.len()] {
+    sample.total.as_ref().map(columns).unwrap_or_default()
+}
+
+impl Rates {
+    fn of(counts: [u64; COLUMNS.len()], sample: &SampleResponse) -> Self {
+        Self(counts.map(|count| count as f64 * 1e6 / sample.microseconds.max(1) as f64))
+    }
+
+    fn add(&mut self, other: Self) {
+        self.0.iter_mut().zip(other.0).for_each(|(sum, rate)| *sum += rate);
+    }
+
+    fn cells(self) -> [String; COLUMNS.len()] {
+        let [calls, writes, errors, received, sent] = self.0;
+        // A single call in a long interval must not look like none.
+        let count =
+            |rate: f64| if 0.0 < rate && rate < 9.95 { format!("{:.1}", rate.max(0.1)) } else { format!("{rate:.0}") };
+        let size = |rate: f64| go::format_size(rate.ceil() as u64);
+        [count(calls), count(writes), count(errors), size(received), size(sent)]
+    }
+
+    fn json(self, object: Object) -> String {
+        let fields = COLUMNS.iter().zip(self.0);
+        fields.fold(object, |object, (column, rate)| object.raw(column.field, (rate * 100.0).round() / 100.0)).build()
+    }
+}
+
+impl Ranking {
+    fn new(samples: &[SampleResponse], list: fn(&SampleResponse) -> &[Counts], sort: usize, limit: usize) -> Self {
+        let (mut named, mut others) = (BTreeMap::<Vec<u8>, Rates>::new(), Rates::default());
+        for sample in samples {
+            let mut unnamed = total(sample);
+            for row in list(sample) {
+                named.entry(row.name.to_vec()).or_default().add(Rates::of(columns(row), sample));
+                unnamed.iter_mut().zip(columns(row)).for_each(|(rest, count)| *rest = rest.saturating_sub(count));
+            }
+            others.add(Rates::of(unnamed, sample));
+        }
+        let mut rows = Vec::from_iter(named);
+        rows.sort_by(|(_, a), (_, b)| b.0[sort].total_cmp(&a.0[sort]));
+        rows.drain(limit.min(rows.len())..).for_each(|(_, rates)| others.add(rates));
+        Self { rows, others }
+    }
+
+    fn lines(&self, title: &str) -> Vec<String> {
+        let line = |name: &str, cells: [String; COLUMNS.len()]| {
+            let cells = cells.map(|cell| format!(" {cell:>NUMBER_WIDTH$}")).concat();
+            format!("{:<NAME_WIDTH$}{cells}", shorten(name, NAME_WIDTH))
+        };
+        let mut lines = vec![String::new(), line(title, COLUMNS.map(|column| column.header.to_owned()))];
+        for (name, rates) in &self.rows {
+            lines.push(line(&if name.is_empty() { "(no key)".to_owned() } else { escape::name(name) }, rates.cells()));
+        }
+        lines.extend((self.others != Rates::default()).then(|| line("(others)", self.others.cells())));
+        lines
+    }
+
+    fn json(&self) -> String {
+        json::list(
+            self.rows
+                .iter()
+                .map(|(name, rates)| rates.json(Object::new().raw("name", json::string(&escape::name(name))))),
+        )
+    }
+}
+
+impl Frame {
+    /// Adds up `samples`, and keeps the `limit` names with the highest rate in column `sort`.
+    pub(super) fn new(samples: &[SampleResponse], missing: Vec<String>, sort: usize, limit: usize) -> Self {
+        let mut sum = Rates::default();
+        samples.iter().for_each(|sample| sum.add(Rates::of(total(sample), sample)));
+        let clients = Ranking::new(samples, |sample| &sample.clients, sort, limit);
+        let prefixes = Ranking::new(samples, |sample| &sample.prefixes, sort, limit);
+        Self { members: samples.len(), missing, total: sum, clients, prefixes }
+    }
+
+    fn lines(&self) -> Vec<String> {
+        let members = match (self.members, self.missing.len()) {
+            (1, 0) => "1 member".to_owned(),
+            (members, 0) => format!("{members} members"),
+            (members, missing) => format!("{members} of {} members", members + missing),
+        };
+        let [calls, _, _, received, sent] = self.total.cells();
+        let heading = format!("Per second on {members}: {calls} calls, {received} received, {sent} sent.");
+        let problems = sentences(self.missing.iter().map(|problem| format!("{problem}.")).collect());
+        [vec![heading], problems, self.clients.lines("CLIENT"), self.prefixes.lines("PREFIX")].concat()
+    }
+}
+
+impl Show for Frame {
+    fn simple(&self, _style: Style, out: &mut Text) {
+        self.lines().iter().for_each(|line| out.verbatim(line));
+    }
+
+    fn json(&self, _style: Style) -> Option<String> {
+        let object = Object::new()
+            .raw("members", self.members)
+            .raw("missing", json::list(self.missing.iter().map(|problem| json::string(problem))))
+            .raw("total", self.total.json(Object::new()))
+            .raw("clients", self.clients.json())
+            .raw("prefixes", self.prefixes.json());
+        Some(object.build())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_are_added_as_rates_and_omitted_names_are_summed() {
+        let row = |name: &'static str, calls| Counts {
+            name: name.into(),
+            calls,
+            sent_bytes: 1000 * calls,
+            ..Counts::default()
+        };
+        let sample = |microseconds| SampleResponse {
+            microseconds,
+            total: Some(row("", 100)),
+            clients: vec![row("user:\x1b", 100)],
+            prefixes: vec![row("/a/", 2), row("", 6), row("/b/", 90)],
+        };
+        let frame = Frame::new(&[sample(1_000_000), sample(2_000_000)], vec!["m3 does not respond".to_owned()], 0, 2);
+        let expected = r"Per second on 2 of 3 members: 150 calls, 0 B received, 150 kB sent.
+m3 does not respond.
+
+CLIENT                               CALLS/S WRITES/S ERRORS/S   RECV/S   SENT/S
+user:\x1b                                150        0        0      0 B   150 kB
+
+PREFIX                               CALLS/S WRITES/S ERRORS/S   RECV/S   SENT/S
+/b/                                      135        0        0      0 B   135 kB
+(no key)                                 9.0        0        0      0 B   9.0 kB
+(others)                                 6.0        0        0      0 B   6.0 kB";
+        assert_eq!(frame.lines().join("\n"), expected);
+    }
+}

@@ -1,0 +1,97 @@
+//! Prints a plan, or the result of applying it. Neither contains values.
+
+use super::plan::{Plan, State, Step};
+use crate::escape;
+use crate::json::{Object, list};
+use crate::print::{Show, Style, Text, shown};
+
+pub(super) struct Report<'a> {
+    pub(super) plan: &'a Plan,
+    pub(super) max_keys: usize,
+    pub(super) is_applied: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Action {
+    Restore,
+    Revert,
+    Delete,
+    None,
+    Skip,
+}
+
+impl Action {
+    /// The skipped keys come last, so that they stay on the screen after a long list.
+    const ALL: [Self; 5] = [Self::Restore, Self::Revert, Self::Delete, Self::None, Self::Skip];
+
+    fn of(step: &Step) -> Self {
+        match step.state {
+            State::Pending | State::Written if step.old.is_none() => Self::Delete,
+            State::Pending | State::Written if step.guard == 0 => Self::Restore,
+            State::Pending | State::Written => Self::Revert,
+            State::AlreadyUndone => Self::None,
+            State::Changed(_) | State::DeletedAgain(_) | State::LeaseEnded | State::TooLarge => Self::Skip,
+        }
+    }
+
+    /// The action's name, and its past tense.
+    fn words(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Restore => ("restore", "restored"),
+            Self::Revert => ("revert", "reverted"),
+            Self::Delete => ("delete", "deleted"),
+            Self::None => ("none", "already undone"),
+            Self::Skip => ("skip", "skipped"),
+        }
+    }
+}
+
+/// Why `step` is skipped, or an empty string if it is not.
+fn reason(step: &Step) -> String {
+    match step.state {
+        State::Pending | State::Written | State::AlreadyUndone => String::new(),
+        State::Changed(Some(revision)) => format!("changed at revision {revision}"),
+        State::Changed(None) => "deleted later".to_owned(),
+        State::DeletedAgain(revision) => format!("deleted at revision {revision}; briefly restored"),
+        State::LeaseEnded => format!("lease {:016x} has ended", step.lease().unwrap_or(0)),
+        State::TooLarge => "too large for a transaction; see --max-request-bytes".to_owned(),
+    }
+}
+
+impl Show for Report<'_> {
+    fn simple(&self, style: Style, out: &mut Text) {
+        if self.plan.steps.is_empty() {
+            return out
+                .line("Nothing to undo: the keys with this prefix are the same before and after these revisions.");
+        }
+        let mut totals = Vec::new();
+        for action in Action::ALL {
+            let steps = || self.plan.steps.iter().filter(|step| Action::of(step) == action);
+            let (name, past) = action.words();
+            let (to, word) = if self.is_applied || action == Action::None { ("", past) } else { ("to ", name) };
+            if let count @ 1.. = steps().count() {
+                totals.push(format!("{count} {to}{word}"));
+            }
+            for step in steps().filter(|_| action != Action::None) {
+                let reason = if action == Action::Skip { format!("  ({})", reason(step)) } else { String::new() };
+                out.line(format!("{word:8}  {}{reason}", escape::name(shown(&step.key, style))));
+            }
+        }
+        out.line(format!("{}: {}.", if self.is_applied { "Done" } else { "Plan" }, totals.join(", ")));
+        let pending = self.plan.pending().count();
+        if self.plan.batch(0, self.max_keys).len() < pending {
+            out.line("This takes several transactions, so clients will see the keys change in steps.");
+        }
+        if pending > 0 {
+            out.line("Nothing was written. Add --apply to make these changes.");
+        }
+    }
+
+    fn json(&self, _style: Style) -> Option<String> {
+        let keys = self.plan.steps.iter().map(|step| {
+            let object = Object::new().bytes("key", &step.key).string("action", Action::of(step).words().0);
+            object.string("reason", &reason(step)).build()
+        });
+        Some(Object::new().raw("applied", self.is_applied).raw("keys", list(keys)).build())
+    }
+}

@@ -1,0 +1,184 @@
+//! `usage`, and the notes about the largest prefixes that `doctor` prints.
+
+use quorate_api::quorate::usage::v1::{Entry, UsageRequest, UsageResponse};
+use quorate_etcd::snapshot::EtcdFile;
+use quorate_member::service::usage::{DEPTH_MAX, LIMIT_MAX, Query, SUMMARY};
+use tokio::task::JoinSet;
+use tonic::Code;
+
+use crate::client::Client;
+use crate::commands::Context;
+use crate::commands::offline::{TIMEOUT, open};
+use crate::doctor::Cluster;
+use crate::escape;
+use crate::failure::{Failure, Result};
+use crate::flags::Flag;
+use crate::go::format_size;
+use crate::json::{self, Object};
+use crate::print::{Show, Style, Text};
+use crate::progress::Progress;
+
+pub(super) const FLAGS: &[Flag] = &[
+    Flag::uint("depth", "2", "number of levels to show below the prefix, where a slash ends a level"),
+    Flag::uint("limit", "10", "maximum number of rows in each list"),
+    Flag::string("snapshot", "", "read this snapshot file of Quorate or etcd instead of contacting the cluster"),
+    TIMEOUT,
+];
+
+/// `usage`.
+pub(super) async fn usage(context: &Context) -> Result<()> {
+    let prefix = match context.args.words() {
+        [] => Vec::new(),
+        [prefix] => prefix.clone(),
+        _ => return Err(Failure::bad_args("usage accepts at most one prefix")),
+    };
+    let number = |flag: &str, max: u32| {
+        let number = u32::try_from(context.args.uint(flag)).ok().filter(|number| (1..=max).contains(number));
+        number.ok_or_else(|| Failure::bad_args(format!("--{flag} must be between 1 and {max}")))
+    };
+    let (depth, limit) = (number("depth", DEPTH_MAX)?, number("limit", LIMIT_MAX)?);
+    let request = UsageRequest { prefix: prefix.into(), depth, limit };
+    let response = if context.args.is_given("snapshot") {
+        of_file(context, request)?
+    } else {
+        of_cluster(context, request).await?
+    };
+    context.printer.show(&Report(response))
+}
+
+fn of_file(context: &Context, request: UsageRequest) -> Result<UsageResponse> {
+    let path = context.args.string("snapshot");
+    let _progress = Progress::endless("reading the snapshot");
+    let sizes = EtcdFile::open(open(context, path)?).and_then(|file| file.sizes());
+    let sizes = sizes.map_err(|error| Failure::error(format!("cannot read {path}: {error}")))?;
+    Ok(Query::new(request).expect("the flags were checked").run(&sizes))
+}
+
+async fn of_cluster(context: &Context, request: UsageRequest) -> Result<UsageResponse> {
+    let client = context.client()?.silent();
+    let _progress = Progress::endless("counting the keys");
+    match client.usage(request.clone()).await {
+        Err(status) if status.code() == Code::Unimplemented => {}
+        answer => return Ok(answer?),
+    }
+    // During an upgrade or a migration, another endpoint may have the call.
+    let mut calls = JoinSet::new();
+    for endpoint in &client.config().endpoints {
+        let (one, request) = (client.at(endpoint), request.clone());
+        calls.spawn(async move { one.usage(request).await });
+    }
+    while let Some(answer) = calls.join_next().await {
+        match answer.expect("a call does not panic") {
+            Ok(response) => return Ok(response),
+            Err(status) if matches!(status.code(), Code::PermissionDenied | Code::InvalidArgument) => {
+                return Err(status.into());
+            }
+            Err(_) => {}
+        }
+    }
+    let name = &context.program.name;
+    Err(Failure::error(format!(
+        "the server cannot report its usage, because it runs etcd or an older version of Quorate: run \
+         \"{name} snapshot save FILE\", and then \"{name} usage --snapshot FILE\""
+    )))
+}
+
+/// Names the largest prefixes and the largest key of a cluster that is short of space. Returns nothing if no member
+/// reports them, for example because the user may not read all keys.
+pub(super) async fn notes(client: &Client, cluster: &Cluster, program: &str) -> Vec<String> {
+    if !cluster.is_short_of_space() {
+        return Vec::new();
+    }
+    for answer in cluster.answers().filter(|answer| !answer.status.is_learner) {
+        let response = match client.at(&answer.endpoint).silent().usage(SUMMARY).await {
+            Ok(response) => response,
+            Err(status) if status.code() == Code::Unimplemented => continue,
+            Err(_) => break,
+        };
+        let sized = |entry: &Entry| format!("{} ({})", name(entry, Style::default()), format_size(bytes(entry)));
+        let prefixes = Vec::from_iter(response.prefixes.iter().map(sized)).join(", ");
+        let notes = [
+            (!prefixes.is_empty()).then(|| format!("Largest prefixes, with history: {prefixes}.")),
+            response.largest_keys.first().map(|key| format!("Largest key, with history: {}.", sized(key))),
+            Some(format!("Run \"{program} usage\" for details.")),
+        ];
+        return notes.into_iter().flatten().collect();
+    }
+    Vec::new()
+}
+
+fn bytes(entry: &Entry) -> u64 {
+    entry.live_bytes.saturating_add(entry.history_bytes)
+}
+
+fn name(entry: &Entry, style: Style) -> String {
+    let name = match style.hex {
+        true => entry.name.iter().map(|byte| format!("\\x{byte:02x}")).collect(),
+        false => escape::name(&entry.name),
+    };
+    if entry.truncated { name + "…" } else { name }
+}
+
+/// The output of `usage`.
+struct Report(UsageResponse);
+
+impl Show for Report {
+    fn simple(&self, style: Style, out: &mut Text) {
+        // The name comes last, so that a long name does not move the other columns.
+        let columns = |[total, live, history, keys, revisions, name]: [&str; 6]| {
+            format!("{total:>7} {live:>8} {history:>8} {keys:>9} {revisions:>10}  {name}")
+        };
+        let header = |title| columns(["TOTAL", "LIVE", "HISTORY", "KEYS", "REVISIONS", title]);
+        let row = |entry: &Entry| {
+            let [total, live, history] = [bytes(entry), entry.live_bytes, entry.history_bytes].map(format_size);
+            let name = if entry.name.is_empty() { "(all keys)".to_owned() } else { name(entry, style) };
+            columns([&total, &live, &history, &entry.keys.to_string(), &entry.revisions.to_string(), &name])
+        };
+        let Self(usage) = self;
+        out.line(format!("Usage at revision {}.", usage.revision));
+        for (subject, bytes) in [("Leases use", usage.lease_bytes), ("The v2 data uses", usage.v2_bytes)] {
+            if bytes > 0 {
+                out.line(format!("{subject} {} in addition to the keys.", format_size(bytes)));
+            }
+        }
+        out.line("");
+        out.line(header("PREFIX"));
+        usage.total.iter().chain(&usage.prefixes).for_each(|entry| out.line(row(entry)));
+        if usage.omitted_prefixes > 0 {
+            out.line(columns(["", "", "", "", "", &format!("({} more, see --limit)", usage.omitted_prefixes)]));
+        }
+        for (title, keys) in
+            [("LARGEST KEYS", &usage.largest_keys), ("MOST REWRITTEN KEYS", &usage.most_rewritten_keys)]
+        {
+            if !keys.is_empty() {
+                out.line("");
+                out.line(header(title));
+                keys.iter().for_each(|entry| out.line(row(entry)));
+            }
+        }
+    }
+
+    fn json(&self, _style: Style) -> Option<String> {
+        let entry = |entry: &Entry| {
+            Object::new()
+                .raw("name", json::bytes(&entry.name))
+                .flag("truncated", entry.truncated)
+                .raw("keys", entry.keys)
+                .raw("live_bytes", entry.live_bytes)
+                .raw("history_bytes", entry.history_bytes)
+                .raw("revisions", entry.revisions)
+                .build()
+        };
+        let Self(usage) = self;
+        let object = Object::new()
+            .raw("revision", usage.revision)
+            .some("total", usage.total.as_ref().map(entry))
+            .raw("prefixes", json::list(usage.prefixes.iter().map(entry)))
+            .raw("omitted_prefixes", usage.omitted_prefixes)
+            .raw("largest_keys", json::list(usage.largest_keys.iter().map(entry)))
+            .raw("most_rewritten_keys", json::list(usage.most_rewritten_keys.iter().map(entry)))
+            .raw("lease_bytes", usage.lease_bytes)
+            .raw("v2_bytes", usage.v2_bytes);
+        Some(object.build())
+    }
+}

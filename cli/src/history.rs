@@ -1,0 +1,92 @@
+//! Reads the past of a range of keys, for `history`, `diff` and `undo`. It uses only etcd's API.
+
+mod replay;
+mod revisions;
+mod scan;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_api::etcdserverpb::{RangeRequest, ResponseHeader};
+
+pub(crate) use self::replay::{Change, Replay};
+pub(crate) use self::revisions::{Revisions, Span};
+pub(crate) use self::scan::{Difference, Differences, Scan, is_same};
+use crate::client::Client;
+use crate::failure::{Failure, Result};
+
+const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
+
+/// The history of one key, or of a range of keys, in a running cluster.
+pub(crate) struct History {
+    pub(crate) client: Arc<Client>,
+    key: Bytes,
+    range_end: Bytes,
+}
+
+impl History {
+    /// `key` and `range_end` select the keys as in a range request.
+    pub(crate) fn new(client: Client, (key, range_end): (Bytes, Bytes)) -> Self {
+        // Some calls are expected to fail, such as those that search for the compacted revision.
+        Self { client: Arc::new(client.silent()), key, range_end }
+    }
+
+    /// Returns the cluster's ID and its current revision, from a linearizable read.
+    pub(crate) async fn head(&self) -> Result<ResponseHeader> {
+        Ok(self.client.range(self.probe(0)).await?.header.unwrap_or_default())
+    }
+
+    /// Whether the keys can still be read at `revision`.
+    pub(crate) async fn is_retained(&self, revision: i64) -> Result<bool> {
+        match self.client.range(self.probe(revision)).await {
+            Ok(_) => Ok(true),
+            Err(status) if status.message() == COMPACTED => Ok(false),
+            Err(status) => Err(status.into()),
+        }
+    }
+
+    /// Fills in the open ends of `revisions`, and checks that the cluster has all of these revisions.
+    pub(crate) async fn resolve(&self, revisions: Revisions) -> Result<Span> {
+        let head = self.head().await?.revision;
+        if let Some(future) = revisions.first.max(revisions.last).filter(|revision| *revision > head) {
+            return Err(Failure::error(format!(
+                "revision {future} does not exist yet: the current revision is {head}"
+            )));
+        }
+        let (wanted, last) = (revisions.base(), revisions.last.unwrap_or(head));
+        let base = self.oldest_retained(wanted, head).await?;
+        if base > last || revisions.first.is_some() && base > wanted {
+            return Err(Failure::error(format!(
+                "the history up to revision {base} has been compacted, so older values exist only in backups"
+            )));
+        }
+        Ok(Span { base, last })
+    }
+
+    /// Returns the oldest readable revision from `low` to `high`. It bisects, because a failed read does not report it.
+    async fn oldest_retained(&self, mut low: i64, mut high: i64) -> Result<i64> {
+        let mut next = low;
+        while low < high {
+            if self.is_retained(next).await? {
+                high = next;
+            } else {
+                low = next + 1;
+            }
+            next = low.midpoint(high);
+        }
+        Ok(low)
+    }
+
+    /// The cheapest read that a user with permission for only these keys may make.
+    fn probe(&self, revision: i64) -> RangeRequest {
+        RangeRequest { key: self.key.clone(), revision, count_only: true, ..Default::default() }
+    }
+
+    fn contains(&self, key: &Bytes) -> bool {
+        match &self.range_end[..] {
+            [] => *key == self.key,
+            [0] => *key >= self.key,
+            _ => (&self.key..&self.range_end).contains(&key),
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Reads all keys at one revision in pages, and compares two revisions.
+
+use std::cmp::Ordering;
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use quorate_api::etcdserverpb::RangeRequest;
+use quorate_api::mvccpb::KeyValue;
+use quorate_member::client::backoff;
+use tonic::Code;
+
+use super::{History, Span};
+use crate::client::Client;
+use crate::failure::Result;
+
+/// The number of keys per read, unless their values are too large for that.
+const PAGE_KEYS: i64 = 1000;
+
+/// The keys at one revision, in key order.
+pub(crate) struct Scan<'a> {
+    client: &'a Client,
+    /// The request for the next page, if there is one.
+    request: Option<RangeRequest>,
+    page: VecDeque<KeyValue>,
+}
+
+impl<'a> Scan<'a> {
+    pub(crate) fn new(history: &'a History, revision: i64) -> Self {
+        let (key, range_end) = (history.key.clone(), history.range_end.clone());
+        let request = RangeRequest { key, range_end, revision, limit: PAGE_KEYS, ..Default::default() };
+        Self { client: &history.client, request: Some(request), page: VecDeque::new() }
+    }
+
+    pub(crate) async fn next(&mut self) -> Result<Option<KeyValue>> {
+        self.peek().await?;
+        Ok(self.page.pop_front())
+    }
+
+    /// Returns the next key without consuming it.
+    async fn peek(&mut self) -> Result<Option<&Bytes>> {
+        let mut failures = 0;
+        while self.page.is_empty()
+            && let Some(request) = &mut self.request
+        {
+            match self.client.range(request.clone()).await {
+                Ok(response) => {
+                    match response.kvs.last().filter(|_| response.more) {
+                        Some(last) => request.key = [&last.key[..], b"\0"].concat().into(),
+                        None => self.request = None,
+                    }
+                    self.page = response.kvs.into();
+                }
+                Err(status)
+                    if request.limit > 1
+                        && matches!(status.code(), Code::ResourceExhausted | Code::DeadlineExceeded) =>
+                {
+                    request.limit = (request.limit / 10).max(1);
+                    tokio::time::sleep(backoff(failures)).await;
+                    failures += 1;
+                }
+                Err(status) => return Err(status.into()),
+            }
+        }
+        Ok(self.page.front().map(|kv| &kv.key))
+    }
+}
+
+/// A key whose state differs between two revisions. `None` means that the key does not exist.
+pub(crate) struct Difference {
+    pub(crate) key: Bytes,
+    pub(crate) before: Option<KeyValue>,
+    pub(crate) after: Option<KeyValue>,
+}
+
+/// The differences between two revisions, in key order. It holds one page of each revision in memory.
+pub(crate) struct Differences<'a> {
+    before: Scan<'a>,
+    after: Scan<'a>,
+}
+
+impl<'a> Differences<'a> {
+    pub(crate) fn new(history: &'a History, span: Span) -> Self {
+        Self { before: Scan::new(history, span.base), after: Scan::new(history, span.last) }
+    }
+
+    pub(crate) async fn next(&mut self) -> Result<Option<Difference>> {
+        loop {
+            let (key, order) = match (self.before.peek().await?, self.after.peek().await?) {
+                (None, None) => return Ok(None),
+                (Some(before), None) => (before.clone(), Ordering::Less),
+                (None, Some(after)) => (after.clone(), Ordering::Greater),
+                (Some(before), Some(after)) => (before.min(after).clone(), before.cmp(after)),
+            };
+            let before = if order.is_le() { self.before.next().await? } else { None };
+            let after = if order.is_ge() { self.after.next().await? } else { None };
+            if !is_same(before.as_ref(), after.as_ref()) {
+                return Ok(Some(Difference { key, before, after }));
+            }
+        }
+    }
+}
+
+/// Whether two states of a key have the same value and lease, or are both absent.
+pub(crate) fn is_same(a: Option<&KeyValue>, b: Option<&KeyValue>) -> bool {
+    a.map(|kv| (&kv.value, kv.lease)) == b.map(|kv| (&kv.value, kv.lease))
+}

@@ -1,0 +1,53 @@
+//! Tests `top` against a member that has writers and watchers.
+
+use std::time::{Duration, Instant};
+
+use super::command::{Going, run};
+use super::server::Server;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn top_needs_root_and_names_writers_and_watchers() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(folder.path()).await;
+    let words = |line: &'static str| line.split(' ').collect::<Vec<_>>();
+    let succeeds = |line| {
+        let (code, _, error) = run(&server.endpoint, &words(line));
+        assert_eq!(code, Some(0), "{line}: {error}");
+    };
+    let setup = [
+        "user add root:pw",
+        "user grant-role root root",
+        "user add app:pw",
+        "role add app",
+        "role grant-permission app --prefix readwrite /",
+        "user grant-role app app",
+        "put /app/jobs/1 old",
+        "auth enable",
+    ];
+    setup.into_iter().for_each(succeeds);
+    for (line, expected) in [
+        ("top --user=app:pw", "top needs the root role"),
+        ("top --interval=2m", "between 100ms and 1m"),
+        ("top --sort=size", "--sort must be"),
+        ("top --depth=0", "at least 1"),
+        ("top a b", "at most one argument"),
+    ] {
+        let (code, _, error) = run(&server.endpoint, &[words(line), vec!["--count=1"]].concat());
+        assert!(code != Some(0) && error.contains(expected), "{line}: {error}");
+    }
+
+    // The watch is open before the member begins to count.
+    let mut watch = Going::start(&server.endpoint, &words("watch --user=root:pw --prefix / --rev=1"));
+    assert_eq!(watch.lines.next().unwrap().unwrap(), "PUT");
+    let mut top = Going::start(&server.endpoint, &words("top /app/ --user=root:pw --depth=1 --interval=300ms -w json"));
+    let expected =
+        [r#"{"name":"user:app","#, r#"{"name":"user:root","calls":0,"#, r#""prefixes":[{"name":"/app/jobs/","#];
+    let (mut seen, deadline) = (String::new(), Instant::now() + Duration::from_secs(60));
+    while !expected.iter().all(|text| seen.contains(text)) {
+        assert!(Instant::now() < deadline, "{seen}");
+        succeeds("put --user=app:pw /other/1 value");
+        succeeds("put --user=app:pw /app/jobs/daily/1 value");
+        seen += &top.lines.next().unwrap().unwrap();
+    }
+    assert!(!seen.contains("/other"), "{seen}");
+}

@@ -1,0 +1,201 @@
+//! Tests `history`, `diff` and `undo`, on Quorate and on etcd.
+
+mod generated;
+mod in_flight;
+
+use std::os::unix::fs::PermissionsExt as _;
+use std::time::Duration;
+
+use quorate_launcher::{Cluster, programs};
+
+use self::generated::interrupted_undos_match_the_model;
+use super::command::run;
+use super::server::Server;
+
+/// Runs command lines on an endpoint. Spaces separate their words.
+#[derive(Clone, Copy)]
+struct Shell<'a>(&'a str);
+
+impl Shell<'_> {
+    fn run(self, line: &str) -> (Option<i32>, String, String) {
+        run(self.0, &line.split(' ').chain(["--command-timeout=60s"]).collect::<Vec<_>>())
+    }
+
+    /// Runs commands that are separated by `; ` and must succeed. Returns the stdout of the last one.
+    fn ok(self, lines: &str) -> String {
+        lines.split("; ").fold(String::new(), |_, line| {
+            let (code, output, error) = self.run(line);
+            assert_eq!(code, Some(0), "{line}: {error}");
+            output
+        })
+    }
+
+    fn fails(self, line: &str, code: i32, text: &str) {
+        let (found, _, error) = self.run(line);
+        assert!(found == Some(code) && error.contains(text), "{line}: {found:?} {error}");
+    }
+
+    fn grant(self) -> String {
+        self.ok("lease grant 600").split(' ').nth(1).unwrap().to_owned()
+    }
+}
+
+/// Runs `scenario` on a new member with these flags.
+fn on_quorate(scenario: fn(Shell), flags: &[&str]) {
+    let (directory, runtime) = (tempfile::tempdir().unwrap(), tokio::runtime::Runtime::new().unwrap());
+    let flags: Vec<String> = flags.iter().map(ToString::to_string).collect();
+    let mut server = runtime.block_on(Server::start_with(directory.path(), "unix", &flags));
+    scenario(Shell(&server.endpoint));
+    runtime.block_on(server.stop());
+}
+
+/// Runs `scenario` on a new member of the etcd in `QUORATE_ETCD`.
+fn on_etcd(scenario: fn(Shell), flags: &[&str]) {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::new(directory.path(), 1).unwrap();
+    let mut command = programs::command(programs::etcd("etcd"));
+    command.args(cluster.arguments(0)).arg("--bcrypt-cost=4").args(flags);
+    let endpoint = cluster.endpoints().remove(0);
+    cluster.processes[0].start(&mut command).unwrap();
+    let serves = || match run(&endpoint, &["get", "key"]) {
+        (Some(0), ..) => Ok(()),
+        (_, _, error) => Err(error),
+    };
+    cluster.processes[0].block_until_ready(Duration::from_secs(60), |_| serves()).unwrap();
+    scenario(Shell(&endpoint));
+}
+
+macro_rules! on_both {
+    ($($scenario:ident $flags:expr;)*) => {
+        mod quorate {
+            $(#[test] fn $scenario() { super::on_quorate(super::$scenario, &$flags); })*
+        }
+        mod etcd {
+            $(#[test] #[ignore = "needs etcd"] fn $scenario() { super::on_etcd(super::$scenario, &$flags); })*
+        }
+    };
+}
+
+on_both! {
+    changes_are_listed [];
+    later_changes_and_ended_leases_are_skipped [];
+    a_saved_plan_outlasts_a_compaction [];
+    requests_shrink_to_the_limits ["--max-txn-ops=2"];
+    a_user_needs_only_the_prefix [];
+    interrupted_undos_match_the_model [];
+}
+
+fn changes_are_listed(shell: Shell) {
+    assert_eq!(shell.ok("history a/1"), "");
+    shell.ok("put a/1 one; put a/1 two; put a/\x1b x\ny; del a/1; put a/1 three; put b other");
+    let all = "2  created  a/1  \"one\"\n3  changed  a/1  \"two\"\n5  deleted  a/1\n6  created  a/1  \"three\"\n";
+    assert_eq!(shell.ok("history a/1"), all);
+    assert_eq!(shell.ok("history a/ --prefix --revisions=4..5 --keys-only"), "4  created  a/\\x1b\n5  deleted  a/1\n");
+    assert_eq!(
+        shell.ok("diff a/ --revisions=3.."),
+        "created  a/\\x1b  \"x\\ny\"\nchanged  a/1  \"one\" -> \"three\"\n"
+    );
+    assert_eq!(shell.ok("diff a/ --revisions=..2 --hex"), "created  \\x61\\x2f\\x31  \\x6f\\x6e\\x65\n");
+    shell.fails("diff a/ --revisions=7..8", 1, "the current revision is 7");
+
+    shell.ok("compaction 4");
+    let (_, kept, note) = shell.run("history a/1");
+    assert_eq!(kept, all.split_once('\n').unwrap().1);
+    assert_eq!(note, "The history up to revision 4 has been compacted.\n");
+    assert_eq!(shell.ok("diff a/ --revisions=5"), "deleted  a/1  \"two\"\n");
+    for line in ["history a/1 --revisions=4..", "diff a/ --revisions=..3", "undo a/ --revisions=4 --apply"] {
+        shell.fails(line, 1, "up to revision 4 has been compacted");
+    }
+}
+
+fn later_changes_and_ended_leases_are_skipped(shell: Shell) {
+    let (live, ended) = (shell.grant(), shell.grant());
+    shell.ok(&format!("put a/live old --lease={live}; put a/lock old --lease={ended}; put a/gone old; put a/set old"));
+    shell.ok("del a/ --prefix; put a/set wrong; put a/new wrong");
+    shell.ok(&format!("put a/gone later; del a/gone; lease revoke {ended}"));
+    let plan = format!(
+        "restore   a/live\nrevert    a/set\ndelete    a/new\n\
+         skip      a/gone  (changed at revision 10)\nskip      a/lock  (lease {ended} has ended)\n\
+         Plan: 1 to restore, 1 to revert, 1 to delete, 2 to skip.\n\
+         Nothing was written. Add --apply to make these changes.\n"
+    );
+    assert_eq!(shell.ok("undo a/ --revisions=6..8"), plan);
+    assert!(shell.ok("undo a/ --revisions=6..8 --max-txn-ops=2").contains("several transactions"));
+    assert!(shell.ok("undo b/ --revisions=6..8 --apply").starts_with("Nothing to undo"));
+    let apply = "undo a/ --revisions=6..8 --apply";
+    assert!(shell.ok(apply).ends_with("Done: 1 restored, 1 reverted, 1 deleted, 2 skipped.\n"));
+    assert!(shell.ok(apply).ends_with("Done: 3 already undone, 2 skipped.\n"));
+    let written =
+        format!("11  created  a/live  \"old\" (lease {live})\n11  deleted  a/new\n11  changed  a/set  \"old\"\n");
+    assert_eq!(shell.ok("history a/ --prefix --revisions=11.."), written);
+}
+
+fn a_saved_plan_outlasts_a_compaction(shell: Shell) {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("plan");
+    let undo = format!("undo a/ --revisions=6 --plan={}", path.display());
+    shell.ok("put a/1 old; put a/2 old; put a/3 old; put a/empty ; del a/ --prefix; put a/3 later; del a/3");
+    shell.ok(&undo);
+    assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    assert!(shell.ok(&format!("compaction 8; {undo}")).contains("Plan: 3 to restore, 1 to skip."));
+    shell.ok("put a/2 later; compaction 9");
+    shell.fails(&format!("{undo} --apply"), 1, "add --accept-compacted");
+    assert!(shell.ok(&format!("{undo} --apply --accept-compacted")).ends_with("Done: 2 restored, 2 skipped.\n"));
+    assert_eq!(shell.ok("get a/ --prefix"), "a/1\nold\na/2\nlater\na/empty\n\n");
+
+    shell.fails(&undo.replacen("a/", "b/", 1), 1, "it is for the prefix \"a/\" and the revisions 6..6");
+    let text = std::fs::read_to_string(&path).unwrap();
+    for (content, error) in [
+        (text.trim_end().rsplit_once('\n').unwrap().0, "damaged or incomplete"),
+        (&text.replace("\"cluster\":", "\"cluster\":1,\"was\":"), "another cluster"),
+        (&text.replace("\"checked\":8", "\"checked\":80"), "only at revision 10"),
+        ("my notes", "not a plan"),
+    ] {
+        std::fs::write(&path, content).unwrap();
+        shell.fails(&undo, 1, error);
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), content);
+    }
+}
+
+fn requests_shrink_to_the_limits(shell: Shell) {
+    let large = "x".repeat(1000);
+    shell.ok(&format!("put a/1 {large}; put a/2 {large}; put a/3 3; put a/4 4; put a/5 5; del a/ --prefix"));
+    let output = shell.ok("undo a/ --revisions=7 --apply --max-request-bytes=500 --max-recv-bytes=1500");
+    assert!(output.contains("a/2  (too large") && output.ends_with("Done: 3 restored, 2 skipped.\n"), "{output}");
+    assert_eq!(shell.ok("undo a/ --revisions=7 --apply; diff a/ --revisions=7.."), "");
+}
+
+fn a_user_needs_only_the_prefix(shell: Shell) {
+    shell.ok("put a/1 old; del a/1; put b 1; user add root:pw; user add u:pw; role add r; user grant-role u r");
+    shell.ok("role grant-permission r read a/ --prefix");
+    let is_etcd_3_4 = shell.ok("endpoint status").contains(", 3.4.");
+    shell.ok("auth enable");
+    shell.fails("--user=u:pw history b", 1, "permission denied");
+    if is_etcd_3_4 && shell.run("--user=u:pw history a/1").2.contains("must be able to read all keys") {
+        shell.ok("--user=root:pw role grant-permission r read  --prefix");
+    }
+    assert_eq!(shell.ok("--user=u:pw history a/1 --keys-only"), "2  created  a/1\n3  deleted  a/1\n");
+    shell.fails("--user=u:pw undo a/ --revisions=3 --apply", 1, "permission denied\nThe undo is incomplete");
+    shell.ok("--user=root:pw role grant-permission r readwrite a/ --prefix");
+    assert_eq!(shell.ok("--user=u:pw undo a/ --revisions=3 --apply; --user=u:pw get a/1"), "a/1\nold\n");
+}
+
+#[test]
+fn bad_arguments_are_refused_before_connecting() {
+    let directory = tempfile::tempdir().unwrap();
+    let endpoint = format!("unix://{}/none.sock", directory.path().display());
+    for (line, code, error) in [
+        ("history", 128, "takes one key"),
+        ("diff a b", 128, "takes one prefix"),
+        ("diff a --revisions=0..2", 128, "start at 1"),
+        ("diff a --revisions=3..2", 128, "older revision must come first"),
+        ("diff a --revisions=2-3", 128, "such as 120..135"),
+        ("undo a", 128, "needs --revisions"),
+        ("undo a --revisions=2..", 128, "needs --revisions"),
+        ("undo a --revisions=2 --max-txn-ops=0", 128, "at least 1"),
+        ("undo a --revisions=2 --plan=", 128, "--plan FILE"),
+        ("undo a --revisions=2 --apply -w table", 4, "not supported"),
+    ] {
+        Shell(&endpoint).fails(line, code, error);
+    }
+}

@@ -1,0 +1,62 @@
+// The card that lists the prefixes that use the most space.
+
+import { ApiError, Code, call } from './api.js';
+import { escapeKey } from './bytes.js';
+import { h, patch } from './dom.js';
+import { integer, size } from './format.js';
+import { keysLink } from './links.js';
+import { button, card, empty } from './widgets.js';
+
+/** @import {Monitor} from './monitor.js' */
+/** @import {UsageEntry} from './types.js' */
+
+/**
+ * Creates the card. The member scans its whole index for it, so it is not polled. It loads when the page opens, when a
+ * NOSPACE alarm begins or ends, and on request.
+ * @param {Monitor} monitor
+ * @param {AbortSignal} signal
+ */
+export function usageCard(monitor, signal) {
+  const content = h('div', { class: 'usage' }, empty('Loading…'));
+  let loading = new AbortController();
+  const load = async () => {
+    loading.abort();
+    loading = new AbortController();
+    const options = { timeout: 30_000, signal: AbortSignal.any([signal, loading.signal]) };
+    try {
+      const { total, prefixes = [], revision } = await call('quorate/usage', { depth: 2, limit: 10 }, options);
+      const note = `At revision ${integer(revision)}. Each prefix includes the prefixes below it.`;
+      patch(content, table([total, ...prefixes]), h('footer', { class: 'muted' }, note));
+    } catch (thrown) {
+      if (options.signal.aborted) return;
+      const { code, message } = ApiError.from(thrown);
+      patch(content, empty('Not available', code === Code.denied ? 'You need permission to read all keys.' : message));
+    }
+  };
+  /** @type {boolean | undefined} */
+  let wasFull;
+  monitor.subscribe(() => {
+    if (!monitor.cluster?.status) return;
+    const isFull = monitor.cluster.alarms.some((it) => it.kind === 'NOSPACE');
+    if (isFull !== wasFull) load();
+    wasFull = isFull;
+  }, signal);
+  return card('Largest prefixes', button('Refresh', load), content);
+}
+
+/** @param {UsageEntry[]} entries */
+function table(entries) {
+  const row = (/** @type {UsageEntry} */ { name = '', truncated, keys, live_bytes, history_bytes }) => {
+    const prefix = atob(name);
+    const label = h('code', {}, escapeKey(prefix), truncated && '…');
+    return h(
+      'tr',
+      {},
+      h('th', { scope: 'row' }, prefix ? h('a', { href: keysLink(prefix) }, label) : 'All keys'),
+      h('td', {}, integer(keys)),
+      [live_bytes, history_bytes].map((bytes) => h('td', {}, size(Number(bytes ?? 0)))),
+    );
+  };
+  const titles = ['Prefix', 'Keys', 'Live', 'History'].map((it) => h('th', {}, it));
+  return h('table', {}, h('thead', {}, h('tr', {}, titles)), h('tbody', {}, entries.map(row)));
+}

@@ -1,0 +1,83 @@
+//! The hook through which every API reports its calls to the member's [`Activity`](crate::telemetry::activity::Activity).
+
+use quorate_core::auth::Author;
+use quorate_core::request::KeyRange;
+use quorate_core::rows::Rows;
+use quorate_core::store::Need;
+use quorate_member::rpc::Rpc;
+use quorate_member::service::Access;
+use quorate_member::status::Status;
+
+use super::{Caller, Server, describe};
+use crate::listener::RemoteAddress;
+use crate::telemetry::activity::record::{Record, Verdict};
+
+/// A call in progress. Dropping it reports the call, so a client cannot avoid the audit log by disconnecting.
+pub(crate) struct Recording<'a, S: Rows + Send + Sync + 'static> {
+    server: &'a Server<S>,
+    caller: &'a Caller,
+    pub(crate) record: Box<Record>,
+}
+
+impl<S: Rows + Send + Sync + 'static> Drop for Recording<'_, S> {
+    fn drop(&mut self) {
+        let mut record = std::mem::take(&mut *self.record);
+        match record.login.take() {
+            Some(name) if record.result == Verdict::Ok => record.client = format!("user:{name}"),
+            Some(name) if self.server.member.published().view.auth().user(&name).is_some() => record.set("login", name),
+            _ => {}
+        }
+        // A member that was behind may have learned of the caller's session during the call.
+        if record.client.is_empty() {
+            record.client = self.server.identity(self.caller);
+        }
+        record.close();
+        self.server.activity.record(record);
+    }
+}
+
+impl<S: Rows + Send + Sync + 'static> Server<S> {
+    /// Starts to record a call. The user is looked up now, because the call may end the user's session.
+    pub(crate) fn recording<'a>(&'a self, caller: &'a Caller, mut record: Box<Record>) -> Recording<'a, S> {
+        record.api = if caller.is_json() { "json" } else { "grpc" };
+        record.client = self.user(caller).unwrap_or_default();
+        record.address = caller.address().map(|address| address.to_string()).unwrap_or_default();
+        Recording { server: self, caller, record }
+    }
+
+    /// Returns the caller's user, or else the name in its verified certificate, or else its IP address.
+    pub(crate) fn identity(&self, caller: &Caller) -> String {
+        self.user(caller).unwrap_or_else(|| match (caller.certificate_name(), caller.address()) {
+            (Some(name), _) => format!("cert:{name}"),
+            (None, Some(RemoteAddress::Tcp(address))) => format!("ip:{}", address.ip().to_canonical()),
+            (None, _) => "local".to_owned(),
+        })
+    }
+
+    fn user(&self, caller: &Caller) -> Option<String> {
+        match (!caller.is_anonymous()).then(|| self.author(caller, &self.snapshot())) {
+            Some(Ok(Author::User { name, .. })) => Some(format!("user:{name}")),
+            _ => None,
+        }
+    }
+
+    /// Checks that `caller` may read `keys` on a stream of `rpc`, and records that as a call.
+    pub(super) async fn authorize_read(&self, rpc: Rpc, caller: &Caller, keys: &KeyRange) -> Result<(), Status> {
+        let result = self.authorize(caller, Access::State(Need::Read(keys))).await;
+        self.record_check(rpc, caller, Some(keys), result.as_ref().err());
+        result
+    }
+
+    /// Records the permission check with which a call of `rpc` begins.
+    pub(super) fn record_check(&self, rpc: Rpc, caller: &Caller, keys: Option<&KeyRange>, refusal: Option<&Status>) {
+        if self.activity.is_observed() {
+            let mut record = describe::method(rpc);
+            record.keys.extend(keys.map(describe::read));
+            match refusal {
+                Some(status) => record.failed(status),
+                None => record.succeeded(0),
+            }
+            drop(self.recording(caller, record));
+        }
+    }
+}
