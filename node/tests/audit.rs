@@ -191,11 +191,17 @@ async fn a_blocked_file_drops_and_counts_records() {
     node.wait_log("dropping audit records");
 
     let read = tokio::task::spawn_blocking(move || {
-        let lines = BufReader::new(File::open(log).unwrap()).lines().take(9);
-        let records = lines.map(|line| serde_json::from_str::<Value>(&line.unwrap()).unwrap());
-        records.map(|record| record["dropped"].as_u64().unwrap_or(1)).sum::<u64>()
+        let (mut lines, mut written, mut dropped) = (BufReader::new(File::open(log).unwrap()).lines(), 0, 0);
+        // The dropped records may be reported in several lines.
+        while written + dropped < CALLS {
+            match serde_json::from_str::<Value>(&lines.next().unwrap().unwrap()).unwrap()["dropped"].as_u64() {
+                Some(count) => dropped += count,
+                None => written += 1,
+            }
+        }
+        (written, dropped)
     });
-    assert_eq!(tokio::time::timeout(TIMEOUT, read).await.unwrap().unwrap(), CALLS);
+    assert_eq!(tokio::time::timeout(TIMEOUT, read).await.unwrap().unwrap(), (8, 4));
 }
 
 #[tokio::test(flavor = "multi_thread")]
