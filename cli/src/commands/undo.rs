@@ -22,7 +22,7 @@ use crate::progress::Progress;
 pub(super) const FLAGS: &[Flag] = &[
     Flag::bool("accept-compacted", "use a saved plan even if the changes since then have been compacted"),
     Flag::bool("apply", "write the changes instead of only printing them"),
-    Flag::uint("max-txn-ops", "128", "maximum number of keys per transaction"),
+    Flag::uint("max-txn-ops", "128", "maximum number of keys per transaction; Kubernetes objects default to 1"),
     Flag::string(
         "plan",
         "",
@@ -66,6 +66,8 @@ pub(super) async fn undo(context: &Context) -> Result<()> {
     run.check_leases().await?;
     drop(progress);
 
+    // A Kubernetes client resumes a watch after the revision of its last event, so it would miss other objects of that revision.
+    let max_keys = if run.plan.has_kubernetes_objects() && !args.is_given("max-txn-ops") { 1 } else { max_keys };
     let is_applied = args.bool("apply");
     if is_applied {
         run.apply(max_keys).await.map_err(|failure| incomplete(failure, path.is_some()))?;

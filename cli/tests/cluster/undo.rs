@@ -81,6 +81,7 @@ on_both! {
     later_changes_and_ended_leases_are_skipped [];
     a_saved_plan_outlasts_a_compaction [];
     requests_shrink_to_the_limits ["--max-txn-ops=2"];
+    each_kubernetes_object_gets_its_own_revision [];
     a_user_needs_only_the_prefix [];
     interrupted_undos_match_the_model [];
 }
@@ -163,6 +164,13 @@ fn requests_shrink_to_the_limits(shell: Shell) {
     let output = shell.ok("undo a/ --revisions=7 --apply --max-request-bytes=500 --max-recv-bytes=1500");
     assert!(output.contains("a/2  (too large") && output.ends_with("Done: 3 restored, 2 skipped.\n"), "{output}");
     assert_eq!(shell.ok("undo a/ --revisions=7 --apply; diff a/ --revisions=7.."), "");
+}
+
+fn each_kubernetes_object_gets_its_own_revision(shell: Shell) {
+    shell.ok("put /registry/1 {}; put /registry/2 {}; put /k/1 k8s:enc:x; put /k/2 {}; del / --prefix");
+    shell.ok("undo /registry/ --revisions=6 --apply; undo /k/ --revisions=6 --apply");
+    let written = "7  created  /registry/1\n8  created  /registry/2\n9  created  /k/1\n10  created  /k/2\n";
+    assert_eq!(shell.ok("history / --prefix --revisions=7.. --keys-only"), written);
 }
 
 fn a_user_needs_only_the_prefix(shell: Shell) {

@@ -87,6 +87,12 @@ impl Plan {
         self.steps.iter().filter(|step| step.state == State::Pending)
     }
 
+    /// Whether a key has Kubernetes' default prefix, or a value has its protobuf or encrypted format.
+    pub(super) fn has_kubernetes_objects(&self) -> bool {
+        let is_object = |old: &KeyValue| old.value.starts_with(b"k8s\0") || old.value.starts_with(b"k8s:enc:");
+        self.steps.iter().any(|step| step.key.starts_with(b"/registry/") || step.old.as_ref().is_some_and(is_object))
+    }
+
     /// Records a later change. Returns the position of its step, if the plan has the key.
     pub(super) fn observe(&mut self, change: &Change) -> Option<usize> {
         let position = self.steps.binary_search_by(|step| step.key.cmp(&change.key)).ok()?;
