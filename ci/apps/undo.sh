@@ -1,0 +1,19 @@
+#!/usr/bin/env bash
+# Deletes ConfigMaps through a real kube-apiserver, finds the revisions in the members' audit logs, and undoes them. The
+# objects must return while the API server keeps running, and a client's watch must deliver each of them.
+#   ci/apps/undo.sh
+# Variables:
+#   QUORATE_BIN, QUORATECTL_BIN   the programs to test; otherwise release builds
+#   QUORATE_KUBERNETES            a directory with kube-apiserver; otherwise micromamba installs it
+#   KUBERNETES_VERSION            the version that micromamba installs from conda-forge
+# All servers run in private namespaces, so they stop when the script does. The scenario is in ci/apps/undo.py.
+set -euo pipefail
+cd "$(dirname "$(realpath "$0")")/../.."
+. ci/lib/needs.sh
+
+need namespaces kubernetes openssl quorate quoratectl
+
+tmp=$(mktemp -d)
+trap 'rm -rf "$tmp"' EXIT
+node/deploy/certs.sh "$tmp"
+timeout --foreground --signal KILL 900 "${isolated[@]}" python3 -u ci/apps/undo.py "$tmp" "$QUORATE_BIN" "$QUORATECTL_BIN"
