@@ -249,7 +249,7 @@ fn membership_calls(env: &Env, oracles: &Oracles) -> Vec<Required> {
     let promotions = learners.map(|learner| members::Task::Promote(learner.id));
     // Administrators use neither this port nor this machine.
     let update = members::Task::Update { id, url: peer_url(machine, 2390) };
-    let add = members::Task::Add { machine: MACHINES_MAX, learner: true };
+    let add = members::Task::Add { machine: MACHINES_MAX.max(env.machines.len()), learner: true };
     promotions.chain([update, add]).map(Required::Members).chain([Required::RemoveAdded]).collect()
 }
 

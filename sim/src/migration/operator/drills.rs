@@ -115,6 +115,10 @@ impl Scene<'_> {
             let text = format!("there is no leader ten election timeouts after the failure of member {victim}");
             return Err(Oracle::Liveness.violation(text));
         }
+        // The clients may be silent, and a leader that stays in office commits nothing by itself.
+        if let Some(leader) = self.leader().filter(|leader| *leader != victim) {
+            self.call_put(leader, "k0");
+        }
         self.operator.drill = Drill::Failed(victim, failed);
         Ok(Progress::After(POLL))
     }

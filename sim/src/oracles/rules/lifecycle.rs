@@ -61,6 +61,10 @@ impl Lifecycle {
         if gate.phase() != Phase::Serving {
             return require(!gate.is_healthy(), "a starting or stopping member is not healthy");
         }
+        if !has_leader && process.following.is_some() {
+            // The adapter for etcd runs the driver twice per turn, so the member may have known a leader in between.
+            return Ok(());
+        }
         let expected = match self.leader_lost {
             _ if has_leader => Admission::Serve,
             Some(lost) if now < lost + timeout => Admission::Wait,
