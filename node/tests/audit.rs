@@ -94,6 +94,7 @@ async fn writes_logins_and_denials_are_recorded_without_secrets() {
     WatchClient::new(channel.clone()).watch(requests).await.unwrap().into_inner().message().await.unwrap();
     MaintenanceClient::new(channel.clone()).snapshot(with(&root, pb::SnapshotRequest {})).await.unwrap();
     http(&node, "POST /v3/cluster/member/add", &root, r#"{"peerURLs":["http://a:secret@127.0.0.1:1"]}"#);
+    http(&node, "POST /v3/auth/user/changepw", &root, r#"{"name":"root:secret","password":"secret"}"#);
     let change =
         pb::AuthUserChangePasswordRequest { name: "root".into(), password: "secret".into(), ..Default::default() };
     unary(channel, &root, change).await.unwrap();
@@ -123,10 +124,20 @@ async fn writes_logins_and_denials_are_recorded_without_secrets() {
         json!({"method": "Watch", "client": "user:writer", "result": "denied", "keys": read}),
         json!({"method": "Snapshot", "client": "user:root", "result": "ok"}),
         json!({"method": "MemberAdd", "result": "failed"}),
+        json!({"method": "UserChangePassword", "user": "root:...", "result": "failed"}),
         json!({"method": "UserChangePassword", "client": "user:root", "user": "root", "result": "ok"}),
     ];
     assert_ends_with(&log, &expected);
     assert!(!fs::read_to_string(&log).unwrap().contains(&root));
+}
+
+#[test]
+fn a_new_directory_for_the_file_is_private() {
+    let folder = tempfile::tempdir().unwrap();
+    let (directory, mut node) = (folder.path().join("new"), cluster(folder.path(), 1).remove(0));
+    node.flag("--audit-log", directory.join("audit.log").to_str().unwrap());
+    node.start_and_wait();
+    assert_eq!(fs::metadata(directory).unwrap().mode() & 0o777, 0o700);
 }
 
 #[test]

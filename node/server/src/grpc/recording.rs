@@ -22,10 +22,14 @@ pub(crate) struct Recording<'a, S: Rows + Send + Sync + 'static> {
 impl<S: Rows + Send + Sync + 'static> Drop for Recording<'_, S> {
     fn drop(&mut self) {
         let mut record = std::mem::take(&mut *self.record);
+        let is_user = |name: &str| self.server.member.published().view.auth().user(name).is_some();
         match record.login.take() {
             Some(name) if record.result == Verdict::Ok => record.client = format!("user:{name}"),
-            Some(name) if self.server.member.published().view.auth().user(&name).is_some() => record.set("login", name),
+            Some(name) if is_user(&name) => record.set("login", name),
             _ => {}
+        }
+        if record.result != Verdict::Ok {
+            record.hide_password(is_user);
         }
         // A member that was behind may have learned of the caller's session during the call.
         if record.client.is_empty() {

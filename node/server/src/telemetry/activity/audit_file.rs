@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{FileExt as _, FileTypeExt as _, MetadataExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use crate::telemetry::logging::rotation::{self, RotatingFile, Rotation};
@@ -67,6 +67,10 @@ impl Output {
     fn open(Options { path, rotation }: &Options) -> io::Result<Self> {
         if fs::symlink_metadata(path).is_ok_and(|found| !found.is_file()) {
             return rotation::open(path, MODE).map(Self::Fixed);
+        }
+        // The directory may be the data directory, which is private only if it is created that way.
+        if let Some(directory) = path.parent() {
+            fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         }
         let file = RotatingFile::open_with_mode(path, *rotation, MODE)?;
         Ok(Self::Rotating { file, is_cut: last_byte(path).is_some_and(|byte| byte != b'\n') })

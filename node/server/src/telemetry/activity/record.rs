@@ -143,6 +143,17 @@ impl Record {
         self.details.push((name, value.into()));
     }
 
+    /// Cuts the name of an unknown user at its colon. `user add` accepts `NAME:PASSWORD`, so people try that form with
+    /// other commands, such as `user passwd`, which send all of it as the name.
+    pub(crate) fn hide_password(&mut self, is_user: impl FnOnce(&str) -> bool) {
+        if let Some((_, Value::String(name))) = self.details.iter_mut().find(|(field, _)| *field == "user")
+            && let Some((start, _)) = name.split_once(':')
+            && !is_user(name)
+        {
+            *name = format!("{start}:...");
+        }
+    }
+
     /// Notes that `request` goes to consensus. From then on, the call can take effect even if its client leaves.
     pub(crate) fn asks(&mut self, request: &Request) {
         // The member's own command raises an alarm instead of the write.
