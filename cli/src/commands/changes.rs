@@ -60,7 +60,12 @@ pub(super) async fn diff(context: &Context) -> Result<()> {
         is_empty = false;
     }
     if is_empty {
-        eprintln!("No differences found.");
+        // Without `--revisions`, the first state is often the empty store, which equals a deleted prefix.
+        let Span { base, last } = span;
+        eprintln!(
+            "The keys are the same at revisions {base} and {last}. To list any changes in between, run \
+             \"history PREFIX --prefix\"."
+        );
     }
     Ok(())
 }

@@ -43,7 +43,8 @@ pub(super) async fn undo(context: &Context) -> Result<()> {
     let Ok(max_keys @ 1..) = usize::try_from(args.uint("max-txn-ops")) else {
         return Err(Failure::bad_args("--max-txn-ops must be at least 1"));
     };
-    let path = Some(args.string("plan")).filter(|path| !path.is_empty()).map(Path::new);
+    // Otherwise `--plan --apply` would save the values in a file named `--apply`.
+    let path = Some(args.string("plan")).filter(|path| !path.is_empty() && !path.starts_with('-')).map(Path::new);
     if path.is_none() && (args.is_given("plan") || args.bool("accept-compacted")) {
         return Err(Failure::bad_args("name the plan's file with --plan FILE"));
     }

@@ -1,5 +1,7 @@
 //! `usage`, and the notes about the largest prefixes that `doctor` prints.
 
+use std::path::Path;
+
 use quorate_api::quorate::usage::v1::{Entry, UsageRequest, UsageResponse};
 use quorate_etcd::snapshot::EtcdFile;
 use quorate_member::service::usage::{DEPTH_MAX, LIMIT_MAX, Query, SUMMARY};
@@ -41,7 +43,12 @@ pub(super) async fn usage(context: &Context) -> Result<()> {
     let response = if context.args.is_given("snapshot") {
         of_file(context, request)?
     } else {
-        of_cluster(context, request).await?
+        let names_file = str::from_utf8(&request.prefix).is_ok_and(|name| Path::new(name).is_file());
+        let result = of_cluster(context, request).await;
+        if names_file && !result.as_ref().is_ok_and(|usage| !usage.largest_keys.is_empty()) {
+            eprintln!("The argument is a key prefix. To read a snapshot file, use --snapshot FILE.");
+        }
+        result?
     };
     context.printer.show(&Report(response))
 }

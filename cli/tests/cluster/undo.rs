@@ -6,6 +6,7 @@ mod in_flight;
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
+use quorate_core::format::crc32c::Crc32c;
 use quorate_launcher::{Cluster, programs};
 
 use self::generated::interrupted_undos_match_the_model;
@@ -97,6 +98,7 @@ fn changes_are_listed(shell: Shell) {
         "created  a/\\x1b  \"x\\ny\"\nchanged  a/1  \"one\" -> \"three\"\n"
     );
     assert_eq!(shell.ok("diff a/ --revisions=..2 --hex"), "created  \\x61\\x2f\\x31  \\x6f\\x6e\\x65\n");
+    assert!(shell.run("diff a/1 --revisions=..5").2.contains("the same at revisions 1 and 5"));
     shell.fails("diff a/ --revisions=7..8", 1, "the current revision is 7");
 
     shell.ok("compaction 4");
@@ -146,10 +148,23 @@ fn a_saved_plan_outlasts_a_compaction(shell: Shell) {
 
     shell.fails(&undo.replacen("a/", "b/", 1), 1, "it is for the prefix \"a/\" and the revisions 6..6");
     let text = std::fs::read_to_string(&path).unwrap();
+    std::fs::write(&path, format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap();
+    shell.ok(&undo);
+    let with_header = |from: &str, to: &str| {
+        let (header, steps) = text.split_once('\n').unwrap();
+        let fields = header.split_once(",\"crc32c\"").unwrap().0.replace(from, to);
+        let mut crc = Crc32c::default();
+        crc.update(format!("{fields}}}").as_bytes());
+        format!("{fields},\"crc32c\":{}}}\n{steps}", crc.finalize())
+    };
     for (content, error) in [
-        (text.trim_end().rsplit_once('\n').unwrap().0, "damaged or incomplete"),
-        (&text.replace("\"cluster\":", "\"cluster\":1,\"was\":"), "another cluster"),
-        (&text.replace("\"checked\":8", "\"checked\":80"), "only at revision 10"),
+        (text.trim_end().rsplit_once('\n').unwrap().0, "3 keys instead of 4"),
+        // The value `old` becomes `ole`.
+        (&text.replace("b2xk", "b2xl"), "line 2 is damaged"),
+        (&text.replace("\"checked\":8", "\"checked\":9"), "line 1 is damaged"),
+        (&with_header(text.split(',').nth(1).unwrap(), "\"cluster\":1"), "another cluster"),
+        (&with_header("\"checked\":8", "\"checked\":80"), "only at revision 10"),
+        ("", "it is empty"),
         ("my notes", "not a plan"),
     ] {
         std::fs::write(&path, content).unwrap();
@@ -202,6 +217,7 @@ fn bad_arguments_are_refused_before_connecting() {
         ("undo a --revisions=2..", 128, "needs --revisions"),
         ("undo a --revisions=2 --max-txn-ops=0", 128, "at least 1"),
         ("undo a --revisions=2 --plan=", 128, "--plan FILE"),
+        ("undo a --revisions=2 --plan --apply", 128, "--plan FILE"),
         ("undo a --revisions=2 --apply -w table", 4, "not supported"),
     ] {
         Shell(&endpoint).fails(line, code, error);

@@ -73,6 +73,7 @@ Leases use 64 B in addition to the keys.
     ctl(&format!("snapshot save {file}"));
     ctl("put later v");
     assert_eq!(json(&format!("usage --snapshot {file}")), usage);
+    assert!(run(&server.endpoint, &["usage", &file]).2.contains("use --snapshot FILE"));
     std::fs::write(&file, "text").unwrap();
     fails(&server, &format!("usage --snapshot {file}"), &file);
     fails(&server, "usage --depth 33", "--depth must be between 1 and 32");

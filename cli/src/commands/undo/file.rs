@@ -1,13 +1,16 @@
 //! The file of `undo --plan`. It has one line of JSON as its header, and one for each key. It is never updated.
+//!
+//! Each line has a checksum of its fields, because a damaged value would otherwise be written to the cluster.
 
 use std::fs::{self, File};
-use std::io::{self, BufReader, BufWriter, Write as _};
+use std::io::{self, BufRead as _, BufReader, BufWriter, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use quorate_api::mvccpb::KeyValue;
+use quorate_core::format::crc32c::Crc32c;
 use serde_json::Value;
 
 use super::plan::{Plan, Scope, State, Step};
@@ -23,10 +26,16 @@ const FORMAT: &str = "quoratectl undo plan 1";
 enum Error {
     #[error("{}", go::system_error(.0))]
     Io(#[from] io::Error),
-    #[error("it is not a plan of this version of quoratectl")]
+    #[error("it is empty; to save a plan, name a file that does not exist")]
+    Empty,
+    #[error("it is encoded as UTF-16; save it as UTF-8")]
+    Utf16,
+    #[error("it is not a plan, or its first line is damaged; expected a JSON object with the format {FORMAT:?}")]
     Foreign,
-    #[error("it is damaged or incomplete")]
-    Damaged,
+    #[error("line {0} is damaged or has been edited")]
+    Damaged(usize),
+    #[error("it has {0} keys instead of {1}, so it is incomplete or has been edited")]
+    Count(usize, usize),
     #[error("it is for another cluster, with the ID {0:x}")]
     Cluster(u64),
     #[error("it is for the prefix \"{}\" and the revisions {}..{}", escape::name(.0), .1.base.saturating_add(1), .1.last)]
@@ -48,32 +57,45 @@ pub(super) fn save(path: &Path, scope: &Scope, plan: &Plan) -> Result<(), Failur
 
 fn write(file: File, scope: &Scope, plan: &Plan) -> io::Result<()> {
     let mut out = BufWriter::new(file);
-    let header = Object::new()
+    let header = || header_line(scope, plan.checked, plan.steps.len());
+    writeln!(out, "{}", header().raw("crc32c", checksum(header())).build())?;
+    for step in &plan.steps {
+        writeln!(out, "{}", step_line(step).raw("crc32c", checksum(step_line(step))).build())?;
+    }
+    out.into_inner()?.sync_all()
+}
+
+fn header_line(scope: &Scope, checked: i64, keys: usize) -> Object {
+    Object::new()
         .string("format", FORMAT)
         .raw("cluster", scope.cluster)
         .raw("prefix", json::bytes(&scope.prefix))
         .raw("base", scope.span.base)
         .raw("last", scope.span.last)
-        .raw("checked", plan.checked)
-        .raw("keys", plan.steps.len());
-    writeln!(out, "{}", header.build())?;
-    for step in &plan.steps {
-        let (state, revision) = match step.state {
-            State::Pending | State::LeaseEnded | State::TooLarge => ("pending", None),
-            State::Written | State::AlreadyUndone => ("undone", None),
-            State::Changed(revision) => ("changed", revision),
-            State::DeletedAgain(revision) => ("changed", Some(revision)),
-        };
-        let line = Object::new()
-            .bytes("key", &step.key)
-            .raw("value", step.old.as_ref().map_or_else(|| "null".to_owned(), |old| json::bytes(&old.value)))
-            .raw("lease", step.lease().unwrap_or(0))
-            .raw("guard", step.guard)
-            .string("state", state)
-            .some("revision", revision);
-        writeln!(out, "{}", line.build())?;
-    }
-    out.into_inner()?.sync_all()
+        .raw("checked", checked)
+        .raw("keys", keys)
+}
+
+fn step_line(step: &Step) -> Object {
+    let (state, revision) = match step.state {
+        State::Pending | State::LeaseEnded | State::TooLarge => ("pending", None),
+        State::Written | State::AlreadyUndone => ("undone", None),
+        State::Changed(revision) => ("changed", revision),
+        State::DeletedAgain(revision) => ("changed", Some(revision)),
+    };
+    Object::new()
+        .bytes("key", &step.key)
+        .raw("value", step.old.as_ref().map_or_else(|| "null".to_owned(), |old| json::bytes(&old.value)))
+        .raw("lease", step.lease().unwrap_or(0))
+        .raw("guard", step.guard)
+        .string("state", state)
+        .some("revision", revision)
+}
+
+fn checksum(line: Object) -> u32 {
+    let mut crc = Crc32c::default();
+    crc.update(line.build().as_bytes());
+    crc.finalize()
 }
 
 /// Reads a plan, which must be for `scope`. Returns `None` if the file does not exist.
@@ -86,48 +108,61 @@ pub(super) fn load(path: &Path, scope: &Scope) -> Result<Option<Plan>, Failure> 
 }
 
 fn read(path: &Path, scope: &Scope) -> Result<Plan, Error> {
+    let mut file = BufReader::new(File::open(path)?);
+    match file.fill_buf()? {
+        [] => return Err(Error::Empty),
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => return Err(Error::Utf16),
+        // Windows editors write a byte order mark.
+        [0xef, 0xbb, 0xbf, ..] => file.consume(3),
+        _ => {}
+    }
     let or_io = |error: serde_json::Error, other| if error.is_io() { Error::Io(error.into()) } else { other };
-    let mut lines = serde_json::Deserializer::from_reader(BufReader::new(File::open(path)?)).into_iter::<Value>();
-    let header = lines.next().ok_or(Error::Foreign)?.map_err(|error| or_io(error, Error::Foreign))?;
-    if header["format"] != FORMAT {
+    let mut lines = serde_json::Deserializer::from_reader(file).into_iter::<Value>();
+    let first = lines.next().ok_or(Error::Empty)?.map_err(|error| or_io(error, Error::Foreign))?;
+    if first["format"] != FORMAT {
         return Err(Error::Foreign);
     }
-    let cluster = header["cluster"].as_u64().ok_or(Error::Damaged)?;
-    if cluster != scope.cluster {
-        return Err(Error::Cluster(cluster));
+    let (saved, checked, keys) = parse_header(&first).ok_or(Error::Damaged(1))?;
+    if saved.cluster != scope.cluster {
+        return Err(Error::Cluster(saved.cluster));
     }
-    let prefix = bytes(&header["prefix"])?;
-    let span = Span { base: number(&header["base"])?, last: number(&header["last"])? };
-    if prefix != scope.prefix || span != scope.span {
-        return Err(Error::Scope(prefix, span));
+    if saved.prefix != scope.prefix || saved.span != scope.span {
+        return Err(Error::Scope(saved.prefix, saved.span));
     }
-    let steps = lines.map(|line| step(&line.map_err(|error| or_io(error, Error::Damaged))?));
-    let plan = Plan { steps: steps.collect::<Result<_, _>>()?, checked: number(&header["checked"])? };
-    let is_intact = header["keys"] == plan.steps.len()
-        && plan.checked >= span.last
-        && plan.steps.is_sorted_by(|a, b| a.key < b.key)
-        && plan.steps.iter().all(|step| step.key.starts_with(&prefix));
-    if is_intact { Ok(plan) } else { Err(Error::Damaged) }
+    let mut steps: Vec<Step> = Vec::new();
+    for (number, line) in (2..).zip(lines) {
+        let line = line.map_err(|error| or_io(error, Error::Damaged(number)))?;
+        let fits = |it: &Step| it.key.starts_with(&scope.prefix) && steps.last().is_none_or(|last| last.key < it.key);
+        let step = parse_step(&line).filter(fits).ok_or(Error::Damaged(number))?;
+        steps.push(step);
+    }
+    if steps.len() == keys { Ok(Plan { steps, checked }) } else { Err(Error::Count(steps.len(), keys)) }
 }
 
-fn step(line: &Value) -> Result<Step, Error> {
-    let old = match line.get("value").ok_or(Error::Damaged)? {
+/// Returns the arguments of [`header_line`], or `None` if the line is damaged.
+fn parse_header(line: &Value) -> Option<(Scope, i64, usize)> {
+    let span = Span { base: line["base"].as_i64()?, last: line["last"].as_i64()? };
+    let scope = Scope { cluster: line["cluster"].as_u64()?, prefix: bytes(&line["prefix"])?, span };
+    let (checked, keys) = (line["checked"].as_i64()?, line["keys"].as_u64()?.try_into().ok()?);
+    (line["crc32c"] == checksum(header_line(&scope, checked, keys))).then_some((scope, checked, keys))
+}
+
+/// Returns `None` if the line is damaged.
+fn parse_step(line: &Value) -> Option<Step> {
+    let old = match &line["value"] {
         Value::Null => None,
-        value => Some(KeyValue { value: bytes(value)?, lease: number(&line["lease"])?, ..Default::default() }),
+        value => Some(KeyValue { value: bytes(value)?, lease: line["lease"].as_i64()?, ..Default::default() }),
     };
-    let state = match line["state"].as_str() {
-        Some("pending") => State::Pending,
-        Some("undone") => State::AlreadyUndone,
-        Some("changed") => State::Changed(line["revision"].as_i64()),
-        _ => return Err(Error::Damaged),
+    let state = match line["state"].as_str()? {
+        "pending" => State::Pending,
+        "undone" => State::AlreadyUndone,
+        "changed" => State::Changed(line["revision"].as_i64()),
+        _ => return None,
     };
-    Ok(Step { key: bytes(&line["key"])?, old, guard: number(&line["guard"])?, state })
+    let step = Step { key: bytes(&line["key"])?, old, guard: line["guard"].as_i64()?, state };
+    (line["crc32c"] == checksum(step_line(&step))).then_some(step)
 }
 
-fn bytes(value: &Value) -> Result<Bytes, Error> {
-    value.as_str().and_then(|text| BASE64_STANDARD.decode(text).ok()).map(Bytes::from).ok_or(Error::Damaged)
-}
-
-fn number(value: &Value) -> Result<i64, Error> {
-    value.as_i64().ok_or(Error::Damaged)
+fn bytes(value: &Value) -> Option<Bytes> {
+    BASE64_STANDARD.decode(value.as_str()?).ok().map(Bytes::from)
 }
