@@ -345,7 +345,9 @@ fn a_defragmentation_gives_space_back() {
     backend.flush().unwrap();
     wait_durable(&backend, 199);
     // A defragmentation may keep recently replaced rows if merges lag behind.
-    eventually(|| (backend.handle.shared().progress.state().level_0_runs < 8).then_some(()));
+    eventually(|| {
+        (backend.handle.shared().progress.state().level_0_runs < usize::from(engine::LEVEL_0_TABLES)).then_some(())
+    });
     // As a member has one: the state that it shows.
     let published = backend.snapshot();
     let reported = backend.defragment().unwrap()().unwrap();
