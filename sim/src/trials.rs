@@ -28,12 +28,14 @@ mod cluster;
 mod damage;
 mod delays;
 mod disaster;
+mod front;
 mod log;
 mod log_model;
 mod rebuild;
 mod refusals;
 mod rows;
 mod space;
+mod stop;
 
 /// The result of a part of a trial. Any error is a violation.
 type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
@@ -56,10 +58,11 @@ pub fn run_alone(seed: u64) -> Verdict {
     on_own_thread(move || catch_panic(|| run_drawn(&setup, None, &mut setup.stream(Stream::Disk, 1_000))))
 }
 
-/// Runs the log trial and one other. `process` has the final state of the main run.
+/// Runs the log trial and those that the seed chooses. `process` has the final state of the main run.
 fn run_drawn(setup: &Setup, process: Option<&Process>, rng: &mut Rng) -> Verdict {
     let kind = rng.below(12);
     log::run(rng).map_err(|error| Oracle::Recovery.violation(format!("log trial: {error}")))?;
+    run_front(setup, &mut rng.split(0xF207))?;
     let mut on_cluster = |trial: fn(&mut TrialCluster, &mut Rng) -> Outcome| {
         let mut cluster = TrialCluster::new(setup, rng);
         trial(&mut cluster, rng).map_err(|error| format!("{error} (after: {})", cluster.steps.join("; ")).into())
@@ -73,6 +76,16 @@ fn run_drawn(setup: &Setup, process: Option<&Process>, rng: &mut Rng) -> Verdict
         8 => ("refusal", on_cluster(refusals::run)),
         9..11 => ("delay", on_cluster(delays::run)),
         _ => ("backup", process.map_or(Ok(()), |process| backup::run(process, rng))),
+    };
+    outcome.map_err(|error| Oracle::Recovery.violation(format!("{name} trial: {error}")))
+}
+
+/// Runs the front trial or the stop trial, if the seed has one.
+fn run_front(setup: &Setup, rng: &mut Rng) -> Verdict {
+    let (name, outcome) = match rng.below(8) {
+        0..2 => ("front", front::run(rng)),
+        2 => ("stop", stop::run(&mut TrialCluster::new(setup, rng), rng)),
+        _ => return Ok(()),
     };
     outcome.map_err(|error| Oracle::Recovery.violation(format!("{name} trial: {error}")))
 }

@@ -1,0 +1,37 @@
+//! The front trial: checks the timers, limits and retries of the proxy and of the clients' failover policy.
+//!
+//! The trial plays both the clients and the members, so it can place an answer exactly at a limit. Times are in ms.
+
+use std::fmt::Debug;
+use std::panic::Location;
+
+use quorate_core::Instant;
+use quorate_core::rng::Rng;
+
+use super::Outcome;
+use crate::time::MILLI;
+
+mod balancer;
+mod cache;
+mod feeds;
+mod proxy;
+mod streams;
+
+pub(super) fn run(rng: &mut Rng) -> Outcome {
+    [feeds::run, streams::run, cache::run, balancer::run].iter().try_for_each(|part| part(rng))
+}
+
+fn at(millis: u64) -> Instant {
+    Instant(millis.saturating_mul(MILLI))
+}
+
+/// Returns the pause after this many earlier failures in a row.
+fn pause(failures: u64) -> u64 {
+    (0..failures).fold(10, |pause, _| 640.min(2 * pause))
+}
+
+#[track_caller]
+fn same<T: PartialEq + Debug>(what: &str, found: T, expected: T) -> Outcome {
+    require!(found == expected, "{what}: found {found:?}, expected {expected:?} ({})", Location::caller());
+    Ok(())
+}

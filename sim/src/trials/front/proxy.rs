@@ -1,0 +1,169 @@
+//! Drives the proxy's watch streams, and describes their outputs as text.
+
+use std::collections::BTreeSet;
+
+use prost::Message as _;
+use quorate_api::etcdserverpb::watch_request::RequestUnion;
+use quorate_api::{etcdserverpb as pb, mvccpb};
+use quorate_core::error::Error;
+use quorate_member::proxy::namespace::Namespace;
+use quorate_member::proxy::watch::{ClientId, Config, Connect, Input, NEVER, Output, UpstreamId, Watches};
+use quorate_member::service::watch::WatchReply;
+use quorate_member::status::Status;
+
+use super::{Outcome, at, same};
+use crate::time::MILLI;
+
+pub(super) struct Proxy {
+    pub(super) watches: Watches,
+    pub(super) now: u64,
+    /// The newest upstream, and its request.
+    pub(super) last: UpstreamId,
+    pub(super) connect: Connect,
+    /// The times of all progress requests to members.
+    pub(super) polls: Vec<u64>,
+    /// The clients whose next request the proxy has asked for.
+    pub(super) reading: BTreeSet<u64>,
+    /// Unless this is set, the leader monitor's streams are accepted at once, and left out of the outputs.
+    pub(super) shows_monitor: bool,
+    monitor: Option<UpstreamId>,
+    outputs: Vec<String>,
+}
+
+/// A progress notification that a member sends by itself.
+pub(super) fn notification(revision: i64) -> pb::WatchResponse {
+    pb::WatchResponse { header: Some(pb::ResponseHeader { revision, ..Default::default() }), ..Default::default() }
+}
+
+pub(super) fn progress(revision: i64) -> pb::WatchResponse {
+    pb::WatchResponse { watch_id: -1, ..notification(revision) }
+}
+
+pub(super) fn created(revision: i64) -> pb::WatchResponse {
+    pb::WatchResponse { created: true, ..notification(revision) }
+}
+
+pub(super) fn refused(error: Error) -> pb::WatchResponse {
+    pb::WatchResponse { canceled: true, cancel_reason: Status::from(error).to_go_string(), ..created(1) }
+}
+
+pub(super) fn put(mod_revision: i64) -> pb::WatchResponse {
+    let kv = Some(mvccpb::KeyValue { key: "n/k".into(), mod_revision, ..Default::default() });
+    pb::WatchResponse { events: vec![mvccpb::Event { kv, ..Default::default() }], ..notification(mod_revision) }
+}
+
+/// A request for the keys from `key` to `z`.
+pub(super) fn keys(key: &'static str, start_revision: i64) -> pb::WatchCreateRequest {
+    let (key, range_end) = (key.into(), "z".into());
+    pb::WatchCreateRequest { key, range_end, start_revision, progress_notify: true, ..Default::default() }
+}
+
+fn describe(reply: &WatchReply) -> String {
+    match reply.events.first().and_then(|event| mvccpb::Event::decode(&event[..]).ok()?.kv) {
+        Some(kv) => format!("{}@{}", kv.key.escape_ascii(), kv.mod_revision),
+        None if reply.canceled => "canceled".into(),
+        None if reply.created => "created".into(),
+        None => format!("progress {}", reply.header.unwrap_or_default().revision),
+    }
+}
+
+impl Proxy {
+    pub(super) fn new() -> Self {
+        Self::within(1 << 20, u64::MAX)
+    }
+
+    /// Creates a proxy with these limits on unread replies, and the streams of clients 1 and 2.
+    pub(super) fn within(unread_bytes_max: u64, total: u64) -> Self {
+        let config = Config { namespace: Namespace::new("n/"), fragment_bytes: 1 << 20, unread_bytes_max };
+        let (watches, last) = (Watches::new(config, at(0)).within(total), UpstreamId(0));
+        let connect = Connect { turn: 0, token: None, requires_leader: false, create: keys("", 0) };
+        let (now, polls, reading, shows_monitor, monitor, outputs) = Default::default();
+        let mut it = Self { watches, now, last, connect, polls, reading, shows_monitor, monitor, outputs };
+        it.open(1).open(2);
+        it
+    }
+
+    /// Opens a stream with its own token. Clients with odd numbers require a leader.
+    pub(super) fn open(&mut self, id: u64) -> &mut Self {
+        let token = Some(id.to_string().into());
+        self.step(Input::Open { client: ClientId(id), token, requires_leader: id % 2 == 1 })
+    }
+
+    pub(super) fn step(&mut self, input: Input) -> &mut Self {
+        let mut outputs = Vec::new();
+        self.watches.step(at(self.now), input, &mut outputs);
+        self.watches.check_deep();
+        for output in outputs {
+            match output {
+                Output::Reply(to, it) => self.outputs.push(format!("{}/{} {}", to.0, it.watch_id, describe(&it))),
+                Output::End(client, _) => self.outputs.push(format!("{} ends", client.0)),
+                Output::ReadRequest(client) => assert!(self.reading.insert(client.0), "{client:?} is read twice"),
+                Output::RequestProgress(_) => self.polls.push(self.now),
+                Output::Disconnect(id) => self.outputs.extend((self.monitor != Some(id)).then(|| "close".into())),
+                Output::Connect(id, it) if it.token.is_none() && !self.shows_monitor => {
+                    self.step(Input::Accepted(id)).monitor = Some(id);
+                }
+                Output::Connect(id, it) => {
+                    let start = it.create.start_revision;
+                    self.outputs.push(if start == NEVER { "probe".into() } else { format!("feed {start}") });
+                    (self.last, self.connect) = (id, it);
+                }
+            }
+        }
+        self
+    }
+
+    pub(super) fn wait(&mut self, span: u64) -> &mut Self {
+        let until = self.now + span;
+        while self.watches.deadline() <= at(until) {
+            self.now = self.now.max(self.watches.deadline().0 / MILLI);
+            assert!(self.step(Input::Wake).watches.deadline() > at(self.now), "a timer of the proxy stays due");
+        }
+        self.now = until;
+        self
+    }
+
+    pub(super) fn request(&mut self, client: u64, request: RequestUnion) -> &mut Self {
+        assert!(self.reading.remove(&client), "the proxy does not read from client {client}");
+        let request = pb::WatchRequest { request_union: Some(request) };
+        self.step(Input::Request { client: ClientId(client), request, newest: 0 })
+    }
+
+    pub(super) fn create(&mut self, client: u64, create: pb::WatchCreateRequest) -> &mut Self {
+        self.request(client, RequestUnion::CreateRequest(create))
+    }
+
+    /// Creates a watcher while the store is at revision 5, and returns the newest upstream.
+    pub(super) fn watch(&mut self, client: u64, create: pb::WatchCreateRequest) -> UpstreamId {
+        self.create(client, create).answer(created(5)).answer(created(5)).outputs.clear();
+        self.last
+    }
+
+    pub(super) fn send(&mut self, upstream: UpstreamId, response: pb::WatchResponse) -> &mut Self {
+        self.step(Input::Response(upstream, response))
+    }
+
+    pub(super) fn answer(&mut self, response: pb::WatchResponse) -> &mut Self {
+        self.send(self.last, response)
+    }
+
+    pub(super) fn fail(&mut self, error: Error) -> &mut Self {
+        self.step(Input::Ended(self.last, error.into()))
+    }
+
+    /// Requires these outputs since the last check. Outputs to clients are listed first.
+    #[track_caller]
+    pub(super) fn gives(&mut self, expected: &str) -> Outcome {
+        self.outputs.sort_by_key(|output| output.starts_with(char::is_alphabetic));
+        same("the proxy's outputs", std::mem::take(&mut self.outputs).join(", ").as_str(), expected)
+    }
+
+    /// Requires that the next outputs come after exactly `span`, and that they move on to the next member.
+    #[track_caller]
+    pub(super) fn retries_after(&mut self, span: u64, expected: &str) -> Outcome {
+        let turn = self.connect.turn;
+        self.wait(span - 1).gives("")?;
+        self.wait(1).gives(expected)?;
+        same("the turn of a retry", self.connect.turn, turn + 1)
+    }
+}
