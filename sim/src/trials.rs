@@ -31,6 +31,7 @@ mod disaster;
 mod front;
 mod log;
 mod log_model;
+mod protocol;
 mod rebuild;
 mod refusals;
 mod rows;
@@ -63,6 +64,7 @@ fn run_drawn(setup: &Setup, process: Option<&Process>, rng: &mut Rng) -> Verdict
     let kind = rng.below(12);
     log::run(rng).map_err(|error| Oracle::Recovery.violation(format!("log trial: {error}")))?;
     run_front(setup, &mut rng.split(0xF207))?;
+    protocol::run(rng).map_err(|error| Oracle::Rules.violation(format!("protocol trial: {error}")))?;
     let mut on_cluster = |trial: fn(&mut TrialCluster, &mut Rng) -> Outcome| {
         let mut cluster = TrialCluster::new(setup, rng);
         trial(&mut cluster, rng).map_err(|error| format!("{error} (after: {})", cluster.steps.join("; ")).into())
