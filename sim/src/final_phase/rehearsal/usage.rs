@@ -10,12 +10,15 @@ use quorate_core::request::{DeleteRangeRequest, KeyRange};
 use quorate_core::rng::Rng;
 use quorate_core::store::Change;
 use quorate_member::proxy::namespace::Namespace;
-use quorate_member::service::usage::{DEPTH_MAX, Query};
+use quorate_member::service::usage::{DEPTH_MAX, LIMIT_MAX, Query};
 
 use super::backup::{QUOTA_BYTES, check_history, save};
 use super::standalone::{Standalone, put};
 use super::{Checked, require, same, succeeds};
 use crate::plan::workload::caller::one_of;
+
+/// Names in a reply are cut off after this many bytes.
+const NAME_BYTES: usize = 1_024;
 
 /// Changes some nested keys, and measures the store directly, through a namespace and in its backup.
 pub(super) fn check_usage(member: &mut Standalone, rng: &mut Rng) -> Checked {
@@ -27,12 +30,13 @@ pub(super) fn check_usage(member: &mut Standalone, rng: &mut Rng) -> Checked {
             bytes => Command::Put(put(key, vec![0; bytes as usize])),
         })?;
     }
+    member.prepare(Command::Put(put("n".repeat(NAME_BYTES + rng.below(2) as usize), "")))?;
     let view = member.store.view();
     let mut changes = check_history(&view, &member.rows, &member.model)?;
     changes.retain(|change| !change.deleted || change.kv.mod_revision > view.compacted());
     let saved = succeeds("measuring the backup", save(&view, &member.rows, rng)?.sizes())?;
     for (length, namespace) in [(0, ""), (1, ""), (2, ""), (0, "a"), (1, "/")] {
-        let (depth, limit) = (rng.below(4) as u32, one_of(rng, &[0, 1, 3, 100]));
+        let (depth, limit) = (one_of(rng, &[0, 1, 2, 3, DEPTH_MAX]), one_of(rng, &[0, 1, 3, LIMIT_MAX]));
         let mut request = UsageRequest { prefix: name(rng, length).into(), depth, limit };
         let mut expected = UsageResponse { revision: view.revision().0, ..recount(&changes, namespace, &request) };
         if length == 0 && namespace.is_empty() {
@@ -75,7 +79,11 @@ fn recount(changes: &[Change], namespace: &str, request: &UsageRequest) -> Usage
         levels.take(request.depth as usize).for_each(|prefix| count(prefixes.entry(prefix).or_default()));
     }
     let ranked = |entries: &BTreeMap<&[u8], Entry>, weight: fn(&Entry) -> u64| {
-        let named = entries.iter().map(|(name, entry)| Entry { name: Bytes::copy_from_slice(name), ..entry.clone() });
+        let named = entries.iter().map(|(name, entry)| Entry {
+            name: Bytes::copy_from_slice(&name[..name.len().min(NAME_BYTES)]),
+            truncated: name.len() > NAME_BYTES,
+            ..entry.clone()
+        });
         let mut entries = Vec::from_iter(named.filter(|entry| weight(entry) > 0));
         entries.sort_by_key(|entry| Reverse(weight(entry)));
         entries.truncate(request.limit as usize);
