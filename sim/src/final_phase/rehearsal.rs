@@ -1,7 +1,7 @@
-//! The rehearsal of a restore, which follows the last step of some runs.
+//! The rehearsal of a restore, which follows the last step of a run.
 //!
 //! - `backup`: a member's backup holds exactly the state that follows from the log, and restores to that state.
-//! - `standalone`: the store and the request handlers agree with a sequential model on one *exercise*.
+//! - `standalone`: the store and the request handlers agree with a sequential model on a few *exercises*.
 //!
 //! An exercise runs without consensus or faults, so each request has one right answer and takes microseconds. That pays
 //! for stores with thousands of keys, and for requests that would lock the other clients out of a cluster.
@@ -20,42 +20,58 @@ mod budget;
 mod duplicates;
 mod integrity;
 mod keys;
+mod limits;
 mod maintenance;
 mod members;
 mod replies;
 mod standalone;
+mod storage;
 mod usage;
 mod users;
 mod v2_history;
 mod v2_requests;
 mod v2_users;
+mod v2_waits;
+mod watch_hub;
 
 /// The result of a check. The error describes the violation.
 type Checked<T = ()> = Result<T, String>;
 
 type Exercise = fn(Standalone, &mut Rng) -> Checked;
 
-/// The exercises that begin with an empty store, each with its weight and its name.
-const EXERCISES: [(u64, (&str, Exercise)); 11] = [
+/// The longer exercises, each with its weight and its name. A rehearsal performs one of them, or a restore.
+const EXERCISES: [(u64, (&str, Exercise)); 4] = [
     (3, ("keys", keys::exercise)),
-    (1, ("namespace", keys::exercise_namespace)),
     (1, ("integrity", integrity::exercise)),
-    (1, ("duplicates", duplicates::exercise)),
-    (2, ("users", users::exercise)),
-    (2, ("members", members::exercise)),
-    (1, ("maintenance", maintenance::exercise)),
     (2, ("v2 users", v2_users::exercise)),
-    (1, ("v2 requests", v2_requests::exercise)),
     (1, ("v2 history", v2_history::exercise)),
-    (2, ("budget", budget::exercise)),
 ];
 
-/// Performs the rehearsal, if the seed has one.
+/// The exercises that each rehearsal adds with a chance of one in four.
+const CHEAP_EXERCISES: [(&str, Exercise); 15] = [
+    ("namespace", keys::exercise_namespace),
+    ("users", users::exercise),
+    ("members", members::exercise),
+    ("maintenance", maintenance::exercise),
+    ("v2 requests", v2_requests::exercise),
+    ("budget", budget::exercise),
+    ("duplicates", duplicates::exercise),
+    ("usage", |mut member, rng| usage::check_usage(&mut member, rng)),
+    ("watch hub", watch_hub::exercise),
+    ("lists", storage::exercise_lists),
+    ("records", storage::exercise_records),
+    ("tree", storage::exercise_tree),
+    ("limits", limits::exercise),
+    ("user sizes", users::exercise_sizes),
+    ("v2 waits", v2_waits::exercise),
+];
+
+/// Performs the rehearsal, if the run ends with a leader whose state is correct.
 pub(super) fn rehearse(env: &Env, oracles: &Oracles) -> Verdict {
     let rng = &mut env.setup.stream(Stream::Drill, 1_000);
     let leader = env.leader().filter(|leader| !env.is_diverged(*leader) && !env.is_state_lost(*leader));
     let process = leader.and_then(|leader| env.machines[leader].process.as_ref());
-    let Some(process) = process.filter(|_| !env.is_embedded && rng.chance(1, 2)) else { return Ok(()) };
+    let Some(process) = process.filter(|_| !env.is_embedded) else { return Ok(()) };
     let (mut member, published) = (Standalone::like(&process.server_state()), process.published());
     let (mut name, mut exercise) = pick(rng, &EXERCISES);
     let reference = oracles.reference.as_ref().filter(|reference| reference.last_committed() == published.applied);
@@ -65,6 +81,16 @@ pub(super) fn rehearse(env: &Env, oracles: &Oracles) -> Verdict {
         (member.store, member.rows) = restored.map_err(|text| Oracle::Backup.violation(text))?;
         (name, exercise) = ("keys after a restore", keys::exercise_restored);
     }
+    perform(name, exercise, member, rng)?;
+    for (name, exercise) in CHEAP_EXERCISES {
+        if rng.chance(1, 4) {
+            perform(name, exercise, Standalone::like(&process.server_state()), rng)?;
+        }
+    }
+    Ok(())
+}
+
+fn perform(name: &str, exercise: Exercise, member: Standalone, rng: &mut Rng) -> Verdict {
     exercise(member, rng).map_err(|text| Oracle::Standalone.violation(format!("in the exercise \"{name}\", {text}")))
 }
 

@@ -41,6 +41,30 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
     member.restore(rng)
 }
 
+/// Grows a name, a user or a role to its size limit, and one byte beyond.
+pub(super) fn exercise_sizes(mut member: Standalone, rng: &mut Rng) -> Checked {
+    let mut apply = |change| member.apply(Author::Member, Command::Auth(change)).map(drop);
+    let (name, kind) = (|| String::from("a"), rng.below(3));
+    let add = AuthCommand::UserAdd { name: name(), password: Some(hash_of("")), no_password: false };
+    for change in [add, AuthCommand::RoleAdd(name()), AuthCommand::UserGrantRole { name: name(), role: name() }] {
+        same("a valid change", apply(change), Ok(()))?;
+    }
+    for (beyond, expected) in [(1, Err(Error::RequestTooLarge)), (0, Ok(()))] {
+        let text = || "x".repeat((4 << 20) - ITEM_BYTES - name().len() + beyond);
+        let change = match kind {
+            0 => AuthCommand::RoleAdd("r".repeat(65_534 + beyond)),
+            1 => AuthCommand::UserChangePassword { name: name(), password: Some(text()) },
+            _ => {
+                let permission =
+                    Permission { allows: Allows::Read, key: "a".into(), range_end: text().into_bytes().into() };
+                AuthCommand::RoleGrantPermission { role: name(), permission: Some(permission) }
+            }
+        };
+        same(format_args!("a change of kind {kind} at {beyond} bytes beyond its limit"), apply(change), expected)?;
+    }
+    Ok(())
+}
+
 fn draw_change(monitor: &Monitor, rng: &mut Rng) -> AuthCommand {
     let name = pick(rng, &NAMES).to_owned();
     let role = if rng.chance(3, 4) { name.clone() } else { pick(rng, &NAMES).into() };
