@@ -1,4 +1,4 @@
-//! Short experiments with the faults that a cluster cannot survive.
+//! Short experiments with the faults that a cluster cannot survive, and with situations that a main run rarely reaches.
 //!
 //! The oracles of the main run require progress, so its faults must leave a quorum. A *trial* has no such limit, because
 //! it works on disks of its own. It requires correct data or a refusal. Each run ends with trials that its seed chooses.

@@ -230,7 +230,7 @@ oracles! {
     /// Without consensus or faults, the store, the request handlers and the memory budget agree with sequential models.
     Standalone = "standalone" in ["final_phase/rehearsal.rs"],
     /// Each step of a member follows the rules of Raft and of Quorate's own protocols.
-    Rules = "rules" in ["oracles/rules.rs"],
+    Rules = "rules" in ["oracles/rules.rs", "trials.rs"],
     /// The test of an application returns within its limit of simulated time.
     TimeLimit = "time limit" in ["chaos/trial.rs"],
     /// The test of an application does not return before its faults have begun.
