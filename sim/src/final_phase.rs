@@ -58,6 +58,9 @@ const PHASE_TIME_MAX: Nanos = 400 * SECOND;
 /// The number of times that the cluster may have to recover within one step of the final phase.
 const RECOVERIES_MAX: u64 = 10;
 
+/// A member neither admits nor proposes a call that has waited this long.
+const CALL_TIME_MAX: Nanos = 20 * SECOND;
+
 /// The steps of the final phase, in order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Phase {
@@ -217,10 +220,10 @@ impl FinalPhase {
                 }
             }
             Phase::Draining => {
-                // A v2 call may outlive its client, and could raise an alarm after the preparation.
-                let mut processes = env.machines.iter().filter_map(|machine| machine.process.as_ref());
-                let has_v2_calls = processes.any(|process| process.v2.calls > 0);
-                if actors.lock_clients.all_contenders_served(env, oracles, now)? && actors.are_idle() && !has_v2_calls {
+                if actors.lock_clients.all_contenders_served(env, oracles, now)?
+                    && actors.are_idle()
+                    && !has_lingering_calls(env, now)
+                {
                     self.preparation = ProbePreparation::new(&env.setup.policies, oracles.history.newest_revision);
                     self.phase = Phase::Preparing;
                     self.probe.deadline = now + oracles.recovery_time_max(env);
@@ -425,4 +428,15 @@ impl FinalPhase {
         }
         Ok(())
     }
+}
+
+/// Whether a member has a call that has outlived its client, and could raise an alarm or enable authentication after the
+/// preparation.
+fn has_lingering_calls(env: &Env, now: Nanos) -> bool {
+    env.machines.iter().any(|machine| {
+        let held = machine.connections.held.iter().map(|(arrived, _)| *arrived);
+        let mut arrivals = held.chain(machine.connections.in_flight.values().map(|call| call.arrived));
+        let matters = env.setup.policies.restricts_clients() && arrivals.any(|arrived| now < arrived + CALL_TIME_MAX);
+        machine.process.as_ref().is_some_and(|process| matters || process.v2.calls > 0)
+    })
 }
