@@ -87,7 +87,10 @@ class Printer:
 
     def foreign(self, id: int) -> str:
         """Names a dependency's item without its private modules, which change between versions."""
-        _, crate, *modules, name = self.crate.definitions[id]
+        _, crate, *path = self.crate.definitions[id]
+        if not path:
+            return str(crate)
+        *modules, name = path
         if crate not in ("core", "alloc", "std"):
             return f"{crate}::{name}"
         return str(name) if modules[0] in PRELUDE else f"{modules[0]}::{name}"
