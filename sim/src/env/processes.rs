@@ -93,7 +93,9 @@ impl Env {
         if time + delay < LONG_TURN_MIN {
             return Some(inputs_max);
         }
-        let took = delay + (time >> stream(seed, Stream::Extremes, 12).split(now).below(4).saturating_sub(1));
+        let halvings = stream(seed, Stream::Extremes, 12).split(now).below(4).saturating_sub(1);
+        // The overload drill forbids elections, but a leader that is much slower than the others has to hand over.
+        let took = delay + if self.is_overloaded { time - time / 16 * halvings } else { time >> halvings };
         process.long_turn = Some(LongTurn { until: now + took, inputs });
         self.last_disruption = now;
         self.trace.event(now, Kind::Backend, member, took, &[], || format!("applying takes {took}"));
