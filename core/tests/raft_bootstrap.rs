@@ -4,7 +4,9 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use quorate_core::entry::{Configuration, HardState, Identity, RESTORED_LOG_START, Record, Recovered, RecoveryState};
+use quorate_core::entry::{
+    Configuration, Entry, HardState, Identity, Payload, RESTORED_LOG_START, Record, Recovered, RecoveryState,
+};
 use quorate_core::raft::{Body, Config, Input, Message, Output, Raft, Role, TargetMembership};
 use quorate_core::{Blob, ClusterId, FeatureLevel, Generation, Incarnation, Instant, LogIndex, NodeId, Term};
 
@@ -337,6 +339,39 @@ fn a_new_cluster_begins_with_a_majority_only_if_it_is_told_to() {
         assert_eq!([1, 2, 3].map(|id| world.recovery_state(id)), [RecoveryState::Normal; 3]);
         assert!([1, 2, 3].iter().any(|id| world.raft(*id).status().role == Role::Leader));
     }
+}
+
+#[test]
+fn a_cluster_begins_although_a_member_crashed_between_its_configuration_and_its_state() {
+    let mut world = World::default();
+    for id in 1..=3 {
+        let mut disk = new_disk(id, 10 + id, &[1, 2, 3], RecoveryState::Bootstrapping, false);
+        if id == 1 {
+            disk.config.voters = (1..=3).map(|id| (NodeId(id), Incarnation(10 + id))).collect();
+        }
+        world.start(disk);
+    }
+    world.run(10_000 * MILLI);
+    assert_eq!([1, 2, 3].map(|id| world.recovery_state(id)), [RecoveryState::Normal; 3]);
+}
+
+#[test]
+fn a_member_that_the_first_entry_does_not_name_waits_for_its_readmission() {
+    let voters = |third| [(1, 11), (2, 12), (3, third)].map(|(id, it)| (NodeId(id), Incarnation(it))).into();
+    let disk = |id, third| {
+        let mut disk = new_disk(id, 10 + id, &[], RecoveryState::Normal, false);
+        let payload = Payload::Config(Configuration { voters: voters(0), ..Configuration::default() });
+        (disk.config.voters, disk.entries) =
+            (voters(third), vec![Entry { term: Term(1), index: LogIndex(1), payload }]);
+        disk
+    };
+    let mut world = World::default();
+    // Member 3 has heard all members during the bootstrap, but they have not heard it. Its timer ends first.
+    world.start(disk(3, 13));
+    world.run(3_000 * MILLI);
+    (1..=2).for_each(|id| world.start(disk(id, 0)));
+    world.run(10_000 * MILLI);
+    assert_eq!((world.raft(3).status().role, &world.raft(3).status().config.voters), (Role::Follower, &voters(13)));
 }
 
 #[test]

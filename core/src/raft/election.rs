@@ -79,15 +79,16 @@ impl Raft {
     /// latest configuration or, while that is uncommitted, in the committed configuration.
     ///
     /// The second case is needed when only this member has the entry that removes it. Members with shorter logs cannot
-    /// win its vote, so it must be elected and replicate that entry itself. (Raft thesis §4.2.2)
+    /// win its vote, so it must be elected and replicate that entry itself. (Raft thesis §4.2.2) It does not apply if the
+    /// entry names another incarnation of this member, because only another leader can readmit this one.
     pub(super) fn is_promotable(&self) -> bool {
         let names_us = |config: &Configuration| {
             let sets = [&config.voters, &config.outgoing];
             sets.iter().any(|set| set.get(&self.id()).is_some_and(|incarnation| self.is_own_name(*incarnation)))
         };
         let config = self.log.config();
-        let is_voter =
-            names_us(config) || (self.log.config_index() > self.commit && names_us(&self.log.config_at(self.commit).1));
+        let is_leaving = self.log.config_index() > self.commit && !config.voters.contains_key(&self.id());
+        let is_voter = names_us(config) || (is_leaving && names_us(&self.log.config_at(self.commit).1));
         is_voter && self.recovery_state() == RecoveryState::Normal && !self.would_begin_second_history(self.log.last())
     }
 

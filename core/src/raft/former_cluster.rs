@@ -96,6 +96,11 @@ impl Raft {
 
     /// Returns the incarnation that this member's configuration lists for `id`.
     pub(super) fn named_incarnation(&self, id: NodeId) -> Name {
+        if self.recovery_state() == RecoveryState::Bootstrapping && !self.waits_after_restore() {
+            // After a crash, the log may have the first configuration without the change to state Normal. Its names
+            // would make this member appear to be restored.
+            return Name::UNKNOWN;
+        }
         self.log
             .config()
             .members()

@@ -91,8 +91,8 @@ impl Election {
         let votes_in = |config: &Configuration| {
             [&config.voters, &config.outgoing].iter().any(|set| set.get(&id) == Some(&incarnation))
         };
-        let is_voter =
-            votes_in(&step.after.config) || step.raft.config_at(step.after.commit).is_some_and(|it| votes_in(&it));
+        let voted_before = step.raft.config_at(step.after.commit).is_some_and(|it| votes_in(&it));
+        let is_voter = votes_in(&step.after.config) || (voted_before && !step.after.config.voters.contains_key(&id));
         step.is_normal() && is_voter && step.after.last >= self.lost
     }
 
