@@ -345,9 +345,9 @@ fn a_new_cluster_begins_with_a_majority_only_if_it_is_told_to() {
 fn a_cluster_begins_although_a_member_crashed_between_its_configuration_and_its_state() {
     let mut world = World::default();
     for id in 1..=3 {
-        let mut disk = new_disk(id, 10 + id, &[1, 2, 3], RecoveryState::Bootstrapping, false);
+        let mut disk = new_disk(id, id << 40, &[1, 2, 3], RecoveryState::Bootstrapping, false);
         if id == 1 {
-            disk.config.voters = (1..=3).map(|id| (NodeId(id), Incarnation(10 + id))).collect();
+            disk.config.voters = (1..=3).map(|id| (NodeId(id), Incarnation(id << 40))).collect();
         }
         world.start(disk);
     }
