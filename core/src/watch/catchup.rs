@@ -150,11 +150,12 @@ impl WatchHub {
     /// watchers that need them fall behind.
     pub(super) fn restored(&mut self, revision: Revision, compacted: Revision, out: &mut Vec<Output>) {
         assert!(revision >= self.revision, "restored from {} back to {revision}", self.revision);
+        // Even at the same revision, the snapshot may replace a diverged state whose events were wrong.
+        self.ring.reset(revision);
         if revision > self.revision {
             reach!(RestoreAheadOfWatchers if !self.watchers.is_empty());
             let unseen = self.revision.next();
             self.revision = revision;
-            self.ring.reset(revision);
             let synced = self.watchers.iter().filter(|(_, watcher)| watcher.state == WatcherState::Synced);
             let needs = synced.map(|(&id, watcher)| (id, watcher.next.max(unseen)));
             // A watcher that waits for a future revision stays synced.
