@@ -274,7 +274,9 @@ impl FinalPhase {
                 if now >= until && (now >= leases_until || !has_leases(oracles)) =>
             {
                 let received = actors.changes_received();
-                let is_late = received > changes_seen || !actors.control_plane.all_caches_are_live();
+                // A stream through the proxy survives the power cut, so its reader may still be in a long pause.
+                let has_unread = actors.watch_clients.clients.iter().any(|client| client.has_unread());
+                let is_late = has_unread || received > changes_seen || !actors.control_plane.all_caches_are_live();
                 if is_late && now < self.probe.deadline {
                     // Slow readers need more time for many changes.
                     self.phase = Phase::CatchingUp { until: now + 5 * SECOND, leases_until, changes_seen: received };

@@ -46,6 +46,8 @@ impl RollingRestart {
         *self = match *self {
             Pending if has_rolling_restart(env) => Settling { next: 0, began: None, until: now + SETTLING_MAX },
             Settling { next, .. } if next == env.setup.members => Over,
+            // The last fault can still end a leader's term for one election timeout.
+            Settling { began: None, until, .. } if now + SETTLING_MAX < until + env.setup.knobs.election => *self,
             Settling { next: member, began, .. } if is_settled(env) => {
                 let down = MILLI * (1 + stream(env.setup.seed, Stream::IdleRestart, 100 + member).below(300));
                 let epoch = env.machines[member].epoch;

@@ -199,6 +199,10 @@ impl Host<'_> {
                     self.oracles.starvation.observe_restore(member, process.last_request());
                     rules::check_restored(member, process, index)?;
                 }
+                if self.env.is_diverged(member) {
+                    // Events that were read from the wrong state may still be on their way to these streams.
+                    self.end_streams(now, member);
+                }
                 self.oracles.divergence.check_installed_snapshot(
                     self.env,
                     &mut self.oracles.consensus,

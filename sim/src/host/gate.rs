@@ -152,7 +152,7 @@ impl Host<'_> {
         }
     }
 
-    fn end_streams(&mut self, now: Nanos, member: usize) {
+    pub(super) fn end_streams(&mut self, now: Nanos, member: usize) {
         let Some(process) = &mut self.env.machines[member].process else { return };
         let (_, subscriptions) = process.connections();
         subscriptions.iter().for_each(|subscription| process.unsubscribe(*subscription));
