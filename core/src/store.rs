@@ -221,6 +221,14 @@ pub fn applied_index(rows: &dyn Rows) -> LogIndex {
     load::applied_index(rows)
 }
 
+/// Returns the latest processes of each member whose proposals were applied to a backend. The process with the most
+/// recent proposal is the last. A restore from a snapshot file forgets them all.
+#[doc(hidden)]
+#[must_use]
+pub fn recent_boots(rows: &dyn Rows) -> Vec<BootId> {
+    load::recent_boots(rows)
+}
+
 impl Store {
     /// Loads the store from `rows`. An empty backend gives an empty store. `member` is this member's ID.
     ///

@@ -3,21 +3,26 @@
 //! The first tags are those of the variants of [`Command`]. A v2 command has no tag, because it was released as a put of
 //! the empty key whose value is the encoded command. [`Operation::validate`] keeps v3 puts of that key out of the log.
 
+use alloc::borrow::Cow;
+
 use bincode::de::Decoder;
 use bincode::de::read::Reader as _;
 use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 
-use super::{Operation, Provenance};
+use super::{Operation, Proposal, Provenance};
+use crate::auth::AuthCommand;
 use crate::blob::Source;
 use crate::command::Command;
+use crate::entry::{Entry, Payload};
 use crate::format::codec;
 use crate::{Blob, LeaseId, v2};
 
 const PUT: u8 = 0;
 const LEASE_GRANT: u8 = 4;
 const LEASE_CHECKPOINT: u8 = 7;
+const AUTH: u8 = 13;
 const LAST_V3: u8 = 14;
 
 impl Encode for Operation {
@@ -55,6 +60,23 @@ pub(crate) fn stored_v2(command: &Command) -> Option<v2::Command> {
     match command {
         Command::Put(put) if put.key.is_empty() => codec::decode_copying(&put.value).ok(),
         _ => None,
+    }
+}
+
+impl Entry {
+    /// Returns the entry without the secret of a login token. The secret affects neither the rows nor the state hash.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_secret(&self) -> Cow<'_, Self> {
+        if let Payload::Command(bytes) = &self.payload
+            && let Some((_, AUTH)) = codec::decode_prefix::<(Provenance, u8)>(bytes)
+            && let Ok(mut proposal) = codec::decode::<Proposal>(bytes.0.clone())
+            && let Operation::V3(Command::Auth(AuthCommand::OpenSession { secret, .. })) = &mut proposal.operation
+        {
+            secret.clear();
+            return Cow::Owned(Self { payload: Payload::Command(codec::encode(&proposal)), ..*self });
+        }
+        Cow::Borrowed(self)
     }
 }
 

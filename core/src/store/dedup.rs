@@ -40,7 +40,7 @@ pub(super) struct Retired(Vec<BootId>);
 #[bincode(decode_context = "Source")]
 pub(super) struct Window {
     /// The index of the last entry that contained a new proposal from this boot.
-    heard: LogIndex,
+    pub(super) heard: LogIndex,
     /// The highest sequence number that was applied.
     highest: u64,
     /// A bitmap. Bit `n % 64` of word `n / 64` is set if sequence number `highest - n` was applied.

@@ -2,10 +2,12 @@
 
 use alloc::string::{String, ToString as _};
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
 use super::compact::Progress;
 use super::damage::Damage;
+use super::dedup::Window;
 use super::rows::{self, CompactionCursor, Kind, LeaseRow, Totals};
 use super::{LoadError, Store, TooNew, records};
 use crate::blob::Source;
@@ -13,7 +15,7 @@ use crate::format::codec;
 use crate::parallel::Parallel;
 use crate::request::{Lease, Member};
 use crate::rows::Rows;
-use crate::{Blob, FeatureLevel, LeaseId, LogIndex, NodeId, v2};
+use crate::{Blob, BootId, FeatureLevel, LeaseId, LogIndex, NodeId, v2};
 
 pub(super) fn load(
     member: Option<NodeId>,
@@ -35,6 +37,17 @@ pub(super) fn applied_index(rows: &dyn Rows) -> LogIndex {
     let Some(row) = rows.get(&rows::totals()) else { return LogIndex(0) };
     let totals: Totals = decode("the totals", &row).unwrap_or_else(|error| panic!("{error}"));
     totals.index
+}
+
+pub(super) fn recent_boots(rows: &dyn Rows) -> Vec<BootId> {
+    let mut boots = Vec::new();
+    rows::all(rows, Kind::Windows, |key, row| {
+        boots
+            .extend(codec::decode_copying::<Window>(&row).ok().map(|window| window.heard).zip(rows::parse_window(key)));
+        ControlFlow::Continue(())
+    });
+    boots.sort_unstable();
+    boots.into_iter().map(|(_, (_, boot))| boot).collect()
 }
 
 fn load_rows(

@@ -25,6 +25,7 @@ use quorate_core::{Blob, BootId, FeatureLevel, Generation, Instant, LogIndex, No
 
 pub use self::read::HistoryRead;
 use self::read::Read;
+pub(crate) use self::read::read_chunk;
 use self::reclaim::{Reclaim, Usage};
 use self::transfer::SnapshotReader;
 use crate::backend::{Backend, BackendError, Backends};
@@ -201,6 +202,8 @@ pub struct Applier<B: Backends> {
     boot_id: Option<BootId>,
     /// See [`Applier::limiting_replies`].
     reply_limits: Box<dyn Fn() -> store::ReplyLimits + Send + Sync>,
+    /// See [`Applier::archiving`].
+    recorder: Option<Box<dyn io::Recorder>>,
 }
 
 /// The snapshot type of the backends `B`.
@@ -273,6 +276,7 @@ impl<B: Backends> Applier<B> {
             is_state_lost: false,
             boot_id: None,
             reply_limits: Box::new(|| store::ReplyLimits::NONE),
+            recorder: None,
         })
     }
 
@@ -304,6 +308,14 @@ impl<B: Backends> Applier<B> {
     #[must_use]
     pub fn limiting_replies(mut self, limits: impl Fn() -> store::ReplyLimits + Send + Sync + 'static) -> Self {
         self.reply_limits = Box::new(limits);
+        self
+    }
+
+    /// Passes each applied batch to `recorder`, before it is published.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn archiving(mut self, recorder: impl io::Recorder + 'static) -> Self {
+        self.recorder.insert(Box::new(recorder)).restart(&self.store);
         self
     }
 
@@ -483,6 +495,9 @@ impl<B: Backends> Applier<B> {
             return Err(reason.into()); // Nothing is lost: the entries before that one are in the log, too.
         }
         self.backend.commit(batch.applied.index, &batch.writes)?;
+        if let Some(recorder) = &self.recorder {
+            recorder.record(entries, &batch.applied);
+        }
         if !self.log_tail.is_empty() {
             self.compare_with_log_tail(entries);
         }
@@ -552,6 +567,9 @@ impl<B: Backends> Applier<B> {
         self.store = loaded?;
         if let Some(boot_id) = self.boot_id {
             self.store.answer_only(boot_id);
+        }
+        if let Some(recorder) = &self.recorder {
+            recorder.restart(&self.store);
         }
         // Users may have been deleted or changed meanwhile.
         self.sessions.lock().expect("no holder panics").apply(now, &[SessionChange::AllClosed]);

@@ -17,6 +17,8 @@
 
 #[cfg(not(feature = "mutants"))]
 pub mod applier;
+#[doc(hidden)]
+pub mod archive;
 pub mod backend;
 #[cfg(not(feature = "mutants"))]
 pub mod boot;

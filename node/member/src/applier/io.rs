@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use quorate_core::store::RevisionEvents;
+use quorate_core::entry::Entry;
+use quorate_core::store::io::Applied;
+use quorate_core::store::{RevisionEvents, Store};
 use quorate_core::{Revision, StreamId, replica, watch};
 
 use super::{Figures, HistoryRead, Published};
@@ -45,6 +47,14 @@ impl<S> Default for Effects<S> {
             changes: None,
         }
     }
+}
+
+/// Receives the applied entries on the applier's thread. It must not block.
+pub trait Recorder: Send + Sync {
+    /// The next entry follows the state of `store`, which the member has loaded.
+    fn restart(&self, store: &Store);
+    /// `entries` were applied, with the result `applied`.
+    fn record(&self, entries: &[Entry], applied: &Applied);
 }
 
 /// A result of the applier that clients can observe.

@@ -43,19 +43,25 @@ impl<S: Rows> HistoryRead<S> {
                 })
             }
             Read::Chunk { snapshot, rows, from, bytes } => {
-                let (mut chunk, mut read, mut next) = (Vec::new(), 0, None);
-                // No row key starts with 0xff.
-                rows.scan(&from, &[0xff], &mut |key, value| {
-                    if read >= bytes {
-                        next = Some(key.to_vec());
-                        return ControlFlow::Break(());
-                    }
-                    read += key.len() + value.len();
-                    chunk.push((Blob::copy(key), value));
-                    ControlFlow::Continue(())
-                });
+                let (chunk, next) = read_chunk(&*rows, &from, bytes);
                 Input::ChunkRead { snapshot, rows: chunk, next }
             }
         }
     }
+}
+
+/// Reads about `bytes` of rows, starting at key `from`. Also returns the next key, if there is one.
+pub(crate) fn read_chunk(rows: &impl Rows, from: &[u8], bytes: usize) -> (Vec<(Blob, Blob)>, Option<Vec<u8>>) {
+    let (mut chunk, mut read, mut next) = (Vec::new(), 0, None);
+    // No row key starts with 0xff.
+    rows.scan(from, &[0xff], &mut |key, value| {
+        if read >= bytes {
+            next = Some(key.to_vec());
+            return ControlFlow::Break(());
+        }
+        read += key.len() + value.len();
+        chunk.push((Blob::copy(key), value));
+        ControlFlow::Continue(())
+    });
+    (chunk, next)
 }

@@ -1,0 +1,64 @@
+//! Continuous backup. `docs/internals/archive.md` explains the design and the format.
+//!
+//! The applier records its batches in a [`Backlog`]. On the leader, the [`Archiver`] turns the backlog into *segments*,
+//! and now and then the whole store into a *base*. To read an archive, [`read_timelines`] lists it, and [`restore`] loads a
+//! base and applies the segments that follow it.
+
+mod archiver;
+mod backlog;
+mod base;
+mod catalog;
+mod lane;
+mod object;
+mod reader;
+mod replay;
+mod search;
+mod writer;
+
+use std::time::Duration;
+
+pub use archiver::{Archiver, Report};
+pub use backlog::Backlog;
+pub use catalog::{Range, Target, Timeline};
+pub use lane::{Action, Reply, Request, Ticket};
+pub use object::{Id, Point, WallTime};
+pub use reader::{Problem, ReadError, Source, read_timelines, restore, verify};
+pub use replay::Restored;
+
+/// The settings of an [`Archiver`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Config {
+    /// The time between two segments. The first change after a longer pause is uploaded at once.
+    pub segment_interval: Duration,
+    /// A segment, or a part of a base, is complete once it has this many bytes.
+    pub object_bytes: usize,
+    /// The time between two bases, if the store changes.
+    pub base_interval: Duration,
+    /// The time before another base, after one was canceled or has not appeared in the listing.
+    pub base_pause: Duration,
+    /// The time between two checks that the newest state is still restorable.
+    pub check_interval: Duration,
+    /// How long each state stays restorable. With `None`, nothing is deleted.
+    pub retention: Option<Duration>,
+    /// How long a new leader waits for its predecessor's last upload. It must exceed the time that a deposed leader needs
+    /// to step down.
+    pub handover: Duration,
+}
+
+impl Config {
+    /// Returns the defaults for a cluster with this election timeout.
+    #[must_use]
+    pub fn new(election_timeout: Duration) -> Self {
+        const HOUR: Duration = Duration::from_secs(3_600);
+        Self {
+            segment_interval: Duration::from_secs(4),
+            object_bytes: 4 << 20,
+            base_interval: 24 * HOUR,
+            base_pause: Duration::from_secs(60),
+            check_interval: HOUR,
+            retention: Some(7 * 24 * HOUR),
+            handover: 3 * election_timeout,
+        }
+    }
+}

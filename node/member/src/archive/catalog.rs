@@ -1,0 +1,224 @@
+//! Works out from the names of a timeline's objects which states can be restored, and which objects have expired.
+//!
+//! A *piece* is a complete base, which its last part stands for, or a segment that starts where another piece ends.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::time::Duration;
+
+use quorate_core::Revision;
+
+use super::object::{Id, Kind, Link, Name, Point, WallTime};
+
+/// One new base lets about this many old ones expire, so that a jump of the clock cannot empty the archive.
+const EXPIRED_BASES_MAX: usize = 2;
+
+/// The state to restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Target {
+    /// The newest state that was archived.
+    Latest,
+    /// The state at this revision.
+    Revision(Revision),
+    /// The state after all changes up to this time.
+    Time(WallTime),
+}
+
+impl Target {
+    /// Compares `point` with this target.
+    pub(super) fn compare(self, point: Point) -> std::cmp::Ordering {
+        match self {
+            Self::Latest => std::cmp::Ordering::Less,
+            Self::Revision(revision) => point.revision.cmp(&revision),
+            Self::Time(time) => point.time.cmp(&time),
+        }
+    }
+
+    /// Whether the object has the first change after this target.
+    fn is_within(self, name: &Name) -> bool {
+        self.compare(name.start()).is_le() && self.compare(name.end).is_gt()
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Latest => write!(f, "the newest state"),
+            Self::Revision(revision) => write!(f, "revision {revision}"),
+            Self::Time(time) => write!(f, "the state at {time}"),
+        }
+    }
+}
+
+/// Consecutive restorable states.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Range {
+    /// The oldest state.
+    pub first: Point,
+    /// The newest state.
+    pub last: Point,
+}
+
+impl fmt::Display for Range {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { first, last } = self;
+        write!(f, "revisions {} to {} ({} to {})", first.revision, last.revision, first.time, last.time)
+    }
+}
+
+/// The archived history of one cluster. A restored cluster has a timeline of its own.
+#[derive(Clone, Debug)]
+pub struct Timeline {
+    id: Id,
+    names: BTreeSet<Name>,
+    /// The pieces, in the order of their ends.
+    pub(super) pieces: Vec<Name>,
+    /// For each restorable state, the last piece on the shortest way to it, and the base at the start of that way.
+    ways: BTreeMap<Link, (Name, Point)>,
+    /// The newest state that the timeline is known to have had.
+    pub(super) newest: Option<Point>,
+}
+
+impl Timeline {
+    pub(super) fn from_listing(id: Id, names: &[String]) -> Self {
+        Self::new(id, names.iter().filter_map(|name| Name::parse(name)).filter(|name| name.timeline == id).collect())
+    }
+
+    pub(super) fn new(id: Id, names: BTreeSet<Name>) -> Self {
+        let (mut pieces, mut ways) = (Vec::new(), BTreeMap::<Link, (Name, Point)>::new());
+        for &name in &names {
+            let base = match name.kind {
+                Kind::Segment { start } => ways.get(&start.link()).map(|(_, base)| *base),
+                Kind::Part { is_last, .. } => {
+                    (is_last && objects_of(name).all(|it| names.contains(&it))).then_some(name.end)
+                }
+            };
+            let Some(base) = base else { continue };
+            let way = ways.entry(name.end.link()).or_insert((name, base));
+            *way = std::cmp::max_by_key((name, base), *way, |(_, base)| *base);
+            pieces.push(name);
+        }
+        // The first parts of a base do not count, because they may be ahead of the segments for a moment.
+        let newest = names.iter().filter(|name| !name.is_part()).chain(&pieces).map(|name| name.end).max();
+        Self { id, names, pieces, ways, newest }
+    }
+
+    /// Returns the timeline's name.
+    #[must_use]
+    pub fn id(&self) -> Id {
+        self.id
+    }
+
+    /// Returns the states that have a complete base, oldest first.
+    pub fn bases(&self) -> impl Iterator<Item = Point> {
+        self.pieces.iter().filter(|piece| piece.is_part()).map(|piece| piece.end)
+    }
+
+    /// Returns the restorable states, oldest first. There is a gap between each two ranges.
+    #[must_use]
+    pub fn ranges(&self) -> Vec<Range> {
+        let mut ranges =
+            Vec::from_iter(self.pieces.iter().map(|piece| Range { first: piece.start(), last: piece.end }));
+        ranges.sort_by_key(|range| range.first);
+        ranges.dedup_by(|next, range| {
+            let is_joined = next.first.index <= range.last.index && next.first.revision <= range.last.revision;
+            if is_joined {
+                range.last = range.last.max(next.last);
+            }
+            is_joined
+        });
+        ranges
+    }
+
+    /// Returns the newest state that was archived, if it is not restorable. Either an object is lost, or the base that
+    /// follows a gap is not complete yet.
+    #[must_use]
+    pub fn lost_end(&self) -> Option<Point> {
+        self.newest.filter(|newest| self.base_of(*newest).is_none())
+    }
+
+    /// Keeps only the states that `writer` has archived, and their past. This selects one side of a fork.
+    #[must_use]
+    pub fn branch(&self, writer: Id) -> Self {
+        let (mut needed, mut names) = (BTreeSet::new(), BTreeSet::new());
+        for piece in self.pieces.iter().rev() {
+            if piece.writer == writer || needed.contains(&piece.end.link()) {
+                needed.insert(piece.start().link());
+                names.extend(objects_of(*piece));
+            }
+        }
+        Self::new(self.id, names)
+    }
+
+    /// Returns the timeline without the objects that `is_removed` selects.
+    pub(super) fn without(&self, is_removed: impl Fn(&Name) -> bool) -> Self {
+        let names = self.names.iter().copied().filter(|name| !is_removed(name)).collect();
+        Self { newest: self.newest, ..Self::new(self.id, names) }
+    }
+
+    pub(super) fn points(&self) -> impl Iterator<Item = Point> {
+        self.names.iter().map(|name| name.end)
+    }
+
+    /// Returns the newest base from which `point` can be restored.
+    pub(super) fn base_of(&self, point: Point) -> Option<Point> {
+        self.ways.get(&point.link()).map(|(_, base)| *base)
+    }
+
+    /// Returns the piece in which a restore of `target` ends.
+    pub(super) fn find(&self, target: Target) -> Option<Name> {
+        let last = if target == Target::Latest {
+            self.newest?
+        } else if let Some(piece) = self.pieces.iter().find(|piece| target.is_within(piece)) {
+            return Some(*piece);
+        } else {
+            let has_target = |range: &Range| target.compare(range.first).is_le() && target.compare(range.last).is_ge();
+            let range = self.ranges().into_iter().rfind(has_target)?;
+            self.pieces.iter().rfind(|piece| piece.end <= range.last && target.compare(piece.end).is_le())?.end
+        };
+        self.ways.get(&last.link()).map(|(piece, _)| *piece)
+    }
+
+    /// Returns the segments that create `revision`. Two leaders may both have uploaded it.
+    pub(super) fn creators(&self, revision: Revision) -> Vec<Name> {
+        self.pieces
+            .iter()
+            .copied()
+            .filter(|piece| Target::Revision(Revision(revision.0 - 1)).is_within(piece))
+            .collect()
+    }
+
+    /// Returns the objects that lead to the end of `piece`: the parts of a base, and then segments.
+    pub(super) fn path_to(&self, piece: Name) -> Vec<Name> {
+        let previous = |piece: &Name| (!piece.is_part()).then(|| self.ways[&piece.start().link()].0);
+        Vec::from_iter(std::iter::successors(Some(piece), previous)).into_iter().rev().flat_map(objects_of).collect()
+    }
+
+    /// Returns the objects to delete after the base `new` was stored and read back, oldest first. An earlier base always
+    /// remains, and each state of the last `retention` stays restorable.
+    pub(super) fn expired(&self, new: Point, retention: Duration) -> Vec<Name> {
+        let is_old = |point: Point| retention.saturating_sub(new.time.since(point.time)).is_zero();
+        let precedes = |name: &Name, base: Point| name.start().index < base.index && is_old(name.end);
+        let can_be_first = |base: &Point| {
+            let rest = self.without(|name| precedes(name, *base));
+            rest.pieces.iter().eq(self.pieces.iter().filter(|piece| !precedes(piece, *base)))
+        };
+        let old_bases = self.bases().filter(|base| base.index < new.index && is_old(*base));
+        let first = old_bases.filter(can_be_first).take(EXPIRED_BASES_MAX + 1).last();
+        let complete = BTreeSet::from_iter(self.bases());
+        let is_abandoned = |name: &Name| name.is_part() && name.end < new && !complete.contains(&name.end);
+        self.names
+            .iter()
+            .copied()
+            .filter(|it| is_abandoned(it) || first.is_some_and(|base| precedes(it, base)))
+            .collect()
+    }
+}
+
+/// Returns the objects that a piece consists of.
+pub(super) fn objects_of(piece: Name) -> impl Iterator<Item = Name> {
+    let earlier = if let Kind::Part { number, .. } = piece.kind { number } else { 0 };
+    (0..earlier).map(move |number| Name { kind: Kind::Part { number, is_last: false }, ..piece }).chain([piece])
+}

@@ -1,0 +1,246 @@
+//! The names and the encoding of the objects in an archive. Both are stored data, which every later version must read.
+
+use std::fmt;
+use std::num::ParseIntError;
+use std::str::FromStr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_core::format::codec;
+use quorate_core::format::crc32c::Crc32c;
+use quorate_core::{Blob, BootId, LogIndex, Revision};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+const MAGIC: &[u8] = b"quorate archive\n";
+const VERSION: u8 = 1;
+/// The directory with one [`Head`] for each timeline.
+pub(super) const HEADS: &str = "heads";
+
+/// The random name of a timeline, or of one leader's period of writing to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Id(pub(super) u64);
+
+impl fmt::Display for Id {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+impl FromStr for Id {
+    type Err = ParseIntError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        u64::from_str_radix(text, 16).map(Self)
+    }
+}
+
+/// Milliseconds since 1970, on a member's clock.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct WallTime(pub u64);
+
+impl WallTime {
+    /// Returns the time since `earlier`, or zero if that is later.
+    #[must_use]
+    pub fn since(self, earlier: Self) -> Duration {
+        Duration::from_millis(self.0.saturating_sub(earlier.0))
+    }
+}
+
+impl fmt::Display for WallTime {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(self.0) * 1_000_000).ok();
+        f.pad(&time.and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_else(|| format!("{} ms", self.0)))
+    }
+}
+
+/// The state after one entry of the log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct Point {
+    /// The entry's index.
+    pub index: LogIndex,
+    /// The store's revision.
+    pub revision: Revision,
+    /// A time at which the writer had this state.
+    pub time: WallTime,
+    /// The state hash.
+    pub hash: u64,
+}
+
+/// Identifies a state and the history before it, whichever member describes it.
+pub(super) type Link = (LogIndex, u64);
+type StoredPoint = (LogIndex, Revision, u64, u64);
+
+impl Point {
+    pub(super) fn link(self) -> Link {
+        (self.index, self.hash)
+    }
+
+    fn to_stored(self) -> StoredPoint {
+        (self.index, self.revision, self.time.0, self.hash)
+    }
+
+    fn from_stored((index, revision, time, hash): StoredPoint) -> Self {
+        Self { index, revision, time: WallTime(time), hash }
+    }
+
+    fn to_text(self) -> String {
+        format!("{:020}.{}.{}.{:016x}", self.index, self.revision, self.time.0, self.hash)
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let [index, revision, time, hash] = text.split('.').collect::<Vec<_>>()[..] else { return None };
+        let (index, revision) = (LogIndex(index.parse().ok()?), Revision(revision.parse().ok()?));
+        Some(Self::from_stored((index, revision, time.parse().ok()?, u64::from_str_radix(hash, 16).ok()?)))
+    }
+}
+
+/// The name of a segment, or of a part of a base. Names sort by the state that they lead to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Name {
+    pub(super) timeline: Id,
+    pub(super) end: Point,
+    pub(super) writer: Id,
+    pub(super) kind: Kind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Kind {
+    /// The entries that follow the state `start`.
+    Segment { start: Point },
+    /// Some of the store's rows. A base is complete once all parts up to the last one exist.
+    Part { number: usize, is_last: bool },
+}
+
+impl fmt::Display for Name {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Self { timeline, writer, .. }, end) = (self, self.end.to_text());
+        match self.kind {
+            Kind::Segment { start } => write!(f, "{timeline}/log/{}-{end}-{writer}", start.to_text()),
+            Kind::Part { number, is_last: false } => write!(f, "{timeline}/base/{end}-{writer}-{number:06}"),
+            Kind::Part { number, is_last: true } => write!(f, "{timeline}/base/{end}-{writer}-{number:06}-last"),
+        }
+    }
+}
+
+impl Name {
+    /// Returns `None` unless an archiver could have written this name.
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let (timeline, end, writer, kind) = match text.split(['/', '-']).collect::<Vec<_>>()[..] {
+            [timeline, "log", start, end, writer] => {
+                (timeline, end, writer, Kind::Segment { start: Point::parse(start)? })
+            }
+            [timeline, "base", end, writer, number, ref last @ ..] => {
+                (timeline, end, writer, Kind::Part { number: number.parse().ok()?, is_last: !last.is_empty() })
+            }
+            _ => return None,
+        };
+        let name =
+            Self { timeline: timeline.parse().ok()?, end: Point::parse(end)?, writer: writer.parse().ok()?, kind };
+        (name.to_string() == text).then_some(name)
+    }
+
+    pub(super) fn is_part(&self) -> bool {
+        matches!(self.kind, Kind::Part { .. })
+    }
+
+    /// The state before the object's changes.
+    pub(super) fn start(&self) -> Point {
+        match self.kind {
+            Kind::Segment { start } => start,
+            Kind::Part { .. } => self.end,
+        }
+    }
+}
+
+/// Tells a new leader where a timeline ends, without a long listing. It may be out of date.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Head {
+    pub(super) timeline: Id,
+    pub(super) end: Point,
+    /// A process whose proposal the cluster has applied. No other cluster knows it, even with the same cluster ID.
+    pub(super) witness: Option<BootId>,
+}
+
+impl Head {
+    pub(super) fn name(timeline: Id) -> String {
+        format!("{HEADS}/{timeline}")
+    }
+
+    /// Returns the timeline whose head has this name.
+    pub(super) fn timeline_of(name: &str) -> Option<Id> {
+        name.strip_prefix(HEADS)?.strip_prefix('/')?.parse().ok()
+    }
+
+    pub(super) fn encode(self) -> Bytes {
+        seal(&Self::name(self.timeline), |bytes| codec::encode_into(&(self.end.to_stored(), self.witness), bytes))
+    }
+
+    pub(super) fn decode(timeline: Id, object: &Bytes) -> Result<Self, Damage> {
+        let (end, witness) = codec::decode(unseal(&Self::name(timeline), object)?)?;
+        Ok(Self { timeline, end: Point::from_stored(end), witness })
+    }
+}
+
+/// A batch of encoded entries, with the state after it.
+pub(super) type Batch = (Point, Blob);
+
+pub(super) fn encode_segment(name: &str, batches: &[Batch]) -> Bytes {
+    let batches = Vec::from_iter(batches.iter().map(|(end, entries)| (end.to_stored(), entries)));
+    seal(name, |bytes| codec::encode_into(&batches, bytes))
+}
+
+pub(super) fn decode_segment(name: &str, object: &Bytes) -> Result<Vec<Batch>, Damage> {
+    let batches: Vec<(StoredPoint, Blob)> = codec::decode(unseal(name, object)?)?;
+    Ok(batches.into_iter().map(|(end, entries)| (Point::from_stored(end), entries)).collect())
+}
+
+pub(super) fn encode_part(name: &str, rows: &[(Blob, Blob)]) -> Bytes {
+    seal(name, |bytes| codec::encode_into(&rows, bytes))
+}
+
+pub(super) fn decode_part(name: &str, object: &Bytes) -> Result<Vec<(Blob, Blob)>, Damage> {
+    Ok(codec::decode(unseal(name, object)?)?)
+}
+
+/// Why an object cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Damage {
+    #[error("it is missing")]
+    Missing,
+    #[error("its checksum is wrong")]
+    Checksum,
+    #[error("it has format {0}, which needs a newer version of Quorate")]
+    Version(u8),
+    #[error(transparent)]
+    Encoding(#[from] codec::CodecError),
+    #[error("it does not lead to the state that was recorded with it")]
+    Mismatch,
+}
+
+/// Puts the format version before a body, and a checksum after it.
+fn seal(name: &str, write_body: impl FnOnce(&mut Vec<u8>)) -> Bytes {
+    let mut bytes = [MAGIC, &[VERSION]].concat();
+    write_body(&mut bytes);
+    bytes.extend(checksum(name, &bytes));
+    bytes.into()
+}
+
+/// Checks an object, and returns its body.
+pub(super) fn unseal(name: &str, object: &Bytes) -> Result<Bytes, Damage> {
+    let intact = object.split_last_chunk().filter(|(bytes, sum)| **sum == checksum(name, bytes));
+    match intact.and_then(|(bytes, _)| bytes.strip_prefix(MAGIC)) {
+        Some([VERSION, body @ ..]) => Ok(object.slice_ref(body)),
+        Some([version, ..]) => Err(Damage::Version(*version)),
+        _ => Err(Damage::Checksum),
+    }
+}
+
+/// The checksum covers the name, because readers trust the positions in it.
+fn checksum(name: &str, bytes: &[u8]) -> [u8; 4] {
+    let mut crc = Crc32c::default();
+    crc.update(name.as_bytes());
+    crc.update(bytes);
+    crc.finalize().to_le_bytes()
+}

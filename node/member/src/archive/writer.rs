@@ -1,0 +1,251 @@
+//! One leader's work on a timeline. Segments, the head and *chores* each have their own lane, so that a slow listing or a
+//! large base does not delay the latest changes.
+
+use std::time::Duration;
+
+use quorate_core::Instant;
+use quorate_core::rows::Rows;
+use quorate_core::store::recent_boots;
+
+use super::Config;
+use super::backlog::Backlog;
+use super::base::BaseUpload;
+use super::catalog::Timeline;
+use super::lane::{Action, Lane, Outbox, Reply, timeout_for};
+use super::object::{Head, Id, Kind, Name, Point, encode_segment};
+use crate::applier::Published;
+
+/// A week of segments is 150 pages of an S3 listing. The timeout doubles whenever it expires, for longer timelines.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
+const LISTING_TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
+
+/// The inputs and outputs of one turn of the archiver.
+pub(super) struct Turn<'a, S> {
+    pub(super) config: &'a Config,
+    pub(super) backlog: &'a Backlog,
+    pub(super) state: &'a Published<S>,
+    pub(super) is_stopping: bool,
+    pub(super) outbox: Outbox<'a>,
+}
+
+impl<S> Turn<'_, S> {
+    /// Describes the published state.
+    pub(super) fn point(&self) -> Point {
+        let Published { applied, view, hash, .. } = self.state;
+        Point { index: *applied, revision: view.revision(), time: self.backlog.now(), hash: *hash }
+    }
+
+    fn has_passed(&self, time: Instant) -> bool {
+        time.since(self.outbox.now).is_zero()
+    }
+}
+
+pub(super) struct Writer<S> {
+    pub(super) timeline: Id,
+    id: Id,
+    /// The state at which the next segment starts.
+    cursor: Point,
+    /// The newest base of the current chain, if it is known to exist. The cursor may not have reached it yet.
+    base: Option<Point>,
+    /// The newest state that is known to be restorable.
+    pub(super) restorable: Option<Point>,
+    /// How often entries were dropped before they were archived.
+    pub(super) gaps: u64,
+    segments: Lane,
+    segment_end: Point,
+    segment_due: Instant,
+    heads: Lane,
+    /// The end in the head that was sent last, unless it has to be sent again.
+    head: Option<Point>,
+    chores: Lane,
+    chore: Chore<S>,
+    check_due: Instant,
+    listing_timeout: Duration,
+    /// Why expired objects could not be deleted.
+    deletion_error: Option<String>,
+}
+
+enum Chore<S> {
+    Idle,
+    /// Lists the timeline, to check that this state is restorable.
+    Check {
+        point: Point,
+        follows_base: bool,
+    },
+    Base(BaseUpload<S>),
+    /// Deletes these objects, the last one first.
+    Delete(Vec<Name>),
+}
+
+impl<S: Rows + Clone> Writer<S> {
+    /// Starts a new timeline.
+    pub(super) fn founding(turn: &mut Turn<'_, S>) -> Self {
+        let head = Head { timeline: Id(turn.outbox.rng.next_u64()), end: turn.point(), witness: None };
+        Self { chore: Chore::Idle, ..Self::continuing(head, turn) }
+    }
+
+    pub(super) fn continuing(head: Head, turn: &mut Turn<'_, S>) -> Self {
+        Self {
+            timeline: head.timeline,
+            id: Id(turn.outbox.rng.next_u64()),
+            cursor: head.end,
+            base: None,
+            restorable: None,
+            gaps: 0,
+            segments: Lane::default(),
+            segment_end: head.end,
+            segment_due: turn.outbox.now,
+            heads: Lane::default(),
+            head: None,
+            chores: Lane::default(),
+            chore: Chore::Check { point: head.end, follows_base: false },
+            check_due: turn.outbox.now,
+            listing_timeout: LISTING_TIMEOUT,
+            deletion_error: None,
+        }
+    }
+
+    pub(super) fn error(&self) -> Option<&String> {
+        [&self.segments.error, &self.chores.error, &self.heads.error, &self.deletion_error].into_iter().flatten().next()
+    }
+
+    /// Whether the storage has the published state, and a head that points to it.
+    pub(super) fn is_current(&self, turn: &Turn<'_, S>) -> bool {
+        let has_head = self.head == Some(self.cursor) && self.heads.is_free(turn.outbox.now);
+        self.base.is_some() && self.cursor.index == turn.state.applied && has_head
+    }
+
+    pub(super) fn advance(&mut self, turn: &mut Turn<'_, S>) {
+        if let Some(Reply::Done) = self.segments.receive(&mut turn.outbox) {
+            self.cursor = self.segment_end;
+        }
+        if let Some(Reply::Failed(_)) = self.heads.receive(&mut turn.outbox) {
+            self.head = None;
+        }
+        self.finish_chore(turn);
+        if let Some(base) = self.base {
+            self.restorable = Some(base.max(self.cursor));
+        }
+        if self.chores.is_free(turn.outbox.now) {
+            self.skip_gap(turn);
+            self.choose_chore(turn);
+            self.send_chore(turn);
+        }
+        if self.segments.is_free(turn.outbox.now) {
+            self.send_segment(turn);
+        }
+        if self.heads.is_free(turn.outbox.now) && self.head != Some(self.cursor) {
+            let witness = recent_boots(&turn.state.rows).pop();
+            let head = Head { timeline: self.timeline, end: *self.head.insert(self.cursor), witness };
+            self.heads.put(Head::name(self.timeline), head.encode(), &mut turn.outbox);
+        }
+    }
+
+    fn send_segment(&mut self, turn: &mut Turn<'_, S>) {
+        let Config { object_bytes, segment_interval, .. } = *turn.config;
+        let Some((_, pending_bytes)) = turn.backlog.pending(self.cursor.index) else { return };
+        // A segment must end at each base, so that the next one starts there.
+        let base = if let Chore::Base(upload) = &self.chore { Some(upload.point) } else { self.base };
+        let cut = base.map(|base| base.index).filter(|index| *index > self.cursor.index);
+        let is_urgent = turn.is_stopping || self.segments.error.is_some() || pending_bytes >= object_bytes;
+        if !is_urgent && !turn.has_passed(self.segment_due) {
+            return;
+        }
+        let batches = turn.backlog.read(self.cursor.index, cut.unwrap_or(turn.state.applied), object_bytes);
+        let Some(&(end, _)) = batches.last() else { return };
+        let name = Name { timeline: self.timeline, end, writer: self.id, kind: Kind::Segment { start: self.cursor } };
+        self.segments.put(name.to_string(), encode_segment(&name.to_string(), &batches), &mut turn.outbox);
+        self.segment_end = end;
+        if end.index == turn.state.applied {
+            self.segment_due = turn.outbox.now + segment_interval;
+        }
+    }
+
+    /// Starts a new chain if the backlog has dropped entries that were not archived. A chore that makes progress is
+    /// finished first. Otherwise a storage that is slower than the clients would never receive a whole base.
+    fn skip_gap(&mut self, turn: &Turn<'_, S>) {
+        let makes_progress = !matches!(self.chore, Chore::Idle) && self.chores.error.is_none();
+        if !makes_progress && turn.backlog.agrees_with(self.cursor).is_none() {
+            self.gaps += 1;
+            (self.cursor, self.base, self.chore) = (turn.point(), None, Chore::Idle);
+            self.segments = Lane::default();
+        }
+    }
+
+    fn choose_chore(&mut self, turn: &Turn<'_, S>) {
+        let (Chore::Idle, latest) = (&self.chore, turn.point()) else { return };
+        // A base from the future is replaced too, because it would otherwise suspend bases until that time.
+        let age = |base: Point| latest.time.since(base.time).max(base.time.since(latest.time));
+        let is_outdated = |base: Point| base.index < self.cursor.index && age(base) >= turn.config.base_interval;
+        self.chore = match self.base.filter(|base| !is_outdated(*base)) {
+            None => Chore::Base(BaseUpload::new(latest, turn.state.rows.clone())),
+            Some(base) if turn.has_passed(self.check_due) => {
+                Chore::Check { point: base.max(self.cursor), follows_base: false }
+            }
+            Some(_) => Chore::Idle,
+        };
+    }
+
+    fn send_chore(&mut self, turn: &mut Turn<'_, S>) {
+        let (lane, outbox) = (&mut self.chores, &mut turn.outbox);
+        match &mut self.chore {
+            Chore::Idle => {}
+            Chore::Check { .. } => lane.send(Action::List(self.timeline.to_string()), self.listing_timeout, outbox),
+            Chore::Base(upload) => upload.send((self.timeline, self.id), turn.config.object_bytes, lane, outbox),
+            Chore::Delete(names) => match names.pop() {
+                Some(name) => lane.send(Action::Delete(name.to_string()), timeout_for(0), outbox),
+                None => (self.chore, self.deletion_error) = (Chore::Idle, None),
+            },
+        }
+    }
+
+    fn finish_chore(&mut self, turn: &mut Turn<'_, S>) {
+        let has_expired = self.chores.has_expired(turn.outbox.now);
+        match (&mut self.chore, self.chores.receive(&mut turn.outbox)) {
+            (Chore::Base(upload), reply) => match upload.receive(reply, &turn.state.view) {
+                Ok(false) => {}
+                Ok(true) => {
+                    (self.base, self.chore) =
+                        (Some(upload.point), Chore::Check { point: upload.point, follows_base: true });
+                }
+                Err(reason) => self.postpone_base(reason, turn),
+            },
+            (&mut Chore::Check { point, follows_base }, Some(Reply::Names(names))) => {
+                self.check(&Timeline::from_listing(self.timeline, &names), point, follows_base, turn);
+            }
+            (Chore::Check { .. }, _) if has_expired => {
+                self.listing_timeout = LISTING_TIMEOUT_MAX.min(2 * self.listing_timeout)
+            }
+            // The bucket may forbid deletions, so they wait for the next base instead of blocking the other chores.
+            (Chore::Delete(_), Some(Reply::Failed(error))) => {
+                (self.chore, self.chores.error) = (Chore::Idle, None);
+                self.deletion_error = Some(format!("cannot delete expired objects: {error}"));
+            }
+            _ => {}
+        }
+    }
+
+    fn postpone_base(&mut self, reason: &str, turn: &Turn<'_, S>) {
+        self.chore = Chore::Idle;
+        self.chores.pause(turn.outbox.now + turn.config.base_pause, Some(reason));
+    }
+
+    /// Acts on a listing that was requested after `point` had been stored.
+    fn check(&mut self, listed: &Timeline, point: Point, follows_base: bool, turn: &mut Turn<'_, S>) {
+        if listed.points().any(|point| turn.backlog.agrees_with(point) == Some(false)) {
+            // A copy of this cluster writes here too, or this cluster has lost entries that were archived.
+            *self = Self::founding(turn);
+            return;
+        }
+        // The head is written again, because it is not in the listing and may have been lost.
+        (self.chore, self.head, self.check_due) = (Chore::Idle, None, turn.outbox.now + turn.config.check_interval);
+        (self.base, self.restorable) = (listed.base_of(point), listed.ranges().last().map(|range| range.last));
+        match (follows_base, self.base, turn.config.retention) {
+            (true, None, _) => self.postpone_base("the storage does not list the base that it has accepted", turn),
+            (true, Some(base), Some(retention)) if base.link() == point.link() => {
+                self.chore = Chore::Delete(listed.expired(point, retention).into_iter().rev().collect());
+            }
+            _ => {}
+        }
+    }
+}
