@@ -1,6 +1,8 @@
 //! A mutant in an oracle makes the oracle miss a bug that it otherwise detects, and that no other oracle detects.
 //! The `rules` oracle is switched off, because it detects the causes of most of these bugs.
 
+#![cfg(feature = "mutants")]
+
 use quorate_core::mutant::{Mutant, plant, plant_in_checker};
 use quorate_sim::run::run;
 use quorate_sim::swarm::Setup;
