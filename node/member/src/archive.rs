@@ -22,8 +22,8 @@ pub use backlog::Backlog;
 pub use catalog::{Range, Target, Timeline};
 pub use lane::{Action, Reply, Request, Ticket};
 pub use object::{Id, Point, WallTime};
-pub use reader::{Problem, ReadError, Source, read_timelines, restore, verify};
-pub use replay::Restored;
+pub use reader::{Problem, ReadError, Source, read_timelines, restore, restore_observed, verify};
+pub use replay::{Observer, Restored};
 
 /// The settings of an [`Archiver`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

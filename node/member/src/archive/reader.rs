@@ -10,7 +10,7 @@ use quorate_core::{FeatureLevel, Generation, LogIndex, Revision};
 
 use super::catalog::{Range, Target, Timeline, objects_of};
 use super::object::{Damage, HEADS, Head, Id, Name, decode_part, decode_segment, unseal};
-use super::replay::{ReplayError, Restored};
+use super::replay::{Observer, ReplayError, Restored};
 use crate::backend::{BackendError, Backends, Filling as _};
 
 /// Reads the storage of an archive. An error ends the caller's work, so the implementation retries first.
@@ -106,9 +106,25 @@ pub fn restore<B: Backends>(
     source: &mut dyn Source,
     backends: &mut B,
 ) -> Result<Restored<B::Backend>, ReadError> {
-    let mut reader = Reader::new(timeline, source);
+    restore_observed(timeline, Revision(i64::MAX), target, source, backends, &mut |_, _, _| {})
+}
+
+/// Rebuilds the state `target` from a base that is no newer than `since`, so that `observer` sees every later revision.
+/// After damage, the revisions start again at `since` or earlier. They are only valid if the restore succeeds.
+///
+/// # Errors
+/// See [`ReadError`].
+pub fn restore_observed<B: Backends>(
+    timeline: &Timeline,
+    since: Revision,
+    target: Target,
+    source: &mut dyn Source,
+    backends: &mut B,
+    observer: &mut Observer<'_>,
+) -> Result<Restored<B::Backend>, ReadError> {
+    let mut reader = Reader::new(timeline.without(|name| name.is_part() && name.end.revision > since), source);
     while let Some(piece) = reader.timeline.find(target) {
-        let result = reader.replay(piece, target, backends);
+        let result = reader.replay(piece, target, backends, observer);
         if let Some(restored) = reader.tolerate_damage(result)? {
             return reader.check_unambiguous(restored.point.revision).map(|()| restored);
         }
@@ -126,13 +142,13 @@ pub fn verify(
     source: &mut dyn Source,
     backends: &mut impl Backends,
 ) -> Result<(Vec<Problem>, Timeline), ReadError> {
-    let (mut reader, mut verified) = (Reader::new(timeline, source), BTreeSet::new());
+    let (mut reader, mut verified) = (Reader::new(timeline.clone(), source), BTreeSet::new());
     while let Some(&piece) = reader.timeline.pieces.iter().rfind(|piece| !verified.contains(*piece)) {
         let path = reader.timeline.path_to(piece);
         let result = if verified.contains(&path[0]) {
             objects_of(piece).map(|name| reader.read(name, unseal).map(|_| name)).collect()
         } else {
-            reader.replay(piece, Target::Latest, backends).map(|_| path)
+            reader.replay(piece, Target::Latest, backends, &mut |_, _, _| {}).map(|_| path)
         };
         verified.extend(reader.tolerate_damage(result)?.into_iter().flatten());
     }
@@ -169,8 +185,8 @@ impl Failure {
 }
 
 impl<'a> Reader<'a> {
-    fn new(timeline: &Timeline, source: &'a mut dyn Source) -> Self {
-        Self { timeline: timeline.clone(), problems: Vec::new(), source, generation: Generation(0) }
+    fn new(timeline: Timeline, source: &'a mut dyn Source) -> Self {
+        Self { timeline, problems: Vec::new(), source, generation: Generation(0) }
     }
 
     fn tolerate_damage<T>(&mut self, result: Result<T, Failure>) -> Result<Option<T>, ReadError> {
@@ -200,6 +216,7 @@ impl<'a> Reader<'a> {
         piece: Name,
         target: Target,
         backends: &mut B,
+        observer: &mut Observer<'_>,
     ) -> Result<Restored<B::Backend>, Failure> {
         let path = self.timeline.path_to(piece);
         self.source.expect(path.iter().map(Name::to_string).collect());
@@ -217,7 +234,9 @@ impl<'a> Reader<'a> {
             // Earlier segments are applied whole, even if their writer's clock was ahead.
             let target = if segment == piece { target } else { Target::Latest };
             let batches = self.read(segment, decode_segment)?;
-            restored.apply_segment(segment.start(), &batches, target).map_err(|error| Failure::at(segment, error))?;
+            restored
+                .apply_segment(segment.start(), &batches, target, observer)
+                .map_err(|error| Failure::at(segment, error))?;
         }
         Ok(restored)
     }

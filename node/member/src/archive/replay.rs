@@ -6,7 +6,8 @@ use quorate_core::command::Command;
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::format::codec;
 use quorate_core::operation::{Operation, Proposal};
-use quorate_core::store::{LoadError, Store, TooNew, applied_index};
+use quorate_core::rows::Rows;
+use quorate_core::store::{LoadError, RevisionEvents, Store, TooNew, View, applied_index};
 use quorate_core::{Blob, Generation, Revision};
 
 use super::catalog::Target;
@@ -15,6 +16,9 @@ use crate::backend::{Backend, BackendError, Backends};
 
 /// The most entries that are applied at once, and the most keys that are compacted at once.
 const SLICE: usize = 2048;
+
+/// Receives a state of a replay with its rows, and the events of the next revisions.
+pub type Observer<'a> = dyn FnMut(&View, &dyn Rows, Vec<RevisionEvents>) + 'a;
 
 /// Why a replay cannot continue.
 #[derive(Debug, thiserror::Error)]
@@ -55,17 +59,25 @@ impl<B: Backend> Restored<B> {
     }
 
     /// Applies the batches of a segment that starts at `start`, as far as `target` allows.
-    pub(super) fn apply_segment(&mut self, start: Point, batches: &[Batch], target: Target) -> Result<(), ReplayError> {
+    pub(super) fn apply_segment(
+        &mut self,
+        start: Point,
+        batches: &[Batch],
+        target: Target,
+        observer: &mut Observer<'_>,
+    ) -> Result<(), ReplayError> {
         let (wanted, later) =
             batches.split_at(batches.iter().take_while(|(end, _)| target.compare(*end).is_le()).count());
         let entries = wanted.iter().map(|(_, entries)| self.unapplied(entries)).collect::<Result<Vec<_>, _>>()?;
-        Vec::from_iter(entries.into_iter().flatten()).chunks(SLICE).try_for_each(|entries| self.apply(entries))?;
+        Vec::from_iter(entries.into_iter().flatten())
+            .chunks(SLICE)
+            .try_for_each(|entries| self.apply(entries, observer))?;
         self.arrive(wanted.last().map_or(start, |(end, _)| *end))?;
 
         let (Target::Revision(revision), Some((end, entries))) = (target, later.first()) else { return Ok(()) };
         for entry in self.unapplied(entries)? {
             if self.point.revision < revision {
-                self.apply(&[self.shortened(entry, revision)?])?;
+                self.apply(&[self.shortened(entry, revision)?], observer)?;
                 self.point = self.describe(*end);
             }
         }
@@ -91,11 +103,13 @@ impl<B: Backend> Restored<B> {
         Ok(Entry { payload: Payload::Command(codec::encode(&proposal)), ..entry })
     }
 
-    fn apply(&mut self, entries: &[Entry]) -> Result<(), ReplayError> {
+    fn apply(&mut self, entries: &[Entry], observer: &mut Observer<'_>) -> Result<(), ReplayError> {
+        let before = self.store.view();
         let batch = self.store.execute(entries, &self.backend.snapshot());
         if let Some(reason) = batch.too_new {
             return Err(reason.into());
         }
+        observer(&before, &self.backend.snapshot(), batch.events);
         Ok(self.backend.commit(batch.applied.index, &batch.writes)?)
     }
 
