@@ -152,6 +152,12 @@ pub fn verify(
         };
         verified.extend(reader.tolerate_damage(result)?.into_iter().flatten());
     }
+    let name = Head::name(timeline.id());
+    if let Some(object) = reader.source.get(&name).map_err(ReadError::Storage)?
+        && let Err(damage) = Head::decode(timeline.id(), &object)
+    {
+        reader.problems.push(Problem { name, reason: damage.to_string() });
+    }
     Ok((reader.problems, reader.timeline))
 }
 
