@@ -17,7 +17,7 @@ use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::go::format_size;
 use crate::json::{self, Object};
-use crate::print::{Show, Style, Text};
+use crate::print::{Show, Style, Text, shown};
 use crate::progress::Progress;
 
 pub(super) const FLAGS: &[Flag] = &[
@@ -119,10 +119,7 @@ fn bytes(entry: &Entry) -> u64 {
 }
 
 fn name(entry: &Entry, style: Style) -> String {
-    let name = match style.hex {
-        true => entry.name.iter().map(|byte| format!("\\x{byte:02x}")).collect(),
-        false => escape::name(&entry.name),
-    };
+    let name = escape::name(shown(&entry.name, style));
     if entry.truncated { name + "…" } else { name }
 }
 

@@ -34,14 +34,12 @@ const NUMBER_WIDTH: usize = 8;
 struct Rates([f64; COLUMNS.len()]);
 
 /// The busiest names, and the sum of all others.
-#[derive(Default)]
 struct Ranking {
     rows: Vec<(Vec<u8>, Rates)>,
     others: Rates,
 }
 
 /// The output for one interval.
-#[derive(Default)]
 pub(super) struct Frame {
     /// The number of members that have delivered a sample.
     members: usize,
