@@ -20,7 +20,8 @@ pub mod misplaced;
 pub mod offline;
 pub mod parallel;
 pub mod restore;
-mod scratch;
+#[doc(hidden)]
+pub mod scratch;
 pub mod snapshot_file;
 
 // The released name.

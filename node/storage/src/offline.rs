@@ -17,10 +17,13 @@ use crate::file_disk::sync_dir;
 use crate::fjall::{FjallBackends, Options};
 use crate::snapshot_file::{DiskFile, FileError};
 
+mod export;
 pub(crate) mod log;
 mod overlay;
 mod stopped;
 
+#[doc(hidden)]
+pub use export::write_snapshot;
 #[doc(hidden)]
 pub use stopped::{Reading, Stopped, salvage_members};
 

@@ -10,20 +10,25 @@ const FALLBACKS: [&str; 3] = ["/var/tmp", "/tmp", "/dev/shm"];
 
 /// A private directory that is removed with its contents when the value is dropped.
 #[derive(Debug)]
-pub(crate) struct Scratch(PathBuf);
+pub struct Scratch(PathBuf);
 
 impl Scratch {
     /// Creates a directory in the first writable one of `preferred`, `$TMPDIR` and the usual temporary directories.
-    pub(crate) fn new(preferred: Option<&Path>) -> io::Result<Self> {
-        let name = format!(".quorate-{:x}", getrandom::u64().map_err(io::Error::from)?);
+    pub fn new(preferred: Option<&Path>) -> io::Result<Self> {
         let configured = std::env::var_os("TMPDIR").filter(|it| !it.is_empty()).map(PathBuf::from);
-        let parents = preferred.into_iter().chain(configured.as_deref()).chain(FALLBACKS.map(Path::new));
-        let mut paths = parents.map(|parent| parent.join(&name));
-        let created = paths.find(|path| fs::DirBuilder::new().mode(0o700).create(path).is_ok());
-        created.map(Self).ok_or_else(|| io::Error::other("no temporary directory is writable: set TMPDIR"))
+        let mut parents = preferred.into_iter().chain(configured.as_deref()).chain(FALLBACKS.map(Path::new));
+        let created = parents.find_map(|parent| Self::inside(parent).ok());
+        created.ok_or_else(|| io::Error::other("no temporary directory is writable: set TMPDIR"))
     }
 
-    pub(crate) fn path(&self) -> &Path {
+    /// Creates a directory in `parent`.
+    pub fn inside(parent: &Path) -> io::Result<Self> {
+        let path = parent.join(format!(".quorate-{:x}", getrandom::u64().map_err(io::Error::from)?));
+        fs::DirBuilder::new().mode(0o700).create(&path).map(|()| Self(path))
+    }
+
+    /// Returns the directory's path.
+    pub fn path(&self) -> &Path {
         &self.0
     }
 

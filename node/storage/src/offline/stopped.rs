@@ -17,7 +17,7 @@ use quorate_member::wal::WalError;
 
 use super::log::LogFiles;
 use super::overlay::Overlay;
-use super::{OfflineError, data_dir_of_state};
+use super::{OfflineError, data_dir_of_state, write_snapshot};
 use crate::datadir::{DataDir, DataDirError, names};
 use crate::fjall::read_only::ReadOnlyRows;
 use crate::scratch::Scratch;
@@ -107,11 +107,7 @@ impl Stopped {
         let voters = log.iter().flat_map(|log| log.config.voters.keys().copied()).collect();
         let (applied, applied_term) = store.applied();
         let term = log.as_ref().map_or(applied_term, |log| log.hard_state.term);
-        let mut export = Export::new(store.view(), rows, &RaftPosition { applied, term, voters });
-        while let Some(piece) = export.next_piece() {
-            out.write_all(&piece)?;
-        }
-        out.flush()
+        write_snapshot(Export::new(store.view(), rows, &RaftPosition { applied, term, voters }), out, &|_| {})
     }
 
     /// Returns a temporary snapshot file, on the file system of the directory `near` if possible.
