@@ -148,7 +148,7 @@ impl<S: Rows + Clone> Writer<S> {
         let base = if let Chore::Base(upload) = &self.chore { Some(upload.point) } else { self.base };
         let cut = base.map(|base| base.index).filter(|index| *index > self.cursor.index);
         let is_urgent = turn.is_stopping || self.segments.error.is_some() || pending_bytes >= object_bytes;
-        if !is_urgent && !turn.has_passed(self.segment_due) {
+        if !is_urgent && cut.is_none() && !turn.has_passed(self.segment_due) {
             return;
         }
         let batches = turn.backlog.read(self.cursor.index, cut.unwrap_or(turn.state.applied), object_bytes);
@@ -187,10 +187,13 @@ impl<S: Rows + Clone> Writer<S> {
     }
 
     fn send_chore(&mut self, turn: &mut Turn<'_, S>) {
+        let can_continue = self.base.is_some() && turn.backlog.pending(self.cursor.index).is_some();
         let (lane, outbox) = (&mut self.chores, &mut turn.outbox);
         match &mut self.chore {
             Chore::Idle => {}
             Chore::Check { .. } => lane.send(Action::List(self.timeline.to_string()), self.listing_timeout, outbox),
+            // A base that overtook the segments before it would appear as a gap, and leave one if all members were lost.
+            Chore::Base(upload) if can_continue && self.cursor.index < upload.point.index => {}
             Chore::Base(upload) => upload.send((self.timeline, self.id), turn.config.object_bytes, lane, outbox),
             Chore::Delete(names) => match names.pop() {
                 Some(name) => lane.send(Action::Delete(name.to_string()), timeout_for(0), outbox),
