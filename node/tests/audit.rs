@@ -87,6 +87,7 @@ async fn writes_logins_and_denials_are_recorded_without_secrets() {
     kv.range(quorate_member::client::probe_request()).await.unwrap_err();
     http_get(node.client_port, "/health");
 
+    kv.range(with(&writer, quorate_member::client::probe_request())).await.unwrap_err();
     kv.range(range.clone()).await.unwrap_err();
     kv.range_stream(with(&writer, range)).await.unwrap_err();
     let create = RequestUnion::CreateRequest(pb::WatchCreateRequest { key: "y".into(), ..Default::default() });
@@ -119,6 +120,7 @@ async fn writes_logins_and_denials_are_recorded_without_secrets() {
         json!({"result": "ok", "revision": null, "keys": [{"op": "delete", "key": "a", "deleted": 0}]}),
         json!({"method": "Txn", "keys": [{"op": "put", "key": "l/7", "lease": "0000000000000007"}]}),
         json!({"result": "failed", "error": "etcdserver: requested lease not found"}),
+        json!({"client": "user:writer", "result": "denied", "keys": [{"op": "read", "key": "health"}]}),
         json!({"method": "Range", "result": "denied", "keys": read}),
         json!({"method": "RangeStream", "result": "denied", "keys": read}),
         json!({"method": "Watch", "client": "user:writer", "result": "denied", "keys": read}),

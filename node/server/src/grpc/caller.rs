@@ -100,6 +100,10 @@ impl Caller {
         self.address
     }
 
+    pub(super) fn has_token(&self) -> bool {
+        self.token.is_some()
+    }
+
     /// Returns whether the caller has neither a token nor a certificate.
     pub(super) fn is_anonymous(&self) -> bool {
         self.token.is_none() && self.common_name.is_none()

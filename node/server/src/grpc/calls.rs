@@ -68,7 +68,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         let (method, subject, bytes) = (const { method_index(M::PATH) }, request.subject(), request.encoded_len());
         // A caller without an address is the member itself, such as its health check.
         let is_recorded = self.activity.is_observed() && caller.address().is_some();
-        let record = is_recorded.then(|| describe::request(Rpc::at(M::PATH)?, &request)).flatten();
+        let record = is_recorded.then(|| Rpc::at(M::PATH)).flatten().map(|rpc| describe::request(rpc, &request));
         let call = MethodCall::new(request, caller.is_anonymous());
         let call = Box::new(call.with_learner_serving_all(self.migration.flags.learner_serves_all));
         let incoming = Incoming { method, subject, record, call, bytes, charge: None };
@@ -85,7 +85,8 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         format: Option<&Format>,
     ) -> Result<Answer, Status> {
         let Incoming { method, subject, record, call, bytes, charge } = incoming;
-        let mut recording = record.map(|mut record| {
+        // Quorate's clients send their probes without a token, which would fill the audit log with denials.
+        let mut recording = record.filter(|record| !record.is_probe || caller.has_token()).map(|mut record| {
             record.received_bytes = bytes;
             self.recording(caller, record)
         });

@@ -37,19 +37,16 @@ pub(super) fn method(rpc: Rpc) -> Box<Record> {
     Box::new(Record { method: rpc.path().rsplit('/').next().unwrap_or_default(), kind, ..Record::default() })
 }
 
-/// Describes a call of `rpc`. Returns `None` for the probe with which Quorate's clients choose a member. The probe has no
-/// credentials, so it would fill the audit log with denials.
-pub(super) fn request(rpc: Rpc, request: &dyn Any) -> Option<Box<Record>> {
-    if request.downcast_ref() == Some(&client::probe_request()) {
-        return None;
-    }
+/// Describes a call of `rpc`.
+pub(super) fn request(rpc: Rpc, request: &dyn Any) -> Box<Record> {
     let mut record = method(rpc);
+    record.is_probe = request.downcast_ref() == Some(&client::probe_request());
     add_data(&mut record, request);
     if record.keys.is_empty() && record.txn.is_none() {
         add_cluster(&mut record, request);
         add_auth(&mut record, request);
     }
-    Some(record)
+    record
 }
 
 /// Describes the keys that a stream reads.

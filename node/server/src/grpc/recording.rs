@@ -10,7 +10,7 @@ use quorate_member::status::Status;
 
 use super::{Caller, Server, describe};
 use crate::listener::RemoteAddress;
-use crate::telemetry::activity::record::{Record, Verdict};
+use crate::telemetry::activity::record::{Kind, Record, Verdict};
 
 /// A call in progress. Dropping it reports the call, so a client cannot avoid the audit log by disconnecting.
 pub(crate) struct Recording<'a, S: Rows + Send + Sync + 'static> {
@@ -21,6 +21,9 @@ pub(crate) struct Recording<'a, S: Rows + Send + Sync + 'static> {
 
 impl<S: Rows + Send + Sync + 'static> Drop for Recording<'_, S> {
     fn drop(&mut self) {
+        if !self.server.activity.wants(&self.record) {
+            return;
+        }
         let mut record = std::mem::take(&mut *self.record);
         let is_user = |name: &str| self.server.member.published().view.auth().user(name).is_some();
         match record.login.take() {
@@ -35,17 +38,20 @@ impl<S: Rows + Send + Sync + 'static> Drop for Recording<'_, S> {
         if record.client.is_empty() {
             record.client = self.server.identity(self.caller);
         }
+        record.address = self.caller.address().map(|address| address.to_string()).unwrap_or_default();
         record.close();
         self.server.activity.record(record);
     }
 }
 
 impl<S: Rows + Send + Sync + 'static> Server<S> {
-    /// Starts to record a call. The user is looked up now, because the call may end the user's session.
+    /// Starts to record a call. The user of a write is looked up now, because the write may end the user's session. The
+    /// user of a read is looked up only if the record is used.
     pub(crate) fn recording<'a>(&'a self, caller: &'a Caller, mut record: Box<Record>) -> Recording<'a, S> {
         record.api = if caller.is_json() { "json" } else { "grpc" };
-        record.client = self.user(caller).unwrap_or_default();
-        record.address = caller.address().map(|address| address.to_string()).unwrap_or_default();
+        if record.kind != Kind::Read {
+            record.client = self.user(caller).unwrap_or_default();
+        }
         Recording { server: self, caller, record }
     }
 

@@ -38,7 +38,7 @@ impl Handler for Decoder {
     fn of<M: Method>() -> Self {
         Self(|request, is_anonymous, learner_serves_all, recorded| {
             let request: M = decode(request)?;
-            let (subject, record) = (request.subject(), recorded.and_then(|rpc| describe::request(rpc, &request)));
+            let (subject, record) = (request.subject(), recorded.map(|rpc| describe::request(rpc, &request)));
             let call = MethodCall::new(request, is_anonymous).with_learner_serving_all(learner_serves_all);
             Ok((Box::new(call), subject, record))
         })
@@ -50,7 +50,7 @@ fn decoder(rpc: Rpc) -> Option<Decoder> {
     match rpc {
         Rpc::Authenticate => Some(Decoder(|request, _, learner_serves_all, recorded| {
             let request: AuthenticateRequest = decode(request)?;
-            let record = recorded.and_then(|rpc| describe::request(rpc, &request));
+            let record = recorded.map(|rpc| describe::request(rpc, &request));
             let call = AuthenticateCall::new(request).with_learner_serving_all(learner_serves_all);
             Ok((Box::new(call), Subject::default(), record))
         })),

@@ -31,6 +31,11 @@ impl Activity {
         self.audit.is_some() || self.samples.is_counting()
     }
 
+    /// Returns whether an observer would use the record of this call, which has ended.
+    pub(crate) fn wants(&self, record: &Record) -> bool {
+        self.samples.is_counting() || (self.audit.is_some() && record.is_audited())
+    }
+
     /// Reports a call that has ended. Never waits for I/O.
     pub(crate) fn record(&self, record: Record) {
         self.samples.count_call(&record);

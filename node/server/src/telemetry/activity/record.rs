@@ -18,6 +18,8 @@ pub(crate) struct Record {
     pub(crate) api: &'static str,
     pub(crate) method: &'static str,
     pub(crate) kind: Kind,
+    /// Whether the request equals the probe with which Quorate's clients choose a member.
+    pub(crate) is_probe: bool,
     /// The identity, such as `user:alice`.
     pub(crate) client: String,
     pub(crate) address: String,
