@@ -74,10 +74,12 @@ step "forbidden dependencies"
 # The core is deterministic, so it must not use randomness, clocks or threads.
 forbid quorate-core 'tokio|rand|rand_core|getrandom|fjall|tonic|hyper|madsim|tempfile|rustix|libc|mio'
 # The simulator runs the server's code without a real network or storage engine.
-forbid quorate-sim 'tonic|fjall|hyper|mio|rustls|quorate-cli|quorate-node'
-forbid quorate-member 'tonic|tokio|fjall|rustix|getrandom|quorate-etcd'
+forbid quorate-sim 'tonic|fjall|hyper|mio|rustls|object_store|zstd|quorate-cli|quorate-node'
+forbid quorate-member 'tonic|tokio|fjall|rustix|getrandom|object_store|zstd|quorate-etcd'
 forbid quorate-etcd 'tonic|tokio|fjall|rustix'
 forbid quorate-storage 'tonic|hyper|rustls'
+# The archive shares the server's HTTP client and cryptography. `cargo update idna_adapter --precise 1.0.0` removes ICU.
+forbid quorate-archive 'reqwest|ring|openssl-sys|icu_normalizer|fjall'
 # The client does not compile the server.
 forbid quorate-cli 'quorate-node|quorate-server'
 forbid quorate-node 'tonic|tokio|fjall|rustix|clap' --no-default-features

@@ -5,6 +5,7 @@
 #![cfg(feature = "server")]
 
 mod applier;
+mod archive;
 mod audit;
 mod auth;
 mod backend_crash;

@@ -2,6 +2,7 @@
 //!
 //! `config/table.rs` defines the flags.
 
+mod archive;
 mod command_line;
 mod definition;
 mod discovery;
@@ -167,6 +168,8 @@ pub struct MemberConfig {
     pub(crate) has_v2: bool,
     /// The audit log, if it is enabled. (`--audit-log`)
     pub(crate) audit: Option<audit::Options>,
+    /// The continuous backup, if it is enabled. (`--archive`)
+    pub(crate) archive: Option<crate::archive::Options>,
     /// The flags for a migration from a running etcd.
     pub(crate) migration: MigrationFlags,
     /// The source address of connections to peers. (`--feature-gates=SetMemberLocalAddr=true`)

@@ -170,7 +170,7 @@ fn start(options: &Options, relay: Option<&Arc<Relay>>, print: Printer) -> Resul
     let program = std::env::current_exe().map_err(|error| DevError::Io("find the quorate executable", error))?;
     let scratch = Scratch::create(&program);
     let scratch = scratch.map_err(|error| DevError::Scratch { parent: std::env::temp_dir(), error })?;
-    let cluster = Arc::new(Cluster::start(program, members, data_dir, scratch)?);
+    let cluster = Arc::new(Cluster::start(program, members, data_dir, scratch, options.archive.as_ref())?);
 
     let routes = console::playground_router(routes::router(&cluster, print));
     task::spawn(listener::serve(console.listener, Security::new(None, true, false), Tuning::default(), routes));

@@ -30,6 +30,7 @@ use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::BroadcastStream;
 use tracing::{error, info, warn};
 
+use crate::archive::{Archiving, Prepared};
 use crate::auth::v2::Passwords;
 use crate::auth::{Authenticator, Jwt, Tokens};
 pub use crate::compat::config::{launch, launch_with_extras};
@@ -123,6 +124,7 @@ pub struct Running {
     directory: Arc<Directory>,
     spans: Option<Spans>,
     activity: Arc<Activity>,
+    archiving: Option<Archiving>,
     /// Also keeps the data directory locked.
     data_dir: DataDir,
 }
@@ -139,6 +141,7 @@ pub fn launch_member(config: &MemberConfig, is_excluded: bool) -> Launching<'_> 
 async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, LaunchError> {
     let authenticator = Authenticator::new(config.bcrypt_cost, tokens(config)?);
     config.audit.iter().try_for_each(audit::Options::check).map_err(io::Error::other)?;
+    let archiver = config.archive.as_ref().map(Prepared::new).transpose()?;
     let found;
     let config = match &config.discovery {
         Some(discovery) if is_excluded || !config.is_initialized() => {
@@ -240,10 +243,14 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     let observer = Reporter::new(member, Arc::clone(&metrics), Arc::clone(&directory), config.heartbeat, config.slow);
     let observer = Arc::new(observer);
     let resources = Resources::new(config.budget.bytes());
-    let applier = resources.limit(applier, config.limits.message_bytes_max());
+    let mut applier = resources.limit(applier, config.limits.message_bytes_max());
+    if let Some(archiver) = &archiver {
+        applier = applier.archiving(archiver.backlog.clone());
+    }
     let migration = Arc::new(Migration::new(member, config.migration, stage));
     let parts = Parts { replica, wal, applier, peers: directory.network(), observer, epoch };
     let member = Member::start_following(parts, following);
+    let archiving = archiver.map(|archiver| archiver.start(member.clone(), &metrics));
 
     let server = Arc::new_cyclic(|this| Server {
         this: this.clone(),
@@ -326,7 +333,7 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
         info!(address = listener.address(), "serving metrics");
         servers.spawn(listener::serve(listener, security, Tuning::default(), http::metrics_router(&server)));
     }
-    Ok(Running { member, client_servers, servers, background_tasks, directory, data_dir, spans, activity })
+    Ok(Running { member, client_servers, servers, background_tasks, directory, data_dir, spans, activity, archiving })
 }
 
 impl Running {
@@ -394,6 +401,7 @@ impl Running {
     pub fn stop(mut self, handover_timeout: Duration) -> Boxed<'static, ()> {
         Box::pin(async move {
             self.background_tasks.iter().for_each(tokio::task::AbortHandle::abort);
+            self.archiving.iter().for_each(Archiving::begin_stop);
             self.member.begin_stop(handover_timeout);
             tokio::select! {
                 () = async { while self.client_servers.join_next().await.is_some() {} } => {}
@@ -407,6 +415,9 @@ impl Running {
             self.servers.shutdown().await;
             if let Some(audit) = &self.activity.audit {
                 audit.flush().await;
+            }
+            if let Some(archiving) = self.archiving {
+                archiving.finish().await;
             }
             if let Some(spans) = self.spans {
                 spans.stop().await;

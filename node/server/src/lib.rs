@@ -9,6 +9,7 @@
 //! | [`program`] | the process: arguments, signals and exit codes |
 //! | [`launch`], [`proxy`], `dev` | start and stop a member, a proxy or a local cluster |
 //! | [`config`] | parse and validate flags, environment variables and the configuration file |
+//! | `archive` | the thread that uploads the continuous backup |
 //! | `v2` | etcd's v2 API |
 //! | [`peer`] | discover other members, join them and exchange Raft messages |
 //! | `console` | the web console |
@@ -22,6 +23,7 @@
 const _: () = assert!(!quorate_core::HAS_MUTANTS, "a server is never built with quorate-core's feature `mutants`");
 const _: () = assert!(!quorate_core::reach::COUNTED, "a server is never built with quorate-core's feature `marks`");
 
+mod archive;
 pub mod auth;
 mod compat;
 pub mod config;

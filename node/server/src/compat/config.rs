@@ -54,6 +54,7 @@ macro_rules! config {
                 // Newer settings have their defaults.
                 peer_source: None,
                 audit: None,
+                archive: None,
             }
         }
     };

@@ -16,7 +16,7 @@ use quorate_system::fd_limits::ConnectionLimit;
 use super::host::{self, Advertised};
 use super::{
     AuthToken, ClusterState, DefaultHost, HoldsMember, MemberConfig, MemoryBudget, MigrationFlags, QUOTA_BYTES_DEFAULT,
-    Tls, discovery, flags, gates,
+    Tls, archive, discovery, flags, gates,
 };
 use crate::auth::JwtOptions;
 use crate::http::{BrowserAccess, DebugPages, HttpOptions};
@@ -68,7 +68,7 @@ impl MemberConfig {
             urls: &mut advertise_client_urls,
             default: "http://localhost:2379",
         };
-        let (default_host, warnings) = match host::advertise([peers, clients], default_host) {
+        let (default_host, mut warnings) = match host::advertise([peers, clients], default_host) {
             Ok(host) => (host, vec![]),
             Err(warning) => (None, vec![warning.to_string()]),
         };
@@ -119,6 +119,7 @@ impl MemberConfig {
             ConfigError::invalid(format!("{text}: --listen-metrics-urls={}", flags.text("listen-metrics-urls")))
         })?;
         peer_tls.check_peer_urls(&listen_peer_urls)?;
+        let archive = archive::options(flags, &mut warnings)?;
         Ok(Self {
             name,
             data_dir,
@@ -219,6 +220,7 @@ impl MemberConfig {
             has_console: flags.bool("enable-console"),
             has_v2: flags.bool("enable-v2"),
             audit: audit_options(flags)?,
+            archive,
             migration: MigrationFlags {
                 forbids_unplanned_switch: flags.bool("forbid-unplanned-switch"),
                 learner_serves_all: flags.bool("learner-serves-all"),

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use quorate_archive::Location;
 use tokio::sync::Mutex;
 
 use super::data_dir::DataDir;
@@ -96,11 +97,13 @@ impl Cluster {
         ports: Vec<Reservation>,
         data_dir: Option<DataDir>,
         scratch: Scratch,
+        archive: Option<&Location>,
     ) -> Result<Self, DevError> {
         let network = std::env::set_current_dir(scratch.path()).and_then(|()| Network::start(ports.len()));
         let network = network.map_err(|error| DevError::Io("create the sockets between the members", error))?;
         let mut cluster = Self { members: Vec::new(), network, program, acting: Mutex::default(), data_dir, scratch };
-        let members = ports.into_iter().enumerate().map(|(index, port)| Member::new(index, port, cluster.data_path()));
+        let members =
+            ports.into_iter().enumerate().map(|(index, port)| Member::new(index, port, cluster.data_path(), archive));
         cluster.members = members.collect();
         for member in &cluster.members {
             cluster.start_member(member).map_err(|error| DevError::Io("start a member", error))?;

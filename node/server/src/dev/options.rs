@@ -4,6 +4,7 @@ mod fixture;
 
 use std::path::PathBuf;
 
+use quorate_archive::{Location, LocationError};
 use quorate_etcd::pflag::{Args, Flag, ParseError, help_lines};
 use quorate_system::argv::closest;
 
@@ -31,6 +32,8 @@ pub(crate) const FLAGS: &[Flag] = &[
         "The first member's port. The others follow in steps of 10. 0 picks free ports, and is the default with a command."),
     Flag::uint("console-port", "",
         "The console's port. The default is one below --port. 0 picks a free port."),
+    Flag::string("archive", "",
+        "Continuously back up the cluster to this directory or S3 URL."),
     Flag::duration("timeout", "0s",
         "Stop the command after this time, and exit with code 124. 0 means no limit."),
     Flag::bool("chaos",
@@ -67,6 +70,8 @@ pub(super) struct Options {
     /// The number of members, if `--members` was given.
     pub(super) members: Option<usize>,
     pub(super) data_dir: Option<PathBuf>,
+    /// The archive, as an absolute location, because each member has its own working directory.
+    pub(super) archive: Option<Location>,
     pub(super) port: u16,
     pub(super) console_port: u16,
 }
@@ -84,6 +89,10 @@ pub(super) enum UsageError {
     ConsolePort,
     #[error("--{0} needs a path")]
     EmptyPath(&'static str),
+    #[error("--archive: {0}")]
+    Archive(#[from] LocationError),
+    #[error("cannot find the working directory: {0}")]
+    WorkingDirectory(std::io::Error),
     #[error("unknown action {0:?}")]
     UnknownAction(String),
     #[error("{0} needs one member: a name such as m1, or leader")]
@@ -175,7 +184,7 @@ impl Invocation {
             (_, [member]) if is_name(member) => format!("/playground/members/{member}/{action}"),
             _ => return Err(UsageError::NoMember(action.clone())),
         };
-        if let Some(flag) = ["members", "data-dir"].into_iter().find(|flag| args.is_given(flag)) {
+        if let Some(flag) = ["members", "data-dir", "archive"].into_iter().find(|flag| args.is_given(flag)) {
             return Err(UsageError::StartFlag(flag));
         }
         match options.console_port {
@@ -200,7 +209,9 @@ impl Options {
             return Err(UsageError::EmptyPath("data-dir"));
         }
         let members = args.is_given("members").then_some(members);
-        Ok(Self { members, data_dir: data_dir.map(PathBuf::from), port, console_port })
+        let archive = args.is_given("archive").then(|| args.string("archive").parse()).transpose()?;
+        let archive = archive.as_ref().map(Location::absolute).transpose().map_err(UsageError::WorkingDirectory)?;
+        Ok(Self { members, data_dir: data_dir.map(PathBuf::from), archive, port, console_port })
     }
 }
 
@@ -253,7 +264,7 @@ mod tests {
         for (line, port, console_port) in
             [("", PORT_DEFAULT, 2378), ("--port 4000", 4000, 3999), ("--port 0", 0, 0), ("--console-port 0", 2379, 0)]
         {
-            let options = Options { members: None, data_dir: None, port, console_port };
+            let options = Options { members: None, data_dir: None, archive: None, port, console_port };
             assert_eq!(parse(line).unwrap(), Invocation::Start(options), "{line}");
         }
     }

@@ -11,6 +11,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use quorate_archive::Location;
 use rustix::process::{Pid, Signal};
 use serde_json::Value;
 
@@ -47,6 +48,7 @@ pub(super) struct Member {
     port: Reservation,
     data_dir: PathBuf,
     log: PathBuf,
+    archive: Option<Location>,
     state: Mutex<State>,
 }
 
@@ -70,10 +72,10 @@ pub(super) struct Status {
 
 impl Member {
     /// Returns a stopped member that keeps its data and its log in `directory`.
-    pub(super) fn new(index: usize, port: Reservation, directory: &Path) -> Self {
+    pub(super) fn new(index: usize, port: Reservation, directory: &Path, archive: Option<&Location>) -> Self {
         let name = member_name(index);
         let (data_dir, log) = (directory.join(format!("{name}.etcd")), directory.join(format!("{name}.log")));
-        Self { index, name, port, data_dir, log, state: Mutex::default() }
+        Self { index, name, port, data_dir, log, archive: archive.cloned(), state: Mutex::default() }
     }
 
     pub(super) fn name(&self) -> &str {
@@ -130,6 +132,7 @@ impl Member {
             .args(["--initial-cluster", &peers.join(","), "--election-timeout", ELECTION_TIMEOUT_MS])
             // This flag also makes the member refuse requests from other web sites.
             .arg("--enable-console")
+            .args(self.archive.iter().map(|archive| format!("--archive={archive}")))
             .current_dir(network::working_directory(self.index))
             .env(PARENT_VARIABLE, std::process::id().to_string())
             // In a separate process group, the member does not receive the terminal's Ctrl-C.

@@ -42,6 +42,9 @@ impl Failure {
             LaunchError::Io(error) if error.get_ref().is_some_and(|inner| inner.is::<audit::OpenError>()) => {
                 ("cannot open the audit log", None)
             }
+            LaunchError::Io(error) if error.get_ref().is_some_and(|inner| inner.is::<quorate_archive::OpenError>()) => {
+                ("cannot use the archive", None)
+            }
             LaunchError::Io(error)
             | LaunchError::DataDir(DataDirError::Io { error, .. })
             | LaunchError::Boot(BootError::Io(error)) => (DATA_DIR, file_advice(config, error)),

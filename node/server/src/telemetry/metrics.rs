@@ -1,5 +1,6 @@
 //! Prometheus metrics under etcd's names, so that etcd's dashboards and alerts work unchanged.
 
+pub(crate) mod archive;
 mod calls;
 pub(crate) mod certificates;
 mod process;

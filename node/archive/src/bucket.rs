@@ -1,0 +1,88 @@
+//! Carries out the archiver's actions, with compression, on either kind of storage.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use futures_util::future::BoxFuture;
+use quorate_member::archive::{Action, Reply};
+
+use crate::credentials::Access;
+use crate::directory::Directory;
+use crate::frame;
+use crate::location::{Location, Place};
+use crate::s3::S3;
+use crate::threads::Threads;
+
+/// The storage of one archive. It is cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Bucket {
+    storage: Storage,
+    threads: Threads,
+    uploaded_bytes: Arc<AtomicU64>,
+}
+
+#[derive(Clone, Debug)]
+enum Storage {
+    Directory(Arc<Directory>),
+    S3(Arc<S3>),
+}
+
+/// Why the settings of an archive cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct OpenError(pub(crate) String);
+
+impl Bucket {
+    /// Checks the settings. It does not touch the storage, so it succeeds even if that is unreachable.
+    ///
+    /// # Errors
+    /// The credentials or the certificate authorities are missing or invalid.
+    pub fn open(location: &Location, access: &Access) -> Result<Self, OpenError> {
+        let threads = Threads::new();
+        let storage = match location.absolute().map_err(|error| OpenError(format!("{location}: {error}")))?.place {
+            Place::Directory(root) => Storage::Directory(Arc::new(Directory::new(root))),
+            Place::S3(address) => Storage::S3(Arc::new(S3::open(&address, access, &threads).map_err(OpenError)?)),
+        };
+        Ok(Self { storage, threads, uploaded_bytes: Arc::default() })
+    }
+
+    /// Makes a missing directory an error, instead of an archive that is still empty.
+    pub(crate) fn existing(self) -> Self {
+        if let Storage::Directory(directory) = &self.storage {
+            directory.require_root();
+        }
+        self
+    }
+
+    /// Makes one attempt at `action`. The caller sets the deadline, by dropping the future. An object that cannot be
+    /// decompressed is returned as empty, which readers report as damage.
+    pub async fn run(&self, action: Action) -> Reply {
+        self.attempt(action).await.unwrap_or_else(Reply::Failed)
+    }
+
+    /// Returns the compressed size of all objects that this bucket and its clones have stored.
+    #[must_use]
+    pub fn uploaded_bytes(&self) -> u64 {
+        self.uploaded_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The future is boxed so that only this package compiles it.
+    fn attempt(&self, mut action: Action) -> BoxFuture<'_, Result<Reply, String>> {
+        Box::pin(async move {
+            let mut sent_bytes = 0;
+            if let Action::Put(_, body) = &mut action {
+                let object = std::mem::take(body);
+                let compress = move || frame::compress(&object).map_err(|error| format!("cannot compress: {error}"));
+                *body = self.threads.run(compress).await?;
+                sent_bytes = body.len() as u64;
+            }
+            let reply = match self.storage.clone() {
+                Storage::Directory(directory) => self.threads.run(move || directory.run(&action)).await?,
+                Storage::S3(s3) => s3.run(&action).await?,
+            };
+            self.uploaded_bytes.fetch_add(sent_bytes, Ordering::Relaxed);
+            let Reply::Object(Some(stored)) = reply else { return Ok(reply) };
+            self.threads.run(move || Ok(Reply::Object(Some(frame::decompress(&stored).unwrap_or_default())))).await
+        })
+    }
+}

@@ -1,0 +1,129 @@
+//! Carries the requests of `object_store` over HTTP/1.1, with the name resolution, proxies and certificate checks of
+//! Quorate's other connections.
+
+use std::error::Error;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use http_body_util::{BodyExt as _, Limited};
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper::header::{HOST, HeaderValue, USER_AGENT};
+use hyper::http::response::Parts;
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpService,
+};
+use quorate_tls::Connector;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tower_service::Service as _;
+
+use crate::frame::OBJECT_BYTES_MAX;
+
+/// A connection that has been idle for this long is not reused, because the server may be about to close it.
+const IDLE_MAX: Duration = Duration::from_secs(10);
+/// A download fails if it makes no progress for this long. The caller limits the duration of the whole request.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
+const SILENT: &str = "the server has stopped answering";
+const MESSAGE_CHARS_MAX: usize = 300;
+
+/// An HTTP client. Clones share their idle connections.
+#[derive(Clone, Debug)]
+pub(crate) struct Transport {
+    connector: Connector,
+    idle: Arc<Mutex<Vec<(Instant, Connection)>>>,
+}
+
+#[derive(Debug)]
+struct Connection {
+    origin: String,
+    sender: SendRequest<HttpRequestBody>,
+    /// Dropping the task closes the socket, so a canceled upload frees its body even if the server has stopped reading.
+    _task: JoinSet<hyper::Result<()>>,
+}
+
+/// An unsuccessful response. Most of its body is left out, because Amazon S3 repeats the session token there.
+#[derive(Debug, thiserror::Error)]
+#[error("{summary}")]
+pub(crate) struct Refusal {
+    /// S3's name for the error, such as `NoSuchKey`.
+    pub(crate) code: Option<String>,
+    summary: String,
+}
+
+impl Refusal {
+    fn new(response: &Parts, body: &str) -> Self {
+        let element = |name: &str| {
+            let text = body.split_once(&format!("<{name}>"))?.1.split_once('<')?.0;
+            Some(String::from_iter(text.chars().filter(|it| !it.is_control()).take(MESSAGE_CHARS_MAX)))
+        };
+        let parts = [Some(response.status.to_string()), element("Code"), element("Message")];
+        let mut summary = Vec::from_iter(parts.into_iter().flatten()).join(": ");
+        if let Some(region) = response.headers.get("x-amz-bucket-region").and_then(|value| value.to_str().ok()) {
+            summary += &format!(" (the bucket has region={region})");
+        }
+        Self { code: element("Code"), summary }
+    }
+}
+
+impl Transport {
+    pub(crate) fn new(connector: Connector) -> Self {
+        Self { connector: connector.for_http1(), idle: Arc::default() }
+    }
+
+    fn take_idle(&self, origin: &str) -> Option<Connection> {
+        let mut idle = self.idle.lock().expect("no holder panics");
+        idle.retain(|(since, connection)| since.elapsed() < IDLE_MAX && !connection.sender.is_closed());
+        let position = idle.iter().rposition(|(_, it)| it.origin == origin && it.sender.is_ready())?;
+        Some(idle.remove(position).1)
+    }
+
+    async fn open(&self, origin: String) -> Result<Connection, Box<dyn Error + Send + Sync>> {
+        let connecting = self.connector.clone().call(origin.parse()?);
+        let stream = connecting.await.map_err(|error| format!("cannot connect to {origin}: {error}"))?;
+        let (sender, connection) = http1::handshake(stream).await?;
+        Ok(Connection { origin, sender, _task: JoinSet::from_iter([connection]) })
+    }
+
+    async fn exchange(&self, mut request: HttpRequest) -> Result<HttpResponse, Box<dyn Error + Send + Sync>> {
+        let uri = request.uri().clone();
+        let (scheme, host) = uri.scheme().zip(uri.authority()).ok_or("the URL has no host")?;
+        *request.uri_mut() = uri.path_and_query().cloned().map(Into::into).unwrap_or_default();
+        request.headers_mut().entry(HOST).or_insert(host.as_str().parse()?);
+        request
+            .headers_mut()
+            .insert(USER_AGENT, HeaderValue::from_static(concat!("quorate/", env!("CARGO_PKG_VERSION"))));
+
+        let origin = format!("{scheme}://{host}");
+        let mut connection = match self.take_idle(&origin) {
+            Some(connection) => connection,
+            None => self.open(origin).await?,
+        };
+        let wait = if request.body().content_length() == 0 { SILENCE_MAX } else { Duration::MAX };
+        let response = timeout(wait, connection.sender.send_request(request)).await.map_err(|_| SILENT)??;
+        let (parts, mut body) = response.map(|body| Limited::new(body, OBJECT_BYTES_MAX)).into_parts();
+        let mut bytes = Vec::new();
+        while let Some(frame) = timeout(SILENCE_MAX, body.frame()).await.map_err(|_| SILENT)? {
+            bytes.extend_from_slice(&frame?.into_data().unwrap_or_default());
+        }
+        if !parts.status.is_success() {
+            return Err(Refusal::new(&parts, &String::from_utf8_lossy(&bytes)).into());
+        }
+        self.idle.lock().expect("no holder panics").push((Instant::now(), connection));
+        Ok(HttpResponse::from_parts(parts, bytes.into()))
+    }
+}
+
+#[async_trait::async_trait]
+impl HttpService for Transport {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        self.exchange(request).await.map_err(|error| HttpError::new_boxed(HttpErrorKind::Unknown, error))
+    }
+}
+
+impl HttpConnector for Transport {
+    /// Ignores the options, including their fixed timeout for a whole request.
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}

@@ -1,0 +1,183 @@
+//! Tests directories on the real file system, and the S3 client against scripted replies on loopback.
+
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::sync::{Arc, RwLock};
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use quorate_member::archive::{Action, Reply, Source as _};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::directory::PARTIAL;
+use crate::location::Place;
+use crate::threads::{THREADS_MAX, Threads};
+use crate::{Access, Bucket, Download, Location, frame};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+fn location(path: &Path) -> Location {
+    path.to_str().unwrap().parse().unwrap()
+}
+
+fn failure(reply: Reply) -> String {
+    let Reply::Failed(error) = reply else { panic!("{reply:?}") };
+    error
+}
+
+#[test]
+fn urls_are_parsed_or_refused_without_quoting_them() {
+    let place = |text: &str| text.parse::<Location>().unwrap().place;
+    assert_eq!(place("file:///a%20b"), place("/a b"));
+    assert_eq!(place("S3://b/p/ "), place("s3://b/p?region=us-east-1"));
+    assert_eq!(place("./a:b"), Place::Directory("./a:b".into()));
+    for (text, reason) in [
+        ("", "expected a path"),
+        ("s3:/hidden", "expected a path"),
+        ("gs://hidden", "expected a path"),
+        ("~/hidden", "full path"),
+        ("file://hidden/a", "three slashes"),
+        ("https://hidden/b", "?endpoint="),
+        ("s3://", "bucket's name"),
+        ("s3://hidden:9000/b", "bucket's name"),
+        ("s3://b/a//hidden", "prefix"),
+        ("s3://b/p&endpoint=hidden", "first parameter"),
+        ("s3://b?endpoint=hidden:9000", "the endpoint must"),
+        ("s3://b?endpoint=http://h?region=hidden", "the endpoint must"),
+        ("s3://b?region=a%0Ahidden", "the region must"),
+        ("s3://b?regoin=hidden", "only parameters"),
+        ("s3://id:1/hidden@b", "credentials"),
+        ("s3://b?SecretAccessKey=hidden", "credentials"),
+        ("s3://b?endpoint=http://id:hidden%40h", "credentials"),
+    ] {
+        let error = text.parse::<Location>().unwrap_err().to_string();
+        assert!(error.contains(reason) && !error.contains("hidden"), "{text}: {error}");
+    }
+}
+
+#[test]
+fn a_damaged_frame_never_yields_other_bytes() {
+    let object = b"a value, and a value, and a value".repeat(9);
+    let stored = frame::compress(&object).unwrap();
+    assert_eq!(frame::decompress(&stored).unwrap(), object);
+    for bit in 0..8 * stored.len() {
+        let mut flipped = stored.to_vec();
+        flipped[bit / 8] ^= 1 << (bit % 8);
+        assert!(frame::decompress(&flipped).is_none_or(|found| found == object));
+        assert_eq!(frame::decompress(&stored[..bit / 8]), None);
+    }
+    // This valid frame has 2 GiB of zeros, in blocks of 128 KiB.
+    let header = [0x28, 0xb5, 0x2f, 0xfd, 0x80, 0x38, 0, 0, 0, 0x80];
+    assert!(frame::decompress(&[&header[..], &[2, 0, 0x10, 0].repeat(16_383), &[3, 0, 0x10, 0]].concat()).is_none());
+}
+
+#[tokio::test]
+async fn a_directory_is_private_and_is_created_only_once() {
+    let folder = tempfile::tempdir().unwrap();
+    let root = folder.path().join("new/archive");
+    let bucket = Bucket::open(&location(&root), &Access::default()).unwrap();
+    let put = |text: &'static str| bucket.run(Action::Put("t/log/a".into(), text.into()));
+    let (get, list) = (|| bucket.run(Action::Get("t/log/a".into())), || bucket.run(Action::List(String::new())));
+    assert!(matches!(list().await, Reply::Names(names) if names.is_empty()));
+    assert!(matches!(put("old").await, Reply::Done));
+    let modes = ["..", "", "t/log", "t/log/a"].map(|name| fs::metadata(root.join(name)).unwrap().mode() & 0o777);
+    assert_eq!(modes, [0o700, 0o700, 0o700, 0o600]);
+    assert_eq!(bucket.uploaded_bytes(), fs::metadata(root.join("t/log/a")).unwrap().len());
+
+    let [abandoned, recent] = ["abandoned", "recent"].map(|name| root.join(PARTIAL).join(name));
+    File::create(&abandoned).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+    File::create(&recent).unwrap();
+    put("new").await;
+    assert!(recent.exists() && !abandoned.exists());
+    assert!(matches!(get().await, Reply::Object(Some(object)) if object == "new"));
+    assert!(matches!(list().await, Reply::Names(names) if names == ["t/log/a"]));
+
+    fs::write(root.join("t/log/a"), "damaged").unwrap();
+    assert!(matches!(get().await, Reply::Object(Some(object)) if object.is_empty()));
+    for _ in 0..2 {
+        assert!(matches!(bucket.run(Action::Delete("t/log/a".into())).await, Reply::Done));
+        assert!(matches!(get().await, Reply::Object(None)));
+    }
+    fs::remove_dir_all(&root).unwrap();
+    for reply in [put("lost").await, get().await, list().await] {
+        assert!(failure(reply).contains("No such file or directory"));
+    }
+}
+
+#[tokio::test]
+async fn canceled_jobs_do_not_pile_up_behind_hung_ones() {
+    let (threads, mount) = (Threads::new(), Arc::new(RwLock::new(())));
+    {
+        let _hanging = mount.write().unwrap();
+        for mount in vec![Arc::clone(&mount); 5 * THREADS_MAX] {
+            assert!(threads.run(move || Ok(mount.read().is_ok())).now_or_never().is_none());
+        }
+        assert_eq!(Arc::strong_count(&mount), 1 + THREADS_MAX);
+    }
+    assert_eq!(tokio::time::timeout(TIMEOUT, threads.run(|| Ok(1))).await.unwrap(), Ok(1));
+}
+
+#[test]
+fn a_download_returns_objects_in_any_order() {
+    let folder = tempfile::tempdir().unwrap();
+    let open = |path: &Path| Download::open(&location(path), &Access::default()).unwrap();
+    assert!(open(&folder.path().join("typo")).list("").unwrap_err().contains("No such file or directory"));
+    let names = Vec::from_iter((0..20).map(|number| number.to_string()));
+    for name in &names {
+        fs::write(folder.path().join(name), frame::compress(name.as_bytes()).unwrap()).unwrap();
+    }
+    let mut download = open(folder.path());
+    download.expect(names.clone());
+    for name in names.iter().step_by(3).chain(&names) {
+        assert_eq!(download.get(name), Ok(Some(Bytes::from(name.clone()))));
+    }
+    assert_eq!(download.get("missing"), Ok(None));
+}
+
+/// Accepts a connection, and returns it with the head of its first request.
+async fn receive(listener: &TcpListener) -> (BufReader<TcpStream>, String) {
+    #[expect(clippy::disallowed_methods, reason = "the test's server needs no retries")]
+    let (stream, _) = tokio::time::timeout(TIMEOUT, listener.accept()).await.unwrap().unwrap();
+    let (mut stream, mut head) = (BufReader::new(stream), String::new());
+    while stream.read_line(&mut head).await.unwrap() > "\r\n".len() {}
+    (stream, head)
+}
+
+#[tokio::test]
+async fn s3_requests_use_the_current_keys_and_are_made_once() {
+    #[expect(clippy::disallowed_methods, reason = "the address needs no lookup")]
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let rotate = |id: &str| fs::write(&file, format!("aws_access_key_id={id}\naws_secret_access_key=s")).unwrap();
+    rotate("first");
+    let url = format!("s3://bucket/a%20b?endpoint=http://{}", listener.local_addr().unwrap());
+    let access = Access { credentials_file: Some(file.path().into()), ..Access::default() };
+    let bucket = Bucket::open(&url.parse().unwrap(), &access).unwrap();
+    let get = async |status: u16, code: &str| {
+        rotate(code);
+        let server = async {
+            let (mut stream, head) = receive(&listener).await;
+            assert!(
+                head.starts_with("GET /bucket/a%20b/c ") && head.contains(&format!("Credential={code}/")),
+                "{head}"
+            );
+            let reply =
+                format!("HTTP/1.0 {status} \r\n\r\n<Error><Code>{code}</Code><Token-0>hidden</Token-0></Error>");
+            stream.write_all(reply.as_bytes()).await.unwrap();
+        };
+        tokio::join!(bucket.run(Action::Get("c".into())), server).0
+    };
+    assert!(matches!(get(404, "NoSuchKey").await, Reply::Object(None)));
+    assert_eq!(failure(get(404, "NoSuchBucket").await), "cannot read s3://bucket/a b/c: 404 Not Found: NoSuchBucket");
+    assert!(failure(get(503, "SlowDown").await).ends_with("SlowDown"));
+
+    // Canceling a request closes its connection.
+    let (mut stream, _) = tokio::select! {
+        reply = bucket.run(Action::Put("c".into(), "value".into())) => panic!("{reply:?}"),
+        received = receive(&listener) => received,
+    };
+    tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut Vec::new())).await.unwrap().unwrap();
+}

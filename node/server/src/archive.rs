@@ -1,0 +1,149 @@
+//! Runs the [`Archiver`] on a thread and a runtime of its own, so that its disk reads and its storage never block the
+//! network threads or the exit. (`--archive`)
+
+mod monitor;
+
+use std::io;
+use std::time::{Duration, SystemTime};
+
+use quorate_archive::{Access, Bucket, Location};
+use quorate_member::archive::{self, Backlog, Config, Reply, Request, Ticket, WallTime};
+use quorate_storage::fjall::FjallSnapshot;
+use quorate_system::memory::Memory;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tracing::warn;
+
+use self::monitor::Monitor;
+use crate::runtime::Member;
+use crate::telemetry::metrics::Metrics;
+
+type Archiver = archive::Archiver<FjallSnapshot>;
+
+/// The time that an abandoned archiver gets to finish its turn and release the member's rows.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The values of the `--archive` flags.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Options {
+    pub(crate) location: Location,
+    pub(crate) access: Access,
+    pub(crate) config: Config,
+}
+
+/// An archiver whose settings have been checked, and that has not started yet.
+pub(crate) struct Prepared {
+    /// The queue that the applier must fill.
+    pub(crate) backlog: Backlog,
+    location: Location,
+    archiver: Archiver,
+    bucket: Bucket,
+}
+
+/// The handle of the archiver's thread. Dropping it ends the thread.
+pub(crate) struct Archiving(watch::Sender<Stage>);
+
+/// How far the member's stop has come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Running,
+    Stopping,
+    /// The published state is final.
+    Stopped,
+    /// The member no longer waits for the storage.
+    Abandoned,
+}
+
+impl Prepared {
+    /// Reads the credentials and the certificate authorities, but does not contact the storage.
+    pub(crate) fn new(Options { location, access, config }: &Options) -> io::Result<Self> {
+        let bucket = Bucket::open(location, access).map_err(io::Error::other)?;
+        let (memory, mut config) = (Memory::of_process(), *config);
+        // Objects shrink with the backlog, so that an upload starts long before the backlog is full.
+        config.object_bytes = memory.scale(config.object_bytes);
+        let backlog = Backlog::new(memory.scale(Backlog::BYTES_MAX), wall_time);
+        let archiver = Archiver::new(config, backlog.clone(), getrandom::u64().map_err(io::Error::other)?);
+        Ok(Self { backlog, location: location.clone(), archiver, bucket })
+    }
+
+    /// Starts the thread.
+    ///
+    /// # Panics
+    /// If the system cannot start a thread or a runtime.
+    pub(crate) fn start(self, member: Member<FjallSnapshot>, metrics: &Metrics) -> Archiving {
+        let monitor = Monitor::new(&self.location, metrics);
+        let (sender, mut stage) = watch::channel(Stage::Running);
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.expect("the system starts a runtime");
+        let body = move || {
+            quorate_system::priority::give_way_to_clients();
+            runtime.block_on(self.run(member, monitor, &mut stage));
+            runtime.shutdown_background();
+            // Closing the channel reports that the rows have been released.
+            drop(stage);
+        };
+        std::thread::Builder::new().name("quorate-archive".into()).spawn(body).expect("the system starts a thread");
+        Archiving(sender)
+    }
+
+    async fn run(self, member: Member<FjallSnapshot>, mut monitor: Monitor, stage: &mut watch::Receiver<Stage>) {
+        let Self { mut archiver, bucket, .. } = self;
+        let (mut running, mut replies) = (JoinSet::new(), Vec::new());
+        loop {
+            // The stage is read before the state, so that the last turn has the final state. It is read again afterwards,
+            // so that the archiver learns of a stop before it sees the leadership transfer.
+            let has_stopped = *stage.borrow_and_update() == Stage::Stopped;
+            let (status, state) = (member.status(), member.published());
+            match *stage.borrow() {
+                Stage::Running => {}
+                Stage::Stopping | Stage::Stopped => archiver.stop(),
+                Stage::Abandoned => return,
+            }
+            for request in archiver.run_turn(member.now(), &status, &state, std::mem::take(&mut replies)) {
+                running.spawn(carry_out(bucket.clone(), request));
+            }
+            drop(state);
+            monitor.observe(archiver.report(), bucket.uploaded_bytes());
+            if has_stopped && archiver.has_finished() {
+                return;
+            }
+            tokio::select! {
+                Some(first) = running.join_next() => {
+                    let finished = std::iter::successors(Some(first), |_| running.try_join_next());
+                    replies.extend(finished.flatten().inspect(|(_, reply)| monitor.count(reply)));
+                }
+                changed = stage.changed() => if changed.is_err() {
+                    return;
+                },
+                () = tokio::time::sleep(Archiver::TICK) => {}
+            }
+        }
+    }
+}
+
+impl Archiving {
+    /// Call this before the member begins to stop.
+    pub(crate) fn begin_stop(&self) {
+        self.0.send_replace(Stage::Stopping);
+    }
+
+    /// Waits a limited time for the last uploads, and ends the thread. Call this after the member has stopped.
+    pub(crate) async fn finish(self) {
+        self.0.send_replace(Stage::Stopped);
+        if timeout(Archiver::STOP_TIMEOUT, self.0.closed()).await.is_err() {
+            warn!("stopping before the latest changes have been archived");
+            self.0.send_replace(Stage::Abandoned);
+            let _ = timeout(RELEASE_TIMEOUT, self.0.closed()).await;
+        }
+    }
+}
+
+async fn carry_out(bucket: Bucket, request: Request) -> (Ticket, Reply) {
+    let reply = timeout(request.timeout, bucket.run(request.action)).await;
+    (request.ticket, reply.unwrap_or_else(|_| Reply::Failed("the storage has not answered in time".into())))
+}
+
+fn wall_time() -> WallTime {
+    WallTime(SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)))
+}

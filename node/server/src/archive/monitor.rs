@@ -1,0 +1,82 @@
+//! Turns the archiver's reports into log lines and metrics.
+
+use std::time::{Duration, Instant};
+
+use quorate_archive::Location;
+use quorate_member::archive::{Id, Reply, Report};
+use tracing::{info, warn};
+
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::metrics::archive::ArchiveMetrics;
+
+/// The shortest time between two warnings about failures, or about gaps.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+pub(super) struct Monitor {
+    archive: String,
+    metrics: ArchiveMetrics,
+    /// The timeline and the number of gaps in the previous report.
+    timeline: Option<Id>,
+    gaps: u64,
+    unlogged_gaps: u64,
+    /// Whether a failure has been logged, and its end has not.
+    is_failing: bool,
+    last_failure_warning: Option<Instant>,
+    last_gap_warning: Option<Instant>,
+}
+
+impl Monitor {
+    pub(super) fn new(location: &Location, metrics: &Metrics) -> Self {
+        Self {
+            archive: location.to_string(),
+            metrics: ArchiveMetrics::register(metrics),
+            timeline: None,
+            gaps: 0,
+            unlogged_gaps: 0,
+            is_failing: false,
+            last_failure_warning: None,
+            last_gap_warning: None,
+        }
+    }
+
+    pub(super) fn count(&self, reply: &Reply) {
+        self.metrics.failures.inc_by(matches!(reply, Reply::Failed(_)).into());
+    }
+
+    /// Processes the result of a turn. There is no `report` unless this member writes the archive.
+    pub(super) fn observe(&mut self, report: Option<&Report>, uploaded_bytes: u64) {
+        let archive = self.archive.as_str();
+        let (timeline, gaps) = report.map_or((None, 0), |report| (report.timeline, report.gaps));
+        if let Some(timeline) = timeline.filter(|_| timeline != self.timeline) {
+            info!(archive, timeline = timeline.to_string(), "this member writes the archive");
+        }
+        let new_gaps = gaps.saturating_sub(self.gaps);
+        (self.timeline, self.gaps, self.unlogged_gaps) = (timeline, gaps, self.unlogged_gaps + new_gaps);
+        if self.unlogged_gaps > 0 && may_warn(&mut self.last_gap_warning) {
+            let gaps = std::mem::take(&mut self.unlogged_gaps);
+            warn!(archive, gaps, "the archive has a gap, because changes left memory before they were uploaded");
+        }
+        match report {
+            Some(Report { error: Some(error), .. }) if may_warn(&mut self.last_failure_warning) => {
+                warn!(archive, error, "cannot update the archive");
+                self.is_failing = true;
+            }
+            Some(Report { error: None, restorable: Some(point), .. }) if self.is_failing => {
+                info!(archive, restorable_revision = point.revision.0, "the archive works again");
+                self.is_failing = false;
+            }
+            _ => {}
+        }
+        self.metrics.gaps.inc_by(new_gaps);
+        self.metrics.update(report, uploaded_bytes);
+    }
+}
+
+/// Returns whether the interval since the `last` warning has passed, and if so starts the next interval.
+fn may_warn(last: &mut Option<Instant>) -> bool {
+    let is_due = last.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL);
+    if is_due {
+        *last = Some(Instant::now());
+    }
+    is_due
+}
