@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_server::config::{Config, Invocation};
-use quorate_server::launch::{Running, launch};
+use quorate_server::config::{CommandLine, MemberConfig};
+use quorate_server::launch::{Running, launch_member};
 
 pub(crate) struct Server {
     /// What `--endpoints` takes.
     pub(crate) endpoint: String,
-    config: Config,
+    config: MemberConfig,
     running: Option<Running>,
 }
 
@@ -35,14 +35,14 @@ impl Server {
             "--bcrypt-cost=4".to_owned(),
         ];
         let args = [&args, flags].concat();
-        let Invocation::Serve(config) = Invocation::parse(&args, &BTreeMap::new()).unwrap() else { unreachable!() };
+        let CommandLine::Serve(config) = CommandLine::parse(&args, &BTreeMap::new()).unwrap() else { unreachable!() };
         let mut server = Server { endpoint: client, config: *config, running: None };
         server.resume().await;
         server
     }
 
     pub(crate) async fn resume(&mut self) {
-        let running = launch(&self.config, false).await.unwrap();
+        let running = launch_member(&self.config, false).await.unwrap();
         tokio::time::timeout(Duration::from_secs(30), running.ready()).await.expect("it elects itself");
         self.running = Some(running);
     }
