@@ -142,6 +142,7 @@ LASTING_DIRECT = {
 
 # The commands and groups that do not use --endpoints.
 OFFLINE = {
+    "archive",
     "cert",
     "completion",
     "hashkv",

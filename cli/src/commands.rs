@@ -2,6 +2,7 @@
 
 mod advice;
 mod api_version;
+mod archive;
 mod auth;
 mod backup;
 mod cert;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_api::etcdserverpb::{RangeRequest, ResponseHeader};
+use tonic::{Code, Status};
 
 pub(crate) use self::replay::{Change, Replay};
 pub(crate) use self::revisions::{Revisions, Span};
@@ -16,6 +17,11 @@ use crate::client::Client;
 use crate::failure::{Failure, Result};
 
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
+
+/// Whether a call has failed because the user lacks a permission.
+pub(crate) fn is_denied(status: &Status) -> bool {
+    status.code() == Code::PermissionDenied || status.message().ends_with("permission denied")
+}
 
 /// The history of one key, or of a range of keys, in a running cluster.
 pub(crate) struct History {
@@ -47,12 +53,7 @@ impl History {
 
     /// Fills in the open ends of `revisions`, and checks that the cluster has all of these revisions.
     pub(crate) async fn resolve(&self, revisions: Revisions) -> Result<Span> {
-        let head = self.head().await?.revision;
-        if let Some(future) = revisions.first.max(revisions.last).filter(|revision| *revision > head) {
-            return Err(Failure::error(format!(
-                "revision {future} does not exist yet: the current revision is {head}"
-            )));
-        }
+        let head = self.head_including(revisions.first.max(revisions.last).unwrap_or(1)).await?;
         let (wanted, last) = (revisions.base(), revisions.last.unwrap_or(head));
         let base = self.oldest_retained(wanted, head).await?;
         if base > last || revisions.first.is_some() && base > wanted {
@@ -61,6 +62,23 @@ impl History {
             )));
         }
         Ok(Span { base, last })
+    }
+
+    /// Returns the oldest readable revision that is not before `from`, and the current revision.
+    pub(crate) async fn retained(&self, from: i64) -> Result<Span> {
+        let head = self.head_including(from).await?;
+        Ok(Span { base: self.oldest_retained(from, head).await?, last: head })
+    }
+
+    /// Returns the current revision, which must be at least `revision`.
+    pub(crate) async fn head_including(&self, revision: i64) -> Result<i64> {
+        let head = self.head().await?.revision;
+        if revision > head {
+            return Err(Failure::error(format!(
+                "revision {revision} does not exist yet: the current revision is {head}"
+            )));
+        }
+        Ok(head)
     }
 
     /// Returns the oldest readable revision from `low` to `high`. It bisects, because a failed read does not report it.

@@ -1,5 +1,6 @@
 //! Runs quoratectl as a process against members that run inside the test.
 
+mod archive;
 mod backup;
 mod cert;
 mod check;

@@ -1,13 +1,12 @@
 //! `snapshot export`, which writes a snapshot file from the data of a stopped member.
 
 use std::fs::{self, File};
-use std::io::{self, IsTerminal as _};
+use std::io::{self, IsTerminal as _, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use quorate_member::survivor::{Condition, Survivor};
 use quorate_storage::file_disk::sync_dir;
-use quorate_storage::offline::Stopped;
 
 use crate::commands::Context;
 use crate::commands::offline::{TIMEOUT, WAL_DIR, open_stopped};
@@ -21,23 +20,22 @@ pub(super) const FLAGS: &[Flag] = &[
     WAL_DIR,
 ];
 
+/// The file name that stands for stdout.
+pub(super) const STDOUT: &str = "-";
+
+/// Writes the bytes of a snapshot.
+type Contents<'a> = &'a dyn Fn(&mut dyn Write) -> io::Result<()>;
+
 /// `snapshot export`. The file name `-` means stdout, so all messages go to stderr.
 pub(super) fn export(context: &Context) -> Result<()> {
     let [source, target] = context.args.positional() else {
         return Err(Failure::bad_args("snapshot export requires a data directory and a file name"));
     };
-    let is_stdout = target == "-";
-    if is_stdout && io::stdout().is_terminal() {
-        return Err(Failure::bad_args("a snapshot is binary: redirect stdout, or give a file name"));
-    }
-    if !is_stdout && Path::new(target).symlink_metadata().is_ok() {
-        return Err(Failure::error(format!("{target} already exists: choose another file name")));
-    }
+    check_target(target)?;
     let salvages = context.args.bool("salvage");
     let member = open_stopped(context, source, context.args.string("wal-dir"), salvages)?;
     member.check_restorable(salvages).map_err(|error| Failure::error(error.to_string()))?;
-    let written = if is_stdout { member.export(&mut io::stdout().lock()) } else { save(&member, target) };
-    written.map_err(|error| Failure::error(format!("write {target}: {}", go::system_error(&error))))?;
+    write_to(target, format!("{target}.{}.part", std::process::id()).as_ref(), &|out| member.export(out))?;
     let Survivor { condition, revision, keys, .. } = member.survivor();
     eprintln!("Exported revision {revision} with {keys} keys");
     if condition != Condition::Intact {
@@ -46,11 +44,29 @@ pub(super) fn export(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// Writes the file under a temporary name, so that `target` is either complete or missing.
-fn save(member: &Stopped, target: &str) -> io::Result<()> {
-    let part = format!("{target}.{}.part", std::process::id());
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&part)?;
-    let saved = member.export(&mut file).and_then(|()| file.sync_all()).and_then(|()| fs::rename(&part, target));
-    saved.inspect_err(|_| drop(fs::remove_file(&part)))?;
+/// Checks that a snapshot may be written to `target`.
+pub(super) fn check_target(target: &str) -> Result<()> {
+    if target == STDOUT && io::stdout().is_terminal() {
+        return Err(Failure::bad_args("a snapshot is binary: redirect stdout, or give a file name"));
+    }
+    if target != STDOUT && Path::new(target).symlink_metadata().is_ok() {
+        return Err(Failure::error(format!("{target} already exists: choose another file name")));
+    }
+    if target.is_empty() || target.ends_with('/') {
+        return Err(Failure::error(format!("{target:?} is not a file name")));
+    }
+    Ok(())
+}
+
+/// Writes a snapshot to `target`. A file has the name `part` at first, so that `target` is either complete or missing.
+pub(super) fn write_to(target: &str, part: &Path, contents: Contents<'_>) -> Result<()> {
+    let written = if target == STDOUT { contents(&mut io::stdout().lock()) } else { save(target, part, contents) };
+    written.map_err(|error| Failure::error(format!("write {target}: {}", go::system_error(&error))))
+}
+
+fn save(target: &str, part: &Path, contents: Contents<'_>) -> io::Result<()> {
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(part)?;
+    let saved = contents(&mut file).and_then(|()| file.sync_all()).and_then(|()| fs::rename(part, target));
+    saved.inspect_err(|_| drop(fs::remove_file(part)))?;
     sync_dir(Path::new(target).parent().unwrap_or(Path::new(".")))
 }

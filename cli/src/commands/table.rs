@@ -5,6 +5,7 @@ use std::future::ready;
 
 use futures_util::FutureExt as _;
 use quorate_api::etcdserverpb::downgrade_request::DowngradeAction::{Cancel, Enable, Validate};
+use tokio::task::block_in_place;
 
 use super::definition::Argument::*;
 use super::definition::Section::*;
@@ -201,6 +202,30 @@ pub(crate) static TABLE: &[Command] = &[
         .completes(&[File])
         .formats(&[Fields, Json, Simple, Table])
         .of(ALL),
+    command(Cluster, "archive export", |c| ready(block_in_place(|| archive::export(c))).boxed())
+        .about("Writes a snapshot file of an archived revision or time")
+        .usage("<URL> <filename> [options]")
+        .example("archive export /mnt/archive backup.db --time 2026-03-04T14:05:00Z")
+        .flags(archive::EXPORT_FLAGS)
+        .completes(&[File, File])
+        .formats(&[Json, Simple])
+        .of(OWN),
+    command(Cluster, "archive list", |c| ready(block_in_place(|| archive::list(c))).boxed())
+        .about("Lists the revisions and times that an archive can restore")
+        .usage("<URL> [options]")
+        .example("archive list /mnt/archive")
+        .flags(archive::INSPECT_FLAGS)
+        .completes(&[File])
+        .formats(&[Fields, Json, Simple, Table])
+        .of(OWN),
+    command(Cluster, "archive verify", |c| ready(block_in_place(|| archive::verify(c))).boxed())
+        .about("Replays an archive to check it for damage and gaps")
+        .usage("<URL> [options]")
+        .example("archive verify /mnt/archive")
+        .flags(archive::INSPECT_FLAGS)
+        .completes(&[File])
+        .formats(&[Fields, Json, Simple, Table])
+        .of(OWN),
     command(Cluster, "survivor compare", |c| ready(survivor::compare(c)).boxed())
         .about("Names the stopped member that has the latest data")
         .usage("<report or data directory>...")
@@ -445,6 +470,7 @@ pub(crate) static TABLE: &[Command] = &[
 /// The first words that are not commands themselves.
 const GROUPS: &[Group] = &[
     Group { name: "alarm", about: "Lists and clears alarms", flags: &[] },
+    Group { name: "archive", about: "Lists, verifies and exports a continuous backup", flags: &[] },
     Group { name: "auth", about: "Enables and disables authentication", flags: &[] },
     Group { name: "cert", about: "Creates, renews and inspects TLS certificates", flags: &[] },
     Group { name: "check", about: "Runs load tests against the cluster", flags: &[] },

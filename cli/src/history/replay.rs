@@ -10,9 +10,8 @@ use quorate_api::mvccpb::event::EventType;
 use quorate_member::client::backoff;
 use tokio::sync::mpsc::Receiver;
 use tokio::time::timeout;
-use tonic::Code;
 
-use super::{COMPACTED, History};
+use super::{COMPACTED, History, is_denied};
 use crate::client::ANSWER_TIMEOUT;
 use crate::failure::{Failure, Result};
 use crate::watcher::Watcher;
@@ -41,11 +40,7 @@ impl<'a> Replay<'a> {
         let trusts_progress = match history.client.status(StatusRequest {}).await {
             Ok(status) => has_ordered_progress(&status.version),
             // The old versions report their status to every user.
-            Err(status)
-                if status.code() == Code::PermissionDenied || status.message().ends_with("permission denied") =>
-            {
-                true
-            }
+            Err(status) if is_denied(&status) => true,
             Err(status) => return Err(status.into()),
         };
         let (key, range_end) = match trusts_progress {

@@ -1,5 +1,6 @@
 //! Tests `history`, `diff` and `undo`, on Quorate and on etcd.
 
+mod archived;
 mod generated;
 mod in_flight;
 

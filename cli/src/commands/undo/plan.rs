@@ -47,6 +47,17 @@ pub(super) struct Step {
 }
 
 impl Step {
+    pub(super) fn undoing(Difference { key, before, after }: Difference) -> Self {
+        // Without the copies, each step would keep its whole page in memory.
+        let key = Bytes::copy_from_slice(&key);
+        let old = before.map(|kv| KeyValue {
+            value: Bytes::copy_from_slice(&kv.value),
+            lease: kv.lease,
+            ..Default::default()
+        });
+        Self { key, old, guard: after.map_or(0, |kv| kv.mod_revision), state: State::Pending }
+    }
+
     /// The lease of the old value, if it had one.
     pub(super) fn lease(&self) -> Option<i64> {
         self.old.as_ref().map(|old| old.lease).filter(|lease| *lease != 0)
@@ -70,15 +81,8 @@ impl Plan {
     /// Reads all old values into memory, so that a compaction cannot remove them halfway through the writes.
     pub(super) async fn read(history: &History, span: Span) -> Result<Self> {
         let (mut differences, mut steps) = (Differences::new(history, span), Vec::new());
-        while let Some(Difference { key, before, after }) = differences.next().await? {
-            // Without the copies, each step would keep its whole page in memory.
-            let key = Bytes::copy_from_slice(&key);
-            let old = before.map(|kv| KeyValue {
-                value: Bytes::copy_from_slice(&kv.value),
-                lease: kv.lease,
-                ..Default::default()
-            });
-            steps.push(Step { key, old, guard: after.map_or(0, |kv| kv.mod_revision), state: State::Pending });
+        while let Some(difference) = differences.next().await? {
+            steps.push(Step::undoing(difference));
         }
         Ok(Self { steps, checked: span.last })
     }
@@ -93,9 +97,14 @@ impl Plan {
         self.steps.iter().any(|step| step.key.starts_with(b"/registry/") || step.old.as_ref().is_some_and(is_object))
     }
 
+    /// Returns the position of the step for `key`.
+    pub(super) fn position(&self, key: &Bytes) -> Option<usize> {
+        self.steps.binary_search_by(|step| step.key.cmp(key)).ok()
+    }
+
     /// Records a later change. Returns the position of its step, if the plan has the key.
     pub(super) fn observe(&mut self, change: &Change) -> Option<usize> {
-        let position = self.steps.binary_search_by(|step| step.key.cmp(&change.key)).ok()?;
+        let position = self.position(&change.key)?;
         self.steps[position].observe(Some(change.revision), change.after.as_ref());
         Some(position)
     }

@@ -1,0 +1,143 @@
+//! Opens the archive that members write with `--archive`, for the `archive` commands and for `undo`.
+//!
+//! Reading an archive blocks, so the callers leave the async runtime with `block_in_place`.
+
+mod export;
+mod inspect;
+mod moment;
+mod workspace;
+
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use quorate_archive::{Access, Download, Location};
+use quorate_member::archive::{Id, ReadError, Source, Timeline, read_timelines};
+
+pub(super) use self::export::{EXPORT_FLAGS, export};
+pub(super) use self::inspect::{INSPECT_FLAGS, list, overview, verify};
+pub(super) use self::workspace::Workspace;
+use crate::failure::{Failure, Result};
+use crate::flags::{Args, Flag};
+use crate::progress::Progress;
+
+pub(super) const CA_FILE: Flag =
+    Flag::string("archive-ca-file", "", "CA certificates with which to verify the archive's S3 server");
+pub(super) const CREDENTIALS_FILE: Flag =
+    Flag::string("archive-credentials-file", "", "AWS credentials file (AWS_ACCESS_KEY_ID and so on if omitted)");
+pub(super) const INSTANCE_ROLE: Flag =
+    Flag::bool("archive-instance-role", "get the archive's credentials from this machine's AWS role");
+pub(super) const TIMELINE: Flag = Flag::string("timeline", "", "ID of the timeline, if the archive has several");
+pub(super) const WRITER: Flag = Flag::string("writer", "", "ID of the writer to follow, if the timeline has forked");
+
+/// The storage of an archive. It shows the progress of reading until it is dropped.
+pub(super) struct Archive {
+    location: Location,
+    download: Download,
+    timeline: Option<Id>,
+    writer: Option<Id>,
+    progress: Option<Progress>,
+    /// The number of objects that the progress bar has counted, and its total.
+    read: u64,
+    expected: u64,
+}
+
+impl Archive {
+    /// Checks the URL and the flags. It does not read anything yet.
+    pub(super) fn open(url: &str, args: &Args) -> Result<Self> {
+        let location = url.parse().map_err(|error| Failure::bad_args(format!("invalid archive URL: {error}")))?;
+        let (timeline, writer) = (id(args, TIMELINE.name)?, id(args, WRITER.name)?);
+        let path = |flag: Flag| Some(args.string(flag.name)).filter(|path| !path.is_empty()).map(PathBuf::from);
+        let mut access = Access::default();
+        (access.credentials_file, access.ca_file) = (path(CREDENTIALS_FILE), path(CA_FILE));
+        access.uses_instance_role = args.bool(INSTANCE_ROLE.name);
+        let download = Download::open(&location, &access).map_err(|error| Failure::error(error.to_string()))?;
+        Ok(Self { location, download, timeline, writer, progress: None, read: 0, expected: 0 })
+    }
+
+    /// Lists all timelines. The one with the most recent state is the last.
+    fn all_timelines(&mut self) -> Result<Vec<Timeline>> {
+        let _progress = Progress::endless("listing the archive");
+        read_timelines(&mut self.download).map_err(failure)
+    }
+
+    /// Returns the timelines that `--timeline` and `--writer` select.
+    fn select(&self, all: &[Timeline]) -> Result<Vec<Timeline>> {
+        let mut selected =
+            Vec::from_iter(all.iter().filter(|it| self.timeline.is_none_or(|id| id == it.id())).cloned());
+        if let (Some(id), true) = (self.timeline, selected.is_empty()) {
+            return Err(Failure::error(format!("the archive has no timeline {id}{}", overview(all))));
+        }
+        if let Some(writer) = self.writer {
+            selected = selected.iter().map(|it| it.branch(writer)).filter(is_restorable).collect();
+            if selected.is_empty() {
+                return Err(Failure::error(format!("the writer {writer} has archived no restorable state")));
+            }
+        }
+        Ok(selected)
+    }
+
+    /// Lists the archive, and returns the one timeline to restore from.
+    pub(super) fn only_timeline(&mut self) -> Result<Timeline> {
+        self.all_timelines().and_then(|all| self.choose(&all))
+    }
+
+    fn choose(&self, all: &[Timeline]) -> Result<Timeline> {
+        let selected = self.select(all)?;
+        let mut restorable = selected.iter().filter(|timeline| is_restorable(timeline));
+        let problem = match (restorable.next(), restorable.next()) {
+            (Some(only), None) => return Ok(only.clone()),
+            (None, _) if all.is_empty() => return Err(Failure::error(self.emptiness())),
+            (None, _) => "nothing can be restored, because there is no complete base",
+            _ => {
+                "the archive has the histories of several clusters, or of a restored one. Choose one with --timeline ID"
+            }
+        };
+        Err(Failure::error(format!("{problem}{}", overview(&selected))))
+    }
+
+    fn emptiness(&self) -> String {
+        format!("the archive at {} is empty. Compare the URL with the members' --archive flag", self.location)
+    }
+}
+
+impl Source for Archive {
+    fn list(&mut self, directory: &str) -> std::result::Result<Vec<String>, String> {
+        self.download.list(directory)
+    }
+
+    fn get(&mut self, name: &str) -> std::result::Result<Option<Bytes>, String> {
+        let object = self.download.get(name)?;
+        self.read = self.expected.min(self.read + 1);
+        if let Some(progress) = &self.progress {
+            progress.set(self.read);
+        }
+        Ok(object)
+    }
+
+    fn expect(&mut self, names: Vec<String>) {
+        self.expected = self.read + names.len() as u64;
+        self.progress.get_or_insert_with(|| Progress::counting(0, "objects")).set_total(self.expected);
+        self.download.expect(names);
+    }
+}
+
+fn is_restorable(timeline: &Timeline) -> bool {
+    timeline.bases().next().is_some()
+}
+
+fn id(args: &Args, flag: &str) -> Result<Option<Id>> {
+    let text = args.string(flag);
+    let invalid = |_| Failure::bad_args(format!("invalid --{flag} {text:?}: expected an ID of 16 hexadecimal digits"));
+    args.is_given(flag).then(|| text.parse().map_err(invalid)).transpose()
+}
+
+/// Converts an error of the archive's reader.
+pub(super) fn failure(error: ReadError) -> Failure {
+    Failure::error(match error {
+        ReadError::Fork { writers: [one, other], .. } => format!(
+            "{error}\nTwo copies of the cluster have written to this timeline. Choose one with --writer {one} or \
+             --writer {other}. \"archive list\" accepts that flag too."
+        ),
+        _ => error.to_string(),
+    })
+}

@@ -1,0 +1,141 @@
+//! `archive export`, which writes a past state as an ordinary snapshot file.
+
+use std::io::{self, Write};
+use std::path::Path;
+
+use quorate_core::Revision;
+use quorate_core::rows::Rows;
+use quorate_etcd::snapshot::{Export, RaftPosition};
+use quorate_member::archive::{Point, ReadError, Restored, Target, Timeline, restore};
+use quorate_member::backend::Backend as _;
+use quorate_storage::fjall::FjallBackend;
+use quorate_storage::offline::write_snapshot;
+use time::OffsetDateTime;
+
+use super::{Archive, CA_FILE, CREDENTIALS_FILE, INSTANCE_ROLE, TIMELINE, WRITER, Workspace, failure, moment};
+use crate::commands::export::{STDOUT, check_target, write_to};
+use crate::commands::{Context, changes};
+use crate::failure::{Failure, Result};
+use crate::flags::{Args, Flag};
+use crate::json::Object;
+use crate::print::{Show, Style, Text};
+use crate::progress::Progress;
+
+pub(crate) const EXPORT_FLAGS: &[Flag] = &[
+    CA_FILE,
+    CREDENTIALS_FILE,
+    INSTANCE_ROLE,
+    Flag::int("revision", "0", "revision to export (the newest state if omitted)"),
+    Flag::string("time", "", "time to export, such as \"2026-03-04 14:05 UTC\" or \"10 minutes ago\""),
+    TIMELINE,
+    WRITER,
+];
+
+/// The recommended bump passes the newest archived revision by this much, because clients may have seen later ones.
+const BUMP_MARGIN: u64 = 1_000_000_000;
+
+/// `archive export`.
+pub(crate) fn export(context: &Context) -> Result<()> {
+    let [url, file] = context.args.positional() else {
+        return Err(Failure::bad_args("archive export requires the archive's URL and a file name"));
+    };
+    let target = target(&context.args)?;
+    changes::check_format(context)?;
+    check_target(file)?;
+    let mut archive = Archive::open(url, &context.args)?;
+    let all = archive.all_timelines()?;
+    let timeline = archive.choose(&all)?;
+    let is_chosen = archive.timeline.or(archive.writer).is_some();
+    if let Some(newer) = all.last().map(Timeline::id).filter(|id| !is_chosen && *id != timeline.id()) {
+        eprintln!(
+            "Warning: using timeline {}, because the newer timeline {newer} has no complete base.",
+            timeline.id()
+        );
+    }
+
+    let directory = Path::new(file).parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let workspace = Workspace::new((file != STDOUT).then_some(directory))?;
+    let restored = restore(&timeline, target, &mut archive, &mut workspace.backends()?);
+    let restored = restored.map_err(|error| explain(error, &timeline))?;
+    drop(archive);
+    write_to(file, &workspace.path().join("snapshot"), &|out| write(&restored, out))?;
+
+    // Another timeline may belong to an earlier restore, whose bumped revisions the same clients have seen.
+    let point = restored.point;
+    let newest = all.iter().filter_map(end).map(|end| end.revision).fold(point.revision, Revision::max);
+    let bump = newest.0.abs_diff(point.revision.0) + BUMP_MARGIN;
+    let summary = Summary { file, point, keys: restored.store.view().keys(), bump };
+    // Printing to a closed pipe ends the process.
+    drop((restored, workspace));
+    if file == STDOUT {
+        eprint!("{}", String::from_utf8_lossy(&context.printer.render(&Summary { file: "FILE", ..summary })?));
+        return Ok(());
+    }
+    context.printer.show(&summary)
+}
+
+fn target(args: &Args) -> Result<Target> {
+    let (revision, time) = (args.int("revision"), args.string("time"));
+    match (args.is_given("revision"), args.is_given("time")) {
+        (false, false) => Ok(Target::Latest),
+        (true, true) => Err(Failure::bad_args("give either --revision or --time, not both")),
+        (true, false) if revision < 1 => Err(Failure::bad_args("invalid --revision: revisions start at 1")),
+        (true, false) => Ok(Target::Revision(Revision(revision))),
+        (false, true) => moment::parse(time, OffsetDateTime::now_utc())
+            .map(Target::Time)
+            .map_err(|error| Failure::bad_args(format!("invalid --time {time:?}: {error}"))),
+    }
+}
+
+/// Returns the newest state that was archived, whether or not it is restorable.
+fn end(timeline: &Timeline) -> Option<Point> {
+    timeline.lost_end().or_else(|| Some(timeline.ranges().last()?.last))
+}
+
+/// Adds the way to the newest restorable state, if the target is later.
+fn explain(error: ReadError, timeline: &Timeline) -> Failure {
+    let ReadError::Unrestorable { target, ranges, .. } = &error else { return failure(error) };
+    let Some(last) = ranges.last().map(|range| range.last) else { return failure(error) };
+    let flag = match *target {
+        Target::Revision(revision) if revision > last.revision => Some("--revision"),
+        Target::Time(time) if time > last.time => Some("--time"),
+        Target::Latest => None,
+        _ => return failure(error),
+    };
+    Failure::error(match flag.filter(|_| end(timeline) == Some(last)) {
+        Some(flag) => format!("{error}\nThe archive has no later change. To export its newest state, omit {flag}."),
+        None => format!("{error}\nTo export the newest restorable state, use --revision {}.", last.revision),
+    })
+}
+
+fn write(Restored { store, backend, .. }: &Restored<FjallBackend>, out: &mut dyn Write) -> io::Result<()> {
+    let ((applied, term), progress) = (store.applied(), Progress::bytes());
+    let voters = store.members().iter().filter(|member| !member.is_learner).map(|member| member.id).collect();
+    let rows: &(dyn Rows + Sync) = &backend.snapshot();
+    let export = Export::new(store.view(), rows, &RaftPosition { applied, term, voters });
+    progress.set_total(export.bytes());
+    write_snapshot(export, out, &|written| progress.set(written))
+}
+
+struct Summary<'a> {
+    file: &'a str,
+    point: Point,
+    keys: u64,
+    bump: u64,
+}
+
+impl Show for Summary<'_> {
+    fn simple(&self, _style: Style, out: &mut Text) {
+        let Self { file, point: Point { revision, time, .. }, keys, bump } = *self;
+        let is_plain = file.chars().all(|c| c.is_alphanumeric() || "/._-:".contains(c));
+        let file = if is_plain { file.to_owned() } else { format!("'{}'", file.replace('\'', r"'\''")) };
+        out.line(format!("Exported revision {revision} with {keys} keys, as of {time}"));
+        out.line("To restore it, run this command for each member, with its --name, --data-dir and --initial-* flags:");
+        out.line(format!("  quoratectl snapshot restore {file} --bump-revision {bump} --mark-compacted"));
+    }
+
+    fn json(&self, _style: Style) -> Option<String> {
+        let object = Object::new().raw("revision", self.point.revision).string("time", &self.point.time.to_string());
+        Some(object.raw("keys", self.keys).raw("bump_revision", self.bump).build())
+    }
+}

@@ -1,0 +1,82 @@
+//! Tests `undo --archive`.
+
+use std::time::{Duration, Instant};
+
+use super::{Server, Shell};
+
+/// Waits until the archive has `count` restorable timelines, and returns the ID of the newest.
+fn timeline(shell: Shell, url: &str, count: usize) -> String {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        let (_, listed, error) = shell.run(&format!("archive list {url}"));
+        if let Some(line) = listed.lines().filter(|line| line.contains("revisions")).nth(count - 1) {
+            return line.split([' ', ':']).nth(1).unwrap().to_owned();
+        }
+        assert!(Instant::now() < deadline, "{listed}{error}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn compacted_changes_are_undone_and_later_ones_are_kept() {
+    let directory = tempfile::tempdir().unwrap();
+    let [url, plan] = ["archive", "plan"].map(|name| directory.path().join(name).display().to_string());
+    let mut server = Server::start_with(directory.path(), "unix", &[format!("--archive={url}")]).await;
+    let shell = Shell(&server.endpoint);
+    timeline(shell, &url, 1);
+    let (kept, ended) = (shell.grant(), shell.grant());
+    shell
+        .ok(&format!("put a/1 old; put a/2 old; put a/3 old; put a/4 old --lease={kept}; put a/5 old --lease={ended}"));
+    shell.ok("put a/6 old; del a/ --prefix; put a/1 wrong; put a/6 old; put a/7 wrong");
+    let undo = "undo a/ --revisions=8..11";
+    shell
+        .ok(&format!("{undo} --plan={plan}; put a/2 later; put a/3 brief; del a/3; lease revoke {ended}; put b other"));
+    let expected = shell.ok(undo);
+    assert!(expected.contains("a/3  (changed at revision 14)"), "{expected}");
+    assert!(expected.contains("1 to restore, 1 to revert, 1 to delete, 3 to skip"), "{expected}");
+
+    shell.ok("compaction 15");
+    for line in [undo, &format!("{undo} --plan={plan}")] {
+        shell.fails(line, 1, "add --archive URL");
+        assert_eq!(shell.ok(&format!("{line} --archive={url}")), expected);
+    }
+    shell.ok("user add root:pw; user grant-role root root; user add u:pw; role add r; user grant-role u r");
+    shell.ok("role grant-permission r readwrite a/ --prefix; auth enable");
+    let apply = format!("{undo} --archive={url} --apply --user=u:pw");
+    assert_eq!(
+        shell.ok(&format!("{apply}; get a/ --prefix --user=u:pw")),
+        "a/1\nold\na/2\nlater\na/4\nold\na/6\nold\n"
+    );
+    assert!(shell.ok(&format!("lease timetolive {kept} --keys --user=u:pw")).contains("a/4"));
+    assert!(shell.ok(&format!("del a/4 --user=u:pw; {apply}")).ends_with("Done: 2 already undone, 4 skipped.\n"));
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_timeline_of_another_cluster_is_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    let url = directory.path().join("archive").display().to_string();
+    let (flag, undo) = (format!("--archive={url}"), format!("undo a/ --revisions=3 --archive={url} --apply"));
+    let mut first = String::new();
+    // The first two clusters have the same IDs.
+    for (number, flag) in [(1, flag.as_str()), (2, &flag), (3, "--initial-cluster-token=other")] {
+        let mut server = Server::start_with(directory.path(), "unix", &[flag.to_owned()]).await;
+        let shell = Shell(&server.endpoint);
+        let newest = timeline(shell, &url, number.min(2));
+        shell.ok(&format!("put a/1 {number}; del a/1; put b {number}; compaction 4"));
+        match number {
+            1 => {
+                assert!(shell.ok(undo.trim_end_matches(" --apply")).contains("1 to restore"));
+                first = newest;
+            }
+            2 => {
+                shell.fails(&undo, 1, &format!("--timeline ID\n  timeline {first}: revisions 1 to 4"));
+                shell.fails(&format!("{undo} --timeline={first}"), 1, "the key b differs at revision 4");
+                assert_eq!(shell.ok(&format!("{undo} --timeline={newest}; get a/1")), "a/1\n2\n");
+            }
+            _ => shell.fails(&format!("{undo} --timeline={first}"), 1, "no member in common"),
+        }
+        server.stop().await;
+        std::fs::remove_dir_all(directory.path().join("data")).unwrap();
+    }
+}
