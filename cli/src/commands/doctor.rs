@@ -1,5 +1,6 @@
 //! `doctor`: collects the state of every member and prints the findings of [`crate::doctor`].
 
+mod archive;
 mod certificates;
 
 use std::collections::BTreeMap;
@@ -53,6 +54,8 @@ pub(super) async fn doctor(context: &Context) -> Result<()> {
         notes.extend(pending(&client, cluster).await.into_iter().flat_map(|step| step.note(&context.program.name)));
     }
     let expiring = certificates::findings(client.config(), &examined, &records).await;
+    let (unarchived, archive_notes) = archive::check(client.config(), &examined).await;
+    notes.extend(archive_notes);
     let folder = context.args.string("backups");
     if !folder.is_empty() {
         progress.say("verifying the latest backup");
@@ -60,7 +63,7 @@ pub(super) async fn doctor(context: &Context) -> Result<()> {
     }
     drop(progress);
     let members = examined.clusters.iter().map(|cluster| cluster.members.len()).sum();
-    let report = Diagnosis { members, findings: [diagnose(&examined), expiring].concat(), notes };
+    let report = Diagnosis { members, findings: [diagnose(&examined), expiring, unarchived].concat(), notes };
     context.printer.show(&report)?;
     if report.findings.is_empty() { Ok(()) } else { Err(Failure::silent(1)) }
 }

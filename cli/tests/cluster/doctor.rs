@@ -1,6 +1,7 @@
 //! Tests the `doctor` command and the HTTP pages that it reads.
 
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;
@@ -30,6 +31,23 @@ async fn a_missing_backup_is_named_and_a_good_one_is_not() {
     assert!(table.lines().all(|line| line.chars().count() < 160), "{table}");
     let (code, _, error) = run(&server.endpoint, &["doctor", "--max-backup-age", "soon"]);
     assert_eq!((code, error.contains("--max-backup-age")), (Some(1), true), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_newest_restorable_point_of_the_archive_is_reported() {
+    let (data, archive) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let server = Server::start_with(data.path(), "unix", &[format!("--archive={}", archive.path().display())]).await;
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        let (_, found, error) = run(&server.endpoint, &["doctor", "-w", "json"]);
+        let is_restorable = found.contains("default writes the archive. Its newest restorable point is revision 1,");
+        assert_eq!(found.contains(r#""kind":"archive""#), !is_restorable, "{found}{error}");
+        if is_restorable {
+            break;
+        }
+        assert!(Instant::now() < deadline, "{found}{error}");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
 }
 
 /// A certificate for `host`, signed by the authority of `issuer`, in files of `folder`.
