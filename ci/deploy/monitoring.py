@@ -35,6 +35,11 @@ def ask(url, body=None, timeout=5):
         return answer.read()
 
 
+def can_archive(server):
+    """Returns whether the server has --archive, which etcd lacks."""
+    return b"--archive" in subprocess.run([server, "--help"], capture_output=True, timeout=PATIENCE).stdout
+
+
 def start_members(server, folder, ports):
     members = ",".join(f"m{n}=http://127.0.0.1:{ports[2 * n + 1]}" for n in range(3))
     for n in range(3):
@@ -49,6 +54,9 @@ def start_members(server, folder, ports):
             "initial-cluster": members,
             "metrics": "extensive",
         }
+        if can_archive(server):
+            flags["archive"] = folder / "archive"
+            flags["archive"].mkdir(exist_ok=True)
         with open(folder / f"m{n}.log", "w") as log:
             yield subprocess.Popen([server, *(f"--{name}={value}" for name, value in flags.items())], stderr=log)
 
@@ -80,7 +88,7 @@ def queries():
             yield "dashboard", expression.replace("$instance", ".*")
     rules = (ours / "alerts.yml").read_text()
     # A healthy cluster has no time series for alarms.
-    for name in sorted(set(re.findall(r"\b(?:etcd|grpc_server|os_fd)_[a-z_]+", rules)) - {"etcd_debugging_server_alarms"}):
+    for name in sorted(set(re.findall(r"\b(?:etcd|grpc_server|os_fd|quorate_archive)_[a-z_]+", rules)) - {"etcd_debugging_server_alarms"}):
         yield "alerts", name
 
 
@@ -106,6 +114,8 @@ def main(server):
             with open(folder / "prometheus.log", "w") as log:
                 processes.append(subprocess.Popen(["prometheus", *flags], stderr=log))
             missing, until = list(queries()), time.monotonic() + PATIENCE
+            if not can_archive(server):
+                missing = [(origin, query) for origin, query in missing if "quorate_archive_" not in query]
             count = len(missing)
             while missing and time.monotonic() < until:
                 time.sleep(1)

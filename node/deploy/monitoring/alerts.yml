@@ -115,3 +115,19 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} depends on the certificate {{ $labels.subject }}, which has expired or has less than 7 days left"
+
+      # Only members with --archive have these metrics. The alerts are per cluster, so that they outlast a leader change.
+      - alert: QuorateArchiveBehind
+        expr: max by (job) (quorate_archive_restorable_age_seconds) > 60
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has not archived the changes of the last {{ $value | humanizeDuration }}"
+
+      # The age stays low if the leader runs without --archive, or if each new leader fails to reach the storage.
+      - alert: QuorateArchiveStopped
+        expr: max by (job) (quorate_archive_is_writer * quorate_archive_restorable_revision) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has no leader with --archive, or its leader knows no restorable point"

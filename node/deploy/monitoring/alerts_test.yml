@@ -340,3 +340,61 @@ tests:
       - eval_time: 12m
         alertname: QuorateCertificateExpiryImminent
         exp_alerts: *imminent
+
+  # QuorateArchiveBehind: uploads fail for 6 minutes, and the leader changes meanwhile.
+  - interval: 1m
+    input_series:
+      - series: 'quorate_archive_restorable_age_seconds{job="quorate",instance="a"}'
+        values: '0 60 120 180 0x5'
+      - series: 'quorate_archive_restorable_age_seconds{job="quorate",instance="b"}'
+        values: '0x3 240 300 360 2 2'
+      - series: 'quorate_archive_restorable_age_seconds{job="quorate-healthy",instance="c"}'
+        values: '4x9'
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: QuorateArchiveBehind
+        exp_alerts: []
+      - eval_time: 5m
+        alertname: QuorateArchiveBehind
+        exp_alerts:
+          - exp_labels: {job: quorate, severity: warning}
+            exp_annotations:
+              summary: "quorate has not archived the changes of the last 5m 0s"
+      - eval_time: 7m
+        alertname: QuorateArchiveBehind
+        exp_alerts: []
+
+  # QuorateArchiveStopped: a member without --archive takes over from a, and b never completes a base.
+  - interval: 1m
+    input_series:
+      - series: 'quorate_archive_is_writer{job="quorate",instance="a"}'
+        values: '1 0x9'
+      - series: 'quorate_archive_restorable_revision{job="quorate",instance="a"}'
+        values: '7 0x9'
+      - series: 'quorate_archive_is_writer{job="quorate-empty",instance="b"}'
+        values: '1x10'
+      - series: 'quorate_archive_restorable_revision{job="quorate-empty",instance="b"}'
+        values: '0x10'
+      - series: 'quorate_archive_is_writer{job="quorate-healthy",instance="c"}'
+        values: '1x10'
+      - series: 'quorate_archive_restorable_revision{job="quorate-healthy",instance="c"}'
+        values: '7x10'
+      - series: 'quorate_archive_is_writer{job="quorate-healthy",instance="d"}'
+        values: '0x10'
+      - series: 'quorate_archive_restorable_revision{job="quorate-healthy",instance="d"}'
+        values: '0x10'
+      - series: 'etcd_server_is_leader{job="quorate-without-archive",instance="e"}'
+        values: '1x10'
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: QuorateArchiveStopped
+        exp_alerts: []
+      - eval_time: 7m
+        alertname: QuorateArchiveStopped
+        exp_alerts:
+          - exp_labels: {job: quorate, severity: warning}
+            exp_annotations:
+              summary: "quorate has no leader with --archive, or its leader knows no restorable point"
+          - exp_labels: {job: quorate-empty, severity: warning}
+            exp_annotations:
+              summary: "quorate-empty has no leader with --archive, or its leader knows no restorable point"
