@@ -1,8 +1,8 @@
-# An image that contains only the static binaries. Build it from the repository root:
+# An image that contains only the static binaries and the public CAs. Build it from the repository root:
 #   docker build -f node/deploy/Dockerfile -t quorate .
 # The image also has `etcd`, `etcdctl` and `etcdutl` links, so a manifest that runs `etcd` only needs a new image name.
 FROM rust:1.95-slim-bookworm AS build
-RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev make
+RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates gcc libc6-dev make
 WORKDIR /source
 COPY . .
 RUN node/deploy/build-static.sh /image/usr/local/bin quorate quoratectl \
@@ -14,6 +14,8 @@ RUN node/deploy/build-static.sh /image/usr/local/bin quorate quoratectl \
 
 FROM scratch
 COPY --from=build /image /
+# --archive needs these to verify the storage's certificate.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 ENV PATH=/usr/local/bin
 # The user is root, as in etcd's image, because kubeadm's manifest names no user and its keys are readable by root only.
 # To run without root, use user 65532, which owns /data.

@@ -14,7 +14,9 @@ EVERYTHING = (
     "backup.enabled=true,monitoring.podMonitor=true,monitoring.alerts=true,monitoring.dashboard=true,"
     "monitoring.labels.release=prometheus,tls.issuerRef.name=ca,antiAffinity=preferred,image.pullSecrets={registry},"
     "persistence.storageClass=fast,nodeSelector.disk=ssd,tolerations[0].operator=Exists,podAnnotations.a=b,"
-    "priorityClassName=high,topologySpreadConstraints[0].maxSkew=1,extraArgs={--log-level=warn}"
+    "priorityClassName=high,topologySpreadConstraints[0].maxSkew=1,extraArgs={--log-level=warn},"
+    "archive.url=s3://b/p?region=r&endpoint=https://s3.example,archive.credentialsSecret=keys,archive.caSecret=ca,"
+    "archive.retention=0,archive.baseInterval=6h"
 )
 # Each bad value, with a text that its error must contain.
 BAD_VALUES = {
@@ -27,6 +29,10 @@ BAD_VALUES = {
     "persistence.size=8GB": "size",
     "backup.every=daily": "every",
     "backup.keep=0": "keep",
+    "archive.url=/data/archive": "url",
+    "archive.url=s3://b": "needs either",
+    "archive.url=s3://b,archive.credentialsSecret=keys,archive.instanceRole=true": "not both",
+    "archive.retention=7": "retention",
     "tls.enabled=false": "enabled",
     "extraArgs={log-level=warn}": "extraArgs",
     "extraArgs={--force-new-cluster}": "must not contain --force-new-cluster",
@@ -46,6 +52,32 @@ def refusal(*arguments: str) -> str:
     done = subprocess.run(["helm", "template", *arguments], capture_output=True, text=True, check=False)
     assert done.returncode != 0, f"helm accepts {arguments}"
     return done.stderr
+
+
+def check_archive() -> None:
+    def pod(values: str) -> Any:
+        return render(values)["StatefulSet/db-quorate"]["spec"]["template"]["spec"]
+
+    def flags(spec: Any) -> dict[str, str]:
+        return dict(word.split("=", 1) for word in spec["containers"][0]["command"] if word.startswith("--archive"))
+
+    full = pod(EVERYTHING)
+    (mount,) = (it["mountPath"] for it in full["containers"][0]["volumeMounts"] if it["name"] == "archive")
+    (sources,) = (it["projected"]["sources"] for it in full["volumes"] if it["name"] == "archive")
+    files = {it["secret"]["name"]: f"{mount}/{it['secret']['items'][0]['path']}" for it in sources}
+    assert flags(full) == {
+        "--archive": "s3://b/p?region=r&endpoint=https://s3.example",
+        "--archive-credentials-file": files["keys"],
+        "--archive-ca-file": files["ca"],
+        "--archive-retention": "0",
+        "--archive-base-interval": "6h",
+    }
+    # A null stands for a value that an earlier version of the chart did not have.
+    plain, role = pod("archive=null"), pod("archive.url=s3://b,archive.instanceRole=true,archive.retention=null")
+    assert plain == pod("archive.credentialsSecret=keys") and not flags(plain)
+    assert flags(role) == {"--archive": "s3://b", "--archive-instance-role": "true"}
+    assert role["volumes"] == plain["volumes"]
+    print("ok: the archive's flags match its Secrets")
 
 
 def main(tmp: Path) -> None:
@@ -88,6 +120,8 @@ def main(tmp: Path) -> None:
     assert objects["PodMonitor/db-quorate"]["spec"]["selector"] == members
     assert "*.db-quorate-members.apps.svc" in objects["Certificate/db-quorate"]["spec"]["dnsNames"]
     print("ok: the packaged chart has the alerts and the dashboard")
+
+    check_archive()
 
     for values, expected in BAD_VALUES.items():
         error = refusal("db", CHART, "--set", values)

@@ -118,6 +118,15 @@ expect "the value after the upgrade" yes "$(quoratectl get kept --print-value-on
 [[ $(quoratectl endpoint status -w json) == *123456789* ]] || fail "the upgrade lost the edited configuration"
 echo "ok: $format: an upgrade keeps the service, its configuration and its data"
 
+# The configuration's example must name the directory that the unit's sandbox leaves writable.
+archive=$(sed -n 's/^ReadWritePaths=-//p' /usr/lib/systemd/system/quorate.service)
+install -d -m 700 -o quorate "$archive"
+sed -i 's|^#ETCD_ARCHIVE=/|ETCD_ARCHIVE=/|' $config
+systemctl stop quorate.service
+start
+wait_for "the archive" quoratectl archive export "$archive" archived.db
+echo "ok: $format: the service writes an archive"
+
 run remove
 if is_running || [ -L $enabled ]; then fail "the removal left the service running or enabled"; fi
 expect "the files after the removal" "" "$(find /usr/bin /usr/lib/systemd /usr/share -maxdepth 3 -name '*quorate*')"

@@ -80,6 +80,21 @@ monitoring:
   # Labels for these objects, such as those that your Prometheus selects by.
   labels: {}
 
+# Continuous backup to S3-compatible storage. See docs/operations/archive.md.
+archive:
+  # s3://BUCKET/PREFIX?region=REGION, with &endpoint=URL for storage other than AWS. If empty, nothing is archived.
+  url: ""
+  # The Secret whose key `credentials` has the format of ~/.aws/credentials.
+  credentialsSecret: ""
+  # If true, the members use their node's instance role instead of a Secret.
+  instanceRole: false
+  # The Secret whose key `ca.crt` has the CA of the storage. By default, the image's public CAs are trusted.
+  caSecret: ""
+  # How long each state stays restorable, such as 720h. The default is 7 days. With 0, nothing is deleted.
+  retention: ""
+  # The interval between full copies of the store. The default is 24h.
+  baseInterval: ""
+
 backup:
   enabled: false
   # The interval between backups, such as 30m or 6h.

@@ -117,3 +117,42 @@ env:
     secretName: {{ include "quorate.tlsSecret" . | quote }}
     defaultMode: 288 # 0440
 {{- end -}}
+
+{{/* The server's flags for the archive. The argument is the value `archive`. */}}
+{{- define "quorate.archiveFlags" -}}
+{{- if eq (empty .credentialsSecret) (empty .instanceRole) -}}
+{{- fail "archive.url needs either archive.credentialsSecret or archive.instanceRole, and not both" -}}
+{{- end -}}
+- {{ printf "--archive=%s" .url | quote }}
+{{- if .instanceRole }}
+- --archive-instance-role=true
+{{- else }}
+- --archive-credentials-file=/archive/credentials
+{{- end }}
+{{- if .caSecret }}
+- --archive-ca-file=/archive/ca.crt
+{{- end }}
+{{- if or .retention (eq (toString .retention) "0") }}
+- --archive-retention={{ .retention }}
+{{- end }}
+{{- with .baseInterval }}
+- --archive-base-interval={{ . }}
+{{- end }}
+{{- end -}}
+
+{{/* The volume with the archive's credentials and CA. The argument is the value `archive`. */}}
+{{- define "quorate.archiveVolume" -}}
+- name: archive
+  projected:
+    defaultMode: 288 # 0440
+    sources:
+    {{- range $key, $secret := dict "credentials" .credentialsSecret "ca.crt" .caSecret }}
+    {{- if $secret }}
+    - secret:
+        name: {{ quote $secret }}
+        items:
+        - key: {{ $key }}
+          path: {{ $key }}
+    {{- end }}
+    {{- end }}
+{{- end -}}

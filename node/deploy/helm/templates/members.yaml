@@ -1,5 +1,8 @@
 {{- $name := include "quorate.name" . }}
 {{- $selector := include "quorate.selector" (list . "member") }}
+{{- /* After `helm upgrade --reuse-values` from an earlier chart, any of these values may be missing. */}}
+{{- $archive := .Values.archive | default dict }}
+{{- $hasArchiveFiles := and $archive.url (or $archive.credentialsSecret $archive.caSecret) }}
 {{- $reserved := "^--(name|data-dir|wal-dir|config-file|force-new-cluster|discovery.*|initial-(cluster.*|advertise-peer-urls)|advertise-client-urls|listen-.*|max-learners|(peer-)?(cert-file|key-file|trusted-ca-file|client-cert-auth))(=|$)" }}
 {{- range .Values.extraArgs }}
 {{- if regexMatch $reserved . }}
@@ -122,6 +125,9 @@ spec:
         # The name keeps out clients whose certificates come from the same CA.
         - --peer-cert-allowed-hostname={{ $name }}-0.{{ include "quorate.domain" . }}
         - --peer-skip-client-san-verification=true
+        {{- if $archive.url }}
+        {{- include "quorate.archiveFlags" $archive | nindent 8 }}
+        {{- end }}
         {{- range .Values.extraArgs }}
         - {{ quote . }}
         {{- end }}
@@ -168,6 +174,11 @@ spec:
         - name: bootstrap
           mountPath: /bootstrap
           readOnly: true
+        {{- if $hasArchiveFiles }}
+        - name: archive
+          mountPath: /archive
+          readOnly: true
+        {{- end }}
       volumes:
       {{- include "quorate.certsVolume" . | nindent 6 }}
       # The scaler creates this ConfigMap as soon as a cluster exists.
@@ -179,6 +190,9 @@ spec:
         configMap:
           name: {{ $name }}-bootstrap
           optional: true
+      {{- if $hasArchiveFiles }}
+      {{- include "quorate.archiveVolume" $archive | nindent 6 }}
+      {{- end }}
   volumeClaimTemplates:
   - apiVersion: v1
     kind: PersistentVolumeClaim
