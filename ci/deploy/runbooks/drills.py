@@ -1,5 +1,6 @@
 """Breaks a cluster, follows the runbook for that failure, and checks the result. See ci/deploy/runbooks.sh."""
 
+import json
 import os
 import random
 import re
@@ -15,6 +16,7 @@ from polling import TIMEOUT, wait
 
 LAYOUTS: dict[str, Callable[[Path], Layout]] = {"plain": Plain, "service": Service, "compose": Compose}
 ROOT = "root:secret"
+TIMELINE = re.compile(r"\b[0-9a-f]{16}\b")
 
 
 class Cluster:
@@ -167,6 +169,39 @@ def salvaged_log(cluster: Cluster, rng: random.Random) -> None:
     grow(cluster, layout, survivor)
 
 
+def lost_cluster(cluster: Cluster, rng: random.Random) -> None:
+    """Only the archive is left. The last write is newer than its base."""
+    layout = cluster.layout
+    assert isinstance(layout, Plain)
+    words = {"/mnt/quorate-archive": (archive := str(layout.tmp / "archive"))}
+
+    def follow(step: str) -> str:
+        return layout.shell(0, layout.manual.step(step, words))
+
+    def wait_until_archived() -> None:
+        revision = json.loads(cluster.call(0, "get token -w json"))["header"]["revision"]
+        note = f"newest restorable point is revision {revision},"
+        wait("doctor reports the archive as current", lambda: note in cluster.attempt(0, "doctor", ROOT).stdout)
+
+    for member in MEMBERS:
+        layout.kill(member)
+        layout.start(member, f"--archive={archive}")
+    wait_until_archived()
+    cluster.write(rng.choice(MEMBERS))
+    wait_until_archived()
+    for member in MEMBERS:
+        layout.kill(member)
+        layout.lose_disk(member)
+    words["ID"] = TIMELINE.findall(listing := follow("archive-list"))[-1]
+    (bump,) = re.findall(r"--bump-revision \d+ --mark-compacted", follow("archive-export"))
+    for member in MEMBERS:
+        layout.shell(member, layout.manual.step("restore", layout.words(member) | {"backup.db": f"backup.db {bump}"}))
+    for member in MEMBERS:
+        layout.start(member, f"--archive={archive}")
+    wait_until_archived()
+    assert set(TIMELINE.findall(follow("archive-check"))) > set(TIMELINE.findall(listing)), "there is no new timeline"
+
+
 def main(tmp: Path, server: Path, name: str, seed: str) -> None:
     os.umask(0o022)
     run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", str(tmp))
@@ -179,7 +214,7 @@ def main(tmp: Path, server: Path, name: str, seed: str) -> None:
     layout, rng = LAYOUTS[name](tmp), random.Random(f"{name} {seed}")
     cluster = Cluster(layout)
     drills = [lost_disk, replaced_data, restored_backup, truncated_backup, lost_quorum]
-    drills += [forced_cluster, salvaged_log] if isinstance(layout, Plain) else []
+    drills += [forced_cluster, salvaged_log, lost_cluster] if isinstance(layout, Plain) else []
     for drill in rng.sample(drills, len(drills)):
         print(f"{name}, seed {seed}: {drill.__name__}", flush=True)
         layout.shell(0, "rm -f ./*.db ./*.json")

@@ -118,7 +118,7 @@ class Plain(Layout):
 
     def __init__(self, tmp: Path) -> None:
         super().__init__(tmp)
-        self.manual = Manual("cluster.md", "backup.md", "recovery.md")
+        self.manual = Manual("cluster.md", "backup.md", "recovery.md", "archive.md")
         self.servers: dict[int, subprocess.Popen[bytes]] = {}
         self.create_machines()
         run("node/deploy/certs.sh", str(tmp / "certs"), *ADDRESSES)
