@@ -9,6 +9,7 @@
 #   ci/etcd/bench.sh neighbours [FLAGS]: measures how demanding clients affect a quiet one; FLAGS go to `quorate-load neighbours`
 #   Both take --rows, --runs and --seconds, and --quorate FILE to measure another build as well.
 #   ci/etcd/bench.sh lifecycle [--keys N] [--value-bytes N] [--runs N]: measures each operation in the life of a filled store
+#   ci/etcd/bench.sh archive [--parts puts export usage] [FLAGS]: measures --archive, an export and `usage`, without etcd; see --help
 # Variables for all modes:
 #   QUORATE_BIN, QUORATE_LOAD_BIN: the server and the load generator to use (default: release builds)
 #   BENCH_DIR: the directory for the data (default: under target/, because a temporary directory may be in memory)
@@ -22,6 +23,7 @@ cd "$(dirname "$(realpath "$0")")/../.."
 servers=()
 etcd_programs=(etcd)
 [ "${1:-}" != lifecycle ] || etcd_programs+=(etcdutl)
+[ "${1:-}" != archive ] || BENCH_ONLY=quorate
 if [ "${BENCH_ONLY:-}" != etcd ]; then
   need quorate
   servers+=(--quorate "$QUORATE_BIN")
@@ -40,6 +42,12 @@ if [ "${1:-}" = lifecycle ]; then
   [ "${BENCH_ONLY:-}" = etcd ] || need quoratectl
   "$target/clients/go-lifecycle" --dir "$dir/data" "${servers[@]}" \
     --quoratectl "${QUORATECTL_BIN:-}" --etcdutl "${QUORATE_ETCD:-}/etcdutl" "${@:2}"
+  exit
+fi
+if [ "${1:-}" = archive ]; then
+  need quoratectl
+  [[ $* == *--parts* && $* != *puts* ]] || need quorate-load
+  ci/lib/limit.py 3600 python3 -u ci/etcd/bench_archive.py --dir "$dir" "${@:2}"
   exit
 fi
 need quorate-load

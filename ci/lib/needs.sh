@@ -53,6 +53,7 @@ need() {
         PATH=$bin:$PATH
         [ -x "$bin/llvm-cov" ] || from_conda "llvm-tools=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')"
         ;;
+      seaweedfs) from_conda seaweedfs==4.18 ;;
       actionlint) from_conda actionlint==1.7.12 ;;
       coredns==* | postgresql==* | traefik==* | vault==*) from_conda "$name" ;;
       patroni==*) from_pypi patroni --constraint ci/apps/scenarios/constraints.txt "patroni[etcd3,psycopg3]==${name#*==}" ;;

@@ -1,0 +1,115 @@
+"""Runs members on loopback, and calls them through the JSON gateway. QUORATE_BIN and QUORATECTL_BIN name the programs."""
+
+import base64
+import contextlib
+import http.client
+import json
+import os
+import shutil
+import subprocess
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any, Self
+
+from polling import TIMEOUT, wait
+
+
+def encode(text: str) -> str:
+    return base64.b64encode(text.encode()).decode()
+
+
+def quoratectl(*words: str | Path, succeeds: bool | None = True) -> str:
+    """Returns the command's output, or its error if it must fail. With `succeeds=None`, any exit code is accepted."""
+    command = [os.environ["QUORATECTL_BIN"], *words]
+    done = subprocess.run(command, env={}, capture_output=True, text=True, check=False, timeout=TIMEOUT)
+    assert succeeds in (None, done.returncode == 0), (
+        f"{words} exited with {done.returncode}:\n{done.stdout}{done.stderr}"
+    )
+    return done.stderr if succeeds is False else done.stdout
+
+
+class Member:
+    """One server, which gets no environment variables. Its peer port follows its client port."""
+
+    def __init__(self, data: Path, port: int) -> None:
+        self.data, self.port, self.log = data, port, data.with_suffix(".log")
+        self.url, self.peer_url = f"http://127.0.0.1:{port}", f"http://127.0.0.1:{port + 1}"
+        # The flags that the server and `snapshot restore` share.
+        self.identity = [f"--name={data.name}", f"--data-dir={data}", f"--initial-advertise-peer-urls={self.peer_url}"]
+        self.process: subprocess.Popen[bytes] | None = None
+
+    def start(self, flags: Sequence[str]) -> None:
+        command = [os.environ["QUORATE_BIN"], *self.identity, f"--listen-peer-urls={self.peer_url}", *flags]
+        command += [f"--listen-client-urls={self.url}", f"--advertise-client-urls={self.url}"]
+        with self.log.open("a") as log:
+            self.process = subprocess.Popen(command, env={}, stdout=log, stderr=log)
+
+    def kill(self) -> None:
+        if self.process:
+            self.process.kill()
+            self.process.wait(TIMEOUT)
+            self.process = None
+
+    def fetch(self, path: str, body: str | None = None, timeout: float = TIMEOUT) -> str:
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.port, timeout=timeout)) as connection:
+            connection.request("GET" if body is None else "POST", path, body)
+            reply = connection.getresponse()
+            text = reply.read().decode()
+        if reply.status != http.client.OK:
+            raise http.client.HTTPException(f"{self.url}{path}: {text}")
+        return text
+
+    def call(self, method: str, request: object, timeout: float = TIMEOUT) -> Any:
+        return json.loads(self.fetch(f"/v3/{method}", json.dumps(request), timeout))
+
+    def check_running(self) -> None:
+        assert self.process and self.process.poll() is None, f"{self.data.name} exited:\n{self.log.read_text()[-2000:]}"
+
+    def metric(self, name: str) -> float:
+        self.check_running()
+        return float(dict(line.rsplit(" ", 1) for line in self.fetch("/metrics").splitlines() if " " in line)[name])
+
+    def revision(self) -> int:
+        self.check_running()
+        return int(self.call("kv/range", {"key": encode("any")})["header"]["revision"])
+
+
+class LocalCluster:
+    """Members with their data in `stem`-N. Leaving the `with` block kills them with SIGKILL, and deletes their data."""
+
+    def __init__(self, stem: Path, size: int, port: int) -> None:
+        self.members = [Member(Path(f"{stem}-{n}"), port + 2 * n) for n in range(size)]
+        peers = ",".join(f"{member.data.name}={member.peer_url}" for member in self.members)
+        for member in self.members:
+            member.identity.append(f"--initial-cluster={peers}")
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.kill()
+        for member in self.members:
+            shutil.rmtree(member.data, ignore_errors=True)
+
+    def restore(self, snapshot: Path) -> None:
+        for member in self.members:
+            quoratectl("snapshot", "restore", snapshot, *member.identity)
+
+    def start(self, *flags: str) -> None:
+        """Starts the members that are down, and waits until all serve."""
+        for member in self.members:
+            if not member.process:
+                member.start(flags)
+        wait("all members serve", lambda: all(member.revision() for member in self.members))
+
+    def kill(self) -> None:
+        for member in self.members:
+            member.kill()
+
+    def highest(self, metric: str) -> float:
+        return max(member.metric(metric) for member in self.members if member.process)
+
+    def wait_until_archived(self, revision: int) -> None:
+        wait(
+            f"revision {revision} is archived", lambda: self.highest("quorate_archive_restorable_revision") >= revision
+        )
