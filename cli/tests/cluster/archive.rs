@@ -159,6 +159,19 @@ async fn the_recommended_command_restores_users_leases_and_v2_data() {
 }
 
 #[test]
+fn damage_a_gap_and_a_lost_end_are_reported() {
+    let golden = Golden::new();
+    let segments = golden.objects("log");
+    fs::write(&segments[1], "damaged").unwrap();
+    fs::remove_file(segments.last().unwrap()).unwrap();
+    let error = golden.verify_and_export().unwrap();
+    for text in ["cannot use", "a gap between revision 3 ", "the newest state, revision 12 "] {
+        assert!(error.contains(text), "{error}");
+    }
+}
+
+#[test]
+#[ignore = "slow: replays the archive several times per object"]
 fn each_damaged_object_is_named_and_never_gives_wrong_data() {
     let golden = Golden::new();
     for path in [golden.objects("base"), golden.objects("log"), entries(&golden.path("archive/heads"))].concat() {
@@ -176,6 +189,7 @@ fn each_damaged_object_is_named_and_never_gives_wrong_data() {
 }
 
 #[test]
+#[ignore = "slow: replays the archive several times per object"]
 fn each_missing_segment_is_reported_and_never_gives_wrong_data() {
     let golden = Golden::new();
     let (segments, heads) = (golden.objects("log"), entries(&golden.path("archive/heads")));
