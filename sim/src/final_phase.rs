@@ -39,7 +39,7 @@ mod leader_rotation;
 mod old_images;
 mod preparation;
 mod probe;
-mod rehearsal;
+pub(crate) mod rehearsal;
 mod rolling_restart;
 mod snapshot_allowance;
 

@@ -16,6 +16,7 @@ use quorate_core::rng::Rng;
 use quorate_core::store::{ReplyLimits, Store};
 use quorate_core::{BootId, Instant, LogIndex, NodeId, RequestId, StreamId, raft, watch};
 use quorate_member::applier::{self, Applier, OpenError};
+use quorate_member::archive::Backlog;
 use quorate_member::boot;
 use quorate_member::driver::{self, Driver};
 use quorate_member::log_writer::LogWriter;
@@ -159,6 +160,12 @@ impl Process {
     /// Limits the size of the replies to writes.
     pub(crate) fn limiting_replies(mut self, limits: ReplyLimits) -> Self {
         self.applier = self.applier.limiting_replies(move || limits);
+        self
+    }
+
+    /// Records the applied entries for an archiver.
+    pub(crate) fn archiving(mut self, backlog: Backlog) -> Self {
+        self.applier = self.applier.archiving(backlog);
         self
     }
 

@@ -9,11 +9,12 @@
 use std::fmt::{Debug, Display};
 
 use quorate_core::rng::Rng;
+use quorate_member::service::ServerState;
 
 use self::standalone::Standalone;
 use crate::env::Env;
 use crate::oracles::{Oracle, Oracles, Verdict};
-use crate::plan::swarm::{Stream, pick};
+use crate::plan::swarm::{Setup, Stream};
 
 mod backup;
 mod budget;
@@ -39,31 +40,27 @@ type Checked<T = ()> = Result<T, String>;
 
 type Exercise = fn(Standalone, &mut Rng) -> Checked;
 
-/// The longer exercises, each with its weight and its name. A rehearsal performs one of them, or a restore.
-const EXERCISES: [(u64, (&str, Exercise)); 4] = [
-    (3, ("keys", keys::exercise)),
-    (1, ("integrity", integrity::exercise)),
-    (2, ("v2 users", v2_users::exercise)),
-    (1, ("v2 history", v2_history::exercise)),
-];
-
-/// The exercises that each rehearsal adds with a chance of one in four.
-const CHEAP_EXERCISES: [(&str, Exercise); 15] = [
-    ("namespace", keys::exercise_namespace),
-    ("users", users::exercise),
-    ("members", members::exercise),
-    ("maintenance", maintenance::exercise),
-    ("v2 requests", v2_requests::exercise),
-    ("budget", budget::exercise),
-    ("duplicates", duplicates::exercise),
-    ("usage", |mut member, rng| usage::check_usage(&mut member, rng)),
-    ("watch hub", watch_hub::exercise),
-    ("lists", storage::exercise_lists),
-    ("records", storage::exercise_records),
-    ("tree", storage::exercise_tree),
-    ("limits", limits::exercise),
-    ("user sizes", users::exercise_sizes),
-    ("v2 waits", v2_waits::exercise),
+/// Each exercise, with its name and the number of rehearsals of which about one includes it.
+const EXERCISES: &[(&str, u64, Exercise)] = &[
+    ("exercise/keys", 3, keys::exercise),
+    ("exercise/integrity", 8, integrity::exercise),
+    ("exercise/v2-users", 4, v2_users::exercise),
+    ("exercise/v2-history", 8, v2_history::exercise),
+    ("exercise/namespace", 4, keys::exercise_namespace),
+    ("exercise/users", 4, users::exercise),
+    ("exercise/members", 4, members::exercise),
+    ("exercise/maintenance", 4, maintenance::exercise),
+    ("exercise/v2-requests", 4, v2_requests::exercise),
+    ("exercise/budget", 4, budget::exercise),
+    ("exercise/duplicates", 4, duplicates::exercise),
+    ("exercise/usage", 4, |mut member, rng| usage::check_usage(&mut member, rng)),
+    ("exercise/watch-hub", 4, watch_hub::exercise),
+    ("exercise/lists", 4, storage::exercise_lists),
+    ("exercise/records", 4, storage::exercise_records),
+    ("exercise/tree", 4, storage::exercise_tree),
+    ("exercise/limits", 4, limits::exercise),
+    ("exercise/user-sizes", 4, users::exercise_sizes),
+    ("exercise/v2-waits", 4, v2_waits::exercise),
 ];
 
 /// Performs the rehearsal, if the run ends with a leader whose state is correct.
@@ -72,26 +69,34 @@ pub(super) fn rehearse(env: &Env, oracles: &Oracles) -> Verdict {
     let leader = env.leader().filter(|leader| !env.is_diverged(*leader) && !env.is_state_lost(*leader));
     let process = leader.and_then(|leader| env.machines[leader].process.as_ref());
     let Some(process) = process.filter(|_| !env.is_embedded) else { return Ok(()) };
+    perform_chosen(&env.setup, &process.server_state(), |_, one_in| rng.chance(1, one_in))?;
     let (mut member, published) = (Standalone::like(&process.server_state()), process.published());
-    let (mut name, mut exercise) = pick(rng, &EXERCISES);
     let reference = oracles.reference.as_ref().filter(|reference| reference.last_committed() == published.applied);
-    if let Some(reference) = reference.filter(|_| rng.chance(1, 8)) {
-        member.model = reference.model().clone();
-        let restored = backup::round_trip(&published.view, &published.rows, &member.model, rng);
-        (member.store, member.rows) = restored.map_err(|text| Oracle::Backup.violation(text))?;
-        (name, exercise) = ("keys after a restore", keys::exercise_restored);
-    }
-    perform(name, exercise, member, rng)?;
-    for (name, exercise) in CHEAP_EXERCISES {
-        if rng.chance(1, 4) {
-            perform(name, exercise, Standalone::like(&process.server_state()), rng)?;
-        }
-    }
-    Ok(())
+    let Some(reference) = reference.filter(|_| rng.chance(1, 8)) else { return Ok(()) };
+    member.model = reference.model().clone();
+    let restored = backup::round_trip(&published.view, &published.rows, &member.model, rng);
+    (member.store, member.rows) = restored.map_err(|text| Oracle::Backup.violation(text))?;
+    perform("the exercise after a restore", keys::exercise_restored, member, rng)
+}
+
+pub(crate) fn names() -> impl Iterator<Item = &'static str> {
+    EXERCISES.iter().map(|(name, ..)| *name)
+}
+
+/// Performs exercises on empty stores with the settings of `state`.
+pub(crate) fn perform_chosen(
+    setup: &Setup,
+    state: &ServerState<'_>,
+    mut is_chosen: impl FnMut(&str, u64) -> bool,
+) -> Verdict {
+    let mut chosen = EXERCISES.iter().filter(|(name, one_in, _)| is_chosen(name, *one_in));
+    chosen.try_for_each(|(name, _, exercise)| {
+        perform(name, *exercise, Standalone::like(state), &mut setup.named_stream(name))
+    })
 }
 
 fn perform(name: &str, exercise: Exercise, member: Standalone, rng: &mut Rng) -> Verdict {
-    exercise(member, rng).map_err(|text| Oracle::Standalone.violation(format!("in the exercise \"{name}\", {text}")))
+    exercise(member, rng).map_err(|text| Oracle::Standalone.violation(format!("in {name}, {text}")))
 }
 
 /// Requires that `found` equals `expected`. Long values are shown from shortly before their first difference.

@@ -231,6 +231,8 @@ oracles! {
     Standalone = "standalone" in ["final_phase/rehearsal.rs"],
     /// Each step of a member follows the rules of Raft and of Quorate's own protocols.
     Rules = "rules" in ["oracles/rules.rs", "trials.rs"],
+    /// Each state that an archive advertises restores correctly, and the archive catches up after faults.
+    Archive = "archive" in ["trials.rs"],
     /// The test of an application returns within its limit of simulated time.
     TimeLimit = "time limit" in ["chaos/trial.rs"],
     /// The test of an application does not return before its faults have begun.

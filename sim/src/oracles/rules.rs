@@ -29,7 +29,8 @@ mod replica;
 /// The most characters of an input or of a list of outputs that a violation shows.
 const SHOWN_MAX: usize = 600;
 
-/// A member's decisions about calls are checked after this many entries.
+/// A member's decisions about calls are checked at least once in this many entries. The first entries are checked more
+/// often, because a shrunk run has only a few.
 const CALLS_CHECKED_EVERY: u64 = 64;
 
 static IS_IGNORED: AtomicBool = AtomicBool::new(false);
@@ -90,7 +91,7 @@ impl Rules {
         if applied < self.next_calls || process.is_learner() || state.status.is_diverged {
             return Ok(());
         }
-        self.next_calls = LogIndex(applied.0 + CALLS_CHECKED_EVERY);
+        self.next_calls = LogIndex(applied.0 + (applied.0 / 8).clamp(1, CALLS_CHECKED_EVERY));
         let rng = &mut Rng::new(process.published().hash);
         let check = if state.view.auth().is_enabled() {
             reference.map_or(Ok(()), |reference| calls::check_permissions(state.view, reference, applied, rng))

@@ -430,6 +430,11 @@ impl Setup {
         }
     }
 
+    /// Returns the random numbers of a trial or an exercise, which do not depend on the others that the run includes.
+    pub(crate) fn named_stream(&self, name: &str) -> Rng {
+        name.bytes().fold(self.stream(Stream::Drill, 1_001), |rng, byte| rng.split(byte.into()))
+    }
+
     /// Checks that the schedule and the script are valid for this cluster.
     ///
     /// # Errors

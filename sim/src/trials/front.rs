@@ -1,14 +1,14 @@
-//! The front trial: checks the timers, limits and retries of the proxy and of the clients' failover policy.
+//! The front trials: check the timers, limits and retries of the proxy and of the clients' failover policy.
 //!
-//! The trial plays both the clients and the members, so it can place an answer exactly at a limit. Times are in ms.
+//! A trial plays both the clients and the members, so it can place an answer exactly at a limit. Times are in ms.
 
 use std::fmt::Debug;
 use std::panic::Location;
 
 use quorate_core::Instant;
-use quorate_core::rng::Rng;
 
-use super::Outcome;
+use super::Body::Plain;
+use super::{Outcome, Trial};
 use crate::time::MILLI;
 
 mod balancer;
@@ -17,9 +17,12 @@ mod feeds;
 mod proxy;
 mod streams;
 
-pub(super) fn run(rng: &mut Rng) -> Outcome {
-    [feeds::run, streams::run, cache::run, balancer::run].iter().try_for_each(|part| part(rng))
-}
+pub(super) const TRIALS: &[Trial] = &[
+    ("front/feeds", 4, Plain(feeds::run)),
+    ("front/streams", 4, Plain(streams::run)),
+    ("front/cache", 4, Plain(cache::run)),
+    ("front/balancer", 4, Plain(balancer::run)),
+];
 
 fn at(millis: u64) -> Instant {
     Instant(millis.saturating_mul(MILLI))

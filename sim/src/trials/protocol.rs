@@ -2,17 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_core::rng::Rng;
-
-use super::Outcome;
-
-/// Fails the trial unless `found` equals `expected`.
-macro_rules! same {
-    ($what:literal, $found:expr, $expected:expr) => {
-        let (found, expected) = ($found, $expected);
-        require!(found == expected, "{}: found {found:?}, expected {expected:?}", format_args!($what));
-    };
-}
+use super::Body::Plain;
+use super::Trial;
 
 mod bootstrap;
 mod group;
@@ -24,34 +15,22 @@ mod timers;
 const NANO: Duration = Duration::from_nanos(1);
 const SECOND: Duration = Duration::from_secs(1);
 
-type Trial = fn(&mut Rng) -> Outcome;
-
-const TRIALS: [(&str, Trial); 17] = [
-    ("sole member", bootstrap::listen),
-    ("bootstrap", |rng| (0..20).try_for_each(|_| bootstrap::decide(rng))),
-    ("hung leader", lag::hung_leader),
-    ("slow leader", lag::slow_leader),
-    ("hung follower", lag::hung_follower),
-    ("no commit", lag::no_commit),
-    ("queue", requests::queue),
-    ("forwarding", requests::forward),
-    ("stuck proposal", requests::stuck),
-    ("feature level", requests::park),
-    ("strict change", |rng| (0..4).try_for_each(|_| requests::strict_change(rng))),
-    ("chunk size", snapshots::pace),
-    ("failed snapshot", snapshots::fail),
-    ("unexpected chunk", snapshots::receive),
-    ("compaction", timers::compact),
-    ("lease timer", |rng| (0..10).try_for_each(|_| timers::lease(rng))),
-    ("hash", requests::hashes),
+pub(super) const TRIALS: &[Trial] = &[
+    ("protocol/sole-member", 4, Plain(bootstrap::listen)),
+    ("protocol/bootstrap", 4, Plain(|rng| (0..20).try_for_each(|_| bootstrap::decide(rng)))),
+    ("protocol/hung-leader", 4, Plain(lag::hung_leader)),
+    ("protocol/slow-leader", 4, Plain(lag::slow_leader)),
+    ("protocol/hung-follower", 4, Plain(lag::hung_follower)),
+    ("protocol/no-commit", 4, Plain(lag::no_commit)),
+    ("protocol/queue", 4, Plain(requests::queue)),
+    ("protocol/forwarding", 4, Plain(requests::forward)),
+    ("protocol/stuck-proposal", 4, Plain(requests::stuck)),
+    ("protocol/feature-level", 4, Plain(requests::park)),
+    ("protocol/strict-change", 4, Plain(|rng| (0..4).try_for_each(|_| requests::strict_change(rng)))),
+    ("protocol/chunk-size", 4, Plain(snapshots::pace)),
+    ("protocol/failed-snapshot", 4, Plain(snapshots::fail)),
+    ("protocol/unexpected-chunk", 4, Plain(snapshots::receive)),
+    ("protocol/compaction", 4, Plain(timers::compact)),
+    ("protocol/lease-timer", 4, Plain(|rng| (0..10).try_for_each(|_| timers::lease(rng)))),
+    ("protocol/hash", 4, Plain(requests::hashes)),
 ];
-
-/// Runs each trial with a chance of one in four.
-pub(super) fn run(rng: &mut Rng) -> Outcome {
-    for (name, trial) in TRIALS {
-        if rng.chance(1, 4) {
-            trial(rng).map_err(|error| format!("{name}: {error}"))?;
-        }
-    }
-    Ok(())
-}

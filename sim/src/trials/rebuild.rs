@@ -140,7 +140,7 @@ fn check_stays_out(cluster: &mut TrialCluster, member: usize) -> Outcome {
 }
 
 /// Replaces a member's data by the imported `rows`, and starts it.
-fn restore(cluster: &mut TrialCluster, member: usize, rows: &MemRows, rng: &mut Rng) -> Outcome {
+pub(super) fn restore(cluster: &mut TrialCluster, member: usize, rows: &MemRows, rng: &mut Rng) -> Outcome {
     cluster.steps.push(format!("member {member} is restored"));
     let placeholder = restored::placeholder(Store::load_offline(rows)?.hash());
     let boot = BootOptions {

@@ -139,6 +139,8 @@ pub(crate) enum Command {
     ///
     /// A mutant is a deliberately planted bug. This command needs a build with `--features mutants`.
     Mutants(MutantsArguments),
+    /// Run the short trials and exercises that follow a run, without the run itself
+    Trial(TrialArguments),
     /// Simulate migrations from a running etcd cluster to Quorate
     ///
     /// Each seed migrates a cluster of model etcd members under load, or begins a migration and goes back. The
@@ -202,6 +204,19 @@ pub(crate) struct MigrationArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct FailoverArguments {
+    /// The seeds from A up to but not including B
+    #[arg(value_name = "A..B", default_value = "0..200")]
+    pub(crate) seeds: Seeds,
+    /// Run this many seeds in parallel
+    #[arg(long, default_value_t = 1)]
+    pub(crate) jobs: usize,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct TrialArguments {
+    /// The beginnings of their names, separated by commas, such as `archive` or `protocol/`
+    #[arg(value_name = "NAMES")]
+    pub(crate) names: String,
     /// The seeds from A up to but not including B
     #[arg(value_name = "A..B", default_value = "0..200")]
     pub(crate) seeds: Seeds,

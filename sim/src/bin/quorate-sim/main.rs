@@ -22,6 +22,7 @@ mod results;
 mod seeds;
 mod shard;
 mod single;
+mod trial;
 mod verdict;
 
 use std::io::{self, Write};
@@ -71,6 +72,7 @@ fn run(arguments: &Arguments, out: &mut impl Write) -> anyhow::Result<bool> {
         (Some(Command::CampaignPiece(arguments)), ..) => campaign::piece::run(arguments, out),
         (Some(Command::Liveness(arguments)), ..) => liveness::run(arguments, out),
         (Some(Command::Migration(arguments)), ..) => migration::run(arguments, out),
+        (Some(Command::Trial(arguments)), ..) => trial::run(arguments, out),
         (Some(Command::Mutants(arguments)), ..) => mutants::run(arguments, out),
         (None, Some(seed), _) => single::run(arguments, seed, out),
         (None, None, Some(seeds)) => range::run(arguments, seeds, out),
