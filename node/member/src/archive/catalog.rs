@@ -100,8 +100,7 @@ impl Timeline {
             *way = std::cmp::max_by_key((name, base), *way, |(_, base)| *base);
             pieces.push(name);
         }
-        // The first parts of a base do not count, because they may be ahead of the segments for a moment.
-        let newest = names.iter().filter(|name| !name.is_part()).chain(&pieces).map(|name| name.end).max();
+        let newest = names.last().map(|name| name.end);
         Self { id, names, pieces, ways, newest }
     }
 
@@ -121,11 +120,13 @@ impl Timeline {
     pub fn ranges(&self) -> Vec<Range> {
         let mut ranges =
             Vec::from_iter(self.pieces.iter().map(|piece| Range { first: piece.start(), last: piece.end }));
-        ranges.sort_by_key(|range| range.first);
+        // After a fork, a higher index can have a lower revision.
+        let order = |point: &Point| (point.revision, *point);
+        ranges.sort_by_key(|range| order(&range.first));
         ranges.dedup_by(|next, range| {
             let is_joined = next.first.index <= range.last.index && next.first.revision <= range.last.revision;
             if is_joined {
-                range.last = range.last.max(next.last);
+                range.last = std::cmp::max_by_key(range.last, next.last, order);
             }
             is_joined
         });
@@ -173,6 +174,8 @@ impl Timeline {
             self.newest?
         } else if let Some(piece) = self.pieces.iter().find(|piece| target.is_within(piece)) {
             return Some(*piece);
+        } else if let Target::Revision(revision) = target {
+            self.pieces.iter().rfind(|piece| piece.end.revision == revision)?.end
         } else {
             let has_target = |range: &Range| target.compare(range.first).is_le() && target.compare(range.last).is_ge();
             let range = self.ranges().into_iter().rfind(has_target)?;

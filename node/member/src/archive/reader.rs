@@ -125,7 +125,11 @@ pub fn restore_observed<B: Backends>(
     let mut reader = Reader::new(timeline.without(|name| name.is_part() && name.end.revision > since), source);
     while let Some(piece) = reader.timeline.find(target) {
         let result = reader.replay(piece, target, backends, observer);
-        if let Some(restored) = reader.tolerate_damage(result)? {
+        if let Some(mut restored) = reader.tolerate_damage(result)? {
+            if let Target::Time(time) = target {
+                // A base may have been taken later, if nothing had changed meanwhile.
+                restored.point.time = restored.point.time.min(time);
+            }
             return reader.check_unambiguous(restored.point.revision).map(|()| restored);
         }
     }

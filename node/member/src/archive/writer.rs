@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use quorate_core::Instant;
 use quorate_core::rows::Rows;
 use quorate_core::store::recent_boots;
+use quorate_core::{Instant, LogIndex};
 
 use super::Config;
 use super::backlog::Backlog;
@@ -45,7 +45,7 @@ pub(super) struct Writer<S> {
     id: Id,
     /// The state at which the next segment starts.
     cursor: Point,
-    /// The newest base of the current chain, if it is known to exist. The cursor may not have reached it yet.
+    /// The newest base of the current chain, if it is known to exist.
     base: Option<Point>,
     /// The newest state that is known to be restorable.
     pub(super) restorable: Option<Point>,
@@ -123,13 +123,15 @@ impl<S: Rows + Clone> Writer<S> {
             self.head = None;
         }
         self.finish_chore(turn);
-        if let Some(base) = self.base {
-            self.restorable = Some(base.max(self.cursor));
+        if self.base.is_some() {
+            self.restorable = Some(self.cursor);
         }
         if self.chores.is_free(turn.outbox.now) {
             self.skip_gap(turn);
             self.choose_chore(turn);
-            self.send_chore(turn);
+            if self.awaited_base().is_none() {
+                self.send_chore(turn);
+            }
         }
         if self.segments.is_free(turn.outbox.now) {
             self.send_segment(turn);
@@ -141,13 +143,19 @@ impl<S: Rows + Clone> Writer<S> {
         }
     }
 
+    /// Returns the index of a new base that the segments have yet to reach. A segment must end there before the base is
+    /// uploaded, because readers would otherwise see a gap.
+    fn awaited_base(&self) -> Option<LogIndex> {
+        let Chore::Base(upload) = &self.chore else { return None };
+        Some(upload.point.index).filter(|index| *index > self.cursor.index)
+    }
+
     fn send_segment(&mut self, turn: &mut Turn<'_, S>) {
         let Config { object_bytes, segment_interval, .. } = *turn.config;
         let Some((_, pending_bytes)) = turn.backlog.pending(self.cursor.index) else { return };
-        // A segment must end at each base, so that the next one starts there.
-        let base = if let Chore::Base(upload) = &self.chore { Some(upload.point) } else { self.base };
-        let cut = base.map(|base| base.index).filter(|index| *index > self.cursor.index);
-        let is_urgent = turn.is_stopping || self.segments.error.is_some() || pending_bytes >= object_bytes;
+        let cut = self.awaited_base();
+        let is_urgent =
+            cut.is_some() || turn.is_stopping || self.segments.error.is_some() || pending_bytes >= object_bytes;
         if !is_urgent && !turn.has_passed(self.segment_due) {
             return;
         }
@@ -164,7 +172,8 @@ impl<S: Rows + Clone> Writer<S> {
     /// Starts a new chain if the backlog has dropped entries that were not archived. A chore that makes progress is
     /// finished first. Otherwise a storage that is slower than the clients would never receive a whole base.
     fn skip_gap(&mut self, turn: &Turn<'_, S>) {
-        let makes_progress = !matches!(self.chore, Chore::Idle) && self.chores.error.is_none();
+        let makes_progress =
+            !matches!(self.chore, Chore::Idle) && self.chores.error.is_none() && self.awaited_base().is_none();
         if !makes_progress && turn.backlog.agrees_with(self.cursor).is_none() {
             self.gaps += 1;
             (self.cursor, self.base, self.chore) = (turn.point(), None, Chore::Idle);
@@ -179,9 +188,7 @@ impl<S: Rows + Clone> Writer<S> {
         let is_outdated = |base: Point| base.index < self.cursor.index && age(base) >= turn.config.base_interval;
         self.chore = match self.base.filter(|base| !is_outdated(*base)) {
             None => Chore::Base(BaseUpload::new(latest, turn.state.rows.clone())),
-            Some(base) if turn.has_passed(self.check_due) => {
-                Chore::Check { point: base.max(self.cursor), follows_base: false }
-            }
+            Some(_) if turn.has_passed(self.check_due) => Chore::Check { point: self.cursor, follows_base: false },
             Some(_) => Chore::Idle,
         };
     }

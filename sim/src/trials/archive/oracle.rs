@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use quorate_core::request::KeyValue;
 use quorate_core::rng::Rng;
-use quorate_core::store::{Event, RevisionEvents};
+use quorate_core::rows::Rows;
+use quorate_core::store::{Event, RevisionEvents, View};
 use quorate_core::{Blob, Revision};
 use quorate_member::archive::{self, Id, Range, ReadError, Restored, Target, Timeline, WallTime};
 use quorate_member::backend::Backend as _;
@@ -70,7 +71,8 @@ impl Audit<'_> {
         timeline: &Timeline,
         target: Target,
     ) -> Outcome<Result<Restored<SimBackend>, Vec<Range>>> {
-        let restored = match archive::restore(timeline, target, &mut self.objects, &mut backends()) {
+        let mut backends = backends();
+        let restored = match archive::restore(timeline, target, &mut self.objects, &mut backends) {
             Err(ReadError::Unrestorable { ranges, .. }) => return Ok(Err(ranges)),
             Err(ReadError::Fork { revision, writers }) if self.writers_of(timeline.id()).count() > 1 => {
                 let branches = writers.map(|writer| timeline.branch(writer));
@@ -83,6 +85,7 @@ impl Audit<'_> {
             }
             result => result?,
         };
+        require!(backends.inventory().generations.len() == 1, "a restore keeps its failed attempts on the disk");
         let (view, point) = (restored.store.view(), restored.point);
         let is_target = match target {
             Target::Revision(revision) => view.revision() == revision,
@@ -105,6 +108,7 @@ impl Audit<'_> {
             let is_refused = self.restore(&timeline, Target::Latest)?.is_err();
             let is_lost = timeline.lost_end().is_some() || timeline.ranges().is_empty();
             require!(is_refused == is_lost, "the lost end is {:?}", timeline.lost_end());
+            self.check_events(&timeline)?;
             self.check_damage(&timeline, rng)?;
         }
         Ok(())
@@ -125,11 +129,27 @@ impl Audit<'_> {
                     .map_or(covers(ranges, revision), |named| !covers(ranges, revision) && !covers(named, revision));
                 require!(is_right, "{target} of {ranges:?} gets the refusal {refusal:?}");
             }
-            if first.time <= last.time && !is_forked {
+            if first.time <= last.time && !is_forked && ranges == timeline.ranges() {
                 let target = Target::Time(WallTime(first.time.0 + rng.below(last.time.0 - first.time.0 + 1)));
                 require!(self.restore(timeline, target)?.is_ok(), "{target} is refused, although it is in {ranges:?}");
             }
         }
+        Ok(())
+    }
+
+    /// A replay for `undo` reports the events of each revision that follows the first base.
+    fn check_events(&mut self, timeline: &Timeline) -> Outcome {
+        let ([history], [range]) = (self.histories, &timeline.ranges()[..]) else { return Ok(()) };
+        let (since, target, mut seen) =
+            (range.first.revision, Target::Revision(range.last.revision), History::default());
+        let observer = &mut |_: &View, _: &dyn Rows, events| seen.record(events);
+        match archive::restore_observed(timeline, since, target, &mut self.objects, &mut backends(), observer) {
+            // A later base can start a chain that overlaps the first one.
+            Err(ReadError::Unrestorable { .. }) if timeline.bases().count() > 1 => return Ok(()),
+            result => result?,
+        };
+        let expected = history.changes.range(since.next()..range.last.revision.next());
+        require!(expected.eq(&seen.changes), "a replay of {range} reports {:?}", seen.changes);
         Ok(())
     }
 

@@ -143,7 +143,7 @@ fn clean_stop(site: &mut Site<'_>, timeline: &Timeline) -> Outcome {
             let listed = site.list(timeline.id()).ok_or("the timeline is not listed")?;
             let last = site.audit().restore(&listed, Target::Latest)?.ok().map(|it| it.point.index);
             require!(last == Some(site.cluster.process(leader).published().applied), "the archive ends at {last:?}");
-            return site.kill_all();
+            return site.kill(leader);
         }
     }
     Err("the archiver delays the stop".into())

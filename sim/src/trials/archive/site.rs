@@ -197,8 +197,10 @@ impl<'a> Site<'a> {
             require!(age.is_zero(), "a current archive has the age {age:?}");
             let is_quiet =
                 self.cluster.processes().all(|it| it.gate().is_healthy() && it.published().applied == point.index);
+            let is_forked = self.histories.iter().filter(|it| it.timelines.contains(&id)).count() > 1;
             if is_quiet && self.bucket.is_idle() {
-                let has_point = |it: &Timeline| it.ranges().last().is_some_and(|range| range.last.hash == point.hash);
+                let has_point =
+                    |it: &Timeline| it.ranges().iter().any(|range| range.last.hash == point.hash || is_forked);
                 match self.list(id).filter(has_point) {
                     Some(timeline) => return Ok(timeline),
                     None if self.is_consistent => {
