@@ -60,6 +60,14 @@ pub(crate) fn export(context: &Context) -> Result<()> {
     drop(archive);
     write_to(file, &workspace.path().join("snapshot"), &|out| write(&restored, out))?;
 
+    if matches!(target, Target::Time(_)) && timeline.changes_writer_at(restored.point) {
+        eprintln!(
+            "Warning: the leader changed or restarted after revision {}. After a crash, the next revisions have the time of \
+             the restart, although they may be older. To include them, use a later time or --revision.",
+            restored.point.revision
+        );
+    }
+
     // Another timeline may belong to an earlier restore, whose bumped revisions the same clients have seen.
     let point = restored.point;
     let newest = all.iter().filter_map(end).map(|end| end.revision).fold(point.revision, Revision::max);

@@ -4,6 +4,7 @@
 //! there. No change is missed in between. The archive and the cluster must have the same keys at that revision.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::ControlFlow;
 use std::slice;
 use std::time::{Duration, Instant};
 
@@ -31,12 +32,27 @@ use crate::progress::Progress;
 
 /// A healthy archive is at most this far behind its cluster.
 const LAG_MAX: Duration = Duration::from_secs(10);
+const REPLAYS_MAX: usize = 3;
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 /// This many of the latest changed keys are compared too, because a deleted prefix looks the same in every cluster.
 const RECENT_KEYS: usize = 32;
 
 /// Makes the plan for `scope`, or brings the `saved` one up to a revision that the cluster still has.
-pub(super) async fn read(args: &Args, history: &History, scope: &Scope, saved: Option<Plan>) -> Result<Plan> {
+pub(super) async fn read(args: &Args, history: &History, scope: &Scope, mut saved: Option<Plan>) -> Result<Plan> {
+    for _ in 0..REPLAYS_MAX {
+        match replay(args, history, scope, saved).await? {
+            ControlFlow::Break(plan) => return Ok(plan),
+            ControlFlow::Continue(plan) => saved = Some(plan),
+        }
+    }
+    Err(Failure::error(
+        "the cluster compacts its history faster than the archive can be read: pause the compaction, and retry",
+    ))
+}
+
+/// Asks to continue if the cluster has compacted the plan's last revision meanwhile. The next replay is shorter, because it
+/// starts at a recent base.
+async fn replay(args: &Args, history: &History, scope: &Scope, saved: Option<Plan>) -> Result<ControlFlow<Plan, Plan>> {
     let span = saved.as_ref().map_or(scope.span, |plan| Span { base: plan.checked, last: plan.checked });
     let retained = history.retained(span.last).await?;
     block_in_place(|| {
@@ -53,7 +69,10 @@ pub(super) async fn read(args: &Args, history: &History, scope: &Scope, saved: O
 
         let _progress = Progress::endless("comparing the archive with the cluster");
         let (view, rows) = (restored.store.view(), restored.backend.snapshot());
-        if let Some(mismatch) = Handle::current().block_on(find_mismatch(history, &collector, &view, &rows))? {
+        let is_retained = Handle::current().block_on(history.retained(end))?.base <= end;
+        if is_retained
+            && let Some(mismatch) = Handle::current().block_on(find_mismatch(history, &collector, &view, &rows))?
+        {
             let id = timeline.id();
             return Err(Failure::error(format!("timeline {id} is not the history of this cluster: {mismatch}")));
         }
@@ -64,7 +83,7 @@ pub(super) async fn read(args: &Args, history: &History, scope: &Scope, saved: O
         for change in later.values() {
             plan.observe(change);
         }
-        Ok(plan)
+        Ok(if is_retained { ControlFlow::Break(plan) } else { ControlFlow::Continue(plan) })
     })
 }
 
