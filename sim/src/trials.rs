@@ -42,6 +42,7 @@ mod disaster;
 mod front;
 mod log;
 mod log_model;
+mod member;
 mod protocol;
 mod rebuild;
 mod refusals;
@@ -81,8 +82,10 @@ type Family = (&'static [Trial], fn(String) -> Violation);
 
 const FAMILIES: &[Family] = &[
     (RECOVERY, |text| Oracle::Recovery.violation(text)),
+    (member::TRIALS, |text| Oracle::Recovery.violation(text)),
     (front::TRIALS, |text| Oracle::Rules.violation(text)),
     (protocol::TRIALS, |text| Oracle::Rules.violation(text)),
+    (protocol::raft::TRIALS, |text| Oracle::Rules.violation(text)),
     (&[("space", 12, OnCluster(space::run))], |text| Oracle::Space.violation(text)),
     (&[("archive", 4, OnCluster(archive::run))], |text| Oracle::Archive.violation(text)),
 ];
@@ -112,7 +115,7 @@ pub fn run_alone(name: &'static str, seed: u64) -> Verdict {
         let started = cluster.bootstrap(1).and_then(|()| cluster.write(3));
         started.map_err(|error| Oracle::Recovery.violation(format!("a sole member does not start: {error}")))?;
         run_chosen(&setup, Some(cluster.process(0)), |(it, ..)| it == name)?;
-        rehearsal::perform_chosen(&setup, &cluster.process(0).server_state(), |it, _| it == name)
+        rehearsal::perform_chosen(&setup, cluster.process(0), |it, _| it == name)
     };
     on_own_thread(|| catch_panic(run))
 }

@@ -9,21 +9,30 @@
 use std::fmt::{Debug, Display};
 
 use quorate_core::rng::Rng;
-use quorate_member::service::ServerState;
 
 use self::standalone::Standalone;
 use crate::env::Env;
+use crate::env::member::Process;
 use crate::oracles::{Oracle, Oracles, Verdict};
 use crate::plan::swarm::{Setup, Stream};
 
+mod admission;
+mod allowances;
 mod backup;
+mod batches;
 mod budget;
+mod bulk;
 mod duplicates;
+mod elections;
+mod etcd_entries;
 mod integrity;
 mod keys;
 mod limits;
+mod logins;
 mod maintenance;
 mod members;
+mod observed;
+mod pressure;
 mod replies;
 mod standalone;
 mod storage;
@@ -53,14 +62,24 @@ const EXERCISES: &[(&str, u64, Exercise)] = &[
     ("exercise/v2-requests", 4, v2_requests::exercise),
     ("exercise/budget", 4, budget::exercise),
     ("exercise/duplicates", 4, duplicates::exercise),
-    ("exercise/usage", 4, |mut member, rng| usage::check_usage(&mut member, rng)),
+    ("exercise/usage", 4, usage::exercise),
     ("exercise/watch-hub", 4, watch_hub::exercise),
+    ("exercise/allowances", 4, allowances::exercise),
+    ("exercise/batches", 4, batches::exercise),
+    ("exercise/boots", 4, duplicates::exercise_boots),
+    ("exercise/bulk", 4, bulk::exercise),
+    ("exercise/etcd-entries", 4, etcd_entries::exercise),
+    ("exercise/permissions", 4, users::exercise_permissions),
     ("exercise/lists", 4, storage::exercise_lists),
     ("exercise/records", 4, storage::exercise_records),
     ("exercise/tree", 4, storage::exercise_tree),
     ("exercise/limits", 4, limits::exercise),
     ("exercise/user-sizes", 4, users::exercise_sizes),
     ("exercise/v2-waits", 4, v2_waits::exercise),
+    ("exercise/admission", 2, admission::exercise),
+    ("exercise/elections", 3, elections::exercise),
+    ("exercise/logins", 2, logins::exercise),
+    ("exercise/pressure", 2, pressure::exercise),
 ];
 
 /// Performs the rehearsal, if the run ends with a leader whose state is correct.
@@ -69,8 +88,8 @@ pub(super) fn rehearse(env: &Env, oracles: &Oracles) -> Verdict {
     let leader = env.leader().filter(|leader| !env.is_diverged(*leader) && !env.is_state_lost(*leader));
     let process = leader.and_then(|leader| env.machines[leader].process.as_ref());
     let Some(process) = process.filter(|_| !env.is_embedded) else { return Ok(()) };
-    perform_chosen(&env.setup, &process.server_state(), |_, one_in| rng.chance(1, one_in))?;
-    let (mut member, published) = (Standalone::like(&process.server_state()), process.published());
+    perform_chosen(&env.setup, process, |_, one_in| rng.chance(1, one_in))?;
+    let (mut member, published) = (Standalone::like(process), process.published());
     let reference = oracles.reference.as_ref().filter(|reference| reference.last_committed() == published.applied);
     let Some(reference) = reference.filter(|_| rng.chance(1, 8)) else { return Ok(()) };
     member.model = reference.model().clone();
@@ -83,15 +102,15 @@ pub(crate) fn names() -> impl Iterator<Item = &'static str> {
     EXERCISES.iter().map(|(name, ..)| *name)
 }
 
-/// Performs exercises on empty stores with the settings of `state`.
+/// Performs exercises on empty stores with the settings of `process`.
 pub(crate) fn perform_chosen(
     setup: &Setup,
-    state: &ServerState<'_>,
+    process: &Process,
     mut is_chosen: impl FnMut(&str, u64) -> bool,
 ) -> Verdict {
     let mut chosen = EXERCISES.iter().filter(|(name, one_in, _)| is_chosen(name, *one_in));
     chosen.try_for_each(|(name, _, exercise)| {
-        perform(name, *exercise, Standalone::like(state), &mut setup.named_stream(name))
+        perform(name, *exercise, Standalone::like(process), &mut setup.named_stream(name))
     })
 }
 

@@ -2,9 +2,6 @@
 //!
 //! A trial plays both the clients and the members, so it can place an answer exactly at a limit. Times are in ms.
 
-use std::fmt::Debug;
-use std::panic::Location;
-
 use quorate_core::Instant;
 
 use super::Body::Plain;
@@ -31,10 +28,4 @@ fn at(millis: u64) -> Instant {
 /// Returns the pause after this many earlier failures in a row.
 fn pause(failures: u64) -> u64 {
     (0..failures).fold(10, |pause, _| 640.min(2 * pause))
-}
-
-#[track_caller]
-fn same<T: PartialEq + Debug>(what: &str, found: T, expected: T) -> Outcome {
-    require!(found == expected, "{what}: found {found:?}, expected {expected:?} ({})", Location::caller());
-    Ok(())
 }

@@ -25,7 +25,14 @@ const WAITERS_MAX: usize = 3;
 
 /// Records whether a task was woken.
 #[derive(Default)]
-struct Woken(AtomicBool);
+pub(super) struct Woken(AtomicBool);
+
+impl Woken {
+    /// Returns whether the task was woken since the last call.
+    pub(super) fn take(&self) -> bool {
+        self.0.swap(false, Ordering::Relaxed)
+    }
+}
 
 impl Wake for Woken {
     fn wake(self: Arc<Self>) {
@@ -68,7 +75,7 @@ impl Account {
                 Poll::Pending => self.waiting.push_back((bytes, ticket, Some(woken))),
                 Poll::Ready(charge) => {
                     require(self.waiting.is_empty(), "a call overtakes an earlier one of its connection")?;
-                    require(earlier.is_none_or(|it| it.0.load(Ordering::Relaxed)), "a granted call is not woken")?;
+                    require(earlier.is_none_or(|it| it.take()), "a granted call is not woken")?;
                     self.charges.push(succeeds("a waiting call", charge)?);
                 }
             }
@@ -144,7 +151,7 @@ fn check_timeouts(budget: &Budget, rng: &mut Rng) -> Checked {
         holder.sent(u64::from(reads) << 16);
         holder.received(u64::from(sends) << 16);
         budget.tick(Instant(second * SECOND));
-        evicted = evicted.or(woken.0.load(Ordering::Relaxed).then_some(second));
+        evicted = evicted.or(woken.take().then_some(second));
         refused = refused.or_else(|| tickets.first_mut()?.decision(None).map(|result| (second, result.err())));
     }
     same(format_args!("the second of the eviction from {lane:?} ({waiters} waiters, {drawn:?})"), evicted, expected)?;
@@ -252,5 +259,9 @@ fn check_turns(rng: &mut Rng) -> Checked {
         }
         same("the number of waiting jobs", turns.waiting(), waiting.len())?;
     }
-    Ok(())
+    running.iter().for_each(|(client, cost)| turns.finish(&Client::new(*client), *cost));
+    while let Some((client, cost, _)) = turns.start() {
+        turns.finish(&client, cost);
+    }
+    require(!format!("{turns:?}").contains("Client"), "an empty queue remembers a connection")
 }

@@ -6,12 +6,13 @@ use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::AlarmType;
 use quorate_api::etcdserverpb::alarm_request::AlarmAction;
 use quorate_api::etcdserverpb::downgrade_request::DowngradeAction;
+use quorate_core::Incarnation;
 use quorate_core::command::Command;
 use quorate_core::error::Error;
-use quorate_core::request::{RequestOp, TxnRequest};
+use quorate_core::request::{Alarm, AlarmKind, RequestOp, TxnRequest};
 use quorate_core::rng::Rng;
 use quorate_jepsen::history::Op;
-use quorate_member::service::DOWNGRADE_VERSION;
+use quorate_member::service::{DOWNGRADE_VERSION, maintenance};
 use quorate_member::status::{Code, Status};
 
 use super::standalone::{ID, Standalone, put};
@@ -41,7 +42,11 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
         (member.status.raft.leader, member.status.disk_bytes) = (rng.chance(3, 4).then_some(ID), rng.below(10_000));
         check_status(&mut member, &alarms, is_downgrading)?;
     }
-    member.restore(rng)
+    member.restore(rng)?;
+    let kinds = [AlarmKind::Corrupt, AlarmKind::NoSpace, AlarmKind::Excluded(Incarnation(1))];
+    let shown = maintenance::alarms(kinds.into_iter().map(|kind| Alarm { kind, member: ID }));
+    let shown = Vec::from_iter(shown.iter().map(|it| it.alarm()));
+    same("the alarms of an excluded member", shown, vec![AlarmType::Nospace, AlarmType::Corrupt])
 }
 
 fn check_alarm(member: &mut Standalone, alarms: &mut Alarms, rng: &mut Rng) -> Checked {

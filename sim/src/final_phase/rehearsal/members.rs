@@ -10,7 +10,9 @@ use quorate_core::error::Error;
 use quorate_core::request::{Member, MemberChange};
 use quorate_core::rng::Rng;
 use quorate_member::service::WallClock;
+use quorate_member::service::cluster::{cluster_id, member_id};
 use quorate_member::status::Status;
+use quorate_member::url::Url;
 use serde_json::{Value, json};
 
 use super::standalone::{ID, Standalone, http};
@@ -99,7 +101,20 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
     same("/v2/members/leader", get("/v2/members/leader").json(), leader)?;
     let urls: BTreeSet<String> = model.members.values().flat_map(|it| it.client_ur_ls.clone()).collect();
     same("/v2/machines", get("/v2/machines").text, Vec::from_iter(urls).join(", "))?;
+    check_identities()?;
     member.restore(rng)
+}
+
+/// A listener needs an address instead of a name. IDs differ if any of their inputs does.
+fn check_identities() -> Checked {
+    for (host, is_bindable) in [("localhost", true), ("", true), ("[::1]", true), ("a.test", false)] {
+        let url: Url = format!("http://{host}:9").parse()?;
+        same(format_args!("whether {url} is valid for a listener"), url.check_bindable().is_ok(), is_bindable)?;
+    }
+    let inputs = [(1, "a", None), (2, "a", None), (1, "b", None), (1, "a", Some(1))];
+    let members = inputs.map(|(id, token, second)| member_id(&record(id).peer_urls, token, second));
+    let clusters = BTreeSet::from(members.map(|id| cluster_id([id].into_iter()).0));
+    same("the number of different cluster IDs", clusters.len(), inputs.len())
 }
 
 /// Returns a member as the v2 API shows it.

@@ -5,8 +5,8 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::Revision;
 use quorate_core::command::Command;
 use quorate_core::request::{
-    DeleteRangeRequest, KeyRange, KeyValue, PutRequest, RangeRequest, RequestOp, ResponseOp, SortTarget, TxnRequest,
-    TxnResult,
+    DeleteRangeRequest, KeyRange, KeyValue, PutRequest, RangeRequest, RangeResult, RequestOp, ResponseOp, SortTarget,
+    TxnRequest, TxnResult,
 };
 use quorate_core::rng::Rng;
 use quorate_core::store::{Allowance, PAIR_BYTES, ReplyLimits, Shortfall};
@@ -16,6 +16,7 @@ use quorate_member::proxy::namespace::Namespace;
 use quorate_member::service::kv::RangeStream;
 use quorate_member::service::{Method, write_reply_too_large};
 use quorate_member::status::Status;
+use quorate_member::wire::response;
 
 use super::backup::{expected_change, readable_revision};
 use super::standalone::{Built, Standalone, put};
@@ -140,7 +141,10 @@ fn clear_nested_revisions(txn: &mut TxnResult) {
 /// within the memory limit. Without a limit they have etcd's sizes, which adapt to the largest request.
 pub(super) fn check_stream(member: &mut Standalone, rng: &mut Rng, range: &RangeRequest) -> Checked {
     let (op, expected) = (Op::Range(range.clone()), succeeds("the model's range", member.model.range(range))?);
-    let (target, ceiling) = (one_of(rng, &[300, 3_000, 1 << 20]), one_of(rng, &[1_500, 20_000, u64::MAX, u64::MAX]));
+    let first = RangeResult { kvs: expected.kvs.iter().take(10).cloned().collect(), more: true, ..expected };
+    let first = response::range(member.with_state(|state| state.header_now()), first).encoded_len() as u64;
+    let target = one_of(rng, &[300, 3_000, 1 << 20, first / 2, first * 2]);
+    let ceiling = one_of(rng, &[300, 1_500, 20_000, u64::MAX, u64::MAX, u64::MAX]);
     let mut settings = member.settings.clone();
     settings.limits.request_bytes_max = target;
     let (_, mut stream) = succeeds("RangeStream", RangeStream::begin(wire::message(wire::encode(&op).1), &settings))?;

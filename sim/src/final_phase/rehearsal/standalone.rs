@@ -8,12 +8,14 @@ use quorate_core::error::Error;
 use quorate_core::format::codec;
 use quorate_core::operation::{Operation, OperationResult, Proposal, Provenance};
 use quorate_core::replica::io::{Request, Response};
-use quorate_core::request::PutRequest;
+use quorate_core::request::{PutRequest, RequestOp, TxnRequest};
 use quorate_core::rng::Rng;
 use quorate_core::rows::MemRows;
+use quorate_core::store::io::Batch;
 use quorate_core::store::{Allowance, Shortfall, Store};
-use quorate_core::{Blob, Incarnation, NodeId, Term};
+use quorate_core::{Blob, Incarnation, LogIndex, NodeId, Term};
 use quorate_jepsen::model::Model;
+use quorate_member::lifecycle::Gate;
 use quorate_member::service::call::{Attempt, Call, MethodCall};
 use quorate_member::service::io::{Event, Step};
 use quorate_member::service::{MemberStatus, Method, ServerState, Settings};
@@ -23,6 +25,7 @@ use quorate_member::wire::Limits;
 use serde_json::Value;
 
 use super::{Checked, backup, succeeds};
+use crate::env::member::Process;
 
 /// The member's ID.
 pub(super) const ID: NodeId = NodeId(1);
@@ -35,6 +38,7 @@ pub(super) struct Standalone {
     pub(super) rows: MemRows,
     pub(super) settings: Settings,
     pub(super) status: MemberStatus,
+    pub(super) gate: Gate,
     /// The keys and leases that the store must have.
     pub(super) model: Model,
     /// The caller of v3 requests.
@@ -68,14 +72,15 @@ impl Page {
 }
 
 impl Standalone {
-    /// Returns an empty leader with the cluster ID and the term of `state`, and without a quota.
-    pub(super) fn like(state: &ServerState<'_>) -> Self {
+    /// Returns an empty leader with the cluster ID and the term of `process`, and without a quota.
+    pub(super) fn like(process: &Process) -> Self {
+        let (state, gate) = (process.server_state(), process.gate());
         let mut settings = Settings { quota_bytes: None, limits: Limits::default(), ..state.settings.clone() };
         let mut status = MemberStatus { is_diverged: false, ..state.status.clone() };
         (settings.responder.member, status.raft.leader, status.raft.config) = (ID, Some(ID), Default::default());
         let (rows, model, author, built) = Default::default();
         let store = Store::load(ID, &rows).expect("an empty backend is valid");
-        Self { store, rows, settings, status, model, author, first_allowance: 0, built }
+        Self { store, rows, settings, status, gate, model, author, first_allowance: 0, built }
     }
 
     /// Restarts the store on `rows`.
@@ -101,23 +106,34 @@ impl Standalone {
 
     /// Applies an operation to the store alone.
     pub(super) fn apply(&mut self, author: Author, operation: impl Into<Operation>) -> Result<OperationResult, Error> {
-        let origin = Origin { member: ID, incarnation: Incarnation(1), sequence: self.store.applied().0.next().0 };
-        self.apply_from(origin, author, operation).expect("a member gets the result of its own proposal")
+        let mut batch = self.execute(&self.proposals(&author, [operation]));
+        batch.applied.results.pop().expect("a member gets the result of its own proposal").1
     }
 
-    /// Applies the proposal `origin`, and returns its result if the store reports one.
-    pub(super) fn apply_from(
-        &mut self,
-        origin: Origin,
-        author: Author,
-        operation: impl Into<Operation>,
-    ) -> Option<Result<OperationResult, Error>> {
-        let index = self.store.applied().0.next();
-        let payload = Payload::Command(codec::encode(&Proposal::new(Provenance::Quorate(origin), operation, author)));
-        let mut batch = self.store.execute(&[Entry { term: Term(1), index, payload }], &self.rows);
+    /// Returns this member's next proposals.
+    pub(super) fn proposals(
+        &self,
+        author: &Author,
+        operations: impl IntoIterator<Item: Into<Operation>>,
+    ) -> Vec<Proposal> {
+        let own = |sequence| Provenance::Quorate(Origin { member: ID, incarnation: Incarnation(1), sequence });
+        let numbered = (self.store.applied().0.next().0..).zip(operations);
+        numbered.map(|(sequence, operation)| Proposal::new(own(sequence), operation, author.clone())).collect()
+    }
+
+    /// Returns the next entries of the log.
+    pub(super) fn entries(&self, proposals: &[Proposal]) -> Vec<Entry> {
+        let payloads = proposals.iter().map(|proposal| Payload::Command(codec::encode(proposal)));
+        let numbered = (self.store.applied().0.next().0..).zip(payloads);
+        numbered.map(|(index, payload)| Entry { term: Term(1), index: LogIndex(index), payload }).collect()
+    }
+
+    /// Applies proposals to the store in one batch.
+    pub(super) fn execute(&mut self, proposals: &[Proposal]) -> Batch {
+        let batch = self.store.execute(&self.entries(proposals), &self.rows);
         self.rows.write(&batch.writes);
-        self.status.applied = index;
-        batch.applied.results.pop().map(|(_, result)| result)
+        self.status.applied = batch.applied.index;
+        batch
     }
 
     /// Applies a command that must succeed to the store and to the model.
@@ -126,11 +142,14 @@ impl Standalone {
         succeeds("a valid command", self.apply(Author::Member, command)).map(drop)
     }
 
-    fn answer(&mut self, request: Request) -> Result<Response, Status> {
+    pub(super) fn answer(&mut self, request: Request) -> Result<Response, Status> {
         Ok(match request {
             Request::Command(operation) => Response::Outcome(self.apply(Author::Nobody, operation)?),
             Request::CommandBy(author, operation) => Response::Outcome(self.apply(author, operation)?),
             Request::ReadIndex => Response::Readable,
+            Request::TimeToLive(id) => {
+                Response::TimeToLive(self.store.view().lease(id).map(|(it, _)| (it.lease.ttl, it.lease.ttl)))
+            }
             other => unreachable!("no exercise needs {other:?}"),
         })
     }
@@ -206,4 +225,8 @@ pub(super) fn http(method: &str, target: &str, body: impl Into<Bytes>) -> v2::Re
 pub(super) fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> PutRequest {
     let (key, value) = (Blob::copy(key.as_ref()), Blob::copy(value.as_ref()));
     PutRequest { key, value, lease: None, prev_kv: false, ignore_value: false, ignore_lease: false }
+}
+
+pub(super) fn txn_of(puts: impl IntoIterator<Item = PutRequest>) -> Command {
+    Command::Txn(TxnRequest { success: puts.into_iter().map(RequestOp::Put).collect(), ..TxnRequest::default() })
 }

@@ -8,22 +8,28 @@ use quorate_api::quorate::usage::v1::{Entry, UsageRequest, UsageResponse};
 use quorate_core::command::Command;
 use quorate_core::request::{DeleteRangeRequest, KeyRange};
 use quorate_core::rng::Rng;
-use quorate_core::store::Change;
+use quorate_core::store::{Change, PAIR_BYTES};
 use quorate_member::proxy::namespace::Namespace;
 use quorate_member::service::usage::{DEPTH_MAX, LIMIT_MAX, Query};
 
 use super::backup::{QUOTA_BYTES, check_history, save};
-use super::standalone::{Standalone, put};
+use super::standalone::{Standalone, http, put};
 use super::{Checked, require, same, succeeds};
 use crate::plan::workload::caller::one_of;
 
 /// Names in a reply are cut off after this many bytes.
 const NAME_BYTES: usize = 1_024;
 
+pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
+    member.call_v2(http("PUT", "/v2/keys/usage", "value=1"));
+    member.first_allowance = one_of(rng, &[0, u64::MAX]);
+    check_usage(&mut member, rng)
+}
+
 /// Changes some nested keys, and measures the store directly, through a namespace and in its backup.
 pub(super) fn check_usage(member: &mut Standalone, rng: &mut Rng) -> Checked {
     for _ in 0..20 {
-        let length = 1 + rng.below(5);
+        let length = 1 + rng.below(7);
         let key = name(rng, length);
         member.prepare(match rng.below(4) {
             0 => Command::DeleteRange(DeleteRangeRequest { range: KeyRange::Key(key.into()), prev_kv: false }),
@@ -35,7 +41,7 @@ pub(super) fn check_usage(member: &mut Standalone, rng: &mut Rng) -> Checked {
     let mut changes = check_history(&view, &member.rows, &member.model)?;
     changes.retain(|change| !change.deleted || change.kv.mod_revision > view.compacted());
     let saved = succeeds("measuring the backup", save(&view, &member.rows, rng)?.sizes())?;
-    for (length, namespace) in [(0, ""), (1, ""), (2, ""), (0, "a"), (1, "/")] {
+    for (length, namespace) in [(0, ""), (0, ""), (1, ""), (2, ""), (0, "a"), (1, "/")] {
         let (depth, limit) = (one_of(rng, &[0, 1, 2, 3, DEPTH_MAX]), one_of(rng, &[0, 1, 3, LIMIT_MAX]));
         let mut request = UsageRequest { prefix: name(rng, length).into(), depth, limit };
         let mut expected = UsageResponse { revision: view.revision().0, ..recount(&changes, namespace, &request) };
@@ -46,6 +52,8 @@ pub(super) fn check_usage(member: &mut Standalone, rng: &mut Rng) -> Checked {
         let namespace = Namespace::new(namespace);
         namespace.enter_usage(&mut request);
         let mut found = succeeds("Usage", member.call(request.clone()))?;
+        let largest = (3 * u64::from(limit) + 1) * (NAME_BYTES as u64 + PAIR_BYTES);
+        same("the memory and the thread of Usage", (member.built.used, member.built.is_inline), (largest, false))?;
         same("the usage of the backup", &succeeds("the query", Query::new(request.clone()))?.run(&saved), &found)?;
         namespace.leave_usage(&mut found);
         same(format_args!("{request:?}"), found, expected)?;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_core::Instant;
 use quorate_core::rng::Rng;
-use quorate_core::v2::{Command, Expiry, Method, Path, State, Ticker, Watch, Watchers, Write};
+use quorate_core::v2::{Action, Command, Expiry, Method, Path, State, Ticker, Watch, Watchers, Write};
 
 use super::standalone::Standalone;
 use super::{Checked, same, succeeds};
@@ -32,7 +32,26 @@ pub(super) fn exercise(_: Standalone, rng: &mut Rng) -> Checked {
         same("the woken watches", &woken, &polled.filter(|(_, event)| *event != Ok(None)).collect())?;
         waiting.retain(|id, _| !woken.contains_key(id));
     }
+    (0..8).try_for_each(|_| check_replay(&state, rng))?;
     check_ticks(rng)
+}
+
+/// A watch in the past gets, once each, the events of its path and its subtree, and the removals of its parents.
+fn check_replay(state: &State, rng: &mut Rng) -> Checked {
+    let replay = |path, is_recursive| {
+        let mut watch = Watch::new(state, path, is_recursive, Some(1)).expect("the history is short");
+        Vec::from_iter(std::iter::from_fn(|| watch.poll(state).ok()?).take(200))
+    };
+    let (mut events, watched, is_recursive) = (replay(Path::default(), true), path(rng), rng.chance(1, 2));
+    same("the number of events", events.len() as u64, state.index() - State::default().index())?;
+    let is_below =
+        |path: &Path, parent: &Path| path.as_str().strip_prefix(parent.as_str()).is_some_and(|it| it.starts_with('/'));
+    events.retain(|event| {
+        let removes_parent =
+            event.action == Action::Delete && event.node.is_directory && is_below(&watched, &event.node.path);
+        event.node.path == watched || is_recursive && is_below(&event.node.path, &watched) || removes_parent
+    });
+    same("the events of a watch", replay(watched, is_recursive), events)
 }
 
 fn path(rng: &mut Rng) -> Path {

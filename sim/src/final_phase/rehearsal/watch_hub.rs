@@ -86,6 +86,8 @@ struct Client<'a> {
 
 pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
     check_turns(&mut member, rng)?;
+    check_compaction(&mut member, rng)?;
+    check_postponement(&mut member, rng)?;
     (0..4).try_for_each(|_| check_portions(&mut member, rng))?;
     let limits = [UNIT * (4 + rng.below(30)), EVENT * rng.below(8), EVENT * rng.below(3)];
     let mut client = Client::new(&mut member, limits)?;
@@ -109,9 +111,21 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
                 client.write(key, 0, rng.chance(1, 2))?;
             }
             13 => client.check_idle()?,
+            14 => {
+                client.now = client.now + INTERVAL / 4;
+                client.step(Input::Wake)?;
+            }
             _ => client.advance()?,
         }
     }
+    for (start, end, is_valid) in [(-1, "c", false), (0, "a", false), (0, "b", false), (0, "c", true)] {
+        let (range, mut outputs) = (Some(KeyRange::Bounded { start: "b".into(), end: end.into() }), Vec::new());
+        let create = Input::Create(STREAM, Create { range, ..watch("", start) });
+        client.hub.step(client.now, create, client.member, &mut outputs);
+        let is_created = matches!(outputs.first(), Some(Output::Send(_, it)) if it.created && !it.canceled);
+        same(format_args!("whether a watcher of b..{end} from {start} is created"), is_created, is_valid)?;
+    }
+    client.budget.get().reserved = 0;
     client.step(Input::Close(STREAM))?;
     same("a hub without streams", (client.hub.counts(), client.hub.deadline()), (Default::default(), Instant::FAR))
 }
@@ -132,6 +146,34 @@ fn check_turns(member: &mut Standalone, rng: &mut Rng) -> Checked {
     client.advance()?;
     same("the first response after a refusal", client.served.first(), Some(&(if key == "a" { 2 } else { 0 }, 1)))?;
     client.check_idle()
+}
+
+/// A compaction overtakes a history read. It cancels only the watchers that need a compacted revision, and does so at once.
+fn check_compaction(member: &mut Standalone, rng: &mut Rng) -> Checked {
+    let mut client = Client::new(member, [1 << 20, 0, 0])?;
+    let first = client.revision() + 1;
+    client.write("a", 6, false)?;
+    [0, 2, 3].iter().try_for_each(|offset| client.step(Input::Create(STREAM, watch("a", first + offset))))?;
+    client.advance()?;
+    client.member.prepare(Command::Compact { revision: Revision(first + 3) })?;
+    match rng.below(3) {
+        0 => client.advance()?,
+        way => client.write("a", 0, way == 1)?,
+    }
+    same("the watchers after a compaction", Vec::from_iter(client.watchers.keys()), vec![&WatchId(2)])?;
+    client.check_idle()
+}
+
+/// An event postpones a watcher's progress notification until a whole interval has passed.
+fn check_postponement(member: &mut Standalone, rng: &mut Rng) -> Checked {
+    let mut client = Client::new(member, [1 << 20, 0, 0])?;
+    client.step(Input::Create(STREAM, Create { progress_notify: true, ..watch("a", client.revision() + 1) }))?;
+    client.now = client.now + INTERVAL / 2;
+    client.write("a", 1, false)?;
+    let early = rng.below(2);
+    client.now = client.now + (INTERVAL - Duration::from_nanos(early));
+    client.step(Input::Wake)?;
+    same("whether a watcher is notified", client.watchers[&WatchId(0)].last_response == client.now, early == 0)
 }
 
 /// Checks the sizes of a joined response, of the ring and of a pass, at their limits and one byte below.

@@ -6,7 +6,7 @@ use quorate_core::rng::Rng;
 use quorate_member::client::{self, Action, Balancer, Call, Kind, Lease, Link, Mode, Report};
 use quorate_member::status::Code;
 
-use super::{Outcome, at, pause, same};
+use super::{Outcome, at, pause};
 use crate::plan::workload::caller::one_of;
 use crate::time::MILLI;
 
@@ -63,6 +63,14 @@ impl History {
 
 pub(super) fn run(rng: &mut Rng) -> Outcome {
     [Mode::Sticky, Mode::RoundRobin].repeat(2).into_iter().try_for_each(|mode| endpoints(mode, rng))?;
+    for (code, message, expected) in [
+        (Code::PermissionDenied, "", Report::Current),
+        (Code::DeadlineExceeded, "", Report::Unavailable),
+        (Code::Unavailable, "", Report::Unavailable),
+        (Code::FailedPrecondition, "etcdserver: rpc not supported for learner", Report::Unavailable),
+    ] {
+        same!("a probe that fails with {code:?}", Report::of_status(code, message), expected);
+    }
     KINDS.into_iter().try_for_each(|kind| retries(kind, rng))
 }
 
@@ -91,10 +99,10 @@ fn endpoints(mode: Mode, rng: &mut Rng) -> Outcome {
             all[link.endpoint].pending = Some((now, link));
             (link.endpoint, action == Action::Probe(link))
         });
-        same("the balancer's actions", begun.collect(), due)?;
+        same!("the balancer's actions", Vec::from_iter(begun), due);
         let since = all.iter().zip(before).map(|(it, since)| it.is_behind(now, &all).then(|| since.unwrap_or(at(now))));
-        same("the endpoints that are behind", behind(&balancer), since.collect())?;
-        same("the cluster is unreachable", balancer.is_unreachable(), all.iter().all(History::is_down))?;
+        same!("the endpoints that are behind", behind(&balancer), Vec::from_iter(since));
+        same!("the cluster is unreachable", balancer.is_unreachable(), all.iter().all(History::is_down));
         quiet_until = 0;
         // Endpoints with low numbers answer more often.
         let it = &mut all[usize::try_from(rng.below(count as u64).min(rng.below(count as u64)))?];
@@ -121,7 +129,7 @@ fn endpoints(mode: Mode, rng: &mut Rng) -> Outcome {
             let in_turn = |turn| best.iter().copied().cycle().nth(usize::try_from(turn).ok()?);
             let expected = turn.map_or(order().find(|index| best.contains(index)), in_turn);
             let chosen = balancer.choose(at(now), &Call::new(kind, timeout.map(Duration::from_secs)), turn);
-            same("the chosen endpoint", chosen.map(|link| link.endpoint), expected.ok_or(at(now + 50)))?;
+            same!("the chosen endpoint", chosen.map(|link| link.endpoint), expected.ok_or(at(now + 50)));
             (attempt, idle_at) = (chosen.ok(), now + 1_000);
             if let (Some(index), None) = (expected, turn) {
                 first = (index + usize::from(mode == Mode::RoundRobin)) % count;
@@ -150,7 +158,7 @@ fn candidates(all: &[History], now: u64, kind: Kind, is_read_late: bool, is_late
 fn retries(kind: Kind, rng: &mut Rng) -> Outcome {
     let (now, mut call, mut single) = (rng.below(9_000), Call::new(kind, None), Balancer::new(Mode::RoundRobin, 1));
     let mut lease = Lease::new(at(now), 6);
-    same("the lease's schedule", (lease.due(), lease.expires()), (at(now + 2_000), at(now + 6_000)))?;
+    same!("the lease's schedule", (lease.due(), lease.expires()), (at(now + 2_000), at(now + 6_000)));
     for failures in 0..8 {
         let (attempt, behind) = (4.min(failures + 1), rng.below(18_000));
         let (grace, limit) = match kind {
@@ -159,10 +167,10 @@ fn retries(kind: Kind, rng: &mut Rng) -> Outcome {
             Kind::Read => (250 * attempt, u64::MAX),
             Kind::Renewal => (250 * attempt, now + 2_000 * attempt),
         };
-        same("an attempt's end", call.abandon_at(at(now), Some(at(behind))), at(limit.min(now.max(behind) + grace)))?;
+        same!("an attempt's end", call.abandon_at(at(now), Some(at(behind))), at(limit.min(now.max(behind) + grace)));
         lease.failed(at(now));
         let retry = call.failed(client::Outcome::of_status(Code::Unavailable, client::UNREACHABLE));
-        same("the retries", [retry.map(|it| at(now) + it), Some(lease.due())], [Some(at(now + pause(failures))); 2])?;
+        same!("the retries", [retry.map(|it| at(now) + it), Some(lease.due())], [Some(at(now + pause(failures))); 2]);
     }
     let mut actions = Vec::new();
     for report in [Report::Broken, Report::Connected] {
@@ -172,5 +180,6 @@ fn retries(kind: Kind, rng: &mut Rng) -> Outcome {
     }
     single.poll(at(now + 60_000), &mut actions);
     let is_chosen = single.choose(at(now + 60_000), &call, None).is_ok();
-    same("a single endpoint", (is_chosen, single.is_unreachable(), actions.len()), (true, false, 0))
+    same!("a single endpoint", (is_chosen, single.is_unreachable(), actions.len()), (true, false, 0));
+    Ok(())
 }

@@ -6,17 +6,17 @@ use quorate_core::rng::Rng;
 use quorate_member::proxy::watch::{ClientId, Input, Savings};
 
 use super::proxy::{Proxy, created, keys, progress, put, refused};
-use super::{Outcome, pause, same};
+use super::{Outcome, pause};
 use crate::plan::workload::caller::one_of;
 
 pub(super) fn run(rng: &mut Rng) -> Outcome {
-    [failures, silence, sharing, probes, monitor].iter().try_for_each(|part| part(&mut Proxy::new(), rng))
+    [failures, silence, sharing, merging, probes, monitor].iter().try_for_each(|part| part(&mut Proxy::new(), rng))
 }
 
 /// A feed backs off until it makes progress, tolerates a missing leader for a while, and gives up a refused token.
 fn failures(it: &mut Proxy, rng: &mut Rng) -> Outcome {
     it.watch(1, keys("a", 0));
-    same("the feed's key", &it.connect.create.key[..], b"n/a")?;
+    same!("the feed's key", &it.connect.create.key[..], b"n/a");
     let (mut revision, mut failures, mut leaderless) = (5, 0, 0);
     for _ in 0..rng.below(20) {
         match rng.below(12) {
@@ -36,7 +36,7 @@ fn failures(it: &mut Proxy, rng: &mut Rng) -> Outcome {
             _ => it.fail(Error::NoLeader).gives("").map(|()| leaderless += 1)?,
         }
         it.retries_after(pause(failures), &format!("feed {revision}"))?;
-        same("the feed requires a leader", it.connect.requires_leader, leaderless < 4)?;
+        same!("the feed requires a leader", it.connect.requires_leader, leaderless < 4);
         failures += 1;
     }
     let (feed, moved) = (format!("feed {revision}"), format!("close, feed {revision}"));
@@ -60,7 +60,7 @@ fn silence(it: &mut Proxy, rng: &mut Rng) -> Outcome {
         return it.wait(12_000).gives("");
     }
     (0..=rng.below(3)).try_for_each(|attempt| it.retries_after(1_000 + (4_000 << attempt), "close, feed 5"))?;
-    same("the polls", &it.polls[..], &[0, 1_000, 2_000, 3_000, 4_000])?;
+    same!("the polls", &it.polls[..], &[0, 1_000, 2_000, 3_000, 4_000]);
     it.answer(created(5)).wait(1_000 * rng.below(9)).answer(progress(5)).retries_after(5_000, "close, feed 5")
 }
 
@@ -78,12 +78,21 @@ fn sharing(it: &mut Proxy, rng: &mut Rng) -> Outcome {
         it.send(feeds[index], put(5)).gives(&format!("{}/0 k@5{merge}", index + 1))?;
     }
     it.send(feeds[0], put(7)).gives("1/0 k@7, 2/0 k@7")?;
-    same("the savings", it.watches.savings(), Savings { watchers: 1, responses: 1 })?;
+    same!("the savings", it.watches.savings(), Savings { watchers: 1, responses: 1 });
     it.create(2, keys("a", 9)).answer(created(6)).gives("2/1 created, probe, close")?;
     it.create(2, keys("a", 0)).answer(refused(Error::PermissionDenied)).gives("2/-1 canceled, probe, close")?;
     it.create(2, keys("a", 0)).step(Input::Close(ClientId(2))).gives("probe, close")?;
     it.create(1, keys("a", 0)).fail(Error::PermissionDenied).wait(3_000).gives("1 ends, probe, close")?;
-    same("the proxy keeps an unwatched range", format!("{:?}", it.watches).contains("n/a"), false)
+    same!("the proxy keeps an unwatched range", format!("{:?}", it.watches).contains("n/a"), false);
+    Ok(())
+}
+
+/// A feed that catches up takes over the watchers of all younger feeds that are ahead of it.
+fn merging(it: &mut Proxy, rng: &mut Rng) -> Outcome {
+    let (feeds, revision) = ([3; 3].map(|start| it.watch(1, keys("a", start))), one_of(rng, &[5, 6]));
+    it.send(feeds[1], put(7)).send(feeds[2], put(6)).gives("1/1 k@7, 1/2 k@6")?;
+    it.send(feeds[0], put(revision)).gives(&format!("1/0 k@{revision}, close, close"))?;
+    it.send(feeds[0], put(7)).gives("1/0 k@7, 1/2 k@7")
 }
 
 /// A creation outlasts members that hang, fail or lag. Eight old revisions mean that the cluster was restored.
@@ -91,7 +100,7 @@ fn probes(it: &mut Proxy, rng: &mut Rng) -> Outcome {
     it.watch(2, keys("a", 0));
     let turn = it.create(2, keys("a", 0)).connect.turn;
     it.step(Input::Close(ClientId(2))).create(1, keys("a", 0)).gives("probe, close, close, probe")?;
-    same("the turn of the next creation", it.connect.turn, turn + 1)?;
+    same!("the turn of the next creation", it.connect.turn, turn + 1);
     let mut stale = 0;
     for attempt in 1.. {
         let fault = if attempt < 12 { rng.below(6) } else { 3 };

@@ -11,7 +11,7 @@ use quorate_member::proxy::watch::{ClientId, Config, Connect, Input, NEVER, Outp
 use quorate_member::service::watch::WatchReply;
 use quorate_member::status::Status;
 
-use super::{Outcome, at, same};
+use super::{Outcome, at};
 use crate::time::MILLI;
 
 pub(super) struct Proxy {
@@ -59,11 +59,13 @@ pub(super) fn keys(key: &'static str, start_revision: i64) -> pb::WatchCreateReq
 }
 
 fn describe(reply: &WatchReply) -> String {
+    let pb::ResponseHeader { revision, raft_term, .. } = reply.header.unwrap_or_default();
     match reply.events.first().and_then(|event| mvccpb::Event::decode(&event[..]).ok()?.kv) {
         Some(kv) => format!("{}@{}", kv.key.escape_ascii(), kv.mod_revision),
         None if reply.canceled => "canceled".into(),
         None if reply.created => "created".into(),
-        None => format!("progress {}", reply.header.unwrap_or_default().revision),
+        None if raft_term > 0 => format!("progress {revision} in term {raft_term}"),
+        None => format!("progress {revision}"),
     }
 }
 
@@ -74,7 +76,7 @@ impl Proxy {
 
     /// Creates a proxy with these limits on unread replies, and the streams of clients 1 and 2.
     pub(super) fn within(unread_bytes_max: u64, total: u64) -> Self {
-        let config = Config { namespace: Namespace::new("n/"), fragment_bytes: 1 << 20, unread_bytes_max };
+        let config = Config { namespace: Namespace::new("n/"), fragment_bytes: 16, unread_bytes_max };
         let (watches, last) = (Watches::new(config, at(0)).within(total), UpstreamId(0));
         let connect = Connect { turn: 0, token: None, requires_leader: false, create: keys("", 0) };
         let (now, polls, reading, shows_monitor, monitor, outputs) = Default::default();
@@ -155,7 +157,9 @@ impl Proxy {
     #[track_caller]
     pub(super) fn gives(&mut self, expected: &str) -> Outcome {
         self.outputs.sort_by_key(|output| output.starts_with(char::is_alphabetic));
-        same("the proxy's outputs", std::mem::take(&mut self.outputs).join(", ").as_str(), expected)
+        let caller = std::panic::Location::caller();
+        same!("the proxy's outputs at {caller}", std::mem::take(&mut self.outputs).join(", "), expected);
+        Ok(())
     }
 
     /// Requires that the next outputs come after exactly `span`, and that they move on to the next member.
@@ -164,6 +168,7 @@ impl Proxy {
         let turn = self.connect.turn;
         self.wait(span - 1).gives("")?;
         self.wait(1).gives(expected)?;
-        same("the turn of a retry", self.connect.turn, turn + 1)
+        same!("the turn of a retry", self.connect.turn, turn + 1);
+        Ok(())
     }
 }
