@@ -220,10 +220,12 @@ impl SalvagedLog {
                 continue;
             };
             let salvaged = found.get_or_insert_with(|| Self::new(&header.checkpoint));
-            salvaged.begin(&header.checkpoint);
             if core::mem::take(&mut is_cut) {
+                // An unreadable segment may have replaced the entries that were not committed before it.
+                salvaged.configs.retain(|at, _| *at <= salvaged.commit);
                 salvaged.unreadable = salvaged.unreadable.max(header.checkpoint.last_index);
             }
+            salvaged.begin(&header.checkpoint);
             let frames = Frames { bytes: &bytes, sequence, header_crc: header.crc };
             let mut at = header.end;
             let end = end_of_data(&bytes);
