@@ -621,7 +621,7 @@ impl<B: Backends> Applier<B> {
         }
         let slice = self.store.compact_slice(&self.published.rows, self.config.slices.compaction_keys, None);
         if !slice.writes.is_empty() {
-            effects.figures.compacted_rows += slice.writes.len() as u64;
+            effects.figures.compacted_rows += slice.writes.iter().filter(|write| write.value.is_none()).count() as u64;
             self.backend.commit(self.store.applied().0, &slice.writes)?;
             self.publish(effects);
         }
