@@ -246,6 +246,19 @@ impl SimBackends {
         }
     }
 
+    /// Returns whether a flush was requested since the last call.
+    pub(crate) fn take_flush_request(&self) -> bool {
+        lock(&self.0).generations.values().any(|rows| std::mem::take(&mut lock(rows).is_flushing))
+    }
+
+    /// Makes all committed batches durable.
+    pub(crate) fn finish_flush(&self) {
+        for generation in lock(&self.0).generations.values() {
+            let state = &mut *lock(generation);
+            state.batches = state.batches.split_off(&state.last);
+        }
+    }
+
     /// Returns how often the existing generations were defragmented.
     pub(crate) fn defragmentations(&self) -> u64 {
         lock(&self.0).generations.values().map(|rows| lock(rows).defragmentations).sum()
@@ -378,8 +391,8 @@ impl Backend for SimBackend {
     fn defragment(&mut self) -> Result<Defragmentation, BackendError> {
         self.flush()?;
         lock(&self.rows).defragmentations += 1;
-        let bytes = self.disk_bytes();
-        Ok(Box::new(move || Ok(bytes)))
+        let backend = Self { rows: self.rows.clone(), store: self.store.clone() };
+        Ok(Box::new(move || Ok(backend.disk_bytes())))
     }
 }
 

@@ -325,7 +325,8 @@ fn full() -> io::Error {
 
 impl Disk for SimDisk {
     fn list(&mut self) -> io::Result<Vec<String>> {
-        Ok(self.0.borrow().names.keys().cloned().collect())
+        // A real directory is not sorted either.
+        Ok(self.0.borrow().names.keys().rev().cloned().collect())
     }
 
     fn read(&mut self, name: &str) -> io::Result<Vec<u8>> {

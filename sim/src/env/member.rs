@@ -45,6 +45,7 @@ pub use actions::{Actions, Committed, TransferAnswer};
 pub(crate) use calls::hash_password;
 use calls::{ActiveCall, CompactionWaiters};
 pub use calls::{CallProgress, ResumedCall};
+pub(crate) use start::SimStorage;
 pub use start::Start;
 pub use watches::WatchDecision;
 use watches::{Outbox, WatchRequests};

@@ -11,7 +11,8 @@ use crate::plan::workload::caller::one_of;
 
 /// Returns the names of the log's segments, oldest first.
 pub(super) fn segments(disk: &SimDisk) -> Vec<String> {
-    let names = disk.clone().list().expect("a simulated listing does not fail");
+    let mut names = disk.clone().list().expect("a simulated listing does not fail");
+    names.sort();
     names.into_iter().filter(|name| wal::sequence(name).is_some()).collect()
 }
 
