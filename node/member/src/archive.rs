@@ -13,6 +13,7 @@ mod object;
 mod reader;
 mod replay;
 mod search;
+mod sweeper;
 mod writer;
 
 use std::time::Duration;
@@ -35,7 +36,8 @@ pub struct Config {
     pub object_bytes: usize,
     /// The time between two bases, if the store changes.
     pub base_interval: Duration,
-    /// The time before another base, after one was canceled or has not appeared in the listing.
+    /// The time before another base, after one was canceled or has not appeared in the listing. It doubles if that
+    /// happens again.
     pub base_pause: Duration,
     /// The time between two checks that the newest state is still restorable.
     pub check_interval: Duration,

@@ -77,10 +77,12 @@ impl<S: Rows + Clone> Archiver<S> {
     ) -> Vec<Request> {
         let term = status.raft.term;
         let leads = status.raft.role == Role::Leader && self.backlog.has_reached(term, state.applied);
+        // A member that has lost its quorum has no successor to upload its last entries.
+        let finishes = self.is_stopping || (status.raft.leader.is_none() && !self.has_finished());
         self.duty = match self.duty.take() {
             _ if status.is_diverged => None,
             Some(duty) if leads && duty.term == term => Some(duty),
-            Some(duty) if self.is_stopping && duty.writer.is_some() => Some(duty),
+            Some(duty) if finishes && duty.writer.is_some() => Some(duty),
             _ => leads.then(|| Duty { term, since: now, search: Search::default(), writer: None }),
         };
         let outbox = Outbox { now, rng: &mut self.rng, replies, requests: Vec::new() };
@@ -110,6 +112,11 @@ impl<S: Rows + Clone> Archiver<S> {
 
 impl<S: Rows + Clone> Duty<S> {
     fn advance(&mut self, turn: &mut Turn<'_, S>) -> Report {
+        // A storage that looks empty and refuses writes may be a mount point, on which the old timeline has yet to appear.
+        if let Some(error) = self.writer.as_ref().and_then(Writer::founding_error) {
+            self.search.retry(error, turn);
+            self.writer = None;
+        }
         self.writer = self.writer.take().or_else(|| self.search.advance(turn));
         let age = turn.outbox.now.since(self.since);
         let Some(writer) = &mut self.writer else {
@@ -121,8 +128,8 @@ impl<S: Rows + Clone> Duty<S> {
             _ if point.index == turn.state.applied => Duration::ZERO,
             pending => turn.backlog.now().since(pending.map_or(point.time, |(time, _)| time)),
         });
-        let Writer { timeline, restorable, gaps, .. } = *writer;
+        let Writer { timeline, is_founded, restorable, gaps, .. } = *writer;
         let (is_current, error) = (writer.is_current(turn), writer.error().cloned());
-        Report { timeline: Some(timeline), restorable, age, is_current, gaps, error }
+        Report { timeline: is_founded.then_some(timeline), restorable, age, is_current, gaps, error }
     }
 }

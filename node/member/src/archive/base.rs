@@ -48,6 +48,13 @@ impl<S: Rows> BaseUpload<S> {
         Ok(false)
     }
 
+    /// Returns the parts to delete if the upload is canceled. Once the last part was sent, the base may be usable.
+    pub(super) fn leftovers(&self, (timeline, writer): (Id, Id)) -> impl Iterator<Item = Name> {
+        let name =
+            move |number| Name { timeline, end: self.point, writer, kind: Kind::Part { number, is_last: false } };
+        (0..=self.finished_parts).filter(|_| self.next.is_some()).map(name)
+    }
+
     /// Sends the next request. This may read about `bytes` from the disk.
     pub(super) fn send(
         &mut self,

@@ -140,6 +140,13 @@ impl Timeline {
         self.newest.filter(|newest| self.base_of(*newest).is_none())
     }
 
+    /// Whether another writer has taken over at `point`. If it had restarted, it has dated its first changes too late.
+    #[must_use]
+    pub fn changes_writer_at(&self, point: Point) -> bool {
+        let before = Vec::from_iter(self.pieces.iter().filter(|it| it.end.link() == point.link()).map(|it| it.writer));
+        self.pieces.iter().any(|piece| piece.start().link() == point.link() && !before.contains(&piece.writer))
+    }
+
     /// Keeps only the states that `writer` has archived, and their past. This selects one side of a fork.
     #[must_use]
     pub fn branch(&self, writer: Id) -> Self {

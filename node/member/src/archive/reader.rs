@@ -81,7 +81,8 @@ pub fn read_timelines(source: &mut dyn Source) -> Result<Vec<Timeline>, ReadErro
     // Only a head shows that the last segments are lost. It is read first, because a running cluster advances it.
     let mut found = BTreeMap::<Id, (Option<Head>, BTreeSet<Name>)>::new();
     for id in source.list(HEADS).map_err(ReadError::Storage)?.iter().filter_map(|name| Head::timeline_of(name)) {
-        let object = source.get(&Head::name(id)).map_err(ReadError::Storage)?;
+        // An unreadable head must not prevent the use of other timelines.
+        let object = source.get(&Head::name(id)).unwrap_or_default();
         found.entry(id).or_default().0 = object.and_then(|object| Head::decode(id, &object).ok());
     }
     for name in source.list("").map_err(ReadError::Storage)?.iter().filter_map(|name| Name::parse(name)) {
@@ -106,6 +107,10 @@ pub fn restore<B: Backends>(
     source: &mut dyn Source,
     backends: &mut B,
 ) -> Result<Restored<B::Backend>, ReadError> {
+    if target == Target::Latest {
+        // Without the head, the listing may have overlooked a lost end.
+        source.get(&Head::name(timeline.id())).map_err(ReadError::Storage)?;
+    }
     restore_observed(timeline, Revision(i64::MAX), target, source, backends, &mut |_, _, _| {})
 }
 
@@ -155,6 +160,9 @@ pub fn verify(
             reader.replay(piece, Target::Latest, backends, &mut |_, _, _| {}).map(|_| path)
         };
         verified.extend(reader.tolerate_damage(result)?.into_iter().flatten());
+    }
+    if !reader.problems.is_empty() {
+        reader.forget_expired()?;
     }
     let name = Head::name(timeline.id());
     if let Some(object) = reader.source.get(&name).map_err(ReadError::Storage)?
@@ -209,6 +217,16 @@ impl<'a> Reader<'a> {
                 Ok(None)
             }
         }
+    }
+
+    /// Drops the problems with objects that a running cluster has deleted since the listing, because they had expired.
+    fn forget_expired(&mut self) -> Result<(), ReadError> {
+        let id = self.timeline.id();
+        let listed = self.source.list(&id.to_string()).map_err(ReadError::Storage)?;
+        let first = Timeline::from_listing(id, &listed).bases().next().unwrap_or_default();
+        let is_old = |name: &str| Name::parse(name).is_some_and(|name| name.start().index < first.index);
+        self.problems.retain(|problem| listed.contains(&problem.name) || !is_old(&problem.name));
+        Ok(())
     }
 
     fn read<T>(&mut self, name: Name, decode: fn(&str, &Bytes) -> Result<T, Damage>) -> Result<T, Failure> {

@@ -18,6 +18,8 @@ pub(super) struct Search {
     /// `None` until the heads have been listed.
     unread: Option<Vec<Id>>,
     heads: Vec<Head>,
+    /// Why one of the heads could not be read.
+    unreadable: Option<String>,
     /// The end of the wait for the predecessor's last upload.
     deadline: Option<Instant>,
 }
@@ -33,6 +35,8 @@ impl Search {
                 let timeline = self.unread.as_mut()?.pop()?;
                 self.heads.extend(object.and_then(|object| Head::decode(timeline, &object).ok()));
             }
+            // The head may belong to another cluster, and stay unreadable.
+            Some(Reply::Failed(error)) => self.unreadable = self.unread.as_mut()?.pop().map(|_| error),
             _ => {}
         }
         let action = match self.unread.as_deref() {
@@ -45,12 +49,22 @@ impl Search {
         None
     }
 
+    /// Starts again after a pause.
+    pub(super) fn retry<S>(&mut self, error: &str, turn: &Turn<'_, S>) {
+        *self = Self::default();
+        self.lane.pause(turn.outbox.now + turn.config.handover, Some(error));
+    }
+
     fn choose<S: Rows + Clone>(&mut self, turn: &mut Turn<'_, S>) -> Option<Writer<S>> {
         let (heads, boots) = (std::mem::take(&mut self.heads), recent_boots(&turn.state.rows));
         let own = heads.iter().filter(|head| head.witness.is_some_and(|boot| boots.contains(&boot)));
         let continued = own.clone().filter(|head| turn.backlog.agrees_with(head.end) == Some(true));
         if let Some(head) = continued.max_by_key(|head| head.end) {
             return Some(Writer::continuing(*head, turn));
+        }
+        if let Some(error) = self.unreadable.take().filter(|_| own.clone().next().is_none()) {
+            self.retry(&error, turn);
+            return None;
         }
         let now = turn.outbox.now;
         if !heads.is_empty() && !self.deadline.get_or_insert(now + turn.config.handover).since(now).is_zero() {

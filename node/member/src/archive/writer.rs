@@ -1,5 +1,5 @@
-//! One leader's work on a timeline. Segments, the head and *chores* each have their own lane, so that a slow listing or a
-//! large base does not delay the latest changes.
+//! One leader's work on a timeline. Segments, the head, deletions and *chores* each have their own lane, so that a slow
+//! listing or a large base does not delay the latest changes.
 
 use std::time::Duration;
 
@@ -11,13 +11,16 @@ use super::Config;
 use super::backlog::Backlog;
 use super::base::BaseUpload;
 use super::catalog::Timeline;
-use super::lane::{Action, Lane, Outbox, Reply, timeout_for};
+use super::lane::{Action, Lane, Outbox, Reply};
 use super::object::{Head, Id, Kind, Name, Point, encode_segment};
+use super::sweeper::Sweeper;
 use crate::applier::Published;
 
 /// A week of segments is 150 pages of an S3 listing. The timeout doubles whenever it expires, for longer timelines.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
 const LISTING_TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
+/// The longest pause between failing bases, as a multiple of the first one.
+const BASE_PAUSE_FACTOR_MAX: u32 = 16;
 
 /// The inputs and outputs of one turn of the archiver.
 pub(super) struct Turn<'a, S> {
@@ -54,6 +57,8 @@ pub(super) struct Writer<S> {
     segments: Lane,
     segment_end: Point,
     segment_due: Instant,
+    /// Whether the timeline has a head. Nothing else is written before that.
+    pub(super) is_founded: bool,
     heads: Lane,
     /// The end in the head that was sent last, unless it has to be sent again.
     head: Option<Point>,
@@ -61,8 +66,8 @@ pub(super) struct Writer<S> {
     chore: Chore<S>,
     check_due: Instant,
     listing_timeout: Duration,
-    /// Why expired objects could not be deleted.
-    deletion_error: Option<String>,
+    base_pause_factor: u32,
+    sweeper: Sweeper,
 }
 
 enum Chore<S> {
@@ -73,15 +78,13 @@ enum Chore<S> {
         follows_base: bool,
     },
     Base(BaseUpload<S>),
-    /// Deletes these objects, the last one first.
-    Delete(Vec<Name>),
 }
 
 impl<S: Rows + Clone> Writer<S> {
     /// Starts a new timeline.
     pub(super) fn founding(turn: &mut Turn<'_, S>) -> Self {
         let head = Head { timeline: Id(turn.outbox.rng.next_u64()), end: turn.point(), witness: None };
-        Self { chore: Chore::Idle, ..Self::continuing(head, turn) }
+        Self { chore: Chore::Idle, is_founded: false, ..Self::continuing(head, turn) }
     }
 
     pub(super) fn continuing(head: Head, turn: &mut Turn<'_, S>) -> Self {
@@ -95,18 +98,28 @@ impl<S: Rows + Clone> Writer<S> {
             segments: Lane::default(),
             segment_end: head.end,
             segment_due: turn.outbox.now,
+            is_founded: true,
             heads: Lane::default(),
             head: None,
             chores: Lane::default(),
             chore: Chore::Check { point: head.end, follows_base: false },
             check_due: turn.outbox.now,
             listing_timeout: LISTING_TIMEOUT,
-            deletion_error: None,
+            base_pause_factor: 1,
+            sweeper: Sweeper::default(),
         }
     }
 
     pub(super) fn error(&self) -> Option<&String> {
-        [&self.segments.error, &self.chores.error, &self.heads.error, &self.deletion_error].into_iter().flatten().next()
+        [&self.segments.error, &self.chores.error, &self.heads.error, &self.sweeper.lane.error]
+            .into_iter()
+            .flatten()
+            .next()
+    }
+
+    /// Returns the reason why a new timeline could not be created.
+    pub(super) fn founding_error(&self) -> Option<&String> {
+        self.heads.error.as_ref().filter(|_| !self.is_founded)
     }
 
     /// Whether the storage has the published state, and a head that points to it.
@@ -119,8 +132,10 @@ impl<S: Rows + Clone> Writer<S> {
         if let Some(Reply::Done) = self.segments.receive(&mut turn.outbox) {
             self.cursor = self.segment_end;
         }
-        if let Some(Reply::Failed(_)) = self.heads.receive(&mut turn.outbox) {
-            self.head = None;
+        match self.heads.receive(&mut turn.outbox) {
+            Some(Reply::Failed(_)) => self.head = None,
+            Some(_) => self.is_founded = true,
+            None => {}
         }
         self.finish_chore(turn);
         if self.base.is_some() {
@@ -129,11 +144,12 @@ impl<S: Rows + Clone> Writer<S> {
         if self.chores.is_free(turn.outbox.now) {
             self.skip_gap(turn);
             self.choose_chore(turn);
-            if self.awaited_base().is_none() {
+            if self.is_founded && self.awaited_base().is_none() {
                 self.send_chore(turn);
             }
         }
-        if self.segments.is_free(turn.outbox.now) {
+        self.sweeper.advance(&mut turn.outbox);
+        if self.is_founded && self.segments.is_free(turn.outbox.now) {
             self.send_segment(turn);
         }
         if self.heads.is_free(turn.outbox.now) && self.head != Some(self.cursor) {
@@ -176,7 +192,8 @@ impl<S: Rows + Clone> Writer<S> {
             !matches!(self.chore, Chore::Idle) && self.chores.error.is_none() && self.awaited_base().is_none();
         if !makes_progress && turn.backlog.agrees_with(self.cursor).is_none() {
             self.gaps += 1;
-            (self.cursor, self.base, self.chore) = (turn.point(), None, Chore::Idle);
+            self.cancel_chore(turn);
+            (self.cursor, self.base) = (turn.point(), None);
             self.segments = Lane::default();
         }
     }
@@ -199,10 +216,6 @@ impl<S: Rows + Clone> Writer<S> {
             Chore::Idle => {}
             Chore::Check { .. } => lane.send(Action::List(self.timeline.to_string()), self.listing_timeout, outbox),
             Chore::Base(upload) => upload.send((self.timeline, self.id), turn.config.object_bytes, lane, outbox),
-            Chore::Delete(names) => match names.pop() {
-                Some(name) => lane.send(Action::Delete(name.to_string()), timeout_for(0), outbox),
-                None => (self.chore, self.deletion_error) = (Chore::Idle, None),
-            },
         }
     }
 
@@ -223,18 +236,21 @@ impl<S: Rows + Clone> Writer<S> {
             (Chore::Check { .. }, _) if has_expired => {
                 self.listing_timeout = LISTING_TIMEOUT_MAX.min(2 * self.listing_timeout)
             }
-            // The bucket may forbid deletions, so they wait for the next base instead of blocking the other chores.
-            (Chore::Delete(_), Some(Reply::Failed(error))) => {
-                (self.chore, self.chores.error) = (Chore::Idle, None);
-                self.deletion_error = Some(format!("cannot delete expired objects: {error}"));
-            }
             _ => {}
         }
     }
 
+    fn cancel_chore(&mut self, turn: &Turn<'_, S>) {
+        if let (Chore::Base(upload), Some(_)) = (std::mem::replace(&mut self.chore, Chore::Idle), turn.config.retention)
+        {
+            self.sweeper.names.extend(upload.leftovers((self.timeline, self.id)));
+        }
+    }
+
     fn postpone_base(&mut self, reason: &str, turn: &Turn<'_, S>) {
-        self.chore = Chore::Idle;
-        self.chores.pause(turn.outbox.now + turn.config.base_pause, Some(reason));
+        self.cancel_chore(turn);
+        self.chores.pause(turn.outbox.now + turn.config.base_pause * self.base_pause_factor, Some(reason));
+        self.base_pause_factor = BASE_PAUSE_FACTOR_MAX.min(2 * self.base_pause_factor);
     }
 
     /// Acts on a listing that was requested after `point` had been stored.
@@ -247,12 +263,14 @@ impl<S: Rows + Clone> Writer<S> {
         // The head is written again, because it is not in the listing and may have been lost.
         (self.chore, self.head, self.check_due) = (Chore::Idle, None, turn.outbox.now + turn.config.check_interval);
         (self.base, self.restorable) = (listed.base_of(point), listed.ranges().last().map(|range| range.last));
-        match (follows_base, self.base, turn.config.retention) {
-            (true, None, _) => self.postpone_base("the storage does not list the base that it has accepted", turn),
-            (true, Some(base), Some(retention)) if base.link() == point.link() => {
-                self.chore = Chore::Delete(listed.expired(point, retention).into_iter().rev().collect());
-            }
-            _ => {}
+        if !follows_base {
+            return;
+        }
+        if self.base.map(Point::link) == Some(point.link()) {
+            self.base_pause_factor = 1;
+            self.sweeper.names.extend(turn.config.retention.into_iter().flat_map(|time| listed.expired(point, time)));
+        } else {
+            self.postpone_base("the storage does not list the base that it has accepted", turn);
         }
     }
 }

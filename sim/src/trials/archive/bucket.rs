@@ -8,6 +8,9 @@ use quorate_member::archive::{Action, Reply, Request, Source, Ticket};
 
 use crate::time::{Nanos, SECOND};
 
+/// The members may not read this object of another cluster.
+pub(super) const UNREADABLE_HEAD: &str = "heads/8000000000000000";
+
 /// How the storage treats new requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Condition {
@@ -21,6 +24,8 @@ pub(super) enum Condition {
     Slow(Nanos),
     /// Deletions are refused.
     Locked,
+    /// Listings are empty, and other requests fail.
+    Unmounted,
     /// Some requests fail or get no reply, with or without their effect.
     Flaky,
     /// Some requests take effect after their timeout, some puts are dropped, and some listings omit the latest objects.
@@ -54,6 +59,7 @@ enum Fate {
     FailsAfterEffect,
     LosesReply,
     Misleads,
+    FindsNothing,
 }
 
 #[derive(Default)]
@@ -69,7 +75,8 @@ impl Bucket {
     pub(super) fn receive(&mut self, now: Nanos, request: Request, rng: &mut Rng) {
         let (delay, fate) = match (self.condition, rng.below(12)) {
             (Condition::Hung, _) => return,
-            (Condition::Down, _) | (Condition::Flaky, 0) => (0, Fate::Fails),
+            (Condition::Unmounted, _) if matches!(request.action, Action::List(_)) => (0, Fate::FindsNothing),
+            (Condition::Down | Condition::Unmounted, _) | (Condition::Flaky, 0) => (0, Fate::Fails),
             (Condition::Locked, _) if matches!(request.action, Action::Delete(_)) => (0, Fate::Fails),
             (Condition::Slow(delay), _) => (delay, Fate::Succeeds),
             (Condition::Flaky, 1 | 2) => (0, Fate::FailsAfterEffect),
@@ -101,6 +108,8 @@ impl Bucket {
         let failure = Reply::Failed("injected failure".into());
         let reply = match (action, fate) {
             (_, Fate::Fails) => return Some(failure),
+            (_, Fate::FindsNothing) => Reply::Names(Vec::new()),
+            (Action::Get(name), _) if name == UNREADABLE_HEAD => return Some(failure),
             (Action::Put(..), Fate::Misleads) => Reply::Done,
             (Action::Put(name, object), _) => {
                 self.written.push(name.clone());

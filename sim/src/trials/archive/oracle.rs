@@ -172,10 +172,12 @@ impl Audit<'_> {
             2 => Some(Bytes::from(bytes).slice(..at)),
             _ => Some(bytes.into()),
         };
+        // The loss of the oldest objects looks like their expiry.
+        let may_pass = ranges == timeline.ranges()
+            || (damaged.is_none() && ranges.first().map(|it| it.first) > timeline.ranges().first().map(|it| it.first));
         self.objects.0.extend(damaged.map(|object| (name.clone(), object)));
         let (problems, verified) = archive::verify(timeline, &mut self.objects, &mut backends())?;
-        let is_found =
-            problems.iter().all(|it| it.name == *name) && (ranges == timeline.ranges() || problems.len() == 1);
+        let is_found = problems.iter().all(|it| it.name == *name) && (may_pass || problems.len() == 1);
         require!(is_found && verified.ranges() == ranges, "after damage to {name}, verify finds {problems:?}");
         self.check_ranges(timeline, &ranges, rng)
     }

@@ -6,7 +6,8 @@ use std::time::Duration;
 use quorate_core::rows::DiskUsage;
 use quorate_member::archive::{Action, Target, Timeline};
 
-use super::bucket::Condition;
+use super::bucket::{Condition, UNREADABLE_HEAD};
+use super::oracle::covers;
 use super::site::{STEP, Site};
 use crate::plan::workload::caller::one_of;
 use crate::time::SECOND;
@@ -14,12 +15,14 @@ use crate::trials::{Outcome, below};
 
 type Scenario = fn(&mut Site<'_>, &Timeline) -> Outcome;
 
-const SCENARIOS: [(&str, Scenario); 7] = [
+const SCENARIOS: [(&str, Scenario); 9] = [
     ("steady load", steady_load),
     ("no load", no_load),
     ("an outage", outage),
     ("a failover", failover),
     ("a clean stop", clean_stop),
+    ("a lost quorum", lost_quorum),
+    ("a late mount", late_mount),
     ("a locked bucket", locked_bucket),
     ("a full disk", full_disk),
 ];
@@ -121,9 +124,11 @@ fn failover(site: &mut Site<'_>, _: &Timeline) -> Outcome {
     }
     site.run_with_load(2 * SECOND)?;
     let revision = site.history().revision();
+    site.bucket.objects.0.insert(UNREADABLE_HEAD.into(), "".into());
     site.kill(site.cluster.leader()?)?;
     site.cluster.run_until(60 * SECOND, |cluster| cluster.leader().is_ok())?;
     site.run_idle(2 * SECOND)?;
+    site.bucket.objects.0.remove(UNREADABLE_HEAD);
     let report = site.report().ok_or("the new leader does not archive")?;
     require!(report.restorable.is_some_and(|it| it.revision >= revision), "the new leader has {report:?}");
     Ok(())
@@ -149,15 +154,51 @@ fn clean_stop(site: &mut Site<'_>, timeline: &Timeline) -> Outcome {
     Err("the archiver delays the stop".into())
 }
 
-/// Refused deletions are reported, and do not keep the leader from taking bases.
+/// A leader that has lost its followers still uploads its last entries.
+fn lost_quorum(site: &mut Site<'_>, timeline: &Timeline) -> Outcome {
+    let leader = site.cluster.leader()?;
+    site.run_with_load(SECOND)?;
+    site.run_idle(2 * STEP)?;
+    (0..site.cluster.nodes.len()).filter(|member| *member != leader).try_for_each(|member| site.kill(member))?;
+    site.run_idle(6 * SECOND)?;
+    let ranges = site.list(timeline.id()).ok_or("the timeline is not listed")?.ranges();
+    require!(covers(&ranges, site.history().revision()), "the archive has only {ranges:?}");
+    Ok(())
+}
+
+/// The cluster starts before its archive is mounted. Another writer then continues the timeline.
+fn late_mount(site: &mut Site<'_>, timeline: &Timeline) -> Outcome {
+    site.kill_all()?;
+    site.bucket.condition = Condition::Unmounted;
+    site.start_all()?;
+    site.run_with_load(8 * SECOND)?;
+    require!(
+        site.requests.len() <= 8 && puts(site, "heads/").count() == puts(site, "/").count(),
+        "{:?}",
+        site.requests
+    );
+    // A mount between a listing and the next put is not noticed.
+    while !site.bucket.is_idle() {
+        site.step()?;
+    }
+    let (after, end) = (site.settle()?, timeline.ranges()[0].last);
+    require!(has_frequent_bases(site) || after.changes_writer_at(end), "the writer has not changed at {end:?}");
+    require!(!after.changes_writer_at(after.ranges()[0].last), "the writer changes at the end");
+    Ok(())
+}
+
+/// Refused deletions are reported and retried with a backoff. They do not keep the leader from taking bases.
 fn locked_bucket(site: &mut Site<'_>, _: &Timeline) -> Outcome {
     site.bucket.condition = Condition::Locked;
-    site.run_with_load(15 * SECOND)?;
-    let deletions = site.requests.iter().filter(|action| matches!(action, Action::Delete(_))).count();
+    site.run_with_load(20 * SECOND)?;
+    let deleted = |action: &Action| if let Action::Delete(name) = action { Some(name.clone()) } else { None };
+    let names = Vec::from_iter(site.requests.iter().filter_map(deleted));
     site.step()?;
-    require!(deletions <= puts(site, "-last").count(), "{deletions} deletions are tried");
+    let is_retried = names.chunks(3).all(|tries| tries.iter().all(|name| *name == tries[0]));
+    require!(names.len() <= 9 && is_retried, "the deletions are {names:?}");
+    require!(!has_frequent_bases(site) || puts(site, "-last").count() >= 2, "no bases are taken");
     require!(
-        site.report().is_some_and(|it| it.error.is_some() == (deletions > 0)),
+        site.report().is_some_and(|it| it.error.is_none() == names.is_empty()),
         "the leader has {:?}",
         site.report()
     );
@@ -171,7 +212,7 @@ fn full_disk(site: &mut Site<'_>, _: &Timeline) -> Outcome {
     site.bucket.condition = Condition::Slow(2 * STEP);
     site.run_with_load(9 * SECOND)?;
     let is_read_back = site.requests.iter().any(|action| matches!(action, Action::Get(_)));
-    require!(!is_read_back && puts(site, "/base/").count() <= 3, "a base continues");
+    require!(!is_read_back && puts(site, "/base/").count() <= 2, "a base continues");
     disk.set_usage(DiskUsage::default(), 0);
     Ok(())
 }
