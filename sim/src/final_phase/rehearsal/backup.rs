@@ -21,7 +21,7 @@ use crate::plan::workload::caller::one_of;
 /// The bytes that the quota counts for a lease, and for a change in addition to its key and value.
 pub(super) const QUOTA_BYTES: usize = 64;
 /// The memory that a change takes in a window, in addition to its key and value.
-const WINDOW_BYTES: usize = 128;
+pub(super) const WINDOW_BYTES: usize = 128;
 /// A page ends once it has this many changes, or this many bytes.
 const PAGE: (usize, usize) = (1_000, 1 << 20);
 

@@ -5,26 +5,29 @@ use std::collections::BTreeMap;
 
 use quorate_core::auth::{Allows, AuthCommand, AuthRevision, Author, Permission};
 use quorate_core::command::Command;
+use quorate_core::format::codec;
 use quorate_core::operation::Operation;
-use quorate_core::request::{Alarm, AlarmKind, DeleteRangeRequest, KeyRange, Lease, MemberChange, PutRequest};
+use quorate_core::request::{
+    Alarm, AlarmKind, Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyRange, Lease, MemberChange,
+    PutRequest, TxnRequest,
+};
 use quorate_core::rng::Rng;
 use quorate_core::rows::RowWrite;
-use quorate_core::store::{Change, History, Import, ImportError, Store};
+use quorate_core::store::{self, Change, History, Import, ImportError, Store};
 use quorate_core::{Blob, FeatureLevel, LeaseId, LogIndex, NodeId, Revision, Term, Ttl, v2};
 
 use super::backup::{check_history, import, save};
 use super::members::record;
+use super::observed::{Observed, RECORD, TOTALS, Totals, VALUE};
 use super::standalone::{Standalone, put};
 use super::{Checked, require, same, succeeds};
 
 // The first bytes of row keys. (`core/src/store/rows.rs`)
-const TOTALS: u8 = 0x01;
 const LEASE: u8 = 0x03;
 const MEMBER: u8 = 0x04;
 const ROLE: u8 = 0x08;
 const REMOVED: u8 = 0x0c;
 const V2: u8 = 0x0d;
-const RECORD: u8 = 0x10;
 /// The start of the rows that hold v2 values.
 const V2_VALUE: [u8; 2] = [V2, 5];
 
@@ -34,7 +37,7 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
     for (number, name) in [(1, "a"), (2, "b")] {
         member.prepare(Command::LeaseGrant(Lease { id: LeaseId(number), ttl: Ttl(60) }))?;
         for _ in 0..2 + rng.below(3) {
-            member.prepare(Command::Put(PutRequest { lease: Some(LeaseId(number)), ..put(name, "value") }))?;
+            member.prepare(Command::Put(PutRequest { lease: Some(LeaseId(number)), ..put(name, name.repeat(5)) }))?;
         }
         member.prepare(Command::Auth(AuthCommand::RoleAdd(name.into())))?;
         member.prepare(Command::Auth(AuthCommand::UserAdd { name: name.into(), password: None, no_password: true }))?;
@@ -42,6 +45,8 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
         succeeds("a v2 write", member.apply(Author::Member, v2_set(&format!("/d/{name}"), "value")))?;
     }
     check_damaged_rows(&member, rng)?;
+    check_totals(&member)?;
+    check_row_hashes(&member, rng)?;
     let rows = member.rows.clone();
     check_imports(&mut member, rng)?;
     member.load(&rows)?;
@@ -73,11 +78,56 @@ fn check_damaged_rows(member: &Standalone, rng: &mut Rng) -> Checked {
     Ok(())
 }
 
+/// Changes the totals so that they contradict each other or the records.
+fn check_totals(member: &Standalone) -> Checked {
+    let edits: [fn(&mut Totals); 8] = [
+        |(index, ..)| *index = 0,
+        |(_, _, revision, ..)| *revision -= 1,
+        |(_, _, revision, ..)| *revision += 1,
+        |(_, _, revision, floor, ..)| *floor = *revision + 1,
+        |(_, _, _, _, keys, ..)| *keys += 1,
+        |(.., [written, superseded, ..])| *superseded = *written + 1,
+        |(.., [written, _, tombstones, _])| *tombstones = *written,
+        |(.., [_, superseded, _, freed])| *freed = *superseded + 1,
+    ];
+    let (mut damaged, key) = (Observed::new(&member.rows), Blob::copy(&[TOTALS]));
+    let intact: Totals = succeeds("decoding the totals", codec::decode_copying(&damaged.rows[&key]))?;
+    edits.into_iter().try_for_each(|edit| {
+        let mut totals = intact;
+        edit(&mut totals);
+        damaged.rows.insert(key.clone(), codec::encode(&totals));
+        require(Store::load_offline(&damaged).is_err(), format_args!("a store loads with the totals {totals:?}"))
+    })
+}
+
+/// The `Hash` call must notice a flipped bit in the key or the value of a row.
+fn check_row_hashes(member: &Standalone, rng: &mut Rng) -> Checked {
+    let view = member.store.view();
+    (0..2).try_for_each(|half| {
+        let mut damaged = Observed::new(&member.rows);
+        let (key, value) = damaged.rows.pop_last().filter(|(key, _)| key[0] == VALUE).ok_or("no value is stored")?;
+        let mut row = [key.to_vec(), value.to_vec()];
+        row[half][4] ^= 1 << rng.below(8);
+        damaged.rows.insert(Blob::copy(&row[0]), Blob::copy(&row[1]));
+        require(view.hash_rows(&damaged) != view.hash_rows(&member.rows), format_args!("the hash ignores {row:?}"))
+    })
+}
+
 /// The contents of a backup.
 #[derive(Clone)]
 struct Backup {
     changes: Vec<Change>,
     plan: Import,
+}
+
+impl Backup {
+    /// Adds a change at revision 1, which no store makes, and compacts at `floor`.
+    fn prepend(&mut self, deleted: bool, floor: i64) {
+        let mut change = Change { deleted, ..self.changes[0].clone() };
+        (change.kv.key, change.kv.create_revision, change.kv.mod_revision) = ("z".into(), Revision(1), Revision(1));
+        self.changes.insert(0, change);
+        self.plan.floor = Revision(floor);
+    }
 }
 
 impl History for Backup {
@@ -96,7 +146,13 @@ impl History for Backup {
 type Edit = (&'static str, fn(&mut Backup));
 
 /// The edits that make a backup inconsistent. Its first two changes create and update one key.
-const DEFECTS: [Edit; 15] = [
+const DEFECTS: [Edit; 18] = [
+    ("a put at revision 1", |it| it.prepend(false, 2)),
+    ("a retained delete at revision 1", |it| it.prepend(true, 1)),
+    ("a repeated compacted change", |it| {
+        it.changes.insert(0, it.changes[0].clone());
+        it.plan.floor = Revision(1_000);
+    }),
     ("a gap", |it| it.changes.last_mut().expect("it has changes").kv.mod_revision.0 += 1),
     ("compacted changes out of order", |it| {
         it.changes.swap(0, 1);
@@ -121,7 +177,7 @@ const DEFECTS: [Edit; 15] = [
 ];
 
 /// The edits that give another valid backup.
-const VARIANTS: [Edit; 11] = [
+const VARIANTS: [Edit; 17] = [
     ("no edit", |_| ()),
     ("another value", |it| it.changes[0].kv.value = "other".into()),
     ("the shortest TTL", |it| it.plan.leases[0].lease.ttl = Ttl(0)),
@@ -131,6 +187,17 @@ const VARIANTS: [Edit; 11] = [
     ("another auth revision", |it| it.plan.auth.revision.0 += 1),
     ("no users", |it| it.plan.auth.users.clear()),
     ("another role", |it| it.plan.auth.roles.extend([("c".into(), Vec::new())])),
+    ("the longest name", |it| it.plan.auth.roles.extend([("r".repeat(65_534), Vec::new())])),
+    ("a repeated alarm", |it| it.plan.alarms.extend([Alarm { kind: AlarmKind::NoSpace, member: NodeId(2) }; 2])),
+    ("a compacted delete at revision 1", |it| it.prepend(true, 2)),
+    ("a compaction", |it| it.plan.floor = Revision(1_000)),
+    ("a compacted gap", |it| {
+        it.changes.last_mut().expect("it has changes").kv.mod_revision.0 += 1;
+        it.plan.floor = Revision(1_000);
+    }),
+    ("a revoked lease in a compacted put", |it| {
+        (it.changes[0].kv.lease, it.plan.floor) = (Some(LeaseId(9)), Revision(3))
+    }),
     ("a small bump", |it| it.plan.bump = 1),
     ("a large bump", |it| it.plan.bump = 1 << 40),
 ];
@@ -150,8 +217,21 @@ fn check_imports(member: &mut Standalone, rng: &mut Rng) -> Checked {
     }
     let mut hashes = BTreeMap::new();
     for (name, edit) in VARIANTS {
-        let twin = hashes.insert(succeeds(name, restore(&edit)?)?.0.hash(), name);
+        let (mut store, rows) = succeeds(name, restore(&edit)?)?;
+        same(format_args!("the compaction after {name}"), store.compact_slice(&rows, 1, None).writes, Vec::new())?;
+        same(
+            format_args!("the leased keys after {name}"),
+            store.view().lease(LeaseId(1)).map(|it| it.1),
+            Some(vec!["a".into()]),
+        )?;
+        let twin = hashes.insert(store.hash(), name);
         same(format_args!("a backup with the same hash as the one with {name}"), twin, None)?;
+    }
+    for kind in [TOTALS, RECORD, VALUE] {
+        let full = ImportError("the disk is full".into());
+        let mut once = Some(full.clone());
+        let mut write = |key: &[u8], _: &[u8]| once.take_if(|_| key[0] == kind).map_or(Ok(()), Err);
+        same("a restore with one failed write", store::import(&backup, &backup.plan, &mut write), Err(full))?;
     }
     // A backup from etcd may have the empty change that marks a bumped revision, and two permissions for one range.
     let mark = Revision(view.revision().0 + 1 + rng.below(100).cast_signed());
@@ -179,7 +259,14 @@ fn check_state_hashes(member: &mut Standalone) -> Checked {
     for (number, name) in [(1_u8, "a"), (2, "b")] {
         let (lease, id, ttl) = (LeaseId(number.into()), NodeId(number.into()), Ttl(number.into()));
         let alarm = |member| Alarm { kind: AlarmKind::NoSpace, member };
+        let compare = |target| {
+            let compare = vec![Compare { range: KeyRange::Key(name.into()), result: CompareResult::Equal, target }];
+            Command::Txn(TxnRequest { compare, ..TxnRequest::default() })
+        };
         let commands = [
+            compare(CompareTarget::Value(Blob::EMPTY)),
+            compare(CompareTarget::Lease(1)),
+            Command::Auth(AuthCommand::RoleAdd(name.repeat(2))),
             Command::Put(put("c", name)),
             Command::Put(put(name.repeat(2), "")),
             Command::Put(PutRequest { lease: Some(lease), ..put("c", "") }),

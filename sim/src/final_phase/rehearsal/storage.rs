@@ -1,73 +1,48 @@
 //! The store's use of its rows: the cost of a list, forged records, and the shape of the tree.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{ControlFlow, Range};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::ops::Range;
 
 use quorate_core::command::Command;
-use quorate_core::request::{DeleteRangeRequest, KeyRange, RangeRequest, SortOrder};
+use quorate_core::request::{DeleteRangeRequest, KeyRange, RangeRequest, SortOrder, SortTarget};
 use quorate_core::rng::Rng;
 use quorate_core::rows::{MemRows, RowWrite, Rows};
-use quorate_core::store::Store;
+use quorate_core::store::{PAIR_BYTES, Store};
 use quorate_core::{Blob, Revision};
 
-use super::standalone::{Standalone, put};
+use super::observed::{Observed, RECORD};
+use super::standalone::{Standalone, put, txn_of};
 use super::{Checked, require, same, succeeds};
 use crate::plan::workload::caller::one_of;
 
-/// The first byte of a record's row key. (`core/src/store/rows.rs`)
-const RECORD: u8 = 0x10;
-
-/// Rows that count their reads, and that a load must read in one part per revision.
-#[derive(Default)]
-struct Observed {
-    rows: MemRows,
-    gets: AtomicU64,
-    scans: AtomicU64,
-}
-
-fn observe(rows: &MemRows) -> Observed {
-    Observed { rows: rows.clone(), ..Observed::default() }
-}
-
-impl Rows for Observed {
-    fn get(&self, key: &[u8]) -> Option<Blob> {
-        self.gets.fetch_add(1, Relaxed);
-        self.rows.get(key)
-    }
-
-    fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], Blob) -> ControlFlow<()>) {
-        self.scans.fetch_add(1, Relaxed);
-        self.rows.scan(from, to, visit);
-    }
-
-    fn divide(&self, _: &[u8], _: &[u8]) -> Vec<Blob> {
-        (3..12_i64).map(|main| [&[RECORD][..], &main.to_be_bytes()].concat().into()).collect()
-    }
-}
-
 /// Lists keys whose layout is at the limit for a single scan, or just beyond it.
 pub(super) fn exercise_lists(mut member: Standalone, rng: &mut Rng) -> Checked {
-    for layout in 0..7 {
+    for layout in 0..8 {
         member.load(&MemRows::default())?;
         member.model = Default::default();
         let beyond = rng.below(2);
         let expected = lay_out(&mut member, layout, beyond)?[beyond as usize];
         let sort_order = one_of(rng, &[SortOrder::None, SortOrder::Descend]);
         let range = RangeRequest { sort_order, ..RangeRequest::new(KeyRange::From("k".into())) };
-        let rows = observe(&member.rows);
+        let rows = Observed::new(&member.rows);
         let list = succeeds("a list", member.store.view().range(&rows, &range))?;
         same("a list", Ok(&list), member.model.range(&range).as_ref())?;
         let buffers = BTreeSet::from_iter(member.rows.iter().map(|(_, value)| value.as_ptr()));
         let shared = list.kvs.iter().filter(|kv| buffers.contains(&kv.value.as_ptr())).count();
-        let found = (rows.scans.into_inner(), rows.gets.into_inner(), shared);
+        let reads = rows.take();
+        let found = (reads.value_scans, reads.gets, shared);
         same(format_args!("the scans, point reads and uncopied values of layout {layout}"), found, expected)?;
     }
-    Ok(())
+    // A sort by value reads 64 KiB at a time, which is one scan of 16 such pairs.
+    member.prepare(txn_of((0..32).map(|at| put([b'v', at], vec![!at; 4_096 - 2 - PAIR_BYTES as usize]))))?;
+    let range = RangeRequest { sort_target: SortTarget::Value, ..RangeRequest::new(KeyRange::From("v".into())) };
+    let rows = Observed::new(&member.rows);
+    same("a sort by value", member.store.view().range(&rows, &range), member.model.range(&range))?;
+    same("the scans of a sort by value", rows.take().value_scans, 2)
 }
 
 /// Writes keys. Returns the scans, point reads and uncopied values of their list, if `beyond` is 0 and if it is 1.
-fn lay_out(member: &mut Standalone, layout: u8, beyond: u64) -> Checked<[(u64, u64, usize); 2]> {
+fn lay_out(member: &mut Standalone, layout: u8, beyond: u64) -> Checked<[(usize, usize, usize); 2]> {
     let mut puts = Vec::new();
     let create = |numbers: Range<u64>| numbers.map(|number| put(format!("k{number:02}"), "value"));
     let repeat = |key: &str, times: u64, bytes: u64| vec![put(key, vec![1; bytes as usize]); times as usize];
@@ -92,14 +67,20 @@ fn lay_out(member: &mut Standalone, layout: u8, beyond: u64) -> Checked<[(u64, u
             puts.extend(create(0..20).chain(repeat(&"x".repeat(65_520 + beyond as usize), 1, 1)));
             [(1, 0, 21), (0, 21, 0)]
         }
-        // Compacted versions of a key.
+        // An old value that is as large as the wanted rows so far.
         4 => {
+            puts.extend(repeat("k01", 1, 28 + beyond).into_iter().chain(create(0..20)));
+            [(1, 0, 20), (1, 0, 19)]
+        }
+        // Compacted versions of a key.
+        5 => {
             puts.extend(create(0..32).chain(repeat("k16", 31 + beyond, 1)));
             [(1, 0, 32), (2, 0, 32)]
         }
         // Compacted revisions within a queue.
-        5 => {
-            puts.extend(create(0..16).chain(repeat("a", 255 + beyond, 1)).chain(create(16..32)));
+        6 => {
+            member.prepare(txn_of(create(0..16)))?;
+            puts.extend(repeat("a", 255 + beyond, 1).into_iter().chain(create(16..32)));
             [(1, 0, 32), (2, 0, 32)]
         }
         // Several queues, each older than the one before it.
@@ -110,7 +91,7 @@ fn lay_out(member: &mut Standalone, layout: u8, beyond: u64) -> Checked<[(u64, u
         }
     };
     puts.into_iter().try_for_each(|put| member.prepare(Command::Put(put)))?;
-    if layout >= 4 {
+    if layout >= 5 {
         member.prepare(Command::Compact { revision: member.model.revision() })?;
         let slice = member.store.compact_slice(&member.rows, 1_000, None);
         member.rows.write(&slice.writes);
@@ -119,7 +100,7 @@ fn lay_out(member: &mut Standalone, layout: u8, beyond: u64) -> Checked<[(u64, u
 }
 
 /// Draws a key that shares long prefixes with other keys, or is a prefix of them.
-fn nested_key(rng: &mut Rng, long: &str) -> String {
+pub(super) fn nested_key(rng: &mut Rng, long: &str) -> String {
     (0..=rng.below(9)).map(|_| one_of(rng, &["a", "\0", "/pods/a", "/pods/ab", long])).collect()
 }
 
@@ -133,7 +114,12 @@ pub(super) fn exercise_records(mut member: Standalone, rng: &mut Rng) -> Checked
     }
     let floor = 1 + rng.below(2) as u8;
     member.prepare(Command::Compact { revision: Revision(floor.into()) })?;
-    succeeds("a load", Store::load_offline(&observe(&member.rows)))?;
+    let load = |rows: &MemRows, is_divided| {
+        let mut rows = Observed::new(rows);
+        rows.is_divided = is_divided;
+        Store::load_offline(&rows)
+    };
+    succeeds("a load", load(&member.rows, true))?;
     for (main, (key, row)) in (2..).zip(member.rows.iter().filter(|(key, _)| key[0] == RECORD)) {
         // The flags and a number of variable length precede the create revision and the version of a put.
         let create = 2 + row[1..].iter().take_while(|byte| **byte >= 0x80).count();
@@ -143,14 +129,16 @@ pub(super) fn exercise_records(mut member: Standalone, rng: &mut Rng) -> Checked
         if row[0] & 1 == 0 {
             forged.push(with(0, &[row[0] | 2]));
         } else if main > floor {
+            // Lease 0 follows the size and the digest of the value.
+            forged.push(Some([&[row[0] | 2][..], &row[1..create + 11], &[0; 8], &row[create + 11..]].concat().into()));
             forged.extend([create, create + 1].map(|at| with(at, &[one_of(rng, &[row[at] - 1, row[at] + 1])])));
         } else {
             forged.extend([with(create, &[main + 1]), with(create + 1, &[0]), with(create + 1, &[main + 1])]);
         }
         for value in forged {
-            let (mut damaged, damage) = (observe(&member.rows), [RowWrite { key: key.clone(), value }]);
-            damaged.rows.write(&damage);
-            let loaded = Store::load_offline(if rng.chance(1, 4) { &damaged } else { &damaged.rows });
+            let (mut damaged, damage) = (member.rows.clone(), [RowWrite { key: key.clone(), value }]);
+            damaged.write(&damage);
+            let loaded = load(&damaged, rng.chance(1, 4));
             require(loaded.is_err(), format_args!("a store loads after the damage {damage:?}"))?;
         }
     }
@@ -177,6 +165,7 @@ pub(super) fn exercise_tree(_: Standalone, rng: &mut Rng) -> Checked {
             require(rows.iter().eq(model.iter().map(|(key, value)| (key.clone(), value))), "a scan differs")?;
         }
     }
+    check_key_bytes()?;
     let mut check = |numbers: Range<u16>, bytes: usize, exists: bool, children: usize| {
         for number in numbers.clone() {
             let key = number.to_be_bytes().repeat(bytes / 2).into();
@@ -203,4 +192,24 @@ pub(super) fn exercise_tree(_: Standalone, rng: &mut Rng) -> Checked {
     check(0..32 * 12, 2, true, 12)?;
     check(32 * 12..32 * 24, 2, true, 2)?;
     check(32 * 24..32 * 24 + 1, 2, true, 3)
+}
+
+/// A node holds up to 8 KiB of keys, but an inner node may always have three children.
+fn check_key_bytes() -> Checked {
+    let write =
+        |key: String, exists: bool| RowWrite { key: key.into_bytes().into(), value: exists.then_some(Blob::EMPTY) };
+    let children = |writes: &[RowWrite]| {
+        let mut rows = MemRows::default();
+        rows.write(writes);
+        rows.divide(&[], &[0xff]).len() + 1
+    };
+    for beyond in [0, 1] {
+        let key = |letter: &str, bytes, exists| write(letter.repeat(bytes), exists);
+        same("the leaves for 8 KiB", children(&[key("a", 4_096, true), key("b", 4_096 + beyond, true)]), 1 + beyond)?;
+        let merge = [key("a", 4_096, true), key("b", 9, true), key("c", 4_095 + beyond, true), key("b", 9, false)];
+        same("the leaves for 8 KiB with their separator", children(&merge), 1 + beyond)?;
+        let long = Vec::from_iter((0..3 + beyond).map(|at| write("x".repeat(9_000) + &at.to_string(), true)));
+        same("the children of a root with long separators", children(&long), 3 - beyond)?;
+    }
+    Ok(())
 }

@@ -1,17 +1,18 @@
 //! Changes and reads v3 users and roles, including `root`, and compares every result with the reference monitor.
 
 use quorate_api::etcdserverpb as pb;
-use quorate_core::auth::{Allows, AuthCommand, Author, Permission};
+use quorate_core::auth::{Allows, AuthCommand, Author, Permission, SessionChange};
 use quorate_core::command::Command;
 use quorate_core::error::Error;
-use quorate_core::request::KeyRange;
+use quorate_core::request::{DeleteRangeRequest, KeyRange, Lease, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use quorate_core::rng::Rng;
 use quorate_core::store::Need;
+use quorate_core::{LeaseId, Ttl};
 use quorate_jepsen::auth::{Access, Monitor};
 use quorate_member::status::Status;
 
-use super::standalone::{Standalone, hash_of};
-use super::{Checked, same};
+use super::standalone::{Standalone, hash_of, put};
+use super::{Checked, same, succeeds};
 use crate::plan::swarm::pick;
 use crate::plan::workload::caller::one_of;
 
@@ -30,8 +31,22 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
         let author = if rng.chance(1, 5) { member.author.clone() } else { Author::Member };
         let change = draw_change(&monitor, rng);
         let command = Command::Auth(change.clone());
+        let was_enabled = monitor.enabled;
         let expected = monitor.check(&author, &command, &|_| Vec::new()).and_then(|()| monitor.change(&change));
-        same(format_args!("{change:?} by {author:?}"), member.apply(author.clone(), command).map(drop), expected)?;
+        let mut batch = member.execute(&member.proposals(&author, [command]));
+        let session = match change.clone() {
+            _ if expected.is_err() => None,
+            AuthCommand::Disable if was_enabled => Some(SessionChange::AllClosed),
+            AuthCommand::UserDelete(name) | AuthCommand::UserChangePassword { name, .. } => {
+                Some(SessionChange::AllOfUserClosed(name))
+            }
+            AuthCommand::OpenSession { name, secret, .. } => {
+                Some(SessionChange::Opened { index: batch.applied.index, secret, user: name })
+            }
+            _ => None,
+        };
+        let found = (batch.applied.results.remove(0).1.map(drop), batch.sessions);
+        same(format_args!("{change:?} by {author:?}"), found, (expected, Vec::from_iter(session)))?;
     }
     let oversized = Command::Auth(AuthCommand::RoleAdd("r".repeat(65_535)));
     same("adding a role with an oversized name", member.apply(Author::Member, oversized), Err(Error::RequestTooLarge))?;
@@ -63,6 +78,68 @@ pub(super) fn exercise_sizes(mut member: Standalone, rng: &mut Rng) -> Checked {
         same(format_args!("a change of kind {kind} at {beyond} bytes beyond its limit"), apply(change), expected)?;
     }
     Ok(())
+}
+
+/// Gives a user two roles whose permissions overlap, touch and contain each other, and tries each kind of access.
+pub(super) fn exercise_permissions(mut member: Standalone, rng: &mut Rng) -> Checked {
+    let (mut monitor, id) = (Monitor::default(), LeaseId(1));
+    member.prepare(Command::LeaseGrant(Lease { id, ttl: Ttl(60) }))?;
+    let leased = [(); 2].map(|()| draw_range(rng).start().clone());
+    leased.iter().try_for_each(|key| member.prepare(Command::Put(PutRequest { lease: Some(id), ..put(key, "") })))?;
+    let mut changes = Vec::from(["root", "a"].map(|name| AuthCommand::UserAdd {
+        name: name.into(),
+        password: None,
+        no_password: true,
+    }));
+    for (name, role) in [("root", "root"), ("a", "a"), ("a", "b")] {
+        changes.extend([
+            AuthCommand::RoleAdd(role.into()),
+            AuthCommand::UserGrantRole { name: name.into(), role: role.into() },
+        ]);
+    }
+    changes.push(AuthCommand::Enable);
+    for _ in 0..20 {
+        let allows = one_of(rng, &[Allows::Read, Allows::Write, Allows::ReadWrite]);
+        let permission =
+            Permission { allows, key: one_of(rng, &KEYS[1..]).into(), range_end: one_of(rng, &KEYS).into() };
+        changes.push(AuthCommand::RoleGrantPermission {
+            role: one_of(rng, &["a", "a", "b"]).into(),
+            permission: Some(permission),
+        });
+        for change in changes.drain(..).filter(|change| monitor.change(change).is_ok()) {
+            succeeds("a valid change", member.apply(Author::Member, Command::Auth(change)))?;
+        }
+        let (view, author) = (member.store.view(), Author::User { name: "a".into(), revision: monitor.revision() });
+        same(
+            "listing leases",
+            view.authorize(&author, &Need::ReadLeases),
+            monitor.authorize(Some("a"), Access::ReadKeys(&leased)),
+        )?;
+        for _ in 0..6 {
+            let (range, prev_kv, lease) = (draw_range(rng), rng.chance(1, 2), rng.chance(1, 2).then_some(id));
+            let op = match rng.below(3) {
+                0 => RequestOp::Range(RangeRequest::new(range)),
+                1 => RequestOp::Put(PutRequest { prev_kv, lease, ..put(range.start(), "") }),
+                _ => RequestOp::DeleteRange(DeleteRangeRequest { range, prev_kv }),
+            };
+            let txn = Command::Txn(TxnRequest { failure: vec![op], ..TxnRequest::default() });
+            let expected = monitor.check(&author, &txn, &|_| leased.to_vec());
+            same(
+                format_args!("{txn:?} with {:?}", monitor.roles),
+                view.authorize(&author, &Need::Command(&txn)),
+                expected,
+            )?;
+        }
+    }
+    Ok(())
+}
+
+fn draw_range(rng: &mut Rng) -> KeyRange {
+    match (one_of(rng, &KEYS[1..]).into(), one_of(rng, &KEYS)) {
+        (key, "") => KeyRange::Key(key),
+        (start, "\0") => KeyRange::From(start),
+        (start, end) => KeyRange::Bounded { start, end: end.into() },
+    }
 }
 
 fn draw_change(monitor: &Monitor, rng: &mut Rng) -> AuthCommand {
@@ -116,12 +193,7 @@ fn check_query(member: &mut Standalone, monitor: &Monitor, user: Option<&str>, r
             return same("AuthStatus", found, Ok((monitor.enabled, monitor.revision().0)));
         }
         _ => {
-            let (start, end) = (one_of(rng, &KEYS[1..]), one_of(rng, &KEYS));
-            let range = match end {
-                "" => KeyRange::Key(start.into()),
-                "\0" => KeyRange::From(start.into()),
-                _ => KeyRange::Bounded { start: start.into(), end: end.into() },
-            };
+            let range = draw_range(rng);
             let found = member.store.view().authorize(&member.author, &Need::Read(&range));
             return same(
                 format_args!("reading {range:?} as {user:?}"),

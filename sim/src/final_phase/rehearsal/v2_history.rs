@@ -3,15 +3,17 @@
 use std::collections::BTreeMap;
 
 use quorate_core::auth::Author;
+use quorate_core::format::codec;
 use quorate_core::rng::Rng;
 use quorate_core::v2::{
-    self, Action, AuthRecord, Command, Expiry, KeyError, Path, Replayed, Tick, Watch, Watchers, Write,
+    self, Action, AuthRecord, Command, Event, Expiry, KeyError, Method, NodeInfo, Path, Replayed, Tick, Watch,
+    Watchers, Write,
 };
 use quorate_member::v2::Request;
 use serde_json::json;
 
 use super::standalone::{Standalone, http};
-use super::{Checked, same, succeeds};
+use super::{Checked, require, same, succeeds};
 use crate::time::SECOND;
 
 /// A member keeps this many events, and offers this many indexes to new watches.
@@ -58,6 +60,9 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
         check_keys(&mut member, &keys, now + after)?;
     }
     same("the number of expiries", member.store.view().v2().statistics().of(Action::Expire).0, expired + left)?;
+    check_contradictions(index)?;
+    check_history_bytes()?;
+    check_costs(rng)?;
     if rng.chance(1, 6) { check_overflow() } else { Ok(()) }
 }
 
@@ -103,4 +108,75 @@ fn check_overflow() -> Checked {
     same("the number of woken watches", watchers.advance(&state).len(), 1)?;
     let accepted = [oldest - 1, oldest].map(|from| Watch::new(&state, Path::default(), true, Some(from)).is_ok());
     same("whether watches at the edge of the history are accepted", accepted, [false, true])
+}
+
+fn node(path: Path, modified: u64) -> NodeInfo {
+    NodeInfo { path, value: Some("".into()), modified, created: modified, ..NodeInfo::default() }
+}
+
+fn event(index: u64) -> Event {
+    Event { action: Action::Set, node: node(path("/k"), index), previous: None }
+}
+
+/// A conversion and a load must refuse nodes, events and indexes that do not fit together.
+fn check_contradictions(index: u64) -> Checked {
+    let unnormalized = succeeds("decoding a path", codec::decode_copying(&codec::encode(&"/..")))?;
+    let converts = |index, second: NodeInfo, events: &[u64]| {
+        let events = events.iter().copied().map(event).collect();
+        v2::State::from_etcd(index, vec![node(path("/k"), 1), second], Vec::new(), (0, events)).is_ok()
+    };
+    for path in [path("/missing/k"), path("/k/k"), Path::default(), unnormalized] {
+        require(!converts(index, node(path.clone(), index), &[]), format_args!("{path:?} is converted"))?;
+    }
+    for beyond in [0, 1] {
+        let (valid, highest) = (|| node(path("/a"), index), i64::MAX.cast_unsigned() + beyond);
+        let accepted = [
+            converts(index, node(path("/a"), index + beyond), &[]),
+            converts(index, valid(), &[index + beyond]),
+            converts(index, valid(), &[index - 1 + beyond, index]),
+            converts(highest, valid(), &[]),
+            // The row of the totals begins with the index.
+            v2::Loader::default().add(&[0x0d, 0], &codec::encode(&[highest, 0, 0, 0])).is_ok(),
+        ];
+        same(format_args!("whether indexes {beyond} beyond their limits are accepted"), accepted, [beyond == 0; 5])?;
+    }
+    Ok(())
+}
+
+/// Fills the history to its 64 MiB with events that share one value. Only a further byte drops the oldest event.
+fn check_history_bytes() -> Checked {
+    const EVENT_BYTES: u64 = 256 << 10;
+    let value = "v".repeat(EVENT_BYTES as usize - "/k".len());
+    let (shared, mut events) = (Some(value.as_str().into()), Vec::from_iter((1..256).map(event)));
+    events.iter_mut().for_each(|event| event.node.value.clone_from(&shared));
+    let state = succeeds("the conversion", v2::State::from_etcd(255, vec![event(255).node], Vec::new(), (0, events)))?;
+    [("/a", 256 * EVENT_BYTES), ("/ab", 255 * EVENT_BYTES + 1)].into_iter().try_for_each(|(key, expected)| {
+        let (mut state, write) =
+            (state.clone(), Write { path: path(key), value: value.as_str().into(), ..Write::default() });
+        state.apply(&Command::Write(write), &mut Vec::new());
+        same("the size of a full history", state.history_bytes(), expected)
+    })
+}
+
+/// A write adds no more than its cost to the quota, and stores its value only if that has changed.
+fn check_costs(rng: &mut Rng) -> Checked {
+    let (mut state, key) = (v2::State::default(), path(&"/k".repeat(1 + rng.below(3) as usize)));
+    let (first, value) = (state.index(), "v".repeat(1 + rng.below(1_000) as usize));
+    for _ in 0..20 {
+        let mut write =
+            Write { path: key.clone(), value: value.as_str().into(), is_refresh: rng.chance(1, 3), ..Write::default() };
+        if rng.chance(1, 3) {
+            (write.method, write.path, write.is_recursive) = (Method::Delete, path("/k"), true);
+        }
+        let (is_free, before, mut writes) =
+            (write.is_refresh || write.method == Method::Delete, state.bytes(), Vec::new());
+        let command = Command::Write(write);
+        state.apply(&command, &mut writes);
+        let is_right = (command.cost() == 0) == is_free && state.bytes() <= before + command.cost();
+        require(is_right, format_args!("{command:?} costs {}", command.cost()))?;
+        let is_stored = writes.iter().any(|row| row.value.as_deref() == Some(value.as_bytes()));
+        same("whether a value is stored", is_stored, state.bytes() > before)?;
+        same("whether the v2 state is unused", state.is_unused(), state.index() == first)?;
+    }
+    Ok(())
 }
