@@ -1,20 +1,25 @@
 //! Replicas with stores in memory. Messages and disks take no time unless a trial holds them back, and each replica wakes
 //! exactly at its deadline.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_core::auth::Author;
 use quorate_core::command::Command;
-use quorate_core::entry::{Configuration, FEATURE_LEVEL, HardState, Identity, Recovered, RecoveryState};
+use quorate_core::entry::{Configuration, FEATURE_LEVEL, HardState, Identity, Payload, Recovered, RecoveryState};
 use quorate_core::error::Error;
-use quorate_core::replica::io::{Input, Output, Request};
+use quorate_core::format::codec;
+use quorate_core::operation::{Operation, Proposal, Provenance};
+use quorate_core::replica::io::{Input, Output, Request, Response};
 use quorate_core::replica::{Config, PeerMessage, Replica};
 use quorate_core::request::{Member, PutRequest};
 use quorate_core::rng::Rng;
-use quorate_core::rows::MemRows;
+use quorate_core::rows::{MemRows, RowWrite};
 use quorate_core::store::Store;
-use quorate_core::{FeatureLevel, Generation, Incarnation, Instant, LogIndex, NodeId, RequestId, Revision, Term, raft};
+use quorate_core::{
+    Blob, FeatureLevel, Generation, Incarnation, Instant, LogIndex, NodeId, RequestId, Revision, Term, raft, v2,
+};
 
 use super::SECOND;
 use crate::plan::addresses::{CLUSTER, peer_url};
@@ -24,12 +29,20 @@ pub(super) type Filter = fn(&Output) -> bool;
 pub(super) const NOTHING: Filter = |_| false;
 pub(super) const SYNCS: Filter = |it| matches!(it, Output::Persist { .. });
 pub(super) const APPLIES: Filter = |it| matches!(it, Output::Apply { .. });
+pub(super) const APPENDS: Filter = |it| matches!(body(it), Some(raft::Body::Append { .. }));
+pub(super) const HEARTBEATS: Filter = |it| matches!(body(it), Some(raft::Body::Heartbeat { .. }));
+pub(super) const TRANSFERS: Filter = |it| body(it) == Some(&raft::Body::TimeoutNow);
+pub(super) const FORWARDS: Filter = |it| matches!(it, Output::Send { message: PeerMessage::Forward { .. }, .. });
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 
 pub(super) struct Node {
     pub(super) replica: Replica,
     pub(super) store: Store,
     rows: MemRows,
+    /// The rows of the snapshot that is being received.
+    incoming: MemRows,
+    /// The bits that are flipped in each state hash, until a snapshot replaces the state.
+    pub(super) hash_error: u64,
     /// The outputs that are collected in `held` instead of being executed.
     pub(super) holds: Filter,
     pub(super) held: Vec<Output>,
@@ -45,20 +58,29 @@ pub(super) struct Group {
     pub(super) nodes: Vec<Node>,
     pub(super) now: Instant,
     requests: u64,
+    answers: BTreeMap<RequestId, Result<Response, Error>>,
 }
 
 pub(super) fn id(member: usize) -> NodeId {
     NodeId(member as u64 + 1)
 }
 
-pub(super) fn record(member: usize) -> Member {
+pub(crate) fn record(member: usize) -> Member {
     let (name, peer_urls) = (format!("m{member}"), vec![peer_url(member, 2380)]);
     Member { id: id(member), name, peer_urls, client_urls: Vec::new(), is_learner: false }
 }
 
-pub(super) fn put(bytes: usize) -> Command {
+pub(crate) fn put(bytes: usize) -> Command {
     let (key, value) = ("k".into(), vec![0; bytes].into());
     Command::Put(PutRequest { key, value, lease: None, prev_kv: false, ignore_value: false, ignore_lease: false })
+}
+
+pub(super) fn v2_command() -> Operation {
+    v2::Command::Replay { index: 1, effect: v2::Replayed::Nothing }.into()
+}
+
+pub(super) fn proposal(provenance: Provenance, operation: impl Into<Operation>) -> Blob {
+    codec::encode(&Proposal::new(provenance, operation, Author::Member))
 }
 
 /// Returns the Raft message that `output` sends, if any.
@@ -67,7 +89,7 @@ pub(super) fn body(output: &Output) -> Option<&raft::Body> {
 }
 
 /// Returns settings with five heartbeats per election timeout.
-pub(super) fn config(election_timeout: Duration, rng: &mut Rng) -> Config {
+pub(crate) fn config(election_timeout: Duration, rng: &mut Rng) -> Config {
     Config {
         raft: raft::Config {
             heartbeat: election_timeout / 5,
@@ -105,6 +127,25 @@ pub(super) fn empty_log(member: usize, names: &[Incarnation], recovery_state: Re
     }
 }
 
+impl Node {
+    pub(super) fn new(replica: Replica) -> Self {
+        let (rows, incoming, held, journal) = (MemRows::default(), MemRows::default(), Vec::new(), Vec::new());
+        let store = Store::load(replica.raft().identity().member, &rows).expect("no rows are an empty store");
+        Self {
+            replica,
+            store,
+            rows,
+            incoming,
+            hash_error: 0,
+            holds: NOTHING,
+            held,
+            loses: NOTHING,
+            is_isolated: false,
+            journal,
+        }
+    }
+}
+
 impl Group {
     /// Runs a new cluster for six election timeouts, and makes member 0 its leader. `adjust` changes a member's settings.
     pub(super) fn elect(size: usize, election: Duration, rng: &mut Rng, adjust: impl Fn(usize, &mut Config)) -> Self {
@@ -125,18 +166,7 @@ impl Group {
     }
 
     pub(super) fn add(&mut self, replica: Replica) {
-        let (rows, held, journal) = (MemRows::default(), Vec::new(), Vec::new());
-        let store = Store::load(id(self.nodes.len()), &rows).expect("no rows are an empty store");
-        self.nodes.push(Node {
-            replica,
-            store,
-            rows,
-            holds: NOTHING,
-            held,
-            loses: NOTHING,
-            is_isolated: false,
-            journal,
-        });
+        self.nodes.push(Node::new(replica));
     }
 
     pub(super) fn status(&self, member: usize) -> &raft::Status {
@@ -149,10 +179,15 @@ impl Group {
 
     /// Handles an input and everything that follows from it at once.
     pub(super) fn step(&mut self, member: usize, input: Input) {
-        let (mut inputs, mut outputs) = (VecDeque::from([(member, input)]), Vec::new());
+        let now = self.now;
+        self.call(member, |replica, out| replica.handle(now, input, out));
+    }
+
+    /// Calls a method of a replica, and handles everything that follows from its outputs at once.
+    pub(super) fn call<T>(&mut self, mut member: usize, method: impl FnOnce(&mut Replica, &mut Vec<Output>) -> T) -> T {
+        let (mut inputs, mut outputs) = (VecDeque::new(), Vec::new());
+        let result = method(&mut self.nodes[member].replica, &mut outputs);
         for _ in 0..10_000 {
-            let Some((member, input)) = inputs.pop_front() else { return };
-            self.nodes[member].replica.handle(self.now, input, &mut outputs);
             for output in outputs.drain(..) {
                 let node = &mut self.nodes[member];
                 node.journal.push((self.now, output.clone()));
@@ -162,21 +197,36 @@ impl Group {
                     inputs.extend(self.execute(member, output));
                 }
             }
+            let Some((next, input)) = inputs.pop_front() else { return result };
+            member = next;
+            self.nodes[member].replica.handle(self.now, input, &mut outputs);
         }
         panic!("the members exchange messages without end");
     }
 
-    /// Returns the input that results from an output, and its receiver. No trial needs a snapshot to be loaded.
+    /// Returns the receiver of a message, unless either side is isolated.
+    fn route(&self, from: usize, to: NodeId) -> Option<usize> {
+        (0..self.nodes.len()).find(|it| id(*it) == to && !self.nodes[*it].is_isolated && !self.nodes[from].is_isolated)
+    }
+
+    /// Returns the input that results from an output, and its receiver.
     fn execute(&mut self, member: usize, output: Output) -> Option<(usize, Input)> {
-        let Node { store, rows, is_isolated, .. } = &mut self.nodes[member];
+        let Node { replica, store, rows, incoming, hash_error, .. } = &mut self.nodes[member];
         let input = match output {
-            Output::Send { to, message } if !*is_isolated => {
-                let to = (0..self.nodes.len()).find(|it| id(*it) == to && !self.nodes[*it].is_isolated)?;
-                return Some((to, Input::Receive { from: id(member), message }));
+            Output::Send { to, message } => {
+                return Some((self.route(member, to)?, Input::Receive { from: id(member), message }));
+            }
+            Output::SendExtension { to, message } => {
+                return Some((self.route(member, to)?, Input::ReceiveExtension { from: id(member), message }));
+            }
+            Output::Respond { id, result } => {
+                assert!(self.answers.insert(id, result).is_none(), "request {id} is answered twice");
+                return None;
             }
             Output::Persist { write, .. } => Input::Persisted { write },
-            Output::Apply { entries } => {
-                let batch = store.execute(&entries, rows);
+            Output::Apply { entries } if !replica.is_state_lost() => {
+                let mut batch = store.execute(&entries, rows);
+                batch.applied.hashes.iter_mut().for_each(|(_, hash)| *hash ^= *hash_error);
                 rows.write(&batch.writes);
                 Input::Applied { durable: batch.applied.index, applied: batch.applied }
             }
@@ -184,8 +234,20 @@ impl Group {
                 let ((index, term), rows) = (store.applied(), rows.iter().map(|(key, it)| (key, it.clone())).collect());
                 Input::SnapshotRead { snapshot, to, index, term, rows, last: true }
             }
-            Output::WriteSnapshot { snapshot, sequence, .. } => {
+            Output::WriteSnapshot { snapshot, sequence, rows, .. } => {
+                if sequence == 0 {
+                    *incoming = MemRows::default();
+                }
+                incoming.write(&Vec::from_iter(rows.into_iter().map(|(key, it)| RowWrite { key, value: Some(it) })));
                 Input::SnapshotWritten { snapshot, sequence, generation: Generation(1) }
+            }
+            Output::Restore { index, .. } => {
+                (*rows, *hash_error) = (std::mem::take(incoming), 0);
+                *store = Store::load(id(member), &*rows).expect("a complete snapshot loads");
+                let (view, leases, members, level) =
+                    (store.view(), store.leases(), store.members(), store.feature_level());
+                let (hash, revision, alarms) = (view.state_hash(), view.revision(), view.alarms().collect());
+                Input::Restored { index, leases, hash, revision, alarms, members, level }
             }
             _ => return None,
         };
@@ -225,26 +287,48 @@ impl Group {
         journal.filter(|(at, output)| *at >= start && filter(output)).map(|(at, _)| at.since(start)).collect()
     }
 
+    /// Returns how many of the selected outputs a member has emitted.
+    pub(super) fn count(&self, member: usize, filter: Filter) -> usize {
+        self.nodes[member].journal.iter().filter(|(_, output)| filter(output)).count()
+    }
+
+    /// Returns the v3 commands that a member has handed to its applier.
+    pub(super) fn commands(&self, member: usize) -> impl Iterator<Item = Command> {
+        let entries = self.nodes[member].journal.iter().flat_map(|(_, output)| match output {
+            Output::Apply { entries } => entries.as_slice(),
+            _ => &[],
+        });
+        entries.filter_map(|entry| {
+            let Payload::Command(bytes) = &entry.payload else { return None };
+            let Operation::V3(command) = codec::decode::<Proposal>(bytes.0.clone()).ok()?.operation else {
+                return None;
+            };
+            Some(command)
+        })
+    }
+
     pub(super) fn receive(&mut self, member: usize, from: usize, message: PeerMessage) {
         self.step(member, Input::Receive { from: id(from), message });
     }
 
     pub(super) fn transfer(&mut self, from: usize, to: usize) {
-        self.ask(from, Request::Transfer(id(to)));
+        self.request(from, Request::Transfer(id(to)));
     }
 
     /// Submits a command, and returns its error if it is refused at once.
     pub(super) fn submit(&mut self, member: usize, command: Command) -> Option<Error> {
-        self.ask(member, Request::Command(command.into()))
+        let request = self.request(member, Request::Command(command.into()));
+        self.answer(request)?.err()
     }
 
-    fn ask(&mut self, member: usize, request: Request) -> Option<Error> {
+    pub(super) fn request(&mut self, member: usize, request: Request) -> RequestId {
         self.requests += 1;
-        let earlier = self.nodes[member].journal.len();
         self.step(member, Input::Requests(vec![(RequestId(self.requests), request)]));
-        self.nodes[member].journal[earlier..].iter().find_map(|(_, output)| match output {
-            Output::Respond { id, result } if id.0 == self.requests => result.clone().err(),
-            _ => None,
-        })
+        RequestId(self.requests)
+    }
+
+    /// Returns the answer to a request, or `None` while it waits.
+    pub(super) fn answer(&self, request: RequestId) -> Option<Result<Response, Error>> {
+        self.answers.get(&request).cloned()
     }
 }

@@ -3,10 +3,11 @@
 use quorate_core::error::Error;
 use quorate_core::raft::Body;
 use quorate_core::replica::HandoverReason::{NoCommit, SlowApply, SlowLog};
+use quorate_core::replica::io::Output;
 use quorate_core::rng::Rng;
 
 use super::SECOND;
-use super::group::{APPLIES, Group, NOTHING, REQUEST_TIMEOUT, SYNCS, body, id, put};
+use super::group::{APPENDS, APPLIES, Group, NOTHING, REQUEST_TIMEOUT, SYNCS, TRANSFERS, body, id, put};
 use crate::plan::workload::caller::one_of;
 use crate::trials::Outcome;
 
@@ -19,7 +20,7 @@ pub(super) fn hung_leader(rng: &mut Rng) -> Outcome {
     let (stall, lag_max) = (seconds * SECOND, 5 * election.max(SECOND));
     let mut group = Group::elect(size, election, rng, |_, _| {});
     group.nodes.iter_mut().for_each(|node| node.holds = stage);
-    group.nodes[0].loses = |it| body(it) == Some(&Body::TimeoutNow);
+    group.nodes[0].loses = TRANSFERS;
     group.submit(0, put(1));
     group.run(stall);
     (1..size).for_each(|member| group.resume(member));
@@ -78,6 +79,8 @@ pub(super) fn hung_follower(rng: &mut Rng) -> Outcome {
     group.run(if is_stalled { 6 * SECOND } else { SECOND });
     let backlog = group.status(1).last.0 - group.nodes[1].replica.applied_index().0;
     require!((fitting + 1..=fitting + 2).contains(&backlog), "{backlog} entries wait, but {fitting} fit");
+    // A change of the leader does not excuse the stall.
+    group.appoint(one_of(rng, &[0, 2]))?;
     let start = group.now;
     group.nodes[1].is_isolated = true;
     group.run(8 * SECOND);
@@ -104,6 +107,48 @@ pub(super) fn no_commit(rng: &mut Rng) -> Outcome {
         group.run(7 * SECOND);
         let handover = group.nodes[0].replica.last_handover().map(|it| (it.to, it.reason));
         same!("the handover with {silent} silent voters", handover, expected);
+    }
+    Ok(())
+}
+
+/// If a stall begins at a heartbeat, the handover and its retries happen at exact times. Each term starts from scratch.
+pub(super) fn schedule(rng: &mut Rng) -> Outcome {
+    // The leader sees the followers' syncs after one heartbeat. It needs a second one to ask what they have applied.
+    let (size, stage, heartbeats) = one_of(rng, &[(3, SYNCS, 1), (3, APPLIES, 2), (2, APPLIES, 2)]);
+    let (mut group, mut best) = (Group::elect(size, SECOND, rng, |_, _| {}), None);
+    for retries in [one_of(rng, &[0, 1]), 0] {
+        [1, 0].into_iter().try_for_each(|it| group.appoint(it))?;
+        (group.nodes[0].holds, group.nodes[0].loses) = (stage, TRANSFERS);
+        group.submit(0, put(1));
+        for (attempt, wait) in (0..=retries).zip([(5 + heartbeats) * SECOND, 2 * SECOND]) {
+            group.run(wait);
+            let handover = group.nodes[0].replica.last_handover().ok_or("the leader does not hand over in time")?;
+            same!("the time of attempt {attempt}", handover.at, group.now);
+            let is_best = handover.to == *best.get_or_insert(handover.to);
+            same!("attempt {attempt} goes to the best successor", is_best, attempt == 0 || size == 2);
+        }
+        group.nodes[0].loses = NOTHING;
+        group.resume(0);
+        group.run(6 * SECOND);
+    }
+    Ok(())
+}
+
+/// If no leader can commit, each one hands over only once at that commit index.
+pub(super) fn stalemate(rng: &mut Rng) -> Outcome {
+    let mut group = Group::elect(5, SECOND, rng, |_, it| it.raft.heartbeat = SECOND / 2);
+    group.nodes[3..].iter_mut().for_each(|node| node.is_isolated = true);
+    for (seconds, handovers) in [(28, 2), (10, 1)] {
+        group.appoint(1)?;
+        for node in &mut group.nodes {
+            node.loses = |it| APPENDS(it) && matches!(it, Output::Send { to, .. } if *to == id(2));
+        }
+        group.appoint(0)?;
+        let term = group.status(0).term.0;
+        group.run(seconds * SECOND);
+        same!("the handovers in {seconds} s without a commit", group.status(0).term.0 - term, handovers);
+        group.nodes.iter_mut().for_each(|node| node.loses = NOTHING);
+        group.wait_for("a commit", |group| group.status(0).commit == group.status(0).last)?;
     }
     Ok(())
 }

@@ -6,20 +6,19 @@ use quorate_core::entry::FEATURE_LEVEL;
 use quorate_core::error::Error;
 use quorate_core::format::codec;
 use quorate_core::operation::Operation;
-use quorate_core::raft::Body;
 use quorate_core::replica::PeerMessage;
-use quorate_core::replica::io::Output;
+use quorate_core::replica::io::{Output, Request};
 use quorate_core::request::MemberChange;
 use quorate_core::rng::Rng;
 use quorate_core::{Blob, Instant, LogIndex};
 
-use super::group::{APPLIES, Filter, Group, REQUEST_TIMEOUT, SYNCS, body, id, put, record};
+use super::events::SHORT_LOG;
+use super::group::{APPLIES, FORWARDS, Group, REQUEST_TIMEOUT, SYNCS, TRANSFERS, id, put, record};
 use super::{NANO, SECOND};
 use crate::plan::workload::caller::one_of;
 use crate::trials::{Outcome, below};
 
 const MIB: usize = 1 << 20;
-const FORWARDS: Filter = |it| matches!(it, Output::Send { message: PeerMessage::Forward { .. }, .. });
 
 /// Returns forwarded commands of `each` bytes and a remainder. They share their memory, and must never be applied.
 fn filler(total: usize, each: usize, hops: u8) -> PeerMessage {
@@ -48,7 +47,7 @@ pub(super) fn queue(rng: &mut Rng) -> Outcome {
             same!("a put with {lag} unapplied entries", group.submit(1, put(1)), busy_if(lag > lag_max));
         }
         // A leader queues all commands during a transfer.
-        group.nodes[0].loses = |it| body(it) == Some(&Body::TimeoutNow);
+        group.nodes[0].loses = TRANSFERS;
         group.transfer(0, 1);
         group.receive(0, 1, filler(queued, each, 0));
         if rng.chance(1, 3) {
@@ -89,19 +88,21 @@ pub(super) fn forward(rng: &mut Rng) -> Outcome {
     Ok(())
 }
 
-/// After a large forwarded put has timed out, others are refused until it arrives, the leader changes, or it counts as lost.
+/// After a large forwarded put has timed out, others are refused until it arrives, the leader changes, a snapshot skips
+/// it, or it counts as lost.
 pub(super) fn stuck(rng: &mut Rng) -> Outcome {
-    let mut group = Group::elect(3, 5 * SECOND, rng, |_, _| {});
-    let (is_large, ending) = (rng.chance(3, 4), rng.below(3));
+    let mut group = Group::elect(3, 5 * SECOND, rng, |_, it| it.raft.catchup_bytes = SHORT_LOG);
+    let (is_large, ending) = (rng.chance(3, 4), rng.below(4));
     group.nodes[1].holds = FORWARDS;
     group.submit(1, put(if is_large { 17_000 } else { 16_000 }));
-    group.run(5 * REQUEST_TIMEOUT - NANO);
+    group.run(if ending == 3 { 5 * REQUEST_TIMEOUT - NANO } else { REQUEST_TIMEOUT });
     same!("a large put after a timeout", group.submit(1, borderline_put(true)), busy_if(is_large));
     same!("a small put after a timeout", group.submit(1, borderline_put(false)), None);
     group.nodes[1].held.truncate(1);
     match ending {
         0 => group.release(1),
         1 => group.transfer(0, 2),
+        2 => group.send_snapshot(1)?,
         _ => group.run(NANO),
     }
     same!("a large put after ending {ending}", group.submit(1, borderline_put(true)), None);
@@ -144,7 +145,10 @@ pub(super) fn strict_change(rng: &mut Rng) -> Outcome {
         let is_safe = target >= reachable || (has_settled && 2 * (reachable - 1) > size - 1);
         (MemberChange::Remove { id: id(target), strict }, is_safe)
     };
-    let error = group.submit(below(rng, reachable), Command::Members(change.clone()));
+    let request = group.request(below(rng, reachable), Request::Command(Command::Members(change.clone()).into()));
+    // A sole member checks the change only in its next step.
+    group.run(SECOND / 10);
+    let error = group.answer(request).and_then(Result::err);
     same!("{change:?} with {reachable} of {size} voters", error, (strict && !is_safe).then_some(Error::Unhealthy));
     Ok(())
 }

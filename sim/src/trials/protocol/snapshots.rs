@@ -149,3 +149,39 @@ pub(super) fn receive(rng: &mut Rng) -> Outcome {
     same!("the end of an overtaken snapshot", group.times(1, heard, ABANDONS), [wait]);
     Ok(())
 }
+
+/// A chunk is repeated only after a probe has overtaken it. A follower that restarts gets a new snapshot.
+pub(super) fn resend(rng: &mut Rng) -> Outcome {
+    let mut group = begin(3, SECOND, |it| chunk(it).is_some_and(|it| it.sequence > 0), rng)?;
+    let take = |group: &mut Group| Vec::from_iter(group.nodes[0].held.drain(..).filter_map(|it| chunk(&it).cloned()));
+    let mut sent = take(&mut group).remove(0);
+    for _ in 0..rng.below(3) {
+        group.receive(0, 2, PeerMessage::SnapshotAck { snapshot: sent.snapshot, sequence: 0, installed: None });
+        group.run(SECOND - NANO);
+        same!("the chunks that are repeated without a probe", take(&mut group).len(), 0);
+        group.run(NANO);
+        require!(take(&mut group) == [sent.clone()], "a lost chunk is not repeated once");
+    }
+    if rng.chance(1, 2) {
+        group.restart(2, true, |_| {});
+        group.run(SECOND / 2);
+        group.receive(2, 0, PeerMessage::Snapshot(sent.clone()));
+        group.wait_for("a new snapshot", |group| !group.nodes[0].held.is_empty())?;
+        let earlier = std::mem::replace(&mut sent, take(&mut group).remove(0));
+        require!(sent.snapshot != earlier.snapshot, "two transfers have the ID {:?}", sent.snapshot);
+    }
+    // The follower continues the transfer even if it has given up on its leader.
+    group.nodes[2].is_isolated = true;
+    group.run(one_of(rng, &[1, 5]) * SECOND / 2);
+    group.nodes[2].is_isolated = false;
+    group.nodes[2].holds = |it| matches!(it, Output::Restore { .. });
+    let stored = group.now;
+    group.receive(2, 0, PeerMessage::Snapshot(sent));
+    same!("the restores after the last chunk", group.nodes[2].held.len(), 1);
+    group.run(SECOND);
+    same!("the probes during the restore", group.times(0, stored, CHUNKS), [SECOND]);
+    group.resume(2);
+    same!("the released snapshots", group.times(0, stored, |it| matches!(it, Output::DropSnapshot { .. })).len(), 1);
+    same!("the restored state", group.nodes[2].store.hash(), group.nodes[0].store.hash());
+    Ok(())
+}
