@@ -204,7 +204,7 @@ pub(crate) static TABLE: &[Command] = &[
         .of(ALL),
     command(Cluster, "archive export", |c| ready(block_in_place(|| archive::export(c))).boxed())
         .about("Writes a snapshot file of an archived revision or time")
-        .usage("<URL> <filename> [options]")
+        .usage("<directory or URL> <filename> [options]")
         .example("archive export /mnt/archive backup.db --time 2026-03-04T14:05:00Z")
         .flags(archive::EXPORT_FLAGS)
         .completes(&[File, File])
@@ -212,7 +212,7 @@ pub(crate) static TABLE: &[Command] = &[
         .of(OWN),
     command(Cluster, "archive list", |c| ready(block_in_place(|| archive::list(c))).boxed())
         .about("Lists the revisions and times that an archive can restore")
-        .usage("<URL> [options]")
+        .usage("<directory or URL> [options]")
         .example("archive list /mnt/archive")
         .flags(archive::INSPECT_FLAGS)
         .completes(&[File])
@@ -220,7 +220,7 @@ pub(crate) static TABLE: &[Command] = &[
         .of(OWN),
     command(Cluster, "archive verify", |c| ready(block_in_place(|| archive::verify(c))).boxed())
         .about("Replays an archive to check it for damage and gaps")
-        .usage("<URL> [options]")
+        .usage("<directory or URL> [options]")
         .example("archive verify /mnt/archive")
         .flags(archive::INSPECT_FLAGS)
         .completes(&[File])
