@@ -15,6 +15,7 @@ use crate::threads::Threads;
 
 /// The storage of one archive. It is cheap to clone.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct Bucket {
     storage: Storage,
     threads: Threads,
@@ -30,6 +31,7 @@ enum Storage {
 /// Why the settings of an archive cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
+#[non_exhaustive]
 pub struct OpenError(pub(crate) String);
 
 impl Bucket {

@@ -25,6 +25,7 @@ const BACKOFF: Duration = Duration::from_millis(250);
 
 /// A blocking [`Source`]. It has its own runtime, so it must be used and dropped outside async code.
 #[derive(Debug)]
+#[non_exhaustive]
 pub struct Download {
     bucket: Bucket,
     runtime: Runtime,

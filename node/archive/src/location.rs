@@ -11,6 +11,7 @@ const REGION_DEFAULT: &str = "us-east-1";
 
 /// A path, `file:///directory`, or `s3://bucket/prefix?endpoint=URL&region=NAME`. It never holds a secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Location {
     text: String,
     pub(crate) place: Place,
@@ -34,6 +35,7 @@ pub(crate) struct S3Address {
 /// Why a text is not a [`Location`]. The message does not quote the text, because that may contain a secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
+#[non_exhaustive]
 pub struct LocationError(&'static str);
 
 const UNKNOWN_FORM: LocationError = LocationError("expected a path, file:///DIRECTORY or s3://BUCKET/PREFIX");
