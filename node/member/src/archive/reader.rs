@@ -111,7 +111,7 @@ pub fn restore<B: Backends>(
         // Without the head, the listing may have overlooked a lost end.
         source.get(&Head::name(timeline.id())).map_err(ReadError::Storage)?;
     }
-    restore_observed(timeline, Revision(i64::MAX), target, source, backends, &mut |_, _, _| {})
+    Reader::new(timeline.clone(), source).restore(target, backends, None)
 }
 
 /// Rebuilds the state `target` from a base that is no newer than `since`, so that `observer` sees every later revision.
@@ -127,18 +127,8 @@ pub fn restore_observed<B: Backends>(
     backends: &mut B,
     observer: &mut Observer<'_>,
 ) -> Result<Restored<B::Backend>, ReadError> {
-    let mut reader = Reader::new(timeline.without(|name| name.is_part() && name.end.revision > since), source);
-    while let Some(piece) = reader.timeline.find(target) {
-        let result = reader.replay(piece, target, backends, observer);
-        if let Some(mut restored) = reader.tolerate_damage(result)? {
-            if let Target::Time(time) = target {
-                // A base may have been taken later, if nothing had changed meanwhile.
-                restored.point.time = restored.point.time.min(time);
-            }
-            return reader.check_unambiguous(restored.point.revision).map(|()| restored);
-        }
-    }
-    Err(ReadError::Unrestorable { target, ranges: reader.timeline.ranges(), problems: reader.problems })
+    let usable = timeline.without(|name| name.is_part() && name.end.revision > since);
+    Reader::new(usable, source).restore(target, backends, Some(observer))
 }
 
 /// Loads each base in `backends`, and applies the segments that follow it. Where two leaders have uploaded the same
@@ -157,7 +147,7 @@ pub fn verify(
         let result = if verified.contains(&path[0]) {
             objects_of(piece).map(|name| reader.read(name, unseal).map(|_| name)).collect()
         } else {
-            reader.replay(piece, Target::Latest, backends, &mut |_, _, _| {}).map(|_| path)
+            reader.replay(piece, Target::Latest, backends, None).map(|_| path)
         };
         verified.extend(reader.tolerate_damage(result)?.into_iter().flatten());
     }
@@ -207,6 +197,26 @@ impl<'a> Reader<'a> {
         Self { timeline, problems: Vec::new(), source, generation: Generation(0) }
     }
 
+    /// Tries each way to `target`, until one has no damage.
+    fn restore<B: Backends>(
+        mut self,
+        target: Target,
+        backends: &mut B,
+        mut observer: Option<&mut Observer<'_>>,
+    ) -> Result<Restored<B::Backend>, ReadError> {
+        while let Some(piece) = self.timeline.find(target) {
+            let result = self.replay(piece, target, backends, observer.as_deref_mut());
+            if let Some(mut restored) = self.tolerate_damage(result)? {
+                if let Target::Time(time) = target {
+                    // A base may have been taken later, if nothing had changed meanwhile.
+                    restored.point.time = restored.point.time.min(time);
+                }
+                return self.check_unambiguous(restored.point.revision).map(|()| restored);
+            }
+        }
+        Err(ReadError::Unrestorable { target, ranges: self.timeline.ranges(), problems: self.problems })
+    }
+
     fn tolerate_damage<T>(&mut self, result: Result<T, Failure>) -> Result<Option<T>, ReadError> {
         match result {
             Ok(value) => Ok(Some(value)),
@@ -244,7 +254,7 @@ impl<'a> Reader<'a> {
         piece: Name,
         target: Target,
         backends: &mut B,
-        observer: &mut Observer<'_>,
+        mut observer: Option<&mut Observer<'_>>,
     ) -> Result<Restored<B::Backend>, Failure> {
         let path = self.timeline.path_to(piece);
         self.source.expect(path.iter().map(Name::to_string).collect());
@@ -263,7 +273,7 @@ impl<'a> Reader<'a> {
             let target = if segment == piece { target } else { Target::Latest };
             let batches = self.read(segment, decode_segment)?;
             restored
-                .apply_segment(segment.start(), &batches, target, observer)
+                .apply_segment(segment.start(), &batches, target, observer.as_deref_mut())
                 .map_err(|error| Failure::at(segment, error))?;
         }
         Ok(restored)

@@ -64,20 +64,20 @@ impl<B: Backend> Restored<B> {
         start: Point,
         batches: &[Batch],
         target: Target,
-        observer: &mut Observer<'_>,
+        mut observer: Option<&mut Observer<'_>>,
     ) -> Result<(), ReplayError> {
         let (wanted, later) =
             batches.split_at(batches.iter().take_while(|(end, _)| target.compare(*end).is_le()).count());
         let entries = wanted.iter().map(|(_, entries)| self.unapplied(entries)).collect::<Result<Vec<_>, _>>()?;
         Vec::from_iter(entries.into_iter().flatten())
             .chunks(SLICE)
-            .try_for_each(|entries| self.apply(entries, observer))?;
+            .try_for_each(|entries| self.apply(entries, observer.as_deref_mut()))?;
         self.arrive(wanted.last().map_or(start, |(end, _)| *end))?;
 
         let (Target::Revision(revision), Some((end, entries))) = (target, later.first()) else { return Ok(()) };
         for entry in self.unapplied(entries)? {
             if self.point.revision < revision {
-                self.apply(&[self.shortened(entry, revision)?], observer)?;
+                self.apply(&[self.shortened(entry, revision)?], observer.as_deref_mut())?;
                 self.point = self.describe(*end);
             }
         }
@@ -103,13 +103,16 @@ impl<B: Backend> Restored<B> {
         Ok(Entry { payload: Payload::Command(codec::encode(&proposal)), ..entry })
     }
 
-    fn apply(&mut self, entries: &[Entry], observer: &mut Observer<'_>) -> Result<(), ReplayError> {
-        let before = self.store.view();
+    fn apply(&mut self, entries: &[Entry], observer: Option<&mut Observer<'_>>) -> Result<(), ReplayError> {
+        // While a view exists, the store must copy each node of the index that it changes.
+        let observed = observer.map(|observer| (observer, self.store.view()));
         let batch = self.store.execute(entries, &self.backend.snapshot());
         if let Some(reason) = batch.too_new {
             return Err(reason.into());
         }
-        observer(&before, &self.backend.snapshot(), batch.events);
+        if let Some((observer, before)) = observed {
+            observer(&before, &self.backend.snapshot(), batch.events);
+        }
         Ok(self.backend.commit(batch.applied.index, &batch.writes)?)
     }
 
