@@ -159,8 +159,9 @@ impl<R: Rows> Export<R> {
     }
 
     /// Renders the next pages. While the budget has no room for a window, this reads one page of changes at a time, so a
-    /// backup never waits for memory.
-    fn render_within(&mut self, budget: &Budget, client: &Client, parallel: &impl Parallel) -> Option<Vec<u8>>
+    /// backup never waits for memory. The caller must compute the [`Checksum`] of all pages, and append it.
+    #[doc(hidden)]
+    pub fn render_within(&mut self, budget: &Budget, client: &Client, parallel: &impl Parallel) -> Option<Vec<u8>>
     where
         R: Sync,
     {
