@@ -138,6 +138,16 @@ fn each_revision_and_time_has_the_recorded_keys() {
     }
 }
 
+#[test]
+fn a_time_just_before_a_restart_gets_a_warning() {
+    for (second, is_warned) in [("09", false), ("10", true), ("11", false)] {
+        let (is_ok, _, error) =
+            Golden::new().run(&format!("archive export archive out.db --time=2026-12-29T15:52:{second}Z"));
+        assert!(is_ok, "{error}");
+        assert_eq!(error.contains("the leader changed or restarted after revision"), is_warned, "{second}: {error}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_recommended_command_restores_users_leases_and_v2_data() {
     let golden = Golden::new();
