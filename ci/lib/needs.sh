@@ -3,7 +3,7 @@
 # call `need`. Everything except Debian's packages goes into Cargo's target directory.
 #   QUORATE_PROGRAMS   a directory of prebuilt programs; a program that it lacks is built
 #   QUORATE_BIN, QUORATECTL_BIN, SIM_BIN, JEPSEN_BIN, QUORATE_LOAD_BIN   one prebuilt program each
-#   QUORATE_BUILD      release (the default), dev, or quick: a release server, and the other programs of the test build
+#   QUORATE_BUILD      release (the default), dev, tests (the build of the slow tests), or quick (tests, with a release server)
 #   QUORATE_CI=1       install missing Debian packages, and fail instead of skipping a test
 
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
@@ -122,7 +122,7 @@ build_program() {
   case $profile/$1 in
     quick/quorate) profile=release ;;
     # Without the tests, Cargo would enable other features of the dependencies, and compile them again.
-    quick/*) profile=dev settings=(--config .cargo/optimised.toml) targets=(--workspace --bins --test '*') ;;
+    quick/* | tests/*) profile=dev settings=(--config .cargo/optimised.toml) targets=(--workspace --bins --test '*') ;;
   esac
   [ $# -eq 1 ] || targets=(--package "$1" --features "$2")
   cargo build --locked --profile "$profile" "${settings[@]}" "${targets[@]}" >&2 && echo "$target/${profile/#dev/debug}/$1"

@@ -100,7 +100,7 @@ class Runner(unittest.TestCase):
 
     def test_a_program_is_built_once_unless_it_is_prebuilt(self) -> None:
         rows = "".join(row(name, "$QUORATE_BIN", 'needs = ["quorate"]') for name in "ab")
-        self.write_program("cargo", "echo building; install -D /bin/true $OUT/release/quorate")
+        self.write_program("cargo", "echo building; install -D /bin/true $OUT/debug/quorate")
         self.assertEqual(self.expect(0, rows, "merge").count("building"), 1)
         # The program of the earlier build must not hide this failure.
         self.write_program("cargo", "exit 101")
