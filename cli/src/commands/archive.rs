@@ -138,6 +138,9 @@ pub(super) fn failure(error: ReadError) -> Failure {
             "{error}\nTwo copies of the cluster have written to this timeline. Choose one with --writer {one} or \
              --writer {other}. \"archive list\" accepts that flag too."
         ),
+        ReadError::Backend(_) => {
+            format!("{error}\nAn export to a file keeps that store beside the file. Otherwise, set TMPDIR to move it.")
+        }
         _ => error.to_string(),
     })
 }

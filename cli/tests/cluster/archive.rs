@@ -257,3 +257,18 @@ fn an_interrupted_export_leaves_nothing_behind() {
     assert_eq!(child.wait().unwrap().signal(), Some(Signal::TERM.as_raw()));
     golden.assert_clean();
 }
+
+#[test]
+fn a_temporary_store_that_cannot_grow_gives_the_systems_error() {
+    let golden = Golden::new();
+    let output = programs::command("sh")
+        .args(["-c", r#"trap "" XFSZ; ulimit -f 8; exec "$0" archive export archive out.db"#])
+        .arg(env!("CARGO_BIN_EXE_quoratectl"))
+        .current_dir(&golden.0)
+        .output()
+        .unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{error}");
+    assert!(error.contains("backend: File too large") && error.contains("beside the file"), "{error}");
+    golden.assert_clean();
+}

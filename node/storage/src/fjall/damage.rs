@@ -10,7 +10,9 @@ use crate::file_disk::sync_dir;
 
 /// `error` of a call, as [`BackendError::Damaged`] if it means that the files are damaged.
 pub(super) fn failed(error: impl Error + 'static) -> BackendError {
-    blame(&error, format!("backend: {error}"))
+    // The engine displays the system's errors in their debug format.
+    let text = system_error(&error).map_or_else(|| error.to_string(), io::Error::to_string);
+    blame(&error, format!("backend: {text}"))
 }
 
 /// Like [`failed`], for an error that concerns the file at `path`.
@@ -26,10 +28,12 @@ fn blame(error: &(dyn Error + 'static), text: String) -> BackendError {
 
 /// Whether the medium could not be read (EIO). It may be readable again, if the connection to it has failed.
 fn is_unreadable(error: &(dyn Error + 'static)) -> bool {
-    match error.downcast_ref::<io::Error>() {
-        Some(error) => error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error()),
-        None => error.source().is_some_and(is_unreadable),
-    }
+    system_error(error).and_then(io::Error::raw_os_error) == Some(rustix::io::Errno::IO.raw_os_error())
+}
+
+/// Returns the I/O error that has caused `error`.
+fn system_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a io::Error> {
+    error.downcast_ref().or_else(|| system_error(error.source()?))
 }
 
 fn is_damage(error: &(dyn Error + 'static)) -> bool {
