@@ -2,7 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use super::in_flight::intercept;
 use super::{Server, Shell};
+use crate::cluster::command::quoratectl;
 
 /// Waits until the archive has `count` restorable timelines, and returns the ID of the newest.
 fn timeline(shell: Shell, url: &str, count: usize) -> String {
@@ -49,6 +51,33 @@ async fn compacted_changes_are_undone_and_later_ones_are_kept() {
     );
     assert!(shell.ok(&format!("lease timetolive {kept} --keys --user=u:pw")).contains("a/4"));
     assert!(shell.ok(&format!("del a/4 --user=u:pw; {apply}")).ends_with("Done: 2 already undone, 4 skipped.\n"));
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_that_is_compacted_during_the_replay_is_kept() {
+    let (directory, temporary) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let flag = format!("--archive={}/archive", directory.path().display());
+    let mut server = Server::start_with(directory.path(), "unix", std::slice::from_ref(&flag)).await;
+    let shell = Shell(&server.endpoint);
+    timeline(shell, flag.trim_start_matches("--archive="), 1);
+    shell.ok("put a/1 old; put a/2 old; del a/ --prefix; put b other; compaction 5");
+
+    // A replay has a temporary directory, which it keeps until it has asked the cluster for its oldest revision.
+    let (scratch, mut meanwhile) = (temporary.path().to_owned(), Some("put a/2 brief; del a/2; put b 2; compaction 8"));
+    let relay = intercept(shell, move |shell, _| {
+        if let Some(lines) = meanwhile.take_if(|_| scratch.read_dir().unwrap().next().is_some()) {
+            shell.ok(lines);
+        }
+    });
+    let output = quoratectl(&relay, &["undo", "a/", "--revisions=4", "--apply", &flag])
+        .args(["--command-timeout=60s", "--dial-timeout=60s", "--keepalive-time=1h"])
+        .env("TMPDIR", temporary.path())
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stdout).contains("a/2  (changed at revision 7)"), "{output:?}");
+    assert_eq!(shell.ok("get a/ --prefix"), "a/1\nold\n");
     server.stop().await;
 }
 

@@ -18,25 +18,34 @@ fn directory(shell: Shell<'_>) -> &Path {
     Path::new(shell.0.strip_prefix("unix://").unwrap()).parent().unwrap()
 }
 
-/// Runs `undo` through a relay, which runs the commands `meanwhile` before it passes on the first write of [`HELD`].
-fn overtaken(shell: Shell, undo: &str, meanwhile: &str) -> String {
+/// Relays one connection, and calls `before` with the client's bytes before it passes them on. Returns the endpoint.
+pub(super) fn intercept(shell: Shell, mut before: impl FnMut(Shell, &[u8]) + Send + 'static) -> String {
     let path = directory(shell).join("relay.sock");
     let listener = UnixListener::bind(&path).unwrap();
     let mut server = UnixStream::connect(directory(shell).join("client.sock")).unwrap();
-    let (endpoint, mut meanwhile) = (shell.0.to_owned(), Some(meanwhile.to_owned()));
+    let endpoint = shell.0.to_owned();
     thread::spawn(move || {
         let mut client = listener.accept().unwrap().0;
         let (mut from, mut to) = (server.try_clone().unwrap(), client.try_clone().unwrap());
         thread::spawn(move || io::copy(&mut from, &mut to));
         let mut buffer = vec![0; 1 << 16];
         while let Ok(length @ 1..) = client.read(&mut buffer) {
-            if let Some(lines) = meanwhile.take_if(|_| String::from_utf8_lossy(&buffer[..length]).contains(HELD)) {
-                Shell(&endpoint).ok(&lines);
-            }
+            before(Shell(&endpoint), &buffer[..length]);
             server.write_all(&buffer[..length]).unwrap();
         }
     });
-    Shell(&format!("unix://{}", path.display())).ok(&format!("{undo} --apply --dial-timeout=60s --keepalive-time=1h"))
+    format!("unix://{}", path.display())
+}
+
+/// Runs `undo` through a relay, which runs the commands `meanwhile` before it passes on the first write of [`HELD`].
+fn overtaken(shell: Shell, undo: &str, meanwhile: &str) -> String {
+    let mut meanwhile = Some(meanwhile.to_owned());
+    let relay = intercept(shell, move |shell, sent| {
+        if let Some(lines) = meanwhile.take_if(|_| String::from_utf8_lossy(sent).contains(HELD)) {
+            shell.ok(&lines);
+        }
+    });
+    Shell(&relay).ok(&format!("{undo} --apply --dial-timeout=60s --keepalive-time=1h"))
 }
 
 #[test]
