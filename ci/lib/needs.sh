@@ -3,7 +3,8 @@
 # call `need`. Everything except Debian's packages goes into Cargo's target directory.
 #   QUORATE_PROGRAMS   a directory of prebuilt programs; a program that it lacks is built
 #   QUORATE_BIN, QUORATECTL_BIN, SIM_BIN, JEPSEN_BIN, QUORATE_LOAD_BIN   one prebuilt program each
-#   QUORATE_BUILD      release (the default), dev, tests (the build of the slow tests), or quick (tests, with a release server)
+#   QUORATE_BUILD      release (the default), dev, tests (the builds of the merge tier's tests), or quick (a release server,
+#                      and .cargo/optimised.toml for the rest)
 #   QUORATE_CI=1       install missing Debian packages, and fail instead of skipping a test
 
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
@@ -122,7 +123,9 @@ build_program() {
   case $profile/$1 in
     quick/quorate) profile=release ;;
     # Without the tests, Cargo would enable other features of the dependencies, and compile them again.
-    quick/* | tests/*) profile=dev settings=(--config .cargo/optimised.toml) targets=(--workspace --bins --test '*') ;;
+    quick/*) profile=dev settings=(--config .cargo/optimised.toml) targets=(--workspace --bins --test '*') ;;
+    tests/quorate-sim) profile=dev settings=(--config .cargo/optimised.toml) targets+=(--package "$1" --test all) ;;
+    tests/*) profile=dev targets+=(--workspace --test all) ;;
   esac
   [ $# -eq 1 ] || targets=(--package "$1" --features "$2")
   cargo build --locked --profile "$profile" "${settings[@]}" "${targets[@]}" >&2 && echo "$target/${profile/#dev/debug}/$1"
@@ -211,5 +214,6 @@ rust_clients() {
 # from_go MODULE COMMAND ARGUMENT...: runs a Go command. All builds use the same flags, so that they share Go's cache.
 from_go() {
   need go
-  CGO_ENABLED=0 go "$2" -C "$1" -mod=readonly -buildvcs=false "${@:3}"
+  # The compiler is faster if it collects garbage less often.
+  GOGC=400 CGO_ENABLED=0 go "$2" -C "$1" -mod=readonly -buildvcs=false "${@:3}"
 }

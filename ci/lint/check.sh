@@ -23,8 +23,8 @@ done
 
 step "lints"
 cargo clippy --workspace --features quorate-sim/grpc --all-targets --locked -- -D warnings
-cargo clippy -p quorate-sim --features marks,mutants --all-targets --locked -- -D warnings
-cargo clippy -p quorate-jepsen --features mutants --all-targets --locked -- -D warnings
+# The program quorate-jepsen has no mutants, so it is not linted again.
+cargo clippy -p quorate-sim -p quorate-jepsen --no-default-features --features marks,mutants --all-targets --locked -- -D warnings
 
 step "scripts"
 ci/lint/scripts.sh
