@@ -150,15 +150,23 @@ impl Printer {
 /// # Errors
 /// Writing fails for another reason.
 pub fn write_stdout(bytes: &[u8]) -> Result<()> {
+    try_write_stdout(bytes).map_err(|error| stdout_failure(&error))
+}
+
+/// Like [`write_stdout`], for a caller that must clean up before it calls [`stdout_failure`].
+pub(crate) fn try_write_stdout(bytes: &[u8]) -> std::io::Result<()> {
     use std::io::Write;
     let mut stdout = std::io::stdout().lock();
-    stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(|error| {
-        if error.kind() == std::io::ErrorKind::BrokenPipe {
-            // The reader has gone, as with `| head`. Rust ignores SIGPIPE, so emulate its default action.
-            return end_by(SignalKind::pipe());
-        }
-        Failure::error(go::system_error(&error))
-    })
+    stdout.write_all(bytes).and_then(|()| stdout.flush())
+}
+
+/// Describes a failed write to stdout. If stdout is a closed pipe, the process exits with SIGPIPE.
+pub(crate) fn stdout_failure(error: &std::io::Error) -> Failure {
+    if error.kind() == std::io::ErrorKind::BrokenPipe {
+        // The reader has gone, as with `| head`. Rust ignores SIGPIPE, so emulate its default action.
+        return end_by(SignalKind::pipe());
+    }
+    Failure::error(go::system_error(error))
 }
 
 /// A buffer of output lines. Unless the output goes to a terminal, keys and values are written unchanged, even if they

@@ -1,22 +1,30 @@
 //! Password prompts. On a terminal the input is not echoed; otherwise the password is a line of stdin.
 
 use std::io::{self, IsTerminal as _, Read as _};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr};
+use rustix::termios::{
+    LocalModes, OptionalActions, QueueSelector, SpecialCodeIndex, Termios, tcflush, tcgetattr, tcsetattr,
+};
 use signal_hook::consts::{SIGHUP, SIGTERM};
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
 
 use crate::failure::{Failure, Result};
-use crate::print::write_stdout;
+use crate::print::{stdout_failure, try_write_stdout, write_stdout};
+use crate::signals::command_handles_sigterm;
 
 /// Asks for a password once.
 ///
 /// # Errors
 /// Stdin or stdout is closed, or the user interrupted it.
 pub fn password(prompt: &str) -> Result<String> {
-    write_stdout(prompt.as_bytes())?;
-    let password = if io::stdin().is_terminal() { hidden_line()? } else { line(b"\n") };
+    let password = if io::stdin().is_terminal() {
+        hidden_line(prompt)?
+    } else {
+        write_stdout(prompt.as_bytes())?;
+        line(b"\n")
+    };
     write_stdout(b"\n")?;
     password
 }
@@ -60,7 +68,7 @@ const INTERRUPTED: u8 = 255;
 ///
 /// The interrupt and quit keys end the line instead of sending a signal, so that echo is restored before the process
 /// exits.
-fn hidden_line() -> Result<Result<String>> {
+fn hidden_line(prompt: &str) -> Result<Result<String>> {
     let stdin = io::stdin();
     let visible = tcgetattr(&stdin).map_err(|error| failed(&error.to_string()))?;
     let mut hidden = visible.clone();
@@ -68,22 +76,39 @@ fn hidden_line() -> Result<Result<String>> {
     let interrupts = [visible.special_codes[SpecialCodeIndex::VINTR], visible.special_codes[SpecialCodeIndex::VQUIT]];
     hidden.special_codes[SpecialCodeIndex::VEOL] = interrupts[0];
     hidden.special_codes[SpecialCodeIndex::VEOL2] = interrupts[1];
-    restore_when_killed(visible.clone()).map_err(|error| failed(&error.to_string()))?;
+    restore_when_killed().map_err(|error| failed(&error.to_string()))?;
+    *saved_settings() = Some(visible.clone());
     tcsetattr(&stdin, OptionalActions::Flush, &hidden).map_err(|error| failed(&error.to_string()))?;
-    let line = line(&[b'\n', interrupts[0], interrupts[1]]);
+    // The prompt comes after the flush, which would otherwise discard the answer of a fast script.
+    let line = try_write_stdout(prompt.as_bytes()).map(|()| line(&[b'\n', interrupts[0], interrupts[1]]));
     tcsetattr(&stdin, OptionalActions::Now, &visible).map_err(|error| failed(&error.to_string()))?;
-    match line {
+    *saved_settings() = None;
+    match line.map_err(|error| stdout_failure(&error))? {
         Ok(line) if line.ends_with(interrupts.map(char::from)) => Err(Failure::silent(INTERRUPTED)),
         line => Ok(line),
     }
 }
 
-/// Installs a handler that restores the terminal settings `visible` before SIGTERM or SIGHUP terminates the process.
-fn restore_when_killed(visible: Termios) -> io::Result<()> {
+/// The terminal settings to restore, while a prompt is open.
+fn saved_settings() -> MutexGuard<'static, Option<Termios>> {
+    static SETTINGS: Mutex<Option<Termios>> = Mutex::new(None);
+    SETTINGS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Installs a handler that restores the terminal before SIGTERM or SIGHUP terminates the process. The handler outlives
+/// the prompt, because removing it would not bring the default action back.
+fn restore_when_killed() -> io::Result<()> {
     let mut signals = Signals::new([SIGTERM, SIGHUP])?;
     std::thread::spawn(move || {
-        if let Some(signal) = signals.forever().next() {
-            let _ = tcsetattr(io::stdin(), OptionalActions::Now, &visible);
+        for signal in signals.forever() {
+            let saved = saved_settings();
+            if let Some(visible) = &*saved {
+                // The shell would otherwise read and show the typed part of the password.
+                let _ = tcflush(io::stdin(), QueueSelector::IFlush);
+                let _ = tcsetattr(io::stdin(), OptionalActions::Now, visible);
+            } else if signal == SIGTERM && command_handles_sigterm() {
+                continue;
+            }
             let _ = emulate_default_handler(signal);
         }
     });

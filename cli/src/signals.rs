@@ -1,7 +1,7 @@
 //! Handles SIGINT and SIGTERM for commands that must clean up before they exit.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use quorate_system::signals::Signals;
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -11,12 +11,20 @@ use tokio::signal::unix::SignalKind;
 
 use crate::failure::{Failure, Result};
 
+static IS_HANDLED: AtomicBool = AtomicBool::new(false);
+
+/// Whether the command has installed one of this module's handlers.
+pub(crate) fn command_handles_sigterm() -> bool {
+    IS_HANDLED.load(Ordering::Relaxed)
+}
+
 /// Installs handlers for SIGINT and SIGTERM, and returns a future that completes when either signal arrives.
 ///
 /// # Errors
 /// The signal handlers cannot be installed.
 pub fn interrupted() -> Result<impl Future<Output = SignalKind>> {
     let mut signals = Signals::new().map_err(|error| Failure::error(error.to_string()))?;
+    IS_HANDLED.store(true, Ordering::Relaxed);
     Ok(async move { signals.next().await })
 }
 
@@ -35,6 +43,7 @@ impl Noted {
             let value = usize::try_from(signal).expect("signals have positive numbers");
             register_usize(signal, Arc::clone(&number), value).map_err(|error| Failure::error(error.to_string()))?;
         }
+        IS_HANDLED.store(true, Ordering::Relaxed);
         Ok(Noted(number))
     }
 

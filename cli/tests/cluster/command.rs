@@ -110,6 +110,13 @@ impl OnTerminal {
         tcgetattr(&self.terminal).unwrap().local_modes.contains(LocalModes::ECHO)
     }
 
+    /// Waits until the process exits, presses Enter, and returns the line that the next program would read.
+    pub(crate) fn input_left_for_the_shell(&mut self) -> String {
+        self.child.wait().unwrap();
+        self.type_in("\n");
+        BufReader::new(&self.terminal).lines().next().unwrap().unwrap()
+    }
+
     pub(crate) fn end(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }

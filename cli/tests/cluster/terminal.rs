@@ -6,26 +6,41 @@ use super::command::{OnTerminal, quoratectl, run};
 use super::server::Server;
 
 #[test]
-fn an_interrupted_password_leaves_a_visible_terminal() {
-    // Ctrl-C as a key, and a signal.
-    for (signal, expected) in [(None, 255), (Some(Signal::TERM), -Signal::TERM.as_raw())] {
+fn an_interrupted_password_is_discarded_and_leaves_a_visible_terminal() {
+    // Ctrl-C as a key, and signals.
+    for signal in [None, Some(Signal::TERM), Some(Signal::HUP)] {
         let mut terminal = OnTerminal::start(quoratectl("unix://none", &["user", "add", "ann"]));
         terminal.wait_for("Password of ann: ");
-        while terminal.shows_what_is_typed() {
-            std::thread::sleep(std::time::Duration::from_millis(10));
-        }
+        assert!(!terminal.shows_what_is_typed(), "a script may type as soon as it sees the prompt");
         terminal.type_in("secret");
         match signal {
             None => terminal.type_in("\x03"),
             Some(signal) => terminal.end(signal),
         }
+        assert_eq!(terminal.input_left_for_the_shell(), "", "{signal:?}");
         // The terminal belongs to the test as well: its settings outlive the process.
-        while !terminal.shows_what_is_typed() {
-            std::thread::sleep(std::time::Duration::from_millis(10));
-        }
+        assert!(terminal.shows_what_is_typed(), "{signal:?}");
         let (code, seen) = terminal.finish();
-        assert_eq!((code, seen.contains("secret")), (expected, false), "{seen}");
+        assert_eq!((code, seen.contains("secret")), (signal.map_or(255, |it| -it.as_raw()), false), "{seen}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_password_prompt_does_not_change_the_effect_of_a_later_sigterm() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(folder.path()).await;
+    run(&server.endpoint, &["put", "a", "watched"]);
+    let (lock, watch) = (["--user=ann", "lock", "held", "--ttl=600"], ["--user=ann", "watch", "a", "--rev=1"]);
+    for (words, output, code) in [(lock, "held/", 0), (watch, "watched", -Signal::TERM.as_raw())] {
+        let mut terminal = OnTerminal::start(quoratectl(&server.endpoint, &words));
+        terminal.wait_for("Password: ");
+        terminal.type_in("secret\n");
+        terminal.wait_for(output);
+        terminal.type_in("next command");
+        terminal.end(Signal::TERM);
+        assert_eq!((terminal.input_left_for_the_shell().as_str(), terminal.finish().0), ("next command", code));
+    }
+    assert_eq!(run(&server.endpoint, &["get", "held/", "--prefix"]).1, "");
 }
 
 #[tokio::test(flavor = "multi_thread")]
