@@ -3,8 +3,7 @@
 # call `need`. Everything except Debian's packages goes into Cargo's target directory.
 #   QUORATE_PROGRAMS   a directory of prebuilt programs; a program that it lacks is built
 #   QUORATE_BIN, QUORATECTL_BIN, SIM_BIN, JEPSEN_BIN, QUORATE_LOAD_BIN   one prebuilt program each
-#   QUORATE_BUILD      release (the default), dev, tests (the builds of the merge tier's tests), or quick (a release server,
-#                      and .cargo/optimised.toml for the rest)
+#   QUORATE_BUILD      release (the default), dev, tests (the build of the slow tests), or quick (tests, with a release server)
 #   QUORATE_CI=1       install missing Debian packages, and fail instead of skipping a test
 
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
@@ -123,9 +122,7 @@ build_program() {
   case $profile/$1 in
     quick/quorate) profile=release ;;
     # Without the tests, Cargo would enable other features of the dependencies, and compile them again.
-    quick/*) profile=dev settings=(--config .cargo/optimised.toml) targets=(--workspace --bins --test '*') ;;
-    tests/quorate-sim) profile=dev settings=(--config .cargo/optimised.toml) targets+=(--package "$1" --test all) ;;
-    tests/*) profile=dev targets+=(--workspace --test all) ;;
+    quick/* | tests/*) profile=dev settings=(--config .cargo/optimised.toml) targets=(--workspace --bins --test '*') ;;
   esac
   [ $# -eq 1 ] || targets=(--package "$1" --features "$2")
   cargo build --locked --profile "$profile" "${settings[@]}" "${targets[@]}" >&2 && echo "$target/${profile/#dev/debug}/$1"
