@@ -17,13 +17,13 @@ need helm kubernetes
 tmp=$(mktemp -d)
 # The mounts inside this directory disappear with their namespace.
 trap 'rm -rf --one-file-system "$tmp"' EXIT
-unset "${!ETCD@}" "${!HELM_@}" http_proxy https_proxy HTTP_PROXY HTTPS_PROXY
+unset "${!AWS_@}" "${!ETCD@}" "${!HELM_@}" http_proxy https_proxy HTTP_PROXY HTTPS_PROXY
 export KUBECONFIG=$tmp/kubeconfig KUBECACHEDIR=$tmp/cache XDG_CACHE_HOME=$tmp/cache XDG_CONFIG_HOME=$tmp/config
 
 python3 ci/deploy/helm/templates.py "$tmp"
 [ "${1:-}" != --static ] || exit 0
 
-need root namespaces
+need root namespaces seaweedfs curl
 [ -n "${QUORATE_BIN:-}" ] || QUORATE_BUILD=dev need quorate quoratectl
 timeout --foreground --signal KILL 2400 "${isolated[@]}" \
   python3 ci/deploy/helm/scenario.py "$tmp" "$(realpath "$QUORATE_BIN")" "$@"

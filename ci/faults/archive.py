@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from archive_load import Load, read_state
-from archive_storage import URL, Storage
+from archive_storage import Storage
 from local_cluster import LocalCluster, encode, quoratectl
 from polling import wait
 
@@ -36,10 +36,11 @@ class Scenario:
 
     def start_members(self, retention: int = RETENTION_SECONDS, base_interval: int = 10) -> None:
         flags = [f"--archive-retention={retention}s", f"--archive-base-interval={base_interval}s"]
-        self.cluster.start(f"--archive={URL}", self.storage.credentials_flag, *flags)
+        self.cluster.start(f"--archive={self.storage.url}", self.storage.credentials_flag, *flags)
 
     def archive(self, command: str, *words: str | Path, succeeds: bool = True) -> str:
-        return quoratectl("archive", command, URL, *words, self.storage.credentials_flag, succeeds=succeeds)
+        storage = self.storage
+        return quoratectl("archive", command, storage.url, *words, storage.credentials_flag, succeeds=succeeds)
 
     def catch_up(self) -> None:
         self.load.wait_for_writes(self.rng.randint(10, 40))

@@ -124,14 +124,19 @@ class Pod:
         self.entrance: Path = kubelet.tmp / "exec" / self.name
         create_host(self.network, self.address)
 
+    def secret(self, name: str) -> dict[str, bytes]:
+        data = self.kubelet.api.call("GET", f"{CORE}/secrets/{name}")["data"]
+        return {key: base64.b64decode(value) for key, value in data.items()}
+
     def volume(self, volume: Any) -> Path:
         """Returns the directory of a volume, after updating its files."""
         api, name = self.kubelet.api, volume["name"]
         if claim := volume.get("persistentVolumeClaim"):
             return self.kubelet.claim_directory(api.call("GET", f"{CORE}/persistentvolumeclaims/{claim['claimName']}"))
         if "secret" in volume:
-            data = api.call("GET", f"{CORE}/secrets/{volume['secret']['secretName']}")["data"]
-            files = {key: base64.b64decode(value) for key, value in data.items()}
+            files = self.secret(volume["secret"]["secretName"])
+        elif secrets := [it["secret"] for it in volume.get("projected", {}).get("sources", []) if "secret" in it]:
+            files = {item["path"]: self.secret(it["name"])[item["key"]] for it in secrets for item in it["items"]}
         elif "configMap" in volume:
             found = api.call("GET", f"{CORE}/configmaps/{volume['configMap']['name']}")
             assert found or volume["configMap"]["optional"]

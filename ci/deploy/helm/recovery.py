@@ -2,14 +2,19 @@
 
 import re
 import signal
+import time
 
+from archive_storage import Storage
 from containers import run
+from kubelet import HOST
 from polling import TIMEOUT, wait
 from release import (
     BACKUPS,
     CHART,
     FAST_LOGINS,
     MANUAL,
+    SERVER,
+    TMP,
     WAIT,
     WORK,
     Cluster,
@@ -47,6 +52,13 @@ def check_no_cluster_is_created(cluster: Cluster) -> None:
 def delete_data(cluster: Cluster) -> None:
     follow("delete-data")
     wait("all pods are gone", lambda: not cluster.kubelet.pods)
+
+
+def reinstall_from(cluster: Cluster, file: str) -> None:
+    delete_data(cluster)
+    run("helm", "install", "quorate", CHART, FAST_LOGINS, "--set=maintenance=true")
+    wait("quorate-0 runs", lambda: cluster.kubelet.pods["quorate-0"].is_ready)
+    restore(file)
 
 
 def install_and_upgrade(cluster: Cluster) -> None:
@@ -121,11 +133,24 @@ def restore_backup(cluster: Cluster) -> None:
     assert "kvs" not in cluster.call(0, "kv/range", key=encode("after the backup"))
     cluster.check(3, "a restore over existing data, after one from a truncated file")
 
-    delete_data(cluster)
-    run("helm", "install", "quorate", CHART, FAST_LOGINS, "--set=maintenance=true")
-    wait("quorate-0 runs", lambda: cluster.kubelet.pods["quorate-0"].is_ready)
-    restore("backup.db")
+    reinstall_from(cluster, "backup.db")
     check(cluster, "a restore into a new installation")
+
+
+def restore_archive(cluster: Cluster) -> None:
+    storage = Storage(TMP, HOST)
+    example = "s3://backups/production?region=eu-west-1"
+    follow("archive", {example: storage.url, "archive-credentials": str(storage.credentials)})
+    wait("the first base is uploaded", lambda: "Its newest restorable point" in follow("check-archive", check=False))
+    check(cluster, "the archive is turned on")
+    cluster.is_writing = False
+    # The manual promises that a write is in the archive after this time.
+    time.sleep(10)
+    quoratectl = str(SERVER.with_name("quoratectl"))
+    run(quoratectl, "archive", "export", storage.url, str(WORK / "archive.db"), storage.credentials_flag)
+    reinstall_from(cluster, "archive.db")
+    storage.kill()
+    check(cluster, "a restore from the archive")
 
 
 def lose_only_member(cluster: Cluster) -> None:
@@ -153,6 +178,7 @@ def follow_runbooks(cluster: Cluster) -> None:
     replace_volume(cluster)
     lose_quorum(cluster)
     restore_backup(cluster)
+    restore_archive(cluster)
     lose_only_member(cluster)
     delete_data(cluster)
     MANUAL.check_all_used()
