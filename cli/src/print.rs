@@ -153,7 +153,7 @@ pub fn write_stdout(bytes: &[u8]) -> Result<()> {
     try_write_stdout(bytes).map_err(|error| stdout_failure(&error))
 }
 
-/// Like [`write_stdout`], for a caller that must clean up before it calls [`stdout_failure`].
+/// Writes `bytes` to stdout and flushes it. It never exits, so the caller can clean up before [`stdout_failure`].
 pub(crate) fn try_write_stdout(bytes: &[u8]) -> std::io::Result<()> {
     use std::io::Write;
     let mut stdout = std::io::stdout().lock();

@@ -4,15 +4,15 @@ use std::io::{self, IsTerminal as _, Read as _};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rustix::termios::{
-    LocalModes, OptionalActions, QueueSelector, SpecialCodeIndex, Termios, tcflush, tcgetattr, tcsetattr,
+    LocalModes, OptionalActions, QueueSelector, SpecialCodeIndex, Termios, tcdrain, tcflush, tcgetattr, tcsetattr,
 };
-use signal_hook::consts::{SIGHUP, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
 
 use crate::failure::{Failure, Result};
 use crate::print::{stdout_failure, try_write_stdout, write_stdout};
-use crate::signals::command_handles_sigterm;
+use crate::signals::is_handled_by_command;
 
 /// Asks for a password once.
 ///
@@ -70,6 +70,8 @@ const INTERRUPTED: u8 = 255;
 /// exits.
 fn hidden_line(prompt: &str) -> Result<Result<String>> {
     let stdin = io::stdin();
+    // A background job stops here, while signals can still end it. The handler below would be stopped too.
+    tcdrain(&stdin).map_err(|error| failed(&error.to_string()))?;
     let visible = tcgetattr(&stdin).map_err(|error| failed(&error.to_string()))?;
     let mut hidden = visible.clone();
     hidden.local_modes.remove(LocalModes::ECHO | LocalModes::ISIG);
@@ -77,8 +79,10 @@ fn hidden_line(prompt: &str) -> Result<Result<String>> {
     hidden.special_codes[SpecialCodeIndex::VEOL] = interrupts[0];
     hidden.special_codes[SpecialCodeIndex::VEOL2] = interrupts[1];
     restore_when_killed().map_err(|error| failed(&error.to_string()))?;
-    *saved_settings() = Some(visible.clone());
+    let mut saved = saved_settings();
     tcsetattr(&stdin, OptionalActions::Flush, &hidden).map_err(|error| failed(&error.to_string()))?;
+    *saved = Some(visible.clone());
+    drop(saved);
     // The prompt comes after the flush, which would otherwise discard the answer of a fast script.
     let line = try_write_stdout(prompt.as_bytes()).map(|()| line(&[b'\n', interrupts[0], interrupts[1]]));
     tcsetattr(&stdin, OptionalActions::Now, &visible).map_err(|error| failed(&error.to_string()))?;
@@ -95,10 +99,10 @@ fn saved_settings() -> MutexGuard<'static, Option<Termios>> {
     SETTINGS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Installs a handler that restores the terminal before SIGTERM or SIGHUP terminates the process. The handler outlives
+/// Installs a handler that restores the terminal before a signal terminates the process. The handler outlives
 /// the prompt, because removing it would not bring the default action back.
 fn restore_when_killed() -> io::Result<()> {
-    let mut signals = Signals::new([SIGTERM, SIGHUP])?;
+    let mut signals = Signals::new([SIGHUP, SIGINT, SIGQUIT, SIGTERM])?;
     std::thread::spawn(move || {
         for signal in signals.forever() {
             let saved = saved_settings();
@@ -106,7 +110,7 @@ fn restore_when_killed() -> io::Result<()> {
                 // The shell would otherwise read and show the typed part of the password.
                 let _ = tcflush(io::stdin(), QueueSelector::IFlush);
                 let _ = tcsetattr(io::stdin(), OptionalActions::Now, visible);
-            } else if signal == SIGTERM && command_handles_sigterm() {
+            } else if is_handled_by_command(signal) {
                 continue;
             }
             let _ = emulate_default_handler(signal);

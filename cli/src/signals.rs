@@ -13,9 +13,9 @@ use crate::failure::{Failure, Result};
 
 static IS_HANDLED: AtomicBool = AtomicBool::new(false);
 
-/// Whether the command has installed one of this module's handlers.
-pub(crate) fn command_handles_sigterm() -> bool {
-    IS_HANDLED.load(Ordering::Relaxed)
+/// Whether the command has installed one of this module's handlers for `signal`.
+pub(crate) fn is_handled_by_command(signal: i32) -> bool {
+    matches!(signal, SIGINT | SIGTERM) && IS_HANDLED.load(Ordering::Relaxed)
 }
 
 /// Installs handlers for SIGINT and SIGTERM, and returns a future that completes when either signal arrives.

@@ -8,7 +8,7 @@ use super::server::Server;
 #[test]
 fn an_interrupted_password_is_discarded_and_leaves_a_visible_terminal() {
     // Ctrl-C as a key, and signals.
-    for signal in [None, Some(Signal::TERM), Some(Signal::HUP)] {
+    for signal in [None, Some(Signal::TERM), Some(Signal::HUP), Some(Signal::INT)] {
         let mut terminal = OnTerminal::start(quoratectl("unix://none", &["user", "add", "ann"]));
         terminal.wait_for("Password of ann: ");
         assert!(!terminal.shows_what_is_typed(), "a script may type as soon as it sees the prompt");
@@ -26,18 +26,19 @@ fn an_interrupted_password_is_discarded_and_leaves_a_visible_terminal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_password_prompt_does_not_change_the_effect_of_a_later_sigterm() {
+async fn a_password_prompt_does_not_change_the_effect_of_a_later_signal() {
     let folder = tempfile::tempdir().unwrap();
     let server = Server::start(folder.path()).await;
     run(&server.endpoint, &["put", "a", "watched"]);
     let (lock, watch) = (["--user=ann", "lock", "held", "--ttl=600"], ["--user=ann", "watch", "a", "--rev=1"]);
-    for (words, output, code) in [(lock, "held/", 0), (watch, "watched", -Signal::TERM.as_raw())] {
+    let cases = |signal: Signal| [(signal, lock, "held/", 0), (signal, watch, "watched", -signal.as_raw())];
+    for (signal, words, output, code) in [Signal::TERM, Signal::INT].into_iter().flat_map(cases) {
         let mut terminal = OnTerminal::start(quoratectl(&server.endpoint, &words));
         terminal.wait_for("Password: ");
         terminal.type_in("secret\n");
         terminal.wait_for(output);
         terminal.type_in("next command");
-        terminal.end(Signal::TERM);
+        terminal.end(signal);
         assert_eq!((terminal.input_left_for_the_shell().as_str(), terminal.finish().0), ("next command", code));
     }
     assert_eq!(run(&server.endpoint, &["get", "held/", "--prefix"]).1, "");
