@@ -2,7 +2,6 @@
 
 import re
 import signal
-import time
 
 from archive_storage import Storage
 from containers import run
@@ -137,19 +136,28 @@ def restore_backup(cluster: Cluster) -> None:
     check(cluster, "a restore into a new installation")
 
 
+def restorable_revision() -> int:
+    """Returns the newest revision in the archive, or 0 while doctor reports a problem."""
+    report = follow("check-archive", check=False)
+    found = re.search(r"newest restorable point is revision (\d+)", report)
+    return int(found[1]) if found and "Nothing to act on" in report else 0
+
+
 def restore_archive(cluster: Cluster) -> None:
     storage = Storage(TMP, HOST)
     example = "s3://backups/production?region=eu-west-1"
     follow("archive", {example: storage.url, "archive-credentials": str(storage.credentials)})
-    wait("the first base is uploaded", lambda: "Its newest restorable point" in follow("check-archive", check=False))
     check(cluster, "the archive is turned on")
     cluster.is_writing = False
-    # The manual promises that a write is in the archive after this time.
-    time.sleep(10)
+    archived = list(cluster.acknowledged)
+    revision = int(cluster.call(0, "kv/range", key=encode("any"))["header"]["revision"])
+    wait("the archive has those writes", lambda: restorable_revision() >= revision)
     quoratectl = str(SERVER.with_name("quoratectl"))
     run(quoratectl, "archive", "export", storage.url, str(WORK / "archive.db"), storage.credentials_flag)
     reinstall_from(cluster, "archive.db")
     storage.kill()
+    # One more put may have been in flight.
+    cluster.acknowledged = archived
     check(cluster, "a restore from the archive")
 
 
