@@ -244,3 +244,16 @@ fn checksum(name: &str, bytes: &[u8]) -> [u8; 4] {
     crc.update(bytes);
     crc.finalize().to_le_bytes()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_object_of_a_later_format_asks_for_a_newer_version() {
+        let mut bytes = [MAGIC, &[200]].concat();
+        bytes.extend(checksum("name", &bytes));
+        let error = unseal("name", &bytes.into()).unwrap_err();
+        assert_eq!(error.to_string(), "it has format 200, which needs a newer version of Quorate");
+    }
+}

@@ -22,6 +22,8 @@ pub(super) enum Condition {
     Hung,
     /// Each request takes this long.
     Slow(Nanos),
+    /// Each listing of a timeline takes this long.
+    SlowToList(Nanos),
     /// Deletions are refused.
     Locked,
     /// Listings are empty, and other requests fail.
@@ -73,12 +75,14 @@ pub(super) struct Bucket {
 
 impl Bucket {
     pub(super) fn receive(&mut self, now: Nanos, request: Request, rng: &mut Rng) {
+        let lists_timeline = matches!(&request.action, Action::List(directory) if !directory.starts_with("heads"));
         let (delay, fate) = match (self.condition, rng.below(12)) {
             (Condition::Hung, _) => return,
             (Condition::Unmounted, _) if matches!(request.action, Action::List(_)) => (0, Fate::FindsNothing),
             (Condition::Down | Condition::Unmounted, _) | (Condition::Flaky, 0) => (0, Fate::Fails),
             (Condition::Locked, _) if matches!(request.action, Action::Delete(_)) => (0, Fate::Fails),
             (Condition::Slow(delay), _) => (delay, Fate::Succeeds),
+            (Condition::SlowToList(delay), _) if lists_timeline => (delay, Fate::Succeeds),
             (Condition::Flaky, 1 | 2) => (0, Fate::FailsAfterEffect),
             (Condition::Flaky, 3) => (0, Fate::LosesReply),
             (Condition::Inconsistent, 0) => (rng.below(12 * SECOND), Fate::Succeeds),

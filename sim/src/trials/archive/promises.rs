@@ -15,7 +15,7 @@ use crate::trials::{Outcome, below};
 
 type Scenario = fn(&mut Site<'_>, &Timeline) -> Outcome;
 
-const SCENARIOS: [(&str, Scenario); 9] = [
+const SCENARIOS: [(&str, Scenario); 11] = [
     ("steady load", steady_load),
     ("no load", no_load),
     ("an outage", outage),
@@ -25,12 +25,19 @@ const SCENARIOS: [(&str, Scenario); 9] = [
     ("a late mount", late_mount),
     ("a locked bucket", locked_bucket),
     ("a full disk", full_disk),
+    ("a long listing", long_listing),
+    ("a diverged leader", diverged_leader),
 ];
 
 /// Runs one scenario. The timeline must continue without a gap, and without a base before one is due.
 pub(super) fn check_one(site: &mut Site<'_>) -> Outcome {
-    let (before, (name, scenario)) = (site.settle()?, one_of(site.rng, &SCENARIOS));
+    let (name, scenario) = one_of(site.rng, &SCENARIOS);
     site.cluster.steps.push(name.into());
+    if matches!(name, "a locked bucket" | "a full disk") {
+        site.cluster.steps.push("bases are due every 3 s, because this fault has no effect without them".into());
+        site.config.base_interval = Duration::from_secs(3);
+    }
+    let before = site.settle()?;
     site.requests.clear();
     scenario(site, &before)?;
     let after = site.settle()?;
@@ -196,12 +203,16 @@ fn locked_bucket(site: &mut Site<'_>, _: &Timeline) -> Outcome {
     site.step()?;
     let is_retried = names.chunks(3).all(|tries| tries.iter().all(|name| *name == tries[0]));
     require!(names.len() <= 9 && is_retried, "the deletions are {names:?}");
-    require!(!has_frequent_bases(site) || puts(site, "-last").count() >= 2, "no bases are taken");
+    require!(puts(site, "-last").count() >= 2, "no bases are taken");
     require!(
         site.report().is_some_and(|it| it.error.is_none() == names.is_empty()),
         "the leader has {:?}",
         site.report()
     );
+    site.run_idle(45 * SECOND)?;
+    site.requests.clear();
+    site.run_idle(5 * SECOND)?;
+    require!(site.requests.iter().find_map(deleted).is_none(), "deletions continue without a new base");
     Ok(())
 }
 
@@ -214,5 +225,24 @@ fn full_disk(site: &mut Site<'_>, _: &Timeline) -> Outcome {
     let is_read_back = site.requests.iter().any(|action| matches!(action, Action::Get(_)));
     require!(!is_read_back && puts(site, "/base/").count() <= 2, "a base continues");
     disk.set_usage(DiskUsage::default(), 0);
+    Ok(())
+}
+
+/// A new leader finds its restorable state even if each listing takes longer than the first timeout.
+fn long_listing(site: &mut Site<'_>, _: &Timeline) -> Outcome {
+    site.kill_all()?;
+    site.bucket.condition = Condition::SlowToList(61 * SECOND);
+    site.start_all()?;
+    site.run_idle(130 * SECOND)?;
+    require!(site.report().is_some_and(|it| it.restorable.is_some()), "the leader has {:?}", site.report());
+    Ok(())
+}
+
+/// A diverged member does not use the storage, because it could replace correct bases by wrong ones.
+fn diverged_leader(site: &mut Site<'_>, _: &Timeline) -> Outcome {
+    site.is_diverged = true;
+    site.run_with_load(6 * SECOND)?;
+    require!(site.requests.is_empty() && site.report().is_none(), "the requests are {:?}", site.requests);
+    site.is_diverged = false;
     Ok(())
 }

@@ -43,6 +43,8 @@ pub(super) struct Site<'a> {
     pub(super) requests: Vec<Action>,
     /// The storage has kept each object and listed it, and no disk was rolled back.
     pub(super) is_consistent: bool,
+    /// The archivers are told that their members have diverged.
+    pub(super) is_diverged: bool,
     /// The wall clock, in milliseconds.
     pub(super) clock: Arc<AtomicU64>,
     clock_max: WallTime,
@@ -70,6 +72,7 @@ impl<'a> Site<'a> {
             histories,
             requests,
             is_consistent: true,
+            is_diverged: false,
             clock,
             clock_max,
             archivers,
@@ -229,12 +232,9 @@ impl<'a> Site<'a> {
         let mut requests = Vec::new();
         for (member, (archiver, backlog)) in &mut self.archivers {
             let process = self.cluster.process(*member);
-            requests.extend(archiver.run_turn(
-                Instant(now),
-                process.server_state().status,
-                process.published(),
-                replies.clone(),
-            ));
+            let mut status = process.server_state().status.clone();
+            status.is_diverged |= self.is_diverged;
+            requests.extend(archiver.run_turn(Instant(now), &status, process.published(), replies.clone()));
             require!(backlog.measure() <= self.backlog_bytes, "a backlog has {} bytes", backlog.measure());
         }
         for request in requests {
