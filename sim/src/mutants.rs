@@ -86,7 +86,7 @@ pub const ABSENT: &[(&str, &str)] = &[
     ),
     (
         "K09",
-        "a server cannot be built with mutants (node/server/src/lib.rs), and is not simulated: node/server/src/grpc/lock.rs::lock has the \
+        "a new variant would break the released enum of mutants: node/member/src/concurrency/lock.rs::Lock has the \
          check, and node/tests/single.rs::locks_and_elections_queue_up fails without it",
     ),
     (
