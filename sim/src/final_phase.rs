@@ -170,7 +170,9 @@ impl FinalPhase {
                     members: 0,
                     until: now,
                 });
+                // A script may be shrunk from a run that has failed in its long ending.
                 self.is_brief = !env.setup.has_long_ending()
+                    && env.setup.script.is_none()
                     && !env.is_embedded
                     && env.setup.duration < BRIEF_DURATION_MAX
                     && env.totals.operations < BRIEF_OPERATIONS_MAX;
