@@ -20,13 +20,13 @@ use self::proxy::Proxy;
 use self::service_clients::ServiceClients;
 use self::v2_clients::V2Clients;
 use self::watch_clients::WatchClients;
+use crate::devices::time::Nanos;
 use crate::env::Env;
 use crate::env::member::{CallId, Subscription};
 use crate::oracles::{Oracles, Verdict};
 use crate::plan::call::Answer;
 use crate::plan::workload::Token;
 use crate::plan::workload::client::ClientRequest;
-use crate::time::Nanos;
 
 mod admins;
 mod control_plane;

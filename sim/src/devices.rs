@@ -1,4 +1,5 @@
-//! Simulated hardware and storage: clocks, the network, the disk of the log and the backend of the applied state.
+//! Simulated hardware and storage: time and clocks, the network, the disk of the log and the backend of the applied state.
+//! All of them write to the trace.
 //!
 //! Each device can fail in the ways that a real one does. Devices do not depend on the rest of the simulator.
 
@@ -6,3 +7,6 @@ pub mod backend;
 pub mod clock;
 pub mod disk;
 pub mod network;
+pub(crate) mod reseed;
+pub mod time;
+pub mod trace;

@@ -17,11 +17,11 @@ use self::member::Process;
 use self::recorder::{Recorder, Recording};
 use self::totals::Totals;
 use crate::devices::network::Network;
+use crate::devices::reseed::reseeded;
+use crate::devices::time::{EventQueue, Nanos};
+use crate::devices::trace::Trace;
 use crate::plan::swarm::{Setup, Stream};
 use crate::plan::workload::credentials::Credentials;
-use crate::reseed::reseeded;
-use crate::time::{EventQueue, Nanos};
-use crate::trace::Trace;
 
 pub(crate) mod connections;
 pub(crate) mod damage;
@@ -91,7 +91,7 @@ pub(crate) struct Env {
     pub(crate) links_impaired_until: Nanos,
     /// The time of the latest fault that can delay members.
     pub(crate) last_disruption: Nanos,
-    /// The random streams have been replaced. See [`crate::reseed`].
+    /// The random streams have been replaced. See [`crate::devices::reseed`].
     pub(crate) is_reseeded: bool,
 }
 

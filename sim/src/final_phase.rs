@@ -16,6 +16,8 @@ use self::rolling_restart::RollingRestart;
 use self::snapshot_allowance::SnapshotAllowance;
 use crate::actors::Actors;
 use crate::actors::provisioning::set_up_recorded_members;
+use crate::devices::time::{MILLI, Nanos, SECOND};
+use crate::devices::trace::Kind;
 use crate::env::event::{Event, queue};
 use crate::env::recorder::describe_answer;
 use crate::env::timeline::TimelineEvent;
@@ -28,8 +30,6 @@ use crate::plan::call::Answer;
 use crate::plan::swarm;
 use crate::plan::swarm::{Setup, Stream};
 use crate::plan::workload::v2;
-use crate::time::{MILLI, Nanos, SECOND};
-use crate::trace::Kind;
 
 mod after_migration;
 mod drills;

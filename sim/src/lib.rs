@@ -35,9 +35,9 @@
 
 // The layers, from the bottom. Each one imports only from those before it.
 //
-//   devices      clocks, network, disk and backend
+//   devices      time, clocks, network, disk and backend, and the trace
 //   plan         what a seed or a schedule file decides: settings, faults and requests
-//   env          the state that all parts share: event queue, machines, processes, links and trace
+//   env          the state that all parts share: event queue, machines, processes and links
 //   oracles      the checks
 //   nemesis      the faults
 //   actors       the clients
@@ -46,12 +46,10 @@
 //   host         runs members' processes, and reports to the layers before it
 //   trials       short experiments on separate disks, after a run
 //   simulation   the event loop
-//   cluster, run the two ways to start a simulation
-//   migrate      starts the simulation of a migration
-//   liveness     drives a simulation in which faults stay
+//   modes        the ways to run simulations, one for each command
 //   explain      shrinks and displays failed runs
-//   chaos        tests an application in front of a `Cluster`
-//   failover     the failover policy of quoratectl and the proxies, in front of an embedded simulation
+//   api          `Cluster` and `Chaos`, for testing other projects
+//   compat       released interfaces that the simulator itself does not use
 //
 // How to add:
 // - a fault: add a variant to `Fault`, and follow the steps in `plan/swarm/faults.rs`. If the fault keeps state, give
@@ -72,14 +70,10 @@ compile_error!(
      unset the variable, or run: RUSTFLAGS=\"$RUSTFLAGS --cfg madsim\" cargo test"
 );
 
-// The compiler quotes the next line, with its comment, to anyone who imports the module without the flag.
-#[cfg(madsim)] // To use this module, run: RUSTFLAGS="--cfg madsim" cargo test
-pub mod cluster;
-
-#[cfg(all(madsim, feature = "grpc"))] // This needs the feature "grpc", and RUSTFLAGS="--cfg madsim"
-pub mod chaos;
-
 mod actors;
+#[cfg(madsim)]
+mod api;
+mod compat;
 mod devices;
 mod env;
 mod explain;
@@ -87,22 +81,24 @@ mod final_phase;
 #[cfg(not(feature = "mutants"))]
 mod host;
 mod migration;
+mod modes;
 mod nemesis;
 #[cfg(not(feature = "mutants"))]
 mod oracles;
-mod panics;
 mod plan;
-mod reseed;
 mod simulation;
+#[doc(hidden)]
+pub mod trials;
 
 // Mutation tests compile an edited copy of the modules that are excluded above. See `sim/mutants/README.md`.
 #[cfg(feature = "mutants")]
 include!(concat!(env!("OUT_DIR"), "/mutated.rs"));
 
+// The compiler quotes each of these conditions, with its comment, to anyone who imports the item without the flag.
 #[cfg(all(madsim, feature = "grpc"))] // This needs the feature "grpc", and RUSTFLAGS="--cfg madsim"
-pub use chaos::Chaos;
-#[cfg(madsim)] // To use this type, run: RUSTFLAGS="--cfg madsim" cargo test
-pub use cluster::Cluster;
+pub use api::{chaos, chaos::Chaos};
+#[cfg(madsim)] // To use this item, run: RUSTFLAGS="--cfg madsim" cargo test
+pub use api::{cluster, cluster::Cluster};
 pub use devices::disk::DiskOperation;
 pub use devices::network::LinkSelector;
 pub use env::totals::Totals;
@@ -112,30 +108,6 @@ pub use oracles::{Oracle, Violation};
 pub use plan::schedule::{Fault, Impairment, ScheduledFault};
 
 // The rest is public for the `quorate-sim` program and for released paths, and is left out of the documentation.
-#[doc(hidden)]
-pub mod failover;
-#[doc(hidden)]
-pub mod liveness;
-#[doc(hidden)]
-pub mod migrate;
-#[cfg(feature = "mutants")]
-#[doc(hidden)]
-pub mod mutants;
-#[doc(hidden)]
-pub mod report;
-#[doc(hidden)]
-pub mod run;
-#[doc(hidden)]
-pub mod text_file;
-#[doc(hidden)]
-pub mod time;
-#[doc(hidden)]
-pub mod trace;
-#[doc(hidden)]
-pub mod trials;
-#[doc(hidden)]
-pub mod world;
-
 #[doc(hidden)]
 pub mod check {
     pub use crate::oracles::*;
@@ -149,13 +121,13 @@ pub mod wire {
 
 #[doc(hidden)]
 pub use self::{
-    devices::{backend, clock, disk, network},
+    compat::world,
+    devices::{backend, clock, disk, network, time, trace},
     env::{member, timeline},
     explain::{causality, page, shrink},
-    migrate as moving,
-    plan::{call, schedule, script, swarm, workload},
+    modes::{failover, liveness, migrate, migrate as moving, report, run},
+    plan::{call, schedule, script, swarm, text_file, workload},
 };
-
 #[cfg(feature = "mutants")]
 #[doc(hidden)]
-pub use oracles::rules::ignore_rules;
+pub use self::{modes::mutants, oracles::rules::ignore_rules};

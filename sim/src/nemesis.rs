@@ -10,14 +10,14 @@ use self::leader_disruption::LeaderDisruption;
 use self::leader_isolation::LeaderIsolation;
 use self::stragglers::Stragglers;
 use self::transitions::Transitions;
+use crate::devices::time::Nanos;
+use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::event::FaultEnd;
 use crate::env::timeline::TimelineEvent;
 use crate::oracles::Oracles;
 use crate::plan::schedule::{Fault, ScheduledFault};
 use crate::plan::swarm::{Setup, Stream};
-use crate::time::Nanos;
-use crate::trace::Kind;
 
 pub(crate) mod faults;
 pub(crate) mod former_member;

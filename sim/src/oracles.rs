@@ -30,6 +30,7 @@ mod members;
 pub mod membership;
 pub mod memory;
 mod oracle;
+pub(crate) mod panics;
 pub mod proxy;
 pub(crate) mod quorum_budget;
 pub mod reads;

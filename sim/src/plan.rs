@@ -10,5 +10,6 @@ pub(crate) mod recorded;
 pub mod schedule;
 pub mod script;
 pub mod swarm;
+pub mod text_file;
 pub(crate) mod wire;
 pub mod workload;

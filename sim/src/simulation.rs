@@ -7,6 +7,8 @@ use quorate_core::reach::{self, Mark};
 use crate::actors::Actors;
 use crate::actors::proxy::Proxy;
 use crate::actors::v2_clients::V2Clients;
+use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
+use crate::devices::trace::Kind;
 use crate::env::event::{Event, queue};
 use crate::env::member::{Actions, CallId};
 use crate::env::recorder::Recording;
@@ -20,8 +22,6 @@ use crate::oracles::divergence::check_divergence_detected;
 use crate::oracles::{Oracle, Oracles, Verdict, Violation};
 use crate::plan::call::Answer;
 use crate::plan::swarm::Setup;
-use crate::time::{MICRO, MILLI, Nanos, SECOND};
-use crate::trace::Kind;
 
 pub(crate) mod embedding;
 mod history_check;

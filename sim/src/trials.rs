@@ -7,13 +7,13 @@ use quorate_core::rng::Rng;
 
 use self::Body::{OnCluster, OnFinalState, Plain};
 use self::cluster::TrialCluster;
+use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::member::Process;
 use crate::final_phase::rehearsal;
+use crate::oracles::panics::{catch_panic, on_own_thread};
 use crate::oracles::{Oracle, Verdict, Violation};
-use crate::panics::{catch_panic, on_own_thread};
 use crate::plan::swarm::{Setup, Stream};
-use crate::trace::Kind;
 
 /// Fails the trial with this message unless the condition holds.
 macro_rules! require {

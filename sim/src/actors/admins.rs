@@ -10,6 +10,8 @@ use quorate_member::status::Status;
 
 use super::Actor;
 use super::provisioning::set_up_machines;
+use crate::devices::time::{Nanos, SECOND};
+use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::member::CallId;
@@ -23,8 +25,6 @@ use crate::plan::call::{Answer, CallError};
 use crate::plan::swarm::Stream;
 use crate::plan::wire;
 use crate::plan::workload::members::{Admin, Pending, Task, encode};
-use crate::time::{Nanos, SECOND};
-use crate::trace::Kind;
 
 /// The administrators of a run in which the membership changes.
 pub(crate) struct Admins {

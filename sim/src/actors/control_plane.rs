@@ -10,6 +10,8 @@ use quorate_jepsen::watch::Truth;
 
 use super::Actor;
 use super::lock_clients::known_outcome;
+use crate::devices::time::{Nanos, SECOND};
+use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::member::{CallId, Subscription};
@@ -24,8 +26,6 @@ use crate::plan::workload::compactor::Compactor;
 use crate::plan::workload::controller::{Controller, Informer, Next, objects};
 use crate::plan::workload::watch_connection::WatchConnection;
 use crate::plan::workload::watcher::progress_request;
-use crate::time::{Nanos, SECOND};
-use crate::trace::Kind;
 
 /// A controller or a compactor, with its number among the clients of its kind.
 #[derive(Clone, Copy, Debug)]

@@ -8,14 +8,14 @@ use quorate_core::request::KeyRange;
 use quorate_jepsen::watch::Truth;
 
 use super::Actor;
+use crate::devices::time::{Nanos, SECOND};
+use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::member::Subscription;
 use crate::oracles::{Oracle, Oracles, Verdict};
 use crate::plan::workload::watch_connection::WatchConnection;
 use crate::plan::workload::watcher::Notification;
-use crate::time::{Nanos, SECOND};
-use crate::trace::Kind;
 
 /// The embedding program's watches. Each gets a new link when it is opened, so their links come last.
 #[derive(Debug, Default)]

@@ -17,12 +17,12 @@ use quorate_member::rpc::Rpc;
 use self::call::{Call, Context, Progress};
 use self::link::Link;
 use super::Actor;
+use crate::devices::time::Nanos;
 use crate::env::Env;
 use crate::env::member::{CallId, Subscription};
 use crate::oracles::{Oracles, Verdict};
 use crate::plan::call::{Answer, CallError};
 use crate::plan::workload::Token;
-use crate::time::Nanos;
 
 /// The destination and the metadata of a call.
 #[derive(Clone, Debug)]

@@ -9,6 +9,8 @@ use quorate_core::request::{PutRequest, SortOrder, SortTarget};
 use quorate_jepsen::history::{Observation, Op, Response};
 
 use super::{Actor, Outgoing};
+use crate::devices::time::{Nanos, SECOND};
+use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::member::CallId;
@@ -24,8 +26,6 @@ use crate::plan::workload::background_task::BackgroundTask;
 use crate::plan::workload::client::{Client, ClientRequest, Step, encode_request};
 use crate::plan::workload::credentials::Credentials;
 use crate::plan::workload::extremes::Extremes;
-use crate::time::{Nanos, SECOND};
-use crate::trace::Kind;
 
 /// The clients of keys and leases. Their links come first, so a client's number is also its link.
 pub(crate) struct KeyClients {

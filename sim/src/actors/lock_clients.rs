@@ -10,6 +10,8 @@ use quorate_jepsen::history::{Op, Response};
 use quorate_jepsen::watch::Truth;
 
 use super::Actor;
+use crate::devices::time::{MILLI, Nanos, SECOND};
+use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::member::{CallId, Subscription};
@@ -23,8 +25,6 @@ use crate::plan::workload::client::{ClientRequest, Pending, lease_request};
 use crate::plan::workload::contender::{Contender, LockEvent, Next, Outcome};
 use crate::plan::workload::observer::Observer;
 use crate::plan::workload::watch_connection::WatchConnection;
-use crate::time::{MILLI, Nanos, SECOND};
-use crate::trace::Kind;
 
 /// After healing and recovery, the next waiting contender gets its turn within this time. Several leases may have
 /// to expire first, one after the other.

@@ -17,12 +17,12 @@ use crate::plan::script::TokenChoice;
 use crate::plan::swarm::Stream;
 use crate::plan::wire;
 
+use crate::devices::time::{Nanos, SECOND};
+use crate::devices::trace::Kind;
 use crate::plan::workload::background_task::{BackgroundTask, alarmed};
 use crate::plan::workload::client::{ClientRequest, encode_request};
 use crate::plan::workload::corrupt_alarm::CorruptAlarms;
 use crate::plan::workload::operator::{Operator, Task};
-use crate::time::{Nanos, SECOND};
-use crate::trace::Kind;
 
 /// The operators of a run. There is at most one.
 pub(crate) struct Operators {

@@ -3,12 +3,12 @@
 use quorate_api::etcdserverpb as pb;
 use quorate_core::NodeId;
 
+use crate::devices::time::{MILLI, Nanos};
+use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::oracles::Oracles;
 use crate::plan::addresses::{initial_member_id, machine_of_url};
-use crate::time::{MILLI, Nanos};
-use crate::trace::Kind;
 
 /// Assigns a machine to each member in `list` that has none, and starts it after `delay`.
 pub(crate) fn set_up_machines(env: &mut Env, oracles: &Oracles, now: Nanos, list: &[pb::Member], delay: Nanos) {

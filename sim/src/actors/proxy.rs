@@ -16,6 +16,9 @@ use quorate_member::proxy::watch::{ClientId, Config, Input, UpstreamId, Watches}
 use self::calls::{PendingCall, break_call};
 use self::streams::{ClientStream, MemberStream, accepts_streams, broken, close_upstream};
 use super::Actor;
+use crate::devices::reseed::reseeded;
+use crate::devices::time::{MILLI, Nanos, SECOND};
+use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::event::{Event, ProxyTimer, queue};
 use crate::env::links::ClientLink;
@@ -25,9 +28,6 @@ use crate::oracles::proxy::{CacheChecker, StreamChecker};
 use crate::oracles::{Oracles, Verdict, Violation};
 use crate::plan::swarm::Stream;
 use crate::plan::swarm::proxy::ProxySetup;
-use crate::reseed::reseeded;
-use crate::time::{MILLI, Nanos, SECOND};
-use crate::trace::Kind;
 
 mod calls;
 mod streams;

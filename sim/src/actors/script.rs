@@ -2,13 +2,13 @@
 //! operators.
 
 use super::{Actors, Outgoing};
+use crate::devices::time::{MILLI, Nanos};
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::oracles::Oracles;
 use crate::plan::script;
 use crate::plan::script::{ActionKind, ClientAction, RequestKind};
 use crate::plan::workload::watcher::Watcher;
-use crate::time::{MILLI, Nanos};
 
 /// Schedules the actions of the script, if the run has one.
 pub(super) fn schedule(env: &mut Env) {

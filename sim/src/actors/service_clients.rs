@@ -15,14 +15,14 @@ use self::contender::Contender;
 use self::observer::Observer;
 use super::Actor;
 use super::grpc_calls::{GrpcCalls, Head, Input, Output};
+use crate::devices::reseed::reseeded;
+use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::env::event::{Event, queue};
 use crate::env::{Env, RunStage};
 use crate::oracles::{Oracle, Oracles, Verdict};
 use crate::plan::migration::Plan;
 use crate::plan::swarm::{Stream, stream};
 use crate::plan::workload::contender::QUEUE;
-use crate::reseed::reseeded;
-use crate::time::{MILLI, Nanos, SECOND};
 
 /// The number of the first client, in the timeline and for the oracle. Other clients have lower numbers.
 const FIRST_CLIENT: usize = 100;

@@ -3,6 +3,8 @@
 use std::ops::Range;
 
 use super::Actor;
+use crate::devices::time::{MILLI, Nanos, SECOND};
+use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::member::CallId;
@@ -11,8 +13,6 @@ use crate::oracles::Oracles;
 use crate::plan::swarm::pick;
 use crate::plan::workload::caller;
 use crate::plan::workload::v2::{Known, Op, Watch};
-use crate::time::{MILLI, Nanos, SECOND};
-use crate::trace::Kind;
 
 /// The most clients that read and write. As many again watch.
 const WRITERS_MAX: usize = 3;

@@ -9,6 +9,8 @@ use quorate_core::Revision;
 use quorate_jepsen::watch::Truth;
 
 use super::Actor;
+use crate::devices::time::{Nanos, SECOND};
+use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::member::Subscription;
@@ -18,8 +20,6 @@ use crate::plan::script::{ActionKind, ClientAction};
 use crate::plan::swarm::Stream;
 use crate::plan::workload::watcher::{WatchClient, Watcher, progress_request};
 use crate::plan::workload::{Generator, Token};
-use crate::time::{Nanos, SECOND};
-use crate::trace::Kind;
 
 /// The watch clients.
 pub(crate) struct WatchClients {

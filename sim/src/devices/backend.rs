@@ -11,8 +11,8 @@ use quorate_core::{Blob, Generation, LogIndex};
 use quorate_member::backend::{Backend, BackendError, Backends, Defragmentation, Filling, Verification};
 use quorate_member::boot::{Inventory, Stamp};
 
-use crate::reseed::reseeded;
-use crate::trace::Digest;
+use crate::devices::reseed::reseeded;
+use crate::devices::trace::Digest;
 
 /// A row's values by the batch that wrote them, ascending.
 type Versions = Vec<(u64, Option<Blob>)>;

@@ -3,7 +3,7 @@
 
 use quorate_core::Instant;
 
-use crate::time::{Nanos, SECOND};
+use crate::devices::time::{Nanos, SECOND};
 
 /// Maximum drift of a monotonic clock, in parts per million: more than we assume of real machines.
 pub const DRIFT_PPM_MAX: i64 = 50_000;

@@ -11,7 +11,7 @@ use quorate_core::format::wal;
 use quorate_core::rng::Rng;
 use quorate_member::disk::Disk;
 
-use crate::trace::Digest;
+use crate::devices::trace::Digest;
 
 mod durable_log;
 mod file;

@@ -3,8 +3,8 @@
 
 use quorate_core::rng::Rng;
 
-use crate::reseed::reseeded;
-use crate::time::{MICRO, Nanos, long_tail};
+use crate::devices::reseed::reseeded;
+use crate::devices::time::{MICRO, Nanos, long_tail};
 
 /// How a directed link treats messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -258,7 +258,7 @@ impl Network {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::time::{MILLI, SECOND};
+    use crate::devices::time::{MILLI, SECOND};
 
     fn network(quality: Quality) -> Network {
         Network::new(2, quality, &Rng::new(1))

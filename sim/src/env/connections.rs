@@ -6,8 +6,8 @@ use quorate_member::lifecycle::Phase;
 use quorate_member::rpc::Rpc;
 
 use super::event::Event;
+use crate::devices::time::Nanos;
 use crate::plan::workload::Token;
-use crate::time::Nanos;
 
 /// The connections of clients to one process.
 #[derive(Default)]

@@ -4,7 +4,7 @@ use quorate_core::LogIndex;
 
 use super::Env;
 use super::member::Process;
-use crate::time::Nanos;
+use crate::devices::time::Nanos;
 
 /// The damage to a member's applied state.
 #[derive(Clone, Copy, Debug, Default)]

@@ -8,10 +8,10 @@ use quorate_member::rpc::Rpc;
 
 use super::member::{CallId, ResumedCall, Subscription, v2};
 use super::migration;
+use crate::devices::time::Nanos;
 use crate::plan::call::Answer;
 use crate::plan::schedule::Fault;
 use crate::plan::workload::Token;
-use crate::time::Nanos;
 
 /// For each machine, the latest time on that machine that can have influenced a frame or a member.
 pub type VectorClock = Box<[Nanos]>;
@@ -133,7 +133,7 @@ pub(crate) enum ProxyTimer {
     Wake,
 }
 
-/// Queue numbers for [`crate::time::EventQueue`]. The seed decides the order of simultaneous events in different
+/// Queue numbers for [`crate::devices::time::EventQueue`]. The seed decides the order of simultaneous events in different
 /// queues.
 pub(crate) mod queue {
     pub(crate) const NEMESIS: usize = 1_000;

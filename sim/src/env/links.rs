@@ -10,12 +10,12 @@ use super::Env;
 use super::event::{Event, queue};
 use super::member::{CallId, Subscription};
 use super::timeline::TimelineEvent;
+use crate::devices::time::{Nanos, long_tail};
+use crate::devices::trace::Kind;
 use crate::plan::call::{Answer, Rpc};
 use crate::plan::script;
 use crate::plan::swarm::Stream;
 use crate::plan::workload::Token;
-use crate::time::{Nanos, long_tail};
-use crate::trace::Kind;
 
 /// The link between a client and the members. Messages keep their order in each direction.
 #[derive(Clone, Debug)]

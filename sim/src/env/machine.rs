@@ -11,9 +11,9 @@ use super::member::{Process, following};
 use crate::devices::backend::SimBackends;
 use crate::devices::clock::{Clock, WallClock};
 use crate::devices::disk::SimDisk;
+use crate::devices::time::Nanos;
 use crate::plan::addresses::initial_member_id;
 use crate::plan::swarm::{Setup, Stream};
-use crate::time::Nanos;
 
 /// A machine: the disks, clocks and other state that outlive a member's process.
 pub(crate) struct Machine {

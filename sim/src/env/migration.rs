@@ -8,7 +8,7 @@ use quorate_core::NodeId;
 use quorate_core::rows::Rows;
 use quorate_etcd::peer::{Answer, Kind, Message, Question};
 
-use crate::time::Nanos;
+use crate::devices::time::Nanos;
 
 /// The rows that a model etcd had at one index.
 pub(crate) type Database = Rc<dyn Rows + Sync>;

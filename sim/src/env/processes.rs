@@ -12,10 +12,10 @@ use super::machine::CrashKind;
 use super::member::{LongTurn, Process};
 use super::timeline::TimelineEvent;
 use crate::devices::clock::Clock;
+use crate::devices::time::{MICRO, MILLI, Nanos, SECOND, long_tail};
+use crate::devices::trace::Kind;
 use crate::plan::call::CallError;
 use crate::plan::swarm::{Stream, stream};
-use crate::time::{MICRO, MILLI, Nanos, SECOND, long_tail};
-use crate::trace::Kind;
 
 /// The maximum duration of a sync on a slow disk.
 const SYNC_MAX: Nanos = 3 * SECOND;

@@ -9,11 +9,11 @@ use quorate_jepsen::history::Op;
 use super::Env;
 use super::member::CallId;
 use super::timeline::{TimedEvent, Timeline, TimelineEvent};
+use crate::devices::time::{MICRO, Nanos};
 use crate::plan::call::{Answer, CallError, Rpc};
 use crate::plan::schedule::{Fault, ScheduledFault};
 use crate::plan::script::{ActionKind, ClientAction, TokenChoice};
 use crate::plan::{recorded, script, wire};
-use crate::time::{MICRO, Nanos};
 
 /// The optional recordings of a run. Each one costs memory and time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

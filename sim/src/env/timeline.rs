@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use crate::time::{MICRO, MILLI, Nanos, SECOND};
+use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 
 /// The events of a run, in order.
 #[derive(Clone, Debug, Default)]

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
+use crate::devices::time::SECOND;
 use crate::plan::workload::cache::CacheCounters;
-use crate::time::SECOND;
 
 /// Defines [`Totals`]: each counter's field and label, in the order in which they are printed. `/ UNIT` divides the
 /// value that is printed. Counters that an oracle keeps itself stand in a group under the oracle's own type.

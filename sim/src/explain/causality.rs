@@ -6,12 +6,12 @@
 
 use std::fmt::Write as _;
 
+use crate::devices::time::{MILLI, Nanos};
 use crate::env::timeline::seconds;
 use crate::explain::shrink::signature;
+use crate::modes::report::Report;
+use crate::modes::run::{cpu_seconds, run};
 use crate::plan::swarm::Setup;
-use crate::report::Report;
-use crate::run::{cpu_seconds, run};
-use crate::time::{MILLI, Nanos};
 
 /// The number of intervals that the run is divided into at first.
 const INTERVALS: u64 = 12;
@@ -114,9 +114,9 @@ pub fn plot(points: &[Point]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::Recording;
-    use crate::run::run_recorded;
-    use crate::time::SECOND;
+    use crate::devices::time::SECOND;
+    use crate::modes::report::Recording;
+    use crate::modes::run::run_recorded;
 
     #[test]
     #[ignore = "slow: simulates several runs"]

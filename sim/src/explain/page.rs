@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
+use crate::devices::time::{MICRO, Nanos};
 use crate::env::timeline::{TimedEvent, Timeline, TimelineEvent};
 use crate::explain::causality::Point;
+use crate::modes::report::Report;
 use crate::plan::swarm::Setup;
-use crate::report::Report;
-use crate::time::{MICRO, Nanos};
 
 /// The template.
 const TEMPLATE: &str = include_str!("page/page.html");
@@ -114,9 +114,9 @@ fn data(setup: &Setup, report: &Report, timeline: &Timeline, curve: &[Point]) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::Recording;
-    use crate::run::run_recorded;
-    use crate::time::SECOND;
+    use crate::devices::time::SECOND;
+    use crate::modes::report::Recording;
+    use crate::modes::run::run_recorded;
 
     #[test]
     #[ignore = "slow: simulates a long run"]

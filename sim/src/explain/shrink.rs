@@ -14,6 +14,9 @@ use quorate_core::Revision;
 use quorate_core::request::RangeRequest;
 use quorate_jepsen::history::Op;
 
+use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
+use crate::modes::report::{Recording, Report};
+use crate::modes::run::{cpu_seconds, run, run_recorded};
 use crate::oracles::{Oracle, Violation};
 use crate::plan::call::Rpc;
 use crate::plan::schedule::{Fault, ScheduledFault};
@@ -21,9 +24,6 @@ use crate::plan::script::{ActionKind, ClientAction};
 use crate::plan::swarm::{Knobs, Setup};
 use crate::plan::workload::watcher::Watcher;
 use crate::plan::{recorded, wire};
-use crate::report::{Recording, Report};
-use crate::run::{cpu_seconds, run, run_recorded};
-use crate::time::{MICRO, MILLI, Nanos, SECOND};
 
 /// Variations in which each candidate is tried, by round.
 const VARIATIONS: [u64; 5] = [1, 2, 5, 12, 30];

@@ -2,12 +2,12 @@
 
 use super::{FinalPhase, Phase};
 use crate::actors::Actors;
+use crate::devices::time::{Nanos, SECOND};
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::nemesis::Nemesis;
 use crate::nemesis::faults::heal_all;
 use crate::oracles::{Oracles, Verdict};
-use crate::time::{Nanos, SECOND};
 
 /// Watchers have caught up once they have received no change for this time.
 const SILENCE: Nanos = SECOND;

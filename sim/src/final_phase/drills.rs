@@ -21,6 +21,8 @@ use self::calls::plan_required_calls;
 use self::snapshot::plan_snapshot_drill;
 use super::probe::Probe;
 use crate::actors::Actors;
+use crate::devices::time::{MILLI, Nanos, SECOND};
+use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::member::CallId;
 use crate::oracles::{Oracle, Oracles, Verdict, Violation};
@@ -28,8 +30,6 @@ use crate::plan::call::Answer;
 use crate::plan::wire;
 use crate::plan::workload::client::ClientRequest;
 use crate::plan::workload::watcher::{WatchOptions, Watcher};
-use crate::time::{MILLI, Nanos, SECOND};
-use crate::trace::Kind;
 
 mod calls;
 mod overload;

@@ -7,13 +7,13 @@
 use quorate_core::LogIndex;
 
 use super::probe::Probe;
+use crate::devices::time::{MILLI, Nanos, SECOND};
+use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::timeline::TimelineEvent;
 use crate::oracles::{Oracle, Oracles, Verdict, Violation};
 use crate::plan::swarm::{Stream, stream};
 use crate::plan::workload::client::read_all;
-use crate::time::{MILLI, Nanos, SECOND};
-use crate::trace::Kind;
 
 /// The cluster is idle if nothing was committed for this long.
 const IDLE: Nanos = SECOND;

@@ -9,11 +9,11 @@ use quorate_core::rng::Rng;
 use super::idle_reads::{IdleReads, Step};
 use super::probe::Probe;
 use crate::devices::network::Network;
+use crate::devices::reseed::reseeded;
+use crate::devices::time::{MILLI, Nanos};
 use crate::env::Env;
 use crate::env::machine::CrashKind;
 use crate::oracles::{Oracles, Violation};
-use crate::reseed::reseeded;
-use crate::time::{MILLI, Nanos};
 
 /// The remaining restarts of followers.
 #[derive(Debug)]

@@ -1,11 +1,11 @@
 //! Transfers leadership repeatedly at the end of a run. Each new leader continues a lease from its last checkpoint, so
 //! leases that no client renews must still expire.
 
+use crate::devices::time::{Nanos, SECOND};
+use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::oracles::Oracles;
 use crate::plan::workload;
-use crate::time::{Nanos, SECOND};
-use crate::trace::Kind;
 
 /// The longest TTL that clients ask for.
 const TTL_MAX: Nanos = workload::TTL_MAX.0.unsigned_abs() * SECOND;

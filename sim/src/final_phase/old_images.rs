@@ -18,6 +18,8 @@ use super::probe::Probe;
 use crate::devices::backend::SimBackends;
 use crate::devices::disk::SimDisk;
 use crate::devices::network::{LinkSelector, Quality};
+use crate::devices::time::{MILLI, Nanos};
+use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::machine::{CrashKind, Machine};
 use crate::env::member::{Process, Start};
@@ -25,8 +27,6 @@ use crate::env::timeline::TimelineEvent;
 use crate::oracles::{Oracle, Oracles, Verdict, Violation};
 use crate::plan::swarm::Stream;
 use crate::plan::workload::caller::pick;
-use crate::time::{MILLI, Nanos};
-use crate::trace::Kind;
 
 /// Describes the start that can be recognized as wrong only by the member's name and peer URLs.
 const ON_OTHER_DISKS: &str = "on another member's disks";

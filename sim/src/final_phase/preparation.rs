@@ -10,6 +10,7 @@ use quorate_core::request::DeleteRangeRequest;
 use quorate_jepsen::history::{Op, OpId};
 
 use super::probe::Probe;
+use crate::devices::time::{Nanos, SECOND};
 use crate::env::Env;
 use crate::env::member::CallId;
 use crate::oracles::{Oracles, Verdict};
@@ -21,7 +22,6 @@ use crate::plan::workload::background_task::{BackgroundTask, alarmed, listed};
 use crate::plan::workload::client::{ClientRequest, encode_request};
 use crate::plan::workload::credentials::{ROOT, ROOT_PASSWORD};
 use crate::plan::workload::operator::{Task, everything};
-use crate::time::{Nanos, SECOND};
 
 /// The root user's remaining tasks.
 #[derive(Debug, Default)]

@@ -4,13 +4,13 @@ use quorate_core::Revision;
 use quorate_core::request::PutRequest;
 use quorate_jepsen::history::{Op, OpId};
 
+use crate::devices::time::{Nanos, SECOND};
 use crate::env::Env;
 use crate::env::member::CallId;
 use crate::env::timeline::TimelineEvent;
 use crate::oracles::Oracles;
 use crate::plan::workload::client::{ClientRequest, read_all};
 use crate::plan::{script, wire};
-use crate::time::{Nanos, SECOND};
 
 /// The probe. It has one request in flight at a time.
 #[derive(Debug, Default)]

@@ -8,10 +8,10 @@ use quorate_member::lifecycle::{Admission, Gate};
 use quorate_member::rpc::Rpc;
 use quorate_member::status::{Code, Status};
 
+use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::env::Env;
 use crate::oracles::{Oracle, Oracles, Verdict, Violation};
 use crate::plan::swarm::{Stream, stream};
-use crate::time::{MILLI, Nanos, SECOND};
 
 /// The restart is skipped or ended if the members do not keep up with the clients for this long.
 const SETTLING_MAX: Nanos = 5 * SECOND;

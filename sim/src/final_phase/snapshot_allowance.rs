@@ -8,8 +8,8 @@
 use std::collections::BTreeMap;
 
 use super::probe::Probe;
+use crate::devices::time::{MILLI, Nanos};
 use crate::env::Env;
-use crate::time::{MILLI, Nanos};
 
 /// How many snapshots a member may begin to receive after healing. Faults may have outdated the first, the member may
 /// be excluded and rebuilt with the second, and a new leader or a power cut may interrupt the third.

@@ -6,14 +6,14 @@ use quorate_core::store::RevisionEvents;
 use quorate_core::{raft, replica};
 
 use super::Host;
+use crate::devices::time::{MILLI, Nanos, long_tail};
+use crate::devices::trace::Kind;
 use crate::env::event::{Event, queue};
 use crate::env::member::{Actions, Process};
 use crate::nemesis::state_damage::{may_send_snapshot, stop_diverged_sender};
 use crate::nemesis::traffic::send_frame;
 use crate::oracles::divergence::check_divergence;
 use crate::oracles::{Oracle, Verdict, Violation, rules, transfer};
-use crate::time::{MILLI, Nanos, long_tail};
-use crate::trace::Kind;
 
 impl Host<'_> {
     /// Performs the outputs that the process of `member` has left in the buffer.

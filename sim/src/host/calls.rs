@@ -8,6 +8,8 @@ use quorate_member::rpc::Rpc;
 use quorate_member::status::Status;
 
 use super::Host;
+use crate::devices::time::{MILLI, Nanos, long_tail};
+use crate::devices::trace::Kind;
 use crate::env::event::{Event, queue};
 use crate::env::member::{CallId, CallProgress, Process, ResumedCall, Subscription};
 use crate::oracles::divergence::check_answer_allowed;
@@ -16,8 +18,6 @@ use crate::oracles::{Verdict, header, memory};
 use crate::plan::call::CallError;
 use crate::plan::wire;
 use crate::plan::workload::Token;
-use crate::time::{MILLI, Nanos, long_tail};
-use crate::trace::Kind;
 
 impl Host<'_> {
     /// Passes a request to the member's process, or refuses it if the process is down.

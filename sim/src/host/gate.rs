@@ -15,6 +15,8 @@ use quorate_member::rpc::Rpc;
 use quorate_member::status::Status;
 
 use super::Host;
+use crate::devices::time::{MILLI, Nanos, SECOND};
+use crate::devices::trace::Kind;
 use crate::env::connections::InFlight;
 use crate::env::event::{Event, queue};
 use crate::env::machine::CrashKind;
@@ -23,8 +25,6 @@ use crate::oracles::{Oracle, Verdict};
 use crate::plan::call::CallError;
 use crate::plan::swarm::{Stream, stream};
 use crate::plan::wire;
-use crate::time::{MILLI, Nanos, SECOND};
-use crate::trace::Kind;
 
 impl Host<'_> {
     /// Holds or refuses a request that its member's gate does not admit. Returns the event if it is to be handled now.

@@ -5,6 +5,8 @@ use quorate_core::{Instant, NodeId};
 use quorate_member::peer::{EXCLUSION_POLL_INTERVAL, Identity, REMOVED_DELAY};
 
 use super::Host;
+use crate::devices::time::{MILLI, Nanos, SECOND};
+use crate::devices::trace::Kind;
 use crate::env::event::{Event, queue};
 use crate::env::frames::{Summary, describe};
 use crate::env::machine::{CrashKind, Machine};
@@ -12,8 +14,6 @@ use crate::env::member::Actions;
 use crate::nemesis::former_member::FormerMember;
 use crate::oracles::lost_state::is_excluded_by_cluster;
 use crate::oracles::{Oracle, Verdict};
-use crate::time::{MILLI, Nanos, SECOND};
-use crate::trace::Kind;
 
 impl Host<'_> {
     /// Delivers a frame to machine `to`, unless it was lost in flight.

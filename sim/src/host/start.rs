@@ -9,6 +9,9 @@ use quorate_member::boot::{BootError, BootResult, is_sound_quorum};
 use quorate_member::wal;
 
 use super::Host;
+use crate::devices::reseed::reseeded;
+use crate::devices::time::{MILLI, Nanos};
+use crate::devices::trace::Kind;
 use crate::env::event::{Event, queue};
 use crate::env::machine::{CrashKind, Machine};
 use crate::env::member::{BrokenRule, Process, Start};
@@ -19,9 +22,6 @@ use crate::oracles::storage::{check_boot_result, check_log_was_replaceable};
 use crate::oracles::{Oracle, Verdict};
 use crate::plan::addresses::initial_member_id;
 use crate::plan::swarm::Stream;
-use crate::reseed::reseeded;
-use crate::time::{MILLI, Nanos};
-use crate::trace::Kind;
 
 /// The delay before a member is started again, if no peer could tell it the membership.
 const START_RETRY_INTERVAL: Nanos = 200 * MILLI;

@@ -4,11 +4,11 @@ use quorate_core::raft::Role;
 use quorate_member::applier::OpenError;
 
 use super::Host;
+use crate::devices::time::Nanos;
+use crate::devices::trace::Kind;
 use crate::oracles::lost_state::check_single_exclusion;
 use crate::oracles::storage::check_state_survives;
 use crate::oracles::{Oracle, Verdict};
-use crate::time::Nanos;
-use crate::trace::Kind;
 
 impl Host<'_> {
     /// Runs the turn of the driver that was scheduled for `at`, unless it was rescheduled.

@@ -14,14 +14,14 @@ use quorate_member::v2::{self as handlers, Body, Call, Reply, WatchProgress};
 use serde_json::Value;
 
 use super::Host;
+use crate::devices::time::{MILLI, Nanos, long_tail};
+use crate::devices::trace::Kind;
 use crate::env::event::{Event, queue};
 use crate::env::member::v2::{ActiveCall, OpenWatch, Position, Received, Sent, Task};
 use crate::env::member::{CallId, Process};
 use crate::oracles::divergence::check_answer_allowed;
 use crate::oracles::{Verdict, v2 as oracle};
 use crate::plan::workload::v2::Op;
-use crate::time::{MILLI, Nanos, long_tail};
-use crate::trace::Kind;
 
 impl Host<'_> {
     /// Runs `task`, unless the process has died since `epoch`. Its clients then time out.

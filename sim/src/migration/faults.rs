@@ -8,14 +8,14 @@ use quorate_core::rng::Rng;
 use super::guest::Input;
 use super::scene::Scene;
 use crate::devices::clock::DRIFT_PPM_MAX;
+use crate::devices::time::{MILLI, Nanos, SECOND};
+use crate::devices::trace::Kind;
 use crate::env::migration::Timer;
 use crate::env::timeline::TimelineEvent;
 use crate::nemesis::faults::apply_fault;
 use crate::plan::addresses::initial_member_id;
 use crate::plan::migration::{pick, place};
 use crate::plan::schedule::Fault;
-use crate::time::{MILLI, Nanos, SECOND};
-use crate::trace::Kind;
 
 /// The longest duration of an aimed fault, and the longest time between two of them.
 const SPAN_MAX: Nanos = 6 * SECOND;

@@ -11,6 +11,7 @@ use quorate_etcd::peer::{Message, Question};
 
 use super::oracles::Checks;
 use super::scene::{Scene, send};
+use crate::devices::time::{MILLI, Nanos, SECOND, long_tail};
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::migration::{Packet, Task, Work};
@@ -18,7 +19,6 @@ use crate::oracles::{Oracles, Verdict};
 use crate::plan::addresses::initial_member_id;
 use crate::plan::call::CallError;
 use crate::plan::migration::{Plan, place};
-use crate::time::{MILLI, Nanos, SECOND, long_tail};
 
 /// The longest duration of a sync or a turn of the applier on a slow machine.
 const WORK_MAX: Nanos = 3 * SECOND;

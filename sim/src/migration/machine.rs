@@ -11,6 +11,8 @@ use super::guest::{Guest, Input};
 use super::quorate::Observed;
 use super::scene::Scene;
 use crate::devices::disk::SimDisk;
+use crate::devices::time::Nanos;
+use crate::devices::trace::Kind;
 use crate::env::event::{Event, queue};
 use crate::env::machine::CrashKind;
 use crate::env::member::{Process, following};
@@ -19,8 +21,6 @@ use crate::oracles::{Oracle, Violation};
 use crate::plan::addresses::initial_member_id;
 use crate::plan::migration::{Program, place};
 use crate::plan::workload::extremes::Extremes;
-use crate::time::Nanos;
-use crate::trace::Kind;
 
 /// The size that a large store reports.
 const LARGE_BYTES: u64 = 100 << 20;

@@ -22,11 +22,11 @@ use super::guest::Input;
 use super::machine::{Member, Software};
 use super::oracles::{MARKER, has_difference};
 use super::scene::Scene;
+use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::env::event::{Event, queue};
 use crate::env::migration::Timer;
 use crate::oracles::{Oracle, Verdict, Violation};
 use crate::plan::migration::{Plan, Program, Step, pick, place, removal};
-use crate::time::{MILLI, Nanos, SECOND};
 
 /// The time between two looks at the cluster.
 const POLL: Nanos = 200 * MILLI;

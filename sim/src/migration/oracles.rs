@@ -21,9 +21,9 @@ use quorate_member::lifecycle::Gate;
 
 use super::counts::{Count, Counts};
 use super::etcd;
+use crate::devices::time::Nanos;
 use crate::oracles::{Oracle, Verdict, Violation};
 use crate::plan::migration::{Plan, Program, TTL_MIN};
-use crate::time::Nanos;
 
 /// The key whose value is wrong on a member whose state is made to differ. It sorts before the keys of clients.
 pub(super) const MARKER: &str = "!marker";

@@ -16,13 +16,13 @@ use super::counts::Count;
 use super::directory::all_rows;
 use super::oracles::{Checks, MARKER};
 use super::scene::{Scene, send};
+use crate::devices::time::Nanos;
+use crate::devices::trace::Kind;
 use crate::env::member::{Actions, Committed, Process};
 use crate::env::migration::Packet;
 use crate::oracles::{Oracle, Verdict};
 use crate::plan::addresses::{CLUSTER, initial_member_id};
 use crate::plan::migration::{HASH_TIME, Plan, place};
-use crate::time::Nanos;
-use crate::trace::Kind;
 
 /// Once it has a result, a member may make etcd hash for one part in this many of the time.
 const HASH_SHARE: u32 = 1000;

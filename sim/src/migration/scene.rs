@@ -9,6 +9,8 @@ use super::machine::Site;
 use super::operator::Operator;
 use super::oracles::Checks;
 use crate::devices::network::Lane;
+use crate::devices::time::{Nanos, SECOND};
+use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::migration::{Packet, Timer, Work};
@@ -17,8 +19,6 @@ use crate::oracles::{Oracles, Verdict, Violation};
 use crate::plan::addresses::initial_member_id;
 use crate::plan::migration::{Plan, place};
 use crate::plan::swarm::Stream;
-use crate::time::{Nanos, SECOND};
-use crate::trace::Kind;
 
 /// The time after which an HTTP request fails if the request or its response is lost.
 const QUESTION_TIMEOUT: Nanos = SECOND;

@@ -6,13 +6,13 @@ use quorate_core::rng::Rng;
 use super::state_damage::{diverge, lose_state, rot_state};
 use super::upgrades::install;
 use crate::devices::network::Quality;
+use crate::devices::time::Nanos;
 use crate::env::Env;
 use crate::env::event::{Event, FaultEnd, queue};
 use crate::env::machine::CrashKind;
 use crate::oracles::Oracles;
 use crate::oracles::quorum_budget::{may_lose_disk, may_start_over};
 use crate::plan::schedule::Fault;
-use crate::time::Nanos;
 
 /// Applies a fault to the machines or the network. A fault that the cluster could not survive is skipped.
 pub(crate) fn apply_fault(env: &mut Env, oracles: &mut Oracles, now: Nanos, fault: Fault) {

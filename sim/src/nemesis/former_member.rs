@@ -25,6 +25,8 @@ use super::late_frames::LateFrames;
 use super::traffic::send_frame;
 use crate::devices::backend::SimBackends;
 use crate::devices::disk::SimDisk;
+use crate::devices::time::{MILLI, Nanos};
+use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::member::{Actions, Process, Start};
@@ -32,8 +34,6 @@ use crate::env::timeline::TimelineEvent;
 use crate::oracles::{Oracle, Oracles, Verdict, Violation};
 use crate::plan::addresses::{CLUSTER, initial_member_id};
 use crate::plan::swarm::Stream;
-use crate::time::{MILLI, Nanos};
-use crate::trace::Kind;
 
 /// The member with the old data.
 #[derive(Default)]

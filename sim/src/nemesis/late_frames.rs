@@ -14,10 +14,10 @@ use quorate_core::format::codec;
 use quorate_core::raft::{Body, Message};
 use quorate_core::replica::{PeerMessage, SnapshotChunk};
 
+use crate::devices::time::Nanos;
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::frames::Summary;
-use crate::time::Nanos;
 
 /// This many of the first replies to a process are kept.
 const REPLIES_MAX: usize = 4;

@@ -4,13 +4,13 @@ use quorate_core::Term;
 use quorate_core::rng::Rng;
 
 use super::faults::apply_fault;
+use crate::devices::reseed::reseeded;
+use crate::devices::time::{MILLI, Nanos};
+use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::oracles::Oracles;
 use crate::plan::schedule::Fault;
-use crate::reseed::reseeded;
-use crate::time::{MILLI, Nanos};
-use crate::trace::Kind;
 
 /// The state of [`Fault::DisruptLeaders`].
 #[derive(Debug)]

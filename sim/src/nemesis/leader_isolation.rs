@@ -6,13 +6,13 @@ use quorate_core::Term;
 use quorate_core::rng::Rng;
 
 use super::faults::apply_fault;
+use crate::devices::reseed::reseeded;
+use crate::devices::time::Nanos;
+use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::event::{Event, FaultEnd, queue};
 use crate::oracles::Oracles;
 use crate::plan::schedule::Fault;
-use crate::reseed::reseeded;
-use crate::time::Nanos;
-use crate::trace::Kind;
 
 /// An isolated leader comes back after this many election timeouts, even if no other leader was isolated.
 const ISOLATED_ELECTIONS_MAX: u64 = 6;

@@ -21,13 +21,13 @@ use quorate_core::raft::Role;
 use quorate_core::replica::PeerMessage;
 use quorate_core::{LogIndex, NodeId};
 
+use crate::devices::time::{Nanos, SECOND};
+use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::machine::{CrashKind, Machine};
 use crate::env::member::Process;
 use crate::oracles::Oracles;
 use crate::oracles::quorum_budget::{may_lose_disk, quorum_survives_disk_loss};
-use crate::time::{Nanos, SECOND};
-use crate::trace::Kind;
 
 /// Makes `member` apply a different value than the next committed put has, if a majority of the voters is sure to
 /// stay correct.

@@ -1,12 +1,12 @@
 //! Leaves some members impaired when the others are healed. The healthy majority must make progress without them.
 
 use crate::devices::network::{LinkSelector, Quality};
+use crate::devices::time::{Nanos, SECOND};
+use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::machine::CrashKind;
 use crate::env::timeline::TimelineEvent;
 use crate::plan::schedule::Impairment;
-use crate::time::{Nanos, SECOND};
-use crate::trace::Kind;
 
 /// Members, each with the impairment that it keeps.
 type Impairments = Vec<(usize, Impairment)>;

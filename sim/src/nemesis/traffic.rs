@@ -4,13 +4,13 @@ use quorate_member::driver::Frame;
 
 use super::late_frames::LateFrames;
 use crate::devices::network::Lane;
+use crate::devices::time::Nanos;
+use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::frames::{Summary, describe};
 use crate::env::timeline::TimelineEvent;
 use crate::oracles::{Oracles, Verdict};
-use crate::time::Nanos;
-use crate::trace::Kind;
 
 /// Sends a frame from machine `from`. The frame is dropped if its receiver has no machine.
 pub(crate) fn send_frame(

@@ -6,12 +6,12 @@ use quorate_core::entry::RecoveryState;
 use quorate_core::raft::{Role, Status};
 use quorate_core::rng::Rng;
 
+use crate::devices::reseed::reseeded;
+use crate::devices::time::{MICRO, MILLI, Nanos};
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::oracles::{Oracles, Verdict};
 use crate::plan::schedule::Fault;
-use crate::reseed::reseeded;
-use crate::time::{MICRO, MILLI, Nanos};
 
 /// A member's recovery state and the index of its configuration. A change of either is a transition.
 pub(crate) type Stage = (RecoveryState, LogIndex);

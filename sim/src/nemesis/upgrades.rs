@@ -5,14 +5,14 @@ use quorate_core::auth::Author;
 use quorate_core::command::Command;
 use quorate_core::replica::io::Request;
 
+use crate::devices::time::Nanos;
+use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::machine::{CrashKind, Machine};
 use crate::oracles::Oracles;
 use crate::plan::swarm::Stream;
 use crate::plan::workload::caller;
-use crate::time::Nanos;
-use crate::trace::Kind;
 
 /// The number of the random stream that times the finalizations.
 const STREAM: usize = 2_000;

@@ -25,10 +25,10 @@ use super::storage::DeepChecks;
 use super::terms::Terms;
 use super::v2::V2;
 use super::votes::Votes;
+use crate::devices::time::{Nanos, SECOND};
 use crate::env::Env;
 use crate::plan::addresses::initial_member_id;
 use crate::plan::swarm::Setup;
-use crate::time::{Nanos, SECOND};
 
 /// All oracles that keep state. To add one, give it a field here, and call it where its events happen.
 pub(crate) struct Oracles {

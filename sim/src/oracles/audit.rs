@@ -24,13 +24,13 @@ use window::Window;
 
 use super::reference::Reference;
 use super::{Oracle, Verdict};
+use crate::devices::time::Nanos;
 use crate::env::member::WatchDecision;
 pub use crate::env::totals::AuditCounters as Counters;
 use crate::plan::wire;
 use crate::plan::workload::Token;
 use crate::plan::workload::background_task::BackgroundTask;
 use crate::plan::workload::client::ClientRequest;
-use crate::time::Nanos;
 
 /// A call that was not answered yet.
 #[derive(Clone, Debug)]

@@ -22,7 +22,7 @@ use quorate_core::{LogIndex, NodeId, Term};
 use super::sequence::Sequence;
 use super::{Oracle, Verdict};
 use crate::devices::disk::DurableLog;
-use crate::trace::Digest;
+use crate::devices::trace::Digest;
 
 /// The leaders, committed entries and state hashes observed so far.
 #[derive(Debug)]

@@ -12,12 +12,12 @@ use quorate_core::store::Applied;
 
 use super::consensus::Consensus;
 use super::{Oracle, Verdict};
+use crate::devices::time::{MILLI, Nanos, SECOND};
+use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::damage::StateDamage;
 use crate::env::event::{Event, queue};
 use crate::env::member::Actions;
-use crate::time::{MILLI, Nanos, SECOND};
-use crate::trace::Kind;
 
 /// Tracks which states are diverged, so that they are recognized when a snapshot or a restart brings them back.
 #[derive(Debug, Default)]

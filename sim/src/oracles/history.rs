@@ -11,13 +11,13 @@ use quorate_member::applier;
 
 use super::lock::Locks;
 use super::{Oracle, Verdict, Violation, validation};
+use crate::devices::time::Nanos;
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::member::Subscription;
 use crate::plan::call::{Answer, CallError};
 use crate::plan::wire;
 use crate::plan::workload::watcher::Notification;
-use crate::time::Nanos;
 
 /// The history of a run, and the revisions that it has reached.
 pub(crate) struct ClientHistory {

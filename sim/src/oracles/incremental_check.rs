@@ -10,8 +10,8 @@ use quorate_jepsen::witness::{Checker, Failure, Watermarks, Witness};
 use super::consensus::Consensus;
 use super::history::ClientHistory;
 use super::{Oracle, Violation};
+use crate::devices::time::{Nanos, SECOND};
 use crate::env::Env;
-use crate::time::{Nanos, SECOND};
 
 /// The history is checked whenever it has grown by this many events. That happens once or twice per simulated
 /// minute.

@@ -10,7 +10,7 @@ use quorate_core::raft::{Role, Status};
 use quorate_core::{LogIndex, NodeId, Term};
 
 use super::{Oracle, Verdict};
-use crate::time::Nanos;
+use crate::devices::time::Nanos;
 
 /// Tracks when each member last heard from each peer, and when it became leader.
 #[derive(Debug)]

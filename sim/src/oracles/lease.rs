@@ -16,7 +16,7 @@ use quorate_core::{LeaseId, Ttl};
 
 use super::{Oracle, Verdict, Violation};
 use crate::devices::clock::DRIFT_PPM_MAX;
-use crate::time::{Nanos, SECOND};
+use crate::devices::time::{Nanos, SECOND};
 
 mod in_time;
 mod time_to_live;

@@ -8,10 +8,10 @@ use quorate_member::lifecycle::Phase;
 use super::consensus::Consensus;
 use super::restart::is_listed;
 use super::{Oracle, Oracles, Verdict, Violation};
+use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::env::Env;
 use crate::env::machine::Machine;
 use crate::env::member::Process;
-use crate::time::{MILLI, Nanos, SECOND};
 
 /// The base of the time within which a healed cluster must work again.
 const RECOVERY_TIME_MAX: Nanos = 30 * SECOND;

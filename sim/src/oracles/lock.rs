@@ -17,10 +17,10 @@ use quorate_jepsen::model::{Change, Kv};
 
 use super::lease::Leases;
 use super::{Oracle, Verdict};
+use crate::devices::time::Nanos;
 pub use crate::env::totals::LockCounters as Counters;
 use crate::plan::workload::contender::{LossEvidence, PROTECTED, QUEUE, fence_of};
 use crate::plan::workload::observer::{Leader, ObservedSpan};
-use crate::time::Nanos;
 
 /// Tracks the queue, and the contenders that believe that they hold the lock.
 #[derive(Debug)]
@@ -313,8 +313,8 @@ mod tests {
     use quorate_core::request::{DeleteRangeRequest, KeyRange, PutRequest};
 
     use super::*;
+    use crate::devices::time::SECOND;
     use crate::plan::workload::contender::key_of;
-    use crate::time::SECOND;
 
     const ONE: LeaseId = LeaseId(5_001);
     const TWO: LeaseId = LeaseId(5_002);

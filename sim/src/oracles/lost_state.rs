@@ -11,11 +11,11 @@ use quorate_member::boot::BootResult;
 use super::consensus::Consensus;
 use super::liveness::catch_up_time_max;
 use super::{Oracle, Verdict};
+use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::machine::Machine;
 use crate::env::member::Process;
-use crate::time::{MICRO, MILLI, Nanos, SECOND};
 
 /// Checks that a leader without an applied state transfers its leadership.
 #[derive(Debug, Default)]

@@ -9,11 +9,11 @@ use quorate_jepsen::history::{Op, Response};
 use super::consensus::check_durable;
 use super::lease::Requester;
 use super::{Oracles, Verdict, memory, reload};
+use crate::devices::time::Nanos;
 use crate::env::Env;
 use crate::env::frames::Summary;
 use crate::env::member::Committed;
 use crate::plan::workload::Token;
-use crate::time::Nanos;
 
 /// The history's client ID for automatic compactions, which members start themselves.
 const MEMBERS: u64 = u64::MAX;

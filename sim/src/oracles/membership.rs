@@ -25,8 +25,8 @@ use quorate_core::{Incarnation, LogIndex, NodeId, Term};
 
 use super::{Oracle, Verdict};
 use crate::devices::disk::DurableLog;
+use crate::devices::time::{Nanos, SECOND};
 use crate::plan::swarm::Churn;
-use crate::time::{Nanos, SECOND};
 
 /// How late a message may arrive that was sent before its receiver knew of the removal.
 const LATE: Nanos = 15 * SECOND;

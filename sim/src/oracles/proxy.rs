@@ -20,9 +20,9 @@ use quorate_member::status::Status;
 
 pub use self::cache::CacheChecker;
 use super::{Oracle, Verdict};
+use crate::devices::time::{Nanos, SECOND};
 pub use crate::env::totals::ProxyCounters as Counters;
 use crate::plan::workload::Token;
-use crate::time::{Nanos, SECOND};
 
 /// A proxy finds a member that has been serving for this long, even if all other members hang.
 const SEARCH_TIME_MAX: Nanos = 10 * SECOND;

@@ -8,9 +8,9 @@
 use std::collections::BTreeMap;
 
 use super::{Oracle, Verdict};
+use crate::devices::time::Nanos;
 pub use crate::env::event::VectorClock;
 use crate::env::member::CallId;
-use crate::time::Nanos;
 
 /// Tracks when each member last heard from each other member. It requires a fixed membership.
 #[derive(Debug)]

@@ -28,7 +28,7 @@ use super::sequence::Sequence;
 use super::v2::{self, V2};
 use super::{Oracle, Verdict, Violation};
 use crate::devices::clock::DRIFT_PPM_MAX;
-use crate::time::Nanos;
+use crate::devices::time::Nanos;
 
 mod etcd;
 mod lifetimes;

@@ -12,7 +12,7 @@ use quorate_core::replica::SnapshotId;
 use quorate_core::{LogIndex, NodeId, Term};
 
 use super::{Oracle, Verdict};
-use crate::time::{MILLI, Nanos, SECOND};
+use crate::devices::time::{MILLI, Nanos, SECOND};
 
 /// A leader must send missing entries to a follower that has answered heartbeats for this long. The limit allows for
 /// lost snapshot chunks, which a probe follows after 1 s.

@@ -11,12 +11,12 @@ use quorate_member::status::Status;
 use super::audit::Arrival;
 use super::lease::{Requester, is_reused};
 use super::{Oracles, Verdict, memory};
+use crate::devices::time::Nanos;
 use crate::env::Env;
 use crate::env::member::{Actions, CallId, ResumedCall, WatchDecision};
 use crate::plan::script::RequestKind;
 use crate::plan::workload::client::ClientRequest;
 use crate::plan::workload::operator::Task;
-use crate::time::Nanos;
 
 impl Oracles {
     /// Adds the start of a client's operation to the history.

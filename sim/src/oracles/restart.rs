@@ -13,8 +13,8 @@ use quorate_core::request::Member;
 use quorate_core::{Incarnation, LogIndex, NodeId};
 
 use super::{Oracle, Verdict};
+use crate::devices::time::{Nanos, SECOND};
 use crate::plan::workload::Token;
-use crate::time::{Nanos, SECOND};
 
 /// A member may report ready without a record or a vote after this time, because it may never get them.
 const RECORD_WAIT_MIN: Nanos = 4 * SECOND;

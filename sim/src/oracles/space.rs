@@ -15,7 +15,7 @@ use quorate_member::status::Status;
 
 use super::reference::Reference;
 use super::{Oracle, Verdict};
-use crate::time::{Nanos, SECOND};
+use crate::devices::time::{Nanos, SECOND};
 
 /// A lower bound on a member's proposal timeout, which is 5 s on the member's own clock. Before the timeout, a call
 /// that raises an alarm ends only when the alarm is applied.

@@ -11,7 +11,7 @@ use quorate_core::replica::io::Response;
 use quorate_core::{RequestId, Term};
 
 use super::{Oracle, Verdict};
-use crate::time::Nanos;
+use crate::devices::time::Nanos;
 
 /// A leader must finish any due work within this many rounds.
 const ROUNDS: usize = 10;

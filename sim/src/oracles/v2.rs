@@ -25,9 +25,9 @@ pub(crate) use self::model::Model;
 use self::model::{Answer, NODE_BYTES, below};
 use super::{Oracle, Verdict, Violation};
 use crate::devices::clock::DRIFT_PPM_MAX;
+use crate::devices::time::{Nanos, SECOND};
 use crate::env::member::v2::{Position, Received, Sent};
 use crate::plan::workload::v2::{Kind, Op, TTL_MAX};
-use crate::time::{Nanos, SECOND};
 
 /// A new watch may begin at this many last indexes.
 const INDEXES_OFFERED: u64 = 1_000;

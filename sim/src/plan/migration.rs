@@ -9,7 +9,7 @@ use quorate_core::{NodeId, Ttl};
 use quorate_etcd::peer::Version;
 
 use super::addresses::peer_url;
-use crate::time::{MILLI, Nanos, SECOND};
+use crate::devices::time::{MILLI, Nanos, SECOND};
 
 pub(crate) const HEARTBEAT: Duration = Duration::from_millis(100);
 pub(crate) const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);

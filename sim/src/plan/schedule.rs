@@ -3,7 +3,7 @@
 
 use crate::devices::disk::DiskOperation;
 use crate::devices::network::LinkSelector;
-use crate::time::{MICRO, Nanos};
+use crate::devices::time::{MICRO, Nanos};
 
 mod file;
 

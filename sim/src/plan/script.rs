@@ -14,6 +14,7 @@ use quorate_core::LeaseId;
 use quorate_core::request::{Compare, CompareResult, CompareTarget, KeyRange, RangeRequest, RequestOp};
 use quorate_jepsen::history::Op;
 
+use crate::devices::time::{MICRO, MICROS_EXPECTED, Nanos, parse_micros};
 use crate::plan::call::Rpc;
 use crate::plan::workload::Token;
 use crate::plan::workload::client::{ClientRequest, lease_request};
@@ -21,7 +22,6 @@ use crate::plan::workload::credentials::Credentials;
 use crate::plan::workload::operator::Task;
 use crate::plan::workload::watcher::Watcher;
 use crate::plan::{recorded, wire};
-use crate::time::{MICRO, MICROS_EXPECTED, Nanos, parse_micros};
 
 /// One action of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,10 +10,10 @@ use quorate_member::applier::Slices;
 
 use crate::devices::clock::DRIFT_PPM_MAX;
 use crate::devices::network::{LinkSelector, Quality};
+use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::plan::call::Rpc;
 use crate::plan::schedule::{Fault, ScheduleFile, ScheduledFault, Setting};
 use crate::plan::script::{ActionKind, ClientAction};
-use crate::time::{MICRO, MILLI, Nanos, SECOND};
 
 pub mod budget;
 mod choices;

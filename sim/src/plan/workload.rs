@@ -10,8 +10,8 @@ use quorate_core::{Blob, LeaseId, Revision, Ttl};
 use quorate_jepsen::history::Op;
 
 use self::limits::TXN_OPS_MAX;
+use crate::devices::reseed::reseeded;
 use crate::plan::swarm::{self, Mix};
-use crate::reseed::reseeded;
 
 pub mod background_task;
 pub mod cache;

@@ -9,6 +9,7 @@ use super::World;
 use crate::actors::Outgoing;
 use crate::actors::provisioning::set_up_recorded_members;
 use crate::devices::network::Quality;
+use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::env::event::{Event, queue};
 use crate::env::member::CallId;
 use crate::oracles::Verdict;
@@ -19,7 +20,6 @@ use crate::plan::swarm::policies::Policies;
 use crate::plan::swarm::{Classes, Setup};
 use crate::plan::workload::members::{Task, encode};
 use crate::plan::workload::watcher::Notification;
-use crate::time::{MILLI, Nanos, SECOND};
 #[cfg(all(madsim, feature = "grpc"))]
 use crate::{actors::grpc_calls::GrpcCalls, env::Env, oracles::Oracles};
 

@@ -4,8 +4,8 @@ use quorate_jepsen::watch::Truth;
 use quorate_jepsen::witness::Witness;
 
 use super::World;
+use crate::devices::time::Nanos;
 use crate::oracles::Verdict;
-use crate::time::Nanos;
 
 impl World {
     /// Checks and prunes the history, if it has grown enough since the last check.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use quorate_core::Incarnation;
 
 use super::World;
+use crate::devices::time::{MILLI, SECOND};
 use crate::env::machine::CrashKind;
 use crate::env::recorder::Recording;
 use crate::nemesis::faults::{apply_fault, heal_all};
@@ -14,7 +15,6 @@ use crate::oracles::lost_state::is_excluded_by_cluster;
 use crate::oracles::quorum_budget::may_lose_disk;
 use crate::plan::schedule::Fault;
 use crate::plan::swarm::Setup;
-use crate::time::{MILLI, SECOND};
 
 /// Three healthy members whose logs are compacted.
 fn world() -> World {

@@ -12,8 +12,8 @@ use self::bucket::Condition;
 use self::site::{AMPLE_BYTES, Site};
 use super::cluster::TrialCluster;
 use super::{Outcome, backup, below, rebuild};
+use crate::devices::time::SECOND;
 use crate::plan::workload::caller::one_of;
-use crate::time::SECOND;
 
 mod bucket;
 mod oracle;

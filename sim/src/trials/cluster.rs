@@ -18,13 +18,13 @@ use quorate_member::wal;
 use super::{Outcome, below};
 use crate::devices::backend::SimBackends;
 use crate::devices::disk::SimDisk;
+use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::env::member::{Actions, BrokenRule, CallId, CallProgress, Process, Start};
 use crate::host::start::{StartOptions, ask_members};
 use crate::plan::addresses::{initial_member_id, peer_url};
 use crate::plan::swarm::policies::Policies;
 use crate::plan::swarm::{Knobs, Setup};
 use crate::plan::workload::caller::one_of;
-use crate::time::{MILLI, Nanos, SECOND};
 
 const TICK: Nanos = 10 * MILLI;
 /// The maximum number of turns of one process in a tick.

@@ -9,10 +9,10 @@ use quorate_member::rpc::Rpc;
 
 use super::cluster::{Stall, TIMEOUT, TrialCluster};
 use super::{Outcome, below};
+use crate::devices::time::SECOND;
 use crate::env::member::Process;
 use crate::oracles::memory;
 use crate::plan::workload::caller::one_of;
-use crate::time::SECOND;
 
 pub(super) fn run(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcome {
     (cluster.knobs.catchup_entries, cluster.knobs.flush_batches) = (1, 1);

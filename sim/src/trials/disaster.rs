@@ -13,9 +13,9 @@ use super::cluster::{Disks, TIMEOUT, TrialCluster};
 use super::damage::Damage;
 use super::log_model::last_index;
 use super::{Outcome, below};
+use crate::devices::time::{Nanos, SECOND};
 use crate::host::start::StartOptions;
 use crate::plan::workload::caller::one_of;
-use crate::time::{Nanos, SECOND};
 
 /// How long a cluster that need not recover is observed. It is enough for a bootstrap and an election.
 pub(super) const OBSERVATION: Nanos = 4 * SECOND;

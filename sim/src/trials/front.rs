@@ -6,7 +6,7 @@ use quorate_core::Instant;
 
 use super::Body::Plain;
 use super::{Outcome, Trial};
-use crate::time::MILLI;
+use crate::devices::time::MILLI;
 
 mod balancer;
 mod cache;

@@ -13,7 +13,7 @@ use quorate_member::space::BackupLimit;
 
 use super::Outcome;
 use super::cluster::TrialCluster;
-use crate::time::{MILLI, SECOND};
+use crate::devices::time::{MILLI, SECOND};
 
 const MIB: u64 = 1 << 20;
 /// The cost of [`TrialCluster::put`]: its key, its value and etcd's overhead.

@@ -17,6 +17,7 @@ use quorate_member::status::{Code, Status};
 use super::link::Link;
 use super::recipes::{self, Action, RunningRecipe};
 use super::{Head, Input, Output};
+use crate::devices::time::Nanos;
 use crate::env::Env;
 use crate::env::event::Event;
 use crate::env::member::{Process, Subscription};
@@ -25,7 +26,6 @@ use crate::env::timeline::TimelineEvent;
 use crate::oracles::Oracles;
 use crate::plan::call::{Answer, CallError, decode};
 use crate::plan::{script, wire};
-use crate::time::Nanos;
 
 /// `Break` ends the call with its result.
 pub(super) type Progress<T = ()> = ControlFlow<Result<(), CallError>, T>;

@@ -10,13 +10,13 @@ use quorate_jepsen::wire;
 use quorate_member::rpc::Rpc;
 
 use super::Head;
+use crate::devices::time::{Nanos, SECOND};
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::member::{CallId, Subscription};
 use crate::oracles::{Oracles, Violation};
 use crate::plan::call::Answer;
 use crate::plan::workload::client::ClientRequest;
-use crate::time::{Nanos, SECOND};
 
 /// A member that leaves a request unanswered for this long counts as disconnected.
 const REQUEST_TIMEOUT: Nanos = 30 * SECOND;

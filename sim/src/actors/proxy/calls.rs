@@ -8,6 +8,7 @@ use quorate_member::proxy::cache::{Change, Lookup, Read, revision_of_reply};
 use quorate_member::rpc::Rpc;
 
 use super::Proxy;
+use crate::devices::time::Nanos;
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::member::CallId;
@@ -15,7 +16,6 @@ use crate::oracles::{Verdict, Violation};
 use crate::plan::call::{Answer, CallError};
 use crate::plan::wire;
 use crate::plan::workload::Token;
-use crate::time::Nanos;
 
 /// A call that waits for its member.
 pub(crate) struct PendingCall {

@@ -11,6 +11,8 @@ use quorate_member::proxy::watch::{ClientId, Connect, Input, Output, UpstreamId,
 use quorate_member::status::{Code, Status};
 
 use super::{LINKS, Proxy};
+use crate::devices::time::Nanos;
+use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::member::Subscription;
@@ -18,8 +20,6 @@ use crate::oracles::{Oracles, Verdict, Violation};
 use crate::plan::wire;
 use crate::plan::workload::Token;
 use crate::plan::workload::watcher::progress_request;
-use crate::time::Nanos;
-use crate::trace::Kind;
 
 pub(crate) struct ClientStream {
     pub(crate) subscription: Subscription,

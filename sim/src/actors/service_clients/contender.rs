@@ -11,11 +11,11 @@ use quorate_core::{LeaseId, Revision};
 use quorate_member::rpc::Rpc;
 
 use super::{Context, OpenCall, name};
+use crate::devices::time::{MILLI, Nanos};
 use crate::oracles::{Oracle, Verdict, Violation};
 use crate::plan::call::{Answer, CallError};
 use crate::plan::wire::message;
 use crate::plan::workload::contender::{LossEvidence, key_of};
-use crate::time::{MILLI, Nanos};
 
 /// The TTL of a lease in seconds, which is short so that some leases expire in the queue.
 const TTL: i64 = 1;

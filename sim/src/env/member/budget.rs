@@ -22,10 +22,10 @@ use quorate_member::service::{reply_too_large, write_reply_too_large};
 use quorate_member::status::{Code, Status};
 
 use super::{Process, Subscription};
+use crate::devices::time::long_tail;
 use crate::plan::call::AnyCall;
 use crate::plan::swarm::budget::BudgetSetup;
 use crate::plan::workload::Token;
-use crate::time::long_tail;
 
 /// The time between two ticks while memory is charged.
 const TICK: Duration = Duration::from_millis(5);

@@ -15,9 +15,9 @@ use quorate_member::status::Status;
 
 use super::budget::{Replied, Waiter};
 use super::{Actions, CallId, Process};
+use crate::devices::trace::Digest;
 use crate::plan::call::{AnyCall, Rpc, decoder};
 use crate::plan::workload::Token;
-use crate::trace::Digest;
 
 /// A call under way.
 pub(super) struct ActiveCall {

@@ -13,8 +13,8 @@ use quorate_member::v2::{Call, WatchBody};
 use serde_json::Value;
 
 use super::CallId;
+use crate::devices::time::Nanos;
 use crate::plan::workload::v2::{Op, Watch};
-use crate::time::Nanos;
 
 /// A client's request.
 #[derive(Clone, Debug)]

@@ -12,7 +12,7 @@ use quorate_core::{LeaseId, LogIndex};
 use quorate_member::applier;
 
 use super::Process;
-use crate::time::{MICRO, Nanos, SECOND};
+use crate::devices::time::{MICRO, Nanos, SECOND};
 
 /// The time to read or change one key. Each byte of a command takes another nanosecond.
 const KEY_TIME: Nanos = MICRO;

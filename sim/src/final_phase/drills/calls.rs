@@ -18,6 +18,7 @@ use quorate_member::status::Status;
 
 use super::requests::{self, Required, encoded, op};
 use super::{KEY, Next, SHORT_LOG_ENTRIES, drill_interval};
+use crate::devices::time::{Nanos, SECOND};
 use crate::env::Env;
 use crate::env::member::CallId;
 use crate::env::recorder::describe_answer;
@@ -35,7 +36,6 @@ use crate::plan::workload::client::{ClientRequest, encode_request, read_all};
 use crate::plan::workload::credentials::ROOT;
 use crate::plan::workload::operator::Task;
 use crate::plan::workload::{TTL_MAX, Token, members};
-use crate::time::{Nanos, SECOND};
 
 /// A call is tried this many times, because even a healed cluster may have an election.
 const ATTEMPTS_MAX: u32 = 3;

@@ -14,6 +14,8 @@ use quorate_core::{LeaseId, NodeId, Term, Ttl};
 use quorate_jepsen::history::{Op, Response};
 
 use super::{Next, WRITER, put};
+use crate::devices::time::{MILLI, Nanos, SECOND};
+use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::member::CallId;
 use crate::env::recorder::describe_answer;
@@ -24,8 +26,6 @@ use crate::plan::swarm::{Stream, stream};
 use crate::plan::wire;
 use crate::plan::workload::caller::pick;
 use crate::plan::workload::client::{ClientRequest, encode_request};
-use crate::time::{MILLI, Nanos, SECOND};
-use crate::trace::Kind;
 
 /// The number of keys under the prefix that the huge requests touch. See `env/member/work.rs` for their weight.
 const KEYS: usize = 25;

@@ -8,11 +8,11 @@
 use quorate_core::LogIndex;
 
 use super::{Next, SHORT_LOG_ENTRIES};
+use crate::devices::time::Nanos;
 use crate::env::Env;
 use crate::oracles::{Oracle, Oracles, Violation};
 use crate::plan::swarm::{Stream, stream};
 use crate::plan::workload::caller::pick;
-use crate::time::Nanos;
 
 /// The follower is cut off for at least this many steps, so that the writes add a few dozen small chunks to the state.
 const CUT_STEPS_MIN: u64 = 100;

@@ -17,8 +17,8 @@ use quorate_member::service::write_reply_too_large;
 
 use super::standalone::Standalone;
 use super::{Checked, require, same, succeeds};
+use crate::devices::time::SECOND;
 use crate::plan::workload::caller::one_of;
-use crate::time::SECOND;
 
 const LANES: [Lane; 3] = [Lane::Requests, Lane::Replies, Lane::LargeReplies];
 const WAITERS_MAX: usize = 3;

@@ -18,8 +18,8 @@ use quorate_member::status::Status;
 
 use super::standalone::{Standalone, hash_of};
 use super::{Checked, same, succeeds};
+use crate::devices::time::SECOND;
 use crate::plan::workload::caller::one_of;
-use crate::time::SECOND;
 
 pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
     same("a login without authentication", log_in(&mut member, 0, false), Err(Error::AuthNotEnabled.into()))?;

@@ -14,8 +14,8 @@ use super::budget::Woken;
 use super::limits::response_to_puts;
 use super::standalone::Standalone;
 use super::{Checked, require, same, succeeds};
+use crate::devices::time::SECOND;
 use crate::plan::workload::caller::one_of;
-use crate::time::SECOND;
 
 const MIB: u64 = 1 << 20;
 const LANE: Lane = Lane::LargeReplies;

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::standalone::{Standalone, http};
 use super::{Checked, require, same, succeeds};
-use crate::time::SECOND;
+use crate::devices::time::SECOND;
 
 /// A member keeps this many events, and offers this many indexes to new watches.
 const EVENTS: (u64, u64) = (10_000, 1_000);

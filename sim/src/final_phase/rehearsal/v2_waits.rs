@@ -8,8 +8,8 @@ use quorate_core::v2::{Action, Command, Expiry, Method, Path, State, Ticker, Wat
 
 use super::standalone::Standalone;
 use super::{Checked, same, succeeds};
+use crate::devices::time::{MILLI, SECOND};
 use crate::plan::workload::caller::one_of;
-use crate::time::{MILLI, SECOND};
 
 pub(super) fn exercise(_: Standalone, rng: &mut Rng) -> Checked {
     let (mut state, mut watchers, mut waiting) = (State::default(), Watchers::default(), BTreeMap::new());

@@ -7,11 +7,11 @@ use quorate_core::NodeId;
 
 use super::{POLL, Progress};
 use crate::devices::network::Quality;
+use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::migration::counts::Count;
 use crate::migration::scene::Scene;
 use crate::oracles::{Oracle, Violation};
 use crate::plan::migration::{Program, Step, pick, place};
-use crate::time::{MILLI, Nanos, SECOND};
 
 /// The time after a single failure within which another leader must commit: ten election timeouts.
 pub(super) const FAILOVER_MAX: Nanos = 10 * SECOND;

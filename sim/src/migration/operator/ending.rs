@@ -2,13 +2,13 @@
 
 use super::{POLL, Progress};
 use crate::actors::Actors;
+use crate::devices::time::SECOND;
 use crate::final_phase::FinalPhase;
 use crate::migration::counts::Count;
 use crate::migration::scene::Scene;
 use crate::nemesis::Nemesis;
 use crate::oracles::Verdict;
 use crate::plan::migration::{Program, place};
-use crate::time::SECOND;
 
 impl Scene<'_> {
     pub(super) fn end_migration(&mut self) -> Progress {

@@ -3,12 +3,12 @@
 use quorate_core::{NodeId, Term};
 use quorate_etcd::adapter::Stalemate;
 
+use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::migration::counts::Count;
 use crate::migration::machine::Member;
 use crate::migration::scene::Scene;
 use crate::oracles::{Oracle, Verdict};
 use crate::plan::migration::place;
-use crate::time::{MILLI, Nanos, SECOND};
 
 /// The time without faults and without a commit after which the operator stops waiting for etcd.
 const STALEMATE_AFTER: Nanos = 20 * SECOND;

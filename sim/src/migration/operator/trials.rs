@@ -4,12 +4,12 @@ use quorate_core::NodeId;
 
 use super::drills::{Drill, FAILOVER_MAX};
 use super::{POLL, Progress, STEP_TIMEOUT};
+use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::migration::counts::Count;
 use crate::migration::machine::Software;
 use crate::migration::scene::Scene;
 use crate::oracles::{Oracle, Violation};
 use crate::plan::migration::place;
-use crate::time::{MILLI, Nanos, SECOND};
 
 /// The duration of a maintenance. The clients write more entries meanwhile than a short log keeps.
 const MAINTENANCE: Nanos = 8 * SECOND;

@@ -11,11 +11,11 @@ use quorate_core::request::{Alarm, AlarmKind, PutRequest};
 use quorate_core::{Blob, NodeId, RequestId};
 use quorate_jepsen::history::{self, History, Op, OpId};
 
+use crate::devices::time::Nanos;
 use crate::env::member::following::Following;
 use crate::migration::guest::{Input, root};
 use crate::migration::scene::Scene;
 use crate::plan::migration::{pick, place};
-use crate::time::Nanos;
 
 /// The history's client ID for the first put. Puts overlap, so each has its own.
 const FIRST_CLIENT: u64 = 1 << 32;

@@ -10,11 +10,11 @@ use quorate_core::{LogIndex, NodeId, Term};
 use quorate_etcd::etcd_dir::RawEntry;
 
 use super::log::Log;
+use crate::devices::time::Nanos;
 use crate::migration::counts::{Count, Counts};
 use crate::migration::etcd::request::{self, Content};
 use crate::oracles::{Oracle, Verdict};
 use crate::plan::migration::removal;
-use crate::time::Nanos;
 
 #[derive(Default)]
 pub(crate) struct Switch {

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use quorate_core::{LeaseId, Term};
 
 use super::{Leases, Requester};
+use crate::devices::time::Nanos;
 use crate::oracles::{Oracle, Verdict};
-use crate::time::Nanos;
 
 /// The unanswered keep-alives, each identified by its machine and its requester.
 #[derive(Debug, Default)]
@@ -55,7 +55,7 @@ mod tests {
     use quorate_core::Ttl;
 
     use super::*;
-    use crate::time::SECOND;
+    use crate::devices::time::SECOND;
 
     #[test]
     fn only_a_keep_alive_that_the_same_leader_took_in_time_must_succeed() {

@@ -27,9 +27,9 @@ use quorate_jepsen::model::Kv;
 
 use super::{Leases, Lifetime, is_reused, nanos};
 use crate::devices::clock::DRIFT_PPM_MAX;
+use crate::devices::time::{MICRO, Nanos, SECOND};
 use crate::env::member::CallId;
 use crate::oracles::{Oracle, Violation};
-use crate::time::{MICRO, Nanos, SECOND};
 
 /// How much longer a lease may live if its revocation was refused. (`core/src/replica/lease_expiry.rs`)
 const REFUSED_RETRY: Nanos = 5 * SECOND;

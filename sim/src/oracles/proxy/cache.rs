@@ -7,11 +7,11 @@ use quorate_api::etcdserverpb as pb;
 use quorate_member::rpc::Rpc;
 
 use super::violation;
+use crate::devices::time::{Nanos, SECOND};
 use crate::oracles::Verdict;
 use crate::plan::call;
 use crate::plan::wire;
 use crate::plan::workload::Token;
-use crate::time::{Nanos, SECOND};
 
 /// The manual promises that a cached reply is not older than this.
 const AGE_MAX: Nanos = 10 * SECOND;

@@ -6,8 +6,8 @@ use quorate_core::command::{Command, Outcome};
 use quorate_core::error::Error;
 
 use super::{Reference, Result, Session};
+use crate::devices::time::Nanos;
 use crate::oracles::Violation;
-use crate::time::Nanos;
 
 impl Reference {
     pub(super) fn execute_as_etcd(

@@ -10,9 +10,9 @@ use quorate_core::operation::{Operation, Proposal};
 use quorate_core::raft::Raft;
 use quorate_core::{LeaseId, LogIndex};
 
+use crate::devices::time::{MILLI, Nanos};
 use crate::oracles::lease::by_fastest_clock;
 use crate::oracles::{Oracle, Verdict};
-use crate::time::{MILLI, Nanos};
 
 /// The leases that the log has granted and not ended.
 #[derive(Debug, Default)]

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use quorate_core::v2::Tick;
 use serde_json::{Value, json};
 
+use crate::devices::time::{Nanos, SECOND};
 use crate::plan::workload::v2::{Kind, Write};
-use crate::time::{Nanos, SECOND};
 
 /// The bytes that the quota counts for a node, in addition to its path and value.
 pub(super) const NODE_BYTES: usize = 128;

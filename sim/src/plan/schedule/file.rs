@@ -8,8 +8,8 @@ use std::str::FromStr;
 use super::{Fault, Impairment, ScheduledFault, Setting};
 use crate::devices::disk::DiskOperation;
 use crate::devices::network::LinkSelector;
+use crate::devices::time::{MICRO, MICROS_EXPECTED, Nanos, SECOND, parse_micros};
 use crate::plan::script::{self, ActionKind, ClientAction};
-use crate::time::{MICRO, MICROS_EXPECTED, Nanos, SECOND, parse_micros};
 
 /// Maximum size of a schedule file. The script of a simulated minute takes a few megabytes.
 pub const FILE_BYTES_MAX: u64 = 256 << 20;

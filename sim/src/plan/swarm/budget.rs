@@ -1,7 +1,7 @@
 //! The memory budget of a run: whether members have one, its size, and how slowly clients read.
 
 use super::{Setup, Stream, pick, stream};
-use crate::time::{MILLI, Nanos};
+use crate::devices::time::{MILLI, Nanos};
 
 /// The settings of a tiny memory budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use super::Classes;
-use crate::time::Nanos;
+use crate::devices::time::Nanos;
 
 /// Overrides for [`Setup::generate`](super::Setup::generate). The seed decides every value that is `None`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

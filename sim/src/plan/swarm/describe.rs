@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::policies::Policies;
 use super::{Churn, Contest, ControlPlane, Latencies, Mix, Setup};
-use crate::time::Nanos;
+use crate::devices::time::Nanos;
 
 impl Setup {
     /// Returns the settings as comment lines of a schedule file. The parser reads the seed from the first line, and

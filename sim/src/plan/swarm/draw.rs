@@ -7,7 +7,7 @@ use super::policies::Policies;
 use super::{Churn, Classes, Contest, ControlPlane, Knobs, MACHINES_MAX, Mix, Setup, Stream, stream};
 use crate::devices::clock::DRIFT_PPM_MAX;
 use crate::devices::network::{LinkSelector, Quality};
-use crate::time::{MICRO, MILLI, Nanos, SECOND};
+use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 
 /// Draws one of the choices, each with a probability in proportion to its weight.
 pub(crate) fn pick<T: Copy>(rng: &mut Rng, choices: &[(u64, T)]) -> T {

@@ -12,8 +12,8 @@ use super::draw::{self, pick, ppm};
 use super::{Setup, Stream, stream, v2};
 use crate::devices::disk::DiskOperation;
 use crate::devices::network::LinkSelector;
+use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::plan::schedule::{Fault, Impairment, ScheduledFault};
-use crate::time::{MICRO, MILLI, Nanos, SECOND};
 
 /// Draws the faults of every enabled class. Each class has its own random stream, so enabling one class does not change
 /// the faults of the others.

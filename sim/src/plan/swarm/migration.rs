@@ -3,9 +3,9 @@
 use super::faults::draw_schedule;
 use super::{Churn, Classes, Knobs, Latencies, Setup, Stream, pick, stream};
 use crate::devices::network::{LinkSelector, Quality};
+use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::plan::migration::{ELECTION_TIMEOUT, HEARTBEAT, Plan};
 use crate::plan::schedule::{Fault, ScheduledFault};
-use crate::time::{MICRO, MILLI, Nanos, SECOND};
 
 /// The value of [`Churn::pause`] that marks a migration, whose members are changed by a [`Plan`] instead of by
 /// administrators. A field of its own would break the released [`Setup`].

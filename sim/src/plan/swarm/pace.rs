@@ -5,8 +5,8 @@
 
 use super::faults::draw_schedule;
 use super::{Choices, Setup, Stream, pick, stream};
+use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::plan::schedule::{Fault, ScheduledFault};
-use crate::time::{MICRO, MILLI, Nanos, SECOND};
 
 /// The number of the first random stream of this module.
 const STREAM: usize = 4_800;

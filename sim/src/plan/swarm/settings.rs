@@ -8,8 +8,8 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::{Choices, Classes, DURATION_MAX, Setup};
+use crate::devices::time::{MICRO, MILLI, Nanos, SECOND, format_span, parse_span};
 use crate::plan::schedule::{self, Setting};
-use crate::time::{MICRO, MILLI, Nanos, SECOND, format_span, parse_span};
 
 const MEMBERS: &str = "members";
 const FAULT_CLASSES: &str = "fault-classes";

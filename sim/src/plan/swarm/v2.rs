@@ -5,7 +5,7 @@ use quorate_core::rng::Rng;
 use quorate_core::{FeatureLevel, v2};
 
 use super::{Setup, Stream, pick, stream};
-use crate::time::{MILLI, Nanos};
+use crate::devices::time::{MILLI, Nanos};
 
 /// The number of the stream that selects these runs. It is one that selects none of the seeds that had been recorded for
 /// other mutants, in `sim/mutants/seeds.txt` and `sim/tests/blindness.rs`.

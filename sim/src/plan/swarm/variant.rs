@@ -1,8 +1,8 @@
 //! Variants of a run that has reached a rare branch.
 
 use super::{Setup, Stream, pick, stream};
+use crate::devices::time::{MICRO, MILLI, Nanos};
 use crate::plan::schedule::{Fault, ScheduledFault};
-use crate::time::{MICRO, MILLI, Nanos};
 
 impl Setup {
     /// Returns variant `number` of this run, which has the same inputs until the time `at`. After that, it makes new
@@ -34,9 +34,9 @@ impl Setup {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::devices::time::SECOND;
+    use crate::modes::run::run;
     use crate::plan::swarm::Choices;
-    use crate::run::run;
-    use crate::time::SECOND;
 
     #[test]
     #[ignore = "slow: simulates several runs"]

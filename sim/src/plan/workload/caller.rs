@@ -3,7 +3,7 @@
 use quorate_core::rng::Rng;
 
 use super::client::{ClientRequest, Pending};
-use crate::time::Nanos;
+use crate::devices::time::Nanos;
 
 /// The member that a client talks to, and what is kept of the request in flight: a [`Pending`], unless said otherwise.
 #[derive(Clone, Debug)]

@@ -10,9 +10,9 @@ use quorate_jepsen::history::{Op, OpId};
 use super::background_task::BackgroundTask;
 use super::caller::Caller;
 use super::{Generator, Known};
+use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::plan::call::Rpc;
 use crate::plan::wire;
-use crate::time::{MILLI, Nanos, SECOND};
 
 /// A request of a client.
 #[derive(Clone, Debug)]

@@ -12,8 +12,8 @@ use quorate_jepsen::history::{Op, Response};
 
 use super::caller::Caller;
 use super::contender::Outcome;
-use crate::reseed::reseeded;
-use crate::time::{MILLI, Nanos, SECOND};
+use crate::devices::reseed::reseeded;
+use crate::devices::time::{MILLI, Nanos, SECOND};
 
 /// The key whose version counts the compactions. (Kubernetes)
 pub const COUNTER: &str = "compact_rev_key";

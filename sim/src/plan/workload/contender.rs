@@ -19,9 +19,9 @@ use quorate_jepsen::history::{Op, Response};
 use super::client::Pending;
 use super::watch_connection::WatchConnection;
 use super::watcher::Notification;
+use crate::devices::reseed::reseeded;
+use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::plan::swarm::Contest;
-use crate::reseed::reseeded;
-use crate::time::{MILLI, Nanos, SECOND};
 
 /// The prefix of the queue. It sorts before all keys that other clients use.
 pub const QUEUE: &str = "a/q/";

@@ -22,9 +22,9 @@ use super::client::ClientRequest;
 use super::contender::Outcome;
 use super::watch_connection::WatchConnection;
 use super::watcher::Notification;
+use crate::devices::reseed::reseeded;
+use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::plan::swarm::ControlPlane;
-use crate::reseed::reseeded;
-use crate::time::{MILLI, Nanos, SECOND};
 
 /// The prefix of the objects. It sorts before all keys that other clients use.
 const OBJECTS: &str = "/registry/pods/";

@@ -4,9 +4,9 @@ use quorate_core::NodeId;
 use quorate_core::rng::Rng;
 
 use super::background_task::BackgroundTask;
+use crate::devices::reseed::reseeded;
+use crate::devices::time::{Nanos, SECOND};
 use crate::plan::swarm::{Setup, Stream};
-use crate::reseed::reseeded;
-use crate::time::{Nanos, SECOND};
 
 /// No alarm is raised this long before healing. Otherwise a request that has timed out could take effect after the last
 /// alarms were cleared.

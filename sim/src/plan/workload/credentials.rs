@@ -9,9 +9,9 @@ use quorate_core::rng::Rng;
 
 use super::Token;
 use super::background_task::BackgroundTask;
+use crate::devices::reseed::reseeded;
 use crate::plan::call::CallError;
 use crate::plan::wire;
-use crate::reseed::reseeded;
 
 /// The users of ordinary clients.
 pub const USERS: [&str; 4] = ["u0", "u1", "u2", "u3"];

@@ -8,9 +8,9 @@ use quorate_core::{Blob, Ttl};
 use quorate_jepsen::history::Op;
 
 use super::limits::{REQUEST_BYTES_LIMIT, REQUEST_BYTES_MAX};
+use crate::devices::reseed::reseeded;
 use crate::plan::swarm::{Setup, Stream, pick};
 use crate::plan::wire;
-use crate::reseed::reseeded;
 
 /// Long keys, each as a filler byte and a length. The key of a row holds 65,520 bytes of a client's key, in which a zero
 /// byte counts twice. Longer keys are stored in another way. (`core/src/store/rows.rs`)

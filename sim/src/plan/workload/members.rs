@@ -8,10 +8,10 @@ use quorate_core::NodeId;
 use quorate_core::rng::Rng;
 
 use super::caller::Caller;
+use crate::devices::reseed::reseeded;
+use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::plan::addresses::peer_url;
 use crate::plan::call::Rpc;
-use crate::reseed::reseeded;
-use crate::time::{MILLI, Nanos, SECOND};
 
 /// A request of an administrator.
 #[derive(Clone, Debug, PartialEq, Eq)]

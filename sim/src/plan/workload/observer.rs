@@ -12,9 +12,9 @@ use super::caller::Caller;
 use super::contender::{Next, queue};
 use super::watch_connection::WatchConnection;
 use super::watcher::Notification;
+use crate::devices::reseed::reseeded;
+use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::plan::wire;
-use crate::reseed::reseeded;
-use crate::time::{MILLI, Nanos, SECOND};
 
 /// A key in the queue of an election, as an observer knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

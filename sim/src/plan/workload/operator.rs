@@ -12,10 +12,10 @@ use quorate_jepsen::history::Op;
 use super::background_task::BackgroundTask;
 use super::caller::Caller;
 use super::credentials::{Credentials, PASSWORDS, ROOT, ROOT_PASSWORD, USERS};
+use crate::devices::reseed::reseeded;
+use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::plan::call::CallError;
 use crate::plan::swarm::policies::Policies;
-use crate::reseed::reseeded;
-use crate::time::{MILLI, Nanos, SECOND};
 
 /// Roles beside root.
 const ROLES: [&str; 3] = ["r0", "r1", "r2"];

@@ -6,8 +6,8 @@ use quorate_core::Revision;
 use quorate_core::request::KeyRange;
 
 use super::watcher::{Notification, WatchOptions, Watcher};
+use crate::devices::time::Nanos;
 use crate::plan::wire;
-use crate::time::Nanos;
 
 /// A watch over all its connections.
 #[derive(Clone, Debug)]

@@ -12,8 +12,8 @@ use quorate_core::{Blob, Revision};
 
 use super::Generator;
 use super::watch_ids::{Outcome, WatchIds};
+use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::plan::wire;
-use crate::time::{MILLI, Nanos, SECOND};
 
 /// The options of a watcher, for all its connections.
 #[derive(Clone, Debug, PartialEq, Eq)]

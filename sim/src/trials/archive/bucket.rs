@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_core::rng::Rng;
 use quorate_member::archive::{Action, Reply, Request, Source, Ticket};
 
-use crate::time::{Nanos, SECOND};
+use crate::devices::time::{Nanos, SECOND};
 
 /// The members may not read this object of another cluster.
 pub(super) const UNREADABLE_HEAD: &str = "heads/8000000000000000";

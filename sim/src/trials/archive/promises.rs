@@ -9,8 +9,8 @@ use quorate_member::archive::{Action, Target, Timeline};
 use super::bucket::{Condition, UNREADABLE_HEAD};
 use super::oracle::covers;
 use super::site::{STEP, Site};
+use crate::devices::time::SECOND;
 use crate::plan::workload::caller::one_of;
-use crate::time::SECOND;
 use crate::trials::{Outcome, below};
 
 type Scenario = fn(&mut Site<'_>, &Timeline) -> Outcome;

@@ -18,8 +18,8 @@ use quorate_member::archive::{
 use super::bucket::{Bucket, Condition};
 use super::oracle::{Audit, History};
 use crate::devices::backend::SimSnapshot;
+use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::plan::workload::caller::one_of;
-use crate::time::{MILLI, Nanos, SECOND};
 use crate::trials::cluster::TrialCluster;
 use crate::trials::{Outcome, below};
 

@@ -7,8 +7,8 @@ use quorate_member::client::{self, Action, Balancer, Call, Kind, Lease, Link, Mo
 use quorate_member::status::Code;
 
 use super::{Outcome, at, pause};
+use crate::devices::time::MILLI;
 use crate::plan::workload::caller::one_of;
-use crate::time::MILLI;
 
 const KINDS: [Kind; 4] = [Kind::Write, Kind::Read, Kind::Renewal, Kind::Stream];
 

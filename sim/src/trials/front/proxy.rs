@@ -12,7 +12,7 @@ use quorate_member::service::watch::WatchReply;
 use quorate_member::status::Status;
 
 use super::{Outcome, at};
-use crate::time::MILLI;
+use crate::devices::time::MILLI;
 
 pub(super) struct Proxy {
     pub(super) watches: Watches,

@@ -15,11 +15,11 @@ use quorate_member::peer::Identity;
 
 use super::boot::Case;
 use super::{OWN, proposal};
+use crate::devices::time::{MILLI, SECOND};
 use crate::env::member::Actions;
 use crate::oracles::memory;
 use crate::plan::addresses::CLUSTER;
 use crate::plan::workload::caller::one_of;
-use crate::time::{MILLI, SECOND};
 use crate::trials::cluster::{TIMEOUT, TrialCluster};
 use crate::trials::{Outcome, below, log_model};
 

@@ -12,8 +12,8 @@ use madsim::runtime::Handle;
 
 use super::{Shared, lock};
 use crate::actors::grpc_calls::{Head, Input, Output};
+use crate::devices::time::Nanos;
 use crate::simulation::World;
-use crate::time::Nanos;
 
 /// The connections of applications.
 #[derive(Debug, Default)]

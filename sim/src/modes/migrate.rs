@@ -1,11 +1,11 @@
 //! Runs the simulation of a migration from etcd.
 
+use crate::devices::time::Nanos;
 pub use crate::migration::{Count, Counts};
+use crate::modes::report::{self, Recording};
+use crate::modes::run::run_counted;
 use crate::oracles::Violation;
 use crate::plan::swarm::Setup;
-use crate::report::{self, Recording};
-use crate::run::run_counted;
-use crate::time::Nanos;
 
 /// The result of one migration.
 #[derive(Clone, Debug, PartialEq, Eq)]

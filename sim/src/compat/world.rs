@@ -8,6 +8,8 @@ use std::sync::Arc;
 use quorate_core::Revision;
 use quorate_core::request::KeyRange;
 
+use crate::devices::time::Nanos;
+use crate::devices::trace::Trace;
 use crate::env::recorder::Recording;
 use crate::env::timeline::Timeline;
 use crate::env::totals::Totals;
@@ -18,8 +20,6 @@ use crate::plan::script::{ClientAction, RequestKind};
 use crate::plan::swarm::Setup;
 use crate::plan::workload::watcher::Notification;
 use crate::simulation;
-use crate::time::Nanos;
-use crate::trace::Trace;
 
 /// The simulation of one seed, with its results in public fields.
 pub struct World {

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use quorate_api::mvccpb::Event;
 use quorate_member::client::PROBE_TIMEOUT;
 
+use crate::devices::time::Nanos;
 use crate::oracles::{Oracle, Verdict, Violation};
 use crate::plan::call::{Answer, CallError};
 use crate::plan::script::RequestKind;
 use crate::plan::workload::watcher::Notification;
 use crate::simulation::World;
-use crate::time::Nanos;
 
 /// The most calls that members may be working on, including the calls that clients have abandoned.
 pub(super) const CALLS_MAX: usize = 96;

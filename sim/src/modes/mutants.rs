@@ -4,9 +4,9 @@ use std::io::{self, Write};
 
 use quorate_core::mutant::{self, Mutant};
 
-use crate::migrate;
+use crate::modes::migrate;
+use crate::modes::run::{cpu_seconds, run};
 use crate::plan::swarm::{Choices, Setup};
-use crate::run::{cpu_seconds, run};
 
 mod first_seeds;
 mod ledger;

@@ -11,8 +11,8 @@ use quorate_api::mvccpb::KeyValue;
 use quorate_member::client::Kind;
 
 use super::Counts;
+use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::oracles::{Oracle, Verdict, Violation};
-use crate::time::{MILLI, Nanos, SECOND};
 
 /// The time for the majority to elect a leader, with some split votes.
 const ELECTION_TIME: Nanos = 8 * SECOND;

@@ -40,6 +40,8 @@ use quorate_jepsen::history::{Op, Response};
 use quorate_member::status::Status;
 
 use crate::devices::disk::DiskOperation;
+use crate::devices::time::Nanos;
+use crate::modes::report::{Recording, Totals};
 use crate::oracles::Violation;
 use crate::plan::call::{Answer, CallError};
 use crate::plan::schedule::{Fault, ScheduledFault};
@@ -48,10 +50,8 @@ use crate::plan::swarm::Setup;
 use crate::plan::wire;
 use crate::plan::workload::operator::Task;
 use crate::plan::workload::watcher::Notification;
-use crate::report::{Recording, Totals};
 use crate::simulation::World;
 use crate::simulation::embedding::{DURATION_MAX, embedded_setup};
-use crate::time::Nanos;
 
 #[cfg(feature = "grpc")]
 mod channel;

@@ -6,9 +6,9 @@ use std::time::Duration;
 use quorate_core::rng::Rng;
 
 use super::Chaos;
-use crate::cluster::nanos;
+use crate::api::cluster::nanos;
+use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::plan::swarm::{Stream, pick, stream};
-use crate::time::{MILLI, Nanos, SECOND};
 use crate::{Fault, LinkSelector};
 
 /// Faults begin and end at multiples of this time.

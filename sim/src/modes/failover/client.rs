@@ -13,12 +13,12 @@ use quorate_member::client::{Action, Balancer, Call, Kind, Lease, Link, Mode, Ou
 use super::Flaw;
 use super::network::Network;
 use super::oracle::{Promises, check_lease};
+use crate::devices::time::SECOND;
 use crate::oracles::{Verdict, Violation};
 use crate::plan::call::CallError;
 use crate::plan::script::RequestKind;
 use crate::plan::wire;
 use crate::plan::workload::operator::Task;
-use crate::time::SECOND;
 
 /// `quoratectl`'s default timeouts.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);

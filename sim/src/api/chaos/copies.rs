@@ -16,11 +16,11 @@ use quorate_jepsen::history::Op;
 
 use super::faults::{CopyFault, Effect, Planned, TICK};
 use super::trial::{FirstPanic, Trial, now};
-use crate::cluster::gateway::next_ip;
-use crate::cluster::{self, Channel, Cluster, nanos};
+use crate::api::cluster::gateway::next_ip;
+use crate::api::cluster::{self, Channel, Cluster, nanos};
+use crate::devices::time::{Nanos, SECOND};
 use crate::env::timeline::TimelineEvent;
 use crate::simulation::World;
-use crate::time::{Nanos, SECOND};
 
 /// A copy that has returned an error restarts after this time.
 const RESTART_DELAY: Nanos = SECOND;

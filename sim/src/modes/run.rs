@@ -9,13 +9,13 @@ use std::sync::Arc;
 
 use quorate_core::reach::Mark;
 
+use crate::devices::time::Nanos;
 use crate::migration::Counts;
+use crate::modes::report::{Recording, Report};
 use crate::oracles::Verdict;
-use crate::panics::{catch_panic, on_own_thread};
+use crate::oracles::panics::{catch_panic, on_own_thread};
 use crate::plan::swarm::Setup;
-use crate::report::{Recording, Report};
 use crate::simulation::World;
-use crate::time::Nanos;
 
 /// The highest seed at which a search may start. It leaves room for the seeds that follow.
 pub const FROM_MAX: u64 = u64::MAX / 2;
@@ -103,7 +103,7 @@ pub fn cpu_seconds() -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::time::SECOND;
+    use crate::devices::time::SECOND;
 
     /// madsim's runtime would hide a dependency on the real clock, on real random numbers or on a `HashMap`'s order.
     #[test]

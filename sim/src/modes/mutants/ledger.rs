@@ -9,8 +9,8 @@ use std::str::FromStr;
 use quorate_core::mutant::Mutant;
 
 use super::Effort;
-use crate::text_file;
-use crate::trace::Digest;
+use crate::devices::trace::Digest;
+use crate::plan::text_file;
 
 /// Maximum size of a ledger: about a million tries.
 const LEDGER_BYTES_MAX: u64 = 64 << 20;

@@ -7,13 +7,13 @@ use quorate_core::{NodeId, Ttl};
 use quorate_jepsen::history::{Op, Response};
 
 use super::bench::{Bench, PROGRESS_TIME_MAX};
+use crate::devices::time::{Nanos, SECOND};
 use crate::env::member::Process;
 use crate::oracles::{Oracle, Verdict};
 use crate::plan::script::RequestKind;
 use crate::plan::wire;
 use crate::plan::workload::members::Task;
 use crate::plan::workload::watcher::Notification;
-use crate::time::{Nanos, SECOND};
 
 const KEY: &str = "service";
 /// The TTL of a lease, which outlasts one call that times out.

@@ -6,11 +6,11 @@ use std::{fmt, fs};
 use super::SEEDS_VARIABLE;
 use super::faults::Planned;
 use super::trial::{Outcome, Trial};
+use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::explain::page::page;
 use crate::explain::shrink::signature;
 use crate::oracles::{Oracle, Violation};
 use crate::plan::swarm::Setup;
-use crate::time::{MILLI, Nanos, SECOND};
 
 /// Shrinking stops after this many runs. A limit on real time would make its result depend on the machine.
 const RUNS_MAX: usize = 100;

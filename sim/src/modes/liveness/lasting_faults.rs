@@ -2,10 +2,10 @@
 
 use super::bench::Bench;
 use super::{services, slow_links};
+use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::env::member::Process;
 use crate::oracles::{Oracle, Verdict};
 use crate::plan::workload::caller::one_of;
-use crate::time::{MILLI, Nanos, SECOND};
 
 /// A delay that outlasts the run.
 const HUNG: Nanos = 10_000 * SECOND;

@@ -14,16 +14,16 @@ use quorate_member::applier::Slices;
 
 use super::faults::{self, Planned, TICK};
 use super::{Chaos, Run};
-use crate::cluster::gateway::connect_main_node;
-use crate::cluster::{CALLS_MAX, Cluster, nanos};
+use crate::api::cluster::gateway::connect_main_node;
+use crate::api::cluster::{CALLS_MAX, Cluster, nanos};
+use crate::devices::time::{MICRO, Nanos, SECOND};
+use crate::modes::report::{Recording, Report};
+use crate::modes::run::report;
+use crate::oracles::panics::{catch_panic, on_own_thread};
 use crate::oracles::{Oracle, Verdict, Violation};
-use crate::panics::{catch_panic, on_own_thread};
 use crate::plan::swarm::{Knobs, Setup};
-use crate::report::{Recording, Report};
-use crate::run::report;
 use crate::simulation::World;
 use crate::simulation::embedding::embedded_setup;
-use crate::time::{MICRO, Nanos, SECOND};
 
 /// The simulated time that a body may take before and after its copies run, in total.
 const BODY_TIME_MAX: Nanos = 120 * SECOND;

@@ -12,7 +12,10 @@ use quorate_jepsen::history::{Op, Response};
 use quorate_member::applier::Slices;
 use quorate_member::lifecycle::Phase;
 
+use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
+use crate::devices::trace::Kind;
 use crate::env::member::Process;
+use crate::modes::report::Recording;
 use crate::oracles::{Oracle, Verdict, Violation};
 use crate::plan::call::Answer;
 use crate::plan::script::RequestKind;
@@ -20,11 +23,8 @@ use crate::plan::swarm::{Churn, Knobs, Stream, stream};
 use crate::plan::wire;
 use crate::plan::workload::caller::one_of;
 use crate::plan::workload::operator::Task;
-use crate::report::Recording;
 use crate::simulation::World;
 use crate::simulation::embedding::embedded_setup;
-use crate::time::{MICRO, MILLI, Nanos, SECOND};
-use crate::trace::Kind;
 
 /// The time within which each step of a service must succeed. It allows for a few handovers in a row.
 pub(super) const PROGRESS_TIME_MAX: Nanos = 45 * SECOND;

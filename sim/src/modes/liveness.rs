@@ -16,9 +16,9 @@ mod services;
 mod slow_links;
 
 use self::bench::Bench;
+use crate::devices::time::Nanos;
+use crate::oracles::panics::{catch_panic, on_own_thread};
 use crate::oracles::{Verdict, Violation};
-use crate::panics::{catch_panic, on_own_thread};
-use crate::time::Nanos;
 
 /// The result of one run.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -16,12 +16,12 @@ use quorate_member::client::Mode;
 use self::client::Client;
 use self::network::{CALLS_MAX, Network};
 use self::oracle::Promises;
+use crate::devices::time::{MILLI, Nanos, SECOND};
+use crate::modes::report::Recording;
 use crate::oracles::Violation;
 use crate::plan::schedule::Fault;
-use crate::report::Recording;
 use crate::simulation::World;
 use crate::simulation::embedding::embedded_setup;
-use crate::time::{MILLI, Nanos, SECOND};
 
 /// The interval at which clients run.
 const STEP: Nanos = 2 * MILLI;

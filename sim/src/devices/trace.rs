@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use crate::time::Nanos;
+use crate::devices::time::Nanos;
 
 /// The kind of an event. Its number is part of the hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

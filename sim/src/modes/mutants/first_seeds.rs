@@ -8,7 +8,7 @@ use std::str::FromStr;
 
 use quorate_core::mutant::Mutant;
 
-use crate::run::FROM_MAX;
+use crate::modes::run::FROM_MAX;
 
 /// The first seeds, by mutant ID. In the text form, each line has an ID and a seed, and `#` starts a comment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,0 +1,5 @@
+//! The public interface for testing other projects against a simulated cluster.
+
+#[cfg(feature = "grpc")]
+pub mod chaos;
+pub mod cluster;

@@ -1,0 +1,3 @@
+//! Released interfaces that the simulator itself does not use.
+
+pub mod world;

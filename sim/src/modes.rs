@@ -1,0 +1,9 @@
+//! The ways to run simulations, each behind a command of `quorate-sim`.
+
+pub mod failover;
+pub mod liveness;
+pub mod migrate;
+#[cfg(feature = "mutants")]
+pub mod mutants;
+pub mod report;
+pub mod run;
