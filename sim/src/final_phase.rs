@@ -39,7 +39,6 @@ mod leader_rotation;
 mod old_images;
 mod preparation;
 mod probe;
-pub(crate) mod rehearsal;
 mod rolling_restart;
 mod snapshot_allowance;
 
@@ -292,7 +291,6 @@ impl FinalPhase {
                         actors.check_progress(env, oracles, now, settled)?;
                     }
                     (0..env.machines.len()).try_for_each(|member| oracles.check_rows(env, member))?;
-                    rehearsal::rehearse(env, oracles)?;
                     self.phase = Phase::Over;
                 }
             }

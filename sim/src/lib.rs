@@ -44,7 +44,7 @@
 //   final_phase  healing, probes and drills at the end of a run
 //   migration    the model etcd members and the operator of a run that migrates from etcd
 //   host         runs members' processes, and reports to the layers before it
-//   trials       short experiments on separate disks, after a run
+//   components   tests of single components, without a cluster
 //   simulation   the event loop
 //   modes        the ways to run simulations, one for each command
 //   explain      shrinks and displays failed runs
@@ -60,6 +60,7 @@
 //   `plan/wire.rs`, and the handling of its response in `actors/key_clients.rs`.
 // - an oracle: add a file to `oracles/` that begins with its promise, a variant to `Oracle`, and a field to `Oracles`
 //   if it keeps state. Call it where its events happen, usually in `oracles/members.rs` or `oracles/requests.rs`.
+// - a test of one component: see `components.rs`.
 // - a mutant that shows that the oracle works: see `sim/mutants/README.md`.
 //
 // Draw random numbers from a `Stream` that nothing else uses, so that existing seeds stay the same in other respects.
@@ -74,6 +75,8 @@ mod actors;
 #[cfg(madsim)]
 mod api;
 mod compat;
+#[macro_use]
+mod components;
 mod devices;
 mod env;
 mod explain;
@@ -87,8 +90,6 @@ mod nemesis;
 mod oracles;
 mod plan;
 mod simulation;
-#[doc(hidden)]
-pub mod trials;
 
 // Mutation tests compile an edited copy of the modules that are excluded above. See `sim/mutants/README.md`.
 #[cfg(feature = "mutants")]
@@ -125,7 +126,7 @@ pub use self::{
     devices::{backend, clock, disk, network, time, trace},
     env::{member, timeline},
     explain::{causality, page, shrink},
-    modes::{failover, liveness, migrate, migrate as moving, report, run},
+    modes::{failover, liveness, migrate, migrate as moving, report, run, trials},
     plan::{call, schedule, script, swarm, text_file, workload},
 };
 #[cfg(feature = "mutants")]

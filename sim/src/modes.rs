@@ -1,5 +1,6 @@
 //! The ways to run simulations, each behind a command of `quorate-sim`.
 
+mod disasters;
 pub mod failover;
 pub mod liveness;
 pub mod migrate;
@@ -7,3 +8,4 @@ pub mod migrate;
 pub mod mutants;
 pub mod report;
 pub mod run;
+pub mod trials;

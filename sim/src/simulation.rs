@@ -34,7 +34,7 @@ const EVENTS_PER_SECOND_MAX: u64 = 500_000;
 /// The simulation of one seed.
 pub(crate) struct World {
     pub(crate) env: Env,
-    oracles: Oracles,
+    pub(crate) oracles: Oracles,
     nemesis: Nemesis,
     actors: Actors,
     final_phase: FinalPhase,
@@ -112,8 +112,7 @@ impl World {
                 break;
             }
         }
-        self.check_whole_run()?;
-        if self.migration.is_some() { Ok(()) } else { crate::trials::run(&mut self.env) }
+        self.check_whole_run()
     }
 
     /// Records the marks in the bit set `new`.

@@ -11,6 +11,7 @@ use quorate_core::reach::Mark;
 
 use crate::devices::time::Nanos;
 use crate::migration::Counts;
+use crate::modes::disasters;
 use crate::modes::report::{Recording, Report};
 use crate::oracles::Verdict;
 use crate::oracles::panics::{catch_panic, on_own_thread};
@@ -67,7 +68,10 @@ use simulate as simulate_in_runtime;
 
 fn simulate(setup: Arc<Setup>, recording: Recording) -> (Report, FirstHits, Counts) {
     let mut world = World::new(setup, recording);
-    let verdict = catch_panic(|| world.run());
+    let verdict = catch_panic(|| {
+        world.run()?;
+        disasters::follow_run(&mut world.env, &world.oracles, world.migration.is_some())
+    });
     let first_hits = std::mem::take(&mut world.first_hits);
     let counts = world.migration.as_ref().map(|migration| migration.counts(&world.env)).unwrap_or_default();
     (report(world, verdict), first_hits, counts)

@@ -97,7 +97,7 @@ oracles! {
     /// Requests are authorized by users and roles and limited by quota and alarms; hashes agree.
     Audit = "audit" in ["oracles/audit.rs"],
     /// The NOSPACE alarm is raised only if there is no space.
-    Space = "space" in ["oracles/space.rs", "trials.rs"],
+    Space = "space" in ["oracles/space.rs", "modes/disasters.rs"],
     /// A lease lives for its TTL, expires if it is not renewed, and cannot be renewed after it was revoked.
     /// A keep-alive that reaches the leader in time keeps its lease, and load alone does not delay its answer.
     Lease = "lease" in [
@@ -154,7 +154,7 @@ oracles! {
         "nemesis/former_member.rs",
         "oracles/lost_state.rs",
         "oracles/storage.rs",
-        "trials.rs",
+        "modes/disasters.rs",
     ],
     /// A member never serves an older state than it has served before, across restarts and lost disks.
     Served = "served" in ["oracles/restart.rs"],
@@ -226,13 +226,13 @@ oracles! {
     /// In the v2 API, writes and quorum reads are linearizable, watches are complete, and nodes expire, but not early.
     V2 = "v2" in ["oracles/v2.rs"],
     /// A member's backup holds the state that follows from the log, and restores to that state.
-    Backup = "backup" in ["final_phase/rehearsal.rs"],
+    Backup = "backup" in ["modes/disasters.rs"],
     /// Without consensus or faults, the store, the request handlers and the memory budget agree with sequential models.
-    Standalone = "standalone" in ["final_phase/rehearsal.rs"],
+    Standalone = "standalone" in ["components.rs"],
     /// Each step of a member follows the rules of Raft and of Quorate's own protocols.
-    Rules = "rules" in ["oracles/rules.rs", "trials.rs"],
+    Rules = "rules" in ["components.rs", "oracles/rules.rs"],
     /// Each state that an archive advertises restores correctly, and the archive catches up after faults.
-    Archive = "archive" in ["trials.rs"],
+    Archive = "archive" in ["modes/disasters.rs"],
     /// The test of an application returns within its limit of simulated time.
     TimeLimit = "time limit" in ["chaos/trial.rs"],
     /// The test of an application does not return before its faults have begun.

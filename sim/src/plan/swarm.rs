@@ -72,6 +72,11 @@ pub fn stream(seed: u64, purpose: Stream, number: usize) -> Rng {
     Rng::new(seed).split(purpose as u64).split(number as u64 + 1)
 }
 
+/// Returns the stream of the trial `name`.
+pub(crate) fn named_stream(seed: u64, name: &str) -> Rng {
+    name.bytes().fold(stream(seed, Stream::Drill, 1_001), |rng, byte| rng.split(byte.into()))
+}
+
 /// Maximum number of machines: links are numbered with three bits for each end.
 pub const MACHINES_MAX: usize = 8;
 
@@ -428,11 +433,6 @@ impl Setup {
             }
             _ => rng,
         }
-    }
-
-    /// Returns the random numbers of a trial or an exercise, which do not depend on the others that the run includes.
-    pub(crate) fn named_stream(&self, name: &str) -> Rng {
-        name.bytes().fold(self.stream(Stream::Drill, 1_001), |rng, byte| rng.split(byte.into()))
     }
 
     /// Checks that the schedule and the script are valid for this cluster.

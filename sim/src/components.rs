@@ -1,0 +1,129 @@
+//! Component tests, which run one part of a member on generated inputs, without a cluster or an event queue.
+//!
+//! A test compares the component with an independent model, or states one of its promises. `cargo test` runs each test
+//! with a few seeds, and `quorate-sim trial` with any number of them.
+//!
+//! To add a test, add it to `TESTS` in the file of its component. The names are released, so a deleted test keeps its
+//! entry, with [`Body::CoveredBy`].
+
+use std::fmt::{Debug, Display};
+
+use quorate_core::rng::Rng;
+
+use self::standalone::Standalone;
+use crate::oracles::{Oracle, Verdict};
+use crate::plan::swarm::named_stream;
+
+/// Fails the test with this message unless the condition holds.
+macro_rules! require {
+    ($condition:expr, $($message:tt)+) => {
+        let holds: bool = $condition;
+        if !holds {
+            return Err(format!($($message)+).into());
+        }
+    };
+}
+
+/// Fails the test unless `found` equals `expected`.
+macro_rules! same {
+    ($what:literal, $found:expr, $expected:expr) => {
+        let (found, expected) = ($found, $expected);
+        require!(found == expected, "{}: found {found:?}, expected {expected:?}", format_args!($what));
+    };
+}
+
+/// Builds a table of [`Test`]s. The comment above an entry is its description in the manual.
+macro_rules! tests {
+    ($($(#[doc = $about:literal])* $name:literal => $body:expr,)*) => {
+        &[$($crate::components::Test { name: $name, about: concat!($($about),*), body: $body },)*]
+    };
+}
+
+mod budget;
+pub(crate) mod member;
+mod proxy;
+mod raft;
+mod replica;
+mod standalone;
+pub(crate) mod store;
+mod v2;
+mod watch;
+
+/// Each component, with its tests.
+pub(crate) const COMPONENTS: &[(&str, &[Test])] = &[
+    ("raft", raft::TESTS),
+    ("replica", replica::TESTS),
+    ("store", store::TESTS),
+    ("watch", watch::TESTS),
+    ("member", member::TESTS),
+    ("budget", budget::TESTS),
+    ("proxy", proxy::TESTS),
+    ("v2", v2::TESTS),
+];
+
+/// The result of a test, or of one of its steps. Any error is a violation.
+pub(crate) type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
+
+/// The result of a check. The error describes the violation.
+pub(crate) type Checked<T = ()> = Result<T, String>;
+
+/// A test that `quorate-sim trial` can select.
+pub(crate) struct Test<B = Body> {
+    pub(crate) name: &'static str,
+    /// One sentence that says what the test checks.
+    pub(crate) about: &'static str,
+    pub(crate) body: B,
+}
+
+/// The code of a test.
+#[derive(Clone, Copy)]
+#[allow(private_interfaces)]
+pub(crate) enum Body {
+    /// Needs only random numbers.
+    Plain(fn(&mut Rng) -> Outcome),
+    /// Receives the request handlers of a leader with an empty store.
+    OnStore(fn(Standalone, &mut Rng) -> Checked),
+    /// Receives the seed, for example to run a whole simulation.
+    Seed(fn(u64) -> Verdict),
+    /// The test no longer exists. This is the name of the test that covers its subject, or the path of a Cargo test.
+    #[allow(dead_code)]
+    CoveredBy(&'static str),
+}
+
+impl Test {
+    /// Runs the test with the inputs of `seed`.
+    pub(crate) fn run(&self, seed: u64) -> Verdict {
+        let (name, rng) = (self.name, &mut named_stream(seed, self.name));
+        match self.body {
+            Body::Plain(test) => test(rng).map_err(|error| Oracle::Rules.violation(format!("trial {name}: {error}"))),
+            Body::OnStore(test) => test(Standalone::new(), rng)
+                .map_err(|error| Oracle::Standalone.violation(format!("trial {name}: {error}"))),
+            Body::Seed(test) => test(seed),
+            Body::CoveredBy(_) => Ok(()),
+        }
+    }
+}
+
+/// Draws a position in a list of this length.
+pub(crate) fn below(rng: &mut Rng, len: usize) -> usize {
+    usize::try_from(rng.below(len as u64)).expect("it is less than a length")
+}
+
+/// Requires that `found` equals `expected`. Long values are shown from shortly before their first difference.
+fn same<T: PartialEq + Debug>(what: impl Display, found: T, expected: T) -> Checked {
+    if found == expected {
+        return Ok(());
+    }
+    let (found, expected) = (format!("{found:?}"), format!("{expected:?}"));
+    let skipped = found.chars().zip(expected.chars()).take_while(|(a, b)| a == b).count().saturating_sub(200);
+    let excerpt = |text: &str| text.chars().skip(skipped).take(600).collect::<String>();
+    Err(format!("{:.2000}: found {}, expected {}", what.to_string(), excerpt(&found), excerpt(&expected)))
+}
+
+fn require(holds: bool, otherwise: impl Display) -> Checked {
+    if holds { Ok(()) } else { Err(otherwise.to_string()) }
+}
+
+fn succeeds<T>(what: &str, result: Result<T, impl Debug>) -> Checked<T> {
+    result.map_err(|error| format!("{what} fails: {error:?}"))
+}

@@ -1,0 +1,270 @@
+//! The applier's batches, flushes, counters, snapshot transfers and defragmentations.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::ControlFlow;
+
+use quorate_core::auth::Author;
+use quorate_core::command::Command;
+use quorate_core::entry::Payload;
+use quorate_core::operation::Operation;
+use quorate_core::replica::SnapshotId;
+use quorate_core::replica::io::Input as Report;
+use quorate_core::request::{DeleteRangeRequest, KeyRange, PutRequest};
+use quorate_core::rng::Rng;
+use quorate_core::rows::{DiskUsage, Rows as _};
+use quorate_core::{Blob, Generation, Incarnation, Instant, NodeId, StreamId, v2, watch};
+use quorate_member::applier::{Applier, Config, Figures, Input, io};
+use quorate_member::backend::Defragmentation;
+
+use super::{OWN, SECOND, applier_config, proposal};
+use crate::components::{Outcome, below};
+use crate::devices::backend::{SimBackends, SimSnapshot};
+
+const MIB: u64 = 1 << 20;
+
+type Effects = io::Effects<SimSnapshot>;
+
+/// An applier whose flushes and jobs end only when the trial ends them.
+struct Subject {
+    applier: Applier<SimBackends>,
+    disk: SimBackends,
+    config: Config,
+    flush_bytes: u64,
+    now: Instant,
+    keys: BTreeSet<u8>,
+}
+
+fn put(key: &[u8], bytes: usize) -> Command {
+    let (key, value) = (Blob::copy(key), vec![0; bytes].into());
+    Command::Put(PutRequest { key, value, lease: None, prev_kv: false, ignore_value: false, ignore_lease: false })
+}
+
+fn snapshot(number: u64) -> SnapshotId {
+    SnapshotId { member: OWN, boot_id: Incarnation(1), number }
+}
+
+fn read(number: u64) -> Input {
+    Input::ReadSnapshot { snapshot: snapshot(number), to: NodeId(2) }
+}
+
+impl Subject {
+    fn new(rng: &mut Rng) -> Outcome<Self> {
+        let (disk, config, flush_bytes) = (SimBackends::new(rng.split(1), 1), applier_config(rng), 15 + rng.below(120));
+        let applier = Applier::open(config.clone(), disk.clone(), Generation(1))?.flushing_after(flush_bytes);
+        let mut subject = Self { applier, disk, config, flush_bytes, now: Instant(0), keys: BTreeSet::new() };
+        subject.finish_compaction().map(|_| subject)
+    }
+
+    /// Processes `inputs`, and the results of the reads that they cause.
+    fn turn(&mut self, inputs: impl Into<VecDeque<Input>>) -> Outcome<Effects> {
+        let mut effects = Effects::default();
+        self.disk.stall(true);
+        self.applier.run_inputs(self.now, &mut inputs.into(), &mut effects)?;
+        while let Some(read) = effects.history.pop() {
+            self.applier.run_inputs(self.now, &mut [read.run()].into(), &mut effects)?;
+        }
+        Ok(effects)
+    }
+
+    fn apply(&mut self, operation: impl Into<Operation>) -> Outcome<Effects> {
+        self.turn([Input::Apply(vec![proposal(self.applier.applied().0 + 1, Author::Member, operation)])])
+    }
+
+    fn rows(&self) -> BTreeSet<Vec<u8>> {
+        let mut keys = BTreeSet::new();
+        self.applier.published().rows.scan(&[], &[0xff], &mut |key, _| {
+            keys.insert(key.to_vec());
+            ControlFlow::Continue(())
+        });
+        keys
+    }
+
+    /// Returns the size that the tables may have without counting any slack.
+    fn table_bytes_max(&self) -> u64 {
+        let view = &self.applier.published().view;
+        3 * (view.logical_bytes() + view.v2().history_bytes())
+    }
+
+    fn set_tables(&self, table_bytes: u64) {
+        self.disk.set_usage(DiskUsage { table_bytes, ..DiskUsage::default() }, 0);
+    }
+
+    fn begin_compaction(&mut self) -> Outcome {
+        self.apply(put(format!("A{}", self.applier.applied()).as_bytes(), 0))?;
+        self.apply(Command::Compact { revision: self.applier.published().view.revision() }).map(drop)
+    }
+
+    fn finish_compaction(&mut self) -> Outcome<Option<Defragmentation>> {
+        let (mut effects, before) = (Effects::default(), self.rows());
+        (0..100).try_for_each(|_| self.applier.run_compaction(&mut effects))?;
+        same!("the finished compaction", effects.compacted, Some(self.applier.published().view.compacted()));
+        same!(
+            "the count of compacted rows",
+            effects.figures.compacted_rows,
+            before.difference(&self.rows()).count() as u64
+        );
+        Ok(effects.defragment)
+    }
+
+    /// Draws a put or a delete, and adds its effect to `figures`.
+    fn draw_write(&mut self, figures: &mut Figures, rng: &mut Rng) -> Command {
+        let (key, bytes) = (b"abcd"[below(rng, 4)], below(rng, 8));
+        if rng.chance(1, 4) {
+            let deleted = self.keys.split_off(&key).len() as u64;
+            figures.deletes += deleted;
+            figures.txns += u64::from(deleted > 1);
+            return Command::DeleteRange(DeleteRangeRequest {
+                range: KeyRange::From(vec![key].into()),
+                prev_kv: false,
+            });
+        }
+        self.keys.insert(key);
+        figures.puts += 1;
+        figures.put_bytes += 1 + bytes as u64;
+        put(&[key], bytes)
+    }
+
+    /// Writes to a durable state. Batches must be full, and a flush must begin exactly when a limit is reached.
+    fn check_writes(&mut self, turns: usize, rng: &mut Rng) -> Outcome {
+        let (mut entries, mut bytes, mut is_flushing) = (0, 0, false);
+        for _ in 0..turns {
+            let (mut figures, mut inputs, first) = (Figures::default(), Vec::new(), self.applier.applied().0 + 1);
+            let indexes: Vec<_> = (first..=first + rng.below(5)).collect();
+            for index in &indexes {
+                let entry = proposal(*index, Author::Nobody, self.draw_write(&mut figures, rng));
+                if let Payload::Command(command) = &entry.payload {
+                    (entries, bytes) = (entries + 1, bytes + command.len() as u64);
+                }
+                inputs.push(Input::Apply(vec![entry]));
+            }
+            let effects = self.turn(inputs)?;
+            same!("the counters", effects.figures, figures);
+            same!("the batches", effects.driver.len(), indexes.len().div_ceil(self.config.slices.batch_entries));
+            let is_due = !is_flushing && (entries >= self.config.flush_entries || bytes > self.flush_bytes);
+            same!("whether {entries} entries of {bytes} bytes start a flush", self.disk.take_flush_request(), is_due);
+            is_flushing |= is_due;
+            if is_flushing && rng.chance(2, 3) {
+                self.disk.finish_flush();
+                (entries, bytes, is_flushing) = (0, 0, false);
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a transfer ends as soon as it keeps more disk space than its progress allows.
+    fn check_transfer_limit(&mut self) -> Outcome {
+        let mut kept_max = self.table_bytes_max() + 256 * MIB;
+        for _ in 0..2 {
+            let Some(Report::SnapshotRead { rows, last: false, .. }) = self.turn([read(1)])?.driver.pop() else {
+                return Ok(());
+            };
+            kept_max += 16 * size(&rows) as u64;
+        }
+        for (excess, ended) in [(0, 0), (1, 1), (1, 0)] {
+            self.disk.set_usage(DiskUsage::default(), kept_max + excess);
+            same!("the transfers that end {excess} bytes beyond the limit", self.turn([])?.driver.len(), ended);
+        }
+        Ok(())
+    }
+}
+
+fn size(rows: &[(Blob, Blob)]) -> usize {
+    rows.iter().map(|(key, value)| key.len() + value.len()).sum()
+}
+
+/// Replaces the state of a busy applier by a snapshot. Only its watchers may outlast the old state.
+pub(super) fn transfer(rng: &mut Rng) -> Outcome {
+    let (mut source, mut target) = (Subject::new(rng)?, Subject::new(rng)?);
+    target.check_writes(1, rng)?;
+    source.check_writes(12, rng)?;
+    (0..6).try_for_each(|_| source.apply(put(b"B", 0)).map(drop))?;
+    source.apply(put(b"W", 0))?;
+    let (start, id, no_put, no_delete, prev_kv, fragment) = Default::default();
+    let range = Some(KeyRange::Key("W".into()));
+    let create = watch::Create { range, start, id, progress_notify: true, no_put, no_delete, prev_kv, fragment };
+    target.turn([watch::Input::Open(StreamId(1)), watch::Input::Create(StreamId(1), create)].map(Input::Watch))?;
+    let _running = target.turn([Input::Defragment])?;
+
+    let abandoned = Input::WriteSnapshot { snapshot: snapshot(0), sequence: 0, rows: Vec::new(), last: true };
+    target.turn([abandoned, Input::AbandonSnapshot(snapshot(0))])?;
+    same!("the generations after an abandoned snapshot", target.disk.inventory().generations, [Generation(1)]);
+    for sequence in 0..1_000 {
+        let Some(Report::SnapshotRead { rows, last, .. }) = source.turn([read(1)])?.driver.pop() else { break };
+        let limit = source.config.slices.chunk_bytes;
+        require!(size(&rows[..rows.len() - 1]) < limit && (last || size(&rows) >= limit), "{limit} bytes are {rows:?}");
+        target.turn([Input::WriteSnapshot { snapshot: snapshot(1), sequence, rows, last }])?;
+        if last {
+            break;
+        }
+        target.turn([Input::AbandonSnapshot(snapshot(0))])?;
+    }
+    require!(
+        source.turn([read(2), Input::DropSnapshot(snapshot(2))])?.driver.is_empty(),
+        "a dropped transfer continues"
+    );
+    let effects =
+        target.turn([read(3), Input::Restore { index: source.applier.applied(), generation: Generation(2) }])?;
+    require!(matches!(effects.driver[..], [Report::Restored { .. }]), "a restore reports {:?}", effects.driver);
+    same!("the restored hash", target.applier.published().hash, source.applier.published().hash);
+    same!("the generations after a restore", target.disk.inventory().generations, [Generation(2)]);
+    same!("the events from a snapshot", effects.watch.iter().map(|(_, it)| it.events.len()).sum::<usize>(), 1);
+    let mut notifications = 0;
+    for _ in 0..2 {
+        require!(target.applier.deadline() > target.now + 10 * SECOND, "an idle applier wakes early");
+        target.now = target.applier.deadline();
+        notifications += target.turn([])?.watch.len();
+    }
+    require!(notifications > 0, "an idle watcher gets no progress notification");
+    target.finish_compaction()?;
+    target.keys = source.keys;
+    target.check_writes(8, rng)?;
+    require!(target.turn([Input::Verify])?.verify.is_some(), "no verification starts");
+    target.begin_compaction()?;
+    target.finish_compaction().map(drop)
+}
+
+/// Checks what starts a defragmentation, and that one which frees less than a quarter is repeated after growing pauses.
+pub(super) fn defragmentation(rng: &mut Rng) -> Outcome {
+    let mut subject = Subject::new(rng)?;
+    let write = v2::Write { path: v2::Path::parse("/k").expect("it is short"), ..v2::Write::default() };
+    let index = 1_000 * rng.below(3) + 995;
+    subject.apply(v2::Command::Replay { index, effect: v2::Replayed::Write(write.clone()) })?;
+    let (mut job, mut minutes, mut table_bytes) = (None, 0, 1_024 * MIB);
+    subject.set_tables(table_bytes);
+    for index in index + 2..=index + 5 {
+        job = subject.apply(v2::Command::Write(write.clone()))?.defragment;
+        same!("whether v2 index {index} starts a defragmentation", job.is_some(), index.is_multiple_of(1_000));
+    }
+    for _ in 0..10 {
+        subject.begin_compaction()?;
+        require!(subject.finish_compaction()?.is_none(), "two defragmentations run at once");
+        same!("the next check of a running job", subject.applier.deadline(), subject.now + 10 * SECOND);
+        let helps = rng.chance(1, 5);
+        subject.set_tables(table_bytes / 4 * 3 + u64::from(!helps));
+        job.take().ok_or("no defragmentation has started")?()?;
+        table_bytes = if helps { 0 } else { 1_024 * MIB };
+        subject.set_tables(table_bytes);
+        subject.turn([])?;
+        minutes = if helps { 0 } else { u32::clamp(2 * minutes, 1, 60) };
+        let resume = if helps { Instant::FAR } else { subject.now + 60 * minutes * SECOND };
+        same!("the end of a pause of {minutes} minutes", subject.applier.deadline(), resume);
+        if helps {
+            subject.turn([Input::Defragment])?.defragment.ok_or("a request starts no defragmentation")?()?;
+            subject.turn([])?;
+            same!("the retry of a needless defragmentation", subject.applier.deadline(), Instant::FAR);
+        }
+        for excess in [0, 1] {
+            job = if helps {
+                subject.begin_compaction()?;
+                table_bytes = subject.table_bytes_max() + 512 * MIB + excess;
+                subject.set_tables(table_bytes);
+                subject.finish_compaction()?
+            } else {
+                subject.now = Instant(resume.0 - 1 + excess);
+                subject.turn([])?.defragment
+            };
+            same!("whether a defragmentation starts {excess} beyond its limit", job.is_some(), excess == 1);
+        }
+    }
+    subject.check_transfer_limit()
+}

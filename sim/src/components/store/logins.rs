@@ -1,0 +1,145 @@
+//! Logins while users keep changing, the lifetime of sessions, and calls that need the root role.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_api::etcdserverpb as pb;
+use quorate_core::auth::{AuthCommand, Author, ROOT, SessionChange, Sessions};
+use quorate_core::command::Command;
+use quorate_core::error::Error;
+use quorate_core::replica::io::Response;
+use quorate_core::rng::Rng;
+use quorate_core::{Instant, LogIndex};
+use quorate_member::service::DOWNGRADE_VERSION;
+use quorate_member::service::authenticate::AuthenticateCall;
+use quorate_member::service::call::{Call, MethodCall, Token};
+use quorate_member::service::io::{Event, Step};
+use quorate_member::status::Status;
+
+use crate::components::standalone::{Standalone, hash_of};
+use crate::components::{Checked, same, succeeds};
+use crate::devices::time::SECOND;
+use crate::plan::workload::caller::one_of;
+
+pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
+    same("a login without authentication", log_in(&mut member, 0, false), Err(Error::AuthNotEnabled.into()))?;
+    enable_auth(&mut member)?;
+    same("a signed token", log_in(&mut member, 0, true), Ok("signed".into()))?;
+    for changes in [9, 10] {
+        let found = log_in(&mut member, changes, false);
+        let token = (changes < 10).then(|| format!("secret.{}", member.status.applied));
+        same(format_args!("a login during {changes} changes"), found, token.ok_or(Error::AuthOldRevision.into()))?;
+    }
+    member.author = Author::Nobody;
+    for action in 0..4 {
+        let found = member.call(pb::DowngradeRequest { action, version: DOWNGRADE_VERSION.into() });
+        same("an anonymous downgrade", found.err(), Some(Error::UserEmpty.into()))?;
+    }
+    check_failed_reads(&mut member)?;
+    (0..4).try_for_each(|_| check_sessions(rng))
+}
+
+/// Enables authentication, and makes root the caller.
+pub(in crate::components) fn enable_auth(member: &mut Standalone) -> Checked {
+    for change in [
+        AuthCommand::UserAdd { name: ROOT.into(), password: Some(hash_of("")), no_password: false },
+        AuthCommand::RoleAdd(ROOT.into()),
+        AuthCommand::UserGrantRole { name: ROOT.into(), role: ROOT.into() },
+        AuthCommand::Enable,
+    ] {
+        succeeds("enabling authentication", member.apply(Author::Member, Command::Auth(change)))?;
+    }
+    member.author = Author::User { name: ROOT.into(), revision: member.store.view().auth().revision() };
+    Ok(())
+}
+
+fn login() -> AuthenticateCall {
+    AuthenticateCall::new(pb::AuthenticateRequest { name: ROOT.into(), password: String::new() })
+}
+
+/// Returns root's token. The password changes during each of the first `changes` comparisons with its hash.
+fn log_in(member: &mut Standalone, mut changes: u32, is_signed: bool) -> Result<String, Status> {
+    let (mut call, mut event, author) = (login(), Event::Received, || Ok(Author::Nobody));
+    for _ in 0..40 {
+        event = match member.with_state(|state| call.advance(event, state, &author))? {
+            Step::Request(request) => Event::Answered(member.answer(request)),
+            Step::Authenticate { .. } if is_signed => Event::Authenticated(Token::Signed("signed".into())),
+            Step::Authenticate { .. } => {
+                if changes > 0 {
+                    let change = AuthCommand::UserChangePassword { name: ROOT.into(), password: Some(hash_of("")) };
+                    member.apply(Author::Member, Command::Auth(change))?;
+                    changes -= 1;
+                }
+                Event::Authenticated(Token::Session("secret".into()))
+            }
+            _ => return member.with_state(|state| call.reply(state, &author)).map(|reply| reply.token),
+        };
+    }
+    panic!("a login does not end")
+}
+
+/// A call that needs a current state must fail if it cannot get one, instead of deciding on the state that it has.
+fn check_failed_reads(member: &mut Standalone) -> Checked {
+    fn end(member: &Standalone, mut call: impl Call, author: &Author, errors: &[Error]) -> Checked {
+        let mut events =
+            [Event::Received].into_iter().chain(errors.iter().map(|it| Event::Answered(Err(it.clone().into()))));
+        let advance = |event| member.with_state(|state| call.advance(event, state, &|| Ok(author.clone()))).err();
+        same("the result of a call without a read index", events.find_map(advance), Some(Error::NoLeader.into()))
+    }
+    let put = || MethodCall::new(pb::PutRequest { key: "k".into(), ..Default::default() }, false);
+    end(member, login(), &Author::Nobody, &[Error::NoLeader])?;
+    end(member, put(), &Author::Nobody, &[Error::NoLeader])?;
+    end(member, put(), &Author::Member, &[Error::AuthOldRevision, Error::NoLeader])?;
+    member.settings.quota_bytes = Some(1);
+    end(member, put(), &Author::Member, &[Error::NoLeader])?;
+    member.status.is_diverged = true;
+    let readable = Event::Answered(Ok(Response::Readable));
+    let found = member.with_state(|state| login().advance(readable, state, &|| Ok(Author::Nobody)));
+    same("a login on a state that has diverged meanwhile", found, Err(Error::Stopped.into()))
+}
+
+/// A session lasts for one TTL after its last use, unless it predates the process. Memory is freed once per second.
+fn check_sessions(rng: &mut Rng) -> Checked {
+    const TTL: u64 = 2 * SECOND;
+    let (replayed, replaced) = (rng.below(6), 1 + rng.below(8));
+    let mut sessions = Sessions::new(Duration::from_nanos(TTL), LogIndex(replayed));
+    sessions.accept_from(LogIndex(replaced));
+    // The token of a session that etcd has opened ends in the previous index.
+    let is_of_etcd = |index: u64| index % 3 == 1;
+    let token = |index| format!("s{index}.{}", index - u64::from(is_of_etcd(index)));
+    let (mut open, mut index, mut now, mut sweep) = (BTreeMap::<u64, (String, u64)>::new(), 0_u64, 0, 0);
+    for _ in 0..60 {
+        now += rng.below(3) * SECOND / 4;
+        let user = one_of(rng, &["a", "b"]).to_owned();
+        match rng.below(24) {
+            0 => {
+                open.clear();
+                sessions.apply(Instant(now), &[SessionChange::AllClosed]);
+            }
+            1 => {
+                open.retain(|_, it| it.0 != user);
+                sessions.apply(Instant(now), &[SessionChange::AllOfUserClosed(user)]);
+            }
+            2..10 => {
+                index += 1;
+                open.extend((index > replayed || index >= replaced).then(|| (index, (user.clone(), now + TTL))));
+                let secret = if is_of_etcd(index) { token(index) } else { format!("s{index}") };
+                sessions.apply(Instant(now), &[SessionChange::Opened { index: LogIndex(index), secret, user }]);
+            }
+            _ => {
+                let used = index.saturating_sub(rng.below(5));
+                let expected = open.get_mut(&used).filter(|it| now < it.1).map(|(user, until)| {
+                    *until = now + TTL;
+                    user.clone()
+                });
+                same("the user of a token", sessions.user(Instant(now), &token(used)), expected)?;
+            }
+        }
+        if now >= sweep {
+            open.retain(|_, it| now < it.1);
+            sweep = now + SECOND;
+        }
+        same("the sessions in memory", (sessions.len(), sessions.is_empty()), (open.len(), open.is_empty()))?;
+    }
+    Ok(())
+}

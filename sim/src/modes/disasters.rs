@@ -1,0 +1,131 @@
+//! Short experiments on whole members, with the faults that a cluster cannot survive.
+//!
+//! The oracles of the main run require progress, so its faults must leave a quorum. A *disaster trial* has no such limit,
+//! because it works on disks of its own. It requires correct data or a refusal. Each run ends with those that its seed
+//! chooses.
+
+use quorate_core::rng::Rng;
+
+use self::Disaster::{OnCluster, OnFinalState};
+use self::cluster::TrialCluster;
+use crate::components::store::keys::restore_and_use;
+use crate::components::{Outcome, Test, below};
+use crate::devices::trace::Kind;
+use crate::env::Env;
+use crate::env::member::Process;
+use crate::oracles::{Oracle, Oracles, Verdict};
+use crate::plan::swarm::{Setup, Stream, named_stream};
+
+mod archive;
+mod backup;
+mod cluster;
+mod damage;
+mod delays;
+mod disaster;
+mod readiness;
+mod rebuild;
+mod refusals;
+mod rows;
+mod space;
+mod stop;
+
+/// The code of a trial, which follows about one in `one_in` runs.
+#[derive(Clone, Copy)]
+#[allow(private_interfaces)]
+pub(super) enum Disaster {
+    /// Receives a cluster without members.
+    OnCluster { one_in: u64, run: fn(&mut TrialCluster, &mut Rng) -> Outcome },
+    /// Receives a member with the final state of the main run.
+    OnFinalState { one_in: u64, run: fn(&Process, &mut Rng) -> Outcome },
+}
+
+pub(super) const TRIALS: &[Test<Disaster>] = tests! {
+    /// Members serve correct data or refuse to start, after damage to the disks of any number of them.
+    "disaster" => OnCluster { one_in: 3, run: disaster::run },
+    /// A cluster that has lost its quorum is rebuilt from a survivor, with `--force-new-cluster`.
+    "survivor" => OnCluster { one_in: 12, run: rebuild::from_survivor },
+    /// A cluster that has lost its quorum is rebuilt from a backup.
+    "restore" => OnCluster { one_in: 12, run: rebuild::from_backup },
+    /// A store refuses to load a run's final state if one row is missing, empty or misplaced.
+    "rows" => OnFinalState { one_in: 12, run: rows::run },
+    /// A running cluster refuses a request whose cause it cannot repair.
+    "refusal" => OnCluster { one_in: 12, run: refusals::run },
+    /// A member that is held at one step of a protocol catches up with the others.
+    "delay" => OnCluster { one_in: 6, run: delays::run },
+    /// A snapshot file of a run's final state restores to that state.
+    "backup" => OnFinalState { one_in: 12, run: backup::run },
+    /// A member that hears from no other member finishes each phase of its stop in time.
+    "stop" => OnCluster { one_in: 8, run: stop::run },
+    /// A new cluster waits for all of its members, and an excluded member stops serving.
+    "member/readiness" => OnCluster { one_in: 8, run: readiness::run },
+};
+
+/// Runs the trials that the seed chooses, at the end of a run.
+pub(super) fn follow_run(env: &mut Env, oracles: &Oracles, is_migration: bool) -> Verdict {
+    restore_final_state(env, oracles)?;
+    if is_migration {
+        return Ok(());
+    }
+    let (choices, mut digest) = (&mut env.setup.stream(Stream::Disk, 1_000), 0);
+    let process = env.machines.iter().filter(|machine| machine.is_sound()).find_map(|it| it.process.as_ref());
+    for trial in TRIALS {
+        let (OnCluster { one_in, .. } | OnFinalState { one_in, .. }) = trial.body;
+        if choices.chance(1, one_in) {
+            let rng = &mut named_stream(env.setup.seed, trial.name);
+            run(trial, &env.setup, process, rng)?;
+            digest ^= rng.next_u64();
+        }
+    }
+    // The digest of the trials' random choices lets the check of determinism cover them.
+    env.trace.event(env.events.now(), Kind::Disk, 0, digest, &[], || "the trials have passed".into());
+    Ok(())
+}
+
+/// Runs a trial with the inputs of `seed`. A small store replaces the final state of the main run.
+pub(super) fn run_alone(trial: &Test<Disaster>, seed: u64) -> Verdict {
+    let setup = Setup::draw(seed);
+    let mut cluster = TrialCluster::new(&setup, &mut Rng::new(seed));
+    if let OnFinalState { .. } = trial.body {
+        let started = cluster.bootstrap(1).and_then(|()| cluster.write(3));
+        started.map_err(|error| Oracle::Recovery.violation(format!("a sole member does not start: {error}")))?;
+    }
+    run(trial, &setup, cluster.processes().next(), &mut named_stream(seed, trial.name))
+}
+
+fn run(trial: &Test<Disaster>, setup: &Setup, final_state: Option<&Process>, rng: &mut Rng) -> Verdict {
+    let outcome = match trial.body {
+        OnCluster { run, .. } => on_cluster(setup, run, rng),
+        OnFinalState { run, .. } => final_state.map_or(Ok(()), |process| run(process, rng)),
+    };
+    outcome.map_err(|error| Oracle::Recovery.violation(format!("trial {}: {error}", trial.name)))
+}
+
+/// Runs a trial on a new cluster. Its error includes the steps that have led to it.
+fn on_cluster(setup: &Setup, run: fn(&mut TrialCluster, &mut Rng) -> Outcome, rng: &mut Rng) -> Outcome {
+    let mut cluster = TrialCluster::new(setup, rng);
+    run(&mut cluster, rng).map_err(|error| format!("{error} (after: {})", cluster.steps.join("; ")).into())
+}
+
+/// In an eighth of the runs, compares a backup of the leader's final state with the reference model, and restores it.
+fn restore_final_state(env: &Env, oracles: &Oracles) -> Verdict {
+    let rng = &mut env.setup.stream(Stream::Drill, 1_000);
+    let leader = env.leader().filter(|leader| !env.is_diverged(*leader) && !env.is_state_lost(*leader));
+    let Some(process) = leader.and_then(|leader| env.machines[leader].process.as_ref()) else { return Ok(()) };
+    let published = process.published();
+    let reference = oracles.reference.as_ref().filter(|reference| reference.last_committed() == published.applied);
+    let Some(reference) = reference.filter(|_| rng.chance(1, 8)) else { return Ok(()) };
+    restore_and_use(&published.view, &published.rows, reference.model(), rng)
+        .map_err(|error| Oracle::Backup.violation(error.to_string()))
+}
+
+/// Runs the space trial with the inputs of `seed`.
+pub(super) fn space(seed: u64) -> Verdict {
+    on_cluster(&Setup::draw(seed), space::run, &mut named_stream(seed, "space"))
+        .map_err(|error| Oracle::Space.violation(format!("trial space: {error}")))
+}
+
+/// Runs the archive trial with the inputs of `seed`.
+pub(super) fn archive(seed: u64) -> Verdict {
+    on_cluster(&Setup::draw(seed), archive::run, &mut named_stream(seed, "archive"))
+        .map_err(|error| Oracle::Archive.violation(format!("trial archive: {error}")))
+}

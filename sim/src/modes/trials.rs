@@ -1,0 +1,71 @@
+//! Finds and runs the tests that `quorate-sim trial` selects by name: component tests, disasters and whole runs.
+
+use super::disasters;
+use crate::components::Body::{CoveredBy, Seed};
+use crate::components::{COMPONENTS, Test};
+use crate::oracles::Verdict;
+use crate::oracles::panics::{catch_panic, on_own_thread};
+
+/// The trials that run a whole cluster with one feature.
+const RUNS: &[Test] = tests! {
+    /// A member raises and clears NOSPACE as its disk fills and empties.
+    "space" => Seed(disasters::space),
+
+    /// Each state that an archive advertises restores correctly, under faults of the storage and the members.
+    "archive" => Seed(disasters::archive),
+};
+
+/// An entry of the catalogue of trials.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Trial {
+    /// The component that the trial tests, or `disasters` or `runs`.
+    pub group: &'static str,
+    /// The name that selects the trial.
+    pub name: &'static str,
+    /// One sentence that says what the trial checks.
+    pub about: &'static str,
+    /// If the trial no longer exists, the name of the trial that covers its subject, or the path of a Cargo test.
+    pub covered_by: Option<&'static str>,
+}
+
+/// Returns each test that has the seed as its only input, with its group.
+fn tests() -> impl Iterator<Item = (&'static str, &'static Test)> {
+    let groups = COMPONENTS.iter().copied().chain([("runs", RUNS)]);
+    groups.flat_map(|(group, tests)| tests.iter().map(move |test| (group, test)))
+}
+
+/// Returns all trials, group by group.
+pub fn catalogue() -> impl Iterator<Item = Trial> {
+    let tests = tests().map(|(group, test)| {
+        let covered_by = if let CoveredBy(other) = test.body { Some(other) } else { None };
+        Trial { group, name: test.name, about: test.about.trim(), covered_by }
+    });
+    tests.chain(disasters::TRIALS.iter().map(|trial| Trial {
+        group: "disasters",
+        name: trial.name,
+        about: trial.about.trim(),
+        covered_by: None,
+    }))
+}
+
+/// Returns the names of all trials, including those that another test now covers.
+pub fn names() -> impl Iterator<Item = &'static str> {
+    catalogue().map(|trial| trial.name)
+}
+
+/// Runs the trial `name`, or the trial that now covers its subject, with the inputs of `seed`.
+///
+/// # Errors
+/// It has failed.
+pub fn run_alone(name: &'static str, seed: u64) -> Verdict {
+    on_own_thread(move || catch_panic(|| run(name, seed)))
+}
+
+fn run(name: &str, seed: u64) -> Verdict {
+    match tests().find(|(_, test)| test.name == name) {
+        Some((_, Test { body: CoveredBy(other), .. })) => run(other, seed),
+        Some((_, test)) => test.run(seed),
+        None => disasters::TRIALS.iter().filter(|it| it.name == name).try_for_each(|it| disasters::run_alone(it, seed)),
+    }
+}
