@@ -1,4 +1,4 @@
-# Runs each job of the nightly tier of ci/jobs.toml on its own machine, and a simulator campaign on eight more.
+# Runs each job of the release and nightly tiers of ci/jobs.toml on its own machine, and a simulator campaign on eight more.
 name: nightly
 on:
   schedule:
@@ -22,7 +22,7 @@ jobs:
       - uses: actions/checkout@v4
       - id: table
         run: |
-          jobs=$(ci/run --json nightly)
+          jobs=$(ci/run --json --tier release nightly)
           echo "jobs=$jobs" >>"$GITHUB_OUTPUT"
       - name: Build the programs that the jobs share
         run: |

@@ -1,4 +1,5 @@
-# Builds and tests the archive and the packages for a tag, and attaches them to a draft release.
+# Runs the release tier of ci/jobs.toml for a tag, builds and tests the archive and the packages, and attaches them to a
+# draft release.
 name: release
 on:
   push:
@@ -25,9 +26,19 @@ jobs:
           name: release
           path: target/dist
 
+  check:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 150
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/setup
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" ci/run --tier release
+
   # Only this job may write to the repository, and it runs none of the dependencies' code.
   publish:
-    needs: build
+    needs: [build, check]
     runs-on: ubuntu-latest
     permissions:
       contents: write

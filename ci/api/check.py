@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Checks that the Rust API of all packages is compatible with the releases, which ci/api/released.txt lists.
 
-It also checks that each new public enum or struct is #[non_exhaustive] or #[doc(hidden)].
+It also checks that each new public enum or struct is #[non_exhaustive] or #[doc(hidden)], and that the documentation has no
+warnings.
 
 cargo-semver-checks cannot do this job. It does not follow re-exports between packages (its issue 638), and it does not
 compare the types in signatures.
@@ -9,6 +10,7 @@ compare the types in signatures.
 
 import argparse
 import gc
+import re
 import subprocess
 import sys
 from collections import defaultdict
@@ -21,10 +23,12 @@ from facts import Api, Fact
 
 RELEASED = Path(__file__).resolve().with_name("released.txt")
 BUILDS = [
-    ["--locked", "--workspace"],
+    ["--locked", "--workspace", "--features", "quorate-sim/grpc"],
     # The server refuses to compile with these features.
-    ["--locked", "-p", "quorate-core", "-p", "quorate-sim", "--features", "quorate-sim/marks,quorate-sim/mutants"],
+    ["--locked", "-p", "quorate-core", "-p", "quorate-sim", "--features", "quorate-sim/grpc,marks,mutants"],
 ]
+# The modules that are complete only in the second build.
+NEEDS_FEATURES = re.compile(r"quorate_core::(mutant|reach)::|quorate_sim::mutants::")
 
 
 def broken(released: set[Fact], api: Api) -> Iterator[tuple[Fact, str | None]]:
@@ -59,15 +63,19 @@ def record(released: set[Fact], api: Api) -> set[Fact]:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--record", action="store_true", help="if the check passes, add the new API to the listing")
+    choice = parser.add_mutually_exclusive_group()
+    choice.add_argument("--quick", action="store_true", help="leave out the build with marks and mutants")
+    choice.add_argument("--record", action="store_true", help="if the check passes, add the new API to the listing")
     arguments = parser.parse_args()
     gc.disable()  # Collections take most of the time while the JSON is loaded, and free nothing.
     try:
         released = listing.parse(RELEASED.read_text(encoding="utf-8-sig"))
-        api = Api(document(RELEASED.parents[2], BUILDS))
+        api = Api(document(RELEASED.parents[2], BUILDS[:1] if arguments.quick else BUILDS))
     except (OSError, ValueError, subprocess.CalledProcessError) as error:
         print(f"cannot check the API: {error}", file=sys.stderr)
         return 2
+    if arguments.quick:
+        released -= {fact for fact, _ in broken(released, api) if NEEDS_FEATURES.match(fact.subject)}
     if found := problems(released, api):
         print(*found, 'See "Change the Rust API" in docs/internals/contributing.md.', sep="\n")
         return 1

@@ -10,7 +10,7 @@ from typing import Any
 
 Json = Any
 
-RUSTDOCFLAGS = "--cfg madsim -Z unstable-options --output-format json --document-hidden-items --cap-lints allow"
+RUSTDOCFLAGS = "--cfg madsim -Z unstable-options --output-format json --document-hidden-items -D warnings"
 
 
 def tagged(value: Json) -> tuple[str, Json]:

@@ -16,7 +16,8 @@ fi
 first=${BASH_REMATCH[1]} end=${BASH_REMATCH[2]} layouts=("${@:2}")
 [ $# -gt 1 ] || layouts=(plain service compose)
 
-need root namespaces docker-compose jq openssl
+need root namespaces jq openssl
+[[ " ${layouts[*]} " != *" compose "* ]] || need docker-compose
 [ -n "${QUORATE_BIN:-}" ] || QUORATE_BUILD=dev need quorate quoratectl quorate-sim
 server=$(realpath "$QUORATE_BIN")
 

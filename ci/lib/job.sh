@@ -18,7 +18,13 @@ tests() {
     awk '{ print; fflush() } /^test result:/ { ran += $4 + $6 } END { if (!ran) print "no test ran"; exit !ran }'
 }
 
+# ignored_for PATTERN: prints the flags that exclude each test whose reason for #[ignore] contains the pattern.
+ignored_for() {
+  grep -rhE -A 3 --include '*.rs' --exclude-dir target "#\[ignore = \".*($1)" cli core jepsen node sim |
+    sed -nE 's/^ *(async )?fn (\w+).*/--skip=\2/p'
+}
+
 need "${@:4}"
-export -f seeds tests
+export -f seeds tests ignored_for
 export target etcds size=$2 day=$QUORATE_DAY
 exec ci/lib/limit.py "$1" bash -euo pipefail -c "$3"

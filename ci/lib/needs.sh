@@ -3,7 +3,8 @@
 # call `need`. Everything except Debian's packages goes into Cargo's target directory.
 #   QUORATE_PROGRAMS   a directory of prebuilt programs; a program that it lacks is built
 #   QUORATE_BIN, QUORATECTL_BIN, SIM_BIN, JEPSEN_BIN, QUORATE_LOAD_BIN   one prebuilt program each
-#   QUORATE_BUILD      release (the default), dev, tests (the build of the slow tests), or quick (tests, with a release server)
+#   QUORATE_BUILD      release (the default), dev, unoptimised (the build of `cargo test`), tests (the build of the slow
+#                      tests, with .cargo/optimised.toml), or quick (tests, with a release server)
 #   QUORATE_CI=1       install missing Debian packages, and fail instead of skipping a test
 
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
@@ -122,6 +123,7 @@ build_program() {
   case $profile/$1 in
     quick/quorate) profile=release ;;
     # Without the tests, Cargo would enable other features of the dependencies, and compile them again.
+    unoptimised/*) profile=dev targets=(--workspace --bins --test '*') ;;
     quick/* | tests/*) profile=dev settings=(--config .cargo/optimised.toml) targets=(--workspace --bins --test '*') ;;
   esac
   [ $# -eq 1 ] || targets=(--package "$1" --features "$2")

@@ -4,7 +4,7 @@ import tomllib
 from dataclasses import dataclass, field
 from pathlib import Path
 
-TIERS = ("merge", "nightly")
+TIERS = ("merge", "release", "nightly")
 
 
 class TableError(Exception):
@@ -20,10 +20,12 @@ class Job:
     needs: list[str] = field(default_factory=list)
     size: dict[str, str | int] = field(default_factory=dict)
     background: bool = False
+    together: bool = False
 
     def __post_init__(self) -> None:
         rules = {
-            "a job cannot have the name of a tier": self.name not in TIERS,
+            # The job that tests the packages is older than the tier of the same name.
+            "a job cannot have the name of a tier": self.name not in TIERS or self.name == "release",
             f"tier must be {' or '.join(TIERS)}": self.tier in TIERS,
             "minutes must be a positive number": isinstance(self.minutes, int | float) and self.minutes > 0,
             "command must be a string": isinstance(self.command, str),
@@ -32,6 +34,7 @@ class Job:
             "size must have the keys full and reduced": isinstance(self.size, dict)
             and set(self.size) in (set(), {"full", "reduced"}),
             "background must be true or false": isinstance(self.background, bool),
+            "together must be true or false": isinstance(self.together, bool),
         }
         for rule, holds in rules.items():
             if not holds:

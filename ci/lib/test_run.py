@@ -84,6 +84,30 @@ class Runner(unittest.TestCase):
         output = self.expect(1, rows + row("c", "test -e $OUT/a", 'needs = ["idle"]'), "merge")
         self.assertRegex(output, r"(?s)\n19\n.*\na +FAILED with exit code 1.*\nb +passed.*\nc +passed")
 
+    def test_jobs_run_together_after_the_background_and_before_later_jobs(self) -> None:
+        meet = "test -e $OUT/a; touch $OUT/{}; until [ -e $OUT/{} ]; do sleep 0.1; done; sleep 1; nice | tee -a $OUT/n"
+        rows = row("a", "sleep 1; touch $OUT/a", "background = true")
+        for name, other in ("bc", "cb"):
+            rows += row(name, meet.format(name, other), 'together = true\nneeds = ["idle"]', minutes=1)
+        output = self.expect(0, rows + row("d", "test $(wc -l <$OUT/n) = 2"), "merge")
+        self.assertEqual(output.count(f"\n{os.nice(0)}\n"), 2)
+
+    def test_the_cpu_time_includes_orphans_but_no_waiting(self) -> None:
+        spin = "(python3 -c 'import time\nwhile time.process_time() < 3: pass' && touch $OUT/done &)\n"
+        rows = row("a", spin + "until [ -e $OUT/done ]; do sleep 0.5; done") + row("b", "sleep 3")
+        found = re.findall(r"passed after (\d+) s, using (\d+) s of CPU", self.expect(0, rows, "merge"))
+        self.assertEqual([(int(wall) >= 3, int(cpu) >= 3) for wall, cpu in found], [(True, True), (True, False)])
+
+    def test_a_job_hides_the_tier_of_the_same_name(self) -> None:
+        rows = row("a", "false", tier="release") + row("release", "true", tier="nightly")
+        self.assertIn("pass --tier release", self.expect(0, rows, "release"))
+        self.assertRegex(self.expect(1, rows, "--tier=release"), r"--day \d+\na +FAILED.*\n$")
+
+    def test_tests_are_excluded_by_their_reason(self) -> None:
+        output = self.expect(0, row("a", "ignored_for 'needs (fish|chromium)'"), "a")
+        self.assertIn("--skip=fish_completes_with_descriptions\n", output)
+        self.assertNotIn("zsh", output)
+
     def test_a_skipped_test_fails(self) -> None:
         self.assertIn("this needs luck", self.expect(1, row("a", ". ci/lib/needs.sh; skip luck"), "a"))
 

@@ -1,5 +1,7 @@
 #!/usr/bin/env bash
 # Checks formatting, lints, documentation and the dependency rules. To run the tests, use `cargo test --workspace`.
+#   ci/lint/check.sh            everything
+#   ci/lint/check.sh --quick    all but the steps that compile the workspace or the Go clients a second time
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
 . ci/lib/needs.sh
@@ -9,6 +11,12 @@ step() { printf '\n== %s\n' "$*"; }
 
 # These variables would override the compiler flags in .cargo/config.toml.
 unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
+
+case ${1:-} in
+  --quick) is_quick=true ;;
+  '') is_quick=false ;;
+  *) echo "usage: ci/lint/check.sh [--quick]" >&2; exit 2 ;;
+esac
 
 step "format"
 cargo fmt --all --check
@@ -23,8 +31,6 @@ done
 
 step "lints"
 cargo clippy --workspace --features quorate-sim/grpc --all-targets --locked -- -D warnings
-# The program quorate-jepsen has no mutants, so it is not linted again.
-cargo clippy -p quorate-sim -p quorate-jepsen --no-default-features --features marks,mutants --all-targets --locked -- -D warnings
 
 step "scripts"
 ci/lint/scripts.sh
@@ -32,8 +38,6 @@ ci/console/run.sh lint
 [ -z "$(gofmt -l node/tls/testdata/reference)" ] || { echo "node/tls/testdata/reference is not formatted: run gofmt"; exit 1; }
 from_go node/tls/testdata/reference vet .
 [ -z "$(gofmt -l jepsen/clients/go)" ] || { echo "jepsen/clients/go is not formatted: run gofmt"; exit 1; }
-# `go vet` would analyse all dependencies first. A build reuses the packages that ci/apps/clients.sh compiles.
-need go-load go-lifecycle
 
 step "test files"
 # A test file runs only if it is a module of its package's test program, or a test program itself.
@@ -45,9 +49,6 @@ for file in $(git ls-files '*/tests/*.rs' | grep -E '/tests/[^/]*\.rs$'); do
     exit 1
   }
 done
-
-step "documentation"
-RUSTDOCFLAGS="-D warnings --cfg madsim" cargo doc --workspace --features quorate-sim/grpc --no-deps --locked
 
 step "links and paths in the manual"
 ci/docs/links.py
@@ -95,5 +96,19 @@ for manifest in Cargo.toml fuzz/Cargo.toml; do
   fi
 done
 grep -q '#!\[no_std\]' core/src/lib.rs || { echo "core/src/lib.rs must contain #![no_std]"; exit 1; }
+
+if ! $is_quick; then
+  step "lints with mutants"
+  # The program quorate-jepsen has no mutants, so it is not linted again.
+  cargo clippy -p quorate-sim -p quorate-jepsen --no-default-features --features marks,mutants --all-targets --locked -- -D warnings
+
+  # ci/api/check.py reports the warnings of the libraries too, but not those of the programs.
+  step "documentation"
+  RUSTDOCFLAGS="-D warnings --cfg madsim" cargo doc --workspace --features quorate-sim/grpc --no-deps --locked
+
+  step "Go benchmarks"
+  # `go vet` would analyse all dependencies first. A build reuses the packages that ci/apps/clients.sh compiles.
+  need go-load go-lifecycle
+fi
 
 echo "all checks passed"
