@@ -15,25 +15,13 @@ if [ "${1:-}" != --inside ]; then
 fi
 
 ip link set lo up
-tmp=$(mktemp -d)
-trap 'rm -rf "$tmp"' EXIT
+. ci/lib/members.sh
 node/deploy/certs.sh "$tmp"
 cd "$tmp"
-cluster=a=https://127.0.0.1:11,b=https://127.0.0.1:21,c=https://127.0.0.1:31
 tls=(--cert-file tls.crt --key-file tls.key --trusted-ca-file ca.crt --client-cert-auth)
-tls+=("${tls[@]/#--/--peer-}")
-declare -A pids
-member() {
-  local client=https://127.0.0.1:${2}0 peer=https://127.0.0.1:${2}1
-  "$QUORATE_BIN" --name "$1" --data-dir "$1" --initial-cluster "$cluster" --listen-client-urls "$client" \
-    --advertise-client-urls "$client" --listen-peer-urls "$peer" --initial-advertise-peer-urls "$peer" \
-    --watch-progress-notify-interval 5s "${tls[@]}" >>"$1.log" 2>&1 &
-  pids[$2]=$!
-  disown
-}
-member a 1
-member b 2
-member c 3
+scheme=https port_step=10
+member_page() { curl -s --cacert ca.crt --cert tls.crt --key tls.key "https://$(client_address "$1")$2"; }
+three_members "$QUORATE_BIN" kubernetes 10 --watch-progress-notify-interval 5s "${tls[@]}" "${tls[@]/#--/--peer-}"
 
 openssl genrsa -out accounts.key 2048 2>/dev/null
 openssl rsa -in accounts.key -pubout -out accounts.pub 2>/dev/null
@@ -46,7 +34,7 @@ kube-apiserver --etcd-servers https://127.0.0.1:10,https://127.0.0.1:20,https://
 api() { curl -sk -m 30 -H 'Authorization: Bearer token' -H 'Content-Type: application/json' "https://127.0.0.1$1" "${@:2}"; }
 failed() {
   echo "$1"
-  tail -n 20 api.log a.log b.log c.log
+  tail -n 20 api.log m?.log
   exit 1
 }
 
@@ -67,13 +55,12 @@ create() {
 create 1 200
 leader=
 for n in 1 2 3; do
-  metrics=$(curl -s --cacert ca.crt --cert tls.crt --key tls.key "https://127.0.0.1:${n}0/metrics")
+  metrics=$(member_page "$n" /metrics)
   [[ $metrics != *$'\netcd_server_is_leader 1'* ]] || leader=$n
 done
 kill -9 "${pids[${leader:?no member is the leader}]}"
 create 201 500
-names=(- a b c)
-member "${names[leader]}" "$leader"
+start_member "$leader"
 create 501 600
 
 listed=$(api "$objects" | grep -c '"name": "object-')

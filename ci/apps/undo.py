@@ -13,7 +13,18 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from control_plane import API_PORT, OBJECTS, Server, connect, get, run, send, settled_lists, start_api_server
+from control_plane import (
+    API_PORT,
+    OBJECTS,
+    Server,
+    connect,
+    get,
+    run,
+    send,
+    settled_lists,
+    start_api_server,
+    start_members,
+)
 from polling import TIMEOUT, wait
 
 DIRECTORY, QUORATE, QUORATECTL = sys.argv[1:]
@@ -83,7 +94,8 @@ def undo(members: list[Server], flags: str) -> str:
 
 
 def main() -> None:
-    members = [Server(number, QUORATE, f"--audit-log=m{number}.audit") for number in range(3)]
+    members = [Server(number, f"--audit-log=m{number}.audit") for number in range(3)]
+    start_members(members, QUORATE)
     api_server = start_api_server(members)
     request_all("POST", [(OBJECTS, {"metadata": {"name": name}, "data": {"name": name}}) for name in NAMES])
     original, lists = objects(), settled_lists()

@@ -5,7 +5,6 @@ import json
 import math
 import pathlib
 import re
-import socket
 import subprocess
 import sys
 import tempfile
@@ -15,18 +14,10 @@ import urllib.error
 import urllib.parse
 import urllib.request
 
+from launcher import Member, form_cluster, free_address
+
 PATIENCE = 90  # seconds until every query must have returned data
 DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-
-
-def free_ports(count):
-    sockets = [socket.socket() for _ in range(count)]
-    for each in sockets:
-        each.bind(("127.0.0.1", 0))
-    ports = [each.getsockname()[1] for each in sockets]
-    for each in sockets:
-        each.close()
-    return ports
 
 
 def ask(url, body=None, timeout=5):
@@ -40,25 +31,14 @@ def can_archive(server):
     return b"--archive" in subprocess.run([server, "--help"], capture_output=True, timeout=PATIENCE).stdout
 
 
-def start_members(server, folder, ports):
-    members = ",".join(f"m{n}=http://127.0.0.1:{ports[2 * n + 1]}" for n in range(3))
-    for n in range(3):
-        client, peer = (f"http://127.0.0.1:{port}" for port in ports[2 * n : 2 * n + 2])
-        flags = {
-            "name": f"m{n}",
-            "data-dir": folder / f"m{n}",
-            "listen-client-urls": client,
-            "advertise-client-urls": client,
-            "listen-peer-urls": peer,
-            "initial-advertise-peer-urls": peer,
-            "initial-cluster": members,
-            "metrics": "extensive",
-        }
-        if can_archive(server):
-            flags["archive"] = folder / "archive"
-            flags["archive"].mkdir(exist_ok=True)
-        with open(folder / f"m{n}.log", "w") as log:
-            yield subprocess.Popen([server, *(f"--{name}={value}" for name, value in flags.items())], stderr=log)
+def start_members(server, folder, urls):
+    members = [Member(folder / f"m{n}", url, f"http://{free_address()}") for n, url in enumerate(urls)]
+    form_cluster(members)
+    (folder / "archive").mkdir()
+    flags = [f"--archive={folder}/archive"] if can_archive(server) else []
+    for member in members:
+        member.start([server], "--metrics=extensive", *flags)
+        yield member.process
 
 
 def load(urls, stop):
@@ -99,15 +79,14 @@ def has_data(prometheus, expression):
 
 def main(server):
     with tempfile.TemporaryDirectory() as name:
-        folder, ports, stop, processes = pathlib.Path(name), free_ports(7), threading.Event(), []
-        urls = [f"http://127.0.0.1:{port}" for port in ports[0:6:2]]
-        prometheus = f"http://127.0.0.1:{ports[6]}"
+        folder, stop, processes = pathlib.Path(name), threading.Event(), []
+        prometheus, *urls = (f"http://{free_address()}" for _ in range(4))
         targets = [url.removeprefix("http://") for url in urls]
         job = {"job_name": "etcd", "static_configs": [{"targets": targets}]}
         config = {"global": {"scrape_interval": "1s"}, "scrape_configs": [job]}
         (folder / "prometheus.yml").write_text(json.dumps(config))  # JSON is valid YAML.
         try:
-            processes.extend(start_members(server, folder, ports))
+            processes.extend(start_members(server, folder, urls))
             threading.Thread(target=load, args=(urls, stop), daemon=True).start()
             flags = [f"--config.file={folder}/prometheus.yml", f"--storage.tsdb.path={folder}/tsdb"]
             flags.append(f"--web.listen-address={prometheus.removeprefix('http://')}")

@@ -10,127 +10,68 @@ A fault hits the member that served the latest backup, and stays until these che
 
 import argparse
 import contextlib
-import os
 import random
-import select
 import shutil
 import signal
-import socket
 import subprocess
+import sys
 import tempfile
-import threading
 import time
-from collections.abc import Callable
 from functools import partial
 from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
+
+import polling
+from launcher import ENVIRONMENT, spawn
+from relays import Links, Relay
 
 STEPS = ["cut", "pause", "stall", "trickle", "reset", "rebuild", "restore", "cron"]
 MEMBERS = range(3)
 KEEP = 2
 TIMEOUT = 45
-# Only a download receives more than this many bytes on one connection.
-DOWNLOAD_BYTES = 50_000
-ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("ETCD")}
-
-
-def wait_until(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + TIMEOUT
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out waiting for {what}"
-        time.sleep(0.05)
-
-
-class Relay:
-    """Forwards one Unix socket to another. The fault `cut` affects all traffic, and the others affect downloads."""
-
-    def __init__(self, path: Path, target: Path) -> None:
-        self.path, self.target = path, target
-        self.fault: str | None = None
-        self.last_download = 0.0
-        self.listener = socket.create_server(str(path), family=socket.AF_UNIX)
-        threading.Thread(target=self.accept, daemon=True).start()
-
-    def accept(self) -> None:
-        while True:
-            threading.Thread(target=self.forward, args=(self.listener.accept()[0],), daemon=True).start()
-
-    def forward(self, client: socket.socket) -> None:
-        received = 0
-        with contextlib.suppress(OSError), client, socket.socket(socket.AF_UNIX) as server:
-            server.connect(str(self.target))
-            while True:
-                source = select.select([client, server], [], [])[0][0]
-                fault = self.fault if received > DOWNLOAD_BYTES else None
-                data = source.recv(4096)
-                if not data or self.fault == "cut" or fault == "reset":
-                    return
-                if source is client:
-                    server.sendall(data)
-                elif fault != "stall":
-                    client.sendall(data)
-                    received += len(data)
-                    if fault == "trickle":
-                        time.sleep(1)
-                    elif received > DOWNLOAD_BYTES:
-                        self.last_download = time.monotonic()
+wait_until = partial(polling.wait, pause=0.05, timeout=TIMEOUT)
 
 
 class Cluster:
-    """Peer URLs are relative socket paths, so each member reaches the others through the relays in its own directory."""
+    """Three members, each with a relay in front of its client socket."""
 
     def __init__(self, root: Path, server: Path, ctl: Path) -> None:
         self.server, self.ctl = server, ctl
-        self.homes = [root / f"m{n}" for n in MEMBERS]
-        for home in self.homes:
-            home.mkdir()
-        self.processes: list[subprocess.Popen[bytes]] = []
-        self.fronts = [Relay(home / "front", home / "localhost:9") for home in self.homes]
-        self.links = {
-            (a, b): Relay(self.homes[a] / f"localhost:{b + 1}", self.homes[b] / f"localhost:{b + 1}")
-            for a in MEMBERS
-            for b in MEMBERS
-            if a != b
-        }
+        self.links = Links(root, ["unix://localhost:9" for _ in MEMBERS])
+        self.fronts = [Relay(home / "front", home / "localhost:9") for home in self.links.homes]
 
     def call(self, member: int, *words: str) -> subprocess.CompletedProcess[str]:
         command = [str(self.ctl), f"--endpoints=unix://{self.fronts[member].target}", *words]
         return subprocess.run(command, env=ENVIRONMENT, capture_output=True, text=True, timeout=TIMEOUT, check=False)
 
     def put(self, member: int, key: str, value: str) -> None:
-        wait_until("a write", lambda: self.call(member, "--command-timeout=1s", "put", key, value).returncode == 0)
+        wait_until(
+            "a write succeeds", lambda: self.call(member, "--command-timeout=1s", "put", key, value).returncode == 0
+        )
 
     def found(self, backup: Path | None) -> None:
         """Starts a cluster on new data directories. It always has the same cluster ID."""
-        cluster = ",".join(f"m{n}=unix://localhost:{n + 1}" for n in MEMBERS)
-        for n, home in enumerate(self.homes):
-            shutil.rmtree(home / "data", ignore_errors=True)
-            self.fronts[n].target.unlink(missing_ok=True)  # etcd 3.4 does not replace an old socket.
-            peer = f"unix://localhost:{n + 1}"
-            flags = [f"--name=m{n}", f"--data-dir={home}/data", f"--initial-cluster={cluster}"]
-            flags.append(f"--initial-advertise-peer-urls={peer}")
+        for member, front in zip(self.links.members, self.fronts, strict=True):
+            shutil.rmtree(member.data, ignore_errors=True)
+            front.target.unlink(missing_ok=True)  # etcd 3.4 does not replace an old socket.
             if backup:
                 tools = ["etcdutl", "etcdctl"] if self.server.name == "etcd" else []
                 tool = next(filter(Path.exists, map(self.server.with_name, tools)), self.ctl)
-                restore = [str(tool), "snapshot", "restore", str(backup), *flags]
+                restore = [str(tool), "snapshot", "restore", str(backup), *member.identity]
                 subprocess.run(restore, env=ENVIRONMENT, capture_output=True, timeout=TIMEOUT, check=True)
-            flags += [f"--{kind}-client-urls=unix://localhost:9" for kind in ("listen", "advertise")]
-            with (home / "log").open("a") as log:
-                command = [str(self.server), *flags, f"--listen-peer-urls={peer}"]
-                self.processes.append(subprocess.Popen(command, cwd=home, env=ENVIRONMENT, stderr=log))
+            member.start([self.server])
         for n in MEMBERS:
             self.put(n, f"ballast{n}", "x" * 100_000)
 
     def set_fault(self, member: int, fault: str | None) -> None:
-        self.processes[member].send_signal(signal.SIGSTOP if fault == "pause" else signal.SIGCONT)
+        self.links.members[member].signal(signal.SIGSTOP if fault == "pause" else signal.SIGCONT)
         self.fronts[member].fault = None if fault == "cut" else fault
-        for ends, link in self.links.items():
-            link.fault = "cut" if fault == "cut" and member in ends else None
+        self.links.isolate(member, "cut" if fault == "cut" else None)
 
     def kill(self) -> None:
-        while self.processes:
-            process = self.processes.pop()
-            process.kill()
-            process.wait(TIMEOUT)
+        for member in self.links.members:
+            member.kill()
 
 
 class Run:
@@ -145,8 +86,7 @@ class Run:
     def start(self, mode: str = "--every=1s") -> subprocess.Popen[bytes]:
         endpoints = ",".join(f"unix://{front.path}" for front in self.rng.sample(self.cluster.fronts, len(MEMBERS)))
         command = [str(self.cluster.ctl), f"--endpoints={endpoints}", "snapshot", "save", "backups", f"--keep={KEEP}"]
-        with (self.root / "log").open("a") as log:
-            self.schedule = subprocess.Popen([*command, mode], cwd=self.root, env=ENVIRONMENT, stdout=log, stderr=log)
+        self.schedule = spawn([*command, mode], self.root / "backups.log", cwd=self.root)
         return self.schedule
 
     def stop(self) -> None:
@@ -173,8 +113,8 @@ class Run:
 
     def check(self, healthy: int) -> None:
         value = self.write(healthy)
-        wait_until("a backup", partial(self.has_backup, time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()), value))
-        wait_until(f"exactly {KEEP} backups of the current history", lambda: len(self.current()) == KEEP)
+        wait_until("a backup is saved", partial(self.has_backup, time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()), value))
+        wait_until(f"the current history has {KEEP} backups", lambda: len(self.current()) == KEEP)
         assert all(map(Path.exists, self.earlier)), "the last backups of an earlier history were deleted"
 
     def fault(self, fault: str) -> None:
@@ -234,7 +174,7 @@ def run_seed(root: Path, cluster: Cluster, seed: int, steps: list[str]) -> None:
             else:
                 run.fault(step)
     except (AssertionError, subprocess.SubprocessError):
-        for log in sorted(root.glob("**/log")):
+        for log in sorted(root.glob("*.log")):
             print(f"--- {log}", *log.read_text().splitlines()[-10:], sep="\n")
         raise
     finally:

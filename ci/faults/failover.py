@@ -20,8 +20,9 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import failover_commands as commands
-from failover_cluster import ENVIRONMENT, FAULTS, MEMBERS, Cluster
+from failover_cluster import FAULTS, MEMBERS, Cluster
 from failover_commands import Step
+from launcher import ENVIRONMENT
 
 SCENARIOS = [f"{fault}/{member}/{auth}" for fault in FAULTS for member in MEMBERS for auth in ("open", "auth")]
 # All times are in seconds. A proxy may send a write to the broken member until it has noticed the fault.

@@ -110,15 +110,15 @@ DIRECT = [
 
 # This script would disturb the others, so it runs after them.
 LAST = [
-    Step("member add new --learner --peer-urls=unix://peer:8", r"Member +(?P<new>\w+) added"),
+    Step("member add new --learner --peer-urls=unix://localhost:8", r"Member +(?P<new>\w+) added"),
     Step("member promote {new}", "in sync with leader", (1,)),
-    Step("member update {new} --peer-urls=unix://peer:8"),
+    Step("member update {new} --peer-urls=unix://localhost:8"),
     Step("member remove {new}"),
     Step("move-leader {good_id}", "Leadership transferred"),
     Step("auth enable"),
     Step("--user=root:secret auth disable"),
-    Step("v2 member add twin unix://peer:1", "exists", (1,)),
-    Step("v2 member update {victim_id} unix://peer:9"),
+    Step("v2 member add twin unix://localhost:1", "exists", (1,)),
+    Step("v2 member update {victim_id} unix://localhost:9"),
     Step("v2 auth enable", "Enabled|already enabled", EACH),
     Step("v2 --username=root:secret auth disable"),
     Step("v2 member remove {victim_id}"),

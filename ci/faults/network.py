@@ -13,6 +13,8 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
+
 from network_site import Site
 from network_table import SHORT, TABLE
 
@@ -29,7 +31,7 @@ def run_inside(name: str, server: str) -> None:
 def run(name: str, server: Path) -> bool:
     """Runs one environment in new namespaces, prints the result, and returns whether it passed."""
     began = time.monotonic()
-    inside = f"import sys; sys.path[0] = {sys.path[0]!r}; import network; network.run_inside(*sys.argv[1:])"
+    inside = f"import sys; sys.path[:1] = {sys.path[:2]!r}; import network; network.run_inside(*sys.argv[1:])"
     command = ["timeout", "--signal=KILL", str(RUN_TIMEOUT), *UNSHARE, sys.executable, "-c", inside, name, str(server)]
     with tempfile.TemporaryDirectory() as directory:
         done = subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)

@@ -8,12 +8,15 @@ import http.client
 import ipaddress
 import json
 import os
+import signal
 import subprocess
 import time
-from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
+import polling
+from launcher import Member, form_cluster, spawn
 from network_services import NameServer
 
 HOSTS = (1, 2, 3)
@@ -23,6 +26,7 @@ IPV4, IPV6, LINK_LOCAL = "10.0.0.{}", "fd00::{}", "fe80::{}"
 NAME = "m{}.peers.test"
 CLIENT_PORT, PEER_PORT, METRICS_PORT = 2379, 2380, 2381
 TIMEOUT = 60
+until = partial(polling.wait, pause=0.2, timeout=TIMEOUT)
 
 
 def shell(script: str, host: int = BRIDGE) -> None:
@@ -41,19 +45,6 @@ def bracketed(host: str) -> str:
     return f"[{host}]" if ":" in host else host
 
 
-def until(what: str, condition: Callable[[], object]) -> None:
-    """Waits until `condition` returns a true value without a network error."""
-    deadline, problem = time.monotonic() + TIMEOUT, ""
-    while time.monotonic() < deadline:
-        try:
-            if condition():
-                return
-        except (OSError, http.client.HTTPException) as error:
-            problem = f": {error}"
-        time.sleep(0.2)
-    raise AssertionError(f"timed out waiting until {what}{problem}")
-
-
 class Site:
     """The attributes are the settings for the next start. In their texts, `{}` stands for a host's number."""
 
@@ -65,7 +56,7 @@ class Site:
         self.flags: dict[str, str] = {}
         # etcd's releases use Go's own resolver.
         self.variables = {"PATH": os.environ["PATH"], "GODEBUG": "netdns=go"}
-        self.members: dict[int, subprocess.Popen[bytes]] = {}
+        self.members: dict[int, Member] = {}
         self.addresses = {host: families[0].format(host) for host in HOSTS}
         self.connect_hosts()
         self.dns = NameServer(families[0].format(BRIDGE))
@@ -99,10 +90,8 @@ class Site:
         for address in addresses:
             self.dns.records[ipaddress.ip_address(address).reverse_pointer] = ["a.test", NAME.format(host), "z.test"]
 
-    def spawn(self, name: str, host: int, *arguments: str) -> subprocess.Popen[bytes]:
-        with open(f"{name}.log", "ab") as log:
-            command = [*entering(host), str(self.server), *arguments]
-            return subprocess.Popen(command, stdout=log, stderr=log, env=self.variables)
+    def spawn(self, name: str, host: int, *arguments: str) -> None:
+        spawn([*entering(host), self.server, *arguments], Path(f"{name}.log"), variables=self.variables)
 
     def peer_url(self, host: int) -> str:
         return f"{self.scheme}://{self.peer_host.format(host)}:{PEER_PORT}"
@@ -111,26 +100,24 @@ class Site:
         return f"{self.client_host.format(host)}:{CLIENT_PORT}"
 
     def start(self, host: int) -> None:
+        members = {n: Member(Path(f"m{n}"), f"http://{self.endpoint(n)}", self.peer_url(n)) for n in HOSTS}
+        form_cluster(members.values())
         flags = {
-            "name": "m{}",
-            "initial-cluster": ",".join(f"m{other}={self.peer_url(other)}" for other in HOSTS),
-            "initial-advertise-peer-urls": self.peer_url(host),
-            "advertise-client-urls": f"http://{self.endpoint(host)}",
             "listen-peer-urls": f"{self.scheme}://{self.listen}:{PEER_PORT}",
             "listen-client-urls": f"http://{self.listen}:{CLIENT_PORT}",
             "listen-metrics-urls": f"http://{self.listen}:{METRICS_PORT}",
             "unsafe-no-fsync": "true",
         } | self.flags
-        self.members[host] = self.spawn(f"m{host}", host, *(f"--{k}={v.format(host)}" for k, v in flags.items()))
+        arguments = (f"--{name}={value.format(host)}" for name, value in flags.items())
+        members[host].start([*entering(host), self.server], *arguments, variables=self.variables)
+        self.members[host] = members[host]
 
     def stop(self, host: int) -> None:
-        member = self.members.pop(host)
-        member.terminate()
-        member.wait(TIMEOUT)
+        self.members.pop(host).stop(signal.SIGTERM)
 
     def fetch(self, host: int, port: int, path: str, body: str | None = None) -> str:
-        for number, member in self.members.items():
-            assert member.poll() is None, f"m{number} has exited"
+        for member in self.members.values():
+            member.check_running()
         connection = http.client.HTTPConnection(self.addresses[host], port, timeout=10)
         connection.request("POST" if body else "GET", path, body)
         response = connection.getresponse()

@@ -164,7 +164,7 @@ def join_by_name(change_dns: Step) -> Step:
     def step(site: Site) -> None:
         member = site.call(3, "maintenance/status")["header"]["member_id"]
         site.stop(3)
-        shutil.rmtree("m3.etcd")
+        shutil.rmtree("m3")
         site.put(1, b"leader", b"elected")
         until("m3 is removed", lambda: site.call(1, "cluster/member/remove", ID=member))
         until("m3 is added", lambda: site.call(1, "cluster/member/add", peerURLs=[site.peer_url(3)]))
@@ -202,11 +202,11 @@ def dns_outage(site: Site) -> None:
 
 def connection_burst(site: Site) -> None:
     """The kernel queues connections while the member is not scheduled."""
-    site.members[3].send_signal(signal.SIGSTOP)
+    site.members[3].signal(signal.SIGSTOP)
     with contextlib.ExitStack() as connections:
         for _ in range(600):
             connections.enter_context(socket.create_connection((site.addresses[3], CLIENT_PORT), timeout=10))
-    site.members[3].send_signal(signal.SIGCONT)
+    site.members[3].signal(signal.SIGCONT)
     site.check()
 
 

@@ -17,6 +17,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
+from launcher import Member, form_cluster, spawn
 from polling import CALL_ERRORS, wait
 
 API_PORT = 6443
@@ -56,30 +57,26 @@ def total(metrics: str, name: str) -> float:
     return sum(map(float, re.findall(rf"^{name}(?:{{.*}})? (\S+)$", metrics, re.MULTILINE)))
 
 
-def start(name: str, program: str, flags: str) -> subprocess.Popen[bytes]:
-    environment = {key: value for key, value in os.environ.items() if not re.match("ETCD_|.*_PROXY$", key.upper())}
-    with Path(f"{name}.log").open("a") as log:
-        return subprocess.Popen([program, *flags.split()], stdout=log, stderr=log, env=environment)
+class Server(Member):
+    """One of three members with client and peer TLS."""
 
-
-class Server:
-    """A member with client and peer TLS."""
-
-    def __init__(self, number: int, program: str, flags: str = "") -> None:
-        self.name, self.port = f"m{number}", 2379 + 10 * number
-        client, peer = (f"https://127.0.0.1:{port}" for port in (self.port, self.port + 1))
-        cluster = ",".join(f"m{n}=https://127.0.0.1:{2380 + 10 * n}" for n in range(3))
+    def __init__(self, number: int, flags: str = "") -> None:
+        self.port = 2379 + 10 * number
+        super().__init__(Path(f"m{number}"), f"https://127.0.0.1:{self.port}", f"https://127.0.0.1:{self.port + 1}")
         tls = "--cert-file=tls.crt --key-file=tls.key --trusted-ca-file=ca.crt --client-cert-auth"
-        self.flags = f"""--name={self.name} --data-dir={self.name} --initial-cluster={cluster} {flags}
-            --listen-client-urls={client} --advertise-client-urls={client}
-            --listen-peer-urls={peer} --initial-advertise-peer-urls={peer} {tls} {tls.replace("--", "--peer-")}"""
-        self.start(program)
+        self.flags = f"{flags} {tls} {tls.replace('--', '--peer-')}".split()
 
-    def start(self, program: str) -> None:
-        self.process = start(self.name, program, self.flags)
+    def run(self, program: str) -> None:
+        self.start([program], *self.flags)
 
     def wait_healthy(self) -> None:
         wait(f"{self.name} is healthy", lambda: get(self.port, "/health"))
+
+
+def start_members(members: Sequence[Server], program: str) -> None:
+    form_cluster(members)
+    for member in members:
+        member.run(program)
 
 
 def start_api_server(members: Sequence[Server]) -> subprocess.Popen[bytes]:
@@ -93,7 +90,7 @@ def start_api_server(members: Sequence[Server]) -> subprocess.Popen[bytes]:
         --tls-cert-file=tls.crt --tls-private-key-file=tls.key --token-auth-file=tokens --authorization-mode=RBAC
         --service-cluster-ip-range=10.96.0.0/24 --service-account-issuer=https://127.0.0.1
         --service-account-key-file=tls.crt --service-account-signing-key-file=tls.key --v=3"""
-    process = start("kube-apiserver", "kube-apiserver", flags)
+    process = spawn(["kube-apiserver", *flags.split()], Path("kube-apiserver.log"))
     wait("the API server is ready", lambda: get(API_PORT, "/readyz"))
     return process
 

@@ -7,10 +7,10 @@ import json
 import os
 import shutil
 import subprocess
-from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Self
 
+import launcher
 from polling import TIMEOUT, wait
 
 
@@ -28,27 +28,12 @@ def quoratectl(*words: str | Path, succeeds: bool | None = True) -> str:
     return done.stderr if succeeds is False else done.stdout
 
 
-class Member:
-    """One server, which gets no environment variables. Its peer port follows its client port."""
+class Member(launcher.Member):
+    """A member whose peer port follows its client port."""
 
     def __init__(self, data: Path, port: int) -> None:
-        self.data, self.port, self.log = data, port, data.with_suffix(".log")
-        self.url, self.peer_url = f"http://127.0.0.1:{port}", f"http://127.0.0.1:{port + 1}"
-        # The flags that the server and `snapshot restore` share.
-        self.identity = [f"--name={data.name}", f"--data-dir={data}", f"--initial-advertise-peer-urls={self.peer_url}"]
-        self.process: subprocess.Popen[bytes] | None = None
-
-    def start(self, flags: Sequence[str]) -> None:
-        command = [os.environ["QUORATE_BIN"], *self.identity, f"--listen-peer-urls={self.peer_url}", *flags]
-        command += [f"--listen-client-urls={self.url}", f"--advertise-client-urls={self.url}"]
-        with self.log.open("a") as log:
-            self.process = subprocess.Popen(command, env={}, stdout=log, stderr=log)
-
-    def kill(self) -> None:
-        if self.process:
-            self.process.kill()
-            self.process.wait(TIMEOUT)
-            self.process = None
+        super().__init__(data, f"http://127.0.0.1:{port}", f"http://127.0.0.1:{port + 1}")
+        self.port = port
 
     def fetch(self, path: str, body: str | None = None, timeout: float = TIMEOUT) -> str:
         with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.port, timeout=timeout)) as connection:
@@ -61,9 +46,6 @@ class Member:
 
     def call(self, method: str, request: object, timeout: float = TIMEOUT) -> Any:
         return json.loads(self.fetch(f"/v3/{method}", json.dumps(request), timeout))
-
-    def check_running(self) -> None:
-        assert self.process and self.process.poll() is None, f"{self.data.name} exited:\n{self.log.read_text()[-2000:]}"
 
     def metric(self, name: str) -> float:
         self.check_running()
@@ -79,9 +61,7 @@ class LocalCluster:
 
     def __init__(self, stem: Path, size: int, port: int) -> None:
         self.members = [Member(Path(f"{stem}-{n}"), port + 2 * n) for n in range(size)]
-        peers = ",".join(f"{member.data.name}={member.peer_url}" for member in self.members)
-        for member in self.members:
-            member.identity.append(f"--initial-cluster={peers}")
+        launcher.form_cluster(self.members)
 
     def __enter__(self) -> Self:
         return self
@@ -99,7 +79,7 @@ class LocalCluster:
         """Starts the members that are down, and waits until all serve."""
         for member in self.members:
             if not member.process:
-                member.start(flags)
+                member.start([os.environ["QUORATE_BIN"]], *flags, variables={})
         wait("all members serve", lambda: all(member.revision() for member in self.members))
 
     def kill(self) -> None:

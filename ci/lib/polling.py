@@ -1,6 +1,5 @@
 """Waits for a condition in the scenarios that run real servers."""
 
-import contextlib
 import http.client
 import time
 from collections.abc import Callable
@@ -11,12 +10,14 @@ TIMEOUT = 180
 CALL_ERRORS = (OSError, http.client.HTTPException, KeyError)
 
 
-def wait(what: str, condition: Callable[[], object], pause: float = 0.3) -> None:
-    """Calls `condition` every `pause` seconds until it returns a true value. Fails after `TIMEOUT` seconds."""
-    deadline = time.monotonic() + TIMEOUT
+def wait(what: str, condition: Callable[[], object], pause: float = 0.3, timeout: float = TIMEOUT) -> None:
+    """Calls `condition` every `pause` seconds until it returns a true value. Fails after `timeout` seconds."""
+    deadline, problem = time.monotonic() + timeout, ""
     while True:
-        with contextlib.suppress(*CALL_ERRORS):
+        try:
             if condition():
                 return
-        assert time.monotonic() < deadline, f"timed out waiting until {what}"
+        except CALL_ERRORS as error:
+            problem = f": {error!r}"
+        assert time.monotonic() < deadline, f"timed out waiting until {what}{problem}"
         time.sleep(pause)

@@ -6,6 +6,7 @@ The arguments are a directory with certificates, the etcd program and the Quorat
 import http.client
 import itertools
 import json
+import signal
 import sys
 import threading
 import time
@@ -22,6 +23,7 @@ from control_plane import (
     send,
     settled_lists,
     start_api_server,
+    start_members,
     total,
 )
 from polling import CALL_ERRORS, TIMEOUT, wait
@@ -44,9 +46,8 @@ class Member(Server):
 
     def replace(self) -> None:
         """Stops etcd, starts Quorate, and waits until the next member may be replaced."""
-        self.process.terminate()
-        self.process.wait(TIMEOUT)
-        self.start(QUORATE)
+        self.stop(signal.SIGTERM)
+        self.run(QUORATE)
         self.wait_healthy()
         wait(
             f"{self.name} has the same state as etcd",
@@ -114,11 +115,10 @@ class Clients:
 def check_that_lists_are_noticed(members: list[Member], clients: Clients, before: dict[str, float]) -> None:
     """Causes a real outage, so that a renamed metric or log message cannot make the test pass."""
     for member in members[1:]:
-        member.process.kill()
-        member.process.wait()
+        member.kill()
     wait("the outage ends the client's watch", lambda: not clients.watcher.is_alive())
     for member in members[1:]:
-        member.start(QUORATE)
+        member.run(QUORATE)
     for name in ["watch cache initializations", "reflector lists"]:
 
         def has_risen(name: str = name) -> bool:
@@ -129,7 +129,8 @@ def check_that_lists_are_noticed(members: list[Member], clients: Clients, before
 
 
 def main() -> None:
-    members = [Member(number, ETCD) for number in range(3)]
+    members = [Member(number) for number in range(3)]
+    start_members(members, ETCD)
     start_api_server(members)
     before = settled_lists()
     clients = Clients()
