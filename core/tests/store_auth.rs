@@ -1,12 +1,14 @@
 //! Limits for users and roles: their size, and how much a batch that changes them writes.
 
 use quorate_core::auth::{Allows, AuthCommand, Author, Permission};
-use quorate_core::command::{Command, Envelope, Origin, Outcome};
+use quorate_core::command::{Command, Origin, Outcome};
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::error::Error;
 use quorate_core::format::codec;
+use quorate_core::operation::{OperationResult, Proposal, Provenance};
 use quorate_core::rows::MemRows;
-use quorate_core::store::{Batch, Store};
+use quorate_core::store::Store;
+use quorate_core::store::io::Batch;
 use quorate_core::{Incarnation, LogIndex, NodeId, Term};
 
 struct Member {
@@ -24,12 +26,13 @@ impl Member {
         let mut index = self.store.applied().0;
         let entries = commands.into_iter().map(|command| {
             index = index.next();
-            let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 };
-            let envelope = Envelope { origin, command: Command::Auth(command), author: Author::Nobody };
-            Entry { term: Term(1), index: LogIndex(index.0), payload: Payload::Command(codec::encode(&envelope)) }
+            let origin =
+                Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 });
+            let proposal = Proposal::new(origin, Command::Auth(command), Author::Nobody);
+            Entry { term: Term(1), index: LogIndex(index.0), payload: Payload::Command(codec::encode(&proposal)) }
         });
         let entries: Vec<_> = entries.collect();
-        let batch = self.store.apply(&entries, &self.rows);
+        let batch = self.store.execute(&entries, &self.rows);
         self.rows.write(&batch.writes);
         batch
     }
@@ -37,7 +40,7 @@ impl Member {
     fn apply(&mut self, command: AuthCommand) -> Result<(), Error> {
         let batch = self.batch([command]);
         let (_, result) = batch.applied.results.into_iter().next().unwrap();
-        result.map(|outcome| assert_eq!(outcome, Outcome::Done))
+        result.map(|outcome| assert_eq!(outcome, OperationResult::V3(Outcome::Done)))
     }
 
     /// The stored users and roles are those in memory, and every row fits well into a message.
@@ -126,9 +129,9 @@ fn entries_from_etcd_give_the_same_state_hash_although_each_member_salted_the_pa
         let txn = quorate_core::request::TxnRequest { compare: vec![], success: vec![], failure: vec![] };
         for command in changes.map(Command::Auth).into_iter().chain([Command::Txn(txn)]) {
             let index = member.store.applied().0.next();
-            let envelope = Envelope { origin: Origin::in_etcd(index), command, author: Author::Member };
-            let entry = Entry { term: Term(1), index, payload: Payload::Command(codec::encode(&envelope)) };
-            let batch = member.store.apply(&[entry], &member.rows);
+            let proposal = Proposal::new(Provenance::Converted(index), command, Author::Member);
+            let entry = Entry { term: Term(1), index, payload: Payload::Command(codec::encode(&proposal)) };
+            let batch = member.store.execute(&[entry], &member.rows);
             member.rows.write(&batch.writes);
         }
         member.check();

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use quorate_core::auth::Author;
-use quorate_core::command::{Command, Envelope, Origin};
+use quorate_core::command::{Command, Origin};
 use quorate_core::entry::{Configuration, Entry, Payload};
 use quorate_core::format::codec;
+use quorate_core::operation::{Proposal, Provenance};
 use quorate_core::request::{Member, MemberChange};
 use quorate_core::rows::MemRows;
 use quorate_core::store::Store;
@@ -21,9 +22,9 @@ fn hash(commands: impl IntoIterator<Item = Command>) -> u64 {
     let before = BEFORE.iter().map(|text| language::command(text));
     for command in before.chain(commands) {
         let index = store.applied().0.next();
-        let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 };
-        let payload = Payload::Command(codec::encode(&Envelope { origin, command, author: Author::Nobody }));
-        let batch = store.apply(&[Entry { term: Term(1), index, payload }], &rows);
+        let origin = Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 });
+        let payload = Payload::Command(codec::encode(&Proposal::new(origin, command, Author::Nobody)));
+        let batch = store.execute(&[Entry { term: Term(1), index, payload }], &rows);
         rows.write(&batch.writes);
     }
     store.hash()
@@ -133,7 +134,7 @@ fn the_hash_after_an_entry_does_not_depend_on_batches() {
     let mut expected = None;
     for batch in [1, 7, 128, 1000] {
         let mut store = Store::load(NodeId(1), &rows).unwrap();
-        let batches = entries.chunks(batch).map(|entries| store.apply(entries, &rows).applied);
+        let batches = entries.chunks(batch).map(|entries| store.execute(entries, &rows).applied);
         let hashes: Vec<(LogIndex, u64)> = batches.flat_map(|applied| applied.hashes).collect();
         let indices: Vec<u64> = hashes.iter().map(|(index, _)| index.0).collect();
         assert!(indices.into_iter().eq(1..=400));

@@ -2,9 +2,10 @@
 
 use proptest::prelude::*;
 use quorate_core::auth::{Allows, AuthRevision, Author, Permission};
-use quorate_core::command::{Command, Envelope, Origin};
+use quorate_core::command::{Command, Origin};
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::format::codec;
+use quorate_core::operation::{Proposal, Provenance};
 use quorate_core::request::{AlarmKind, KeyRange, KeyValue, Lease, RangeRequest};
 use quorate_core::rows::{MemRows, RowWrite};
 use quorate_core::store::{
@@ -66,23 +67,21 @@ fn imported(history: &Changes, plan: &Import) -> Result<(Imported, Store, MemRow
 fn ran(steps: &[Step]) -> (Store, MemRows) {
     let mut rows = MemRows::default();
     let mut store = Store::load(NodeId(1), &rows).unwrap();
-    let origin = |index: LogIndex| Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 };
+    let origin = |index: LogIndex| {
+        Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 })
+    };
     run(&mut store, &mut rows, steps, origin);
     (store, rows)
 }
 
-fn run(store: &mut Store, rows: &mut MemRows, steps: &[Step], origin: impl Fn(LogIndex) -> Origin) {
+fn run(store: &mut Store, rows: &mut MemRows, steps: &[Step], origin: impl Fn(LogIndex) -> Provenance) {
     for step in steps {
         match step {
             Step::Apply { command, .. } => {
                 let index = store.applied().0.next();
                 let origin = origin(index);
-                let payload = Payload::Command(codec::encode(&Envelope {
-                    origin,
-                    command: command.clone(),
-                    author: Author::Nobody,
-                }));
-                let batch = store.apply(&[Entry { term: Term(1), index, payload }], rows);
+                let payload = Payload::Command(codec::encode(&Proposal::new(origin, command.clone(), Author::Nobody)));
+                let batch = store.execute(&[Entry { term: Term(1), index, payload }], rows);
                 rows.write(&batch.writes);
             }
             Step::Clean { keys, pin } => {
@@ -137,9 +136,9 @@ proptest! {
         let (mut store, mut rows) = (other, other_rows);
         if view.revision() > view.compacted() && !view.is_alarmed(AlarmKind::Corrupt) {
             let command = Command::Compact { revision: view.revision() };
-            let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: 1 };
-            let payload = Payload::Command(codec::encode(&Envelope { origin, command, author: Author::Nobody }));
-            let batch = store.apply(&[Entry { term: Term(1), index: LogIndex(2), payload }], &rows);
+            let origin = Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: 1 });
+            let payload = Payload::Command(codec::encode(&Proposal::new(origin, command, Author::Nobody)));
+            let batch = store.execute(&[Entry { term: Term(1), index: LogIndex(2), payload }], &rows);
             prop_assert!(batch.applied.results[0].1.is_ok());
             rows.write(&batch.writes);
             loop {
@@ -164,7 +163,7 @@ proptest! {
     fn members_may_convert_different_parts_of_a_log_as_applied(before in any_steps(), after in any_steps()) {
         let mut rows = MemRows::default();
         let mut store = Store::load(NodeId(1), &rows).unwrap();
-        run(&mut store, &mut rows, &before, Origin::in_etcd);
+        run(&mut store, &mut rows, &before, Provenance::Converted);
         let (view, (index, term)) = (store.view(), store.applied());
         prop_assume!(index > LogIndex(0));
         let (alarms, auth) = (view.alarms().collect(), view.auth().state());
@@ -177,10 +176,12 @@ proptest! {
         prop_assert_eq!(done.unwrap().hash, store.hash());
         let mut other = Store::load(NodeId(1), &other_rows).unwrap();
 
-        run(&mut store, &mut rows, &after, Origin::in_etcd);
-        run(&mut other, &mut other_rows, &after, Origin::in_etcd);
+        run(&mut store, &mut rows, &after, Provenance::Converted);
+        run(&mut other, &mut other_rows, &after, Provenance::Converted);
         let ours = [Step::Apply { member: 1, command: Command::LeaseGrant(Lease { id: LeaseId(99), ttl: Ttl(9) }) }];
-        let origin = |index: LogIndex| Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 };
+        let origin = |index: LogIndex| {
+            Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 })
+        };
         run(&mut store, &mut rows, &ours, origin);
         run(&mut other, &mut other_rows, &ours, origin);
         prop_assert_ne!(store.hash(), 0);

@@ -8,12 +8,14 @@ pub(crate) mod model;
 
 use proptest::prelude::*;
 use quorate_core::auth::Author;
-use quorate_core::command::{Command, Envelope, Origin, Outcome};
+use quorate_core::command::{Command, Origin};
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::error::Error;
 use quorate_core::format::codec;
+use quorate_core::operation::{OperationResult, Proposal, Provenance};
 use quorate_core::rows::MemRows;
-use quorate_core::store::{Batch, Event, KvHash, Store, View};
+use quorate_core::store::io::Batch;
+use quorate_core::store::{Event, KvHash, Store, View};
 use quorate_core::{Incarnation, LogIndex, NodeId, Revision, Term};
 
 use self::any::{Step, any_steps};
@@ -35,7 +37,7 @@ impl Replica {
 
     fn apply_waiting(&mut self) -> Batch {
         let entries = std::mem::take(&mut self.waiting);
-        let batch = self.store.apply(&entries, &self.rows);
+        let batch = self.store.execute(&entries, &self.rows);
         self.rows.write(&batch.writes);
         batch
     }
@@ -70,8 +72,8 @@ struct Run {
     eager: Replica,
     /// Applies in batches, restarts and compacts at its own pace.
     lazy: Replica,
-    eager_results: Vec<(Origin, Result<Outcome, Error>)>,
-    lazy_results: Vec<(Origin, Result<Outcome, Error>)>,
+    eager_results: Vec<(Provenance, Result<OperationResult, Error>)>,
+    lazy_results: Vec<(Provenance, Result<OperationResult, Error>)>,
     sent: Vec<Payload>,
     index: u64,
     kept: Vec<Kept>,
@@ -136,13 +138,13 @@ impl Run {
     fn propose(&mut self, member: u64, command: &Command) {
         let sequence = self.sent.len() as u64;
         // A new boot now and then: more of them than keep a deduplication window.
-        let origin = Origin { member: NodeId(member), incarnation: Incarnation(sequence / 4), sequence };
-        let payload =
-            Payload::Command(codec::encode(&Envelope { origin, command: command.clone(), author: Author::Nobody }));
+        let origin =
+            Provenance::Quorate(Origin { member: NodeId(member), incarnation: Incarnation(sequence / 4), sequence });
+        let payload = Payload::Command(codec::encode(&Proposal::new(origin, command.clone(), Author::Nobody)));
         self.sent.push(payload.clone());
         let (revision, expected) = (self.model.revision(), self.model.apply(command));
         let batch = self.commit(payload);
-        let own = (member == 1).then_some((origin, expected));
+        let own = (member == 1).then_some((origin, expected.map(OperationResult::V3)));
         assert_eq!(batch.applied.results, own.into_iter().collect::<Vec<_>>(), "{command:?}");
         let made: Vec<_> = self.model.events.range(revision + 1..).map(|(_, events)| events.clone()).collect();
         assert_eq!(batch.events.iter().map(|made| made.events.clone()).collect::<Vec<_>>(), made, "{command:?}");
@@ -201,7 +203,9 @@ impl Run {
         let kept: usize = self.eager.store.view().history_bytes(&self.eager.rows);
         let kept = kept + 64 * self.eager.store.leases().len();
         assert_eq!(kept as u64, self.eager.store.view().logical_bytes());
-        let of = |member: u64, results: &[(Origin, _)]| results.iter().all(|(origin, _)| origin.member.0 == member);
+        let of = |member: u64, results: &[(Provenance, _)]| {
+            results.iter().all(|(it, _)| matches!(it, Provenance::Quorate(origin) if origin.member.0 == member))
+        };
         assert!(of(1, &self.eager_results) && of(2, &self.lazy_results));
         self.eager.restart(1);
         self.lazy.restart(2);

@@ -2,9 +2,10 @@
 
 use proptest::prelude::*;
 use quorate_core::auth::Author;
-use quorate_core::command::{Command, Envelope, Origin};
+use quorate_core::command::{Command, Origin};
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::format::codec;
+use quorate_core::operation::{Proposal, Provenance};
 use quorate_core::request::*;
 use quorate_core::rows::MemRows;
 use quorate_core::store::{Allowance, PAIR_BYTES, Shortfall, Store};
@@ -33,9 +34,9 @@ impl Member {
 
     fn apply(&mut self, command: Command) {
         let index = self.store.applied().0.next();
-        let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 };
-        let payload = Payload::Command(codec::encode(&Envelope { origin, command, author: Author::Nobody }));
-        let batch = self.store.apply(&[Entry { term: Term(1), index, payload }], &self.rows);
+        let origin = Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 });
+        let payload = Payload::Command(codec::encode(&Proposal::new(origin, command, Author::Nobody)));
+        let batch = self.store.execute(&[Entry { term: Term(1), index, payload }], &self.rows);
         self.rows.write(&batch.writes);
     }
 

@@ -7,12 +7,14 @@ use std::ops::ControlFlow;
 
 use proptest::prelude::*;
 use quorate_core::auth::Author;
-use quorate_core::command::{Command, Envelope, Origin, Outcome};
+use quorate_core::command::{Command, Origin, Outcome};
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::format::codec;
+use quorate_core::operation::{OperationResult, Proposal, Provenance};
 use quorate_core::request::{CompareTarget, KeyValue, RequestOp, ResponseOp, SortTarget, TxnRequest};
 use quorate_core::rows::{MemRows, Rows};
-use quorate_core::store::{Batch, PAIR_BYTES, ReplyLimits, Store};
+use quorate_core::store::io::Batch;
+use quorate_core::store::{PAIR_BYTES, ReplyLimits, Store};
 use quorate_core::{Blob, BootId, Incarnation, LogIndex, NodeId, Term};
 
 use crate::store_model::any::{Step, any_steps};
@@ -50,7 +52,7 @@ impl Process {
 
     /// Returns the batch and the number of reads that it took.
     fn apply(&mut self, entry: &Entry) -> (Batch, usize) {
-        let batch = self.store.apply(std::slice::from_ref(entry), &self.rows);
+        let batch = self.store.execute(std::slice::from_ref(entry), &self.rows);
         self.rows.rows.write(&batch.writes);
         (batch, self.rows.reads.take())
     }
@@ -82,15 +84,15 @@ fn entries(steps: Vec<Step>) -> impl Iterator<Item = (Command, Entry)> {
         _ => None,
     });
     commands.zip(1..).map(|(command, sequence)| {
-        let origin = Origin { member: NodeId(1), incarnation: Incarnation(7), sequence };
-        let payload =
-            Payload::Command(codec::encode(&Envelope { origin, command: command.clone(), author: Author::Nobody }));
+        let origin = Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(7), sequence });
+        let payload = Payload::Command(codec::encode(&Proposal::new(origin, command.clone(), Author::Nobody)));
         (command, Entry { term: Term(1), index: LogIndex(sequence), payload })
     })
 }
 
 /// Returns the bytes that the pairs of a reply count.
-fn reply_bytes(outcome: &Outcome) -> u64 {
+fn reply_bytes(result: &OperationResult) -> u64 {
+    let OperationResult::V3(outcome) = result else { return 0 };
     fn pairs(kvs: &[KeyValue]) -> u64 {
         kvs.iter().map(|kv| PAIR_BYTES + (kv.key.len() + kv.value.len()) as u64).sum()
     }
@@ -154,17 +156,17 @@ proptest! {
         let (commands, entries): (Vec<_>, Vec<_>) = entries(steps).unzip();
         for (commands, entries) in commands.chunks(5).zip(entries.chunks(5)) {
             let [mut expected, found] = [&mut unlimited, &mut limited].map(|process| {
-                let batch = process.store.apply(entries, &process.rows);
+                let batch = process.store.execute(entries, &process.rows);
                 process.rows.rows.write(&batch.writes);
                 batch
             });
             let (mut left, mut left_for_pairs) = (batch, batch + reserve);
             for (at, (_, result)) in expected.applied.results.iter_mut().enumerate() {
                 let Ok(outcome) = result else { continue };
-                let is_dropped = found.applied.results[at].1 == Ok(Outcome::Done);
+                let is_dropped = found.applied.results[at].1 == Ok(OperationResult::TooLarge);
                 let allowed = each.max(left).max(pair.min(left_for_pairs));
                 if reply_bytes(outcome) > allowed || (is_dropped && sorts_by_value(&commands[at])) {
-                    *outcome = Outcome::Done;
+                    *outcome = OperationResult::TooLarge;
                 }
                 left = left.saturating_sub(reply_bytes(outcome));
                 left_for_pairs = left_for_pairs.saturating_sub(reply_bytes(outcome));

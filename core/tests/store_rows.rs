@@ -5,9 +5,10 @@ use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use quorate_core::auth::Author;
-use quorate_core::command::{Command, Envelope, Origin};
+use quorate_core::command::{Command, Origin, Outcome};
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::format::codec;
+use quorate_core::operation::{OperationResult, Proposal, Provenance};
 use quorate_core::parallel::Sequential;
 use quorate_core::request::*;
 use quorate_core::rows::{MemRows, RowWrite, Rows};
@@ -27,9 +28,9 @@ impl Member {
 
     fn apply(&mut self, command: Command) {
         let index = self.store.applied().0.next();
-        let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 };
-        let payload = Payload::Command(codec::encode(&Envelope { origin, command, author: Author::Nobody }));
-        let batch = self.store.apply(&[Entry { term: Term(1), index: LogIndex(index.0), payload }], &self.rows);
+        let origin = Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 });
+        let payload = Payload::Command(codec::encode(&Proposal::new(origin, command, Author::Nobody)));
+        let batch = self.store.execute(&[Entry { term: Term(1), index: LogIndex(index.0), payload }], &self.rows);
         assert!(batch.applied.results[0].1.is_ok());
         self.rows.write(&batch.writes);
     }
@@ -98,11 +99,11 @@ fn only_a_value_that_fills_its_entry_keeps_the_entry_in_memory() {
     };
     for (stored, unused, is_shared) in [(1, 100_000, false), (10_000, 100_000, false), (10_000, 1, true)] {
         let command = Command::Txn(TxnRequest { compare: Vec::new(), success: put(stored), failure: put(unused) });
-        let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: 1 };
-        let bytes = codec::encode(&Envelope { origin, command, author: Author::Nobody });
+        let origin = Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: 1 });
+        let bytes = codec::encode(&Proposal::new(origin, command, Author::Nobody));
         let Member { mut store, rows } = Member::new();
         let batch = store
-            .apply(&[Entry { term: Term(1), index: LogIndex(1), payload: Payload::Command(bytes.clone()) }], &rows);
+            .execute(&[Entry { term: Term(1), index: LogIndex(1), payload: Payload::Command(bytes.clone()) }], &rows);
         assert_eq!(batch.events[0].events[0].kv.value.len(), stored);
         assert_eq!(bytes.0.is_unique(), !is_shared, "a value of {stored} bytes");
     }
@@ -378,7 +379,7 @@ fn a_missing_value_panics_instead_of_reading_as_not_found() {
 fn an_entry_out_of_order_is_never_applied() {
     let mut member = Member::new();
     member.put(b"a", "1");
-    member.store.apply(&[Entry { term: Term(1), index: LogIndex(3), payload: Payload::Empty }], &member.rows);
+    member.store.execute(&[Entry { term: Term(1), index: LogIndex(3), payload: Payload::Empty }], &member.rows);
 }
 
 #[test]
@@ -386,7 +387,7 @@ fn an_entry_out_of_order_is_never_applied() {
 fn an_entry_of_an_unknown_kind_stops_the_member() {
     let payload = Payload::Command(Blob::from(vec![1, 1, 1, 1, 200]));
     let mut member = Member::new();
-    member.store.apply(&[Entry { term: Term(1), index: LogIndex(1), payload }], &member.rows);
+    member.store.execute(&[Entry { term: Term(1), index: LogIndex(1), payload }], &member.rows);
 }
 
 #[test]
@@ -395,27 +396,28 @@ fn an_old_build_stops_where_the_feature_level_is_raised_and_a_newer_one_goes_on_
         .into_iter()
         .zip(1..)
         .map(|(level, index)| {
-            let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index };
+            let origin =
+                Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index });
             let command = Command::RaiseFeatureLevel(FeatureLevel(level));
-            let payload = Payload::Command(codec::encode(&Envelope { origin, command, author: Author::Member }));
+            let payload = Payload::Command(codec::encode(&Proposal::new(origin, command, Author::Member)));
             Entry { term: Term(1), index: LogIndex(index), payload }
         })
         .collect();
     let too_new = TooNew { level: FeatureLevel(2), supported: FeatureLevel(1) };
     let mut rows = MemRows::default();
     let mut old = Store::load_as(NodeId(1), FeatureLevel(1), &rows, &Sequential).unwrap();
-    let batch = old.apply(&entries, &rows);
+    let batch = old.execute(&entries, &rows);
     assert_eq!(
         (batch.too_new, batch.applied.index, batch.applied.level),
         (Some(too_new), LogIndex(1), FeatureLevel(1))
     );
-    assert_eq!((batch.applied.hash, batch.applied.hashes.len()), (old.hash(), 1));
+    assert_eq!((batch.applied.hash, batch.applied.hashes.len()), (old.view().state_hash(), 1));
     rows.write(&batch.writes);
-    let batch = old.apply(&entries[1..], &rows);
+    let batch = old.execute(&entries[1..], &rows);
     assert_eq!((batch.too_new, batch.applied.index, batch.writes.len()), (Some(too_new), LogIndex(1), 0));
 
     let mut new = Store::load_as(NodeId(1), FeatureLevel(2), &rows, &Sequential).unwrap();
-    let batch = new.apply(&entries[1..], &rows);
+    let batch = new.execute(&entries[1..], &rows);
     assert_eq!(
         (batch.too_new, batch.applied.level, new.view().feature_level()),
         (None, FeatureLevel(2), FeatureLevel(2))
@@ -441,11 +443,10 @@ fn a_put_reads_no_rows_and_writes_two() {
         ignore_value: false,
         ignore_lease: false,
     };
-    let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 };
-    let payload =
-        Payload::Command(codec::encode(&Envelope { origin, command: Command::Put(put), author: Author::Nobody }));
+    let origin = Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 });
+    let payload = Payload::Command(codec::encode(&Proposal::new(origin, Command::Put(put), Author::Nobody)));
     let rows = Counted::new(&member.rows);
-    let batch = member.store.apply(&[Entry { term: Term(1), index, payload }], &rows);
+    let batch = member.store.execute(&[Entry { term: Term(1), index, payload }], &rows);
     assert_eq!((rows.gets.get(), rows.scanned.get()), (0, 0));
     let kinds: Vec<u8> = batch.writes.iter().map(|write| write.key[0]).collect();
     assert_eq!(kinds, [0x20, 0x10, 0x05, 0x01], "value and record; once a batch what was applied, and for whom");
@@ -495,13 +496,13 @@ fn a_txn_reads_an_old_revision_that_its_own_batch_wrote() {
         Command::Txn(TxnRequest { compare: vec![], success: vec![RequestOp::Range(read)], failure: vec![] }),
     ];
     let entries = (1..).zip(commands).map(|(sequence, command)| {
-        let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence };
-        let payload = Payload::Command(codec::encode(&Envelope { origin, command, author: Author::Nobody }));
+        let origin = Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(1), sequence });
+        let payload = Payload::Command(codec::encode(&Proposal::new(origin, command, Author::Nobody)));
         Entry { term: Term(1), index: LogIndex(sequence), payload }
     });
     let mut member = Member::new();
-    let batch = member.store.apply(&entries.collect::<Vec<_>>(), &member.rows);
-    let Ok(quorate_core::command::Outcome::Txn(txn)) = &batch.applied.results[4].1 else { panic!("the txn failed") };
+    let batch = member.store.execute(&entries.collect::<Vec<_>>(), &member.rows);
+    let Ok(OperationResult::V3(Outcome::Txn(txn))) = &batch.applied.results[4].1 else { panic!("the txn failed") };
     let ResponseOp::Range(range) = &txn.responses[0] else { panic!("{txn:?}") };
     assert_eq!((range.kvs[0].create_revision, range.kvs[0].version), (Revision(2), 2));
 }

@@ -6,9 +6,10 @@ pub(crate) mod language;
 use std::fmt::Write as _;
 
 use quorate_core::auth::{AuthRevision, Author, Permission};
-use quorate_core::command::{Envelope, Origin};
+use quorate_core::command::Origin;
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::format::codec;
+use quorate_core::operation::{OperationResult, Proposal, Provenance};
 use quorate_core::rows::MemRows;
 use quorate_core::store::{LeaseChange, Need, Store, View};
 use quorate_core::{Incarnation, LeaseId, LogIndex, NodeId, Revision, Term};
@@ -114,14 +115,18 @@ impl Member {
 
     fn apply(&mut self, text: &str) -> String {
         let index = self.store.applied().0.next();
-        let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 };
+        let origin = Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 });
         let (author, text) = author(&self.store.view(), text);
         let command = command(text);
-        let payload = Payload::Command(codec::encode(&Envelope { origin, command, author }));
-        let batch = self.store.apply(&[Entry { term: Term(1), index: LogIndex(index.0), payload }], &self.rows);
+        let payload = Payload::Command(codec::encode(&Proposal::new(origin, command, author)));
+        let batch = self.store.execute(&[Entry { term: Term(1), index: LogIndex(index.0), payload }], &self.rows);
         self.rows.write(&batch.writes);
         let sessions = batch.sessions.iter().map(|change| format!(", {change:?}")).collect::<String>();
-        let mut line = batch.applied.results[0].1.as_ref().map_or_else(|error| error.to_string(), outcome);
+        let mut line = match &batch.applied.results[0].1 {
+            Ok(OperationResult::V3(result)) => outcome(result),
+            Ok(other) => panic!("a v3 command has the result {other:?}"),
+            Err(error) => error.to_string(),
+        };
         line += &sessions;
         if matches!(text.split(' ').next(), Some("revoke" | "expire" | "checkpoint")) {
             for change in &batch.applied.leases {

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use quorate_core::auth::Author;
-use quorate_core::command::{self, Envelope, Origin};
+use quorate_core::command::{self, Origin};
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::error::Error;
 use quorate_core::format::codec;
+use quorate_core::operation::{Operation, Proposal, Provenance};
 use quorate_core::request::{Alarm, AlarmKind};
 use quorate_core::rows::MemRows;
 use quorate_core::store::Store;
@@ -235,21 +236,21 @@ impl Member {
     }
 
     /// Applies `command`, and returns its error. A replay gets the origin of an entry from etcd.
-    fn apply(&mut self, command: command::Command) -> Option<Error> {
-        let index = self.store.applied().0.next();
-        let origin = match command.to_v2() {
-            Some(Command::Replay { .. }) => Origin::in_etcd(index),
-            _ => Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 },
+    fn apply(&mut self, command: impl Into<Operation>) -> Option<Error> {
+        let (index, command) = (self.store.applied().0.next(), command.into());
+        let origin = match &command {
+            Operation::V2(it) if matches!(**it, Command::Replay { .. }) => Provenance::Converted(index),
+            _ => Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 }),
         };
-        let payload = Payload::Command(codec::encode(&Envelope { origin, command, author: Author::Nobody }));
-        let mut batch = self.store.apply(&[Entry { term: Term(1), index, payload }], &self.rows);
+        let payload = Payload::Command(codec::encode(&Proposal::new(origin, command, Author::Nobody)));
+        let mut batch = self.store.execute(&[Entry { term: Term(1), index, payload }], &self.rows);
         self.rows.write(&batch.writes);
         self.store.check_deep(&self.rows);
         batch.applied.results.pop()?.1.err()
     }
 
     fn write(&mut self, write: Write) -> Option<Error> {
-        self.apply((&Command::Write(write)).into())
+        self.apply(Command::Write(write))
     }
 }
 
@@ -263,7 +264,7 @@ fn v2_data_is_hashed_and_counted_but_is_not_a_v3_key() {
     assert_eq!((view.keys(), view.revision().0, view.logical_bytes()), (0, 1, 131));
     one.write(delete("/k"));
     assert_eq!(one.store.view().logical_bytes(), 0);
-    assert_eq!(command::Command::from(&Command::Write(set("/k"))).level(), LEVEL);
+    assert_eq!(Operation::from(Command::Write(set("/k"))).level(), LEVEL);
 }
 
 #[test]
@@ -273,7 +274,7 @@ fn nospace_blocks_only_writes_that_may_grow_and_corrupt_blocks_all() {
     member.apply(command::Command::RaiseAlarm(Alarm { kind: AlarmKind::NoSpace, member: NodeId(1) }));
     assert_eq!(member.write(set("/k")), Some(Error::NoSpace));
     let role = Command::Auth(AuthChange::CreateRole("r".into(), Default::default()));
-    assert_eq!(member.apply((&role).into()), Some(Error::NoSpace));
+    assert_eq!(member.apply(role), Some(Error::NoSpace));
     assert_eq!(member.write(Write { is_refresh: true, ..expiring("/k", 5) }), None);
     assert_eq!(member.write(delete("/k")), None);
     member.apply(command::Command::RaiseAlarm(Alarm { kind: AlarmKind::Corrupt, member: NodeId(1) }));
@@ -284,7 +285,7 @@ fn nospace_blocks_only_writes_that_may_grow_and_corrupt_blocks_all() {
 fn etcds_entries_that_leave_no_data_leave_no_trace() {
     let mut member = Member::new();
     let mut replay = |index, effect| {
-        member.apply((&Command::Replay { index, effect }).into());
+        member.apply(Command::Replay { index, effect });
         (member.store.view().v2().index(), member.store.feature_level(), State::load(&member.rows).unwrap().is_unused())
     };
     let from_etcd = Write { expiry: Some(Expiry { expiration: 50, ttl: None }), ..set("/k") };
