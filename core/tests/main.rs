@@ -5,8 +5,6 @@
 
 mod operations;
 mod raft_bootstrap;
-mod raft_chaos;
-mod raft_cluster;
 mod raft_hostile;
 mod raft_invalid;
 mod raft_scenarios;
@@ -36,6 +34,12 @@ mod wal_golden;
 mod watch_model;
 mod watch_scenarios;
 
+// The simulator's component tests use the same driver, and each user needs only a part of it.
+#[allow(dead_code)]
+#[path = "../../sim/src/components"]
+mod components {
+    pub(crate) mod in_memory;
+}
 #[path = "support/history.rs"]
 mod history;
 #[path = "support/scenario.rs"]

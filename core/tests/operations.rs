@@ -1,7 +1,5 @@
 //! Tests the bytes of operations, and that the current and the released types describe the same behavior.
 
-use std::sync::Arc;
-
 use proptest::prelude::*;
 use quorate_core::auth::Author;
 use quorate_core::command::{Command, Envelope, Origin, Outcome};
@@ -9,26 +7,18 @@ use quorate_core::entry::{Entry, Payload, RecoveryState};
 use quorate_core::error::Error;
 use quorate_core::format::codec;
 use quorate_core::operation::{Operation, OperationResult, Proposal, Provenance};
-use quorate_core::replica::{Request, Response, io};
-use quorate_core::request::PutRequest;
+use quorate_core::replica::{Replica, Request, Response, io};
 use quorate_core::rows::MemRows;
 use quorate_core::store::{ReplyLimits, StateHash, Store};
 use quorate_core::{Blob, BootId, Incarnation, Instant, LeaseId, LogIndex, NodeId, RequestId, Term, v2};
 
-use crate::support::{Cluster, MILLI, Member, config};
+use crate::support::{Cluster, MILLI, config, put_request, recovered};
 
 const OWN: Provenance = Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(2), sequence: 3 });
 const TICK: v2::Command = v2::Command::Tick(v2::Tick { after: 0, elapsed: 5, index: 6, wall_clock: 7 });
 
 fn put(key: &'static str, value: Blob) -> Command {
-    Command::Put(PutRequest {
-        key: key.into(),
-        value,
-        lease: None,
-        prev_kv: false,
-        ignore_value: false,
-        ignore_lease: false,
-    })
+    Command::Put(put_request(key, value))
 }
 
 fn create_role(name: &str) -> v2::Command {
@@ -115,25 +105,27 @@ fn a_result_that_is_too_large_is_done_in_the_released_types() {
 
 #[test]
 fn the_released_types_carry_a_v2_command_and_its_reply() {
-    let mut cluster = Cluster::with(3, config, &Arc::default()).elected();
+    let mut cluster = Cluster::with(3, config).elected();
     cluster.run(1000 * MILLI);
     let at = cluster.follower();
-    let id = cluster.ask(at, Request::Command((&TICK).into()));
+    let id = cluster.ask(at, Request::Command((&TICK).into()).into());
     cluster.run(1000 * MILLI);
-    let Some(Ok(Response::Outcome(outcome))) = cluster.answer(at, id) else { panic!("the tick has failed") };
+    let answer = cluster.answer(id).cloned().map(|result| result.map(Response::from));
+    let Some(Ok(Response::Outcome(outcome))) = answer else { panic!("the tick has failed") };
     assert_eq!(outcome.to_v2(), Some(v2::Reply::Ticked(true)));
 }
 
-fn member(state: RecoveryState) -> Member {
+fn replica(state: RecoveryState) -> Replica {
     let voters = (1..=3).map(|id| (NodeId(id), Incarnation(id))).collect();
-    Member::new(NodeId(1), config(1), Arc::default(), &voters, state)
+    let log = recovered(NodeId(1), Incarnation(1), voters, state);
+    Replica::new(config(1), log, LogIndex(0), &[], Default::default(), Instant(0))
 }
 
 #[test]
 fn a_v3_put_of_the_empty_key_never_becomes_a_v2_command() {
     let (id, mut out) = (RequestId(1), Vec::new());
     let request = io::Request::Command(put("", codec::encode(&TICK)).into());
-    member(RecoveryState::Normal).replica.handle(Instant(0), io::Input::Requests(vec![(id, request)]), &mut out);
+    replica(RecoveryState::Normal).handle(Instant(0), io::Input::Requests(vec![(id, request)]), &mut out);
     assert!(out.contains(&io::Output::Respond { id, result: Err(Error::EmptyKey) }), "{out:?}");
 
     let batch = store().execute(&first_entry(OWN, put("", "no command".into())), &MemRows::default());
@@ -145,7 +137,7 @@ fn an_etcd_ends_a_bootstrap_as_an_unknown_peer_does() {
     let [etcd, peer, nobody] = [io::Input::EtcdFound, io::Input::PeerConnected { from: NodeId(9) }, io::Input::Wake]
         .map(|input| {
             let mut out = Vec::new();
-            member(RecoveryState::Bootstrapping).replica.handle(Instant(0), input, &mut out);
+            replica(RecoveryState::Bootstrapping).handle(Instant(0), input, &mut out);
             out
         });
     assert_eq!(etcd, peer);

@@ -1,32 +1,17 @@
 //! Bootstrap of a new cluster, and how a member with an empty disk distinguishes a bootstrap from a lost disk.
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_core::entry::{
-    Configuration, Entry, HardState, Identity, Payload, RESTORED_LOG_START, Record, Recovered, RecoveryState,
-};
-use quorate_core::raft::{Body, Config, Input, Message, Output, Raft, Role, TargetMembership};
-use quorate_core::{Blob, ClusterId, FeatureLevel, Generation, Incarnation, Instant, LogIndex, NodeId, Term};
+use quorate_core::entry::{Configuration, Entry, Payload, RESTORED_LOG_START, Recovered, RecoveryState};
+use quorate_core::raft::{Body, Input, Message, Output, Raft, Role, TargetMembership};
+use quorate_core::{Blob, Incarnation, LogIndex, NodeId, Term};
+
+use crate::components::in_memory::Cluster;
+use crate::support::{MILLI, config, recovered};
 
 mod restores;
-
-const MILLI: Duration = Duration::from_millis(1);
-
-fn config(seed: u64) -> Config {
-    Config {
-        heartbeat: 100 * MILLI,
-        election_timeout: 1000 * MILLI,
-        seed,
-        append_bytes_max: 1 << 20,
-        inflight_messages_max: 64,
-        inflight_bytes_max: 1 << 20,
-        catchup_entries: 1000,
-        catchup_bytes: 1 << 20,
-        feature_level_max: FeatureLevel(0),
-    }
-}
 
 /// A disk as it is at the first start of a member; if it is `restored`, with what a snapshot file gave it.
 fn new_disk(id: u64, incarnation: u64, voters: &[u64], recovery_state: RecoveryState, restored: bool) -> Recovered {
@@ -35,108 +20,32 @@ fn new_disk(id: u64, incarnation: u64, voters: &[u64], recovery_state: RecoveryS
         voters.insert(NodeId(id), Incarnation(incarnation));
     }
     let (start_index, start_term) = if restored { RESTORED_LOG_START } else { (LogIndex(0), Term(0)) };
-    Recovered {
-        identity: Identity {
-            cluster: ClusterId(1),
-            member: NodeId(id),
-            incarnation: Incarnation(incarnation),
-            recovery_state,
-        },
-        hard_state: HardState::default(),
-        start_index,
-        start_term,
-        config: Configuration { voters, ..Configuration::default() },
-        entries: Vec::new(),
-        generation: Generation(0),
-    }
+    Recovered { start_index, start_term, ..recovered(NodeId(id), Incarnation(incarnation), voters, recovery_state) }
 }
 
-fn store(disk: &mut Recovered, record: Record) {
-    match record {
-        Record::Identity(identity) => disk.identity = identity,
-        Record::HardState(hard_state) => disk.hard_state = hard_state,
-        Record::Entry(entry) => {
-            let kept = usize::try_from(entry.index.0 - disk.start_index.0 - 1).expect("a short log");
-            disk.entries.truncate(kept);
-            disk.entries.push(entry);
-        }
-        Record::Compact { index, term, config } => {
-            assert_eq!((index, term), (disk.start_index, disk.start_term), "nothing is compacted here");
-            disk.config = config;
-        }
-        Record::Snapshot { .. } => unreachable!("nobody lags"),
-    }
-}
+type World = Cluster<Raft>;
 
-/// Members whose disks are synced at once, and a network that loses chosen messages.
-#[derive(Default)]
-struct World {
-    /// Members that were told to start over.
-    obsolete: BTreeSet<NodeId>,
-    /// Members that found another cluster than their own.
-    strangers: BTreeSet<NodeId>,
-    now: Instant,
-    members: BTreeMap<NodeId, (Raft, Recovered)>,
-    messages: VecDeque<(NodeId, NodeId, Message)>,
-}
+const START_OVER: fn(&Output) -> bool = |it| *it == Output::StartOver;
+const OTHER_CLUSTER: fn(&Output) -> bool = |it| matches!(it, Output::OtherCluster { .. });
 
 impl World {
     fn start(&mut self, disk: Recovered) {
-        let id = disk.identity.member;
-        let raft = Raft::new(config(id.0), disk.clone(), disk.start_index, self.now);
-        self.members.insert(id, (raft, disk));
+        let (settings, applied) = (config(disk.identity.member.0).raft, disk.start_index);
+        self.start_raft(settings, disk, applied);
     }
 
-    fn step(&mut self, id: NodeId, input: Input) {
-        let Some((raft, disk)) = self.members.get_mut(&id) else { return };
-        let mut out = Vec::new();
-        raft.step(self.now, input, &mut out);
-        raft.check_deep();
-        let mut answers = Vec::new();
-        for output in out {
-            match output {
-                Output::Send { to, message } => self.messages.push_back((id, to, message)),
-                Output::Persist { write, records } => {
-                    records.into_iter().for_each(|record| store(disk, record));
-                    answers.push(Input::Persisted { write });
-                }
-                Output::Commit { entries } => {
-                    let index = entries.last().expect("something was committed").index;
-                    answers.push(Input::Applied { index, durable: index });
-                }
-                Output::StartOver => _ = self.obsolete.insert(id),
-                Output::OtherCluster { .. } => _ = self.strangers.insert(id),
-                _ => {}
-            }
-        }
-        answers.into_iter().for_each(|answer| self.step(id, answer));
+    /// Stops a member, and returns its disk.
+    fn stop(&mut self, id: u64) -> Recovered {
+        self.members.remove(&NodeId(id)).expect("it runs").log
     }
 
-    /// Delivers all messages but those that are lost.
-    fn deliver(&mut self, is_lost: impl Fn(NodeId, &Message) -> bool) {
-        while let Some((from, to, message)) = self.messages.pop_front() {
-            if !is_lost(to, &message) {
-                self.step(to, Input::Receive { from, message });
-            }
-        }
-    }
-
-    fn run(&mut self, span: Duration) {
-        let end = self.now + span;
-        loop {
-            self.deliver(|_, _| false);
-            let next = self.members.iter().map(|(id, (raft, _))| (raft.deadline(), *id)).min().expect("members");
-            if next.0 > end {
-                break;
-            }
-            self.now = self.now.max(next.0);
-            self.step(next.1, Input::Wake);
-        }
-        self.now = end;
+    /// Returns the running members that have emitted one of the selected outputs.
+    fn members_with(&self, filter: fn(&Output) -> bool) -> Vec<u64> {
+        self.members.iter().filter(|(_, member)| member.count(filter) > 0).map(|(id, _)| id.0).collect()
     }
 
     fn raft(&self, id: u64) -> &Raft {
-        &self.members[&NodeId(id)].0
+        &self[NodeId(id)]
     }
 
     fn recovery_state(&self, id: u64) -> RecoveryState {
@@ -262,13 +171,13 @@ fn members_let_a_late_starter_bootstrap_after_they_were_restarted() {
         let (mut world, ids) = (World::default(), [1, 2, 3]);
         ids.iter().for_each(|id| world.start(new_disk(*id, 10 + id, &ids, RecoveryState::Bootstrapping, restored)));
         ids.iter().for_each(|id| world.step(NodeId(*id), Input::Wake));
-        world.deliver(|to, message| to == NodeId(3) && matches!(message.body, Body::BootstrapReply { .. }));
+        world.deliver_unless(|(_, to), message| to == NodeId(3) && matches!(message.body, Body::BootstrapReply { .. }));
         assert_eq!(
             ids.map(|id| world.recovery_state(id)),
             [RecoveryState::Normal, RecoveryState::Normal, RecoveryState::Bootstrapping]
         );
-        for id in ids.map(NodeId) {
-            let (_, disk) = world.members.remove(&id).expect("a member");
+        for id in ids {
+            let disk = world.stop(id);
             world.start(disk);
         }
         world.run(10_000 * MILLI);
@@ -304,7 +213,7 @@ fn a_restored_cluster_begins_with_a_majority_and_a_late_member_starts_over() {
 
     world.start(restored_disk(3, 31, STATE));
     world.run(1000 * MILLI);
-    assert_eq!(world.obsolete, BTreeSet::from([NodeId(3)]));
+    assert_eq!(world.members_with(START_OVER), [3]);
     let voters: Vec<u64> = vec![1, 2, 3];
     world.start(new_disk(3, 32, &voters, RecoveryState::Recovering, false));
     assert_eq!(world.raft(leader).status().config.voters[&NodeId(3)], Incarnation(STATE), "it is still awaited");
@@ -318,7 +227,7 @@ fn a_member_that_was_restored_from_another_state_stays_out() {
     world.start(restored_disk(3, 31, 3 << 62));
     world.run(10_000 * MILLI);
     assert_eq!(world.recovery_state(3), RecoveryState::Bootstrapping);
-    assert!(world.obsolete.is_empty());
+    assert_eq!(world.members_with(START_OVER), []);
 }
 
 #[test]
@@ -328,7 +237,7 @@ fn a_new_cluster_begins_with_a_majority_only_if_it_is_told_to() {
         for id in 1..=2 {
             world.start(new_disk(id, 10 * id + 1, &[1, 2, 3], RecoveryState::Bootstrapping, false));
             if needs_majority {
-                world.members.get_mut(&NodeId(id)).unwrap().0.begin_with_majority();
+                world[NodeId(id)].begin_with_majority();
             }
         }
         world.run(10_000 * MILLI);
@@ -397,7 +306,7 @@ fn disk_of_former_cluster() -> Recovered {
         world.step(NodeId(leader), Input::Propose { commands });
     }
     world.run(1000 * MILLI);
-    world.members.remove(&NodeId(3)).expect("a member").1
+    world.stop(3)
 }
 
 /// The operator restores the others from a backup, with the same names and URLs, and forgets this one.
@@ -420,9 +329,9 @@ fn a_member_from_before_a_restore_does_not_follow_the_restored_cluster() {
         }
         world.start(old.clone());
         world.run(10_000 * MILLI);
-        assert_eq!(world.members[&NodeId(3)].1.entries, old.entries, "its log after {commands} commands");
+        assert_eq!(world[NodeId(3)].log.entries, old.entries, "its log after {commands} commands");
         assert_eq!(world.raft(3).status().leader, None, "after {commands} commands");
-        assert_eq!(world.strangers, BTreeSet::from([NodeId(3)]), "after {commands} commands");
+        assert_eq!(world.members_with(OTHER_CLUSTER), [3], "after {commands} commands");
         assert!((1..=2).any(|id| world.raft(id).status().role == Role::Leader), "after {commands} commands");
     }
 }
@@ -448,12 +357,12 @@ fn a_removed_leader_that_never_knew_a_member_is_not_taken_for_another_cluster() 
     assert_eq!(world.recovery_state(4), RecoveryState::Normal);
     assert!(world.raft(4).status().config.members().all(|(id, _)| id != old));
 
-    let (term, incarnation) = (suspended.0.status().term, suspended.1.identity.incarnation);
+    let (term, incarnation) = (suspended.status().term, suspended.log.identity.incarnation);
     let body = Body::Heartbeat { round: 1, commit: LogIndex(0) };
     world.messages.push_back((old, NodeId(4), Message { term, incarnation, is_normal: true, body }));
     world.members.insert(old, suspended);
-    world.deliver(|_, _| false);
-    assert_eq!(world.strangers, BTreeSet::new());
+    world.deliver();
+    assert_eq!(world.members_with(OTHER_CLUSTER), []);
     assert_eq!(world.raft(4).status().leader, leader);
 }
 
@@ -465,7 +374,7 @@ fn a_member_with_an_old_copy_of_its_disk_is_not_flooded() {
     world.run(3000 * MILLI);
     let leader = (1..=3).find(|id| world.raft(*id).status().role == Role::Leader).expect("a leader");
     let other = NodeId(leader % 3 + 1);
-    let copy = world.members[&other].1.clone();
+    let copy = world[other].log.clone();
     world.step(NodeId(leader), Input::Propose { commands: vec![Blob::from("a")] });
     world.run(1000 * MILLI);
     world.start(copy);
@@ -474,7 +383,7 @@ fn a_member_with_an_old_copy_of_its_disk_is_not_flooded() {
         world.now = world.now + 100 * MILLI;
         world.step(NodeId(leader), Input::Wake);
         world.step(NodeId(leader), Input::Propose { commands: vec![Blob::from("b")] });
-        world.deliver(|to, message| {
+        world.deliver_unless(|(_, to), message| {
             appends.set(appends.get() + u32::from(to == other && matches!(message.body, Body::Append { .. })));
             appends.get() > 1000
         });

@@ -2,13 +2,18 @@
 //! arbitrary messages, mixed with all of the driver's other inputs.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use quorate_core::entry::{Configuration, Entry, HardState, Identity, Payload, Recovered, RecoveryState};
+use quorate_core::entry::{Configuration, Entry, Payload, RecoveryState};
 use quorate_core::raft::{Body, Config, Input, Message, Output, Raft};
-use quorate_core::{Blob, ClusterId, FeatureLevel, Generation, Incarnation, Instant, LogIndex, NodeId, Term, WriteId};
+use quorate_core::{Blob, FeatureLevel, Generation, Incarnation, Instant, LogIndex, NodeId, Term};
+
+use crate::components::in_memory::Cluster;
+use crate::components::in_memory::raft::COMMITS;
+use crate::support::{self, recovered};
+
+const MEMBER: NodeId = NodeId(1);
 
 /// Mostly numbers that mean something here, sometimes ones at which arithmetic ends.
 fn number() -> impl Strategy<Value = u64> {
@@ -145,39 +150,29 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-fn member(recovery_state: RecoveryState, voters: u64) -> Raft {
+fn member(recovery_state: RecoveryState, voters: u64) -> Cluster<Raft> {
     let config = Config {
-        heartbeat: Duration::from_millis(100),
-        election_timeout: Duration::from_secs(1),
-        seed: 1,
         append_bytes_max: 100,
         inflight_messages_max: 2,
         inflight_bytes_max: 200,
         catchup_entries: 0,
         catchup_bytes: 1000,
         feature_level_max: FeatureLevel(1),
+        ..support::config(1).raft
     };
     let voters: BTreeMap<_, _> = (1..=voters).map(|id| (NodeId(id), Incarnation(id * 10 + 1))).collect();
-    let identity = Identity { cluster: ClusterId(1), member: NodeId(1), incarnation: Incarnation(11), recovery_state };
-    let recovered = Recovered {
-        identity,
-        hard_state: HardState::default(),
-        start_index: LogIndex(0),
-        start_term: Term(0),
-        config: Configuration { voters, ..Configuration::default() },
-        entries: Vec::new(),
-        generation: Generation(0),
-    };
-    Raft::new(config, recovered, LogIndex(0), Instant(0))
+    let mut cluster = Cluster::default();
+    cluster.start_raft(config, recovered(MEMBER, Incarnation(11), voters, recovery_state), LogIndex(0));
+    cluster[MEMBER].slow_disk = true;
+    cluster[MEMBER].loses = COMMITS;
+    cluster
 }
 
 fn run(recovery_state: RecoveryState, voters: u64, ops: Vec<Op>) {
-    let mut raft = member(recovery_state, voters);
-    let mut now = Instant(0);
-    let (mut issued, mut emitted) = (WriteId(0), LogIndex(0));
-    let mut out = Vec::new();
+    let mut cluster = member(recovery_state, voters);
+    let mut emitted = LogIndex(0);
     for op in ops {
-        let current = raft.status().term.0;
+        let current = cluster.status(MEMBER).term.0;
         let input = match op {
             Op::Receive { from, ahead, term, incarnation, is_normal, body } => {
                 let term = Term(ahead.map_or(term, |ahead| current + ahead));
@@ -185,11 +180,16 @@ fn run(recovery_state: RecoveryState, voters: u64, ops: Vec<Op>) {
                 Input::Receive { from: NodeId(from), message }
             }
             Op::Wake => {
-                let deadline = raft.deadline();
-                now = if deadline == Instant::FAR { now } else { now.max(deadline) };
+                let deadline = cluster[MEMBER].deadline();
+                if deadline != Instant::FAR {
+                    cluster.now = cluster.now.max(deadline);
+                }
                 Input::Wake
             }
-            Op::Persist => Input::Persisted { write: issued },
+            Op::Persist => {
+                cluster.sync(MEMBER, usize::MAX);
+                continue;
+            }
             Op::Apply { durable } => {
                 Input::Applied { index: emitted, durable: if durable { emitted } else { LogIndex(0) } }
             }
@@ -200,11 +200,9 @@ fn run(recovery_state: RecoveryState, voters: u64, ops: Vec<Op>) {
             Op::SnapshotSent { to, index } => Input::SnapshotSent { to: NodeId(to), index: index.map(LogIndex) },
             Op::SnapshotProgress { to, bytes } => Input::SnapshotProgress { to: NodeId(to), bytes },
         };
-        raft.step(now, input, &mut out);
-        raft.check_deep();
-        for output in out.drain(..) {
+        cluster.step(MEMBER, input);
+        for (_, output) in cluster[MEMBER].journal.drain(..) {
             match output {
-                Output::Persist { write, .. } => issued = write,
                 Output::Commit { entries } => emitted = entries.last().expect("never empty").index,
                 Output::Restore { index, .. } => emitted = index,
                 _ => {}

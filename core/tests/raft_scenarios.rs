@@ -29,11 +29,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use quorate_core::entry::{Configuration, HardState, Identity, Record, Recovered, RecoveryState};
+use quorate_core::entry::{HardState, Record, Recovered, RecoveryState};
 use quorate_core::raft::{Config, Input, Message, Output, Raft, TargetMembership};
-use quorate_core::{Blob, ClusterId, FeatureLevel, Generation, Incarnation, Instant, LogIndex, NodeId, Term, WriteId};
+use quorate_core::{Blob, FeatureLevel, Generation, Incarnation, Instant, LogIndex, NodeId, Term, WriteId};
 
-use crate::scenario;
+use crate::components::in_memory::Cluster;
+use crate::components::in_memory::raft::COMMITS;
+use crate::{scenario, support};
 
 #[test]
 fn raft_scenarios_happen_as_written() {
@@ -57,19 +59,20 @@ fn run(text: &str) -> String {
     happened + "\n"
 }
 
-struct Member {
-    raft: Option<Raft>,
+/// The parts of a member that survive a crash.
+struct Machine {
     now: Instant,
     /// How many incarnations its disk has had.
     incarnations: u64,
     log: Recovered,
-    pending: VecDeque<(WriteId, Vec<Record>)>,
     emitted: LogIndex,
 }
 
 #[derive(Default)]
 struct World {
-    members: BTreeMap<NodeId, Member>,
+    /// The running members.
+    cluster: Cluster<Raft>,
+    machines: BTreeMap<NodeId, Machine>,
     config: Option<Config>,
     links: BTreeMap<(NodeId, NodeId), VecDeque<Message>>,
     kept: BTreeMap<String, (NodeId, NodeId, VecDeque<Message>)>,
@@ -88,8 +91,8 @@ impl World {
             "members" => self.create(&words[1..]),
             "campaign" | "tick" => self.wake(member),
             "wait" => {
-                let m = self.members.get_mut(&member).unwrap();
-                let deadline = m.raft.as_ref().unwrap().deadline();
+                let m = self.machines.get_mut(&member).unwrap();
+                let deadline = self.cluster[member].deadline();
                 m.now = number(2).map_or(Instant(deadline.0 - 1), |ms| m.now + Duration::from_millis(ms));
                 assert!(m.now < deadline, "{command}: beyond the deadline");
             }
@@ -118,11 +121,10 @@ impl World {
                 self.step(member, Input::SetMembership(target));
             }
             "join" => {
-                let initial: Vec<NodeId> = self.members.keys().copied().collect();
+                let initial: Vec<NodeId> = self.machines.keys().copied().collect();
                 let log = recovered(member, 1, &initial, RecoveryState::Recovering);
-                let (pending, emitted) = (VecDeque::new(), LogIndex(0));
-                let now = self.members.values().map(|m| m.now).max().unwrap();
-                self.members.insert(member, Member { raft: None, now, incarnations: 1, log, pending, emitted });
+                let now = self.machines.values().map(|m| m.now).max().unwrap();
+                self.machines.insert(member, Machine { now, incarnations: 1, log, emitted: LogIndex(0) });
                 self.start(member);
             }
             "transfer" => self.step(member, Input::Transfer { to: number(2).map(NodeId) }),
@@ -147,47 +149,43 @@ impl World {
                     self.step(to, Input::Receive { from, message });
                 }
             }
-            "crash" => {
-                let m = self.members.get_mut(&member).unwrap();
-                m.raft = None;
-                m.pending.clear();
-            }
+            "crash" => _ = self.cluster.members.remove(&member),
             "start" => {
-                let m = self.members.get_mut(&member).unwrap();
+                let m = self.machines.get_mut(&member).unwrap();
                 m.emitted = number(2).map_or(m.emitted, LogIndex);
                 self.start(member);
             }
             "wipe" => {
-                let initial = self.members[&member].log.config.voters.keys().copied().collect::<Vec<_>>();
-                let m = self.members.get_mut(&member).unwrap();
+                let initial = self.machines[&member].log.config.voters.keys().copied().collect::<Vec<_>>();
+                let m = self.machines.get_mut(&member).unwrap();
                 m.incarnations += 1;
-                m.pending.clear();
+                self.cluster.members.remove(&member);
                 m.log = recovered(member, m.incarnations, &initial, RecoveryState::Bootstrapping);
                 m.emitted = LogIndex(0);
             }
             "copy" => {
-                let m = &self.members[&member];
+                let m = &self.machines[&member];
                 self.copies.insert(member, (m.log.clone(), m.emitted));
             }
             "rollback" => {
-                let m = self.members.get_mut(&member).unwrap();
+                let m = self.machines.get_mut(&member).unwrap();
                 (m.log, m.emitted) = self.copies[&member].clone();
             }
             "rollbacks" => {
-                let rollback = self.members[&member].raft.as_ref().unwrap().last_rollback();
+                let rollback = self.cluster[member].last_rollback();
                 let text =
                     rollback.map(|it| format!("{} went back from {} to {}", it.member, it.acknowledged, it.found));
                 writeln!(self.log, "{member} has detected that {}", text.unwrap_or("nobody went back".into())).unwrap();
             }
             "install" => {
                 let (index, term) = (LogIndex(other().0), Term(number(3).unwrap()));
-                let config = self.members.values().filter_map(|m| m.raft.as_ref()?.config_at(index)).next().unwrap();
+                let config = self.cluster.members.values().find_map(|it| it.config_at(index)).unwrap();
                 self.step(member, Input::Install { index, term, config, generation: Generation(2) });
             }
             "sent" => self.step(member, Input::SnapshotSent { to: other(), index: number(3).map(LogIndex) }),
             "stabilize" => self.stabilize(&(1..words.len()).map(|n| NodeId(number(n).unwrap())).collect::<Vec<_>>()),
             "status" => {
-                let s = self.members[&member].raft.as_ref().unwrap().status();
+                let s = self.cluster.status(member);
                 let (role, recovery_state) = (s.role, s.recovery_state);
                 let indexes = format!("commit={} last={}", s.commit, s.last);
                 writeln!(self.log, "{member} is {role:?} {recovery_state:?} term={} {indexes} {}", s.term, s.config)
@@ -204,41 +202,38 @@ impl World {
             value.map(|value| value.parse::<u64>().unwrap())
         };
         self.config = Some(Config {
-            heartbeat: Duration::from_millis(100),
-            election_timeout: Duration::from_millis(1000),
-            seed: 1,
             append_bytes_max: setting("append_bytes").unwrap_or(1 << 20),
             inflight_messages_max: setting("inflight").unwrap_or(256),
-            inflight_bytes_max: 1 << 20,
             catchup_entries: setting("catchup").unwrap_or(1000),
-            catchup_bytes: 1 << 20,
             feature_level_max: FeatureLevel(0),
+            ..support::config(1).raft
         });
         let recovery_state =
             if words.contains(&"empty") { RecoveryState::Bootstrapping } else { RecoveryState::Normal };
         let ids: Vec<NodeId> = (1..=count).map(NodeId).collect();
         for &id in &ids {
             let log = recovered(id, 1, &ids, recovery_state);
-            let (pending, emitted) = (VecDeque::new(), LogIndex(0));
-            self.members.insert(id, Member { raft: None, now: Instant(0), incarnations: 1, log, pending, emitted });
+            self.machines.insert(id, Machine { now: Instant(0), incarnations: 1, log, emitted: LogIndex(0) });
             self.start(id);
         }
     }
 
     fn start(&mut self, id: NodeId) {
-        let m = self.members.get_mut(&id).unwrap();
+        let m = self.machines.get_mut(&id).unwrap();
         let config = Config { seed: id.0, ..self.config.clone().unwrap() };
         let applied = m.emitted.min(LogIndex(m.log.start_index.0 + m.log.entries.len() as u64));
         m.emitted = applied;
-        m.raft = Some(Raft::new(config, m.log.clone(), applied, m.now));
+        self.cluster.now = m.now;
+        self.cluster.start_raft(config, m.log.clone(), applied);
+        self.cluster[id].slow_disk = true;
+        self.cluster[id].loses = COMMITS;
         if m.log.identity.recovery_state == RecoveryState::Bootstrapping {
             self.step(id, Input::Wake);
         }
     }
 
     fn wake(&mut self, id: NodeId) {
-        let m = self.members.get_mut(&id).unwrap();
-        let raft = m.raft.as_mut().unwrap();
+        let (m, raft) = (self.machines.get_mut(&id).unwrap(), &mut self.cluster[id]);
         if raft.deadline() == m.now {
             raft.step(m.now, Input::Wake, &mut Vec::new()); // A start's first step.
         }
@@ -247,27 +242,32 @@ impl World {
     }
 
     fn step(&mut self, id: NodeId, input: Input) {
-        let Some(m) = self.members.get_mut(&id) else { return }; // Not started yet: nobody listens there.
-        let Some(raft) = &mut m.raft else { return };
-        let mut out = Vec::new();
-        raft.step(m.now, input, &mut out);
-        raft.check_deep();
-        for output in out {
-            self.perform(id, output);
+        self.act(id, |cluster| cluster.step(id, input));
+    }
+
+    /// Performs an action at the time of a member's own clock, and shows its outputs, unless the member is down.
+    fn act(&mut self, id: NodeId, action: impl FnOnce(&mut Cluster<Raft>)) {
+        if !self.cluster.members.contains_key(&id) {
+            return;
+        }
+        let m = self.machines.get_mut(&id).unwrap();
+        self.cluster.now = m.now;
+        action(&mut self.cluster);
+        m.log.clone_from(&self.cluster[id].log);
+        for (from, to, message) in self.cluster.messages.drain(..) {
+            self.links.entry((from, to)).or_default().push_back(message);
+        }
+        for (_, output) in std::mem::take(&mut self.cluster[id].journal) {
+            self.show_output(id, output);
         }
     }
 
-    fn perform(&mut self, id: NodeId, output: Output) {
-        let m = self.members.get_mut(&id).unwrap();
+    fn show_output(&mut self, id: NodeId, output: Output) {
+        let m = self.machines.get_mut(&id).unwrap();
         let line = match output {
-            Output::Send { to, message } => {
-                let line = (!self.is_quiet).then(|| format!("-> {to} {message}"));
-                self.links.entry((id, to)).or_default().push_back(message);
-                line
-            }
+            Output::Send { to, message } => (!self.is_quiet).then(|| format!("-> {to} {message}")),
             Output::Persist { write, records } => {
                 let shown: Vec<String> = records.iter().map(show).collect();
-                m.pending.push_back((write, records));
                 (!self.is_quiet).then(|| format!("persist w{write} {}", shown.join("; ")))
             }
             Output::Commit { entries } => {
@@ -298,16 +298,11 @@ impl World {
     }
 
     fn persisted(&mut self, id: NodeId, write: Option<WriteId>) {
-        let m = self.members.get_mut(&id).unwrap();
-        let Some(write) = write.or(m.pending.back().map(|(write, _)| *write)) else {
-            return writeln!(self.log, "{id} has nothing to persist").unwrap();
-        };
-        while m.pending.front().is_some_and(|(first, _)| *first <= write) {
-            for record in m.pending.pop_front().unwrap().1 {
-                store(&mut m.log, record);
-            }
+        let pending = self.cluster[id].writes.iter();
+        match pending.filter(|(pending, _)| write.is_none_or(|last| *pending <= last)).count() {
+            0 => writeln!(self.log, "{id} has nothing to persist").unwrap(),
+            count => self.act(id, |cluster| cluster.sync(id, count)),
         }
-        self.step(id, Input::Persisted { write });
     }
 
     fn deliver(&mut self, from: NodeId, to: NodeId, count: Option<u64>) {
@@ -331,7 +326,7 @@ impl World {
                 self.deliver(from, to, None);
                 continue;
             }
-            let pending = self.members.iter().find(|(id, m)| is_in(**id) && !m.pending.is_empty());
+            let pending = self.cluster.members.iter().find(|(id, m)| is_in(**id) && !m.writes.is_empty());
             let Some(id) = pending.map(|(id, _)| *id) else { break };
             self.persisted(id, None);
         }
@@ -352,34 +347,7 @@ fn recovered(id: NodeId, n: u64, voters: &[NodeId], recovery_state: RecoveryStat
         _ => Incarnation(0),
     };
     let voters = voters.iter().map(|voter| (*voter, slot(*voter))).collect();
-    Recovered {
-        identity: Identity { cluster: ClusterId(1), member: id, incarnation: incarnation(id, n), recovery_state },
-        hard_state: HardState::default(),
-        start_index: LogIndex(0),
-        start_term: Term(0),
-        config: Configuration { voters, ..Configuration::default() },
-        entries: Vec::new(),
-        generation: Generation(0),
-    }
-}
-
-fn store(log: &mut Recovered, record: Record) {
-    match record {
-        Record::Identity(identity) => log.identity = identity,
-        Record::HardState(hard_state) => log.hard_state = hard_state,
-        Record::Entry(entry) => {
-            log.entries.truncate((entry.index.0 - log.start_index.0 - 1) as usize);
-            log.entries.push(entry);
-        }
-        Record::Compact { index, term, config } => {
-            log.entries.drain(..(index.0 - log.start_index.0) as usize);
-            (log.start_index, log.start_term, log.config) = (index, term, config);
-        }
-        Record::Snapshot { index, term, config, generation } => {
-            log.entries.clear();
-            (log.start_index, log.start_term, log.config, log.generation) = (index, term, config, generation);
-        }
-    }
+    support::recovered(id, incarnation(id, n), voters, recovery_state)
 }
 
 fn show(record: &Record) -> String {

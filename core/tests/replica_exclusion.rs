@@ -1,31 +1,25 @@
 //! A replica whose store has diverged or is damaged is excluded, and rejoins after it is rebuilt.
 
-use std::sync::Arc;
-
 use quorate_core::command::Command;
 use quorate_core::entry::RecoveryState;
 use quorate_core::error::Error;
 use quorate_core::raft::Role;
-use quorate_core::replica::{Config, Input, Request};
+use quorate_core::replica::Config;
+use quorate_core::replica::io::{Input, Request};
 use quorate_core::request::{Member as MemberInfo, *};
 use quorate_core::rows::RowWrite;
 use quorate_core::{Incarnation, NodeId};
 
-use crate::support::{self, Cluster, MILLI, Member, put};
+use crate::support::{self, Cluster, HASHES, MILLI, NOTHING, command, put, put_request, record};
 
 fn config(member: u64) -> Config {
-    let initial_members = (1..=5).map(info).collect();
-    Config { publish: Some(info(member)), initial_members, ..support::config(member) }
-}
-
-fn info(id: u64) -> MemberInfo {
-    let peer_urls = vec![format!("http://127.0.0.1:{id}")];
-    MemberInfo { id: NodeId(id), name: "n".into(), peer_urls, client_urls: vec![], is_learner: false }
+    let initial_members = (1..=5).map(record).collect();
+    Config { publish: Some(record(member)), initial_members, ..support::config(member) }
 }
 
 fn elected(count: u64) -> Cluster {
-    let mut cluster = Cluster::with(count, config, &Arc::default());
-    cluster.may_differ = true;
+    let mut cluster = Cluster::with(count, config);
+    cluster.allow_divergence();
     cluster.elected()
 }
 
@@ -35,23 +29,20 @@ fn decide_on_flipped_bits(cluster: &mut Cluster, at: &[NodeId]) {
     cluster.ask(leader, put("k", "v"));
     cluster.run(100 * MILLI);
     for id in at {
-        let member = cluster.members.get_mut(id).expect("a member");
+        let member = &mut cluster[*id];
         let (key, _) = member.rows.iter().filter(|(key, _)| key[0] == 0x20).last().expect("the value's row");
         let write = RowWrite { key, value: Some("w".into()) };
         member.rows.write(&[write]);
     }
-    let op = |key: &'static str| match put(key, "1") {
-        Request::Command(Command::Put(put)) => RequestOp::Put(put),
-        _ => unreachable!(),
-    };
+    let op = |key: &'static str| RequestOp::Put(put_request(key, "1"));
     let target = CompareTarget::Value("v".into());
     let compare = Compare { range: KeyRange::Key("k".into()), result: CompareResult::Equal, target };
     let txn = TxnRequest { compare: vec![compare], success: vec![op("then")], failure: vec![op("else")] };
-    cluster.ask(leader, Request::Command(Command::Txn(txn)));
+    cluster.ask(leader, command(Command::Txn(txn)));
 }
 
 fn alarms(cluster: &Cluster, at: NodeId) -> Vec<Alarm> {
-    cluster.members[&at].store.view().alarms().collect()
+    cluster[at].store.view().alarms().collect()
 }
 
 #[test]
@@ -62,38 +53,38 @@ fn a_diverged_member_is_excluded_within_a_second_and_returns_rebuilt() {
         let since = cluster.now;
         decide_on_flipped_bits(&mut cluster, &[diverged]);
         cluster.run(3000 * MILLI);
-        let member = &cluster.members[&diverged];
-        let (noticed, excluded) = (member.diverged.expect("it noticed"), member.excluded.expect("it was told"));
+        let member = &cluster[diverged];
+        let (noticed, excluded) = (member.diverged().expect("it noticed"), member.excluded().expect("it was told"));
         assert!(noticed < since + 1000 * MILLI, "noticed after {:?}", noticed.since(since));
         assert!(noticed <= excluded && (is_leader || excluded < since + 1000 * MILLI), "{:?}", excluded.since(since));
         for (id, member) in cluster.members.iter().filter(|(id, _)| **id != diverged) {
-            assert_eq!((member.diverged, member.excluded), (None, None), "{id}");
+            assert_eq!((member.diverged(), member.excluded()), (None, None), "{id}");
             let kind = AlarmKind::Excluded(Incarnation(diverged.0));
             assert_eq!(alarms(&cluster, *id), [Alarm { kind, member: diverged }]);
         }
         // It serves nobody; the others go on.
         let refused = cluster.ask(diverged, Request::ReadIndex);
-        assert_eq!(cluster.answer(diverged, refused), Some(&Err(Error::Stopped)));
+        assert_eq!(cluster.answer(refused), Some(&Err(Error::Stopped)));
         let leader = cluster.members.keys().find(|id| **id != diverged && cluster.value(**id, "then").is_some());
         let leader = *leader.expect("both have it");
         let id = cluster.ask(leader, put("k", "x"));
         cluster.run(2000 * MILLI);
-        assert!(matches!(cluster.answer(leader, id), Some(Ok(_))));
+        assert!(cluster.has_succeeded(id));
 
         cluster.rebuild(diverged, Incarnation(99));
         cluster.run(10_000 * MILLI);
-        assert_eq!(cluster.members[&diverged].replica.status().recovery_state, RecoveryState::Normal);
-        assert_eq!(cluster.members[&diverged].excluded, None, "the alarm names its former incarnation");
-        assert_eq!(cluster.members[&diverged].replica.status().config.voters[&diverged], Incarnation(99));
+        assert_eq!(cluster[diverged].replica.status().recovery_state, RecoveryState::Normal);
+        assert_eq!(cluster[diverged].excluded(), None, "the alarm names its former incarnation");
+        assert_eq!(cluster[diverged].replica.status().config.voters[&diverged], Incarnation(99));
         for id in cluster.members.keys() {
             assert_eq!(alarms(&cluster, *id), [], "cleared by {diverged}, seen by {id}");
             assert_eq!(cluster.value(*id, "k"), Some("x".into()));
             assert_eq!(cluster.value(*id, "else"), None);
-            assert_eq!(cluster.members[id].store.hash(), cluster.members[&diverged].store.hash());
+            assert_eq!(cluster.members[id].store.hash(), cluster[diverged].store.hash());
         }
         let id = cluster.ask(diverged, put("k", "y"));
         cluster.run(1000 * MILLI);
-        assert!(matches!(cluster.answer(diverged, id), Some(Ok(_))), "it serves again");
+        assert!(cluster.has_succeeded(id), "it serves again");
     }
 }
 
@@ -111,7 +102,7 @@ fn an_unreachable_member_does_not_delay_the_detection_of_a_divergence() {
         let since = cluster.now;
         decide_on_flipped_bits(&mut cluster, &[diverged]);
         cluster.run(3000 * MILLI);
-        let noticed = cluster.members[&diverged].diverged.expect("it noticed");
+        let noticed = cluster[diverged].diverged().expect("it noticed");
         assert!(noticed < since + 1000 * MILLI, "{wait}: noticed after {:?}", noticed.since(since));
     }
 }
@@ -130,11 +121,11 @@ fn a_diverged_member_is_not_excluded_while_the_quorum_needs_it() {
     cluster.run(200 * MILLI);
     cluster.cut_off.insert(third);
     cluster.run(5000 * MILLI);
-    assert_eq!(cluster.members[&diverged].excluded, None);
+    assert_eq!(cluster[diverged].excluded(), None);
     assert_eq!(alarms(&cluster, leader), []);
     cluster.cut_off.clear();
     cluster.run(5000 * MILLI);
-    assert!(cluster.members[&diverged].excluded.is_some(), "once there are enough others, it is");
+    assert!(cluster[diverged].excluded().is_some(), "once there are enough others, it is");
 }
 
 /// Found by the simulator: a diverged member clears no alarm, and while one was on no other was raised. So it was never
@@ -143,18 +134,18 @@ fn a_diverged_member_is_not_excluded_while_the_quorum_needs_it() {
 fn a_member_that_diverges_again_before_it_clears_its_alarm_is_excluded_again() {
     let mut cluster = elected(3);
     let diverged = cluster.follower();
-    cluster.hashes_lost.insert(diverged);
+    cluster[diverged].loses = HASHES;
     decide_on_flipped_bits(&mut cluster, &[diverged]);
     cluster.run(1000 * MILLI);
-    assert!(cluster.members[&diverged].diverged.is_some(), "it alone knows");
+    assert!(cluster[diverged].diverged().is_some(), "it alone knows");
     let former = Alarm { kind: AlarmKind::Excluded(Incarnation(99)), member: diverged };
-    cluster.ask(cluster.leader(), Request::Command(Command::RaiseAlarm(former)));
+    cluster.ask(cluster.leader(), command(Command::RaiseAlarm(former)));
     cluster.run(1000 * MILLI);
     assert_eq!(alarms(&cluster, diverged), [former], "it does not clear it");
-    cluster.hashes_lost.clear();
+    cluster.lose(NOTHING);
     cluster.ask(cluster.leader(), put("k", "w"));
     cluster.run(5000 * MILLI);
-    assert!(cluster.members[&diverged].excluded.is_some());
+    assert!(cluster[diverged].excluded().is_some());
     cluster.rebuild(diverged, Incarnation(100));
     cluster.run(10_000 * MILLI);
     for id in cluster.members.keys() {
@@ -170,12 +161,12 @@ fn without_a_majority_nobody_is_excluded_and_writes_are_refused() {
     cluster.run(2000 * MILLI);
     let leader = cluster.leader();
     for (id, member) in &cluster.members {
-        assert_eq!((member.diverged, member.excluded), (None, None), "{id}");
+        assert_eq!((member.diverged(), member.excluded()), (None, None), "{id}");
         assert_eq!(alarms(&cluster, *id), [Alarm { kind: AlarmKind::Corrupt, member: NodeId(0) }]);
     }
     let id = cluster.ask(leader, put("k", "x"));
     cluster.run(500 * MILLI);
-    assert_eq!(cluster.answer(leader, id), Some(&Err(Error::Corrupt)));
+    assert_eq!(cluster.answer(id), Some(&Err(Error::Corrupt)));
 }
 
 fn exclusion_of(id: NodeId, incarnation: Incarnation) -> Alarm {
@@ -183,7 +174,7 @@ fn exclusion_of(id: NodeId, incarnation: Incarnation) -> Alarm {
 }
 
 fn change(change: MemberChange) -> Request {
-    Request::Command(Command::Members(change))
+    command(Command::Members(change))
 }
 
 fn remove(id: NodeId) -> Request {
@@ -191,13 +182,6 @@ fn remove(id: NodeId) -> Request {
 }
 
 impl Cluster {
-    /// A leader and two others.
-    fn three(&self) -> (NodeId, NodeId, NodeId) {
-        let leader = self.leader();
-        let mut others = self.members.keys().copied().filter(|id| *id != leader);
-        (leader, others.next().expect("three"), others.next().expect("three"))
-    }
-
     /// `diverged` comes back without data; then these two are the voters.
     fn assert_rebuilt(&mut self, diverged: NodeId, other: NodeId) {
         self.rebuild(diverged, Incarnation(99));
@@ -213,13 +197,13 @@ impl Cluster {
             *voters.iter().find(|id| self.members[id].replica.status().role == Role::Leader).expect("a leader");
         let id = self.ask(leader, put("k", "well"));
         self.run(1000 * MILLI);
-        assert!(matches!(self.answer(leader, id), Some(Ok(_))), "{:?}", self.answer(leader, id));
+        assert!(self.has_succeeded(id), "{:?}", self.answer(id));
         assert_eq!(alarms(self, leader), []);
-        let status = self.members[&leader].replica.status();
+        let status = self[leader].replica.status();
         assert_eq!(status.config.voters.keys().copied().collect::<Vec<_>>(), voters, "{}", status.config);
         for id in voters {
             assert_eq!(self.members[id].replica.status().recovery_state, RecoveryState::Normal);
-            assert_eq!((self.members[id].excluded, self.members[id].diverged), (None, None));
+            assert_eq!((self.members[id].excluded(), self.members[id].diverged()), (None, None));
         }
     }
 }
@@ -230,9 +214,9 @@ impl Cluster {
 fn no_configuration_is_entered_that_needs_an_excluded_member() {
     let mut cluster = elected(3);
     let (leader, right, diverged) = cluster.three();
-    cluster.ask(leader, Request::Command(Command::RaiseAlarm(exclusion_of(diverged, Incarnation(diverged.0)))));
+    cluster.ask(leader, command(Command::RaiseAlarm(exclusion_of(diverged, Incarnation(diverged.0)))));
     cluster.run(MILLI);
-    assert!(cluster.members[&diverged].excluded.is_some());
+    assert!(cluster[diverged].excluded().is_some());
     cluster.ask(leader, remove(right));
     cluster.run(3000 * MILLI);
     cluster.assert_rebuilt(diverged, leader);
@@ -243,28 +227,26 @@ fn no_configuration_is_entered_that_needs_an_excluded_member() {
 fn no_configuration_is_entered_that_needs_a_member_about_to_be_excluded() {
     let mut cluster = elected(3);
     let (leader, right, diverged) = cluster.three();
-    cluster.hashes_lost.insert(diverged);
+    cluster[diverged].loses = HASHES;
     decide_on_flipped_bits(&mut cluster, &[diverged]);
     cluster.run(1000 * MILLI);
     for id in [leader, right] {
-        cluster.members.get_mut(&id).expect("a member").slow_disk = true;
+        cluster[id].slow_disk = true;
     }
     cluster.ask(leader, remove(right));
     cluster.run(100 * MILLI);
-    let removal = cluster.members[&leader].replica.raft().status().last;
-    cluster.hashes_lost.clear();
+    let removal = cluster.status(leader).last;
+    cluster.lose(NOTHING);
     cluster.run(2500 * MILLI);
-    assert!(cluster.members[&leader].replica.raft().status().last > removal, "the alarm is in the log");
-    let write = cluster.members.get_mut(&leader).expect("the leader").writes.pop_front().expect("it is being written");
-    cluster.step(leader, Input::Persisted { write });
-    assert_eq!(cluster.members[&leader].replica.applied_index(), removal, "and not applied");
+    assert!(cluster.status(leader).last > removal, "the alarm is in the log");
+    cluster.sync(leader, 1);
+    assert_eq!(cluster[leader].replica.applied_index(), removal, "and not applied");
     cluster.run(MILLI);
     for id in [leader, right] {
-        cluster.members.get_mut(&id).expect("a member").slow_disk = false;
-        cluster.write(id);
+        cluster.resume_disk(id);
     }
     cluster.run(3000 * MILLI);
-    assert!(cluster.members[&diverged].excluded.is_some());
+    assert!(cluster[diverged].excluded().is_some());
     cluster.assert_rebuilt(diverged, leader);
 }
 
@@ -276,7 +258,7 @@ fn no_member_is_excluded_that_the_next_configuration_needs() {
     decide_on_flipped_bits(&mut cluster, &[diverged]);
     cluster.ask(leader, remove(right));
     cluster.run(5000 * MILLI);
-    assert_eq!(cluster.members[&diverged].excluded, None);
+    assert_eq!(cluster[diverged].excluded(), None);
     assert_eq!(alarms(&cluster, leader), [Alarm { kind: AlarmKind::Corrupt, member: NodeId(0) }], "one against one");
 }
 
@@ -284,17 +266,15 @@ fn no_member_is_excluded_that_the_next_configuration_needs() {
 fn an_excluded_learner_gets_no_vote_before_it_is_rebuilt() {
     let mut cluster = elected(1);
     let (leader, diverged) = (NodeId(1), NodeId(2));
-    let member = MemberInfo { is_learner: true, name: String::new(), ..info(diverged.0) };
+    let member = MemberInfo { is_learner: true, name: String::new(), ..record(diverged.0) };
     cluster.ask(leader, change(MemberChange::Add { member, learners_max: 1, strict: true }));
     cluster.run(1000 * MILLI);
-    let voters = [(leader, Incarnation(0))].into();
-    let joining = Member::new(diverged, config(diverged.0), Arc::default(), &voters, RecoveryState::Recovering);
-    cluster.members.insert(diverged, joining);
-    cluster.step(diverged, Input::Wake);
+    cluster.join(diverged, config(diverged.0));
+    cluster.allow_divergence();
     cluster.run(3000 * MILLI);
-    cluster.ask(leader, Request::Command(Command::RaiseAlarm(exclusion_of(diverged, Incarnation(diverged.0)))));
+    cluster.ask(leader, command(Command::RaiseAlarm(exclusion_of(diverged, Incarnation(diverged.0)))));
     cluster.run(MILLI);
-    assert!(cluster.members[&diverged].excluded.is_some());
+    assert!(cluster[diverged].excluded().is_some());
     cluster.ask(leader, change(MemberChange::Promote { id: diverged, strict: true }));
     cluster.run(3000 * MILLI);
     cluster.assert_rebuilt(diverged, leader);
@@ -312,7 +292,7 @@ impl Cluster {
         for round in 0..10 {
             self.run(10_000 * MILLI);
             let over: Vec<NodeId> =
-                self.members.iter().filter(|(_, member)| member.excluded.is_some()).map(|it| *it.0).collect();
+                self.members.iter().filter(|(_, member)| member.excluded().is_some()).map(|it| *it.0).collect();
             assert!(over.len() <= 1, "{over:?} at once");
             over.iter().for_each(|id| self.rebuild(*id, Incarnation(100 + 10 * round + id.0)));
             rebuilt.extend(over);
@@ -343,15 +323,14 @@ fn a_damaged_member_is_not_excluded_while_another_is_down_or_catches_up() {
     cluster.run(2000 * MILLI);
     cluster.damage(&[damaged]);
     cluster.run(10_000 * MILLI);
-    assert_eq!((cluster.members[&damaged].excluded, alarms(&cluster, leader)), (None, vec![]));
+    assert_eq!((cluster[damaged].excluded(), alarms(&cluster, leader)), (None, vec![]));
     // It is back with an empty disk, and does not count yet.
     cluster.rebuild(other, Incarnation(99));
-    cluster.members.get_mut(&other).expect("it is back").slow_disk = true;
+    cluster[other].slow_disk = true;
     cluster.cut_off.clear();
     cluster.run(10_000 * MILLI);
-    assert_eq!((cluster.members[&damaged].excluded, alarms(&cluster, leader)), (None, vec![]));
-    cluster.members.get_mut(&other).expect("it is back").slow_disk = false;
-    cluster.write(other);
+    assert_eq!((cluster[damaged].excluded(), alarms(&cluster, leader)), (None, vec![]));
+    cluster.resume_disk(other);
     assert_eq!(cluster.rebuild_all(), [damaged]);
     cluster.assert_healthy(&[1, 2, 3].map(NodeId));
 }
@@ -362,13 +341,13 @@ fn a_damaged_leader_is_excluded_while_another_damaged_member_is_unreachable() {
     let mut cluster = elected(5);
     let (leader, silent, _) = cluster.three();
     cluster.damage(&[silent]);
-    while cluster.members[&leader].replica.raft().members_with_damaged_state().next().is_none() {
+    while cluster[leader].replica.raft().members_with_damaged_state().next().is_none() {
         cluster.run(MILLI);
     }
     cluster.cut_off.insert(silent);
     cluster.damage(&[leader]);
     cluster.run(5000 * MILLI);
-    assert!(cluster.members[&leader].excluded.is_some(), "{:?}", alarms(&cluster, cluster.leader()));
+    assert!(cluster[leader].excluded().is_some(), "{:?}", alarms(&cluster, cluster.leader()));
     assert_ne!(cluster.leader(), leader);
 }
 
@@ -384,7 +363,7 @@ fn two_diverged_members_do_not_transfer_leadership_to_each_other_for_ever() {
         decide_on_flipped_bits(&mut cluster, &diverged);
         cluster.run(20_000 * MILLI);
         assert!(!diverged.contains(&cluster.leader()));
-        assert!(diverged.iter().any(|id| cluster.members[id].excluded.is_some()), "{diverged:?}");
+        assert!(diverged.iter().any(|id| cluster.members[id].excluded().is_some()), "{diverged:?}");
     }
 }
 
@@ -394,10 +373,10 @@ fn a_damaged_leader_goes_on_leading_while_the_others_are_no_quorum() {
     let (leader, other, _) = cluster.three();
     cluster.cut_off.insert(other);
     cluster.run(2000 * MILLI);
-    let term = cluster.members[&leader].replica.raft().status().term;
+    let term = cluster.status(leader).term;
     cluster.damage(&[leader]);
     cluster.run(10_000 * MILLI);
-    assert_eq!((cluster.leader(), cluster.members[&leader].replica.raft().status().term), (leader, term));
+    assert_eq!((cluster.leader(), cluster.status(leader).term), (leader, term));
     cluster.cut_off.clear();
     assert_eq!(cluster.rebuild_all(), [leader]);
 }
@@ -423,9 +402,9 @@ fn a_damaged_member_that_no_quorum_can_do_without_raises_corrupt_once() {
         cluster.damage(&[damaged]);
         cluster.run(5000 * MILLI);
         assert_eq!(alarms(&cluster, NodeId(1)), [corrupt]);
-        cluster.ask(cluster.leader(), Request::Command(Command::ClearAlarm(corrupt)));
+        cluster.ask(cluster.leader(), command(Command::ClearAlarm(corrupt)));
         cluster.run(5000 * MILLI);
         assert_eq!(alarms(&cluster, NodeId(1)), [], "an administrator knows better");
-        assert_eq!(cluster.members[&damaged].excluded, None);
+        assert_eq!(cluster[damaged].excluded(), None);
     }
 }

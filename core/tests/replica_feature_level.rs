@@ -1,33 +1,26 @@
 //! Tests when and how far the leader raises the cluster's feature level when the replicas run different builds.
 
-use std::sync::Arc;
-
 use quorate_core::command::Command;
-use quorate_core::entry::RecoveryState;
 use quorate_core::error::Error;
 use quorate_core::format::codec;
-use quorate_core::replica::{Config, ExtensionMessage, Input, PeerMessage, Request};
-use quorate_core::request::{Member as Info, MemberChange, PutRequest};
+use quorate_core::replica::io::Request;
+use quorate_core::replica::{self, Config, ExtensionMessage, PeerMessage};
+use quorate_core::request::{Member as Info, MemberChange};
 use quorate_core::{FeatureLevel, Incarnation, NodeId};
 
-use crate::support::{self, Cluster, MILLI, Member, put};
-
-fn info(id: u64) -> Info {
-    let peer_urls = vec![format!("http://127.0.0.1:{id}")];
-    Info { id: NodeId(id), name: "n".into(), peer_urls, client_urls: vec![], is_learner: false }
-}
+use crate::support::{self, Cluster, MILLI, command, put, record};
 
 /// Of member `id` of the cluster 1, 2, 3, which supports `level`.
 fn config(id: u64, level: u32) -> Config {
     let mut config =
-        Config { initial_members: (1..=3).map(info).collect(), publish: Some(info(id)), ..support::config(id) };
+        Config { initial_members: (1..=3).map(record).collect(), publish: Some(record(id)), ..support::config(id) };
     config.raft.feature_level_max = FeatureLevel(level);
     config
 }
 
 /// Three members that support these levels.
 fn cluster(levels: [u32; 3]) -> Cluster {
-    Cluster::with(3, |id| config(id, levels[usize::try_from(id).unwrap() - 1]), &Arc::default())
+    Cluster::with(3, |id| config(id, levels[usize::try_from(id).unwrap() - 1]))
 }
 
 /// A cluster at level 1 whose members have been upgraded to support these levels.
@@ -40,18 +33,17 @@ fn upgraded(levels: [u32; 3]) -> Cluster {
 
 /// A put that needs level 2.
 fn long() -> Request {
-    let Request::Command(Command::Put(put)) = put("k", "v") else { unreachable!("it is one") };
-    Request::Command(Command::Put(PutRequest { value: vec![7; 61 << 20].into(), ..put }))
+    put("k", vec![7; 61 << 20])
 }
 
 fn finalize(level: u32) -> Request {
-    Request::Command(Command::RaiseFeatureLevel(FeatureLevel(level)))
+    command(Command::RaiseFeatureLevel(FeatureLevel(level)))
 }
 
 impl Cluster {
     /// Replaces a member's build and its disk.
     fn install(&mut self, id: NodeId, level: u32) {
-        self.members.get_mut(&id).unwrap().config.raft.feature_level_max = FeatureLevel(level);
+        self[id].config.raft.feature_level_max = FeatureLevel(level);
         self.rebuild(id, Incarnation(self.now.0));
         self.run(10_000 * MILLI);
     }
@@ -59,7 +51,7 @@ impl Cluster {
     fn result(&mut self, at: NodeId, request: Request) -> Result<(), Error> {
         let id = self.ask(at, request);
         self.run(5000 * MILLI);
-        self.answer(at, id).expect("answered").clone().map(drop)
+        self.answer(id).expect("answered").clone().map(drop)
     }
 
     /// The active level on every member that is not cut off.
@@ -70,9 +62,9 @@ impl Cluster {
 
     fn change(&mut self, change: MemberChange) {
         let leader = self.leader();
-        let id = self.ask(leader, Request::Command(Command::Members(change)));
+        let id = self.ask(leader, command(Command::Members(change)));
         self.run(2000 * MILLI);
-        self.answer(leader, id).expect("answered").as_ref().expect("it works");
+        self.answer(id).expect("answered").as_ref().expect("it works");
     }
 }
 
@@ -92,9 +84,9 @@ fn the_level_stays_while_it_is_unknown_what_a_member_supports() {
     cluster.cut_off.clear();
     cluster.run(5000 * MILLI);
     assert_eq!(cluster.levels(), [1; 3]);
-    let before = cluster.members[&NodeId(1)].replica.applied_index();
+    let before = cluster[NodeId(1)].replica.applied_index();
     cluster.run(20_000 * MILLI);
-    assert_eq!(cluster.members[&NodeId(1)].replica.applied_index(), before, "once is enough");
+    assert_eq!(cluster[NodeId(1)].replica.applied_index(), before, "once is enough");
 }
 
 #[test]
@@ -104,7 +96,7 @@ fn commands_that_older_members_cannot_pass_on_need_level_2() {
         let asked = cluster.follower();
         let id = cluster.ask(asked, long());
         cluster.run(5000 * MILLI);
-        let answer = cluster.answer(asked, id).expect("answered").as_ref().map(|_| ());
+        let answer = cluster.answer(id).expect("answered").as_ref().map(|_| ());
         assert_eq!(answer, if levels[0] == 2 { Ok(()) } else { Err(&Error::RequestTooLarge) });
     }
 }
@@ -113,13 +105,9 @@ fn commands_that_older_members_cannot_pass_on_need_level_2() {
 fn learners_limit_the_level_and_removed_members_do_not() {
     for (joiner, level) in [(0, 0), (1, 1)] {
         let mut cluster = cluster([1, 1, 0]).elected();
-        let member = Info { is_learner: true, name: String::new(), ..info(4) };
+        let member = Info { is_learner: true, name: String::new(), ..record(4) };
         cluster.change(MemberChange::Add { member, learners_max: 1, strict: true });
-        let voters = cluster.members.keys().map(|id| (*id, Incarnation(0))).collect();
-        let learner = Config { initial_members: vec![], ..config(4, joiner) };
-        let mut learner = Member::new(NodeId(4), learner, Arc::default(), &voters, RecoveryState::Recovering);
-        learner.replica.step(cluster.now, Input::Wake, &mut Vec::new());
-        cluster.members.insert(NodeId(4), learner);
+        cluster.join(NodeId(4), Config { initial_members: vec![], ..config(4, joiner) });
         cluster.run(5000 * MILLI);
         assert_eq!(cluster.levels(), [0; 4]);
         cluster.change(MemberChange::Remove { id: NodeId(3), strict: true });
@@ -133,13 +121,13 @@ fn learners_limit_the_level_and_removed_members_do_not() {
 fn finalizing_on_any_member_raises_the_level_once() {
     for asked in [1, 2, 3].map(NodeId) {
         let mut cluster = upgraded([4; 3]);
-        let before = cluster.members[&asked].replica.applied_index();
+        let before = cluster[asked].replica.applied_index();
         for level in [4, 4, 2] {
             assert_eq!(cluster.result(asked, finalize(level)), Ok(()));
             assert_eq!(cluster.levels(), [4; 3]);
         }
         assert_eq!(cluster.result(asked, finalize(5)), Err(Error::FeatureLevelTooLow));
-        assert_eq!(cluster.members[&asked].replica.applied_index(), before.next());
+        assert_eq!(cluster[asked].replica.applied_index(), before.next());
     }
 }
 
@@ -176,8 +164,8 @@ fn a_member_that_has_just_stopped_prevents_a_raise() {
 fn the_size_of_the_requests_that_wait_for_a_level_is_limited() {
     let (mut cluster, asked) = (upgraded([4, 4, 1]), NodeId(1));
     let ids = cluster.ask_all(asked, vec![long(); 3]);
-    assert_eq!(cluster.answer(asked, ids[1]), None);
-    assert_eq!(cluster.answer(asked, ids[2]), Some(&Err(Error::TooManyRequests)));
+    assert_eq!(cluster.answer(ids[1]), None);
+    assert_eq!(cluster.answer(ids[2]), Some(&Err(Error::TooManyRequests)));
 }
 
 #[test]
@@ -193,7 +181,7 @@ fn the_released_interface_raises_the_level_without_a_request() {
     let mut cluster = upgraded([3; 3]);
     let (leader, now) = (cluster.leader(), cluster.now);
     let mut outputs = Vec::new();
-    cluster.members.get_mut(&leader).unwrap().replica.step(now, Input::Wake, &mut outputs);
+    cluster[leader].replica.step(now, replica::Input::Wake, &mut outputs);
     // The outputs are lost. The next write makes the raise durable too.
     assert_eq!(cluster.result(leader, put("k", "v")), Ok(()));
     assert_eq!(cluster.levels(), [3; 3]);

@@ -1,15 +1,14 @@
 //! Tests keep-alives and leadership while appliers and disks are stalled.
 
-use std::sync::Arc;
-
 use quorate_core::command::Command;
 use quorate_core::error::Error;
 use quorate_core::raft::Body;
-use quorate_core::replica::{Config, PeerMessage, Request, Response};
+use quorate_core::replica::io::{Request, Response};
+use quorate_core::replica::{Config, PeerMessage};
 use quorate_core::request::{Alarm, AlarmKind, Lease};
 use quorate_core::{LeaseId, NodeId, RequestId, Ttl};
 
-use crate::support::{self, Cluster, MILLI, put};
+use crate::support::{self, APPLIES, Cluster, HASHES, MILLI, put};
 
 const ID: LeaseId = LeaseId(7);
 const MEMBERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
@@ -17,7 +16,7 @@ const MEMBERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 /// Returns a cluster that has granted lease [`ID`], and takes checkpoints at this interval in seconds.
 fn with_lease(ttl: i64, checkpoint_interval: u32) -> Cluster {
     let config = |member| Config { lease_checkpoint: checkpoint_interval * 1000 * MILLI, ..support::config(member) };
-    let mut cluster = Cluster::with(3, config, &Arc::default()).elected();
+    let mut cluster = Cluster::with(3, config).elected();
     cluster.perform(grant(ttl));
     cluster
 }
@@ -34,9 +33,9 @@ impl Cluster {
     /// Runs a command through a follower, and checks that it is answered.
     fn perform(&mut self, command: Command) {
         let follower = self.follower();
-        let id = self.ask(follower, Request::Command(command));
+        let id = self.ask(follower, Request::Command(command.into()));
         self.run(10 * MILLI);
-        assert!(self.answer(follower, id).is_some());
+        assert!(self.answer(id).is_some());
     }
 
     /// Sends a keep-alive and delivers messages, without letting time pass.
@@ -49,25 +48,22 @@ impl Cluster {
     #[track_caller]
     fn renew_at_once(&mut self, at: NodeId, ttl: i64) {
         let id = self.keep_alive(at);
-        assert_eq!(self.answer(at, id), Some(&kept_alive(Some(ttl))));
+        assert_eq!(self.answer(id), Some(&kept_alive(Some(ttl))));
     }
 
     /// Stalls the applier of `at`, and commits an unrelated put that it cannot apply.
     fn stall_applier(&mut self, at: NodeId) {
-        self.members.get_mut(&at).unwrap().stalled_applier = Some(Vec::new());
+        self[at].holds = APPLIES;
         self.ask(at, put("k", "v"));
         self.run(10 * MILLI);
     }
 
-    fn resume_applier(&mut self, at: NodeId) {
-        let entries = self.members.get_mut(&at).unwrap().stalled_applier.take().unwrap();
-        self.apply(at, &entries);
-        self.deliver();
+    fn stall_disks(&mut self) {
+        self.members.values_mut().for_each(|member| member.slow_disk = true);
     }
 
-    fn stall_disks(&mut self, is_stalled: bool) {
-        self.members.values_mut().for_each(|member| member.slow_disk = is_stalled);
-        MEMBERS.into_iter().for_each(|at| self.write(at));
+    fn resume_disks(&mut self) {
+        MEMBERS.into_iter().for_each(|at| self.resume_disk(at));
     }
 
     fn has_lease(&self) -> bool {
@@ -78,19 +74,19 @@ impl Cluster {
 #[test]
 fn stalled_appliers_and_disks_delay_no_keep_alive_and_cause_no_election() {
     let mut cluster = with_lease(2, 300);
-    let (leader, term) = (cluster.leader(), cluster.members[&NodeId(1)].replica.status().term);
+    let (leader, term) = (cluster.leader(), cluster[NodeId(1)].replica.status().term);
     MEMBERS.into_iter().for_each(|at| cluster.stall_applier(at));
-    cluster.stall_disks(true);
+    cluster.stall_disks();
     for at in MEMBERS.into_iter().cycle().take(12) {
         cluster.ask(at, put("k", "v"));
         cluster.run(1000 * MILLI);
         cluster.renew_at_once(at, 2);
     }
-    cluster.stall_disks(false);
-    MEMBERS.into_iter().for_each(|at| cluster.resume_applier(at));
+    cluster.resume_disks();
+    MEMBERS.into_iter().for_each(|at| cluster.resume(at));
     cluster.run(1900 * MILLI);
     assert!(cluster.has_lease());
-    assert_eq!((cluster.leader(), cluster.members[&leader].replica.status().term), (leader, term));
+    assert_eq!((cluster.leader(), cluster[leader].replica.status().term), (leader, term));
     cluster.run(200 * MILLI);
     assert!(!cluster.has_lease());
 }
@@ -104,9 +100,9 @@ fn a_keep_alive_reflects_the_grants_and_revocations_that_a_faster_member_has_ack
         cluster.stall_applier(leader);
         commands.into_iter().for_each(|command| cluster.perform(command));
         let id = cluster.keep_alive(leader);
-        assert_eq!(cluster.answer(leader, id), None);
-        cluster.resume_applier(leader);
-        assert_eq!(cluster.answer(leader, id), Some(&kept_alive(ttl)));
+        assert_eq!(cluster.answer(id), None);
+        cluster.resume(leader);
+        assert_eq!(cluster.answer(id), Some(&kept_alive(ttl)));
     }
     cluster.stall_applier(leader);
     cluster.perform(grant(50)); // It fails, because the lease exists.
@@ -121,14 +117,14 @@ fn a_lease_does_not_expire_while_its_keep_alive_waits_for_a_revocation_that_fail
         let mut cluster = with_lease(2, 300);
         let leader = cluster.leader();
         cluster.stall_applier(leader);
-        cluster.hashes_lost.extend(MEMBERS); // Otherwise the leader would notice its lag, and hand over.
+        cluster.lose(HASHES); // Otherwise the leader would notice its lag, and hand over.
         for command in [Command::RaiseAlarm(alarm), Command::LeaseRevoke(ID), Command::ClearAlarm(alarm)] {
             cluster.perform(command);
         }
         let id = cluster.keep_alive(leader);
         cluster.run(wait * MILLI);
-        cluster.resume_applier(leader);
-        assert_eq!(cluster.answer(leader, id), Some(&answer));
+        cluster.resume(leader);
+        assert_eq!(cluster.answer(id), Some(&answer));
         cluster.run(1400 * MILLI);
         assert!(cluster.has_lease());
         cluster.run(700 * MILLI);
@@ -144,26 +140,25 @@ fn a_keep_alive_that_arrives_just_in_time_keeps_its_lease_while_the_quorum_respo
     cluster.cut_off.insert(leader);
     let id = cluster.keep_alive(leader);
     cluster.run(200 * MILLI);
-    assert_eq!(cluster.answer(leader, id), None);
+    assert_eq!(cluster.answer(id), None);
     cluster.cut_off.clear();
     cluster.run(200 * MILLI);
-    assert_eq!(cluster.answer(leader, id), Some(&kept_alive(Some(2))));
+    assert_eq!(cluster.answer(id), Some(&kept_alive(Some(2))));
 }
 
 #[test]
 fn a_keep_alive_waits_until_the_clearing_of_a_checkpoint_is_committed_but_not_until_it_is_applied() {
     let mut cluster = with_lease(3, 1);
-    cluster.hashes_lost.extend(MEMBERS); // Otherwise the leader would notice its lag, and hand over.
+    cluster.lose(HASHES); // Otherwise the leader would notice its lag, and hand over.
     let leader = cluster.leader();
     cluster.stall_applier(leader);
     cluster.run(1500 * MILLI);
-    cluster.stall_disks(true);
+    cluster.stall_disks();
     let id = cluster.keep_alive(leader);
     cluster.run(4000 * MILLI);
-    assert_eq!(cluster.answer(leader, id), None);
-    cluster.stall_disks(false);
-    cluster.deliver();
-    assert_eq!(cluster.answer(leader, id), Some(&kept_alive(Some(3))));
+    assert_eq!(cluster.answer(id), None);
+    cluster.resume_disks();
+    assert_eq!(cluster.answer(id), Some(&kept_alive(Some(3))));
     cluster.run(2900 * MILLI);
     assert!(cluster.has_lease());
 }
@@ -177,11 +172,9 @@ fn a_new_leader_renews_a_checkpointed_lease_before_its_applier_has_caught_up() {
     cluster.ask(old, Request::Transfer(new));
     cluster.run(10 * MILLI);
     assert_eq!(cluster.leader(), new);
-    let before_renewal = cluster.members.get_mut(&new).unwrap().stalled_applier.replace(Vec::new()).unwrap();
     cluster.renew_at_once(old, 20);
     // The timers start while the applied state still has a checkpoint of 5 s.
-    cluster.apply(new, &before_renewal);
-    cluster.resume_applier(new);
+    cluster.resume(new);
     cluster.run(19_900 * MILLI);
     assert!(cluster.has_lease());
 }
@@ -200,7 +193,7 @@ fn a_keep_alive_that_a_leadership_transfer_blocks_is_not_retried_without_a_delay
             u32::from(matches!(message, PeerMessage::Raft(raft) if matches!(raft.body, Body::Heartbeat { .. })));
         false
     });
-    assert_eq!((heartbeats, cluster.answer(leader, id)), (2, None));
+    assert_eq!((heartbeats, cluster.answer(id)), (2, None));
     cluster.run(1200 * MILLI);
-    assert_eq!(cluster.answer(leader, id), Some(&kept_alive(Some(20))));
+    assert_eq!(cluster.answer(id), Some(&kept_alive(Some(20))));
 }

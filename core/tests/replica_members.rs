@@ -1,17 +1,17 @@
 //! Tests membership changes on replicas with real stores: which changes are rejected, and which members learn of the
 //! accepted changes.
 
-use std::sync::Arc;
-
 use quorate_core::auth::Author;
 use quorate_core::command::{Command, Outcome};
 use quorate_core::entry::RecoveryState;
 use quorate_core::error::Error;
-use quorate_core::replica::{Config, Input, PeerMessage, Request, Response};
+use quorate_core::operation::OperationResult::V3;
+use quorate_core::replica::io::{Request, Response};
+use quorate_core::replica::{Config, PeerMessage};
 use quorate_core::request::{Alarm, AlarmKind, Member as MemberInfo, MemberChange};
 use quorate_core::{Incarnation, NodeId};
 
-use crate::support::{self, Cluster, MILLI, Member, put};
+use crate::support::{self, Cluster, MILLI, command, put, record};
 
 fn config(member: u64) -> Config {
     Config { publish: Some(info(member, "published")), initial_members: initial_members(), ..support::config(member) }
@@ -23,16 +23,15 @@ fn initial_members() -> Vec<MemberInfo> {
 }
 
 fn info(id: u64, name: &str) -> MemberInfo {
-    let peer_urls = vec![format!("http://127.0.0.1:{id}")];
-    MemberInfo { id: NodeId(id), name: name.into(), peer_urls, client_urls: vec![], is_learner: false }
+    MemberInfo { name: name.into(), ..record(id) }
 }
 
 fn elected(count: u64) -> Cluster {
-    Cluster::with(count, config, &Arc::default()).elected()
+    Cluster::with(count, config).elected()
 }
 
 fn change(change: MemberChange) -> Request {
-    Request::Command(Command::Members(change))
+    command(Command::Members(change))
 }
 
 fn add(id: u64, is_learner: bool) -> Request {
@@ -52,23 +51,17 @@ impl Cluster {
     fn ask_change(&mut self, at: NodeId, request: Request) -> Result<Vec<u64>, Error> {
         let id = self.ask(at, request);
         self.run(2000 * MILLI);
-        match self.answer(at, id).expect("answered").clone() {
-            Ok(Response::Outcome(Outcome::Members(members))) => Ok(members.iter().map(|member| member.id.0).collect()),
+        match self.answer(id).expect("answered").clone() {
+            Ok(Response::Outcome(V3(Outcome::Members(members)))) => {
+                Ok(members.iter().map(|member| member.id.0).collect())
+            }
             Ok(other) => panic!("{other:?}"),
             Err(error) => Err(error),
         }
     }
 
-    /// Starts a member that was added.
-    fn join(&mut self, id: u64) {
-        let voters = self.members.keys().map(|id| (*id, Incarnation(0))).collect();
-        let mut member = Member::new(NodeId(id), config(id), Arc::default(), &voters, RecoveryState::Recovering);
-        member.replica.step(self.now, Input::Wake, &mut Vec::new());
-        self.members.insert(NodeId(id), member);
-    }
-
     fn voters(&self, at: NodeId) -> Vec<u64> {
-        self.members[&at].replica.status().config.voters.keys().map(|id| id.0).collect()
+        self[at].replica.status().config.voters.keys().map(|id| id.0).collect()
     }
 }
 
@@ -87,12 +80,12 @@ fn a_member_publishes_itself_again_if_its_record_is_overwritten_and_its_first_pr
     let mut cluster = elected(3);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     // A proposal of the follower's previous process, which had another name, is committed late.
-    cluster.ask(leader, Request::CommandBy(Author::Member, Command::Publish(info(follower.0, "previous"))));
+    cluster.ask(leader, Request::CommandBy(Author::Member, Command::Publish(info(follower.0, "previous")).into()));
     cluster.deliver_unless(|_, message| matches!(message, PeerMessage::Forward { .. }));
-    assert!(!cluster.members[&follower].replica.is_published());
+    assert!(!cluster[follower].replica.is_published());
     cluster.run(600 * MILLI);
-    assert!(cluster.members[&follower].replica.is_published());
-    assert_eq!(cluster.members[&leader].store.members().get(follower).unwrap().name, "published");
+    assert!(cluster[follower].replica.is_published());
+    assert_eq!(cluster[leader].store.members().get(follower).unwrap().name, "published");
 }
 
 #[test]
@@ -101,14 +94,14 @@ fn a_member_is_added_through_any_other_and_votes_once_it_has_caught_up() {
     let follower = cluster.follower();
     assert_eq!(cluster.ask_change(follower, add(4, false)), Ok(vec![1, 2, 3, 4]));
     assert_eq!(cluster.voters(follower), [1, 2, 3], "it has not started");
-    cluster.join(4);
+    cluster.join(NodeId(4), config(4));
     cluster.run(3000 * MILLI);
     assert_eq!(cluster.voters(NodeId(4)), [1, 2, 3, 4]);
-    assert_eq!(cluster.members[&NodeId(4)].replica.status().recovery_state, RecoveryState::Normal);
-    assert_eq!(cluster.members[&follower].store.members().get(NodeId(4)).unwrap().name, "published");
+    assert_eq!(cluster[NodeId(4)].replica.status().recovery_state, RecoveryState::Normal);
+    assert_eq!(cluster[follower].store.members().get(NodeId(4)).unwrap().name, "published");
     let id = cluster.ask(NodeId(4), put("k", "v"));
     cluster.run(200 * MILLI);
-    assert!(matches!(cluster.answer(NodeId(4), id), Some(Ok(_))));
+    assert!(cluster.has_succeeded(id));
 }
 
 #[test]
@@ -118,7 +111,7 @@ fn a_learner_is_promoted_when_it_is_in_sync_and_not_before() {
     assert_eq!(cluster.ask_change(follower, add(4, true)), Ok(vec![1, 2, 3, 4]));
     assert_eq!(cluster.ask_change(follower, promote(4)), Err(Error::LearnerNotReady));
     assert_eq!(cluster.ask_change(follower, add(5, true)), Err(Error::TooManyLearners));
-    cluster.join(4);
+    cluster.join(NodeId(4), config(4));
     cluster.run(3000 * MILLI);
     assert_eq!(cluster.voters(follower), [1, 2, 3], "nobody asked for its promotion");
     assert_eq!(cluster.ask_change(follower, promote(4)), Ok(vec![1, 2, 3, 4]));
@@ -133,20 +126,19 @@ fn a_member_that_lags_does_not_check_changes_against_old_records() {
     let mut cluster = elected(3);
     let follower = cluster.follower();
     assert_eq!(cluster.ask_change(follower, add(4, true)), Ok(vec![1, 2, 3, 4]));
-    cluster.join(4);
+    cluster.join(NodeId(4), config(4));
     let asked = cluster.ask(NodeId(4), promote(4));
     let leader = cluster.leader();
-    let to_leader = cluster.members[&NodeId(4)].replica.status().leader;
+    let to_leader = cluster[NodeId(4)].replica.status().leader;
     assert_eq!(to_leader, None, "it knows nobody yet, and its records are empty");
-    cluster.members.get_mut(&NodeId(4)).unwrap().slow_disk = true;
+    cluster[NodeId(4)].slow_disk = true;
     cluster.run(2000 * MILLI);
-    assert_eq!(cluster.members[&NodeId(4)].replica.status().leader, Some(leader));
-    assert_eq!(cluster.answer(NodeId(4), asked), None, "it waits for the records of the leader's time");
-    assert!(cluster.members[&leader].store.members().get(NodeId(4)).unwrap().is_learner);
-    cluster.members.get_mut(&NodeId(4)).unwrap().slow_disk = false;
-    cluster.write(NodeId(4));
+    assert_eq!(cluster[NodeId(4)].replica.status().leader, Some(leader));
+    assert_eq!(cluster.answer(asked), None, "it waits for the records of the leader's time");
+    assert!(cluster[leader].store.members().get(NodeId(4)).unwrap().is_learner);
+    cluster.resume_disk(NodeId(4));
     cluster.run(1000 * MILLI);
-    assert_eq!(cluster.answer(NodeId(4), asked), Some(&Err(Error::LearnerNotReady)));
+    assert_eq!(cluster.answer(asked), Some(&Err(Error::LearnerNotReady)));
 }
 
 /// Found by the simulator: the alarm stayed on for ever, and no other member could be excluded.
@@ -157,9 +149,9 @@ fn the_alarm_of_an_excluded_member_is_cleared_when_the_member_is_removed() {
     cluster.cut_off.insert(asleep);
     cluster.run(2000 * MILLI);
     let alarm = Alarm { kind: AlarmKind::Excluded(Incarnation(99)), member: asleep };
-    cluster.ask(leader, Request::Command(Command::RaiseAlarm(alarm)));
+    cluster.ask(leader, command(Command::RaiseAlarm(alarm)));
     cluster.run(3000 * MILLI);
-    let alarms = |cluster: &Cluster| cluster.members[&leader].store.view().alarms().collect::<Vec<_>>();
+    let alarms = |cluster: &Cluster| cluster[leader].store.view().alarms().collect::<Vec<_>>();
     assert_eq!(alarms(&cluster), [alarm]);
     assert_eq!(cluster.ask_change(leader, remove(asleep)).map(|left| left.len()), Ok(4));
     cluster.run(3000 * MILLI);
@@ -174,7 +166,7 @@ fn a_removed_member_learns_of_it_whether_it_led_or_was_down() {
     cluster.run(2000 * MILLI);
     assert_eq!(cluster.ask_change(leader, remove(asleep)).map(|left| left.len()), Ok(4));
     assert_eq!(cluster.ask_change(leader, remove(leader)).map(|left| left.len()), Ok(3), "it answers before it goes");
-    assert!(cluster.removed.contains(&leader));
+    assert!(cluster[leader].knows_of_its_removal());
     let next = cluster.leader();
     assert_ne!(next, leader);
     let follower = cluster.follower();
@@ -184,16 +176,16 @@ fn a_removed_member_learns_of_it_whether_it_led_or_was_down() {
         follower
     };
     assert_eq!(cluster.ask_change(follower, remove(follower)).map(|left| left.len()), Ok(2));
-    assert!(cluster.removed.contains(&follower) && !cluster.removed.contains(&asleep));
-    let term = cluster.members[&next].replica.status().term;
+    assert!(cluster[follower].knows_of_its_removal() && !cluster[asleep].knows_of_its_removal());
+    let term = cluster[next].replica.status().term;
     cluster.cut_off.clear();
     cluster.run(5000 * MILLI);
-    assert!(cluster.removed.contains(&asleep), "it is told when it wakes up");
-    assert_eq!(cluster.members[&next].replica.status().term, term, "and it disturbs nobody");
-    assert_eq!(cluster.removed.len(), 3);
+    assert!(cluster[asleep].knows_of_its_removal(), "it is told when it wakes up");
+    assert_eq!(cluster[next].replica.status().term, term, "and it disturbs nobody");
+    assert_eq!(cluster.members.values().filter(|member| member.knows_of_its_removal()).count(), 3);
     let id = cluster.ask(next, put("k", "v"));
     cluster.run(200 * MILLI);
-    assert!(matches!(cluster.answer(next, id), Some(Ok(_))));
+    assert!(cluster.has_succeeded(id));
 }
 
 #[test]
@@ -202,7 +194,7 @@ fn two_removed_members_do_not_answer_each_other_for_ever() {
     let (leader, follower) = (cluster.leader(), cluster.follower());
     assert_eq!(cluster.ask_change(leader, remove(follower)).map(|left| left.len()), Ok(4));
     assert_eq!(cluster.ask_change(leader, remove(leader)).map(|left| left.len()), Ok(3));
-    // `Cluster::step` panics if this never ends.
+    // `Cluster::run` panics if this never ends.
     for (from, to) in [(leader, follower), (follower, leader)] {
         cluster.messages.push_back((from, to, PeerMessage::Removed));
         cluster.run(MILLI);
@@ -226,7 +218,7 @@ fn a_change_that_could_cost_the_quorum_is_refused() {
 
 #[test]
 fn a_member_that_has_just_started_does_not_say_that_the_others_are_well() {
-    let mut cluster = Cluster::with(3, config, &Arc::default());
+    let mut cluster = Cluster::with(3, config);
     cluster.run(2000 * MILLI);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     assert_eq!(cluster.ask_change(leader, add(4, true)), Err(Error::Unhealthy));
@@ -247,6 +239,6 @@ fn a_removal_waits_until_the_remaining_voters_are_a_quorum() {
     assert_eq!(cluster.voters(leader).len(), 3, "the one that is left awake could not decide");
     cluster.cut_off.clear();
     cluster.run(3000 * MILLI);
-    assert!(cluster.removed.contains(&leader));
+    assert!(cluster[leader].knows_of_its_removal());
     assert_eq!(cluster.voters(asleep).len(), 2);
 }

@@ -1,31 +1,29 @@
 //! Tests the order of proposals in the log, their batching, and the memory use of pending proposals.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::command::Command;
 use quorate_core::error::Error;
-use quorate_core::replica::{Config, Request, Response};
-use quorate_core::request::{Alarm, AlarmKind, Lease, Member as Info, PutRequest};
+use quorate_core::replica::Config;
+use quorate_core::replica::io::{Request, Response};
+use quorate_core::request::{Alarm, AlarmKind, Lease};
 use quorate_core::{Blob, LeaseId, NodeId, RequestId, Ttl};
 
-use crate::support::{self, Cluster, MILLI, put};
+use crate::support::{self, Cluster, MILLI, command, put, record};
 
 fn config(member: u64) -> Config {
-    let info =
-        |id| Info { id: NodeId(id), name: "n".into(), peer_urls: vec![], client_urls: vec![], is_learner: false };
-    Config { initial_members: (1..=3).map(info).collect(), ..support::config(member) }
+    Config { initial_members: (1..=3).map(record).collect(), ..support::config(member) }
 }
 
 fn elected(count: u64) -> Cluster {
-    Cluster::with(count, config, &Arc::default()).elected()
+    Cluster::with(count, config).elected()
 }
 
 /// Grants a lease that expires after two seconds, and runs until one millisecond before that.
 fn with_a_lease_about_to_expire(mut cluster: Cluster, at: NodeId, id: LeaseId) -> Cluster {
-    let granted = cluster.ask(at, Request::Command(Command::LeaseGrant(Lease { id, ttl: Ttl(2) })));
+    let granted = cluster.ask(at, command(Command::LeaseGrant(Lease { id, ttl: Ttl(2) })));
     cluster.run(1999 * MILLI);
-    assert!(matches!(cluster.answer(at, granted), Some(Ok(_))));
+    assert!(cluster.has_succeeded(granted));
     cluster
 }
 
@@ -40,11 +38,11 @@ fn puts_are_not_overtaken_by_proposals_of_the_leader_itself() {
         cluster.now = cluster.now + MILLI;
         let ids = cluster.ask_all(leader, vec![put("k", "v"); 1200]);
         cluster.run(200 * MILLI);
-        let answered = |id: &&RequestId| matches!(cluster.answer(leader, **id), Some(Ok(_)));
+        let answered = |id: &&RequestId| cluster.has_succeeded(**id);
         assert_eq!(ids.iter().filter(answered).count(), 1200, "of {members} members");
         let gone = cluster.ask(leader, Request::KeepAlive(LeaseId(7)));
         cluster.run(200 * MILLI);
-        assert_eq!(cluster.answer(leader, gone), Some(&Ok(Response::KeptAlive(None))), "and the lease has ended");
+        assert_eq!(cluster.answer(gone), Some(&Ok(Response::KeptAlive(None))), "and the lease has ended");
     }
 }
 
@@ -52,54 +50,50 @@ fn puts_are_not_overtaken_by_proposals_of_the_leader_itself() {
 fn puts_that_wait_for_the_log_are_not_overtaken() {
     let mut cluster = elected(1);
     let only = NodeId(1);
-    cluster.ask(only, Request::Command(Command::LeaseGrant(Lease { id: LeaseId(6), ttl: Ttl(3) })));
+    cluster.ask(only, command(Command::LeaseGrant(Lease { id: LeaseId(6), ttl: Ttl(3) })));
     cluster = with_a_lease_about_to_expire(cluster, only, LeaseId(7));
-    cluster.members.get_mut(&only).expect("it").slow_disk = true;
+    cluster[only].slow_disk = true;
     cluster.ask(only, put("a write", "under way"));
     let ids = cluster.ask_all(only, vec![put("k", "v"); 1023]);
-    assert_eq!(cluster.members[&only].writes.len(), 1, "they wait");
+    assert_eq!(cluster[only].writes.len(), 1, "they wait");
     cluster.run(1500 * MILLI);
-    cluster.members.get_mut(&only).expect("it").slow_disk = false;
-    cluster.write(only);
+    cluster.resume_disk(only);
     cluster.run(200 * MILLI);
-    assert!(ids.iter().all(|id| matches!(cluster.answer(only, *id), Some(Ok(_)))));
+    assert!(ids.iter().all(|id| cluster.has_succeeded(*id)));
 }
 
 fn large_put(value: &Blob) -> Request {
-    let Request::Command(Command::Put(put)) = put("k", "") else { unreachable!() };
-    Request::Command(Command::Put(PutRequest { value: value.clone(), ..put }))
+    put("k", value.clone())
 }
 
 #[test]
 fn a_small_put_is_accepted_while_large_puts_are_refused() {
     let mut cluster = elected(1);
     let only = NodeId(1);
-    cluster.members.get_mut(&only).expect("it").slow_disk = true;
+    cluster[only].slow_disk = true;
     let flood = cluster.ask_all(only, vec![large_put(&Blob::from(vec![7; 1 << 20])); 70]);
-    assert_eq!(cluster.answer(only, flood[69]), Some(&Err(Error::TooManyRequests)));
+    assert_eq!(cluster.answer(flood[69]), Some(&Err(Error::TooManyRequests)));
     let small = cluster.ask(only, put("k", "v"));
-    assert_eq!(cluster.answer(only, small), None);
+    assert_eq!(cluster.answer(small), None);
 }
 
 #[test]
 fn proposals_above_the_memory_limit_are_refused_until_others_are_answered() {
     let mut cluster = elected(1);
     let only = NodeId(1);
-    cluster.members.get_mut(&only).expect("it").slow_disk = true;
+    cluster[only].slow_disk = true;
     let value = Blob::from(vec![7; 1 << 20]);
     let ids: Vec<RequestId> = (0..100).map(|_| cluster.ask(only, large_put(&value))).collect();
-    let refused = |cluster: &Cluster| {
-        ids.iter().filter(|id| cluster.answer(only, **id) == Some(&Err(Error::TooManyRequests))).count()
-    };
+    let refused =
+        |cluster: &Cluster| ids.iter().filter(|id| cluster.answer(**id) == Some(&Err(Error::TooManyRequests))).count();
     assert_eq!(refused(&cluster), 36, "64 MiB may wait");
-    cluster.members.get_mut(&only).expect("it").slow_disk = false;
-    cluster.write(only);
+    cluster.resume_disk(only);
     cluster.run(1000 * MILLI);
     assert_eq!(refused(&cluster), 36);
-    assert!(ids.iter().all(|id| cluster.answer(only, *id).is_some()));
+    assert!(ids.iter().all(|id| cluster.answer(*id).is_some()));
     let id = cluster.ask(only, large_put(&value));
     cluster.run(1000 * MILLI);
-    assert!(matches!(cluster.answer(only, id), Some(Ok(_))));
+    assert!(cluster.has_succeeded(id));
 }
 
 /// The most memory that a member without a quorum takes, if it is asked more than it can keep for so many seconds.
@@ -112,11 +106,11 @@ fn memory_without_quorum(mut cluster: Cluster, alone: NodeId, seconds: u32) -> (
         ids.extend(cluster.ask_all(alone, vec![Request::ReadIndex; 500]));
         ids.extend(cluster.ask_all(alone, vec![Request::KeepAlive(LeaseId(1)); 10]));
         cluster.run(500 * MILLI);
-        let kept = cluster.members[&alone].replica.memory_for_clients();
+        let kept = cluster[alone].replica.memory_for_clients();
         most = (kept.0.max(most.0), kept.1.max(most.1));
     }
     let given_up =
-        |id: &&RequestId| matches!(cluster.answer(alone, **id), Some(Err(Error::Timeout | Error::TimeoutLeaderFailed)));
+        |id: &&RequestId| matches!(cluster.answer(**id), Some(Err(Error::Timeout | Error::TimeoutLeaderFailed)));
     assert!(ids.iter().filter(given_up).count() > ids.len() / 2, "etcd's clients are told that it takes too long");
     most
 }
@@ -137,12 +131,12 @@ fn requests_that_timed_out_take_no_memory() {
 fn proposals_that_wait_for_a_stalled_log_are_dropped_when_they_time_out() {
     let mut cluster = elected(1);
     let only = NodeId(1);
-    cluster.members.get_mut(&only).expect("it").slow_disk = true;
+    cluster[only].slow_disk = true;
     cluster.ask(only, put("a write", "under way"));
     for _ in 0..3 {
         cluster.ask_all(only, vec![put("k", "v"); 1000]);
         cluster.run(7500 * MILLI);
-        assert_eq!(cluster.members[&only].replica.memory_for_clients(), (0, 0));
+        assert_eq!(cluster[only].replica.memory_for_clients(), (0, 0));
     }
 }
 
@@ -150,36 +144,35 @@ fn proposals_that_wait_for_a_stalled_log_are_dropped_when_they_time_out() {
 fn a_put_that_nobody_waits_for_any_more_is_applied_all_the_same() {
     let mut cluster = elected(1);
     let only = NodeId(1);
-    cluster.members.get_mut(&only).expect("it").slow_disk = true;
+    cluster[only].slow_disk = true;
     let id = cluster.ask(only, put("k", "v"));
     cluster.run(7500 * MILLI);
-    assert!(matches!(cluster.answer(only, id), Some(Err(Error::Timeout | Error::TimeoutLeaderFailed))));
-    cluster.members.get_mut(&only).expect("it").slow_disk = false;
-    cluster.write(only);
+    assert!(matches!(cluster.answer(id), Some(Err(Error::Timeout | Error::TimeoutLeaderFailed))));
+    cluster.resume_disk(only);
     let id = cluster.ask(only, put("k", "w"));
     cluster.run(100 * MILLI);
-    assert!(matches!(cluster.answer(only, id), Some(Ok(_))));
-    assert_eq!(cluster.members[&only].store.view().revision().0, 3, "both are there");
+    assert!(cluster.has_succeeded(id));
+    assert_eq!(cluster[only].store.view().revision().0, 3, "both are there");
 }
 
 #[test]
 fn keep_alives_of_one_step_clear_their_checkpoints_in_one_entry() {
     let often = |id| Config { lease_checkpoint: Duration::from_secs(1), ..config(id) };
-    let mut cluster = Cluster::with(3, often, &Arc::default()).elected();
+    let mut cluster = Cluster::with(3, often).elected();
     let (leader, follower) = (cluster.leader(), cluster.follower());
     for id in 1..=50 {
-        cluster.ask(leader, Request::Command(Command::LeaseGrant(Lease { id: LeaseId(id), ttl: Ttl(60) })));
+        cluster.ask(leader, command(Command::LeaseGrant(Lease { id: LeaseId(id), ttl: Ttl(60) })));
     }
     cluster.run(1500 * MILLI);
     for at in [leader, follower] {
         cluster.run(1500 * MILLI);
-        let before = cluster.members[&leader].replica.raft().status().last;
+        let before = cluster.status(leader).last;
         let ids = cluster.ask_all(at, (1..=50).map(|id| Request::KeepAlive(LeaseId(id))).collect());
         cluster.run(10 * MILLI);
         for id in ids {
-            assert_eq!(cluster.answer(at, id), Some(&Ok(Response::KeptAlive(Some(Ttl(60))))), "asked at {at}");
+            assert_eq!(cluster.answer(id), Some(&Ok(Response::KeptAlive(Some(Ttl(60))))), "asked at {at}");
         }
-        let entries = cluster.members[&leader].replica.raft().status().last.0 - before.0;
+        let entries = cluster.status(leader).last.0 - before.0;
         assert!((1..=2).contains(&entries), "{entries} entries for renewals at {at}");
     }
 }
@@ -190,18 +183,13 @@ fn keep_alives_that_wait_for_a_revocation_are_answered_if_it_is_refused() {
     let only = NodeId(1);
     cluster = with_a_lease_about_to_expire(cluster, only, LeaseId(7));
     let alarm = Alarm { kind: AlarmKind::Corrupt, member: NodeId(0) };
-    cluster.ask(only, Request::Command(Command::RaiseAlarm(alarm)));
-    cluster.members.get_mut(&only).expect("it").slow_disk = true;
+    cluster.ask(only, command(Command::RaiseAlarm(alarm)));
+    cluster[only].slow_disk = true;
     cluster.run(10 * MILLI);
     let ids = cluster.ask_all(only, vec![Request::KeepAlive(LeaseId(7)); 3]);
-    assert!(ids.iter().all(|id| cluster.answer(only, *id).is_none()), "it is being revoked");
-    cluster.members.get_mut(&only).expect("it").slow_disk = false;
-    cluster.write(only);
+    assert!(ids.iter().all(|id| cluster.answer(*id).is_none()), "it is being revoked");
+    cluster.resume_disk(only);
     for id in ids {
-        assert_eq!(
-            cluster.answer(only, id),
-            Some(&Ok(Response::KeptAlive(Some(Ttl(2))))),
-            "nothing is changed any more"
-        );
+        assert_eq!(cluster.answer(id), Some(&Ok(Response::KeptAlive(Some(Ttl(2))))), "nothing is changed any more");
     }
 }

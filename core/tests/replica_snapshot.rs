@@ -1,38 +1,27 @@
 //! A replica that lags behind the log receives a snapshot.
 
-use std::sync::Arc;
-use std::time::Duration;
-
-use quorate_core::command::Command;
 use quorate_core::error::Error;
 use quorate_core::raft;
-use quorate_core::replica::{Config, Input, PeerMessage, Request, Response, SnapshotChunk, SnapshotId};
-use quorate_core::request::{
-    Compare, CompareResult, CompareTarget, KeyRange, Member as Info, PutRequest, RequestOp, TxnRequest,
-};
-use quorate_core::rows::RowWrite;
-use quorate_core::{Blob, Incarnation, NodeId};
+use quorate_core::replica::io::{Input, Output, Request, Response};
+use quorate_core::replica::{Config, PeerMessage, SnapshotChunk, SnapshotId};
+use quorate_core::{Incarnation, NodeId};
 
-use crate::support::{self, Cluster, MILLI, put};
+use crate::support::{self, CHUNKS, Cluster, HASHES, MILLI, NOTHING, RESTORES, put, record};
 
 /// With logs that keep few entries.
 fn config(member: u64) -> Config {
-    let info =
-        |id| Info { id: NodeId(id), name: "n".into(), peer_urls: vec![], client_urls: vec![], is_learner: false };
     let usual = support::config(member);
     let raft = raft::Config { catchup_entries: 10, catchup_bytes: 16 << 10, ..usual.raft };
-    Config { raft, initial_members: (1..=3).map(info).collect(), ..usual }
+    Config { raft, initial_members: (1..=3).map(record).collect(), ..usual }
 }
 
 fn elected() -> Cluster {
-    Cluster::with(3, config, &Arc::default()).elected()
+    Cluster::with(3, config).elected()
 }
 
 /// A put of its own key with 2 KiB.
 fn large_put(number: usize) -> Request {
-    let Request::Command(Command::Put(put)) = put("", "") else { unreachable!() };
-    let (key, value) = (Blob::from(format!("{number:08}").into_bytes()), Blob::from(vec![7; 2 << 10]));
-    Request::Command(Command::Put(PutRequest { key, value, ..put }))
+    put(format!("{number:08}").into_bytes(), vec![7; 2 << 10])
 }
 
 /// A cluster, its leader, and a member that was cut off during [`large_put`]s 0 to 499. The log has them no more.
@@ -51,12 +40,12 @@ fn left_behind() -> (Cluster, NodeId, NodeId) {
 #[test]
 fn a_leader_that_cannot_read_a_snapshot_hands_over_to_a_member_that_can() {
     let (mut cluster, leader, lagging) = left_behind();
-    cluster.members.get_mut(&leader).unwrap().hung_reads = true;
+    cluster[leader].loses = |it| matches!(it, Output::ReadSnapshot { .. });
     cluster.run(55_000 * MILLI);
-    assert_eq!((cluster.leader(), cluster.members[&lagging].restored), (leader, 0));
+    assert_eq!((cluster.leader(), cluster[lagging].count(RESTORES)), (leader, 0));
     cluster.run(15_000 * MILLI);
     assert_ne!(cluster.leader(), leader);
-    assert_eq!(cluster.members[&lagging].restored, 1);
+    assert_eq!(cluster[lagging].count(RESTORES), 1);
 }
 
 #[test]
@@ -64,7 +53,7 @@ fn a_snapshot_arrives_while_clients_write_more_than_the_log_keeps() {
     // A former bug: the log was compacted beyond the snapshot, and the transfer began again with a newer one, for ever.
     let (mut cluster, leader, lagging) = left_behind();
     // 160 KiB a second of a MiB, while 100 KiB a second are written. For two seconds, nothing arrives.
-    cluster.snapshot_delay = 100 * MILLI;
+    cluster[leader].holds = CHUNKS;
     for number in 500..1030 {
         match number {
             600 => _ = cluster.cut_off.insert(lagging),
@@ -73,12 +62,15 @@ fn a_snapshot_arrives_while_clients_write_more_than_the_log_keeps() {
         }
         cluster.ask(leader, large_put(number));
         cluster.run(20 * MILLI);
+        if number % 5 == 4 {
+            cluster.release(leader);
+        }
     }
-    assert_eq!(cluster.members[&lagging].restored, 1, "within ten seconds: it did not begin again");
+    assert_eq!(cluster[lagging].count(RESTORES), 1, "within ten seconds: it did not begin again");
     cluster.run(2000 * MILLI);
-    let applied = |id: NodeId| cluster.members[&id].replica.applied_index();
+    let applied = |id: NodeId| cluster[id].replica.applied_index();
     assert_eq!(applied(lagging), applied(leader), "and the log goes on from there");
-    assert_eq!(cluster.members[&lagging].restored, 1);
+    assert_eq!(cluster[lagging].count(RESTORES), 1);
     cluster.ask(leader, put("one", "more"));
     cluster.run(1000 * MILLI);
     assert!(log(&cluster, leader) < 20, "what was kept for the follower is not kept any more");
@@ -88,11 +80,17 @@ fn a_snapshot_arrives_while_clients_write_more_than_the_log_keeps() {
 #[test]
 fn a_snapshot_begins_again_at_once_if_its_receiver_has_lost_the_first_chunks() {
     let (mut cluster, leader, lagging) = left_behind();
-    cluster.snapshot_delay = 20 * MILLI;
-    cluster.run(700 * MILLI);
-    assert_eq!(cluster.members[&lagging].restored, 0, "it is under way");
+    cluster[leader].holds = CHUNKS;
+    let pass_chunks = |cluster: &mut Cluster, count| {
+        for _ in 0..count {
+            cluster.run(20 * MILLI);
+            cluster.release(leader);
+        }
+    };
+    pass_chunks(&mut cluster, 35);
+    assert_eq!(cluster[lagging].count(RESTORES), 0, "it is under way");
     // A late first chunk of another snapshot makes it forget them, as a restart does.
-    let status = cluster.members[&leader].replica.raft().status();
+    let status = cluster.status(leader);
     let chunk = SnapshotChunk {
         snapshot: SnapshotId { member: leader, boot_id: Incarnation(99), number: 1 },
         term: status.term,
@@ -104,67 +102,58 @@ fn a_snapshot_begins_again_at_once_if_its_receiver_has_lost_the_first_chunks() {
         last: false,
     };
     cluster.step(lagging, Input::Receive { from: leader, message: PeerMessage::Snapshot(chunk) });
-    cluster.run(1000 * MILLI);
-    assert_eq!(cluster.members[&lagging].restored, 0, "the first one would have arrived by now");
-    cluster.run(2000 * MILLI);
-    assert_eq!(cluster.members[&lagging].restored, 1);
+    pass_chunks(&mut cluster, 50);
+    assert_eq!(cluster[lagging].count(RESTORES), 0, "the first one would have arrived by now");
+    pass_chunks(&mut cluster, 100);
+    assert_eq!(cluster[lagging].count(RESTORES), 1);
 }
 
 /// How many entries a member's log has.
 fn log(cluster: &Cluster, id: NodeId) -> u64 {
-    let raft = cluster.members[&id].replica.raft();
+    let raft = cluster[id].replica.raft();
     raft.status().last.0 - raft.log_start().0
 }
 
 #[test]
 fn the_log_kept_for_a_follower_that_acknowledges_nothing_is_bounded() {
     let (mut cluster, leader, lagging) = left_behind();
-    cluster.snapshot_delay = Duration::from_secs(3600);
+    cluster[leader].loses = CHUNKS;
     for number in 500..1500 {
         cluster.ask(leader, large_put(number));
         cluster.run(20 * MILLI);
         let kept = log(&cluster, leader);
         assert!(kept <= 4 * 8 + 2, "{kept} entries of 2 KiB, with a budget of 4 times 16 KiB");
     }
-    assert_eq!(cluster.members[&lagging].restored, 0);
+    assert_eq!(cluster[lagging].count(RESTORES), 0);
 }
 
 #[test]
 fn a_diverged_member_serves_again_once_a_snapshot_has_replaced_its_state() {
     let mut cluster = elected();
-    cluster.may_differ = true;
+    cluster.allow_divergence();
     let (leader, diverged) = (cluster.leader(), cluster.follower());
+    // Its state diverges, and it notices. Its hashes do not reach the others, and then it is cut off.
+    cluster[diverged].loses = HASHES;
+    cluster[diverged].hash_error = 1;
     cluster.ask(leader, put("k", "v"));
     cluster.run(1000 * MILLI);
-    // Its state diverges, and it notices. Its hashes do not reach the others, and then it is cut off.
-    cluster.hashes_lost.insert(diverged);
-    let member = cluster.members.get_mut(&diverged).expect("a member");
-    let (key, _) = member.rows.iter().filter(|(key, _)| key[0] == 0x20).last().expect("the value's row");
-    let write = RowWrite { key, value: Some("w".into()) };
-    member.rows.write(&[write]);
-    let Request::Command(Command::Put(then)) = put("then", "1") else { unreachable!() };
-    let (range, target) = (KeyRange::Key("k".into()), CompareTarget::Value("v".into()));
-    let compare = vec![Compare { range, result: CompareResult::Equal, target }];
-    let txn = TxnRequest { compare, success: vec![RequestOp::Put(then)], failure: vec![] };
-    cluster.ask(leader, Request::Command(Command::Txn(txn)));
-    cluster.run(1000 * MILLI);
-    assert!(cluster.members[&diverged].diverged.is_some(), "it noticed");
+    assert!(cluster[diverged].diverged().is_some(), "it noticed");
     let refused = cluster.ask(diverged, Request::ReadIndex);
-    assert_eq!(cluster.answer(diverged, refused), Some(&Err(Error::Stopped)));
+    assert_eq!(cluster.answer(refused), Some(&Err(Error::Stopped)));
     cluster.cut_off.insert(diverged);
-    cluster.hashes_lost.clear();
+    cluster.lose(NOTHING);
     for number in 0..100 {
         cluster.ask(leader, large_put(number));
     }
     cluster.run(1000 * MILLI);
     cluster.cut_off.clear();
     cluster.run(5000 * MILLI);
-    let member = &cluster.members[&diverged];
-    assert_eq!((member.restored, member.diverged, member.excluded), (1, None, None));
-    assert_eq!(member.store.hash(), cluster.members[&leader].store.hash());
+    let member = &cluster[diverged];
+    assert_eq!((member.count(RESTORES), member.diverged(), member.excluded()), (1, None, None));
+    assert_eq!(member.store.hash(), cluster[leader].store.hash());
     let id = cluster.ask(diverged, Request::ReadIndex);
     cluster.run(1000 * MILLI);
-    assert_eq!(cluster.answer(diverged, id), Some(&Ok(Response::Readable)));
+    assert_eq!(cluster.answer(id), Some(&Ok(Response::Readable)));
 }
 
 #[test]
@@ -172,7 +161,7 @@ fn a_repeated_acknowledgement_of_an_earlier_chunk_is_ignored() {
     let (mut cluster, leader, lagging) = left_behind();
     let mut acknowledgement = None;
     while acknowledgement.is_none() {
-        cluster.now = cluster.members[&leader].replica.deadline();
+        cluster.now = cluster[leader].replica.deadline();
         cluster.step(leader, Input::Wake);
         cluster.deliver_unless(|_, message| {
             let is_acknowledgement = matches!(message, PeerMessage::SnapshotAck { .. });
@@ -192,5 +181,5 @@ fn a_repeated_acknowledgement_of_an_earlier_chunk_is_ignored() {
     });
     assert_eq!(chunks.collect::<Vec<_>>(), [1], "chunk 2 must wait until chunk 1 is acknowledged");
     cluster.run(2000 * MILLI);
-    assert_eq!(cluster.members[&lagging].restored, 1);
+    assert_eq!(cluster[lagging].count(RESTORES), 1);
 }

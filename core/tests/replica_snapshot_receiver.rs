@@ -1,142 +1,111 @@
 //! However a snapshot transfer ends, the receiver tells the applier whether to delete the received rows.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
+use quorate_core::entry::{Configuration, Entry, Payload};
+use quorate_core::raft::{Body, Message};
+use quorate_core::replica::io::{Input, Output};
+use quorate_core::replica::{PeerMessage, SnapshotChunk, SnapshotId};
+use quorate_core::{Incarnation, Instant, LogIndex, NodeId, Term};
 
-use quorate_core::entry::{Configuration, Entry, Payload, RecoveryState};
-use quorate_core::replica::{Input, Output, PeerMessage, Replica, SnapshotChunk, SnapshotId};
-use quorate_core::store::Members;
-use quorate_core::{Generation, Incarnation, Instant, LogIndex, NodeId, Term, raft};
+use crate::support::{Cluster, Filter, SECOND, config};
 
-use crate::support;
-
+const RECEIVER: NodeId = NodeId(1);
 const SENDER: NodeId = NodeId(2);
+const SNAPSHOT: SnapshotId = SnapshotId { member: SENDER, boot_id: Incarnation(9), number: 1 };
+const ABANDONS: Filter = |it| *it == Output::AbandonSnapshot { snapshot: SNAPSHOT };
 
-struct One {
-    replica: Replica,
-    now: Instant,
+/// Returns a cluster of three in which only the receiver runs. It follows the sender, whose messages the test sends.
+fn receiver() -> Cluster {
+    let mut cluster = Cluster::with(3, config);
+    cluster.members.retain(|id, _| *id == RECEIVER);
+    hear(&mut cluster, Body::Heartbeat { round: 1, commit: LogIndex(0) });
+    cluster
 }
 
-impl One {
-    fn new() -> Self {
-        let recovered = support::recovered(NodeId(1), Incarnation(1), voters(), RecoveryState::Normal);
-        let members = Arc::<Members>::default();
-        let replica = Replica::new(support::config(1), recovered, LogIndex(0), &[], members, Instant(0));
-        let mut one = Self { replica, now: Instant(0) };
-        let body = raft::Body::Heartbeat { round: 1, commit: LogIndex(0) };
-        let heartbeat = raft::Message { term: Term(1), incarnation: voters()[&SENDER], is_normal: true, body };
-        one.step(Input::Receive { from: SENDER, message: PeerMessage::Raft(heartbeat) });
-        one
-    }
-
-    fn step(&mut self, input: Input) -> Vec<Output> {
-        let mut out = Vec::new();
-        self.replica.step(self.now, input, &mut out);
-        out
-    }
-
-    /// Receives a chunk, and stores it if asked to.
-    fn chunk(&mut self, sequence: u64, last: bool, config: &Configuration) -> Vec<Output> {
-        let chunk = SnapshotChunk {
-            snapshot: id(),
-            term: Term(1),
-            sequence,
-            index: LogIndex(50),
-            index_term: Term(1),
-            config: config.clone(),
-            rows: vec![("key".into(), "value".into())],
-            last,
-        };
-        let mut out = self.step(Input::Receive { from: SENDER, message: PeerMessage::Snapshot(chunk) });
-        if out.iter().any(|output| matches!(output, Output::WriteSnapshot { .. })) {
-            out.extend(self.step(Input::SnapshotWritten { snapshot: id(), sequence, generation: Generation(1) }));
-        }
-        out
-    }
-
-    /// Lets time pass; returns when snapshots were abandoned, in seconds.
-    fn pass(&mut self, span: Duration) -> Vec<u64> {
-        let (end, mut abandoned) = (self.now + span, Vec::new());
-        while self.replica.deadline() <= end {
-            self.now = self.replica.deadline().max(self.now);
-            let out = self.step(Input::Wake);
-            abandoned.extend(std::iter::repeat_n(self.now.0 / 1_000_000_000, abandons(&out)));
-        }
-        self.now = end;
-        abandoned
-    }
+fn hear(cluster: &mut Cluster, body: Body) {
+    let message = Message { term: Term(1), incarnation: Incarnation(SENDER.0), is_normal: true, body };
+    cluster.step(RECEIVER, Input::Receive { from: SENDER, message: PeerMessage::Raft(message) });
 }
 
-fn id() -> SnapshotId {
-    SnapshotId { member: SENDER, boot_id: Incarnation(9), number: 1 }
+/// Delivers a chunk, and returns whether the receiver reacts to it.
+fn offer(cluster: &mut Cluster, from: NodeId, chunk: SnapshotChunk) -> bool {
+    let earlier = cluster[RECEIVER].journal.len();
+    cluster.step(RECEIVER, Input::Receive { from, message: PeerMessage::Snapshot(chunk) });
+    cluster[RECEIVER].journal.len() > earlier
 }
 
-fn voters() -> BTreeMap<NodeId, Incarnation> {
-    (1..=3).map(|id| (NodeId(id), Incarnation(id))).collect()
-}
-
-fn abandons(out: &[Output]) -> usize {
-    out.iter().filter(|output| **output == Output::AbandonSnapshot { snapshot: id() }).count()
+fn chunk(sequence: u64, last: bool) -> SnapshotChunk {
+    let voters = (1..=3).map(|id| (NodeId(id), Incarnation(id))).collect();
+    SnapshotChunk {
+        snapshot: SNAPSHOT,
+        term: Term(1),
+        sequence,
+        index: LogIndex(1),
+        index_term: Term(1),
+        config: Configuration { voters, ..Configuration::default() },
+        rows: vec![("key".into(), "value".into())],
+        last,
+    }
 }
 
 #[test]
 fn a_snapshot_whose_sender_is_gone_is_abandoned_once() {
-    let mut one = One::new();
-    let config = Configuration { voters: voters(), ..Configuration::default() };
-    assert_eq!(abandons(&one.chunk(0, false, &config)), 0);
-    assert_eq!(one.pass(Duration::from_secs(20)), []);
-    assert_eq!(abandons(&one.chunk(1, false, &config)), 0);
-    assert_eq!(one.pass(Duration::from_secs(100)), [50], "30 s after the last chunk");
-    assert!(one.chunk(2, true, &config).is_empty(), "what comes late is ignored");
+    let mut cluster = receiver();
+    offer(&mut cluster, SENDER, chunk(0, false));
+    cluster.run(20 * SECOND);
+    offer(&mut cluster, SENDER, chunk(1, false));
+    cluster.run(100 * SECOND);
+    assert_eq!(cluster[RECEIVER].times(ABANDONS), [Instant(0) + 50 * SECOND], "30 s after the last chunk");
+    assert!(!offer(&mut cluster, SENDER, chunk(2, true)), "a late chunk is ignored");
 }
 
 #[test]
 fn a_snapshot_that_consensus_refuses_is_abandoned() {
-    let mut one = One::new();
-    let out = one.chunk(0, true, &Configuration::default());
-    assert_eq!(abandons(&out), 1, "nobody would have a vote: {out:?}");
-    assert_eq!(one.pass(Duration::from_secs(100)), []);
+    let mut cluster = receiver();
+    let without_voters = SnapshotChunk { config: Configuration::default(), ..chunk(0, true) };
+    offer(&mut cluster, SENDER, without_voters);
+    cluster.run(100 * SECOND);
+    assert_eq!(cluster[RECEIVER].times(ABANDONS), [Instant(0)]);
 }
 
 #[test]
 fn a_snapshot_that_is_being_installed_is_kept() {
-    let mut one = One::new();
-    let config = Configuration { voters: voters(), ..Configuration::default() };
-    let out = one.chunk(0, true, &config);
-    assert!(out.iter().any(|output| matches!(output, Output::Persist { .. })) && abandons(&out) == 0, "{out:?}");
-    assert_eq!(one.pass(Duration::from_secs(100)), [], "it waits for the disk as long as that takes");
-}
-
-fn only_chunk() -> PeerMessage {
-    PeerMessage::Snapshot(SnapshotChunk {
-        snapshot: id(),
-        term: Term(1),
-        sequence: 0,
-        index: LogIndex(1),
-        index_term: Term(1),
-        config: Configuration { voters: voters(), ..Configuration::default() },
-        rows: vec![("key".into(), "value".into())],
-        last: true,
-    })
+    let mut cluster = receiver();
+    cluster[RECEIVER].slow_disk = true;
+    offer(&mut cluster, SENDER, chunk(0, true));
+    assert!(!cluster[RECEIVER].writes.is_empty(), "the log records the snapshot");
+    cluster.run(100 * SECOND);
+    assert_eq!(cluster[RECEIVER].count(ABANDONS), 0, "it waits for the disk as long as that takes");
 }
 
 #[test]
 fn a_snapshot_of_an_earlier_term_or_from_a_member_other_than_the_leader_is_ignored() {
-    let PeerMessage::Snapshot(chunk) = only_chunk() else { unreachable!() };
-    let stale = PeerMessage::Snapshot(SnapshotChunk { term: Term(0), ..chunk });
-    assert_eq!(One::new().step(Input::Receive { from: SENDER, message: stale }), []);
-    assert_eq!(One::new().step(Input::Receive { from: NodeId(3), message: only_chunk() }), []);
+    assert!(!offer(&mut receiver(), SENDER, SnapshotChunk { term: Term(0), ..chunk(0, true) }));
+    assert!(!offer(&mut receiver(), NodeId(3), chunk(0, true)));
+}
+
+#[test]
+fn only_the_next_chunk_is_stored_and_only_after_the_previous_write() {
+    let mut cluster = receiver();
+    cluster[RECEIVER].holds = |it| matches!(it, Output::WriteSnapshot { .. });
+    offer(&mut cluster, SENDER, chunk(0, false));
+    let other = SnapshotChunk { snapshot: SnapshotId { number: 2, ..SNAPSHOT }, ..chunk(0, false) };
+    for during_the_write in [chunk(0, false), chunk(1, false), other] {
+        assert!(!offer(&mut cluster, SENDER, during_the_write));
+    }
+    cluster.release(RECEIVER);
+    for repeated_or_after_a_gap in [chunk(0, false), chunk(2, false)] {
+        assert!(offer(&mut cluster, SENDER, repeated_or_after_a_gap), "the sender gets an answer");
+        assert_eq!(cluster[RECEIVER].held, []);
+    }
 }
 
 #[test]
 fn a_snapshot_is_abandoned_if_the_log_overtakes_it_while_its_last_chunk_is_written() {
-    let mut one = One::new();
-    one.step(Input::Receive { from: SENDER, message: only_chunk() });
+    let mut cluster = receiver();
+    cluster[RECEIVER].holds = |it| matches!(it, Output::WriteSnapshot { .. });
+    offer(&mut cluster, SENDER, chunk(0, true));
     let entries = vec![Entry { term: Term(1), index: LogIndex(1), payload: Payload::Empty }];
-    let body = raft::Body::Append { prev_index: LogIndex(0), prev_term: Term(0), entries, commit: LogIndex(1) };
-    let append = raft::Message { term: Term(1), incarnation: voters()[&SENDER], is_normal: true, body };
-    one.step(Input::Receive { from: SENDER, message: PeerMessage::Raft(append) });
-    let out = one.step(Input::SnapshotWritten { snapshot: id(), sequence: 0, generation: Generation(1) });
-    assert_eq!(abandons(&out), 1, "{out:?}");
+    hear(&mut cluster, Body::Append { prev_index: LogIndex(0), prev_term: Term(0), entries, commit: LogIndex(1) });
+    cluster.release(RECEIVER);
+    assert_eq!(cluster[RECEIVER].count(ABANDONS), 1);
 }

@@ -1,16 +1,13 @@
 //! Clusters of replicas in which one member has kept its log but lost its applied state. Its votes and acknowledgements
 //! still count, so it keeps sending them until the other members form a quorum without it.
 
-use std::sync::Arc;
-
-use quorate_core::entry::{HardState, Recovered, RecoveryState};
+use quorate_core::entry::RecoveryState;
 use quorate_core::error::Error;
 use quorate_core::raft::{Body, Message};
-use quorate_core::replica::{Config, Input, PeerMessage, Replica, Request};
+use quorate_core::replica::io::{Input, Request};
+use quorate_core::replica::{Config, PeerMessage};
 use quorate_core::request::Alarm;
-use quorate_core::rows::MemRows;
-use quorate_core::store::Store;
-use quorate_core::{Generation, Incarnation, LogIndex, NodeId};
+use quorate_core::{Incarnation, LogIndex, NodeId};
 
 use crate::support::{self, Cluster, MILLI, put};
 
@@ -23,8 +20,8 @@ fn config(member: u64) -> Config {
 
 /// Three members whose logs do not go back to the beginning.
 fn three() -> Cluster {
-    let mut cluster = Cluster::with(3, config, &Arc::default());
-    cluster.may_differ = true;
+    let mut cluster = Cluster::with(3, config);
+    cluster.allow_divergence();
     let mut cluster = cluster.elected();
     write(&mut cluster, 20);
     assert!(cluster.members.values().all(|member| member.replica.raft().log_start() > LogIndex(10)));
@@ -37,43 +34,14 @@ fn write(cluster: &mut Cluster, count: u32) {
         let leader = cluster.leader();
         let id = cluster.ask(leader, put("k", "v"));
         cluster.run(100 * MILLI);
-        assert!(matches!(cluster.answer(leader, id), Some(Ok(_))), "{:?}", cluster.answer(leader, id));
+        assert!(cluster.has_succeeded(id), "{:?}", cluster.answer(id));
     }
 }
 
 impl Cluster {
-    /// The member restarts with nothing but its log.
-    fn lose_state(&mut self, at: NodeId) {
-        self.lose_state_as(at, config(at.0));
-    }
-
-    /// The same with other settings.
-    fn lose_state_as(&mut self, at: NodeId, config: Config) {
-        let member = self.members.get_mut(&at).expect("a member");
-        let raft = member.replica.raft();
-        let (status, start) = (raft.status(), raft.log_start());
-        assert!(member.writes.is_empty(), "all of it is durable");
-        let recovered = Recovered {
-            identity: raft.identity().clone(),
-            hard_state: HardState { term: status.term, vote: status.leader, commit: status.commit },
-            start_index: start,
-            start_term: raft.entry(start.next()).expect("the log goes on").term,
-            config: raft.config_at(start).expect("the start's configuration is kept"),
-            entries: (start.0 + 1..=status.last.0)
-                .map(|n| raft.entry(LogIndex(n)).expect("in the log").clone())
-                .collect(),
-            generation: Generation(0),
-        };
-        let config = Config { boot_id: Incarnation(2000 + at.0), ..config };
-        member.replica = Replica::new(config, recovered, start, &[], Arc::default(), self.now).without_state();
-        member.rows = MemRows::default();
-        member.store = Store::load(at, &member.rows).expect("no rows are an empty store");
-        member.is_state_lost = true;
-    }
-
     /// The exclusions that members with a state know of.
     fn exclusions(&self) -> Vec<Alarm> {
-        let whole = self.members.values().filter(|member| !member.is_state_lost);
+        let whole = self.members.values().filter(|member| !member.replica.is_state_lost());
         let mut alarms: Vec<Alarm> =
             whole.flat_map(|member| member.store.view().alarms().collect::<Vec<_>>()).collect();
         alarms.sort();
@@ -87,19 +55,20 @@ impl Cluster {
             self.run(10_000 * MILLI);
             let excluded: Vec<NodeId> = self.exclusions().iter().map(|alarm| alarm.member).collect();
             assert!(excluded.len() <= 1, "{excluded:?} at once");
-            let over: Vec<NodeId> = excluded.into_iter().filter(|id| self.members[id].is_state_lost).collect();
+            let over: Vec<NodeId> =
+                excluded.into_iter().filter(|id| self.members[id].replica.is_state_lost()).collect();
             for id in over {
-                assert_eq!(self.members[&id].diverged, None, "{id}");
+                assert_eq!(self[id].diverged(), None, "{id}");
                 self.rebuild(id, Incarnation(100 + 10 * round + id.0));
             }
         }
         let stateless: Vec<&NodeId> =
-            self.members.iter().filter(|(_, member)| member.is_state_lost).map(|it| it.0).collect();
+            self.members.iter().filter(|(_, member)| member.replica.is_state_lost()).map(|it| it.0).collect();
         assert!(stateless.is_empty(), "{stateless:?} are without a state");
         assert_eq!(self.exclusions(), []);
         for (id, member) in &self.members {
             assert_eq!(
-                (member.replica.status().recovery_state, member.diverged),
+                (member.replica.status().recovery_state, member.diverged()),
                 (RecoveryState::Normal, None),
                 "{id}"
             );
@@ -114,26 +83,23 @@ impl Cluster {
 fn a_member_without_its_state_votes_until_the_others_are_a_quorum_without_it() {
     for led in [false, true] {
         let mut cluster = three();
-        let leader = cluster.leader();
-        let mut others = cluster.members.keys().copied().filter(|id| *id != leader);
-        let (other, wiped) = (others.next().unwrap(), others.next().unwrap());
+        let (leader, other, wiped) = cluster.three();
         let stateless = if led { leader } else { other };
         cluster.rebuild(wiped, Incarnation(99));
-        cluster.members.get_mut(&wiped).unwrap().slow_disk = true;
+        cluster[wiped].slow_disk = true;
         cluster.run(2000 * MILLI);
         cluster.lose_state(stateless);
         cluster.run(10_000 * MILLI);
         assert_ne!(cluster.leader(), stateless, "it leads for no longer than it must");
         let id = cluster.ask(stateless, put("k", "v"));
-        assert_eq!(cluster.answer(stateless, id), Some(&Err(Error::Stopped)), "it serves nobody");
+        assert_eq!(cluster.answer(id), Some(&Err(Error::Stopped)), "it serves nobody");
         write(&mut cluster, 5);
         assert_eq!(cluster.exclusions(), [], "it is needed");
-        cluster.members.get_mut(&wiped).unwrap().slow_disk = false;
-        cluster.write(wiped);
+        cluster.resume_disk(wiped);
         cluster.run(10_000 * MILLI);
-        assert_eq!(cluster.members[&wiped].replica.status().recovery_state, RecoveryState::Normal);
+        assert_eq!(cluster[wiped].replica.status().recovery_state, RecoveryState::Normal);
         assert_eq!(cluster.exclusions(), [Alarm::excluding(stateless, Incarnation(stateless.0))]);
-        assert!(cluster.members[&stateless].is_state_lost, "it does not apply the alarm itself");
+        assert!(cluster[stateless].replica.is_state_lost(), "it does not apply the alarm itself");
         cluster.rebuild_stateless();
     }
 }
@@ -162,11 +128,11 @@ fn a_member_without_its_state_that_falls_behind_the_log_gets_a_snapshot() {
     write(&mut cluster, 10);
     cluster.cut_off.clear();
     cluster.run(5000 * MILLI);
-    assert!(!cluster.members[&stateless].is_state_lost);
+    assert!(!cluster[stateless].replica.is_state_lost());
     assert_eq!(cluster.exclusions(), []);
     let id = cluster.ask(stateless, put("k", "w"));
     cluster.run(1000 * MILLI);
-    assert!(matches!(cluster.answer(stateless, id), Some(Ok(_))), "it serves again");
+    assert!(cluster.has_succeeded(id), "it serves again");
 }
 
 /// A former bug: the member was excluded because the third one had been heard a moment ago, although the third one had
@@ -174,9 +140,7 @@ fn a_member_without_its_state_that_falls_behind_the_log_gets_a_snapshot() {
 #[test]
 fn exclusion_needs_a_quorum_heard_since_it_was_proposed() {
     let mut cluster = three();
-    let leader = cluster.leader();
-    let mut others = cluster.members.keys().copied().filter(|id| *id != leader);
-    let (stateless, wiped) = (others.next().unwrap(), others.next().unwrap());
+    let (_, stateless, wiped) = cluster.three();
     cluster.cut_off.insert(wiped);
     cluster.rebuild(wiped, Incarnation(99));
     cluster.lose_state(stateless);
@@ -213,15 +177,15 @@ fn a_transfer_target_that_cannot_lead_does_not_keep_others_from_their_turn() {
     for delay in [0, 1000] {
         for (wiped, whole) in [(1, 2), (2, 1)] {
             let [wiped, whole] = [wiped, whole].map(NodeId);
-            let mut cluster = Cluster::with(5, slow, &Arc::default());
-            cluster.may_differ = true;
+            let mut cluster = Cluster::with(5, slow);
+            cluster.allow_divergence();
             let mut cluster = cluster.elected();
             write(&mut cluster, 20);
             cluster.run(delay * MILLI);
             cluster.rebuild(wiped, Incarnation(99));
-            cluster.members.get_mut(&wiped).unwrap().slow_disk = true;
+            cluster[wiped].slow_disk = true;
             cluster.cut_off.insert(whole);
-            [3, 4, 5].map(NodeId).into_iter().for_each(|stateless| cluster.lose_state_as(stateless, slow(stateless.0)));
+            [3, 4, 5].map(NodeId).into_iter().for_each(|stateless| cluster.lose_state(stateless));
             cluster.run(20_000 * MILLI);
             assert!(cluster.leader().0 > 2, "nobody else can lead");
             cluster.cut_off.clear();
@@ -245,7 +209,7 @@ fn a_member_repaired_by_a_snapshot_is_not_excluded() {
     cluster.run(300 * MILLI);
     let mut late = Vec::new();
     while late.is_empty() {
-        cluster.now = cluster.members[&leader].replica.deadline().max(cluster.now);
+        cluster.now = cluster[leader].replica.deadline().max(cluster.now);
         cluster.step(leader, Input::Wake);
         cluster.deliver_unless(|_, message| {
             let is_said = matches!(message, PeerMessage::Raft(Message { body: Body::Damaged { .. }, .. }));
@@ -257,8 +221,8 @@ fn a_member_repaired_by_a_snapshot_is_not_excluded() {
     write(&mut cluster, 10);
     cluster.cut_off.clear();
     cluster.run(5000 * MILLI);
-    assert!(!cluster.members[&stateless].is_state_lost);
+    assert!(!cluster[stateless].replica.is_state_lost());
     late.into_iter().for_each(|message| cluster.step(leader, Input::Receive { from: stateless, message }));
     cluster.run(10_000 * MILLI);
-    assert_eq!((cluster.members[&stateless].excluded, cluster.exclusions()), (None, vec![]));
+    assert_eq!((cluster[stateless].excluded(), cluster.exclusions()), (None, vec![]));
 }

@@ -40,6 +40,7 @@ macro_rules! tests {
 }
 
 mod budget;
+mod in_memory;
 pub(crate) mod member;
 mod proxy;
 mod raft;

@@ -29,16 +29,10 @@ impl World {
         world
     }
 
-    fn stop(&mut self, id: u64) -> Recovered {
-        self.members.remove(&NodeId(id)).expect("it runs").1
-    }
-
     /// Returns whether a write is committed once the members have settled.
     fn commits(&mut self) -> bool {
         self.run(SETTLE);
-        let Some(&leader) = self.members.keys().find(|id| self.raft(id.0).status().role == Role::Leader) else {
-            return false;
-        };
+        let Some(leader) = self.find_leader() else { return false };
         let last = self.raft(leader.0).status().last;
         self.step(leader, Input::Propose { commands: vec![Blob::from("a")] });
         self.run(1000 * MILLI);
@@ -97,7 +91,7 @@ fn a_late_member_begins_no_second_history_with_a_member_that_was_restored_again(
         for _ in 0..200 {
             world.now = world.now + 100 * MILLI;
             (1..=3).for_each(|id| world.step(NodeId(id), Input::Wake));
-            world.deliver(|to, message| {
+            world.deliver_unless(|(_, to), message| {
                 message.incarnation == first
                     && (matches!(message.body, Body::PreVote { .. }) || (is_cut_off && to == NodeId(2)))
             });
@@ -117,9 +111,10 @@ struct History {
 }
 
 impl History {
-    fn check(&mut self, world: &World, wrong: &BTreeSet<NodeId>, seed: u64) {
-        assert!(world.strangers.is_empty() && world.obsolete.is_empty(), "seed {seed}: a member gives up");
-        for (id, (raft, _)) in &world.members {
+    fn check(&mut self, world: &mut World, wrong: &BTreeSet<NodeId>, seed: u64) {
+        for (id, raft) in &mut world.members {
+            let gives_up = raft.journal.drain(..).any(|(_, output)| START_OVER(&output) || OTHER_CLUSTER(&output));
+            assert!(!gives_up, "seed {seed}: member {id} gives up");
             let status = raft.status();
             assert!(
                 !wrong.contains(id) || status.recovery_state != RecoveryState::Normal,
@@ -166,19 +161,19 @@ fn run_seed(seed: u64) {
                 world.step(to, Input::Receive { from, message });
             }
         }
-        history.check(&world, &wrong, seed);
+        history.check(&mut world, &wrong, seed);
     }
-    down.extend(std::mem::take(&mut world.members).into_iter().map(|(id, (_, disk))| (id.0, disk)));
+    down.extend(std::mem::take(&mut world.members).into_iter().map(|(id, member)| (id.0, member.log)));
     let mut right: Vec<Recovered> = down.into_values().filter(|disk| !wrong.contains(&disk.identity.member)).collect();
     for _ in 0..=size / 2 {
         world.start(right.swap_remove(usize::try_from(rng.below(right.len() as u64)).unwrap()));
     }
     // A late member that has heard of entries waits for them, although they may be uncommitted.
-    if world.members.values().all(|(_, disk)| disk.entries.is_empty()) {
+    if world.members.values().all(|member| member.log.entries.is_empty()) {
         right.into_iter().filter(|disk| !disk.entries.is_empty()).for_each(|disk| world.start(disk));
     }
     assert!(world.commits(), "seed {seed}: a majority does not commit");
-    history.check(&world, &wrong, seed);
+    history.check(&mut world, &wrong, seed);
 }
 
 #[test]

@@ -23,12 +23,12 @@ use quorate_member::wal::{self, Inspected, Wal};
 
 use super::log_model::{self, configs_since, last_index};
 use super::{OWN, SECOND, applier_config, entry, proposal};
-use crate::components::replica::group::{self, record};
+use crate::components::replica::steps;
 use crate::components::{Outcome, below};
 use crate::devices::backend::SimBackends;
 use crate::devices::disk::SimDisk;
 use crate::env::member::SimStorage;
-use crate::plan::addresses::CLUSTER;
+use crate::plan::addresses::{CLUSTER, peer_url};
 use crate::plan::workload::caller::one_of;
 
 pub(super) type Started = boot::Started<SimDisk, SimBackends>;
@@ -114,7 +114,7 @@ impl Case {
             forces_new_cluster: false,
             wal: wal::Options { segment_bytes: 1_024 },
             applier: applier_config(rng),
-            replica: replica::Config { publish: Some(record(0)), ..group::config(SECOND, rng) },
+            replica: replica::Config { publish: Some(record(0)), ..steps::config(SECOND, rng) },
             now: Instant(0),
         };
         Self { log, applied: Vec::new(), fault: None, options }
@@ -352,4 +352,9 @@ fn check_answers(
 pub(super) fn decide(rng: &mut Rng) -> Outcome {
     let case = Case::draw(rng);
     Ok(case.check(rng).map_err(|error| format!("{error}, in {case:?}"))?)
+}
+
+fn record(member: usize) -> Member {
+    let (name, peer_urls) = (format!("m{member}"), vec![peer_url(member, 2380)]);
+    Member { id: NodeId(member as u64 + 1), name, peer_urls, client_urls: Vec::new(), is_learner: false }
 }

@@ -16,7 +16,7 @@ use super::log_model;
 use super::segments::segments;
 use super::{entry, proposal};
 use crate::components::Outcome;
-use crate::components::replica::group::put;
+use crate::components::replica::steps::put;
 use crate::devices::disk::SimDisk;
 use crate::plan::workload::caller::one_of;
 

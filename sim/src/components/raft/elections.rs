@@ -1,30 +1,33 @@
 //! Who campaigns, when, and with whose votes.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_core::entry::{Configuration, Payload, Recovered};
 use quorate_core::raft::Role::{Candidate, Follower, Leader, PreCandidate};
-use quorate_core::raft::{Body, Input, Output, Rollback};
-use quorate_core::replica::{PeerMessage, Replica};
+use quorate_core::raft::{Body, Output, Rollback};
 use quorate_core::rng::Rng;
-use quorate_core::store::StateHash;
-use quorate_core::{Incarnation, LogIndex, NodeId, Term};
+use quorate_core::{LogIndex, NodeId, Term};
 
-use super::solo::{BACKUP, BEATS, PLAUSIBLE_MAX, Solo, TIMEOUT, between, disk, heartbeat};
+use super::solo::{PLAUSIBLE_MAX, Solo, TIMEOUT, between, disk, heartbeat, id};
 use super::solo::{log, message, named, settings, voters};
 use crate::components::Outcome;
-use crate::components::replica::NANO;
-use crate::components::replica::group::{Group, config, id};
 use crate::plan::workload::caller::one_of;
+
+#[derive(Clone, Copy)]
+enum Change {
+    OwnDiskIsReplaced,
+    LearnerIsAdded,
+    Joint,
+}
 
 /// A member campaigns in a random configuration, which may be joint or uncommitted, or name another of its disks.
 pub(super) fn campaign(rng: &mut Rng) -> Outcome {
     let [old, mut new] = [1, 2].map(|always| voters((0..5).filter(|it| *it == always || rng.chance(2, 3))));
-    match rng.below(4) {
-        0 => _ = new.voters.insert(id(0), disk(9)),
-        1 => new.learners = named([5]),
-        _ => new.outgoing = old.voters.clone(),
+    match one_of(rng, &[Change::OwnDiskIsReplaced, Change::LearnerIsAdded, Change::Joint, Change::Joint]) {
+        Change::OwnDiskIsReplaced => _ = new.voters.insert(id(0), disk(9)),
+        Change::LearnerIsAdded => new.learners = named([5]),
+        Change::Joint => new.outgoing = old.voters.clone(),
     }
     let (mut log, is_committed) = (log(old.clone(), 2, 3), rng.chance(1, 2));
     log.entries[0].payload = Payload::Config(new.clone());
@@ -40,7 +43,7 @@ pub(super) fn campaign(rng: &mut Rng) -> Outcome {
     let asked = solo.out.iter().filter_map(|it| if let Output::Send { to, .. } = it { Some(*to) } else { None });
     let others = (1..5).map(id).filter(|it| new.members().any(|member| member.0 == *it));
     same!("the members asked in {new}", asked.collect::<Vec<_>>(), others.collect::<Vec<_>>());
-    solo.is_disk_hung = true;
+    solo.slow_disk = true;
     for (role, next, mut granting) in [(PreCandidate, Candidate, vec![id(0)]), (Candidate, Leader, vec![])] {
         let mut silent: Vec<_> = (granting.len()..6).collect();
         while !is_quorum(&new, &granting) {
@@ -66,39 +69,6 @@ fn is_quorum(config: &Configuration, members: &[NodeId]) -> bool {
     [&config.voters, &config.outgoing].into_iter().all(|set| set.is_empty() || 2 * count(set) > set.len())
 }
 
-/// A sole voter leads at once. The timeout of any other voter grows with each failed election, until there is a leader.
-pub(super) fn back_off(rng: &mut Rng) -> Outcome {
-    same!("the role of a sole voter", Solo::start(settings(rng), log(voters([0]), 2, 2)).role(), Leader);
-    let mut solo = Solo::start(settings(rng), log(voters(0..3), 2, 2));
-    let (mut reseeded, mut has_diverged) = (solo.clone(), false);
-    reseeded.raft.reseed(rng.next_u64());
-    for _ in 0..4 {
-        solo.wake();
-        reseeded.wake();
-        has_diverged |= solo.now != reseeded.now;
-        let (wait, least) = (solo.raft.deadline().since(solo.now), TIMEOUT / BEATS);
-        require!((least..least + TIMEOUT / 2).contains(&wait), "a pre-vote is retried after {wait:?}");
-    }
-    require!(has_diverged, "a new seed does not change the timeouts");
-    for _ in 0..4 {
-        for factor in [1, 1, 2, 4, 4] {
-            solo.wake();
-            same!("the role after a timeout", (solo.role(), solo.raft.status().leader), (PreCandidate, None));
-            solo.hear(1, Body::PreVoteReply { campaign: solo.raft.status().term.next(), granted: true });
-            let wait = solo.raft.deadline().since(solo.now);
-            require!((TIMEOUT..2 * TIMEOUT).contains(&(wait / factor)), "{wait:?} is not {factor} timeouts");
-        }
-        solo.hear(1, if rng.chance(1, 2) { heartbeat(0) } else { Body::VoteReply { to: disk(0), granted: true } });
-        if solo.role() == Leader {
-            for beat in 1..=BEATS {
-                solo.wake();
-                same!("a leader stays for {beat} unanswered heartbeats", solo.role() == Leader, beat < BEATS);
-            }
-        }
-    }
-    Ok(())
-}
-
 /// A voter waits for its leader, and helps no candidate that lacks entries that it has or had. Its vote survives restarts.
 pub(super) fn vote(rng: &mut Rng) -> Outcome {
     let mut log = log(voters(0..4), 2, 4);
@@ -107,7 +77,7 @@ pub(super) fn vote(rng: &mut Rng) -> Outcome {
     commits.into_iter().for_each(|commit| solo.hear(1, heartbeat(commit)));
     let lost = commits.into_iter().find(|it| *it > 4).map(LogIndex);
     let rollback = lost.map(|acknowledged| Rollback { member: id(0), acknowledged, found: LogIndex(4) });
-    same!("the rollback after the commit indexes {commits:?}", solo.raft.last_rollback(), rollback);
+    same!("the rollback after the commit indexes {commits:?}", solo.last_rollback(), rollback);
     let (mut waiting, mut successor) = (solo.clone(), solo.clone());
     waiting.wake();
     successor.hear(1, Body::TimeoutNow);
@@ -115,12 +85,12 @@ pub(super) fn vote(rng: &mut Rng) -> Outcome {
     same!("the roles after {rollback:?}", [waiting.role(), successor.role()], roles);
     same!(
         "the leader after a timeout or transfer",
-        [waiting, successor].map(|it| it.raft.status().leader),
+        [waiting, successor].map(|it| it.status().leader),
         [None, lost.map(|_| id(1))]
     );
 
     let (has_leader, transfer) = (rng.chance(1, 3), rng.chance(1, 2));
-    solo.now = solo.now + if has_leader { TIMEOUT - NANO } else { TIMEOUT };
+    solo.now = solo.now + if has_leader { TIMEOUT - Duration::from_nanos(1) } else { TIMEOUT };
     let last = one_of(rng, &[3, 4, 5, 6, PLAUSIBLE_MAX, PLAUSIBLE_MAX + 1]);
     let (last_index, last_term, term) = (LogIndex(last), Term(1), one_of(rng, &[2, PLAUSIBLE_MAX]));
     let (granted, is_plausible) = (last >= commits.into_iter().fold(4, u64::max), last <= PLAUSIBLE_MAX);
@@ -133,35 +103,8 @@ pub(super) fn vote(rng: &mut Rng) -> Outcome {
     let reply = is_answered.then_some(Body::VoteReply { to: disk(5), granted });
     same!("the vote for {last} entries after {commits:?}", solo.sent(5).pop(), reply);
 
-    log.entries[1].term = one_of(rng, &[Term(1), solo.hard_state.term]);
-    let restarted = Solo::start(settings(rng), Recovered { hard_state: solo.hard_state, ..log });
-    same!("the vote after a restart", restarted.raft.vote(), (is_answered && granted).then_some(id(5)));
-    Ok(())
-}
-
-/// A member that follows etcd accepts any etcd of its cluster as its leader. It campaigns on request, if it may lead.
-pub(super) fn switch(rng: &mut Rng) -> Outcome {
-    let [is_learner, is_rolled_back, is_transfer] = [(); 3].map(|()| rng.chance(1, 3));
-    let log =
-        log(Configuration { learners: named(is_learner.then_some(0)), ..voters(usize::from(is_learner)..3) }, 2, 2);
-    let mut group = Group::default();
-    let mut replica = Replica::new(config(TIMEOUT, rng), log, LogIndex(2), &[], Arc::default(), group.now);
-    replica.start_following(StateHash::NotStarted, |_, id| Incarnation(id.0 << 40 | BACKUP));
-    group.add(replica);
-    group.run(2 * TIMEOUT);
-    same!("the role without a request", group.status(0).role, Follower);
-    for (sender, leader) in [(9, None), (5, Some(id(5)))] {
-        group.receive(0, 5, PeerMessage::Raft(message(sender, 1, heartbeat(2 + u64::from(is_rolled_back)))));
-        same!("the leader after a heartbeat from disk {sender}", group.status(0).leader, leader);
-    }
-    group.nodes[0].replica.try_switch(group.now, is_transfer, &mut Vec::new());
-    let (may_lead, role) = (!is_learner && !is_rolled_back, if is_transfer { Candidate } else { PreCandidate });
-    same!("the role after a request", group.status(0).role, if may_lead { role } else { Follower });
-    let mut raft = group.nodes[0].replica.raft().clone();
-    let message = message(1, 7, Body::Vote { last_index: LogIndex(3), last_term: Term(1), transfer: false });
-    raft.step(group.now, Input::Receive { from: id(1), message }, &mut Vec::new());
-    same!("the member has given up its leader, and votes", raft.vote() == Some(id(1)), may_lead);
-    group.run(2 * TIMEOUT);
-    same!("the role after a failed campaign", group.status(0).role, Follower);
+    log.entries[1].term = one_of(rng, &[Term(1), solo.log.hard_state.term]);
+    let restarted = Solo::start(settings(rng), Recovered { hard_state: solo.log.hard_state, ..log });
+    same!("the vote after a restart", restarted.vote(), (is_answered && granted).then_some(id(5)));
     Ok(())
 }

@@ -7,9 +7,8 @@ use quorate_core::raft::{Body, Input, Message, Role, TargetMembership};
 use quorate_core::rng::Rng;
 use quorate_core::{FeatureLevel, LogIndex};
 
-use super::solo::{BEATS, Solo, accepted, answer, between, disk, message, named, refused, settings, voters};
+use super::solo::{BEATS, Solo, accepted, answer, between, disk, id, message, named, refused, settings, voters};
 use crate::components::Outcome;
-use crate::components::replica::group::id;
 use crate::plan::workload::caller::one_of;
 
 /// Returns the leader of three voters. It has not heard from member 3, which is a learner.
@@ -34,16 +33,16 @@ pub(super) fn incarnations(rng: &mut Rng) -> Outcome {
             seen.insert(sender);
             ended.insert(1);
         }
-        let found = solo.raft.match_indexes().next().map(|it| (it.incarnation, it.resets));
+        let found = solo.match_indexes().next().map(|it| (it.incarnation, it.resets));
         same!("the disk after {ended:?} have ended", found, Some((disk(current), resets)));
-        same!("disk {current} is to be excluded", solo.raft.members_with_damaged_state().count() == 1, current == 1);
-        same!("the configuration while no new disk has caught up", &solo.raft.status().config, &voters(0..3));
+        same!("disk {current} is to be excluded", solo.members_with_damaged_state().count() == 1, current == 1);
+        same!("the configuration while no new disk has caught up", &solo.status().config, &voters(0..3));
     }
     for _ in 0..2 {
         solo.beat(1, 2);
         solo.receive(1, message(current, 2, answer(solo.round(), 3, 3)));
     }
-    same!("the name of a disk that has caught up", solo.raft.status().config.voters[&id(1)], disk(current));
+    same!("the name of a disk that has caught up", solo.status().config.voters[&id(1)], disk(current));
     Ok(())
 }
 
@@ -65,12 +64,12 @@ pub(super) fn activity(rng: &mut Rng) -> Outcome {
         solo.hear(from, answer(round - 1, 3, 3));
         answers[from] = Some((round, level));
         let active: BTreeSet<_> = (0..4).filter(|it| answers[*it].is_some()).map(id).collect();
-        same!("the active members", solo.raft.recently_active_members(), active);
+        same!("the active members", solo.recently_active_members(), active);
         let common = answers.iter().map(|answer| answer.map(|it| it.1)).min().flatten();
-        same!("the common level of {answers:?}", solo.raft.feature_level_supported_by_all(), common);
+        same!("the common level of {answers:?}", solo.feature_level_supported_by_all(), common);
         let since = round.saturating_sub(rng.below(7));
         let has_quorum = answers[2].is_some_and(|it| it.0 >= since);
-        same!("a quorum in {answers:?} since {since}", solo.raft.has_quorum_without(id(1), since), has_quorum);
+        same!("a quorum in {answers:?} since {since}", solo.has_quorum_without(id(1), since), has_quorum);
         let mut leaving = solo.clone();
         leaving.step(Input::Transfer { to: Some(id(1)) });
         same!("a transfer after {answers:?}", leaving.sent(1).contains(&Body::TimeoutNow), answers[1].is_some());
@@ -93,7 +92,7 @@ pub(super) fn promote(rng: &mut Rng) -> Outcome {
     solo.confirm(1);
     solo.confirm(2);
     report(&mut solo, accepted(matched));
-    same!("being in sync with {matched} of 20", [1, 3].map(|it| solo.raft.is_in_sync(id(it))), [false, matched >= 18]);
+    same!("being in sync with {matched} of 20", [1, 3].map(|it| solo.is_in_sync(id(it))), [false, matched >= 18]);
     if is_probed {
         solo.propose(2);
         report(&mut solo, refused(21, (matched, 2)));
@@ -107,22 +106,22 @@ pub(super) fn promote(rng: &mut Rng) -> Outcome {
         excluded: is_excluded.then_some((id(3), disk(3))).into_iter().collect(),
         ..TargetMembership::default()
     }));
-    let is_promoted = solo.raft.status().config == Configuration { outgoing: named(0..3), ..voters(0..4) };
+    let is_promoted = solo.status().config == Configuration { outgoing: named(0..3), ..voters(0..4) };
     let is_ready = matched >= goal.max(18) && !obstacles.contains(&true);
     same!("the promotion at {matched} with {obstacles:?}", is_promoted, is_ready);
-    same!("the configuration is settled", solo.raft.is_config_settled(), !is_promoted);
+    same!("the configuration is settled", solo.is_config_settled(), !is_promoted);
     Ok(())
 }
 
 /// A removal waits for a quorum of the remaining voters. The leader then contacts the member for five election timeouts.
 pub(super) fn remove(rng: &mut Rng) -> Outcome {
     let (mut solo, member, returns) = (lead_with_learner(rng), one_of(rng, &[1, 3]), rng.chance(1, 3));
-    let is_listed = |solo: &Solo| solo.raft.status().config.members().any(|it| it.0 == id(member));
+    let is_listed = |solo: &Solo| solo.status().config.members().any(|it| it.0 == id(member));
     solo.beat(BEATS, 1);
     solo.step(Input::SetMembership(TargetMembership { removed: [id(member)].into(), ..TargetMembership::default() }));
     same!("the removal of member {member} waits", solo.last() == 3, member == 1);
     (0..3).for_each(|_| solo.confirm(2));
-    require!(!is_listed(&solo) && solo.raft.is_config_settled(), "member {member} is not removed");
+    require!(!is_listed(&solo) && solo.is_config_settled(), "member {member} is not removed");
     for beat in 1..=5 * BEATS + 1 {
         solo.out.clear();
         solo.beat(1, 2);

@@ -1,19 +1,22 @@
-//! The Raft instance of member 0, without a replica or real peers.
+//! The Raft instance of member 0, whose peers the test plays, and the messages that the tests send.
 
 use std::collections::BTreeMap;
+use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
-use quorate_core::entry::{Configuration, Entry, FEATURE_LEVEL, HardState, Payload, Record, Recovered, RecoveryState};
+use quorate_core::entry::{Configuration, Entry, FEATURE_LEVEL, HardState, Payload, Recovered, RecoveryState};
 use quorate_core::raft::{Body, Config, Input, Message, Output, Raft, Role};
 use quorate_core::rng::Rng;
-use quorate_core::{Blob, Incarnation, Instant, LogIndex, NodeId, Term, WriteId};
+use quorate_core::{Blob, Incarnation, Instant, LogIndex, NodeId, Term};
 
-use crate::components::replica::group::{config, empty_log, id};
+use crate::components::in_memory::fixtures::{config, recovered};
+use crate::components::in_memory::raft::COMMITS;
+use crate::components::in_memory::{Cluster, Member};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of heartbeats per election timeout.
 pub(super) const BEATS: u32 = 5;
-/// The size with which each command of these trials counts against Raft's limits.
+/// The size with which each command of these tests counts against Raft's limits.
 pub(super) const ENTRY_BYTES: u64 = 64;
 const COMMAND: &str = "a command of thirty-two letters.";
 /// The highest term or index that a member accepts.
@@ -26,7 +29,11 @@ pub(super) fn between(rng: &mut Rng, low: u64, high: u64) -> u64 {
 }
 
 pub(super) fn settings(rng: &mut Rng) -> Config {
-    config(TIMEOUT, rng).raft
+    Config { heartbeat: TIMEOUT / BEATS, election_timeout: TIMEOUT, ..config(rng.next_u64() >> 1).raft }
+}
+
+pub(super) fn id(member: usize) -> NodeId {
+    NodeId(member as u64 + 1)
 }
 
 /// Returns the usual incarnation of a member.
@@ -54,7 +61,7 @@ pub(super) fn log(config: Configuration, start: u64, last: u64) -> Recovered {
         start_term: Term(start.min(1)),
         config,
         entries: (start + 1..=last).map(|index| entry(index, 1)).collect(),
-        ..empty_log(0, &[disk(0)], RecoveryState::Normal)
+        ..recovered(id(0), disk(0), BTreeMap::new(), RecoveryState::Normal)
     }
 }
 
@@ -82,24 +89,21 @@ pub(super) fn message(from: usize, term: u64, body: Body) -> Message {
     Message { term: Term(term), incarnation: disk(from), is_normal: true, body }
 }
 
+/// A cluster in which only member 0 runs. It dereferences to that member.
 #[derive(Clone)]
 pub(super) struct Solo {
-    pub(super) raft: Raft,
+    cluster: Cluster<Raft>,
     pub(super) now: Instant,
-    /// The outputs that the trial has not taken yet.
+    /// The outputs that the test has not taken yet.
     pub(super) out: Vec<Output>,
-    /// Whether writes wait for [`Solo::sync`].
-    pub(super) is_disk_hung: bool,
-    /// The hard state that was last written.
-    pub(super) hard_state: HardState,
-    writes: Vec<WriteId>,
 }
 
 impl Solo {
     pub(super) fn start(settings: Config, log: Recovered) -> Self {
-        let (hard_state, applied, now) = (log.hard_state, log.start_index, Instant(0));
-        let raft = Raft::new(settings, log, applied, now);
-        let mut solo = Self { raft, now, out: Vec::new(), is_disk_hung: false, hard_state, writes: Vec::new() };
+        let (mut solo, applied) =
+            (Self { cluster: Cluster::default(), now: Instant(0), out: Vec::new() }, log.start_index);
+        solo.cluster.start_raft(settings, log, applied);
+        solo.loses = COMMITS;
         solo.step(Input::Wake);
         solo
     }
@@ -117,37 +121,26 @@ impl Solo {
         solo
     }
 
-    pub(super) fn step(&mut self, input: Input) {
-        let earlier = self.out.len();
-        self.raft.step(self.now, input, &mut self.out);
-        self.raft.check_deep();
-        for output in &self.out[earlier..] {
-            let Output::Persist { write, records } = output else { continue };
-            self.writes.push(*write);
-            if let Record::HardState(new) = records[0] {
-                let old = std::mem::replace(&mut self.hard_state, new);
-                let is_needed = (new.term, new.vote) != (old.term, old.vote) || (new != old && records.len() > 1);
-                assert!(is_needed, "{records:?} is needlessly written after {old:?}");
-            }
-            let commit = self.raft.status().commit.min(self.raft.durable());
-            assert!(self.hard_state.commit >= commit, "a write omits the commit index {commit}");
-        }
-        if !self.is_disk_hung {
-            self.sync();
-        }
+    /// Performs an action at the time `now`, and moves the resulting outputs to `out`.
+    fn act(&mut self, action: impl FnOnce(&mut Cluster<Raft>)) {
+        self.cluster.now = self.now;
+        action(&mut self.cluster);
+        self.cluster.messages.clear();
+        self.out.extend(self.cluster[id(0)].journal.drain(..).map(|(_, output)| output));
     }
 
-    /// Completes the oldest pending write, if there is one.
+    pub(super) fn step(&mut self, input: Input) {
+        self.act(|cluster| cluster.step(id(0), input));
+    }
+
+    /// Finishes the oldest pending write, if there is one.
     pub(super) fn sync(&mut self) {
-        if !self.writes.is_empty() {
-            let write = self.writes.remove(0);
-            self.step(Input::Persisted { write });
-        }
+        self.act(|cluster| cluster.sync(id(0), 1));
     }
 
     /// Lets the time pass until the next deadline, which on a leader is the next heartbeat.
     pub(super) fn wake(&mut self) {
-        self.now = self.raft.deadline();
+        self.now = self.deadline();
         self.step(Input::Wake);
     }
 
@@ -157,7 +150,7 @@ impl Solo {
 
     /// Delivers a message of the current term.
     pub(super) fn hear(&mut self, from: usize, body: Body) {
-        self.receive(from, message(from, self.raft.status().term.0, body));
+        self.receive(from, message(from, self.status().term.0, body));
     }
 
     /// Lets a follower that has all entries answer the latest heartbeat.
@@ -179,9 +172,9 @@ impl Solo {
 
     /// Applies all committed entries, and returns the index up to which the log is then compacted.
     pub(super) fn apply(&mut self) -> u64 {
-        let index = self.raft.status().commit;
+        let index = self.status().commit;
         self.step(Input::Applied { index, durable: index });
-        self.raft.log_start().0
+        self.log_start().0
     }
 
     /// Takes all outputs, and returns the messages to one member.
@@ -199,15 +192,29 @@ impl Solo {
     }
 
     pub(super) fn role(&self) -> Role {
-        self.raft.status().role
+        self.status().role
     }
 
     pub(super) fn last(&self) -> u64 {
-        self.raft.status().last.0
+        self.status().last.0
     }
 
     /// Returns the number of a leader's latest heartbeat round.
     pub(super) fn round(&self) -> u64 {
-        self.raft.next_heartbeat_round() - 1
+        self.next_heartbeat_round() - 1
+    }
+}
+
+impl Deref for Solo {
+    type Target = Member<Raft>;
+
+    fn deref(&self) -> &Member<Raft> {
+        &self.cluster[id(0)]
+    }
+}
+
+impl DerefMut for Solo {
+    fn deref_mut(&mut self) -> &mut Member<Raft> {
+        &mut self.cluster[id(0)]
     }
 }

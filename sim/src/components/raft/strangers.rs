@@ -7,11 +7,8 @@ use quorate_core::raft::{Body, Input, Message, Output, Role, UNKNOWN_INCARNATION
 use quorate_core::rng::Rng;
 use quorate_core::{Generation, Incarnation, Instant, LogIndex, Term};
 
-use super::solo::{
-    BACKUP, BEATS, Solo, TIMEOUT, answer, append, disk, entry, heartbeat, log, message, settings, voters,
-};
+use super::solo::{BACKUP, Solo, TIMEOUT, answer, append, disk, entry, heartbeat, id, log, message, settings, voters};
 use crate::components::Outcome;
-use crate::components::replica::group::id;
 use crate::plan::workload::caller::one_of;
 
 /// An incarnation that does not fit the placeholder of [`BACKUP`].
@@ -21,15 +18,6 @@ const FOREIGN: Incarnation = Incarnation(1 << 50);
 fn reply(from: usize, to: usize, recovery_state: RecoveryState, name: Incarnation, is_bootstrap_peer: bool) -> Message {
     let body = Body::BootstrapReply { to: disk(to), recovery_state, is_bootstrap_peer };
     Message { is_normal: recovery_state == Normal, ..message(from, name.0 >> 2, body) }
-}
-
-/// Starts one of `size` initial members, which has this name for the others. It is restored unless the name is unknown.
-fn bootstrap(size: usize, name: Incarnation, rng: &mut Rng) -> Solo {
-    let start = u64::from(name != UNKNOWN_INCARNATION);
-    let mut log = log(voters([0]), start, start);
-    log.config.voters.extend((1..size).map(|it| (id(it), name)));
-    log.identity.recovery_state = Bootstrapping;
-    Solo::start(settings(rng), log)
 }
 
 /// A member asks a leader with an unknown disk for its own name, and then follows it, ignores it or stops.
@@ -98,14 +86,17 @@ pub(super) fn late_member(rng: &mut Rng) -> Outcome {
     for message in [reply.clone(), pre_vote, message(2, 2, Body::VoteReply { to: disk(0), granted: true })] {
         solo.receive(2, Message { incarnation, ..message });
     }
-    let found = [solo.role() == Role::Leader, solo.raft.status().config == voters(0..3)];
+    let found = [solo.role() == Role::Leader, solo.status().config == voters(0..3)];
     same!("leading, and naming all, after {reply}", found, [campaigns && is_valid && (is_peer || knows_us); 2]);
     Ok(())
 }
 
 /// An empty member asks again if a peer's disk changes. It is silent while it writes its decision, and campaigns early.
 pub(super) fn new_cluster(rng: &mut Rng) -> Outcome {
-    let (mut solo, latest) = (bootstrap(3, UNKNOWN_INCARNATION, rng), one_of(rng, &[1, 9]));
+    let mut log = log(voters([0]), 0, 0);
+    log.config.voters.extend([1, 2].map(|it| (id(it), UNKNOWN_INCARNATION)));
+    log.identity.recovery_state = Bootstrapping;
+    let (mut solo, latest) = (Solo::start(settings(rng), log), one_of(rng, &[1, 9]));
     let agreement = |from, to| reply(from, to, Bootstrapping, UNKNOWN_INCARNATION, false);
     solo.receive(1, agreement(1, 0));
     // None of these inputs shows whether the cluster exists.
@@ -114,13 +105,13 @@ pub(super) fn new_cluster(rng: &mut Rng) -> Outcome {
     solo.receive(5, message(5, u64::MAX, heartbeat(0)));
     (0..3).for_each(|from| solo.step(Input::PeerConnected { from: id(from) }));
     solo.step(Input::Install { index: LogIndex(5), term: Term(1), config: voters(0..3), generation: Generation(1) });
-    same!("the members that have not answered", (solo.raft.missing_initial_members(), solo.last()), (vec![id(2)], 0));
+    same!("the members that have not answered", (solo.missing_initial_members(), solo.last()), (vec![id(2)], 0));
     solo.out.clear();
     solo.receive(1, message(latest, 0, Body::BootstrapQuery));
     solo.wake();
     let found = [solo.sent(1).contains(&Body::BootstrapQuery), solo.now == Instant(0)];
     same!("disk {latest} is asked again, and at once", found, [latest != 1; 2]);
-    solo.is_disk_hung = true;
+    solo.slow_disk = true;
     solo.receive(1, agreement(latest, 0));
     solo.receive(2, agreement(2, 0));
     solo.now = solo.now + 3 * TIMEOUT;
@@ -128,36 +119,10 @@ pub(super) fn new_cluster(rng: &mut Rng) -> Outcome {
     solo.hear(2, Body::BootstrapQuery);
     solo.receive(2, reply(2, 0, Normal, FOREIGN, false));
     solo.step(Input::PeerConnected { from: id(5) });
-    require!(solo.out.is_empty() && solo.raft.deadline() == Instant::FAR, "{:?} precedes the decision", solo.out);
+    require!(solo.out.is_empty() && solo.deadline() == Instant::FAR, "{:?} precedes the decision", solo.out);
     solo.sync();
-    same!("the name of member 1", solo.raft.status().config.voters[&id(1)], disk(latest));
-    let deadline = solo.raft.deadline();
+    same!("the name of member 1", solo.status().config.voters[&id(1)], disk(latest));
+    let deadline = solo.deadline();
     require!((solo.now..solo.now + TIMEOUT).contains(&deadline), "the first election is at {deadline:?}");
-    Ok(())
-}
-
-/// A restored member hears from one that has already started, while it waits for the last initial member.
-pub(super) fn restored_cluster(rng: &mut Rng) -> Outcome {
-    let (backup, delay) = (placeholder(BACKUP), one_of(rng, &[0, 3, 9]));
-    let mut solo = bootstrap(5, backup, rng);
-    (1..4).for_each(|from| solo.receive(from, reply(from, 0, Bootstrapping, backup, false)));
-    (0..delay).for_each(|_| solo.wake());
-    let name = one_of(rng, &[disk(0), backup, disk(8)]);
-    let knows_earlier_disk = name == disk(8);
-    let is_peer = !knows_earlier_disk && rng.chance(1, 2);
-    solo.receive(3, reply(3, 0, Normal, name, is_peer));
-    same!("an answer is withdrawn", solo.raft.missing_initial_members().contains(&id(3)), knows_earlier_disk);
-    for _ in 0..if knows_earlier_disk { 2 * BEATS + 1 } else { 2 * BEATS - delay } {
-        require!(solo.raft.waits_after_restore(), "a member with the name {name} starts at {:?}", solo.now);
-        solo.wake();
-    }
-    let (status, own) = (solo.raft.status(), if name == backup && !is_peer { backup } else { disk(0) });
-    same!("the state and the own name", (status.recovery_state, status.config.voters[&id(0)]), (Normal, own));
-
-    // Earlier releases have placeholders of another form, and cannot admit a late member.
-    let (mut solo, name) = (bootstrap(3, FOREIGN, rng), one_of(rng, &[FOREIGN, disk(8), UNKNOWN_INCARNATION]));
-    solo.receive(1, reply(1, 0, Normal, name, false));
-    let found = [solo.has_emitted(&Output::StartOver), solo.raft.deadline() == Instant::FAR];
-    same!("a member with the name {name} starts over, and stops asking", found, [name == FOREIGN; 2]);
     Ok(())
 }

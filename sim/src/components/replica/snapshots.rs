@@ -1,187 +1,111 @@
-//! Snapshot transfers over slow and broken links.
+//! Snapshot transfers over broken links.
 
-use std::time::Duration;
-
-use quorate_core::Term;
 use quorate_core::replica::io::Output;
-use quorate_core::replica::{ChunkAck, HandoverReason, PeerMessage, SnapshotChunk, SnapshotId};
+use quorate_core::replica::{PeerMessage, SnapshotChunk};
 use quorate_core::rng::Rng;
 
-use super::group::{Filter, Group, put};
-use super::{NANO, SECOND};
+use super::steps::{NANO, ONE, SHORT_LOG, THREE};
 use crate::components::Outcome;
+use crate::components::in_memory::fixtures::SECOND;
+use crate::components::in_memory::replica::{CHUNKS, Cluster, Filter, RESTORES};
 use crate::plan::workload::caller::one_of;
 
-/// The size of the values, and the limit on the applied entries in a log.
-const VALUE_BYTES: usize = 16_000;
-const CHUNKS: Filter = |it| chunk(it).is_some();
-const ABANDONS: Filter = |it| matches!(it, Output::AbandonSnapshot { .. });
+/// Selects all chunks except the first one, which has no rows and also serves as a probe.
+const ROWS: Filter = |it| chunk(it).is_some_and(|it| it.sequence > 0);
+const SENDER_ENDS: Filter = |it| matches!(it, Output::DropSnapshot { .. });
+const RECEIVER_ABANDONS: Filter = |it| matches!(it, Output::AbandonSnapshot { .. });
 
 fn chunk(output: &Output) -> Option<&SnapshotChunk> {
     if let Output::Send { message: PeerMessage::Snapshot(chunk), .. } = output { Some(chunk) } else { None }
 }
 
-/// Makes member 2 need a snapshot with this many values, and runs until the leader holds one of the selected outputs.
-fn begin(values: usize, election: Duration, holds: Filter, rng: &mut Rng) -> Outcome<Group> {
-    let mut group = Group::elect(3, election, rng, |_, it| it.raft.catchup_bytes = VALUE_BYTES as u64);
-    group.nodes[2].is_isolated = true;
-    (0..values).for_each(|_| _ = group.submit(0, put(VALUE_BYTES)));
-    (group.nodes[2].is_isolated, group.nodes[0].holds) = (false, holds);
+/// Makes [`THREE`] need a snapshot whose rows fit in one chunk, and runs until the leader holds that chunk.
+fn begin_transfer(rng: &mut Rng) -> Outcome<Cluster> {
+    let mut cluster = Cluster::elect(3, SECOND, rng, |_, it| it.raft.catchup_bytes = SHORT_LOG);
+    cluster.leave_behind(THREE, 6, 1_000);
+    cluster[ONE].holds = ROWS;
     for _ in 0..100 {
-        if !group.nodes[0].held.is_empty() {
-            return Ok(group);
+        if !cluster[ONE].held.is_empty() {
+            return Ok(cluster);
         }
-        group.run(group.nodes[0].replica.deadline().since(group.now));
+        cluster.run(cluster[ONE].replica.deadline().since(cluster.now));
     }
     Err("the leader sends no snapshot".into())
 }
 
-/// Chunks grow on a fast link and shrink on a slow one. The leader keeps more entries the more the follower has stored.
-pub(super) fn pace(rng: &mut Rng) -> Outcome {
-    let mut group = begin(36, SECOND, CHUNKS, rng)?;
-    let (index, round_trip) = (group.status(0).commit, Duration::from_millis(rng.below(200)));
-    let (target, mut limit, mut stored) = (SECOND / 4 + 2 * round_trip, 64 << 10, 0);
-    for sequence in 0..one_of(rng, &[1, 2, 6, 6]) {
-        let sent = group.nodes[0].held.first().and_then(chunk).ok_or("the next chunk is not sent")?;
-        let sizes: Vec<_> = sent.rows.iter().map(|(key, value)| key.len() + value.len()).collect();
-        let bytes: usize = sizes.iter().sum();
-        let is_full = bytes >= limit || sent.last || sequence == 0;
-        require!(is_full && bytes - sizes.last().unwrap_or(&0) < limit, "a chunk has {bytes} bytes, not {limit}");
-        if sent.last || sequence == 5 {
-            return Ok(());
-        }
-        let times = [round_trip, target - NANO, target, 2 * target, 2 * target + NANO, 3 * target];
-        let took = if sequence == 0 { round_trip } else { one_of(rng, &times) };
-        group.run(took);
-        group.nodes[0].held.truncate(1); // The probes are lost.
-        group.release(0);
-        stored += bytes;
-        if took < target {
-            limit = limit.max(2 * bytes);
-        } else if took > 2 * target {
-            limit = (limit / 2).max(64 << 10);
-        }
-    }
-    let allowed = 4 + 2 * stored / VALUE_BYTES;
-    for (puts, is_kept) in [(allowed - 2, true), (3, false)] {
-        (0..puts).for_each(|_| _ = group.submit(0, put(VALUE_BYTES)));
-        same!("the log is kept after {stored} bytes", group.nodes[0].replica.raft().log_start() <= index, is_kept);
-    }
-    Ok(())
+/// Takes the chunks that the leader holds, so that they are lost.
+fn intercept(cluster: &mut Cluster) -> Vec<SnapshotChunk> {
+    cluster[ONE].held.drain(..).filter_map(|it| chunk(&it).cloned()).collect()
 }
 
-/// Both sides give up a transfer that makes no progress, and a leader that cannot read its rows hands over.
+/// Both sides give up a transfer that makes no progress, but they wait much longer if the link may only be slow.
 pub(super) fn fail(rng: &mut Rng) -> Outcome {
-    let (kind, election) = (rng.below(4), 5 * SECOND);
-    if kind == 0 {
-        let mut group = begin(3, election, |it| matches!(it, Output::ReadSnapshot { .. }), rng)?;
-        group.nodes[1].loses = CHUNKS;
-        let due = group.now + 60 * SECOND;
-        group.run(61 * SECOND);
-        let handover = group.nodes[0].replica.last_handover().map(|it| (it.at, it.reason));
-        same!("the handover", handover, Some((due, HandoverReason::SlowRead)));
-        return Ok(());
-    }
-    let mut group = begin(3, election, |it| chunk(it).is_some_and(|it| it.sequence > 0), rng)?;
-    let (fault, sender, receiver) = match kind {
-        1 => ("only probes arrive", 16..=16, None),
-        2 => ("only heartbeats arrive", 300..=300, Some(300)),
-        _ => ("nothing arrives", 20..=21, Some(30)),
-    };
-    if kind > 1 {
-        (group.nodes[0].holds, group.nodes[2].is_isolated) = (CHUNKS, kind == 3);
-    }
-    let start = group.now;
-    group.run(Duration::from_secs(sender.end() + 10));
-    let first = |member, filter| group.times(member, start, filter).first().map(Duration::as_secs);
-    let dropped = first(0, |it| matches!(it, Output::DropSnapshot { .. }));
-    require!(dropped.is_some_and(|it| sender.contains(&it)), "if {fault}, the sender gives up after {dropped:?} s");
-    same!("the receiver's timeout if {fault}", first(2, ABANDONS), receiver);
-    same!("the handover if {fault}", group.nodes[0].replica.last_handover(), None);
+    let mut losing = begin_transfer(rng)?;
+    losing.run(20 * SECOND);
+    require!(losing[ONE].count(SENDER_ENDS) > 0, "the sender persists although only its probes arrive");
+
+    let mut broken = begin_transfer(rng)?;
+    broken.cut_off.insert(THREE);
+    broken.run(30 * SECOND);
+    same!("the sides that give up if nothing arrives", given_up(&broken), [true; 2]);
+
+    let mut slow = begin_transfer(rng)?;
+    slow[ONE].holds = CHUNKS;
+    slow.run(299 * SECOND);
+    same!("the sides that give up early if only heartbeats arrive", given_up(&slow), [false; 2]);
+    slow.run(2 * SECOND);
+    same!("the sides that give up after five minutes", given_up(&slow), [true; 2]);
+
+    let hands_over = [losing, broken, slow].iter().any(|it| it[ONE].replica.last_handover().is_some());
+    require!(!hands_over, "the leader hands over because of a follower's link");
     Ok(())
 }
 
-/// A follower stores only the next chunk from its leader, and abandons a snapshot that its log has overtaken.
-pub(super) fn receive(rng: &mut Rng) -> Outcome {
-    let mut group = begin(3, SECOND, CHUNKS, rng)?;
-    let template = group.nodes[0].held.first().and_then(chunk).ok_or("no chunk is sent")?.clone();
-    let part = |number, sequence| {
-        let snapshot = SnapshotId { number, ..template.snapshot };
-        SnapshotChunk { snapshot, sequence, index: template.index.next(), last: sequence == 1, ..template.clone() }
-    };
-    let offer = |group: &mut Group, from, chunk| {
-        group.nodes[1].journal.clear();
-        group.receive(1, from, PeerMessage::Snapshot(chunk));
-        let reactions = group.nodes[1].journal.iter().filter_map(|(_, output)| match output {
-            Output::WriteSnapshot { .. } => Some("write"),
-            Output::AbandonSnapshot { .. } => Some("abandon"),
-            Output::Send { message: PeerMessage::SnapshotAck { installed: Some(_), .. }, .. } => Some("installed"),
-            Output::Send { message: PeerMessage::SnapshotAck { sequence, .. }, .. } => {
-                Some(if ChunkAck::from(*sequence) == ChunkAck::StartOver { "restart" } else { "stored" })
-            }
-            _ => None,
-        });
-        reactions.collect::<Vec<_>>().join(" ")
-    };
-    group.nodes[1].holds = |it| matches!(it, Output::WriteSnapshot { .. });
-    let stale = SnapshotChunk { term: Term(template.term.0 - 1), ..part(7, 0) };
-    same!("a chunk of an earlier term", offer(&mut group, 0, stale), "");
-    same!("a chunk from a follower", offer(&mut group, 2, part(7, 0)), "");
-    same!("the first chunk", offer(&mut group, 0, part(7, 0)), "write");
-    same!("a chunk during a write", offer(&mut group, 0, part(7 + rng.below(2), rng.below(2))), "");
-    group.release(1);
-    same!("a chunk after a gap", offer(&mut group, 0, part(7 + rng.below(2), 2)), "restart");
-    let obsolete = SnapshotChunk { index: template.index, ..part(8, 0) };
-    same!("an obsolete snapshot", offer(&mut group, 0, obsolete), "installed");
-    group.run(SECOND);
-    same!("a repeated chunk", offer(&mut group, 0, part(7, 0)), "stored");
-    let (ending, heard) = (rng.below(3), group.now);
-    if ending == 0 {
-        same!("the last chunk", offer(&mut group, 0, part(7, 1)), "write");
-    }
-    group.submit(0, put(1));
-    group.release(1);
-    if ending == 1 {
-        same!("an overtaken chunk", offer(&mut group, 0, part(7, 1)), "abandon installed");
-    }
-    let wait = if ending == 2 { 30 * SECOND } else { Duration::ZERO };
-    group.run(wait);
-    same!("the end of an overtaken snapshot", group.times(1, heard, ABANDONS), [wait]);
-    Ok(())
+/// Returns whether the sender and the receiver have given up a transfer.
+fn given_up(cluster: &Cluster) -> [bool; 2] {
+    [cluster[ONE].count(SENDER_ENDS) > 0, cluster[THREE].count(RECEIVER_ABANDONS) > 0]
 }
 
 /// A chunk is repeated only after a probe has overtaken it. A follower that restarts gets a new snapshot.
 pub(super) fn resend(rng: &mut Rng) -> Outcome {
-    let mut group = begin(3, SECOND, |it| chunk(it).is_some_and(|it| it.sequence > 0), rng)?;
-    let take = |group: &mut Group| Vec::from_iter(group.nodes[0].held.drain(..).filter_map(|it| chunk(&it).cloned()));
-    let mut sent = take(&mut group).remove(0);
+    let mut cluster = begin_transfer(rng)?;
+    let mut sent = intercept(&mut cluster).remove(0);
     for _ in 0..rng.below(3) {
-        group.receive(0, 2, PeerMessage::SnapshotAck { snapshot: sent.snapshot, sequence: 0, installed: None });
-        group.run(SECOND - NANO);
-        same!("the chunks that are repeated without a probe", take(&mut group).len(), 0);
-        group.run(NANO);
-        require!(take(&mut group) == [sent.clone()], "a lost chunk is not repeated once");
+        let late_duplicate = PeerMessage::SnapshotAck { snapshot: sent.snapshot, sequence: 0, installed: None };
+        cluster.receive(ONE, THREE, late_duplicate);
+        cluster.run(SECOND - NANO);
+        same!("the chunks that are repeated without a probe", intercept(&mut cluster).len(), 0);
+        cluster.run(NANO);
+        require!(intercept(&mut cluster) == [sent.clone()], "a lost chunk is not repeated once");
     }
     if rng.chance(1, 2) {
-        group.restart(2, true, |_| {});
-        group.run(SECOND / 2);
-        group.receive(2, 0, PeerMessage::Snapshot(sent.clone()));
-        group.wait_for("a new snapshot", |group| !group.nodes[0].held.is_empty())?;
-        let earlier = std::mem::replace(&mut sent, take(&mut group).remove(0));
-        require!(sent.snapshot != earlier.snapshot, "two transfers have the ID {:?}", sent.snapshot);
+        sent = restart_receiver(&mut cluster, sent)?;
     }
+
     // The follower continues the transfer even if it has given up on its leader.
-    group.nodes[2].is_isolated = true;
-    group.run(one_of(rng, &[1, 5]) * SECOND / 2);
-    group.nodes[2].is_isolated = false;
-    group.nodes[2].holds = |it| matches!(it, Output::Restore { .. });
-    let stored = group.now;
-    group.receive(2, 0, PeerMessage::Snapshot(sent));
-    same!("the restores after the last chunk", group.nodes[2].held.len(), 1);
-    group.run(SECOND);
-    same!("the probes during the restore", group.times(0, stored, CHUNKS), [SECOND]);
-    group.resume(2);
-    same!("the released snapshots", group.times(0, stored, |it| matches!(it, Output::DropSnapshot { .. })).len(), 1);
-    same!("the restored state", group.nodes[2].store.hash(), group.nodes[0].store.hash());
+    cluster.cut_off.insert(THREE);
+    cluster.run(one_of(rng, &[SECOND / 2, 5 * SECOND / 2]));
+    cluster.cut_off.clear();
+    cluster[ONE].journal.clear();
+    cluster[THREE].holds = RESTORES;
+    cluster.receive(THREE, ONE, PeerMessage::Snapshot(sent));
+    same!("the restores after the last chunk", cluster[THREE].held.len(), 1);
+    cluster.run(SECOND);
+    same!("the chunks with rows during the restore", cluster[ONE].count(ROWS), 0);
+    cluster.resume(THREE);
+    same!("the released snapshots", cluster[ONE].count(SENDER_ENDS), 1);
+    same!("the restored state", cluster[THREE].store.hash(), cluster[ONE].store.hash());
     Ok(())
+}
+
+/// Delivers a chunk after its receiver has restarted, and returns the chunk of the transfer that follows.
+fn restart_receiver(cluster: &mut Cluster, sent: SnapshotChunk) -> Outcome<SnapshotChunk> {
+    let earlier = sent.snapshot;
+    cluster.restart(THREE);
+    cluster.run(SECOND / 2);
+    cluster.receive(THREE, ONE, PeerMessage::Snapshot(sent));
+    cluster.wait_for("a new snapshot", |cluster| !cluster[ONE].held.is_empty())?;
+    let sent = intercept(cluster).remove(0);
+    require!(sent.snapshot != earlier, "two transfers have the ID {earlier:?}");
+    Ok(sent)
 }

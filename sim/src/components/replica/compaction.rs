@@ -1,0 +1,38 @@
+//! Automatic compaction.
+
+use quorate_core::Instant;
+use quorate_core::replica::AutoCompaction;
+use quorate_core::rng::Rng;
+
+use super::steps::{ONE, put};
+use crate::components::Outcome;
+use crate::components::in_memory::fixtures::SECOND;
+use crate::components::in_memory::replica::Cluster;
+use crate::plan::workload::caller::one_of;
+
+/// Compaction retains the configured history, and at most one interval more. It appends nothing once the store is idle.
+pub(super) fn retention(rng: &mut Rng) -> Outcome {
+    // The store gets one revision per tick. The retention and the documented interval are in ticks.
+    let (mode, tick, retention, interval) = one_of(
+        rng,
+        &[
+            (AutoCompaction::revisions(4), 300 * SECOND, 4, 1),
+            (AutoCompaction::Periodic(3_000 * SECOND), 300 * SECOND, 10, 10),
+            (AutoCompaction::Periodic(5_400 * SECOND), 360 * SECOND, 15, 10),
+        ],
+    );
+    let mut cluster = Cluster::elect(1, tick / 7, rng, |_, it| it.auto_compaction = Some(mode));
+    for ticks in 1..=36_u32 {
+        cluster.submit(ONE, put(1));
+        cluster.run((Instant(0) + ticks * tick).since(cluster.now));
+        let view = cluster[ONE].store.view();
+        let history = u32::try_from(view.revision().0 - view.compacted().0.max(1))?;
+        let promised = retention.min(ticks)..=retention + interval;
+        require!(promised.contains(&history), "{mode:?} retains {history} revisions at tick {ticks}");
+    }
+    cluster.run((retention + interval + 1) * tick);
+    let last = cluster.status(ONE).last;
+    cluster.run(interval * tick);
+    same!("the last index of an idle store", cluster.status(ONE).last, last);
+    Ok(())
+}
