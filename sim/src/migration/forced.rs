@@ -1,5 +1,5 @@
 //! Runs a member that was started with `--force-new-cluster`. Its log and its state are no longer the cluster's, so the
-//! oracles see only its messages.
+//! oracles see only its messages and its steps.
 
 use quorate_core::{Instant, NodeId};
 use quorate_etcd::adapter::io::Output;
@@ -51,6 +51,7 @@ impl Guest for Forced {
         }
         let mut actions = Actions::default();
         self.0.turn(cx.local, &mut actions);
+        self.0.broken_rule.check(place(cx.id))?;
         actions.frames.into_iter().for_each(|frame| send_frame(frame, cx));
         for output in self.0.following.iter_mut().flat_map(|following| following.outputs.drain(..)) {
             match output {

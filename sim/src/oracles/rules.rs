@@ -8,9 +8,6 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quorate_core::entry::Configuration;
-use quorate_core::raft::Output;
-use quorate_core::raft::restored::is_placeholder;
 use quorate_core::replica::Replica;
 use quorate_core::replica::observer::{Observation, Observer};
 use quorate_core::rng::Rng;
@@ -118,38 +115,30 @@ impl BrokenRule {
     /// Starts to check a replica that has taken no step yet. `leases` are those of its applied state.
     pub(crate) fn attach(replica: &mut Replica, leases: &[LeaseRecord]) -> Self {
         let broken = Self::default();
-        let raft = raft::RaftRules::new(replica.raft(), replica.config().raft.clone(), replica.applied_index());
+        let mut raft = raft::RaftRules::new(replica.raft(), replica.config().raft.clone(), replica.applied_index());
+        raft.assume_committed(replica::etcd::implied_commit(replica));
         let rules = Some((raft, replica::ReplicaRules::new(replica, leases)));
-        let is_restored = replica.raft().config_at(replica.raft().log_start()).is_some_and(|it| has_placeholder(&it));
-        if !is_restored && !has_placeholder(&replica.status().config) && !IS_IGNORED.load(Ordering::Relaxed) {
+        if !IS_IGNORED.load(Ordering::Relaxed) {
             replica.set_observer(Box::new(Checker { rules, broken: broken.clone() }));
         }
         broken
     }
 }
 
-/// Returns whether `config` awaits a restored member. The rules do not cover the elections of such a cluster.
-fn has_placeholder(config: &Configuration) -> bool {
-    config.members().any(|(_, named)| is_placeholder(named))
-}
-
 #[derive(Debug)]
 struct Checker {
-    /// `None` after a violation, and once the process has followed etcd or seen a placeholder.
+    /// `None` after a violation.
     rules: Option<(raft::RaftRules, replica::ReplicaRules)>,
     broken: BrokenRule,
 }
 
 impl Observer for Checker {
     fn observe(&mut self, now: Instant, member: &Replica, observation: Observation<'_>) {
-        let is_restored =
-            matches!(observation, Observation::RaftOutputs([.., Output::Changed(it)]) if has_placeholder(&it.config));
-        self.rules.take_if(|_| is_restored || member.follows_etcd());
         let Some((raft, replica)) = &mut self.rules else { return };
         let result = match observation {
             Observation::Input(input) => return replica.begin(now, member, input),
             Observation::LeaderStreamOpened => return replica.observe_reconnection(),
-            Observation::RaftInput(input) => return raft.begin(now, member.raft(), input, replica.may_be_slow()),
+            Observation::RaftInput(input) => return raft.begin(now, member.raft(), input, replica.context(member)),
             Observation::RaftOutputs(outputs) => raft
                 .finish(member.raft(), outputs, |step| replica.check_raft_step(member, step))
                 .and_then(|()| raft.try_rare_inputs(now, member.raft())),

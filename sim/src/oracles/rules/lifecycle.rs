@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_core::Instant;
 use quorate_core::error::Error;
 use quorate_core::raft::Role;
+use quorate_core::{Instant, Term};
 use quorate_member::lifecycle::{Admission, Phase, StreamKind, handover_timeout};
 
 use super::{Check, require};
@@ -21,6 +21,9 @@ pub(super) struct Lifecycle {
     had_leader: bool,
     /// When the member lost its leader, unless it knows one or has never known one.
     leader_lost: Option<Instant>,
+    /// The term and the time of the latest election that the adapter for etcd may have started. The member may have
+    /// heard a leader and accepted its handover within that turn.
+    handover: Option<(Term, Instant)>,
 }
 
 impl Lifecycle {
@@ -51,6 +54,13 @@ impl Lifecycle {
         if std::mem::replace(&mut self.had_leader, has_leader) != has_leader {
             self.leader_lost = (!has_leader).then_some(now);
         }
+        let status = replica.status();
+        if replica.follows_etcd()
+            && status.role == Role::Candidate
+            && self.handover.is_none_or(|(term, _)| term < status.term)
+        {
+            self.handover = Some((status.term, now));
+        }
         let ending = gate.interruption(StreamKind::Endless, true);
         if replica.is_diverged() || gate.phase() >= Phase::Closing {
             return require(
@@ -61,17 +71,15 @@ impl Lifecycle {
         if gate.phase() != Phase::Serving {
             return require(!gate.is_healthy(), "a starting or stopping member is not healthy");
         }
-        if !has_leader && process.following.is_some() {
-            // The adapter for etcd runs the driver twice per turn, so the member may have known a leader in between.
-            return Ok(());
-        }
+        let may_wait = !has_leader && self.handover.is_some_and(|(_, at)| now < at + timeout);
         let expected = match self.leader_lost {
             _ if has_leader => Admission::Serve,
             Some(lost) if now < lost + timeout => Admission::Wait,
             _ => Admission::Refuse(Error::NoLeader),
         };
         require(
-            gate.admit(true) == expected && gate.admit(false) == Admission::Serve,
+            (gate.admit(true) == expected || (may_wait && gate.admit(true) == Admission::Wait))
+                && gate.admit(false) == Admission::Serve,
             "a call that requires a leader waits for one election timeout",
         )?;
         let may_end = !has_leader && self.leader_lost.is_none_or(|lost| now >= lost + 3 * timeout);

@@ -15,12 +15,13 @@ mod membership;
 mod peers;
 mod rare_inputs;
 mod reads;
+mod restored;
 mod step;
 #[cfg(test)]
 mod tests;
 
 use step::Before;
-pub(super) use step::{Step, is_quorum};
+pub(super) use step::{Context, Step, is_quorum};
 
 /// The history of one Raft instance, as far as the rules depend on it.
 #[derive(Clone, Debug)]
@@ -30,6 +31,10 @@ pub(super) struct RaftRules {
     config: Configuration,
     /// The step in progress.
     current: Option<(Instant, Input, Before)>,
+    /// The context of the latest step.
+    context: Context,
+    /// The member starts with at least this commit index, although its status does not show that until its first step.
+    first_commit: LogIndex,
     durability: durability::Durability,
     election: election::Election,
     follower: follower::Follower,
@@ -44,6 +49,8 @@ impl RaftRules {
             settings,
             config: raft.status().config.clone(),
             current: None,
+            context: Context::default(),
+            first_commit: LogIndex(0),
             durability: durability::Durability::new(raft, applied),
             election: election::Election::default(),
             follower: follower::Follower::new(raft),
@@ -51,10 +58,22 @@ impl RaftRules {
         }
     }
 
-    /// Records the state before a step. A member that `may_be_slow` may leave elections to the others.
-    pub(super) fn begin(&mut self, now: Instant, raft: &Raft, input: &Input, may_be_slow: bool) {
-        self.election.may_be_slow = may_be_slow;
-        self.current = Some((now, input.clone(), Before::new(raft, input)));
+    /// Requires a member that has taken no step yet to treat the entries up to `index` as committed.
+    pub(super) fn assume_committed(&mut self, index: LogIndex) {
+        self.first_commit = index;
+        self.follower.assume_matching(index);
+    }
+
+    /// Records the state before a step.
+    pub(super) fn begin(&mut self, now: Instant, raft: &Raft, input: &Input, context: Context) {
+        let mut before = Before::new(raft, input);
+        before.commit = before.commit.max(self.first_commit);
+        // etcd's configuration changes between steps, when the member applies a change. That must end a campaign.
+        let adopted = before.has_etcds_config.then(|| raft.config_at(before.start)).flatten();
+        if let Some(config) = adopted.filter(|config| *config != self.config) {
+            (self.config, before.role) = (config, Role::Follower);
+        }
+        (self.current, self.context) = (Some((now, input.clone(), before)), context);
     }
 
     /// Checks the step that has just ended against Raft's rules, and then with `also`.
@@ -66,9 +85,10 @@ impl RaftRules {
     ) -> Result<(), String> {
         let (now, input, before) = self.current.take().expect("a step has begun");
         let (settings, config, after) = (self.settings.clone(), std::mem::take(&mut self.config), raft.status());
-        let step = Step { now, settings: &settings, input: &input, before, config: &config, raft, after, outputs };
+        let (input, context) = (&input, self.context);
+        let step = Step { now, settings: &settings, context, input, before, config: &config, raft, after, outputs };
         self.check(&step).and_then(|()| also(&step)).map_err(|rule| {
-            let (input, outputs) = (abridged(&input), abridged(&outputs));
+            let (input, outputs) = (abridged(input), abridged(&outputs));
             format!("{rule}: at {now:?}, {input} leads from {before:?} to {after:?} with {outputs}")
         })?;
         self.sampler.observe(&step);
@@ -82,6 +102,10 @@ impl RaftRules {
             == (after.term, after.role, after.leader, after.recovery_state)
             && (before.config_index == step.raft.config_index() || *step.config == after.config);
         require(is_same || step.reports_change(), "each change of the status is reported")?;
+        require(
+            !before.has_etcds_config || step.records().next().is_some() || *step.config == after.config,
+            "a member reports the configuration that it has adopted from etcd",
+        )?;
         self.durability.check_writes(step)?;
         self.election.check(step, &mut self.durability)?;
         self.follower.check(step, &mut self.durability)?;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_core::command::Command;
+use quorate_core::error::Error;
 use quorate_core::format::codec;
 use quorate_core::operation::{Operation, Proposal};
 use quorate_core::raft::{self, Role};
@@ -11,9 +12,10 @@ use quorate_core::replica::{PeerMessage, Replica};
 use quorate_core::store::LeaseRecord;
 use quorate_core::{Blob, Instant, LogIndex, NodeId, Term};
 
-use super::raft::Step as RaftStep;
+use super::raft::{Context, Step as RaftStep};
 use super::{Check, abridged, require};
 
+pub(super) mod etcd;
 mod health;
 mod leases;
 mod proposals;
@@ -26,6 +28,7 @@ mod snapshots;
 const LAG_MIN: Duration = Duration::from_secs(5);
 
 /// A finished step of a replica. The rules have already seen its input.
+#[derive(Clone, Copy)]
 struct Step<'a> {
     now: Instant,
     replica: &'a Replica,
@@ -72,6 +75,14 @@ pub(super) struct ReplicaRules {
     /// The last time at which all entries were synced, and the last time at which all committed ones were applied.
     up_to_date: Option<[Instant; 2]>,
     may_be_slow: bool,
+    /// Whether the replica is in a step. Between its steps, only the adapter for etcd calls it.
+    is_stepping: bool,
+    /// Whether the member refused clients after its previous step.
+    was_diverged: bool,
+    /// The responses that the adapter has caused since the previous step, by fencing the member.
+    refusals: Vec<Output>,
+    /// Whether the member followed etcd after its previous step.
+    follows_etcd: bool,
     health: health::Health,
     leases: leases::Leases,
     proposals: proposals::Proposals,
@@ -83,12 +94,21 @@ pub(super) struct ReplicaRules {
 
 impl ReplicaRules {
     pub(super) fn new(replica: &Replica, leases: &[LeaseRecord]) -> Self {
-        Self { leader: (replica.status().term, None), leases: leases::Leases::new(leases), ..Self::default() }
+        Self {
+            leader: (replica.status().term, None),
+            follows_etcd: replica.follows_etcd(),
+            leases: leases::Leases::new(leases),
+            ..Self::default()
+        }
     }
 
-    /// Returns whether the member may have a reason to leave elections to the others.
-    pub(super) fn may_be_slow(&self) -> bool {
-        self.may_be_slow
+    /// Returns the context of the step that Raft is about to take.
+    pub(super) fn context(&self, replica: &Replica) -> Context {
+        Context {
+            may_be_slow: self.may_be_slow,
+            follows_etcd: replica.follows_etcd(),
+            is_campaign_requested: !self.is_stepping,
+        }
     }
 
     pub(super) fn observe_reconnection(&mut self) {
@@ -97,6 +117,11 @@ impl ReplicaRules {
     }
 
     pub(super) fn begin(&mut self, now: Instant, replica: &Replica, input: &Input) {
+        self.is_stepping = true;
+        if replica.is_diverged() && !self.was_diverged {
+            // The observer does not see these responses. If one is missing, the later response counts as a second one.
+            self.refusals.extend(self.requests.waiting().map(|id| Output::Respond { id, result: Err(Error::Stopped) }));
+        }
         self.requests.observe(now, replica, input);
         self.proposals.observe(replica, input);
         self.reads.observe(replica, input);
@@ -116,6 +141,7 @@ impl ReplicaRules {
         self.snapshots.observe_raft(step);
         self.leases.observe_raft(step);
         self.health.check_raft(step)?;
+        etcd::check_raft(replica, step)?;
         if let raft::Input::Propose { commands } = step.input {
             for command in commands.iter().filter_map(command) {
                 self.leases.check_proposal(step, &command, replica.applied_index())?;
@@ -126,6 +152,14 @@ impl ReplicaRules {
     }
 
     pub(super) fn finish(&mut self, now: Instant, replica: &Replica, outputs: &[Output]) -> Result<(), String> {
+        (self.is_stepping, self.was_diverged) = (false, replica.is_diverged());
+        let mut with_refusals = std::mem::take(&mut self.refusals);
+        let outputs = if with_refusals.is_empty() {
+            outputs
+        } else {
+            with_refusals.extend_from_slice(outputs);
+            &with_refusals
+        };
         let is_leader_new = std::mem::take(&mut self.is_leader_new);
         let step = Step { now, replica, outputs, deadline: replica.deadline(), is_leader_new };
         self.check(&step).map_err(|rule| {
@@ -141,12 +175,15 @@ impl ReplicaRules {
         }
         require(step.deadline <= replica.raft().deadline(), "a member wakes for Raft's timers")?;
         self.requests.check_forwarding(step)?;
-        self.proposals.check(step)?;
+        // At the switch, a member submits its unanswered proposals as it does to a new leader.
+        let has_switched = std::mem::replace(&mut self.follows_etcd, replica.follows_etcd()) != replica.follows_etcd();
+        self.proposals.check(&Step { is_leader_new: step.is_leader_new || has_switched, ..*step })?;
         self.reads.check(step)?;
         self.leases.check(step)?;
         self.snapshots.check(step)?;
         self.removals.check(step)?;
         self.health.check(step)?;
+        etcd::check(step)?;
 
         let status = replica.raft().status();
         let stages: [(LogIndex, LogIndex); 2] =

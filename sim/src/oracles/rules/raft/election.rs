@@ -2,17 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::entry::{Configuration, RecoveryState};
+use quorate_core::entry::{Configuration, RESTORED_LOG_START, RecoveryState};
 use quorate_core::raft::{Body, Input, Message, Role};
 use quorate_core::{Incarnation, Instant, LogIndex, NodeId, Term};
+use quorate_etcd::etcd_dir;
 
 use super::durability::Durability;
+use super::restored::{self, LateMembers, fits, would_begin_second_history};
 use super::step::{Step, is_quorum};
 use crate::oracles::rules::{Check, require};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Election {
-    pub(super) may_be_slow: bool,
     /// Raft reports its real deadline only after its first step.
     is_started: bool,
     /// When the member last heard from the leader that it follows.
@@ -29,6 +30,7 @@ pub(super) struct Election {
     lost: LogIndex,
     /// The leaders that a configuration has named, or that have answered the question about their cluster.
     identified: BTreeSet<Incarnation>,
+    late_members: LateMembers,
 }
 
 impl Election {
@@ -44,7 +46,15 @@ impl Election {
         let campaigns = after.role == Role::Candidate && after.term > before.term;
         self.campaigns += u32::from(campaigns);
         self.check_identification(step)?;
+        self.late_members.observe(step);
         self.check_tally(step, campaigns, owed)?;
+        if step.context.is_campaign_requested {
+            require(
+                (after.role != Role::Follower) == self.may_lead(step),
+                "a member campaigns at the adapter's request if, and only if, it is a voter with an intact log",
+            )?;
+            check_pre_vote(step, owed)?;
+        }
         // If a timer and a message share a step, the state in which the message was handled is unknown.
         if !step.is_timer_due() {
             let has_voted =
@@ -72,7 +82,11 @@ impl Election {
 
     fn check_identification(&mut self, step: &Step<'_>) -> Check {
         let Some((from, message)) = step.received().filter(|_| step.is_normal()) else { return Ok(()) };
-        let is_named = || step.config.members().any(|named| named == (from, message.incarnation));
+        let is_from_etcd = || message.incarnation == etcd_dir::incarnation(step.raft.identity().cluster, from);
+        let is_named = || {
+            step.config.members().any(|named| named == (from, message.incarnation))
+                || (step.context.follows_etcd && is_from_etcd())
+        };
         if !self.identified.contains(&message.incarnation) {
             if is_named() || matches!(message.body, Body::BootstrapReply { .. }) {
                 self.identified.insert(message.incarnation);
@@ -83,35 +97,35 @@ impl Election {
                 )?;
             }
         }
-        require(!step.queries(from) || !is_named(), "a member trusts a leader that its log names")
+        require(!step.queries(from) || !is_named(), "a member trusts a leader that its log names, or that etcd knows")
     }
 
     fn may_lead(&self, step: &Step<'_>) -> bool {
         let (id, incarnation) = step.own();
         let votes_in = |config: &Configuration| {
-            [&config.voters, &config.outgoing].iter().any(|set| set.get(&id) == Some(&incarnation))
+            let mut names = [&config.voters, &config.outgoing].into_iter().filter_map(|set| set.get(&id));
+            names.any(|named| *named == incarnation || fits(incarnation, *named))
         };
         let voted_before = step.raft.config_at(step.after.commit).is_some_and(|it| votes_in(&it));
         let is_voter = votes_in(&step.after.config) || (voted_before && !step.after.config.voters.contains_key(&id));
-        step.is_normal() && is_voter && step.after.last >= self.lost
+        let last = step.after.last;
+        step.is_normal() && is_voter && last >= self.lost && !would_begin_second_history(step, last)
     }
 
     fn check_timeout(&mut self, step: &Step<'_>, owed: &mut Durability) -> Check {
         require(step.after.leader.is_none(), "a member forgets a silent leader")?;
-        if step.after.role != Role::Follower {
+        if step.before.has_etcds_config {
+            require(step.after.role == Role::Follower, "with etcd's configuration, a timeout starts no campaign")?;
+        } else if step.after.role != Role::Follower {
             require(self.may_lead(step), "only a voter with an intact log campaigns")?;
         } else if self.may_lead(step) {
             self.skipped += 1;
             require(
-                self.may_be_slow && self.skipped <= 3,
+                step.context.may_be_slow && self.skipped <= 3,
                 "a voter campaigns after its timeout, or after four if it is slow",
             )?;
         }
-        if step.after.role == Role::PreCandidate {
-            let (last_term, last_index) = step.log_end();
-            ask_voters(step, &Body::PreVote { last_index, last_term }, owed);
-        }
-        Ok(())
+        check_pre_vote(step, owed)
     }
 
     fn check_tally(&mut self, step: &Step<'_>, campaigns: bool, owed: &mut Durability) -> Check {
@@ -119,13 +133,13 @@ impl Election {
         if after.role == Role::Follower || (before.role, after.role) == (Role::Leader, Role::Leader) {
             return Ok(());
         }
-        let role = if step.is_timer_due() {
+        let role = if step.restarts_campaign() {
             self.grants.clear();
             Role::PreCandidate
         } else {
             before.role
         };
-        let mut transfer = false;
+        let (mut transfer, mut is_answered) = (step.context.is_campaign_requested, false);
         if let Some((from, message)) = step.received().filter(|(_, message)| message.is_normal) {
             let answer = match (role, &message.body) {
                 (Role::PreCandidate, Body::PreVoteReply { campaign, granted }) if *campaign == before.term.next() => {
@@ -138,6 +152,7 @@ impl Election {
                 }
                 _ => None,
             };
+            is_answered = answer.is_some();
             match answer {
                 Some(true) => _ = self.grants.insert(from, message.incarnation),
                 Some(false) => _ = self.grants.remove(&from),
@@ -145,9 +160,11 @@ impl Election {
             }
         }
         let has_own = role == Role::PreCandidate || owed.is_vote_durable();
-        let has_won = is_quorum(step.config, |voter| {
+        let has_granted = |voter: (NodeId, Incarnation)| {
             (has_own && voter == step.own()) || self.grants.get(&voter.0) == Some(&voter.1)
-        });
+        };
+        let electorate = self.late_members.electorate(step);
+        let has_won = is_quorum(&electorate, has_granted);
         if campaigns {
             require(
                 transfer || (role == Role::PreCandidate && has_won),
@@ -164,11 +181,19 @@ impl Election {
         } else if after.role == Role::Leader {
             require(
                 role == Role::Candidate && has_won,
-                "a leader has the durable votes of a quorum of named incarnations",
+                "a leader has the durable votes of a quorum of named incarnations and late members",
+            )?;
+            let may_differ =
+                before.has_etcds_config || (before.start, before.last) == (RESTORED_LOG_START.0, RESTORED_LOG_START.0);
+            require(
+                after.config == electorate && (!may_differ || step.raft.config_index() == before.last.next()),
+                "a leader's first entry names the members that could elect it, after a restore or a migration",
             )
         } else {
+            // If a late member's grant overtakes its bootstrap reply, the grant counts from the next answer on.
+            let must_advance = if is_answered { has_won } else { is_quorum(step.config, has_granted) };
             require(
-                !has_won && after.role == role,
+                !must_advance && after.role == role,
                 "a campaign advances when a quorum agrees, and otherwise waits for its timeout",
             )
         }
@@ -185,7 +210,9 @@ impl Election {
         let Step { before, after, .. } = step;
         let has_leader =
             before.role == Role::Leader || self.heard.is_some_and(|at| step.now < at + step.settings.election_timeout);
-        let is_recent = |term: Term, index: LogIndex| (term, index) >= step.log_end() && index >= self.lost;
+        let is_recent = |term: Term, index: LogIndex| {
+            (term, index) >= step.log_end() && index >= self.lost && !would_begin_second_history(step, index)
+        };
         let (is_later, is_stale) = (message.term > before.term, message.term < before.term);
         let (mut term, mut has_voted) = (before.term.max(message.term), false);
         match message.body {
@@ -233,7 +260,9 @@ impl Election {
                     "a member follows the leader of its term",
                 )?;
             }
-            Body::TimeoutNow if !is_stale && self.may_lead(step) && (!self.may_be_slow || after.term > term) => {
+            Body::TimeoutNow
+                if !is_stale && self.may_lead(step) && (!step.context.may_be_slow || after.term > term) =>
+            {
                 return require(
                     (after.role, after.term) == (Role::Candidate, term.next()),
                     "the target of a transfer campaigns at once",
@@ -260,7 +289,7 @@ impl Election {
             // A sole voter can begin and end an election within one step, which is not counted.
             let is_in_time = left < 2 * timeout || after.config.voters.len() == 1;
             require(left >= timeout && is_in_time, "a candidate's timeout doubles in its third and fourth elections")
-        } else if step.is_timer_due() && after.role == Role::PreCandidate {
+        } else if step.restarts_campaign() && after.role == Role::PreCandidate {
             require(
                 (settings.heartbeat..=settings.heartbeat + timeout / 2).contains(&left),
                 "a pre-vote is retried soon, but not at once",
@@ -276,6 +305,16 @@ impl Election {
             require(step.raft.deadline() == before.deadline, "only the leader or a granted vote postpones an election")
         }
     }
+}
+
+/// Checks the requests of a member that may have begun a pre-vote in this step.
+fn check_pre_vote(step: &Step<'_>, owed: &mut Durability) -> Check {
+    if step.after.role != Role::PreCandidate {
+        return Ok(());
+    }
+    let (last_term, last_index) = step.log_end();
+    ask_voters(step, &Body::PreVote { last_index, last_term }, owed);
+    restored::check_queries(step)
 }
 
 fn ask_voters(step: &Step<'_>, request: &Body, owed: &mut Durability) {

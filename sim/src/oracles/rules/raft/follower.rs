@@ -20,6 +20,10 @@ impl Follower {
         Self { matching: if term_at(raft, status.last) == Some(status.term) { status.last } else { status.commit } }
     }
 
+    pub(super) fn assume_matching(&mut self, index: LogIndex) {
+        self.matching = self.matching.max(index);
+    }
+
     pub(super) fn check(&mut self, step: &Step<'_>, owed: &mut Durability) -> Check {
         let Step { before, after, .. } = step;
         if after.term > before.term || before.role == Role::Leader {

@@ -5,12 +5,14 @@
 //! affected.
 
 use quorate_core::entry::{Entry, Payload, RecoveryState};
+use quorate_core::raft::restored::{self, is_placeholder};
 use quorate_core::raft::{Body, Input, Message, Raft, Role, TargetMembership};
 use quorate_core::rng::Rng;
 use quorate_core::{Generation, Incarnation, Instant, LogIndex, NodeId, Term};
 
 use super::RaftRules;
-use super::step::{Step, term_at};
+use super::restored::NAME_SHIFT;
+use super::step::{Context, Step, term_at};
 
 type Member = (NodeId, Incarnation);
 
@@ -47,8 +49,10 @@ impl RaftRules {
         if !self.sampler.is_due {
             return Ok(());
         }
-        let others: Vec<_> = self.config.members().filter(|(id, _)| *id != raft.identity().member).collect();
         let rng = &mut Rng::new(self.sampler.rng.next_u64());
+        let disk = |named| if is_placeholder(named) { restored::incarnation(named, 1 << 16) } else { named };
+        let others = self.config.members().filter(|(id, _)| *id != raft.identity().member);
+        let others: Vec<_> = others.map(|(id, named)| (id, disk(named))).collect();
         let Some(&peer) = others.get(rng.below(others.len().max(1) as u64) as usize) else { return Ok(()) };
         let mut trial = Trial { rules: self.clone(), raft: raft.clone(), now, is_disk_stalled: false };
         if raft.status().role == Role::Leader {
@@ -77,7 +81,8 @@ impl Trial {
     fn step(&mut self, input: Input) -> Result<(), String> {
         let (mut outputs, is_sync) = (Vec::new(), matches!(input, Input::Persisted { .. }));
         let earlier = self.rules.durability.last_write();
-        self.rules.begin(self.now, &self.raft, &input, self.rules.election.may_be_slow);
+        let context = Context { is_campaign_requested: false, ..self.rules.context };
+        self.rules.begin(self.now, &self.raft, &input, context);
         self.raft.step(self.now, input, &mut outputs);
         self.rules
             .finish(&self.raft, &outputs, |_| Ok(()))
@@ -154,6 +159,7 @@ impl Trial {
     /// Lets most members grant the current pre-vote, and then the vote.
     fn elect(&mut self, others: &[Member], rng: &mut Rng) -> Result<(), String> {
         for voter in others.iter().chain(others) {
+            self.answer_query(*voter, rng)?;
             let (status, granted) = (self.raft.status(), rng.chance(7, 8));
             let body = match status.role {
                 Role::PreCandidate => Body::PreVoteReply { campaign: status.term.next(), granted },
@@ -163,6 +169,17 @@ impl Trial {
             self.receive(*voter, status.term, true, body)?;
         }
         self.acknowledge(others, true)
+    }
+
+    /// Lets a member that has a placeholder answer: with no entries, as a follower, or from an earlier restore.
+    fn answer_query(&mut self, member: Member, rng: &mut Rng) -> Result<(), String> {
+        if !self.raft.status().config.members().any(|(id, named)| id == member.0 && is_placeholder(named)) {
+            return Ok(());
+        }
+        let (to, is_bootstrap_peer) = (self.raft.identity().incarnation, rng.chance(1, 3));
+        let named = if rng.chance(1, 2) { to } else { new_incarnation(rng) };
+        let reply = Body::BootstrapReply { to, recovery_state: RecoveryState::Normal, is_bootstrap_peer };
+        self.receive(member, Term(named.0 >> NAME_SHIFT), true, reply)
     }
 
     /// Lets `members` answer the latest heartbeat with all entries, while the member leads.

@@ -6,6 +6,17 @@ use quorate_core::entry::{Configuration, Entry, Payload, Record, RecoveryState};
 use quorate_core::raft::{Body, Config, Input, Message, Output, Raft, Role, Status};
 use quorate_core::{Incarnation, Instant, LogIndex, NodeId, Term};
 
+/// The facts about a step that only the replica knows.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Context {
+    /// The member may have a reason to leave elections to the others.
+    pub(crate) may_be_slow: bool,
+    /// The member follows etcd, and has not applied the switch.
+    pub(crate) follows_etcd: bool,
+    /// The adapter for etcd has started this step, to request a campaign.
+    pub(crate) is_campaign_requested: bool,
+}
+
 /// A member's state before a step.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Before {
@@ -18,6 +29,8 @@ pub(crate) struct Before {
     pub(crate) commit: LogIndex,
     pub(crate) last: LogIndex,
     pub(crate) config_index: LogIndex,
+    /// Whether the member follows etcd, and its log has no configuration of a Quorate leader.
+    pub(crate) has_etcds_config: bool,
     pub(crate) deadline: Instant,
     /// Whether the log has the entry that precedes the input's entries, or that ends the input's snapshot.
     pub(crate) has_position: bool,
@@ -51,6 +64,7 @@ impl Before {
             commit,
             last,
             config_index,
+            has_etcds_config: raft.has_etcds_config(),
             deadline,
             has_position,
             first_new,
@@ -62,6 +76,7 @@ impl Before {
 pub(crate) struct Step<'a> {
     pub(crate) now: Instant,
     pub(crate) settings: &'a Config,
+    pub(crate) context: Context,
     pub(crate) input: &'a Input,
     pub(crate) before: Before,
     /// The configuration before the step.
@@ -103,6 +118,11 @@ impl Step<'_> {
         self.now >= self.before.deadline
     }
 
+    /// Returns whether a member that does not lead ends its campaign in this step, and may begin another.
+    pub(super) fn restarts_campaign(&self) -> bool {
+        self.is_timer_due() || self.context.is_campaign_requested
+    }
+
     pub(super) fn is_normal(&self) -> bool {
         self.before.recovery_state == RecoveryState::Normal
     }
@@ -116,7 +136,9 @@ impl Step<'_> {
     pub(super) fn leaders_message(&self) -> Option<(NodeId, &Body)> {
         let (from, message) = self.received()?;
         let is_leaders = matches!(message.body, Body::Append { .. } | Body::Heartbeat { .. } | Body::Commit { .. });
-        (is_leaders && message.term == self.after.term && self.after.leader == Some(from) && !self.queries(from))
+        // A timeout makes the member forget its leader, and its pre-vote may query the sender as a late member.
+        let is_handled = self.is_timer_due() || !self.queries(from);
+        (is_leaders && message.term == self.after.term && self.after.leader == Some(from) && is_handled)
             .then_some((from, &message.body))
     }
 

@@ -65,7 +65,7 @@ fn an_election_and_a_read_pass_but_not_if_a_step_loses_its_outputs() {
     for input in inputs {
         now = if input == Input::Wake { raft.deadline() } else { now };
         let mut outputs = Vec::new();
-        rules.begin(now, &raft, &input, false);
+        rules.begin(now, &raft, &input, Context::default());
         raft.step(now, input, &mut outputs);
         assert_eq!(rules.clone().finish(&raft, &[], |_| Ok(())).is_ok(), outputs.is_empty(), "without {outputs:?}");
         rules.finish(&raft, &outputs, |_| Ok(())).unwrap();

@@ -23,6 +23,8 @@ const HASHES_KEPT: usize = 256;
 #[derive(Debug, Default)]
 pub(super) struct Health {
     is_damaged: bool,
+    /// Whether the state is lost, or the member has reported its divergence. A fence of the adapter does not count.
+    is_diverged: bool,
     /// Set in a step that installs a snapshot, to whether the state had diverged.
     restored: Option<bool>,
     /// The hashes that this step must send.
@@ -47,9 +49,12 @@ pub(super) struct Health {
 impl Health {
     pub(super) fn observe(&mut self, replica: &Replica, input: &Input) {
         self.is_damaged |= replica.is_state_lost();
+        self.is_diverged |= replica.is_state_lost();
         match input {
             Input::Damaged => self.is_damaged = true,
-            Input::Restored { .. } => (self.is_damaged, self.restored) = (false, Some(replica.is_diverged())),
+            Input::Restored { .. } => {
+                (self.is_damaged, self.restored) = (false, Some(std::mem::take(&mut self.is_diverged)))
+            }
             Input::Applied { applied, .. } => {
                 self.to_send.extend(applied.hashes.iter().filter(|(index, _)| index.0.is_multiple_of(HASH_INTERVAL)));
                 if applied.index > self.compared.0 && !applied.hashes.is_empty() {
@@ -122,6 +127,7 @@ impl Health {
             )?;
             self.has_new_entries = false;
         }
+        self.is_diverged |= step.outputs.iter().any(|output| matches!(output, Output::Diverged { .. }));
         for (_, message) in step.sent() {
             let PeerMessage::Hashes { hashes, wants_reply, .. } = message else { continue };
             self.observe_hashes(hashes);

@@ -21,6 +21,8 @@ pub(super) struct Proposals {
     waiting: BTreeSet<RequestId>,
     /// The writes that the member has not passed to the current leader's Raft instance, or sent to that leader.
     unsent: BTreeSet<RequestId>,
+    /// The unanswered writes that etcd may have applied within a snapshot. The member submits only the others again.
+    skipped: BTreeSet<RequestId>,
     /// The writes of this step that arrived while too many committed entries were not applied.
     excess: Vec<RequestId>,
     /// Whether this step has proposed to the member's own Raft instance.
@@ -56,6 +58,7 @@ impl Proposals {
                     }
                 }
             }
+            Input::Restored { .. } if replica.follows_etcd() => self.skipped.append(&mut self.waiting),
             Input::Receive { from, message: PeerMessage::Forward { hops, .. } }
                 if !replica.members().is_removed(*from) =>
             {
@@ -81,6 +84,7 @@ impl Proposals {
             if let Output::Respond { id, .. } = output {
                 self.waiting.remove(id);
                 self.unsent.remove(id);
+                self.skipped.remove(id);
             }
         }
         require(
@@ -94,6 +98,10 @@ impl Proposals {
             self.unsent.clear();
         }
         let received = self.received.take();
+        if step.replica.follows_etcd() {
+            // The adapter takes the proposals between steps, and the oracles of the migration check its messages.
+            return Ok(());
+        }
         if let Some(leader) = remote_leader(step.replica) {
             return self.check_forwarded(step, leader, received);
         }
@@ -134,14 +142,14 @@ impl Proposals {
             }
         }
         // A reconnection queues its writes before the next step, which may still answer some of them.
-        let answered = if step.is_leader_new {
-            step.outputs.iter().filter(|it| matches!(it, Output::Respond { .. })).count()
+        let uncertain = if step.is_leader_new {
+            step.outputs.iter().filter(|it| matches!(it, Output::Respond { .. })).count() + self.skipped.len()
         } else {
             0
         };
         let unsent = std::mem::take(&mut self.unsent).len();
         require(
-            (unsent..=unsent + answered).contains(&writes),
+            (unsent..=unsent + uncertain).contains(&writes),
             "a follower sends each waiting write to each leader once, without delay",
         )?;
         if let Some((from, hops)) = received.filter(|_| !step.is_leader_new) {

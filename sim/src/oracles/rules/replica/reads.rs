@@ -22,6 +22,8 @@ pub(super) struct Reads {
     reads: BTreeMap<RequestId, Read>,
     /// The ID and the time of the latest request, until it is answered.
     in_flight: Option<(u64, Instant)>,
+    /// The ID of the latest request. etcd's reply to an earlier process may have any ID.
+    latest: u64,
     /// The sender of this step's reply is being removed, so the member may have rejected the reply.
     unsure_reply: Option<(u64, LogIndex)>,
 }
@@ -34,7 +36,7 @@ impl Reads {
                 self.reads.extend(reads.map(|(id, _)| (*id, Read::Queued)));
             }
             Input::Receive { from, message: PeerMessage::ReadIndexReply { read, boot_id, index: Some(index) } }
-                if boot_id == replica.config().boot_id =>
+                if boot_id == replica.config().boot_id && read <= self.latest =>
             {
                 if replica.members().is_removed(from) {
                     self.unsure_reply = Some((read, index));
@@ -86,6 +88,7 @@ impl Reads {
                     message: PeerMessage::ReadIndex { read: id, .. } | PeerMessage::FollowersReadIndex { read: id, .. },
                     ..
                 } => {
+                    self.latest = *id;
                     let earlier = self.in_flight.replace((*id, step.now));
                     require(
                         earlier.is_none_or(|(earlier, _)| earlier < *id),

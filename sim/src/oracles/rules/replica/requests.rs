@@ -27,6 +27,10 @@ pub(super) struct Requests {
 }
 
 impl Requests {
+    pub(super) fn waiting(&self) -> impl Iterator<Item = RequestId> {
+        self.waiting.keys().copied()
+    }
+
     pub(super) fn observe(&mut self, now: Instant, replica: &Replica, input: &Input) {
         match input {
             Input::Requests(requests) => {
