@@ -55,6 +55,7 @@ counts! {
     Floods "floods of a stalled etcd",
     SlowHashes "hashes of a large store",
     ForcedCanaries "forced canaries",
+    HashFloods "floods held during a hash",
 }
 
 /// The number of times that each [`Count`] was reached.

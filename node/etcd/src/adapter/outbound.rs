@@ -12,6 +12,7 @@ use quorate_core::replica::{LeaderRequest, PeerMessage};
 use quorate_core::{NodeId, Term};
 
 use super::io::Output;
+use super::throttle::allowance_during_hash;
 use super::{Adapter, Turn};
 use crate::etcd_dir::RawEntry;
 use crate::peer::{Kind, Message, Question, Version, proposal};
@@ -37,9 +38,11 @@ impl Adapter {
     pub(super) fn forward_proposals(&mut self, turn: &mut Turn<'_>) {
         self.probe_etcd(turn);
         let leader = self.etcd_leader(turn);
-        let is_hashing = leader.is_some_and(|leader| self.comparison.is_hashing(leader, turn))
-            && turn.replica().status().config.voters.contains_key(&turn.own());
-        if !self.throttle.allows(leader, is_hashing) {
+        let voters = &turn.replica().status().config.voters;
+        let is_hashing = leader.is_some_and(|leader| self.comparison.is_hashing(leader, turn));
+        let allowance =
+            if is_hashing && voters.contains_key(&turn.own()) { allowance_during_hash(voters.len()) } else { 0 };
+        if !self.throttle.allows(leader, allowance) {
             return;
         }
         let (Some(leader), Some(version)) = (leader, self.peers.oldest_etcd()) else { return };

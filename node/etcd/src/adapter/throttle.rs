@@ -20,9 +20,15 @@ use crate::peer::Question;
 
 /// The time after which a probe without any result counts as lost.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The number of unconfirmed proposals at which a voter waits even during its hash request. etcd rejects the writes of its own
-/// clients once it has 5,000 entries to apply.
-const PROPOSALS_DURING_HASH: usize = 2000;
+/// The number of unconfirmed proposals that all voters together may send during their hash requests. etcd rejects the writes
+/// of its own clients once it has 5,000 entries to apply.
+const PROPOSALS_DURING_HASHES: usize = 4000;
+
+/// Returns the number of unconfirmed proposals at which one of this many `voters` waits even during its hash request. All
+/// voters but the leader may ask for a hash at the same time.
+pub(super) fn allowance_during_hash(voters: usize) -> usize {
+    PROPOSALS_DURING_HASHES / (voters.max(3) - 1)
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
@@ -41,10 +47,10 @@ impl Throttle {
         self.unconfirmed.map_or(Instant::FAR, |(_, due)| due)
     }
 
-    /// Returns whether the next batch may be sent to `leader`, which `is_hashing` if it has a hash request of this voter.
-    pub(super) fn allows(&mut self, leader: Option<NodeId>, is_hashing: bool) -> bool {
+    /// Returns whether the next batch may be sent to `leader`. Up to `allowance` proposals need no confirmation.
+    pub(super) fn allows(&mut self, leader: Option<NodeId>, allowance: usize) -> bool {
         self.unconfirmed.take_if(|(former, _)| Some(*former) != leader);
-        self.unconfirmed.is_none() || (is_hashing && self.proposals < PROPOSALS_DURING_HASH)
+        self.unconfirmed.is_none() || self.proposals < allowance
     }
 
     /// Notes that a batch was sent to `leader`.
@@ -86,18 +92,18 @@ mod tests {
     use super::*;
 
     /// Returns the number of proposals that reach `leader` if it confirms none.
-    fn send_until_held(throttle: &mut Throttle, leader: NodeId, is_hashing: bool) -> usize {
-        let send = |_| throttle.allows(Some(leader), is_hashing).then(|| throttle.sent(leader, 1, Instant(0)));
+    fn send_until_held(throttle: &mut Throttle, leader: NodeId, allowance: usize) -> usize {
+        let send = |_| throttle.allows(Some(leader), allowance).then(|| throttle.sent(leader, 1, Instant(0)));
         (0..10_000).map_while(send).count()
     }
 
     #[test]
     fn a_limited_number_of_proposals_passes_during_a_hash() {
         let mut throttle = Throttle::default();
-        for leader in [NodeId(1), NodeId(2)] {
-            assert_eq!(send_until_held(&mut throttle, leader, false), 1);
-            assert_eq!(send_until_held(&mut throttle, leader, true), 1999);
-            assert_eq!(send_until_held(&mut throttle, leader, true), 0);
+        for (leader, voters, more) in [(NodeId(1), 2, 1999), (NodeId(2), 3, 1999), (NodeId(3), 5, 999)] {
+            assert_eq!(send_until_held(&mut throttle, leader, 0), 1);
+            assert_eq!(send_until_held(&mut throttle, leader, allowance_during_hash(voters)), more);
+            assert_eq!(send_until_held(&mut throttle, leader, allowance_during_hash(voters)), 0);
         }
     }
 }

@@ -5,6 +5,7 @@
 
 use quorate_core::NodeId;
 
+use super::trials::Flood;
 use super::{POLL, Progress};
 use crate::devices::network::Quality;
 use crate::devices::time::{MILLI, Nanos, SECOND};
@@ -32,8 +33,8 @@ pub(super) enum Drill {
     Switching(Nanos, Vec<u64>),
     /// This etcd follower is down for maintenance.
     Maintenance(NodeId),
-    /// The etcd members apply nothing until this time, and a client has sent these puts to this member, one after another.
-    Flooding(Nanos, Vec<u64>, NodeId),
+    /// The etcd members apply nothing, and clients write through a Quorate member.
+    Flooding(Flood),
     /// This canary runs alone.
     Forced(NodeId),
 }
@@ -82,7 +83,7 @@ impl Scene<'_> {
             Drill::Failed(victim, at) => self.await_leader(victim, at),
             Drill::Switching(at, puts) => self.time_switch(at, puts),
             Drill::Maintenance(follower) => self.end_maintenance(follower),
-            Drill::Flooding(until, puts, to) => self.flood(until, puts, to),
+            Drill::Flooding(flood) => self.flood(flood),
             Drill::Forced(id) => self.stop_forced_canary(id),
             Drill::None => unreachable!("the caller has checked that a drill runs"),
         }

@@ -17,6 +17,24 @@ const MAINTENANCE: Nanos = 8 * SECOND;
 const TRIAL: Nanos = 3 * SECOND;
 /// The most puts that one client may complete while etcd applies nothing. Each etcd may finish one more batch as it stalls.
 const UNAPPLIED_PUTS_MAX: usize = 4;
+/// The most puts that all voters together may complete while the leader hashes for them and applies nothing.
+const PUTS_DURING_HASHES_MAX: usize = 4_000;
+/// The number of puts that are sent at once during a hash.
+const WAVE: usize = 100;
+
+/// The puts to one Quorate member while the etcd members apply nothing.
+#[derive(Debug)]
+pub(super) struct Flood {
+    to: NodeId,
+    /// The time at which the etcd members continue.
+    until: Nanos,
+    /// The latest puts. No more are sent until all of them have succeeded.
+    pending: Vec<u64>,
+    /// The number of puts that have succeeded during the member's hash requests to the leader.
+    during_hash: usize,
+    /// The number of other puts that have succeeded.
+    otherwise: usize,
+}
 
 impl Scene<'_> {
     pub(super) fn begin_maintenance(&mut self) -> Progress {
@@ -55,30 +73,35 @@ impl Scene<'_> {
             self.env.machines[place(id)].applier_stalled_until = until;
         }
         self.faults.over_at = until + SECOND;
-        self.operator.drill = Drill::Flooding(until, Vec::new(), to);
+        self.operator.drill = Drill::Flooding(Flood { to, until, pending: Vec::new(), during_hash: 0, otherwise: 0 });
         Progress::After(0)
     }
 
-    pub(super) fn flood(&mut self, until: Nanos, mut puts: Vec<u64>, to: NodeId) -> Result<Progress, Violation> {
-        let is_answered = puts.last().is_none_or(|put| self.operator.puts.has_succeeded(*put));
+    pub(super) fn flood(&mut self, mut flood: Flood) -> Result<Progress, Violation> {
+        let Flood { until, to, .. } = flood;
+        let is_answered = flood.pending.iter().all(|put| self.operator.puts.has_succeeded(*put));
+        let share = PUTS_DURING_HASHES_MAX / (self.voters().len().max(3) - 1);
         if is_answered && self.now() >= until {
             self.checks.counts.add(Count::Floods, 1);
+            self.checks.counts.add(Count::HashFloods, u64::from(flood.during_hash + WAVE >= share));
             return Ok(Progress::Done);
         }
         if self.now() >= until + SECOND {
             return Err(Oracle::Liveness.violation(format!("member {to} holds a put although etcd has caught up")));
         }
+        // A voter may send its share of puts while the leader hashes for it. Waves of puts try to exceed that share.
         let hashing_etcd = self.sites[place(to)].observed.hashing_etcd;
-        if is_answered && hashing_etcd.is_some() && hashing_etcd == self.leader() && self.voters().contains(&to) {
-            // A voter does not wait for a leader that hashes for it.
-            puts.clear();
+        let is_hashing = hashing_etcd.is_some() && hashing_etcd == self.leader() && self.voters().contains(&to);
+        if is_answered {
+            let answered = flood.pending.len();
+            *(if is_hashing || answered == WAVE { &mut flood.during_hash } else { &mut flood.otherwise }) += answered;
+            if flood.otherwise > UNAPPLIED_PUTS_MAX || flood.during_hash > share + UNAPPLIED_PUTS_MAX * WAVE {
+                return Err(Oracle::Harm.violation(format!("the clients of member {to} outrun the etcd members")));
+            }
+            flood.pending = (0..if is_hashing { WAVE } else { 1 }).map(|_| self.call_put(to, "k0")).collect();
         }
-        if is_answered && puts.len() > UNAPPLIED_PUTS_MAX {
-            return Err(Oracle::Harm.violation(format!("a client of member {to} outruns the etcd members")));
-        }
-        puts.extend(is_answered.then(|| self.call_put(to, "k0")));
-        self.operator.drill = Drill::Flooding(until, puts, to);
-        Ok(Progress::After(20 * MILLI))
+        self.operator.drill = Drill::Flooding(flood);
+        Ok(Progress::After(if is_hashing { MILLI } else { 20 * MILLI }))
     }
 
     pub(super) fn force_canary(&mut self, id: NodeId) -> Progress {
