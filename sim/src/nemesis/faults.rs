@@ -46,7 +46,7 @@ pub(crate) fn apply_fault(env: &mut Env, oracles: &mut Oracles, now: Nanos, faul
         }
         Fault::Wipe { .. } | Fault::LogBitRot { .. } => {}
         Fault::Divergence { member } => diverge(env, oracles, member),
-        Fault::StateBitRot { member } => rot_state(env, now, member),
+        Fault::StateBitRot { member } => rot_state(env, oracles, now, member),
         Fault::LoseState { member, down } => lose_state(env, oracles, now, member, down),
         Fault::Blackout { down } => env.blackout(now, down),
         Fault::Pause { member, span } => env.pause(now, member, span),

@@ -56,19 +56,22 @@ pub(crate) fn diverge(env: &mut Env, oracles: &Oracles, member: usize) {
 
 /// Makes a scrub of `member` report bit rot in its stored state. The state in memory stays correct.
 ///
-/// Two members may have bit rot at once if all members are `Normal`, and the cluster must then rebuild them one
-/// after the other. The fault is skipped while the membership changes, because a rebuild needs a majority of other
-/// members.
-pub(crate) fn rot_state(env: &mut Env, now: Nanos, member: usize) {
-    let others_suffice = env.setup.churn.is_none() && env.machines.len() >= 3;
+/// The cluster must rebuild the member, or remove it. With a fixed membership, two members may have bit rot at once if all
+/// members are `Normal`. While the membership changes, a state rots only where the whole disk could be lost. The
+/// `refusal` trial covers a cluster that is or becomes too small for a rebuild.
+pub(crate) fn rot_state(env: &mut Env, oracles: &Oracles, now: Nanos, member: usize) {
+    let others_suffice = if env.setup.churn.is_some() {
+        quorum_survives_disk_loss(env, &oracles.membership, member)
+    } else {
+        let remembers = |it: &Machine| it.is_normal && (!it.damage.may_be_excluded || it.damage.has_bit_rot);
+        let found = env.machines.iter().filter(|machine| machine.damage.has_bit_rot).count();
+        env.machines.len() >= 3 && env.machines.iter().all(remembers) && found < 2
+    };
     if !others_suffice || !env.may_damage_states() {
         return;
     }
-    let all_remember =
-        env.machines.iter().all(|it| it.is_normal && (!it.damage.may_be_excluded || it.damage.has_bit_rot));
-    let found = env.machines.iter().filter(|machine| machine.damage.has_bit_rot).count();
     let machine = &mut env.machines[member];
-    let Some(process) = machine.process.as_mut().filter(|_| all_remember && found < 2) else { return };
+    let Some(process) = machine.process.as_mut() else { return };
     if machine.damage.has_bit_rot || process.status().recovery_state != RecoveryState::Normal {
         return;
     }

@@ -133,7 +133,8 @@ impl Oracles {
         if let Some(member) = (0..env.machines.len()).find(|member| env.is_diverged(*member) && is_member(member)) {
             return Some(format!("the state of member {member} has diverged"));
         }
-        if let Some(member) = env.machines.iter().position(|machine| machine.damage.has_bit_rot) {
+        let is_rotten = |member: &usize| env.machines[*member].damage.has_bit_rot && is_member(member);
+        if let Some(member) = (0..env.machines.len()).find(is_rotten) {
             return Some(format!("the stored state of member {member} has bit rot"));
         }
         let is_lost = |member: &usize| env.machines[*member].damage.lost_log_start.is_some() && is_member(member);

@@ -122,7 +122,7 @@ impl TrialCluster {
         (0..members).for_each(|member| self.add_node(initial_member_id(member)));
     }
 
-    fn add_node(&mut self, id: NodeId) {
+    pub(super) fn add_node(&mut self, id: NodeId) {
         let state = SimBackends::new(Rng::new(self.rng.next_u64()), self.knobs.flush_batches);
         let disks = Disks { log: SimDisk::untracked(), state };
         self.nodes.push(Node { id, disks, process: None, is_excluded: false, held: None, stall: Stall::Never });

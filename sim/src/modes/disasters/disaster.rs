@@ -161,7 +161,7 @@ fn supervise(cluster: &mut TrialCluster, timeout: Nanos, rng: &mut Rng) -> Outco
 }
 
 /// Starts a member, which asks the others if it has to. A start that replaces the log may be interrupted once.
-fn restart(cluster: &mut TrialCluster, member: usize, rng: &mut Rng) -> Outcome {
+pub(super) fn restart(cluster: &mut TrialCluster, member: usize, rng: &mut Rng) -> Outcome {
     let must_join = cluster.must_join(member)?;
     let joined = cluster.ask_members(member, false).filter(|_| must_join);
     if (must_join && joined.is_none()) || !matches!(try_start(cluster, member, joined)?, Some(BootError::AskOthers(_)))

@@ -14,13 +14,16 @@ use quorate_member::service::maintenance::own_alarms;
 use quorate_member::service::write_reply_too_large;
 
 use super::cluster::{TIMEOUT, TrialCluster};
-use super::disaster::try_start;
+use super::disaster::{restart, try_start};
 use super::{Outcome, below};
+use crate::devices::time::MILLI;
+use crate::env::member::Process;
 
 pub(super) fn run(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcome {
-    match rng.below(3) {
+    match rng.below(4) {
         0 => check_rot_without_helpers(cluster, rng),
         1 => check_divergence_without_majority(cluster, rng),
+        2 => check_rot_during_removal(cluster, rng),
         _ => check_reply_limits(cluster, rng).and_then(|()| check_outdated_build(cluster)),
     }
 }
@@ -35,6 +38,65 @@ fn check_rot_without_helpers(cluster: &mut TrialCluster, rng: &mut Rng) -> Outco
     let id = cluster.nodes[member].id;
     check_corrupt_alarm(cluster, id, &format!("memberID:{} alarm:CORRUPT", id.0))?;
     cluster.check_data()
+}
+
+/// A scrub finds damage just before or after a cluster of three removes another member. The cluster must rebuild the member
+/// first, or else refuse writes until it has grown again and an operator has cleared the alarm.
+fn check_rot_during_removal(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcome {
+    cluster.bootstrap(3)?;
+    cluster.write(1)?;
+    let (member, leaving, is_found_first) = (below(rng, 2), cluster.nodes[2].id, rng.chance(2, 3));
+    let id = cluster.nodes[member].id;
+    let rotten = (id, cluster.process(member).replica().raft().identity().incarnation);
+    for finds_rot in [is_found_first, !is_found_first] {
+        if finds_rot {
+            cluster.steps.push(format!("member {member} finds bit rot"));
+            cluster.process(member).report_damage();
+        } else {
+            cluster.steps.push("member 2 is removed".into());
+            cluster.begin_call(1 - member, Rpc::MemberRemove, &pb::MemberRemoveRequest { id: leaving.0 });
+        }
+        cluster.run_for(rng.below(if is_found_first { 600 } else { 100 }) * MILLI)?;
+    }
+    let names_rotten = |process: &Process| process.status().config.members().any(|it| it == rotten);
+    let has_removed = |process: &Process| process.refuses(leaving) && process.requests_waiting() == 0;
+    let is_removed = |cluster: &TrialCluster| cluster.processes().take(2).all(has_removed);
+    require!(supervise(cluster, member, rng, is_removed)?, "the removal does not finish");
+    cluster.nodes.pop();
+    cluster.initial_members = 2;
+    require!(supervise(cluster, member, rng, |it| it.leader().is_ok())?, "the remaining members elect no leader");
+    if names_rotten(cluster.process(1 - member)) {
+        check_corrupt_alarm(cluster, id, &format!("memberID:{} alarm:CORRUPT", id.0))?;
+        let added = cluster.add_member(false)?;
+        cluster.add_node(added);
+        restart(cluster, 2, rng)?;
+        let is_replaced = |cluster: &TrialCluster| !cluster.processes().any(names_rotten);
+        require!(supervise(cluster, member, rng, is_replaced)?, "three voters do not rebuild the member");
+        let (action, alarm) = (pb::alarm_request::AlarmAction::Deactivate.into(), pb::AlarmType::Corrupt.into());
+        cluster.call(1 - member, Rpc::Alarm, &pb::AlarmRequest { action, member_id: id.0, alarm })??;
+    }
+    let is_well = |it: &Process| it.gate().is_healthy() && it.published().view.alarms().next().is_none();
+    require!(cluster.run_until(TIMEOUT, |it| it.processes().all(is_well))?, "an alarm stays after the rebuild");
+    cluster.write(1)?;
+    cluster.run_for(cluster.knobs.heartbeat)?;
+    cluster.check_data()
+}
+
+/// Runs until `is_done` holds, and restarts `member` if it is excluded. Returns false after a timeout.
+fn supervise(
+    cluster: &mut TrialCluster,
+    member: usize,
+    rng: &mut Rng,
+    is_done: impl Fn(&TrialCluster) -> bool,
+) -> Outcome<bool> {
+    cluster.run_until(TIMEOUT, |it| is_done(it) || it.nodes[member].is_excluded)?;
+    if cluster.nodes[member].is_excluded {
+        cluster.steps.push(format!("member {member} is excluded"));
+        cluster.stop(member)?;
+        restart(cluster, member, rng)?;
+        require!(cluster.nodes[member].process.is_some(), "member {member} does not start over");
+    }
+    cluster.run_until(TIMEOUT, is_done)
 }
 
 /// Half of the members apply a put wrongly, so no state has a majority.

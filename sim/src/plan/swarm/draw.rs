@@ -92,7 +92,7 @@ pub(super) fn supported_classes(members: usize, churn: Option<&Churn>, policies:
         flap: machines >= 2,
         divergence: can_rebuild,
         lose_state: can_rebuild,
-        state_bit_rot: is_static && allows_damage,
+        state_bit_rot: can_rebuild,
         // Stragglers need the probe to show that the others make progress. The probe can neither log in nor free space.
         straggler: is_static && !policies.restricts_clients(),
         ..Classes::all()
