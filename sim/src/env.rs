@@ -157,6 +157,7 @@ impl Env {
             Event::Turn { member, .. }
             | Event::Synced { member, .. }
             | Event::Apply { member, .. }
+            | Event::Scrubbed { member, .. }
             | Event::FinishCall { member, .. }
             | Event::HistoryRead { member, .. }
             | Event::Request { member, .. }

@@ -14,6 +14,7 @@ mod actions;
 mod calls;
 mod gate;
 mod peers;
+mod scrub;
 pub(crate) mod start;
 mod turns;
 mod v2;

@@ -226,6 +226,7 @@ impl World {
                 }
             }
             Event::V2Task { member, epoch, task } => self.host().run_v2_task(now, member, epoch, *task)?,
+            Event::Scrubbed { member, epoch } => self.host().finish_scrub(now, member, epoch),
             Event::DialPeers => self.host().dial_peers(now)?,
             Event::AskIfExcluded { member, epoch } => self.host().ask_if_excluded(now, member, epoch)?,
             Event::Retire { member, id } => env.retire(now, member, id),

@@ -57,6 +57,15 @@ pub trait Backend {
     fn verify(&self) -> Verification;
 }
 
+/// Returns whether a commit that fills the write buffer must wait, because `queued` full buffers are not flushed yet.
+/// This bounds the memory of a member whose disk is slower than its clients.
+#[doc(hidden)]
+#[must_use]
+pub fn must_wait_for_flush(queued: u64) -> bool {
+    const QUEUED_MAX: u64 = 3;
+    queued >= QUEUED_MAX
+}
+
 /// A job that reclaims disk space and returns the number of bytes used afterwards. Its errors are not fatal by
 /// themselves: it may only have lacked disk space. If the backend has failed, the next commit fails too.
 pub type Defragmentation = Box<dyn FnOnce() -> Result<u64, BackendError> + Send>;

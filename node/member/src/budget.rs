@@ -97,6 +97,16 @@ impl Limits {
         }
     }
 
+    /// Returns the server's limits for a budget of `reply_bytes` in a process with limited memory. `scale` returns the
+    /// size in that process of a buffer that has the given size if memory is ample.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn scaled(reply_bytes: u64, scale: impl Fn(u64) -> u64) -> Self {
+        let full = Self::new(reply_bytes);
+        let request_bytes = (reply_bytes / 2).clamp(scale(full.request_bytes), full.request_bytes);
+        Self { request_bytes, free_bytes_max: scale(full.free_bytes_max), ..full }
+    }
+
     /// Returns the number of bytes that can be charged in `lane`.
     #[must_use]
     pub fn capacity(&self, lane: Lane) -> u64 {

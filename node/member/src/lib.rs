@@ -39,6 +39,8 @@ pub mod proxy;
 pub mod quorum_info;
 #[doc(hidden)]
 pub mod rpc;
+#[doc(hidden)]
+pub mod scrub;
 #[cfg(not(feature = "mutants"))]
 pub mod service;
 #[doc(hidden)]

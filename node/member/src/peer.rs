@@ -1,4 +1,10 @@
-//! The rules of the streams between members that need no network: the handshake, and how long members wait.
+//! The rules of the streams between members that need no network: the handshake, whom a member dials, what it answers
+//! when it is asked, and how long members wait.
+
+#[doc(hidden)]
+pub mod inquiry;
+#[doc(hidden)]
+pub mod roster;
 
 use std::time::Duration;
 

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use quorate_api::quorate::peer::v1 as pb;
 use quorate_core::NodeId;
 use quorate_core::entry::Identity;
 use quorate_core::request::Member as MemberInfo;
@@ -16,6 +15,8 @@ use quorate_etcd::initial_cluster::{InitialCluster, InitialMember};
 use quorate_member::backend::{Backend, BackendError};
 use quorate_member::boot::{BootError, Started};
 use quorate_member::lifecycle::Phase;
+use quorate_member::peer::inquiry;
+use quorate_member::scrub::{Finding, Scrub};
 use quorate_member::service::{Settings, WallClock};
 use quorate_member::url::{Address, Url};
 use quorate_member::wal;
@@ -234,12 +235,7 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
         directory.update(&applier.members()); // Otherwise the others are about to be removed.
     }
     let is_state_lost = applier.is_state_lost();
-    let own_incarnation = pb::MemberIncarnation {
-        cluster_id: cluster.0,
-        member_id: member.0,
-        incarnation: incarnation.0,
-        config_index: replica.raft().config_index().0,
-    };
+    let own_incarnation = inquiry::own_incarnation(replica.raft());
     let observer = Reporter::new(member, Arc::clone(&metrics), Arc::clone(&directory), config.heartbeat, config.slow);
     let observer = Arc::new(observer);
     let resources = Resources::new(config.budget.bytes());
@@ -503,19 +499,17 @@ async fn release_memory() {
 /// Verifies the applied state on disk every `interval`, and reports damage to the member if a second pass confirms it.
 /// The member then asks to be excluded, or raises the CORRUPT alarm if no other member can rebuild it.
 async fn scrub(server: Arc<Server<Rows>>, interval: Duration) {
-    const RETRY_MAX: Duration = Duration::from_secs(10);
+    let mut schedule = Scrub::new(interval);
     loop {
-        tokio::time::sleep(interval).await;
-        let mut found = verify(&server).await;
-        if let Err(BackendError::Damaged(damage)) = &found {
-            warn!(error = damage, "the applied state on disk seems to be damaged; verifying it again");
-            tokio::time::sleep(interval.min(RETRY_MAX)).await;
-            found = verify(&server).await;
-        }
-        match found {
-            Ok(()) => {}
-            Err(BackendError::Failed(why)) => warn!(error = why, "the applied state on disk cannot be verified"),
-            Err(BackendError::Damaged(damage)) => {
+        tokio::time::sleep(schedule.pause()).await;
+        let result = verify(&server).await;
+        match schedule.finish_pass(result) {
+            Finding::Intact => {}
+            Finding::Unverified(why) => warn!(error = why, "the applied state on disk cannot be verified"),
+            Finding::Suspected(damage) => {
+                warn!(error = damage, "the applied state on disk seems to be damaged; verifying it again");
+            }
+            Finding::Damaged(damage) => {
                 error!(error = damage, "the applied state on disk is damaged");
                 server.member.report_damage();
             }

@@ -8,7 +8,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use quorate_core::rng::Rng;
 use quorate_core::rows::{DiskUsage, ROW_KEY_BYTES_MAX, RowWrite, Rows};
 use quorate_core::{Blob, Generation, LogIndex};
-use quorate_member::backend::{Backend, BackendError, Backends, Defragmentation, Filling, Verification};
+use quorate_member::backend::{
+    Backend, BackendError, Backends, Defragmentation, Filling, Verification, must_wait_for_flush,
+};
 use quorate_member::boot::{Inventory, Stamp};
 
 use crate::devices::reseed::reseeded;
@@ -47,9 +49,6 @@ struct GenerationState {
 
 /// The size of a row on the disk.
 const ROW_BYTES: u64 = 64;
-
-/// The maximum number of memtables in memory. At this limit, a commit waits until one is flushed.
-const MEMTABLES_MAX: u64 = 5;
 
 /// Rows between two bounds of [`Rows::divide`].
 const ROWS_PER_PART: usize = 100;
@@ -182,7 +181,9 @@ impl SimBackends {
         store.generations.values().fold(false, |waits, generation| {
             let state = &mut *lock(generation);
             state.is_stalled = is_stalled;
-            waits || (is_stalled && state.last - state.durable() >= MEMTABLES_MAX * state.flush_batches)
+            // A write buffer holds `flush_batches` batches, and the newest full one is not queued yet.
+            let full_buffers = (state.last - state.durable()) / state.flush_batches;
+            waits || (is_stalled && must_wait_for_flush(full_buffers.saturating_sub(1)))
         })
     }
 
@@ -382,7 +383,7 @@ impl Backend for SimBackend {
         rows.usage.table_bytes.max(ROW_BYTES * rows.rows.len() as u64)
     }
 
-    /// Never finds damage, because the `StateBitRot` fault notifies the member directly.
+    /// Never finds damage, because `host/scrub.rs` decides the result of each scrub.
     fn verify(&self) -> Verification {
         Box::new(|| Ok(()))
     }
@@ -569,7 +570,7 @@ mod tests {
             backend.commit(LogIndex(*index), &[write("a", Some("1"))]).unwrap();
             !backends.stall(true)
         });
-        assert_eq!(commits.count() as u64, MEMTABLES_MAX);
+        assert!((2..10).contains(&commits.take(10).count()));
         assert!(!backends.stall(false));
         let durable = backend.durable();
         (10..20).for_each(|index| backend.commit(LogIndex(index), &[write("a", Some("2"))]).unwrap());

@@ -26,6 +26,8 @@ pub(crate) enum Event {
     Synced { member: usize, epoch: u64, at: Nanos },
     /// The member's applier takes a turn, unless the turn was rescheduled.
     Apply { member: usize, epoch: u64, at: Nanos },
+    /// A scrub of the member's applied state ends.
+    Scrubbed { member: usize, epoch: u64 },
     /// A member resumes a call.
     FinishCall { member: usize, epoch: u64, resumed: Box<ResumedCall> },
     /// A read of history for watchers has ended.

@@ -1,7 +1,7 @@
 //! The process of one simulated member: the server's own driver, log writer and applier, with queues between them in
 //! place of threads. The simulation decides when each of them takes a turn.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::{Arc, OnceLock};
 
@@ -21,6 +21,7 @@ use quorate_member::boot;
 use quorate_member::driver::{self, Driver};
 use quorate_member::log_writer::LogWriter;
 use quorate_member::quorum_info::QuorumInfo;
+use quorate_member::scrub::Scrub;
 use quorate_member::service::watch::Encoder;
 use quorate_member::service::{MemberStatus, ServerState, Settings, WallClock};
 use quorate_member::status::Status;
@@ -36,6 +37,7 @@ pub(crate) mod following;
 mod frontend;
 mod lifecycle;
 mod outputs;
+mod peers;
 mod start;
 pub(crate) mod v2;
 mod watches;
@@ -115,10 +117,9 @@ pub struct Process {
     secrets: Rng,
     /// The next value that is put is changed on its way to the applied state.
     tampers: bool,
-    /// Members that were removed from the cluster: their streams are refused.
-    removed_peers: BTreeSet<NodeId>,
-    /// The index of the last configuration in its log when it started.
-    config_index: LogIndex,
+    peers: peers::Peers,
+    /// The schedule of its scrubs once they have begun, and whether the latest pass found damage by mistake.
+    pub(crate) scrub: Option<(Scrub, bool)>,
     /// Whether the start opened, created or discarded the log.
     pub boot_result: boot::BootResult,
 }
@@ -275,27 +276,6 @@ impl Process {
         QuorumInfo::of(self.replica().raft())
     }
 
-    /// Whether it reports that the cluster has excluded the incarnation of `other`.
-    #[must_use]
-    pub fn excludes(&self, other: &Self) -> bool {
-        let asked = other.replica().raft().identity();
-        let (view, asked) = (&self.published.view, (asked.member, asked.incarnation));
-        self.quorum_info().reports_excluded(&self.status, view, asked, other.config_index)
-    }
-
-    /// Whether it refuses streams of `id`, because that member was removed from the cluster.
-    #[must_use]
-    pub fn refuses(&self, id: NodeId) -> bool {
-        self.removed_peers.contains(&id)
-    }
-
-    /// Whether it dials `id`.
-    #[must_use]
-    pub fn dials(&self, id: NodeId) -> bool {
-        let config = &self.replica().raft().status().config;
-        config.members().any(|(member, _)| member == id) || self.published.view.members().get(id).is_some()
-    }
-
     /// Whether it is a learner, and so serves no watches.
     #[must_use]
     pub fn is_learner(&self) -> bool {
@@ -382,9 +362,13 @@ impl Process {
         actions.is_excluded |= std::mem::take(&mut effects.is_excluded);
         actions.is_other_cluster |= effects.other_cluster.take().is_some();
         actions.is_removed |= std::mem::take(&mut effects.is_removed);
-        self.removed_peers.extend(&effects.removed_peers);
+        if let Some(members) = effects.members.take() {
+            self.peers.roster.record(members.iter());
+        }
+        for id in &effects.removed_peers {
+            self.peers.roster.remove(*id);
+        }
         actions.removed_peers.append(&mut effects.removed_peers);
-        effects.members = None;
         actions.malformed += effects.malformed.drain(..).count();
     }
 

@@ -1,9 +1,11 @@
 //! Schedules the threads of members' processes, and pauses, stops and kills those processes.
 
 use std::io;
+use std::time::Duration;
 
 use quorate_core::raft::Role;
-use quorate_core::{LogIndex, NodeId};
+use quorate_core::{Instant, LogIndex, NodeId};
+use quorate_member::scrub::Scrub;
 
 use super::Env;
 use super::connections::Stop;
@@ -25,6 +27,9 @@ const LONG_TURN_MIN: Nanos = 100 * MICRO;
 
 /// In runs with huge entries, one in this many indexes may be huge.
 const HUGE_ONE_IN: u64 = 400;
+
+/// The pause between two scrubs. (`--corrupt-check-time`)
+const SCRUB_INTERVAL: Duration = Duration::from_millis(150);
 
 /// The number of file operations with which a start opens an intact log.
 const START_CHANGES: u64 = 11;
@@ -114,6 +119,23 @@ impl Env {
         if let Some(process) = &mut self.machines[member].process {
             act(process);
             self.schedule_turns(now, member);
+        }
+    }
+
+    /// Makes the member's process scrub its state from now on, unless it does so already.
+    pub(crate) fn begin_scrubs(&mut self, now: Nanos, member: usize) {
+        if let Some(process) = self.machines[member].process.as_mut().filter(|process| process.scrub.is_none()) {
+            process.scrub = Some((Scrub::new(SCRUB_INTERVAL), false));
+            self.schedule_scrub(now, member);
+        }
+    }
+
+    /// Schedules the end of the member's next scrub.
+    pub(crate) fn schedule_scrub(&mut self, now: Nanos, member: usize) {
+        let machine = &self.machines[member];
+        if let Some((scrub, _)) = machine.process.as_ref().and_then(|process| process.scrub.as_ref()) {
+            let (at, epoch) = ((Instant(now) + scrub.pause()).0, machine.epoch);
+            self.events.push(at, queue::member(member, 4), Event::Scrubbed { member, epoch });
         }
     }
 

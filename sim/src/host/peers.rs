@@ -60,24 +60,22 @@ impl Host<'_> {
         Ok(())
     }
 
-    /// Lets the members connect to each other. A peer that knows of a member's removal tells that member. The server
-    /// does this in `Directory::admit`.
+    /// Lets each member send a hello to the peers that it dials. A refusal tells the member that it was removed.
     pub(crate) fn dial_peers(&mut self, now: Nanos) -> Verdict {
         for machine in self.env.members() {
-            let Some(id) = self.env.machines[machine].id else { continue };
-            let others = self.env.members().into_iter().filter(|other| *other != machine);
-            let reached = others
-                .filter(|other| self.env.network.is_open(machine, *other) && self.env.network.is_open(*other, machine));
-            let awake = |machine: &usize| !self.env.machines[*machine].paused;
-            let reached: Vec<usize> = reached.filter(|other| awake(other) && awake(&machine)).collect();
-            let Some(process) = &self.env.machines[machine].process else { continue };
-            let is_told = reached.into_iter().any(|other| {
-                let Machine { id: Some(other), process: Some(peer), .. } = &self.env.machines[other] else {
-                    return false;
-                };
-                process.dials(*other) && peer.refuses(id)
-            });
-            if is_told && !self.env.machines[machine].removed {
+            let Machine { id: Some(id), process: Some(process), paused: false, .. } = &self.env.machines[machine]
+            else {
+                continue;
+            };
+            let (id, urls) = (*id, process.announced_urls());
+            let reached = self.env.reached(machine).map(|peer| peer.identity().member);
+            let dialled: Vec<usize> =
+                reached.filter(|peer| process.dials(*peer)).filter_map(|peer| self.env.machine_of(peer)).collect();
+            let mut is_refused = false;
+            for peer in dialled {
+                is_refused |= self.env.machines[peer].process.as_mut().is_some_and(|peer| !peer.admit(id, &urls));
+            }
+            if is_refused && !self.env.machines[machine].removed {
                 self.learned_of_removal(now, machine, id)?;
             }
         }

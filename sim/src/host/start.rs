@@ -6,6 +6,7 @@ use quorate_core::entry::RecoveryState;
 use quorate_core::store::TooNew;
 use quorate_core::{LogIndex, NodeId};
 use quorate_member::boot::{BootError, BootResult, is_sound_quorum};
+use quorate_member::peer::inquiry;
 use quorate_member::wal;
 
 use super::Host;
@@ -170,8 +171,8 @@ impl Host<'_> {
         let log_start = process.replica().raft().log_start();
         self.oracles.level.check_published(member, applied, process.published().view.feature_level())?;
         machine.process = Some(process);
-        if machine.damage.has_bit_rot {
-            machine.process.iter_mut().for_each(Process::report_damage); // The next scrub finds it again.
+        if machine.damage.has_bit_rot || self.env.setup.classes.state_bit_rot {
+            self.env.begin_scrubs(now, member);
         }
         self.env.recorder.note(now, || {
             let text = format!("starts with {applied} applied, {:?}, term {}", status.recovery_state, status.term);
@@ -251,17 +252,18 @@ impl Host<'_> {
 }
 
 /// Asks `peers` for the voters, until one of them knows member `id`. With `decides`, that peer must also know the active
-/// configurations, and a quorum of them must answer. A member needs that if its log or its state is unusable. The server
-/// does this in `peer::join` and `launch::recover`.
+/// configurations, and a quorum of them must answer. A member needs that if its log or its state is unusable.
 pub(crate) fn ask_members(peers: &[&Process], id: NodeId, decides: bool) -> Option<StartOptions> {
-    let sound = peers.iter().filter(|process| !process.quorum_info().active_configs().is_empty());
-    let sound: Vec<NodeId> = sound.map(|process| process.replica().raft().identity().member).collect();
-    peers.iter().find_map(|process| {
-        let members = process.published().view.members();
-        members.get(id)?;
-        let voters = members.iter().filter(|member| !member.is_learner).map(|member| member.id).collect();
-        let active_configs = Some(process.quorum_info().active_configs()).filter(|sets| decides && !sets.is_empty());
+    let answers: Vec<_> = peers.iter().filter_map(|peer| Some((peer.identity(), peer.answer_inquiry(None)?))).collect();
+    let sound = answers.iter().filter(|(peer, answer)| inquiry::is_sound(answer, peer.cluster));
+    let sound: Vec<NodeId> = sound.map(|(peer, _)| peer.member).collect();
+    answers.iter().filter(|(_, answer)| answer.members.iter().any(|it| it.id == id.0)).find_map(|(_, answer)| {
+        let active_configs = inquiry::active_configs(answer).filter(|_| decides);
         let is_confirmed = active_configs.as_ref().is_some_and(|sets| is_sound_quorum(sets, &sound));
-        (is_confirmed || !decides).then_some(StartOptions { joins: true, voters, active_configs })
+        (is_confirmed || !decides).then(|| StartOptions {
+            joins: true,
+            voters: inquiry::voters(answer),
+            active_configs,
+        })
     })
 }

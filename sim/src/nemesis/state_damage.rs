@@ -71,14 +71,13 @@ pub(crate) fn rot_state(env: &mut Env, oracles: &Oracles, now: Nanos, member: us
         return;
     }
     let machine = &mut env.machines[member];
-    let Some(process) = machine.process.as_mut() else { return };
+    let Some(process) = &machine.process else { return };
     if machine.damage.has_bit_rot || process.status().recovery_state != RecoveryState::Normal {
         return;
     }
-    process.report_damage();
     (machine.damage.has_bit_rot, machine.damage.may_be_excluded) = (true, true);
     env.totals.states_with_bit_rot += 1;
-    env.schedule_turns(now, member);
+    env.begin_scrubs(now, member);
 }
 
 /// Kills the member's process and destroys its applied state, if the other members can restore it.

@@ -12,6 +12,7 @@ use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::env::Env;
 use crate::env::machine::Machine;
 use crate::env::member::Process;
+use crate::plan::addresses::initial_member_id;
 
 /// The base of the time within which a healed cluster must work again.
 const RECOVERY_TIME_MAX: Nanos = 30 * SECOND;
@@ -121,7 +122,14 @@ impl Oracles {
             let process = env.machines[*machine].process.as_ref();
             let known =
                 process.map(|process| process.replica().raft().status().config.voters.clone()).unwrap_or_default();
-            self.membership.is_removed(id) && known.keys().any(|other| records.contains_key(other))
+            // The log has only IDs. The member takes the URLs that it dials from its applied records.
+            let has_url =
+                |other: &NodeId| process.is_some_and(|it| it.published().view.members().get(*other).is_some());
+            let is_configured = |other: &NodeId| {
+                !env.machines[*machine].joins && (0..env.setup.members).any(|n| initial_member_id(n) == *other)
+            };
+            let can_ask = |other: &NodeId| records.contains_key(other) && (has_url(other) || is_configured(other));
+            self.membership.is_removed(id) && known.keys().any(can_ask)
         });
         unaware.map(|machine| format!("the member on machine {machine} was removed and still runs"))
     }

@@ -10,14 +10,12 @@ use axum::body::{Body, Bytes, HttpBody as _};
 use axum::http::Extensions;
 use futures_util::StreamExt as _;
 use quorate_core::Instant;
-use quorate_core::store::ReplyLimits;
-use quorate_member::applier::{Applier, FLUSH_BYTES};
+use quorate_member::applier::Applier;
 use quorate_member::backend::Backends;
 use quorate_member::budget::{Backlogs, Budget, Charge, Client, Lane, Limits};
 use quorate_member::status::{Code, Status};
 use quorate_system::memory::Memory;
 
-use super::format::Format;
 use crate::listener::new_client;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::metrics::refusals::Limit;
@@ -34,27 +32,21 @@ pub(crate) struct Resources {
     pub(crate) own_client: Client,
 }
 
+/// Returns the size in this process of a buffer that has `full_bytes` if memory is ample.
+fn scale(full_bytes: u64) -> u64 {
+    Memory::of_process().scale(full_bytes)
+}
+
 impl Resources {
     pub(crate) fn new(budget_bytes: u64) -> Self {
-        let (mut limits, memory) = (Limits::new(budget_bytes), Memory::of_process());
-        limits.request_bytes = (budget_bytes / 2).clamp(memory.scale(limits.request_bytes), limits.request_bytes);
-        limits.free_bytes_max = memory.scale(limits.free_bytes_max);
-        let budget = Budget::new(limits);
+        let budget = Budget::new(Limits::scaled(budget_bytes, scale));
         Self { backlogs: Backlogs::new(budget.clone()), budget, workers: Workers::default(), own_client: new_client() }
     }
 
     /// Limits the replies and watch events that `applier` produces, and the commands that it leaves unflushed. A request
     /// has at most `message_bytes_max` bytes.
     pub(crate) fn limit<B: Backends>(&self, applier: Applier<B>, message_bytes_max: u64) -> Applier<B> {
-        let limits = self.budget.limits();
-        let replies = ReplyLimits {
-            each: limits.small_bytes,
-            batch: limits.reply_bytes_max(Format::Plain.copies()),
-            pair: message_bytes_max,
-            reserve: limits.request_bytes.max(message_bytes_max),
-        };
-        let applier = applier.flushing_after(Memory::of_process().scale(FLUSH_BYTES));
-        applier.limiting_replies(move || replies).limiting_watches(self.backlogs.clone())
+        applier.within(self.budget.limits(), message_bytes_max, scale).limiting_watches(self.backlogs.clone())
     }
 
     /// Returns the client that sent the request with these extensions.

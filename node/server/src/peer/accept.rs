@@ -11,7 +11,7 @@ use quorate_api::quorate::peer::v1 as pb;
 use quorate_api::quorate::peer::v1::peer_server::{Peer, PeerServer};
 use quorate_core::replica::io::Request::ReadIndex;
 use quorate_core::rows::Rows;
-use quorate_core::{Incarnation, LogIndex, NodeId};
+use quorate_member::peer::inquiry;
 use quorate_member::service::cluster;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -86,27 +86,13 @@ impl<S: Rows + Send + Sync + 'static> Peer for Streams<S> {
         if self.server.migration.cluster_version().is_some() {
             return Err(Status::unavailable("this member follows etcd, which cannot rebuild a member"));
         }
-        let snapshot = self.server.snapshot();
-        let members = snapshot.state().view.members();
-        let members: Vec<pb::Member> = members.iter().map(super::join::record).collect();
-        if members.is_empty() {
-            return Err(Status::unavailable("this member does not know the cluster's membership yet"));
-        }
-        let cluster_id = self.directory.identity().cluster.0;
-        let quorum_info = self.server.member.quorum_info();
-        let asked = request.into_inner().incarnation.filter(|asked| asked.cluster_id == cluster_id);
-        let is_excluded = asked.is_some_and(|asked| {
-            let (named, member) = ((NodeId(asked.member_id), Incarnation(asked.incarnation)), &self.server.member);
-            quorum_info.reports_excluded(
-                &member.status(),
-                &member.published().view,
-                named,
-                LogIndex(asked.config_index),
-            )
-        });
-        let set = |set: Vec<NodeId>| pb::Voters { ids: set.into_iter().map(|id| id.0).collect() };
-        let active_configs = quorum_info.active_configs().into_iter().map(set).collect();
-        Ok(Response::new(pb::MembersResponse { cluster_id, members, active_configs, is_excluded }))
+        let (quorum_info, snapshot) = (self.server.member.quorum_info(), self.server.snapshot());
+        let state = snapshot.state();
+        let (cluster, asked) = (self.directory.identity().cluster, request.into_inner().incarnation);
+        let answer = inquiry::answer(cluster, &quorum_info, state.status, state.view, asked);
+        answer
+            .map(Response::new)
+            .ok_or_else(|| Status::unavailable("this member does not know the cluster's membership yet"))
     }
 }
 

@@ -10,6 +10,7 @@ use quorate_core::NodeId;
 use quorate_core::request::Member;
 use quorate_core::store::Members;
 use quorate_member::driver::Frame;
+use quorate_member::peer::roster::Roster;
 use quorate_member::url::Url;
 use quorate_tls::Connector;
 use tokio::runtime::Handle;
@@ -43,17 +44,11 @@ pub struct Directory {
     round_trips: Mutex<BTreeMap<NodeId, RoundTrips>>,
 }
 
-#[derive(Default)]
 struct State {
     peers: BTreeMap<NodeId, Peer>,
-    /// Members that were removed. IDs are never used again.
-    removed: BTreeSet<NodeId>,
+    roster: Roster,
     /// This member's peer URLs from its flags.
     urls: Vec<String>,
-    /// Each member's peer URLs in the latest membership that this member knows.
-    recorded: BTreeMap<NodeId, Vec<String>>,
-    /// The peer URLs that each member announced in its latest hello.
-    announced: BTreeMap<NodeId, Vec<String>>,
     is_closed: bool,
 }
 
@@ -79,7 +74,12 @@ impl Directory {
             connector,
             metrics: Arc::clone(metrics),
             runtime: Handle::current(),
-            state: Mutex::new(State { urls, ..State::default() }),
+            state: Mutex::new(State {
+                peers: BTreeMap::new(),
+                roster: Roster::new(identity.member),
+                urls,
+                is_closed: false,
+            }),
             is_removed: watch::Sender::new(false),
             opened: broadcast::Sender::new(OPENED_MAX),
             quorate_peers: watch::Sender::new(None),
@@ -96,7 +96,7 @@ impl Directory {
     /// Opens streams to `id` at `urls`, replacing streams to any previous URLs.
     pub fn connect(self: &Arc<Self>, id: NodeId, urls: &[Url]) {
         let mut state = self.state();
-        if state.is_closed || id == self.identity.member || urls.is_empty() || state.removed.contains(&id) {
+        if state.is_closed || urls.is_empty() || !state.roster.may_dial(id) {
             return;
         }
         let known = state.peers.get(&id);
@@ -205,7 +205,7 @@ impl Directory {
     }
 
     fn record<'a>(self: &Arc<Self>, members: impl Iterator<Item = &'a Member> + Clone) {
-        self.state().recorded = members.clone().map(|member| (member.id, member.peer_urls.clone())).collect();
+        self.state().roster.record(members.clone());
         for member in members {
             self.known(member.id).set(1);
             self.dial(member.id);
@@ -214,10 +214,7 @@ impl Directory {
 
     /// Dials `id` at its URLs in the membership and at the URLs that it has announced.
     fn dial(self: &Arc<Self>, id: NodeId) {
-        let urls = {
-            let state = self.state();
-            state.recorded_and(id, state.announced.get(&id).map_or(&[], Vec::as_slice))
-        };
+        let urls = self.state().roster.urls_of(id);
         self.connect(id, &parsed(&urls));
     }
 
@@ -226,7 +223,7 @@ impl Directory {
     pub fn remove(self: &Arc<Self>, id: NodeId) {
         self.known(id).set(0);
         let mut state = self.state();
-        if !state.removed.insert(id) || !state.peers.contains_key(&id) {
+        if !state.roster.remove(id) || !state.peers.contains_key(&id) {
             return;
         }
         drop(state);
@@ -235,7 +232,6 @@ impl Directory {
         self.runtime.spawn(async move {
             tokio::time::sleep(CLOSE_DELAY).await;
             let mut state = directory.state();
-            state.announced.remove(&id);
             if let Some(peer) = state.peers.remove(&id) {
                 peer.stop();
                 directory.active(id).set(0);
@@ -243,30 +239,26 @@ impl Directory {
         });
     }
 
-    /// Accepts a stream from `from` unless that member was removed. Returns the counter for the bytes received from it.
-    ///
-    /// Unknown members of the same cluster are accepted, because one of them may be the leader. The peer is also
-    /// dialled at the `urls` that it announces, because it may have moved since the flags were written or since the
-    /// last entry that this member applied. If replies did not reach a leader that has moved, this member could never
-    /// apply another entry.
+    /// Accepts a stream from `from` if [`Roster::admit`] does. Returns the counter for the bytes received from it.
     pub(super) fn admit(self: &Arc<Self>, from: NodeId, urls: &[String]) -> Result<IntCounter, Refusal> {
-        if self.is_removed(from) {
+        let is_admitted = self.state().roster.admit(from, urls);
+        if !is_admitted {
             return Err(Refusal::Removed);
         }
         self.note_program(from, true);
-        self.announce(from, urls.to_vec());
+        self.dial(from);
         Ok(self.metrics.peer_received_bytes.with_label_values(&[&format!("{:x}", from.0)]))
     }
 
     /// Records the peer URLs that `id` has announced, and uses them in addition to those in the membership.
     pub(super) fn announce(self: &Arc<Self>, id: NodeId, urls: Vec<String>) {
-        self.state().announced.insert(id, urls);
+        self.state().roster.announce(id, urls);
         self.dial(id);
     }
 
     /// Returns whether `id` was removed from the cluster.
     pub(super) fn is_removed(&self, id: NodeId) -> bool {
-        self.state().removed.contains(&id)
+        self.state().roster.is_removed(id)
     }
 
     /// Records that this member was removed from the cluster.
@@ -294,7 +286,7 @@ impl Directory {
     /// Returns this member's peer URLs from the membership and from its flags, which may be newer.
     pub(super) fn urls(&self) -> Vec<String> {
         let state = self.state();
-        state.recorded_and(self.identity.member, &state.urls)
+        state.roster.own_urls(&state.urls)
     }
 
     /// Returns the gauge that shows whether a stream to `id` is open.
@@ -353,15 +345,6 @@ impl Directory {
 /// Parses `urls`, skipping invalid ones. Invalid URLs are already rejected when they are proposed.
 fn parsed(urls: &[String]) -> Vec<Url> {
     urls.iter().filter_map(|url| url.parse().ok()).collect()
-}
-
-impl State {
-    /// Returns the URLs of `id` in the membership, followed by any additional URLs in `more`.
-    fn recorded_and(&self, id: NodeId, more: &[String]) -> Vec<String> {
-        let recorded = self.recorded.get(&id).map_or(&[][..], Vec::as_slice);
-        let others = more.iter().filter(|url| !recorded.contains(url));
-        recorded.iter().chain(others).cloned().collect()
-    }
 }
 
 impl Peer {

@@ -6,6 +6,7 @@ use quorate_core::request::Member;
 use quorate_core::{ClusterId, NodeId};
 use quorate_etcd::initial_cluster::InitialMember;
 use quorate_member::boot::is_sound_quorum;
+use quorate_member::peer::inquiry;
 use quorate_member::url::Url;
 use quorate_tls::Connector;
 
@@ -81,8 +82,8 @@ pub async fn active_configs(
             cluster,
             member,
             others: others.collect(),
-            voters: voters(&theirs),
-            active_configs: voter_sets(&theirs),
+            voters: inquiry::voters(&theirs),
+            active_configs: inquiry::active_configs(&theirs),
         })
     })
     .await
@@ -95,7 +96,7 @@ pub async fn has_quorum_of_others(joined: &Joined, connector: &Connector) -> boo
     for (id, urls) in &joined.others {
         for url in urls {
             let answer = ask(url, None, connector).await;
-            if answer.is_ok_and(|it| it.cluster_id == joined.cluster.0 && !it.active_configs.is_empty()) {
+            if answer.is_ok_and(|it| inquiry::is_sound(&it, joined.cluster)) {
                 sound.push(*id);
                 break;
             }
@@ -123,15 +124,6 @@ async fn ask_all<F: Future<Output = Result<Joined, JoinError>>>(
         }
     }
     Err(mismatch.unwrap_or(JoinError::NoAnswer))
-}
-
-fn voters(cluster: &pb::MembersResponse) -> Vec<NodeId> {
-    cluster.members.iter().filter(|theirs| !theirs.is_learner).map(|theirs| NodeId(theirs.id)).collect()
-}
-
-fn voter_sets(cluster: &pb::MembersResponse) -> Option<Vec<Vec<NodeId>>> {
-    let sets = cluster.active_configs.iter().map(|set| set.ids.iter().copied().map(NodeId).collect());
-    (!cluster.active_configs.is_empty()).then(|| sets.collect())
 }
 
 /// Asks the member at `url` whether the cluster has excluded `incarnation`.
@@ -172,15 +164,9 @@ pub(crate) async fn match_records(
     initial: &[InitialMember],
     name: &str,
 ) -> Result<Joined, JoinError> {
-    let members = members.iter().map(record).collect();
+    let members = members.iter().map(inquiry::record).collect();
     let cluster = pb::MembersResponse { cluster_id: cluster.0, members, ..pb::MembersResponse::default() };
     match_up(&cluster, initial, name).await
-}
-
-/// Converts a member record to its message.
-pub(super) fn record(member: &Member) -> pb::Member {
-    let Member { id, name, peer_urls, client_urls, is_learner } = member.clone();
-    pb::Member { id: id.0, name, peer_urls, client_urls, is_learner }
 }
 
 /// Matches members one to one by their peer URLs. A host name matches the addresses that it resolves to.
@@ -213,7 +199,7 @@ async fn match_up(cluster: &pb::MembersResponse, initial: &[InitialMember], name
         }
     }
     let member = member.ok_or_else(|| refused("this member is not among them"))?;
-    let (voters, active_configs) = (voters(cluster), voter_sets(cluster));
+    let (voters, active_configs) = (inquiry::voters(cluster), inquiry::active_configs(cluster));
     Ok(Joined { cluster: ClusterId(cluster.cluster_id), member, others, voters, active_configs })
 }
 

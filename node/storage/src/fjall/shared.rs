@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use quorate_core::LogIndex;
 use quorate_core::rows::{DiskUsage, RowWrite};
+use quorate_member::backend::must_wait_for_flush;
 use quorate_system::fd_limits;
 
 use super::buffer::Buffer;
@@ -23,8 +24,6 @@ use super::stored::Stored;
 use super::view::{Frozen, View};
 use super::{BackendError, Options, scrub};
 
-/// Commits wait while this many write buffers are waiting to be flushed.
-const FROZEN_MAX: u64 = 3;
 /// A store is *growing* if fewer than one in this many of its writes since it was opened were deletes. It then gets write
 /// buffers of the maximum size, which need the fewest merges. Otherwise the buffers are sized so that a full level 0 is
 /// about as large as the other tables, because deleted rows stay on disk until level 0 is merged.
@@ -166,7 +165,7 @@ impl Shared {
 
     /// Queues the write buffer for flushing. Waits if flushes lag behind commits.
     pub(super) fn freeze(&self) -> Result<(), BackendError> {
-        self.progress.wait_for(Duration::MAX, |state| state.frozen - state.flushed < FROZEN_MAX);
+        self.progress.wait_for(Duration::MAX, |state| !must_wait_for_flush(state.frozen - state.flushed));
         self.check()?;
         self.freeze_now();
         Ok(())

@@ -153,12 +153,17 @@ impl Process {
     /// Gives the process a memory budget. Call this before it serves a client.
     #[must_use]
     pub fn with_budget(mut self, setup: BudgetSetup) -> Self {
-        let mut limits = Limits::new(setup.bytes);
-        (limits.request_bytes, limits.small_bytes, limits.free_bytes) = (setup.bytes, 200, 1_000);
+        // The process has so little memory that its limit for requests equals the budget.
+        let ample = Limits::new(setup.bytes);
+        let scale = |full_bytes: u64| full_bytes * setup.bytes / ample.request_bytes;
+        let mut limits = Limits::scaled(setup.bytes, scale);
+        // A call that the budget refuses is answered outside it, which must not get its client evicted.
+        (limits.small_bytes, limits.free_bytes, limits.free_bytes_max) = (200, 1_000, ample.free_bytes_max);
         (limits.stall_timeout, limits.block_timeout) = (Duration::from_millis(100), Duration::from_millis(400));
         let budget = Budget::new(limits);
         let backlogs = Backlogs::new(budget.clone());
-        self.applier = self.applier.limiting_watches(backlogs.clone());
+        let message_bytes_max = self.settings.limits.message_bytes_max();
+        self.applier = self.applier.within(&limits, message_bytes_max, scale).limiting_watches(backlogs.clone());
         self.budget = Some(Box::new(SimBudget {
             setup,
             budget,

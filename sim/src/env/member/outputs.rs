@@ -1,6 +1,6 @@
 //! Carries out the applier's outputs in the order that the server does, and checks that order.
 
-use quorate_core::operation::Provenance;
+use quorate_core::operation::{OperationResult, Provenance};
 use quorate_core::replica;
 use quorate_member::applier::io::Output;
 use quorate_member::backend::Backend as _;
@@ -40,7 +40,12 @@ impl Process {
                             assert!(is_own, "a reply was built for another process");
                         }
                     }
-                    actions.applied.push(input.clone().into());
+                    let mut report = input.clone();
+                    if let replica::io::Input::Applied { applied, .. } = &mut report {
+                        // Such a result was never built, so there is nothing to compare with the reference.
+                        applied.results.retain(|(_, result)| !matches!(result, Ok(OperationResult::TooLarge)));
+                    }
+                    actions.applied.push(report.into());
                     self.events.push(driver::io::Event::Input(input));
                 }
                 Output::Compacted(revision) => actions.resumed_calls.extend(self.compaction_waiters.release(revision)),

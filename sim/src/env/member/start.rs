@@ -1,6 +1,6 @@
 //! Builds a member's process from its disks and the settings of the run.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ use quorate_member::wal;
 use quorate_member::wire::{Limits, Responder};
 
 use super::calls::CompactionWaiters;
+use super::peers::Peers;
 use super::{BrokenRule, Process, following, lifecycle, v2};
 use crate::devices::backend::SimBackends;
 use crate::devices::disk::SimDisk;
@@ -154,7 +155,7 @@ impl Process {
             election_timeout: Duration::from_nanos(knobs.election),
             wall_clock: WallClock::default(),
         };
-        let config_index = replica.raft().config_index();
+        let peers = Peers::new(replica.raft(), &applier.members(), start.voters.clone());
         let status = MemberStatus {
             raft: replica.status().clone(),
             applied: applier.applied(),
@@ -191,8 +192,8 @@ impl Process {
             v2: v2::V2::default(),
             secrets: rng.split(0x5EC2),
             tampers: false,
-            removed_peers: BTreeSet::new(),
-            config_index,
+            peers,
+            scrub: None,
             boot_result: result,
         })
     }
