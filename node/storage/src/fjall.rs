@@ -166,7 +166,7 @@ impl Backends for FjallBackends {
         drop(found);
         self.open.retain(|(_, other)| other.strong_count() > 0);
         for other in self.open.iter().filter_map(|(_, other)| other.upgrade()) {
-            other.is_replaced.store(true, Ordering::Relaxed);
+            other.replace_by(&shared);
         }
         self.open.push((generation, Arc::downgrade(&shared)));
         let mut backend = FjallBackend {
@@ -362,12 +362,15 @@ impl Rows for FjallSnapshot {
     }
 
     fn disk_usage(&self) -> DiskUsage {
-        self.handle.shared().usage()
+        self.handle.shared().latest_usage()
     }
 
     fn kept_bytes(&self) -> u64 {
         let stored = self.pinned.get().map(|view| &view.stored).filter(|stored| stored.is_snapshot());
-        stored.map_or(0, |stored| self.handle.shared().totals().kept_since(stored.totals))
+        let shared = self.handle.shared();
+        // A reader of a replaced generation keeps its whole directory.
+        let tables = if shared.is_replaced.load(Ordering::Relaxed) { shared.disk_bytes() } else { 0 };
+        tables + stored.map_or(0, |stored| shared.totals().kept_since(stored.totals))
     }
 
     fn divide(&self, from: &[u8], to: &[u8]) -> Vec<Blob> {

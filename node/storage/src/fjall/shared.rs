@@ -55,7 +55,9 @@ pub(super) struct Shared {
     flushed_bytes_max: u64,
     durable: AtomicU64,
     /// The result of [`Shared::measure`], and the size of the write buffers. The lock is never held during I/O.
-    usage: Mutex<DiskUsage>,
+    usage: Arc<Mutex<DiskUsage>>,
+    /// The `usage` of the newest generation, if that is another one. A replaced generation is no longer measured.
+    successor_usage: Mutex<Option<Arc<Mutex<DiskUsage>>>>,
     replaced_bytes: AtomicU64,
     /// Held during [`Shared::measure`], so that an older result cannot replace a newer one.
     measurement: Mutex<TableSizes>,
@@ -106,7 +108,8 @@ impl Shared {
             buffer_bytes_max: options.memtable_bytes,
             flushed_bytes_max: options.cache_bytes.saturating_mul(2),
             durable: AtomicU64::new(0),
-            usage: Mutex::default(),
+            usage: Arc::default(),
+            successor_usage: Mutex::default(),
             replaced_bytes: AtomicU64::new(0),
             measurement: Mutex::default(),
             defragmentation: Mutex::default(),
@@ -258,6 +261,18 @@ impl Shared {
 
     pub(super) fn usage(&self) -> DiskUsage {
         *self.usage.lock().expect("no holder panics")
+    }
+
+    /// Returns the usage of the newest generation, for a reader that may have outlived this one.
+    pub(super) fn latest_usage(&self) -> DiskUsage {
+        let successor = self.successor_usage.lock().expect("no holder panics").clone();
+        successor.map_or_else(|| self.usage(), |usage| *usage.lock().expect("no holder panics"))
+    }
+
+    /// Notes that `successor` has been opened after this generation.
+    pub(super) fn replace_by(&self, successor: &Self) {
+        *self.successor_usage.lock().expect("no holder panics") = Some(Arc::clone(&successor.usage));
+        self.is_replaced.store(true, Ordering::Relaxed);
     }
 
     pub(super) fn totals(&self) -> Totals {

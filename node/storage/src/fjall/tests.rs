@@ -409,6 +409,28 @@ fn a_stalled_reader_reports_the_replaced_tables_that_it_keeps() {
     eventually(|| (!table.exists()).then_some(()));
 }
 
+/// Regression: a stalled backup kept the old database after its member had installed a snapshot, and was never canceled.
+#[test]
+fn a_reader_of_a_replaced_generation_reports_its_tables_and_the_latest_usage() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut backends = FjallBackends::new(folder.path(), SMALL).unwrap();
+    let mut old = backends.open(Generation(1), &|_| LogIndex(0)).unwrap();
+    old.commit(LogIndex(1), &[put(1, noise(&mut 1))]).unwrap();
+    flush(&mut old, 1);
+    eventually(|| (old.disk_bytes() > 4_000).then_some(()));
+    let reader = old.snapshot();
+    assert_eq!(reader.kept_bytes(), 0);
+    let new = backends.open(Generation(2), &|_| LogIndex(0)).unwrap();
+    drop(old);
+    backends.retain(Generation(2)).unwrap();
+    assert!(reader.kept_bytes() > 4_000);
+    new.handle.shared().progress.change(|state| state.free_bytes = Some(7));
+    eventually(|| {
+        new.handle.shared().measure().unwrap();
+        (reader.disk_usage().free_bytes == Some(7)).then_some(())
+    });
+}
+
 /// A tombstone must survive every merge above the level that has the row.
 #[test]
 #[ignore = "slow: it merges tables many times"]
