@@ -10,3 +10,4 @@ pub mod network;
 pub(crate) mod reseed;
 pub mod time;
 pub mod trace;
+pub(crate) mod volume;

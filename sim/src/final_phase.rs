@@ -224,6 +224,7 @@ impl FinalPhase {
                 if actors.lock_clients.all_contenders_served(env, oracles, now)?
                     && actors.are_idle()
                     && !has_lingering_calls(env, now)
+                    && !may_lack_disk_space(env)
                 {
                     self.preparation = ProbePreparation::new(&env.setup.policies, oracles.history.newest_revision);
                     self.phase = Phase::Preparing;
@@ -440,5 +441,12 @@ fn has_lingering_calls(env: &Env, now: Nanos) -> bool {
         let mut arrivals = held.chain(machine.connections.in_flight.values().map(|call| call.arrived));
         let matters = env.setup.policies.restricts_clients() && arrivals.any(|arrived| now < arrived + CALL_TIME_MAX);
         machine.process.as_ref().is_some_and(|process| matters || process.v2.calls > 0)
+    })
+}
+
+/// Whether a disk is still small, or a member still raises an alarm for its disk or sends a backup.
+fn may_lack_disk_space(env: &Env) -> bool {
+    env.machines.iter().any(|machine| {
+        machine.backends.is_small() || machine.process.as_ref().is_some_and(|process| !process.space.is_idle())
     })
 }

@@ -12,6 +12,7 @@ use crate::oracles::Oracles;
 
 mod actions;
 mod calls;
+mod disk_space;
 mod gate;
 mod peers;
 mod scrub;

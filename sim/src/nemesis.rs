@@ -116,6 +116,7 @@ impl Nemesis {
             FaultEnd::SlowDisk(member, factor) => env.machines[member].sync_slowdown /= factor,
             FaultEnd::Full(member) if now >= env.machines[member].disk_full_until => {
                 env.machines[member].disk.set_room(None);
+                env.machines[member].backends.set_room(None);
             }
             FaultEnd::Full(_) => {}
             FaultEnd::SlowApply(member, factor) => env.machines[member].apply_slowdown /= factor,

@@ -14,6 +14,7 @@ pub mod audit;
 mod blindness;
 pub mod cache;
 pub mod consensus;
+pub(crate) mod disk_space;
 pub(crate) mod divergence;
 #[cfg(test)]
 mod fixtures;

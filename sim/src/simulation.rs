@@ -21,7 +21,7 @@ use crate::nemesis::upgrades::finalize;
 use crate::oracles::divergence::check_divergence_detected;
 use crate::oracles::{Oracle, Oracles, Verdict, Violation};
 use crate::plan::call::Answer;
-use crate::plan::swarm::Setup;
+use crate::plan::swarm::{Setup, Stream};
 
 pub(crate) mod embedding;
 mod history_check;
@@ -79,6 +79,10 @@ impl World {
             let is_former = self.nemesis.former_member.is_on(env, member);
             let event = if is_former { Event::FormerMemberStep } else { Event::Start { member, epoch: 0 } };
             env.events.push(at, queue::NEMESIS, event);
+        }
+        for member in (0..env.machines.len()).filter(|_| env.setup.small_disks.is_some()) {
+            let at = env.setup.stream(Stream::Space, 1_200 + member).below(100 * MILLI);
+            env.events.push(at, queue::member(member, 4), Event::CheckDisk { member });
         }
         for (number, fault) in env.setup.schedule.iter().enumerate() {
             env.events.push(fault.at, queue::SCHEDULE, Event::ScheduledFault(number));
@@ -227,6 +231,7 @@ impl World {
             }
             Event::V2Task { member, epoch, task } => self.host().run_v2_task(now, member, epoch, *task)?,
             Event::Scrubbed { member, epoch } => self.host().finish_scrub(now, member, epoch),
+            Event::CheckDisk { member } => self.host().check_disk(now, member)?,
             Event::DialPeers => self.host().dial_peers(now)?,
             Event::AskIfExcluded { member, epoch } => self.host().ask_if_excluded(now, member, epoch)?,
             Event::Retire { member, id } => env.retire(now, member, id),

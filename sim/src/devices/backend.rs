@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Bound, ControlFlow};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use quorate_core::rng::Rng;
 use quorate_core::rows::{DiskUsage, ROW_KEY_BYTES_MAX, RowWrite, Rows};
@@ -15,6 +15,7 @@ use quorate_member::boot::{Inventory, Stamp};
 
 use crate::devices::reseed::reseeded;
 use crate::devices::trace::Digest;
+use crate::devices::volume::{Measurement, Tables, Volume};
 
 /// A row's values by the batch that wrote them, ascending.
 type Versions = Vec<(u64, Option<Blob>)>;
@@ -44,7 +45,8 @@ struct GenerationState {
     usage: DiskUsage,
     /// The bytes that each snapshot keeps on the disk.
     kept_bytes: u64,
-    defragmentations: u64,
+    /// Its files, if the disk is small.
+    tables: Option<Tables>,
 }
 
 /// The size of a row on the disk.
@@ -65,7 +67,11 @@ impl GenerationState {
     }
 
     fn commit(&mut self, applied: LogIndex, writes: &[RowWrite]) {
+        if let Some(tables) = self.tables.as_mut().filter(|_| self.snapshots.contains_key(&self.last)) {
+            tables.pin(self.last);
+        }
         self.last += 1;
+        let (rows, before) = (self.rows.len(), self.batches.values().next_back().map_or(0, |index| index.0));
         let oldest = self.oldest_needed();
         for write in writes {
             let versions = self.rows.entry(write.key.clone()).or_default();
@@ -77,6 +83,9 @@ impl GenerationState {
             if write.value.is_none() {
                 self.deleted.push_back((self.last, write.key.clone()));
             }
+        }
+        if let Some(tables) = &mut self.tables {
+            tables.write(self.rows.len() - rows, applied.0.saturating_sub(before));
         }
         let unneeded = self.deleted.partition_point(|(batch, _)| *batch <= oldest);
         for (_, key) in self.deleted.drain(..unneeded) {
@@ -105,6 +114,7 @@ impl GenerationState {
         self.batches.split_off(&(kept + 1));
         self.last = kept;
         self.snapshots.clear();
+        self.tables.iter_mut().for_each(Tables::crash);
         self.is_flushing = false;
     }
 
@@ -120,6 +130,10 @@ struct Store {
     rng: Rng,
     flush_batches: u64,
     digest: Digest,
+    /// The file system, if the disk is small.
+    volume: Option<Volume>,
+    /// The generations that were removed. Their files stay until their last reader has finished.
+    removed: Vec<Weak<Mutex<GenerationState>>>,
 }
 
 type Shared = Arc<Mutex<GenerationState>>;
@@ -142,7 +156,50 @@ impl SimBackends {
             rng,
             flush_batches,
             digest: Digest::default(),
+            volume: None,
+            removed: Vec::new(),
         })))
+    }
+
+    /// Limits an empty disk to `capacity` bytes, of which each row takes `row_bytes`.
+    pub(crate) fn limit(&self, capacity: u64, row_bytes: u64) {
+        lock(&self.0).volume = Some(Volume::new(capacity, row_bytes));
+    }
+
+    /// Lets another program take all but `room` bytes of a small disk. With `None`, that program frees its space.
+    pub(crate) fn set_room(&self, room: Option<u64>) {
+        lock(&self.0).volume.iter_mut().for_each(|volume| volume.set_room(room));
+    }
+
+    /// Gives a small disk more space than any run needs.
+    pub(crate) fn enlarge(&self) {
+        lock(&self.0).volume.iter_mut().for_each(Volume::enlarge);
+    }
+
+    /// Whether the disk was small at its latest measurement.
+    pub(crate) fn is_small(&self) -> bool {
+        lock(&self.0).volume.as_ref().is_some_and(|volume| !volume.is_enlarged())
+    }
+
+    /// Does the background work on a small disk, and updates the usage that all its generations report.
+    pub(crate) fn measure(&self) -> Measurement {
+        let store = &mut *lock(&self.0);
+        let Some(volume) = &mut store.volume else { return Measurement::default() };
+        store.removed.retain(|generation| generation.strong_count() > 0);
+        let removed = store.removed.iter().filter_map(Weak::upgrade);
+        let all: Vec<Shared> = store.generations.values().cloned().chain(removed).collect();
+        let mut all: Vec<_> = all.iter().map(|generation| lock(generation)).collect();
+        let bytes: u64 = all.iter().filter_map(|it| it.tables.as_ref()).map(Tables::bytes).sum();
+        let open = all.iter_mut().find_map(|it| {
+            let rows = it.rows.len();
+            Some((it.tables.as_mut().filter(|tables| tables.is_open)?, rows))
+        });
+        let measurement = match open {
+            Some((tables, rows)) => volume.measure(tables, rows, bytes - tables.bytes()),
+            None => volume.measure(&mut Tables::default(), 0, bytes),
+        };
+        all.iter_mut().for_each(|generation| generation.usage = measurement.usage);
+        measurement
     }
 
     /// Replaces all random streams.
@@ -169,9 +226,9 @@ impl SimBackends {
             rng: Rng::new(store.rng.next_u64()),
             flush_batches: store.flush_batches,
             is_stalled: false,
-            usage: DiskUsage::default(),
+            usage: store.volume.as_ref().map(|volume| volume.usage).unwrap_or_default(),
             kept_bytes: 0,
-            defragmentations: 0,
+            tables: store.volume.as_ref().map(|volume| Tables::new(volume.row_bytes)),
         }))
     }
 
@@ -193,6 +250,7 @@ impl SimBackends {
         for generation in store.generations.values_mut() {
             lock(generation).crash();
         }
+        store.removed.clear();
     }
 
     /// The disk is replaced by an empty one.
@@ -204,7 +262,7 @@ impl SimBackends {
     /// Returns another disk with the same contents.
     #[must_use]
     pub fn copy(&self) -> Self {
-        let mut store = lock(&self.0).clone();
+        let mut store = Store { removed: Vec::new(), ..lock(&self.0).clone() };
         for rows in store.generations.values_mut() {
             let copy = lock(rows).clone();
             *rows = Arc::new(Mutex::new(copy));
@@ -260,11 +318,6 @@ impl SimBackends {
         }
     }
 
-    /// Returns how often the existing generations were defragmented.
-    pub(crate) fn defragmentations(&self) -> u64 {
-        lock(&self.0).generations.values().map(|rows| lock(rows).defragmentations).sum()
-    }
-
     /// Returns the number of distinct batches that have open snapshots.
     #[must_use]
     pub fn versions_read(&self) -> usize {
@@ -316,6 +369,13 @@ impl Backends for SimBackends {
         if lock(&rows).is_corrupt {
             return Err(BackendError::Damaged(format!("generation {generation} is corrupt")));
         }
+        {
+            let store = &mut *lock(&self.0);
+            store.volume.iter_mut().for_each(|volume| volume.is_shared = true);
+            for (id, other) in &store.generations {
+                lock(other).tables.iter_mut().for_each(|tables| tables.is_open = *id == generation);
+            }
+        }
         let backend = SimBackend { rows, store: self.0.clone() };
         let index = applied(&backend.snapshot());
         let mut rows = lock(&backend.rows);
@@ -335,7 +395,10 @@ impl Backends for SimBackends {
     }
 
     fn retain(&mut self, generation: Generation) -> Result<(), BackendError> {
-        lock(&self.0).generations.retain(|kept, _| *kept == generation);
+        let store = &mut *lock(&self.0);
+        let others = store.generations.iter().filter(|(id, _)| **id != generation && store.volume.is_some());
+        store.removed.extend(others.map(|(_, rows)| Arc::downgrade(rows)));
+        store.generations.retain(|kept, _| *kept == generation);
         Ok(())
     }
 }
@@ -388,12 +451,16 @@ impl Backend for SimBackend {
         Box::new(|| Ok(()))
     }
 
-    /// Releases no space. As in the real backend, commits and flushes continue during defragmentation.
+    /// Releases space only on a small disk. As in the real backend, commits and flushes continue during defragmentation.
     fn defragment(&mut self) -> Result<Defragmentation, BackendError> {
         self.flush()?;
-        lock(&self.rows).defragmentations += 1;
         let backend = Self { rows: self.rows.clone(), store: self.store.clone() };
-        Ok(Box::new(move || Ok(backend.disk_bytes())))
+        Ok(Box::new(move || {
+            let bytes = backend.disk_bytes();
+            let state = &mut *lock(&backend.rows);
+            let (rows, free_bytes) = (state.rows.len(), state.usage.free_bytes.unwrap_or(0));
+            Ok(state.tables.as_mut().map_or(bytes, |tables| tables.merge(rows, free_bytes)))
+        }))
     }
 }
 
@@ -409,7 +476,9 @@ impl Filling for SimFilling {
         let key = Blob::copy(key);
         assert!(self.last.as_ref().is_none_or(|last| *last < key), "rows of a snapshot come in ascending order");
         self.last = Some(key.clone());
-        lock(&self.rows).rows.insert(key, vec![(0, Some(Blob::copy(value)))]);
+        let state = &mut *lock(&self.rows);
+        state.rows.insert(key, vec![(0, Some(Blob::copy(value)))]);
+        state.tables.iter_mut().for_each(Tables::load_row);
         Ok(())
     }
 
@@ -449,6 +518,7 @@ impl Drop for SimSnapshot {
             *count -= 1;
             if *count == 0 {
                 rows.snapshots.remove(&self.batch);
+                rows.tables.iter_mut().for_each(|tables| tables.unpin(self.batch));
             }
         }
     }
@@ -496,7 +566,8 @@ impl Rows for SimSnapshot {
     }
 
     fn kept_bytes(&self) -> u64 {
-        lock(&self.rows).kept_bytes
+        let state = lock(&self.rows);
+        state.tables.as_ref().map_or(state.kept_bytes, |tables| tables.kept_bytes(self.batch))
     }
 
     /// Uses small parts, so that a small state takes the same code path as a large one.

@@ -28,6 +28,8 @@ pub(crate) enum Event {
     Apply { member: usize, epoch: u64, at: Nanos },
     /// A scrub of the member's applied state ends.
     Scrubbed { member: usize, epoch: u64 },
+    /// A small disk is measured, and its member acts on the result.
+    CheckDisk { member: usize },
     /// A member resumes a call.
     FinishCall { member: usize, epoch: u64, resumed: Box<ResumedCall> },
     /// A read of history for watchers has ended.

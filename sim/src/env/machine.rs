@@ -91,6 +91,10 @@ impl Machine {
     /// Creates machine `number` with empty disks. The first machines get the initial members.
     pub(super) fn new(setup: &Setup, number: usize) -> Self {
         let (offset, ppm) = setup.clocks[number];
+        let backends = SimBackends::new(setup.stream(Stream::Backend, number), setup.knobs.flush_batches);
+        if let Some((capacity, disks)) = setup.disk_bytes(number).zip(setup.small_disks) {
+            backends.limit(capacity, disks.row_bytes);
+        }
         Self {
             id: (number < setup.members).then(|| initial_member_id(number)),
             joins: false,
@@ -102,7 +106,7 @@ impl Machine {
             config: (LogIndex(0), Configuration::default()),
             log_start: LogIndex(0),
             disk: SimDisk::new(),
-            backends: SimBackends::new(setup.stream(Stream::Backend, number), setup.knobs.flush_batches),
+            backends,
             clock: Clock::new(0, offset, ppm),
             wall: WallClock::new(setup.wall_clocks[number]),
             process: None,

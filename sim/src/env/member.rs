@@ -38,6 +38,7 @@ mod frontend;
 mod lifecycle;
 mod outputs;
 mod peers;
+mod space;
 mod start;
 pub(crate) mod v2;
 mod watches;
@@ -118,6 +119,7 @@ pub struct Process {
     /// The next value that is put is changed on its way to the applied state.
     tampers: bool,
     peers: peers::Peers,
+    pub(crate) space: space::SpaceTasks,
     /// The schedule of its scrubs once they have begun, and whether the latest pass found damage by mistake.
     pub(crate) scrub: Option<(Scrub, bool)>,
     /// Whether the start opened, created or discarded the log.
@@ -388,6 +390,8 @@ impl Process {
         } else if let Some(to) = self.transfers.remove(&id) {
             let statuses = [&self.status.raft].into_iter().chain(&self.effects.status_changes).cloned().collect();
             actions.transfers.push(TransferAnswer { to, answer: answer.map(Into::into), statuses });
+        } else if self.space.alarm == Some(id) {
+            self.space.alarm = None; // After a failure, the next write causes another attempt.
         } else {
             self.watch_confirmed(now, id, answer.map_err(Status::from), actions);
         }

@@ -160,12 +160,13 @@ impl Host<'_> {
     }
 
     /// Notifies a stopping member when its last call and its last stream have ended.
-    fn report_clients_gone(&mut self, member: usize) {
+    pub(super) fn report_clients_gone(&mut self, member: usize) {
         let machine = &mut self.env.machines[member];
         if let Some(process) = &mut machine.process
             && process.gate().turns_clients_away()
             && machine.connections.in_flight.is_empty()
             && process.connections().1.is_empty()
+            && process.space.backups.is_empty()
         {
             process.clients_gone();
         }

@@ -26,7 +26,6 @@ mod readiness;
 mod rebuild;
 mod refusals;
 mod rows;
-mod space;
 mod stop;
 
 /// The code of a trial, which follows about one in `one_in` runs.
@@ -116,12 +115,6 @@ fn restore_final_state(env: &Env, oracles: &Oracles) -> Verdict {
     let Some(reference) = reference.filter(|_| rng.chance(1, 8)) else { return Ok(()) };
     restore_and_use(&published.view, &published.rows, reference.model(), rng)
         .map_err(|error| Oracle::Backup.violation(error.to_string()))
-}
-
-/// Runs the space trial with the inputs of `seed`.
-pub(super) fn space(seed: u64) -> Verdict {
-    on_cluster(&Setup::draw(seed), space::run, &mut named_stream(seed, "space"))
-        .map_err(|error| Oracle::Space.violation(format!("trial space: {error}")))
 }
 
 /// Runs the archive trial with the inputs of `seed`.

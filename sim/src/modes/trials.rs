@@ -5,15 +5,22 @@ use crate::components::Body::{CoveredBy, Seed};
 use crate::components::{COMPONENTS, Test};
 use crate::oracles::Verdict;
 use crate::oracles::panics::{catch_panic, on_own_thread};
+use crate::plan::swarm::{Choices, Setup};
 
 /// The trials that run a whole cluster with one feature.
 const RUNS: &[Test] = tests! {
-    /// A member raises and clears NOSPACE as its disk fills and empties.
-    "space" => Seed(disasters::space),
+    /// Members protect their small disks from writes and slow backups, in the run of `--small-disks`.
+    "space" => Seed(with_small_disks),
 
     /// Each state that an archive advertises restores correctly, under faults of the storage and the members.
     "archive" => Seed(disasters::archive),
 };
+
+/// Performs the main run of `seed` with small disks.
+fn with_small_disks(seed: u64) -> Verdict {
+    let setup = Setup::generate(seed, Choices { has_small_disks: true, ..Choices::default() });
+    super::run::run(setup, false).violation.map_or(Ok(()), |(violation, _)| Err(violation))
+}
 
 /// An entry of the catalogue of trials.
 #[derive(Clone, Copy, Debug)]

@@ -83,6 +83,7 @@ pub(crate) fn apply_fault(env: &mut Env, oracles: &mut Oracles, now: Nanos, faul
         Fault::DiskFull { member, room, span } => {
             let machine = &mut env.machines[member];
             machine.disk.set_room(Some(room));
+            machine.backends.set_room(Some(room));
             machine.disk_full_until = machine.disk_full_until.max(now + span);
             later(env, span, FaultEnd::Full(member));
         }
@@ -152,6 +153,7 @@ pub(crate) fn heal_all(env: &mut Env, now: Nanos) {
         env.resume(now, member);
         let machine = &mut env.machines[member];
         machine.disk.heal();
+        machine.backends.set_room(None);
         machine.planned_crash = None;
         if machine.id.is_some() && machine.process.is_none() {
             let epoch = machine.epoch;

@@ -5,6 +5,7 @@ use quorate_jepsen::witness::{Watermarks, Witness};
 
 use super::audit::Audit;
 use super::consensus::Consensus;
+use super::disk_space::DiskSpace;
 use super::divergence::Divergence;
 use super::history::ClientHistory;
 use super::incremental_check::{CheckedPrefix, IN_TRANSIT_MAX};
@@ -36,6 +37,7 @@ pub(crate) struct Oracles {
     pub(crate) checked: CheckedPrefix,
     pub(crate) consensus: Consensus,
     pub(crate) deep_checks: DeepChecks,
+    pub(crate) disk_space: DiskSpace,
     pub(crate) divergence: Divergence,
     pub(crate) history: ClientHistory,
     pub(crate) leadership: Leadership,
@@ -65,6 +67,7 @@ impl Oracles {
             checked: CheckedPrefix::default(),
             consensus: Consensus::default(),
             deep_checks: DeepChecks::new(setup.machines()),
+            disk_space: DiskSpace::default(),
             divergence: Divergence::default(),
             history: ClientHistory::new(),
             leadership: Leadership::new(knobs.election, knobs.heartbeat),
@@ -138,6 +141,7 @@ impl Oracles {
         env.totals.simulated_nanos = env.events.now();
         env.totals.leader_changes = self.consensus.terms_led().saturating_sub(1) as u64;
         env.totals.leases_expired = self.leases.expired;
+        env.totals.disk_refusals = self.space.disk_refusals;
         env.totals.audit = self.audit.counters;
         if let Some(reference) = &self.reference {
             (env.totals.commands_compared, env.totals.alarms_raised) = (reference.compared, reference.raised);

@@ -4,7 +4,7 @@
 //! - A login fails only if the password is wrong, and a session does not expire while it is in use.
 //! - Responses and errors about users, roles, alarms and leases agree with the log.
 //! - A put fails with "database space exceeded" exactly if the NOSPACE alarm was active or the member's state exceeded
-//!   the quota. That state must not be stale.
+//!   the quota. That state must not be stale. On a small disk, `space.rs` decides about the other refusals.
 //! - Members compute the same hash for the same history.
 
 mod window;
@@ -43,6 +43,8 @@ struct Call {
     is_session_expired: bool,
     /// How often its member had lost all sessions when it arrived.
     session_losses: u64,
+    /// The disk of its member may have lacked space for it.
+    is_disk_short: bool,
 }
 
 /// The state of the member at which a request arrives.
@@ -141,8 +143,15 @@ impl Audit {
     ) {
         if self.is_on {
             let (request, token) = (request.clone(), token.cloned());
-            let call_state =
-                Call { sent: now, request, token, arrival: None, is_session_expired: false, session_losses: 0 };
+            let call_state = Call {
+                sent: now,
+                request,
+                token,
+                arrival: None,
+                is_session_expired: false,
+                session_losses: 0,
+                is_disk_short: false,
+            };
             self.calls.insert((client, call), call_state);
         }
     }
@@ -158,6 +167,11 @@ impl Audit {
             call.is_session_expired = arrival.time.since(*last_use) >= self.session_ttl;
             *last_use = arrival.time;
         }
+    }
+
+    /// Notes that the member's disk may have lacked space for an unanswered call.
+    pub(crate) fn observe_short_disk(&mut self, client: usize, call: u64) {
+        self.calls.entry((client, call)).and_modify(|call| call.is_disk_short = true);
     }
 
     /// The bytes that an unanswered call may add, as the quota counts them.
@@ -303,7 +317,11 @@ impl Audit {
             Err(status) if *status == Error::NoSpace.into() && !(was_beyond && sizes().any(is_beyond)) => {
                 let mut states = window.states(window.since());
                 let alarmed = states.any(|at| window.reference.is_alarmed(AlarmKind::NoSpace, at));
-                if alarmed && cost > 0 { Ok(()) } else { Err("the request fit within the quota".into()) }
+                if (alarmed || window.call.is_disk_short) && cost > 0 {
+                    Ok(())
+                } else {
+                    Err("the request fit within the quota".into())
+                }
             }
             _ => Ok(()),
         }

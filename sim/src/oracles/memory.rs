@@ -54,9 +54,10 @@ pub fn check_budget(member: usize, process: &Process) -> Verdict {
 /// Checks the number of row versions that an idle applier keeps open.
 ///
 /// # Errors
-/// It keeps more than the published version and, on a leader, the versions in snapshots for current and former
+/// It keeps more than the published version, those of running backups and, on a leader, the versions in snapshots for current and former
 /// followers.
 pub fn check_versions(member: usize, process: &Process, versions: usize, machines: usize) -> Verdict {
     let needed = if process.status().role == Role::Leader { 2 * machines } else { 1 };
+    let needed = needed + process.space.backups.len();
     if versions <= needed { Ok(()) } else { leak(member, &format!("{versions} versions of its rows")) }
 }

@@ -123,6 +123,8 @@ pub struct Reference {
     pub stopped: u64,
     /// The number of alarms that were raised.
     pub raised: u64,
+    /// The number of alarms that were cleared.
+    pub(crate) cleared: u64,
 }
 
 impl Reference {
@@ -165,6 +167,7 @@ impl Reference {
             denied: 0,
             stopped: 0,
             raised: 0,
+            cleared: 0,
         }
     }
 
@@ -368,6 +371,7 @@ impl Reference {
             }
             Command::ClearAlarm(alarm) => {
                 let is_on = Arc::make_mut(&mut self.alarms).remove(alarm);
+                self.cleared += u64::from(is_on);
                 Ok(Outcome::Alarms(if is_on { vec![*alarm] } else { Vec::new() }))
             }
             Command::LeaseGrant(_) | Command::LeaseRevoke(_) | Command::LeaseExpire(_) => {

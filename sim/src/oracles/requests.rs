@@ -120,6 +120,9 @@ impl Oracles {
     ) -> Verdict {
         let (Some(reference), Some(process)) = (&self.reference, &env.machines[member].process) else { return Ok(()) };
         let applied = process.published().applied;
+        if self.space.check_disk((call.client, call.call), answer)? {
+            self.audit.observe_short_disk(call.client, call.call);
+        }
         self.space.observe_answer(now, (call.client, call.call), applied, answer);
         let time = env.machines[member].clock.read(now);
         self.audit.check_answer(reference, (call.client, call.call), (member, applied, time), answer)

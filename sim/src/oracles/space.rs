@@ -5,6 +5,9 @@
 //! its own request that arrived at that member. Between the arrival and the alarm, some state must have had no space
 //! for the request and must not have had the alarm yet. While authentication is enabled, neither v2 requests nor v2
 //! data justify an alarm.
+//!
+//! A small disk that is not ample also justifies a refusal and an alarm. A member must refuse a write while its disk is tight.
+//! `disk_space.rs` defines these terms, and checks the disk monitor.
 
 use std::collections::BTreeMap;
 
@@ -13,8 +16,9 @@ use quorate_core::request::{Alarm, AlarmKind};
 use quorate_core::{LogIndex, NodeId};
 use quorate_member::status::Status;
 
+use super::disk_space::Room;
 use super::reference::Reference;
-use super::{Oracle, Verdict};
+use super::{Oracle, Verdict, Violation};
 use crate::devices::time::{Nanos, SECOND};
 
 /// A lower bound on a member's proposal timeout, which is 5 s on the member's own clock. Before the timeout, a call
@@ -35,6 +39,10 @@ struct Request {
     /// An alarm was attributed to it.
     is_used: bool,
     is_v2: bool,
+    /// The member's disk has been ample since the request arrived.
+    is_disk_ample: bool,
+    /// The member's disk has been tight since the request arrived.
+    is_disk_tight: bool,
 }
 
 /// The requests that may raise alarms.
@@ -45,6 +53,12 @@ pub struct Space {
     pending: BTreeMap<(usize, u64), Request>,
     /// Requests that have ended, although an alarm that they proposed may still be committed.
     ended: Vec<Request>,
+    /// The room on each small disk at its latest measurement.
+    rooms: BTreeMap<usize, Room>,
+    /// The number of alarms that each member's disk monitor has proposed, and that may still be committed.
+    monitor_alarms: BTreeMap<usize, u64>,
+    /// The number of writes that members have refused while their disks were tight.
+    pub(crate) disk_refusals: u64,
 }
 
 impl Space {
@@ -58,7 +72,18 @@ impl Space {
     pub fn observe_arrival(&mut self, now: Nanos, call: (usize, u64), member: usize, cost: u64, committed: LogIndex) {
         if self.quota.is_some() && cost > 0 {
             let until = LogIndex(u64::MAX);
-            let request = Request { member, cost, arrived: now, since: committed, until, is_used: false, is_v2: false };
+            let room = self.rooms.get(&member).copied().unwrap_or(Room::Ample);
+            let request = Request {
+                member,
+                cost,
+                arrived: now,
+                since: committed,
+                until,
+                is_used: false,
+                is_v2: false,
+                is_disk_ample: room == Room::Ample,
+                is_disk_tight: room == Room::Tight,
+            };
             self.pending.insert(call, request);
         }
     }
@@ -66,6 +91,32 @@ impl Space {
     /// Notes that a call that has arrived belongs to the v2 API.
     pub(crate) fn mark_as_v2(&mut self, call: (usize, u64)) {
         self.pending.entry(call).and_modify(|request| request.is_v2 = true);
+    }
+
+    /// Notes the room that a measurement has found on the disk of `member`.
+    pub(crate) fn observe_room(&mut self, member: usize, room: Room) {
+        self.rooms.insert(member, room);
+        for request in self.pending.values_mut().filter(|request| request.member == member) {
+            request.is_disk_ample &= room == Room::Ample;
+            request.is_disk_tight &= room == Room::Tight;
+        }
+    }
+
+    /// Notes that the disk monitor of `member` has proposed an alarm, which `disk_space.rs` has found justified.
+    pub(crate) fn observe_monitor_alarm(&mut self, member: usize) {
+        *self.monitor_alarms.entry(member).or_default() += 1;
+    }
+
+    /// Checks the answer to a v3 call against the member's disk. Returns whether the disk justifies a refusal.
+    pub(crate) fn check_disk<T>(&mut self, call: (usize, u64), answer: &Result<T, Status>) -> Result<bool, Violation> {
+        let Some(request) = self.pending.get(&call) else { return Ok(false) };
+        if answer.is_ok() && request.is_disk_tight {
+            let text = format!("member {} accepts a write although its disk is tight: {request:?}", request.member);
+            return Err(Oracle::Space.violation(text));
+        }
+        let is_refused = answer.as_ref().is_err_and(|status| *status == Error::NoSpace.into());
+        self.disk_refusals += u64::from(is_refused && request.is_disk_tight);
+        Ok(!request.is_disk_ample)
     }
 
     /// The call is answered by the state after `applied`.
@@ -113,7 +164,8 @@ impl Space {
             let mut states = states.filter(|(at, _)| !(request.is_v2 && reference.monitor(*at).enabled));
             request.member == member
                 && !request.is_used
-                && states.any(|(at, bytes)| bytes + request.cost >= quota && !reference.has_alarm(alarm, at))
+                && (!request.is_disk_ample
+                    || states.any(|(at, bytes)| bytes + request.cost >= quota && !reference.has_alarm(alarm, at)))
         };
         if let Some(found) = self.ended.iter().position(may_have_raised) {
             self.ended.swap_remove(found);
@@ -121,6 +173,10 @@ impl Space {
         }
         if let Some(found) = self.pending.values_mut().find(|request| may_have_raised(request)) {
             found.is_used = true;
+            return Ok(());
+        }
+        if let Some(proposed @ 1..) = self.monitor_alarms.get_mut(&member) {
+            *proposed -= 1;
             return Ok(());
         }
         let requests: Vec<_> = self.pending.values().filter(|request| request.member == member).collect();

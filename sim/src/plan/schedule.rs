@@ -163,7 +163,7 @@ pub enum Fault {
         /// The kind of operation that fails.
         operation: DiskOperation,
     },
-    /// The disk of a member's log is nearly full.
+    /// The disk of a member's log is nearly full. In a run with small disks, the applied state is on the same disk.
     DiskFull {
         /// The affected member.
         member: usize,

@@ -102,6 +102,9 @@ pub(crate) struct ShapeArguments {
     pub(crate) members: Option<usize>,
     #[arg(long, value_name = "CLASSES", help = faults_help())]
     pub(crate) faults: Option<Classes>,
+    /// Give the members small disks, and let clients take backups. By default, an eighth of the seeds do
+    #[arg(long)]
+    pub(crate) small_disks: bool,
 }
 
 fn faults_help() -> String {

@@ -17,6 +17,7 @@ pub(crate) struct Replay<'a> {
     pub(crate) duration: Option<u64>,
     pub(crate) members: Option<usize>,
     pub(crate) faults: Option<Classes>,
+    pub(crate) small_disks: bool,
     pub(crate) check: bool,
     pub(crate) mutant: Option<&'a str>,
     pub(crate) require_marks: bool,
@@ -35,12 +36,14 @@ impl<'a> Replay<'a> {
         }
     }
 
-    pub(crate) fn of_shape(ShapeArguments { duration, members, faults }: ShapeArguments) -> Self {
-        Self { duration, members, faults, ..Self::default() }
+    pub(crate) fn of_shape(ShapeArguments { duration, members, faults, small_disks }: ShapeArguments) -> Self {
+        Self { duration, members, faults, small_disks, ..Self::default() }
     }
 
     pub(crate) fn choices(&self) -> Choices {
-        Choices::new(self.duration.map(|seconds| seconds * SECOND), self.members, self.faults)
+        let mut choices = Choices::new(self.duration.map(|seconds| seconds * SECOND), self.members, self.faults);
+        choices.has_small_disks = self.small_disks;
+        choices
     }
 
     /// Returns the flags for [`Self::choices`], each after a space. A schedule replaces `--faults`.
@@ -49,6 +52,7 @@ impl<'a> Replay<'a> {
             self.duration.map(|seconds| format!(" --duration {seconds}")),
             self.members.map(|members| format!(" --members {members}")),
             self.faults.filter(|_| self.schedule.is_none()).map(|faults| format!(" --faults {faults}")),
+            self.small_disks.then(|| " --small-disks".to_owned()),
         ];
         flags.into_iter().flatten().collect()
     }

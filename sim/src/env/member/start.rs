@@ -22,6 +22,7 @@ use quorate_member::wire::{Limits, Responder};
 
 use super::calls::CompactionWaiters;
 use super::peers::Peers;
+use super::space::SpaceTasks;
 use super::{BrokenRule, Process, following, lifecycle, v2};
 use crate::devices::backend::SimBackends;
 use crate::devices::disk::SimDisk;
@@ -193,6 +194,7 @@ impl Process {
             secrets: rng.split(0x5EC2),
             tampers: false,
             peers,
+            space: SpaceTasks::default(),
             scrub: None,
             boot_result: result,
         })

@@ -18,13 +18,15 @@ pub struct Choices {
     pub faults: Option<Classes>,
     /// Whether the run migrates from etcd. Its seed then decides all other values.
     pub is_migration: bool,
+    /// Whether the members must have small disks. Otherwise the seed decides, unless the fault classes are chosen.
+    pub has_small_disks: bool,
 }
 
 impl Choices {
     /// Returns these choices.
     #[must_use]
     pub fn new(duration: Option<Nanos>, members: Option<usize>, faults: Option<Classes>) -> Self {
-        Self { duration, members, faults, is_migration: false }
+        Self { duration, members, faults, ..Self::default() }
     }
 
     /// Returns the choice of a migration.

@@ -4,7 +4,7 @@
 //! wake-up or a missing retry, because the next request repairs it. Most seeds therefore get a *short* run.
 
 use super::faults::draw_schedule;
-use super::{Choices, Setup, Stream, pick, stream};
+use super::{Choices, Setup, Stream, pick, small_disks, stream};
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::plan::schedule::{Fault, ScheduledFault};
 
@@ -17,13 +17,20 @@ const STEADY_ONE_IN: u64 = 40;
 impl Setup {
     /// Generates the run that `quorate-sim` performs for `seed`.
     #[must_use]
-    pub fn generate(seed: u64, choices: Choices) -> Self {
+    pub fn generate(seed: u64, mut choices: Choices) -> Self {
         if choices.is_migration {
             return Self::draw_migration(seed);
         }
+        choices.has_small_disks |= choices.faults.is_none() && small_disks::is_drawn(seed);
         let steady = Self::draw_steady(seed, choices);
         let is_steady = choices.duration.is_some() || stream(seed, Stream::Setup, STREAM).chance(1, STEADY_ONE_IN);
         let mut setup = if is_steady { steady } else { steady.shortened() };
+        if choices.has_small_disks {
+            setup.small_disks = Some(setup.draw_small_disks());
+        }
+        if choices.has_small_disks && choices.faults.is_none_or(|faults| faults.disk_full) {
+            setup.schedule_disk_pressure();
+        }
         if choices.faults.is_some_and(|faults| !faults.clock) {
             // Seeds with v2 clients draw these faults without their class.
             setup.schedule.retain(|it| !matches!(it.fault, Fault::WallClock { .. }));

@@ -14,6 +14,7 @@ use crate::plan::schedule::{self, Setting};
 const MEMBERS: &str = "members";
 const FAULT_CLASSES: &str = "fault-classes";
 const MODE: &str = "mode";
+const DISKS: &str = "disks";
 const FUTURE: &str = "reseed";
 /// The duration that the seed has chosen. `--duration` overrides it, and `set duration` overrides both.
 const DEFAULT_DURATION: &str = "default-duration";
@@ -138,6 +139,13 @@ impl Setup {
         fields.extend(self.control_plane.as_mut().map(|it| ("controller-pause", Span(&mut it.pause), pause())));
         fields
             .extend(self.policies.quota_bytes.as_mut().map(|bytes| ("quota-bytes", Number(bytes), 3_000..=BYTES_MAX)));
+        if let Some(disks) = &mut self.small_disks {
+            fields.extend([
+                ("disk-bytes", Number(&mut disks.disk_bytes), 1 << 20..=1 << 40),
+                ("row-bytes", Number(&mut disks.row_bytes), 1..=1 << 20),
+                ("backup-pause", Span(&mut disks.backup_pause), 100 * MILLI..=DURATION_MAX),
+            ]);
+        }
         fields.retain(|(name, ..)| !is_migration || !FIXED_IN_MIGRATION.contains(name));
         fields
     }
@@ -152,7 +160,12 @@ impl Setup {
         } else {
             format!("set {MEMBERS}={}", self.members)
         });
-        let own = Self::draw_steady(self.seed, Choices::new(None, Some(self.members), None));
+        let has_small_disks = self.small_disks.is_some();
+        lines.extend(has_small_disks.then(|| format!("set {DISKS}=small")));
+        let own = Self::draw_steady(
+            self.seed,
+            Choices { members: Some(self.members), has_small_disks, ..Choices::default() },
+        );
         if !self.is_migration() && (own.classes, &own.degraded_links) != (self.classes, &self.degraded_links) {
             lines.push(
                 "# The classes decide about clock drift and degraded links. They add no lines to this file.".into(),
@@ -191,6 +204,12 @@ impl Setup {
         choices.duration = choices.duration.or(has_default.map(|()| default));
         let mode = lines.take(MODE, |value| (value == "migration").then_some(()).ok_or("expected migration".into()))?;
         choices.is_migration |= mode.is_some();
+        let disks = lines.take(DISKS, |value| match value {
+            _ if choices.is_migration => Err("a migration does not have this setting".into()),
+            "small" => Ok(()),
+            _ => Err("expected small".into()),
+        })?;
+        choices.has_small_disks |= disks.is_some();
         let mut setup = match choices.is_migration {
             true if choices != Choices::migration() => {
                 return Err("the members, the fault classes and --duration cannot be chosen for a migration".into());
@@ -203,6 +222,9 @@ impl Setup {
         }
         for name in OPTIONAL.into_iter().chain(FIXED_IN_MIGRATION) {
             lines.take(name, |_| Err::<(), _>(format!("the run of seed {seed} does not have this setting")))?;
+        }
+        for name in ["disk-bytes", "row-bytes", "backup-pause"] {
+            lines.take(name, |_| Err::<(), _>(format!("this setting requires the line `set {DISKS}=small`")))?;
         }
         setup.future = lines.take(FUTURE, |value| {
             let future = value.split_once('@').and_then(|(sample, at)| parse_span(at).zip(sample.parse().ok()));

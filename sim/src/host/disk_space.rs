@@ -1,0 +1,100 @@
+//! Measures a small disk at the server's interval, and runs the disk monitor and the backups of its member.
+
+use quorate_core::Instant;
+use quorate_core::rows::Rows as _;
+use quorate_member::lifecycle::StreamKind;
+use quorate_member::space::CHECK_INTERVAL;
+
+use super::Host;
+use crate::devices::reseed::reseeded;
+use crate::devices::time::{MILLI, Nanos};
+use crate::devices::trace::Kind;
+use crate::env::event::{Event, queue};
+use crate::oracles::disk_space::{Room, check_backup, check_backup_limit};
+use crate::oracles::{Oracle, Verdict};
+use crate::plan::swarm::{Stream, pick, stream};
+
+impl Host<'_> {
+    /// Measures the disk of machine `member`, and lets its process act on the result.
+    pub(crate) fn check_disk(&mut self, now: Nanos, member: usize) -> Verdict {
+        self.env.events.push((Instant(now) + CHECK_INTERVAL).0, queue::member(member, 4), Event::CheckDisk { member });
+        let machine = &self.env.machines[member];
+        if !self.env.stage.clients_are_active() {
+            machine.backends.enlarge(); // The final checks need room for their writes.
+        }
+        let measurement = machine.backends.measure();
+        let usage = measurement.usage;
+        let free_bytes = usage.free_bytes.unwrap_or(0);
+        self.env.trace.event(now, Kind::Disk, member, free_bytes, &[], || format!("{usage:?}"));
+        self.oracles.space.observe_room(member, Room::of(usage, 0));
+        let alarms_cleared = self.oracles.reference.as_ref().map_or(0, |reference| reference.cleared);
+        self.oracles.disk_space.check_not_filled(self.env, now, member, measurement, alarms_cleared)?;
+        let machine = &mut self.env.machines[member];
+        let Some(process) = machine.process.as_mut().filter(|_| !machine.paused) else { return Ok(()) };
+        if let Some(is_raised) = process.poll_disk_monitor() {
+            self.oracles.disk_space.check_monitor((member, machine.epoch), process, usage, is_raised)?;
+            if is_raised {
+                self.env.trace.event(now, Kind::Member, member, 0, &[], || "its disk monitor raises NOSPACE".into());
+                self.oracles.space.observe_monitor_alarm(member);
+                self.env.totals.disk_alarms += 1;
+            }
+        }
+        self.continue_backups(now, member)?;
+        self.may_begin_backup(now, member)?;
+        self.env.schedule_turns(now, member);
+        Ok(())
+    }
+
+    /// Ends the backups that the member interrupts or cancels, and lets the clients of the others read.
+    fn continue_backups(&mut self, now: Nanos, member: usize) -> Verdict {
+        let machine = &mut self.env.machines[member];
+        let Some(process) = machine.process.as_mut().filter(|it| !it.space.backups.is_empty()) else { return Ok(()) };
+        let (local, usage) = (machine.clock.read(now), process.published().rows.disk_usage());
+        let is_interrupted = process.gate().interruption(StreamKind::Finite, false).is_some();
+        for mut backup in std::mem::take(&mut process.space.backups) {
+            let (is_canceled, kept_bytes) = (process.cancels(local, &backup), backup.state.rows.kept_bytes());
+            check_backup_limit(member, usage, kept_bytes, is_canceled)?;
+            let end = if is_interrupted {
+                "is interrupted"
+            } else if is_canceled {
+                self.env.totals.backups_canceled += 1;
+                "is canceled"
+            } else if backup.read(local, !self.env.stage.clients_are_active()) {
+                check_backup(member, &backup.state, backup.file.into())?;
+                self.env.totals.backups_finished += 1;
+                "is complete"
+            } else {
+                process.space.backups.push(backup);
+                continue;
+            };
+            self.env.trace.event(now, Kind::Client, member, kept_bytes, &[], || {
+                format!("a backup that keeps {kept_bytes} bytes {end}")
+            });
+        }
+        self.report_clients_gone(member);
+        Ok(())
+    }
+
+    /// Sometimes lets a client begin a backup. The choice depends only on the time, so it survives shrinking.
+    fn may_begin_backup(&mut self, now: Nanos, member: usize) -> Verdict {
+        let setup = &self.env.setup;
+        let Some(disks) = setup.small_disks.filter(|_| !self.env.stage.is_final()) else { return Ok(()) };
+        let mut rng = stream(setup.seed, Stream::Space, member).split(now);
+        if let Some((_, sample)) = setup.future.filter(|_| self.env.is_reseeded) {
+            rng = reseeded(&rng, sample);
+        }
+        let is_due = rng.chance((Instant(0) + CHECK_INTERVAL).0, disks.backup_pause * setup.machines() as u64);
+        let machine = &mut self.env.machines[member];
+        let Some(process) = machine.process.as_mut().filter(|it| is_due && it.accepts_streams() && !it.is_learner())
+        else {
+            return Ok(());
+        };
+        let read_time = pick(&mut rng, &[(1, 0), (1, 500), (2, 3_000), (2, 10_000)]) * MILLI;
+        self.env
+            .trace
+            .event(now, Kind::Client, member, read_time, &[], || format!("a backup begins, to take {read_time}"));
+        process
+            .begin_backup(machine.clock.read(now), read_time)
+            .map_err(|error| Oracle::Space.violation(format!("member {member} serves, but refuses a backup: {error}")))
+    }
+}
