@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Checks that the simulator runs every line of the simulated code, except in the functions that
-# ci/sim/coverage/uncovered.txt lists. It runs seeds of all modes until that is true, so a change that makes other seeds
-# reach a line changes only the script's duration.
+# ci/sim/coverage/uncovered.txt lists. It runs seeds of all modes and of the component tests until that is true, so a
+# change that makes other seeds reach a line changes only the script's duration.
 #   ci/sim/coverage.sh [A..B]
 #     A..B   the seeds to try, B excluded (default: 0..4000)
 #   JOBS: seeds that run at once (default: one per core)
@@ -49,14 +49,16 @@ check_list() {
   done < <(sed '1s/^\xef\xbb\xbf//; s/\r$//' "$list")
 }
 
-# run_seeds FROM TO: runs these seeds in each mode. The counters are not atomic, so each process has one thread.
+# run_seeds FROM TO: runs these seeds in each mode and component test. The counters are not atomic, so each process
+# has one thread.
 run_seeds() {
   local first range
   # shellcheck disable=SC2016
   for ((first = $1; first < $2; first += piece)); do
     range=$first..$((first + piece < $2 ? first + piece : $2))
     # Some lines need the full load. The limit for undecided histories is the campaign's job.
-    printf "%s $range\n" {"","--duration 20 "}"--undecided-max $piece --seeds" {migration,liveness}" --seeds" failover
+    printf "%s $range\n" {"","--duration 20 "}"--undecided-max $piece --seeds" {migration,liveness}" --seeds" \
+      failover "trial components"
   done | LLVM_PROFILE_FILE=$out/runs/%m.profraw xargs -P "$jobs" -L 1 \
     sh -c 'output=$("$0" "$@" 2>&1) || { echo "$output"; exit 255; }' "$sim"
 }

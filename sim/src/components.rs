@@ -24,11 +24,15 @@ macro_rules! require {
     };
 }
 
-/// Fails the test unless `found` equals `expected`.
+/// Fails the test unless `found` equals `expected`. `what` is a format string.
 macro_rules! same {
     ($what:literal, $found:expr, $expected:expr) => {
-        let (found, expected) = ($found, $expected);
-        require!(found == expected, "{}: found {found:?}, expected {expected:?}", format_args!($what));
+        match ($found, $expected) {
+            (found, expected) if found == expected => {}
+            (found, expected) => {
+                return Err($crate::components::difference(&format_args!($what), &found, &expected).into());
+            }
+        }
     };
 }
 
@@ -65,9 +69,6 @@ pub(crate) const COMPONENTS: &[(&str, &[Test])] = &[
 /// The result of a test, or of one of its steps. Any error is a violation.
 pub(crate) type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
-/// The result of a check. The error describes the violation.
-pub(crate) type Checked<T = ()> = Result<T, String>;
-
 /// A test that `quorate-sim trial` can select.
 pub(crate) struct Test<B = Body> {
     pub(crate) name: &'static str,
@@ -78,30 +79,28 @@ pub(crate) struct Test<B = Body> {
 
 /// The code of a test.
 #[derive(Clone, Copy)]
-#[allow(private_interfaces)]
 pub(crate) enum Body {
     /// Needs only random numbers.
     Plain(fn(&mut Rng) -> Outcome),
     /// Receives the request handlers of a leader with an empty store.
-    OnStore(fn(Standalone, &mut Rng) -> Checked),
+    OnStore(fn(Standalone, &mut Rng) -> Outcome),
     /// Receives the seed, for example to run a whole simulation.
     Seed(fn(u64) -> Verdict),
     /// The test no longer exists. This is the name of the test that covers its subject, or the path of a Cargo test.
-    #[allow(dead_code)]
     CoveredBy(&'static str),
 }
 
 impl Test {
     /// Runs the test with the inputs of `seed`.
     pub(crate) fn run(&self, seed: u64) -> Verdict {
-        let (name, rng) = (self.name, &mut named_stream(seed, self.name));
-        match self.body {
-            Body::Plain(test) => test(rng).map_err(|error| Oracle::Rules.violation(format!("trial {name}: {error}"))),
-            Body::OnStore(test) => test(Standalone::new(), rng)
-                .map_err(|error| Oracle::Standalone.violation(format!("trial {name}: {error}"))),
-            Body::Seed(test) => test(seed),
+        let rng = &mut named_stream(seed, self.name);
+        let outcome = match self.body {
+            Body::Plain(test) => test(rng),
+            Body::OnStore(test) => test(Standalone::new(), rng),
+            Body::Seed(test) => return test(seed),
             Body::CoveredBy(_) => Ok(()),
-        }
+        };
+        outcome.map_err(|error| Oracle::Standalone.violation(format!("trial {}: {error}", self.name)))
     }
 }
 
@@ -110,21 +109,15 @@ pub(crate) fn below(rng: &mut Rng, len: usize) -> usize {
     usize::try_from(rng.below(len as u64)).expect("it is less than a length")
 }
 
-/// Requires that `found` equals `expected`. Long values are shown from shortly before their first difference.
-fn same<T: PartialEq + Debug>(what: impl Display, found: T, expected: T) -> Checked {
-    if found == expected {
-        return Ok(());
-    }
+/// Describes two values that differ. Long values are shown from shortly before their first difference.
+pub(crate) fn difference(what: &dyn Display, found: &dyn Debug, expected: &dyn Debug) -> String {
     let (found, expected) = (format!("{found:?}"), format!("{expected:?}"));
     let skipped = found.chars().zip(expected.chars()).take_while(|(a, b)| a == b).count().saturating_sub(200);
     let excerpt = |text: &str| text.chars().skip(skipped).take(600).collect::<String>();
-    Err(format!("{:.2000}: found {}, expected {}", what.to_string(), excerpt(&found), excerpt(&expected)))
+    format!("{:.2000}: found {}, expected {}", what.to_string(), excerpt(&found), excerpt(&expected))
 }
 
-fn require(holds: bool, otherwise: impl Display) -> Checked {
-    if holds { Ok(()) } else { Err(otherwise.to_string()) }
-}
-
-fn succeeds<T>(what: &str, result: Result<T, impl Debug>) -> Checked<T> {
-    result.map_err(|error| format!("{what} fails: {error:?}"))
+/// Fails the test if the step `what` has failed.
+fn succeeds<T>(what: &str, result: Result<T, impl Debug>) -> Outcome<T> {
+    result.map_err(|error| format!("{what} fails: {error:?}").into())
 }

@@ -268,6 +268,18 @@ fn a_failed_run_ends_with_the_command_that_repeats_it() {
 }
 
 #[test]
+fn the_name_of_a_former_trial_leads_to_the_test_that_covers_it() {
+    let output_of = |name| {
+        let output = run(&["trial", name, "0..1"]);
+        assert_eq!(output.status.code(), Some(0), "{name}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    assert_eq!(output_of("member/segments"), "seeds 0..1: log\nPASSED: no violation was found\n");
+    assert_eq!(output_of("exercise/tree"), "exercise/tree is now covered by `cargo test`, in core/src/tree/tests.rs\n");
+    refused(&["trial", "store,nothing"], "no trial begins with \"nothing\"");
+}
+
+#[test]
 fn a_file_for_the_shrunk_schedule_that_cannot_be_written_is_refused() {
     refused(&["--seed", "1", "--duration", "10", "--shrink", "/nowhere/at/all"], "writing /nowhere/at/all");
 }

@@ -1,21 +1,17 @@
-//! Tests of the memory budget, and of the limits on requests and replies.
+//! Tests of the memory budget, and of the turns on worker threads.
 
-use super::Body::OnStore;
+use super::Body::{CoveredBy, Plain};
 use super::Test;
 
-mod admission;
-mod charges;
-mod limits;
-mod pressure;
+mod lanes;
+mod turns;
 
 pub(super) const TESTS: &[Test] = tests! {
-    /// The rules of the memory budget that need competing connections: fair lanes, evictions, the turns on worker
-    /// threads,
-    "exercise/budget" => OnStore(charges::exercise),
-    /// The request handlers at their limits: the sizes of watch messages, long reads, and retries for outdated callers.
-    "exercise/limits" => OnStore(limits::exercise),
-    /// The checks before a call takes effect: the member's role and health, the request's size and form, and the quota.
-    "exercise/admission" => OnStore(admission::exercise),
-    /// The memory budget when its lanes are full: how replies and watch events wait, and which connections are evicted.
-    "exercise/pressure" => OnStore(pressure::exercise),
+    /// A lane never exceeds its capacity, serves each connection in order, and lets no call wait without need.
+    "exercise/budget" => Plain(lanes::compete),
+    /// Stalled connections are evicted from the largest down, and only until the waiting call fits.
+    "budget/eviction" => Plain(lanes::evict),
+    /// Connections take turns on the worker threads, and none gets all of them.
+    "budget/turns" => Plain(turns::take_turns),
+    "exercise/pressure" => CoveredBy("budget/eviction"),
 };

@@ -1,5 +1,4 @@
-//! The member trials: run the log, the applier and the start of one member on generated inputs, and compare each result
-//! with the documented one.
+//! Tests of the parts of a member around its replica and its store: the log, the applier, the start and the services.
 
 use std::time::Duration;
 
@@ -11,60 +10,53 @@ use quorate_core::operation::{Operation, Proposal, Provenance};
 use quorate_core::rng::Rng;
 use quorate_core::{Incarnation, LogIndex, NodeId, Term, watch};
 use quorate_member::applier::{Config, Slices};
-use quorate_member::driver::Driver;
-use quorate_member::lifecycle::Gate;
 
-use super::Body::Plain;
-use super::{Outcome, Test, below};
+use super::Body::{CoveredBy, OnStore, Plain};
+use super::{Test, below};
 
+mod admission;
 mod applier;
 mod boot;
-mod files;
+mod elections;
 mod format;
 mod log;
 pub(crate) mod log_model;
+mod logins;
 pub(crate) mod segments;
 mod startup;
 
 pub(super) const TESTS: &[Test] = tests! {
-    /// The log trial: cuts the power before every file operation of the write-ahead log.
+    /// Every synced record survives a power cut before any file operation, and no damage changes the log unnoticed.
     "log" => Plain(log::run),
-    /// Checks that a segment has the documented layout, which other releases must be able to read.
+    /// A segment has the documented layout, and a bad frame is damage only if it is known to have been synced.
     "member/frames" => Plain(|rng| (0..10).try_for_each(|_| format::frames(rng))),
-    /// Checks that impossible checkpoints and records are refused although their checksums are right, and that missing
-    /// entries are named.
-    "member/records" => Plain(|rng| (0..40).try_for_each(|_| format::records(rng))),
-    /// Damages older segments.
+    /// The identity and the configurations that are salvaged from a damaged log are correct.
     "member/salvage" => Plain(|rng| (0..30).try_for_each(|_| format::salvage(rng))),
-    /// Checks that the log uses no more segments, space or syncs than it needs.
-    "member/segments" => Plain(files::segments_and_reserve),
-    /// A converted log may replace the same member's log only if that cannot lose a promise or a client's write.
-    "member/conversion" => Plain(|rng| (0..10).try_for_each(|_| files::conversion(rng))),
-    /// Replaces the state of a busy applier by a snapshot.
+    /// A snapshot replaces the state of a busy applier, whose watchers continue.
     "member/transfer" => Plain(applier::transfer),
-    /// Checks what starts a defragmentation, and that one which frees less than a quarter is repeated after growing
-    /// pauses.
-    "member/defragmentation" => Plain(applier::defragmentation),
-    /// Starts a member from generated logs, states and flags, and compares its decision with the table in
+    /// A member continues, starts over or refuses to start as documented, for any log, state, damage and flags.
     "member/boot" => Plain(|rng| (0..25).try_for_each(|_| boot::decide(rng))),
-    /// The logins in the log of a starting member open no sessions, but those that a leader puts in their place do.
+    /// The logins that a starting member replays from its log open no sessions.
     "member/sessions" => Plain(startup::sessions),
-    /// A log must be refused if the stamp or the state is of another disk, or is ahead of it.
-    "member/stamp" => Plain(|rng| (0..60).try_for_each(|_| startup::stamp(rng))),
-    /// A member accepts a stream only if it is meant for that member, and has a protocol version in common with it.
-    "member/hello" => Plain(|rng| (0..20).try_for_each(|_| startup::hello(rng))),
-    /// A driver that wakes exactly at its deadlines must not spin while it waits for peers, with or without a state.
+    /// The driver does not spin while it waits for its peers.
     "member/deadlines" => Plain(startup::deadlines),
+    /// Learners and diverged members refuse the right calls, and oversized or overlapping requests are refused.
+    "exercise/admission" => OnStore(admission::exercise),
+    /// Logins and writes are retried while users change, and a session lasts for one TTL after its last use.
+    "exercise/logins" => OnStore(logins::exercise),
+    /// Locks, campaigns and `Observe` agree with a model of the queue, while clients leave and history is compacted.
+    "exercise/elections" => OnStore(elections::exercise),
+    "member/conversion" => CoveredBy("node/member/src/boot/tests.rs"),
+    "member/defragmentation" => CoveredBy("node/member/src/applier/reclaim.rs"),
+    "member/hello" => CoveredBy("node/member/src/peer/tests.rs"),
+    "member/records" => CoveredBy("core/tests/wal_golden.rs"),
+    "member/segments" => CoveredBy("log"),
+    "member/stamp" => CoveredBy("disaster"),
 };
 
 /// The ID of the member under test.
 const OWN: NodeId = NodeId(1);
 const SECOND: Duration = Duration::from_secs(1);
-
-/// Returns the gate of a member that has just started.
-pub(super) fn starting_gate(rng: &mut Rng) -> Outcome<Gate> {
-    Ok(Driver::new(boot::Case::new(rng).start(&mut drop)??.replica).gate())
-}
 
 /// Returns an entry of the first term.
 fn entry(index: u64, payload: Payload) -> Entry {

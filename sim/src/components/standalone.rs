@@ -10,7 +10,7 @@ use quorate_core::error::Error;
 use quorate_core::format::codec;
 use quorate_core::operation::{Operation, OperationResult, Proposal, Provenance};
 use quorate_core::replica::io::{Request, Response};
-use quorate_core::request::{PutRequest, RequestOp, TxnRequest};
+use quorate_core::request::PutRequest;
 use quorate_core::rng::Rng;
 use quorate_core::rows::MemRows;
 use quorate_core::store::io::Batch;
@@ -26,7 +26,7 @@ use quorate_member::wire::{Limits, Responder};
 use serde_json::Value;
 
 use super::store::backup;
-use super::{Checked, succeeds};
+use super::{Outcome, succeeds};
 use crate::plan::addresses::CLUSTER;
 
 /// The member's ID.
@@ -35,7 +35,7 @@ pub(super) const ID: NodeId = NodeId(1);
 /// No call needs this many steps, or this many attempts to build its reply.
 const STEPS_MAX: usize = 16;
 
-pub(super) struct Standalone {
+pub(crate) struct Standalone {
     pub(super) store: Store,
     pub(super) rows: MemRows,
     pub(super) settings: Settings,
@@ -63,6 +63,8 @@ pub(super) struct Built {
 pub(super) struct Page {
     pub(super) reply: v2::Reply,
     pub(super) text: String,
+    /// The page of statistics that the server would build.
+    pub(super) report: Option<v2::Report>,
 }
 
 impl Page {
@@ -101,13 +103,13 @@ impl Standalone {
     }
 
     /// Restarts the store on `rows`.
-    pub(super) fn load(&mut self, rows: &MemRows) -> Checked {
+    pub(super) fn load(&mut self, rows: &MemRows) -> Outcome {
         (self.store, self.rows) = (succeeds("loading the rows", Store::load(ID, rows))?, rows.clone());
         Ok(())
     }
 
     /// Replaces the store by its restored backup.
-    pub(super) fn restore(&mut self, rng: &mut Rng) -> Checked {
+    pub(super) fn restore(&mut self, rng: &mut Rng) -> Outcome {
         (self.store, self.rows) = backup::round_trip(&self.store.view(), &self.rows, &self.model, rng)?;
         Ok(())
     }
@@ -139,7 +141,7 @@ impl Standalone {
     }
 
     /// Returns the next entries of the log.
-    pub(super) fn entries(&self, proposals: &[Proposal]) -> Vec<Entry> {
+    fn entries(&self, proposals: &[Proposal]) -> Vec<Entry> {
         let payloads = proposals.iter().map(|proposal| Payload::Command(codec::encode(proposal)));
         let numbered = (self.store.applied().0.next().0..).zip(payloads);
         numbered.map(|(index, payload)| Entry { term: Term(1), index: LogIndex(index), payload }).collect()
@@ -154,7 +156,7 @@ impl Standalone {
     }
 
     /// Applies a command that must succeed to the store and to the model.
-    pub(super) fn prepare(&mut self, command: Command) -> Checked {
+    pub(super) fn prepare(&mut self, command: Command) -> Outcome {
         succeeds("a command on the model", self.model.apply(&command))?;
         succeeds("a valid command", self.apply(Author::Member, command)).map(drop)
     }
@@ -167,7 +169,7 @@ impl Standalone {
             Request::TimeToLive(id) => {
                 Response::TimeToLive(self.store.view().lease(id).map(|(it, _)| (it.lease.ttl, it.lease.ttl)))
             }
-            other => unreachable!("no exercise needs {other:?}"),
+            other => unreachable!("no test needs {other:?}"),
         })
     }
 
@@ -180,7 +182,7 @@ impl Standalone {
             event = match self.with_state(|state| call.advance(event, state, &author))? {
                 Step::Request(request) => Event::Answered(self.answer(request)),
                 Step::Reply => break,
-                other => unreachable!("no exercise needs {other:?}"),
+                other => unreachable!("no test needs {other:?}"),
             };
         }
         let (mut allowed, mut is_inline) = (self.first_allowance, true);
@@ -199,7 +201,7 @@ impl Standalone {
         panic!("the reply to {} is not built with the memory that it asks for", M::PATH)
     }
 
-    /// Performs a v2 call. The body of a watch is left unread, and that of a report is its name.
+    /// Performs a v2 call. The body of a watch is left unread, and a report has no body.
     pub(super) fn call_v2(&mut self, request: v2::Request) -> Page {
         use v2::io::{Event, Step};
         let (mut call, mut event) = (v2::Call::new(request, &self.settings.limits), Event::Received);
@@ -209,7 +211,11 @@ impl Standalone {
                 Step::CheckPassword { password, hash } => Event::PasswordChecked(hash == hash_of(&password)),
                 Step::HashPassword(password) => Event::Hashed(Ok(hash_of(&password))),
                 Step::Report(report) => {
-                    return Page { reply: v2::Reply::json(200, String::new()), text: format!("{report:?}") };
+                    return Page {
+                        reply: v2::Reply::json(200, String::new()),
+                        text: String::new(),
+                        report: Some(report),
+                    };
                 }
                 Step::Reply(reply) => {
                     let text = match reply.body.clone() {
@@ -217,7 +223,7 @@ impl Standalone {
                         Body::Listing(listing) => listing.collect(),
                         Body::Watch(_) => String::new(),
                     };
-                    return Page { reply, text };
+                    return Page { reply, text, report: None };
                 }
             };
         }
@@ -242,8 +248,4 @@ pub(super) fn http(method: &str, target: &str, body: impl Into<Bytes>) -> v2::Re
 pub(super) fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> PutRequest {
     let (key, value) = (Blob::copy(key.as_ref()), Blob::copy(value.as_ref()));
     PutRequest { key, value, lease: None, prev_kv: false, ignore_value: false, ignore_lease: false }
-}
-
-pub(super) fn txn_of(puts: impl IntoIterator<Item = PutRequest>) -> Command {
-    Command::Txn(TxnRequest { success: puts.into_iter().map(RequestOp::Put).collect(), ..TxnRequest::default() })
 }

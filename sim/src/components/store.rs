@@ -1,67 +1,46 @@
-//! Tests of the store and of the request handlers, against sequential models.
+//! Tests of the store, which compare it with sequential models.
 
-use super::Body::OnStore;
+use super::Body::{CoveredBy, OnStore};
 use super::Test;
 
-mod allowances;
 pub(super) mod backup;
-mod batches;
-mod bulk;
 mod duplicates;
-mod elections;
 mod etcd_entries;
 mod integrity;
 pub(crate) mod keys;
-pub(super) mod logins;
 mod maintenance;
 mod members;
-mod observed;
 pub(super) mod replies;
-mod storage;
 mod usage;
-pub(super) mod users;
+mod users;
 
 pub(super) const TESTS: &[Test] = tests! {
-    /// Fills a store, restores its backup, and deletes most of it.
+    /// Reads, writes, compactions and restores of up to 34,000 keys agree with the model.
     "exercise/keys" => OnStore(keys::exercise),
-    /// The defences against a wrong state.
+    /// Damaged rows and inconsistent backups are refused, and similar states have different hashes.
     "exercise/integrity" => OnStore(integrity::exercise),
-    /// Sends requests through a namespace.
-    "exercise/namespace" => OnStore(keys::exercise_namespace),
-    /// Changes and reads v3 users and roles, including `root`, and compares every result with the reference monitor.
+    /// Changes and lists of users and roles, including `root`, agree with the reference monitor.
     "exercise/users" => OnStore(users::exercise),
-    /// Changes the member records through the v3 and the v2 API, with valid and invalid URLs, and compares every reply
-    /// with
-    "exercise/members" => OnStore(members::exercise),
-    /// Raises alarms, downgrades, and writes at the edge of the quota.
-    "exercise/maintenance" => OnStore(maintenance::exercise),
-    /// Commits proposals repeatedly and out of order.
-    "exercise/duplicates" => OnStore(duplicates::exercise),
-    /// Compares the `Usage` call with a recount of the model's history.
-    "exercise/usage" => OnStore(usage::exercise),
-    /// Reads under an [`Allowance`]: the memory that they ask for, and the work that they may do inline.
-    "exercise/allowances" => OnStore(allowances::exercise),
-    /// The results of applying entries that clients do not see: reports, reads, shared buffers and limits.
-    "exercise/batches" => OnStore(batches::exercise),
-    /// Commits proposals of many processes.
-    "exercise/boots" => OnStore(duplicates::exercise_boots),
-    /// The readers of a whole store: loads, HashKV and exports.
-    "exercise/bulk" => OnStore(bulk::exercise),
-    /// Entries of etcd's log, which the store applies by etcd's rules, and the password hashes that come from etcd.
-    "exercise/etcd-entries" => OnStore(etcd_entries::exercise),
-    /// Gives a user two roles whose permissions overlap, touch and contain each other, and tries each kind of access.
+    /// Overlapping permissions allow the same reads, writes and leases as in the reference monitor.
     "exercise/permissions" => OnStore(users::exercise_permissions),
-    /// Lists keys whose layout is at the limit for a single scan, or just beyond it.
-    "exercise/lists" => OnStore(storage::exercise_lists),
-    /// Changes single fields of records, so that they are malformed or contradict the history of their key.
-    "exercise/records" => OnStore(storage::exercise_records),
-    /// Grows and empties a tree.
-    "exercise/tree" => OnStore(storage::exercise_tree),
-    /// Grows a name, a user or a role to its size limit, and one byte beyond.
-    "exercise/user-sizes" => OnStore(users::exercise_sizes),
-    /// Runs the Lock and Election services against a model of their queue, while clients leave and history is
-    /// compacted.
-    "exercise/elections" => OnStore(elections::exercise),
-    /// Logins while users keep changing, the lifetime of sessions, and calls that need the root role.
-    "exercise/logins" => OnStore(logins::exercise),
+    /// Changes of the member records through the v3 and the v2 API agree with a model of etcd's rules.
+    "exercise/members" => OnStore(members::exercise),
+    /// `Status` reports each alarm and downgrade, and a write is refused exactly when it reaches the quota.
+    "exercise/maintenance" => OnStore(maintenance::exercise),
+    /// A repeated or reordered proposal is applied at most once, also at the edge of the deduplication window.
+    "exercise/duplicates" => OnStore(duplicates::exercise),
+    /// Proposals are deduplicated across hundreds of restarts of their member.
+    "exercise/boots" => OnStore(duplicates::exercise_boots),
+    /// The `Usage` call equals a recount of the history.
+    "exercise/usage" => OnStore(usage::exercise),
+    /// Entries of etcd's log follow etcd's rules for logins, revocations, passwords and the v2 index.
+    "exercise/etcd-entries" => OnStore(etcd_entries::exercise),
+    "exercise/allowances" => CoveredBy("core/tests/store_ranges.rs"),
+    "exercise/batches" => CoveredBy("core/tests/store_replies.rs"),
+    "exercise/bulk" => CoveredBy("core/tests/store_rows/reads.rs"),
+    "exercise/lists" => CoveredBy("core/tests/store_rows.rs"),
+    "exercise/records" => CoveredBy("exercise/integrity"),
+    "exercise/tree" => CoveredBy("core/src/tree/tests.rs"),
+    "exercise/user-sizes" => CoveredBy("core/tests/store_auth.rs"),
+    "rows" => CoveredBy("exercise/integrity"),
 };

@@ -1,6 +1,6 @@
 //! Tests of the v2 API.
 
-use super::Body::OnStore;
+use super::Body::{OnStore, Plain};
 use super::Test;
 
 mod history;
@@ -9,13 +9,12 @@ mod users;
 mod waits;
 
 pub(super) const TESTS: &[Test] = tests! {
-    /// Sends requests for v2 users, roles and keys with all kinds of credentials, and compares every reply with a model
-    /// that
+    /// Requests for users, roles and keys agree with a model, for passwords, certificates and guests.
     "exercise/v2-users" => OnStore(users::exercise),
-    /// v2 data that comes from etcd and expires by the wall clock, and watches that fall behind the event history.
+    /// Data from etcd expires by the wall clock, and converting it equals replaying etcd's log.
     "exercise/v2-history" => OnStore(history::exercise),
-    /// The HTTP form of the v2 API: escapes, invalid parameters, routes and size limits.
+    /// Escapes, invalid parameters, routes and size limits get etcd's replies.
     "exercise/v2-requests" => OnStore(requests::exercise),
-    /// The times at which a member proposes v2 ticks, and the events that wake waiting v2 watches.
-    "exercise/v2-waits" => OnStore(waits::exercise),
+    /// An event wakes exactly the watches that it concerns, and a key expires on time despite lost and repeated ticks.
+    "exercise/v2-waits" => Plain(waits::exercise),
 };

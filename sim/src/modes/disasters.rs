@@ -25,12 +25,10 @@ mod disaster;
 mod readiness;
 mod rebuild;
 mod refusals;
-mod rows;
 mod stop;
 
 /// The code of a trial, which follows about one in `one_in` runs.
 #[derive(Clone, Copy)]
-#[allow(private_interfaces)]
 pub(super) enum Disaster {
     /// Receives a cluster without members.
     OnCluster { one_in: u64, run: fn(&mut TrialCluster, &mut Rng) -> Outcome },
@@ -45,8 +43,6 @@ pub(super) const TRIALS: &[Test<Disaster>] = tests! {
     "survivor" => OnCluster { one_in: 12, run: rebuild::from_survivor },
     /// A cluster that has lost its quorum is rebuilt from a backup.
     "restore" => OnCluster { one_in: 12, run: rebuild::from_backup },
-    /// A store refuses to load a run's final state if one row is missing, empty or misplaced.
-    "rows" => OnFinalState { one_in: 12, run: rows::run },
     /// A running cluster refuses a request whose cause it cannot repair.
     "refusal" => OnCluster { one_in: 12, run: refusals::run },
     /// A member that is held at one step of a protocol catches up with the others.

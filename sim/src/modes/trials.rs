@@ -36,6 +36,14 @@ pub struct Trial {
     pub covered_by: Option<&'static str>,
 }
 
+impl Trial {
+    /// Whether the trial tests one component, without a cluster.
+    #[must_use]
+    pub fn is_component_test(&self) -> bool {
+        self.covered_by.is_none() && COMPONENTS.iter().any(|(component, _)| *component == self.group)
+    }
+}
+
 /// Returns each test that has the seed as its only input, with its group.
 fn tests() -> impl Iterator<Item = (&'static str, &'static Test)> {
     let groups = COMPONENTS.iter().copied().chain([("runs", RUNS)]);

@@ -227,10 +227,10 @@ oracles! {
     V2 = "v2" in ["oracles/v2.rs"],
     /// A member's backup holds the state that follows from the log, and restores to that state.
     Backup = "backup" in ["modes/disasters.rs"],
-    /// Without consensus or faults, the store, the request handlers and the memory budget agree with sequential models.
+    /// A component that runs alone agrees with its model, and keeps its promises.
     Standalone = "standalone" in ["components.rs"],
     /// Each step of a member follows the rules of Raft and of Quorate's own protocols.
-    Rules = "rules" in ["components.rs", "oracles/rules.rs"],
+    Rules = "rules" in ["oracles/rules.rs"],
     /// Each state that an archive advertises restores correctly, and the archive catches up after faults.
     Archive = "archive" in ["modes/disasters.rs"],
     /// The test of an application returns within its limit of simulated time.

@@ -142,7 +142,7 @@ pub(crate) enum Command {
     ///
     /// A mutant is a deliberately planted bug. This command needs a build with `--features mutants`.
     Mutants(MutantsArguments),
-    /// Run the short trials and exercises that follow a run, without the run itself
+    /// Run component tests and disaster trials, without a main run
     Trial(TrialArguments),
     /// Simulate migrations from a running etcd cluster to Quorate
     ///
@@ -217,15 +217,19 @@ pub(crate) struct FailoverArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct TrialArguments {
-    /// The beginnings of their names, separated by commas, such as `archive` or `protocol/`
-    #[arg(value_name = "NAMES")]
-    pub(crate) names: String,
+    /// Groups or beginnings of names, separated by commas, such as `store` or `protocol/`. `components` selects all
+    /// component tests
+    #[arg(value_name = "NAMES", required_unless_present = "list")]
+    pub(crate) names: Option<String>,
     /// The seeds from A up to but not including B
     #[arg(value_name = "A..B", default_value = "0..200")]
     pub(crate) seeds: Seeds,
     /// Run this many seeds in parallel
     #[arg(long, default_value_t = 1)]
     pub(crate) jobs: usize,
+    /// Print the group, the name and the description of each trial instead of running it
+    #[arg(long)]
+    pub(crate) list: bool,
 }
 
 #[derive(Debug, Args)]

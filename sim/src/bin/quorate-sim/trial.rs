@@ -1,24 +1,55 @@
-//! The `trial` subcommand: runs trials and exercises without the main run.
+//! The `trial` subcommand: lists and runs component tests and disasters, without a main run.
 
-use std::io::Write;
+use std::io::{self, Write};
 use std::sync::OnceLock;
 
-use quorate_sim::trials;
+use quorate_sim::trials::{self, Trial};
 
 use crate::arguments::TrialArguments;
 use crate::progress::Progress;
 use crate::verdict;
 
-/// Runs the seeds, and returns whether all checks passed.
-pub(crate) fn run(
-    TrialArguments { names, seeds, jobs }: &TrialArguments,
-    out: &mut impl Write,
-) -> anyhow::Result<bool> {
-    let all = Vec::from_iter(trials::names());
-    if let Some(unknown) = names.split(',').find(|start| !all.iter().any(|name| name.starts_with(start))) {
-        anyhow::bail!("no trial begins with {unknown:?}. The trials are: {}", all.join(", "));
+/// Whether one word of the `NAMES` argument selects `trial`.
+fn selects(word: &str, trial: &Trial) -> bool {
+    trial.name.starts_with(word)
+        || (word == trial.group && trial.covered_by.is_none())
+        || (word == "components" && trial.is_component_test())
+}
+
+/// Returns the trials that `names` selects. A trial that no longer exists selects the one that covers its subject. If
+/// that is a Cargo test, this function prints its path instead.
+fn choose(names: &str, out: &mut impl Write) -> anyhow::Result<Vec<Trial>> {
+    let all = Vec::from_iter(trials::catalogue());
+    if let Some(unknown) = names.split(',').find(|word| !all.iter().any(|trial| selects(word, trial))) {
+        let existing = Vec::from_iter(all.iter().filter(|it| it.covered_by.is_none()).map(|it| it.name));
+        anyhow::bail!("no trial begins with {unknown:?}. The trials are: {}", existing.join(", "));
     }
-    let chosen = Vec::from_iter(all.into_iter().filter(|name| names.split(',').any(|start| name.starts_with(start))));
+    let mut chosen = Vec::new();
+    for trial in all.iter().filter(|trial| names.split(',').any(|word| selects(word, trial))) {
+        match trial.covered_by {
+            Some(path) if !all.iter().any(|other| other.name == path) => {
+                writeln!(out, "{} is now covered by `cargo test`, in {path}", trial.name)?;
+            }
+            successor => chosen.push(successor.unwrap_or(trial.name)),
+        }
+    }
+    Ok(all.into_iter().filter(|trial| chosen.contains(&trial.name)).collect())
+}
+
+/// Lists the trials, or runs them with each seed. Returns whether all checks passed.
+pub(crate) fn run(arguments: &TrialArguments, out: &mut impl Write) -> anyhow::Result<bool> {
+    let TrialArguments { names, seeds, jobs, list } = arguments;
+    let names = names.as_deref().unwrap_or_default();
+    if *list {
+        for Trial { group, name, about, .. } in choose(names, &mut io::sink())? {
+            writeln!(out, "{group:<9} {name:<26} {about}")?;
+        }
+        return Ok(true);
+    }
+    let chosen = Vec::from_iter(choose(names, out)?.iter().map(|trial| trial.name));
+    if chosen.is_empty() {
+        return Ok(true);
+    }
     let (progress, failure) = (Progress::new(seeds.count()), OnceLock::new());
     seeds.run_in_parallel(*jobs, |seed| {
         let failed = chosen.iter().find_map(|name| Some((seed, name, trials::run_alone(name, seed).err()?)));

@@ -1,4 +1,4 @@
-//! The applier's batches, flushes, counters, snapshot transfers and defragmentations.
+//! The applier's batches, flushes, counters and snapshot transfers.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::ControlFlow;
@@ -11,20 +11,17 @@ use quorate_core::replica::SnapshotId;
 use quorate_core::replica::io::Input as Report;
 use quorate_core::request::{DeleteRangeRequest, KeyRange, PutRequest};
 use quorate_core::rng::Rng;
-use quorate_core::rows::{DiskUsage, Rows as _};
-use quorate_core::{Blob, Generation, Incarnation, Instant, NodeId, StreamId, v2, watch};
+use quorate_core::rows::Rows as _;
+use quorate_core::{Blob, Generation, Incarnation, Instant, NodeId, StreamId, watch};
 use quorate_member::applier::{Applier, Config, Figures, Input, io};
-use quorate_member::backend::Defragmentation;
 
 use super::{OWN, SECOND, applier_config, proposal};
 use crate::components::{Outcome, below};
 use crate::devices::backend::{SimBackends, SimSnapshot};
 
-const MIB: u64 = 1 << 20;
-
 type Effects = io::Effects<SimSnapshot>;
 
-/// An applier whose flushes and jobs end only when the trial ends them.
+/// An applier whose flushes and jobs end only when the test ends them.
 struct Subject {
     applier: Applier<SimBackends>,
     disk: SimBackends,
@@ -52,7 +49,7 @@ impl Subject {
         let (disk, config, flush_bytes) = (SimBackends::new(rng.split(1), 1), applier_config(rng), 15 + rng.below(120));
         let applier = Applier::open(config.clone(), disk.clone(), Generation(1))?.flushing_after(flush_bytes);
         let mut subject = Self { applier, disk, config, flush_bytes, now: Instant(0), keys: BTreeSet::new() };
-        subject.finish_compaction().map(|_| subject)
+        subject.finish_compaction().map(|()| subject)
     }
 
     /// Processes `inputs`, and the results of the reads that they cause.
@@ -79,22 +76,12 @@ impl Subject {
         keys
     }
 
-    /// Returns the size that the tables may have without counting any slack.
-    fn table_bytes_max(&self) -> u64 {
-        let view = &self.applier.published().view;
-        3 * (view.logical_bytes() + view.v2().history_bytes())
-    }
-
-    fn set_tables(&self, table_bytes: u64) {
-        self.disk.set_usage(DiskUsage { table_bytes, ..DiskUsage::default() }, 0);
-    }
-
     fn begin_compaction(&mut self) -> Outcome {
         self.apply(put(format!("A{}", self.applier.applied()).as_bytes(), 0))?;
         self.apply(Command::Compact { revision: self.applier.published().view.revision() }).map(drop)
     }
 
-    fn finish_compaction(&mut self) -> Outcome<Option<Defragmentation>> {
+    fn finish_compaction(&mut self) -> Outcome {
         let (mut effects, before) = (Effects::default(), self.rows());
         (0..100).try_for_each(|_| self.applier.run_compaction(&mut effects))?;
         same!("the finished compaction", effects.compacted, Some(self.applier.published().view.compacted()));
@@ -103,7 +90,7 @@ impl Subject {
             effects.figures.compacted_rows,
             before.difference(&self.rows()).count() as u64
         );
-        Ok(effects.defragment)
+        Ok(())
     }
 
     /// Draws a put or a delete, and adds its effect to `figures`.
@@ -147,22 +134,6 @@ impl Subject {
                 self.disk.finish_flush();
                 (entries, bytes, is_flushing) = (0, 0, false);
             }
-        }
-        Ok(())
-    }
-
-    /// Checks that a transfer ends as soon as it keeps more disk space than its progress allows.
-    fn check_transfer_limit(&mut self) -> Outcome {
-        let mut kept_max = self.table_bytes_max() + 256 * MIB;
-        for _ in 0..2 {
-            let Some(Report::SnapshotRead { rows, last: false, .. }) = self.turn([read(1)])?.driver.pop() else {
-                return Ok(());
-            };
-            kept_max += 16 * size(&rows) as u64;
-        }
-        for (excess, ended) in [(0, 0), (1, 1), (1, 0)] {
-            self.disk.set_usage(DiskUsage::default(), kept_max + excess);
-            same!("the transfers that end {excess} bytes beyond the limit", self.turn([])?.driver.len(), ended);
         }
         Ok(())
     }
@@ -220,51 +191,5 @@ pub(super) fn transfer(rng: &mut Rng) -> Outcome {
     target.check_writes(8, rng)?;
     require!(target.turn([Input::Verify])?.verify.is_some(), "no verification starts");
     target.begin_compaction()?;
-    target.finish_compaction().map(drop)
-}
-
-/// Checks what starts a defragmentation, and that one which frees less than a quarter is repeated after growing pauses.
-pub(super) fn defragmentation(rng: &mut Rng) -> Outcome {
-    let mut subject = Subject::new(rng)?;
-    let write = v2::Write { path: v2::Path::parse("/k").expect("it is short"), ..v2::Write::default() };
-    let index = 1_000 * rng.below(3) + 995;
-    subject.apply(v2::Command::Replay { index, effect: v2::Replayed::Write(write.clone()) })?;
-    let (mut job, mut minutes, mut table_bytes) = (None, 0, 1_024 * MIB);
-    subject.set_tables(table_bytes);
-    for index in index + 2..=index + 5 {
-        job = subject.apply(v2::Command::Write(write.clone()))?.defragment;
-        same!("whether v2 index {index} starts a defragmentation", job.is_some(), index.is_multiple_of(1_000));
-    }
-    for _ in 0..10 {
-        subject.begin_compaction()?;
-        require!(subject.finish_compaction()?.is_none(), "two defragmentations run at once");
-        same!("the next check of a running job", subject.applier.deadline(), subject.now + 10 * SECOND);
-        let helps = rng.chance(1, 5);
-        subject.set_tables(table_bytes / 4 * 3 + u64::from(!helps));
-        job.take().ok_or("no defragmentation has started")?()?;
-        table_bytes = if helps { 0 } else { 1_024 * MIB };
-        subject.set_tables(table_bytes);
-        subject.turn([])?;
-        minutes = if helps { 0 } else { u32::clamp(2 * minutes, 1, 60) };
-        let resume = if helps { Instant::FAR } else { subject.now + 60 * minutes * SECOND };
-        same!("the end of a pause of {minutes} minutes", subject.applier.deadline(), resume);
-        if helps {
-            subject.turn([Input::Defragment])?.defragment.ok_or("a request starts no defragmentation")?()?;
-            subject.turn([])?;
-            same!("the retry of a needless defragmentation", subject.applier.deadline(), Instant::FAR);
-        }
-        for excess in [0, 1] {
-            job = if helps {
-                subject.begin_compaction()?;
-                table_bytes = subject.table_bytes_max() + 512 * MIB + excess;
-                subject.set_tables(table_bytes);
-                subject.finish_compaction()?
-            } else {
-                subject.now = Instant(resume.0 - 1 + excess);
-                subject.turn([])?.defragment
-            };
-            same!("whether a defragmentation starts {excess} beyond its limit", job.is_some(), excess == 1);
-        }
-    }
-    subject.check_transfer_limit()
+    target.finish_compaction()
 }

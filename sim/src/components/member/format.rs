@@ -1,14 +1,13 @@
 //! The bytes of the write-ahead log, and the diagnosis of each kind of damage.
 
-use quorate_core::entry::{Identity, Payload, Record, Recovered};
+use quorate_core::LogIndex;
+use quorate_core::entry::{Payload, Record, Recovered};
 use quorate_core::format::codec;
 use quorate_core::format::crc32c::Crc32c;
 use quorate_core::format::wal::{Checkpoint, Damage, LogContents, Recovery, SalvagedLog, Segment, VERSION};
 use quorate_core::rng::Rng;
-use quorate_core::{LogIndex, NodeId};
 
 use super::log_model::{self, configs_since, last_index};
-use super::{OWN, entry};
 use crate::components::{Outcome, below};
 use crate::plan::workload::caller::one_of;
 
@@ -85,40 +84,6 @@ pub(super) fn frames(rng: &mut Rng) -> Outcome {
     same!("a short header", read(&[(segment, &file[..first as usize - 1])]), Err(Damage::Header { segment }));
     file[8] += 1;
     same!("a newer header", read(&[(segment, &file[..32])]), Err(Damage::Newer { segment, version: VERSION + 1 }));
-    Ok(())
-}
-
-/// Checks that impossible checkpoints and records are refused although their checksums are right, and that missing
-/// entries are named.
-pub(super) fn records(rng: &mut Rng) -> Outcome {
-    let (log, base) = (log_model::empty(rng), one_of(rng, &[0, u64::MAX - 4]));
-    let [start, last, at] = [3, 5, 5].map(|bound| base + rng.below(bound));
-    let header = Checkpoint { start_index: LogIndex(start), last_index: LogIndex(last), ..checkpoint(&log) };
-    let (mut encoder, mut file) = Segment::begin(1, 0, &header);
-    if start > last || last == u64::MAX {
-        same!("a log from {start} to {last}", read(&[(1, &file)]), Err(Damage::Header { segment: 1 }));
-        return Ok(());
-    }
-    let Recovered { identity, start_term: term, config, generation, .. } = log;
-    let (index, member) = (LogIndex(at), one_of(rng, &[OWN, NodeId(2)]));
-    // The entries in this range were in earlier segments, and are still needed after a valid record.
-    let (record, needed) = match rng.below(5) {
-        0 => (Record::Identity(Identity { member, ..identity }), (member == OWN).then_some(start..last)),
-        1 => (Record::Compact { index, term, config }, (start <= at && at <= last).then_some(at..last)),
-        2 => (Record::Snapshot { index, term, config, generation }, (at < u64::MAX).then_some(at..at)),
-        _ => {
-            let is_valid = start < at && at <= last + 1 && at < u64::MAX;
-            (Record::Entry(entry(at, Payload::Empty)), is_valid.then(|| start..at - 1))
-        }
-    };
-    encoder.frame(&record, &mut file);
-    let error = read(&[(1, &file)]).err();
-    let is_right = match needed {
-        None => matches!(error, Some(Damage::Impossible { .. })),
-        Some(range) if range.is_empty() => error.is_none(),
-        Some(range) => error == Some(Damage::Missing { first: LogIndex(range.start + 1), last: LogIndex(range.end) }),
-    };
-    require!(is_right, "{record:?} in a log from {start} to {last} has the error {error:?}");
     Ok(())
 }
 

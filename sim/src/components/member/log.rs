@@ -1,8 +1,8 @@
-//! The log trial: cuts the power before every file operation of the write-ahead log.
+//! Cuts the power before every file operation of the write-ahead log.
 //!
-//! The trial creates, appends to, compacts, reopens and replaces a log with tiny segments. The disk keeps an image of
+//! The test creates, appends to, compacts, reopens and replaces a log with tiny segments. The disk keeps an image of
 //! itself before each change. After a power cut, each image must hold every acknowledged record, followed by a prefix
-//! of the others. The trial often continues on one of the images, so that recoveries are interrupted too.
+//! of the others. The test often continues on one of the images, so that recoveries are interrupted too.
 
 use std::io;
 

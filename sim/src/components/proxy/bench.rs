@@ -1,33 +1,40 @@
 //! Drives the proxy's watch streams, and describes their outputs as text.
+//!
+//! `1/0 k@7` is an event of revision 7 for watcher 0 of client 1. `probe` and `feed` open a stream to a member, and
+//! `close` ends one.
 
 use std::collections::BTreeSet;
 
 use prost::Message as _;
 use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_api::{etcdserverpb as pb, mvccpb};
+use quorate_core::Instant;
 use quorate_core::error::Error;
 use quorate_member::proxy::namespace::Namespace;
-use quorate_member::proxy::watch::{ClientId, Config, Connect, Input, NEVER, Output, UpstreamId, Watches};
+use quorate_member::proxy::watch::{ClientId, Config, Input, NEVER, Output, UpstreamId, Watches};
 use quorate_member::service::watch::WatchReply;
 use quorate_member::status::Status;
 
-use super::{Outcome, at};
+use crate::components::Outcome;
 use crate::devices::time::MILLI;
 
 pub(super) struct Proxy {
     pub(super) watches: Watches,
-    pub(super) now: u64,
-    /// The newest upstream, and its request.
-    pub(super) last: UpstreamId,
-    pub(super) connect: Connect,
+    /// The time in milliseconds.
+    now: u64,
+    /// The newest upstream.
+    last: UpstreamId,
     /// The times of all progress requests to members.
     pub(super) polls: Vec<u64>,
     /// The clients whose next request the proxy has asked for.
-    pub(super) reading: BTreeSet<u64>,
-    /// Unless this is set, the leader monitor's streams are accepted at once, and left out of the outputs.
-    pub(super) shows_monitor: bool,
+    reading: BTreeSet<u64>,
+    /// The stream of the leader monitor, which is accepted at once and left out of the outputs.
     monitor: Option<UpstreamId>,
     outputs: Vec<String>,
+}
+
+fn at(millis: u64) -> Instant {
+    Instant(millis * MILLI)
 }
 
 /// A progress notification that a member sends by itself.
@@ -70,23 +77,18 @@ fn describe(reply: &WatchReply) -> String {
 }
 
 impl Proxy {
+    /// Creates a proxy with the streams of clients 1 and 2.
     pub(super) fn new() -> Self {
-        Self::within(1 << 20, u64::MAX)
-    }
-
-    /// Creates a proxy with these limits on unread replies, and the streams of clients 1 and 2.
-    pub(super) fn within(unread_bytes_max: u64, total: u64) -> Self {
-        let config = Config { namespace: Namespace::new("n/"), fragment_bytes: 16, unread_bytes_max };
-        let (watches, last) = (Watches::new(config, at(0)).within(total), UpstreamId(0));
-        let connect = Connect { turn: 0, token: None, requires_leader: false, create: keys("", 0) };
-        let (now, polls, reading, shows_monitor, monitor, outputs) = Default::default();
-        let mut it = Self { watches, now, last, connect, polls, reading, shows_monitor, monitor, outputs };
+        let config = Config { namespace: Namespace::new("n/"), fragment_bytes: 16, unread_bytes_max: 1 << 20 };
+        let (watches, last) = (Watches::new(config, at(0)), UpstreamId(0));
+        let (now, polls, reading, monitor, outputs) = Default::default();
+        let mut it = Self { watches, now, last, polls, reading, monitor, outputs };
         it.open(1).open(2);
         it
     }
 
     /// Opens a stream with its own token. Clients with odd numbers require a leader.
-    pub(super) fn open(&mut self, id: u64) -> &mut Self {
+    fn open(&mut self, id: u64) -> &mut Self {
         let token = Some(id.to_string().into());
         self.step(Input::Open { client: ClientId(id), token, requires_leader: id % 2 == 1 })
     }
@@ -102,13 +104,13 @@ impl Proxy {
                 Output::ReadRequest(client) => assert!(self.reading.insert(client.0), "{client:?} is read twice"),
                 Output::RequestProgress(_) => self.polls.push(self.now),
                 Output::Disconnect(id) => self.outputs.extend((self.monitor != Some(id)).then(|| "close".into())),
-                Output::Connect(id, it) if it.token.is_none() && !self.shows_monitor => {
+                Output::Connect(id, it) if it.token.is_none() => {
                     self.step(Input::Accepted(id)).monitor = Some(id);
                 }
                 Output::Connect(id, it) => {
                     let start = it.create.start_revision;
                     self.outputs.push(if start == NEVER { "probe".into() } else { format!("feed {start}") });
-                    (self.last, self.connect) = (id, it);
+                    self.last = id;
                 }
             }
         }
@@ -159,16 +161,6 @@ impl Proxy {
         self.outputs.sort_by_key(|output| output.starts_with(char::is_alphabetic));
         let caller = std::panic::Location::caller();
         same!("the proxy's outputs at {caller}", std::mem::take(&mut self.outputs).join(", "), expected);
-        Ok(())
-    }
-
-    /// Requires that the next outputs come after exactly `span`, and that they move on to the next member.
-    #[track_caller]
-    pub(super) fn retries_after(&mut self, span: u64, expected: &str) -> Outcome {
-        let turn = self.connect.turn;
-        self.wait(span - 1).gives("")?;
-        self.wait(1).gives(expected)?;
-        same!("the turn of a retry", self.connect.turn, turn + 1);
         Ok(())
     }
 }

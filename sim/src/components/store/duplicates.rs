@@ -8,8 +8,8 @@ use quorate_core::operation::{Proposal, Provenance};
 use quorate_core::rng::Rng;
 use quorate_core::{Incarnation, store};
 
+use crate::components::Outcome;
 use crate::components::standalone::{ID, Standalone, put};
-use crate::components::{Checked, same};
 use crate::plan::workload::caller::one_of;
 
 /// A proposal that is this far behind the newest one of its process is never applied.
@@ -23,7 +23,7 @@ fn commit(member: &mut Standalone, boot: u64, sequence: u64) -> bool {
     !member.execute(&[Proposal::new(origin, Command::Put(put("key", "value")), Author::Member)]).events.is_empty()
 }
 
-pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
+pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
     let mut applied = BTreeSet::<u64>::new();
     for _ in 0..400 {
         let highest = applied.last().copied().unwrap_or(0);
@@ -35,7 +35,7 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
         };
         let is_new = sequence + WINDOW > highest && applied.insert(sequence);
         let is_applied = commit(&mut member, 1, sequence);
-        same(format_args!("whether proposal {sequence} is applied after proposal {highest}"), is_applied, is_new)?;
+        same!("whether proposal {sequence} is applied after proposal {highest}", is_applied, is_new);
         if rng.chance(1, 20) {
             member.load(&member.rows.clone())?;
         }
@@ -44,7 +44,7 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
 }
 
 /// Commits proposals of many processes. The process whose last new proposal is the oldest must lose its window.
-pub(super) fn exercise_boots(mut member: Standalone, rng: &mut Rng) -> Checked {
+pub(super) fn exercise_boots(mut member: Standalone, rng: &mut Rng) -> Outcome {
     let (mut active, mut retired) = (Vec::<(u64, BTreeSet<u64>)>::new(), Vec::new());
     let restarts = one_of(rng, &[6, 6, 6, 260]);
     for step in 1..restarts + 60 {
@@ -62,14 +62,10 @@ pub(super) fn exercise_boots(mut member: Standalone, rng: &mut Rng) -> Checked {
             active.push(window);
             retired.extend(active.drain(..active.len().saturating_sub(BOOTS.0)).map(|(boot, _)| boot));
         }
-        same(
-            format_args!("whether proposal {sequence} of boot {boot} is applied"),
-            commit(&mut member, boot, sequence),
-            is_new,
-        )?;
+        same!("whether proposal {sequence} of boot {boot} is applied", commit(&mut member, boot, sequence), is_new);
         if step > restarts && rng.chance(1, 12) {
             let stored = Vec::from_iter(store::recent_boots(&member.rows).iter().map(|boot| boot.0));
-            same("the stored boots", stored, active.iter().map(|(boot, _)| *boot).collect())?;
+            same!("the stored boots", stored, active.iter().map(|(boot, _)| *boot).collect::<Vec<_>>());
             member.load(&member.rows.clone())?;
         }
     }

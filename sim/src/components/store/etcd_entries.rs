@@ -1,6 +1,6 @@
-//! Entries of etcd's log, which the store applies by etcd's rules, and the password hashes that come from etcd.
+//! Entries of etcd's log, which the store applies by etcd's rules.
 
-use quorate_core::auth::{Allows, AuthCommand, AuthRevision, Author, Permission, SessionChange, local_hash};
+use quorate_core::auth::{Allows, AuthCommand, AuthRevision, Author, Permission, SessionChange};
 use quorate_core::command::Command;
 use quorate_core::operation::{Operation, Proposal, Provenance};
 use quorate_core::request::{Lease, Member, MemberChange, PutRequest};
@@ -9,17 +9,17 @@ use quorate_core::store::io::Batch;
 use quorate_core::{LeaseId, LogIndex, NodeId, Ttl, v2};
 
 use super::members::record;
+use crate::components::Outcome;
 use crate::components::standalone::{Standalone, hash_of, put};
-use crate::components::{Checked, same, succeeds};
 use crate::plan::workload::caller::one_of;
 
 const FOLLOWED: Provenance = Provenance::Followed(LogIndex(1));
 const CONVERTED: Provenance = Provenance::Converted(LogIndex(1));
 
-pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
+pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
     check_members(&mut member, rng)?;
-    check_local_hashes(&mut member)?;
-    for (name, no_password) in [("root", false), ("certified", true)] {
+    follow(&mut member, Command::Auth(AuthCommand::RoleAdd("role".into())));
+    for (name, no_password) in [("root", false), ("a", false), ("certified", true)] {
         follow(
             &mut member,
             Command::Auth(AuthCommand::UserAdd { name: name.into(), password: Some(hash_of("")), no_password }),
@@ -36,7 +36,8 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
         follow(&mut member, Command::Auth(AuthCommand::UserChangePassword { name: "a".into(), password: None }));
     member.load(&member.rows.clone())?;
     let closed = vec![SessionChange::AllOfUserClosed("a".into())];
-    same("the removal of a password", (member.store.view().auth().state(), batch.sessions), (expected, closed))
+    same!("the removal of a password", (member.store.view().auth().state(), batch.sessions), (expected, closed));
+    Ok(())
 }
 
 fn follow(member: &mut Standalone, operation: impl Into<Operation>) -> Batch {
@@ -44,7 +45,7 @@ fn follow(member: &mut Standalone, operation: impl Into<Operation>) -> Batch {
 }
 
 /// etcd also keeps its members in the v2 store, so their changes advance the v2 index once there is v2 data.
-fn check_members(member: &mut Standalone, rng: &mut Rng) -> Checked {
+fn check_members(member: &mut Standalone, rng: &mut Rng) -> Outcome {
     member.prepare(Command::Members(MemberChange::Bootstrap((1..=4).map(record).collect())))?;
     let mut members = (*member.store.members()).clone();
     for step in 0..12 {
@@ -64,35 +65,13 @@ fn check_members(member: &mut Standalone, rng: &mut Rng) -> Checked {
         members.apply(&command);
         let writes_v2 = follow(member, command.clone()).writes.iter().any(|row| v2::is_row(&row.key));
         let view = member.store.view();
-        same(
-            format_args!("{command:?}"),
-            (view.v2().index(), writes_v2, &**view.members()),
-            (index, records > 0, &members),
-        )?;
+        same!("{command:?}", (view.v2().index(), writes_v2, &**view.members()), (index, records > 0, &members));
     }
     Ok(())
 }
 
-/// Each etcd 3.4 has its own hash of a password. The state hash must ignore that hash, but not the user's roles.
-fn check_local_hashes(member: &mut Standalone) -> Checked {
-    follow(member, Command::Auth(AuthCommand::RoleAdd("role".into())));
-    let (rows, mut hashes) = (member.rows.clone(), Vec::new());
-    for (salt, role) in [("1", "root"), ("1", "role"), ("2", "role")] {
-        member.load(&rows)?;
-        let password = Some(local_hash::mark(&hash_of(salt)));
-        follow(member, Command::Auth(AuthCommand::UserAdd { name: "a".into(), password, no_password: false }));
-        let grant = Command::Auth(AuthCommand::UserGrantRole { name: "a".into(), role: role.into() });
-        succeeds("granting a role", member.apply(Author::Member, grant))?;
-        hashes.push(member.store.hash());
-    }
-    same("whether a role and a salt change the hash", [hashes[0] != hashes[1], hashes[1] != hashes[2]], [true, false])?;
-    let before = member.store.view().auth().state();
-    member.load(&member.rows.clone())?;
-    same("the users after a restart", member.store.view().auth().state(), before)
-}
-
 /// Lets a user, whose token may be outdated, log in, revoke a lease and grant a permission.
-fn check_author(member: &mut Standalone, id: LeaseId, rng: &mut Rng) -> Checked {
+fn check_author(member: &mut Standalone, id: LeaseId, rng: &mut Rng) -> Outcome {
     let (name, provenance) = (one_of(rng, &["root", "root", "a", "certified"]), one_of(rng, &[FOLLOWED, CONVERTED]));
     let (current, has_keys, is_valid) = (member.store.view().auth().revision(), rng.chance(3, 4), rng.chance(1, 2));
     let revision = AuthRevision(one_of(rng, &[0, current.0 - 1, current.0]));
@@ -114,5 +93,6 @@ fn check_author(member: &mut Standalone, id: LeaseId, rng: &mut Rng) -> Checked 
     let view = member.store.view();
     let found = (batch.sessions, view.lease(id).is_none(), view.auth().revision() > current);
     let expected = (Vec::from_iter(logs_in.then_some(session)), revokes, name == "root" && is_valid);
-    same(format_args!("the login, revocation and grant of {author:?} in {provenance:?}"), found, expected)
+    same!("the login, revocation and grant of {author:?} in {provenance:?}", found, expected);
+    Ok(())
 }

@@ -1,4 +1,4 @@
-//! The defences against a wrong state. Damaged rows and inconsistent backups must be refused, and different states must
+//! The defences against a diverged state. Damaged rows and inconsistent backups must be refused, and different states must
 //! have different state hashes.
 
 use std::collections::BTreeMap;
@@ -12,26 +12,28 @@ use quorate_core::request::{
     PutRequest, TxnRequest,
 };
 use quorate_core::rng::Rng;
-use quorate_core::rows::RowWrite;
+use quorate_core::rows::{RowWrite, Rows as _};
 use quorate_core::store::{self, Change, History, Import, ImportError, Store};
 use quorate_core::{Blob, FeatureLevel, LeaseId, LogIndex, NodeId, Revision, Term, Ttl, v2};
 
 use super::backup::{check_history, import, save};
 use super::members::record;
-use super::observed::{Observed, RECORD, TOTALS, Totals, VALUE};
 use crate::components::standalone::{Standalone, put};
-use crate::components::{Checked, require, same, succeeds};
+use crate::components::{Outcome, succeeds};
 
 // The first bytes of row keys. (`core/src/store/rows.rs`)
+const TOTALS: u8 = 0x01;
 const LEASE: u8 = 0x03;
 const MEMBER: u8 = 0x04;
 const ROLE: u8 = 0x08;
 const REMOVED: u8 = 0x0c;
 const V2: u8 = 0x0d;
+const RECORD: u8 = 0x10;
+const VALUE: u8 = 0x20;
 /// The start of the rows that hold v2 values.
 const V2_VALUE: [u8; 2] = [V2, 5];
 
-pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
+pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
     member.prepare(Command::Members(MemberChange::Bootstrap((1..=4).map(record).collect())))?;
     member.prepare(Command::Members(MemberChange::Remove { id: NodeId(4), strict: false }))?;
     for (number, name) in [(1, "a"), (2, "b")] {
@@ -59,7 +61,7 @@ fn v2_set(path: &str, value: &str) -> v2::Command {
 }
 
 /// Deletes, moves or truncates each row that a start reads. Other rows refer to every row that is deleted or moved.
-fn check_damaged_rows(member: &Standalone, rng: &mut Rng) -> Checked {
+fn check_damaged_rows(member: &Standalone, rng: &mut Rng) -> Outcome {
     for (key, value) in member.rows.iter().filter(|(key, _)| key[0] <= RECORD) {
         let (mut moved, deleted) = (key.to_vec(), RowWrite { key: key.clone(), value: None });
         *moved.last_mut().expect("a row has a key") ^= 0x10;
@@ -73,44 +75,50 @@ fn check_damaged_rows(member: &Standalone, rng: &mut Rng) -> Checked {
         };
         let mut rows = member.rows.clone();
         rows.write(&damage);
-        require(Store::load_offline(&rows).is_err(), format_args!("a store loads after the damage {damage:?}"))?;
+        require!(Store::load_offline(&rows).is_err(), "a store loads after the damage {damage:?}");
     }
     Ok(())
 }
 
+/// The stored row of totals: index, term, revision, floor, keys, hash and feature level, and then the bytes that were
+/// written, superseded, taken by tombstones and freed.
+type Totals = (u64, u64, i64, i64, u64, u64, u32, [u64; 4]);
+
 /// Changes the totals so that they contradict each other or the records.
-fn check_totals(member: &Standalone) -> Checked {
-    let edits: [fn(&mut Totals); 8] = [
-        |(index, ..)| *index = 0,
-        |(_, _, revision, ..)| *revision -= 1,
-        |(_, _, revision, ..)| *revision += 1,
-        |(_, _, revision, floor, ..)| *floor = *revision + 1,
-        |(_, _, _, _, keys, ..)| *keys += 1,
-        |(.., [written, superseded, ..])| *superseded = *written + 1,
-        |(.., [written, _, tombstones, _])| *tombstones = *written,
-        |(.., [_, superseded, _, freed])| *freed = *superseded + 1,
+fn check_totals(member: &Standalone) -> Outcome {
+    let edits: [Edit<Totals>; 8] = [
+        ("no applied entry", |(index, ..)| *index = 0),
+        ("a revision before the last record", |(_, _, revision, ..)| *revision -= 1),
+        ("a revision after the last record", |(_, _, revision, ..)| *revision += 1),
+        ("a compaction in the future", |(_, _, revision, floor, ..)| *floor = *revision + 1),
+        ("one key too many", |(_, _, _, _, keys, ..)| *keys += 1),
+        ("more superseded than written bytes", |(.., [written, superseded, ..])| *superseded = *written + 1),
+        ("only tombstones", |(.., [written, _, tombstones, _])| *tombstones = *written),
+        ("more freed than superseded bytes", |(.., [_, superseded, _, freed])| *freed = *superseded + 1),
     ];
-    let (mut damaged, key) = (Observed::new(&member.rows), Blob::copy(&[TOTALS]));
-    let intact: Totals = succeeds("decoding the totals", codec::decode_copying(&damaged.rows[&key]))?;
-    edits.into_iter().try_for_each(|edit| {
-        let mut totals = intact;
+    let row = member.rows.get(&[TOTALS]).ok_or("the totals are not stored")?;
+    let intact: Totals = succeeds("decoding the totals", codec::decode_copying(&row))?;
+    for (name, edit) in edits {
+        let (mut totals, mut damaged) = (intact, member.rows.clone());
         edit(&mut totals);
-        damaged.rows.insert(key.clone(), codec::encode(&totals));
-        require(Store::load_offline(&damaged).is_err(), format_args!("a store loads with the totals {totals:?}"))
-    })
+        damaged.write(&[RowWrite { key: Blob::copy(&[TOTALS]), value: Some(codec::encode(&totals)) }]);
+        require!(Store::load_offline(&damaged).is_err(), "a store loads although its totals have {name}");
+    }
+    Ok(())
 }
 
 /// The `Hash` call must notice a flipped bit in the key or the value of a row.
-fn check_row_hashes(member: &Standalone, rng: &mut Rng) -> Checked {
-    let view = member.store.view();
-    (0..2).try_for_each(|half| {
-        let mut damaged = Observed::new(&member.rows);
-        let (key, value) = damaged.rows.pop_last().filter(|(key, _)| key[0] == VALUE).ok_or("no value is stored")?;
-        let mut row = [key.to_vec(), value.to_vec()];
-        row[half][4] ^= 1 << rng.below(8);
-        damaged.rows.insert(Blob::copy(&row[0]), Blob::copy(&row[1]));
-        require(view.hash_rows(&damaged) != view.hash_rows(&member.rows), format_args!("the hash ignores {row:?}"))
-    })
+fn check_row_hashes(member: &Standalone, rng: &mut Rng) -> Outcome {
+    let (view, bit) = (member.store.view(), 1_u8 << rng.below(8));
+    let (key, value) = member.rows.iter().find(|(key, _)| key[0] == VALUE).ok_or("no value is stored")?;
+    let flipped = |bytes: &[u8]| Blob::from([&bytes[..4], &[bytes[4] ^ bit], &bytes[5..]].concat());
+    for (part, new_key, new_value) in [("key", flipped(&key), value.clone()), ("value", key.clone(), flipped(value))] {
+        let mut damaged = member.rows.clone();
+        damaged.write(&[RowWrite { key: key.clone(), value: None }]);
+        damaged.write(&[RowWrite { key: new_key, value: Some(new_value) }]);
+        require!(view.hash_rows(&damaged) != view.hash_rows(&member.rows), "the hash ignores a bit of a row's {part}");
+    }
+    Ok(())
 }
 
 /// The contents of a backup.
@@ -143,7 +151,8 @@ impl History for Backup {
     }
 }
 
-type Edit = (&'static str, fn(&mut Backup));
+/// The name of a change, and the function that makes it.
+type Edit<T = Backup> = (&'static str, fn(&mut T));
 
 /// The edits that make a backup inconsistent. Its first two changes create and update one key.
 const DEFECTS: [Edit; 18] = [
@@ -202,7 +211,7 @@ const VARIANTS: [Edit; 17] = [
     ("a large bump", |it| it.plan.bump = 1 << 40),
 ];
 
-fn check_imports(member: &mut Standalone, rng: &mut Rng) -> Checked {
+fn check_imports(member: &mut Standalone, rng: &mut Rng) -> Outcome {
     let view = member.store.view();
     let (leases, auth, floor) = (view.all_leases(), view.auth().state(), view.compacted());
     let plan = Import { leases, alarms: Vec::new(), auth, floor, bump: 0, index: LogIndex(1), term: Term(1) };
@@ -213,25 +222,21 @@ fn check_imports(member: &mut Standalone, rng: &mut Rng) -> Checked {
         import(&backup, &backup.plan, None, &v2::State::default())
     };
     for (name, edit) in DEFECTS {
-        require(restore(&edit)?.is_err(), format_args!("a backup with {name} is restored"))?;
+        require!(restore(&edit)?.is_err(), "a backup with {name} is restored");
     }
     let mut hashes = BTreeMap::new();
     for (name, edit) in VARIANTS {
         let (mut store, rows) = succeeds(name, restore(&edit)?)?;
-        same(format_args!("the compaction after {name}"), store.compact_slice(&rows, 1, None).writes, Vec::new())?;
-        same(
-            format_args!("the leased keys after {name}"),
-            store.view().lease(LeaseId(1)).map(|it| it.1),
-            Some(vec!["a".into()]),
-        )?;
+        same!("the compaction after {name}", store.compact_slice(&rows, 1, None).writes, Vec::<RowWrite>::new());
+        same!("the leased keys after {name}", store.view().lease(LeaseId(1)).map(|it| it.1), Some(vec!["a".into()]));
         let twin = hashes.insert(store.hash(), name);
-        same(format_args!("a backup with the same hash as the one with {name}"), twin, None)?;
+        same!("a backup with the same hash as the one with {name}", twin, None);
     }
     for kind in [TOTALS, RECORD, VALUE] {
         let full = ImportError("the disk is full".into());
         let mut once = Some(full.clone());
         let mut write = |key: &[u8], _: &[u8]| once.take_if(|_| key[0] == kind).map_or(Ok(()), Err);
-        same("a restore with one failed write", store::import(&backup, &backup.plan, &mut write), Err(full))?;
+        same!("a restore with one failed write", store::import(&backup, &backup.plan, &mut write), Err(full));
     }
     // A backup from etcd may have the empty change that marks a bumped revision, and two permissions for one range.
     let mark = Revision(view.revision().0 + 1 + rng.below(100).cast_signed());
@@ -244,8 +249,8 @@ fn check_imports(member: &mut Standalone, rng: &mut Rng) -> Checked {
         it.plan.auth.roles.insert("a".into(), vec![permission(Allows::Read), permission(Allows::Write)]);
     });
     (member.store, member.rows) = succeeds("restoring a backup from etcd", from_etcd?)?;
-    same("the merged permissions", member.store.view().auth().role("a"), Some(vec![permission(Allows::ReadWrite)]))?;
-    same("the bump mark", member.store.view().bump_mark(&member.rows), Some(mark))?;
+    same!("the merged permissions", member.store.view().auth().role("a"), Some(vec![permission(Allows::ReadWrite)]));
+    same!("the bump mark", member.store.view().bump_mark(&member.rows), Some(mark));
     if rng.chance(1, 2) {
         succeeds("a put", member.apply(Author::Member, Command::Put(put("c", ""))))?;
     }
@@ -254,7 +259,7 @@ fn check_imports(member: &mut Standalone, rng: &mut Rng) -> Checked {
 
 /// Applies pairs of similar operations to copies of one state. Members would not notice such a divergence unless the
 /// hashes differ.
-fn check_state_hashes(member: &mut Standalone) -> Checked {
+fn check_state_hashes(member: &mut Standalone) -> Outcome {
     let (rows, mut hashes) = (member.rows.clone(), BTreeMap::new());
     for (number, name) in [(1_u8, "a"), (2, "b")] {
         let (lease, id, ttl) = (LeaseId(number.into()), NodeId(number.into()), Ttl(number.into()));
@@ -293,7 +298,7 @@ fn check_state_hashes(member: &mut Standalone) -> Checked {
                 succeeds("a valid operation", member.apply(Author::Member, operation.clone()))?;
             }
             let twin = hashes.insert(member.store.hash(), operations.clone());
-            same(format_args!("operations with the same state hash as {operations:?}"), twin, None)?;
+            same!("operations with the same state hash as {operations:?}", twin, None);
         }
     }
     Ok(())

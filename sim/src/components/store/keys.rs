@@ -1,6 +1,5 @@
-//! Exercises on keys: stores that grow to thousands of keys and shrink again, and the gRPC proxy's namespace.
+//! Stores that grow to thousands of keys and shrink again.
 
-use bytes::Bytes;
 use quorate_core::auth::AuthCommand;
 use quorate_core::command::Command;
 use quorate_core::request::{
@@ -17,21 +16,21 @@ use quorate_member::proxy::namespace::Namespace;
 use super::backup::{check_history, readable_revision, round_trip};
 use super::replies::{check_events, check_op, check_reply_limit, check_stream};
 use super::usage::check_usage;
+use crate::components::Outcome;
 use crate::components::standalone::{Standalone, put};
-use crate::components::{Checked, same};
 use crate::plan::swarm::{Mix, pick};
 use crate::plan::workload::caller::one_of;
 use crate::plan::workload::{Generator, Known};
 
-const LEASE: LeaseId = LeaseId(7);
-const MIX: Mix = Mix { puts: 2, ranges: 2, deletes: 1, txns: 4, compactions: 0, leases: 0 };
+pub(in crate::components) const LEASE: LeaseId = LeaseId(7);
+pub(in crate::components) const MIX: Mix = Mix { puts: 2, ranges: 2, deletes: 1, txns: 4, compactions: 0, leases: 0 };
 
 /// The numbers of keys, each with its weight. An index has three levels from about 400 keys on. It is loaded in several
 /// buckets from 8,192 keys on, and HashKV needs several jobs from 32,768 on.
 const SIZES: [(u64, u64); 5] = [(300, 40), (160, 450), (25, 1_200), (8, 8_500), (1, 34_000)];
 
 /// Fills a store, restores its backup, and deletes most of it. Clients read and write between these steps.
-pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
+pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
     let keys = pick(rng, &SIZES);
     fill(&mut member, rng, keys)?;
     if rng.chance(1, 2) {
@@ -57,11 +56,21 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
     if keys < 100 {
         check_usage(&mut member, &mut rng.clone())?;
     }
+    check_history(&member.store.view(), &member.rows, &member.model)?;
+    check_replaced_at_floor(&mut member)
+}
+
+/// An export omits a change that the compacted revision itself has replaced, even while its row exists.
+fn check_replaced_at_floor(member: &mut Standalone) -> Outcome {
+    let delete = DeleteRangeRequest { range: KeyRange::From("z".into()), prev_kv: false };
+    let success = vec![RequestOp::DeleteRange(delete), RequestOp::Put(put("z", ""))];
+    member.prepare(Command::Txn(TxnRequest { success, ..TxnRequest::default() }))?;
+    member.prepare(Command::Compact { revision: member.model.revision() })?;
     check_history(&member.store.view(), &member.rows, &member.model).map(drop)
 }
 
 /// Backs up and restores a state that must equal `model`, and continues to use the restored store.
-pub(crate) fn restore_and_use(view: &View, rows: &(dyn Rows + Sync), model: &Model, rng: &mut Rng) -> Checked {
+pub(crate) fn restore_and_use(view: &View, rows: &(dyn Rows + Sync), model: &Model, rng: &mut Rng) -> Outcome {
     let mut member = Standalone::new();
     (member.store, member.rows) = round_trip(view, rows, model, rng)?;
     member.model = model.clone();
@@ -72,40 +81,13 @@ pub(crate) fn restore_and_use(view: &View, rows: &(dyn Rows + Sync), model: &Mod
     check_history(&member.store.view(), &member.rows, &member.model).map(drop)
 }
 
-/// Sends requests through a namespace. The client must see a store of its own, and leave the neighbouring keys alone.
-pub(super) fn exercise_namespace(mut member: Standalone, rng: &mut Rng) -> Checked {
-    let (prefix, neighbours) = one_of(rng, &[("ns/", ["k001", "ns", "ns0"]), ("k", ["j", "l", "lk001"])]);
-    let namespace = Namespace::new(prefix);
-    member.prepare(Command::LeaseGrant(Lease { id: LEASE, ttl: Ttl(60) }))?;
-    let mut own = member.model.clone();
-    for key in neighbours {
-        member.prepare(Command::Put(PutRequest { lease: Some(LEASE), ..put(key, "") }))?;
-        // The revisions are shared. No request of the client includes this key.
-        own.apply(&Command::Put(put("a", ""))).expect("the put is valid");
-    }
-    let outside = std::mem::replace(&mut member.model, own);
-    let mut generator = Generator::new(Rng::new(rng.next_u64()), 0, 6, MIX);
-    for _ in 0..60 {
-        let op = generator.operation(known(&member));
-        check_op(&mut member, &namespace, &op)?;
-    }
-    check_op(&mut member, &namespace, &Op::Put(put("", "")))?;
-    let view = member.store.view();
-    for key in neighbours {
-        let range = RangeRequest::new(KeyRange::Key(key.into()));
-        same(key, view.range(&member.rows, &range).map(|it| it.kvs), outside.range(&range).map(|it| it.kvs))?;
-    }
-    let mut leased: Vec<Bytes> = view.lease(LEASE).into_iter().flat_map(|(_, keys)| keys).map(|key| key.0).collect();
-    namespace.leave_keys(&mut leased);
-    same("the keys of a lease", leased, member.model.kv().attached(LEASE).map(|key| key.0.clone()).collect())
-}
-
-fn known(member: &Standalone) -> Known {
+/// Returns what a client knows about the store.
+pub(in crate::components) fn known(member: &Standalone) -> Known {
     Known { revision: member.model.revision(), compacted: member.model.compacted(), lease: Some(LEASE) }
 }
 
 /// Creates `keys` keys in ascending, descending or scattered order, and gives a few of them a long history.
-fn fill(member: &mut Standalone, rng: &mut Rng, keys: u64) -> Checked {
+fn fill(member: &mut Standalone, rng: &mut Rng, keys: u64) -> Outcome {
     member.prepare(Command::LeaseGrant(Lease { id: LEASE, ttl: Ttl(60) }))?;
     let (stride, per_txn) = (one_of(rng, &[1, keys - 1, 7_919]), one_of(rng, &[1 + keys / 300, 16, 100]));
     let write = |rng: &mut Rng, number: u64, suffix: &str| {
@@ -136,7 +118,7 @@ fn fill(member: &mut Standalone, rng: &mut Rng, keys: u64) -> Checked {
 }
 
 /// Compacts the history. Sometimes the removal of the rows is left unfinished.
-fn compact(member: &mut Standalone, rng: &mut Rng) -> Checked {
+fn compact(member: &mut Standalone, rng: &mut Rng) -> Outcome {
     let revision =
         if rng.chance(1, 2) { member.model.revision() } else { readable_revision(&member.store.view(), rng) };
     if revision > member.model.compacted() {
@@ -153,7 +135,7 @@ fn compact(member: &mut Standalone, rng: &mut Rng) -> Checked {
 }
 
 /// Sends the usual operations of clients, and long reads. A larger store gets fewer of them.
-fn use_keys(member: &mut Standalone, rng: &mut Rng, keys: u64) -> Checked {
+fn use_keys(member: &mut Standalone, rng: &mut Rng, keys: u64) -> Outcome {
     use SortTarget::{Create, Key, Mod, Value, Version};
     let (mut generator, namespace) = (Generator::new(Rng::new(rng.next_u64()), 0, keys, MIX), Namespace::default());
     for round in 0..(2_000 / keys).clamp(1, 8) {

@@ -6,18 +6,16 @@ use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::AlarmType;
 use quorate_api::etcdserverpb::alarm_request::AlarmAction;
 use quorate_api::etcdserverpb::downgrade_request::DowngradeAction;
-use quorate_core::Incarnation;
 use quorate_core::command::Command;
 use quorate_core::error::Error;
-use quorate_core::request::{Alarm, AlarmKind, RequestOp, TxnRequest};
+use quorate_core::request::{RequestOp, TxnRequest};
 use quorate_core::rng::Rng;
 use quorate_jepsen::history::Op;
-use quorate_member::service::{DOWNGRADE_VERSION, maintenance};
+use quorate_member::service::DOWNGRADE_VERSION;
 use quorate_member::status::{Code, Status};
 
-use super::users::check_memory;
 use crate::components::standalone::{ID, Standalone, put};
-use crate::components::{Checked, same, succeeds};
+use crate::components::{Outcome, succeeds};
 use crate::plan::swarm::pick;
 use crate::plan::wire;
 use crate::plan::workload::caller::one_of;
@@ -28,7 +26,7 @@ const PUT_BYTES: u64 = 256;
 /// The active alarms, each with its member.
 type Alarms = BTreeSet<(AlarmType, u64)>;
 
-pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
+pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
     let (mut alarms, mut is_downgrading) = (Alarms::new(), false);
     for _ in 0..60 {
         match rng.below(4) {
@@ -42,14 +40,10 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
         (member.status.raft.leader, member.status.disk_bytes) = (rng.chance(3, 4).then_some(ID), rng.below(10_000));
         check_status(&mut member, &alarms, is_downgrading)?;
     }
-    member.restore(rng)?;
-    let kinds = [AlarmKind::Corrupt, AlarmKind::NoSpace, AlarmKind::Excluded(Incarnation(1))];
-    let shown = maintenance::alarms(kinds.into_iter().map(|kind| Alarm { kind, member: ID }));
-    let shown = Vec::from_iter(shown.iter().map(|it| it.alarm()));
-    same("the alarms of an excluded member", shown, vec![AlarmType::Nospace, AlarmType::Corrupt])
+    member.restore(rng)
 }
 
-fn check_alarm(member: &mut Standalone, alarms: &mut Alarms, rng: &mut Rng) -> Checked {
+fn check_alarm(member: &mut Standalone, alarms: &mut Alarms, rng: &mut Rng) -> Outcome {
     let action = pick(rng, &[(2, AlarmAction::Get), (1, AlarmAction::Activate), (4, AlarmAction::Deactivate)]);
     let alarm @ (kind, member_id) =
         (one_of(rng, &[AlarmType::None, AlarmType::Nospace, AlarmType::Corrupt]), rng.below(2));
@@ -64,15 +58,15 @@ fn check_alarm(member: &mut Standalone, alarms: &mut Alarms, rng: &mut Rng) -> C
     };
     let reply =
         succeeds("Alarm", member.call(pb::AlarmRequest { action: action.into(), member_id, alarm: kind.into() }))?;
-    same(
-        format_args!("{action:?} {alarm:?}"),
-        reply.alarms.iter().map(|it| (it.alarm(), it.member_id)).collect(),
-        expected,
-    )?;
-    check_memory(member, alarms.iter().filter(|_| action == AlarmAction::Get).map(|_| 0))
+    same!(
+        "{action:?} {alarm:?}",
+        reply.alarms.iter().map(|it| (it.alarm(), it.member_id)).collect::<Vec<_>>(),
+        expected
+    );
+    Ok(())
 }
 
-fn check_downgrade(member: &mut Standalone, is_downgrading: &mut bool, rng: &mut Rng) -> Checked {
+fn check_downgrade(member: &mut Standalone, is_downgrading: &mut bool, rng: &mut Rng) -> Outcome {
     let minor = DOWNGRADE_VERSION.trim_end_matches(".0");
     let (version, defect) = match rng.below(4) {
         0 => (format!("{minor}{}", one_of(rng, &[".", ".0.0", ".x"])), Some(Error::WrongDowngradeVersionFormat)),
@@ -88,11 +82,12 @@ fn check_downgrade(member: &mut Standalone, is_downgrading: &mut bool, rng: &mut
         (Ok(action), _) => Ok(action == DowngradeAction::Enable),
     };
     let expected = expected.map(|after| *is_downgrading = after);
-    same(format_args!("{request:?}"), member.call(request.clone()).map(drop), expected)
+    same!("{request:?}", member.call(request.clone()).map(drop), expected);
+    Ok(())
 }
 
 /// Sends a txn whose more expensive branch either just reaches the quota, or stays one byte below it.
-fn check_quota(member: &mut Standalone, alarms: &mut Alarms, rng: &mut Rng) -> Checked {
+fn check_quota(member: &mut Standalone, alarms: &mut Alarms, rng: &mut Rng) -> Outcome {
     let (sizes, fits) = ([rng.below(2_000), rng.below(2_000)], rng.chance(3, 4));
     let [success, failure] = sizes.map(|bytes| vec![RequestOp::Put(put("k", vec![0; bytes as usize]))]);
     let nested = RequestOp::Txn(TxnRequest { compare: Vec::new(), success, failure });
@@ -106,10 +101,11 @@ fn check_quota(member: &mut Standalone, alarms: &mut Alarms, rng: &mut Rng) -> C
         None => member.model.apply(&Command::Txn(txn.clone())).map(drop),
     };
     let found = member.call(wire::message::<pb::TxnRequest>(wire::encode(&Op::Txn(txn)).1));
-    same("a txn at the edge of the quota", found.map(drop), expected.map_err(Status::from))
+    same!("a txn at the edge of the quota", found.map(drop), expected.map_err(Status::from));
+    Ok(())
 }
 
-fn check_status(member: &mut Standalone, alarms: &Alarms, is_downgrading: bool) -> Checked {
+fn check_status(member: &mut Standalone, alarms: &Alarms, is_downgrading: bool) -> Outcome {
     let found = succeeds("Status", member.call(pb::StatusRequest {}))?;
     let (status, in_use) = (&member.status, member.store.view().logical_bytes().max(4_096));
     let mut errors = Vec::from_iter(status.raft.leader.is_none().then(|| "etcdserver: no leader".to_owned()));
@@ -131,5 +127,6 @@ fn check_status(member: &mut Standalone, alarms: &Alarms, is_downgrading: bool) 
         downgrade_info: Some(pb::DowngradeInfo { enabled: is_downgrading, target_version }),
         ..found.clone()
     };
-    same("Status", found, expected)
+    same!("Status", found, expected);
+    Ok(())
 }

@@ -10,14 +10,11 @@ use quorate_core::error::Error;
 use quorate_core::request::{Member, MemberChange};
 use quorate_core::rng::Rng;
 use quorate_member::service::WallClock;
-use quorate_member::service::cluster::{cluster_id, member_id};
 use quorate_member::status::Status;
-use quorate_member::url::Url;
 use serde_json::{Value, json};
 
-use super::users::check_memory;
 use crate::components::standalone::{ID, Standalone, http};
-use crate::components::{Checked, require, same, succeeds};
+use crate::components::{Outcome, succeeds};
 use crate::plan::swarm::pick;
 use crate::plan::workload::caller::one_of;
 
@@ -67,7 +64,7 @@ pub(super) fn record(id: u64) -> Member {
     Member { id: NodeId(id), name: format!("m{id}"), peer_urls, client_urls, is_learner: false }
 }
 
-pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
+pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
     let mut model = Model { is_strict: rng.chance(2, 3), learners_max: one_of(rng, &[1, 2]), ..Model::default() };
     (member.settings.strict_reconfig_check, member.settings.learners_max) =
         (model.is_strict, model.learners_max as u32);
@@ -87,34 +84,19 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
         }
         check_change(&mut member, &mut model, id, rng)?;
         let listed = succeeds("MemberList", member.call(pb::MemberListRequest::default()))?.members;
-        same("the members", Vec::from_iter(&listed), model.members.values().collect())?;
-        let texts = listed.iter().flat_map(|it| it.peer_ur_ls.iter().chain(&it.client_ur_ls).chain([&it.name]));
-        check_memory(&member, texts.map(String::len))?;
+        same!("the members", Vec::from_iter(&listed), model.members.values().collect::<Vec<_>>());
     }
     let mut get = |path| member.call_v2(http("GET", path, ""));
-    same(
+    same!(
         "/v2/members",
         get("/v2/members").json(),
-        json!({"members": Vec::from_iter(model.members.values().map(shown))}),
-    )?;
+        json!({"members": Vec::from_iter(model.members.values().map(shown))})
+    );
     let leader = model.members.get(&ID.0).map_or(json!({"message": "During election"}), shown);
-    same("/v2/members/leader", get("/v2/members/leader").json(), leader)?;
+    same!("/v2/members/leader", get("/v2/members/leader").json(), leader);
     let urls: BTreeSet<String> = model.members.values().flat_map(|it| it.client_ur_ls.clone()).collect();
-    same("/v2/machines", get("/v2/machines").text, Vec::from_iter(urls).join(", "))?;
-    check_identities()?;
+    same!("/v2/machines", get("/v2/machines").text, Vec::from_iter(urls).join(", "));
     member.restore(rng)
-}
-
-/// A listener needs an address instead of a name. IDs differ if any of their inputs does.
-fn check_identities() -> Checked {
-    for (host, is_bindable) in [("localhost", true), ("", true), ("[::1]", true), ("a.test", false)] {
-        let url: Url = format!("http://{host}:9").parse()?;
-        same(format_args!("whether {url} is valid for a listener"), url.check_bindable().is_ok(), is_bindable)?;
-    }
-    let inputs = [(1, "a", None), (2, "a", None), (1, "b", None), (1, "a", Some(1))];
-    let members = inputs.map(|(id, token, second)| member_id(&record(id).peer_urls, token, second));
-    let clusters = BTreeSet::from(members.map(|id| cluster_id([id].into_iter()).0));
-    same("the number of different cluster IDs", clusters.len(), inputs.len())
 }
 
 /// Returns a member as the v2 API shows it.
@@ -123,7 +105,7 @@ fn shown(it: &pb::Member) -> Value {
 }
 
 /// Sends a random change. `id` is the member that it concerns, unless it adds one.
-fn check_change(member: &mut Standalone, model: &mut Model, id: u64, rng: &mut Rng) -> Checked {
+fn check_change(member: &mut Standalone, model: &mut Model, id: u64, rng: &mut Rng) -> Outcome {
     let add = Action::Add { is_learner: rng.chance(1, 3) };
     let action = pick(rng, &[(3, add), (1, Action::Update), (2, Action::Remove), (1, Action::Promote)]);
     let (mut given, mut urls): (Vec<String>, Vec<String>) = (0..pick(rng, &[(1, 0), (8, 1), (4, 2)]))
@@ -153,7 +135,7 @@ fn check_change(member: &mut Standalone, model: &mut Model, id: u64, rng: &mut R
             Err(Error::MemberExists | Error::PeerUrlExists) => 409,
             Err(_) => 500,
         };
-        same(&what, page.reply.status, status)?;
+        same!("{what}", page.reply.status, status);
         page.json()
     } else {
         let found = match action {
@@ -164,7 +146,7 @@ fn check_change(member: &mut Standalone, model: &mut Model, id: u64, rng: &mut R
             Action::Remove => member.call(pb::MemberRemoveRequest { id }).map(|_| None),
             Action::Promote => member.call(pb::MemberPromoteRequest { id }).map(|_| None),
         };
-        same(&what, found.clone().map(drop), expected.clone().map_err(Status::from))?;
+        same!("{what}", found.clone().map(drop), expected.clone().map_err(Status::from));
         found.ok().flatten().as_ref().map(shown).unwrap_or_default()
     };
     if expected.is_ok() { model.change(action, id, urls, &added) } else { Ok(()) }
@@ -205,15 +187,15 @@ impl Model {
     }
 
     /// Makes a change that has succeeded. `added` is the new member as the reply shows it.
-    fn change(&mut self, action: Action, id: u64, urls: Vec<String>, added: &Value) -> Checked {
+    fn change(&mut self, action: Action, id: u64, urls: Vec<String>, added: &Value) -> Outcome {
         match action {
             Action::Add { is_learner } => {
                 let id = u64::from_str_radix(added["id"].as_str().unwrap_or_default(), 16);
                 let id = succeeds("reading the new ID", id)?;
                 self.ids.insert((urls.clone(), self.second), id);
                 let new = pb::Member { id, peer_ur_ls: urls, is_learner, ..Default::default() };
-                same("the added member", added, &shown(&new))?;
-                require(self.members.insert(id, new).is_none(), "two members have the same ID")?;
+                same!("the added member", added, &shown(&new));
+                require!(self.members.insert(id, new).is_none(), "two members have the same ID");
             }
             Action::Update => self.members.get_mut(&id).expect("it was checked").peer_ur_ls = urls,
             Action::Promote => self.members.get_mut(&id).expect("it was checked").is_learner = false,

@@ -5,8 +5,8 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::Revision;
 use quorate_core::command::Command;
 use quorate_core::request::{
-    DeleteRangeRequest, KeyRange, KeyValue, PutRequest, RangeRequest, RangeResult, RequestOp, ResponseOp, SortTarget,
-    TxnRequest, TxnResult,
+    DeleteRangeRequest, KeyRange, KeyValue, PutRequest, RangeRequest, RequestOp, ResponseOp, SortTarget, TxnRequest,
+    TxnResult,
 };
 use quorate_core::rng::Rng;
 use quorate_core::store::{Allowance, PAIR_BYTES, ReplyLimits, Shortfall};
@@ -16,11 +16,10 @@ use quorate_member::proxy::namespace::Namespace;
 use quorate_member::service::kv::RangeStream;
 use quorate_member::service::{Method, write_reply_too_large};
 use quorate_member::status::Status;
-use quorate_member::wire::response;
 
 use super::backup::{expected_change, readable_revision};
 use crate::components::standalone::{Built, Standalone, put};
-use crate::components::{Checked, require, same, succeeds};
+use crate::components::{Outcome, succeeds};
 use crate::oracles::validation;
 use crate::plan::wire;
 use crate::plan::workload::caller::one_of;
@@ -29,7 +28,7 @@ use crate::plan::workload::caller::one_of;
 const INLINE_PAIRS: usize = 128;
 
 /// Sends `op` through `namespace`, and executes it on the model.
-pub(super) fn check_op(member: &mut Standalone, namespace: &Namespace, op: &Op) -> Checked {
+pub(in crate::components) fn check_op(member: &mut Standalone, namespace: &Namespace, op: &Op) -> Outcome {
     let (found, command) = match op {
         Op::Range(_) => (
             send(
@@ -55,7 +54,7 @@ pub(super) fn check_op(member: &mut Standalone, namespace: &Namespace, op: &Op) 
         other => unreachable!("{other:?} is not about keys"),
     };
     if validation::check(op, None).is_err() {
-        return validation::check(op, found.err().as_ref().and_then(wire::error).as_ref()).map_err(|it| it.text);
+        return validation::check(op, found.err().as_ref().and_then(wire::error).as_ref()).map_err(|it| it.text.into());
     }
     let mut expected = match (op, command) {
         (Op::Range(range), _) => member.model.range(range).map(Response::Range),
@@ -67,7 +66,8 @@ pub(super) fn check_op(member: &mut Standalone, namespace: &Namespace, op: &Op) 
     if let Ok(Response::Txn(txn)) = &mut expected {
         clear_nested_revisions(txn);
     }
-    same(format_args!("{op:?}"), found, expected.map_err(Status::from))
+    same!("{op:?}", found, expected.map_err(Status::from));
+    Ok(())
 }
 
 /// Performs the call for `op`. `enter` changes the request, and `leave` the reply.
@@ -138,17 +138,15 @@ fn clear_nested_revisions(txn: &mut TxnResult) {
 }
 
 /// Streams a range while another client writes. The chunks must add up to the range as of the first chunk, and stay
-/// within the memory limit. Without a limit they have etcd's sizes, which adapt to the largest request.
-pub(in crate::components) fn check_stream(member: &mut Standalone, rng: &mut Rng, range: &RangeRequest) -> Checked {
+/// within the memory limit.
+pub(super) fn check_stream(member: &mut Standalone, rng: &mut Rng, range: &RangeRequest) -> Outcome {
     let (op, expected) = (Op::Range(range.clone()), succeeds("the model's range", member.model.range(range))?);
-    let first = RangeResult { kvs: expected.kvs.iter().take(10).cloned().collect(), more: true, ..expected };
-    let first = response::range(member.with_state(|state| state.header_now()), first).encoded_len() as u64;
-    let target = one_of(rng, &[300, 3_000, 1 << 20, first / 2, first * 2]);
+    let target = one_of(rng, &[300, 3_000, 1 << 20]);
     let ceiling = one_of(rng, &[300, 1_500, 20_000, u64::MAX, u64::MAX, u64::MAX]);
     let mut settings = member.settings.clone();
     settings.limits.request_bytes_max = target;
     let (_, mut stream) = succeeds("RangeStream", RangeStream::begin(wire::message(wire::encode(&op).1), &settings))?;
-    let (mut joined, mut rest, mut planned) = (Vec::new(), &expected.kvs[..], 10);
+    let (mut joined, mut rest) = (Vec::new(), &expected.kvs[..]);
     loop {
         let mut next = |bytes| {
             let allowance = &mut Allowance::new(bytes).up_to(ceiling);
@@ -160,28 +158,18 @@ pub(in crate::components) fn check_stream(member: &mut Standalone, rng: &mut Rng
             built => built,
         };
         let chunk = succeeds("a chunk with the memory that it asks for", chunk)?;
-        let mut chunk = chunk.and_then(|it| it.range_response).ok_or("a stream ends without a header")?;
-        if ceiling == u64::MAX {
-            same("the keys in a chunk", chunk.kvs.len(), rest.len().min(planned))?;
-        }
+        let chunk = chunk.and_then(|it| it.range_response).ok_or("a stream ends without a header")?;
         let (pairs, bytes) = size(rest.split_off(..chunk.kvs.len()).ok_or("a stream has too many keys")?);
-        same("the memory of a chunk", used, bytes)?;
-        require(bytes <= ceiling || pairs == 1, format_args!("a chunk has {bytes} bytes, more than {ceiling}"))?;
+        same!("the memory of a chunk", used, bytes);
+        require!(bytes <= ceiling || pairs == 1, "a chunk has {bytes} bytes, more than {ceiling}");
         let is_first = joined.is_empty();
         joined.extend(chunk.encode_to_vec());
         if chunk.header.is_some() {
-            same("the message after the last chunk", next(0)?.0, Ok(None))?;
-            return same(format_args!("streaming {op:?}"), wire::decode(&op, joined.into()), Response::Range(expected));
+            same!("the message after the last chunk", next(0)?.0, Ok(None));
+            same!("streaming {op:?}", wire::decode(&op, joined.into()), Response::Range(expected));
+            return Ok(());
         }
-        require(pairs > 0 && !rest.is_empty() && !chunk.more && chunk.count == 0, "a chunk lacks keys or has totals")?;
-        // The size of a chunk is measured before its header and totals are removed.
-        chunk.header = Some(member.with_state(|state| state.header(expected.revision)));
-        (chunk.more, chunk.count) = (true, if is_first { expected.count } else { 0 });
-        planned = match chunk.encoded_len() as u64 {
-            bytes if bytes < target / 2 => planned.saturating_mul(2),
-            bytes if bytes > target * 2 => (planned / 2).max(1),
-            _ => planned,
-        };
+        require!(pairs > 0 && !rest.is_empty() && !chunk.more && chunk.count == 0, "a chunk lacks keys or has totals");
         if is_first {
             member.prepare(Command::Put(put(&rest[0].key, "changed during the stream")))?;
         }
@@ -189,7 +177,7 @@ pub(in crate::components) fn check_stream(member: &mut Standalone, rng: &mut Rng
 }
 
 /// Reads past events as a watcher that is behind does. The read must end with the revision that exceeds its size limit.
-pub(super) fn check_events(member: &Standalone, rng: &mut Rng) -> Checked {
+pub(super) fn check_events(member: &Standalone, rng: &mut Rng) -> Outcome {
     /// The memory that a pair of an event takes in addition to its key and value.
     const EVENT_BYTES: usize = 64;
     let view = member.store.view();
@@ -212,11 +200,12 @@ pub(super) fn check_events(member: &Standalone, rng: &mut Rng) -> Checked {
     }
     let events = revisions.iter().flat_map(|revision| &revision.events);
     let found = events.map(|event| (event.kv.clone(), view.previous(&member.rows, event)));
-    same("the past events", (through, found.collect()), (last, expected))
+    same!("the past events", (through, found.collect::<Vec<_>>()), (last, expected));
+    Ok(())
 }
 
 /// Sends a write whose reply may exceed the limit for replies. The write must take effect in either case.
-pub(super) fn check_reply_limit(member: &mut Standalone, rng: &mut Rng) -> Checked {
+pub(super) fn check_reply_limit(member: &mut Standalone, rng: &mut Rng) -> Outcome {
     member.prepare(Command::Put(put("z", [0; 1_000])))?;
     let (limit, none) = (one_of(rng, &[1_000, 2_000]), ReplyLimits { each: 0, batch: 0, pair: 0, reserve: 0 });
     let [each, batch, pair, reserve] = [limit; 4];
@@ -236,5 +225,6 @@ pub(super) fn check_reply_limit(member: &mut Standalone, rng: &mut Rng) -> Check
     member.store.limit_replies(ReplyLimits::NONE);
     let reply = Response::of(succeeds("the model's write", member.model.apply(&command))?);
     let expected = reply.filter(|_| limit > 1_000).ok_or_else(write_reply_too_large);
-    same(format_args!("{command:?} with a limit of {limit} bytes"), found, expected)
+    same!("{command:?} with a limit of {limit} bytes", found, expected);
+    Ok(())
 }

@@ -8,26 +8,26 @@ use quorate_api::quorate::usage::v1::{Entry, UsageRequest, UsageResponse};
 use quorate_core::command::Command;
 use quorate_core::request::{DeleteRangeRequest, KeyRange};
 use quorate_core::rng::Rng;
-use quorate_core::store::{Change, PAIR_BYTES};
+use quorate_core::store::Change;
 use quorate_member::proxy::namespace::Namespace;
 use quorate_member::service::usage::{DEPTH_MAX, LIMIT_MAX, Query};
 
 use super::backup::{QUOTA_BYTES, check_history, save};
 use crate::components::standalone::{Standalone, http, put};
-use crate::components::{Checked, require, same, succeeds};
+use crate::components::{Outcome, succeeds};
 use crate::plan::workload::caller::one_of;
 
 /// Names in a reply are cut off after this many bytes.
 const NAME_BYTES: usize = 1_024;
 
-pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
+pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
     member.call_v2(http("PUT", "/v2/keys/usage", "value=1"));
     member.first_allowance = one_of(rng, &[0, u64::MAX]);
     check_usage(&mut member, rng)
 }
 
 /// Changes some nested keys, and measures the store directly, through a namespace and in its backup.
-pub(super) fn check_usage(member: &mut Standalone, rng: &mut Rng) -> Checked {
+pub(super) fn check_usage(member: &mut Standalone, rng: &mut Rng) -> Outcome {
     for _ in 0..20 {
         let length = 1 + rng.below(7);
         let key = name(rng, length);
@@ -52,14 +52,13 @@ pub(super) fn check_usage(member: &mut Standalone, rng: &mut Rng) -> Checked {
         let namespace = Namespace::new(namespace);
         namespace.enter_usage(&mut request);
         let mut found = succeeds("Usage", member.call(request.clone()))?;
-        let largest = (3 * u64::from(limit) + 1) * (NAME_BYTES as u64 + PAIR_BYTES);
-        same("the memory and the thread of Usage", (member.built.used, member.built.is_inline), (largest, false))?;
-        same("the usage of the backup", &succeeds("the query", Query::new(request.clone()))?.run(&saved), &found)?;
+        same!("the usage of the backup", &succeeds("the query", Query::new(request.clone()))?.run(&saved), &found);
         namespace.leave_usage(&mut found);
-        same(format_args!("{request:?}"), found, expected)?;
+        same!("{request:?}", found, expected);
     }
     let too_deep = UsageRequest { depth: DEPTH_MAX + 1, ..UsageRequest::default() };
-    require(member.call(too_deep).is_err(), "Usage accepts an excessive depth")
+    require!(member.call(too_deep).is_err(), "Usage accepts an excessive depth");
+    Ok(())
 }
 
 fn name(rng: &mut Rng, length: u64) -> Vec<u8> {

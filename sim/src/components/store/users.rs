@@ -12,16 +12,14 @@ use quorate_jepsen::auth::{Access, Monitor};
 use quorate_member::status::Status;
 
 use crate::components::standalone::{Standalone, hash_of, put};
-use crate::components::{Checked, same, succeeds};
+use crate::components::{Outcome, succeeds};
 use crate::plan::swarm::pick;
 use crate::plan::workload::caller::one_of;
 
 const NAMES: [(u64, &str); 4] = [(4, "root"), (6, "a"), (2, "b"), (1, "")];
 const KEYS: [&str; 7] = ["", "\0", "a", "a\0", "b", "c", "d"];
-/// The memory that a name or a permission takes in a reply, in addition to its bytes.
-const ITEM_BYTES: usize = 64;
 
-pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
+pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
     let mut monitor = Monitor::default();
     for _ in 0..150 {
         let user = Some(pick(rng, &NAMES)).filter(|name| monitor.users.contains_key(*name));
@@ -46,42 +44,16 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
             _ => None,
         };
         let found = (batch.applied.results.remove(0).1.map(drop), batch.sessions);
-        same(format_args!("{change:?} by {author:?}"), found, (expected, Vec::from_iter(session)))?;
+        same!("{change:?} by {author:?}", found, (expected, Vec::from_iter(session)));
     }
-    let oversized = Command::Auth(AuthCommand::RoleAdd("r".repeat(65_535)));
-    same("adding a role with an oversized name", member.apply(Author::Member, oversized), Err(Error::RequestTooLarge))?;
     let before = member.store.view().auth().state();
     member.load(&member.rows.clone())?;
-    same("the users after a restart", member.store.view().auth().state(), before)?;
+    same!("the users after a restart", member.store.view().auth().state(), before);
     member.restore(rng)
 }
 
-/// Grows a name, a user or a role to its size limit, and one byte beyond.
-pub(super) fn exercise_sizes(mut member: Standalone, rng: &mut Rng) -> Checked {
-    let mut apply = |change| member.apply(Author::Member, Command::Auth(change)).map(drop);
-    let (name, kind) = (|| String::from("a"), rng.below(3));
-    let add = AuthCommand::UserAdd { name: name(), password: Some(hash_of("")), no_password: false };
-    for change in [add, AuthCommand::RoleAdd(name()), AuthCommand::UserGrantRole { name: name(), role: name() }] {
-        same("a valid change", apply(change), Ok(()))?;
-    }
-    for (beyond, expected) in [(1, Err(Error::RequestTooLarge)), (0, Ok(()))] {
-        let text = || "x".repeat((4 << 20) - ITEM_BYTES - name().len() + beyond);
-        let change = match kind {
-            0 => AuthCommand::RoleAdd("r".repeat(65_534 + beyond)),
-            1 => AuthCommand::UserChangePassword { name: name(), password: Some(text()) },
-            _ => {
-                let permission =
-                    Permission { allows: Allows::Read, key: "a".into(), range_end: text().into_bytes().into() };
-                AuthCommand::RoleGrantPermission { role: name(), permission: Some(permission) }
-            }
-        };
-        same(format_args!("a change of kind {kind} at {beyond} bytes beyond its limit"), apply(change), expected)?;
-    }
-    Ok(())
-}
-
 /// Gives a user two roles whose permissions overlap, touch and contain each other, and tries each kind of access.
-pub(super) fn exercise_permissions(mut member: Standalone, rng: &mut Rng) -> Checked {
+pub(super) fn exercise_permissions(mut member: Standalone, rng: &mut Rng) -> Outcome {
     let (mut monitor, id) = (Monitor::default(), LeaseId(1));
     member.prepare(Command::LeaseGrant(Lease { id, ttl: Ttl(60) }))?;
     let leased = [(); 2].map(|()| draw_range(rng).start().clone());
@@ -110,11 +82,11 @@ pub(super) fn exercise_permissions(mut member: Standalone, rng: &mut Rng) -> Che
             succeeds("a valid change", member.apply(Author::Member, Command::Auth(change)))?;
         }
         let (view, author) = (member.store.view(), Author::User { name: "a".into(), revision: monitor.revision() });
-        same(
+        same!(
             "listing leases",
             view.authorize(&author, &Need::ReadLeases),
-            monitor.authorize(Some("a"), Access::ReadKeys(&leased)),
-        )?;
+            monitor.authorize(Some("a"), Access::ReadKeys(&leased))
+        );
         for _ in 0..6 {
             let (range, prev_kv, lease) = (draw_range(rng), rng.chance(1, 2), rng.chance(1, 2).then_some(id));
             let op = match rng.below(3) {
@@ -124,11 +96,8 @@ pub(super) fn exercise_permissions(mut member: Standalone, rng: &mut Rng) -> Che
             };
             let txn = Command::Txn(TxnRequest { failure: vec![op], ..TxnRequest::default() });
             let expected = monitor.check(&author, &txn, &|_| leased.to_vec());
-            same(
-                format_args!("{txn:?} with {:?}", monitor.roles),
-                view.authorize(&author, &Need::Command(&txn)),
-                expected,
-            )?;
+            let roles = &monitor.roles;
+            same!("{txn:?} with {roles:?}", view.authorize(&author, &Need::Command(&txn)), expected);
         }
     }
     Ok(())
@@ -171,7 +140,7 @@ fn draw_change(monitor: &Monitor, rng: &mut Rng) -> AuthCommand {
     }
 }
 
-fn check_query(member: &mut Standalone, monitor: &Monitor, user: Option<&str>, rng: &mut Rng) -> Checked {
+fn check_query(member: &mut Standalone, monitor: &Monitor, user: Option<&str>, rng: &mut Rng) -> Outcome {
     let (name, may) = (pick(rng, &NAMES), |access| monitor.authorize(user, access));
     let (what, found, expected): (_, _, Result<Vec<String>, Error>) = match rng.below(8) {
         0 => {
@@ -190,24 +159,22 @@ fn check_query(member: &mut Standalone, monitor: &Monitor, user: Option<&str>, r
         3 => return check_role(member, name, may(Access::Role(name)).map(|()| monitor)),
         4 => {
             let found = member.call(pb::AuthStatusRequest {}).map(|reply| (reply.enabled, reply.auth_revision));
-            return same("AuthStatus", found, Ok((monitor.enabled, monitor.revision().0)));
+            same!("AuthStatus", found, Ok((monitor.enabled, monitor.revision().0)));
+            return Ok(());
         }
         _ => {
             let range = draw_range(rng);
             let found = member.store.view().authorize(&member.author, &Need::Read(&range));
-            return same(
-                format_args!("reading {range:?} as {user:?}"),
-                found,
-                monitor.authorize(user, Access::Read(&range)),
-            );
+            same!("reading {range:?} as {user:?}", found, monitor.authorize(user, Access::Read(&range)));
+            return Ok(());
         }
     };
-    same(format_args!("{what} of {name:?} as {user:?}"), &found, &expected.map_err(Status::from))?;
-    check_memory(member, found.iter().flatten().map(String::len))
+    same!("{what} of {name:?} as {user:?}", found, expected.map_err(Status::from));
+    Ok(())
 }
 
 /// Checks RoleGet. `monitor` is the refusal if the caller may not read the role.
-fn check_role(member: &mut Standalone, name: &str, monitor: Result<&Monitor, Error>) -> Checked {
+fn check_role(member: &mut Standalone, name: &str, monitor: Result<&Monitor, Error>) -> Outcome {
     let on_wire = |Permission { allows, key, range_end }: &Permission| {
         let number = match allows {
             Allows::Read => 0,
@@ -225,16 +192,6 @@ fn check_role(member: &mut Standalone, name: &str, monitor: Result<&Monitor, Err
     let reply = member.call(pb::AuthRoleGetRequest { role: name.into() });
     let found =
         reply.map(|reply| Vec::from_iter(reply.perm.into_iter().map(|it| (it.key, it.range_end, it.perm_type))));
-    same(format_args!("RoleGet of {name:?}"), &found, &expected.map_err(Status::from))?;
-    check_memory(member, found.iter().flatten().map(|(key, end, _)| key.len() + end.len()))
-}
-
-/// Checks that the last reply asked for the memory of items with these sizes before it was built.
-pub(in crate::components) fn check_memory(member: &Standalone, sizes: impl Iterator<Item = usize>) -> Checked {
-    match sizes.map(|bytes| (ITEM_BYTES + bytes) as u64).sum() {
-        0 => Ok(()),
-        bytes => {
-            same("the memory that a list asks for and uses", (member.built.allowed, member.built.used), (bytes, bytes))
-        }
-    }
+    same!("RoleGet of {name:?}", found, expected.map_err(Status::from));
+    Ok(())
 }

@@ -2,11 +2,11 @@
 
 use quorate_core::rng::Rng;
 use quorate_core::v2::Action;
-use quorate_member::v2::{Request, is_route};
+use quorate_member::v2::{Report, Request, is_route};
 use serde_json::json;
 
+use crate::components::Outcome;
 use crate::components::standalone::{Standalone, http};
-use crate::components::{Checked, same};
 use crate::plan::workload::caller::one_of;
 
 /// Pieces of values: their form in a request, and in the JSON of a reply.
@@ -46,7 +46,7 @@ const MISTAKES: [(&str, u16); 18] = [
 ];
 
 /// Requests in order: the method, the target below `/v2/`, the body, and the status and a part of the reply.
-const ROUTES: [(&str, &str, &str, u16, &str); 30] = [
+const ROUTES: [(&str, &str, &str, u16, &str); 27] = [
     ("PUT", "keys/d//./a+b?noValueOnSuccess=1", "value=v", 201, r#"{"action":"set"}"#),
     ("PUT", "keys/d/a+b?prevIndex=0&ttl=9", "value=v", 200, r#""expiration":"1970-01-01T00:00:09Z","ttl":9,"#),
     ("GET", "keys/d/a%2Bb?wait=1&quorum=1", "dir=ignored", 200, r#""key":"/d/a+b""#),
@@ -63,9 +63,6 @@ const ROUTES: [(&str, &str, &str, u16, &str); 30] = [
     ("PATCH", "keys/a", "", 405, "Method Not Allowed"),
     ("GET", "keys/%zz", "", 400, "400 Bad Request"),
     ("POST", "machines", "", 405, "Method Not Allowed"),
-    ("GET", "stats/self", "", 200, "Member"),
-    ("GET", "stats/leader", "", 200, "Leader"),
-    ("GET", "stats/store", "", 200, "Store"),
     ("GET", "members/1", "", 404, "Not found"),
     ("DELETE", "members", "", 405, "Method Not Allowed"),
     ("DELETE", "members/+1", "", 404, "No such member: +1"),
@@ -79,35 +76,39 @@ const ROUTES: [(&str, &str, &str, u16, &str); 30] = [
     ("PUT", "auth/roles/a", "{", 400, "Invalid JSON"),
 ];
 
-pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
+pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
     for (method, target, body, status, part) in ROUTES {
         let request = http(method, &format!("/v2/{target}"), body);
-        same(format_args!("whether {target} is a route"), is_route(&request.path), true)?;
+        same!("whether {target} is a route", is_route(&request.path), true);
         let page = member.call_v2(request);
         let found = (page.reply.status, page.text.contains(part));
-        same(format_args!("{method} {target}, answered with {}", page.text), found, (status, true))?;
+        same!("{method} {target}, answered with {page:?}", found, (status, true));
     }
-    same("whether /v2/keysx is a route", is_route("/v2/keysx"), false)?;
-    same("the successful and failed deletes", member.store.view().v2().statistics().of(Action::Delete), (1, 2))?;
+    for (page, report) in [("self", Report::Member), ("leader", Report::Leader), ("store", Report::Store)] {
+        let found = member.call_v2(http("GET", &format!("/v2/stats/{page}"), "")).report;
+        same!("the report at /v2/stats/{page}", found, Some(report));
+    }
+    same!("whether /v2/keysx is a route", is_route("/v2/keysx"), false);
+    same!("the successful and failed deletes", member.store.view().v2().statistics().of(Action::Delete), (1, 2));
     let untyped = Request { content_type: String::new(), ..http("POST", "/v2/members", "{}") };
-    same("adding a member without a content type", member.call_v2(untyped).reply.status, 415)?;
+    same!("adding a member without a content type", member.call_v2(untyped).reply.status, 415);
     for _ in 0..20 {
         check_escapes(&mut member, rng)?;
         let first = rng.below(MISTAKES.len() as u64) as usize;
         let ((mistake, code), (later, _)) = (MISTAKES[first], one_of(rng, &MISTAKES[first..]));
         let page = member.call_v2(http("PUT", &format!("/v2/keys/missing?{later}"), mistake));
-        same(format_args!("the error for {mistake} and {later}"), &page.json()["errorCode"], &json!(code))?;
+        same!("the error for {mistake} and {later}", &page.json()["errorCode"], &json!(code));
     }
     check_limits(&mut member, rng)
 }
 
 /// Creates a key with a random value, and checks the reply byte by byte.
-fn check_escapes(member: &mut Standalone, rng: &mut Rng) -> Checked {
+fn check_escapes(member: &mut Standalone, rng: &mut Rng) -> Outcome {
     let (sent, shown): (String, String) = (0..rng.below(6)).map(|_| one_of(rng, &ESCAPES)).unzip();
     let index = member.store.view().v2().index() + 1;
     let page = member.call_v2(http("PUT", &format!("/v2/keys/{index}?value=ignored"), format!("value={sent}")));
     let node = format!(r#"{{"key":"/{index}","value":"{shown}","modifiedIndex":{index},"createdIndex":{index}}}"#);
-    same(&sent, (page.reply.status, &page.text), (201, &format!("{{\"action\":\"set\",\"node\":{node}}}\n")))?;
+    same!("{sent}", (page.reply.status, &page.text), (201, &format!("{{\"action\":\"set\",\"node\":{node}}}\n")));
     let headers = [
         ("content-type", "application/json".into()),
         ("x-etcd-cluster-id", format!("{:x}", member.settings.responder.cluster.0)),
@@ -115,11 +116,14 @@ fn check_escapes(member: &mut Standalone, rng: &mut Rng) -> Checked {
         ("x-raft-index", member.status.applied.to_string()),
         ("x-raft-term", member.status.raft.term.to_string()),
     ];
-    headers.iter().try_for_each(|(name, value)| same(name, page.reply.header(name), Some(value)))
+    headers.iter().try_for_each(|(name, value)| {
+        same!("{name}", page.reply.header(name), Some(value.as_str()));
+        Ok(())
+    })
 }
 
 /// Sends requests that just meet each limit, or just exceed it.
-fn check_limits(member: &mut Standalone, rng: &mut Rng) -> Checked {
+fn check_limits(member: &mut Standalone, rng: &mut Rng) -> Outcome {
     const VALUE_BYTES: usize = 4_000;
     const BODY_BYTES: usize = 3 * VALUE_BYTES + 1_024;
     member.settings.limits.request_bytes_max = VALUE_BYTES as u64;
@@ -139,6 +143,7 @@ fn check_limits(member: &mut Standalone, rng: &mut Rng) -> Checked {
     ];
     requests.into_iter().try_for_each(|(limit, (path, body))| {
         let status = member.call_v2(http("PUT", &format!("/v2/{path}"), body)).reply.status;
-        same(format_args!("a request that exceeds the {limit} by {excess}"), status, [201, 400][excess])
+        same!("a request that exceeds the {limit} by {excess}", status, [201, 400][excess]);
+        Ok(())
     })
 }

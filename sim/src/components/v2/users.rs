@@ -10,8 +10,8 @@ use quorate_member::v2::backup::authorize_backup;
 use quorate_member::v2::{Credentials, Request};
 use serde_json::{Value, json};
 
+use crate::components::Outcome;
 use crate::components::standalone::{ID, Standalone, hash_of, http};
-use crate::components::{Checked, same};
 use crate::plan::swarm::pick;
 use crate::plan::workload::caller::one_of;
 
@@ -36,7 +36,7 @@ struct Model {
     has_no_space: bool,
 }
 
-pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
+pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
     let mut model = Model { roles: [("root", everything())].into(), ..Model::default() };
     for step in 0..120 {
         if step == 100 {
@@ -53,7 +53,8 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
     let before = member.store.view().v2().bytes();
     member.store.check_deep(&member.rows);
     member.restore(rng)?;
-    same("the size of the v2 data after a restore", member.store.view().v2().bytes(), before)
+    same!("the size of the v2 data after a restore", member.store.view().v2().bytes(), before);
+    Ok(())
 }
 
 fn draw_credentials(rng: &mut Rng) -> Credentials {
@@ -80,7 +81,7 @@ fn check_administration(
     model: &mut Model,
     credentials: Credentials,
     rng: &mut Rng,
-) -> Checked {
+) -> Outcome {
     let (method, mut after) = (pick(rng, &[(2, "GET"), (7, "PUT"), (1, "DELETE")]), model.clone());
     let (user, role) = (one_of(rng, &USERS), one_of(rng, &ROLES));
     let (path, body, mut expected) = match rng.below(12) {
@@ -113,8 +114,8 @@ fn check_administration(
     let request = Request { credentials, ..http(method, &format!("/v2/auth/{path}"), body.to_string()) };
     let page = member.call_v2(request.clone());
     let found = if page.reply.status < 300 { Ok((page.reply.status, page.json())) } else { Err(page.reply.status) };
-    same(format_args!("{request:?}, answered with {}", page.text), &found, &expected)?;
-    same("whether a reply names the cluster", page.reply.header("x-etcd-cluster-id").is_some(), found != Err(401))?;
+    same!("{request:?}, answered with {page:?}", &found, &expected);
+    same!("whether a reply names the cluster", page.reply.header("x-etcd-cluster-id").is_some(), found != Err(401));
     if expected.is_ok() {
         *model = after;
     }
@@ -122,13 +123,13 @@ fn check_administration(
 }
 
 /// Checks whether a client may access a key, and whether it may take a backup.
-fn check_access(member: &mut Standalone, model: &Model, credentials: Credentials, rng: &mut Rng) -> Checked {
+fn check_access(member: &mut Standalone, model: &Model, credentials: Credentials, rng: &mut Rng) -> Outcome {
     let view = member.store.view();
     let backup = authorize_backup(credentials.clone(), &view);
     let may_back_up = backup.is_ok_and(|check| check.is_none_or(|it| it.hash == hash_of(&it.password)));
-    same(format_args!("whether {credentials:?} gets a backup"), may_back_up, model.is_administrator(&credentials))?;
+    same!("whether {credentials:?} gets a backup", may_back_up, model.is_administrator(&credentials));
     let is_open = !model.is_enabled || model.roles.get("guest").is_some_and(has_patterns);
-    same("whether guests have any access", view.v2().auth().is_open(), is_open)?;
+    same!("whether guests have any access", view.v2().auth().is_open(), is_open);
     let (method, right) = one_of(rng, &[("GET", "read"), ("HEAD", "read"), ("PUT", "write"), ("DELETE", "write")]);
     let ((written, path), is_recursive) = (one_of(rng, &PATHS), rng.chance(1, 3));
     let grants = |role: &str, needs_prefix: bool| {
@@ -144,7 +145,8 @@ fn check_access(member: &mut Standalone, model: &Model, credentials: Credentials
     let request = Request { credentials, ..http(method, &format!("/v2/keys{written}?recursive={is_recursive}"), "") };
     let page = member.call_v2(request.clone());
     let found = (page.reply.status == 401, page.json()["errorCode"] == 110);
-    same(format_args!("whether {request:?} is denied"), found, (!is_allowed, !is_allowed))
+    same!("whether {request:?} is denied", found, (!is_allowed, !is_allowed));
+    Ok(())
 }
 
 impl Model {

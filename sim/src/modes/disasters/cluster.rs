@@ -64,7 +64,7 @@ pub(super) enum Stall {
     BeforeRestore,
 }
 
-pub(super) struct TrialCluster {
+pub(in crate::modes) struct TrialCluster {
     pub(super) nodes: Vec<Node>,
     /// The first nodes are the initial members. The others join.
     pub(super) initial_members: usize,

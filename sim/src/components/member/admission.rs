@@ -22,14 +22,14 @@ use quorate_member::status::Status;
 use quorate_member::v2;
 use quorate_member::wire::{Limits, request};
 
+use super::logins::enable_auth;
 use crate::components::standalone::{ID, Standalone, http, put};
-use crate::components::store::logins::enable_auth;
-use crate::components::{Checked, require, same, succeeds};
+use crate::components::{Outcome, succeeds};
 use crate::oracles::validation;
 use crate::plan::wire;
 use crate::plan::workload::caller::one_of;
 
-pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
+pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
     let (member, name) = (&mut member, "n".repeat(1 + rng.below(200) as usize));
     let txn = TxnRequest { failure: vec![RequestOp::Put(put(&name, ""))], ..TxnRequest::default() };
     check_size(member, &wire::message::<pb::TxnRequest>(wire::encode(&Op::Txn(txn)).1))?;
@@ -54,8 +54,9 @@ fn begin(member: &Standalone, call: &mut impl Call, author: &Result<Author, Erro
 }
 
 /// A request may fill the limit together with etcd's envelope of 17 bytes. An invalid token is reported before the size.
-fn check_size<M: Method + Clone>(member: &mut Standalone, request: &M) -> Checked {
-    same("the method at a path", Rpc::at(M::PATH).map(Rpc::path), Some(M::PATH))?;
+fn check_size<M: Method + Clone>(member: &mut Standalone, request: &M) -> Outcome {
+    let path = M::PATH;
+    same!("the method at a path", Rpc::at(path).map(Rpc::path), Some(path));
     for (envelope, author, expected) in [
         (17, Ok(Author::Nobody), None),
         (16, Ok(Author::Nobody), Some(Error::RequestTooLarge)),
@@ -63,14 +64,15 @@ fn check_size<M: Method + Clone>(member: &mut Standalone, request: &M) -> Checke
     ] {
         member.settings.limits.request_bytes_max = request.encoded_len() as u64 + envelope;
         let found = begin(member, &mut MethodCall::new(request.clone(), false), &author);
-        same(format_args!("{} at the size limit", M::PATH), found.err(), expected.map(Status::from))?;
+        same!("{path} at the size limit", found.err(), expected.map(Status::from));
     }
     member.settings.limits = Limits::default();
-    same("the largest gRPC message", member.settings.limits.message_bytes_max(), 2 << 20)
+    same!("the largest gRPC message", member.settings.limits.message_bytes_max(), 2 << 20);
+    Ok(())
 }
 
 /// Adds a put of each key to some overlapping deletes, in nested branches.
-fn check_overlaps(rng: &mut Rng) -> Checked {
+fn check_overlaps(rng: &mut Rng) -> Outcome {
     const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
     let branch = |rng: &mut Rng, ops| {
         let (success, failure) = if rng.chance(1, 2) { (ops, Vec::new()) } else { (Vec::new(), ops) };
@@ -94,46 +96,48 @@ fn check_overlaps(rng: &mut Rng) -> Checked {
         ops.insert(if rng.chance(1, 4) { 0 } else { others.len() }, nest(rng, RequestOp::Put(put(key, ""))));
         let txn = branch(rng, ops);
         let refusal = request::overlap::check(&txn).err();
-        validation::check(&Op::Txn(txn), refusal.as_ref()).map_err(|it| it.text)
+        validation::check(&Op::Txn(txn), refusal.as_ref()).map_err(|it| it.text.into())
     })
 }
 
 /// A diverged member serves only its status. A learner also serves local reads, or all calls if it is told to.
-fn check_role(member: &mut Standalone, is_learner: bool, serves_all: bool, rng: &mut Rng) -> Checked {
+fn check_role(member: &mut Standalone, is_learner: bool, serves_all: bool, rng: &mut Rng) -> Outcome {
     let stopped = member.status.is_diverged.then(|| Status::from(Error::Stopped));
     let refusal = stopped.clone().or((is_learner && !serves_all).then(|| Error::NotSupportedForLearner.into()));
     let (nobody, revision) = (&Ok(Author::Nobody), one_of(rng, &[0, -1, -9]));
     let range = |serializable| pb::RangeRequest { key: "k".into(), serializable, revision, ..Default::default() };
-    same("the revision of a current read", request::range(range(true)).map(|it| it.revision), Ok(None))?;
+    same!("the revision of a current read", request::range(range(true)).map(|it| it.revision), Ok(None));
     for (serializable, expected) in [(true, &stopped), (false, &refusal)] {
         let call = &mut MethodCall::new(range(serializable), true).with_learner_serving_all(serves_all);
-        same("the refusal of a range", &begin(member, call, nobody).err(), expected)?;
+        same!("the refusal of a range", &begin(member, call, nobody).err(), expected);
     }
     let login = &mut AuthenticateCall::new(Default::default()).with_learner_serving_all(serves_all);
-    same("the refusal of a login", begin(member, login, nobody).err(), refusal)?;
+    same!("the refusal of a login", begin(member, login, nobody).err(), refusal);
     succeeds("Status", member.call(pb::StatusRequest {}))?;
     let (_, mut stream) = succeeds("RangeStream", RangeStream::begin(range(true), &member.settings))?;
-    same("the refusal of a chunk", &member.with_state(|state| stream.next(&Author::Nobody, state)).err(), &stopped)?;
+    same!("the refusal of a chunk", &member.with_state(|state| stream.next(&Author::Nobody, state)).err(), &stopped);
     let sessions = Arc::new(Mutex::new(Sessions::new(Duration::ZERO, LogIndex(0))));
     let published = Published { view: member.store.view(), rows: (), applied: LogIndex(0), hash: 0, sessions };
     let backup = check_snapshot(&Author::Nobody, &published, &member.status);
-    same("the refusal of a backup", &backup.err().map(Status::from), &stopped)?;
+    same!("the refusal of a backup", &backup.err().map(Status::from), &stopped);
     let page = member.call_v2(http("GET", "/v2/keys/", ""));
-    same("the refusal of a v2 read", page.json()["errorCode"].as_u64(), stopped.map(|_| 300))
+    same!("the refusal of a v2 read", page.json()["errorCode"].as_u64(), stopped.map(|_| 300));
+    Ok(())
 }
 
 /// The member learns of its divergence between a request and its reply.
-fn check_late_divergence(member: &mut Standalone, request: impl Method, expected: Option<Error>) -> Checked {
+fn check_late_divergence(member: &mut Standalone, request: impl Method, expected: Option<Error>) -> Outcome {
     let mut call = MethodCall::new(request, true);
-    same("the step of a local call", begin(member, &mut call, &Ok(Author::Nobody)), Ok(Step::Reply))?;
+    same!("the step of a local call", begin(member, &mut call, &Ok(Author::Nobody)), Ok(Step::Reply));
     member.status.is_diverged = true;
     let found = member.with_state(|state| call.reply(state, &|| Ok(Author::Nobody))).err();
     member.status.is_diverged = false;
-    same("the refusal of a reply", found, expected.map(Status::from))
+    same!("the refusal of a reply", found, expected.map(Status::from));
+    Ok(())
 }
 
 /// v2 data fills the quota. That stops v3 writes only if v3 has no authentication, and never stops deletes.
-fn check_v2_quota(member: &mut Standalone, rng: &mut Rng) -> Checked {
+fn check_v2_quota(member: &mut Standalone, rng: &mut Rng) -> Outcome {
     let (has_auth, write) = (rng.chance(1, 2), || http("PUT", "/v2/keys/k", format!("value={:01000}", 0)));
     if has_auth {
         enable_auth(member)?;
@@ -142,11 +146,12 @@ fn check_v2_quota(member: &mut Standalone, rng: &mut Rng) -> Checked {
     member.settings.quota_bytes = Some(member.store.view().logical_bytes());
     let mut call = v2::Call::new(write(), &member.settings.limits);
     let step = member.with_state(|state| call.advance(v2::io::Event::Received, state));
-    require(matches!(step, v2::io::Step::Request(Request::ReadIndex)), "a full quota is not confirmed")?;
-    same("a v2 write beyond the quota", member.call_v2(write()).json()["errorCode"].as_u64(), Some(300))?;
-    same("the alarms after a v2 write", member.store.view().alarms().count(), usize::from(!has_auth))?;
+    require!(matches!(step, v2::io::Step::Request(Request::ReadIndex)), "a full quota is not confirmed");
+    same!("a v2 write beyond the quota", member.call_v2(write()).json()["errorCode"].as_u64(), Some(300));
+    same!("the alarms after a v2 write", member.store.view().alarms().count(), usize::from(!has_auth));
     let found = member.call(pb::PutRequest { key: "k".into(), ..Default::default() });
-    same("a v3 write beside v2 data", found.err(), (!has_auth).then(|| Error::NoSpace.into()))?;
+    same!("a v3 write beside v2 data", found.err(), (!has_auth).then(|| Error::NoSpace.into()));
     let page = member.call_v2(http("DELETE", "/v2/keys/k", ""));
-    same("a v2 delete beyond the quota", page.json()["action"].as_str(), Some("delete"))
+    same!("a v2 delete beyond the quota", page.json()["action"].as_str(), Some("delete"));
+    Ok(())
 }

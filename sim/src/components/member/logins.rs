@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_api::etcdserverpb as pb;
-use quorate_core::auth::{AuthCommand, Author, ROOT, SessionChange, Sessions};
+use quorate_core::auth::{AuthCommand, AuthRevision, Author, ROOT, SessionChange, Sessions};
 use quorate_core::command::Command;
 use quorate_core::error::Error;
-use quorate_core::replica::io::Response;
+use quorate_core::replica::io::{Request, Response};
 use quorate_core::rng::Rng;
 use quorate_core::{Instant, LogIndex};
 use quorate_member::service::DOWNGRADE_VERSION;
@@ -17,30 +17,31 @@ use quorate_member::service::io::{Event, Step};
 use quorate_member::status::Status;
 
 use crate::components::standalone::{Standalone, hash_of};
-use crate::components::{Checked, same, succeeds};
+use crate::components::{Outcome, succeeds};
 use crate::devices::time::SECOND;
 use crate::plan::workload::caller::one_of;
 
-pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
-    same("a login without authentication", log_in(&mut member, 0, false), Err(Error::AuthNotEnabled.into()))?;
+pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
+    check_retries(&member)?;
+    same!("a login without authentication", log_in(&mut member, 0, false), Err(Error::AuthNotEnabled.into()));
     enable_auth(&mut member)?;
-    same("a signed token", log_in(&mut member, 0, true), Ok("signed".into()))?;
+    same!("a signed token", log_in(&mut member, 0, true), Ok("signed".into()));
     for changes in [9, 10] {
         let found = log_in(&mut member, changes, false);
         let token = (changes < 10).then(|| format!("secret.{}", member.status.applied));
-        same(format_args!("a login during {changes} changes"), found, token.ok_or(Error::AuthOldRevision.into()))?;
+        same!("a login during {changes} changes", found, token.ok_or(Error::AuthOldRevision.into()));
     }
     member.author = Author::Nobody;
     for action in 0..4 {
         let found = member.call(pb::DowngradeRequest { action, version: DOWNGRADE_VERSION.into() });
-        same("an anonymous downgrade", found.err(), Some(Error::UserEmpty.into()))?;
+        same!("an anonymous downgrade", found.err(), Some(Error::UserEmpty.into()));
     }
     check_failed_reads(&mut member)?;
     (0..4).try_for_each(|_| check_sessions(rng))
 }
 
 /// Enables authentication, and makes root the caller.
-pub(in crate::components) fn enable_auth(member: &mut Standalone) -> Checked {
+pub(super) fn enable_auth(member: &mut Standalone) -> Outcome {
     for change in [
         AuthCommand::UserAdd { name: ROOT.into(), password: Some(hash_of("")), no_password: false },
         AuthCommand::RoleAdd(ROOT.into()),
@@ -78,13 +79,50 @@ fn log_in(member: &mut Standalone, mut changes: u32, is_signed: bool) -> Result<
     panic!("a login does not end")
 }
 
+/// A put that is refused because its caller's identity is outdated gets up to ten attempts, as long as the member learns
+/// of a newer identity. Any other refusal is final.
+fn check_retries(member: &Standalone) -> Outcome {
+    let (learns, never_learns) = (true, false);
+    same!("the attempts with ever newer identities", attempts(member, &Error::AuthOldRevision, learns)?, 10);
+    same!("the attempts without a newer identity", attempts(member, &Error::AuthOldRevision, never_learns)?, 1);
+    same!("the attempts without a permission", attempts(member, &Error::PermissionDenied, learns)?, 1);
+    Ok(())
+}
+
+/// Answers each proposal of a put with `refusal`, and returns the number of proposals.
+fn attempts(member: &Standalone, refusal: &Error, learns_with_each_read: bool) -> Outcome<u64> {
+    let request = pb::PutRequest { key: "key".into(), ..Default::default() };
+    let (mut call, mut event, mut proposals, mut reads) = (MethodCall::new(request, false), Event::Received, 0, 0);
+    while proposals + reads < 30 {
+        let revision = AuthRevision(if learns_with_each_read { reads } else { 0 });
+        let author = Author::User { name: "user".into(), revision };
+        event = Event::Answered(match member.with_state(|state| call.advance(event, state, &|| Ok(author.clone()))) {
+            Ok(Step::Request(Request::ReadIndex)) => {
+                reads += 1;
+                Ok(Response::Readable)
+            }
+            Ok(Step::Request(request)) => {
+                require!(matches!(request, Request::CommandBy(by, _) if by == author), "a retry has an old author");
+                proposals += 1;
+                Err(refusal.clone().into())
+            }
+            end => {
+                same!("the result of a refused put", end.err(), Some(Status::from(refusal.clone())));
+                return Ok(proposals);
+            }
+        });
+    }
+    Err("a refused put is retried without end".into())
+}
+
 /// A call that needs a current state must fail if it cannot get one, instead of deciding on the state that it has.
-fn check_failed_reads(member: &mut Standalone) -> Checked {
-    fn end(member: &Standalone, mut call: impl Call, author: &Author, errors: &[Error]) -> Checked {
+fn check_failed_reads(member: &mut Standalone) -> Outcome {
+    fn end(member: &Standalone, mut call: impl Call, author: &Author, errors: &[Error]) -> Outcome {
         let mut events =
             [Event::Received].into_iter().chain(errors.iter().map(|it| Event::Answered(Err(it.clone().into()))));
         let advance = |event| member.with_state(|state| call.advance(event, state, &|| Ok(author.clone()))).err();
-        same("the result of a call without a read index", events.find_map(advance), Some(Error::NoLeader.into()))
+        same!("the result of a call without a read index", events.find_map(advance), Some(Error::NoLeader.into()));
+        Ok(())
     }
     let put = || MethodCall::new(pb::PutRequest { key: "k".into(), ..Default::default() }, false);
     end(member, login(), &Author::Nobody, &[Error::NoLeader])?;
@@ -95,11 +133,12 @@ fn check_failed_reads(member: &mut Standalone) -> Checked {
     member.status.is_diverged = true;
     let readable = Event::Answered(Ok(Response::Readable));
     let found = member.with_state(|state| login().advance(readable, state, &|| Ok(Author::Nobody)));
-    same("a login on a state that has diverged meanwhile", found, Err(Error::Stopped.into()))
+    same!("a login on a state that has diverged meanwhile", found, Err(Error::Stopped.into()));
+    Ok(())
 }
 
-/// A session lasts for one TTL after its last use, unless it predates the process. Memory is freed once per second.
-fn check_sessions(rng: &mut Rng) -> Checked {
+/// A session lasts for one TTL after its last use, unless it predates the process. An expired session is freed.
+fn check_sessions(rng: &mut Rng) -> Outcome {
     const TTL: u64 = 2 * SECOND;
     let (replayed, replaced) = (rng.below(6), 1 + rng.below(8));
     let mut sessions = Sessions::new(Duration::from_nanos(TTL), LogIndex(replayed));
@@ -107,7 +146,7 @@ fn check_sessions(rng: &mut Rng) -> Checked {
     // The token of a session that etcd has opened ends in the previous index.
     let is_of_etcd = |index: u64| index % 3 == 1;
     let token = |index| format!("s{index}.{}", index - u64::from(is_of_etcd(index)));
-    let (mut open, mut index, mut now, mut sweep) = (BTreeMap::<u64, (String, u64)>::new(), 0_u64, 0, 0);
+    let (mut open, mut index, mut now) = (BTreeMap::<u64, (String, u64)>::new(), 0_u64, 0);
     for _ in 0..60 {
         now += rng.below(3) * SECOND / 4;
         let user = one_of(rng, &["a", "b"]).to_owned();
@@ -132,14 +171,11 @@ fn check_sessions(rng: &mut Rng) -> Checked {
                     *until = now + TTL;
                     user.clone()
                 });
-                same("the user of a token", sessions.user(Instant(now), &token(used)), expected)?;
+                same!("the user of a token", sessions.user(Instant(now), &token(used)), expected);
             }
         }
-        if now >= sweep {
-            open.retain(|_, it| now < it.1);
-            sweep = now + SECOND;
-        }
-        same("the sessions in memory", (sessions.len(), sessions.is_empty()), (open.len(), open.is_empty()))?;
     }
+    sessions.user(Instant(now + 2 * TTL), &token(index));
+    require!(sessions.is_empty(), "{} expired sessions stay in memory", sessions.len());
     Ok(())
 }

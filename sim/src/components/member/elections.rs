@@ -10,33 +10,34 @@ use quorate_core::Revision;
 use quorate_core::error::Error;
 use quorate_core::rng::Rng;
 use quorate_member::concurrency::{Campaign, Event, Lock, Observe, Recipe, Request, Step};
+use quorate_member::driver::Driver;
 use quorate_member::status::{Code, Status};
 use quorate_member::wire::{request, response};
 
-use crate::components::member::starting_gate;
+use super::boot::Case;
 use crate::components::standalone::Standalone;
-use crate::components::{Checked, require, same, succeeds};
+use crate::components::{Outcome, succeeds};
 use crate::plan::workload::caller::one_of;
 
 const NAME: Bytes = Bytes::from_static(b"q");
 /// The clients' leases, each with its key in the queue.
 const LEASES: [(i64, &str); 3] = [(1, "q/1"), (31, "q/1f"), (-3, "q/-3")];
 
-pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Checked {
+pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
     for (id, _) in LEASES {
         succeeds("a grant", member.call(pb::LeaseGrantRequest { id, ttl: 60 }))?;
     }
     for (error, code) in [(Error::Stopped, Code::Unavailable), (Error::NoLeader, Code::Unknown)] {
         let status = Observe::default().advance(Err(error.into())).err();
-        same("the code of an inner call's error", status.map(|it| it.code), Some(code))?;
+        same!("the code of an inner call's error", status.map(|it| it.code), Some(code));
     }
     contend(&mut member, rng, true, |lease, _| Lock::from(LockRequest { name: NAME, lease }))?;
     contend(&mut member, rng, false, |lease, value| Campaign::from(CampaignRequest { name: NAME, lease, value }))
 }
 
 /// A call must wait exactly while an older key exists, and must remove its key unless it succeeds.
-fn contend<R: Recipe>(member: &mut Standalone, rng: &mut Rng, is_lock: bool, new: fn(i64, Bytes) -> R) -> Checked {
-    let gate = succeeds("a start", starting_gate(&mut rng.clone()))?;
+fn contend<R: Recipe>(member: &mut Standalone, rng: &mut Rng, is_lock: bool, new: fn(i64, Bytes) -> R) -> Outcome {
+    let gate = Driver::new(Case::new(&mut rng.clone()).start(&mut drop)??.replica).gate();
     let (mut queue, mut calls) = (Vec::<mvccpb::KeyValue>::new(), Vec::new());
     let call = Running::new(Observe::from(LeaderRequest { name: NAME }));
     let mut observer = Observer { call, unseen: VecDeque::new(), may_skip: true };
@@ -60,7 +61,7 @@ fn contend<R: Recipe>(member: &mut Standalone, rng: &mut Rng, is_lock: bool, new
                     change(&mut queue[at]);
                 }
                 let call = Running::new(new(asked, value.clone()));
-                same("the cleanup of a call without a key", call.recipe.cleanup(gate), None)?;
+                same!("the cleanup of a call without a key", call.recipe.cleanup(gate), None);
                 resumed = Some((call, queue[at].create_revision));
             }
             3..6 if !calls.is_empty() => resumed = Some(calls.swap_remove(rng.below(calls.len() as u64) as usize)),
@@ -77,7 +78,7 @@ fn contend<R: Recipe>(member: &mut Standalone, rng: &mut Rng, is_lock: bool, new
                     queue.retain(|kv| is_stale || kv.key != key);
                 } else {
                     let result = Running::new(ProclaimRequest { leader, value: value.clone() }).run(member);
-                    same("whether Proclaim fails", result.map(|it| it.is_err()), Some(is_stale))?;
+                    same!("whether Proclaim fails", result.map(|it| it.is_err()), Some(is_stale));
                     queue.iter_mut().filter(|kv| !is_stale && kv.key == key).for_each(change);
                 }
             }
@@ -89,9 +90,9 @@ fn contend<R: Recipe>(member: &mut Standalone, rng: &mut Rng, is_lock: bool, new
         if let Some((mut call, created)) = resumed {
             let waits = queue.iter().any(|kv| kv.create_revision < created);
             let wins = !waits && (!is_lock || queue.iter().any(|kv| kv.create_revision == created));
-            same("whether a contender succeeds", call.run(member).map(|it| it.is_ok()), (!waits).then_some(wins))?;
+            same!("whether a contender succeeds", call.run(member).map(|it| it.is_ok()), (!waits).then_some(wins));
             let cleanup = call.recipe.cleanup(gate);
-            same("whether a key outlives its call", cleanup.is_none(), wins)?;
+            same!("whether a key outlives its call", cleanup.is_none(), wins);
             if waits && rng.chance(5, 6) {
                 calls.push((call, created));
             } else if let Some(cleanup) = cleanup {
@@ -100,13 +101,14 @@ fn contend<R: Recipe>(member: &mut Standalone, rng: &mut Rng, is_lock: bool, new
             }
         }
         let leader = Running::new(LeaderRequest { name: NAME }).run(member).and_then(|it| it.ok()?.kv);
-        same("the leader", leader.as_ref(), queue.first())?;
+        same!("the leader", leader.as_ref(), queue.first());
         observer.unseen.extend(leader.filter(|kv| Some(kv) != before.as_ref()).map(|kv| (next, kv)));
         (0..one_of(rng, &[0, 0, 0, 0, 1, 3])).try_for_each(|_| observer.read(member, !queue.is_empty()))?;
     }
     let delete = pb::DeleteRangeRequest { key: NAME, range_end: "r".into(), prev_kv: true };
     queue.sort_by_key(|kv| kv.key.clone());
-    same("the keys in the queue", succeeds("a delete", member.call(delete))?.prev_kvs, queue)
+    same!("the keys in the queue", succeeds("a delete", member.call(delete))?.prev_kvs, queue);
+    Ok(())
 }
 
 /// Returns the ID that the member chooses for its next lease.
@@ -124,18 +126,21 @@ struct Observer {
 }
 
 impl Observer {
-    fn read(&mut self, member: &mut Standalone, has_leader: bool) -> Checked {
+    fn read(&mut self, member: &mut Standalone, has_leader: bool) -> Outcome {
         let Some(reply) = succeeds("Observe", self.call.run(member).transpose())? else {
             let (unseen, may_skip) = (std::mem::take(&mut self.unseen), std::mem::take(&mut self.may_skip));
-            return require(unseen.is_empty() || may_skip && !has_leader, "Observe withholds a leader");
+            require!(unseen.is_empty() || may_skip && !has_leader, "Observe withholds a leader");
+            return Ok(());
         };
         let (header, kv) = (reply.header.unwrap_or_default(), reply.kv.unwrap_or_default());
-        same("the header of Observe", header, member.with_state(|state| state.header(Revision(header.revision))))?;
+        same!("the header of Observe", header, member.with_state(|state| state.header(Revision(header.revision))));
         if !self.may_skip {
-            return same("the observed leader", Some((header.revision, kv)), self.unseen.pop_front());
+            same!("the observed leader", Some((header.revision, kv)), self.unseen.pop_front());
+            return Ok(());
         }
         let is_unseen = std::iter::from_fn(|| self.unseen.pop_front()).any(|it| it.0 <= header.revision && it.1 == kv);
-        require(is_unseen, "Observe repeats or invents a leader")
+        require!(is_unseen, "Observe repeats or invents a leader");
+        Ok(())
     }
 }
 
