@@ -1,11 +1,12 @@
-//! The kill matrix: which planted mistakes the simulator notices, by which oracle, and after how many seeds.
+//! The kill matrix: which planted mistakes the simulator notices, by which oracle or component test, and
+//! after how many seeds.
 
 use std::io::{self, Write};
 
 use quorate_core::mutant::{self, Mutant};
 
-use crate::modes::migrate;
 use crate::modes::run::{cpu_seconds, run};
+use crate::modes::{migrate, trials};
 use crate::plan::swarm::{Choices, Setup};
 
 mod first_seeds;
@@ -109,6 +110,12 @@ pub const ABSENT: &[(&str, &str)] = &[
 /// The distance between the first seeds of two tries.
 const STRIDE: u64 = 100_000;
 
+/// A search alternates between this many whole runs and the component tests with the same seeds.
+const ROUND_SEEDS: u64 = 8;
+
+/// The start of [`Try::oracle`] if a component test has killed the mutant. The name of the test follows.
+const BY_TEST: &str = "test:";
+
 /// Tries to kill each of `mutants` and writes a line for each. Returns whether all were killed.
 ///
 /// # Errors
@@ -146,10 +153,13 @@ pub fn matrix_from(
             }
         };
         all_kills.extend(kills.iter().map(|made| (made.cpu_seconds, mutant.id())));
-        let oracle = oracle.unwrap_or("ALIVE");
+        let (oracle, test) = match oracle.and_then(|oracle| oracle.strip_prefix(BY_TEST)) {
+            Some(name) => ("test", format!(" (trial {name})")),
+            None => (oracle.unwrap_or("ALIVE"), String::new()),
+        };
         writeln!(
             out,
-            "{:<7}{oracle:<14}{seeds:>8}{cpu_seconds:>8.1}{seed:>11}  {}{}",
+            "{:<7}{oracle:<14}{seeds:>8}{cpu_seconds:>8.1}{seed:>11}  {}{test}{}",
             mutant.id(),
             mutant.text(),
             if is_alive { format!(" (killed in {} of {} tries)", kills.len(), effort.tries) } else { String::new() }
@@ -207,26 +217,45 @@ fn required_clean_time(mut kills: Vec<(f64, &str)>) -> String {
     )
 }
 
-/// Runs seeds from `first` on with `mutant` planted, until one fails or `cpu_seconds_max` are over.
+/// Runs seeds from `first` on with `mutant` planted, until a run or a component test fails, or `cpu_seconds_max` are over.
 fn attempt(mutant: Mutant, number: u64, first: u64, cpu_seconds_max: f64) -> Try {
     mutant::plant(Some(mutant));
     let began = cpu_seconds();
     let mut made = Try { mutant: mutant.id().into(), number, oracle: None, seeds: 0, seed: first, cpu_seconds: 0.0 };
-    for seed in first.. {
-        let is_about_migration = mutant.id().starts_with('M');
-        let violation = if is_about_migration {
-            migrate::run(seed, false).violation
-        } else {
-            run(Setup::generate(seed, Choices::default()), false).violation
-        };
-        (made.seeds, made.seed, made.cpu_seconds) = (made.seeds + 1, seed, cpu_seconds() - began);
-        made.oracle = violation.map(|(violation, _)| violation.oracle.into());
+    for (seed, is_whole_run) in search_order(first) {
+        made.oracle = if is_whole_run { failing_oracle(mutant, seed) } else { failing_component_test(seed) };
+        (made.seeds, made.seed, made.cpu_seconds) = (made.seeds + u64::from(is_whole_run), seed, cpu_seconds() - began);
         if made.oracle.is_some() || made.cpu_seconds >= cpu_seconds_max {
             break;
         }
     }
     mutant::plant(None);
     made
+}
+
+/// Returns each seed from `first` on twice: with `true` for a whole run, and later with `false` for the component tests.
+fn search_order(first: u64) -> impl Iterator<Item = (u64, bool)> {
+    (0_u64..).flat_map(move |round| {
+        let start = first + round * ROUND_SEEDS;
+        [true, false].into_iter().flat_map(move |is_whole| (start..start + ROUND_SEEDS).map(move |it| (it, is_whole)))
+    })
+}
+
+/// Runs `seed` in the mode that reaches `mutant`, and returns the oracle that reports a violation.
+fn failing_oracle(mutant: Mutant, seed: u64) -> Option<String> {
+    let is_about_migration = mutant.id().starts_with('M');
+    let violation = if is_about_migration {
+        migrate::run(seed, false).violation
+    } else {
+        run(Setup::generate(seed, Choices::default()), false).violation
+    };
+    violation.map(|(violation, _)| violation.oracle.into())
+}
+
+/// Returns the name of the first component test that fails with `seed`, after [`BY_TEST`].
+fn failing_component_test(seed: u64) -> Option<String> {
+    let failed = trials::catalogue().find(|it| it.is_component_test() && trials::run_alone(it.name, seed).is_err())?;
+    Some(format!("{BY_TEST}{}", failed.name))
 }
 
 #[cfg(test)]
@@ -280,6 +309,26 @@ mod tests {
         assert_eq!(row(&[(30.0, true), (15.0, true)]), (false, "leader 7 30.0 0".into(), true));
         assert_eq!(row(&[(50.0, true)]), (false, "ALIVE 7 50.0 0".into(), true));
         assert_eq!(row(&[(30.0, true), (11.0, false)]), (false, "ALIVE 14 41.0 1".into(), true));
+    }
+
+    #[test]
+    fn the_component_tests_get_each_seed_after_a_round_of_whole_runs() {
+        let steps = |seeds: std::ops::Range<u64>, is_whole_run| seeds.map(move |seed| (seed, is_whole_run));
+        let expected = Vec::from_iter(steps(5..13, true).chain(steps(5..13, false)).chain(steps(13..15, true)));
+        assert_eq!(Vec::from_iter(search_order(5).take(expected.len())), expected);
+    }
+
+    #[test]
+    fn a_kill_by_a_component_test_names_the_test() {
+        let (effort, mutant) = (Effort { from: 0, tries: 1, cpu_seconds_max: 9.0 }, Mutant::ApplyDuplicates);
+        let (mut ledger, mut out) = (Ledger::open(None).expect("in memory"), Vec::new());
+        let oracle = Some(format!("{BY_TEST}exercise/duplicates"));
+        let made = Try { mutant: mutant.id().into(), number: 0, oracle, seeds: 8, seed: 3, cpu_seconds: 2.0 };
+        ledger.add(effort, made).expect("in memory");
+        assert!(matrix(&[mutant], effort, &mut ledger, &mut out).expect("a vector takes everything"));
+        let row = String::from_utf8(out).expect("text").lines().nth(1).expect("a row").to_owned();
+        assert_eq!(Vec::from_iter(row.split_whitespace().take(5)), ["A15", "test", "8", "2.0", "3"]);
+        assert!(row.ends_with(" (trial exercise/duplicates)"), "{row}");
     }
 
     #[test]

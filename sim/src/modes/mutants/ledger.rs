@@ -22,11 +22,11 @@ pub struct Try {
     pub mutant: String,
     /// The number of the try, from 0.
     pub number: u64,
-    /// The oracle that noticed the mutant; `None`: it survived.
+    /// The oracle that noticed the mutant, or `test:` and the name of a component test. `None` if the mutant survived.
     pub oracle: Option<String>,
-    /// The number of seeds that were run, the last one included.
+    /// The number of whole runs, including one that has failed.
     pub seeds: u64,
-    /// The last seed.
+    /// The seed of the last run or component test.
     pub seed: u64,
     /// The CPU time.
     pub cpu_seconds: f64,
