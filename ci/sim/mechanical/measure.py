@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """Measures how many randomly sampled mechanical mutations of core and node/member the simulator detects.
 
-One build of a copy of the source contains the whole sample. The seeds first run without a mutation, and each mutation
-then gets the seeds that reached its code. docs/internals/simulator.md explains the verdicts.
+One build of a copy of the source contains the whole sample. The seeds and the component tests first run without a
+mutation. Each mutation then gets the seeds and the tests that reached its code, and a separate verdict from each kind.
+docs/internals/simulator.md explains the verdicts.
 """
 
 import argparse
@@ -61,7 +62,7 @@ def build(sample: int, count: int, cargo_flags: list[str]) -> tuple[str, dict[in
                 if not any(map(mutation.overlaps, chosen.values())):
                     chosen[number] = mutation
             offsets = write_copy(chosen)
-            cargo = ["cargo", *command, "--release", "--locked", "--quiet", "--message-format=json", *cargo_flags]
+            cargo = ["cargo", *command, "--locked", "--quiet", "--message-format=json", *cargo_flags]
             result = subprocess.run(cargo, cwd=COPY, capture_output=True, text=True, check=False)
             messages = [json.loads(line) for line in result.stdout.splitlines()]
             if result.returncode == 0:
@@ -82,6 +83,12 @@ def commands(first: int, count: int) -> list[list[str]]:
     return [others.get(seed % 20, "--seed {0}").format(seed, seed + 1).split() for seed in range(first, first + count)]
 
 
+def component_commands(program: str, first: int, count: int) -> list[list[str]]:
+    """Returns the arguments that run each component test with `count` seeds."""
+    catalogue = subprocess.check_output([program, "trial", "--list", "components"], text=True)
+    return [["trial", line.split()[1], f"{first}..{first + count}"] for line in catalogue.splitlines()]
+
+
 def simulate(program: str, arguments: list[str], mutation: int | None) -> Run:
     environment = {**os.environ, "MUTATION": str(mutation)}
     command = [*LIMITS, program, *arguments]
@@ -93,9 +100,8 @@ def simulate(program: str, arguments: list[str], mutation: int | None) -> Run:
     return Run(arguments, failure, trace[1] if trace else result.stdout, reached)
 
 
-def examine(program: str, clean: list[Run], mutation: int) -> tuple[str, str]:
-    """Returns the verdict on a mutation, and its evidence."""
-    runs = [run for run in clean if mutation in run.reached]
+def examine(program: str, runs: list[Run], mutation: int) -> tuple[str, str]:
+    """Repeats `runs` with a mutation until one fails. Returns the verdict, and its evidence."""
     changed = 0
     for tries, run in enumerate(runs, 1):
         mutated = simulate(program, run.arguments, mutation)
@@ -105,33 +111,73 @@ def examine(program: str, clean: list[Run], mutation: int) -> tuple[str, str]:
     return "missed" if changed else "unchanged" if runs else "unreached", f"{changed} of {len(runs)} traces differ"
 
 
-def main() -> None:
+def examine_by_tests(program: str, tests: list[Run], mutation: int) -> tuple[str, str]:
+    """Returns the verdict of the component tests, which have no trace, and its evidence."""
+    verdict, evidence = examine(program, tests, mutation)
+    if verdict == "detected":
+        return verdict, evidence
+    return "missed" if tests else "unreached", f"{len(tests)} tests reach it"
+
+
+def summarize(verdicts: list[tuple[str, str]]) -> str:
+    """Returns the totals of the verdicts, each of which is a pair for the seeds and for the component tests."""
+    lines = []
+    for kind, column in zip(("seeds", "component tests"), zip(*verdicts, strict=True), strict=True):
+        lines.append(f"{kind}: " + ", ".join(f"{count} {it}" for it, count in Counter(column).most_common()))
+    kills = Counter((seeds == "detected", tests == "detected") for seeds, tests in verdicts)
+    lines.append(
+        f"{len(verdicts) - kills[False, False]} of {len(verdicts)} detected: {kills[True, True]} by both, "
+        f"{kills[True, False]} only by seeds, {kills[False, True]} only by component tests"
+    )
+    return "\n".join(lines)
+
+
+def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("sample", type=int, help="the number that selects the mutations and the seeds")
     parser.add_argument("--count", type=int, default=60, help="the number of mutations (default: 60)")
-    parser.add_argument("--runs", type=int, default=400, help="the most runs per mutation (default: 400)")
+    parser.add_argument("--runs", type=int, default=400, help="the number of seeds (default: 400)")
+    parser.add_argument("--tries", type=int, help="the most seeds per mutation (default: all that reach it)")
+    parser.add_argument("--test-seeds", type=int, default=40, help="the seeds of each component test (default: 40)")
     parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="the number of parallel runs")
     parser.add_argument("--config", help="a Cargo configuration file for the build")
+    parser.add_argument("--profile", default="release", help="the Cargo profile of the build (default: release)")
     options = parser.parse_args()
-    if not (options.sample >= 0 and 1 <= options.count <= 1000 and options.runs >= 1 and options.jobs >= 1):
+    if options.tries is None:
+        options.tries = options.runs
+    sizes = (options.count, options.runs, options.tries, options.test_seeds, options.jobs)
+    if options.sample < 0 or min(sizes) < 1 or options.count > 1000:
         parser.error("the numbers must be positive, and --count at most 1000")
+    return options
 
-    flags = ["--config", str(Path(options.config).resolve())] if options.config else []
-    program, mutations = build(options.sample, options.count, flags)
-    verdicts: Counter[str] = Counter()
+
+def main() -> None:
+    options = parse_options()
+    config = ["--config", str(Path(options.config).resolve())] if options.config else []
+    program, mutations = build(options.sample, options.count, [*config, "--profile", options.profile])
+    first, verdicts = options.sample * 10_000, []
     with ThreadPoolExecutor(options.jobs) as pool:
-        clean = list(pool.map(lambda it: simulate(program, it, None), commands(options.sample * 10_000, options.runs)))
-        for run in clean:
-            if run.failure:
-                print(f"FAILED without a mutation: quorate-sim {' '.join(run.arguments)}: {run.failure}")
-        passed = [run for run in clean if not run.failure]
-        results = pool.map(lambda number: examine(program, passed, number), mutations)
-        for (number, it), (verdict, evidence) in zip(mutations.items(), results, strict=True):
-            verdicts[verdict] += 1
-            print(f"{number:>3} {verdict:<9} {it.file}:{it.line} {it.description} ({evidence})", flush=True)
-    print(", ".join(f"{count} {verdict}" for verdict, count in verdicts.most_common()))
+        seeds = list(pool.map(lambda it: simulate(program, it, None), commands(first, options.runs)))
+        arguments = component_commands(program, first, options.test_seeds)
+        tests = list(pool.map(lambda it: simulate(program, it, None), arguments))
+        failed = [run for run in seeds + tests if run.failure]
+        for run in failed:
+            print(f"FAILED without a mutation: quorate-sim {' '.join(run.arguments)}: {run.failure}", flush=True)
+
+        def reaching(runs: list[Run], mutation: int) -> list[Run]:
+            return [run for run in runs if mutation in run.reached and not run.failure]
+
+        by_seeds = (pool.submit(examine, program, reaching(seeds, it)[: options.tries], it) for it in mutations)
+        by_tests = (pool.submit(examine_by_tests, program, reaching(tests, it), it) for it in mutations)
+        for (number, it), *results in list(zip(mutations.items(), by_seeds, by_tests, strict=True)):
+            (seed_verdict, seed_evidence), (test_verdict, test_evidence) = (result.result() for result in results)
+            verdicts.append((seed_verdict, test_verdict))
+            print(f"{number:>3} {it.file}:{it.line} {it.description}")
+            print(f"    seeds: {seed_verdict:<9} ({seed_evidence})")
+            print(f"    tests: {test_verdict:<9} ({test_evidence})", flush=True)
+    print(summarize(verdicts))
     print(f"to run a seed with one mutation: MUTATION=NUMBER {program} --seed SEED")
-    sys.exit(len(passed) < len(clean))
+    sys.exit(bool(failed))
 
 
 if __name__ == "__main__":
