@@ -64,7 +64,11 @@ impl Adapter {
                         inputs.push(io::Input::Found(lookup, self.memory_archive.find(lookup)));
                     }
                     io::Output::Stalemate(_) => {}
-                    output => out.push(output.into()),
+                    io::Output::Send(_)
+                    | io::Output::Ask { .. }
+                    | io::Output::Hash
+                    | io::Output::SnapshotAck { .. }
+                    | io::Output::Changed(_) => out.push(output.into()),
                 }
             }
             if inputs.is_empty() {

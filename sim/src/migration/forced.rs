@@ -59,7 +59,8 @@ impl Guest for Forced {
                     return Err(Oracle::Harm.violation(format!("the forced member {} sends {message:?}", cx.id)));
                 }
                 Output::Ask { to, question } => cx.ask(to, question),
-                _ => {}
+                Output::Changed(_) | Output::SnapshotAck { .. } | Output::Stalemate(_) => {}
+                Output::Hash | Output::Archive(_) | Output::Find(_) => unreachable!("the process performs {output:?}"),
             }
         }
         Ok(())

@@ -156,7 +156,8 @@ impl Scene<'_> {
                 self.checks.check_status(id, &status)?;
             }
             // An etcd sends its snapshot again if it hears nothing, and stalemates are read from the adapter.
-            _ => {}
+            Output::SnapshotAck { .. } | Output::Stalemate(_) => {}
+            Output::Hash | Output::Archive(_) | Output::Find(_) => unreachable!("the process performs {output:?}"),
         }
         Ok(())
     }

@@ -307,6 +307,7 @@ impl Reference {
                     .map_err(|error| Oracle::Reference.violation(format!("entry {}: {error}", entry.index)))?;
                 let origin = Origin::from(provenance);
                 if provenance.is_in_etcd() || self.deduplication.admit(origin, entry.index) {
+                    #[deny(clippy::wildcard_enum_match_arm)]
                     let result = match operation {
                         Operation::V3(command) if provenance.is_in_etcd() => {
                             self.execute_as_etcd(now, &author, command, entry.index)?

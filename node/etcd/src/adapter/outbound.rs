@@ -19,6 +19,7 @@ use crate::peer::{Kind, Message, Question, Version, proposal};
 
 impl Adapter {
     /// Returns the answer to a request that must not reach etcd, or `None` for any other request.
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn answer_unsupported(&self, request: &Request) -> Option<Result<Response, Error>> {
         match request {
             // This member's quota refuses the write, but must not stop the writes on the etcd members.
@@ -30,7 +31,8 @@ impl Adapter {
                 let is_supported = matches!(operation, Operation::V3(it) if proposal::is_supported(it, version));
                 (!is_supported).then_some(Err(Error::FeatureLevelTooLow))
             }
-            _ => None,
+            Request::ReadIndex | Request::KeepAlive(_) | Request::TimeToLive(_) | Request::Transfer(_) => None,
+            other => unreachable!("the adapter has no rule for {other:?}"),
         }
     }
 

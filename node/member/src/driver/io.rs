@@ -64,6 +64,9 @@ pub struct Effects {
 }
 
 impl Effects {
+    /// Adds the effect of `output`. `Output` is `non_exhaustive`, so the compiler demands the last arm. The lint fails if a
+    /// variant can reach that arm.
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn add(&mut self, output: Output, replica: &Replica) {
         match output {
             Output::Send { to, message } => {

@@ -160,9 +160,13 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                 Step::Request(request) => {
                     timed.asks(&request);
                     record.iter_mut().for_each(|record| record.asks(&request));
+                    #[deny(clippy::wildcard_enum_match_arm)]
                     let answer = match request {
                         Request::Command(_) | Request::CommandBy(..) => self.propose(caller, request, bytes).await,
-                        _ => self.request(request).await,
+                        Request::ReadIndex | Request::KeepAlive(_) | Request::TimeToLive(_) | Request::Transfer(_) => {
+                            self.request(request).await
+                        }
+                        other => unreachable!("the server has no route for {other:?}"),
                     };
                     timed.answered();
                     record.iter_mut().for_each(|record| record.answered(&answer));
