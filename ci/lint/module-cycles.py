@@ -5,7 +5,9 @@ The check compares modules that have the same parent. Each counts together with 
 `grpc/watch.rs` that names `crate::v2::V2` makes `grpc` depend on `v2`. A module may use the items of its ancestors.
 
 Below the top of a crate, only subdirectories are compared, because the files beside them often implement one type
-together. Tests are exempt, and so are the re-exports that keep the items of a `compat` module at their released paths.
+together. In the directories of `LAYERED`, the files are compared too.
+
+Tests are exempt, and so are the re-exports that keep the items of a `compat` module at their released paths.
 """
 
 import re
@@ -20,6 +22,9 @@ from pathlib import Path
 Name = tuple[str, ...]
 # For each module, the siblings that it uses, each with the place of one use.
 Graph = dict[Name, dict[Name, str]]
+
+# In these directories, not even two files may depend on each other.
+LAYERED = {Path("cli/src/v2")}
 
 COMMENT_OR_LITERAL = re.compile(
     r"""//[^\n]*|/\*.*?\*/|r(\#*)".*?"\1|"(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)'""",
@@ -63,7 +68,9 @@ class Crate:
         self.directory = root.parent
         self.modules: dict[Name, Module] = {}
         self.read((), root, root.read_text())
-        self.directories = {name[:-1] for name in self.modules}
+        directories = {name[:-1] for name in self.modules}
+        # The modules that must not be part of a cycle.
+        self.checked = directories | {name for name, module in self.modules.items() if module.file.parent in LAYERED}
 
     def read(self, name: Name, file: Path, source: str) -> None:
         """Adds the module `name` and all modules below it."""
@@ -104,14 +111,14 @@ class Crate:
             for path in module.paths:
                 target = self.resolve(name, path)
                 depth = next((n for n, (a, b) in enumerate(zip(name, target, strict=False), 1) if a != b), None)
-                if depth == 1 or (depth and {name[:depth], target[:depth]} <= self.directories):
+                if depth == 1 or (depth and {name[:depth], target[:depth]} <= self.checked):
                     graph[name[:depth]].setdefault(target[:depth], f"{module.file} uses {'::'.join(path)}")
         return graph
 
     def cycles(self) -> Iterator[list[str]]:
-        """Yields a cycle for each directory that is part of one."""
+        """Yields a cycle for each checked module that is part of one."""
         graph = self.graph()
-        for name in sorted(self.directories):
+        for name in sorted(self.checked):
             if cycle := shortest_cycle(graph, name):
                 yield cycle
 

@@ -7,10 +7,12 @@ mod auth;
 mod client;
 mod commands;
 mod error;
+mod global;
 mod health;
 mod help;
 mod http;
 mod keys;
+mod line;
 mod members;
 mod print;
 mod probe;
@@ -26,7 +28,7 @@ use crate::program::{Program, Tool};
 use client::Client;
 use commands::{Action, Context, Handler};
 use error::Error;
-use syntax::Line;
+use syntax::Invocation;
 
 pub(crate) use commands::GROUPS;
 pub(crate) use syntax::{Misuse, Parsed, parse};
@@ -51,8 +53,10 @@ pub(crate) async fn run(
         Parsed::Help(topic) => help::show(program, topic),
         Parsed::Version => help::version(program),
         Parsed::Misuse(misuse) => help::refuse(program, &misuse),
-        Parsed::Line(line) => match prepare(program, &line, vars, works_in_v3).await {
-            Ok(Some((handler, mut client))) => handler(Context { program, line: &line, client: &mut client }).await,
+        Parsed::Line(invocation) => match prepare(program, &invocation, vars, works_in_v3).await {
+            Ok(Some((handler, mut client))) => {
+                handler(Context { program, line: &invocation.line, client: &mut client }).await
+            }
             Ok(None) if works_in_v3 => {
                 eprintln!(
                     "Warning: {API_VARIABLE}=2 is ignored, because the server runs without --enable-v2. Using API v3."
@@ -77,12 +81,12 @@ pub(crate) async fn run(
 /// This step reads no input for a line that is also valid in v3, so such a line can still run as a v3 command.
 async fn prepare(
     program: &Program,
-    line: &Line,
+    Invocation { command, line }: &Invocation,
     vars: &BTreeMap<String, String>,
     works_in_v3: bool,
 ) -> Result<Option<(Handler, Client)>> {
-    line.command.check_arguments(line.words.len())?;
-    let (handler, syncs) = match line.command.action {
+    command.check_arguments(line.words.len())?;
+    let (handler, syncs) = match command.action {
         Action::Synced(handler) => (handler, !line.flags.bool("no-sync")),
         Action::Direct(handler) => (handler, false),
         Action::Unsupported(why) => return Err(Failure::error(why)),

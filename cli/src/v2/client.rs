@@ -7,13 +7,28 @@ use std::time::Duration;
 use hyper::{Method, StatusCode};
 use quorate_client::Pool;
 use quorate_member::client::{Call, Kind, Mode, Outcome, backoff};
+use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::error::{EndpointError, Error, Stage};
 use super::http::{self, Reply, Request};
-use super::members;
+use super::print::{items, text};
 use super::probe::Prober;
 use super::settings::Settings;
+
+/// The path of the members API.
+pub(super) const MEMBERS_PATH: &str = "/v2/members";
+
+/// A member of the cluster.
+#[derive(Debug)]
+pub(super) struct Member {
+    /// The ID in hexadecimal.
+    pub(super) id: String,
+    /// The name, which is empty until the member has started.
+    pub(super) name: String,
+    pub(super) peer_urls: Vec<String>,
+    pub(super) client_urls: Vec<String>,
+}
 
 /// Sends all requests to the same endpoint until that endpoint fails.
 pub(super) struct Client {
@@ -34,9 +49,22 @@ impl Client {
         Self { settings, endpoints, pool, responder: 0 }
     }
 
+    /// Returns all members.
+    pub(super) async fn members(&mut self) -> Result<Vec<Member>, Error> {
+        let json = self.send(&Request::new(Method::GET, MEMBERS_PATH)).await?.success()?.json()?;
+        let urls = |field: &Value| items(field).iter().map(|url| text(url).to_owned()).collect();
+        let member = |json: &Value| Member {
+            id: text(&json["id"]).to_owned(),
+            name: text(&json["name"]).to_owned(),
+            peer_urls: urls(&json["peerURLs"]),
+            client_urls: urls(&json["clientURLs"]),
+        };
+        Ok(items(&json["members"]).iter().map(member).collect())
+    }
+
     /// Replaces the endpoints with the client URLs that the members advertise.
     pub(super) async fn sync(&mut self) -> Result<(), Error> {
-        let members = members::fetch(self).await?;
+        let members = self.members().await?;
         let mut advertised: Vec<String> = members.into_iter().flat_map(|member| member.client_urls).collect();
         if advertised.is_empty() {
             return Err(Error::NoEndpoints);

@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use hyper::Method;
 
-use super::client::Client;
+use super::client::{Client, Member};
 use super::error::Error;
 use super::http::{self, Request};
-use super::members::{self, Member};
+use super::line::Line;
 use super::print::say;
 use super::settings::Settings;
-use super::syntax::Line;
 use super::watch::until_interrupted;
 use crate::failure::{Failure, Result};
 
@@ -19,7 +18,7 @@ const NOT_HEALTHY: u8 = 5;
 
 /// `cluster-health`.
 pub(super) async fn cluster_health(line: &Line, client: &mut Client) -> Result<()> {
-    let members = match members::fetch(client).await {
+    let members = match client.members().await {
         Ok(members) => members,
         Err(error) => return say("cluster may be unhealthy: failed to list members").and(Err(error.failure())),
     };

@@ -1,6 +1,7 @@
 //! Renders the help, the version and usage errors of the v2 commands.
 
-use super::commands::{self, COMMANDS, GLOBAL_FLAGS};
+use super::commands::{self, COMMANDS};
+use super::global::GLOBAL_FLAGS;
 use super::syntax::{Misuse, Problem};
 use crate::failure::{Failure, Result};
 use crate::flags::help_lines;

@@ -6,8 +6,8 @@ use serde_json::Value;
 use super::client::Client;
 use super::error::Error;
 use super::http::{Reply, Request};
+use super::line::Line;
 use super::print::{Event, items, number, say, text};
-use super::syntax::Line;
 use crate::failure::{Failure, Result};
 use crate::script::{INPUT_MAX, read_value};
 
@@ -54,7 +54,7 @@ pub(super) async fn write(line: &Line, client: &mut Client) -> Result<()> {
             .ok_or_else(|| Failure::bad_args("Error:  value required"))?,
     };
     let put = request(Method::PUT, &line.words[0]);
-    let request = match line.command.name {
+    let request = match line.command {
         "mk" if line.flags.bool("in-order") => request(Method::POST, &line.words[0]),
         "mk" => put.query("prevExist", false),
         "update" => put.query("prevExist", true),
@@ -66,7 +66,7 @@ pub(super) async fn write(line: &Line, client: &mut Client) -> Result<()> {
 /// `mkdir`, `setdir` and `updatedir`.
 pub(super) async fn write_directory(line: &Line, client: &mut Client) -> Result<()> {
     let put = request(Method::PUT, &line.words[0]).query("dir", true);
-    let request = match line.command.name {
+    let request = match line.command {
         "mkdir" => put.query("prevExist", false),
         "updatedir" => put.query("prevExist", true),
         _ => put,
@@ -81,7 +81,7 @@ pub(super) async fn write_directory(line: &Line, client: &mut Client) -> Result<
 /// `rm` and `rmdir`.
 pub(super) async fn remove(line: &Line, client: &mut Client) -> Result<()> {
     let delete = request(Method::DELETE, &line.words[0]);
-    let request = match line.command.name {
+    let request = match line.command {
         "rmdir" => delete.query("dir", true),
         _ => with_conditions(delete, line, "with-value", "with-index")
             .query("dir", line.flags.bool("dir"))
@@ -135,7 +135,7 @@ pub(super) fn canonical(path: &[u8]) -> Vec<u8> {
 async fn call(line: &Line, client: &mut Client, request: &Request) -> Result<Event> {
     client.send(request).await.and_then(|reply| event(&reply)).map_err(|error| match error {
         // etcdctl tries only one endpoint for these commands, and prints its error without a list.
-        Error::Cluster(errors) if errors.len() == 1 && ["mk", "mkdir", "rm", "rmdir"].contains(&line.command.name) => {
+        Error::Cluster(errors) if errors.len() == 1 && ["mk", "mkdir", "rm", "rmdir"].contains(&line.command) => {
             Error::Other(errors[0].to_string()).failure()
         }
         error => error.failure(),

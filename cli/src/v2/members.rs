@@ -3,47 +3,20 @@
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::client::Client;
-use super::error::Error;
+use super::client::{Client, MEMBERS_PATH, Member};
 use super::http::Request;
-use super::print::{items, say, text};
-use super::syntax::Line;
+use super::line::Line;
+use super::print::{say, text};
 use crate::escape::report;
 use crate::failure::{Failure, Result};
 use crate::go;
 use crate::peer_urls::parse_peer_urls;
 use crate::program::Program;
 
-const PATH: &str = "/v2/members";
-
-/// A member of the cluster.
-#[derive(Debug)]
-pub(super) struct Member {
-    /// The ID in hexadecimal.
-    pub(super) id: String,
-    /// The name, which is empty until the member has started.
-    name: String,
-    peer_urls: Vec<String>,
-    pub(super) client_urls: Vec<String>,
-}
-
-/// Returns all members.
-pub(super) async fn fetch(client: &mut Client) -> std::result::Result<Vec<Member>, Error> {
-    let json = client.send(&Request::new(Method::GET, PATH)).await?.success()?.json()?;
-    let urls = |field: &Value| items(field).iter().map(|url| text(url).to_owned()).collect();
-    let member = |json: &Value| Member {
-        id: text(&json["id"]).to_owned(),
-        name: text(&json["name"]).to_owned(),
-        peer_urls: urls(&json["peerURLs"]),
-        client_urls: urls(&json["clientURLs"]),
-    };
-    Ok(items(&json["members"]).iter().map(member).collect())
-}
-
 /// `member list`.
 pub(super) async fn list(client: &mut Client) -> Result<()> {
-    let members = fetch(client).await?;
-    let leader = client.send(&Request::new(Method::GET, format!("{PATH}/leader"))).await;
+    let members = client.members().await?;
+    let leader = client.send(&Request::new(Method::GET, format!("{MEMBERS_PATH}/leader"))).await;
     let leader = leader.and_then(|reply| reply.success()?.json());
     let leader = leader.map_err(|error| Failure::error(format!("Failed to get leader:  {error}")))?;
     for Member { id, name, peer_urls, client_urls } in members {
@@ -59,12 +32,13 @@ pub(super) async fn list(client: &mut Client) -> Result<()> {
 /// `member add`.
 pub(super) async fn add(line: &Line, client: &mut Client) -> Result<()> {
     let name = line.text(0)?;
-    let request = Request::new(Method::POST, PATH).json(&json!({ "peerURLs": parse_peer_urls(line.text(1)?)? }));
+    let request =
+        Request::new(Method::POST, MEMBERS_PATH).json(&json!({ "peerURLs": parse_peer_urls(line.text(1)?)? }));
     let added = change(client, &request).await?;
     let id = text(&added["id"]);
     say(&format!("Added member named {name} with ID {id} to cluster"))?;
     let mut cluster = Vec::new();
-    for member in fetch(client).await? {
+    for member in client.members().await? {
         let name = if member.id == id { name } else { &member.name };
         cluster.extend(member.peer_urls.iter().map(|url| format!("{name}={url}")));
     }
@@ -78,7 +52,7 @@ pub(super) async fn add(line: &Line, client: &mut Client) -> Result<()> {
 pub(super) async fn update(line: &Line, client: &mut Client) -> Result<()> {
     let id = line.text(0)?;
     let body = json!({ "peerURLs": parse_peer_urls(line.text(1)?)? });
-    change(client, &Request::item(Method::PUT, PATH, id)?.json(&body)).await?;
+    change(client, &Request::item(Method::PUT, MEMBERS_PATH, id)?.json(&body)).await?;
     say(&format!("Updated member with ID {id} in cluster"))
 }
 
@@ -93,7 +67,7 @@ async fn change(client: &mut Client, request: &Request) -> Result<Value> {
 /// `member remove`.
 pub(super) async fn remove(program: &Program, line: &Line, client: &mut Client) -> Result<()> {
     let id = line.text(0)?;
-    let members = fetch(client).await;
+    let members = client.members().await;
     let members =
         members.map_err(|error| Failure::error(format!("Error while verifying ID against known members: {error}")))?;
     for member in members.iter().filter(|member| member.name == id) {
@@ -103,7 +77,7 @@ pub(super) async fn remove(program: &Program, line: &Line, client: &mut Client) 
     if !members.iter().any(|member| member.id == id) {
         return Err(Failure::error(format!("Couldn't find a member in the cluster with an ID of {id}.")));
     }
-    let reply = client.send(&Request::new(Method::DELETE, format!("{PATH}/{id}"))).await;
+    let reply = client.send(&Request::new(Method::DELETE, format!("{MEMBERS_PATH}/{id}"))).await;
     reply
         .and_then(|reply| if reply.status == StatusCode::GONE { Ok(reply) } else { reply.success() })
         .map_err(|error| Failure::error(format!("Received an error trying to remove member {id}: {error}")))?;

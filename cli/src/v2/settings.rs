@@ -39,7 +39,7 @@ pub(super) struct Settings {
 pub(super) fn read(tool: Tool, flags: &Args, vars: &BTreeMap<String, String>, works_in_v3: bool) -> Result<Settings> {
     let variable = |name: &str| vars.get(name).map(String::as_str).filter(|value| !value.is_empty());
     let setting = |name: &str| {
-        let flag = super::commands::GLOBAL_FLAGS.iter().find(|flag| flag.name == name)?;
+        let flag = super::global::GLOBAL_FLAGS.iter().find(|flag| flag.name == name)?;
         Some(flags.string(name)).filter(|value| !value.is_empty()).or_else(|| variable(&variable_of(flag)))
     };
     let default_endpoints = V3_TLS_VARIABLES.iter().all(|name| variable(name).is_none()).then_some(DEFAULT_ENDPOINTS);

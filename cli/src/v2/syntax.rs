@@ -5,8 +5,9 @@
 
 use std::slice::Iter;
 
-use super::commands::{self, Command, GLOBAL_FLAGS, GROUPS};
-use crate::failure::{Failure, Result};
+use super::commands::{self, Command, GROUPS};
+use super::global::GLOBAL_FLAGS;
+use super::line::Line;
 use crate::flags::{Args, Flag, Kind, Word};
 use crate::global::HELP_FLAG;
 use crate::go;
@@ -14,23 +15,18 @@ use crate::go;
 /// The meaning of a command line. A topic is the name of a command or a group, or empty for the whole program.
 #[derive(Debug)]
 pub(crate) enum Parsed {
-    Line(Box<Line>),
+    Line(Box<Invocation>),
     /// A request for the help on this topic.
     Help(&'static str),
     Version,
     Misuse(Misuse),
 }
 
-/// A command with its flags and arguments.
+/// A command line, and the definition of its command.
 #[derive(Debug)]
-pub(crate) struct Line {
+pub(crate) struct Invocation {
     pub(super) command: &'static Command,
-    /// The global flags and the command's flags.
-    pub(super) flags: Args,
-    /// The positional arguments.
-    pub(super) words: Vec<Word>,
-    /// How many arguments precede `--`, if it was given.
-    pub(super) dash: Option<usize>,
+    pub(super) line: Line,
 }
 
 /// A command line that cannot be parsed.
@@ -50,18 +46,13 @@ pub(super) enum Problem {
     UnknownCommand(String),
 }
 
-impl Line {
+impl Invocation {
     /// Whether the line follows the command's usage. etcdctl also runs some other lines, because it ignores further
     /// arguments and treats an unknown flag after the first argument as an argument.
     pub(crate) fn follows_usage(&self) -> bool {
-        let before_dash = &self.words[..self.dash.unwrap_or(self.words.len())];
-        self.command.arguments.count.contains(&self.words.len()) && !before_dash.iter().any(|word| is_flag(word))
-    }
-
-    /// Returns the argument at `position`, which must be text.
-    pub(super) fn text(&self, position: usize) -> Result<&str> {
-        let word = &self.words[position];
-        str::from_utf8(word).map_err(|_| Failure::error(format!("an argument is not UTF-8: {}", go::quote(word))))
+        let Line { words, dash, .. } = &self.line;
+        let before_dash = &words[..dash.unwrap_or(words.len())];
+        self.command.arguments.count.contains(&words.len()) && !before_dash.iter().any(|word| is_flag(word))
     }
 }
 
@@ -72,7 +63,7 @@ pub(crate) fn parse(raw: &[Word]) -> Parsed {
 }
 
 /// Implements [`parse`], and keeps the most specific topic that it has recognized in `topic`.
-fn parse_words(mut rest: Iter<'_, Word>, topic: &mut &'static str) -> std::result::Result<Parsed, Problem> {
+fn parse_words(mut rest: Iter<'_, Word>, topic: &mut &'static str) -> Result<Parsed, Problem> {
     let (mut given, mut is_help) = (Vec::new(), false);
     let command = loop {
         let Some(word) = rest.next() else { break None };
@@ -123,7 +114,9 @@ fn parse_words(mut rest: Iter<'_, Word>, topic: &mut &'static str) -> std::resul
     Ok(match command {
         _ if is_help || flags.bool("help") => Parsed::Help(topic),
         _ if flags.bool("version") => Parsed::Version,
-        Some(command) => Parsed::Line(Box::new(Line { command, flags, words, dash })),
+        Some(command) => {
+            Parsed::Line(Box::new(Invocation { command, line: Line { command: command.name, flags, words, dash } }))
+        }
         None => Parsed::Help(topic),
     })
 }
@@ -152,7 +145,7 @@ fn undefined(word: &[u8]) -> Problem {
 }
 
 /// Parses `word` and takes its value from `rest` if needed. Returns `None` unless it is `--help` or a `known` flag.
-fn flag(known: &'static [Flag], word: &[u8], rest: &mut Iter<'_, Word>) -> Option<std::result::Result<Given, Problem>> {
+fn flag(known: &'static [Flag], word: &[u8], rest: &mut Iter<'_, Word>) -> Option<Result<Given, Problem>> {
     let (typed, inline) = is_flag(word).then(|| split(word))?;
     let is_named = |flag: &&Flag| flag.name == typed || flag.short.is_some_and(|short| typed.chars().eq([short]));
     let flag = known.iter().chain([&HELP_FLAG]).find(is_named)?;
@@ -173,8 +166,8 @@ mod tests {
     use super::*;
 
     fn line(text: &str) -> Line {
-        let Parsed::Line(line) = parse(&crate::words::split(text)) else { panic!("{text}") };
-        *line
+        let Parsed::Line(invocation) = parse(&crate::words::split(text)) else { panic!("{text}") };
+        invocation.line
     }
 
     #[test]
