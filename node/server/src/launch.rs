@@ -1,31 +1,31 @@
 //! Starts a member from its configuration, and stops it again.
 
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Router;
 use futures_util::FutureExt as _;
 use quorate_core::NodeId;
 use quorate_core::entry::Identity;
 use quorate_core::request::Member as MemberInfo;
-use quorate_etcd::initial_cluster::{InitialCluster, InitialMember};
+use quorate_etcd::adapter;
+use quorate_etcd::initial_cluster::InitialMember;
 use quorate_member::backend::{Backend, BackendError};
 use quorate_member::boot::{BootError, Started};
 use quorate_member::lifecycle::Phase;
 use quorate_member::peer::inquiry;
 use quorate_member::scrub::{Finding, Scrub};
 use quorate_member::service::{Settings, WallClock};
-use quorate_member::url::{Address, Url};
-use quorate_member::wal;
+use quorate_member::url::Url;
 use quorate_member::wire::Responder;
-use quorate_storage::conversion::{self, ConversionError};
+use quorate_storage::conversion::ConversionError;
 use quorate_storage::datadir::{DataDir, DataDirError};
 use quorate_storage::fjall::FjallBackend;
-use quorate_tls::TlsError;
-use tokio::sync::broadcast;
+use quorate_tls::{Connector, TlsError};
+use tokio::sync::{broadcast, mpsc};
 use tokio::task::JoinSet;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::BroadcastStream;
@@ -35,21 +35,20 @@ use crate::archive::{Archiving, Prepared};
 use crate::auth::v2::Passwords;
 use crate::auth::{Authenticator, Jwt, Tokens};
 pub use crate::compat::config::{launch, launch_with_extras};
-use crate::config::{AuthToken, ClusterState, MemberConfig, Tls};
+use crate::config::{AuthToken, MemberConfig};
 use crate::grpc::{self, Resources, Server, SlowRequests};
-use crate::listener::{self, Listener, Security, Tuning};
 use crate::migration::archive::Archive;
 use crate::migration::{Migration, Stage};
 use crate::peer::etcd::Transport;
 use crate::peer::{self, Directory, exclusion};
 use crate::runtime::{Following, Member, Parts};
+use crate::task;
 use crate::telemetry::activity::Activity;
 use crate::telemetry::activity::audit::{self, AuditLog};
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::metrics::certificates::Source;
 use crate::telemetry::spans::Spans;
 use crate::v2::{self, V2};
-use crate::{console, http, task};
 
 mod configure;
 mod disk_space;
@@ -57,12 +56,16 @@ mod founding;
 mod from_etcd;
 mod leaderless;
 mod observer;
+mod open;
+mod ports;
 mod recover;
 mod route;
 
 pub(crate) use from_etcd::JOIN_REFUSED;
 use observer::Reporter;
-use recover::recover;
+use open::{Opened, Recovered};
+use ports::Ports;
+use recover::Others;
 
 /// The type through which the server reads stored rows.
 type Rows = <FjallBackend as Backend>::Snapshot;
@@ -139,115 +142,41 @@ pub fn launch_member(config: &MemberConfig, is_excluded: bool) -> Launching<'_> 
     Box::pin(start(config, is_excluded))
 }
 
+/// Runs the steps of a start. Their order decides which error an operator sees first.
 async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, LaunchError> {
     let authenticator = Authenticator::new(config.bcrypt_cost, tokens(config)?);
     config.audit.iter().try_for_each(audit::Options::check).map_err(io::Error::other)?;
     let archiver = config.archive.as_ref().map(Prepared::new).transpose()?;
-    let found;
-    let config = match &config.discovery {
-        Some(discovery) if is_excluded || !config.is_initialized() => {
-            let cluster = discovery.initial_cluster(config).await;
-            found = with_cluster(config, cluster.map_err(|error| LaunchError::Join(error.to_string()))?);
-            &found
-        }
-        // An initialized member already knows its cluster, so it skips discovery.
-        Some(_) => {
-            found = MemberConfig { state: ClusterState::Existing, member: None, ..config.clone() };
-            &found
-        }
-        None => config,
-    };
-    let peer_urls = config.initial_cluster.iter().flat_map(|member| &member.peer_urls);
-    let connector = config.peer_tls.connector(peer_urls)?.for_peers(config.election_timeout, config.peer_source);
-    // This precedes the listeners, so that members which start together do not wait for each other's answers.
-    from_etcd::await_conversion(config, &connector).await?;
-    founding::check(config, &connector).await?;
-    let peer_listeners = listen(&config.listen_peer_urls, &config.peer_tls, config.reuses_ports).await?;
-    let client_listeners = listen(&config.listen_client_urls, &config.client_tls, config.reuses_ports).await?;
-    let http_listeners = listen(&config.listen_client_http_urls, &config.client_tls, config.reuses_ports).await?;
-    let metrics_listeners = listen(&config.listen_metrics_urls, &config.client_tls, config.reuses_ports).await?;
+    let config = open::discover(config, is_excluded).await?;
+    let connector = check_peers(&config).await?;
+    let ports = Ports::bind(&config).await?;
     let spans = config.spans.as_ref().map(Spans::new).transpose().map_err(LaunchError::Spans)?;
-    let ttl_min = quorate_core::replica::ttl_min(config.election_timeout);
-    let flags = conversion::Flags { bcrypt_cost: config.bcrypt_cost, learners_max: config.learners_max, ttl_min };
-    conversion::convert_with(&config.data_dir, config.wal_dir.as_deref(), flags).await?;
-    let joining = from_etcd::find_record(config, &connector).await?;
-    let mut data_dir = DataDir::open_when_free(&config.data_dir).await?;
-    if let Some(wal_dir) = &config.wal_dir {
-        data_dir.keep_log_in(wal_dir)?;
-    } else {
-        data_dir.check_log_is_not_shared()?;
-    }
-    data_dir.sync_log(!config.is_unsafe_without_fsync);
-    if data_dir.is_removed() {
-        return Err(LaunchError::Removed);
-    }
-    let etcd_peers = match joining {
-        Some(joining) if joining.create_log(&data_dir)? => joining.joined.others,
-        _ => Vec::new(),
-    };
-    let configured = config;
-    let restored = match data_dir.restored_cluster()? {
-        // A member that has lost its log must not found the restored cluster again.
-        Some(restored) if wal::exists(&mut data_dir.wal()?)? => {
-            Some(MemberConfig { state: ClusterState::New, ..with_cluster(configured, restored) })
-        }
-        _ => None,
-    };
-    let config = restored.as_ref().unwrap_or(configured);
-    // A member that needs help prefers the members in its flags, because the cluster may have changed since the restore.
-    let has_others = configured.initial_cluster.iter().any(|other| other.name != configured.name);
-    let helpers = if has_others { configured } else { config };
-    let epoch = std::time::Instant::now();
-    let (started, others) = match recover(config, helpers, &data_dir, &connector, is_excluded).await {
-        Err(LaunchError::Boot(BootError::Removed)) => {
-            data_dir.mark_removed()?;
-            return Err(LaunchError::Removed);
-        }
-        recovered => recovered?,
-    };
-    let Started { wal, applier, mut replica, .. } = started;
-    let (stage, adapter) = from_etcd::follow(config, &mut replica, applier.published().view.state_hash());
-    let syncs = !config.is_unsafe_without_fsync;
-    let archive = Arc::new(Archive::open(&config.data_dir, config.wal_dir.as_deref(), syncs, &replica));
-    let (following, outputs) = adapter.map(|adapter| Following::new(adapter, &archive)).unzip();
-    let Identity { cluster, member, incarnation, .. } = *replica.raft().identity();
-    if restored.is_some() && applier.members().get(member).is_some() {
+
+    let Opened { data_dir, mut started, restored, others, helper_urls, epoch } =
+        open::member(&config, &connector, is_excluded).await?;
+    let config = restored.as_ref().unwrap_or(&config);
+    let (stage, following, etcd_outputs) = follow_etcd(config, &mut started);
+    // From here on, use the IDs recorded in the log.
+    let Identity { cluster, member: id, .. } = *started.replica.raft().identity();
+    if restored.is_some() && started.applier.members().get(id).is_some() {
         data_dir.forget_restored_cluster()?;
     }
-    // From here on, use the IDs recorded in the log.
-    let settings = settings(config, Responder { cluster, member });
-    let metrics = Arc::new(Metrics::new(member, grpc::METHODS, config.metrics));
-    let audit = config.audit.as_ref().map(|options| AuditLog::start(options, member, metrics.audit_dropped.clone()));
-    let activity = Arc::new(Activity::new(audit.transpose()?));
-    let tls = |listeners: &[(Listener, Security)]| listeners.iter().find_map(|(_, security)| security.tls());
-    let client_ports = [tls(&client_listeners), tls(&http_listeners), tls(&metrics_listeners)];
-    metrics.certificates.add(client_ports.into_iter().flatten().flat_map(Source::of_client_port));
-    metrics.certificates.add(tls(&peer_listeners).map(Source::PeerServer));
-    metrics.certificates.add([Source::PeerClient(connector.clone())]);
-    let identity = peer::Identity { cluster, member, incarnation };
-    let directory = Directory::new(identity, texts(&config.advertise_peer_urls), connector, &metrics);
-    let opened_streams = directory.opened_streams();
-    if stage == Stage::Following {
-        directory.dial_only_quorate();
-    }
-    others.iter().chain(&etcd_peers).for_each(|(id, urls)| directory.connect(*id, urls));
-    if !config.forces_new_cluster {
-        directory.update(&applier.members()); // Otherwise the others are about to be removed.
-    }
-    let is_state_lost = applier.is_state_lost();
-    let own_incarnation = inquiry::own_incarnation(replica.raft());
-    let observer = Reporter::new(member, Arc::clone(&metrics), Arc::clone(&directory), config.heartbeat, config.slow);
-    let observer = Arc::new(observer);
+    let (metrics, activity) = start_telemetry(config, id, &ports, &connector)?;
+    let (directory, opened_streams) = dial_peers(config, &started, stage, &others, connector, &metrics);
+    let lost_incarnation = started.applier.is_state_lost().then(|| inquiry::own_incarnation(started.replica.raft()));
+
+    let observer =
+        Arc::new(Reporter::new(id, Arc::clone(&metrics), Arc::clone(&directory), config.heartbeat, config.slow));
     let resources = Resources::new(config.budget.bytes());
+    let Started { wal, applier, replica, .. } = started;
     let mut applier = resources.limit(applier, config.limits.message_bytes_max());
     if let Some(archiver) = &archiver {
         applier = applier.archiving(archiver.backlog.clone());
     }
-    let migration = Arc::new(Migration::new(member, config.migration, stage));
+    let migration = Arc::new(Migration::new(id, config.migration, stage));
     let parts = Parts { replica, wal, applier, peers: directory.network(), observer, epoch };
     let member = Member::start_following(parts, following);
     let archiving = archiver.map(|archiver| archiver.start(member.clone(), &metrics));
-
     let server = Arc::new_cyclic(|this| Server {
         this: this.clone(),
         resources,
@@ -255,81 +184,130 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
         activity: Arc::clone(&activity),
         v2_passwords: Passwords::default(),
         member: member.clone(),
-        settings,
+        settings: settings(config, Responder { cluster, member: id }),
         metrics,
         authenticator,
         slow: SlowRequests::new(config.slow),
         spans: spans.clone(),
         catch_up: Arc::new(grpc::CatchUp::new(member.gate())),
     });
-    let (mut servers, mut client_servers) = (JoinSet::new(), JoinSet::new());
-    let mut background_tasks = vec![
-        task::spawn(scrub(Arc::clone(&server), config.scrub_interval)).abort_handle(),
-        task::spawn(leaderless::log_lost_quorum(Arc::clone(&server), Arc::clone(&directory))).abort_handle(),
-        task::spawn(disk_space::monitor(Arc::clone(&server))).abort_handle(),
-        task::spawn(release_memory()).abort_handle(),
-        task::spawn(v2::warn_if_open(Arc::clone(&server), config.has_v2)).abort_handle(),
-        task::spawn(server.resources.evict_stalled_clients()).abort_handle(),
-    ];
-    if let Some(threshold) = config.defragment_threshold_bytes {
-        background_tasks.push(task::spawn(defragment(Arc::clone(&server), threshold)).abort_handle());
+
+    let mut background_tasks = spawn_background_tasks(config, &server, &directory);
+    if let Some(incarnation) = lost_incarnation {
+        let waiting = exclusion::wait(member.clone(), Arc::clone(&directory), helper_urls, incarnation);
+        background_tasks.push(task::spawn(waiting).abort_handle());
     }
-    if is_state_lost {
-        let others = helpers.initial_cluster.iter().filter(|other| other.name != config.name);
-        let urls = others.flat_map(|other| other.peer_urls.clone()).collect();
-        background_tasks.push(
-            task::spawn(exclusion::wait(member.clone(), Arc::clone(&directory), urls, own_incarnation)).abort_handle(),
-        );
-    }
-    let v2 = Arc::new(V2::new(&server, &config.name, &directory));
+    let (mut servers, v2) = (JoinSet::new(), Arc::new(V2::new(&server, &config.name, &directory)));
     // Keys expire even without `--enable-v2`, because other members may serve them.
     servers.spawn(v2::run(Arc::clone(&v2)));
     servers.spawn(report_opened_streams(opened_streams, member.clone()));
-    let (mut peer_routes, transport) =
-        (peer::router(&server, &directory), Transport::new(&server, &directory, &config.data_dir));
-    if stage != Stage::Native {
-        peer_routes = peer_routes.merge(transport.routes());
+    let peer_routes = route_peers(config, &server, &directory, stage, etcd_outputs, &mut servers);
+    let client_servers = ports.serve(config, &server, &v2, &peer_routes, &mut servers);
+    Ok(Running { member, client_servers, servers, background_tasks, directory, data_dir, spans, activity, archiving })
+}
+
+/// Asks the peers whether this member may convert etcd's data or found a cluster. Returns the connector for peers.
+///
+/// This precedes the listeners, so that members which start together do not wait for each other's answers.
+async fn check_peers(config: &MemberConfig) -> Result<Connector, LaunchError> {
+    let peer_urls = config.initial_cluster.iter().flat_map(|member| &member.peer_urls);
+    let connector = config.peer_tls.connector(peer_urls)?.for_peers(config.election_timeout, config.peer_source);
+    from_etcd::await_conversion(config, &connector).await?;
+    founding::check(config, &connector).await?;
+    Ok(connector)
+}
+
+/// The outputs of the adapter for etcd's protocol, and the archive of etcd's entries that some of them search.
+type EtcdOutputs = (mpsc::UnboundedReceiver<adapter::io::Output>, Arc<Archive>);
+
+/// Returns the stage of the migration from etcd. While the member follows etcd, also returns the adapter and its outputs.
+fn follow_etcd(config: &MemberConfig, started: &mut Recovered) -> (Stage, Option<Following>, Option<EtcdOutputs>) {
+    let state_hash = started.applier.published().view.state_hash();
+    let (stage, adapter) = from_etcd::follow(config, &mut started.replica, state_hash);
+    let syncs = !config.is_unsafe_without_fsync;
+    let archive = Arc::new(Archive::open(&config.data_dir, config.wal_dir.as_deref(), syncs, &started.replica));
+    let (following, outputs) = adapter.map(|adapter| Following::new(adapter, &archive)).unzip();
+    (stage, following, outputs.map(|outputs| (outputs, archive)))
+}
+
+/// Creates the metrics, and opens the audit log if there is one.
+fn start_telemetry(
+    config: &MemberConfig,
+    member: NodeId,
+    ports: &Ports,
+    connector: &Connector,
+) -> Result<(Arc<Metrics>, Arc<Activity>), LaunchError> {
+    let metrics = Arc::new(Metrics::new(member, grpc::METHODS, config.metrics));
+    let audit = config.audit.as_ref().map(|options| AuditLog::start(options, member, metrics.audit_dropped.clone()));
+    let activity = Arc::new(Activity::new(audit.transpose()?));
+    ports.report_certificates(&metrics);
+    metrics.certificates.add([Source::PeerClient(connector.clone())]);
+    Ok((metrics, activity))
+}
+
+/// Starts to connect to `others` and to the members in the state. The receiver gets the ID of a peer whenever a stream to
+/// that peer opens.
+fn dial_peers(
+    config: &MemberConfig,
+    started: &Recovered,
+    stage: Stage,
+    others: &Others,
+    connector: Connector,
+    metrics: &Arc<Metrics>,
+) -> (Arc<Directory>, broadcast::Receiver<NodeId>) {
+    let Identity { cluster, member, incarnation, .. } = *started.replica.raft().identity();
+    let identity = peer::Identity { cluster, member, incarnation };
+    let directory = Directory::new(identity, texts(&config.advertise_peer_urls), connector, metrics);
+    let opened_streams = directory.opened_streams();
+    if stage == Stage::Following {
+        directory.dial_only_quorate();
     }
-    let peer_routes = peer::etcd::hide_from_unrelated_etcd(peer_routes, &server.migration);
-    if let Some(outputs) = outputs {
+    others.iter().for_each(|(id, urls)| directory.connect(*id, urls));
+    if !config.forces_new_cluster {
+        directory.update(&started.applier.members()); // Otherwise the others are about to be removed.
+    }
+    (directory, opened_streams)
+}
+
+/// Starts the tasks that a stop cancels first.
+fn spawn_background_tasks(
+    config: &MemberConfig,
+    server: &Arc<Server<Rows>>,
+    directory: &Arc<Directory>,
+) -> Vec<tokio::task::AbortHandle> {
+    let mut tasks = vec![
+        task::spawn(scrub(Arc::clone(server), config.scrub_interval)),
+        task::spawn(leaderless::log_lost_quorum(Arc::clone(server), Arc::clone(directory))),
+        task::spawn(disk_space::monitor(Arc::clone(server))),
+        task::spawn(release_memory()),
+        task::spawn(v2::warn_if_open(Arc::clone(server), config.has_v2)),
+        task::spawn(server.resources.evict_stalled_clients()),
+    ];
+    if let Some(threshold) = config.defragment_threshold_bytes {
+        tasks.push(task::spawn(defragment(Arc::clone(server), threshold)));
+    }
+    tasks.iter().map(tokio::task::JoinHandle::abort_handle).collect()
+}
+
+/// Returns the routes of the peer ports. While the member follows etcd, also adds the transport to etcd to `servers`.
+fn route_peers(
+    config: &MemberConfig,
+    server: &Arc<Server<Rows>>,
+    directory: &Arc<Directory>,
+    stage: Stage,
+    etcd_outputs: Option<EtcdOutputs>,
+    servers: &mut JoinSet<()>,
+) -> Router {
+    let (mut routes, transport) =
+        (peer::router(server, directory), Transport::new(server, directory, &config.data_dir));
+    if stage != Stage::Native {
+        routes = routes.merge(transport.routes());
+    }
+    if let Some((outputs, archive)) = etcd_outputs {
         // A task in `servers` that ends counts as a failed listener.
         servers.spawn(transport.run(outputs, archive).then(|()| std::future::pending()));
     }
-    for (listener, security) in peer_listeners {
-        info!(address = listener.address(), "serving peer traffic");
-        servers.spawn(listener::serve_peers(listener, security, peer_routes.clone()));
-    }
-    let (mut plain, access) = (http::plain_routes(&server, &config.plain), &config.plain.browser_access);
-    if config.has_v2 {
-        plain = plain.merge(v2::routes(&v2));
-    }
-    let with_console = |routes| match config.has_console {
-        true => console::member_routes(routes, &server, access),
-        false => routes,
-    };
-    let (traffic, routes) = match http_listeners.is_empty() {
-        true => ("grpc+http", with_console(http::with_grpc(&server, plain.clone(), access))),
-        false => ("grpc", http::grpc_routes(&server)),
-    };
-    let plain = ("http", http_listeners, with_console(http::without_grpc(plain, access).into()));
-    for (traffic, listeners, routes) in [(traffic, client_listeners, routes), plain] {
-        for (listener, security) in listeners {
-            let (address, security) = (listener.address(), security.with_http(traffic != "grpc"));
-            if security.is_plain() {
-                let readable = format!("serving client traffic without TLS address={address}");
-                info!(readable, traffic, address, "serving client traffic insecurely; this is strongly discouraged!");
-            } else {
-                info!(traffic, address, "serving client traffic securely");
-            }
-            let (routes, gate) = (routes.clone(), member.gate());
-            client_servers.spawn(listener::serve_clients(listener, security, config.tuning, routes, gate));
-        }
-    }
-    for (listener, security) in metrics_listeners {
-        info!(address = listener.address(), "serving metrics");
-        servers.spawn(listener::serve(listener, security, Tuning::default(), http::metrics_router(&server)));
-    }
-    Ok(Running { member, client_servers, servers, background_tasks, directory, data_dir, spans, activity, archiving })
+    peer::etcd::hide_from_unrelated_etcd(routes, &server.migration)
 }
 
 impl Running {
@@ -422,43 +400,6 @@ impl Running {
     }
 }
 
-/// Binds the addresses of `urls`. An address that is listed with both schemes serves both.
-async fn listen(urls: &[Url], tls: &Tls, reuses_ports: bool) -> Result<Vec<(Listener, Security)>, LaunchError> {
-    let acceptor = tls.acceptor(urls)?;
-    let mut addresses: BTreeMap<Address, Vec<&Url>> = BTreeMap::new();
-    let has_ipv6_wildcard = |like: &Url, port| {
-        let wildcard = Address::Tcp { host: "::".to_owned(), port };
-        urls.iter().any(|url| *url.address() == wildcard && url.is_secure() == like.is_secure())
-    };
-    for url in urls {
-        let mut address = url.address().clone();
-        if let Address::Tcp { host, port } = &mut address {
-            match host.as_str() {
-                "localhost" => "127.0.0.1".clone_into(host),
-                "" | "0.0.0.0" if has_ipv6_wildcard(url, *port) => "::".clone_into(host),
-                "" => "0.0.0.0".clone_into(host),
-                _ => {}
-            }
-        }
-        addresses.entry(address).or_default().push(url);
-    }
-    // Bind 0.0.0.0 last. Otherwise it would take the port of an IPv6 address in the same list.
-    let mut addresses = Vec::from_iter(addresses);
-    addresses.sort_by_key(|(address, _)| matches!(address, Address::Tcp { host, .. } if host == "0.0.0.0"));
-    let mut listeners = Vec::new();
-    for (address, urls) in addresses {
-        let listener = Listener::bind(&address, reuses_ports).await.map_err(|error| {
-            let network = if matches!(address, Address::Tcp { .. }) { "tcp" } else { "unix" };
-            LaunchError::Listen { address: format!("{network} {}", urls[0].address()), error }
-        })?;
-        let secure = acceptor.clone().filter(|_| urls.iter().any(|url| url.is_secure()));
-        let allows_plain = urls.iter().any(|url| !url.is_secure());
-        let security = Security::new(secure, allows_plain, tls.client_cert_auth).on(tls.endpoint);
-        listeners.push((listener, security));
-    }
-    Ok(listeners)
-}
-
 /// Notifies `member` whenever a stream to a peer opens, so that it resends requests dropped while there was no stream.
 async fn report_opened_streams(opened: broadcast::Receiver<NodeId>, member: Member<Rows>) {
     let mut opened = BroadcastStream::new(opened);
@@ -527,11 +468,6 @@ async fn verify(server: &Server<Rows>) -> Result<(), BackendError> {
             Err(late) => warn!(error = %late.message, "the verification of the applied state is overdue"),
         }
     }
-}
-
-/// Returns `config` with a discovered or restored cluster instead of the one in the flags.
-fn with_cluster(config: &MemberConfig, InitialCluster { members, member, cluster }: InitialCluster) -> MemberConfig {
-    MemberConfig { initial_cluster: members, member: Some(member), cluster, ..config.clone() }
 }
 
 /// Returns the members listed in `--initial-cluster`.

@@ -1,0 +1,145 @@
+//! Binds the ports of a member, and later serves them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::Router;
+use quorate_member::url::{Address, Url};
+use tokio::task::JoinSet;
+use tracing::info;
+
+use super::{LaunchError, Rows};
+use crate::config::{MemberConfig, Tls};
+use crate::grpc::Server;
+use crate::listener::{self, Listener, Routes, Security, Tuning};
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::metrics::certificates::Source;
+use crate::v2::{self, V2};
+use crate::{console, http};
+
+type Listeners = Vec<(Listener, Security)>;
+
+/// The bound ports of a member. They accept no connections until [`Ports::serve`] is called.
+pub(super) struct Ports {
+    peer: Listeners,
+    client: Listeners,
+    /// If there are ports for HTTP requests, the client ports serve only gRPC.
+    http: Listeners,
+    metrics: Listeners,
+}
+
+impl Ports {
+    pub(super) async fn bind(config: &MemberConfig) -> Result<Self, LaunchError> {
+        Ok(Self {
+            peer: listen(&config.listen_peer_urls, &config.peer_tls, config.reuses_ports).await?,
+            client: listen(&config.listen_client_urls, &config.client_tls, config.reuses_ports).await?,
+            http: listen(&config.listen_client_http_urls, &config.client_tls, config.reuses_ports).await?,
+            metrics: listen(&config.listen_metrics_urls, &config.client_tls, config.reuses_ports).await?,
+        })
+    }
+
+    /// Adds the certificates of the ports to the metrics that report their expiry.
+    pub(super) fn report_certificates(&self, metrics: &Metrics) {
+        let tls = |listeners: &Listeners| listeners.iter().find_map(|(_, security)| security.tls());
+        let client_ports = [tls(&self.client), tls(&self.http), tls(&self.metrics)];
+        metrics.certificates.add(client_ports.into_iter().flatten().flat_map(Source::of_client_port));
+        metrics.certificates.add(tls(&self.peer).map(Source::PeerServer));
+    }
+
+    /// Adds the tasks that serve peers and metrics to `servers`, and returns the tasks that serve clients.
+    pub(super) fn serve(
+        self,
+        config: &MemberConfig,
+        server: &Arc<Server<Rows>>,
+        v2: &Arc<V2<Rows>>,
+        peer_routes: &Router,
+        servers: &mut JoinSet<()>,
+    ) -> JoinSet<()> {
+        for (listener, security) in self.peer {
+            info!(address = listener.address(), "serving peer traffic");
+            servers.spawn(listener::serve_peers(listener, security, peer_routes.clone()));
+        }
+        let mut client_servers = JoinSet::new();
+        let routes = client_routes(config, server, v2, !self.http.is_empty());
+        for ((traffic, routes), listeners) in routes.into_iter().zip([self.client, self.http]) {
+            for (listener, security) in listeners {
+                let (address, security) = (listener.address(), security.with_http(traffic != "grpc"));
+                if security.is_plain() {
+                    let readable = format!("serving client traffic without TLS address={address}");
+                    info!(
+                        readable,
+                        traffic, address, "serving client traffic insecurely; this is strongly discouraged!"
+                    );
+                } else {
+                    info!(traffic, address, "serving client traffic securely");
+                }
+                let (routes, gate) = (routes.clone(), server.member.gate());
+                client_servers.spawn(listener::serve_clients(listener, security, config.tuning, routes, gate));
+            }
+        }
+        for (listener, security) in self.metrics {
+            info!(address = listener.address(), "serving metrics");
+            servers.spawn(listener::serve(listener, security, Tuning::default(), http::metrics_router(server)));
+        }
+        client_servers
+    }
+}
+
+/// Returns the routes of the client ports and of the HTTP ports, each with the name of its traffic in the log.
+fn client_routes(
+    config: &MemberConfig,
+    server: &Arc<Server<Rows>>,
+    v2: &Arc<V2<Rows>>,
+    has_http_ports: bool,
+) -> [(&'static str, Routes); 2] {
+    let (mut plain, access) = (http::plain_routes(server, &config.plain), &config.plain.browser_access);
+    if config.has_v2 {
+        plain = plain.merge(v2::routes(v2));
+    }
+    let with_console = |routes| match config.has_console {
+        true => console::member_routes(routes, server, access),
+        false => routes,
+    };
+    let client = match has_http_ports {
+        true => ("grpc", http::grpc_routes(server)),
+        false => ("grpc+http", with_console(http::with_grpc(server, plain.clone(), access))),
+    };
+    [client, ("http", with_console(http::without_grpc(plain, access).into()))]
+}
+
+/// Binds the addresses of `urls`. An address that is listed with both schemes serves both.
+async fn listen(urls: &[Url], tls: &Tls, reuses_ports: bool) -> Result<Listeners, LaunchError> {
+    let acceptor = tls.acceptor(urls)?;
+    let mut addresses: BTreeMap<Address, Vec<&Url>> = BTreeMap::new();
+    let has_ipv6_wildcard = |like: &Url, port| {
+        let wildcard = Address::Tcp { host: "::".to_owned(), port };
+        urls.iter().any(|url| *url.address() == wildcard && url.is_secure() == like.is_secure())
+    };
+    for url in urls {
+        let mut address = url.address().clone();
+        if let Address::Tcp { host, port } = &mut address {
+            match host.as_str() {
+                "localhost" => "127.0.0.1".clone_into(host),
+                "" | "0.0.0.0" if has_ipv6_wildcard(url, *port) => "::".clone_into(host),
+                "" => "0.0.0.0".clone_into(host),
+                _ => {}
+            }
+        }
+        addresses.entry(address).or_default().push(url);
+    }
+    // Bind 0.0.0.0 last. Otherwise it would take the port of an IPv6 address in the same list.
+    let mut addresses = Vec::from_iter(addresses);
+    addresses.sort_by_key(|(address, _)| matches!(address, Address::Tcp { host, .. } if host == "0.0.0.0"));
+    let mut listeners = Vec::new();
+    for (address, urls) in addresses {
+        let listener = Listener::bind(&address, reuses_ports).await.map_err(|error| {
+            let network = if matches!(address, Address::Tcp { .. }) { "tcp" } else { "unix" };
+            LaunchError::Listen { address: format!("{network} {}", urls[0].address()), error }
+        })?;
+        let secure = acceptor.clone().filter(|_| urls.iter().any(|url| url.is_secure()));
+        let allows_plain = urls.iter().any(|url| !url.is_secure());
+        let security = Security::new(secure, allows_plain, tls.client_cert_auth).on(tls.endpoint);
+        listeners.push((listener, security));
+    }
+    Ok(listeners)
+}
