@@ -2,7 +2,9 @@
 //!
 //! `config/table.rs` defines the flags.
 
+mod addresses;
 mod archive;
+mod bootstrap;
 mod command_line;
 mod definition;
 mod discovery;

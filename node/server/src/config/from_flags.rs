@@ -7,22 +7,20 @@ use std::time::Duration;
 use quorate_core::format::codec;
 use quorate_core::replica::AutoCompaction;
 use quorate_etcd::config_error::ConfigError;
-use quorate_etcd::initial_cluster::initial_members;
 use quorate_member::service::cluster::cluster_id;
 use quorate_member::url::Address;
 use quorate_member::wire::Limits;
 use quorate_system::fd_limits::ConnectionLimit;
 
-use super::host::{self, Advertised};
+use super::addresses::{Advertising, Listening};
+use super::bootstrap::Bootstrap;
 use super::{
-    AuthToken, ClusterState, DefaultHost, HoldsMember, MemberConfig, MemoryBudget, MigrationFlags, QUOTA_BYTES_DEFAULT,
-    Tls, archive, discovery, flags, gates,
+    AuthToken, DefaultHost, HoldsMember, MemberConfig, MemoryBudget, MigrationFlags, QUOTA_BYTES_DEFAULT, archive,
+    flags, gates,
 };
 use crate::auth::JwtOptions;
 use crate::http::{BrowserAccess, DebugPages, HttpOptions};
 use crate::listener::Tuning;
-use crate::peer::discovery::Discovery;
-use crate::peer::names;
 use crate::telemetry::activity::audit;
 use crate::telemetry::logging::{LogFormat, LogOutput, Rotation};
 use crate::telemetry::metrics::Detail;
@@ -33,6 +31,7 @@ use crate::telemetry::spans;
 const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
 
 impl MemberConfig {
+    /// Checks the flags in a fixed order, and returns the first error.
     pub(super) fn from_flags(
         flags: &flags::Flags,
         holds_member: HoldsMember,
@@ -45,80 +44,16 @@ impl MemberConfig {
             "" => PathBuf::from(format!("{name}.etcd")),
             dir => PathBuf::from(dir),
         };
-        let listen_client_urls = flags.urls("listen-client-urls");
-        let listen_peer_urls = flags.urls("listen-peer-urls");
-        let (http_urls, metrics_urls) = (flags.urls("listen-client-http-urls"), flags.urls("listen-metrics-urls"));
-        for url in [&listen_client_urls, &listen_peer_urls, &http_urls, &metrics_urls].into_iter().flatten() {
-            url.check_bindable().map_err(ConfigError::invalid)?;
-        }
-        // As in etcd, a configuration file can omit the advertised URLs.
-        if !flags.is_file && flags.is_set("listen-client-urls") && !flags.is_set("advertise-client-urls") {
-            let text = "--advertise-client-urls is required when --listen-client-urls is set explicitly";
-            return Err(ConfigError::invalid(text));
-        }
+        let listening = Listening::from_flags(flags)?;
         let (heartbeat_ms, election_ms) = (flags.uint("heartbeat-interval"), flags.uint("election-timeout"));
         check_timing(heartbeat_ms, election_ms)?;
-
-        let mut advertise_peer_urls = flags.urls("initial-advertise-peer-urls");
-        let mut advertise_client_urls = flags.urls("advertise-client-urls");
-        let peers =
-            Advertised { listen: &listen_peer_urls, urls: &mut advertise_peer_urls, default: "http://localhost:2380" };
-        let clients = Advertised {
-            listen: &listen_client_urls,
-            urls: &mut advertise_client_urls,
-            default: "http://localhost:2379",
-        };
-        let (default_host, mut warnings) = match host::advertise([peers, clients], default_host) {
-            Ok(host) => (host, vec![]),
-            Err(warning) => (None, vec![warning.to_string()]),
-        };
-        let discovery = discovery::discovery(flags)?;
-        let initial_cluster = match flags.is_set("initial-cluster") && discovery.is_none() {
-            true => flags.text("initial-cluster").to_owned(),
-            false => advertise_peer_urls.iter().map(|url| format!("{name}={url}")).collect::<Vec<_>>().join(","),
-        };
-        let token = match &discovery {
-            Some(Discovery::Token(registry)) => registry.token.clone(),
-            _ => flags.text("initial-cluster-token").to_owned(),
-        };
-        let initial_cluster = initial_members(&initial_cluster, &token)?;
-        let state = match flags.text("initial-cluster-state") {
-            "existing" => ClusterState::Existing,
-            _ => ClusterState::New,
-        };
+        let mut warnings = Vec::new();
+        let advertising = Advertising::from_flags(flags, &listening, default_host, &mut warnings);
         let wal_dir = Some(PathBuf::from(flags.text("wal-dir"))).filter(|path| path != Path::new(""));
-        let has_data = holds_member(&data_dir, wal_dir.as_deref());
-        let timeout = if has_data { names::RESTART_TIMEOUT } else { names::NEW_MEMBER_TIMEOUT };
-        let (member, state) = match names::own_member_blocking(&initial_cluster, &name, &advertise_peer_urls, timeout) {
-            // As in etcd, a member with data does not need `--initial-cluster`, and its URLs may have changed since.
-            Err(_) if has_data => (None, ClusterState::Existing),
-            own => (Some(own?), state),
-        };
-        let cluster = cluster_id(initial_cluster.iter().map(|member| member.id));
-        let quota_bytes = match flags.int("quota-backend-bytes") {
-            0 => Some(QUOTA_BYTES_DEFAULT),
-            bytes => u64::try_from(bytes).ok(),
-        };
-        let request_bytes_max = flags.uint("max-request-bytes").min(REQUEST_BYTES_MAX);
-        let bcrypt_cost = match u32::try_from(flags.uint("bcrypt-cost")) {
-            Ok(cost @ 4..=31) => cost,
-            _ => BCRYPT_COST,
-        };
-        let progress_interval = match flags.duration("watch-progress-notify-interval") {
-            Duration::ZERO => Duration::from_secs(600),
-            interval => interval.max(Duration::from_millis(100)),
-        };
+        let has_data = || holds_member(&data_dir, wal_dir.as_deref());
+        let bootstrap = Bootstrap::from_flags(flags, &name, &advertising.peer_urls, has_data)?;
         let log_level = level(flags.text("log-level"))?;
-        let client_tls = Tls::of_clients(flags, &data_dir, &[&listen_client_urls, &http_urls])?;
-        let peer_tls = Tls::of_peers(flags, &data_dir, &listen_peer_urls)?;
-        for urls in [&listen_client_urls, &http_urls] {
-            client_tls.check_client_urls(urls)?;
-        }
-        client_tls.check_client_urls(&metrics_urls).map_err(|_| {
-            let text = "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url";
-            ConfigError::invalid(format!("{text}: --listen-metrics-urls={}", flags.text("listen-metrics-urls")))
-        })?;
-        peer_tls.check_peer_urls(&listen_peer_urls)?;
+        let (client_tls, peer_tls) = listening.tls(flags, &data_dir)?;
         let archive = archive::options(flags, &mut warnings)?;
         Ok(Self {
             name,
@@ -129,91 +64,45 @@ impl MemberConfig {
             defragment_threshold_bytes: Some(flags.uint("bootstrap-defrag-threshold-megabytes"))
                 .filter(|megabytes| *megabytes > 0)
                 .map(|megabytes| megabytes.saturating_mul(1 << 20)),
-            listen_client_urls,
-            advertise_client_urls,
-            listen_peer_urls,
-            advertise_peer_urls,
-            default_host,
-            initial_cluster,
-            initial_cluster_token: token,
-            discovery,
-            member,
-            cluster,
-            state,
+            listen_client_urls: listening.client_urls,
+            listen_client_http_urls: listening.http_urls,
+            listen_metrics_urls: listening.metrics_urls,
+            listen_peer_urls: listening.peer_urls,
+            advertise_client_urls: advertising.client_urls,
+            advertise_peer_urls: advertising.peer_urls,
+            default_host: advertising.default_host,
+            cluster: cluster_id(bootstrap.members.iter().map(|member| member.id)),
+            initial_cluster: bootstrap.members,
+            initial_cluster_token: bootstrap.token,
+            discovery: bootstrap.discovery,
+            member: bootstrap.member,
+            state: bootstrap.state,
             begins_with_majority: flags.bool("initial-cluster-majority"),
             forces_new_cluster: flags.bool("force-new-cluster"),
             strict_reconfig_check: flags.bool("strict-reconfig-check"),
             learners_max: u32::try_from(flags.int("max-learners").max(0)).unwrap_or(u32::MAX),
             heartbeat: Duration::from_millis(heartbeat_ms),
             election_timeout: Duration::from_millis(election_ms),
-            snapshot_count: match flags.uint("snapshot-count") {
-                0 => SNAPSHOT_COUNT,
-                count => count,
-            },
+            snapshot_count: zero_as(flags.uint("snapshot-count"), SNAPSHOT_COUNT),
             catchup_entries: flags.uint("snapshot-catchup-entries"),
-            quota_bytes,
+            quota_bytes: quota_bytes(flags.int("quota-backend-bytes")),
             auto_compaction: auto_compaction(
                 flags.text("auto-compaction-mode"),
                 flags.text("auto-compaction-retention"),
             )?,
-            scrub_interval: match flags.duration("corrupt-check-time") {
-                Duration::ZERO => SCRUB_INTERVAL,
-                interval => interval,
-            },
-            limits: Limits {
-                request_bytes_max,
-                txn_ops_max: u32::try_from(flags.uint("max-txn-ops")).unwrap_or(u32::MAX),
-            },
-            auth_token: match flags.text("auth-token") {
-                "" => AuthToken::None,
-                "simple" => AuthToken::Simple,
-                other => match other.strip_prefix("jwt,") {
-                    Some(options) => AuthToken::Jwt(
-                        JwtOptions::parse(options, |text| flags::parse_duration(text).ok())
-                            .map_err(ConfigError::invalid)?,
-                    ),
-                    None => return Err(ConfigError::invalid("auth: invalid auth options")),
-                },
-            },
-            // As in etcd, 0 selects the default.
-            auth_token_ttl: Duration::from_secs(match flags.uint("auth-token-ttl") {
-                0 => AUTH_TOKEN_TTL,
-                seconds => seconds,
-            }),
-            bcrypt_cost,
-            progress_interval,
-            listen_client_http_urls: http_urls,
-            listen_metrics_urls: metrics_urls,
-            slow: SlowLimits {
-                apply: flags.duration("warning-apply-duration"),
-                request: match flags.duration("warning-unary-request-duration") {
-                    Duration::ZERO => Duration::from_millis(300),
-                    limit => limit,
-                },
-            },
+            scrub_interval: zero_as(flags.duration("corrupt-check-time"), SCRUB_INTERVAL),
+            limits: limits(flags),
+            auth_token: auth_token(flags.text("auth-token"))?,
+            auth_token_ttl: Duration::from_secs(zero_as(flags.uint("auth-token-ttl"), AUTH_TOKEN_TTL)),
+            bcrypt_cost: bcrypt_cost(flags.uint("bcrypt-cost")),
+            progress_interval: progress_interval(flags.duration("watch-progress-notify-interval")),
+            slow: slow_limits(flags),
             // As in etcd, any other value means `basic`.
             metrics: if flags.text("metrics") == "extensive" { Detail::Extensive } else { Detail::Basic },
             spans: spans(flags)?,
-            plain: HttpOptions {
-                has_gateway: flags.bool("enable-grpc-gateway"),
-                debug_pages: DebugPages {
-                    has_profiles: flags.bool("enable-pprof") || log_level == tracing::Level::DEBUG,
-                    has_traces: log_level == tracing::Level::DEBUG,
-                },
-                browser_access: BrowserAccess { origins: flags.list("cors"), hosts: flags.list("host-whitelist") },
-            },
+            plain: http_options(flags, log_level),
             reuses_ports: flags.bool("socket-reuse-port"),
-            tuning: Tuning {
-                streams_max: match flags.uint("max-concurrent-streams") {
-                    0 => u32::MAX, // As in grpc-go, 0 means no limit.
-                    streams => u32::try_from(streams).expect("the flag has 32 bits"),
-                },
-                ping_interval: Some(flags.duration("grpc-keepalive-interval"))
-                    .filter(|it| !it.is_zero() && !flags.duration("grpc-keepalive-timeout").is_zero()),
-                ping_timeout: flags.duration("grpc-keepalive-timeout"),
-                client_ping_min: Some(flags.duration("grpc-keepalive-min-time")),
-                limit: ConnectionLimit::Clients,
-            },
+            tuning: tuning(flags),
             client_tls,
             peer_tls,
             budget: MemoryBudget::from_flags(flags),
@@ -227,17 +116,8 @@ impl MemberConfig {
             },
             peer_source: peer_source(flags),
             log_level,
-            log_format: match flags.text("log-format") {
-                text if text.is_empty() || !flags.is_set("log-format") => None,
-                "json" => Some(LogFormat::Json),
-                "console" => Some(LogFormat::Console),
-                other => return Err(ConfigError::invalid(format!("unknown log format: {other:?}"))),
-            },
-            log_outputs: LogOutput::parse(
-                &flags.list("log-outputs"),
-                flags.bool("enable-log-rotation").then(|| flags.text("log-rotation-config-json")),
-            )
-            .map_err(ConfigError::invalid)?,
+            log_format: log_format(flags)?,
+            log_outputs: log_outputs(flags)?,
             config_file: None,
             warnings,
         })
@@ -256,6 +136,76 @@ const AUTH_TOKEN_TTL: u64 = 300;
 
 /// The bcrypt cost that replaces an invalid one, as in etcd.
 pub(super) const BCRYPT_COST: u32 = 10;
+
+/// Returns `default` if `value` is 0, as etcd does for many flags.
+fn zero_as<T: Default + PartialEq>(value: T, default: T) -> T {
+    if value == T::default() { default } else { value }
+}
+
+/// Returns the storage quota. A negative number of `bytes` turns it off.
+fn quota_bytes(bytes: i64) -> Option<u64> {
+    u64::try_from(bytes).ok().map(|bytes| zero_as(bytes, QUOTA_BYTES_DEFAULT))
+}
+
+fn limits(flags: &flags::Flags) -> Limits {
+    Limits {
+        request_bytes_max: flags.uint("max-request-bytes").min(REQUEST_BYTES_MAX),
+        txn_ops_max: u32::try_from(flags.uint("max-txn-ops")).unwrap_or(u32::MAX),
+    }
+}
+
+fn auth_token(text: &str) -> Result<AuthToken, ConfigError> {
+    match text {
+        "" => Ok(AuthToken::None),
+        "simple" => Ok(AuthToken::Simple),
+        other => {
+            let options =
+                other.strip_prefix("jwt,").ok_or_else(|| ConfigError::invalid("auth: invalid auth options"))?;
+            let options = JwtOptions::parse(options, |text| flags::parse_duration(text).ok());
+            options.map(AuthToken::Jwt).map_err(ConfigError::invalid)
+        }
+    }
+}
+
+fn bcrypt_cost(cost: u64) -> u32 {
+    u32::try_from(cost).ok().filter(|cost| (4..=31).contains(cost)).unwrap_or(BCRYPT_COST)
+}
+
+fn progress_interval(interval: Duration) -> Duration {
+    zero_as(interval, Duration::from_secs(600)).max(Duration::from_millis(100))
+}
+
+fn slow_limits(flags: &flags::Flags) -> SlowLimits {
+    SlowLimits {
+        apply: flags.duration("warning-apply-duration"),
+        request: zero_as(flags.duration("warning-unary-request-duration"), Duration::from_millis(300)),
+    }
+}
+
+fn http_options(flags: &flags::Flags, log_level: tracing::Level) -> HttpOptions {
+    HttpOptions {
+        has_gateway: flags.bool("enable-grpc-gateway"),
+        debug_pages: DebugPages {
+            has_profiles: flags.bool("enable-pprof") || log_level == tracing::Level::DEBUG,
+            has_traces: log_level == tracing::Level::DEBUG,
+        },
+        browser_access: BrowserAccess { origins: flags.list("cors"), hosts: flags.list("host-whitelist") },
+    }
+}
+
+fn tuning(flags: &flags::Flags) -> Tuning {
+    Tuning {
+        streams_max: match flags.uint("max-concurrent-streams") {
+            0 => u32::MAX, // As in grpc-go, 0 means no limit.
+            streams => u32::try_from(streams).expect("the flag has 32 bits"),
+        },
+        ping_interval: Some(flags.duration("grpc-keepalive-interval"))
+            .filter(|it| !it.is_zero() && !flags.duration("grpc-keepalive-timeout").is_zero()),
+        ping_timeout: flags.duration("grpc-keepalive-timeout"),
+        client_ping_min: Some(flags.duration("grpc-keepalive-min-time")),
+        limit: ConnectionLimit::Clients,
+    }
+}
 
 fn check_timing(heartbeat_ms: u64, election_ms: u64) -> Result<(), ConfigError> {
     let text = if heartbeat_ms == 0 {
@@ -342,6 +292,20 @@ fn level(text: &str) -> Result<tracing::Level, ConfigError> {
         "error" | "dpanic" | "panic" | "fatal" => tracing::Level::ERROR,
         _ => return Err(ConfigError::usage(format!("unrecognized level: {text:?}"))),
     })
+}
+
+fn log_format(flags: &flags::Flags) -> Result<Option<LogFormat>, ConfigError> {
+    match flags.text("log-format") {
+        text if text.is_empty() || !flags.is_set("log-format") => Ok(None),
+        "json" => Ok(Some(LogFormat::Json)),
+        "console" => Ok(Some(LogFormat::Console)),
+        other => Err(ConfigError::invalid(format!("unknown log format: {other:?}"))),
+    }
+}
+
+fn log_outputs(flags: &flags::Flags) -> Result<Vec<LogOutput>, ConfigError> {
+    let rotation = flags.bool("enable-log-rotation").then(|| flags.text("log-rotation-config-json"));
+    LogOutput::parse(&flags.list("log-outputs"), rotation).map_err(ConfigError::invalid)
 }
 
 fn audit_options(flags: &flags::Flags) -> Result<Option<audit::Options>, ConfigError> {

@@ -1,0 +1,54 @@
+//! Reads the flags that tell a member without data which cluster it belongs to.
+
+use quorate_core::NodeId;
+use quorate_etcd::config_error::ConfigError;
+use quorate_etcd::initial_cluster::{InitialMember, initial_members};
+use quorate_member::url::Url;
+
+use super::flags::Flags;
+use super::{ClusterState, discovery};
+use crate::peer::discovery::Discovery;
+use crate::peer::names;
+
+/// The initial cluster, and this member's place in it.
+pub(super) struct Bootstrap {
+    pub(super) discovery: Option<Discovery>,
+    pub(super) token: String,
+    pub(super) members: Vec<InitialMember>,
+    /// The ID of this member, or `None` if only the member's data determines it.
+    pub(super) member: Option<NodeId>,
+    pub(super) state: ClusterState,
+}
+
+impl Bootstrap {
+    /// Reads the initial cluster, and finds the member that has this `name` and advertises `peer_urls`.
+    pub(super) fn from_flags(
+        flags: &Flags,
+        name: &str,
+        peer_urls: &[Url],
+        has_data: impl FnOnce() -> bool,
+    ) -> Result<Self, ConfigError> {
+        let discovery = discovery::discovery(flags)?;
+        let initial_cluster = match flags.is_set("initial-cluster") && discovery.is_none() {
+            true => flags.text("initial-cluster").to_owned(),
+            false => peer_urls.iter().map(|url| format!("{name}={url}")).collect::<Vec<_>>().join(","),
+        };
+        let token = match &discovery {
+            Some(Discovery::Token(registry)) => registry.token.clone(),
+            _ => flags.text("initial-cluster-token").to_owned(),
+        };
+        let members = initial_members(&initial_cluster, &token)?;
+        let state = match flags.text("initial-cluster-state") {
+            "existing" => ClusterState::Existing,
+            _ => ClusterState::New,
+        };
+        let has_data = has_data();
+        let timeout = if has_data { names::RESTART_TIMEOUT } else { names::NEW_MEMBER_TIMEOUT };
+        let (member, state) = match names::own_member_blocking(&members, name, peer_urls, timeout) {
+            // As in etcd, a member with data does not need `--initial-cluster`, and its URLs may have changed since.
+            Err(_) if has_data => (None, ClusterState::Existing),
+            own => (Some(own?), state),
+        };
+        Ok(Self { discovery, token, members, member, state })
+    }
+}
