@@ -4,6 +4,7 @@
 //! Start with [`commands::run`], which runs a command line, and `commands/table.rs`, which defines the commands.
 //! Commands call the cluster through a [`client::Client`] and format the responses with a [`print::Printer`].
 
+mod atomic_file;
 pub mod cause;
 mod child;
 pub mod client;

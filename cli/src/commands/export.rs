@@ -1,18 +1,15 @@
 //! `snapshot export`, which writes a snapshot file from the data of a stopped member.
 
-use std::fs::{self, File};
 use std::io::{self, IsTerminal as _, Write};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use quorate_member::survivor::{Condition, Survivor};
-use quorate_storage::file_disk::sync_dir;
 
 use crate::commands::Context;
 use crate::commands::offline::{TIMEOUT, WAL_DIR, open_stopped};
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
-use crate::go;
+use crate::{atomic_file, go};
 
 pub(super) const FLAGS: &[Flag] = &[
     Flag::bool("salvage", "use the readable part of damaged or incomplete data, which may lack acknowledged writes"),
@@ -60,13 +57,9 @@ pub(super) fn check_target(target: &str) -> Result<()> {
 
 /// Writes a snapshot to `target`. A file has the name `part` at first, so that `target` is either complete or missing.
 pub(super) fn write_to(target: &str, part: &Path, contents: Contents<'_>) -> Result<()> {
-    let written = if target == STDOUT { contents(&mut io::stdout().lock()) } else { save(target, part, contents) };
+    let written = match target {
+        STDOUT => contents(&mut io::stdout().lock()),
+        file => atomic_file::create(Path::new(file), part, |file| contents(file)),
+    };
     written.map_err(|error| Failure::error(format!("write {target}: {}", go::system_error(&error))))
-}
-
-fn save(target: &str, part: &Path, contents: Contents<'_>) -> io::Result<()> {
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(part)?;
-    let saved = contents(&mut file).and_then(|()| file.sync_all()).and_then(|()| fs::rename(part, target));
-    saved.inspect_err(|_| drop(fs::remove_file(part)))?;
-    sync_dir(Path::new(target).parent().unwrap_or(Path::new(".")))
 }

@@ -2,9 +2,8 @@
 //!
 //! Each line has a checksum of its fields, because a damaged value would otherwise be written to the cluster.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, BufWriter, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -17,7 +16,7 @@ use super::plan::{Plan, Scope, State, Step};
 use crate::failure::Failure;
 use crate::history::Span;
 use crate::json::{self, Object};
-use crate::{escape, go};
+use crate::{atomic_file, escape, go};
 
 const FORMAT: &str = "quoratectl undo plan 1";
 
@@ -46,23 +45,17 @@ enum Error {
 pub(super) fn save(path: &Path, scope: &Scope, plan: &Plan) -> Result<(), Failure> {
     let failed = |error| Failure::error(format!("cannot save the plan as {}: {}", path.display(), Error::Io(error)));
     let partial = format!("{}.{}.part", path.display(), std::process::id());
-    let file = File::options().write(true).create_new(true).mode(0o600).open(&partial).map_err(failed)?;
-    if let Err(error) = write(file, scope, plan).and_then(|()| fs::rename(&partial, path)) {
-        let _ = fs::remove_file(&partial); // The first error is the one to report.
-        return Err(failed(error));
-    }
-    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    File::open(directory).and_then(|directory| directory.sync_all()).map_err(failed)
+    atomic_file::create(path, Path::new(&partial), |file| write(file, scope, plan)).map_err(failed)
 }
 
-fn write(file: File, scope: &Scope, plan: &Plan) -> io::Result<()> {
+fn write(file: &mut File, scope: &Scope, plan: &Plan) -> io::Result<()> {
     let mut out = BufWriter::new(file);
     let header = || header_line(scope, plan.checked, plan.steps.len());
     writeln!(out, "{}", header().raw("crc32c", checksum(header())).build())?;
     for step in &plan.steps {
         writeln!(out, "{}", step_line(step).raw("crc32c", checksum(step_line(step))).build())?;
     }
-    out.into_inner()?.sync_all()
+    out.flush()
 }
 
 fn header_line(scope: &Scope, checked: i64, keys: usize) -> Object {
