@@ -4,8 +4,9 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use bytes::{Buf as _, BufMut as _, Bytes};
+use bytes::Bytes;
 use prost::Message as _;
+use quorate_api::encoded::Encoded;
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::kv_client::KvClient;
 use quorate_api::etcdserverpb::lease_client::LeaseClient;
@@ -13,7 +14,7 @@ use quorate_api::etcdserverpb::watch_client::WatchClient;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::client::Grpc;
-use tonic::codec::{Codec, CompressionEncoding, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::codec::CompressionEncoding;
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status};
 
@@ -27,50 +28,12 @@ fn started(folder: &tempfile::TempDir, flags: &[&str]) -> Node {
     node
 }
 
-/// Messages as they are.
-#[derive(Default)]
-struct Raw;
-
-impl Codec for Raw {
-    type Encode = Bytes;
-    type Decode = Bytes;
-    type Encoder = Self;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self {
-        Self
-    }
-
-    fn decoder(&mut self) -> Self {
-        Self
-    }
-}
-
-impl Encoder for Raw {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn encode(&mut self, item: Bytes, buf: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        buf.put(item);
-        Ok(())
-    }
-}
-
-impl Decoder for Raw {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn decode(&mut self, buf: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(buf.copy_to_bytes(buf.remaining())))
-    }
-}
-
 /// Sends `message` to the call at `path`; the reply's bytes or the refusal.
 async fn raw(node: &Node, path: &'static str, message: impl Into<Bytes>) -> Result<Bytes, (Code, String)> {
     let mut grpc = Grpc::new(node.channel().await);
     grpc.ready().await.unwrap();
     let path = axum::http::uri::PathAndQuery::from_static(path);
-    let answer = grpc.unary(Request::new(message.into()), path, Raw).await;
+    let answer = grpc.unary(Request::new(message.into()), path, Encoded).await;
     answer.map(tonic::Response::into_inner).map_err(|status| (status.code(), status.message().to_owned()))
 }
 
@@ -301,7 +264,7 @@ async fn streams_refuse_oversized_and_malformed_messages() {
         grpc.ready().await.unwrap();
         let path = axum::http::uri::PathAndQuery::from_static(path);
         let requests = tokio_stream::once(Bytes::from_static(&[8]));
-        let answer = grpc.streaming(Request::new(requests), path.clone(), Raw).await;
+        let answer = grpc.streaming(Request::new(requests), path.clone(), Encoded).await;
         let refused = answer.unwrap().into_inner().message().await.unwrap_err();
         assert_eq!(refused.code(), Code::Internal, "{path}: {refused:?}");
         assert!(refused.message().starts_with("grpc: error unmarshalling request: "), "{path}: {refused:?}");
@@ -418,7 +381,7 @@ async fn a_deadline_ends_a_call_on_the_server_too() {
     let mut request = Request::new(tokio_stream::pending::<Bytes>());
     request.metadata_mut().insert("grpc-timeout", "300m".parse().unwrap());
     let began = Instant::now();
-    let mut answer = grpc.streaming(request, path, Raw).await.unwrap().into_inner();
+    let mut answer = grpc.streaming(request, path, Encoded).await.unwrap().into_inner();
     let ended = answer.message().await.unwrap_err();
     assert_eq!((ended.code(), ended.message()), (Code::DeadlineExceeded, "context deadline exceeded"));
     assert!(began.elapsed() >= Duration::from_millis(300));

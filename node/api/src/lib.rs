@@ -9,6 +9,10 @@
 #![allow(missing_docs, reason = "generated from .proto files; the comments there are the documentation")]
 #![allow(clippy::all, clippy::pedantic, unreachable_pub, reason = "generated")]
 
+#[cfg(feature = "grpc")]
+#[doc(hidden)]
+pub mod encoded;
+
 /// The descriptors of every package that clients see, as an encoded `FileDescriptorSet`.
 pub const DESCRIPTORS: &[u8] = include_bytes!("generated/descriptors.bin");
 
