@@ -4,17 +4,18 @@
 mod v2;
 
 use std::ffi::OsString;
-use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::Path;
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::sync::LazyLock;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use quorate_launcher::programs;
+use quorate_launcher::{Member, Process, http_get, programs};
 
 use crate::processes::quoratectl;
+
+const START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Each line is split like a shell would; `<` begins what goes to stdin, in Go's escapes.
 const COMMANDS: &str = include_str!("etcdctl/v3.txt");
@@ -35,62 +36,41 @@ const ENDPOINT_COMMANDS: [&str; 8] = [
     "endpoint hashkv -w table --rev 99999",
 ];
 
+/// A cluster of one etcd. Dropping it kills the process, and then removes its data.
 struct Etcd {
-    child: Child,
     endpoint: String,
+    _process: Process,
     _dir: tempfile::TempDir,
 }
 
 impl Etcd {
     fn start(binary: &Path) -> Etcd {
-        let dir = tempfile::tempdir().unwrap();
-        let port = || quorate_launcher::free_port().unwrap();
-        let (client, peer) = (port(), port());
-        // Both get the same member and cluster IDs, since these come from the advertised URL.
+        // Every etcd gets the same member and cluster IDs, because they derive from the advertised peer URL.
         static ADVERTISED: LazyLock<[String; 2]> = LazyLock::new(|| [closed_url(), closed_url()]);
         let [client_url, peer_url] = &*ADVERTISED;
-        let child = programs::command(binary)
-            .arg(format!("--data-dir={}", dir.path().join("data").display()))
-            .arg(format!("--listen-client-urls=http://127.0.0.1:{client}"))
-            .arg(format!("--advertise-client-urls={client_url}"))
-            .arg(format!("--listen-peer-urls=http://127.0.0.1:{peer}"))
-            .arg(format!("--initial-advertise-peer-urls={peer_url}"))
-            .arg(format!("--initial-cluster=default={peer_url}"))
-            .arg("--bcrypt-cost=4")
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap();
-        let etcd = Etcd { child, endpoint: format!("127.0.0.1:{client}"), _dir: dir };
-        let deadline = Instant::now() + Duration::from_secs(20);
+        let dir = tempfile::tempdir().unwrap();
+        let mut member = Member::new("default", dir.path().join("data"), closed_url(), closed_url());
+        member.advertised_peer_url.clone_from(peer_url);
+        let mut command = programs::command(binary);
+        command.args(member.arguments_alone()).args(["--bcrypt-cost=4", "--advertise-client-urls", client_url]);
+        let mut process = Process::new("etcd", dir.path().join("etcd.log"));
+        process.start(&mut command).unwrap();
+        let endpoint = member.client_address().to_owned();
         // etcd decides its cluster version some time after it has become healthy.
-        while !page_contains(client, "/health", r#""true""#)
-            || !page_contains(client, "/version", r#""etcdcluster":"3."#)
-        {
-            assert!(Instant::now() < deadline, "etcd does not serve");
-            std::thread::sleep(Duration::from_millis(50));
+        for (path, text) in [("/health", r#""true""#), ("/version", r#""etcdcluster":"3."#)] {
+            let ready = process.block_until_ready(START_TIMEOUT, |_| {
+                let page = http_get(&endpoint, path, START_TIMEOUT)?;
+                if page.contains(text) { Ok(()) } else { Err(io::Error::other(page)) }
+            });
+            ready.unwrap_or_else(|error| panic!("{error}\n{}", process.log_tail()));
         }
-        etcd
-    }
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        Etcd { endpoint, _process: process, _dir: dir }
     }
 }
 
 /// Returns the URL of a port that this process has reserved, and on which nothing listens.
 fn closed_url() -> String {
     format!("http://127.0.0.1:{}", quorate_launcher::free_port().unwrap())
-}
-
-fn page_contains(port: u16, path: &str, text: &str) -> bool {
-    let Ok(mut stream) = TcpStream::connect(("127.0.0.1", port)) else { return false };
-    let mut answer = String::new();
-    let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).is_ok() && stream.read_to_string(&mut answer).is_ok() && answer.contains(text)
 }
 
 #[derive(Debug, PartialEq)]

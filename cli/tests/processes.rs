@@ -4,34 +4,27 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use quorate_launcher::{Process, programs, test_program};
-use quorate_server::config::{Extras, Invocation};
-use quorate_server::launch::launch_with_extras;
+use quorate_server::config::CommandLine;
+use quorate_server::launch::launch_member;
 
 /// Runs a member until it is killed, in a process that [`Cluster::start`] has started. Does nothing in a normal test run.
 #[test]
 fn member() {
-    serve(Extras::default());
+    serve(&[]);
 }
 
 /// Runs a member that serves API v2, in a process that [`Cluster::start_with_v2`] has started.
 #[test]
 fn member_with_v2() {
-    let mut extras = Extras::default();
-    extras.has_v2 = true;
-    serve(extras);
+    serve(&["--enable-v2"]);
 }
 
-fn serve(extras: Extras) {
+fn serve(more: &[&str]) {
     let Some(mut flags) = test_program::member_arguments() else { return };
-    flags.push("--bcrypt-cost=4".to_owned());
-    let Ok(Invocation::Serve(config)) = Invocation::parse(&flags, &[].into()) else { panic!("{flags:?}") };
+    flags.extend(["--bcrypt-cost=4"].iter().chain(more).map(ToString::to_string));
+    let Ok(CommandLine::Serve(config)) = CommandLine::parse(&flags, &[].into()) else { panic!("{flags:?}") };
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
-        let Ok(mut running) = launch_with_extras(&config, extras, false).await else {
-            panic!("the member failed to start")
-        };
-        panic!("{}", running.failed().await);
-    });
+    runtime.block_on(async { panic!("{}", launch_member(&config, false).await.unwrap().failed().await) });
 }
 
 /// The members of one cluster. Dropping it kills them.

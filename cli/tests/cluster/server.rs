@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_server::config::{CommandLine, MemberConfig};
-use quorate_server::launch::{Running, launch_member};
+use quorate_launcher::Member;
+use quorate_server::config::{CommandLine, Invocation, MemberConfig};
+use quorate_server::launch::{Running, launch, launch_member};
 
 pub(crate) struct Server {
     /// What `--endpoints` takes.
@@ -21,22 +22,13 @@ impl Server {
         Self::start_with(folder, "unix", &[]).await
     }
 
-    /// The same with more flags. With the scheme `unixs` clients need TLS.
+    /// Starts a cluster of one with more flags. With the scheme `unixs`, clients need TLS.
     pub(crate) async fn start_with(folder: &Path, scheme: &str, flags: &[String]) -> Server {
         let url = |scheme: &str, name: &str| format!("{scheme}://{}/{name}.sock", folder.display());
-        let (client, peer) = (url(scheme, "client"), url("unix", "peer"));
-        let args = [
-            format!("--data-dir={}/data", folder.display()),
-            format!("--listen-client-urls={client}"),
-            format!("--advertise-client-urls={client}"),
-            format!("--listen-peer-urls={peer}"),
-            format!("--initial-advertise-peer-urls={peer}"),
-            format!("--initial-cluster=default={peer}"),
-            "--bcrypt-cost=4".to_owned(),
-        ];
-        let args = [&args, flags].concat();
+        let member = Member::new("default", folder.join("data"), url(scheme, "client"), url("unix", "peer"));
+        let args = [&member.arguments_alone()[..], &["--bcrypt-cost=4".to_owned()], flags].concat();
         let CommandLine::Serve(config) = CommandLine::parse(&args, &BTreeMap::new()).unwrap() else { unreachable!() };
-        let mut server = Server { endpoint: client, config: *config, running: None };
+        let mut server = Server { endpoint: member.client_url, config: *config, running: None };
         server.resume().await;
         server
     }
@@ -50,4 +42,18 @@ impl Server {
     pub(crate) async fn stop(&mut self) {
         self.running.take().expect("it runs").stop(Duration::ZERO).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_starts_from_the_released_configuration() {
+    let folder = tempfile::tempdir().unwrap();
+    let url = |name: &str| format!("unix://{}/{name}.sock", folder.path().display());
+    let member = Member::new("default", folder.path().join("data"), url("client"), url("peer"));
+    let Ok(Invocation::Serve(config)) = Invocation::parse(&member.arguments_alone(), &BTreeMap::new()) else {
+        panic!("the flags are valid")
+    };
+    let running = launch(&config, false).await.unwrap();
+    tokio::time::timeout(Duration::from_secs(30), running.ready()).await.expect("it elects itself");
+    assert_eq!(super::command::run(&member.client_url, &["put", "k", "v"]).1, "OK\n");
+    running.stop(Duration::ZERO).await;
 }

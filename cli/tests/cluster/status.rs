@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use quorate_server::config::Invocation;
-use quorate_server::launch::{Running, launch};
+use quorate_launcher::{ClusterState, Member, arguments, initial_cluster};
+use quorate_server::config::CommandLine;
+use quorate_server::launch::{Running, launch_member};
 
 use super::command::run;
 
@@ -15,18 +16,13 @@ fn endpoint(directory: &Path, number: usize) -> String {
 
 /// Starts the member with this number, from 1 to 3, without waiting until it is ready.
 async fn start(directory: &Path, number: usize) -> Running {
-    let peer_url = |number| format!("unix://{}/peer{number}.sock", directory.display());
-    let args = [
-        format!("--name=m{number}"),
-        format!("--data-dir={}/m{number}", directory.display()),
-        format!("--listen-client-urls={}", endpoint(directory, number)),
-        format!("--advertise-client-urls={}", endpoint(directory, number)),
-        format!("--listen-peer-urls={}", peer_url(number)),
-        format!("--initial-advertise-peer-urls={}", peer_url(number)),
-        format!("--initial-cluster=m1={},m2={},m3={}", peer_url(1), peer_url(2), peer_url(3)),
-    ];
-    let Invocation::Serve(config) = Invocation::parse(&args, &BTreeMap::new()).unwrap() else { unreachable!() };
-    launch(&config, false).await.unwrap()
+    let members = [1, 2, 3].map(|n| {
+        let (name, peer_url) = (format!("m{n}"), format!("unix://{}/peer{n}.sock", directory.display()));
+        Member::new(&name, directory.join(&name), endpoint(directory, n), peer_url)
+    });
+    let args = arguments(members[number - 1].flags(&initial_cluster(&members), ClusterState::New));
+    let CommandLine::Serve(config) = CommandLine::parse(&args, &BTreeMap::new()).unwrap() else { unreachable!() };
+    launch_member(&config, false).await.unwrap()
 }
 
 /// Repeats a command until its output contains `text`. Returns its exit code and its output.

@@ -1,13 +1,11 @@
 //! A real etcd and its tools, in the directory that `QUORATE_ETCD` names.
 
-use std::net::TcpStream;
 use std::path::Path;
 use std::process::Stdio;
-use std::time::Duration;
 
-use quorate_launcher::{Process, programs};
+use quorate_launcher::{Member, Process, programs};
 
-use super::process::{free_port, http_get};
+use super::process::{TIMEOUT, free_port, try_http_get};
 
 /// A cluster of one etcd. Dropping it kills the process.
 pub(crate) struct Etcd {
@@ -17,23 +15,15 @@ pub(crate) struct Etcd {
 
 impl Etcd {
     pub(crate) fn start(data_dir: &Path) -> Self {
-        let (port, peer) = (free_port(), free_port());
-        let (client, peer) = (format!("http://127.0.0.1:{port}"), format!("http://127.0.0.1:{peer}"));
+        let (port, url) = (free_port(), |port| format!("http://127.0.0.1:{port}"));
+        let member = Member::new("default", data_dir.to_owned(), url(port), url(free_port()));
         let mut command = programs::command(programs::etcd("etcd"));
-        command.arg("--data-dir").arg(data_dir);
-        command.args([
-            "--listen-client-urls",
-            &client,
-            "--advertise-client-urls",
-            &client,
-            "--listen-peer-urls",
-            &peer,
-        ]);
+        command.args(member.arguments_alone());
         let mut process = Process::new("etcd", data_dir.with_extension("log")).without_stdout();
         process.start(&mut command).unwrap();
-        let listening = process.block_until_ready(Duration::from_secs(60), |_| TcpStream::connect(("127.0.0.1", port)));
-        listening.unwrap_or_else(|error| panic!("{error}\n{}", process.log()));
-        http_get(port, "/version"); // etcd answers this request once it serves.
+        // etcd answers this request once it serves.
+        let serving = process.block_until_ready(TIMEOUT, |_| try_http_get(port, "/version"));
+        serving.unwrap_or_else(|error| panic!("{error}\n{}", process.log()));
         Self { process, port }
     }
 

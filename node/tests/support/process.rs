@@ -1,9 +1,7 @@
 //! Real `quorate` processes on loopback ports and temporary directories.
 
 use std::fs::File;
-use std::io;
-use std::io::{BufReader, Read as _, Write as _};
-use std::net::TcpStream;
+use std::io::{self, BufReader};
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -350,11 +348,7 @@ pub(crate) fn http_get(port: u16, path: &str) -> String {
 
 /// Sends a GET request like [`http_get`] to a server that may be starting or stopping.
 pub(crate) fn try_http_get(port: u16, path: &str) -> io::Result<String> {
-    let mut stream = TcpStream::connect(("127.0.0.1", port))?;
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    Ok(answer)
+    quorate_launcher::http_get(&format!("127.0.0.1:{port}"), path, TIMEOUT)
 }
 
 /// Unpacks an archive of data directories, `tests/<archive>`.

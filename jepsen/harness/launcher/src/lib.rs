@@ -12,6 +12,7 @@
 mod cluster;
 mod error;
 pub mod etcd;
+mod http;
 mod member;
 mod ports;
 mod process;
@@ -24,6 +25,8 @@ pub use rustix::process::Signal;
 
 pub use self::cluster::Cluster;
 pub use self::error::{Error, Result};
+#[doc(hidden)]
+pub use self::http::http_get;
 pub use self::member::{ClusterState, Flag, Member, arguments, initial_cluster};
 pub use self::ports::{free_address, free_port};
 pub use self::process::Process;

@@ -63,6 +63,12 @@ impl Member {
             ("--initial-cluster-state", state.to_owned()),
         ]
     }
+
+    /// Returns the arguments that make a server the only member of a new cluster.
+    #[doc(hidden)]
+    pub fn arguments_alone(&self) -> Vec<String> {
+        arguments(self.flags(&initial_cluster([self]), ClusterState::New))
+    }
 }
 
 fn address(url: &str) -> &str {

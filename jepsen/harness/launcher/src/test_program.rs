@@ -3,12 +3,11 @@
 //! Cargo gives a test only the binaries of its own package. A package without the server binary can link the server as a
 //! library instead, and define a `#[test]` function that runs a member if [`member_arguments`] returns a command line.
 
-use std::io::{self, Read as _, Write as _};
-use std::net::TcpStream;
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::{Cluster, Error, Result, programs};
+use crate::{Cluster, Error, Result, http_get, programs};
 
 /// This variable passes a member's arguments to its process, one per line.
 const VARIABLE: &str = "QUORATE_TEST_MEMBER";
@@ -38,10 +37,6 @@ pub fn member_arguments() -> Option<Vec<String>> {
 
 /// Requests `/health`, which performs a linearizable read.
 fn check_health(address: &str) -> io::Result<()> {
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(Duration::from_secs(1)))?;
-    stream.write_all(b"GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
-    let mut response = String::new();
-    stream.read_to_string(&mut response)?;
+    let response = http_get(address, "/health", Duration::from_secs(1))?;
     if response.starts_with("HTTP/1.1 200 ") { Ok(()) } else { Err(io::Error::other(response)) }
 }

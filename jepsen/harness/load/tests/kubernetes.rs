@@ -5,16 +5,16 @@ use std::process::{Command, Output, Stdio};
 use quorate_api::etcdserverpb::RangeRequest;
 use quorate_api::etcdserverpb::kv_client::KvClient;
 use quorate_launcher::{Cluster, programs, test_program};
-use quorate_server::config::Invocation;
-use quorate_server::launch::launch;
+use quorate_server::config::CommandLine;
+use quorate_server::launch::launch_member;
 
 /// Runs a member until it is killed, in a process that [`test_program::start_cluster`] has started. Does nothing in a
 /// normal test run.
 #[tokio::test(flavor = "multi_thread")]
 async fn member() {
     let Some(flags) = test_program::member_arguments() else { return };
-    let Ok(Invocation::Serve(config)) = Invocation::parse(&flags, &[].into()) else { panic!("{flags:?}") };
-    let Ok(mut running) = launch(&config, false).await else { panic!("the member failed to start") };
+    let Ok(CommandLine::Serve(config)) = CommandLine::parse(&flags, &[].into()) else { panic!("{flags:?}") };
+    let Ok(mut running) = launch_member(&config, false).await else { panic!("the member failed to start") };
     panic!("{}", running.failed().await);
 }
 

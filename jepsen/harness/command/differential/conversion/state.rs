@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{Debug, Write as _};
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
@@ -95,11 +93,7 @@ pub(super) async fn wait_until_serving(cluster: &mut Cluster) -> anyhow::Result<
 pub(super) async fn wait_for_version(cluster: &Cluster, minor: u32) -> anyhow::Result<()> {
     let began = Instant::now();
     loop {
-        let mut stream = TcpStream::connect(&cluster.identities.hosts[0].0)?;
-        stream.set_read_timeout(Some(TIMEOUT))?;
-        stream.write_all(b"GET /version HTTP/1.0\r\n\r\n")?;
-        let mut reply = String::new();
-        stream.read_to_string(&mut reply)?;
+        let reply = quorate_launcher::http_get(&cluster.identities.hosts[0].0, "/version", TIMEOUT)?;
         if reply.contains(&format!(r#""etcdcluster":"3.{minor}."#)) {
             return Ok(());
         }
