@@ -4,16 +4,21 @@
 //! release. The data consists of 40 keys under `/a/` (half of them overwritten), a compaction at revision 25, 700 keys
 //! under `/b/`, a lease, users and a role. There are directories of a member that stopped cleanly, of a member that was
 //! killed, and of three members that were killed. `one-merged` has flushed and merged tables, and a compacted log.
+//! `cli/tests/cluster/archive/released.rs` reads `released/archive-<commit>`.
+
+use std::path::Path;
 
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::auth_client::AuthClient;
 use quorate_api::etcdserverpb::lease_client::LeaseClient;
 use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_core::entry::FEATURE_LEVEL;
+use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 use crate::level::{active_level, finalize};
 use crate::process::{Node, cluster, released, unpack};
+use crate::v2;
 
 fn keys(from: &str, to: &str, revision: i64) -> pb::RangeRequest {
     pb::RangeRequest { key: from.to_owned().into(), range_end: to.to_owned().into(), revision, ..Default::default() }
@@ -63,7 +68,7 @@ async fn check(node: &Node, hash: u32, lease: i64, members: usize) {
 /// A release's directory, its feature level, and the hash and the lease of `one-clean`, `one-killed` and `three`.
 type Release = (&'static str, u32, [(u32, i64); 3]);
 
-const RELEASES: [Release; 3] = [
+const RELEASES: [Release; 4] = [
     (
         "format-1",
         1,
@@ -89,6 +94,15 @@ const RELEASES: [Release; 3] = [
             (2_900_132_560, 7_083_835_004_431_003_563),
             (3_151_487_031, 7_083_865_235_366_225_108),
             (2_119_575_839, 7_083_764_672_116_870_101),
+        ],
+    ),
+    (
+        "format-1-1f126044",
+        4,
+        [
+            (3_861_050_310, 7_083_644_995_194_807_919),
+            (3_933_842_335, 7_083_599_865_236_386_514),
+            (3_287_592_467, 7_083_861_573_286_500_727),
         ],
     ),
 ];
@@ -138,21 +152,44 @@ async fn digest(node: &Node, revision: i64) -> String {
     digest.finalize().iter().fold(String::new(), |text, byte| text + &format!("{byte:02x}"))
 }
 
-/// The member got 30,000 keys, 20,000 overwrites, a range delete, a compaction at revision 45,000 and 6,000 more puts.
+/// Starts the member `one-merged` of `release`. It got 30,000 keys, 20,000 overwrites, a range delete, a compaction at
+/// revision 45,000 and 6,000 more puts.
+fn start_merged(release: &str, folder: &Path) -> Node {
+    unpack(&format!("released/{release}/one-merged.tar.xz"), folder);
+    // A single member can run at any address.
+    let mut node = cluster(folder, 1).remove(0);
+    node.add_flags(&["--enable-v2", "--data-dir", folder.join("m1").to_str().unwrap()]);
+    node.start_and_wait();
+    node
+}
+
+async fn newest_hash(node: &Node) -> (u32, i64) {
+    let mut maintenance = MaintenanceClient::new(node.channel().await);
+    let reply = maintenance.hash_kv(pb::HashKvRequest { revision: 0 }).await.unwrap().into_inner();
+    (reply.hash, reply.hash_revision)
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: unpacks 200 MB"]
 async fn merged_tables_and_a_compacted_log_open_whole() {
     let folder = tempfile::tempdir().unwrap();
-    unpack("released/format-1-3284556/one-merged.tar.xz", folder.path());
-    // A single member can run at any address.
-    let mut node = cluster(folder.path(), 1).remove(0);
-    node.flag("--data-dir", folder.path().join("m1").to_str().unwrap());
-    node.start();
-    node.wait_ready(1);
+    let node = start_merged("format-1-3284556", folder.path());
     assert_eq!(digest(&node, 0).await, "4c8055e6b12fe83c82ce816928fa69f23832c840dd978a6e85646e9b2c557ede");
     assert_eq!(digest(&node, 45_000).await, "399160bbd07faa56d47d0f104e12e3806c9df3402f85e0c0cc25c56b24513b97");
-    let mut maintenance = MaintenanceClient::new(node.channel().await);
-    let reply = maintenance.hash_kv(pb::HashKvRequest { revision: 0 }).await.unwrap().into_inner();
-    assert_eq!((reply.hash, reply.hash_revision), (524_922_559, 56_002));
+    assert_eq!(newest_hash(&node).await, (524_922_559, 56_002));
     assert_eq!(active_level(&node).await, 3);
+}
+
+/// One v2 key was written before the merges, and one after them.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: unpacks 200 MB"]
+async fn merged_tables_with_v2_keys_open_whole() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = start_merged("format-1-1f126044", folder.path());
+    assert_eq!(digest(&node, 0).await, "c51866432f28a5a96f5824fa3d809cf9eb3987e5f221ad114f000f8204705f71");
+    assert_eq!(digest(&node, 45_000).await, "6967064f5d761a4392c44b5576b09d86fedb6856123513d6768a48e0b52f44c8");
+    assert_eq!(newest_hash(&node).await, (525_403_913, 56_002));
+    assert_eq!(active_level(&node).await, 4);
+    let expected: Value = serde_json::from_str(include_str!("released/format-1-1f126044/one-merged.v2.json")).unwrap();
+    assert_eq!(v2::keys(&node, "GET /?recursive=true&sorted=true", ""), expected);
 }

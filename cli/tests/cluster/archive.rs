@@ -1,5 +1,6 @@
 //! Tests the `archive` commands on the golden archive. `golden/archive/record.sh` describes its contents.
 
+mod released;
 mod times;
 
 use std::fs;
@@ -33,8 +34,13 @@ struct Golden(tempfile::TempDir);
 
 impl Golden {
     fn new() -> Self {
+        Self::unpack("tests/golden/archive/format-1.tar.xz")
+    }
+
+    /// Unpacks the archive at `path`, which is relative to this package.
+    fn unpack(path: &str) -> Self {
         let (directory, mut tar) = (tempfile::tempdir().unwrap(), Vec::new());
-        let packed = fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/archive/format-1.tar.xz")).unwrap();
+        let packed = fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap();
         lzma_rs::xz_decompress(&mut &packed[..], &mut tar).unwrap();
         tar::Archive::new(&tar[..]).unpack(&directory).unwrap();
         Self(directory)
