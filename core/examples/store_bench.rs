@@ -4,9 +4,10 @@ use std::hint::black_box;
 use std::ops::ControlFlow;
 
 use quorate_core::auth::Author;
-use quorate_core::command::{Command, Envelope, Origin};
+use quorate_core::command::{Command, Origin};
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::format::codec;
+use quorate_core::operation::Proposal;
 use quorate_core::request::{KeyRange, PutRequest, RangeRequest};
 use quorate_core::rows::{MemRows, Rows};
 use quorate_core::store::Store;
@@ -43,7 +44,7 @@ fn put(index: u64, key: &str, value: &Blob) -> Entry {
         ignore_value: false,
         ignore_lease: false,
     });
-    let payload = Payload::Command(codec::encode(&Envelope { origin, command, author: Author::Nobody }));
+    let payload = Payload::Command(codec::encode(&Proposal::new(origin.into(), command, Author::Nobody)));
     Entry { term: Term(1), index: LogIndex(index), payload }
 }
 
@@ -69,7 +70,7 @@ fn main() {
         let (start, len) = (resident_bytes(), keys.end() - keys.start() + 1);
         for n in keys {
             at += 1;
-            drop(store.apply(&[put(at, &key(n), &value)], &NoRows));
+            drop(store.execute(&[put(at, &key(n), &value)], &NoRows));
         }
         (resident_bytes() - start) as f64 / len as f64
     };
@@ -89,7 +90,7 @@ fn main() {
             let ((), seconds) = timed(|| {
                 for entries in entries.chunks(batch) {
                     let published = store.view(); // Readers hold the last state while the next is made.
-                    black_box(store.apply(entries, &NoRows));
+                    black_box(store.execute(entries, &NoRows));
                     drop(published);
                 }
             });
@@ -104,7 +105,7 @@ fn main() {
     let entries: Vec<Entry> = (1..=count).map(|n| put(n, &key(n), &value)).collect();
     let ((), seconds) = timed(|| {
         for entries in entries.chunks(64) {
-            let batch = store.apply(entries, &rows);
+            let batch = store.execute(entries, &rows);
             rows.write(&batch.writes);
         }
     });

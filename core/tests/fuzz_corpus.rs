@@ -11,11 +11,12 @@ mod support;
 use std::collections::BTreeMap;
 
 use quorate_core::auth::{Allows, AuthCommand, AuthRevision, Author, Permission};
-use quorate_core::command::{Command, Envelope, Origin};
+use quorate_core::command::{Command, Origin};
 use quorate_core::entry::{Configuration, Entry, HardState, Identity, Payload, Record, RecoveryState};
 use quorate_core::format::codec;
 use quorate_core::format::wal::{Checkpoint, Segment};
-use quorate_core::replica::PeerMessage;
+use quorate_core::operation::{Operation, Proposal};
+use quorate_core::replica::{ExtensionMessage, PeerMessage};
 use quorate_core::request::*;
 use quorate_core::rng::Rng;
 use quorate_core::*;
@@ -69,7 +70,7 @@ fn some_records() -> Vec<Record> {
     ]
 }
 
-fn some_commands() -> Vec<Envelope> {
+fn some_commands() -> Vec<Proposal> {
     let put = PutRequest {
         key: "key".into(),
         value: "value".into(),
@@ -113,12 +114,13 @@ fn some_commands() -> Vec<Envelope> {
         Command::ClearAlarm(Alarm { kind: AlarmKind::Corrupt, member: NodeId(1) }),
         Command::Auth(AuthCommand::RoleGrantPermission { role: "r".into(), permission: Some(permission) }),
     ]
-    .map(|command| Envelope {
-        origin: Origin { member: NodeId(1), incarnation: Incarnation(1 << 60), sequence: 1 },
-        command,
-        author: Author::User { name: "u".into(), revision: AuthRevision(2) },
-    })
+    .map(proposal)
     .into()
+}
+
+fn proposal(operation: impl Into<Operation>) -> Proposal {
+    let origin = Origin { member: NodeId(1), incarnation: Incarnation(1 << 60), sequence: 1 };
+    Proposal::new(origin.into(), operation, Author::User { name: "u".into(), revision: AuthRevision(2) })
 }
 
 #[test]
@@ -149,12 +151,15 @@ fn peer() {
         PeerMessage::Forward { commands, hops: 1 },
         PeerMessage::Hashes { incarnation: Incarnation(2), hashes: Vec::new(), wants_reply: true },
     ];
-    run(fuzz::peer, &corpus("peer", made.iter().map(|message| codec::encode(message).to_vec()).collect()));
+    let mut made = Vec::from_iter(made.iter().map(|message| codec::encode(message).to_vec()));
+    made.push(ExtensionMessage::WantLevel(v2::LEVEL).to_frame().into());
+    run(fuzz::peer, &corpus("peer", made));
 }
 
 #[test]
 fn command() {
-    let made = some_commands().iter().map(|command| codec::encode(command).to_vec()).collect();
+    let role = v2::Command::Auth(v2::AuthChange::CreateRole("r".into(), v2::Permissions::default()));
+    let made = some_commands().into_iter().chain([proposal(role)]).map(|it| codec::encode(&it).to_vec()).collect();
     run(fuzz::command, &corpus("command", made));
 }
 
@@ -199,6 +204,9 @@ fn member() {
         from(2, 2, Vote { last_index, last_term, transfer: false }),
         from(0x82, 2, BootstrapQuery),
     ];
-    let made = [led, leads].iter().map(|events| codec::encode(events).to_vec()).collect();
+    // Member 2 asks for level 4, first of a member that knows no leader, and then of the leader.
+    let wants_level = [from(0x51, 1, BootstrapQuery)];
+    let asked = [&wants_level[..], &leads[..3], &wants_level[..]].concat();
+    let made = [led, leads, asked].iter().map(|events| codec::encode(events).to_vec()).collect();
     run(fuzz::member, &corpus("member", made));
 }

@@ -58,7 +58,7 @@ fn apply(entries: impl Iterator<Item = RawEntry>, version: Version) {
     for raw in entries {
         let index = store.applied().0.next();
         if let Ok(entry) = translate(&RawEntry { term: 1, index: index.0, ..raw }, &rules) {
-            let batch = store.apply(&[entry], &rows);
+            let batch = store.execute(&[entry], &rows);
             rows.write(&batch.writes);
         }
     }

@@ -12,8 +12,9 @@ use quorate_core::entry::{
 use quorate_core::format::codec;
 use quorate_core::format::wal::{Checkpoint, Damage, LogContents, Recovery, SalvagedLog, Segment};
 use quorate_core::operation::Proposal;
-use quorate_core::replica::{self, Input, Output, PeerMessage, Replica};
-use quorate_core::{ClusterId, Generation, Incarnation, Instant, LogIndex, NodeId, Term, raft};
+use quorate_core::replica::io::{Input, Output};
+use quorate_core::replica::{self, ExtensionMessage, PeerMessage, Replica};
+use quorate_core::{ClusterId, FeatureLevel, Generation, Incarnation, Instant, LogIndex, NodeId, Term, raft};
 
 /// Treats `bytes` as a segment file, which must be read or reported as damaged.
 pub fn wal(bytes: &[u8]) {
@@ -87,6 +88,8 @@ fn read(file: &[u8]) -> Result<LogContents, Damage> {
 pub fn peer(bytes: &[u8]) {
     if let Ok(message) = codec::decode::<PeerMessage>(Bytes::copy_from_slice(bytes)) {
         assert_eq!(codec::decode_copying::<PeerMessage>(&codec::encode(&message)).as_ref(), Ok(&message));
+    } else if let Some(message) = ExtensionMessage::from_frame(Bytes::copy_from_slice(bytes)) {
+        assert_eq!(ExtensionMessage::from_frame(message.to_frame()), Some(message));
     }
 }
 
@@ -99,6 +102,9 @@ pub fn command(bytes: &[u8]) {
 
 /// Treats `bytes` as peer messages and clock ticks for one member. The member may accept or ignore the messages, but
 /// must not panic.
+///
+/// A byte precedes each message. Its bit 7 lets time pass, and bits 0 and 1 choose the sender. With bit 6, the sender also
+/// asks for the feature level in bits 2 to 5.
 pub fn member(bytes: &[u8]) {
     let Ok(events) = codec::decode_copying::<Vec<(u8, PeerMessage)>>(bytes) else { return };
     let mut member = a_member();
@@ -106,18 +112,22 @@ pub fn member(bytes: &[u8]) {
     for (kind, message) in events {
         if kind & 0x80 != 0 {
             now = member.deadline().min(now + Duration::from_secs(60));
-            member.step(now, Input::Wake, &mut out);
+            member.handle(now, Input::Wake, &mut out);
         }
         let from = NodeId(u64::from(kind % 4) + 1);
         if from != NodeId(1) {
-            member.step(now, Input::Receive { from, message }, &mut out);
+            member.handle(now, Input::Receive { from, message }, &mut out);
+            if kind & 0x40 != 0 {
+                let message = ExtensionMessage::WantLevel(FeatureLevel(u32::from((kind >> 2) & 0xf)));
+                member.handle(now, Input::ReceiveExtension { from, message }, &mut out);
+            }
         }
         let persisted = out.iter().filter_map(|output| match output {
             Output::Persist { write, .. } => Some(*write),
             _ => None,
         });
         if let Some(write) = persisted.last() {
-            member.step(now, Input::Persisted { write }, &mut Vec::new());
+            member.handle(now, Input::Persisted { write }, &mut Vec::new());
         }
         out.clear();
     }

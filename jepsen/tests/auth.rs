@@ -4,10 +4,11 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 use quorate_core::auth::{Allows, AuthCommand, AuthRevision, Author, Permission};
-use quorate_core::command::{Command, Envelope, Origin};
+use quorate_core::command::{Command, Origin};
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::error::Error;
 use quorate_core::format::codec;
+use quorate_core::operation::Proposal;
 use quorate_core::request::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyRange, Lease, PutRequest, RangeRequest, RequestOp,
     TxnRequest,
@@ -180,9 +181,9 @@ proptest! {
                     let allowed = monitor.check(&author, &command, &attached);
                     let index = store.applied().0.next();
                     let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 };
-                    let envelope = Envelope { origin, command: command.clone(), author: author.clone() };
-                    let payload = Payload::Command(codec::encode(&envelope));
-                    let batch = store.apply(&[Entry { term: Term(1), index: LogIndex(index.0), payload }], &rows);
+                    let proposal = Proposal::new(origin.into(), command.clone(), author.clone());
+                    let payload = Payload::Command(codec::encode(&proposal));
+                    let batch = store.execute(&[Entry { term: Term(1), index: LogIndex(index.0), payload }], &rows);
                     rows.write(&batch.writes);
                     let answer = batch.applied.results[0].1.as_ref().map(drop).map_err(Clone::clone);
                     match (allowed, &command) {

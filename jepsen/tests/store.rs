@@ -2,9 +2,10 @@
 
 use proptest::prelude::*;
 use quorate_core::auth::Author;
-use quorate_core::command::{Command, Envelope, Origin};
+use quorate_core::command::{Command, Origin};
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::format::codec;
+use quorate_core::operation::{OperationResult, Proposal};
 use quorate_core::request::{Lease, ResponseOp, TxnResult};
 use quorate_core::rows::MemRows;
 use quorate_core::store::Store;
@@ -54,10 +55,14 @@ proptest! {
                 Op::LeaseRevoke(id) => Command::LeaseRevoke(id),
             };
             let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: i };
-            let payload = Payload::Command(codec::encode(&Envelope { origin, command: command.clone(), author: Author::Nobody }));
-            let batch = store.apply(&[Entry { term: Term(1), index: LogIndex(i), payload }], &rows);
+            let payload = Payload::Command(codec::encode(&Proposal::new(origin.into(), command.clone(), Author::Nobody)));
+            let batch = store.execute(&[Entry { term: Term(1), index: LogIndex(i), payload }], &rows);
             rows.write(&batch.writes);
             let given = batch.applied.results.into_iter().next().expect("an own command is answered").1;
+            let given = given.map(|result| match result {
+                OperationResult::V3(outcome) => outcome,
+                other => panic!("{command:?}: {other:?}"),
+            });
             let before = model.revision();
             let expected = model.apply(&command);
             let comparable = |answer| Result::map(answer, |outcome| Response::of(outcome).map(comparable));

@@ -4,16 +4,18 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use quorate_core::auth::Author;
-use quorate_core::command::{Command, Envelope, Origin};
+use quorate_core::command::{Command, Origin};
 use quorate_core::entry::{Entry, FEATURE_LEVEL, Payload};
 use quorate_core::format::codec;
+use quorate_core::operation::Proposal;
 use quorate_core::replica::{self, SnapshotId};
 use quorate_core::request::{
     Compare, CompareResult, CompareTarget, KeyRange, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use quorate_core::store::TooNew;
 use quorate_core::{Blob, FeatureLevel, Generation, Incarnation, LogIndex, NodeId, Term, watch};
-use quorate_member::applier::{Applier, Config, Effects, FLUSH_BYTES, Input, OpenError, Slices};
+use quorate_member::applier::io::Effects;
+use quorate_member::applier::{Applier, Config, FLUSH_BYTES, Input, OpenError, Slices};
 use quorate_member::backend::Backend as _;
 use quorate_storage::fjall::{FjallBackends, Options};
 
@@ -50,8 +52,8 @@ fn in_vain(index: LogIndex) -> Entry {
     let exists = Compare { range: KeyRange::Key("none".into()), result: CompareResult::Greater, target };
     let txn = TxnRequest { compare: vec![exists], success: vec![RequestOp::Put(put)], failure: Vec::new() };
     let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 };
-    let envelope = Envelope { origin, command: Command::Txn(txn), author: Author::Nobody };
-    Entry { term: Term(1), index, payload: Payload::Command(codec::encode(&envelope)) }
+    let proposal = Proposal::new(origin.into(), Command::Txn(txn), Author::Nobody);
+    Entry { term: Term(1), index, payload: Payload::Command(codec::encode(&proposal)) }
 }
 
 /// The log, in memory and on disk, goes back to the last durable point: it must not grow without bound where nothing is
@@ -73,7 +75,7 @@ fn commands_that_write_no_rows_are_durable_after_a_bounded_number_of_bytes() {
             let entry = in_vain(index);
             bytes += 1 << 20;
             inbox.push_back(Input::Apply(vec![entry]));
-            applier.turn(quorate_core::Instant(index.0), &mut inbox, &mut Effects::default()).unwrap();
+            applier.run_turn(quorate_core::Instant(index.0), &mut inbox, &mut Effects::default()).unwrap();
         }
         assert_eq!(applier.applied(), index);
         let until = Instant::now() + Duration::from_secs(30);
@@ -94,8 +96,8 @@ fn nothing_is_left_of_an_abandoned_snapshot() {
     let mut applier = Applier::open(config(), backends, Generation(1)).unwrap();
     let mut turn = |input| {
         let mut effects = Effects::default();
-        applier.turn(quorate_core::Instant(1), &mut VecDeque::from([input]), &mut effects).unwrap();
-        let written = |input: &replica::Input| matches!(input, replica::Input::SnapshotWritten { .. });
+        applier.run_turn(quorate_core::Instant(1), &mut VecDeque::from([input]), &mut effects).unwrap();
+        let written = |input: &replica::io::Input| matches!(input, replica::io::Input::SnapshotWritten { .. });
         effects.driver.iter().filter(|input| written(input)).count()
     };
     let folders = || {
@@ -139,8 +141,8 @@ fn put(index: LogIndex, bytes: usize) -> Entry {
         ignore_lease: false,
     };
     let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 };
-    let envelope = Envelope { origin, command: Command::Put(put), author: Author::Nobody };
-    Entry { term: Term(1), index, payload: Payload::Command(codec::encode(&envelope)) }
+    let proposal = Proposal::new(origin.into(), Command::Put(put), Author::Nobody);
+    Entry { term: Term(1), index, payload: Payload::Command(codec::encode(&proposal)) }
 }
 
 /// (etcd#20650: both at once, and the database was corrupt.)
@@ -153,7 +155,7 @@ fn a_snapshot_can_replace_a_state_that_is_being_defragmented() {
     };
     let turn = |applier: &mut Applier<FjallBackends>, input| {
         let mut effects = Effects::default();
-        applier.turn(quorate_core::Instant(1), &mut VecDeque::from([input]), &mut effects).unwrap();
+        applier.run_turn(quorate_core::Instant(1), &mut VecDeque::from([input]), &mut effects).unwrap();
         effects
     };
     let entries = |last| (1..=last).map(|index| put(LogIndex(index), 10_000)).collect();
@@ -169,7 +171,7 @@ fn a_snapshot_can_replace_a_state_that_is_being_defragmented() {
         for sequence in 0.. {
             let read = turn(&mut leads, Input::ReadSnapshot { snapshot, to: NodeId(1) }).history.remove(0);
             let read = turn(&mut leads, read.run()).driver.remove(0);
-            let replica::Input::SnapshotRead { rows, last, .. } = read else { panic!("{read:?}") };
+            let replica::io::Input::SnapshotRead { rows, last, .. } = read else { panic!("{read:?}") };
             turn(&mut lags, Input::WriteSnapshot { snapshot, sequence, rows, last });
             if last {
                 break;
@@ -196,8 +198,8 @@ fn a_snapshot_can_replace_a_state_that_is_being_defragmented() {
 fn raise(index: LogIndex, level: u32) -> Entry {
     let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 };
     let command = Command::RaiseFeatureLevel(FeatureLevel(level));
-    let envelope = Envelope { origin, command, author: Author::Member };
-    Entry { term: Term(1), index, payload: Payload::Command(codec::encode(&envelope)) }
+    let proposal = Proposal::new(origin.into(), command, Author::Member);
+    Entry { term: Term(1), index, payload: Payload::Command(codec::encode(&proposal)) }
 }
 
 /// An entry, a snapshot and a state of a level beyond it: nothing of them is applied, shown or changed.
@@ -215,7 +217,7 @@ fn a_build_that_is_too_old_stops_and_leaves_the_data_to_a_newer_one() {
     };
     let turn = |applier: &mut Applier<FjallBackends>, inputs: Vec<Input>| {
         let mut effects = Effects::default();
-        applier.turn(quorate_core::Instant(1), &mut inputs.into(), &mut effects).map(|()| effects)
+        applier.run_turn(quorate_core::Instant(1), &mut inputs.into(), &mut effects).map(|()| effects)
     };
     let (index, feature_level_max) = (LogIndex(1), FeatureLevel(99));
     let mut old = open(1, FEATURE_LEVEL).unwrap();
@@ -233,7 +235,7 @@ fn a_build_that_is_too_old_stops_and_leaves_the_data_to_a_newer_one() {
     let snapshot = SnapshotId { member: NodeId(2), boot_id: Incarnation(1), number: 1 };
     let read = turn(&mut new, vec![Input::ReadSnapshot { snapshot, to: NodeId(1) }]).unwrap().history.remove(0);
     let read = turn(&mut new, vec![read.run()]).unwrap();
-    let Some(replica::Input::SnapshotRead { rows, last: true, .. }) = read.driver.into_iter().next() else {
+    let Some(replica::io::Input::SnapshotRead { rows, last: true, .. }) = read.driver.into_iter().next() else {
         panic!("one chunk holds everything");
     };
     drop(new);
@@ -246,4 +248,16 @@ fn a_build_that_is_too_old_stops_and_leaves_the_data_to_a_newer_one() {
     assert!(is_too_new(&turn(&mut old, vec![Input::Restore { index, generation: Generation(2) }]).err().unwrap()));
     drop(old);
     assert_eq!(open(2, feature_level_max).unwrap().applied(), index);
+}
+
+#[test]
+fn the_released_turn_publishes_and_reports_an_entry() {
+    let folder = tempfile::tempdir().unwrap();
+    let backends = FjallBackends::new(folder.path(), Options::default()).unwrap();
+    let mut applier = Applier::open(config(), backends, Generation(1)).unwrap();
+    let mut effects = quorate_member::applier::Effects::default();
+    let mut inputs = VecDeque::from([Input::Apply(vec![put(LogIndex(1), 10)])]);
+    applier.turn(quorate_core::Instant(1), &mut inputs, &mut effects).unwrap();
+    assert_eq!(effects.published.unwrap().applied, LogIndex(1));
+    assert!(matches!(&effects.driver[..], [replica::Input::Applied { applied, .. }] if applied.index == LogIndex(1)));
 }

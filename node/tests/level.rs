@@ -6,11 +6,13 @@ use std::time::{Duration, Instant};
 use quorate_api::etcdserverpb as pb;
 use quorate_api::quorate::upgrade::v1::{FinalizeRequest, LevelsRequest};
 use quorate_core::auth::Author;
-use quorate_core::command::{Command, Envelope, Origin};
+use quorate_core::command::{Command, Origin};
 use quorate_core::entry::{Entry, FEATURE_LEVEL, Payload, Record, Recovered};
 use quorate_core::format::codec;
+use quorate_core::operation::{Operation, Proposal};
 use quorate_core::{FeatureLevel, Incarnation, watch};
-use quorate_member::applier::{Applier, Config, Effects, Input, Slices};
+use quorate_member::applier::io::Effects;
+use quorate_member::applier::{Applier, Config, Input, Slices};
 use quorate_member::backend::Backend as _;
 use quorate_member::wal::{self, Wal};
 use quorate_storage::datadir::DataDir;
@@ -53,7 +55,7 @@ fn levels_raised(recovered: &Recovered) -> Vec<FeatureLevel> {
     let level = |entry: &Entry| {
         let Payload::Command(command) = &entry.payload else { return None };
         match codec::decode(command.0.clone()) {
-            Ok(Envelope { command: Command::RaiseFeatureLevel(level), .. }) => Some(level),
+            Ok(Proposal { operation: Operation::V3(Command::RaiseFeatureLevel(level)), .. }) => Some(level),
             _ => None,
         }
     };
@@ -65,8 +67,8 @@ fn raised_beyond(recovered: &Recovered) -> Entry {
     let last = recovered.entries.last().expect("a member that served has entries");
     let origin = Origin { member: recovered.identity.member, incarnation: Incarnation(1), sequence: 1 };
     let command = Command::RaiseFeatureLevel(FeatureLevel(99));
-    let envelope = Envelope { origin, command, author: Author::Member };
-    Entry { term: last.term, index: last.index.next(), payload: Payload::Command(codec::encode(&envelope)) }
+    let proposal = Proposal::new(origin.into(), command, Author::Member);
+    Entry { term: last.term, index: last.index.next(), payload: Payload::Command(codec::encode(&proposal)) }
 }
 
 /// It ends by itself, says why, and leaves everything that a newer version needs.
@@ -130,7 +132,7 @@ fn a_member_that_is_too_old_for_its_log_stops_and_one_too_old_for_its_state_does
     let mut newer = Applier::open(config, backends, recovered.generation).unwrap();
     let entries = recovered.entries.iter().filter(|entry| newer.applied() < entry.index && entry.index <= raise.index);
     let entries = entries.cloned().collect();
-    newer.turn(quorate_core::Instant(1), &mut [Input::Apply(entries)].into(), &mut Effects::default()).unwrap();
+    newer.run_turn(quorate_core::Instant(1), &mut [Input::Apply(entries)].into(), &mut Effects::default()).unwrap();
     let until = Instant::now() + Duration::from_secs(30);
     while newer.backend().durable() < raise.index {
         assert!(Instant::now() < until, "nothing was made durable");

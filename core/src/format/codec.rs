@@ -151,9 +151,10 @@ mod tests {
 
     use super::*;
     use crate::auth::{Allows, AuthCommand, AuthRevision, Author, Permission};
-    use crate::command::{Command, Envelope, Origin, Outcome};
+    use crate::command::{Command, Origin, Outcome};
     use crate::entry::{Configuration, Entry, HardState, Identity, Payload, Record, RecoveryState};
     use crate::error::Error;
+    use crate::operation::Proposal;
     use crate::request::*;
     use crate::*;
 
@@ -187,9 +188,9 @@ mod tests {
         }
     }
 
-    fn envelope(command: Command) -> Envelope {
+    fn proposal(command: Command) -> Proposal {
         let origin = Origin { member: NodeId(2), incarnation: Incarnation(u64::MAX), sequence: 300 };
-        Envelope { origin, command, author: Author::Nobody }
+        Proposal::new(origin.into(), command, Author::Nobody)
     }
 
     fn configuration() -> Configuration {
@@ -254,9 +255,9 @@ mod tests {
             ),
         ];
         for (command, bytes) in cases {
-            golden(&envelope(command), &format!("{ORIGIN}{}00", bytes.replace(['\n', ' '], "")));
+            golden(&proposal(command), &format!("{ORIGIN}{}00", bytes.replace(['\n', ' '], "")));
         }
-        let by = |author| Envelope { author, ..envelope(Command::LeaseRevoke(LeaseId(1))) };
+        let by = |author| Proposal { author, ..proposal(Command::LeaseRevoke(LeaseId(1))) };
         golden(&by(Author::Member), &format!("{ORIGIN}0502 01"));
         let user = Author::User { name: "u".into(), revision: AuthRevision(300) };
         golden(&by(user), &format!("{ORIGIN}0502 02 0175 fb2c01"));
@@ -297,7 +298,7 @@ mod tests {
             ),
         ];
         for (command, bytes) in cases {
-            golden(&envelope(Command::Auth(command)), &format!("{ORIGIN}0d{bytes}00"));
+            golden(&proposal(Command::Auth(command)), &format!("{ORIGIN}0d{bytes}00"));
         }
         golden(&Outcome::SessionOpened(LogIndex(300)), "01 08 fb2c01");
     }

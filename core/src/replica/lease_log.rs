@@ -106,7 +106,7 @@ pub(super) fn intents(command: &Blob) -> Vec<(LeaseId, Intent)> {
 mod tests {
     use super::*;
     use crate::auth::Author;
-    use crate::command::{Envelope, Origin};
+    use crate::command::Origin;
     use crate::request::Lease;
     use crate::{Incarnation, NodeId, Revision, Ttl};
 
@@ -114,7 +114,7 @@ mod tests {
     fn every_lease_command_is_recognized_by_its_first_bytes() {
         let of = |command| {
             let origin = Origin { member: NodeId(u64::MAX), incarnation: Incarnation(300), sequence: 5 };
-            intents(&codec::encode(&Envelope { origin, command, author: Author::Member }))
+            intents(&codec::encode(&Proposal::new(origin.into(), command, Author::Member)))
         };
         let (one, two) = (LeaseId(1), LeaseId(2));
         assert_eq!(of(Command::LeaseGrant(Lease { id: one, ttl: Ttl(5) })), [(one, Intent::Grant)]);

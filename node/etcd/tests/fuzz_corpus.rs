@@ -9,7 +9,7 @@ mod fuzz;
 mod support;
 
 use quorate_core::auth::{Allows, AuthCommand, AuthRevision, Author, Permission};
-use quorate_core::command::{Command, Envelope, Origin};
+use quorate_core::command::{Command, Origin};
 use quorate_core::request::{
     Alarm, AlarmKind, Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyRange, Lease, Member, PutRequest,
     RangeRequest, RequestOp, TxnRequest,
@@ -69,7 +69,7 @@ fn made(version: Version) -> Vec<u8> {
     for (command, index) in commands().into_iter().zip(1..) {
         let origin = Origin { member: NodeId(1), incarnation: Incarnation(9), sequence: index };
         let author = Author::User { name: "root".into(), revision: AuthRevision(3) };
-        let data = proposal::encode(&Envelope { origin, command, author }, version).unwrap();
+        let data = proposal::encode_command(origin, &command, &author, version).unwrap();
         let entries = vec![RawEntry { kind: 0, term: 1, index, data }];
         input.extend(frames::encode(&Message { entries, ..Message::new(Kind::Append, 2, 1, 1) }));
     }

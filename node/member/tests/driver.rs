@@ -8,7 +8,8 @@ use quorate_core::entry::{Configuration, FEATURE_LEVEL, HardState, Identity, Rec
 use quorate_core::format::codec;
 use quorate_core::replica::{Config, PeerMessage, Replica};
 use quorate_core::{ClusterId, Generation, Incarnation, Instant, LogIndex, NodeId, Term, raft};
-use quorate_member::driver::{Driver, Effects, Event};
+use quorate_member::driver::io::{Effects, Event};
+use quorate_member::driver::{self as released, Driver};
 use quorate_member::lifecycle::Phase;
 use quorate_member::quorum_info::QuorumInfo;
 
@@ -49,15 +50,31 @@ fn replica(recovery_state: RecoveryState) -> Replica {
     Replica::new(config, log, LogIndex(0), &[], Arc::default(), Instant(0))
 }
 
+/// Returns a heartbeat of member 2.
+fn heartbeat() -> Bytes {
+    let body = raft::Body::Heartbeat { round: 1, commit: LogIndex(0) };
+    let message = raft::Message { term: Term(1), incarnation: Incarnation(2), is_normal: true, body };
+    codec::encode(&PeerMessage::Raft(message)).into()
+}
+
+#[test]
+fn the_released_turn_has_the_effects_of_the_current_one() {
+    let [mut old, mut new] = [(); 2].map(|()| Driver::new(replica(RecoveryState::Normal)));
+    let (mut found, mut expected) = (released::Effects::default(), Effects::default());
+    old.turn(Instant(0), &mut vec![released::Event::Frame(NodeId(2), heartbeat())], &mut found);
+    new.run_turn(Instant(0), &mut vec![Event::Frame(NodeId(2), heartbeat())], &mut expected);
+    assert!(!expected.records.is_empty() && !expected.status_changes.is_empty(), "{expected:?}");
+    assert_eq!((found.frames, found.records), (expected.frames, expected.records));
+    assert_eq!(found.status_changes, expected.status_changes);
+}
+
 #[test]
 fn a_malformed_frame_is_reported_and_later_frames_are_processed() {
     let mut driver = Driver::new(replica(RecoveryState::Normal));
-    let body = raft::Body::Heartbeat { round: 1, commit: LogIndex(0) };
-    let heartbeat = raft::Message { term: Term(1), incarnation: Incarnation(2), is_normal: true, body };
-    let frame = Bytes::from(codec::encode(&PeerMessage::Raft(heartbeat)));
+    let frame = heartbeat();
     let mut events = vec![Event::Frame(NodeId(3), frame.slice(..frame.len() - 1)), Event::Frame(NodeId(2), frame)];
     let mut effects = Effects::default();
-    driver.turn(Instant(0), &mut events, &mut effects);
+    driver.run_turn(Instant(0), &mut events, &mut effects);
     assert!(matches!(effects.malformed[..], [(NodeId(3), _)]), "{:?}", effects.malformed);
     assert_eq!(driver.replica().status().leader, Some(NodeId(2)));
 }
@@ -74,12 +91,12 @@ fn only_a_member_in_state_normal_reports_the_active_configurations() {
 fn a_late_answer_to_the_read_of_the_start_does_not_undo_a_stop() {
     let mut driver = Driver::new(replica(RecoveryState::Normal));
     let mut effects = Effects::default();
-    driver.turn(Instant(0), &mut Vec::new(), &mut effects);
+    driver.run_turn(Instant(0), &mut Vec::new(), &mut effects);
     driver.stop(Duration::ZERO);
     driver.clients_gone();
     // The read index request of the start times out after seven seconds.
     let mut gates = (1..=10).map(|seconds| {
-        driver.turn(Instant(0) + Duration::from_secs(seconds), &mut Vec::new(), &mut effects);
+        driver.run_turn(Instant(0) + Duration::from_secs(seconds), &mut Vec::new(), &mut effects);
         driver.gate().phase()
     });
     assert_eq!(gates.by_ref().nth(5), Some(Phase::Stopped));

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use quorate_core::entry::{Configuration, FEATURE_LEVEL, HardState, Identity, Recovered, RecoveryState};
 use quorate_core::{ClusterId, Generation, Incarnation, LogIndex, Term, raft};
-use quorate_member::driver::Effects;
 
+use super::io::{Input, Output};
 use super::*;
 use crate::etcd_dir::RawEntry;
 use crate::peer::{Answer, Kind, Message};
@@ -21,6 +21,7 @@ const LAST: u64 = 6;
 struct Member {
     adapter: Adapter,
     driver: Driver,
+    archive: MemoryArchive,
     now: Instant,
 }
 
@@ -66,8 +67,8 @@ impl Member {
     fn following(term: u64) -> Self {
         let (mut replica, now) = (empty_replica(), Instant(0));
         let config = Config { forbids_unplanned_switch: true, learners_max: 1 };
-        let adapter = Adapter::new(config, &mut replica, 0, now).unwrap();
-        let mut member = Self { adapter, driver: Driver::new(replica), now };
+        let adapter = Adapter::start(config, &mut replica, StateHash::NotStarted, now).unwrap();
+        let mut member = Self { adapter, driver: Driver::new(replica), archive: MemoryArchive::default(), now };
         let program = Program::Etcd { server: Version::OLDEST, cluster: Some(Version::OLDEST) };
         let answer = Some(Answer::Version(program));
         member.turn(vec![Input::Answer { from: NodeId(LEADER), question: Question::Version, answer }]);
@@ -76,10 +77,23 @@ impl Member {
         member
     }
 
+    /// Runs turns until the archive has answered every search. Returns the other outputs.
     fn turn(&mut self, mut inputs: Vec<Input>) -> Vec<Output> {
-        let (mut effects, mut out) = (Effects::default(), Vec::new());
-        self.adapter.turn(self.now, &mut self.driver, (&mut Vec::new(), &mut inputs), (&mut effects, &mut out));
-        out
+        let mut others = Vec::new();
+        loop {
+            let (mut effects, mut out) = (Effects::default(), Vec::new());
+            self.adapter.run_turn(self.now, &mut self.driver, (&mut Vec::new(), &mut inputs), (&mut effects, &mut out));
+            for output in out {
+                match output {
+                    Output::Archive(run) => self.archive.add(run),
+                    Output::Find(lookup) => inputs.push(Input::Found(lookup, self.archive.find(lookup))),
+                    output => others.push(output),
+                }
+            }
+            if inputs.is_empty() {
+                return others;
+            }
+        }
     }
 
     /// Returns the indexes of the entries that the member passes on in response.
@@ -197,11 +211,30 @@ fn a_rejected_transfer_starts_again_at_the_hint() {
 
 #[test]
 fn a_forced_member_cannot_remove_a_member_that_follows_etcd() {
-    let Member { mut adapter, mut driver, now } = Member::following(2);
+    let Member { mut adapter, mut driver, now, .. } = Member::following(2);
     let notice = || vec![Event::Frame(NodeId(4), quorate_core::format::codec::encode(&PeerMessage::Removed).0)];
-    let mut effects = super::Effects::default();
+    let mut effects = Effects::default();
     adapter.run_turn(now, &mut driver, (&mut notice(), &mut Vec::new()), (&mut effects, &mut Vec::new()));
     assert!(!effects.is_removed);
     driver.run_turn(now, &mut notice(), &mut effects);
     assert!(effects.is_removed, "the driver alone accepts the notice");
+}
+
+#[test]
+fn the_released_turn_follows_etcd_and_passes_on_entries() {
+    let (mut replica, now) = (empty_replica(), Instant(0));
+    let config = Config { forbids_unplanned_switch: true, learners_max: 1 };
+    let (mut adapter, mut driver) = (Adapter::new(config, &mut replica, 0, now).unwrap(), Driver::new(replica));
+    let mut turn = |now, mut inputs: Vec<super::Input>| {
+        let (mut effects, mut out) = (quorate_member::driver::Effects::default(), Vec::new());
+        adapter.turn(now, &mut driver, (&mut Vec::new(), &mut inputs), (&mut effects, &mut out));
+        out
+    };
+    let answer = Some(Answer::Version(Program::Etcd { server: Version::OLDEST, cluster: Some(Version::OLDEST) }));
+    turn(now, vec![super::Input::Answer { from: NodeId(LEADER), question: Question::Version, answer }]);
+    turn(now, vec![super::Input::Message(Message { commit: LAST, ..append(4, (0, 0), &[1, 1, 1, 2, 2, 4]) })]);
+    let later = now + 10 * ELECTION_TIMEOUT;
+    turn(later, Vec::new());
+    let out = turn(later, vec![super::Input::Message(pre_vote(CANDIDATE, 4, (2, 4)))]);
+    assert!(out.iter().any(|it| matches!(it, super::Output::Send(message) if message.entries.len() == 2)), "{out:?}");
 }

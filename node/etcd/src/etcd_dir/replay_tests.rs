@@ -101,7 +101,7 @@ impl Log {
     fn state(&self) -> View {
         let mut rows = MemRows::default();
         let mut store = Store::load(NodeId(1), &rows).unwrap();
-        let batch = store.apply(&self.convert(0).unwrap().log.entries, &rows);
+        let batch = store.execute(&self.convert(0).unwrap().log.entries, &rows);
         rows.write(&batch.writes);
         let store = Store::load(NodeId(1), &rows).unwrap();
         store.check_deep(&rows);

@@ -4,9 +4,10 @@ use bytes::Bytes;
 use prost::Message as _;
 use quorate_api::{authpb, mvccpb};
 use quorate_core::auth::{Allows, AuthCommand, Author, Permission};
-use quorate_core::command::{Command, Envelope, Origin};
+use quorate_core::command::{Command, Origin};
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::format::codec;
+use quorate_core::operation::Proposal;
 use quorate_core::request::{Alarm, AlarmKind, DeleteRangeRequest, KeyRange, Lease, PutRequest, RangeRequest};
 use quorate_core::rows::{MemRows, RowWrite};
 use quorate_core::store::{Imported, Members, Store, import, import_member};
@@ -30,8 +31,8 @@ impl Member {
     pub(super) fn apply(&mut self, command: Command) {
         let index = self.store.applied().0.next();
         let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 };
-        let payload = Payload::Command(codec::encode(&Envelope { origin, command, author: Author::Nobody }));
-        let batch = self.store.apply(&[Entry { term: Term(1), index, payload }], &self.rows);
+        let payload = Payload::Command(codec::encode(&Proposal::new(origin.into(), command, Author::Nobody)));
+        let batch = self.store.execute(&[Entry { term: Term(1), index, payload }], &self.rows);
         assert!(batch.applied.results[0].1.is_ok(), "{:?}", batch.applied.results);
         self.rows.write(&batch.writes);
     }

@@ -195,9 +195,10 @@ mod prepared {
     use std::time::Duration;
 
     use quorate_core::auth::Author;
-    use quorate_core::command::{Command, Envelope, Origin};
+    use quorate_core::command::{Command, Origin};
     use quorate_core::entry::{FEATURE_LEVEL, Record};
     use quorate_core::format::codec;
+    use quorate_core::operation::Proposal;
     use quorate_core::request::{Member, MemberChange};
     use quorate_core::rows::{MemRows, RowWrite, Rows};
     use quorate_core::store::Store;
@@ -285,7 +286,7 @@ mod prepared {
 
     fn change(sequence: u64, change: MemberChange) -> Payload {
         let origin = Origin { member: NodeId(2), incarnation: Incarnation(1), sequence };
-        Payload::Command(codec::encode(&Envelope { origin, command: Command::Members(change), author: Author::Member }))
+        Payload::Command(codec::encode(&Proposal::new(origin.into(), Command::Members(change), Author::Member)))
     }
 
     fn bootstrap() -> Payload {
@@ -305,7 +306,7 @@ mod prepared {
             let mut rows = MemRows::default();
             let mut store = Store::load(NodeId(1), &rows).unwrap();
             for entry in entries[..applied].chunks(1) {
-                let writes = store.apply(entry, &rows).writes;
+                let writes = store.execute(entry, &rows).writes;
                 rows.write(&writes);
             }
             Self { disk: wal.into_disk(), state: State(rows) }
@@ -431,7 +432,7 @@ mod prepared {
 
         // Once the changes are applied, forcing the start again appends nothing.
         let log = wal::read(&mut prepared.disk).unwrap();
-        let writes = Store::load(NodeId(1), &prepared.state.0).unwrap().apply(&log.entries, &prepared.state.0).writes;
+        let writes = Store::load(NodeId(1), &prepared.state.0).unwrap().execute(&log.entries, &prepared.state.0).writes;
         prepared.state.0.write(&writes);
         assert_eq!(prepared.start(true).unwrap().1, []);
         assert_eq!(wal::read(&mut prepared.disk).unwrap().entries, log.entries);

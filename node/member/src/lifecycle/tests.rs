@@ -1,7 +1,8 @@
 //! Rare cases of startup and shutdown. The simulator covers the common cases under faults.
 
 use quorate_core::entry::{Configuration, FEATURE_LEVEL, HardState, Identity, Recovered, RecoveryState};
-use quorate_core::replica::{self, Input};
+use quorate_core::replica;
+use quorate_core::replica::io::Input;
 use quorate_core::request::Member;
 use quorate_core::rows::MemRows;
 use quorate_core::store::Store;
@@ -9,7 +10,8 @@ use quorate_core::{ClusterId, Generation, Incarnation, NodeId, raft};
 
 use super::*;
 use crate::applier;
-use crate::driver::{Driver, Effects, Event};
+use crate::driver::Driver;
+use crate::driver::io::{Effects, Event};
 
 const ID: NodeId = NodeId(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -68,11 +70,11 @@ impl Alone {
         let (began, mut events) = (self.now, Vec::new());
         for _ in 0..1_000 {
             let mut effects = Effects::default();
-            self.driver.turn(self.now, &mut events, &mut effects);
+            self.driver.run_turn(self.now, &mut events, &mut effects);
             events.extend(effects.persist_through.map(|write| Event::Input(Input::Persisted { write })));
             for input in effects.applier {
                 let applier::Input::Apply(entries) = input else { panic!("{input:?}") };
-                let applied = self.store.apply(&entries, &MemRows::default()).applied;
+                let applied = self.store.execute(&entries, &MemRows::default()).applied;
                 events.push(Event::Input(Input::Applied { applied, durable: LogIndex(0) }));
             }
             if events.is_empty() && self.driver.gate().phase() == phase {

@@ -3,17 +3,19 @@
 use std::sync::{Arc, Mutex};
 
 use quorate_core::auth::{Allows, AuthCommand, AuthRevision, Author, Permission, Sessions};
-use quorate_core::command::{Command, Envelope, Origin, Outcome};
+use quorate_core::command::{Command, Origin, Outcome};
 use quorate_core::entry::{Configuration, Entry, Payload, RecoveryState};
 use quorate_core::format::codec;
-use quorate_core::replica::{Request, Response};
+use quorate_core::operation::{Operation, OperationResult, Proposal};
+use quorate_core::replica::io::{Request, Response};
 use quorate_core::request::{Alarm, AlarmKind, PutRequest};
 use quorate_core::rows::MemRows;
 use quorate_core::store::Store;
 use quorate_core::{Blob, ClusterId, Incarnation, LeaseId, NodeId, Term};
 
 use super::authenticate::AuthenticateCall;
-use super::call::{Call, Event, MethodCall, Step};
+use super::call::{Call, MethodCall};
+use super::io::{Event, Next, Step};
 use super::kv::RangeStream;
 use super::*;
 
@@ -61,8 +63,8 @@ impl TestMember {
     fn apply(&mut self, command: Command) {
         let index = self.store.applied().0.next();
         let origin = Origin { member: OWN, incarnation: Incarnation(1), sequence: index.0 };
-        let payload = Payload::Command(codec::encode(&Envelope { origin, command, author: Author::Member }));
-        let batch = self.store.apply(&[Entry { term: Term(1), index, payload }], &self.rows);
+        let payload = Payload::Command(codec::encode(&Proposal::new(origin.into(), command, Author::Member)));
+        let batch = self.store.execute(&[Entry { term: Term(1), index, payload }], &self.rows);
         assert!(batch.applied.results[0].1.is_ok(), "{:?}", batch.applied.results);
         self.rows.write(&batch.writes);
     }
@@ -79,7 +81,7 @@ impl TestMember {
 
     /// The next step of an anonymous call.
     fn step(&self, call: &mut impl Call, event: Event) -> Result<Step, Status> {
-        self.with_state(|state| call.step(event, state, &|| Ok(Author::Nobody)))
+        self.with_state(|state| call.advance(event, state, &|| Ok(Author::Nobody)))
     }
 
     fn first_step<M: Method>(&self, request: M) -> Result<Step, Status> {
@@ -124,7 +126,7 @@ fn all(serializable: bool) -> pb::RangeRequest {
 }
 
 fn range_stream(member: &TestMember) -> RangeStream {
-    RangeStream::start(all(true), &member.settings).unwrap().1
+    RangeStream::begin(all(true), &member.settings).unwrap().1
 }
 
 #[test]
@@ -163,7 +165,7 @@ fn a_diverged_member_answers_nothing_but_its_status() {
 /// Regression: `etcdctl endpoint status` divides by the size, and failed on a new cluster.
 #[test]
 fn an_empty_store_has_a_size() {
-    let status = TestMember::new().with_state(|state| pb::StatusRequest::reply((), None, state)).unwrap();
+    let status = TestMember::new().with_state(|state| pb::StatusRequest::finish((), None, state)).unwrap();
     assert!(status.db_size >= status.db_size_in_use && status.db_size_in_use > 0, "{status:?}");
 }
 
@@ -202,12 +204,12 @@ fn a_defragmentation_that_is_done_is_not_refused() {
     let operator = member.author(&name);
     let author = || Ok(operator.clone());
     let mut call = MethodCall::new(pb::DefragmentRequest {}, false);
-    assert_eq!(member.with_state(|state| call.step(Event::Received, state, &author)), Ok(Step::Defragment));
+    assert_eq!(member.with_state(|state| call.advance(Event::Received, state, &author)), Ok(Step::Defragment));
     member.apply(Command::Auth(AuthCommand::UserRevokeRole { name, role }));
-    assert_eq!(member.with_state(|state| call.step(Event::Done, state, &author)), Ok(Step::Reply));
+    assert_eq!(member.with_state(|state| call.advance(Event::Done, state, &author)), Ok(Step::Reply));
     member.with_state(|state| call.reply(state, &author)).unwrap();
     let mut late = MethodCall::new(pb::DefragmentRequest {}, false);
-    let refused = member.with_state(|state| late.step(Event::Received, state, &author));
+    let refused = member.with_state(|state| late.advance(Event::Received, state, &author));
     assert_eq!(refused, Ok(Step::Request(Request::ReadIndex)), "the next one is");
 }
 
@@ -236,9 +238,9 @@ fn a_put_beyond_the_quota_is_refused_once_the_alarm_is_raised() {
         "the member may be behind"
     );
     let alarm = Alarm { kind: AlarmKind::NoSpace, member: OWN };
-    let raise = Request::CommandBy(Author::Member, Command::RaiseAlarm(alarm));
+    let raise = Request::CommandBy(Author::Member, Command::RaiseAlarm(alarm).into());
     assert_eq!(member.step(&mut call, Event::Answered(Ok(Response::Readable))), Ok(Step::Request(raise)));
-    let raised = Event::Answered(Ok(Response::Outcome(Outcome::Alarms(vec![alarm]))));
+    let raised = Event::Answered(Ok(Response::Outcome(OperationResult::V3(Outcome::Alarms(vec![alarm])))));
     assert_eq!(member.step(&mut call, raised), Ok(Step::Reply));
     assert_eq!(member.reply(call).err(), Some(Error::NoSpace.into()));
 
@@ -246,7 +248,7 @@ fn a_put_beyond_the_quota_is_refused_once_the_alarm_is_raised() {
     member.step(&mut call, Event::Received).unwrap();
     member.settings.quota_bytes = None; // Compacted meanwhile.
     let next = member.step(&mut call, Event::Answered(Ok(Response::Readable)));
-    assert!(matches!(next, Ok(Step::Request(Request::Command(Command::Put(_))))), "{next:?}");
+    assert!(matches!(next, Ok(Step::Request(Request::Command(Operation::V3(Command::Put(_)))))), "{next:?}");
 }
 
 #[test]
@@ -254,7 +256,7 @@ fn changing_the_alarm_none_is_answered_as_of_now() {
     let member = TestMember::new();
     for action in [pb::alarm_request::AlarmAction::Activate, pb::alarm_request::AlarmAction::Deactivate] {
         let request = pb::AlarmRequest { action: action.into(), ..Default::default() };
-        let (sent, task) = member.with_state(|state| request.prepare(state)).unwrap();
+        let (sent, task) = member.with_state(|state| request.begin(state)).unwrap();
         assert_eq!(sent, Some(Request::ReadIndex), "{action:?}");
         assert!(matches!(pb::AlarmRequest::access(&task), Access::State(Need::Root)), "{action:?}");
     }
@@ -271,7 +273,7 @@ fn an_unknown_downgrade_action_is_refused_without_a_proposal() {
 
 #[test]
 fn a_call_that_lacks_the_command_it_announces_requires_the_root_role() {
-    use super::authorization::{Authorization, Authorizer, Next};
+    use super::authorization::{Authorization, Authorizer};
 
     let mut member = TestMember::new();
     member.secure();
@@ -280,8 +282,8 @@ fn a_call_that_lacks_the_command_it_announces_requires_the_root_role() {
     let authorize = |author: &Author| {
         let authorizer = Authorizer { access: Access::Command, view: &view, author: || Ok(author.clone()) };
         let mut authorization = Authorization::of_stream_request();
-        match authorization.start(&authorizer) {
-            Next::Request(Request::ReadIndex) => authorization.answered(Ok(Response::Readable), &authorizer),
+        match authorization.begin(&authorizer) {
+            Next::Request(Request::ReadIndex) => authorization.resume(Ok(Response::Readable), &authorizer),
             next => Ok(next),
         }
     };

@@ -1,9 +1,10 @@
 use std::fs;
 
 use quorate_core::auth::Author;
-use quorate_core::command::{Command, Envelope, Origin};
+use quorate_core::command::Command;
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::format::codec;
+use quorate_core::operation::{Proposal, Provenance};
 use quorate_core::request::{KeyRange, PutRequest, RangeRequest};
 use quorate_core::rows::{MemRows, RowWrite};
 use quorate_core::store::Store;
@@ -27,9 +28,9 @@ fn source() -> (Store, MemRows, Vec<u8>) {
     for index in (1..=INDEX).map(LogIndex) {
         let (key, value) = (index.to_string().into_bytes().into(), vec![7; 100_000].into());
         let put = PutRequest { key, value, lease: None, prev_kv: false, ignore_value: false, ignore_lease: false };
-        let envelope = Envelope { origin: Origin::in_etcd(index), command: Command::Put(put), author: Author::Nobody };
-        let entry = Entry { term: Term(2), index, payload: Payload::Command(codec::encode(&envelope)) };
-        let batch = store.apply(&[entry], &rows);
+        let proposal = Proposal::new(Provenance::Converted(index), Command::Put(put), Author::Nobody);
+        let entry = Entry { term: Term(2), index, payload: Payload::Command(codec::encode(&proposal)) };
+        let batch = store.execute(&[entry], &rows);
         rows.write(&batch.writes);
     }
     let position = RaftPosition { applied: LogIndex(INDEX), term: Term(2), voters: vec![NodeId(1)] };

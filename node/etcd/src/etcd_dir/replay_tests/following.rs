@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use quorate_core::auth::{AuthCommand, AuthRevision, Author, Sessions};
-use quorate_core::command::Outcome;
-use quorate_core::command::{Envelope, Origin};
+use quorate_core::command::{Origin, Outcome};
 use quorate_core::error::Error;
-use quorate_core::store::Batch;
+use quorate_core::operation::OperationResult;
+use quorate_core::store::StateHash;
+use quorate_core::store::io::Batch;
 use quorate_core::{BootId, Instant};
 
 use super::*;
@@ -27,7 +28,7 @@ pub(super) fn applied(entries: &[Entry]) -> (View, MemRows, Batch) {
     let mut rows = MemRows::default();
     let mut store = Store::load(NodeId(1), &rows).unwrap();
     store.answer_only(BOOT_ID);
-    let batch = store.apply(entries, &rows);
+    let batch = store.execute(entries, &rows);
     rows.write(&batch.writes);
     store.check_deep(&rows);
     (store.view(), rows, batch)
@@ -38,15 +39,13 @@ impl Log {
         Self::new(&Version { patch: 0, ..version }.to_string())
     }
 
-    /// Returns the proposal of member 1 that is to become the next entry.
-    pub(super) fn envelope(&self, author: Author, command: Command) -> Envelope {
-        let origin =
-            Origin { member: NodeId(1), incarnation: BOOT_ID.to_field(), sequence: self.entries.len() as u64 + 100 };
-        Envelope { origin, command, author }
+    /// Returns the origin of member 1's proposal that is to become the next entry.
+    pub(super) fn next_origin(&self) -> Origin {
+        Origin { member: NodeId(1), incarnation: BOOT_ID.to_field(), sequence: self.entries.len() as u64 + 100 }
     }
 
     pub(super) fn propose(&mut self, author: Author, command: Command, version: Version) -> &mut Self {
-        let data = proposal::encode(&self.envelope(author, command), version).unwrap();
+        let data = proposal::encode_command(self.next_origin(), &command, &author, version).unwrap();
         self.push(0, data.into())
     }
 
@@ -87,7 +86,7 @@ fn sessions(entries: &[Entry]) -> Sessions {
 #[test]
 fn entries_of_etcd_get_no_reply_and_leave_the_state_hash_at_zero() {
     let (view, _, batch) = applied(&Log::of(V3_7).push(0, Vec::new()).txn(vec![put()]).translated(V3_7));
-    assert_eq!((view.keys(), batch.applied.hash, batch.applied.results), (1, 0, vec![]));
+    assert_eq!((view.keys(), batch.applied.hash, batch.applied.results), (1, StateHash::NotStarted, vec![]));
 }
 
 #[test]
@@ -123,7 +122,7 @@ fn a_login_through_quorate_needs_the_current_auth_revision() {
     }
     let entries = log.translated(V3_7);
     let results: Vec<_> = applied(&entries).2.applied.results.into_iter().map(|(_, result)| result).collect();
-    assert_eq!(results, [Err(Error::AuthOldRevision), Ok(Outcome::SessionOpened(LogIndex(9)))]);
+    assert_eq!(results, [Err(Error::AuthOldRevision), Ok(OperationResult::V3(Outcome::SessionOpened(LogIndex(9))))]);
     let mut sessions = sessions(&entries);
     assert_eq!((sessions.len(), sessions.user(Instant(0), "new.9")), (1, Some("u".into())));
 }

@@ -16,7 +16,7 @@ use super::following::{BOOT_ID, VERSIONS, applied, rules};
 use super::*;
 use crate::etcd_dir::replicated::Replicated;
 use crate::peer::Version;
-use crate::peer::proposal::{encode, is_supported};
+use crate::peer::proposal::{encode, encode_command, is_supported};
 
 fn any_key() -> impl Strategy<Value = Blob> {
     select(&["a", "b", "c"][..]).prop_map(Blob::from)
@@ -161,7 +161,7 @@ fn publish(id: u64) -> Command {
     Command::Publish(Member { id: NodeId(id), name: "n".into(), peer_urls: vec![], client_urls, is_learner: false })
 }
 
-fn envelope_of(entry: &Entry) -> Envelope {
+fn proposal_of(entry: &Entry) -> Proposal {
     let Payload::Command(bytes) = &entry.payload else { panic!("{entry:?}") };
     codec::decode(bytes.0.clone()).unwrap()
 }
@@ -175,7 +175,7 @@ proptest! {
     ) {
         prop_assume!(is_supported(&command, version));
         let mut log = Log::of(version);
-        let sequence = log.envelope(author.clone(), command.clone()).origin.sequence;
+        let sequence = log.next_origin().sequence;
         log.propose(author.clone(), command.clone(), version);
         // etcd authorizes the other commands only before it proposes them.
         let author = match command {
@@ -183,8 +183,8 @@ proptest! {
             Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) | Command::LeaseRevoke(_) | Command::Auth(_) => author,
             _ => Author::Member,
         };
-        let origin = Origin::followed(LogIndex(3), Some((BOOT_ID, sequence)));
-        prop_assert_eq!(envelope_of(&translate(&log.entries[2], &rules(version)).unwrap()), Envelope { origin, command, author });
+        let expected = Proposal::new(Provenance::ViaEtcd { boot_id: BOOT_ID, sequence }, command, author);
+        prop_assert_eq!(proposal_of(&translate(&log.entries[2], &rules(version)).unwrap()), expected);
     }
 }
 
@@ -200,13 +200,12 @@ proptest! {
         let mut native = log.translated(version);
         for command in commands.into_iter().filter(|command| is_supported(command, version)) {
             let index = LogIndex(native.len() as u64 + 1);
-            let Envelope { origin, author, .. } = log.envelope(user("u", 1), command.clone());
-native.push(entry(Term(1), index, &Proposal::new(origin.into(), command.clone(), author)));
+            native.push(entry(Term(1), index, &Proposal::new(log.next_origin().into(), command.clone(), user("u", 1))));
             log.propose(user("u", 1), command, version);
         }
         let [native, followed] = [native, log.translated(version)].map(|entries| {
             let batch = applied(&entries).2;
-            let results = batch.applied.results.into_iter().map(|(origin, result)| (origin.sequence, result));
+            let results = batch.applied.results.into_iter().map(|(by, result)| (Origin::from(by).sequence, result));
             (results.collect::<Vec<_>>(), batch.events, batch.applied.leases)
         });
         prop_assert_eq!(native.0.len() + 2, log.entries.len());
@@ -223,7 +222,7 @@ native.push(entry(Term(1), index, &Proposal::new(origin.into(), command.clone(),
         log.grant(2, "a", "c");
         for (author, command, is_from_etcd) in requests {
             if is_from_etcd {
-                let data = encode(&log.envelope(author, command), VERSIONS[2]).unwrap();
+                let data = encode_command(log.next_origin(), &command, &author, VERSIONS[2]).unwrap();
                 let mut request = Replicated::decode(data).unwrap();
                 request.header.as_mut().unwrap().proposal = None;
                 log.push(0, request.encode_to_vec());
@@ -258,9 +257,9 @@ fn a_top_level_range_may_name_a_revision_only_since_3_7() {
 
 #[test]
 fn an_etcd_that_drops_top_level_ranges_still_finds_them_in_a_nested_txn() {
-    let envelope = Log::new("3.6.0").envelope(user("u", 1), Command::Txn(reading(None)));
+    let (origin, command) = (Log::new("3.6.0").next_origin(), Command::Txn(reading(None)));
     let sent = |version| {
-        let request = Replicated::decode(encode(&envelope, version).unwrap()).unwrap();
+        let request = Replicated::decode(encode_command(origin, &command, &user("u", 1), version).unwrap()).unwrap();
         pb::TxnRequest::decode(request.txn.unwrap()).unwrap()
     };
     let plain = sent(VERSIONS[2]);
@@ -295,7 +294,7 @@ fn commands_that_could_harm_etcd_are_not_encoded() {
         Command::Auth(login("a.b")),
     ];
     let log = Log::new("3.7.0");
-    let encoded = |command, version| encode(&log.envelope(Author::Member, command), version);
+    let encoded = |command, version| encode_command(log.next_origin(), &command, &Author::Member, version);
     for command in unsupported {
         assert!(!is_supported(&command, VERSIONS[2]), "{command:?}");
         assert_eq!(encoded(command, VERSIONS[2]), None);
@@ -311,9 +310,16 @@ fn commands_that_could_harm_etcd_are_not_encoded() {
 fn the_id_of_a_request_begins_with_its_member_and_is_never_zero() {
     let id = |member, boot_id, sequence| {
         let origin = Origin { member: NodeId(member), incarnation: Incarnation(boot_id), sequence };
-        let envelope = Envelope { origin, command: Command::LeaseRevoke(LeaseId(1)), author: Author::Nobody };
-        Replicated::decode(encode(&envelope, VERSIONS[0]).unwrap()).unwrap().header.unwrap().id
+        let data = encode_command(origin, &Command::LeaseRevoke(LeaseId(1)), &Author::Nobody, VERSIONS[0]);
+        Replicated::decode(data.unwrap()).unwrap().header.unwrap().id
     };
     assert_eq!(id(0x1234_abcd, 0xffff_0000_0000_0010, 2), 0xabcd_0000_0000_0012);
     assert_eq!(id(0x1_0000, u64::MAX, 1), 1);
+}
+
+#[test]
+fn a_released_envelope_is_encoded_like_its_parts() {
+    let (origin, command, author) = (Log::new("3.6.0").next_origin(), Command::LeaseRevoke(LeaseId(1)), user("u", 1));
+    let expected = encode_command(origin, &command, &author, VERSIONS[0]).unwrap();
+    assert_eq!(encode(&Envelope { origin, command, author }, VERSIONS[0]), Some(expected));
 }

@@ -80,11 +80,12 @@ fn the_reply_of_a_write_never_waits_for_memory() {
     let kv = KeyValue { key, create_revision: revision, mod_revision: revision, version: 1, value, lease: None };
     let deleted = Outcome::DeleteRange(DeleteRangeResult { revision, deleted: 1, prev_kvs: vec![kv] });
     let allowance = &mut Allowance::inline(0);
-    let built = member.attempt(member.answered(delete.clone(), &Response::Outcome(deleted)), allowance);
+    let built =
+        member.attempt(member.answered(delete.clone(), &Response::Outcome(OperationResult::V3(deleted))), allowance);
     assert!(matches!(built, Ok(Attempt::Built(_))));
     assert_eq!(allowance.used(), PAIR_BYTES + 2);
 
-    let dropped = &Response::Outcome(Outcome::Done);
+    let dropped = &Response::Outcome(OperationResult::TooLarge);
     let put = pb::PutRequest { key: "k".into(), ..Default::default() };
     let write = pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put.clone())) };
     let txn = pb::TxnRequest { success: vec![write], ..Default::default() };
@@ -105,7 +106,7 @@ fn a_range_stream_shrinks_its_chunks_to_the_ceiling() {
     assert_eq!(next(&mut range_stream(&member), 0, u64::MAX), Err(Shortfall::Bytes(10 * pair)));
     assert_eq!(next(&mut range_stream(&member), 0, pair - 1), Err(Shortfall::Bytes(pair)), "not even one pair fits");
     for limit in [0, -1] {
-        let (_, mut stream) = RangeStream::start(pb::RangeRequest { limit, ..all(true) }, &member.settings).unwrap();
+        let (_, mut stream) = RangeStream::begin(pb::RangeRequest { limit, ..all(true) }, &member.settings).unwrap();
         let chunks = std::iter::from_fn(|| next(&mut stream, 3 * pair, 3 * pair).unwrap()?.range_response);
         let chunks: Vec<pb::RangeResponse> = chunks.collect();
         assert!(chunks.iter().all(|chunk| chunk.kvs.len() <= 3));

@@ -1,8 +1,11 @@
 //! Tests calls that are implemented or driven with the types of release 0.1.0.
 
+use quorate_core::replica::{Request, Response};
 use quorate_core::v2::{LEVEL, State};
 
 use super::*;
+use crate::service::authorization::{Authorization, Authorizer, Next};
+use crate::service::call::{Event, Step};
 use crate::v2;
 
 /// A method of another program.
@@ -30,10 +33,11 @@ impl Method for Revoke {
 #[test]
 fn a_method_can_implement_and_call_prepare_and_reply() {
     let (member, mut call) = (TestMember::new(), MethodCall::new(Revoke {}, true));
+    let mut step = |event| member.with_state(|state| call.step(event, state, &|| Ok(Author::Nobody)));
     let (request, ()) = member.with_state(|state| pb::LeaseRevokeRequest { id: 1 }.prepare(state)).unwrap();
-    assert_eq!(member.step(&mut call, Event::Received), Ok(Step::Request(request.unwrap())));
+    assert_eq!(step(Event::Received), Ok(Step::Request(request.unwrap())));
     let answer = Response::Outcome(Outcome::LeaseRevoke(Revision(5)));
-    assert_eq!(member.step(&mut call, Event::Answered(Ok(answer.clone()))), Ok(Step::Reply));
+    assert_eq!(step(Event::Answered(Ok(answer.clone()))), Ok(Step::Reply));
     assert_eq!(member.reply(call), Ok(true));
     let reply = member.with_state(|state| pb::LeaseRevokeRequest::reply((), Some(answer), state));
     assert_eq!(reply.unwrap().header.unwrap().revision, 5);
@@ -52,4 +56,16 @@ fn a_v2_call_exchanges_released_commands_and_outcomes() {
         let step = member.with_state(|state| call.step(v2::Event::Answered(Ok(Response::Outcome(outcome))), state));
         assert!(matches!(&step, v2::Step::Reply(reply) if reply.status == status), "{step:?}");
     }
+}
+
+#[test]
+fn a_stream_is_started_and_authorized_with_released_requests() {
+    let mut member = TestMember::new();
+    assert_eq!(RangeStream::start(all(false), &member.settings).unwrap().0, Some(Request::ReadIndex));
+    member.secure();
+    let (reader, view) = (member.reader(), member.store.view());
+    let authorizer = Authorizer { access: Access::Command, view: &view, author: || Ok(reader.clone()) };
+    let mut authorization = Authorization::of_stream_request();
+    assert!(matches!(authorization.start(&authorizer), Next::Request(Request::ReadIndex)));
+    assert_eq!(authorization.answered(Ok(Response::Readable), &authorizer).err(), Some(Error::PermissionDenied.into()));
 }

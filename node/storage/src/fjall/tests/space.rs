@@ -3,13 +3,15 @@
 use std::collections::VecDeque;
 
 use quorate_core::auth::Author;
-use quorate_core::command::{Command, Envelope, Origin};
+use quorate_core::command::{Command, Origin};
 use quorate_core::entry::{Entry, FEATURE_LEVEL, Payload};
 use quorate_core::format::codec;
+use quorate_core::operation::Proposal;
 use quorate_core::replica::{self, ChunkAck, PeerMessage, SnapshotId};
 use quorate_core::request::{DeleteRangeRequest, KeyRange, PutRequest};
 use quorate_core::{Incarnation, Term, watch};
-use quorate_member::applier::{Applier, Config, Effects, Input, Slices};
+use quorate_member::applier::io::Effects;
+use quorate_member::applier::{Applier, Config, Input, Slices};
 
 use super::*;
 
@@ -37,11 +39,11 @@ fn applier(folder: &Path, options: Options) -> Applier<FjallBackends> {
 fn apply(applier: &mut Applier<FjallBackends>, command: Command) -> Option<Defragmentation> {
     let index = applier.applied().next();
     let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 };
-    let payload = Payload::Command(codec::encode(&Envelope { origin, command, author: Author::Nobody }));
+    let payload = Payload::Command(codec::encode(&Proposal::new(origin.into(), command, Author::Nobody)));
     let mut inputs = VecDeque::from([Input::Apply(vec![Entry { term: Term(1), index, payload }])]);
     let mut effects = Effects::default();
     while !inputs.is_empty() || applier.has_work() {
-        applier.turn(quorate_core::Instant(index.0), &mut inputs, &mut effects).unwrap();
+        applier.run_turn(quorate_core::Instant(index.0), &mut inputs, &mut effects).unwrap();
     }
     effects.defragment
 }
@@ -125,7 +127,7 @@ fn a_stalled_transfer_is_ended_once_its_tables_do_not_fit() {
     let folder = tempfile::tempdir().unwrap();
     let (mut applier, mut state) = (applier(folder.path(), Options::default()), 1);
     let turn = |applier: &mut Applier<_>, input: Option<Input>| {
-        let mut effects = quorate_member::applier::io::Effects::default();
+        let mut effects = Effects::default();
         applier.run_turn(quorate_core::Instant(1000), &mut input.into_iter().collect(), &mut effects).unwrap();
         effects
     };
