@@ -57,9 +57,9 @@ pub struct Config {
     pub inflight_bytes_max: u64,
     /// The number of applied entries that compaction keeps, so that a slow follower can catch up without a snapshot.
     pub catchup_entries: u64,
-    /// The target limit on applied entries kept in memory, in bytes. Two kinds of entries are kept even beyond the
-    /// limit: entries whose effects on the applied state are not durable yet, and entries that a follower will need
-    /// after the snapshot that it is receiving.
+    /// The target limit on applied entries kept in memory, in bytes. Three kinds of entries are kept even beyond the
+    /// limit: entries whose effects on the applied state are not durable yet, entries that a follower will need after
+    /// the snapshot that it is receiving, and entries that another member needs for the results of its proposals.
     pub catchup_bytes: u64,
     /// The highest feature level that this member supports. Raft reports it to the leader but does not depend on it.
     pub feature_level_max: FeatureLevel,
@@ -350,6 +350,8 @@ pub struct Raft {
     fitness: Fitness,
     /// The size of the entries `applied + 1 ..= emitted`, in bytes.
     backlog_bytes: u64,
+    /// See [`Raft::kept_for_results`].
+    kept_for_results: Option<LogIndex>,
     /// The leader's state. It is `Some` if and only if `role` is [`Role::Leader`].
     leader: Option<Box<Leader>>,
     /// The progress of the bootstrap, and the initial members that started after it.
@@ -522,6 +524,7 @@ impl Raft {
             skipped_campaigns: 0,
             fitness: Fitness::Fit,
             backlog_bytes: 0,
+            kept_for_results: None,
             leader: None,
             bootstrap: Bootstrap::default(),
             bootstrap_peers,
@@ -657,6 +660,11 @@ impl Raft {
             resets: progress.resets,
             index: progress.matched,
         })
+    }
+
+    /// Returns the match index of `follower`, or `None` unless this member is the leader and replicates to it.
+    pub(crate) fn match_index(&self, follower: NodeId) -> Option<LogIndex> {
+        Some(self.leader.as_ref()?.peers.get(&follower)?.matched)
     }
 
     /// Returns the index just before the first entry in the log. A follower that lacks entries up to this index needs a

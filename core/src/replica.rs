@@ -46,6 +46,7 @@ mod peer;
 mod proposal;
 mod publication;
 mod read;
+mod results;
 mod snapshot;
 mod state_hash;
 mod traffic;
@@ -73,6 +74,7 @@ use observer::{Observation, Observer};
 use proposal::Proposals;
 use publication::Publication;
 use read::Reads;
+use results::Results;
 use snapshot::{SnapshotReceiver, SnapshotSender};
 use state_hash::StateHashes;
 use waiting::WaitingRequests;
@@ -140,6 +142,7 @@ pub struct Replica {
     applied: LogIndex,
     waiting: WaitingRequests,
     proposals: Proposals,
+    results: Results,
     publication: Publication,
     reads: Reads,
     leader_requests: LeaderRequests,
@@ -194,6 +197,7 @@ impl Replica {
             applied,
             waiting: WaitingRequests::default(),
             proposals: Proposals::new(member, &config),
+            results: Results::default(),
             publication: Publication::new(member, &config, &members),
             reads: Reads::default(),
             leader_requests: LeaderRequests::new(),
@@ -290,7 +294,7 @@ impl Replica {
                 self.level.applied(level);
                 self.state_replaced(alarms, out);
                 self.restored(index, &leases, members, out);
-                self.followed_snapshot_restored(hash);
+                self.followed_snapshot_restored(hash, out);
             }
             io::Input::SnapshotRead { snapshot, to, index, term, rows, last } => {
                 self.snapshot_read(snapshot, to, (index, term), rows, last, out);
@@ -314,6 +318,7 @@ impl Replica {
         self.run_membership(out);
         self.run_parked(out);
         self.raise_level(out);
+        self.run_proposers();
         self.flush_proposals(out);
         self.flush_reads(out);
         self.run_keep_alives(out);
@@ -530,8 +535,14 @@ impl Replica {
                     out.push(io::Output::Send { to, message: PeerMessage::Raft(message) });
                 }
                 raft::Output::Persist { write, records } => out.push(io::Output::Persist { write, records }),
-                raft::Output::Commit { entries } => out.push(io::Output::Apply { entries }),
-                raft::Output::Restore { index, generation } => out.push(io::Output::Restore { index, generation }),
+                raft::Output::Commit { entries } => {
+                    self.note_proposers(&entries);
+                    out.push(io::Output::Apply { entries });
+                }
+                raft::Output::Restore { index, generation } => {
+                    self.results.snapshot_installed(self.proposals.last_sequence());
+                    out.push(io::Output::Restore { index, generation });
+                }
                 raft::Output::DiscardSnapshot { .. } => self.abandon_snapshot(out),
                 raft::Output::ReadReady { read, index } => self.read_ready(read, index, out),
                 raft::Output::ReadLost { read } => self.read_lost(read, out),
@@ -565,6 +576,7 @@ impl Replica {
         }
         if before.role == Role::Leader && status.role != Role::Leader {
             self.leases.demote();
+            self.results.demote();
             self.decline_keep_alives(out);
             self.stop_excluding();
             self.stop_sending_snapshots(out);
@@ -590,6 +602,7 @@ impl Replica {
                 (None, _) => {}
             }
         }
+        self.fail_skipped_proposals(out);
         self.leases.log.applied(applied.index);
         for change in &applied.leases {
             self.lease_changed(change, out);
@@ -606,6 +619,7 @@ impl Replica {
         self.followed_entries_applied(applied.hash, has_new_members);
         self.serve_reads(out);
         self.alarms_applied(applied.index, applied.alarms, out);
+        self.raft.keep_for_results(self.needed_by_proposers());
         self.consensus(raft::Input::Applied { index: applied.index, durable }, out);
         let hashes = self.hashes.applied(&applied.hashes);
         self.send_hashes(hashes, false, out);

@@ -17,6 +17,7 @@ mod replica_members;
 mod replica_proposals;
 mod replica_races;
 mod replica_reads;
+mod replica_results;
 mod replica_snapshot;
 mod replica_snapshot_receiver;
 mod replica_state_lost;

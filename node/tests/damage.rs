@@ -218,6 +218,8 @@ async fn compacted(folder: &tempfile::TempDir, size: usize) -> Vec<Node> {
     for node in &nodes {
         node.flush().await;
     }
+    // Members keep entries for the node that proposed them, until it reports twice per second that it has applied them.
+    tokio::time::sleep(Duration::from_secs(2)).await;
     // A member compacts its log when it applies the next entry, and has synced that when it applies the one after.
     for key in ["compacts", "syncs"] {
         put(&nodes[0], key, "v").await;

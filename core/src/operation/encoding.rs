@@ -12,9 +12,9 @@ use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 
 use super::{Operation, Proposal, Provenance};
-use crate::auth::AuthCommand;
+use crate::auth::{AuthCommand, Author};
 use crate::blob::Source;
-use crate::command::Command;
+use crate::command::{Command, Origin};
 use crate::entry::{Entry, Payload};
 use crate::format::codec;
 use crate::{Blob, LeaseId, v2};
@@ -22,6 +22,8 @@ use crate::{Blob, LeaseId, v2};
 const PUT: u8 = 0;
 const LEASE_GRANT: u8 = 4;
 const LEASE_CHECKPOINT: u8 = 7;
+const PUBLISH: u8 = 8;
+const CLEAR_ALARM: u8 = 11;
 const AUTH: u8 = 13;
 const LAST_V3: u8 = 14;
 
@@ -83,4 +85,14 @@ impl Entry {
 /// Returns whether an encoded proposal grants, revokes, expires or checkpoints leases. It reads only the first bytes.
 pub(crate) fn is_about_leases(proposal: &[u8]) -> bool {
     matches!(codec::decode_prefix::<(Provenance, u8)>(proposal), Some((_, LEASE_GRANT..=LEASE_CHECKPOINT)))
+}
+
+/// Returns the origin of an encoded proposal. Returns `None` if it went through etcd, or if a member has proposed it to
+/// report its own name, feature level or health, because no client waits for that result. It reads only the first bytes of
+/// other proposals.
+pub(crate) fn clients_origin(proposal: &Blob) -> Option<Origin> {
+    let (Provenance::Quorate(origin), tag) = codec::decode_prefix::<(Provenance, u8)>(proposal)? else { return None };
+    let is_report = (PUBLISH..=CLEAR_ALARM).contains(&tag)
+        && codec::decode::<Proposal>(proposal.0.clone()).is_ok_and(|it| it.author == Author::Member);
+    (!is_report).then_some(origin)
 }

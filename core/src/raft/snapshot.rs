@@ -15,8 +15,23 @@ const KEPT_CATCHUPS_MAX: u64 = 4;
 /// Without this allowance, a large snapshot would be outdated by the time it arrives if clients keep writing. A
 /// snapshot that arrives at less than half the rate at which the log grows would not let the follower catch up anyway.
 const KEPT_SNAPSHOTS_MAX: u64 = 2;
+/// The lowest limit on the applied entries kept for the results of other members' proposals, in bytes. It has room for a
+/// full batch of proposals, however small [`super::Config::catchup_bytes`] is.
+const KEPT_FOR_RESULTS_BYTES_MIN: u64 = 8 << 20;
 
 impl Raft {
+    /// Returns the index after which compaction keeps the entries, because other members must apply them to get the
+    /// results of their proposals.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn kept_for_results(&self) -> Option<LogIndex> {
+        self.kept_for_results
+    }
+
+    pub(crate) fn keep_for_results(&mut self, after: Option<LogIndex>) {
+        self.kept_for_results = after;
+    }
+
     /// Handles [`super::Input::Applied`], and compacts the log if it has grown beyond its limits.
     pub(super) fn applied(&mut self, index: LogIndex, durable: LogIndex) {
         if index < self.log.start() {
@@ -46,9 +61,13 @@ impl Raft {
         let served = peers.filter(|it| is_active(it) && self.log.applied_bytes() <= bytes_max(it));
         let limit = served.filter_map(|progress| progress.kept_after).fold(durable, LogIndex::min);
         reach!(LogKeptForSnapshot if limit < durable);
-        let Some(point) = self.log.compaction_point(config.catchup_entries, config.catchup_bytes, limit) else {
-            return;
-        };
+        let unneeded = self.kept_for_results.map_or(limit, |kept| kept.min(limit));
+        let usual = self.log.compaction_point(config.catchup_entries, config.catchup_bytes, unneeded);
+        // The entries that are kept for results have a limit too. A follower's is lower, because it knows less exactly
+        // which entries are needed, and so keeps some even in a healthy cluster.
+        let results_bytes = if self.role == Role::Leader { catchups } else { config.catchup_bytes };
+        let forced = self.log.compaction_point(u64::MAX, results_bytes.max(KEPT_FOR_RESULTS_BYTES_MIN), limit);
+        let Some(point) = usual.max(forced) else { return };
         self.log.compact(point);
         let term = self.log.term(point).expect("the compaction point's term is kept");
         let config = self.log.config_at(point).1.clone();
@@ -85,6 +104,12 @@ impl Raft {
             out.push(Output::DiscardSnapshot { generation });
         } else {
             reach!(SnapshotReplacesLog if self.log.last() > self.log.start());
+            if term == self.term {
+                // The current leader created the snapshot's last entry, so the entries that match its log are committed.
+                // Apply them first, because the snapshot lacks their results.
+                self.commit = self.received.min(index);
+                self.emit_committed(out);
+            }
             // Stop campaigning, because this member may not be a voter in the snapshot's configuration.
             self.become_follower(term.max(self.term), None, out);
             // Dropping the log is safe. Each entry is either committed and covered by the snapshot, or conflicts with

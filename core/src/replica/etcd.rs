@@ -136,12 +136,14 @@ impl Replica {
         }
     }
 
-    /// Handles a snapshot with the hash `state_hash`. The proposals that went to etcd are left to time out, because the
-    /// snapshot may contain their effects.
-    pub(super) fn followed_snapshot_restored(&mut self, state_hash: StateHash) {
+    /// Handles a snapshot with the hash `state_hash`. The proposals that went to etcd fail with an unknown outcome,
+    /// because the snapshot may contain their effects.
+    pub(super) fn followed_snapshot_restored(&mut self, state_hash: StateHash, out: &mut Vec<Output>) {
         self.is_fenced = false;
         if let Some(following) = &self.following {
-            self.proposals.forget_through(following.forwarded);
+            for id in self.proposals.forget_through(following.forwarded) {
+                self.fail_as_unknown(id, out);
+            }
         }
         // A snapshot from after the switch has brought its own configuration, which its records need not match.
         self.followed_entries_applied(state_hash, !state_hash.has_started());

@@ -72,7 +72,8 @@ pub(super) struct Pace {
     log: Lag,
     apply: Lag,
     commit: Lag,
-    /// The highest index for which each member has sent a state hash in this leader's term.
+    /// The highest index for which each member has sent a state hash since this member last gained or lost the
+    /// leadership.
     applied: BTreeMap<NodeId, LogIndex>,
     next_comparison: Instant,
     /// The number of attempts in this term.
@@ -87,7 +88,8 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    fn applied_by(&self, member: NodeId) -> LogIndex {
+    /// Returns a lower bound for the applied index of `member`.
+    pub(super) fn applied_by(&self, member: NodeId) -> LogIndex {
         self.applied.get(&member).copied().unwrap_or_default()
     }
 }

@@ -19,7 +19,7 @@ use crate::format::codec;
 use crate::operation::{Operation, OperationResult, Proposal, Provenance};
 use crate::request::Lease;
 use crate::rng::Rng;
-use crate::{Blob, BootId, Instant, LeaseId, NodeId, RequestId, Ttl};
+use crate::{Blob, BootId, Instant, LeaseId, LogIndex, NodeId, RequestId, Ttl};
 
 /// The maximum lease TTL, in seconds. (etcd)
 const LEASE_TTL_MAX: Ttl = Ttl(9_000_000_000);
@@ -157,6 +157,18 @@ impl Proposals {
         self.held.push_back(Held { command, meta });
     }
 
+    /// Queues another member's command for the log of this leader, and returns the index that it will get unless Raft
+    /// appends a configuration first.
+    pub(super) fn hold_for_log(&mut self, command: Blob, raft: &raft::Raft) -> LogIndex {
+        self.hold(command, Meta { sequence: None, hops: HOPS_MAX });
+        LogIndex(raft.status().last.0 + self.held.len() as u64)
+    }
+
+    /// Returns the sequence number of the latest proposal.
+    pub(super) fn last_sequence(&self) -> u64 {
+        self.sequence
+    }
+
     /// Returns the queued commands, in order.
     pub(super) fn held_commands(&self) -> impl Iterator<Item = &Blob> {
         self.held.iter().map(|held| &held.command)
@@ -263,10 +275,11 @@ impl Proposals {
         self.held.drain(..).filter(is_new).map(|held| held.command).collect()
     }
 
-    /// Stops submitting the proposals with a sequence number up to `last`. Their requests time out.
-    pub(super) fn forget_through(&mut self, last: u64) {
+    /// Stops submitting the proposals with a sequence number up to `last`. Returns their requests.
+    pub(super) fn forget_through(&mut self, last: u64) -> Vec<RequestId> {
         let requests: Vec<RequestId> = self.waiting.range(..=last).map(|(_, (id, _))| *id).collect();
-        requests.into_iter().for_each(|id| self.forget(id));
+        requests.iter().for_each(|id| self.forget(*id));
+        requests
     }
 
     pub(super) fn deadline(&self) -> Instant {
@@ -430,8 +443,12 @@ impl Replica {
             return; // The proposer is not notified, so its requests time out unless it resubmits them.
         }
         reach!(ForwardedAgain if is_for_another);
-        for command in commands.into_iter().filter(|command| !self.raft.is_log_full(reserve(command.len()))) {
-            self.proposals.hold(command, Meta { sequence: None, hops: hops + u8::from(is_for_another) });
+        for command in commands {
+            if is_for_another {
+                self.proposals.hold(command, Meta { sequence: None, hops: hops + 1 });
+            } else if !self.raft.is_log_full(reserve(command.len())) {
+                self.admit_forwarded(command);
+            }
         }
     }
 

@@ -46,6 +46,11 @@ impl WaitingRequests {
         self.arrived.contains_key(&id)
     }
 
+    /// Returns when request `id` arrived, if it is still waiting.
+    pub(super) fn arrival(&self, id: RequestId) -> Option<Instant> {
+        self.arrived.get(&id).copied()
+    }
+
     pub(super) fn leader_lost(&mut self, now: Instant) {
         self.leader_lost = Some(now);
     }

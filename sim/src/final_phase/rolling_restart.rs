@@ -91,9 +91,7 @@ impl RollingRestart {
 fn has_rolling_restart(env: &Env) -> bool {
     let is_own_load = env.setup.script.is_none() && !env.is_embedded;
     let is_static = env.setup.churn.is_none() && env.setup.members >= 3;
-    // Loading a snapshot for seconds delays calls beyond their timeout, with or without a stop.
-    let is_fast = env.setup.latencies.restore < SECOND;
-    is_own_load && is_static && is_fast && stream(env.setup.seed, Stream::IdleRestart, 2).chance(1, 3)
+    is_own_load && is_static && stream(env.setup.seed, Stream::IdleRestart, 2).chance(1, 3)
 }
 
 fn is_ready(env: &Env, member: usize) -> bool {

@@ -196,7 +196,6 @@ impl Host<'_> {
                 self.final_phase.drills.observe_restore(member, index);
                 self.env.machines[member].id.inspect(|id| self.oracles.restarts.observe_restore(now, *id));
                 if let Some(process) = &self.env.machines[member].process {
-                    self.oracles.starvation.observe_restore(member, process.last_request());
                     rules::check_restored(member, process, index)?;
                 }
                 if self.env.is_diverged(member) {

@@ -7,7 +7,6 @@
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
-use quorate_core::NodeId;
 use quorate_core::error::Error;
 use quorate_core::raft::Role;
 use quorate_member::lifecycle::{Admission, Phase, StreamKind, admission_timeout, handover_timeout};
@@ -94,17 +93,8 @@ impl Host<'_> {
                     false => Ok(()),
                 }
             }
-            (Err(status), _) if self.is_result_lost_in_snapshot(id, arrived, status) => Ok(()),
             (Err(status), _) => self.final_phase.rolling_restart.check_failure(member, (rpc, arrived), status),
         }
-    }
-
-    /// Whether a call may have timed out because a snapshot contained its effect, but not its result. If the log keeps only
-    /// one old entry, even a healthy follower receives snapshots.
-    fn is_result_lost_in_snapshot(&self, member: NodeId, arrived: Nanos, status: &Status) -> bool {
-        self.env.setup.knobs.catchup_entries == 1
-            && [Error::Timeout, Error::TimeoutLeaderFailed].map(Status::from).contains(status)
-            && self.oracles.restarts.has_replaced_state_since(member, arrived)
     }
 
     /// Checks the member's gate after a turn of its driver, and acts on a change of its phase.

@@ -56,11 +56,6 @@ impl Restarts {
         self.boots.entry(member).or_default().sessions_lost = now;
     }
 
-    /// Whether `member` has started or installed a snapshot after `time`.
-    pub(crate) fn has_replaced_state_since(&self, member: NodeId, time: Nanos) -> bool {
-        self.boots.get(&member).is_some_and(|boot| boot.sessions_lost > time)
-    }
-
     /// A member that was started as `own` has `record` in its state after `applied`.
     pub fn observe_record(&mut self, own: &Member, record: Option<&Member>, applied: LogIndex) {
         let boot = self.boots.entry(own.id).or_default();

@@ -22,9 +22,6 @@ pub struct Starvation {
     /// The minimum length of a round. It allows for work that a leader retries after a few heartbeats.
     round_min: Nanos,
     members: BTreeMap<usize, Rounds>,
-    /// Each member's last request before it installed a snapshot. A snapshot may contain a command's effect, but not
-    /// its result.
-    before_snapshot: BTreeMap<usize, RequestId>,
 }
 
 #[derive(Debug, Default)]
@@ -47,19 +44,16 @@ impl Starvation {
     /// For members with this heartbeat interval.
     #[must_use]
     pub fn new(heartbeat: Nanos) -> Self {
-        Self { round_min: 2 * heartbeat, members: BTreeMap::new(), before_snapshot: BTreeMap::new() }
+        Self { round_min: 2 * heartbeat, members: BTreeMap::new() }
     }
 
     /// The member on this machine has started.
     pub fn observe_start(&mut self, member: usize) {
         self.members.remove(&member);
-        self.before_snapshot.remove(&member);
     }
 
-    /// The member has installed a snapshot; `last` is its newest request.
-    pub fn observe_restore(&mut self, member: usize, last: RequestId) {
-        self.before_snapshot.insert(member, last);
-    }
+    /// Does nothing, because a snapshot does not excuse a timeout. It exists for callers of release 0.1.0.
+    pub fn observe_restore(&mut self, _member: usize, _last: RequestId) {}
 
     /// Records that the leader of `term` has answered request `id`. `last` is its newest request. If this ends a round,
     /// returns a time such that all work due before it must be finished.
@@ -105,9 +99,8 @@ impl Starvation {
     /// The request timed out, although it arrived more than [`ROUNDS`] rounds ago.
     pub fn check_failure(&self, member: usize, id: RequestId, error: &Error) -> Verdict {
         let is_timeout = matches!(error, Error::Timeout | Error::TimeoutLeaderFailed);
-        let may_be_answered = self.before_snapshot.get(&member).is_none_or(|last| id > *last);
         match self.members.get(&member).and_then(Rounds::long_ago) {
-            Some((since, before)) if is_timeout && may_be_answered && id <= before => {
+            Some((since, before)) if is_timeout && id <= before => {
                 let text =
                     format!("request {id} timed out on member {member}, which has served other requests since {since}");
                 Err(Oracle::Starvation.violation(text))

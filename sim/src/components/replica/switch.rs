@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_core::command::{Command, Origin};
 use quorate_core::entry::{Entry, Payload, Recovered, RecoveryState};
+use quorate_core::error::Error;
 use quorate_core::operation::{Operation, Provenance};
 use quorate_core::raft::Role::{Candidate, Follower, PreCandidate};
 use quorate_core::raft::{Body, Message};
@@ -201,7 +202,9 @@ pub(super) fn switch(rng: &mut Rng) -> Outcome {
     for put in answered {
         same!("put {put} after the switch", cluster.outcome(put), Some(Ok(())));
     }
-    same!("a put that etcd may have committed", hidden.iter().find_map(|it| cluster.outcome(*it)), None);
+    for put in hidden {
+        same!("put {put}, which etcd may have committed", cluster.outcome(put), Some(Err(Error::Timeout)));
+    }
     for (id, member) in &cluster.members {
         require!(
             !member.replica.follows_etcd() && !member.replica.raft().has_etcds_config(),

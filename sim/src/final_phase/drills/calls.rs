@@ -17,7 +17,7 @@ use quorate_jepsen::history::Op;
 use quorate_member::status::Status;
 
 use super::requests::{self, Required, encoded, op};
-use super::{KEY, Next, SHORT_LOG_ENTRIES, drill_interval};
+use super::{KEY, Next, drill_interval};
 use crate::devices::time::{Nanos, SECOND};
 use crate::env::Env;
 use crate::env::member::CallId;
@@ -90,9 +90,7 @@ impl RequiredCalls {
         let (link, voters) = (env.link_of_probe(), oracles.probe_targets(env));
         let call = CallId { client: link, call: probe.next_call() };
         let (token, issuer) = self.session.clone().unzip();
-        // If the log is short, a follower that lags for a moment gets a snapshot, which lacks the results of its calls.
-        let is_log_short = env.setup.knobs.catchup_entries <= SHORT_LOG_ENTRIES;
-        let leader = env.leader().filter(|_| required.is_for_leader() || is_log_short);
+        let leader = env.leader().filter(|_| required.is_for_leader());
         let member = issuer.or(leader).unwrap_or_else(|| pick(&mut self.rng, &voters));
         let mut attempt = Attempt { call: call.call, member, request: None, successor: None };
         let mut timeout = 8 * SECOND;

@@ -22,6 +22,7 @@ mod proposals;
 mod reads;
 mod removals;
 mod requests;
+mod results;
 mod snapshots;
 
 /// A member does not count as slow until its log writer or its applier has been behind for this long.
@@ -89,6 +90,7 @@ pub(super) struct ReplicaRules {
     reads: reads::Reads,
     removals: removals::Removals,
     requests: requests::Requests,
+    results: results::Results,
     snapshots: snapshots::Snapshots,
 }
 
@@ -124,6 +126,7 @@ impl ReplicaRules {
         }
         self.requests.observe(now, replica, input);
         self.proposals.observe(replica, input);
+        self.results.observe(now, replica, input);
         self.reads.observe(replica, input);
         self.leases.observe(now, replica, input);
         self.snapshots.observe(replica, input);
@@ -142,6 +145,7 @@ impl ReplicaRules {
         self.leases.observe_raft(step);
         self.health.check_raft(step)?;
         etcd::check_raft(replica, step)?;
+        self.results.check_raft(replica, step)?;
         if let raft::Input::Propose { commands } = step.input {
             for command in commands.iter().filter_map(command) {
                 self.leases.check_proposal(step, &command, replica.applied_index())?;

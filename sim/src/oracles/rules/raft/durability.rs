@@ -91,9 +91,12 @@ impl Durability {
                     records.iter().try_for_each(|record| self.check_record(step, record))?;
                 }
                 Output::Commit { entries } => {
+                    // A snapshot replaces the log after the entries that it has are applied.
+                    let is_install = matches!(step.input, Input::Install { .. });
+                    let durable = if is_install { before.durable } else { raft.durable() };
                     for entry in entries {
                         require(
-                            entry.index <= after.commit.min(raft.durable()),
+                            entry.index <= after.commit.min(durable),
                             "only committed, durable entries are applied",
                         )?;
                         self.backlog.push_back((entry.index, size(entry)));
@@ -168,7 +171,9 @@ impl Durability {
             let is_written = step.records().any(|it| matches!(it, Record::Compact { index, .. } if *index == start));
             require(is_written, "a compaction of the log is written")?;
         }
-        let surplus = applied.0.saturating_sub(kept).min(durable.0).saturating_sub(start.0);
+        // `rules/replica/results.rs` checks that entries are kept for results only while a client can be waiting.
+        let limit = step.raft.kept_for_results().map_or(durable, |needed| needed.min(durable));
+        let surplus = applied.0.saturating_sub(kept).min(limit.0).saturating_sub(start.0);
         require(
             step.after.role == Role::Leader || surplus <= kept / 10,
             "a follower compacts a log that exceeds its limit",

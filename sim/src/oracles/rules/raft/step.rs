@@ -28,6 +28,7 @@ pub(crate) struct Before {
     pub(crate) start: LogIndex,
     pub(crate) commit: LogIndex,
     pub(crate) last: LogIndex,
+    pub(crate) durable: LogIndex,
     pub(crate) config_index: LogIndex,
     /// Whether the member follows etcd, and its log has no configuration of a Quorate leader.
     pub(crate) has_etcds_config: bool,
@@ -63,6 +64,7 @@ impl Before {
             start,
             commit,
             last,
+            durable: raft.durable(),
             config_index,
             has_etcds_config: raft.has_etcds_config(),
             deadline,

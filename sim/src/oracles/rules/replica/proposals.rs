@@ -37,7 +37,7 @@ pub(super) struct Proposals {
 }
 
 /// Returns whether only clients send this command, and a member proposes it without further steps.
-fn is_write(command: &Command) -> bool {
+pub(super) fn is_write(command: &Command) -> bool {
     matches!(
         command,
         Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) | Command::LeaseGrant(_) | Command::LeaseRevoke(_)

@@ -1,0 +1,149 @@
+//! Keeps snapshots from skipping the results of clients' proposals. `docs/internals/requests.md` lists the limits.
+//!
+//! A member learns the result of a proposal only by applying its entry, because a snapshot contains effects but no
+//! results. A *proposer* is another member that has proposed a client's command within the last request timeout. Two
+//! rules let it apply that entry:
+//!
+//! - The leader defers a proposer's commands until the proposer can continue from the leader's log. Each snapshot that
+//!   the proposer needs therefore precedes them.
+//! - Every member keeps the entries that a proposer lacks, because any of them can become the leader. The leader knows
+//!   the proposer's match index, and the others know its applied index from the state hashes that it sends.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
+
+use super::Replica;
+use super::io::Output;
+use super::proposal::WAITING_BYTES_MAX;
+use crate::entry::{Entry, Payload};
+use crate::error::Error;
+use crate::operation::Provenance;
+use crate::operation::encoding::clients_origin;
+use crate::{Blob, Instant, LogIndex, NodeId, RequestId};
+
+/// The other members that may be waiting for results, and this member's proposals that may have lost theirs.
+#[derive(Debug, Default)]
+pub(super) struct Results {
+    proposers: BTreeMap<NodeId, Proposer>,
+    /// The total size of all deferred commands.
+    deferred_bytes: u64,
+    /// This process's last sequence number at the time when it last installed a snapshot.
+    before_snapshot: u64,
+    /// The committed and unapplied entries of the proposals up to `before_snapshot`, in log order.
+    doubtful: VecDeque<(LogIndex, Provenance)>,
+}
+
+#[derive(Debug, Default)]
+struct Proposer {
+    /// The time by which the member's known requests have timed out.
+    until: Instant,
+    /// The index of the member's latest proposal, or the index that it will get.
+    last: LogIndex,
+    /// The commands that this leader has deferred, in order of arrival, each with the time at which it is dropped.
+    deferred: VecDeque<(Instant, Blob)>,
+}
+
+impl Results {
+    /// Drops the deferred commands, because this member is no longer the leader. Their proposers resubmit them.
+    pub(super) fn demote(&mut self) {
+        self.proposers.values_mut().for_each(|proposer| proposer.deferred.clear());
+        self.deferred_bytes = 0;
+    }
+
+    /// Records that a snapshot may contain the effects of this process's proposals up to `sequence`.
+    pub(super) fn snapshot_installed(&mut self, sequence: u64) {
+        self.before_snapshot = sequence;
+    }
+}
+
+impl Replica {
+    /// Queues a command that was forwarded to this leader. Defers it if its proposer may need a snapshot, or drops it if
+    /// too many bytes are deferred.
+    pub(super) fn admit_forwarded(&mut self, command: Blob) {
+        let follower = clients_origin(&command).and_then(|it| Some((it.member, self.raft.match_index(it.member)?)));
+        let Some((member, matched)) = follower else {
+            self.proposals.hold_for_log(command, &self.raft);
+            return;
+        };
+        let proposer = self.results.proposers.entry(member).or_default();
+        proposer.until = self.now + self.config.request_timeout;
+        if matched >= self.raft.log_start() && proposer.deferred.is_empty() {
+            proposer.last = self.proposals.hold_for_log(command, &self.raft);
+        } else if self.results.deferred_bytes < WAITING_BYTES_MAX {
+            self.results.deferred_bytes += command.len() as u64;
+            proposer.deferred.push_back((proposer.until, command));
+        }
+    }
+
+    /// Queues the deferred commands of proposers that have reached the log, and forgets everything that has timed out.
+    /// It needs no timer, because a leader takes a step at every heartbeat.
+    pub(super) fn run_proposers(&mut self) {
+        for (member, proposer) in &mut self.results.proposers {
+            while let Some(&(deadline, _)) = proposer.deferred.front() {
+                let is_awaited = self.now < deadline;
+                if is_awaited && self.raft.match_index(*member).is_some_and(|it| it < self.raft.log_start()) {
+                    break;
+                }
+                let (_, command) = proposer.deferred.pop_front().expect("checked above");
+                self.results.deferred_bytes -= command.len() as u64;
+                if is_awaited {
+                    proposer.last = self.proposals.hold_for_log(command, &self.raft);
+                }
+            }
+        }
+        self.results.proposers.retain(|_, proposer| self.now < proposer.until);
+    }
+
+    /// Notes which members wait for the results of these newly committed entries.
+    pub(super) fn note_proposers(&mut self, entries: &[Entry]) {
+        let (leader, until) = (self.raft.status().leader, self.now + self.config.request_timeout);
+        for entry in entries {
+            let Payload::Command(command) = &entry.payload else { continue };
+            let Some(origin) = clients_origin(command) else { continue };
+            if origin.member == self.member {
+                if origin.sequence <= self.results.before_snapshot {
+                    self.results.doubtful.push_back((entry.index, Provenance::Quorate(origin)));
+                }
+            } else if Some(origin.member) != leader {
+                // The leader needs no protection, because it has committed the entry before this member.
+                let proposer = self.results.proposers.entry(origin.member).or_default();
+                (proposer.until, proposer.last) = (until, proposer.last.max(entry.index));
+            }
+        }
+    }
+
+    /// Returns the index after which the log must keep its entries for proposers, if there is one.
+    ///
+    /// A follower keeps entries even for a proposer that has all its results. Otherwise it could compact entries that a
+    /// lagging proposer lacks, just before it learns of that member's next proposal.
+    pub(super) fn needed_by_proposers(&self) -> Option<LogIndex> {
+        let needed = |(member, proposer): (&NodeId, &Proposer)| {
+            if !self.leads() {
+                return Some(self.pace.applied_by(*member));
+            }
+            self.raft.match_index(*member).filter(|matched| *matched < proposer.last || !proposer.deferred.is_empty())
+        };
+        self.results.proposers.iter().filter(|(_, proposer)| self.now < proposer.until).filter_map(needed).min()
+    }
+
+    /// Fails the requests whose entries were applied without a result. The store has skipped such an entry as a
+    /// duplicate, because a snapshot contained the first copy.
+    pub(super) fn fail_skipped_proposals(&mut self, out: &mut Vec<Output>) {
+        while let Some(&(index, provenance)) = self.results.doubtful.front()
+            && index <= self.applied
+        {
+            self.results.doubtful.pop_front();
+            if let Some(id) = self.proposals.applied(provenance) {
+                self.fail_as_unknown(id, out);
+            }
+        }
+    }
+
+    /// Tells the client of request `id` that the outcome is unknown, without waiting for the timeout. A request that is
+    /// already overdue gets its usual error later in this step.
+    pub(super) fn fail_as_unknown(&mut self, id: RequestId, out: &mut Vec<Output>) {
+        if self.waiting.arrival(id).is_some_and(|arrived| self.now < arrived + self.config.request_timeout) {
+            self.respond(id, Err(Error::Timeout), out);
+        }
+    }
+}
