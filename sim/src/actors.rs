@@ -12,6 +12,7 @@ use quorate_jepsen::watch::Truth;
 use self::admins::Admins;
 use self::control_plane::ControlPlane;
 use self::external_watches::ExternalWatches;
+use self::failover_clients::FailoverClients;
 use self::grpc_calls::GrpcCalls;
 use self::key_clients::KeyClients;
 use self::lock_clients::LockClients;
@@ -31,6 +32,7 @@ use crate::plan::workload::client::ClientRequest;
 mod admins;
 mod control_plane;
 pub(crate) mod external_watches;
+pub(crate) mod failover_clients;
 pub(crate) mod grpc_calls;
 mod key_clients;
 mod lock_clients;
@@ -157,6 +159,7 @@ actors! {
     service_clients: ServiceClients,
     lock_clients: LockClients,
     v2_clients: V2Clients,
+    failover_clients: FailoverClients,
 }
 
 impl Actors {
@@ -180,6 +183,7 @@ impl Actors {
             external_watches: ExternalWatches::default(),
             proxy: None,
             v2_clients: V2Clients::default(),
+            failover_clients: FailoverClients::default(),
         }
     }
 

@@ -15,6 +15,7 @@ use self::links::ClientLink;
 use self::machine::Machine;
 use self::member::Process;
 use self::recorder::{Recorder, Recording};
+use self::situations::Situations;
 use self::totals::Totals;
 use crate::devices::network::Network;
 use crate::devices::reseed::reseeded;
@@ -33,6 +34,7 @@ pub mod member;
 pub(crate) mod migration;
 mod processes;
 pub(crate) mod recorder;
+pub(crate) mod situations;
 pub mod timeline;
 pub(crate) mod totals;
 
@@ -67,6 +69,7 @@ pub(crate) struct Env {
     pub(crate) events: EventQueue<Event>,
     pub(crate) trace: Trace,
     pub(crate) totals: Totals,
+    pub(crate) situations: Situations,
     pub(crate) recorder: Recorder,
     pub(crate) network: Network,
     pub(crate) machines: Vec<Machine>,
@@ -106,6 +109,7 @@ impl Env {
             events: EventQueue::new(setup.seed),
             trace: Trace::new(recording.log),
             totals: Totals::default(),
+            situations: Situations::new(),
             recorder: Recorder::new(recording),
             network,
             machines: (0..setup.machines()).map(|number| Machine::new(&setup, number)).collect(),

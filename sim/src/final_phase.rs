@@ -10,6 +10,7 @@ use self::idle_reads::{IdleReads, may_be_quiet};
 use self::idle_restarts::IdleRestarts;
 use self::leader_rotation::{LeaderRotation, has_leases};
 use self::old_images::OldImages;
+use self::outage::Outage;
 use self::preparation::ProbePreparation;
 use self::probe::Probe;
 use self::rolling_restart::RollingRestart;
@@ -20,6 +21,7 @@ use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::devices::trace::Kind;
 use crate::env::event::{Event, queue};
 use crate::env::recorder::describe_answer;
+use crate::env::situations::Situation;
 use crate::env::timeline::TimelineEvent;
 use crate::env::{Env, RunStage};
 use crate::nemesis::Nemesis;
@@ -37,6 +39,7 @@ mod idle_reads;
 mod idle_restarts;
 mod leader_rotation;
 mod old_images;
+mod outage;
 mod preparation;
 mod probe;
 mod rolling_restart;
@@ -73,6 +76,8 @@ enum Phase {
     Quiet,
     /// Faults have ended. Clients continue until this time, or until they have sent enough operations.
     Recovering { until: Nanos },
+    /// In some runs a minority gets lasting faults. Most clients pause while `is_quiet`. See `outage.rs`.
+    Outage { is_quiet: bool },
     /// Clients wait for their last answers.
     Draining,
     /// Authentication is turned off, and space is freed.
@@ -98,8 +103,10 @@ impl Phase {
     fn stage(self) -> RunStage {
         match self {
             Self::Before => RunStage::Faults,
-            Self::MajorityHealed { .. } | Self::Recovering { .. } => RunStage::Healing,
-            Self::Quiet => RunStage::Quiet,
+            Self::MajorityHealed { .. } | Self::Recovering { .. } | Self::Outage { is_quiet: false } => {
+                RunStage::Healing
+            }
+            Self::Quiet | Self::Outage { is_quiet: true } => RunStage::Quiet,
             _ => RunStage::Ending,
         }
     }
@@ -118,6 +125,7 @@ pub(crate) struct FinalPhase {
     idle_restarts: IdleRestarts,
     leader_rotation: LeaderRotation,
     pub(crate) old_images: OldImages,
+    pub(crate) outage: Outage,
     preparation: ProbePreparation,
     pub(crate) rolling_restart: RollingRestart,
     pub(crate) snapshot_allowance: SnapshotAllowance,
@@ -135,6 +143,7 @@ impl FinalPhase {
             idle_restarts: IdleRestarts::new(setup.stream(Stream::IdleRestart, 0)),
             leader_rotation: LeaderRotation::default(),
             old_images: OldImages::default(),
+            outage: Outage::new(setup),
             preparation: ProbePreparation::default(),
             rolling_restart: RollingRestart::default(),
             snapshot_allowance: SnapshotAllowance::default(),
@@ -144,6 +153,7 @@ impl FinalPhase {
     /// Replaces the random streams with those of future number `sample`.
     pub(crate) fn reseed(&mut self, sample: u64) {
         self.idle_restarts.reseed(sample);
+        self.outage.reseed(sample);
     }
 
     /// Whether the run is over.
@@ -178,6 +188,7 @@ impl FinalPhase {
                 let stragglers = nemesis.stragglers.take(env);
                 heal_all(env, now);
                 if let Some((stragglers, left)) = stragglers {
+                    env.situations.note(Situation::Straggler);
                     self.probe.targets = left;
                     self.probe.deadline = now + oracles.recovery_time_max(env);
                     self.phase = Phase::MajorityHealed { step: 0 };
@@ -202,12 +213,7 @@ impl FinalPhase {
                 Some(target) if self.probe.pending.is_none() => self.probe.send_step(env, oracles, now, target, step),
                 Some(_) => {}
                 None => {
-                    env.trace.event(now, Kind::Fault, 0, 0, &[], || "healing of the stragglers".into());
-                    env.recorder.note(now, || TimelineEvent::Fault {
-                        text: "heals the others".into(),
-                        members: 0,
-                        until: now,
-                    });
+                    note_healing(env, now, "the stragglers");
                     heal_all(env, now);
                     self.begin_recovery(env, actors, now);
                 }
@@ -217,8 +223,17 @@ impl FinalPhase {
                 let enough = if self.is_brief { 0 } else { planned * OPERATIONS_PERCENT_MIN / 100 };
                 let is_enough = env.setup.script.is_none() && env.totals.operations >= enough;
                 if (now >= until || is_enough) && self.rolling_restart.step(env, oracles, now)? {
-                    self.phase = Phase::Draining;
+                    self.phase =
+                        if self.outage.begin(env, now) { Phase::Outage { is_quiet: true } } else { Phase::Draining };
                 }
+            }
+            Phase::Outage { .. } => {
+                self.phase = if self.outage.step(env, oracles, &mut self.probe, now)? {
+                    actors.lock_clients.observe_healing(now);
+                    Phase::Draining
+                } else {
+                    Phase::Outage { is_quiet: self.outage.is_quiet(env) }
+                };
             }
             Phase::Draining => {
                 if actors.lock_clients.all_contenders_served(env, oracles, now)?
@@ -431,6 +446,12 @@ impl FinalPhase {
         }
         Ok(())
     }
+}
+
+/// Adds the healing of the last impaired members to the trace and the timeline.
+fn note_healing(env: &mut Env, now: Nanos, members: &str) {
+    env.trace.event(now, Kind::Fault, 0, 0, &[], || format!("healing of {members}"));
+    env.recorder.note(now, || TimelineEvent::Fault { text: "heals the others".into(), members: 0, until: now });
 }
 
 /// Whether a member has a call that has outlived its client, and could raise an alarm or enable authentication after the

@@ -19,6 +19,7 @@ use crate::oracles::Oracles;
 use crate::plan::schedule::{Fault, ScheduledFault};
 use crate::plan::swarm::{Setup, Stream};
 
+mod effects;
 pub(crate) mod faults;
 pub(crate) mod former_member;
 pub(crate) mod late_frames;

@@ -16,6 +16,7 @@ pub mod cache;
 pub mod consensus;
 pub(crate) mod disk_space;
 pub(crate) mod divergence;
+pub(crate) mod failover;
 #[cfg(test)]
 mod fixtures;
 pub mod header;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use quorate_core::reach::{self, Mark};
 
 use crate::actors::Actors;
+use crate::actors::failover_clients::FailoverClients;
 use crate::actors::proxy::Proxy;
 use crate::actors::v2_clients::V2Clients;
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
@@ -12,6 +13,7 @@ use crate::devices::trace::Kind;
 use crate::env::event::{Event, queue};
 use crate::env::member::{Actions, CallId};
 use crate::env::recorder::Recording;
+use crate::env::situations::Situation;
 use crate::env::{Env, RunStage};
 use crate::final_phase::FinalPhase;
 use crate::host::Host;
@@ -21,6 +23,7 @@ use crate::nemesis::upgrades::finalize;
 use crate::oracles::divergence::check_divergence_detected;
 use crate::oracles::{Oracle, Oracles, Verdict, Violation};
 use crate::plan::call::Answer;
+use crate::plan::schedule::Fault;
 use crate::plan::swarm::{Setup, Stream};
 
 pub(crate) mod embedding;
@@ -96,12 +99,23 @@ impl World {
         self.env.events.now()
     }
 
+    pub(crate) fn failover_clients(&mut self) -> &mut FailoverClients {
+        &mut self.actors.failover_clients
+    }
+
+    /// Returns the faults of the schedule and of the outage that have been injected so far.
+    pub(crate) fn injected_faults(&self) -> Vec<Fault> {
+        let scheduled = self.env.setup.schedule.iter().filter(|it| it.at <= self.now()).map(|it| it.fault);
+        scheduled.chain(self.final_phase.outage.faults.iter().copied()).collect()
+    }
+
     /// Handles events until the run is over, and advances madsim's clock with them. Returns the first violation.
     pub(crate) fn run(&mut self) -> Verdict {
         #[cfg(madsim)]
         let (time, mut reached) = (madsim::time::TimeHandle::try_current(), 0);
         self.actors.proxy = Proxy::start(&mut self.env, self.actors.grpc_calls.link());
         self.actors.v2_clients = V2Clients::start(&mut self.env);
+        self.actors.failover_clients.start(&mut self.env);
         while let Some((now, event)) = self.env.events.pop() {
             #[cfg(madsim)]
             if let Some(time) = time.as_ref().filter(|_| now > reached) {
@@ -155,6 +169,7 @@ impl World {
             return Ok(());
         }
         if let Some(member) = self.env.paused_receiver(&event) {
+            self.env.situations.note_effect(now, true, Situation::Pause);
             self.env.machines[member].deferred.push(event);
         } else if let Some((link, until)) = self.actors.lock_clients.sleeping_until(&self.env, now, &event) {
             self.env.postpone(link, until, event);
@@ -259,6 +274,7 @@ impl World {
             Event::V2Reply { call, received } => actors.v2_clients.receive(env, now, call, &received),
             Event::RenewLease { link, lease } => actors.lock_clients.renew_lease(env, oracles, now, link, lease),
             Event::ServiceClientsTick => actors.service_clients.tick(env, oracles, &mut actors.grpc_calls, now)?,
+            Event::FailoverTimer { link } => actors.failover_clients.wake(env, oracles, now, link)?,
             Event::Proxy(timer) => {
                 let proxy = actors.proxy.as_mut().expect("only a proxy sets this timer");
                 proxy.handle_timer(env, oracles, now, timer)?;

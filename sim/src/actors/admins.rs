@@ -1,6 +1,7 @@
 //! Administrators list, add, promote, update and remove members, and check the answers.
 //!
-//! They remove a member only if [`crate::oracles::quorum_budget`] allows it.
+//! They remove a member only if [`crate::oracles::quorum_budget`] allows it. After the faults, they only finish the
+//! promotion of a learner.
 
 use std::ops::Range;
 
@@ -43,7 +44,7 @@ impl Actor for Admins {
 
     fn schedule(&mut self, env: &mut Env) {
         for admin in 0..self.admins.len() {
-            let at = env.setup.clients_from + self.admins[admin].think_time(2 * SECOND);
+            let at = env.setup.clients_from + self.admins[admin].think_time(SECOND);
             let link = env.admin_links.start + admin;
             env.events.push(at, queue::client(link, 2), Event::ClientStep { link, timer: 0 });
         }
@@ -54,9 +55,6 @@ impl Actor for Admins {
 
     fn step(&mut self, env: &mut Env, oracles: &mut Oracles, now: Nanos, link: usize, _: u64) {
         let number = link - env.admin_links.start;
-        if env.stage.is_final() {
-            return;
-        }
         let members = env.members();
         let free: Vec<usize> = (0..env.machines.len()).filter(|machine| env.machines[*machine].id.is_none()).collect();
         let known = self.admins[number].known.iter().map(|member| NodeId(member.id));
@@ -68,7 +66,9 @@ impl Actor for Admins {
         if admin.chance(1, 10) {
             admin.switch_member(&members);
         }
-        let task = admin.next(&free, &removable, alarmed);
+        let task =
+            if env.stage.is_final() { admin.next_after_faults() } else { Some(admin.next(&free, &removable, alarmed)) };
+        let Some(task) = task else { return };
         env.requested_removals[number] = admin.removing;
         if let Task::Promote(id) = task {
             let commit = committed_by_all(env);
@@ -124,7 +124,7 @@ impl Actor for Admins {
     }
 
     fn is_idle(&self) -> bool {
-        self.admins.iter().all(|admin| admin.caller.pending.is_none())
+        self.admins.iter().all(|admin| admin.caller.pending.is_none() && admin.last_learner().is_none())
     }
 }
 

@@ -5,7 +5,7 @@ use std::ops::Range;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::Ttl;
 use quorate_core::error::Error;
-use quorate_core::request::{PutRequest, SortOrder, SortTarget};
+use quorate_core::request::{PutRequest, RangeRequest, SortOrder, SortTarget};
 use quorate_jepsen::history::{Observation, Op, Response};
 
 use super::{Actor, Outgoing};
@@ -31,6 +31,8 @@ use crate::plan::workload::extremes::Extremes;
 pub(crate) struct KeyClients {
     pub(super) clients: Vec<Client>,
     extremes: Extremes,
+    /// In a run with a proxy, the range that each client may repeat in its next step.
+    repeatable: Vec<Option<RangeRequest>>,
     /// The answers that the embedding program has not taken yet, each with its client. `None` is a timeout.
     pub(crate) external_answers: Vec<(usize, Option<Answer>)>,
 }
@@ -69,10 +71,19 @@ impl Actor for KeyClients {
         }
         let login = env.credentials.get_mut(link).and_then(Credentials::login);
         let is_login = login.is_some();
-        let request = match login.map_or_else(|| client.step(now), Step::Background) {
+        // Only a repeated serializable range can hit the proxy's cache.
+        let repeated = self.repeatable[link].take().filter(|_| env.client_links[link].rng.chance(1, 2));
+        let next = || repeated.map_or_else(|| client.step(now), |range| Step::Op(Op::Range(range)));
+        let request = match login.map_or_else(next, Step::Background) {
             Step::Background(task) => ClientRequest::Background(task),
             Step::Op(mut op) => {
                 env.totals.extreme_requests += u64::from(self.extremes.apply(&mut op));
+                if let Op::Range(range) = &op
+                    && !client.only_reads()
+                    && env.setup.proxy().is_some()
+                {
+                    self.repeatable[link] = Some(RangeRequest { serializable: true, ..range.clone() });
+                }
                 oracles.invoke(now, link, op)
             }
             Step::KeepAlive(id) => ClientRequest::KeepAlive(id),
@@ -119,7 +130,12 @@ impl KeyClients {
             Client::new(generator, n % setup.members)
         };
         let clients = (0..setup.clients).map(client).collect();
-        Self { clients, extremes: Extremes::draw(setup), external_answers: Vec::new() }
+        Self {
+            clients,
+            extremes: Extremes::draw(setup),
+            repeatable: vec![None; setup.clients],
+            external_answers: Vec::new(),
+        }
     }
 
     /// Makes `client` send its next requests to `member`.

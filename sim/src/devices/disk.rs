@@ -79,8 +79,12 @@ struct DiskState {
     digest: Digest,
     /// Operations that fail once, each with the random stream that decides how.
     errors: BTreeMap<DiskOperation, Rng>,
+    /// The operation that has failed last, until [`SimDisk::take_failure`].
+    failure: Option<DiskOperation>,
     /// Free bytes, if the disk is nearly full.
     room: Option<usize>,
+    /// Overwriting a preallocated file needs room too.
+    is_copy_on_write: bool,
     crash_point: Option<CrashPoint>,
     /// The part of the log that survives any power cut.
     log: DurableLog,
@@ -114,6 +118,7 @@ impl DiskState {
     fn take_error(&mut self, operation: DiskOperation) -> Option<Rng> {
         let rng = self.errors.remove(&operation)?;
         self.digest.number(operation as u64 + 77);
+        self.failure = Some(operation);
         Some(rng)
     }
 
@@ -237,6 +242,11 @@ impl SimDisk {
         self.0.borrow_mut().room = room.map(|bytes| usize::try_from(bytes).expect("a file fits into memory"));
     }
 
+    /// Sets whether overwriting needs room, as on a copy-on-write file system. Otherwise only growing a file does.
+    pub(crate) fn set_copy_on_write(&self, is_on: bool) {
+        self.0.borrow_mut().is_copy_on_write = is_on;
+    }
+
     /// Makes the process crash after `changes` more changes of the disk, instead of the next one.
     pub fn set_crash_point(&self, changes: u32) {
         self.0.borrow_mut().crash_point = Some(CrashPoint { changes_left: changes, is_reached: false });
@@ -245,6 +255,11 @@ impl SimDisk {
     /// Whether the process has reached its crash point, which is removed then.
     pub fn take_crash(&self) -> bool {
         self.0.borrow_mut().crash_point.take_if(|crash_point| crash_point.is_reached).is_some()
+    }
+
+    /// Returns the operation that [`SimDisk::fail_next`] has made fail since the last call, if any.
+    pub(crate) fn take_failure(&self) -> Option<DiskOperation> {
+        self.0.borrow_mut().failure.take()
     }
 
     /// Ends all faults of the disk.
@@ -360,9 +375,11 @@ impl Disk for SimDisk {
         let offset = usize::try_from(offset).expect("a file fits into memory");
         state.begin_change("write")?;
         let (error, left) = (state.take_error(DiskOperation::Write), state.room);
+        let is_copy_on_write = state.is_copy_on_write;
         let file = state.file(name)?;
         let len = file.current.len();
-        let room = left.map_or(bytes.len(), |left| (len + left).saturating_sub(offset).min(bytes.len()));
+        let allocated = if is_copy_on_write { len.min(offset) } else { len };
+        let room = left.map_or(bytes.len(), |left| (allocated + left).saturating_sub(offset).min(bytes.len()));
         let fits = match error {
             Some(mut rng) if !bytes.is_empty() => usize::try_from(rng.below(bytes.len() as u64)).expect("a part"),
             _ => room,

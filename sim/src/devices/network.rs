@@ -248,6 +248,16 @@ impl Network {
         self.links[from * self.members + to].free[Lane::Frames as usize]
     }
 
+    /// Returns when the last message on the lane arrives that later messages cannot overtake.
+    pub(crate) fn last_in_order(&self, from: usize, to: usize, lane: Lane) -> Nanos {
+        self.links[from * self.members + to].last[lane as usize]
+    }
+
+    /// Whether the link drops messages that would wait too long for bandwidth.
+    pub(crate) fn has_queue(&self, from: usize, to: usize) -> bool {
+        self.links[from * self.members + to].quality.queue > 0
+    }
+
     /// Whether the link is not cut.
     #[must_use]
     pub fn is_open(&self, from: usize, to: usize) -> bool {

@@ -92,6 +92,8 @@ pub(crate) enum Event {
     RenewLease { link: usize, lease: LeaseId },
     /// The clients of the Lock and Election services take their next steps.
     ServiceClientsTick,
+    /// The timer of the failover client on `link` fires.
+    FailoverTimer { link: usize },
 
     /// A process receives a packet of etcd's protocol, or a model etcd works.
     Migration { member: usize, work: migration::Work },

@@ -12,8 +12,10 @@ use super::connections::Stop;
 use super::event::{Event, FaultEnd, queue};
 use super::machine::CrashKind;
 use super::member::{LongTurn, Process};
+use super::situations::Situation;
 use super::timeline::TimelineEvent;
 use crate::devices::clock::Clock;
+use crate::devices::disk::DiskOperation;
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND, long_tail};
 use crate::devices::trace::Kind;
 use crate::plan::call::CallError;
@@ -58,6 +60,8 @@ impl Env {
             let digest = machine.disk.digest();
             let took =
                 machine.sync_slowdown * (MICRO + latencies.sync / 2 + long_tail(&mut machine.rng, latencies.sync));
+            self.situations.note_effect(now, machine.sync_slowdown > 1, Situation::SlowDisk);
+            self.situations.note_effect(now, now + took < machine.syncs_stalled_until, Situation::DiskStall);
             let took = took.min(SYNC_MAX).max(machine.syncs_stalled_until.saturating_sub(now)) + machine.sync_delay;
             self.trace.event(now, Kind::Disk, member, digest, &[], || format!("write {records} records, sync {took}"));
             let at = now + took;
@@ -69,6 +73,7 @@ impl Env {
         } else if process.can_apply() {
             let loading = if process.is_to_restore() { latencies.restore } else { 0 };
             let at = now + 1 + loading + machine.apply_slowdown * long_tail(&mut machine.rng, latencies.apply);
+            self.situations.note_effect(now, machine.apply_slowdown > 1, Situation::SlowApply);
             let waits = machine.backends.stall(now < machine.syncs_stalled_until);
             Some(if waits { at.max(machine.syncs_stalled_until) } else { at })
         } else {
@@ -167,6 +172,13 @@ impl Env {
             machine.disk.set_crash_point(u32::try_from(machine.rng.below(START_CHANGES)).expect("few changes"));
             machine.planned_crash = Some((CrashKind::Power, 10 * MILLI));
         }
+        match machine.disk.take_failure() {
+            Some(DiskOperation::Sync) => self.situations.note(Situation::FailedSync),
+            Some(DiskOperation::Write) => self.situations.note(Situation::FailedWrite),
+            Some(DiskOperation::Read) => self.situations.note(Situation::FailedRead),
+            None => self.situations.note_if(error.kind() == io::ErrorKind::StorageFull, Situation::DiskFull),
+        }
+        self.situations.note_if(how.is_some(), Situation::CrashPoint);
         self.totals.disk_failures += u64::from(how.is_none());
         let (crash, down) = how.unwrap_or_else(|| (CrashKind::Process, 100 * MILLI + machine.rng.below(SECOND)));
         self.trace.event(now, Kind::Disk, member, 0, &[], || format!("the log failed: {error}"));

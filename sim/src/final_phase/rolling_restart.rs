@@ -99,7 +99,7 @@ fn is_ready(env: &Env, member: usize) -> bool {
 }
 
 /// Whether all members are ready and sound, follow one leader, and have applied what they know to be committed.
-fn is_settled(env: &Env) -> bool {
+pub(super) fn is_settled(env: &Env) -> bool {
     let is_settled =
         |member: usize| is_ready(env, member) && env.machines[member].is_sound() && env.is_in_touch(member);
     (0..env.setup.members).all(is_settled)

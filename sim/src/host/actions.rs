@@ -10,6 +10,7 @@ use crate::devices::time::{MILLI, Nanos, long_tail};
 use crate::devices::trace::Kind;
 use crate::env::event::{Event, queue};
 use crate::env::member::{Actions, Process};
+use crate::env::situations::Situation;
 use crate::nemesis::state_damage::{may_send_snapshot, stop_diverged_sender};
 use crate::nemesis::traffic::send_frame;
 use crate::oracles::divergence::check_divergence;
@@ -133,6 +134,7 @@ impl Host<'_> {
                 self.nemesis.leader_disruption.observe_leader(self.env, now, member, status.term);
                 self.nemesis.leader_isolation.observe_leader(self.env, now, member, status.term);
                 if is_new_leader {
+                    self.env.situations.note_effect(now, true, Situation::Transfer);
                     self.nemesis.late_frames.after_election(self.env, now, member);
                 }
             }

@@ -19,6 +19,7 @@ use crate::devices::trace::Kind;
 use crate::env::event::{Event, queue};
 use crate::env::member::v2::{ActiveCall, OpenWatch, Position, Received, Sent, Task};
 use crate::env::member::{CallId, Process};
+use crate::env::situations::Situation;
 use crate::oracles::divergence::check_answer_allowed;
 use crate::oracles::{Verdict, v2 as oracle};
 use crate::plan::workload::v2::Op;
@@ -28,6 +29,7 @@ impl Host<'_> {
     pub(crate) fn run_v2_task(&mut self, now: Nanos, member: usize, epoch: u64, task: Task) -> Verdict {
         let machine = &self.env.machines[member];
         let (local, wall_clock) = (machine.clock.read(now), machine.wall.read_nanos(now));
+        self.env.situations.note_effect(now, matches!(task, Task::Arrive(_)), Situation::WallClock);
         let Some(process) = self.env.process_if(member, epoch) else { return Ok(()) };
         match task {
             Task::Arrive(sent) if !process.accepts_streams() => self.send_v2(now, sent.id, Received::default()),

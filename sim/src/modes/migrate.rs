@@ -30,6 +30,6 @@ pub fn run(seed: u64, has_log: bool) -> Report {
 /// Runs a setup from [`Setup::draw_migration`], which a schedule file may have changed.
 #[must_use]
 pub fn run_setup(setup: Setup, has_log: bool) -> (report::Report, Counts) {
-    let (report, _, counts) = run_counted(setup, Recording { log: has_log, ..Recording::default() });
+    let (report, _, counts, _) = run_counted(setup, Recording { log: has_log, ..Recording::default() });
     (report, counts)
 }

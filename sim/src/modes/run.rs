@@ -10,6 +10,7 @@ use std::sync::Arc;
 use quorate_core::reach::Mark;
 
 use crate::devices::time::Nanos;
+pub use crate::env::situations::Situation;
 use crate::migration::Counts;
 use crate::modes::disasters;
 use crate::modes::report::{Recording, Report};
@@ -39,8 +40,8 @@ pub fn run_recorded(setup: Setup, recording: Recording) -> Report {
     run_counted(setup, recording).0
 }
 
-/// Runs `setup`, and also returns its marks and the counts of a migration.
-pub(crate) fn run_counted(setup: Setup, recording: Recording) -> (Report, FirstHits, Counts) {
+/// Runs `setup`, and also returns its marks, the counts of a migration, and the situations that it has reached.
+pub(crate) fn run_counted(setup: Setup, recording: Recording) -> (Report, FirstHits, Counts, Vec<Situation>) {
     on_own_thread(move || simulate_in_runtime(Arc::new(setup), recording))
 }
 
@@ -53,12 +54,23 @@ pub type FirstHits = Vec<(Mark, Nanos)>;
 /// Panics if a thread cannot be started.
 #[must_use]
 pub fn run_with_marks(setup: Setup) -> (Report, FirstHits) {
-    let (report, first_hits, _) = run_counted(setup, Recording::default());
+    let (report, first_hits, _) = run_with_situations(setup);
     (report, first_hits)
 }
 
+/// Runs `setup`, and also returns its marks and the situations that it has reached.
+///
+/// # Panics
+/// Panics if a thread cannot be started.
+#[must_use]
+#[doc(hidden)]
+pub fn run_with_situations(setup: Setup) -> (Report, FirstHits, Vec<Situation>) {
+    let (report, first_hits, _, situations) = run_counted(setup, Recording::default());
+    (report, first_hits, situations)
+}
+
 #[cfg(madsim)]
-fn simulate_in_runtime(setup: Arc<Setup>, recording: Recording) -> (Report, FirstHits, Counts) {
+fn simulate_in_runtime(setup: Arc<Setup>, recording: Recording) -> (Report, FirstHits, Counts, Vec<Situation>) {
     let runtime = madsim::runtime::Runtime::with_seed_and_config(setup.seed, madsim::Config::default());
     runtime.block_on(async { simulate(setup, recording) })
 }
@@ -66,7 +78,7 @@ fn simulate_in_runtime(setup: Arc<Setup>, recording: Recording) -> (Report, Firs
 #[cfg(not(madsim))]
 use simulate as simulate_in_runtime;
 
-fn simulate(setup: Arc<Setup>, recording: Recording) -> (Report, FirstHits, Counts) {
+fn simulate(setup: Arc<Setup>, recording: Recording) -> (Report, FirstHits, Counts, Vec<Situation>) {
     let mut world = World::new(setup, recording);
     let verdict = catch_panic(|| {
         world.run()?;
@@ -74,7 +86,8 @@ fn simulate(setup: Arc<Setup>, recording: Recording) -> (Report, FirstHits, Coun
     });
     let first_hits = std::mem::take(&mut world.first_hits);
     let counts = world.migration.as_ref().map(|migration| migration.counts(&world.env)).unwrap_or_default();
-    (report(world, verdict), first_hits, counts)
+    let situations = world.env.situations.reached(&world.env.totals);
+    (report(world, verdict), first_hits, counts, situations)
 }
 
 /// Returns the report of a simulation that has ended with `verdict`.

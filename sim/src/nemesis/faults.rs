@@ -3,6 +3,7 @@
 use quorate_core::FeatureLevel;
 use quorate_core::rng::Rng;
 
+use super::effects::observe_fault;
 use super::state_damage::{diverge, lose_state, rot_state};
 use super::upgrades::install;
 use crate::devices::network::Quality;
@@ -19,6 +20,7 @@ pub(crate) fn apply_fault(env: &mut Env, oracles: &mut Oracles, now: Nanos, faul
     if env.is_healed {
         return;
     }
+    observe_fault(env, now, fault);
     let delays_nobody = matches!(
         fault,
         Fault::Divergence { .. } | Fault::StateBitRot { .. } | Fault::WallClock { .. } | Fault::Straggler { .. }
@@ -82,6 +84,8 @@ pub(crate) fn apply_fault(env: &mut Env, oracles: &mut Oracles, now: Nanos, faul
         }
         Fault::DiskFull { member, room, span } => {
             let machine = &mut env.machines[member];
+            // Segments are preallocated, so any other full disk is noticed only when a new segment begins.
+            machine.disk.set_copy_on_write(room == 0);
             machine.disk.set_room(Some(room));
             machine.backends.set_room(Some(room));
             machine.disk_full_until = machine.disk_full_until.max(now + span);
@@ -143,6 +147,7 @@ pub(crate) fn heal_all(env: &mut Env, now: Nanos) {
         env.events.push(now, queue::NEMESIS, Event::Finalize { member: 0 });
     }
     env.is_healed = true;
+    env.situations.observe_healing();
     let quality = Quality { delay_min: 200_000, delay_tail: 100_000, ..Quality::HEALTHY };
     // Resetting the network ends all cuts now, and their scheduled ends are ignored.
     env.network.reset(quality);

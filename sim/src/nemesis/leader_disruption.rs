@@ -9,6 +9,7 @@ use crate::devices::time::{MILLI, Nanos};
 use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::event::{Event, queue};
+use crate::env::situations::Situation;
 use crate::oracles::Oracles;
 use crate::plan::schedule::Fault;
 
@@ -62,6 +63,7 @@ impl LeaderDisruption {
             let at = now + again + self.rng.below(4 * again);
             env.events.push(at, queue::NEMESIS, Event::DisruptLeader { leader, epoch });
         }
+        env.situations.note(Situation::DisruptedLeader);
         let faults = self.draw_disruption(env, now, leader);
         for (wait, fault) in faults {
             env.recorder.record_fault(now + wait, fault);

@@ -11,6 +11,7 @@ use crate::devices::time::Nanos;
 use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::event::{Event, FaultEnd, queue};
+use crate::env::situations::Situation;
 use crate::oracles::Oracles;
 use crate::plan::schedule::Fault;
 
@@ -68,6 +69,7 @@ impl LeaderIsolation {
         }
         self.reconnect_former_leader(env, now);
         env.last_disruption = now;
+        env.situations.note(Situation::IsolatedLeader);
         env.trace
             .event(now, Kind::Fault, leader, 0, &[], || format!("leader {leader} is isolated until the next one is"));
         env.for_each_crossing_link(1 << leader, |network, from, to| network.cut(from, to));

@@ -1,12 +1,20 @@
 //! Leaves some members impaired when the others are healed. The healthy majority must make progress without them.
+//!
+//! The faults of an outage (`final_phase/outage.rs`) are drawn here too, because they also last until they are healed.
 
-use crate::devices::network::{LinkSelector, Quality};
-use crate::devices::time::{Nanos, SECOND};
+use quorate_core::rng::Rng;
+
+use crate::devices::network::{LinkSelector, Network, Quality};
+use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::machine::CrashKind;
 use crate::env::timeline::TimelineEvent;
-use crate::plan::schedule::Impairment;
+use crate::plan::schedule::{Fault, Impairment};
+use crate::plan::workload::caller::one_of;
+
+/// A delay that outlasts the run.
+pub(crate) const HUNG: Nanos = 10_000 * SECOND;
 
 /// Members, each with the impairment that it keeps.
 type Impairments = Vec<(usize, Impairment)>;
@@ -34,12 +42,7 @@ impl Stragglers {
 /// Impairs a member while the others are healthy.
 pub(crate) fn impair(env: &mut Env, now: Nanos, member: usize, impairment: Impairment) {
     env.totals.stragglers += 1;
-    env.trace.event(now, Kind::Fault, member, 0, &[], || format!("stays impaired: {impairment}"));
-    env.recorder.note(now, || TimelineEvent::Fault {
-        text: format!("leaves a member impaired: {impairment}"),
-        members: 1 << member,
-        until: now + SECOND,
-    });
+    note_impairment(env, now, member, &impairment.to_string());
     let total_loss = Quality { loss_ppm: 1_000_000, ..Quality::PERFECT };
     let (outgoing, incoming) =
         (LinkSelector { from: Some(member), to: None }, LinkSelector { from: None, to: Some(member) });
@@ -54,4 +57,54 @@ pub(crate) fn impair(env: &mut Env, now: Nanos, member: usize, impairment: Impai
         Impairment::Mute => _ = env.network.degrade(outgoing, total_loss),
         Impairment::Slow => env.machines[member].sync_slowdown *= 500,
     }
+}
+
+/// Stops a member or cuts it off until it is healed. Returns the faults.
+pub(crate) fn break_lastingly(env: &mut Env, rng: &mut Rng, now: Nanos, member: usize) -> Vec<Fault> {
+    match rng.below(6) {
+        0 => {
+            note_impairment(env, now, member, "paused");
+            env.pause(now, member, HUNG);
+            vec![Fault::Pause { member, span: HUNG }]
+        }
+        // The member restarts without contact to the others, so it never finishes starting.
+        1 => {
+            note_impairment(env, now, member, "restarted in isolation");
+            env.for_each_crossing_link(1 << member, Network::cut);
+            env.kill(now, member, SECOND, CrashKind::Process);
+            vec![Fault::Partition { side: 1 << member, span: HUNG }, Fault::Kill { member, down: SECOND }]
+        }
+        _ => {
+            let impairment = one_of(rng, &[Impairment::Down, Impairment::Isolated, Impairment::Deaf, Impairment::Mute]);
+            impair(env, now, member, impairment);
+            vec![Fault::Straggler { member, impairment }]
+        }
+    }
+}
+
+/// Slows a member down by one of `delays` until it is healed. Returns the fault.
+pub(crate) fn make_slow(env: &mut Env, rng: &mut Rng, now: Nanos, member: usize, delays: &[Nanos]) -> Fault {
+    let text = slow_down(env, rng, &[member], delays);
+    note_impairment(env, now, member, &text);
+    Fault::Straggler { member, impairment: Impairment::Slow }
+}
+
+/// Adds one of `delays` to every sync of `members`, or to every turn of their appliers, or to both. Returns a description.
+pub(crate) fn slow_down(env: &mut Env, rng: &mut Rng, members: &[usize], delays: &[Nanos]) -> String {
+    let delay = one_of(rng, delays);
+    let (sync, apply) = one_of(rng, &[(delay, 0), (0, delay), (delay, delay)]);
+    for member in members {
+        let machine = &mut env.machines[*member];
+        (machine.sync_delay, machine.apply_delay) = (sync, apply);
+    }
+    format!("members {members:?} need {} ms more to sync, and {} ms to apply", sync / MILLI, apply / MILLI)
+}
+
+fn note_impairment(env: &mut Env, now: Nanos, member: usize, text: &str) {
+    env.trace.event(now, Kind::Fault, member, 0, &[], || format!("stays impaired: {text}"));
+    env.recorder.note(now, || TimelineEvent::Fault {
+        text: format!("leaves a member impaired: {text}"),
+        members: 1 << member,
+        until: now + SECOND,
+    });
 }

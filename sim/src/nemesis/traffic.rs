@@ -2,6 +2,7 @@
 
 use quorate_member::driver::Frame;
 
+use super::effects::observe_frame;
 use super::late_frames::LateFrames;
 use crate::devices::network::Lane;
 use crate::devices::time::Nanos;
@@ -27,6 +28,7 @@ pub(crate) fn send_frame(
     let (Some(sender), Some(to)) = (env.machines[from].id, env.machine_of(receiver)) else { return Ok(()) };
     let lane = if bulk { Lane::Snapshot } else { Lane::Frames };
     let sent = env.network.send(now, from, to, lane, bytes.len());
+    observe_frame(env, now, (from, to), lane, sent);
     let logs = env.trace.has_log();
     let text = if logs { describe(&bytes) } else { String::new() };
     env.trace.event(now, Kind::Network, from, sent.first.unwrap_or(0), &bytes, || {

@@ -10,6 +10,7 @@ use crate::devices::reseed::reseeded;
 use crate::devices::time::{MICRO, MILLI, Nanos};
 use crate::env::Env;
 use crate::env::event::{Event, queue};
+use crate::env::situations::Situation;
 use crate::oracles::{Oracles, Verdict};
 use crate::plan::schedule::Fault;
 
@@ -73,6 +74,7 @@ impl Transitions {
             1 => Fault::Power { member, down },
             _ => Fault::Partition { side: 1 << member, span },
         };
+        env.situations.note(Situation::DisruptedTransition);
         env.recorder.record_fault(at, fault);
         env.events.push(at, queue::NEMESIS, Event::LaterFault(fault));
     }

@@ -7,6 +7,7 @@ use super::audit::Audit;
 use super::consensus::Consensus;
 use super::disk_space::DiskSpace;
 use super::divergence::Divergence;
+use super::failover::Failover;
 use super::history::ClientHistory;
 use super::incremental_check::{CheckedPrefix, IN_TRANSIT_MAX};
 use super::leadership::Leadership;
@@ -39,6 +40,7 @@ pub(crate) struct Oracles {
     pub(crate) deep_checks: DeepChecks,
     pub(crate) disk_space: DiskSpace,
     pub(crate) divergence: Divergence,
+    pub(crate) failover: Failover,
     pub(crate) history: ClientHistory,
     pub(crate) leadership: Leadership,
     pub(crate) leases: Leases,
@@ -69,6 +71,7 @@ impl Oracles {
             deep_checks: DeepChecks::new(setup.machines()),
             disk_space: DiskSpace::default(),
             divergence: Divergence::default(),
+            failover: Failover::default(),
             history: ClientHistory::new(),
             leadership: Leadership::new(knobs.election, knobs.heartbeat),
             leases: Leases::new(knobs.election),

@@ -85,8 +85,8 @@ oracles! {
     Compaction = "compaction" in ["oracles/reference.rs"],
     /// Responses are strictly serializable; all members create the same revisions, each once.
     History = "history" in [
-        "failover/oracle.rs",
         "migration/oracles.rs",
+        "oracles/failover.rs",
         "oracles/history.rs",
         "oracles/incremental_check.rs",
     ],
@@ -101,8 +101,8 @@ oracles! {
     /// A lease lives for its TTL, expires if it is not renewed, and cannot be renewed after it was revoked.
     /// A keep-alive that reaches the leader in time keeps its lease, and load alone does not delay its answer.
     Lease = "lease" in [
-        "failover/oracle.rs",
         "final_phase/drills/overload.rs",
+        "oracles/failover.rs",
         "oracles/lease.rs",
         "oracles/lease/in_time.rs",
         "oracles/lease/time_to_live.rs",
@@ -113,18 +113,19 @@ oracles! {
     Watch = "watch" in [
         "actors/control_plane.rs",
         "actors/external_watches.rs",
+        "actors/failover_clients/watch.rs",
         "actors/lock_clients.rs",
         "actors/watch_clients.rs",
-        "failover/oracle.rs",
+        "oracles/failover.rs",
         "oracles/watch.rs",
     ],
     /// Watchers that request it get progress notifications while nothing changes.
     Progress = "progress" in [
         "actors/control_plane.rs",
         "actors/external_watches.rs",
+        "actors/failover_clients.rs",
         "actors/watch_clients.rs",
-        "failover/network.rs",
-        "failover/oracle.rs",
+        "oracles/failover.rs",
     ],
     /// A lock has one holder, and an election one leader; all waiters get their turn.
     Lock = "lock" in [
@@ -174,6 +175,7 @@ oracles! {
     /// healed, everything works in bounded time.
     Liveness = "liveness" in [
         "final_phase.rs",
+        "final_phase/outage.rs",
         "liveness/bench.rs",
         "liveness/lasting_faults.rs",
         "liveness/services.rs",

@@ -167,7 +167,7 @@ pub enum Fault {
     DiskFull {
         /// The affected member.
         member: usize,
-        /// Free bytes.
+        /// Free bytes. With 0, overwriting fails too, as on a copy-on-write file system.
         room: u64,
         /// The duration of the fault.
         span: Nanos,

@@ -19,6 +19,7 @@ pub mod budget;
 mod choices;
 mod describe;
 mod draw;
+mod failover;
 mod faults;
 mod migration;
 mod pace;

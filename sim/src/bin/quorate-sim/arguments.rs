@@ -41,6 +41,10 @@ pub(crate) struct Arguments {
     /// `--features marks`
     #[arg(long)]
     pub(crate) require_marks: bool,
+    /// With `--seeds`, fail if an important situation or the effect of a fault occurs in clearly fewer than one of 20
+    /// seeds. This needs at least 100 seeds
+    #[arg(long, conflicts_with = "seed")]
+    pub(crate) require_situations: bool,
     /// With `--seeds`, fail if the checker gives up on the histories of more than this many runs. The default is one
     /// per 1,000 seeds, and at least one
     #[arg(long, value_name = "RUNS", conflicts_with = "seed")]
@@ -137,6 +141,8 @@ pub(crate) enum Command {
     #[command(hide = true)]
     CampaignPiece(PieceArguments),
     /// Simulate the failover of quoratectl and the proxies, while a minority of the members stays broken
+    ///
+    /// Each seed selects a seed of the main run that has these clients and such an outage.
     Failover(FailoverArguments),
     /// Enable each mutant in turn, and show which oracle detects it and after how many seeds
     ///

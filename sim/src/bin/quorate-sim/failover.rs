@@ -29,6 +29,7 @@ pub(crate) fn run(
             Ok(counts) => total += counts,
             Err((violation, faults)) => {
                 faults.iter().try_for_each(|fault| writeln!(out, "fault: {fault}"))?;
+                writeln!(out, "to shrink this run, pass --seed {} to quorate-sim", failover::main_seed(seed))?;
                 writeln!(out, "seed {seed} FAILED: {violation}\nagain: quorate-sim failover {seed}..{}", seed + 1)?;
                 return Ok(false);
             }

@@ -10,6 +10,12 @@ pub(crate) fn is_too_rare(count: u64, seeds: u64) -> bool {
     seeds >= MANY_SEEDS && count < RARE_EVENTS_MIN
 }
 
+/// Returns in how many of this many seeds each situation must occur. That is one in 20, less two standard deviations.
+pub(crate) fn situation_seeds_min(seeds: u64) -> u64 {
+    let expected = seeds / 20;
+    expected.saturating_sub((4 * expected).isqrt())
+}
+
 /// Returns how many histories of this many seeds may be undecided. A history is undecided if the checker gave up on
 /// it, so its run has not been fully checked.
 pub(crate) fn undecided_max(seeds: u64) -> u64 {
@@ -19,6 +25,11 @@ pub(crate) fn undecided_max(seeds: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_situation_may_be_rarer_by_chance_in_a_short_range() {
+        assert_eq!([1, 99, 100, 500, 5_000].map(situation_seeds_min), [0, 0, 1, 15, 219]);
+    }
 
     #[test]
     fn one_history_in_a_thousand_may_stay_undecided() {

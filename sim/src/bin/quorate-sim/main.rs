@@ -22,6 +22,7 @@ mod results;
 mod seeds;
 mod shard;
 mod single;
+mod situations;
 mod trial;
 mod verdict;
 

@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use quorate_core::reach::Mark;
 use quorate_sim::check::Violation;
 use quorate_sim::report::Totals;
-use quorate_sim::run::{run as simulate, run_with_marks};
+use quorate_sim::run::{Situation, run as simulate, run_with_situations};
 use quorate_sim::time::{Nanos, SECOND};
 
 use crate::arguments::Arguments;
@@ -16,7 +16,7 @@ use crate::replay::Replay;
 use crate::results::{Results, SeedResult};
 use crate::seeds::Seeds;
 use crate::verdict::{self, Detail};
-use crate::{determinism, limits, marks};
+use crate::{determinism, limits, marks, situations};
 
 /// Runs `seeds`, and returns whether all of them passed and the range tested enough.
 pub(crate) fn run(arguments: &Arguments, seeds: Seeds, out: &mut impl Write) -> anyhow::Result<bool> {
@@ -29,6 +29,8 @@ pub(crate) fn run(arguments: &Arguments, seeds: Seeds, out: &mut impl Write) -> 
     batch.print(&outcome, detail, out)?;
 
     let mut passed = marks::print(arguments.require_marks, detail, out)? && outcome.failures.is_empty();
+    let require = arguments.require_situations && outcome.failures.is_empty();
+    passed &= situations::print(&outcome.situations, outcome.results.len() as u64, require, detail, out)?;
     if outcome.undecided.len() as u64 > arguments.undecided_max.unwrap_or_else(|| limits::undecided_max(count)) {
         let (undecided, first) = (outcome.undecided.len(), outcome.undecided[0]);
         writeln!(out, "FAILED: of {count} histories {undecided} could not be checked, that of seed {first} first")?;
@@ -73,6 +75,8 @@ pub(crate) struct Outcome {
     pub(crate) results: Vec<SeedResult>,
     /// For each coverage mark, the number of seeds that reached it, and the highest of them with the time of its hit.
     pub(crate) marks: BTreeMap<Mark, (u64, (u64, Nanos))>,
+    /// For each situation, the number of seeds in which it occurred.
+    pub(crate) situations: BTreeMap<Situation, u64>,
 }
 
 /// A seed that violated a guarantee, was nondeterministic, or both.
@@ -91,7 +95,7 @@ impl Batch<'_> {
             let setup = self.replay.generate(seed);
             #[expect(clippy::disallowed_types, reason = "the wall time of a run is not part of the simulation")]
             let began = std::time::Instant::now();
-            let (report, marks) = run_with_marks(setup.clone());
+            let (report, marks, situations) = run_with_situations(setup.clone());
             let is_nondeterministic = self.replay.check && simulate(setup, false).hash != report.hash;
             let result = SeedResult::new(&report, began.elapsed(), is_nondeterministic);
             let (totals, violation) = (report.totals, report.violation.map(|(violation, _)| violation));
@@ -110,6 +114,7 @@ impl Batch<'_> {
             outcome.failures.extend(failure);
             outcome.undecided.extend((totals.undecided > 0).then_some(seed));
             outcome.results.push(result);
+            situations.into_iter().for_each(|situation| *outcome.situations.entry(situation).or_default() += 1);
             for (mark, at) in marks {
                 let (seeds, latest) = outcome.marks.entry(mark).or_default();
                 (*seeds, *latest) = (*seeds + 1, (seed, at).max(*latest));

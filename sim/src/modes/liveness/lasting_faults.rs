@@ -4,11 +4,10 @@ use super::bench::Bench;
 use super::{services, slow_links};
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::env::member::Process;
+use crate::nemesis::stragglers::{self, HUNG};
 use crate::oracles::{Oracle, Verdict};
 use crate::plan::workload::caller::one_of;
 
-/// A delay that outlasts the run.
-const HUNG: Nanos = 10_000 * SECOND;
 /// The time for which a settled cluster must keep its leader.
 const CALM: Nanos = 30 * SECOND;
 /// The number of elections that each faulty member may cause, including those without a winner.
@@ -70,15 +69,10 @@ pub(super) fn equally_slow(bench: &mut Bench) -> Verdict {
     bench.check_elections(term, 0)
 }
 
-/// Adds one of `delays` to every sync of `members`, or to every turn of their appliers, or to both.
+/// Slows `members` down by one of `delays`, and reports the fault.
 fn slow_down(bench: &mut Bench, members: &[usize], delays: &[Nanos]) {
-    let delay = one_of(&mut bench.rng, delays);
-    let (sync, apply) = one_of(&mut bench.rng, &[(delay, 0), (0, delay), (delay, delay)]);
-    for member in members {
-        let machine = &mut bench.world.env.machines[*member];
-        (machine.sync_delay, machine.apply_delay) = (sync, apply);
-    }
-    bench.note(format!("members {members:?} need {} ms more to sync, and {} ms to apply", sync / MILLI, apply / MILLI));
+    let fault = stragglers::slow_down(&mut bench.world.env, &mut bench.rng, members, delays);
+    bench.note(fault);
 }
 
 /// Cuts or throttles half of the links for which it is called.

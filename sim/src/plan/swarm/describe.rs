@@ -35,6 +35,7 @@ impl Setup {
             ("small disks (times in ns)", self.small_disks.map(|disks| format!("{disks:?}"))),
             ("gRPC proxy", self.proxy().map(|proxy| format!("{proxy:?}"))),
             ("v2 clients", self.v2_pause().map(|pause| format!("longest pause {}", duration(pause)))),
+            ("failover clients", self.has_failover_clients().then(|| "on".into())),
         ];
         let mut lines = vec![format!("# seed {seed}: {members} members, {clients} clients, {keys} keys")];
         lines.extend(settings.map(|(label, text)| format!("# {label}: {}", text.as_deref().unwrap_or("none"))));

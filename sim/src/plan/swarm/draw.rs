@@ -37,7 +37,7 @@ pub(super) fn churn(seed: u64, members: usize, policies: &Policies) -> (Option<C
         admins: pick(rng, &[(2, 1), (1, 2)]),
         machines: (members + pick(rng, &[(1, 1), (2, 2), (2, 3)])).min(MACHINES_MAX),
         pause: pick(rng, &[(1, 100), (2, 500), (1, 2_000)]) * MILLI,
-        strict: rng.chance(3, 4),
+        strict: rng.chance(1, 2),
         learners_max: pick(rng, &[(3, 1), (1, 3)]),
     };
     (Some(churn), (members..churn.machines).map(|_| (rng.below(1_000 * SECOND), ppm(rng))).collect())
@@ -114,21 +114,21 @@ pub(super) fn classes(rng: &mut Rng, seed: u64, churn: Option<&Churn>) -> Classe
         disrupt_leaders: rng.chance(1, 3),
         log_bit_rot: rng.chance(1, 3),
         disk_error: rng.chance(1, 3),
-        disk_full: rng.chance(1, 5),
+        disk_full: rng.chance(1, 3),
         crash_point: rng.chance(1, 3),
-        slow_apply: rng.chance(1, 4),
-        throttle: rng.chance(1, 6),
+        slow_apply: rng.chance(1, 3),
+        throttle: rng.chance(1, 4),
         swizzle: rng.chance(1, 4),
         flap: rng.chance(1, 5),
         rolling_restart: rng.chance(1, 5),
         upgrade: stream(seed, Stream::Upgrade, 1_000).chance(1, 4),
         // Always enabled with membership changes, because rebuilds that overlap with joins or removals are rare.
-        divergence: churn.is_some() || stream(seed, Stream::Churn, 1_000).chance(1, 3),
-        state_bit_rot: stream(seed, Stream::Churn, 1_001).chance(1, 3),
-        lose_state: stream(seed, Stream::Churn, 1_002).chance(1, 3),
+        divergence: churn.is_some() || stream(seed, Stream::Churn, 1_000).chance(2, 3),
+        state_bit_rot: stream(seed, Stream::Churn, 1_001).chance(1, 2),
+        lose_state: stream(seed, Stream::Churn, 1_002).chance(2, 3),
         isolate_leaders: stream(seed, Stream::Schedule, 1_001).chance(1, 6),
         disrupt_transitions: stream(seed, Stream::Schedule, 1_002).chance(1, if churn.is_some() { 2 } else { 4 }),
-        straggler: stream(seed, Stream::Schedule, 1_000).chance(1, 3),
+        straggler: stream(seed, Stream::Schedule, 1_000).chance(3, 5),
     }
 }
 

@@ -40,7 +40,7 @@ pub(super) fn draw_schedule(setup: &Setup) -> Vec<ScheduledFault> {
     class(2, classes.power, 3 * SECOND, &|rng| Fault::Power { member: member(rng), down: down(rng) });
     class(3, classes.wipe, 6 * SECOND, &|rng| Fault::Wipe { member: member(rng), down: down(rng) });
     class(13, classes.log_bit_rot, 8 * SECOND, &|rng| Fault::LogBitRot { member: member(rng), down: down(rng) });
-    let divergence_mean = if setup.churn.is_some() { 2 * SECOND } else { 5 * SECOND };
+    let divergence_mean = if setup.churn.is_some() { SECOND } else { 2 * SECOND };
     class(40, classes.divergence, divergence_mean, &|rng| Fault::Divergence { member: member(rng) });
     class(4, classes.power, 12 * SECOND, &|rng| Fault::Blackout { down: down(rng) });
     class(5, classes.pause, 3 * SECOND, &|rng| Fault::Pause { member: member(rng), span: down(rng) });
@@ -73,7 +73,7 @@ pub(super) fn draw_schedule(setup: &Setup) -> Vec<ScheduledFault> {
     });
     class(17, classes.disk_error, 4 * SECOND, &|rng| Fault::DiskError {
         member: member(rng),
-        operation: pick(rng, &[(3, DiskOperation::Sync), (2, DiskOperation::Write), (1, DiskOperation::Read)]),
+        operation: pick(rng, &[(3, DiskOperation::Sync), (2, DiskOperation::Write), (3, DiskOperation::Read)]),
     });
     class(18, classes.disk_full, 6 * SECOND, &|rng| Fault::DiskFull {
         member: member(rng),

@@ -46,8 +46,12 @@ impl Setup {
         self.watchers = self.watchers.min(pick(rng, &[(2, 1), (1, 3)]));
         self.keys = self.keys.min(pick(rng, &[(1, 8), (1, 40)]));
         if let Some(contest) = &mut self.contest {
-            contest.contenders = contest.contenders.min(pick(rng, &[(2, 0), (1, 2), (1, 3)]));
+            contest.contenders = contest.contenders.min(pick(rng, &[(1, 0), (1, 2), (1, 3)]));
             contest.pause *= 4;
+        }
+        if let Some(churn) = &mut self.churn {
+            // A learner has to be added and to catch up before it can be promoted.
+            churn.pause /= 2;
         }
         if let Some(plane) = &mut self.control_plane {
             (plane.controllers, plane.pause) = (2, 3 * plane.pause);

@@ -119,6 +119,11 @@ impl Client {
         self.generator.reseed(sample);
     }
 
+    /// Whether the client sends only linearizable reads.
+    pub(crate) fn only_reads(&self) -> bool {
+        self.generator.only_reads()
+    }
+
     /// Draws the next step.
     pub fn step(&mut self, now: Nanos) -> Step {
         if let Some(lease) = self.revoked_lease.take() {

@@ -247,6 +247,16 @@ impl Contender {
             let ttl = self.session.map_or(SECOND, |session| nanos(session.ttl));
             return Next::Pause(self.rng.below(2 * ttl));
         }
+        // A holder that sleeps until its lease has expired, and then writes at once, is the reason for fencing tokens.
+        if let (Stage::Holding { writes: 1.., ignores_expiry: true, .. }, Some(session)) =
+            (&self.stage, &mut self.session)
+            && !is_last
+            && session.renews
+            && self.rng.chance(1, 3)
+        {
+            session.renews = false;
+            return Next::Pause(nanos(session.ttl) + SECOND / 2 + self.rng.below(SECOND));
+        }
         let Some(session) = self.session else {
             self.stage = Stage::Idle;
             if is_last && self.had_last_turn {

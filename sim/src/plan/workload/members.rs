@@ -62,6 +62,8 @@ pub struct Admin {
     pub removing: Option<NodeId>,
     /// An earlier request to remove that member may still take effect, although none has succeeded.
     pub may_still_remove: bool,
+    /// How many more times it tries to promote a learner after the faults have ended.
+    last_attempts: u64,
 }
 
 impl Admin {
@@ -72,8 +74,10 @@ impl Admin {
 
     /// Begins with the member on machine `member`.
     #[must_use]
-    pub fn new(rng: Rng, member: usize) -> Self {
-        Self { rng, caller: Caller::new(member), known: vec![], removing: None, may_still_remove: false }
+    pub fn new(mut rng: Rng, member: usize) -> Self {
+        // Some learners are left for the drills.
+        let last_attempts = if rng.chance(1, 6) { 0 } else { 8 };
+        Self { rng, caller: Caller::new(member), known: vec![], removing: None, may_still_remove: false, last_attempts }
     }
 
     /// Draws the next request. `free`: machines without a member. `removable`: members that can be removed without
@@ -83,15 +87,19 @@ impl Admin {
             return if self.rng.chance(1, 3) { Task::List(true) } else { Task::Remove(id) };
         }
         let members = self.known.len();
+        let has_learner = self.known.iter().any(|member| member.is_learner);
         let draw = match members {
             0 => 0,
             _ if alarmed && self.rng.chance(1, 2) => 99,
+            // Like an operator who replaces a member, it often adds one and then keeps trying to promote it.
+            _ if has_learner && self.rng.chance(1, 2) => 50,
+            _ if !has_learner && !free.is_empty() && self.rng.chance(1, 2) => 25,
             _ => self.rng.below(100),
         };
         match draw {
             0..25 => Task::List(self.rng.chance(2, 3)),
             25..50 => match self.pick(free) {
-                Some(machine) => Task::Add { machine, learner: self.rng.chance(2, 3) },
+                Some(machine) => Task::Add { machine, learner: self.rng.chance(4, 5) },
                 None => Task::List(true),
             },
             50..68 => {
@@ -122,6 +130,19 @@ impl Admin {
         }
     }
 
+    /// Returns the learner that it still tries to promote after the faults have ended.
+    pub(crate) fn last_learner(&self) -> Option<NodeId> {
+        let learner = self.known.iter().find(|member| member.is_learner)?;
+        (self.last_attempts > 0 && self.removing.is_none()).then_some(NodeId(learner.id))
+    }
+
+    /// Returns the next request after the faults have ended, if there is one.
+    pub(crate) fn next_after_faults(&mut self) -> Option<Task> {
+        let learner = self.last_learner()?;
+        self.last_attempts -= 1;
+        Some(Task::Promote(learner))
+    }
+
     fn ids(&self, which: impl Fn(&pb::Member) -> bool) -> Vec<NodeId> {
         self.known.iter().filter(|member| which(member)).map(|member| NodeId(member.id)).collect()
     }
@@ -146,7 +167,8 @@ impl Admin {
 
     /// Draws how long to wait for an answer.
     pub fn request_timeout(&mut self) -> Nanos {
-        500 * MILLI + self.rng.below(8 * SECOND)
+        let longest = if self.rng.chance(1, 4) { 8 * SECOND } else { SECOND };
+        500 * MILLI + self.rng.below(longest)
     }
 
     /// Draws the pause before the next request, with this mean.

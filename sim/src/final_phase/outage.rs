@@ -1,0 +1,212 @@
+//! An *outage*: a minority of a healed cluster gets faults that last. The runs with a straggler have one.
+//!
+//! If the run [requires failover](crate::plan::swarm::Setup::requires_failover), its failover clients must keep working.
+//! Otherwise the leader becomes slow while all clients continue. A slow leader must hand over, and it must be able to lead
+//! again once it is fast.
+//!
+//! Except under that slow leader, only failover clients are active, because the others can saturate a slow machine.
+
+use quorate_core::replica::Handover;
+use quorate_core::rng::Rng;
+
+use super::probe::Probe;
+use super::rolling_restart::is_settled;
+use crate::devices::reseed::reseeded;
+use crate::devices::time::{MILLI, Nanos, SECOND};
+use crate::env::Env;
+use crate::env::situations::Situation;
+use crate::nemesis::faults::heal_all;
+use crate::nemesis::stragglers::{HUNG, break_lastingly, make_slow};
+use crate::oracles::{Oracle, Oracles, Verdict, Violation};
+use crate::plan::schedule::Fault;
+use crate::plan::swarm::{Setup, Stream};
+use crate::plan::workload::caller::one_of;
+
+/// The outage is skipped if the members have not caught up after this time. The later steps require that they do.
+const SETTLING_MAX: Nanos = 20 * SECOND;
+/// How long failover clients must work without the minority. A lease that is not renewed expires within this time.
+const FAILOVER_TIME: Nanos = 22 * SECOND;
+/// The time within which each slow member must have given up the leadership.
+const HANDOVER_TIME_MAX: Nanos = 45 * SECOND;
+/// The pause between two writes to a cluster with a slow leader, which can only fall behind if there are entries.
+const WRITE_PAUSE: Nanos = 500 * MILLI;
+
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    /// The members have until this time to catch up.
+    Settling {
+        until: Nanos,
+    },
+    /// All members are healthy until this time.
+    Calm {
+        until: Nanos,
+    },
+    /// The faults began at `began`, and no slow member has led since `since`.
+    Lasting {
+        began: Nanos,
+        since: Nanos,
+    },
+    /// The faults have ended, and this member is asked to lead again.
+    Recovering {
+        member: usize,
+    },
+    Over,
+}
+
+/// The progress of the outage.
+#[derive(Debug)]
+pub(crate) struct Outage {
+    rng: Rng,
+    step: Step,
+    /// The faults so far.
+    pub(crate) faults: Vec<Fault>,
+    /// The member that led when the faults began, with its latest attempt to hand over before that.
+    first_leader: Option<(usize, Option<Handover>)>,
+    /// When the next write or the next transfer of the leadership is due.
+    due: Nanos,
+}
+
+impl Outage {
+    pub(super) fn new(setup: &Setup) -> Self {
+        Self {
+            rng: setup.stream(Stream::Schedule, 96),
+            step: Step::Over,
+            faults: Vec::new(),
+            first_leader: None,
+            due: 0,
+        }
+    }
+
+    pub(super) fn reseed(&mut self, sample: u64) {
+        self.rng = reseeded(&self.rng, sample);
+    }
+
+    /// Begins the outage if the run has one, and returns whether it does.
+    pub(super) fn begin(&mut self, env: &Env, now: Nanos) -> bool {
+        self.step = Step::Settling { until: now + SETTLING_MAX };
+        env.setup.has_outage() && !env.is_embedded
+    }
+
+    /// Whether all clients except the failover clients pause.
+    pub(super) fn is_quiet(&self, env: &Env) -> bool {
+        env.setup.requires_failover() || !matches!(self.step, Step::Lasting { .. })
+    }
+
+    /// Takes the next step. Returns whether the outage is over.
+    pub(super) fn step(
+        &mut self,
+        env: &mut Env,
+        oracles: &mut Oracles,
+        probe: &mut Probe,
+        now: Nanos,
+    ) -> Result<bool, Violation> {
+        match self.step {
+            Step::Settling { .. } if is_settled(env) && oracles.unfinished_change(env).is_none() => {
+                let has_clients = env.setup.requires_failover();
+                oracles.failover.require_progress(has_clients.then_some(now));
+                let calm = if has_clients { 2 * SECOND + self.rng.below(3 * SECOND) } else { 0 };
+                self.step = Step::Calm { until: now + calm };
+            }
+            Step::Settling { until } if now >= until => self.step = Step::Over,
+            Step::Calm { until } if now >= until => self.strike(env, oracles, now),
+            Step::Lasting { began, .. } if env.leader().is_some_and(|leader| is_slow(env, leader)) => {
+                self.await_handover(env, oracles, probe, now, began)?;
+            }
+            Step::Lasting { since, .. } => {
+                if now >= since + if env.setup.requires_failover() { FAILOVER_TIME } else { 2 * SECOND } {
+                    self.heal(env, oracles, probe, now);
+                }
+            }
+            Step::Recovering { member } => self.await_recovery(env, probe, now, member)?,
+            Step::Settling { .. } | Step::Calm { .. } | Step::Over => {}
+        }
+        Ok(matches!(self.step, Step::Over) && !probe.is_probing())
+    }
+
+    /// Gives the largest possible minority its faults.
+    fn strike(&mut self, env: &mut Env, oracles: &mut Oracles, now: Nanos) {
+        let (members, leader, rng) = (env.setup.members, env.leader(), &mut self.rng);
+        let has_clients = env.setup.requires_failover();
+        let first = leader.filter(|_| !has_clients || rng.chance(1, 2)).unwrap_or_else(|| one_of(rng, &env.members()));
+        for member in (first..first + (members - 1) / 2).map(|member| member % members) {
+            if (member == first && !has_clients) || rng.chance(1, 4) {
+                // A member that is slow without hanging answers some probes, so failover clients would still use it.
+                let delays: &[Nanos] = if has_clients { &[HUNG] } else { &[6 * SECOND, HUNG] };
+                self.faults.push(make_slow(env, rng, now, member, delays));
+            } else {
+                self.faults.extend(break_lastingly(env, rng, now, member));
+            }
+        }
+        self.first_leader = leader.map(|leader| (leader, last_handover(env, leader)));
+        oracles.failover.observe_minority_fault(now);
+        env.situations.note_if(has_clients, Situation::FailoverDuringOutage);
+        self.step = Step::Lasting { began: now, since: now };
+    }
+
+    /// Writes while a slow member leads, and checks that it does not lead for too long.
+    fn await_handover(
+        &mut self,
+        env: &mut Env,
+        oracles: &mut Oracles,
+        probe: &mut Probe,
+        now: Nanos,
+        began: Nanos,
+    ) -> Verdict {
+        let slow = env.members().into_iter().filter(|member| is_slow(env, *member)).count() as u64;
+        if now > began + slow * HANDOVER_TIME_MAX {
+            let text = format!("the slow member {:?} still leads after {} s", env.leader(), (now - began) / SECOND);
+            return Err(Oracle::Liveness.violation(text));
+        }
+        // How soon the cluster replaces a slow leader is not up to clients.
+        oracles.failover.require_progress(env.setup.requires_failover().then_some(now));
+        self.step = Step::Lasting { began, since: now };
+        if now >= self.due && !probe.is_probing() {
+            let faulty = self.faults.iter().fold(0, |members, fault| members | fault.members());
+            let healthy = env.members().into_iter().find(|member| faulty >> member & 1 == 0);
+            probe.send_step(env, oracles, now, healthy.expect("a majority is healthy"), 0);
+            self.due = now + WRITE_PAUSE;
+        }
+        Ok(())
+    }
+
+    fn heal(&mut self, env: &mut Env, oracles: &mut Oracles, probe: &mut Probe, now: Nanos) {
+        let has_handed_over =
+            |&(member, before): &(usize, _)| is_slow(env, member) && last_handover(env, member) != before;
+        let former_leader = self.first_leader.filter(has_handed_over);
+        env.situations.note_if(former_leader.is_some(), Situation::Handover);
+        self.step = former_leader.map_or(Step::Over, |(member, _)| Step::Recovering { member });
+        oracles.failover.require_progress(None);
+        super::note_healing(env, now, "the minority");
+        heal_all(env, now);
+        probe.set_deadline(now + oracles.recovery_time_max(env));
+    }
+
+    /// Asks the leader to transfer its role to `member` until that succeeds. The member refuses for a while.
+    fn await_recovery(&mut self, env: &mut Env, probe: &Probe, now: Nanos, member: usize) -> Verdict {
+        match (env.leader(), env.machines[member].id) {
+            (Some(leader), _) if leader == member => {
+                env.situations.note(Situation::RecoveryAfterHandover);
+                self.step = Step::Over;
+            }
+            _ if probe.is_late(now) => {
+                let text =
+                    format!("member {member} is fast again after its handover, but does not accept the leadership");
+                return Err(Oracle::Liveness.violation(text));
+            }
+            (Some(leader), Some(id)) if now >= self.due && env.is_in_touch(member) => {
+                env.with_process(now, leader, |process| process.transfer(id));
+                self.due = now + 3 * env.setup.knobs.election;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+fn is_slow(env: &Env, member: usize) -> bool {
+    env.machines[member].sync_delay > 0 || env.machines[member].apply_delay > 0
+}
+
+fn last_handover(env: &Env, member: usize) -> Option<Handover> {
+    env.machines[member].process.as_ref()?.replica().last_handover()
+}

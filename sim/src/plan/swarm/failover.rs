@@ -1,0 +1,34 @@
+//! Decides which runs have failover clients, and which have an outage of a minority.
+
+use super::{Setup, Stream, stream};
+use crate::devices::time::SECOND;
+use crate::plan::schedule::Fault;
+
+/// The number of the stream that selects the runs with failover clients.
+const STREAM: usize = 5_700;
+
+impl Setup {
+    /// Whether a minority gets lasting faults after healing (`final_phase/outage.rs`). The runs with a straggler do.
+    pub(crate) fn has_outage(&self) -> bool {
+        self.schedule.iter().any(|it| matches!(it.fault, Fault::Straggler { .. }))
+    }
+
+    /// Whether the run has failover clients.
+    pub(crate) fn has_failover_clients(&self) -> bool {
+        let is_drawn = stream(self.seed, Stream::Workload, STREAM).chance(1, 6);
+        (is_drawn && self.allows_failover_clients()) || self.requires_failover()
+    }
+
+    /// Whether failover clients must keep working during the outage. Their timeouts assume at most the default election
+    /// timeout, and a tiny memory budget would give healthy members a reason to refuse calls.
+    pub(crate) fn requires_failover(&self) -> bool {
+        let is_drawn = stream(self.seed, Stream::Workload, STREAM + 1).chance(3, 5);
+        let has_headroom = self.knobs.election <= SECOND && self.budget().is_none();
+        is_drawn && self.classes.straggler && has_headroom && self.allows_failover_clients()
+    }
+
+    /// Failover clients neither log in nor free space, so runs with users or a quota have none.
+    fn allows_failover_clients(&self) -> bool {
+        !self.policies.restricts_clients() && !self.is_migration()
+    }
+}
