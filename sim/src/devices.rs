@@ -4,6 +4,7 @@
 //! Each device can fail in the ways that a real one does. Devices do not depend on the rest of the simulator.
 
 pub mod backend;
+pub(crate) mod bucket;
 pub mod clock;
 pub mod disk;
 pub mod network;

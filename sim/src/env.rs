@@ -24,6 +24,7 @@ use crate::devices::trace::Trace;
 use crate::plan::swarm::{Setup, Stream};
 use crate::plan::workload::credentials::Credentials;
 
+pub(crate) mod archive;
 pub(crate) mod connections;
 pub(crate) mod damage;
 pub(crate) mod event;
@@ -73,6 +74,8 @@ pub(crate) struct Env {
     pub(crate) recorder: Recorder,
     pub(crate) network: Network,
     pub(crate) machines: Vec<Machine>,
+    /// The bucket of the continuous backup, if the members archive.
+    pub(crate) archive: Option<Box<archive::Archive>>,
     /// Schedule files and random streams identify a client by its index in this list.
     pub(crate) client_links: Vec<ClientLink>,
     /// The links of the administrators, who change the membership.
@@ -113,6 +116,7 @@ impl Env {
             recorder: Recorder::new(recording),
             network,
             machines: (0..setup.machines()).map(|number| Machine::new(&setup, number)).collect(),
+            archive: None,
             client_links: Vec::new(),
             admin_links: 0..0,
             requested_removals: Vec::new(),
@@ -141,6 +145,7 @@ impl Env {
             link.rng = reseeded(&link.rng, sample);
         }
         self.network.reseed(sample);
+        self.archive.iter_mut().for_each(|archive| archive.reseed(sample));
         self.credentials.iter_mut().for_each(|credentials| credentials.reseed(sample));
     }
 
@@ -169,6 +174,7 @@ impl Env {
             | Event::WatchRequest { member, .. }
             | Event::WatchBytesRead { member, .. }
             | Event::V2Task { member, .. }
+            | Event::ArchiverTurn { member, .. }
             | Event::Migration { member, .. }
             | Event::Unsubscribe { member, .. } => *member,
             _ => return None,

@@ -78,7 +78,7 @@ enum Phase {
     Recovering { until: Nanos },
     /// In some runs a minority gets lasting faults. Most clients pause while `is_quiet`. See `outage.rs`.
     Outage { is_quiet: bool },
-    /// Clients wait for their last answers.
+    /// Clients wait for their last answers, and the archive catches up.
     Draining,
     /// Authentication is turned off, and space is freed.
     Preparing,
@@ -240,6 +240,7 @@ impl FinalPhase {
                     && actors.are_idle()
                     && !has_lingering_calls(env, now)
                     && !may_lack_disk_space(env)
+                    && oracles.check_archive_caught_up(env, now)?
                 {
                     self.preparation = ProbePreparation::new(&env.setup.policies, oracles.history.newest_revision);
                     self.phase = Phase::Preparing;

@@ -11,6 +11,7 @@ use crate::nemesis::Nemesis;
 use crate::oracles::Oracles;
 
 mod actions;
+pub(crate) mod archive;
 mod calls;
 mod disk_space;
 mod gate;

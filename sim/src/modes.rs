@@ -1,5 +1,6 @@
 //! The ways to run simulations, each behind a command of `quorate-sim`.
 
+mod archive;
 mod disasters;
 pub mod failover;
 pub mod liveness;

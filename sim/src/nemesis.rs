@@ -26,6 +26,7 @@ pub(crate) mod late_frames;
 mod leader_disruption;
 mod leader_isolation;
 pub(crate) mod state_damage;
+pub(crate) mod storage;
 pub(crate) mod stragglers;
 pub(crate) mod traffic;
 mod transitions;

@@ -9,6 +9,7 @@
 use std::fmt;
 
 mod all;
+pub(crate) mod archive;
 pub mod audit;
 #[cfg(all(test, feature = "mutants"))]
 mod blindness;

@@ -16,9 +16,10 @@ use crate::env::recorder::Recording;
 use crate::env::situations::Situation;
 use crate::env::{Env, RunStage};
 use crate::final_phase::FinalPhase;
-use crate::host::Host;
+use crate::host::{Host, archive};
 use crate::migration::Migration;
 use crate::nemesis::Nemesis;
+use crate::nemesis::storage::change_storage;
 use crate::nemesis::upgrades::finalize;
 use crate::oracles::divergence::check_divergence_detected;
 use crate::oracles::{Oracle, Oracles, Verdict, Violation};
@@ -116,6 +117,7 @@ impl World {
         self.actors.proxy = Proxy::start(&mut self.env, self.actors.grpc_calls.link());
         self.actors.v2_clients = V2Clients::start(&mut self.env);
         self.actors.failover_clients.start(&mut self.env);
+        archive::begin(&mut self.env, &mut self.oracles);
         while let Some((now, event)) = self.env.events.pop() {
             #[cfg(madsim)]
             if let Some(time) = time.as_ref().filter(|_| now > reached) {
@@ -131,6 +133,17 @@ impl World {
             }
         }
         self.check_whole_run()
+    }
+
+    /// Handles the events up to the time `until`, after the final phase has ended.
+    pub(crate) fn advance_after_end(&mut self, until: Nanos) -> Verdict {
+        while self.env.events.next_at().is_some_and(|at| at <= until) {
+            match self.env.events.pop() {
+                None | Some((_, Event::FinalPhaseStep)) => {}
+                Some((now, event)) => self.step(now, event)?,
+            }
+        }
+        Ok(())
     }
 
     /// Records the marks in the bit set `new`.
@@ -278,6 +291,16 @@ impl World {
             Event::Proxy(timer) => {
                 let proxy = actors.proxy.as_mut().expect("only a proxy sets this timer");
                 proxy.handle_timer(env, oracles, now, timer)?;
+            }
+
+            // The archive
+            Event::ArchiverTurn { member, epoch, reply } => {
+                archive::run_turn(env, oracles, now, (member, epoch), reply)?
+            }
+            Event::StorageRequest(request) => archive::carry_out(env, oracles, now, *request)?,
+            Event::StorageFault => {
+                oracles.inspect_archive(env)?;
+                change_storage(env, oracles, now);
             }
 
             // Faults

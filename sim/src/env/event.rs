@@ -4,8 +4,10 @@ use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::{LeaseId, NodeId};
 use quorate_member::applier;
+use quorate_member::archive::{Reply, Ticket};
 use quorate_member::rpc::Rpc;
 
+use super::archive::StorageRequest;
 use super::member::{CallId, ResumedCall, Subscription, v2};
 use super::migration;
 use crate::devices::time::Nanos;
@@ -100,6 +102,13 @@ pub(crate) enum Event {
     /// A timer of a migration fires.
     MigrationTimer(migration::Timer),
 
+    /// The archiver that started in `epoch` takes a turn, for a reply or else for its tick.
+    ArchiverTurn { member: usize, epoch: u64, reply: Option<Box<(Ticket, Reply)>> },
+    /// The archive's storage carries out a request.
+    StorageRequest(Box<StorageRequest>),
+    /// The archive's storage changes its condition.
+    StorageFault,
+
     /// A timer of the gRPC proxy fires.
     Proxy(ProxyTimer),
 
@@ -145,6 +154,7 @@ pub(crate) mod queue {
     pub(crate) const NEMESIS: usize = 1_000;
     /// The scheduled faults have their own number, so that adding a fault does not reorder earlier events.
     pub(crate) const SCHEDULE: usize = 999;
+    pub(crate) const ARCHIVE: usize = 971;
     pub(crate) fn frame(from: usize, to: usize, lane: usize) -> usize {
         (lane * 8 + from) * 8 + to
     }

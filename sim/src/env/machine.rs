@@ -4,6 +4,7 @@ use quorate_core::entry::Configuration;
 use quorate_core::rng::Rng;
 use quorate_core::{FeatureLevel, LogIndex, NodeId};
 
+use super::archive::ArchiverThread;
 use super::connections::Connections;
 use super::damage::StateDamage;
 use super::event::Event;
@@ -40,6 +41,8 @@ pub(crate) struct Machine {
     pub(crate) clock: Clock,
     pub(crate) wall: WallClock,
     pub(crate) process: Option<Process>,
+    /// The process's archiver. After a graceful stop, it outlives `process` until its last uploads have ended.
+    pub(crate) archiver: Option<Box<ArchiverThread>>,
     /// A *guest* runs in place of `process`. That is a model etcd, or a member that was forced out of a migration.
     pub(crate) has_guest: bool,
     /// The additional start options of a member in a migration.
@@ -110,6 +113,7 @@ impl Machine {
             clock: Clock::new(0, offset, ppm),
             wall: WallClock::new(setup.wall_clocks[number]),
             process: None,
+            archiver: None,
             has_guest: false,
             following: None,
             applier_stalled_until: 0,

@@ -248,7 +248,7 @@ impl Env {
         let deferred = std::mem::take(&mut machine.deferred);
         let process = machine.process.take();
         let (calls, subscriptions) = process.as_ref().map(Process::connections).unwrap_or_default();
-        drop(process);
+        drop((process, machine.archiver.take()));
         machine.epoch += 1;
         let epoch = machine.epoch;
         if machine.rng.chance(1, 2) {

@@ -197,7 +197,11 @@ impl Host<'_> {
         let machine = &mut self.env.machines[member];
         match machine.process.as_mut().map(|process| process.close(&machine.backends)) {
             Some(Err(error)) => self.env.disk_failed(now, member, &error),
-            _ => self.env.kill(now, member, stop.down, CrashKind::Process),
+            _ => {
+                let archiver = self.env.detach_archiver(now, member);
+                self.env.kill(now, member, stop.down, CrashKind::Process);
+                self.env.machines[member].archiver = archiver;
+            }
         }
         Ok(())
     }

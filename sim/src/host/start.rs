@@ -47,6 +47,11 @@ impl Host<'_> {
         if self.nemesis.former_member.is_on(self.env, member) {
             return Ok(()); // It starts again after the old data is deleted.
         }
+        if machine.archiver.is_some() {
+            // The previous process exits only after its archiver's last uploads.
+            self.env.events.push(now + START_RETRY_INTERVAL, queue::NEMESIS, Event::Start { member, epoch });
+            return Ok(());
+        }
         let Some(mut options) = self.start_options(now, member, id) else { return Ok(()) };
         let machine = &mut self.env.machines[member];
         machine.joins = options.joins;
@@ -165,6 +170,7 @@ impl Host<'_> {
             format!("starts at {local:?} with {applied} applied, {status:?}")
         });
         self.oracles.membership.check_published(member, applied, process.published().view.members())?;
+        let process = self.env.with_archiver(now, member, process);
         let machine = &mut self.env.machines[member];
         self.oracles.level.observe_start(id, machine.supported_level);
         let is_state_lost = process.is_state_lost();

@@ -81,6 +81,7 @@ impl Host<'_> {
         machine.next_apply = None;
         let Some(inputs_max) = self.env.advance_applier(now, member) else { return Ok(()) };
         let machine = &mut self.env.machines[member];
+        machine.update_archive_clock(now);
         let Some(process) = &mut machine.process else { return Ok(()) };
         if let Err(error) = process.apply(machine.clock.read(now), inputs_max, self.actions.get_or_insert_default()) {
             if let OpenError::TooNew(reason) = error {

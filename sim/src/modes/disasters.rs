@@ -16,14 +16,13 @@ use crate::env::member::Process;
 use crate::oracles::{Oracle, Oracles, Verdict};
 use crate::plan::swarm::{Setup, Stream, named_stream};
 
-mod archive;
-mod backup;
+pub(super) mod backup;
 mod cluster;
 mod damage;
 mod delays;
 mod disaster;
 mod readiness;
-mod rebuild;
+pub(super) mod rebuild;
 mod refusals;
 mod stop;
 
@@ -111,10 +110,4 @@ fn restore_final_state(env: &Env, oracles: &Oracles) -> Verdict {
     let Some(reference) = reference.filter(|_| rng.chance(1, 8)) else { return Ok(()) };
     restore_and_use(&published.view, &published.rows, reference.model(), rng)
         .map_err(|error| Oracle::Backup.violation(error.to_string()))
-}
-
-/// Runs the archive trial with the inputs of `seed`.
-pub(super) fn archive(seed: u64) -> Verdict {
-    on_cluster(&Setup::draw(seed), archive::run, &mut named_stream(seed, "archive"))
-        .map_err(|error| Oracle::Archive.violation(format!("trial archive: {error}")))
 }

@@ -12,8 +12,8 @@ use quorate_core::reach::Mark;
 use crate::devices::time::Nanos;
 pub use crate::env::situations::Situation;
 use crate::migration::Counts;
-use crate::modes::disasters;
 use crate::modes::report::{Recording, Report};
+use crate::modes::{archive, disasters};
 use crate::oracles::Verdict;
 use crate::oracles::panics::{catch_panic, on_own_thread};
 use crate::plan::swarm::Setup;
@@ -82,7 +82,8 @@ fn simulate(setup: Arc<Setup>, recording: Recording) -> (Report, FirstHits, Coun
     let mut world = World::new(setup, recording);
     let verdict = catch_panic(|| {
         world.run()?;
-        disasters::follow_run(&mut world.env, &world.oracles, world.migration.is_some())
+        disasters::follow_run(&mut world.env, &world.oracles, world.migration.is_some())?;
+        archive::follow_run(&mut world)
     });
     let first_hits = std::mem::take(&mut world.first_hits);
     let counts = world.migration.as_ref().map(|migration| migration.counts(&world.env)).unwrap_or_default();

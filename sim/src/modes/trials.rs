@@ -3,9 +3,9 @@
 use super::disasters;
 use crate::components::Body::{CoveredBy, Seed};
 use crate::components::{COMPONENTS, Test};
-use crate::oracles::Verdict;
 use crate::oracles::panics::{catch_panic, on_own_thread};
-use crate::plan::swarm::{Choices, Setup};
+use crate::oracles::{Verdict, Violation};
+use crate::plan::swarm::{self, Choices, Setup};
 
 /// The trials that run a whole cluster with one feature.
 const RUNS: &[Test] = tests! {
@@ -13,7 +13,7 @@ const RUNS: &[Test] = tests! {
     "space" => Seed(with_small_disks),
 
     /// Each state that an archive advertises restores correctly, under faults of the storage and the members.
-    "archive" => Seed(disasters::archive),
+    "archive" => Seed(archive),
 };
 
 /// Performs the main run of `seed` with small disks.
@@ -83,4 +83,12 @@ fn run(name: &str, seed: u64) -> Verdict {
         Some((_, test)) => test.run(seed),
         None => disasters::TRIALS.iter().filter(|it| it.name == name).try_for_each(|it| disasters::run_alone(it, seed)),
     }
+}
+
+/// Runs the seed with this position among those that have the archiver.
+fn archive(position: u64) -> Verdict {
+    let seed = swarm::archive::nth_seed(position);
+    let report = super::run::run(Setup::generate(seed, Choices::default()), false);
+    let Some((violation, _)) = report.violation else { return Ok(()) };
+    Err(Violation { text: format!("{} (in the run of `quorate-sim --seed {seed}`)", violation.text), ..violation })
 }

@@ -3,6 +3,7 @@
 use quorate_core::{NodeId, Revision};
 use quorate_jepsen::witness::{Watermarks, Witness};
 
+use super::archive::ArchiveOracle;
 use super::audit::Audit;
 use super::consensus::Consensus;
 use super::disk_space::DiskSpace;
@@ -34,6 +35,8 @@ use crate::plan::swarm::Setup;
 
 /// All oracles that keep state. To add one, give it a field here, and call it where its events happen.
 pub(crate) struct Oracles {
+    /// `None` if the members do not archive.
+    pub(crate) archive: Option<ArchiveOracle>,
     pub(crate) audit: Audit,
     pub(crate) checked: CheckedPrefix,
     pub(crate) consensus: Consensus,
@@ -65,6 +68,7 @@ impl Oracles {
     pub(crate) fn new(setup: &Setup) -> Self {
         let (knobs, policies) = (&setup.knobs, setup.policies);
         Self {
+            archive: None,
             audit: Audit::new(policies.uses_reference, policies.quota_bytes, policies.session_ttl),
             checked: CheckedPrefix::default(),
             consensus: Consensus::default(),

@@ -176,6 +176,7 @@ impl Oracles {
             let id = self.history.recorded.invoke(MEMBERS, now, Op::Compact(compaction.at));
             self.history.recorded.complete(id, now, Response::Compact(compaction.revision));
         }
+        self.archive.iter_mut().for_each(|archive| archive.observe_commit(reference));
         for (at, id) in self.reference.as_mut().expect("checked above").take_no_space_alarms() {
             let machine = env.machine_of(id);
             let reference = self.reference.as_ref().expect("checked above");
@@ -209,7 +210,7 @@ impl Oracles {
         if process.can_apply() {
             return Ok(());
         }
-        memory::check_versions(member, process, env.machines[member].backends.versions_read(), env.machines.len())?;
+        memory::check_versions(member, process, env.machines[member].versions_read(), env.machines.len())?;
         if !self.deep_checks.are_rows_due(member, published.applied, published.view.compacted()) {
             return Ok(());
         }
@@ -223,7 +224,7 @@ impl Oracles {
             return Ok(());
         }
         let published = process.published();
-        memory::check_versions(member, process, env.machines[member].backends.versions_read(), env.machines.len())?;
+        memory::check_versions(member, process, env.machines[member].versions_read(), env.machines.len())?;
         process.store().check_deep(&published.rows);
         reload::check(member, process.store(), &published.rows)?;
         let Some(reference) = &self.reference else { return Ok(()) };

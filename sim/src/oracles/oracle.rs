@@ -234,7 +234,7 @@ oracles! {
     /// Each step of a member follows the rules of Raft and of Quorate's own protocols.
     Rules = "rules" in ["oracles/rules.rs"],
     /// Each state that an archive advertises restores correctly, and the archive catches up after faults.
-    Archive = "archive" in ["modes/disasters.rs"],
+    Archive = "archive" in ["oracles/archive.rs"],
     /// The test of an application returns within its limit of simulated time.
     TimeLimit = "time limit" in ["chaos/trial.rs"],
     /// The test of an application does not return before its faults have begun.

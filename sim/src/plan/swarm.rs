@@ -15,6 +15,7 @@ use crate::plan::call::Rpc;
 use crate::plan::schedule::{Fault, ScheduleFile, ScheduledFault, Setting};
 use crate::plan::script::{ActionKind, ClientAction};
 
+pub(crate) mod archive;
 pub mod budget;
 mod choices;
 mod describe;

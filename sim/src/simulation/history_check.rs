@@ -10,6 +10,10 @@ use crate::oracles::Verdict;
 impl World {
     /// Checks and prunes the history, if it has grown enough since the last check.
     pub(super) fn check_history_so_far(&mut self, now: Nanos) -> Verdict {
+        // The history has had its last check, and lacks the writes that follow the final phase.
+        if self.final_phase.is_over() {
+            return Ok(());
+        }
         // A member that is rolled back to an old image returns to a state that no disk has now.
         if !self.oracles.checked.is_due(&self.oracles.history.recorded) || self.final_phase.old_images.are_taken() {
             return Ok(());

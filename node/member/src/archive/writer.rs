@@ -264,6 +264,13 @@ impl<S: Rows + Clone> Writer<S> {
         (self.chore, self.head, self.check_due) = (Chore::Idle, None, turn.outbox.now + turn.config.check_interval);
         (self.base, self.restorable) = (listed.base_of(point), listed.ranges().last().map(|range| range.last));
         if !follows_base {
+            // A stale head can precede the base of the newest chain. Segments that start at such a head continue nothing,
+            // so the writer moves to the end of that chain. Otherwise the states up to the next base would be lost.
+            let is_ahead = |end: &Point| end.index > point.index && turn.backlog.agrees_with(*end) == Some(true);
+            if let Some(end) = self.restorable.filter(|end| self.base.is_none() && is_ahead(end)) {
+                (self.cursor, self.base, self.segments) = (end, listed.base_of(end), Lane::default());
+                self.segment_due = turn.outbox.now;
+            }
             return;
         }
         if self.base.map(Point::link) == Some(point.link()) {

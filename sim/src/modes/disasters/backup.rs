@@ -47,7 +47,7 @@ pub(super) fn run(process: &Process, rng: &mut Rng) -> Outcome {
 }
 
 /// Reads all keys at `revision`.
-pub(super) fn list(view: &View, rows: &dyn Rows, revision: Option<Revision>) -> Result<RangeResult, Error> {
+fn list(view: &View, rows: &dyn Rows, revision: Option<Revision>) -> Result<RangeResult, Error> {
     view.range(rows, &RangeRequest { revision, ..RangeRequest::new(KeyRange::From(Blob::copy(&[0]))) })
 }
 
@@ -65,7 +65,7 @@ pub(super) fn export(process: &Process, rng: &mut Rng) -> Outcome<Bytes> {
 }
 
 /// Returns the rows that a restore of `file` writes, with the revision increased by `bump`.
-pub(super) fn import(file: Bytes, bump: u64) -> Outcome<MemRows> {
+pub(crate) fn import(file: Bytes, bump: u64) -> Outcome<MemRows> {
     let (file, mut rows) = (EtcdFile::open(file)?, MemRows::default());
     let plan = Import { bump, ..file.import(RESTORED_LOG_START.0, RESTORED_LOG_START.1)? };
     let mut writes = Vec::new();

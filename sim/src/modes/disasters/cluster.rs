@@ -7,7 +7,6 @@ use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::entry::FEATURE_LEVEL;
 use quorate_core::rng::Rng;
-use quorate_core::store::RevisionEvents;
 use quorate_core::{FeatureLevel, Instant, NodeId};
 use quorate_member::boot::BootError;
 use quorate_member::rpc::Rpc;
@@ -72,8 +71,6 @@ pub(in crate::modes) struct TrialCluster {
     pub(super) knobs: Knobs,
     /// The keys and values that the cluster has acknowledged.
     pub(super) acknowledged: BTreeMap<Bytes, Bytes>,
-    /// The changes that any member has applied.
-    pub(super) changes: Vec<RevisionEvents>,
     /// The steps so far, for the message of a violation.
     pub(super) steps: Vec<String>,
     /// Members start with `--force-new-cluster`.
@@ -105,7 +102,6 @@ impl TrialCluster {
             now: 0,
             knobs,
             acknowledged: BTreeMap::new(),
-            changes: Vec::new(),
             steps: Vec::new(),
             forces_new_cluster: false,
             level: FEATURE_LEVEL,
@@ -282,7 +278,6 @@ impl TrialCluster {
         }
         require!(actions.diverged.is_none(), "the state of member {member} has diverged");
         node.is_excluded |= actions.is_excluded;
-        self.changes.extend(actions.changes);
         for frame in actions.frames {
             let Some(node) = self.nodes.iter_mut().find(|node| node.id == frame.to) else { continue };
             if let Some(held) = &mut node.held {

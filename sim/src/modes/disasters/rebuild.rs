@@ -1,5 +1,6 @@
 //! The trials of the two ways to rebuild a cluster that has lost its quorum: from a survivor, and from a backup.
 
+use quorate_core::NodeId;
 use quorate_core::entry::RecoveryState;
 use quorate_core::raft::restored;
 use quorate_core::rng::Rng;
@@ -14,6 +15,7 @@ use super::cluster::{Disks, TrialCluster};
 use super::damage::Damage;
 use super::disaster::{OBSERVATION, prepare, try_start};
 use super::{Outcome, backup, below};
+use crate::devices::backend::SimBackends;
 use crate::devices::disk::SimDisk;
 use crate::plan::addresses::CLUSTER;
 use crate::plan::workload::caller::one_of;
@@ -140,24 +142,37 @@ fn check_stays_out(cluster: &mut TrialCluster, member: usize) -> Outcome {
 }
 
 /// Replaces a member's data by the imported `rows`, and starts it.
-pub(super) fn restore(cluster: &mut TrialCluster, member: usize, rows: &MemRows, rng: &mut Rng) -> Outcome {
+fn restore(cluster: &mut TrialCluster, member: usize, rows: &MemRows, rng: &mut Rng) -> Outcome {
     cluster.steps.push(format!("member {member} is restored"));
+    let voters = cluster.nodes.iter().map(|node| node.id).collect();
+    let node = &mut cluster.nodes[member];
+    node.disks.log = write_restored(node.id, voters, rows, &mut node.disks.state, rng)?;
+    Ok(cluster.start(member, None)?)
+}
+
+/// Replaces the contents of `state` by the imported `rows`, and returns a disk with the restored member's log.
+pub(crate) fn write_restored(
+    member: NodeId,
+    voters: Vec<NodeId>,
+    rows: &MemRows,
+    state: &mut SimBackends,
+    rng: &mut Rng,
+) -> Outcome<SimDisk> {
     let placeholder = restored::placeholder(Store::load_offline(rows)?.hash());
     let boot = BootOptions {
         cluster: CLUSTER,
-        member: cluster.nodes[member].id,
-        voters: cluster.nodes.iter().map(|node| node.id).collect(),
+        member,
+        voters,
         incarnation: restored::incarnation(placeholder, u32::try_from(rng.next_u64() >> 32)?),
         joins: false,
         active_configs: None,
     };
-    let Disks { log, state } = &mut cluster.nodes[member].disks;
-    *log = SimDisk::untracked();
+    let log = SimDisk::untracked();
     state.wipe();
     let mut filling = state.fill(boot.generation())?;
     rows.iter().try_for_each(|(key, value)| filling.row(&key, value))?;
     filling.finish()?;
     create_restored_log(log.clone(), wal::Options { segment_bytes: 512 }, &boot, placeholder)?;
     log.power_cut(rng);
-    Ok(cluster.start(member, None)?)
+    Ok(log)
 }

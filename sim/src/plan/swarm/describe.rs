@@ -34,6 +34,7 @@ impl Setup {
             ("memory budget (times in ns)", self.budget().map(|budget| format!("{budget:?}"))),
             ("small disks (times in ns)", self.small_disks.map(|disks| format!("{disks:?}"))),
             ("gRPC proxy", self.proxy().map(|proxy| format!("{proxy:?}"))),
+            ("archive", self.archive().map(|archive| format!("{archive:?}"))),
             ("v2 clients", self.v2_pause().map(|pause| format!("longest pause {}", duration(pause)))),
             ("failover clients", self.has_failover_clients().then(|| "on".into())),
         ];

@@ -42,8 +42,8 @@ impl Policies {
         let mode = if rng.chance(1, 2) { period } else { revisions };
         let auto_compaction = rng.chance(1, 5).then_some(mode);
         let lease_bursts = rng.chance(1, 8);
-        // The reference also executes the v2 commands.
-        let sampled = rng.chance(1, 8) || super::v2::is_drawn(seed);
+        // The reference also executes the v2 commands, and provides the states that an archive must hold.
+        let sampled = rng.chance(1, 8) || super::v2::is_drawn(seed) || super::archive::is_drawn(seed);
         Self {
             auth,
             session_ttl: if long || !auth { Duration::from_secs(300) } else { short },

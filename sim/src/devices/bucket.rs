@@ -1,19 +1,22 @@
 //! The simulated storage of an archive.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use quorate_core::rng::Rng;
-use quorate_member::archive::{Action, Reply, Request, Source, Ticket};
+use quorate_member::archive::{Action, Reply, Source};
 
-use crate::devices::time::{Nanos, SECOND};
+use crate::devices::time::{MILLI, Nanos, SECOND};
 
 /// The members may not read this object of another cluster.
-pub(super) const UNREADABLE_HEAD: &str = "heads/8000000000000000";
+pub(crate) const UNREADABLE_HEAD: &str = "heads/8000000000000000";
+
+/// A stale listing omits the objects of this many latest puts.
+const STALE_PUTS: usize = 3;
 
 /// How the storage treats new requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Condition {
+pub(crate) enum Condition {
     #[default]
     Healthy,
     /// Each request fails at once.
@@ -36,7 +39,7 @@ pub(super) enum Condition {
 
 /// The stored objects, by name.
 #[derive(Clone, Default)]
-pub(super) struct Objects(pub(super) BTreeMap<String, Bytes>);
+pub(crate) struct Objects(pub(crate) BTreeMap<String, Bytes>);
 
 impl Objects {
     fn names(&self, directory: &str) -> Vec<String> {
@@ -54,33 +57,47 @@ impl Source for Objects {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Fate {
+/// The outcome of one request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fate {
     Succeeds,
     Fails,
     FailsAfterEffect,
     LosesReply,
+    /// A put is acknowledged and dropped, or a listing is stale.
     Misleads,
     FindsNothing,
 }
 
+impl Fate {
+    /// Whether `action` changes the stored objects.
+    pub(crate) fn changes_objects(self, action: &Action) -> bool {
+        match action {
+            Action::Put(..) => !matches!(self, Self::Fails | Self::Misleads),
+            Action::Delete(_) => self != Self::Fails,
+            Action::Get(_) | Action::List(_) => false,
+        }
+    }
+}
+
 #[derive(Default)]
-pub(super) struct Bucket {
-    pub(super) condition: Condition,
-    pub(super) objects: Objects,
-    pending: Vec<(Nanos, Fate, Request)>,
-    /// The names of all puts so far.
-    written: Vec<String>,
+pub(crate) struct Bucket {
+    pub(crate) condition: Condition,
+    pub(crate) objects: Objects,
+    /// The number of requests that were accepted and not yet carried out.
+    pending: usize,
+    latest_puts: VecDeque<String>,
 }
 
 impl Bucket {
-    pub(super) fn receive(&mut self, now: Nanos, request: Request, rng: &mut Rng) {
-        let lists_timeline = matches!(&request.action, Action::List(directory) if !directory.starts_with("heads"));
+    /// Accepts a request, and returns the delay after which to call [`Bucket::carry_out`]. A hung storage returns `None`.
+    pub(crate) fn accept(&mut self, action: &Action, rng: &mut Rng) -> Option<(Nanos, Fate)> {
+        let lists_timeline = matches!(action, Action::List(directory) if !directory.starts_with("heads"));
         let (delay, fate) = match (self.condition, rng.below(12)) {
-            (Condition::Hung, _) => return,
-            (Condition::Unmounted, _) if matches!(request.action, Action::List(_)) => (0, Fate::FindsNothing),
+            (Condition::Hung, _) => return None,
+            (Condition::Unmounted, _) if matches!(action, Action::List(_)) => (0, Fate::FindsNothing),
             (Condition::Down | Condition::Unmounted, _) | (Condition::Flaky, 0) => (0, Fate::Fails),
-            (Condition::Locked, _) if matches!(request.action, Action::Delete(_)) => (0, Fate::Fails),
+            (Condition::Locked, _) if matches!(action, Action::Delete(_)) => (0, Fate::Fails),
             (Condition::Slow(delay), _) => (delay, Fate::Succeeds),
             (Condition::SlowToList(delay), _) if lists_timeline => (delay, Fate::Succeeds),
             (Condition::Flaky, 1 | 2) => (0, Fate::FailsAfterEffect),
@@ -89,26 +106,18 @@ impl Bucket {
             (Condition::Inconsistent, 1 | 2) => (0, Fate::Misleads),
             _ => (0, Fate::Succeeds),
         };
-        self.pending.push((now + delay, fate, request));
+        self.pending += 1;
+        Some((delay + MILLI + rng.below(2 * MILLI), fate))
     }
 
-    pub(super) fn is_idle(&self) -> bool {
-        self.pending.is_empty()
+    /// Whether all accepted requests were carried out.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.pending == 0
     }
 
-    pub(super) fn is_deleting(&self) -> bool {
-        self.pending.iter().any(|(.., request)| matches!(request.action, Action::Delete(_)))
-    }
-
-    /// Carries out the requests that are due, and returns their replies.
-    pub(super) fn advance(&mut self, now: Nanos) -> Vec<(Ticket, Reply)> {
-        let due = Vec::from_iter(self.pending.extract_if(.., |(at, ..)| *at <= now));
-        due.into_iter()
-            .filter_map(|(_, fate, request)| Some((request.ticket, self.answer(request.action, fate)?)))
-            .collect()
-    }
-
-    fn answer(&mut self, action: Action, fate: Fate) -> Option<Reply> {
+    /// Carries out an accepted request, and returns its reply unless that is lost.
+    pub(crate) fn carry_out(&mut self, action: Action, fate: Fate) -> Option<Reply> {
+        self.pending -= 1;
         let failure = Reply::Failed("injected failure".into());
         let reply = match (action, fate) {
             (_, Fate::Fails) => return Some(failure),
@@ -116,14 +125,15 @@ impl Bucket {
             (Action::Get(name), _) if name == UNREADABLE_HEAD => return Some(failure),
             (Action::Put(..), Fate::Misleads) => Reply::Done,
             (Action::Put(name, object), _) => {
-                self.written.push(name.clone());
+                self.latest_puts.push_front(name.clone());
+                self.latest_puts.truncate(STALE_PUTS);
                 self.objects.0.insert(name, object);
                 Reply::Done
             }
             (Action::Get(name), _) => Reply::Object(self.objects.0.get(&name).cloned()),
             (Action::List(directory), _) => {
                 let mut names = self.objects.names(&directory);
-                names.retain(|name| fate != Fate::Misleads || self.written.iter().rev().take(3).all(|it| it != name));
+                names.retain(|name| fate != Fate::Misleads || !self.latest_puts.contains(name));
                 Reply::Names(names)
             }
             (Action::Delete(name), _) => {

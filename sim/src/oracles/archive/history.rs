@@ -1,0 +1,89 @@
+//! The changes of each revision of one cluster. The reference model forgets compacted revisions, but an archive does not.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::command::{Command, Origin};
+use quorate_core::entry::{Entry, Payload};
+use quorate_core::format::codec;
+use quorate_core::operation::{Operation, Proposal};
+use quorate_core::request::{KeyValue, PutRequest};
+use quorate_core::{Blob, Revision};
+use quorate_jepsen::model::{Change, Kv};
+use quorate_member::archive::Id;
+
+use crate::devices::time::Nanos;
+
+/// A key with its new version, or with `None` if it was deleted.
+pub(super) type KeyChange = (Blob, Option<KeyValue>);
+
+/// The history of one cluster. A restore or a rollback of all disks begins another one.
+#[derive(Default)]
+pub(crate) struct History {
+    pub(super) changes: BTreeMap<Revision, Vec<KeyChange>>,
+    /// The timelines that the cluster has changed.
+    pub(crate) timelines: BTreeSet<Id>,
+    /// The timelines to which the cluster has uploaded a segment or a part of a base.
+    pub(super) has_data: BTreeSet<Id>,
+    /// When the bucket first had a head that later leaders can recognize as their own.
+    pub(super) has_head_since: Option<Nanos>,
+    /// The proposals that [`History::execute`] has seen.
+    executed: BTreeSet<Origin>,
+}
+
+impl History {
+    pub(crate) fn revision(&self) -> Revision {
+        self.changes.keys().next_back().copied().unwrap_or(Revision(1))
+    }
+
+    /// Copies the new revisions of the reference model.
+    pub(super) fn follow(&mut self, kv: &Kv) {
+        let convert = |change: &Change| match change {
+            Change::Put { kv, .. } => (kv.key.clone(), Some(kv.clone())),
+            Change::Delete { prev, .. } => (prev.key.clone(), None),
+        };
+        for revision in (self.revision().0 + 1..=kv.revision().0).map(Revision) {
+            self.changes.insert(revision, kv.changes(revision).iter().map(convert).collect());
+        }
+    }
+
+    /// Returns the history of another cluster, which starts from `revision`.
+    pub(crate) fn fork(&self, revision: Revision) -> Self {
+        let changes = self.changes.range(..=revision).map(|(at, changes)| (*at, changes.clone())).collect();
+        Self { changes, ..Self::default() }
+    }
+
+    /// Returns the keys at `revision`.
+    pub(super) fn keys_at(&self, revision: Revision) -> Vec<&KeyValue> {
+        let changes = self.changes.range(..=revision).flat_map(|(_, changes)| changes);
+        BTreeMap::from_iter(changes.map(|(key, kv)| (key, kv))).into_values().flatten().collect()
+    }
+
+    /// Executes a committed entry of a cluster that starts from a fork, which the reference model cannot follow. The keys
+    /// of such a cluster change only by plain puts and by the expiry of leases.
+    pub(crate) fn execute(&mut self, entry: &Entry) {
+        let Payload::Command(bytes) = &entry.payload else { return };
+        let Proposal { provenance, operation, .. } = codec::decode(bytes.0.clone()).expect("the store can read it too");
+        match operation {
+            _ if !self.executed.insert(provenance.into()) => {}
+            Operation::V3(Command::Put(PutRequest { key, value, lease, .. })) => {
+                let mod_revision = self.revision().next();
+                let old =
+                    self.changes.values().flatten().rfind(|(other, _)| *other == key).and_then(|it| it.1.as_ref());
+                let (create_revision, version) =
+                    old.map_or((mod_revision, 1), |it| (it.create_revision, it.version + 1));
+                let kv = KeyValue { key: key.clone(), create_revision, mod_revision, version, value, lease };
+                self.changes.insert(mod_revision, vec![(key, Some(kv))]);
+            }
+            Operation::V3(Command::LeaseExpire(leases)) => {
+                for lease in leases {
+                    let attached = self.keys_at(self.revision()).into_iter().filter(|kv| kv.lease == Some(lease));
+                    let deletes = Vec::from_iter(attached.map(|kv| (kv.key.clone(), None)));
+                    if !deletes.is_empty() {
+                        self.changes.insert(self.revision().next(), deletes);
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! The continuous backup of a run: whether the members archive, and with which settings.
+
+use std::time::Duration;
+
+use quorate_core::rng::Rng;
+use quorate_member::archive::Config;
+
+use super::{Setup, Stream, pick, stream};
+use crate::devices::time::{Nanos, SECOND};
+
+/// The number of the archive's random streams, one for each purpose.
+pub(crate) const STREAM: usize = 71_300;
+
+/// Consecutive seeds form blocks of this size, and one seed of each block has the archiver.
+const BLOCK: u64 = 5;
+
+/// A longer run has no archiver, because the bucket and its oracle keep the whole history in memory.
+const DURATION_MAX: Nanos = 120 * SECOND;
+
+/// A backlog of this size overflows only under the load of a steady run.
+pub(crate) const AMPLE_BYTES: usize = 1 << 20;
+
+/// The settings of each member's archiver.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ArchiveSetup {
+    pub(crate) config: Config,
+    pub(crate) backlog_bytes: usize,
+}
+
+/// Returns the seed with this position among those that have the archiver.
+pub(crate) fn nth_seed(position: u64) -> u64 {
+    let block = position % (u64::MAX / BLOCK);
+    block * BLOCK + stream(block, Stream::Setup, STREAM).below(BLOCK)
+}
+
+/// Whether `seed` has the archiver.
+pub(super) fn is_drawn(seed: u64) -> bool {
+    nth_seed(seed / BLOCK) == seed
+}
+
+impl Setup {
+    /// Returns the settings of the archivers, in a fifth of all seeds.
+    pub(crate) fn archive(&self) -> Option<ArchiveSetup> {
+        let is_possible = self.policies.uses_reference && !self.is_migration() && self.duration <= DURATION_MAX;
+        (is_possible && is_drawn(self.seed))
+            .then(|| self.draw_archive(&mut stream(self.seed, Stream::Policies, STREAM)))
+    }
+
+    fn draw_archive(&self, rng: &mut Rng) -> ArchiveSetup {
+        // A steady run writes far more than a short one.
+        let small_bytes = if self.duration < 20 * SECOND { 2_000 } else { 50_000 };
+        let mut config = Config::new(Duration::from_nanos(self.knobs.election));
+        config.segment_interval = pick(rng, &[(1, config.segment_interval), (2, Duration::from_secs(1))]);
+        config.object_bytes = pick(rng, &[(1, config.object_bytes), (1, small_bytes)]);
+        config.base_interval = pick(rng, &[(1, config.base_interval), (1, Duration::from_secs(3))]);
+        config.retention = pick(rng, &[(1, None), (1, Some(0)), (2, Some(5))]).map(Duration::from_secs);
+        (config.base_pause, config.check_interval) = (Duration::from_secs(3), Duration::from_secs(8));
+        ArchiveSetup { config, backlog_bytes: pick(rng, &[(2, AMPLE_BYTES), (1, 2 * small_bytes)]) }
+    }
+}
