@@ -7,12 +7,12 @@ use quorate_core::entry::{Entry, Payload, RecoveryState};
 use quorate_core::error::Error;
 use quorate_core::format::codec;
 use quorate_core::operation::{Operation, OperationResult, Proposal, Provenance};
-use quorate_core::replica::{Replica, Request, Response, io};
+use quorate_core::replica::{Output, Replica, Request, Response, io};
 use quorate_core::rows::MemRows;
 use quorate_core::store::{ReplyLimits, StateHash, Store};
 use quorate_core::{Blob, BootId, Incarnation, Instant, LeaseId, LogIndex, NodeId, RequestId, Term, v2};
 
-use crate::support::{Cluster, MILLI, config, put_request, recovered};
+use crate::support::{Cluster, MILLI, RESTORES, config, put_request, recovered};
 
 const OWN: Provenance = Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(2), sequence: 3 });
 const TICK: v2::Command = v2::Command::Tick(v2::Tick { after: 0, elapsed: 5, index: 6, wall_clock: 7 });
@@ -113,6 +113,28 @@ fn the_released_types_carry_a_v2_command_and_its_reply() {
     let answer = cluster.answer(id).cloned().map(|result| result.map(Response::from));
     let Some(Ok(Response::Outcome(outcome))) = answer else { panic!("the tick has failed") };
     assert_eq!(outcome.to_v2(), Some(v2::Reply::Ticked(true)));
+}
+
+#[test]
+fn the_released_outputs_express_writes_reads_and_snapshots() {
+    let mut cluster = Cluster::with(3, |member| {
+        let mut config = config(member);
+        config.raft.catchup_entries = 1;
+        config
+    })
+    .elected();
+    let (leader, lagging) = (cluster.leader(), cluster.follower());
+    cluster.cut_off.insert(lagging);
+    cluster.ask_all(leader, vec![Request::Command(put("k", "v".into())).into(); 10]);
+    cluster.run(1000 * MILLI);
+    cluster.cut_off.clear();
+    let read = cluster.ask(lagging, Request::ReadIndex.into());
+    cluster.run(2000 * MILLI);
+    assert!(cluster.has_succeeded(read) && cluster[lagging].count(RESTORES) == 1);
+    let outputs = cluster.members.into_values().flat_map(|member| member.journal).map(|(_, output)| output);
+    for output in outputs.filter(|it| !matches!(it, io::Output::SendExtension { .. })) {
+        assert_eq!(io::Output::from(Output::from(output.clone())), output);
+    }
 }
 
 fn replica(state: RecoveryState) -> Replica {
