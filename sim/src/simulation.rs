@@ -25,7 +25,8 @@ use crate::oracles::divergence::check_divergence_detected;
 use crate::oracles::{Oracle, Oracles, Verdict, Violation};
 use crate::plan::call::Answer;
 use crate::plan::schedule::Fault;
-use crate::plan::swarm::{Setup, Stream};
+use crate::plan::swarm::Setup;
+use crate::plan::swarm::small_disks::space_stream;
 
 pub(crate) mod embedding;
 mod history_check;
@@ -84,8 +85,8 @@ impl World {
             let event = if is_former { Event::FormerMemberStep } else { Event::Start { member, epoch: 0 } };
             env.events.push(at, queue::NEMESIS, event);
         }
-        for member in (0..env.machines.len()).filter(|_| env.setup.small_disks.is_some()) {
-            let at = env.setup.stream(Stream::Space, 1_200 + member).below(100 * MILLI);
+        for member in (0..env.machines.len()).filter(|_| env.setup.small_disks().is_some()) {
+            let at = space_stream(env.setup.seed, 1_200 + member).below(100 * MILLI);
             env.events.push(at, queue::member(member, 4), Event::CheckDisk { member });
         }
         for (number, fault) in env.setup.schedule.iter().enumerate() {

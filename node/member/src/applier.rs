@@ -29,7 +29,6 @@ pub(crate) use self::read::read_chunk;
 use self::reclaim::{Reclaim, Usage};
 use self::transfer::SnapshotReader;
 use crate::backend::{Backend, BackendError, Backends};
-use crate::budget::Limits;
 pub use crate::compat::applier::{Effects, Output};
 use crate::space;
 
@@ -362,22 +361,6 @@ impl<B: Backends> Applier<B> {
     pub fn flushing_after(mut self, bytes: u64) -> Self {
         self.unflushed_bytes_max = bytes;
         self
-    }
-
-    /// Limits the replies to writes, and the commands that stay unflushed, as the server does. A request has at most
-    /// `message_bytes_max` bytes, and `scale` is the function that `limits` were [scaled](Limits::scaled) with.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn within(self, limits: &Limits, message_bytes_max: u64, scale: impl Fn(u64) -> u64) -> Self {
-        /// A reply and its plain encoding are in memory at the same time.
-        const COPIES: u64 = 2;
-        let replies = store::ReplyLimits {
-            each: limits.small_bytes,
-            batch: limits.reply_bytes_max(COPIES),
-            pair: message_bytes_max,
-            reserve: limits.request_bytes.max(message_bytes_max),
-        };
-        self.flushing_after(scale(FLUSH_BYTES)).limiting_replies(move || replies)
     }
 
     /// Makes the watch hub reserve memory in `room` before it sends events.

@@ -6,12 +6,14 @@ use quorate_member::lifecycle::StreamKind;
 use quorate_member::space::CHECK_INTERVAL;
 
 use super::Host;
+use crate::env::situations::Situation;
 use crate::devices::reseed::reseeded;
 use crate::devices::time::{MILLI, Nanos};
 use crate::devices::trace::Kind;
 use crate::env::event::{Event, queue};
 use crate::oracles::disk_space::{Room, check_backup, check_backup_limit};
 use crate::oracles::{Oracle, Verdict};
+use crate::plan::swarm::small_disks::space_stream;
 use crate::plan::swarm::{Stream, pick, stream};
 
 impl Host<'_> {
@@ -36,7 +38,7 @@ impl Host<'_> {
             if is_raised {
                 self.env.trace.event(now, Kind::Member, member, 0, &[], || "its disk monitor raises NOSPACE".into());
                 self.oracles.space.observe_monitor_alarm(member);
-                self.env.totals.disk_alarms += 1;
+                self.env.situations.note(Situation::DiskAlarm);
             }
         }
         self.continue_backups(now, member)?;
@@ -57,11 +59,11 @@ impl Host<'_> {
             let end = if is_interrupted {
                 "is interrupted"
             } else if is_canceled {
-                self.env.totals.backups_canceled += 1;
+                self.env.situations.note(Situation::CanceledBackup);
                 "is canceled"
             } else if backup.read(local, !self.env.stage.clients_are_active()) {
                 check_backup(member, &backup.state, backup.file.into())?;
-                self.env.totals.backups_finished += 1;
+                self.env.situations.note(Situation::FinishedBackup);
                 "is complete"
             } else {
                 process.space.backups.push(backup);
@@ -78,8 +80,8 @@ impl Host<'_> {
     /// Sometimes lets a client begin a backup. The choice depends only on the time, so it survives shrinking.
     fn may_begin_backup(&mut self, now: Nanos, member: usize) -> Verdict {
         let setup = &self.env.setup;
-        let Some(disks) = setup.small_disks.filter(|_| !self.env.stage.is_final()) else { return Ok(()) };
-        let mut rng = stream(setup.seed, Stream::Space, member).split(now);
+        let Some(disks) = setup.small_disks().filter(|_| !self.env.stage.is_final()) else { return Ok(()) };
+        let mut rng = space_stream(setup.seed, member).split(now);
         if let Some((_, sample)) = setup.future.filter(|_| self.env.is_reseeded) {
             rng = reseeded(&rng, sample);
         }

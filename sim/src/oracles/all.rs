@@ -30,6 +30,7 @@ use super::v2::V2;
 use super::votes::Votes;
 use crate::devices::time::{Nanos, SECOND};
 use crate::env::Env;
+use crate::env::situations::Situation;
 use crate::plan::addresses::initial_member_id;
 use crate::plan::swarm::Setup;
 
@@ -148,7 +149,7 @@ impl Oracles {
         env.totals.simulated_nanos = env.events.now();
         env.totals.leader_changes = self.consensus.terms_led().saturating_sub(1) as u64;
         env.totals.leases_expired = self.leases.expired;
-        env.totals.disk_refusals = self.space.disk_refusals;
+        env.situations.note_if(self.space.disk_refusals > 0, Situation::DiskRefusal);
         env.totals.audit = self.audit.counters;
         if let Some(reference) = &self.reference {
             (env.totals.commands_compared, env.totals.alarms_raised) = (reference.compared, reference.raised);

@@ -27,7 +27,7 @@ mod pace;
 pub mod policies;
 pub mod proxy;
 mod settings;
-mod small_disks;
+pub(crate) mod small_disks;
 mod v2;
 mod variant;
 
@@ -36,7 +36,6 @@ pub(crate) use draw::pick;
 use draw::ppm;
 use faults::draw_schedule;
 use policies::Policies;
-pub use small_disks::SmallDisks;
 
 /// Random streams, one per purpose: additional draws for one purpose do not change the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +67,6 @@ pub enum Stream {
     LateStart = 140,
     OldImage = 330,
     Proxy = 377,
-    Space = 470,
 }
 
 /// The stream of `seed` for a purpose and the number of a member, link or client.
@@ -289,8 +287,6 @@ pub struct Setup {
     pub knobs: Knobs,
     /// Settings of the whole cluster.
     pub policies: Policies,
-    /// The sizes of the members' disks, if they are small. Only [`Setup::generate`] draws them.
-    pub small_disks: Option<SmallDisks>,
     /// Speed of the members.
     pub latencies: Latencies,
     /// Quality of links without faults.
@@ -330,7 +326,7 @@ impl Setup {
         let members = choices.members.unwrap_or(members);
         let mut policies = Policies::draw(seed);
         if choices.has_small_disks {
-            policies.quota_bytes.get_or_insert(small_disks::QUOTA_BYTES);
+            policies.quota_bytes = Some(small_disks::QUOTA_BYTES);
             policies.uses_reference = true;
         }
         let (churn, more_clocks) = draw::churn(seed, members, &policies);
@@ -361,7 +357,6 @@ impl Setup {
             has_former_data: late_start.is_some() && stream(seed, Stream::LateStart, 2).chance(1, 2),
             knobs: draw::knobs(rng, seed, election),
             policies,
-            small_disks: None,
             latencies: Latencies {
                 turn: pick(rng, &[(3, 10), (1, 100)]) * MICRO,
                 // A vote is sent only after a sync, so slower disks would prevent any election.
@@ -393,7 +388,6 @@ impl Setup {
         let far = if v2::is_drawn(seed) { v2::WALL_CLOCK_ERROR_MAX } else { 3_600 };
         let wall_clock = |n| stream(seed, Stream::Clock, 1_000 + n).below(2 * far).cast_signed() - far.cast_signed();
         setup.wall_clocks = (0..setup.machines()).map(wall_clock).collect();
-        setup.small_disks = choices.has_small_disks.then(|| setup.draw_small_disks());
         setup.schedule = draw_schedule(&setup);
         setup
     }

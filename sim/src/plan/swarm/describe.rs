@@ -32,7 +32,7 @@ impl Setup {
             ("monotonic clocks (start in ns, drift in ppm)", Some(format!("{:?}", self.clocks))),
             ("wall clock offsets (s)", Some(format!("{:?}", self.wall_clocks))),
             ("memory budget (times in ns)", self.budget().map(|budget| format!("{budget:?}"))),
-            ("small disks (times in ns)", self.small_disks.map(|disks| format!("{disks:?}"))),
+            ("small disks (times in ns)", self.small_disks().map(|disks| format!("{disks:?}"))),
             ("gRPC proxy", self.proxy().map(|proxy| format!("{proxy:?}"))),
             ("archive", self.archive().map(|archive| format!("{archive:?}"))),
             ("v2 clients", self.v2_pause().map(|pause| format!("longest pause {}", duration(pause)))),

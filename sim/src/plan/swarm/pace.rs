@@ -25,9 +25,6 @@ impl Setup {
         let steady = Self::draw_steady(seed, choices);
         let is_steady = choices.duration.is_some() || stream(seed, Stream::Setup, STREAM).chance(1, STEADY_ONE_IN);
         let mut setup = if is_steady { steady } else { steady.shortened() };
-        if choices.has_small_disks {
-            setup.small_disks = Some(setup.draw_small_disks());
-        }
         if choices.has_small_disks && choices.faults.is_none_or(|faults| faults.disk_full) {
             setup.schedule_disk_pressure();
         }

@@ -93,6 +93,7 @@ impl<'a> SetLines<'a> {
 impl Setup {
     /// Returns the name, the place and the valid range of each setting that this run has.
     fn fields(&mut self) -> Vec<(&'static str, Field<'_>, RangeInclusive<u64>)> {
+        let has_small_disks = self.small_disks().is_some();
         use Field::{Count, Number, Span};
         let is_migration = self.is_migration();
         let Self { knobs, latencies, mix, network, .. } = self;
@@ -139,13 +140,7 @@ impl Setup {
         fields.extend(self.control_plane.as_mut().map(|it| ("controller-pause", Span(&mut it.pause), pause())));
         fields
             .extend(self.policies.quota_bytes.as_mut().map(|bytes| ("quota-bytes", Number(bytes), 3_000..=BYTES_MAX)));
-        if let Some(disks) = &mut self.small_disks {
-            fields.extend([
-                ("disk-bytes", Number(&mut disks.disk_bytes), 1 << 20..=1 << 40),
-                ("row-bytes", Number(&mut disks.row_bytes), 1..=1 << 20),
-                ("backup-pause", Span(&mut disks.backup_pause), 100 * MILLI..=DURATION_MAX),
-            ]);
-        }
+        fields.retain(|(name, ..)| !has_small_disks || *name != "quota-bytes");
         fields.retain(|(name, ..)| !is_migration || !FIXED_IN_MIGRATION.contains(name));
         fields
     }
@@ -160,7 +155,7 @@ impl Setup {
         } else {
             format!("set {MEMBERS}={}", self.members)
         });
-        let has_small_disks = self.small_disks.is_some();
+        let has_small_disks = self.small_disks().is_some();
         lines.extend(has_small_disks.then(|| format!("set {DISKS}=small")));
         let own = Self::draw_steady(
             self.seed,

@@ -1,43 +1,54 @@
 //! The settings of runs with small disks: their sizes, the backups, and the times at which another program takes space.
 
-use super::{Setup, Stream, pick, stream};
+use quorate_core::rng::Rng;
+
+use super::{Setup, pick};
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::devices::volume::MIB;
 use crate::plan::schedule::{Fault, ScheduledFault};
 
-/// The quota of a run with small disks, unless its seed has drawn a smaller one. A run with any quota has an operator who
-/// frees space and clears alarms, and only clients that tolerate a refusal.
-pub(super) const QUOTA_BYTES: u64 = 64 * MIB;
+/// The quota of a run with small disks. A run with any quota has an operator who frees space and clears alarms, and only
+/// clients that tolerate a refusal. This value also identifies such a run, because the released [`Setup`] cannot gain a field.
+pub(super) const QUOTA_BYTES: u64 = 64 * MIB + 470;
 
 /// The clients of a run write about this many bytes per second to each disk.
 const WRITE_RATE: u64 = 16 * MIB;
 
 /// The settings of a run whose members have small disks, and monitor them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct SmallDisks {
+pub(crate) struct SmallDisks {
     /// The capacity of the smallest disks. The others are two or 16 times as large.
-    pub disk_bytes: u64,
+    pub(crate) disk_bytes: u64,
     /// The space that a row takes.
-    pub row_bytes: u64,
+    pub(crate) row_bytes: u64,
     /// The mean time from the start of one backup in the cluster to the next.
-    pub backup_pause: Nanos,
+    pub(crate) backup_pause: Nanos,
+}
+
+/// Returns random stream `number` of the small disks. The released [`Stream`](super::Stream) cannot gain a variant.
+pub(crate) fn space_stream(seed: u64, number: usize) -> Rng {
+    Rng::new(seed).split(470).split(number as u64 + 1)
 }
 
 /// Returns whether the default run of `seed` has small disks. An eighth of the seeds do.
 pub(super) fn is_drawn(seed: u64) -> bool {
-    stream(seed, Stream::Space, 1_000).chance(1, 8)
+    space_stream(seed, 1_000).chance(1, 8)
 }
 
 impl Setup {
+    /// Returns the sizes of the members' disks, if they are small.
+    pub(crate) fn small_disks(&self) -> Option<SmallDisks> {
+        (self.policies.quota_bytes == Some(QUOTA_BYTES)).then(|| self.draw_small_disks())
+    }
+
     /// Draws the sizes that suit this run's load and duration.
-    pub(super) fn draw_small_disks(&self) -> SmallDisks {
+    fn draw_small_disks(&self) -> SmallDisks {
         let v2_rate = self.v2_pause().map_or(0, |pause| 6 * SECOND / pause);
         let requests_per_second = self.clients as u64 * SECOND / self.think + v2_rate;
         // A burst grants hundreds of leases per second.
         let row_bytes_max = if self.policies.lease_bursts { MIB / 8 } else { MIB };
         SmallDisks {
-            disk_bytes: pick(&mut stream(self.seed, Stream::Space, 1_001), &[(2, 160), (2, 220), (1, 400)]) * MIB,
+            disk_bytes: pick(&mut space_stream(self.seed, 1_001), &[(2, 160), (2, 220), (1, 400)]) * MIB,
             row_bytes: (WRITE_RATE / requests_per_second.max(1)).min(row_bytes_max),
             backup_pause: (self.duration / 16 / MILLI).max(100) * MILLI,
         }
@@ -45,13 +56,13 @@ impl Setup {
 
     /// Returns the capacity of the disk of `machine`, if the run has small disks.
     pub(crate) fn disk_bytes(&self, machine: usize) -> Option<u64> {
-        let factor = pick(&mut stream(self.seed, Stream::Space, 1_100 + machine), &[(2, 1), (1, 2), (1, 16)]);
-        self.small_disks.map(|disks| disks.disk_bytes * factor)
+        let factor = pick(&mut space_stream(self.seed, 1_100 + machine), &[(2, 1), (1, 2), (1, 16)]);
+        self.small_disks().map(|disks| disks.disk_bytes * factor)
     }
 
     /// Adds the faults in which another program takes most of a disk's free space for a while.
     pub(super) fn schedule_disk_pressure(&mut self) {
-        let rng = &mut stream(self.seed, Stream::Space, 1_002);
+        let rng = &mut space_stream(self.seed, 1_002);
         for _ in 0..pick(rng, &[(1, 0), (2, 4), (4, 10)]) {
             let member = usize::try_from(rng.below(self.machines() as u64)).expect("few machines");
             let room_max = pick(rng, &[(1, 2), (5, 40), (2, 200)]) * MIB;
