@@ -112,13 +112,6 @@ totals! {
         idle_reads "reads while idle",
         old_images "followers put back to an old image",
         refused_starts "starts that had to be refused",
-        archive_uploads "archive: uploads",
-        archive_deletions "archive: deletions",
-        archive_takeovers "archive: takeovers",
-        archive_gaps "archive: gaps",
-        archive_restores "archive: restores checked",
-        archive_second_acts "archive: clusters replaced",
-        archive_diverged_timelines "archive: diverged timelines",
     }
     locks: LockCounters {
         acquired "locks acquired",

@@ -49,7 +49,7 @@ pub(crate) fn run_turn(
     let requests = thread.archiver.run_turn(local, &status, state, Vec::from_iter(reply.map(|reply| *reply)));
     let report = thread.archiver.report();
     check_turn(member, &status, &requests, report)?;
-    oracles.archive.iter_mut().for_each(|oracle| oracle.observe_report(&mut env.totals, before.as_ref(), report));
+    oracles.archive.iter_mut().for_each(|oracle| oracle.observe_report(&mut env.situations, before.as_ref(), report));
 
     for Request { ticket, action, .. } in requests {
         let (verb, name) = describe(&action);
@@ -85,7 +85,7 @@ pub(crate) fn carry_out(env: &mut Env, oracles: &mut Oracles, now: Nanos, reques
     let (verb, name) = describe(&request.action);
     env.trace.event(now, Kind::Disk, member, fate as u64, &[], || format!("bucket: {verb} {name}: {fate:?}"));
     if fate.changes_objects(&request.action) {
-        oracle.check_change(&mut env.totals, now, archive, &request)?;
+        oracle.check_change(&mut env.situations, now, archive, &request)?;
     }
     if let Some(reply) = archive.bucket.carry_out(request.action, fate) {
         let reply = Some(Box::new((ticket, reply)));

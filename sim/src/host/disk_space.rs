@@ -6,15 +6,15 @@ use quorate_member::lifecycle::StreamKind;
 use quorate_member::space::CHECK_INTERVAL;
 
 use super::Host;
-use crate::env::situations::Situation;
 use crate::devices::reseed::reseeded;
 use crate::devices::time::{MILLI, Nanos};
 use crate::devices::trace::Kind;
 use crate::env::event::{Event, queue};
+use crate::env::situations::Situation;
 use crate::oracles::disk_space::{Room, check_backup, check_backup_limit};
 use crate::oracles::{Oracle, Verdict};
+use crate::plan::swarm::pick;
 use crate::plan::swarm::small_disks::space_stream;
-use crate::plan::swarm::{Stream, pick, stream};
 
 impl Host<'_> {
     /// Measures the disk of machine `member`, and lets its process act on the result.

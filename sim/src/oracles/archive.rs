@@ -20,7 +20,7 @@ use crate::devices::bucket::Objects;
 use crate::devices::time::{Nanos, SECOND};
 use crate::env::Env;
 use crate::env::archive::{Archive, StorageRequest};
-use crate::env::totals::Totals;
+use crate::env::situations::{Situation, Situations};
 use crate::plan::swarm::archive::STREAM;
 use crate::plan::swarm::{Setup, Stream};
 
@@ -124,20 +124,24 @@ impl ArchiveOracle {
     }
 
     /// Counts the changes between the reports of two consecutive turns of an archiver.
-    pub(crate) fn observe_report(&mut self, totals: &mut Totals, before: Option<&Report>, after: Option<&Report>) {
+    pub(crate) fn observe_report(
+        &mut self,
+        situations: &mut Situations,
+        before: Option<&Report>,
+        after: Option<&Report>,
+    ) {
         let Some(after) = after else { return };
         let before = before.filter(|before| before.timeline == after.timeline);
         let gaps = after.gaps.saturating_sub(before.map_or(0, |before| before.gaps));
         self.gaps += gaps;
-        totals.archive_gaps += gaps;
         let was_used = |id| self.histories.iter().any(|history| history.has_data.contains(&id));
-        totals.archive_takeovers += u64::from(before.is_none() && after.timeline.is_some_and(was_used));
+        situations.note_if(before.is_none() && after.timeline.is_some_and(was_used), Situation::ArchiveTakeover);
     }
 
     /// Checks a put or a deletion just before it takes effect.
     pub(crate) fn check_change(
         &mut self,
-        totals: &mut Totals,
+        situations: &mut Situations,
         now: Nanos,
         archive: &mut Archive,
         request: &StorageRequest,
@@ -153,7 +157,6 @@ impl ArchiveOracle {
             require!(!had_head || !is_consistent, "member {} leaves its timeline for {timeline}", request.member);
         }
         let Action::Put(_, object) = &request.action else {
-            totals.archive_deletions += 1;
             return self.check_deletion(archive, timeline, name, request.wall_clock_max);
         };
         if name.starts_with("heads/") {
@@ -161,9 +164,9 @@ impl ArchiveOracle {
             return Ok(());
         }
         history.has_data.insert(timeline);
-        totals.archive_uploads += 1;
-        if request.is_diverged && self.diverged.insert(timeline) {
-            totals.archive_diverged_timelines += 1;
+        situations.note(Situation::ArchiveUpload);
+        if request.is_diverged {
+            self.diverged.insert(timeline);
         }
         require!(archive.bucket.objects.0.get(name).is_none_or(|old| old == object), "{name} is replaced");
         let is_secret = |bytes: &[u8]| bytes[0] == b's' && self.secrets.contains(bytes);
@@ -234,7 +237,7 @@ impl Oracles {
             has_newer_build: env.machines.iter().any(|machine| machine.advertised_level > FEATURE_LEVEL),
             reference: self.reference.as_mut().expect("a run with an archive has a reference"),
             rng: &mut oracle.rng,
-            totals: &mut env.totals,
+            situations: &mut env.situations,
         }
     }
 

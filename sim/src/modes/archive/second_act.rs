@@ -116,7 +116,6 @@ impl Ending<'_> {
     /// Starts the voters of the new cluster, once the frames of the old one have been lost.
     fn begin_second_act(&mut self, second_act: SecondAct) -> Checked {
         self.second_act = Some(second_act);
-        self.env().totals.archive_second_acts += 1;
         self.run_idle(5 * SECOND)?;
         self.voters().into_iter().try_for_each(|member| self.start_process(member))
     }

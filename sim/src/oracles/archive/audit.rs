@@ -15,7 +15,7 @@ use super::history::{History, KeyChange};
 use super::{Checked, list};
 use crate::devices::backend::{SimBackend, SimBackends};
 use crate::devices::bucket::Objects;
-use crate::env::totals::Totals;
+use crate::env::situations::{Situation, Situations};
 use crate::oracles::reference::Reference;
 use crate::plan::workload::caller::one_of;
 
@@ -30,7 +30,7 @@ pub(crate) struct Audit<'a> {
     /// The model of the first cluster.
     pub(super) reference: &'a mut Reference,
     pub(super) rng: &'a mut Rng,
-    pub(super) totals: &'a mut Totals,
+    pub(super) situations: &'a mut Situations,
 }
 
 fn backends() -> SimBackends {
@@ -102,7 +102,7 @@ impl Audit<'_> {
         if self.histories[1..].iter().all(|history| !history.timelines.contains(&timeline.id())) {
             self.check_other_data(point.index, &view)?;
         }
-        self.totals.archive_restores += 1;
+        self.situations.note(Situation::ArchiveRestore);
         Ok(Ok(restored))
     }
 

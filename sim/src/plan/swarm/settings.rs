@@ -218,9 +218,6 @@ impl Setup {
         for name in OPTIONAL.into_iter().chain(FIXED_IN_MIGRATION) {
             lines.take(name, |_| Err::<(), _>(format!("the run of seed {seed} does not have this setting")))?;
         }
-        for name in ["disk-bytes", "row-bytes", "backup-pause"] {
-            lines.take(name, |_| Err::<(), _>(format!("this setting requires the line `set {DISKS}=small`")))?;
-        }
         setup.future = lines.take(FUTURE, |value| {
             let future = value.split_once('@').and_then(|(sample, at)| parse_span(at).zip(sample.parse().ok()));
             future.ok_or_else(|| "expected a number and a time, such as 7@1.5s".into())

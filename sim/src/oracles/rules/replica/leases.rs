@@ -15,6 +15,9 @@ use crate::oracles::rules::{Check, require};
 /// The pause before an expiry that the store has refused is proposed again.
 const REFUSED_RETRY: Duration = Duration::from_secs(5);
 
+/// The most leases that expire in one proposal. If more are due, the leader continues in its next step.
+const EXPIRIES_MAX: usize = 1_000;
+
 #[derive(Debug, Default)]
 struct Lease {
     ttl: Ttl,
@@ -43,6 +46,8 @@ pub(super) struct Leases {
     revoked: Vec<LeaseId>,
     /// The earliest timer when all timers were last checked, or zero if this step must check them.
     next_check: Instant,
+    /// Whether the current step has proposed as many expiries as fit into one proposal.
+    has_full_expiry: bool,
 }
 
 fn span(ttl: Ttl) -> Duration {
@@ -125,7 +130,7 @@ impl Leases {
                 self.leases.entry(*id).and_modify(|lease| lease.revocation = step.before.last.next());
             }
             Command::LeaseExpire(ids) => {
-                self.next_check = Instant(0);
+                (self.next_check, self.has_full_expiry) = (Instant(0), ids.len() >= EXPIRIES_MAX);
                 for id in ids {
                     let lease = self.leases.get_mut(id).filter(|it| self.is_timing && !it.is_expiring);
                     let lease = lease
@@ -158,6 +163,7 @@ impl Leases {
             return Ok(());
         }
         self.next_check = Instant::FAR;
+        let continues_at_once = std::mem::take(&mut self.has_full_expiry) && step.deadline <= now;
         for (id, lease) in &self.leases {
             let timer = replica.lease_timer(*id);
             require(
@@ -167,7 +173,9 @@ impl Leases {
             let Some(timer) = timer else { continue };
             let latest = now + (span(lease.ttl) + replica.config().raft.election_timeout).max(REFUSED_RETRY);
             require((lease.earliest..=latest).contains(&timer), "a lease's timer runs for its TTL")?;
-            step.require_by(timer, "a leader proposes an expiry when the timer ends")?;
+            if !continues_at_once {
+                step.require_by(timer, "a leader proposes an expiry when the timer ends")?;
+            }
             self.next_check = self.next_check.min(timer);
         }
         Ok(())
