@@ -297,6 +297,14 @@ impl SimBackends {
         }
     }
 
+    /// Sets the disk usage that the existing generations report, and the bytes that each of their snapshots keeps.
+    pub(crate) fn set_usage(&self, usage: DiskUsage, kept_bytes: u64) {
+        for generation in lock(&self.0).generations.values() {
+            let state = &mut *lock(generation);
+            (state.usage, state.kept_bytes) = (usage, kept_bytes);
+        }
+    }
+
     /// Returns whether a flush was requested since the last call.
     pub(crate) fn take_flush_request(&self) -> bool {
         lock(&self.0).generations.values().any(|rows| std::mem::take(&mut lock(rows).is_flushing))
