@@ -96,7 +96,7 @@ impl Starvation {
     /// Checks a failure of request `id`, which needs only a quorum to succeed.
     ///
     /// # Errors
-    /// The request timed out, although it arrived more than [`ROUNDS`] rounds ago.
+    /// The request timed out, although it arrived more than `ROUNDS` rounds ago.
     pub fn check_failure(&self, member: usize, id: RequestId, error: &Error) -> Verdict {
         let is_timeout = matches!(error, Error::Timeout | Error::TimeoutLeaderFailed);
         match self.members.get(&member).and_then(Rounds::long_ago) {
