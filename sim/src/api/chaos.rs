@@ -35,6 +35,7 @@ const SEEDS_VARIABLE: &str = "QUORATE_SIM_SEEDS";
 /// The settings of a test.
 #[derive(Clone, Debug)]
 #[must_use]
+#[non_exhaustive]
 pub struct Chaos {
     seeds: Range<u64>,
     members: usize,

@@ -205,7 +205,7 @@ oracles! {
     /// No part of the cluster is busy forever.
     Livelock = "livelock" in ["simulation.rs"],
     /// No assertion fails, including the expensive ones in `check_deep` that a server skips.
-    Assertion = "assertion" in ["panics.rs"],
+    Assertion = "assertion" in ["oracles/panics.rs"],
     /// A member that reports ready is a voter, unless it is a learner or has waited several seconds for its vote.
     Voting = "voting" in ["oracles/restart.rs"],
     /// In a migration from etcd, the switch is final, etcd is refused only after it, and a forbidden one does not happen.

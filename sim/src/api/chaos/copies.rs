@@ -26,6 +26,7 @@ use crate::simulation::World;
 const RESTART_DELAY: Nanos = SECOND;
 
 /// The run of one seed, as the body of a test sees it.
+#[non_exhaustive]
 pub struct Run {
     pub(super) trial: Trial,
     pub(super) cluster: Rc<Cluster>,
@@ -38,6 +39,7 @@ pub struct Run {
 
 /// The machine of one copy of the application.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct Node {
     index: usize,
     channel: Channel,
