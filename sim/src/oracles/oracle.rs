@@ -53,7 +53,7 @@ oracles! {
     Matched = "matched" in ["oracles/consensus.rs"],
     /// A leader credits a follower only with entries that the follower has acknowledged in its term, and sends it the
     /// entries that it lacks.
-    Replication = "replication" in ["liveness/slow_links.rs", "oracles/replication.rs"],
+    Replication = "replication" in ["modes/liveness/slow_links.rs", "oracles/replication.rs"],
     /// A majority of the voters has durably stored each entry that a leader commits.
     Quorum = "quorum" in ["oracles/membership.rs"],
     /// A member applies each entry once and in order.
@@ -176,9 +176,9 @@ oracles! {
     Liveness = "liveness" in [
         "final_phase.rs",
         "final_phase/outage.rs",
-        "liveness/bench.rs",
-        "liveness/lasting_faults.rs",
-        "liveness/services.rs",
+        "modes/liveness/bench.rs",
+        "modes/liveness/lasting_faults.rs",
+        "modes/liveness/services.rs",
         "migration/operator.rs",
         "migration/operator/drills.rs",
         "migration/operator/stalemate.rs",
@@ -193,7 +193,7 @@ oracles! {
         "final_phase/drills.rs",
         "final_phase/drills/overload.rs",
         "final_phase/drills/snapshot.rs",
-        "liveness/bench.rs",
+        "modes/liveness/bench.rs",
     ],
     /// A leader that serves later requests does not let an earlier request time out.
     Starvation = "starvation" in ["oracles/starvation.rs"],
@@ -236,9 +236,9 @@ oracles! {
     /// Each state that an archive advertises restores correctly, and the archive catches up after faults.
     Archive = "archive" in ["oracles/archive.rs"],
     /// The test of an application returns within its limit of simulated time.
-    TimeLimit = "time limit" in ["chaos/trial.rs"],
+    TimeLimit = "time limit" in ["api/chaos/trial.rs"],
     /// The test of an application does not return before its faults have begun.
-    Usage = "usage" in ["chaos/trial.rs"],
+    Usage = "usage" in ["api/chaos/trial.rs"],
     /// Two runs of a seed have the same trace.
     Determinism = "determinism" in ["bin/quorate-sim/results.rs"],
 }
