@@ -368,7 +368,7 @@ fn answers(port: u16) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd 3.5"]
 async fn a_cluster_migrates_from_etcd_and_back() {
     let folder = tempfile::tempdir().unwrap();
     let etcd = Etcd::start(&folder.path().join("theirs.etcd"));
