@@ -1,4 +1,4 @@
-//! The watch of one failover client, which moves to another endpoint when the policy says so.
+//! The watch of one failover client, which moves to the endpoint that the policy selects.
 
 use bytes::Bytes;
 use quorate_api::mvccpb::event::EventType;
