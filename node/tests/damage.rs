@@ -295,6 +295,28 @@ async fn a_member_without_its_state_keeps_its_log_until_the_others_can_do_withou
     assert_eq!(get(&nodes[1], "it votes and stores").await.as_deref(), Some(""));
 }
 
+/// The first member keeps its damaged log until a quorum has intact logs. The second is excluded only after the first is back.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for timeouts"]
+async fn a_member_with_a_damaged_log_and_one_without_its_state_are_both_rebuilt() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut nodes = compacted(&folder, 3).await;
+    put_before_last_sync(&nodes[2], "a-value-of-some-length").await;
+    nodes[2].kill();
+    flip(&nodes[2], "a-value-of-some-length");
+    eventually_put(&nodes[0], "two are left").await;
+    tokio::time::sleep(Duration::from_secs(1)).await; // The leader still counts a member that it heard a moment ago.
+    loses_state(&mut nodes[1]);
+    nodes[1].start();
+    wait_for("it does not wait", &nodes[1], async || count(&nodes[1], WAITS) > 0).await;
+    nodes[2].start();
+    for node in nodes[1..].iter_mut().rev() {
+        node.wait_ready(2);
+        assert_eq!(get(node, "k").await.as_deref(), Some("a-value-of-some-length"));
+    }
+    nodes[2].wait_log("the write-ahead log is damaged and was moved aside");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_incarnation_that_was_replaced_is_excluded_at_once() {
     let folder = tempfile::tempdir().unwrap();

@@ -260,15 +260,18 @@ impl Host<'_> {
 /// Asks `peers` for the voters, until one of them knows member `id`. With `decides`, that peer must also know the active
 /// configurations, and a quorum of them must answer. A member needs that if its log or its state is unusable.
 pub(crate) fn ask_members(peers: &[&Process], id: NodeId, decides: bool) -> Option<StartOptions> {
-    let answers: Vec<_> = peers.iter().filter_map(|peer| Some((peer.identity(), peer.answer_inquiry(None)?))).collect();
-    let sound = answers.iter().filter(|(peer, answer)| inquiry::is_sound(answer, peer.cluster));
-    let sound: Vec<NodeId> = sound.map(|(peer, _)| peer.member).collect();
-    answers.iter().filter(|(_, answer)| answer.members.iter().any(|it| it.id == id.0)).find_map(|(_, answer)| {
-        let active_configs = inquiry::active_configs(answer).filter(|_| decides);
+    let sound = peers.iter().filter(|peer| {
+        let answer = peer.answer_inquiry(Some(inquiry::NO_INCARNATION));
+        answer.is_some_and(|answer| inquiry::is_sound(&answer, peer.identity().cluster))
+    });
+    let sound: Vec<NodeId> = sound.map(|peer| peer.identity().member).collect();
+    let answers = peers.iter().filter_map(|peer| peer.answer_inquiry(None));
+    answers.filter(|answer| answer.members.iter().any(|it| it.id == id.0)).find_map(|answer| {
+        let active_configs = inquiry::active_configs(&answer).filter(|_| decides);
         let is_confirmed = active_configs.as_ref().is_some_and(|sets| is_sound_quorum(sets, &sound));
         (is_confirmed || !decides).then(|| StartOptions {
             joins: true,
-            voters: inquiry::voters(answer),
+            voters: inquiry::voters(&answer),
             active_configs,
         })
     })

@@ -22,8 +22,14 @@ pub fn own_incarnation(raft: &Raft) -> pb::MemberIncarnation {
     }
 }
 
-/// Returns the answer of a member of `cluster`, or `None` if it does not know the membership yet. The answer reports
-/// whether the cluster has excluded the incarnation `asked`.
+/// The incarnation to ask about in order to learn only [whether a peer's log is intact](is_sound). No member has it.
+pub const NO_INCARNATION: pb::MemberIncarnation =
+    pb::MemberIncarnation { cluster_id: 0, member_id: 0, incarnation: 0, config_index: 0 };
+
+/// Returns the answer of a member of `cluster`, which reports whether the cluster has excluded the incarnation `asked`.
+///
+/// A peer that asks about no incarnation needs the member list, so it gets `None` from a member without one. Other peers
+/// always get an answer, because a member that has lost only its applied state still votes, and may complete their quorum.
 #[must_use]
 pub fn answer(
     cluster: ClusterId,
@@ -39,7 +45,8 @@ pub fn answer(
     });
     let set = |set: Vec<NodeId>| pb::Voters { ids: set.into_iter().map(|id| id.0).collect() };
     let active_configs = quorum_info.active_configs().into_iter().map(set).collect();
-    (!members.is_empty()).then_some(pb::MembersResponse { cluster_id: cluster.0, members, active_configs, is_excluded })
+    let is_useful = asked.is_some() || !members.is_empty();
+    is_useful.then_some(pb::MembersResponse { cluster_id: cluster.0, members, active_configs, is_excluded })
 }
 
 /// Converts a member record to its message.

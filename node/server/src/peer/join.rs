@@ -95,7 +95,7 @@ pub async fn has_quorum_of_others(joined: &Joined, connector: &Connector) -> boo
     let mut sound = Vec::new();
     for (id, urls) in &joined.others {
         for url in urls {
-            let answer = ask(url, None, connector).await;
+            let answer = ask(url, Some(inquiry::NO_INCARNATION), connector).await;
             if answer.is_ok_and(|it| inquiry::is_sound(&it, joined.cluster)) {
                 sound.push(*id);
                 break;
