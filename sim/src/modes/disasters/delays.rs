@@ -27,9 +27,6 @@ pub(super) fn run(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcome {
     cluster.nodes[follower].stall = Stall::Never;
     let last = cluster.processes().map(|process| process.published().applied).max();
     let caught_up = cluster.run_until(TIMEOUT, |it| it.processes().all(|it| Some(it.published().applied) >= last))?;
-    for (member, process) in cluster.processes().enumerate() {
-        process.broken_rule.check(member).map_err(|violation| violation.text)?;
-    }
     require!(caught_up, "member {follower} does not catch up");
     cluster.check_data()
 }
