@@ -422,7 +422,7 @@ impl Replica {
     /// clients that have stopped waiting. It is meant for test checkers.
     #[must_use]
     pub fn memory_for_clients(&self) -> (u64, usize) {
-        (self.proposals.bytes(), self.reads.len())
+        (self.proposals.bytes() + self.results.deferred_bytes(), self.reads.len())
     }
 
     /// Checks the invariants that are too expensive to check on every step. It takes O(n) time.

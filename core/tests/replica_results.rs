@@ -165,11 +165,13 @@ fn a_deferred_write_is_dropped_when_it_has_timed_out() {
     let request = cluster.ask(follower, put("k", "v"));
     cluster.deliver();
     cluster.cut_off.insert(follower);
+    assert!(cluster[leader].replica.memory_for_clients().0 > 0);
     cluster.run(7000 * MILLI);
     cluster.cut_off.clear();
     cluster.run(2000 * MILLI);
     assert_eq!(cluster.answer(request), Some(&Err(Error::Timeout)));
     assert_eq!((cluster[follower].count(RESTORES), cluster.value(leader, "k")), (1, None));
+    assert_eq!(cluster[leader].replica.memory_for_clients().0, 0);
 }
 
 #[test]

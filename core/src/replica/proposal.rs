@@ -291,7 +291,8 @@ impl Proposals {
     ///
     /// **Invariant:** a process submits its proposals to each leader in sequence-number order, so they enter the log in
     /// that order unless messages are lost. The store relies on this, because it treats a sequence number far below the
-    /// highest one that it has seen as already applied.
+    /// highest one that it has seen as already applied. A member's own reports can overtake its clients' writes while
+    /// the leader [defers](super::results) those. A write that the store then skips times out.
     fn take(&mut self) -> Option<Held> {
         let held = self.held.pop_front()?;
         self.held_bytes -= held.command.len() as u64;
@@ -339,7 +340,7 @@ impl Proposals {
 }
 
 /// Returns the number of bytes by which a command of this size may exceed the memory limits.
-fn reserve(command_bytes: usize) -> u64 {
+pub(super) fn reserve(command_bytes: usize) -> u64 {
     if command_bytes <= SMALL_COMMAND_BYTES { SMALL_RESERVE_BYTES } else { 0 }
 }
 

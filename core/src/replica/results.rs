@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 
 use super::Replica;
 use super::io::Output;
-use super::proposal::WAITING_BYTES_MAX;
+use super::proposal::{WAITING_BYTES_MAX, reserve};
 use crate::entry::{Entry, Payload};
 use crate::error::Error;
 use crate::operation::Provenance;
@@ -44,6 +44,11 @@ struct Proposer {
 }
 
 impl Results {
+    /// Returns the total size of all deferred commands.
+    pub(super) fn deferred_bytes(&self) -> u64 {
+        self.deferred_bytes
+    }
+
     /// Drops the deferred commands, because this member is no longer the leader. Their proposers resubmit them.
     pub(super) fn demote(&mut self) {
         self.proposers.values_mut().for_each(|proposer| proposer.deferred.clear());
@@ -75,13 +80,14 @@ impl Replica {
         }
     }
 
-    /// Queues the deferred commands of proposers that have reached the log, and forgets everything that has timed out.
-    /// It needs no timer, because a leader takes a step at every heartbeat.
+    /// Queues the deferred commands of proposers that have reached the log, unless the log is full, and forgets everything
+    /// that has timed out. It needs no timer, because a leader takes a step at every heartbeat.
     pub(super) fn run_proposers(&mut self) {
         for (member, proposer) in &mut self.results.proposers {
-            while let Some(&(deadline, _)) = proposer.deferred.front() {
-                let is_awaited = self.now < deadline;
-                if is_awaited && self.raft.match_index(*member).is_some_and(|it| it < self.raft.log_start()) {
+            while let Some((deadline, command)) = proposer.deferred.front() {
+                let is_awaited = self.now < *deadline;
+                let is_behind = self.raft.match_index(*member).is_some_and(|it| it < self.raft.log_start());
+                if is_awaited && (is_behind || self.raft.is_log_full(reserve(command.len()))) {
                     break;
                 }
                 let (_, command) = proposer.deferred.pop_front().expect("checked above");
