@@ -32,6 +32,21 @@ fn every_mutant_uses_its_switch() {
     }
 }
 
+/// Such an `||` splits the chain, and so changes the code even while the mutant is switched off.
+#[test]
+fn no_replacement_adds_an_or_to_a_chain_of_ands() {
+    let compact = |text: &str| String::from_iter(text.split_whitespace());
+    let bare_ors = |code: &str| {
+        let is_bare = |before: &str| before.matches(['(', '{']).count() == before.matches([')', '}']).count();
+        code.match_indices("||").filter(|(at, _)| is_bare(&code[..*at])).count()
+    };
+    for edit in tables().edits().iter().filter(|edit| bare_ors(&edit.replacement) > bare_ors(&edit.original)) {
+        let source = compact(&fs::read_to_string(workspace_root().join(&edit.file)).unwrap());
+        let Some((before, after)) = source.split_once(&compact(&edit.original)) else { continue };
+        assert!(!before.ends_with("&&") && !after.starts_with("&&"), "mutant {}: add parentheses", edit.id);
+    }
+}
+
 #[test]
 fn the_generated_list_is_current() {
     let (path, list) = (workspace_root().join(LIST_PATH), tables().list().unwrap_or_else(|error| panic!("{error}")));
