@@ -13,6 +13,7 @@ use quorate_core::rng::Rng;
 use self::standalone::Standalone;
 use crate::oracles::{Oracle, Verdict};
 use crate::plan::swarm::named_stream;
+pub(crate) use crate::plan::workload::caller::below;
 
 /// Fails the test with this message unless the condition holds.
 macro_rules! require {
@@ -102,11 +103,6 @@ impl Test {
         };
         outcome.map_err(|error| Oracle::Standalone.violation(format!("trial {}: {error}", self.name)))
     }
-}
-
-/// Draws a position in a list of this length.
-pub(crate) fn below(rng: &mut Rng, len: usize) -> usize {
-    usize::try_from(rng.below(len as u64)).expect("it is less than a length")
 }
 
 /// Describes two values that differ. Long values are shown from shortly before their first difference.

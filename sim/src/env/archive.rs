@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use quorate_core::Instant;
 use quorate_core::rng::Rng;
+use quorate_core::{BootId, Instant};
 use quorate_member::applier::Published;
 use quorate_member::archive::{Action, Archiver, Backlog, Report, Ticket, WallTime};
 use quorate_member::service::MemberStatus;
@@ -90,8 +90,8 @@ pub(crate) struct StorageRequest {
     pub(crate) fate: Fate,
     pub(crate) wall_clock_max: WallTime,
     pub(crate) listed_heads_at: Nanos,
-    /// The sender has applied a proposal, so its heads name a witness.
-    pub(crate) has_witness: bool,
+    /// The processes that the sender's store remembers. Its heads name the last one as their witness.
+    pub(crate) boots: Vec<BootId>,
     /// The sender's state has diverged, but the sender has not detected that yet.
     pub(crate) is_diverged: bool,
 }

@@ -67,7 +67,7 @@ pub(crate) fn run_turn(
             fate,
             wall_clock_max: thread.wall_clock_max,
             listed_heads_at: thread.listed_heads_at,
-            has_witness: !recent_boots(&state.rows).is_empty(),
+            boots: recent_boots(&state.rows),
             is_diverged,
         };
         env.events.push(now + delay, queue::ARCHIVE, Event::StorageRequest(Box::new(request)));

@@ -14,8 +14,9 @@ use crate::env::migration::Timer;
 use crate::env::timeline::TimelineEvent;
 use crate::nemesis::faults::apply_fault;
 use crate::plan::addresses::initial_member_id;
-use crate::plan::migration::{pick, place};
+use crate::plan::migration::place;
 use crate::plan::schedule::Fault;
+use crate::plan::workload::caller::one_of;
 
 /// The longest duration of an aimed fault, and the longest time between two of them.
 const SPAN_MAX: Nanos = 6 * SECOND;
@@ -122,7 +123,7 @@ impl Scene<'_> {
     /// Injects a fault at `target`. Without one, chooses the leader or any running member, and schedules the next fault.
     pub(super) fn aim_fault(&mut self, target: Option<NodeId>) {
         if let Some(id) = target {
-            let aimed = pick(&mut self.faults.rng, AT_SWITCH);
+            let aimed = one_of(&mut self.faults.rng, AT_SWITCH);
             return self.inject(aimed, id);
         }
         if self.now() >= self.faults.until {
@@ -132,7 +133,7 @@ impl Scene<'_> {
         let running = leader.map_or_else(|| self.running(|_, _| true), |leader| vec![leader]);
         if !running.is_empty() {
             let rng = &mut self.faults.rng;
-            let (aimed, id) = (pick(rng, &[AT_SWITCH, OTHERS].concat()), pick(rng, &running));
+            let (aimed, id) = (one_of(rng, &[AT_SWITCH, OTHERS].concat()), one_of(rng, &running));
             self.inject(aimed, id);
         }
         let delay = self.faults.rng.below(SPAN_MAX);
@@ -153,7 +154,7 @@ impl Scene<'_> {
 
     fn draw(&mut self, aimed: Aimed, id: NodeId) -> Vec<Fault> {
         let (rng, member) = (&mut self.faults.rng, place(id));
-        let limit = pick(rng, &[SECOND, SPAN_MAX]);
+        let limit = one_of(rng, &[SECOND, SPAN_MAX]);
         let span @ down = MILLI + rng.below(limit);
         vec![match aimed {
             Aimed::Kill => Fault::Kill { member, down },
@@ -171,7 +172,7 @@ impl Scene<'_> {
             Aimed::Drift => {
                 Fault::ClockRate { member, ppm: rng.below(2 * DRIFT_PPM_MAX as u64) as i64 - DRIFT_PPM_MAX }
             }
-            Aimed::Transfer => Fault::Transfer { member: pick(rng, &self.env.members()) },
+            Aimed::Transfer => Fault::Transfer { member: one_of(rng, &self.env.members()) },
         }]
     }
 

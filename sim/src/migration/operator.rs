@@ -26,7 +26,8 @@ use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::env::event::{Event, queue};
 use crate::env::migration::Timer;
 use crate::oracles::{Oracle, Verdict, Violation};
-use crate::plan::migration::{Plan, Program, Step, pick, place, removal};
+use crate::plan::migration::{Plan, Program, Step, place, removal};
+use crate::plan::workload::caller::one_of;
 
 /// The time between two looks at the cluster.
 const POLL: Nanos = 200 * MILLI;
@@ -218,7 +219,7 @@ impl Scene<'_> {
     fn pick_voter(&mut self) -> Option<NodeId> {
         let mut voters = self.voters();
         voters.retain(|id| self.is_ready(*id) && self.member(*id).runs_etcd() == self.checks.switch.at.is_none());
-        (!voters.is_empty()).then(|| pick(&mut self.operator.rng, &voters))
+        (!voters.is_empty()).then(|| one_of(&mut self.operator.rng, &voters))
     }
 
     fn propose(&mut self, change: MemberChange) {

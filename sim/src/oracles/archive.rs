@@ -3,7 +3,7 @@
 //!
 //! This file checks the archivers' requests and reports. `archive/audit.rs` reads the bucket as `quoratectl` does.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 
 use quorate_core::LogIndex;
@@ -91,7 +91,8 @@ pub(crate) struct ArchiveOracle {
     secrets: BTreeSet<Vec<u8>>,
     /// The number of gaps that archivers have reported.
     pub(crate) gaps: u64,
-    has_deleted: bool,
+    /// For each timeline, the last entry of any segment that was deleted.
+    deleted_through: BTreeMap<Id, LogIndex>,
     /// The index that the archive must reach after the faults, and the deadline for that.
     awaited: Option<(LogIndex, Nanos)>,
     rng: Rng,
@@ -105,7 +106,7 @@ impl ArchiveOracle {
             diverged: BTreeSet::new(),
             secrets: BTreeSet::new(),
             gaps: 0,
-            has_deleted: false,
+            deleted_through: BTreeMap::new(),
             awaited: None,
             rng: setup.stream(Stream::Check, STREAM),
         }
@@ -154,13 +155,15 @@ impl ArchiveOracle {
         if history.timelines.insert(timeline) {
             // Two leaders that both found the bucket empty may each start a timeline.
             let had_head = history.has_head_since.is_some_and(|since| since < request.listed_heads_at);
-            require!(!had_head || !is_consistent, "member {} leaves its timeline for {timeline}", request.member);
+            let must_continue = had_head && history.witness.is_some_and(|boot| request.boots.contains(&boot));
+            require!(!must_continue || !is_consistent, "member {} leaves its timeline for {timeline}", request.member);
         }
         let Action::Put(_, object) = &request.action else {
             return self.check_deletion(archive, timeline, name, request.wall_clock_max);
         };
         if name.starts_with("heads/") {
-            history.has_head_since = history.has_head_since.or(request.has_witness.then_some(now));
+            history.has_head_since = history.has_head_since.or(request.boots.last().map(|_| now));
+            history.witness = request.boots.last().copied().or(history.witness);
             return Ok(());
         }
         history.has_data.insert(timeline);
@@ -180,7 +183,10 @@ impl ArchiveOracle {
         let Some(retention) = archive.settings.config.retention else {
             return Err(format!("{name} is deleted, although nothing expires").into());
         };
-        self.has_deleted = true;
+        if name.contains("/log/") {
+            let through = self.deleted_through.entry(timeline).or_default();
+            *through = dated_states_in(name).map(|(index, _)| index).fold(*through, LogIndex::max);
+        }
         let objects = &mut archive.bucket.objects;
         if !self.is_consistent || self.rng.below(objects.0.len() as u64 + 1) > CHECKED_OBJECTS {
             return Ok(());
@@ -219,8 +225,11 @@ pub(crate) fn list(objects: &mut Objects, id: Id) -> Checked<Timeline> {
 /// Returns the index and the time of each state in the names of a timeline's objects.
 pub(crate) fn dated_states(objects: &Objects, timeline: Id) -> impl Iterator<Item = (LogIndex, WallTime)> {
     let prefix = timeline.to_string();
-    let points = objects.0.keys().filter(move |name| name.starts_with(&prefix)).flat_map(|name| name.split(['/', '-']));
-    points.filter_map(|point| {
+    objects.0.keys().filter(move |name| name.starts_with(&prefix)).flat_map(|name| dated_states_in(name))
+}
+
+fn dated_states_in(name: &str) -> impl Iterator<Item = (LogIndex, WallTime)> {
+    name.split(['/', '-']).filter_map(|point| {
         let mut fields = point.split('.');
         Some((LogIndex(fields.next()?.parse().ok()?), WallTime(fields.nth(1)?.parse().ok()?)))
     })
@@ -257,7 +266,9 @@ impl Oracles {
         for timeline in timelines {
             let ranges = timeline.ranges();
             // A deletion that was skipped can leave an expired range behind.
-            let is_reported = oracle.has_deleted || ranges.len() as u64 <= oracle.gaps + 1;
+            let deleted = oracle.deleted_through.get(&timeline.id());
+            let is_reported =
+                ranges.iter().filter(|it| Some(&it.last.index) > deleted).count() as u64 <= oracle.gaps + 1;
             require!(is_reported, "{} gaps are reported, but the archive has {ranges:?}", oracle.gaps);
             let reports = env.machines.iter().filter_map(|machine| machine.archive_report());
             for point in reports.filter(|it| it.timeline == Some(timeline.id())).filter_map(|it| it.restorable) {

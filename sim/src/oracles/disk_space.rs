@@ -104,8 +104,10 @@ impl DiskSpace {
         let is_alarmed =
             is_raised || view.alarms().any(|alarm| alarm == Alarm { kind: AlarmKind::NoSpace, member: id });
         let is_exposed = room == Room::Tight && !is_learner && !is_alarmed;
+        // With v3 authentication, v2 clients must be unable to raise an alarm.
+        let has_grown = |last: &Poll| sizes.0 > last.sizes.0 && (sizes.1 > last.sizes.1 || !view.auth().is_enabled());
         let unprotected = match self.polls.get(&member).filter(|last| last.epoch == epoch && is_exposed) {
-            Some(last) => last.unprotected + u32::from(sizes.0 > last.sizes.0 && sizes.1 > last.sizes.1),
+            Some(last) => last.unprotected + u32::from(has_grown(last)),
             None => 0,
         };
         self.polls.insert(member, Poll { epoch, sizes, unprotected });

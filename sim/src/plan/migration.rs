@@ -10,6 +10,7 @@ use quorate_etcd::peer::Version;
 
 use super::addresses::peer_url;
 use crate::devices::time::{MILLI, Nanos, SECOND};
+use crate::plan::workload::caller::one_of;
 
 pub(crate) const HEARTBEAT: Duration = Duration::from_millis(100);
 pub(crate) const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -109,24 +110,19 @@ pub(crate) fn removal(id: NodeId) -> MemberChange {
     MemberChange::Remove { id, strict: false }
 }
 
-/// Returns a random element of `items`, which must not be empty.
-pub(crate) fn pick<T: Copy>(rng: &mut Rng, items: &[T]) -> T {
-    items[rng.below(items.len() as u64) as usize]
-}
-
 impl Plan {
     pub(crate) fn draw(seed: u64) -> Self {
         let mut rng = Rng::new(seed).split(1);
         let trials = rng.split(1);
-        let version = pick(&mut rng, &[Version::new(3, 5, 37), Version::new(3, 6, 18), Version::new(3, 7, 5)]);
-        let founders = pick(&mut rng, &[3, 3, 5]);
+        let version = one_of(&mut rng, &[Version::new(3, 5, 37), Version::new(3, 6, 18), Version::new(3, 7, 5)]);
+        let founders = one_of(&mut rng, &[3, 3, 5]);
         let plan = Self {
             version,
-            learners_max: if version.minor == 5 { 1 } else { pick(&mut rng, &[1, 2]) },
+            learners_max: if version.minor == 5 { 1 } else { one_of(&mut rng, &[1, 2]) },
             forbids_unplanned_switch: rng.chance(1, 3),
             loses_410: rng.chance(1, 3),
             is_large: false,
-            etcd_kept_entries: pick(&mut rng, &[5, 30, 5000]),
+            etcd_kept_entries: one_of(&mut rng, &[5, 30, 5000]),
             faults_until: if rng.chance(2, 5) { 0 } else { (15 + rng.below(30)) * SECOND },
             founders,
             programs: vec![Program::Etcd; founders as usize],
@@ -194,7 +190,7 @@ impl Script {
         let left = if self.plan.goes_back {
             1 + self.rng.below(self.plan.founders)
         } else {
-            pick(&mut self.rng, &[1, 1, 1, 2])
+            one_of(&mut self.rng, &[1, 1, 1, 2])
         };
         while self.etcds.len() as u64 > left {
             self.replace();
@@ -331,7 +327,7 @@ impl Script {
             let time = (5 + self.rng.below(6)) * SECOND;
             self.push(Step::StallAppliers(time));
         }
-        for _ in 0..pick(&mut self.rng, &[0, 1, 2, 2]) {
+        for _ in 0..one_of(&mut self.rng, &[0, 1, 2, 2]) {
             let id = self.new_member(Program::Quorate);
             self.push(Step::Change(addition(id, false)));
         }

@@ -173,7 +173,7 @@ impl Generator {
             3 => RequestOp::Range(RangeRequest::new(no_key)),
             4 => RequestOp::DeleteRange(DeleteRangeRequest { range: no_key, prev_kv: false }),
             _ => {
-                let compare = vec![self.compare(known); TXN_OPS_MAX - 1 + pick(&mut self.rng, 3)];
+                let compare = vec![self.compare(known); TXN_OPS_MAX - 1 + caller::below(&mut self.rng, 3)];
                 RequestOp::Txn(TxnRequest { compare, success: vec![RequestOp::Put(put)], failure: Vec::new() })
             }
         };
@@ -209,10 +209,10 @@ impl Generator {
             range.limit = rng.below(5);
         }
         if rng.chance(1, 4) {
-            range.sort_order = [SortOrder::None, SortOrder::Ascend, SortOrder::Descend][pick(rng, 3)];
+            range.sort_order = [SortOrder::None, SortOrder::Ascend, SortOrder::Descend][caller::below(rng, 3)];
             let targets =
                 [SortTarget::Key, SortTarget::Mod, SortTarget::Value, SortTarget::Create, SortTarget::Version];
-            range.sort_target = targets[pick(rng, targets.len())];
+            range.sort_target = targets[caller::below(rng, targets.len())];
         }
         if rng.chance(1, 4) {
             range.revision = Some(self.revision(known));
@@ -315,12 +315,12 @@ impl Generator {
 
     /// A TTL to ask for.
     pub fn ttl(&mut self) -> Ttl {
-        Ttl([1, 2, 3, 5, 10][pick(&mut self.rng, 5)])
+        Ttl([1, 2, 3, 5, 10][caller::below(&mut self.rng, 5)])
     }
 
     /// A TTL much longer than the shortest interval of lease checkpoints.
     pub fn long_ttl(&mut self) -> Ttl {
-        Ttl([6, 12, TTL_MAX.0][pick(&mut self.rng, 3)])
+        Ttl([6, 12, TTL_MAX.0][caller::below(&mut self.rng, 3)])
     }
 
     /// The random stream.
@@ -337,8 +337,4 @@ impl Generator {
     pub fn below(&mut self, bound: u64) -> u64 {
         self.rng.below(bound)
     }
-}
-
-fn pick(rng: &mut Rng, len: usize) -> usize {
-    usize::try_from(rng.below(len as u64)).expect("a short list")
 }

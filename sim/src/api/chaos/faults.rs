@@ -9,6 +9,7 @@ use super::Chaos;
 use crate::api::cluster::nanos;
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::plan::swarm::{Stream, pick, stream};
+use crate::plan::workload::caller::below;
 use crate::{Fault, LinkSelector};
 
 /// Faults begin and end at multiples of this time.
@@ -155,8 +156,4 @@ fn cluster_fault(rng: &mut Rng, members: usize, span: Nanos) -> Fault {
 fn clock_skew(rng: &mut Rng) -> CopyFault {
     let far = pick(rng, &[(3, 10_000), (1, 3_600_000)]);
     CopyFault::ClockSkew { millis: rng.below(2 * far + 1).cast_signed() - far.cast_signed() }
-}
-
-fn below(rng: &mut Rng, bound: usize) -> usize {
-    usize::try_from(rng.below(bound as u64)).expect("it is below the bound")
 }

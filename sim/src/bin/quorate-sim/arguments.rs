@@ -106,7 +106,7 @@ pub(crate) struct ShapeArguments {
     pub(crate) members: Option<usize>,
     #[arg(long, value_name = "CLASSES", help = faults_help())]
     pub(crate) faults: Option<Classes>,
-    /// Give the members small disks, and let clients take backups. By default, an eighth of the seeds do
+    /// Give the members small disks, and let clients take backups. By default, a sixth of the seeds do
     #[arg(long)]
     pub(crate) small_disks: bool,
 }
@@ -148,7 +148,7 @@ pub(crate) enum Command {
     ///
     /// A mutant is a deliberately planted bug. This command needs a build with `--features mutants`.
     Mutants(MutantsArguments),
-    /// Run component tests and disaster trials, without a main run
+    /// Run component tests, disasters and other trials by name
     Trial(TrialArguments),
     /// Simulate migrations from a running etcd cluster to Quorate
     ///

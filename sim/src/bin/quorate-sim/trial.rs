@@ -1,4 +1,4 @@
-//! The `trial` subcommand: lists and runs component tests and disasters, without a main run.
+//! The `trial` subcommand: lists and runs component tests, disasters and the runs of one feature.
 
 use std::io::{self, Write};
 use std::sync::OnceLock;

@@ -12,7 +12,8 @@ use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::migration::counts::Count;
 use crate::migration::scene::Scene;
 use crate::oracles::{Oracle, Violation};
-use crate::plan::migration::{Program, Step, pick, place};
+use crate::plan::migration::{Program, Step, place};
+use crate::plan::workload::caller::one_of;
 
 /// The time after a single failure within which another leader must commit: ten election timeouts.
 pub(super) const FAILOVER_MAX: Nanos = 10 * SECOND;
@@ -56,7 +57,7 @@ impl Scene<'_> {
     pub(super) fn begin_single_failure(&mut self) -> Progress {
         let Some(leader) = self.leader().filter(|_| self.is_settled()) else { return Progress::After(POLL) };
         let voters = self.voters();
-        let victim = if self.operator.rng.chance(3, 4) { leader } else { pick(&mut self.operator.rng, &voters) };
+        let victim = if self.operator.rng.chance(3, 4) { leader } else { one_of(&mut self.operator.rng, &voters) };
         let has_other_etcd = voters.iter().any(|id| *id != victim && self.member(*id).program == Program::Etcd);
         // Without another etcd, the failure would end the plan by a switch. `Step::KillEtcds` covers that more often.
         if !has_other_etcd && (self.plan.forbids_unplanned_switch || self.operator.rng.chance(3, 4)) {
@@ -134,7 +135,7 @@ impl Scene<'_> {
             return Ok(Progress::Done);
         }
         let quorates = self.running(|id, member| !member.runs_etcd() && self.is_ready(id));
-        let to = pick(&mut self.operator.rng, &quorates);
+        let to = one_of(&mut self.operator.rng, &quorates);
         puts.push(self.call_put(to, "k0"));
         let delay = if puts.len() < 6 { self.operator.rng.below(MILLI) } else { began + PAUSE_MAX - self.now() };
         self.operator.drill = Drill::Switching(began, puts);

@@ -15,7 +15,8 @@ use crate::devices::time::Nanos;
 use crate::env::member::following::Following;
 use crate::migration::guest::{Input, root};
 use crate::migration::scene::Scene;
-use crate::plan::migration::{pick, place};
+use crate::plan::migration::place;
+use crate::plan::workload::caller::one_of;
 
 /// The history's client ID for the first put. Puts overlap, so each has its own.
 const FIRST_CLIENT: u64 = 1 << 32;
@@ -90,7 +91,7 @@ impl Scene<'_> {
         }
         let followers = self.running(|id, it| it.following().is_some() && !self.env.machines[place(id)].paused);
         if !followers.is_empty() {
-            let member = pick(&mut self.operator.rng, &followers);
+            let member = one_of(&mut self.operator.rng, &followers);
             self.submit(member, Author::Member, Command::RaiseAlarm(Alarm { kind: AlarmKind::NoSpace, member }));
         }
     }

@@ -107,7 +107,8 @@ fn steady_load(ending: &mut Ending<'_>, timeline: &Timeline) -> Checked {
     let by_size = 4 * segments.iter().sum::<usize>() / config.object_bytes;
     let by_time = usize::try_from(SECONDS / config.segment_interval.as_secs()).expect("few segments");
     require!(segments.len() <= by_time + by_size + bases + 2, "{} segments are uploaded", segments.len());
-    require!(segments.iter().all(|bytes| *bytes < config.object_bytes + 1_500), "a segment is too large");
+    let largest = puts(ending, "/").into_iter().max().unwrap_or(0);
+    require!(largest < config.object_bytes + 1_500, "an object has {largest} bytes");
 
     let listed = ending.list(timeline.id())?;
     let range = *listed.ranges().last().ok_or("nothing is restorable")?;
@@ -262,7 +263,7 @@ fn locked_bucket(ending: &mut Ending<'_>, _: &Timeline) -> Checked {
     require!(names.len() <= 9 && is_retried, "the deletions are {names:?}");
     require!(puts(ending, "-last").len() >= 2, "no bases are taken");
     let report = ending.report()?;
-    require!(names.is_empty() || report.error.is_some(), "the leader has {report:?}");
+    require!(names.is_empty() == report.error.is_none(), "the leader has {report:?}");
     ending.run_idle(4 * SECOND)?;
     // The leader gives up after nine failures, and only another base makes it try again.
     ending.archive().requests.clear();

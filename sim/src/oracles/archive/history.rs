@@ -7,7 +7,7 @@ use quorate_core::entry::{Entry, Payload};
 use quorate_core::format::codec;
 use quorate_core::operation::{Operation, Proposal};
 use quorate_core::request::{KeyValue, PutRequest};
-use quorate_core::{Blob, Revision};
+use quorate_core::{Blob, BootId, Revision};
 use quorate_jepsen::model::{Change, Kv};
 use quorate_member::archive::Id;
 
@@ -26,6 +26,8 @@ pub(crate) struct History {
     pub(super) has_data: BTreeSet<Id>,
     /// When the bucket first had a head that later leaders can recognize as their own.
     pub(super) has_head_since: Option<Nanos>,
+    /// The witness in the head that was stored last.
+    pub(super) witness: Option<BootId>,
     /// The proposals that [`History::execute`] has seen.
     executed: BTreeSet<Origin>,
 }

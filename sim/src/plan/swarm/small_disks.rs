@@ -30,9 +30,9 @@ pub(crate) fn space_stream(seed: u64, number: usize) -> Rng {
     Rng::new(seed).split(470).split(number as u64 + 1)
 }
 
-/// Returns whether the default run of `seed` has small disks. An eighth of the seeds do.
+/// Returns whether the default run of `seed` has small disks. A sixth of the seeds do.
 pub(super) fn is_drawn(seed: u64) -> bool {
-    space_stream(seed, 1_000).chance(1, 8)
+    space_stream(seed, 1_000).chance(1, 6)
 }
 
 impl Setup {
@@ -50,7 +50,7 @@ impl Setup {
         SmallDisks {
             disk_bytes: pick(&mut space_stream(self.seed, 1_001), &[(2, 160), (2, 220), (1, 400)]) * MIB,
             row_bytes: (WRITE_RATE / requests_per_second.max(1)).min(row_bytes_max),
-            backup_pause: (self.duration / 16 / MILLI).max(100) * MILLI,
+            backup_pause: (self.duration / 32 / MILLI).max(100) * MILLI,
         }
     }
 

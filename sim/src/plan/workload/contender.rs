@@ -16,6 +16,7 @@ use quorate_core::rng::Rng;
 use quorate_core::{Blob, LeaseId, Revision, Ttl};
 use quorate_jepsen::history::{Op, Response};
 
+use super::caller::one_of;
 use super::client::Pending;
 use super::watch_connection::WatchConnection;
 use super::watcher::Notification;
@@ -262,7 +263,7 @@ impl Contender {
             if is_last && self.had_last_turn {
                 return Next::Done;
             }
-            let ttl = Ttl([1, 1, 2, 4][self.pick(4)]);
+            let ttl = Ttl(one_of(&mut self.rng, &[1, 1, 2, 4]));
             return Next::Request(Op::LeaseGrant { id: None, ttl });
         };
         let key = key_of(session.lease);
@@ -536,16 +537,12 @@ impl Contender {
 
     /// Chooses one of these members; it may be the same one.
     pub fn switch_member(&mut self, members: &[usize]) {
-        self.member = members[self.pick(members.len())];
+        self.member = one_of(&mut self.rng, members);
     }
 
     /// Whether to talk to another member, at random.
     pub fn wants_to_switch(&mut self) -> bool {
         self.rng.chance(1, 20)
-    }
-
-    fn pick(&mut self, choices: usize) -> usize {
-        usize::try_from(self.rng.below(choices as u64)).expect("few choices")
     }
 }
 

@@ -8,6 +8,7 @@ use quorate_core::NodeId;
 use quorate_core::rng::Rng;
 
 use super::caller::Caller;
+use super::caller::{below, one_of};
 use crate::devices::reseed::reseeded;
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::plan::addresses::peer_url;
@@ -109,12 +110,12 @@ impl Admin {
                 Task::Promote(chosen.or_else(|| self.pick(&anyone)).expect("there are members"))
             }
             68..78 => {
-                let at = self.below(members);
+                let at = below(&mut self.rng, members);
                 let member = &self.known[at];
                 let machine =
                     member.peer_ur_ls.first().and_then(|url| crate::plan::addresses::machine_of_url(url)).unwrap_or(0);
                 // Occasionally use the URL of another member.
-                let machine = if self.rng.chance(1, 8) { self.below(members) } else { machine };
+                let machine = if self.rng.chance(1, 8) { below(&mut self.rng, members) } else { machine };
                 let id = NodeId(self.known[at].id);
                 Task::Update { id, url: peer_url(machine, 2380 + self.rng.below(3)) }
             }
@@ -148,11 +149,7 @@ impl Admin {
     }
 
     fn pick<T: Copy>(&mut self, from: &[T]) -> Option<T> {
-        if from.is_empty() { None } else { Some(from[self.below(from.len())]) }
-    }
-
-    fn below(&mut self, bound: usize) -> usize {
-        usize::try_from(self.rng.below(bound as u64)).expect("few members")
+        (!from.is_empty()).then(|| one_of(&mut self.rng, from))
     }
 
     /// Chooses one of these machines; it may be the same one.

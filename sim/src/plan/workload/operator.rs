@@ -11,6 +11,7 @@ use quorate_jepsen::history::Op;
 
 use super::background_task::BackgroundTask;
 use super::caller::Caller;
+use super::caller::{below, one_of};
 use super::credentials::{Credentials, PASSWORDS, ROOT, ROOT_PASSWORD, USERS};
 use crate::devices::reseed::reseeded;
 use crate::devices::time::{MILLI, Nanos, SECOND};
@@ -109,7 +110,8 @@ impl Operator {
         match self.rng.below(100) {
             0..10 if self.policies.lease_bursts => {
                 let missing = 50 + self.rng.below(250);
-                self.burst = LeaseBurst { missing, ttl: Ttl([3, 6, 8][self.pick(3)]), ..LeaseBurst::default() };
+                self.burst =
+                    LeaseBurst { missing, ttl: Ttl(one_of(&mut self.rng, &[3, 6, 8])), ..LeaseBurst::default() };
                 Task::Background(BackgroundTask::Alarms)
             }
             0..60 if self.policies.auth => Task::Background(self.change_users()),
@@ -169,9 +171,9 @@ impl Operator {
     }
 
     fn change_users(&mut self) -> BackgroundTask {
-        let user = if self.rng.chance(1, 12) { ROOT } else { USERS[self.pick(USERS.len())] }.to_owned();
-        let role = if self.rng.chance(1, 20) { ROOT } else { ROLES[self.pick(ROLES.len())] }.to_owned();
-        let password = if user == ROOT { ROOT_PASSWORD } else { PASSWORDS[self.pick(2)] };
+        let user = if self.rng.chance(1, 12) { ROOT } else { one_of(&mut self.rng, &USERS) }.to_owned();
+        let role = if self.rng.chance(1, 20) { ROOT } else { one_of(&mut self.rng, &ROLES) }.to_owned();
+        let password = if user == ROOT { ROOT_PASSWORD } else { one_of(&mut self.rng, &PASSWORDS[..2]) };
         let password = Some(password.to_owned());
         let change = match self.rng.below(100) {
             0..20 => AuthCommand::RoleGrantPermission { role, permission: Some(self.permission()) },
@@ -202,7 +204,7 @@ impl Operator {
 
     /// There are few different permissions, so that a revocation often meets one that was granted.
     fn permission(&mut self) -> Permission {
-        let allows = [Allows::Read, Allows::Write, Allows::ReadWrite, Allows::ReadWrite][self.pick(4)];
+        let allows = one_of(&mut self.rng, &[Allows::Read, Allows::Write, Allows::ReadWrite, Allows::ReadWrite]);
         let edges = self.keys.min(5);
         let edge = |at: u64| Blob::from(format!("k{:03}", at * self.keys / edges).into_bytes());
         let (from, to) = (self.rng.below(edges), 1 + self.rng.below(edges));
@@ -218,10 +220,6 @@ impl Operator {
 
     fn key(&mut self) -> Blob {
         Blob::from(format!("k{:03}", self.rng.below(self.keys)).into_bytes())
-    }
-
-    fn pick(&mut self, len: usize) -> usize {
-        usize::try_from(self.rng.below(len as u64)).expect("a short list")
     }
 
     /// A change of users or roles was answered.
@@ -252,7 +250,7 @@ impl Operator {
 
     /// Chooses one of `members` members; it may be the same one.
     pub fn switch_member(&mut self, members: usize) {
-        self.caller.member = self.pick(members);
+        self.caller.member = below(&mut self.rng, members);
     }
 
     /// Whether to talk to another member, at random.
