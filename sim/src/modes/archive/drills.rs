@@ -107,8 +107,10 @@ fn steady_load(ending: &mut Ending<'_>, timeline: &Timeline) -> Checked {
     let by_size = 4 * segments.iter().sum::<usize>() / config.object_bytes;
     let by_time = usize::try_from(SECONDS / config.segment_interval.as_secs()).expect("few segments");
     require!(segments.len() <= by_time + by_size + bases + 2, "{} segments are uploaded", segments.len());
-    let largest = puts(ending, "/").into_iter().max().unwrap_or(0);
-    require!(largest < config.object_bytes + 1_500, "an object has {largest} bytes");
+    require!(segments.iter().all(|bytes| *bytes < config.object_bytes + 1_500), "a segment is too large");
+    // A part ends with the row that reaches the limit.
+    let part_bytes_max = config.object_bytes + 4_000.max(config.object_bytes / 2);
+    require!(puts(ending, "/base/").iter().all(|bytes| *bytes < part_bytes_max), "a part of a base is too large");
 
     let listed = ending.list(timeline.id())?;
     let range = *listed.ranges().last().ok_or("nothing is restorable")?;
