@@ -36,8 +36,8 @@ pub(super) struct Campaign {
     offer: Option<Handover>,
     /// The handover that this member has accepted, until an etcd turns out to lead all the same.
     handover: Option<Handover>,
-    /// The time of the last redirected handover.
-    redirected: Option<Instant>,
+    /// The term and the time of the last redirected handover.
+    redirected: Option<(Term, Instant)>,
     /// The time of the next pre-vote, if this member may campaign.
     attempt: Option<Instant>,
     /// The time from which this member may campaign, if that is still to come.
@@ -168,9 +168,11 @@ impl Adapter {
             None => return self.campaign.handover = Some(offer),
         };
         let Some(other) = other else { return self.campaign.offer = Some(offer) };
-        // The limit keeps members from passing the handover back and forth.
-        if self.campaign.redirected.is_none_or(|at| turn.now >= at + self.campaign.election_timeout) {
-            self.campaign.redirected = Some(turn.now);
+        // The limit keeps members from passing one handover back and forth. A later term has a handover of its own.
+        let is_repeated =
+            |(earlier, at): (Term, Instant)| earlier == term && turn.now < at + self.campaign.election_timeout;
+        if !self.campaign.redirected.is_some_and(is_repeated) {
+            self.campaign.redirected = Some((term, turn.now));
             turn.out.push(Output::Send(Message::new(Kind::TransferLeader, other.0, leader.0, 0)));
         }
     }
