@@ -27,6 +27,8 @@ pub(super) struct Proposals {
     excess: Vec<RequestId>,
     /// Whether this step has proposed to the member's own Raft instance.
     has_proposed: bool,
+    /// Whether the member's own Raft instance has rejected a batch in this step.
+    is_rejected: bool,
     collecting_since: Option<Instant>,
     /// The end of the pause after Raft has rejected a batch.
     blocked_until: Instant,
@@ -74,6 +76,7 @@ impl Proposals {
             if step.after.last > step.before.last {
                 self.has_proposed = true;
             } else {
+                self.is_rejected = true;
                 self.blocked_until = step.now + replica.config().read_retry;
             }
         }
@@ -91,8 +94,13 @@ impl Proposals {
             self.excess.drain(..).all(|id| !self.waiting.contains(&id)),
             "writes are rejected while the applier is too far behind",
         )?;
+        let is_rejected = std::mem::take(&mut self.is_rejected);
         if step.is_leader_new {
-            (self.unsent, self.blocked_until, self.collecting_since) = (self.waiting.clone(), Instant(0), None);
+            (self.unsent, self.collecting_since) = (self.waiting.clone(), None);
+            // The resubmission ends an earlier pause. Raft may reject it in the same step, which starts a new pause.
+            if !is_rejected {
+                self.blocked_until = Instant(0);
+            }
         }
         if std::mem::take(&mut self.has_proposed) {
             self.unsent.clear();
