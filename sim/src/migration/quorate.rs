@@ -114,6 +114,9 @@ impl Scene<'_> {
     pub(crate) fn observe_member(&mut self, member: usize, actions: &mut Actions) -> Verdict {
         let (now, id, site) = (self.now(), initial_member_id(member), &mut self.sites[member]);
         let Some(process) = &mut self.env.machines[member].process else { return Ok(()) };
+        // An excluded member that crashes before it has discarded its log starts with the wrong state again.
+        let is_discarded = || process.replica().raft().identity().incarnation != incarnation(CLUSTER, id);
+        self.checks.state.differing.take_if(|differing| *differing == id && is_discarded());
         let Some(following) = &mut process.following else { return Ok(()) };
         let (outputs, records) = (std::mem::take(&mut following.outputs), std::mem::take(&mut following.records));
         self.operator.puts.collect_answers(now, id, following, &mut self.oracles.history.recorded);
@@ -194,6 +197,5 @@ fn check_actions(checks: &mut Checks, now: Nanos, id: NodeId, process: &Process,
             .counts
             .add(Count::Snapshots, u64::from(has_restored && !process.published().view.state_hash().has_started()));
     }
-    checks.state.differing.take_if(|differing| actions.is_excluded && *differing == id);
     checks.check_member(id, process.adapter_status(), process.gate())
 }

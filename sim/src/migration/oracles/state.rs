@@ -31,7 +31,7 @@ struct Summary {
 pub(crate) struct State {
     /// The member records at the highest index that a member has applied.
     pub(crate) members: Arc<Members>,
-    /// The Quorate member that stores a wrong value for [`MARKER`], until it is rebuilt.
+    /// The Quorate member that stores a wrong value for [`MARKER`], until it starts as a new incarnation.
     pub(crate) differing: Option<NodeId>,
     summaries: BTreeMap<LogIndex, Summary>,
     /// The hash of the history for a revision and a compacted revision.
