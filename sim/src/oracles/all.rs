@@ -30,6 +30,7 @@ use super::v2::V2;
 use super::votes::Votes;
 use crate::devices::time::{Nanos, SECOND};
 use crate::env::Env;
+use crate::env::member::initial_member;
 use crate::env::situations::Situation;
 use crate::plan::addresses::initial_member_id;
 use crate::plan::swarm::Setup;
@@ -82,7 +83,7 @@ impl Oracles {
             leases: Leases::new(knobs.election),
             level: Level::new((0..setup.members).map(initial_member_id)),
             locks: Locks::default(),
-            membership: Membership::new(setup.churn),
+            membership: Membership::new(setup.churn).with_initial_cluster((0..setup.members).map(initial_member)),
             reads: setup.churn.is_none().then(|| Reads::new(setup.members)),
             reference: policies.uses_reference.then(|| Reference::new(policies.auto_compaction, policies.auth)),
             replication: Replication::new(knobs.heartbeat),

@@ -46,6 +46,8 @@ pub enum MemberReply<'a> {
 pub struct Membership {
     /// The records after the entry at an index, ascending.
     versions: Vec<(LogIndex, Records)>,
+    /// The members in `--initial-cluster`. A member lists them until it has applied the first records.
+    configured: Records,
     removed: BTreeSet<NodeId>,
     /// The origins of commands that were applied: each takes effect once.
     origins: BTreeSet<Origin>,
@@ -81,6 +83,12 @@ impl Membership {
     pub fn new(churn: Option<Churn>) -> Self {
         let strict = churn.is_none_or(|churn| churn.strict);
         Self { versions: vec![(LogIndex(0), Records::new())], next: LogIndex(1), strict, ..Self::default() }
+    }
+
+    /// Sets the members in `--initial-cluster`.
+    #[must_use]
+    pub fn with_initial_cluster(self, members: impl Iterator<Item = Member>) -> Self {
+        Self { configured: members.map(|member| (member.id, member)).collect(), ..self }
     }
 
     /// The records after the last committed entry.
@@ -440,7 +448,11 @@ impl Membership {
             MemberReply::List(list, false) => (list, 0),
         };
         let is_equal = |records: &Records| records.len() == list.len() && records.values().zip(*list).all(is_same);
-        let found = (floor..self.versions.len()).find(|version| is_equal(&self.versions[*version].1));
+        let is_list = matches!(reply, MemberReply::List(..));
+        let found = (floor..self.versions.len()).find(|version| match version {
+            0 if is_list => is_equal(&self.configured),
+            _ => is_equal(&self.versions[*version].1),
+        });
         match (found, reply) {
             _ if self.has_auth => Ok(()),
             (Some(_), MemberReply::List(_, false)) => Ok(()),

@@ -228,7 +228,8 @@ fn replica_config(start: &Start<'_>, rng: &mut Rng) -> replica::Config {
     }
 }
 
-fn initial_member(machine: usize) -> Published {
+/// Returns the record of the member on `machine` in `--initial-cluster`.
+pub(crate) fn initial_member(machine: usize) -> Published {
     record(machine, initial_member_id(machine))
 }
 
