@@ -23,7 +23,8 @@
 //! [`Input::Taken`]. Each of its watchers then falls behind at the first event that does not fit, and resumes once the
 //! outstanding bytes have dropped to half the limit. Replies to a client's own requests are always sent, so the driver
 //! must stop reading requests from a full stream. A stream is also full while the member's [`Room`] has no memory for
-//! its next response. Once it has, the stream's watcher that is furthest behind is served before the others.
+//! its next response. Once it has, the stream's watcher that is furthest behind is served before the others. That
+//! watcher also goes first if the others have filled the stream again before it could advance.
 //!
 //! # Invariants
 //!

@@ -2,6 +2,7 @@
 
 use alloc::collections::BTreeSet;
 
+use super::watcher::WatcherState;
 use super::{Delivered, Output, Response, WatchHub, WatcherId, response_bytes};
 use crate::{Revision, StreamId, WatchId};
 
@@ -21,8 +22,11 @@ pub(super) struct Stream {
     /// The only watcher that may receive events, from a refusal by the room until that watcher has been served. Otherwise
     /// a busy watcher could use the memory that the room has granted while this one waits for its history.
     turn: Option<WatchId>,
-    /// The watcher whose response the room refused last.
+    /// The watcher whose response the room refused last. It is `None` during the turn of a starved watcher.
     refused: Option<WatchId>,
+    /// The watcher that was furthest behind when the stream last stopped being full, with the next revision that it
+    /// needed. If both are the same the next time, the watcher is *starved* and gets the `turn`.
+    furthest_behind: Option<(Revision, WatchId)>,
     /// Watchers that are behind and wait for room, with the next revision that each needs.
     pub(super) blocked: BTreeSet<(Revision, WatchId)>,
 }
@@ -57,7 +61,9 @@ impl WatchHub {
         if stream.full && stream.untaken <= self.config.stream_bytes_max / 2 {
             reach!(StreamHasRoomAgain);
             stream.full = false;
+            self.give_turn_to_starved(id);
         }
+        let stream = self.streams.get_mut(&id).expect("the stream is still open");
         if core::mem::take(&mut stream.lacks_room) {
             // The watcher that is furthest behind goes first.
             let (next, first) = stream.blocked.pop_first().expect("the refused watcher is blocked");
@@ -65,6 +71,21 @@ impl WatchHub {
             self.unblock((id, first), next);
         } else {
             self.resume(id);
+        }
+    }
+
+    /// Gives the turn to the stream's watcher that is furthest behind, if it has not advanced since the stream last had
+    /// room. Otherwise a busy watcher could fill the stream again before every pass for the starved watcher.
+    fn give_turn_to_starved(&mut self, id: StreamId) {
+        let watchers = self.watchers.range((id, WatchId(i64::MIN))..=(id, WatchId(i64::MAX)));
+        let lagging = watchers.filter(|(_, watcher)| watcher.state != WatcherState::Synced);
+        let furthest = lagging.map(|(&(_, watch), watcher)| (watcher.next, watch)).min();
+        let stream = self.streams.get_mut(&id).expect("only open streams have room");
+        let before = core::mem::replace(&mut stream.furthest_behind, furthest);
+        let Some((next, starved)) = furthest.filter(|_| furthest == before) else { return };
+        (stream.turn, stream.refused) = (Some(starved), None);
+        if stream.blocked.remove(&(next, starved)) {
+            self.unblock((id, starved), next);
         }
     }
 
@@ -95,12 +116,14 @@ impl WatchHub {
     }
 
     /// Passes the turn from a watcher that found no event in a pass to the refused watcher, which has one. Otherwise a
-    /// watcher on a quiet key would stop its stream until it had searched the whole history.
+    /// watcher on a quiet key would stop its stream until it had searched the whole history. Without a refused watcher,
+    /// the turn ends.
     pub(super) fn pass_turn(&mut self, (id, watch): WatcherId) {
         let stream = self.streams.get_mut(&id).expect("a watcher's stream is open");
-        let Some(refused) = stream.refused.filter(|refused| stream.turn == Some(watch) && *refused != watch) else {
+        if stream.turn != Some(watch) || stream.refused == Some(watch) {
             return;
-        };
+        }
+        let Some(refused) = stream.refused else { return self.give_up_turn((id, watch)) };
         match self.watchers.get(&(id, refused)).map(|watcher| watcher.next) {
             Some(next) if stream.blocked.remove(&(next, refused)) => {
                 stream.turn = Some(refused);

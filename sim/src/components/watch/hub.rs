@@ -99,6 +99,7 @@ struct Client<'a> {
 pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
     check_compaction(&mut member, rng)?;
     check_postponement(&mut member, rng)?;
+    check_starvation(&mut member, rng)?;
     let limits = Limits { unread: UNIT * (4 + rng.below(30)), ring: EVENT * rng.below(8), pass: EVENT * rng.below(3) };
     let mut client = Client::new(&mut member, limits)?;
     let first = client.revision() + 1;
@@ -167,6 +168,26 @@ fn check_postponement(member: &mut Standalone, rng: &mut Rng) -> Outcome {
     client.now = client.now + (INTERVAL - Duration::from_nanos(early));
     client.step(Input::Wake)?;
     same!("whether a watcher is notified", client.watchers[&WatchId(0)].last_response == client.now, early == 0);
+    Ok(())
+}
+
+/// A watcher that is behind advances, although a busy watcher fills the stream whenever the client has read it.
+fn check_starvation(member: &mut Standalone, rng: &mut Rng) -> Outcome {
+    let mut client = Client::new(member, Limits { unread: UNIT, ring: 1 << 20, pass: 0 })?;
+    let first = client.revision() + 1;
+    client.write("a", 2, rng.chance(1, 2))?;
+    client.step(Input::Create(STREAM, watch("b", first + 2)))?;
+    client.step(Input::Create(STREAM, watch("a", first)))?;
+    for _ in 0..6 {
+        client.write("b", 1, false)?;
+        client.take(0)?;
+        client.advance()?;
+    }
+    same!(
+        "the revisions that a busy watcher holds up",
+        client.pending(&client.watchers[&WatchId(1)]),
+        Vec::<i64>::new()
+    );
     Ok(())
 }
 
