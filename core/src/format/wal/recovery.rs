@@ -204,8 +204,10 @@ pub struct SalvagedLog {
     commit: LogIndex,
     /// The configurations by index. The first may be the configuration at the start of the log.
     configs: BTreeMap<LogIndex, Configuration>,
-    /// Entries up to this index, including configurations, may have been in unreadable segments.
+    /// Entries up to this index, including configurations, may have been in unreadable parts of the log.
     unreadable: LogIndex,
+    /// The index of the last entry, according to the records that were read so far.
+    last: LogIndex,
 }
 
 impl SalvagedLog {
@@ -214,11 +216,17 @@ impl SalvagedLog {
     #[must_use]
     pub fn of(segments: impl IntoIterator<Item = (u64, Vec<u8>)>) -> Option<Self> {
         let (mut found, mut is_cut) = (None, true);
+        // The sequence number and the file size of the last segment with a readable header.
+        let mut previous: Option<(u64, usize)> = None;
         for (sequence, bytes) in segments {
             let Ok(header) = Header::read(sequence, &bytes) else {
                 is_cut = true;
                 continue;
             };
+            // A segment is missing, or the previous one was truncated.
+            is_cut |= previous.replace((sequence, bytes.len())).is_some_and(|(before, size)| {
+                before.checked_add(1) != Some(sequence) || size < header.previous_end as usize
+            });
             let salvaged = found.get_or_insert_with(|| Self::new(&header.checkpoint));
             if core::mem::take(&mut is_cut) {
                 // An unreadable segment may have replaced the entries that were not committed before it.
@@ -237,8 +245,9 @@ impl SalvagedLog {
                 at += payload.map_or(8, |payload| FRAME_BYTES + payload.len().next_multiple_of(8));
             }
         }
-        if is_cut && let Some(salvaged) = &mut found {
-            salvaged.unreadable = INDEX_END;
+        if let Some(salvaged) = &mut found {
+            // Only the commit index reveals that the last entries are damaged.
+            salvaged.continue_after(if is_cut { INDEX_END } else { salvaged.commit });
         }
         found
     }
@@ -252,8 +261,16 @@ impl SalvagedLog {
     }
 
     fn new(checkpoint: &Checkpoint) -> Self {
-        let (commit, unreadable) = (LogIndex(0), LogIndex(0));
-        Self { identity: checkpoint.identity.clone(), commit, configs: BTreeMap::new(), unreadable }
+        let (commit, unreadable, last) = (LogIndex(0), LogIndex(0), LogIndex(0));
+        Self { identity: checkpoint.identity.clone(), commit, configs: BTreeMap::new(), unreadable, last }
+    }
+
+    /// Notes that the log continues after entry `index`. If that entry was not read, a damaged record has hidden it.
+    fn continue_after(&mut self, index: LogIndex) {
+        if index > self.last {
+            self.unreadable = self.unreadable.max(index);
+        }
+        self.last = index;
     }
 
     /// Applies the checkpoint at the start of a segment.
@@ -261,6 +278,7 @@ impl SalvagedLog {
         self.identity = checkpoint.identity.clone();
         self.commit = self.commit.max(checkpoint.hard_state.commit);
         self.configs.retain(|at, _| *at <= checkpoint.last_index);
+        self.continue_after(checkpoint.last_index);
         self.start(checkpoint.start_index, checkpoint.config.clone());
     }
 
@@ -275,6 +293,8 @@ impl SalvagedLog {
             Record::Identity(identity) => self.identity = identity,
             Record::HardState(hard_state) => self.commit = self.commit.max(hard_state.commit),
             Record::Entry(Entry { index, payload, .. }) => {
+                self.continue_after(LogIndex(index.0.saturating_sub(1)));
+                self.last = index;
                 self.configs.retain(|at, _| *at < index);
                 if let Payload::Config(config) = payload {
                     self.configs.insert(index, config);
@@ -283,6 +303,7 @@ impl SalvagedLog {
             Record::Compact { index, config, .. } => self.start(index, config),
             Record::Snapshot { index, config, .. } => {
                 self.configs.clear();
+                self.last = index;
                 self.start(index, config);
             }
         }

@@ -81,7 +81,9 @@ pub(super) fn plan(boot: &BootOptions, recovered: &Recovered, applied: LogIndex)
     if is_log_sound && is_relied_on(recovered) && is_restorable(recovered) {
         return Ok(RecoveryPlan::KeepLog(missing));
     }
-    if can_discard(boot, recovered) { Ok(RecoveryPlan::StartOver(missing)) } else { Err(missing) }
+    // A log that has lost its end may lack later configurations, so the answer of the other members overrides it.
+    let is_overridden = !is_log_sound && boot.is_restorable(recovered.identity.member) == Some(true);
+    if is_overridden || can_discard(boot, recovered) { Ok(RecoveryPlan::StartOver(missing)) } else { Err(missing) }
 }
 
 /// Checks that the log continues the applied state, which has got to index `applied`: the log must not begin after it,

@@ -225,7 +225,7 @@ impl Case {
             _ if is_forced && (state == Recovering || (last.0 == 0 && has_peers)) => Decision::RefusesToForce,
             _ if (start..=last).contains(&applied) => Decision::Continues,
             _ if applied < start && state == Normal && log_agrees => Decision::KeepsOnlyLog,
-            _ if others_agree && log_agrees => Decision::StartsOver,
+            _ if others_agree && (log_agrees || applied > last) => Decision::StartsOver,
             Some(Fault::BadState) => Decision::RefusesState,
             None if applied < start => Decision::Conflict(Conflict::StateOutdated { applied, start }),
             None => Decision::Misses(last.next(), applied),

@@ -88,11 +88,12 @@ pub(super) fn frames(rng: &mut Rng) -> Outcome {
 }
 
 /// Damages older segments. The salvaged identity must be right, and so must the configurations unless they may have
-/// been in an unreadable segment.
+/// been in an unreadable, truncated or missing segment.
 pub(super) fn salvage(rng: &mut Rng) -> Outcome {
     let (mut log, mut files, mut unreadable) = (log_model::empty(rng), Vec::new(), LogIndex(0));
+    let mut previous_end = 0;
     for (sequence, is_older) in (1..).zip([true, true, false]) {
-        let (mut encoder, mut file) = Segment::begin(sequence, 0, &checkpoint(&log));
+        let (mut encoder, mut file) = Segment::begin(sequence, previous_end, &checkpoint(&log));
         for _ in 0..rng.below(10) {
             let (offset, record) = (file.len(), log_model::extend(&mut log, 8, rng));
             encoder.frame(&record, &mut file);
@@ -100,8 +101,14 @@ pub(super) fn salvage(rng: &mut Rng) -> Outcome {
             let is_repeated = matches!(record, Record::Identity(_) | Record::HardState(_) | Record::Compact { .. });
             file[offset] ^= u8::from(is_older && is_repeated && rng.chance(1, 2));
         }
-        if is_older && rng.chance(1, 4) {
-            (file[0], unreadable) = (0, unreadable.max(last_index(&log)));
+        previous_end = encoder.end();
+        if is_older && rng.chance(1, 3) {
+            unreadable = unreadable.max(last_index(&log));
+            match rng.below(3) {
+                0 => file[0] = 0,
+                1 => file.truncate(below(rng, file.len())),
+                _ => continue,
+            }
         }
         files.push((sequence, file));
     }
