@@ -60,7 +60,10 @@ fn is_held_down(env: &Env, member: usize, level: FeatureLevel) -> bool {
 /// must reach that of the oldest build.
 pub(crate) fn finalize(env: &mut Env, oracles: &mut Oracles, now: Nanos, member: usize) {
     let level = env.machines[member].supported_level;
-    let is_due = !env.is_healed || env.members().into_iter().all(|other| level <= env.machines[other].supported_level);
+    // A removed member that has not learned of its removal still runs, but the operator does not wait for its upgrade.
+    let is_ready =
+        |it: &Machine| level <= it.supported_level || it.id.is_some_and(|id| oracles.membership.is_removed(id));
+    let is_due = !env.is_healed || env.members().into_iter().all(|other| is_ready(&env.machines[other]));
     if is_due && level > oracles.level.committed() {
         env.trace.event(now, Kind::Fault, member, level.0.into(), &[], || format!("finalizes feature level {level}"));
         oracles.level.observe_request(level);

@@ -91,8 +91,8 @@ pub(crate) struct ArchiveOracle {
     secrets: BTreeSet<Vec<u8>>,
     /// The number of gaps that archivers have reported.
     pub(crate) gaps: u64,
-    /// For each timeline, the last entry of any segment that was deleted.
-    deleted_through: BTreeMap<Id, LogIndex>,
+    /// For each timeline, the last state that had expired when an object was deleted.
+    expired: BTreeMap<Id, LogIndex>,
     /// The index that the archive must reach after the faults, and the deadline for that.
     awaited: Option<(LogIndex, Nanos)>,
     rng: Rng,
@@ -106,7 +106,7 @@ impl ArchiveOracle {
             diverged: BTreeSet::new(),
             secrets: BTreeSet::new(),
             gaps: 0,
-            deleted_through: BTreeMap::new(),
+            expired: BTreeMap::new(),
             awaited: None,
             rng: setup.stream(Stream::Check, STREAM),
         }
@@ -183,16 +183,13 @@ impl ArchiveOracle {
         let Some(retention) = archive.settings.config.retention else {
             return Err(format!("{name} is deleted, although nothing expires").into());
         };
-        if name.contains("/log/") {
-            let through = self.deleted_through.entry(timeline).or_default();
-            *through = dated_states_in(name).map(|(index, _)| index).fold(*through, LogIndex::max);
-        }
         let objects = &mut archive.bucket.objects;
+        let expired = dated_states(objects, timeline).filter(|(_, date)| time.since(*date) >= retention);
+        let expired = expired.map(|(index, _)| index).max().unwrap_or_default();
+        self.expired.entry(timeline).and_modify(|index| *index = expired.max(*index)).or_insert(expired);
         if !self.is_consistent || self.rng.below(objects.0.len() as u64 + 1) > CHECKED_OBJECTS {
             return Ok(());
         }
-        let expired = dated_states(objects, timeline).filter(|(_, date)| time.since(*date) >= retention);
-        let expired = expired.map(|(index, _)| index).max().unwrap_or_default();
         let mut rest = objects.clone();
         rest.0.remove(name);
         let (before, after) = (list(objects, timeline)?, list(&mut rest, timeline)?);
@@ -225,11 +222,8 @@ pub(crate) fn list(objects: &mut Objects, id: Id) -> Checked<Timeline> {
 /// Returns the index and the time of each state in the names of a timeline's objects.
 pub(crate) fn dated_states(objects: &Objects, timeline: Id) -> impl Iterator<Item = (LogIndex, WallTime)> {
     let prefix = timeline.to_string();
-    objects.0.keys().filter(move |name| name.starts_with(&prefix)).flat_map(|name| dated_states_in(name))
-}
-
-fn dated_states_in(name: &str) -> impl Iterator<Item = (LogIndex, WallTime)> {
-    name.split(['/', '-']).filter_map(|point| {
+    let points = objects.0.keys().filter(move |name| name.starts_with(&prefix)).flat_map(|name| name.split(['/', '-']));
+    points.filter_map(|point| {
         let mut fields = point.split('.');
         Some((LogIndex(fields.next()?.parse().ok()?), WallTime(fields.nth(1)?.parse().ok()?)))
     })
@@ -265,10 +259,10 @@ impl Oracles {
         let timelines = if oracle.is_consistent { read_timelines(&mut archive.bucket.objects)? } else { Vec::new() };
         for timeline in timelines {
             let ranges = timeline.ranges();
-            // A deletion that was skipped can leave an expired range behind.
-            let deleted = oracle.deleted_through.get(&timeline.id());
+            // Deletions can leave an expired range behind.
+            let expired = oracle.expired.get(&timeline.id());
             let is_reported =
-                ranges.iter().filter(|it| Some(&it.last.index) > deleted).count() as u64 <= oracle.gaps + 1;
+                ranges.iter().filter(|it| Some(&it.last.index) > expired).count() as u64 <= oracle.gaps + 1;
             require!(is_reported, "{} gaps are reported, but the archive has {ranges:?}", oracle.gaps);
             let reports = env.machines.iter().filter_map(|machine| machine.archive_report());
             for point in reports.filter(|it| it.timeline == Some(timeline.id())).filter_map(|it| it.restorable) {
