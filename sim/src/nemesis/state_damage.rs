@@ -61,7 +61,10 @@ pub(crate) fn diverge(env: &mut Env, oracles: &Oracles, member: usize) {
 /// `refusal` trial covers a cluster that is or becomes too small for a rebuild.
 pub(crate) fn rot_state(env: &mut Env, oracles: &Oracles, now: Nanos, member: usize) {
     let others_suffice = if env.setup.churn.is_some() {
-        quorum_survives_disk_loss(env, &oracles.membership, member)
+        // A removal waits for a member without a log, but not for one with bit rot. It could leave too few voters.
+        let membership = &oracles.membership;
+        let is_shrinking = membership.active_configs().any(|it| it.voters.keys().any(|id| membership.is_removed(*id)));
+        !is_shrinking && quorum_survives_disk_loss(env, membership, member)
     } else {
         let remembers = |it: &Machine| it.is_normal && (!it.damage.may_be_excluded || it.damage.has_bit_rot);
         let found = env.machines.iter().filter(|machine| machine.damage.has_bit_rot).count();
