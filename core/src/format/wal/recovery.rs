@@ -204,10 +204,8 @@ pub struct SalvagedLog {
     commit: LogIndex,
     /// The configurations by index. The first may be the configuration at the start of the log.
     configs: BTreeMap<LogIndex, Configuration>,
-    /// Entries up to this index, including configurations, may have been in unreadable parts of the log.
+    /// Entries up to this index, including configurations, may have been in unreadable, truncated or missing segments.
     unreadable: LogIndex,
-    /// The index of the last entry, according to the records that were read so far.
-    last: LogIndex,
 }
 
 impl SalvagedLog {
@@ -245,9 +243,8 @@ impl SalvagedLog {
                 at += payload.map_or(8, |payload| FRAME_BYTES + payload.len().next_multiple_of(8));
             }
         }
-        if let Some(salvaged) = &mut found {
-            // Only the commit index reveals that the last entries are damaged.
-            salvaged.continue_after(if is_cut { INDEX_END } else { salvaged.commit });
+        if is_cut && let Some(salvaged) = &mut found {
+            salvaged.unreadable = INDEX_END;
         }
         found
     }
@@ -261,16 +258,8 @@ impl SalvagedLog {
     }
 
     fn new(checkpoint: &Checkpoint) -> Self {
-        let (commit, unreadable, last) = (LogIndex(0), LogIndex(0), LogIndex(0));
-        Self { identity: checkpoint.identity.clone(), commit, configs: BTreeMap::new(), unreadable, last }
-    }
-
-    /// Notes that the log continues after entry `index`. If that entry was not read, a damaged record has hidden it.
-    fn continue_after(&mut self, index: LogIndex) {
-        if index > self.last {
-            self.unreadable = self.unreadable.max(index);
-        }
-        self.last = index;
+        let (commit, unreadable) = (LogIndex(0), LogIndex(0));
+        Self { identity: checkpoint.identity.clone(), commit, configs: BTreeMap::new(), unreadable }
     }
 
     /// Applies the checkpoint at the start of a segment.
@@ -278,7 +267,6 @@ impl SalvagedLog {
         self.identity = checkpoint.identity.clone();
         self.commit = self.commit.max(checkpoint.hard_state.commit);
         self.configs.retain(|at, _| *at <= checkpoint.last_index);
-        self.continue_after(checkpoint.last_index);
         self.start(checkpoint.start_index, checkpoint.config.clone());
     }
 
@@ -293,8 +281,6 @@ impl SalvagedLog {
             Record::Identity(identity) => self.identity = identity,
             Record::HardState(hard_state) => self.commit = self.commit.max(hard_state.commit),
             Record::Entry(Entry { index, payload, .. }) => {
-                self.continue_after(LogIndex(index.0.saturating_sub(1)));
-                self.last = index;
                 self.configs.retain(|at, _| *at < index);
                 if let Payload::Config(config) = payload {
                     self.configs.insert(index, config);
@@ -303,7 +289,6 @@ impl SalvagedLog {
             Record::Compact { index, config, .. } => self.start(index, config),
             Record::Snapshot { index, config, .. } => {
                 self.configs.clear();
-                self.last = index;
                 self.start(index, config);
             }
         }
