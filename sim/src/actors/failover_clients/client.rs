@@ -78,7 +78,9 @@ impl Job {
         Self { work, kind, call: Call::new(kind, Some(COMMAND_TIMEOUT)), began, due: began, attempt: None }
     }
 
-    fn request(&self, client: usize) -> RequestKind {
+    fn request(&self, client: usize, is_scripted: bool) -> RequestKind {
+        // A script grants the IDs that members chose in the recorded run, and a member could choose one of them again.
+        let own_id = LeaseId(((1 << 62) | (self.began.0 << 4) | client as u64).cast_signed());
         RequestKind::Task(Task::Op(match self.work {
             Work::Put => Op::Put(PutRequest {
                 key: KEY.into(),
@@ -89,7 +91,7 @@ impl Job {
                 ignore_lease: false,
             }),
             Work::Get => Op::Range(RangeRequest::new(KeyRange::Key(KEY.into()))),
-            Work::Grant => Op::LeaseGrant { id: None, ttl: TTL },
+            Work::Grant => Op::LeaseGrant { id: is_scripted.then_some(own_id), ttl: TTL },
             Work::Renew(id) => return RequestKind::KeepAlive(id),
         }))
     }
@@ -103,7 +105,8 @@ impl Job {
                 && now >= self.due
                 && let Some(attempt) = endpoints.begin_attempt(now, &self.call)
             {
-                self.attempt = Some((attempt, endpoints.send(context, attempt.link, self.request(endpoints.number))));
+                let request = self.request(endpoints.number, context.env.setup.script.is_some());
+                self.attempt = Some((attempt, endpoints.send(context, attempt.link, request)));
             }
             return is_late.then_some(Ended::Failed);
         };
