@@ -8,7 +8,7 @@ use quorate_api::grpc::health::v1::health_check_response::ServingStatus;
 use quorate_api::grpc::health::v1::health_server::{Health, HealthServer};
 use quorate_api::grpc::health::v1::{HealthCheckRequest, HealthCheckResponse, HealthListRequest, HealthListResponse};
 use quorate_core::rows::Rows;
-use quorate_member::lifecycle::Gate;
+use quorate_member::lifecycle::{Gate, StreamKind};
 use tonic::{Request, Response, Status};
 
 use super::stream::Replies;
@@ -56,7 +56,11 @@ impl<S: Rows + Send + Sync + 'static> Health for Checks<S> {
             sender.try_send(Ok(answer(sent))).expect("nothing was sent yet, and the receiver is still here");
             async move {
                 loop {
-                    let changed = server.catch_up.decided(move |gate| Some(status(gate)).filter(|new| *new != sent));
+                    // A change that ends the stream is reported only as its end, whichever of the two is polled first.
+                    let changed = server.catch_up.decided(move |gate| {
+                        let is_open = gate.interruption(StreamKind::Endless, wanted).is_none();
+                        Some(status(gate)).filter(|new| is_open && *new != sent)
+                    });
                     tokio::select! {
                         Some(new) = changed => sent = new,
                         () = sender.closed() => return Ok(()),
