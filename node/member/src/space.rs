@@ -28,11 +28,19 @@ const TRANSFER_FACTOR: u64 = 16;
 const BACKUP_TIME_MIN: Duration = Duration::from_secs(30);
 const BACKUP_BYTES_PER_SECOND: u64 = 10_000_000;
 
-/// Whether the disk would lack the room to merge all tables if `extra_bytes` of it were in use too. Deleted rows free
-/// their space only in a merge, and a merge writes its result before it deletes anything.
+/// Returns the free space that a member needs beside a database of `database_bytes`. It is the room to merge all tables:
+/// deleted rows free their space only in a merge, and a merge writes its result before it deletes anything.
+///
+/// The files of the write-ahead log are not included. A new member allocates two segments.
+#[doc(hidden)]
+#[must_use]
+pub fn needed_free_bytes(database_bytes: u64) -> u64 {
+    database_bytes.saturating_add(database_bytes / 4 + RESERVE_BYTES + database_bytes.min(RESERVE_BYTES))
+}
+
+/// Whether the disk would lack the room to merge all tables if `extra_bytes` of it were in use too.
 pub(crate) fn is_short(usage: DiskUsage, extra_bytes: u64) -> bool {
-    let stored = usage.table_bytes + usage.unflushed_bytes;
-    let needed = usage.unflushed_bytes + stored + stored / 4 + RESERVE_BYTES + stored.min(RESERVE_BYTES);
+    let needed = usage.unflushed_bytes + needed_free_bytes(usage.table_bytes + usage.unflushed_bytes);
     usage.free_bytes.is_some_and(|free| free.saturating_add(usage.transient_bytes) < needed.saturating_add(extra_bytes))
 }
 

@@ -161,6 +161,12 @@ metrics! {
     db_bytes: gauge("etcd_mvcc_db_total_size_in_bytes"),
     /// Logical size of all retained revisions, in bytes.
     db_bytes_in_use: gauge("etcd_mvcc_db_total_size_in_use_in_bytes"),
+    /// Free space on the disk of the data directory, including the member's temporary files, in bytes.
+    disk_free: gauge("quorate_disk_free_bytes"),
+    /// Free space below which the member is short of disk space, in bytes.
+    disk_needed: gauge("quorate_disk_needed_bytes"),
+    /// Whether the member is short of disk space (1) or not (0).
+    disk_short: gauge("quorate_disk_short"),
     /// Duration of Hash calls.
     hash: histogram("etcd_mvcc_hash_duration_seconds", 0.01, 15),
     /// Duration of HashKV calls.
