@@ -83,13 +83,17 @@ fn limit_in(read: &dyn Fn(&Path) -> Option<String>) -> Option<u64> {
 /// be mounted as the root, which the walk also reaches.
 fn group_limit(line: &str, read: &dyn Fn(&Path) -> Option<String>) -> Option<u64> {
     let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
-    let (root, file) = match controllers {
-        "" => ("/sys/fs/cgroup", "memory.max"),
-        _ if controllers.split(',').any(|name| name == "memory") => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes"),
+    let (root, files): (_, &[&str]) = match controllers {
+        // Above `memory.high`, the kernel slows a process down until it misses its heartbeats.
+        "" => ("/sys/fs/cgroup", &["memory.max", "memory.high"]),
+        _ if controllers.split(',').any(|name| name == "memory") => {
+            ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
+        }
         _ => return None,
     };
     let groups = Path::new(group.trim_start_matches('/')).ancestors();
-    groups.filter_map(|group| read(&Path::new(root).join(group).join(file))?.trim().parse().ok()).min()
+    let paths = groups.flat_map(|group| files.iter().map(move |file| Path::new(root).join(group).join(file)));
+    paths.filter_map(|path| read(&path)?.trim().parse().ok()).min()
 }
 
 #[cfg(test)]
@@ -115,6 +119,10 @@ mod tests {
         let (v2, own) = (("/proc/self/cgroup", "0::/a/b\n"), ("/sys/fs/cgroup/a/b/memory.max", "max\n"));
         assert_eq!(limit(&[v2, own]), Some(8192));
         assert_eq!(limit(&[v2, own, ("/sys/fs/cgroup/a/memory.max", "4000\n")]), Some(4000));
+        for (high, lowest) in [("3000\n", 3000), ("5000\n", 4000), ("max\n", 4000)] {
+            let files = [v2, (own.0, "4000\n"), ("/sys/fs/cgroup/a/memory.high", high)];
+            assert_eq!(limit(&files), Some(lowest));
+        }
         let v1 = ("/proc/self/cgroup", "5:cpu:/x\n4:memory:/docker/1\n0::/\n");
         let root = "/sys/fs/cgroup/memory/memory.limit_in_bytes";
         assert_eq!(limit(&[v1, (root, "3000\n")]), Some(3000));
