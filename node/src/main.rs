@@ -2,11 +2,16 @@
 
 use std::process::ExitCode;
 
+use quorate_allocator::Allocator;
+use quorate_system::memory::Memory;
+
 /// A put allocates in one thread and frees in another; the system's allocator spends a sixth of its CPU on that.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> ExitCode {
-    quorate_system::memory::release_promptly_if_scarce();
+    if Memory::of_process().is_tight() {
+        quorate_allocator::release_promptly();
+    }
     quorate_server::program::main()
 }

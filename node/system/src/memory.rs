@@ -1,11 +1,6 @@
 //! Finds out how much memory this process may use, and sizes its buffers and caches accordingly.
 
-use std::env;
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::Command;
 use std::sync::LazyLock;
 
 /// The memory of a process, from which the sizes of its buffers and caches are derived.
@@ -26,6 +21,12 @@ impl Memory {
         Self(BYTES.unwrap_or(Self::AMPLE_BYTES))
     }
 
+    /// Returns whether there is too little memory for the allocator to keep freed memory for reuse.
+    #[must_use]
+    pub fn is_tight(self) -> bool {
+        self.0 < Self::AMPLE_BYTES / 2
+    }
+
     /// Returns the size of a buffer that has `full_bytes` if memory is ample.
     #[must_use]
     pub fn scale<T: Copy + TryInto<u64> + TryFrom<u128>>(self, full_bytes: T) -> T {
@@ -39,27 +40,6 @@ impl Memory {
     pub fn cache_bytes(self, full_bytes: u64) -> u64 {
         const SPARE_PART: u64 = 32;
         self.scale(full_bytes) + self.0.saturating_sub(Self::AMPLE_BYTES) / SPARE_PART
-    }
-}
-
-/// Makes mimalloc return free memory promptly if this process has little of it. By default it waits for a second, in which
-/// a member with 256 MiB can allocate another 50 MiB.
-///
-/// Safe code can set this option only in the environment, so the process executes its own program again. Call this first in
-/// `main`. It returns if nothing needs to change, or if the program cannot be executed.
-#[doc(hidden)]
-pub fn release_promptly_if_scarce() {
-    const VARIABLE: &str = "MIMALLOC_PURGE_DELAY";
-    const MILLISECONDS: &str = "10";
-    const BELOW_BYTES: u64 = 1 << 30;
-    let mut args = env::args_os();
-    if let Some(name) = args.next()
-        && env::var_os(VARIABLE).is_none()
-        && Memory::of_process().0 < BELOW_BYTES
-    {
-        // The original path keeps the name of the process, which may be that of a link such as `etcd`.
-        let program = Path::new(".").join(OsStr::from_bytes(rustix::param::linux_execfn().to_bytes()));
-        let _ = Command::new(program).arg0(name).args(args).env(VARIABLE, MILLISECONDS).exec();
     }
 }
 

@@ -4,6 +4,15 @@ use std::fmt::Write as _;
 use std::fs;
 use std::sync::LazyLock;
 
+/// The unit of times in `/proc`, which is the same on all architectures that Rust supports. `rustix::param` is not used,
+/// because it panics before Linux 6.4 if the program has a file capability.
+const TICKS_PER_SECOND: u64 = 100;
+
+/// Formats a time from `/proc` in seconds.
+fn seconds(ticks: u64) -> String {
+    format!("{}.{:02}", ticks / TICKS_PER_SECOND, ticks % TICKS_PER_SECOND)
+}
+
 /// Fields of /proc/self/stat after the parenthesised name, as `proc(5)` numbers them.
 struct Stat(Vec<u64>);
 
@@ -13,7 +22,6 @@ impl Stat {
     const THREADS: usize = 20;
     const START_TICKS: usize = 22;
     const VIRTUAL_BYTES: usize = 23;
-    const RESIDENT_PAGES: usize = 24;
 
     fn read() -> Self {
         let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
@@ -39,12 +47,13 @@ pub(crate) fn process_metrics() -> String {
     let mut put = |name: &str, kind: &str, help: &str, value: &dyn std::fmt::Display| {
         let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n");
     };
-    let (stat, ticks) = (Stat::read(), rustix::param::clock_ticks_per_second());
-    let seconds = |count: u64| format!("{}.{:02}", count / ticks, count % ticks * 100 / ticks);
+    let stat = Stat::read();
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let kibibytes = |name| 1024 * number(&status, name);
     let cpu = seconds(stat.get(Stat::USER_TICKS) + stat.get(Stat::SYSTEM_TICKS));
     put("process_cpu_seconds_total", "counter", "CPU time in user and system mode.", &cpu);
     put("process_start_time_seconds", "gauge", "Start time of the process, in Unix seconds.", &*START);
-    let resident = stat.get(Stat::RESIDENT_PAGES) * rustix::param::page_size() as u64;
+    let resident = kibibytes("VmRSS:");
     put("process_resident_memory_bytes", "gauge", "Resident memory.", &resident);
     let virtual_bytes = stat.get(Stat::VIRTUAL_BYTES);
     put("process_virtual_memory_bytes", "gauge", "Virtual memory.", &virtual_bytes);
@@ -64,8 +73,6 @@ pub(crate) fn process_metrics() -> String {
     put("process_network_receive_bytes_total", "counter", "Bytes that this network namespace received.", &received);
     put("process_network_transmit_bytes_total", "counter", "Bytes that this network namespace sent.", &sent);
 
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let kibibytes = |name| 1024 * number(&status, name);
     put_go(&mut put, &stat, kibibytes("RssAnon:"), kibibytes("VmStk:"), resident);
     text.push_str(
         "# HELP go_gc_duration_seconds Always 0: there is no garbage collector.\n# TYPE go_gc_duration_seconds summary\n\
@@ -121,9 +128,7 @@ fn put_go(
 /// The process's start time in Unix seconds, with two decimal places.
 static START: LazyLock<String> = LazyLock::new(|| {
     let system = fs::read_to_string("/proc/stat").unwrap_or_default();
-    let ticks = rustix::param::clock_ticks_per_second();
-    let since_boot = Stat::read().get(Stat::START_TICKS);
-    format!("{}.{:02}", number(&system, "btime ") + since_boot / ticks, since_boot % ticks * 100 / ticks)
+    seconds(number(&system, "btime ") * TICKS_PER_SECOND + Stat::read().get(Stat::START_TICKS))
 });
 
 /// Bytes received and sent over IP, from /proc/net/netstat: a line of names, then one of numbers.
