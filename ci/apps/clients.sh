@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests third-party client libraries against three members. Each program in jepsen/clients/ uses puts, gets, watches,
 # leases and locks, and checks the responses.
-#   ci/apps/clients.sh [python|node|go|rust ...]     the default is all clients
+#   ci/apps/clients.sh [python|etcd3gw|node|go|rust ...]     the default is all clients
 #   QUORATE_BIN: the server to test (default: a release build)
 # A client whose runtime is missing is skipped. With QUORATE_CI=1, that is a failure.
 set -euo pipefail
@@ -19,15 +19,16 @@ run() {
       need python-etcd3
       PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION=python python jepsen/clients/python/smoke.py "$endpoints"
       ;;
+    etcd3gw) need python-etcd3gw; python jepsen/clients/python/gateway.py "$endpoints" ;;
     node) need node-etcd3; node "$target/clients/node/smoke.js" "$endpoints" ;;
     go) need go-smoke; "$target/clients/go-smoke" "$endpoints" ;;
     rust) need rust-smoke; "$target/clients/rust/debug/rust-smoke" "$endpoints" ;;
-    *) echo "unknown client '$1'; choose from: python node go rust"; return 1 ;;
+    *) echo "unknown client '$1'; choose from: python etcd3gw node go rust"; return 1 ;;
   esac
 }
 
 status=0
-read -ra clients <<<"${*:-python node go rust}"
+read -ra clients <<<"${*:-python etcd3gw node go rust}"
 for client in "${clients[@]}"; do
   # Bash would ignore `set -e` inside the function if the call were part of a condition.
   run "$client" >"$tmp/client.out" 2>&1 &

@@ -64,6 +64,7 @@ need() {
         from_pypi clients/python-etcd -r ci/apps/python-etcd/requirements.txt
         ;;
       python-etcd3) from_pypi clients/venv-python -r jepsen/clients/python/requirements.txt ;;
+      python-etcd3gw) from_pypi clients/etcd3gw etcd3gw==2.8.0 ;;
       python-linters) from_pypi lint/venv -r ci/lint/requirements.txt ;;
       tree-sitter) from_pypi tree-sitter -r ci/sim/mechanical/requirements.txt ;;
       pyyaml) from_pypi pyyaml pyyaml==6.0.3 ;;

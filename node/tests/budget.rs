@@ -139,13 +139,13 @@ async fn a_write_whose_reply_cannot_fit_is_applied() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unread_json_replies_are_charged() {
-    let (_directory, node, _) = start(64, 8).await;
+    let (_directory, node, _) = start(64, 16).await;
     let mut socket = TcpStream::connect(("127.0.0.1", node.client_port)).await.unwrap();
     let body = r#"{"key":"aw==","range_end":"bA=="}"#;
     let request =
         format!("POST /v3/kv/range HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     socket.write_all(request.as_bytes()).await.unwrap();
-    wait_for("the text is charged", &node, async || (10 * MIB..12 * MIB).contains(&metric(&node, USED))).await;
+    wait_for("the reply is charged", &node, async || (16 * MIB..17 * MIB).contains(&metric(&node, USED))).await;
     drop(socket);
     wait_for("the budget is free", &node, async || metric(&node, USED) == 0).await;
 }

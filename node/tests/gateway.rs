@@ -200,6 +200,41 @@ fn a_watch_sends_lines_until_the_client_disconnects() {
 }
 
 #[test]
+fn each_message_of_a_stream_is_one_chunk() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = started(&folder, &[]);
+    assert_eq!(post(&node, "/v3/kv/put", r#"{"key":"aw==","value":"dg=="}"#).0, 200);
+    let create = r#"{"create_request":{"key":"aw==","start_revision":1}}"#;
+    let mut watch = send(&node, "POST /v3/watch", "", &create.repeat(20));
+    assert_eq!(head(&mut watch).0, 200);
+    let mut lines = watch.lines().map(Result::unwrap);
+    for _ in 0..40 {
+        let [length, message, end] = [(); 3].map(|()| lines.next().unwrap());
+        assert_eq!((usize::from_str_radix(&length, 16), end.as_str()), (Ok(message.len() + 1), ""), "{message}");
+    }
+}
+
+#[test]
+fn a_reply_may_use_most_of_the_memory_budget() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = started(&folder, &["--memory-budget-bytes=8388608"]);
+    let value = "dmFs".repeat(100_000);
+    for key in 1000..1020 {
+        assert_eq!(post(&node, "/v3/kv/put", &format!(r#"{{"key":"{key}","value":"{value}"}}"#)).0, 200);
+    }
+    let range = r#"{"key":"AA==","range_end":"AA=="}"#;
+    let txn = format!(r#"{{"success":[{{"request_range":{range}}}]}}"#);
+    for (path, body, list) in [("/v3/kv/range", range, "/kvs"), ("/v3/kv/txn", &txn, "/responses/0/response_range/kvs")]
+    {
+        let (status, answer) = post(&node, path, body);
+        assert_eq!(status, 200, "{answer}");
+        let answer: serde_json::Value = serde_json::from_str(&answer).unwrap();
+        let pairs = answer.pointer(list).unwrap().as_array().unwrap();
+        assert!(pairs.len() == 20 && pairs.iter().all(|pair| pair["value"] == value));
+    }
+}
+
+#[test]
 fn metadata_and_deadlines_are_passed_on() {
     let folder = tempfile::tempdir().unwrap();
     let node = started(&folder, &[]);

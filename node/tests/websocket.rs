@@ -188,3 +188,16 @@ async fn a_socket_without_a_call_does_not_hold_up_the_stop() {
     let _idle = Socket::open(&server, "/v3/kv/range", "").await;
     server.terminate_within(Duration::from_secs(15));
 }
+
+#[tokio::test]
+async fn a_reply_in_pieces_is_one_message() {
+    let server = Listening::member(&quorate(), "http", &[]).await;
+    let value = "dmFs".repeat(150_000);
+    for key in 1000..1003 {
+        Socket::open(&server, "/v3/kv/put", "").await.ask(format!(r#"{{"key":"{key}","value":"{value}"}}"#)).await;
+    }
+    let mut range = Socket::open(&server, "/v3/kv/range", "").await;
+    let reply = range.ask(r#"{"key":"1000","range_end":"1003"}"#).await;
+    assert!((0..3).all(|index| reply["kvs"][index]["value"] == value));
+    assert_eq!(range.close_code().await, CloseCode::Normal);
+}

@@ -3,6 +3,7 @@
 
 mod cluster;
 pub(crate) mod conversion;
+mod framing;
 mod generate;
 mod identities;
 mod justified;
@@ -114,6 +115,7 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
     if flags.v2 {
         totals.print(v2::justified::LIST.iter().copied());
     } else {
+        failed.fetch_or(!framing::check(&setup(flags)).await?, Ordering::Relaxed);
         totals.print(justified::LIST.iter().map(|justified| (justified.name, justified.reason)));
     }
     println!("{:.0} s", began.elapsed().as_secs_f64());

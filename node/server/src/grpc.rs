@@ -46,7 +46,7 @@ pub(crate) use self::any_call::decode;
 pub use self::caller::Caller;
 pub(crate) use self::caller::ViaGateway;
 pub use self::catch_up::CatchUp;
-pub(crate) use self::format::Format;
+pub(crate) use self::format::{Format, WHOLE_JSON_BYTES_MAX, charged};
 pub use self::measured::METHODS;
 use self::measured::method_index;
 pub use self::message::Reply;

@@ -11,16 +11,17 @@ mod message;
 mod paths;
 mod split;
 pub(crate) mod websocket;
+mod writer;
 
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
 use axum::http::{Extensions, Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
+use axum::{Extension, Router};
 use futures_util::{StreamExt as _, stream};
 use http_body_util::BodyExt as _;
 use prost_reflect::MethodDescriptor;
@@ -29,7 +30,7 @@ use quorate_member::status::{Code, Status};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use self::exchange::Exchange;
+use self::exchange::{Exchange, Reply};
 use self::json::Converter;
 use self::paths::METHODS;
 use self::split::Splitter;
@@ -70,6 +71,10 @@ enum Framing {
     WebSocket,
 }
 
+/// Marks a response whose frames are the pieces of one message. In other responses, each frame is one message.
+#[derive(Clone, Copy)]
+struct InPieces;
+
 impl Gateway {
     async fn serve(self: Arc<Self>, request: Request) -> Response {
         if let Some(redirect) = fallback::redirect(request.method(), request.uri()) {
@@ -104,13 +109,10 @@ impl Gateway {
     }
 
     async fn unary(&self, method: &MethodDescriptor, request: Request, framing: Framing) -> Result<Response, Status> {
-        let mut exchange = self.send_one(method, request, framing).await?;
-        let reply = exchange.next().await?.ok_or_else(|| Status::new(Code::Internal, "no reply"))?;
-        // The status follows the reply.
-        if let Some(status) = exchange.next().await.err() {
-            return Err(status);
-        }
-        Ok((HEADERS, reply).into_response())
+        Ok(match self.send_one(method, request, framing).await?.only_reply().await? {
+            Reply::Whole(text) => (HEADERS, text).into_response(),
+            Reply::InPieces(body) => (HEADERS, Extension(InPieces), body).into_response(),
+        })
     }
 
     async fn server_stream(
@@ -193,6 +195,8 @@ impl Gateway {
 }
 
 /// Responds with one line for each reply. An error is the last line, and also the status if there is no reply before it.
+///
+/// Each line is one frame, and therefore one HTTP chunk. Clients such as etcd3gw parse each chunk as one message.
 async fn replies(mut exchange: Exchange) -> Response {
     let first = match exchange.next().await {
         Err(status) => return (http_status(status.code), HEADERS, json::error_line(&status)).into_response(),
@@ -202,7 +206,7 @@ async fn replies(mut exchange: Exchange) -> Response {
     let rest = stream::unfold(Some(exchange), async |exchange| {
         let mut exchange = exchange?;
         match exchange.next().await {
-            Ok(lines) => Some((lines?, Some(exchange))),
+            Ok(line) => Some((line?, Some(exchange))),
             Err(status) => Some((json::error_line(&status), None)),
         }
     });

@@ -137,6 +137,11 @@ impl Cluster {
         Ok(done?)
     }
 
+    /// Returns the host and port at which `member` serves clients.
+    pub(crate) fn client_address(&self, member: usize) -> &str {
+        self.servers.members[member].client_address()
+    }
+
     /// Returns the data directory of `member`.
     pub(crate) fn data_dir(&self, member: usize) -> PathBuf {
         self.servers.members[member].data_dir.clone()

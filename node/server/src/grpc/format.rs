@@ -24,6 +24,8 @@ use super::pieces;
 pub(super) const PREFIX_BYTES: usize = 5;
 /// An uncompressed unary reply is encoded in pieces if more than this many bytes are charged for it.
 const WHOLE_BYTES_MAX: u64 = 2 << 20;
+/// A unary reply with more bytes of protobuf than this reaches the JSON gateway in pieces, and the gateway converts it.
+pub(crate) const WHOLE_JSON_BYTES_MAX: usize = 4 * pieces::PIECE_BYTES;
 
 /// Converts a protobuf message to JSON, and appends it to a buffer.
 type ToJson = dyn Fn(Bytes, &mut Vec<u8>) -> Result<(), Status> + Send + Sync;
@@ -65,7 +67,7 @@ impl Format {
 
     /// Like [`Format::copies`], but for [`Format::encode_unary`].
     pub(super) fn unary_copies(&self) -> u64 {
-        if matches!(self, Self::Plain) { 1 } else { self.copies() }
+        if matches!(self, Self::Gzip) { self.copies() } else { 1 }
     }
 
     /// Returns the cost of encoding `bytes`, or `None` if it is low enough for a network thread.
@@ -110,12 +112,18 @@ impl Format {
     }
 
     /// Like [`Format::encode`], but may return pieces that precede the frame. The frame owns the charge for all of them.
+    /// A reply in pieces is always in [`Format::Plain`].
     pub(super) fn encode_unary(
         &self,
         reply: Box<dyn Reply>,
         mut charge: Charge,
     ) -> Result<(Vec<Bytes>, Encoded), Status> {
-        if !matches!(self, Self::Plain) || charge.bytes() <= WHOLE_BYTES_MAX {
+        let is_whole = match self {
+            Self::Plain => charge.bytes() <= WHOLE_BYTES_MAX,
+            Self::Gzip => true,
+            Self::Json(_) => reply.encoded_len() <= WHOLE_JSON_BYTES_MAX,
+        };
+        if is_whole {
             return Ok((Vec::new(), self.encode(reply, charge)?));
         }
         let (length, mut prefix) = (reply.encoded_len(), [0; PREFIX_BYTES]);
@@ -133,7 +141,8 @@ impl Format {
 
     /// Returns the response of a unary call that has succeeded. Its message consists of `pieces` and then `frame`.
     pub(super) fn unary_response(&self, pieces: Vec<Bytes>, frame: Bytes) -> Response {
-        self.response(Frames::One(pieces.into_iter(), Some(frame)))
+        let format = if pieces.is_empty() { self } else { &Self::Plain };
+        format.response(Frames::One(pieces.into_iter(), Some(frame)))
     }
 
     /// Returns the response of a streaming call. An error in `frames` ends the call.
@@ -165,7 +174,7 @@ pub(super) struct Encoded {
 }
 
 /// Returns `buffer` as bytes that own `charge`. The connection drops them once it has sent them.
-pub(super) fn charged(mut buffer: Vec<u8>, charge: impl Send + 'static) -> Bytes {
+pub(crate) fn charged(mut buffer: Vec<u8>, charge: impl Send + 'static) -> Bytes {
     struct Owner<C> {
         buffer: Vec<u8>,
         _charge: C,

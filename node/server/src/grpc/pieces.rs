@@ -10,7 +10,7 @@ use quorate_api::{etcdserverpb as pb, mvccpb};
 use super::message::Reply;
 
 /// The size of a piece, unless a single pair is larger.
-const PIECE_BYTES: usize = 256 << 10;
+pub(super) const PIECE_BYTES: usize = 256 << 10;
 /// The maximum size of a field's number and length.
 const FIELD_HEAD_BYTES: usize = 11;
 

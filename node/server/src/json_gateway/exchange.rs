@@ -1,5 +1,7 @@
 //! An in-process gRPC call that uses no socket.
 
+use std::io::BufRead as _;
+
 use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::http::request::Parts;
@@ -10,7 +12,8 @@ use quorate_member::status::{Code, Status};
 use tower_service::Service as _;
 
 use super::json::Converter;
-use crate::grpc::{Format, Prepaid, ViaGateway};
+use super::writer::Pieces;
+use crate::grpc::{Format, Prepaid, ViaGateway, WHOLE_JSON_BYTES_MAX};
 use crate::listener::{ConnectionInfo, deadline};
 
 /// The size of a gRPC message's prefix, which holds the compression flag and the length.
@@ -23,9 +26,19 @@ pub(super) struct Exchange {
     body: Body,
     /// `None` if the handler sends JSON itself.
     converter: Option<Converter>,
+    /// The gRPC messages that have not been converted yet.
     received: BytesMut,
+    /// The lines of JSON that have not been returned yet. A handler may send several together.
+    lines: Bytes,
     /// The call's status, once it is known.
     status: Option<Status>,
+}
+
+/// The reply of a unary call as JSON.
+pub(super) enum Reply {
+    Whole(Bytes),
+    /// A large reply, which is converted as the client reads it.
+    InPieces(Body),
 }
 
 /// Adds the gRPC prefix to a message.
@@ -70,17 +83,49 @@ impl Exchange {
             return Err(Status::new(Code::Unknown, format!("unexpected HTTP status: {}", response.status())));
         }
         let converter = response.extensions().get::<Format>().is_none().then_some(converter);
-        Ok(Self { body: response.into_body(), converter, received: BytesMut::new(), status })
+        Ok(Self { body: response.into_body(), converter, received: BytesMut::new(), lines: Bytes::new(), status })
     }
 
-    /// The next reply as JSON, or several lines of a stream; `None` once the call has succeeded.
+    /// Returns the reply of a unary call, once the call has succeeded.
+    pub(super) async fn only_reply(mut self) -> Result<Reply, Status> {
+        let mut message = Pieces::default();
+        while let Some(data) = self.data().await? {
+            message.push(data);
+        }
+        let no_reply = || Status::new(Code::Internal, "no reply");
+        let Some(converter) = self.converter else {
+            return message.last().cloned().map(Reply::Whole).ok_or_else(no_reply);
+        };
+        message.try_copy_to_slice(&mut [0; PREFIX_BYTES]).map_err(|_| no_reply())?;
+        if message.remaining() <= WHOLE_JSON_BYTES_MAX {
+            converter.encode(message).await.map(Reply::Whole)
+        } else {
+            Ok(Reply::InPieces(converter.encode_in_pieces(message)))
+        }
+    }
+
+    /// Returns the next reply of a stream as a line of JSON, or `None` once the call has succeeded.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
-        loop {
+        while self.lines.is_empty() {
             if let Some(message) = self.message()
                 && let Some(converter) = self.converter.clone()
             {
                 return converter.encode(message).await.map(Some);
             }
+            match self.data().await? {
+                Some(lines) if self.converter.is_none() => self.lines = lines,
+                Some(data) => self.received.extend_from_slice(&data),
+                None => return Ok(None),
+            }
+        }
+        let length = self.lines.as_ref().skip_until(b'\n').expect("reading from memory cannot fail");
+        // The last line takes the buffer with it, so that an idle stream holds no part of the memory budget.
+        Ok(Some(if length < self.lines.len() { self.lines.split_to(length) } else { std::mem::take(&mut self.lines) }))
+    }
+
+    /// Returns the next bytes from the handler, or `None` once the call has succeeded.
+    async fn data(&mut self) -> Result<Option<Bytes>, Status> {
+        loop {
             match self.status.take() {
                 Some(Status { code: Code::Ok, .. }) => return Ok(None),
                 Some(status) => return Err(status),
@@ -88,8 +133,7 @@ impl Exchange {
             }
             match self.body.frame().await {
                 Some(Ok(frame)) => match frame.into_data() {
-                    Ok(text) if self.converter.is_none() => return Ok(Some(text)),
-                    Ok(data) => self.received.extend_from_slice(&data),
+                    Ok(data) => return Ok(Some(data)),
                     Err(frame) => {
                         let trailers = frame.trailers_ref().expect("a frame without data has trailers");
                         self.status = tonic::Status::from_header_map(trailers).map(from_tonic);

@@ -1,22 +1,27 @@
 //! Converts between protobuf and JSON using protobuf's JSON mapping. Fields are named as in the `.proto` files, 64-bit
 //! numbers are strings, bytes are base64, enums are names, and default values are omitted. [`MessageReader`] does the
-//! parsing.
+//! parsing, and [`MessageWriter`] the writing.
 
 use std::sync::Arc;
 
-use axum::body::Bytes;
+use axum::body::{Body, Bytes};
+use bytes::Buf;
+use futures_util::stream;
 use prost_reflect::prost::Message as _;
-use prost_reflect::{DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions};
+use prost_reflect::{MessageDescriptor, MethodDescriptor};
 use quorate_member::budget::{Client, Cost};
 use quorate_member::status::{Code, Status};
 use serde::de::DeserializeSeed as _;
 
 use super::message::MessageReader;
-use crate::grpc::Format;
+use super::writer::{MessageWriter, Pieces};
+use crate::grpc::{Format, charged};
 use crate::workers::Workers;
 
 /// A message of up to this many bytes is converted on the network thread.
 const INLINE_BYTES_MAX: usize = 4 << 10;
+/// A piece of a large reply ends after the field that brings it to this size.
+const PIECE_BYTES: usize = 128 << 10;
 
 /// Converts the messages of one call. Large messages are converted on the thread pool.
 #[derive(Clone)]
@@ -34,9 +39,30 @@ impl Converter {
     }
 
     /// Converts a reply to JSON.
-    pub(super) async fn encode(&self, message: Bytes) -> Result<Bytes, Status> {
+    pub(super) async fn encode(&self, message: impl Buf + Send + 'static) -> Result<Bytes, Status> {
         let (method, mut text) = (self.method.clone(), Vec::new());
-        self.run(message.len(), move || append(&method, message, &mut text).map(|()| text.into())).await
+        self.run(message.remaining(), move || append(&method, message, &mut text).map(|()| text.into())).await
+    }
+
+    /// Returns a body that converts a unary reply as the client reads it, so that its JSON is never in memory as a whole.
+    pub(super) fn encode_in_pieces(self, message: Pieces) -> Body {
+        // The last piece of the message owns the charge for all of it. Each piece of the text keeps that charge alive.
+        let charge = message.last().cloned();
+        let start = (MessageWriter::new(self.method.output(), message), self, charge);
+        Body::from_stream(stream::unfold(Some(start), async |state| {
+            let (mut writer, this, charge) = state?;
+            let convert = move || {
+                let mut text = Vec::with_capacity(PIECE_BYTES + PIECE_BYTES / 8);
+                (writer.write(&mut text, PIECE_BYTES).map(|()| text), writer)
+            };
+            let (text, writer) = {
+                let _delay = this.client.delay();
+                this.workers.run(&this.client, Cost::Short, convert).await
+            };
+            let text = text.map(|text| charged(text, charge.clone())).map_err(|status| status.message);
+            let continues = text.is_ok() && !writer.is_finished();
+            Some((text, continues.then_some((writer, this, charge))))
+        }))
     }
 
     /// Returns the format that makes a handler convert its replies itself, within the memory budget.
@@ -66,13 +92,14 @@ pub(super) fn decode(descriptor: &MessageDescriptor, text: &[u8]) -> Result<Byte
 }
 
 /// Appends a reply of `method` to `text` as JSON. Each reply of a stream is one line.
-fn append(method: &MethodDescriptor, message: Bytes, text: &mut Vec<u8>) -> Result<(), Status> {
-    text.reserve(2 * message.len() + 16);
+fn append(method: &MethodDescriptor, message: impl Buf, text: &mut Vec<u8>) -> Result<(), Status> {
+    text.reserve(2 * message.remaining() + 16);
+    let mut writer = MessageWriter::new(method.output(), message);
     if !method.is_server_streaming() {
-        return write(&method.output(), message, text);
+        return writer.write(text, usize::MAX);
     }
     text.extend(b"{\"result\":");
-    write(&method.output(), message, text)?;
+    writer.write(text, usize::MAX)?;
     text.extend(b"}\n");
     Ok(())
 }
@@ -86,12 +113,4 @@ pub(super) fn error(status: &Status) -> String {
 /// The last line of a stream that failed.
 pub(super) fn error_line(status: &Status) -> Bytes {
     format!("{{\"error\":{}}}\n", error(status)).into()
-}
-
-fn write(descriptor: &MessageDescriptor, message: Bytes, text: &mut Vec<u8>) -> Result<(), Status> {
-    let internal = |error: &dyn std::error::Error| Status::new(Code::Internal, error.to_string());
-    let message = DynamicMessage::decode(descriptor.clone(), message).map_err(|error| internal(&error))?;
-    let options = SerializeOptions::new().use_proto_field_name(true);
-    let mut serializer = serde_json::Serializer::new(text);
-    message.serialize_with_options(&mut serializer, &options).map_err(|error| internal(&error))
 }

@@ -13,7 +13,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header}
 use axum::response::{IntoResponse as _, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use futures_util::{SinkExt as _, StreamExt as _, stream};
+use futures_util::{SinkExt as _, Stream, StreamExt as _, stream};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use sha1::{Digest as _, Sha1};
@@ -21,11 +21,12 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+use tokio_tungstenite::tungstenite::protocol::frame::Frame;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message};
 
-use super::{Framing, Gateway};
+use super::{Framing, Gateway, InPieces};
 use crate::listener::Successor;
 use crate::listener::fallback::plain_text;
 use crate::telemetry::metrics::refusals::Limit;
@@ -113,8 +114,7 @@ async fn relay(gateway: &Gateway, request: Request, socket: &mut Socket) -> Resu
     let (requests, body) = mpsc::channel::<Result<Bytes, Infallible>>(1);
     let request = request.map(|_| Body::from_stream(ReceiverStream::new(body)));
     let response = stream::once(gateway.call(request, Framing::WebSocket));
-    // Each part of the gateway's responses consists of whole lines.
-    let mut lines = std::pin::pin!(response.flat_map(|response| response.into_body().into_data_stream()));
+    let mut replies = std::pin::pin!(response.flat_map(frames));
     // The socket is not read while the call has no room for this message.
     let mut held: Option<Bytes> = None;
     loop {
@@ -132,17 +132,23 @@ async fn relay(gateway: &Gateway, request: Request, socket: &mut Socket) -> Resu
                     room.send(Ok(message));
                 }
             }
-            line = lines.next() => match line {
-                Some(Ok(part)) => {
-                    for line in part.split_inclusive(|byte| *byte == b'\n') {
-                        socket.feed(Message::Text(part.slice_ref(line.trim_ascii_end()).try_into()?)).await?;
-                    }
-                    socket.flush().await?;
-                }
+            frame = replies.next() => match frame {
+                Some(Ok(frame)) => socket.send(Message::Frame(frame)).await?,
                 Some(Err(_)) | None => return Ok(()),
             },
         }
     }
+}
+
+/// Converts a response of the gateway to WebSocket frames. The pieces of a large reply become the fragments of one message.
+fn frames(response: Response) -> impl Stream<Item = Result<Frame, axum::Error>> {
+    let is_in_pieces = response.extensions().get::<InPieces>().is_some();
+    let parts = response.into_body().into_data_stream().enumerate().map(move |(index, part)| {
+        let (part, kind) = (part?, if is_in_pieces && index > 0 { Data::Continue } else { Data::Text });
+        Ok(Frame::message(part.slice_ref(part.trim_ascii_end()), OpCode::Data(kind), !is_in_pieces))
+    });
+    let end = is_in_pieces.then(|| Ok(Frame::message(Bytes::new(), OpCode::Data(Data::Continue), true)));
+    parts.chain(stream::iter(end))
 }
 
 /// Tells the client why the connection ends, and gives it time to read that.
