@@ -4,6 +4,7 @@ pub(crate) mod plan;
 pub(crate) mod report;
 
 use quorate_etcd::peer::Version;
+use quorate_storage::room::Shortage;
 use tonic::Status;
 
 use self::report::{Phase, Report};
@@ -44,6 +45,18 @@ pub(crate) struct Member {
     /// How many entries the member still had to apply after it was given time to catch up, or why it is unusable.
     pub(crate) lag: Result<u64, Cause>,
     pub(crate) report: Option<Report>,
+    /// The size in use of the member's store, or 0 if the member does not respond.
+    pub(crate) bytes_in_use: u64,
+    pub(crate) disk: Disk,
+}
+
+/// Whether the disk of an etcd member has room for the conversion.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Disk {
+    /// The member does not run etcd, or its data directory was not found on this machine.
+    Unchecked,
+    Sufficient,
+    Short(Shortage),
 }
 
 /// The program that a member runs.

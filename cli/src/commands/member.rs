@@ -1,10 +1,14 @@
 //! `member add`, `list`, `promote`, `remove` and `update`.
 
-use quorate_api::etcdserverpb::{
-    MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
-};
+use std::time::Duration;
 
-use crate::commands::Context;
+use quorate_api::etcdserverpb::{
+    MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest, StatusRequest,
+};
+use quorate_storage::room::{Room, new_member_bytes};
+
+use crate::client::Client;
+use crate::commands::{Context, Tool};
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::go;
@@ -19,7 +23,11 @@ const PEER_URLS: Flag = Flag {
     about: "comma-separated peer URLs of the member",
 };
 
-pub(super) const ADD_FLAGS: &[Flag] = &[Flag::bool("learner", "add the member as a non-voting learner"), PEER_URLS];
+pub(super) const ADD_FLAGS: &[Flag] = &[
+    Flag::string("data-dir", "", "the new member's data directory on this machine; fail if its disk is too small"),
+    Flag::bool("learner", "add the member as a non-voting learner"),
+    PEER_URLS,
+];
 pub(super) const UPDATE_FLAGS: &[Flag] = &[PEER_URLS];
 pub(super) const LIST_FLAGS: &[Flag] =
     &[Flag::string("consistency", "l", "read consistency: linearizable (l) or serializable (s)")];
@@ -50,8 +58,33 @@ pub(super) async fn add(context: &Context) -> Result<()> {
     };
     let peer_ur_ls = peer_urls(context)?;
     let request = MemberAddRequest { peer_ur_ls: peer_ur_ls.clone(), is_learner: context.args.bool("learner") };
-    let response = context.client()?.member_add(request).await?;
-    context.printer.show(&MemberAdded { name, peer_urls: peer_ur_ls, response })
+    let (client, data_dir) = (context.client()?, context.args.string("data-dir"));
+    if !data_dir.is_empty()
+        && let Some(shortage) = Room::at(data_dir.as_ref(), None).shortage(store_bytes(&client).await?)
+    {
+        return Err(Failure::error(format!("the member was not added: {shortage}")));
+    }
+    let response = client.member_add(request).await?;
+    context.printer.show(&MemberAdded { name, peer_urls: peer_ur_ls, response })?;
+    if data_dir.is_empty() && context.program.tool == Tool::Quoratectl {
+        note_needed_space(&client.silent()).await;
+    }
+    Ok(())
+}
+
+/// Prints the disk space that a new member needs, unless the store is small or its size is not available at once.
+async fn note_needed_space(client: &Client) {
+    const TIMEOUT: Duration = Duration::from_secs(2);
+    const STORE_BYTES_MIN: u64 = 10_000_000;
+    if let Ok(Ok(bytes @ STORE_BYTES_MIN..)) = tokio::time::timeout(TIMEOUT, store_bytes(client)).await {
+        let (store, needed) = (go::format_size(bytes), go::format_size(new_member_bytes(bytes)));
+        eprintln!("The store holds {store}, so a new Quorate member needs at least {needed} of free disk space.");
+    }
+}
+
+/// Returns the size in use of the cluster's store.
+async fn store_bytes(client: &Client) -> Result<u64> {
+    Ok(client.status(StatusRequest {}).await?.db_size_in_use.try_into().unwrap_or(0))
 }
 
 /// `member remove`.

@@ -1,11 +1,13 @@
 //! `migrate status`: collects the facts about a migration from etcd, and prints the decision of [`crate::migration::plan`].
 
+mod disks;
 mod hashes;
 mod instructions;
 mod output;
 mod peers;
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use quorate_api::etcdserverpb::downgrade_request::DowngradeAction;
@@ -22,21 +24,24 @@ use crate::commands::{Context, client_of};
 use crate::doctor::{self, Cluster};
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
-use crate::migration::plan::{Plan, needs_hashes};
+use crate::migration::plan::{DISK_SPACE, Plan, Step, needs_hashes, next_step};
 use crate::migration::report::Report;
-use crate::migration::{Facts, Hashes, Member, Program};
+use crate::migration::{Disk, Facts, Hashes, Member, Program};
 use crate::progress::Progress;
 use crate::web;
 
-pub(super) const FLAGS: &[Flag] = &[Flag::strings(
-    "http-endpoints",
-    "",
-    "comma-separated --listen-client-http-urls of the members that use that flag",
-)];
+pub(super) const FLAGS: &[Flag] = &[
+    Flag::string("etcd-data-dir", "", "local data directory of the next etcd to replace, to check its disk"),
+    Flag::strings("http-endpoints", "", "comma-separated --listen-client-http-urls of the members that use that flag"),
+];
 
 /// `migrate status`. Fails unless the next step is safe or the migration is complete.
 pub(super) async fn status(context: &Context) -> Result<()> {
     context.no_arguments("migrate status does not accept arguments")?;
+    let data_dir = Some(context.args.string("etcd-data-dir")).filter(|given| !given.is_empty()).map(PathBuf::from);
+    if let Some(missing) = data_dir.as_ref().filter(|path| !path.is_dir()) {
+        return Err(Failure::bad_args(format!("--etcd-data-dir: {} is not a directory", missing.display())));
+    }
     let client = Arc::new(client_of(context.config()?)?.silent());
     let progress = Progress::endless("checking the members");
     let http_endpoints = http_endpoints(client.config(), context.args.strings("http-endpoints")).await?;
@@ -55,6 +60,15 @@ pub(super) async fn status(context: &Context) -> Result<()> {
         closed_peer_urls: peers::closed_urls(&members, client.config().dial_timeout).await,
         members,
     };
+    let next = match next_step(&facts) {
+        Step::Replace(member) | Step::Switch(member) => Some(member.id),
+        Step::Wait | Step::Done => None,
+    };
+    for member in facts.members.iter_mut().filter(|member| member.runs_etcd() && member.lag.is_ok()) {
+        let url = http_endpoints.get(&member.id).unwrap_or(&member.endpoint);
+        let given = data_dir.clone().filter(|_| next == Some(member.id));
+        member.disk = disks::check(client.config(), member, url, given).await;
+    }
     if needs_hashes(&facts) {
         progress.say("comparing the hashes");
         facts.hashes = hashes::compare(&client, &facts.members, context.args.is_given("command-timeout")).await;
@@ -119,6 +133,8 @@ async fn members(
             program,
             lag: report.and_then(Report::refusal).map_or_else(|| lag(member, latest), Err),
             report: report.cloned(),
+            bytes_in_use: answer.and_then(|it| it.status.db_size_in_use.try_into().ok()).unwrap_or(0),
+            disk: Disk::Unchecked,
         });
     }
     (members, cluster_version)
@@ -136,6 +152,10 @@ fn identify(page: &Value) -> Option<Program> {
 /// Returns how many entries up to the index `latest` a member has not applied, or why the member is unusable.
 fn lag(member: &doctor::Member, latest: u64) -> std::result::Result<u64, Cause> {
     let cause = |kind, problem: &str, advice: &str| Cause { kind, problem: problem.into(), advice: advice.into() };
+    let mut errors = member.answer.iter().flat_map(|answer| &answer.status.errors);
+    if let Some(shortage) = errors.find(|error| error.starts_with("short of disk space")) {
+        return Err(cause(DISK_SPACE, &format!("is {shortage}"), "free up space, or enlarge its disk"));
+    }
     match &member.answer {
         Ok(answer) if answer.status.leader == 0 => {
             Err(cause("no-leader", "has no leader", "wait, or check its connection to the other members"))

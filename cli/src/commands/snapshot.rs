@@ -14,7 +14,8 @@ use quorate_etcd::snapshot::status as read;
 use quorate_member::service::cluster::cluster_id;
 use quorate_member::survivor::Survivor;
 use quorate_member::url::{Address, Url};
-use quorate_storage::restore::{Restore, RestoreError, restore as make};
+use quorate_storage::restore::{Restore, RestoreError, restore_with};
+use quorate_storage::room::Shortage;
 use quorate_storage::{conversion, offline};
 use quorate_system::net;
 
@@ -101,7 +102,7 @@ pub(super) async fn restore(context: &Context) -> Result<()> {
         progress.set(written);
         if noted.signal().is_none() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     };
-    let done = when_free(context, RestoreError::is_locked, || make(&options, &mut show));
+    let done = when_free(context, RestoreError::is_locked, || restore_with(&options, &mut show, &mut warn_of_shortage));
     drop(progress);
     let done = match (done, noted.signal()) {
         (Err(_), Some(signal)) => return Err(end_by(signal)),
@@ -120,6 +121,11 @@ pub(super) async fn restore(context: &Context) -> Result<()> {
         eprintln!("{} keys referred to a lease that does not exist; they were restored without a lease", done.detached);
     }
     Ok(())
+}
+
+/// Tells the operator that the disk is too small to run the restored member.
+pub(super) fn warn_of_shortage(shortage: &Shortage) {
+    eprintln!("Warning: {shortage} before you start the member on this disk, or it will not accept writes.");
 }
 
 /// Reads the restored cluster from the flags. As in etcd, a host name in this member's peer URLs matches its IP address.

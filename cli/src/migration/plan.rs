@@ -6,9 +6,12 @@ mod tests;
 use quorate_etcd::peer::{Obstacle, Survey};
 
 use super::report::{Comparison, DIVERGED, HALTED};
-use super::{Facts, Hashes, Member, Program};
+use super::{Disk, Facts, Hashes, Member, Program};
 use crate::cause::Cause;
 use crate::failure::status_text;
+
+/// The [`Problem::kind`] of a member whose disk is too small.
+pub(crate) const DISK_SPACE: &str = "disk-space";
 
 /// The decision for one state of a cluster.
 #[derive(Debug)]
@@ -91,6 +94,7 @@ impl<'a> Plan<'a> {
         if !facts.has_switched() {
             problems.extend(survey.obstacles_for_voter().iter().map(obstacle));
         }
+        problems.extend(facts.members.iter().filter_map(disk_problem));
         let next = if problems.is_empty() { next_step(facts) } else { Step::Wait };
         let stage = match next {
             Step::Done => Stage::Complete,
@@ -117,7 +121,7 @@ impl<'a> Plan<'a> {
 
 /// Chooses the member to replace in a cluster without problems. Learners come first, because they affect no quorum. The
 /// leader comes last, because stopping it causes an election.
-fn next_step(facts: &Facts) -> Step<'_> {
+pub(crate) fn next_step(facts: &Facts) -> Step<'_> {
     let etcds = || facts.members.iter().filter(|member| member.runs_etcd());
     match etcds().min_by_key(|member| (facts.leader == Some(member.id), !member.is_learner)) {
         None => Step::Done,
@@ -169,6 +173,11 @@ fn survey(facts: &Facts) -> Survey {
         is_downgrading: matches!(facts.is_downgrading, Ok(true)),
         voters: facts.voters().count(),
     }
+}
+
+fn disk_problem(member: &Member) -> Option<Problem> {
+    let Disk::Short(shortage) = &member.disk else { return None };
+    Some(Problem { kind: DISK_SPACE, text: format!("{} cannot be converted: {shortage}", member.name) })
 }
 
 fn obstacle(obstacle: &Obstacle) -> Problem {

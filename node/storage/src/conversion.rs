@@ -44,6 +44,7 @@ use crate::datadir::{DataDir, DataDirError, unused_name, when_free};
 use crate::file_disk::sync_dir;
 use crate::fjall::{FjallBackends, Options};
 use crate::restore::{UNNAMED, name_state};
+use crate::room::{Room, Shortage};
 use crate::snapshot_file::{DiskFile, FileError};
 
 // The released names.
@@ -186,12 +187,17 @@ pub fn peer_urls(path: &Path) -> Vec<Member> {
 
 /// Reads the metadata of etcd's database without locking it, if the directory is waiting for a conversion.
 fn peek(path: &Path) -> Option<DatabaseInfo> {
+    peek_database(path)?.info().ok()
+}
+
+/// Opens etcd's database without locking it, if the directory is waiting for a conversion.
+pub(crate) fn peek_database(path: &Path) -> Option<EtcdFile<DiskFile>> {
     if !is_etcd(path) || path.join("member").join(MARK).exists() {
         return None;
     }
     // A running etcd may change a page while it is read. The reader then returns an error.
     let file = DiskFile::of(fs::File::open(path.join("member/snap/db")).ok()?).ok()?;
-    EtcdFile::open(file).ok()?.info().ok()
+    EtcdFile::open(file).ok()
 }
 
 /// Returns whether etcd's data directory at `path` has v2 keys, users or roles in its last snapshot file, or writes some in
@@ -305,6 +311,9 @@ impl Paths {
     fn make(&self, database: &EtcdFile<DiskFile>, flags: Flags, changes: &AtomicU64) -> Result<(), Reason> {
         let Found { received, info, log } = self.read(database)?;
         let database = received.as_ref().unwrap_or(database);
+        let room = Room::at(&self.data_dir, self.wal_dir.as_deref());
+        // The import reports a damaged history, if it needs that history.
+        require_room(room.shortage_for_file(database).unwrap_or_default())?;
         let (snapshot, snapshot_learners) = self.read_snapshot(log.snapshot)?;
         let Import { auth, alarms, .. } = database.import_member(info.applied, Term(0))?;
         let (Flags { learners_max, ttl_min, .. }, database_learners) = (flags, database.learners()?);
@@ -350,6 +359,7 @@ impl Paths {
                 filling.row(key, value).map_err(|error| SnapshotError::Write(error.to_string()))
             })?;
             filling.finish()?;
+            require_room(room.shortage_for_written(&data_dir.kv()))?;
             info!(revision = imported.revision.0, keys = imported.keys, "finished importing etcd's database");
             Ok::<_, Reason>(digest)
         };
@@ -428,6 +438,11 @@ impl Paths {
             Err(_) => Ok(Default::default()),
         }
     }
+}
+
+/// Fails on a disk where the converted member would not accept writes, so that etcd can still be started there.
+fn require_room(shortage: Option<Shortage>) -> io::Result<()> {
+    shortage.map_or(Ok(()), |shortage| Err(shortage.into()))
 }
 
 /// Returns the log that `quoratectl snapshot restore` would have created instead of `log`. If the incarnation were

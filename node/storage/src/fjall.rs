@@ -35,6 +35,7 @@ use quorate_system::memory::Memory;
 use self::damage::failed;
 use self::engine::Engine;
 pub use self::filling::FjallFilling;
+pub(crate) use self::folder::free_bytes;
 use self::folder::{HeldTables, clean, remove, sync_generation};
 use self::shared::{Pinned, Shared};
 use self::workers::Workers;

@@ -21,6 +21,8 @@ pub mod offline;
 pub mod parallel;
 pub mod restore;
 #[doc(hidden)]
+pub mod room;
+#[doc(hidden)]
 pub mod scratch;
 pub mod snapshot_file;
 

@@ -24,6 +24,7 @@ use crate::datadir::{DataDir, DataDirError, RESTORING};
 use crate::file_disk::sync_dir;
 use crate::fjall::{FjallBackends, Options};
 use crate::offline::{self, OfflineError, Reading, Stopped};
+use crate::room::{Room, Shortage};
 use crate::snapshot_file::{Check, DiskFile, FileError};
 
 /// A restore reports its progress in about this many steps, because a report costs as much as writing a small row.
@@ -102,6 +103,20 @@ pub fn restore(
     options: &Restore,
     progress: &mut dyn FnMut(u64, u64) -> ControlFlow<()>,
 ) -> Result<Imported, RestoreError> {
+    restore_with(options, progress, &mut |shortage| tracing::warn!(%shortage, "restoring to a disk that is too small"))
+}
+
+/// Does the work of [`restore`], and first calls `warn` if a member would not accept writes on the target's disk. That is
+/// not an error, because the caller may move the directory or delete older data before it starts the member.
+///
+/// # Errors
+/// See [`RestoreError`]. The partial result is removed.
+#[doc(hidden)]
+pub fn restore_with(
+    options: &Restore,
+    progress: &mut dyn FnMut(u64, u64) -> ControlFlow<()>,
+    warn: &mut dyn FnMut(&Shortage),
+) -> Result<Imported, RestoreError> {
     let target = &options.data_dir;
     let is_empty = match fs::read_dir(target) {
         Ok(mut entries) => entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == RESTORING)),
@@ -124,6 +139,11 @@ pub fn restore(
     }
     let mut checked = Ok(());
     let made = EtcdFile::open(file).map_err(RestoreError::from).and_then(|file| {
+        match Room::at(target, options.wal_dir.as_deref()).shortage_for_file(&file)? {
+            Some(shortage) if shortage.prevents_writing() => return Err(RestoreError::Io(shortage.into())),
+            Some(shortage) => warn(&shortage),
+            None => {}
+        }
         make(&file, options, &part, &mut |written, total| {
             if let Some(check) = check.take_if(|check| check.is_finished()) {
                 checked = check.finish();

@@ -14,7 +14,7 @@ use std::path::Path;
 use quorate_core::ClusterId;
 use quorate_etcd::initial_cluster::InitialCluster;
 use quorate_storage::file_disk::sync_dir;
-use quorate_storage::restore::{Restore, restore as restore_snapshot};
+use quorate_storage::restore::{Restore, restore_with};
 
 use super::api::record_manifest;
 use super::mounted::RESTORED;
@@ -22,6 +22,7 @@ use super::plan::Record;
 use super::volume::{keep_replaced, new_token, staged, write_token};
 use super::{DOMAIN, Log, Pods, failure_at};
 use crate::commands::Context;
+use crate::commands::snapshot::warn_of_shortage;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::print::write_stdout;
@@ -132,7 +133,7 @@ fn stage(pods: &Pods, file: &Path, staged: &Path, bump: u64) -> Result<ClusterId
         bump,
         initial_cluster,
     };
-    restore_snapshot(&options, &mut |_, _| ControlFlow::Continue(()))
+    restore_with(&options, &mut |_, _| ControlFlow::Continue(()), &mut warn_of_shortage)
         .map_err(|error| Failure::error(error.to_string()))?;
     write_token(staged, &token).map_err(failure_at(staged))?;
     Ok(options.initial_cluster.cluster)

@@ -1,10 +1,13 @@
 //! Describes the steps of a [`Plan`] in sentences, and in commands that can be pasted into a shell.
 
+use quorate_etcd::go::format_size;
+use quorate_storage::room::new_member_bytes;
+
 use crate::commands::Context;
 use crate::commands::GLOBAL_FLAGS;
 use crate::global::variable_of;
 use crate::migration::plan::{Plan, Stage, Step, WayBack};
-use crate::migration::{Facts, Member};
+use crate::migration::{Disk, Facts, Member};
 
 /// The global flags that a printed command needs in order to connect. The password and the token are never printed.
 const CONNECTION_FLAGS: [&str; 6] = ["cacert", "cert", "insecure-skip-tls-verify", "insecure-transport", "key", "user"];
@@ -76,6 +79,13 @@ pub(super) fn next(facts: &Facts, plan: &Plan<'_>, shell: &Shell) -> Vec<Part> {
         }
         Step::Done => Vec::new(),
     };
+    if let Step::Replace(member) | Step::Switch(member) = plan.next
+        && member.disk == Disk::Unchecked
+    {
+        let (name, needed) = (&member.name, format_size(new_member_bytes(member.bytes_in_use)));
+        let advice = "To check that, run this command there with --etcd-data-dir.";
+        parts.insert(0, text(format!("{name} needs about {needed} of free disk space. {advice}")));
+    }
     if plan.risks_unplanned_switch {
         parts.push(text(
             "While a majority of the voters runs Quorate, a failure of etcd causes the switch. To wait for etcd \

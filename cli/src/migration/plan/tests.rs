@@ -22,6 +22,8 @@ fn cluster(words: &str) -> Facts {
             endpoint: String::new(),
             program: if phase.is_some() { Program::Quorate(None) } else { Program::Etcd(Version::new(3, 6, 18)) },
             lag: if word.contains('-') { Err(Cause::of("connection refused")) } else { Ok(0) },
+            bytes_in_use: 0,
+            disk: Disk::Unchecked,
             report: report.filter(|_| !word.contains('-')),
         }
     };
@@ -187,4 +189,11 @@ fn a_machine_outside_the_peer_network_proves_nothing() {
 fn etcd_is_not_hashed_while_a_member_is_awaited() {
     let needs = ["E q e", "E e ql", "E q- e", "S s s-"].map(|it| needs_hashes(&cluster(it)));
     assert_eq!(needs, [true, true, false, true]);
+}
+
+#[test]
+fn a_small_disk_on_any_etcd_holds_up_the_first_step() {
+    let mut facts = cluster("e e E");
+    facts.members[2].disk = Disk::Short(quorate_storage::room::Room::at(".".as_ref(), None).shortage(1 << 60).unwrap());
+    assert!(summary(&facts).contains("disk-space"));
 }

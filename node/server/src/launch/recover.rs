@@ -17,6 +17,7 @@ use quorate_storage::datadir::DataDir;
 use quorate_storage::file_disk::FileDisk;
 use quorate_storage::fjall::FjallBackends;
 use quorate_storage::offline::salvage_members;
+use quorate_storage::room::Room;
 use quorate_system::memory::Memory;
 use quorate_tls::Connector;
 use tracing::{info, warn};
@@ -143,8 +144,11 @@ async fn configured(
     let joins = config.state == ClusterState::Existing;
     if joins && !wal::exists(&mut data_dir.wal()?)? {
         return match ask_identity(config, connector).await {
-            // One member's answer is not enough to discard an applied state. See `ask_quorum`.
-            Ok(joined) => from_cluster(Joined { active_configs: None, ..joined }),
+            Ok(joined) => {
+                check_room(config, &joined, connector).await;
+                // One member's answer is not enough to discard an applied state. See `ask_quorum`.
+                from_cluster(Joined { active_configs: None, ..joined })
+            }
             Err(error) if data_dir.inventory()?.generations.is_empty() => Err(error),
             Err(error) => {
                 warn!(error = error.to_string(), "the other members did not confirm that this member can be rebuilt");
@@ -165,6 +169,14 @@ async fn configured(
         active_configs: None,
     };
     Ok((boot, others))
+}
+
+/// Warns if the cluster's store needs a larger disk. The member still starts, so that it catches up once it has room.
+async fn check_room(config: &MemberConfig, joined: &Joined, connector: &Connector) {
+    let store_bytes = join::store_bytes(joined, connector).await.unwrap_or(0);
+    if let Some(shortage) = Room::at(&config.data_dir, config.wal_dir.as_deref()).shortage(store_bytes) {
+        warn!(error = shortage.to_string(), "the disk is too small for the cluster that this member joins");
+    }
 }
 
 /// Asks the running cluster which of its members this one is.

@@ -91,7 +91,7 @@ impl<S: Rows + Send + Sync + 'static> Peer for Streams<S> {
         let (cluster, asked) = (self.directory.identity().cluster, request.into_inner().incarnation);
         let answer = inquiry::answer(cluster, &quorum_info, state.status, state.view, asked);
         answer
-            .map(Response::new)
+            .map(|answer| super::join::with_store_bytes(answer, state.db_bytes_in_use()))
             .ok_or_else(|| Status::unavailable("this member does not know the cluster's membership yet"))
     }
 }

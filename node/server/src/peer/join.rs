@@ -1,5 +1,7 @@
 //! Asks a running cluster for its membership and for this member's ID. (etcd: `--initial-cluster-state`)
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use quorate_api::quorate::peer::v1 as pb;
 use quorate_api::quorate::peer::v1::peer_client::PeerClient;
 use quorate_core::request::Member;
@@ -13,6 +15,9 @@ use quorate_tls::Connector;
 use super::dial::{chain, open_channel};
 use super::names::{NEW_MEMBER_TIMEOUT, Resolved};
 use super::{ANSWER_TIMEOUT, in_time};
+
+/// The metadata in the reply to `Members` that holds the logical size of the store. Older builds do not send it.
+const STORE_BYTES: &str = "quorate-store-bytes";
 
 /// The membership that a running cluster reports to a starting member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -142,16 +147,42 @@ pub(super) async fn is_excluded(
     Ok(answer.is_excluded)
 }
 
+/// Returns the reply to `Members` of a member whose store has this logical size.
+pub(super) fn with_store_bytes(answer: pb::MembersResponse, bytes: u64) -> tonic::Response<pb::MembersResponse> {
+    let mut response = tonic::Response::new(answer);
+    response.metadata_mut().insert(STORE_BYTES, bytes.into());
+    response
+}
+
+/// Returns the logical size of the store, if the first of the other members to answer reports it.
+pub(crate) async fn store_bytes(joined: &Joined, connector: &Connector) -> Option<u64> {
+    let urls = joined.others.iter().flat_map(|(_, urls)| urls);
+    let mut answers: FuturesUnordered<_> = urls.map(|url| ask_with_metadata(url, None, connector)).collect();
+    loop {
+        if let Ok(answer) = answers.next().await? {
+            return answer.metadata().get(STORE_BYTES)?.to_str().ok()?.parse().ok();
+        }
+    }
+}
+
 async fn ask(
     url: &Url,
     incarnation: Option<pb::MemberIncarnation>,
     connector: &Connector,
 ) -> Result<pb::MembersResponse, JoinError> {
+    ask_with_metadata(url, incarnation, connector).await.map(tonic::Response::into_inner)
+}
+
+async fn ask_with_metadata(
+    url: &Url,
+    incarnation: Option<pb::MemberIncarnation>,
+    connector: &Connector,
+) -> Result<tonic::Response<pb::MembersResponse>, JoinError> {
     // A member that joins asks only once, so it must allow for slow name servers.
     let connector = connector.clone().with_lookup_timeout(ANSWER_TIMEOUT.max(connector.dial_timeout()));
     let channel = open_channel(url, &connector).await.map_err(JoinError::Connect)?;
     let answer = in_time(PeerClient::new(channel).members(pb::MembersRequest { incarnation })).await;
-    answer.map(tonic::Response::into_inner).map_err(JoinError::Call)
+    answer.map_err(JoinError::Call)
 }
 
 /// Finds this member among the `members` that an etcd reports, as [`join`] does.

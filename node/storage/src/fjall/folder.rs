@@ -133,7 +133,7 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
 }
 
 /// Returns the free space on the file system of `path`, unless that file system reports no size, as some FUSE ones do.
-pub(super) fn free_bytes(path: &Path) -> Option<u64> {
+pub(crate) fn free_bytes(path: &Path) -> Option<u64> {
     rustix::fs::statvfs(path).ok().filter(|disk| disk.f_blocks > 0).map(|disk| disk.f_bavail * disk.f_frsize)
 }
 
