@@ -31,6 +31,7 @@ struct OpenFile {
     /// The reserved blocks before this offset have been written. Those from here to `reserved` have not.
     written: u64,
     reserved: u64,
+    size: u64,
 }
 
 /// The first write to reserved blocks is padded with zeros to a multiple of this many bytes. A file system journals the
@@ -76,7 +77,7 @@ impl FileDisk {
             Entry::Occupied(file) => Ok(file.into_mut()),
             Entry::Vacant(place) => {
                 let file = OpenOptions::new().read(true).write(true).open(self.folder.join(name))?;
-                Ok(place.insert(OpenFile { file, written: 0, reserved: 0 }))
+                Ok(place.insert(OpenFile { size: file.metadata()?.len(), file, written: 0, reserved: 0 }))
             }
         }
     }
@@ -143,7 +144,7 @@ impl Disk for FileDisk {
                 }
             }
         }
-        self.open.insert(name.to_owned(), OpenFile { file, written: 0, reserved: bytes });
+        self.open.insert(name.to_owned(), OpenFile { file, written: 0, reserved: bytes, size: bytes });
         Ok(())
     }
 
@@ -153,8 +154,14 @@ impl Disk for FileDisk {
         self.write_bytes = (self.write_bytes * (AVERAGED_WRITES - 1) + bytes.len()) / AVERAGED_WRITES;
         let is_padded = self.write_bytes <= PADDED_BYTES_MAX;
         let open = self.file(name)?;
-        open.file.write_all_at(bytes, offset)?;
         let end = offset + bytes.len() as u64;
+        if end > open.size {
+            // If a write has to allocate blocks at the end of a file, XFS reserves up to twice the file's size behind
+            // them. The write reports any lack of space.
+            let _ = fallocate(&open.file, FallocateFlags::KEEP_SIZE, open.size, end - open.size);
+            open.size = end;
+        }
+        open.file.write_all_at(bytes, offset)?;
         if end > open.written && end < open.reserved {
             let padded = end.next_multiple_of(ZEROS as u64).min(open.reserved);
             open.written = if is_padded { padded } else { end };
@@ -170,6 +177,7 @@ impl Disk for FileDisk {
     fn truncate(&mut self, name: &str, bytes: u64) -> io::Result<()> {
         let open = self.file(name)?;
         open.reserved = open.reserved.min(bytes);
+        open.size = bytes;
         open.file.set_len(bytes)
     }
 
