@@ -22,6 +22,7 @@
 //! | `replication.rs`, `progress.rs` | appends, heartbeats, the commit rule and the leader's view of each follower |
 //! | `congestion.rs`, `fitness.rs` | slow links, and members with a slow disk or applier |
 //! | `log.rs`, `snapshot.rs` | the in-memory log, log compaction and snapshots |
+//! | `eviction.rs` | the log's memory limit, and reading entries back from the disk |
 //! | `read_index.rs` | linearizable reads |
 //! | `membership.rs`, `quorum.rs` | configuration changes and quorum calculation |
 //! | `recovery.rs` | bootstrap of a new cluster, and recovery of a member that lost its disk |
@@ -57,7 +58,7 @@ pub struct Config {
     pub inflight_bytes_max: u64,
     /// The number of applied entries that compaction keeps, so that a slow follower can catch up without a snapshot.
     pub catchup_entries: u64,
-    /// The target limit on applied entries kept in memory, in bytes. Three kinds of entries are kept even beyond the
+    /// The target limit on applied entries kept in the log, in bytes. Three kinds of entries are kept even beyond the
     /// limit: entries whose effects on the applied state are not durable yet, entries that a follower will need after
     /// the snapshot that it is receiving, and entries that another member needs for the results of its proposals.
     pub catchup_bytes: u64,
@@ -273,6 +274,8 @@ pub struct Status {
 mod congestion;
 mod election;
 mod etcd;
+#[doc(hidden)]
+pub mod eviction;
 mod fitness;
 mod former_cluster;
 mod log;
@@ -295,6 +298,7 @@ pub use membership::{TargetMembership, UNKNOWN_INCARNATION};
 pub use message::{Body, Message};
 pub use rollback::Rollback;
 
+use eviction::{EvictedPrefix, Eviction, Reader};
 use former_cluster::LeaderCheck;
 use log::Log;
 use progress::Progress;
@@ -348,8 +352,9 @@ pub struct Raft {
     /// The number of election timeouts that this member has let pass since it last knew a leader.
     skipped_campaigns: u32,
     fitness: Fitness,
-    /// The size of the entries `applied + 1 ..= emitted`, in bytes.
-    backlog_bytes: u64,
+    /// The last index that is both committed and durable, or covered by a snapshot. `emitted <= settled <= commit`
+    settled: LogIndex,
+    eviction: Eviction,
     /// See [`Raft::kept_for_results`].
     kept_for_results: Option<LogIndex>,
     /// The leader's state. It is `Some` if and only if `role` is [`Role::Leader`].
@@ -475,8 +480,20 @@ impl Raft {
     /// member that has lost its log must therefore clear its backend too.
     #[must_use]
     pub fn new(config: Config, recovered: Recovered, applied: LogIndex, now: Instant) -> Self {
-        let Recovered { identity, hard_state, start_index, start_term, config: initial, entries, .. } = recovered;
-        let mut log = Log::new(start_index, start_term, initial, entries);
+        Self::with_prefix(config, EvictedPrefix::new(&recovered, u64::MAX), recovered, applied, now)
+    }
+
+    /// Creates a follower whose log consists of `prefix` and the later entries of `recovered`.
+    pub(crate) fn with_prefix(
+        config: Config,
+        prefix: EvictedPrefix,
+        recovered: Recovered,
+        applied: LogIndex,
+        now: Instant,
+    ) -> Self {
+        let Recovered { identity, hard_state, start_index, start_term, entries, .. } = recovered;
+        let EvictedPrefix { mut log, memory_bytes } = prefix;
+        log.extend_durable(entries);
         log.check_deep();
         assert!(applied >= start_index, "applied {applied}, but the log starts after {start_index}");
         assert!(applied <= log.last(), "applied {applied}, but the log ends at {}", log.last());
@@ -523,7 +540,8 @@ impl Raft {
             campaigns: 0,
             skipped_campaigns: 0,
             fitness: Fitness::Fit,
-            backlog_bytes: 0,
+            settled: applied,
+            eviction: Eviction::new(memory_bytes),
             kept_for_results: None,
             leader: None,
             bootstrap: Bootstrap::default(),
@@ -561,6 +579,7 @@ impl Raft {
         assert!(now >= self.now, "clock ran backwards: {now:?} < {:?}", self.now);
         self.now = now;
         self.is_started = true;
+        self.eviction.begin_step();
         // This must precede `tick`, which could finish the bootstrap although the input has been waiting while the
         // process was suspended.
         self.note_peer_contact(&input);
@@ -586,6 +605,7 @@ impl Raft {
         self.step_down_if_removed(out);
         self.finish_recovery();
         self.emit_committed(out);
+        self.evict_entries();
         self.persist_records(out);
         self.emit_status_change(out);
         self.check();
@@ -674,7 +694,8 @@ impl Raft {
         self.log.start()
     }
 
-    /// Returns the entry at `index`, or `None` if it has been compacted or is beyond the end of the log.
+    /// Returns the entry at `index`, or `None` if it has been compacted or is beyond the end of the log. The server's
+    /// instance also returns `None` for an old entry that is only on the disk.
     #[must_use]
     pub fn entry(&self, index: LogIndex) -> Option<&Entry> {
         self.log.get(index)
@@ -889,15 +910,23 @@ impl Raft {
         self.held.push((write, output));
     }
 
-    /// Emits the entries that are committed, durable on this member and not emitted yet.
+    /// Emits the entries that are committed, durable on this member and not emitted yet, until the applier's
+    /// unfinished entries reach the memory limit.
     fn emit_committed(&mut self, out: &mut Vec<Output>) {
         let to = self.commit.min(self.log.durable());
-        if to > self.emitted {
-            let entries = self.log.range(self.emitted.next(), to);
-            self.backlog_bytes += entries.iter().map(log::cost).sum::<u64>();
+        self.settled = self.settled.max(to);
+        while self.emitted < to && self.applier_room() > 0 {
+            let (first, room) = (self.emitted.next(), self.applier_room());
+            let entries = self.log.range(first, self.log.index_reaching(first, room).min(to));
+            let Some(last) = entries.last() else { return self.eviction.want(Reader::Applier, &self.log, first, room) };
+            self.emitted = last.index;
             out.push(Output::Commit { entries });
-            self.emitted = to;
         }
+    }
+
+    /// Returns how many more bytes of entries the applier may receive.
+    fn applier_room(&self) -> u64 {
+        self.eviction.memory_bytes.saturating_sub(self.log.bytes_between(self.log.applied(), self.emitted))
     }
 
     /// Updates the status, and emits [`Output::Changed`] if anything other than its indexes has changed.

@@ -20,6 +20,7 @@ use crate::command::{Command, Outcome};
 use crate::entry::Recovered;
 use crate::error::Error;
 use crate::operation::{Operation, OperationResult};
+use crate::raft::eviction::EvictedPrefix;
 use crate::raft::{self, Raft, Role};
 use crate::request::{Alarm, Member};
 use crate::store::io::Applied;
@@ -177,7 +178,22 @@ impl Replica {
     /// and `members` come from its applied state.
     #[must_use]
     pub fn new(
+        config: Config,
+        recovered: Recovered,
+        applied: LogIndex,
+        leases: &[LeaseRecord],
+        members: Arc<Members>,
+        now: Instant,
+    ) -> Self {
+        Self::with_prefix(config, EvictedPrefix::new(&recovered, u64::MAX), recovered, applied, leases, members, now)
+    }
+
+    /// Creates a replica whose log consists of `prefix` and the later entries of `recovered`, and has a memory limit.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_prefix(
         mut config: Config,
+        prefix: EvictedPrefix,
         recovered: Recovered,
         applied: LogIndex,
         leases: &[LeaseRecord],
@@ -186,7 +202,7 @@ impl Replica {
     ) -> Self {
         config.read_retry = config.read_retry.min(config.raft.election_timeout / 2);
         let member = recovered.identity.member;
-        let raft = Raft::new(config.raft.clone(), recovered, applied, now);
+        let raft = Raft::with_prefix(config.raft.clone(), prefix, recovered, applied, now);
         let status = raft.status().clone();
         Self {
             member,
@@ -288,6 +304,10 @@ impl Replica {
                 }
             }
             io::Input::Persisted { write } => self.consensus(raft::Input::Persisted { write }, out),
+            io::Input::LogRead { read, entries } => {
+                self.raft.log_read(read, entries);
+                self.consensus(raft::Input::Wake, out);
+            }
             io::Input::Applied { applied, durable } => self.applied(applied, durable, out),
             io::Input::Restored { index, leases, hash, revision, alarms, members, level } => {
                 self.revision = revision;
@@ -556,6 +576,9 @@ impl Replica {
             }
         }
         self.raft_outputs = outputs;
+        while let Some(read) = self.raft.next_log_read() {
+            out.push(io::Output::ReadLog(read));
+        }
     }
 
     /// Handles [`raft::Output::Changed`]. Resubmits requests if the leader or term changed, and stops leader-only work

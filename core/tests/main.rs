@@ -9,6 +9,7 @@ mod raft_hostile;
 mod raft_invalid;
 mod raft_scenarios;
 mod replica;
+mod replica_eviction;
 mod replica_exclusion;
 mod replica_feature_level;
 mod replica_keep_alive;

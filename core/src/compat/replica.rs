@@ -64,7 +64,7 @@ released! {
         StepDown,
         Damaged,
         Wake,
-    } except io::Input::EtcdFound | io::Input::ReceiveExtension { .. }
+    } except io::Input::EtcdFound | io::Input::ReceiveExtension { .. } | io::Input::LogRead { .. }
 }
 
 released! {
@@ -87,7 +87,7 @@ released! {
         Repaired,
         Excluded,
         OtherCluster { leader: NodeId },
-    } except io::Output::SendExtension { .. }
+    } except io::Output::SendExtension { .. } | io::Output::ReadLog(_)
 }
 
 impl Replica {

@@ -37,9 +37,18 @@
 //! again. A segment is written under another name, synced, and only then renamed, so a bad header always indicates
 //! damage.
 
+mod frames;
+mod positions;
 mod recovery;
+mod replayed;
 mod segment;
 
+#[doc(hidden)]
+pub use frames::SegmentBytes;
+#[doc(hidden)]
+pub use positions::{Position, Run};
+#[doc(hidden)]
+pub use recovery::Salvage;
 pub use recovery::{Damage, LogContents, Recovery, SalvagedLog};
 pub use segment::{Layout, Segment};
 

@@ -25,7 +25,8 @@ const LEASE_CHECKPOINT: u8 = 7;
 const PUBLISH: u8 = 8;
 const CLEAR_ALARM: u8 = 11;
 const AUTH: u8 = 13;
-const LAST_V3: u8 = 14;
+const MEMBERS: u8 = 14;
+const LAST_V3: u8 = MEMBERS;
 
 impl Encode for Operation {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
@@ -85,6 +86,18 @@ impl Entry {
 /// Returns whether an encoded proposal grants, revokes, expires or checkpoints leases. It reads only the first bytes.
 pub(crate) fn is_about_leases(proposal: &[u8]) -> bool {
     matches!(codec::decode_prefix::<(Provenance, u8)>(proposal), Some((_, LEASE_GRANT..=LEASE_CHECKPOINT)))
+}
+
+/// Returns whether a member may look for `entry` in its log before it has applied it. That holds for configurations,
+/// for commands about leases or members, and for v2 commands that went through etcd.
+pub(crate) fn is_inspected_before_apply(entry: &Entry) -> bool {
+    let Payload::Command(bytes) = &entry.payload else { return matches!(entry.payload, Payload::Config(_)) };
+    match codec::decode_prefix::<(Provenance, u8)>(bytes) {
+        Some((provenance, PUT)) if provenance.is_in_etcd() => {
+            codec::decode::<Proposal>(bytes.0.clone()).is_ok_and(|it| matches!(it.operation, Operation::V2(_)))
+        }
+        prefix => matches!(prefix, Some((_, LEASE_GRANT..=PUBLISH | MEMBERS))),
+    }
 }
 
 /// Returns the origin of an encoded proposal. Returns `None` if it went through etcd, or if a member has proposed it to

@@ -13,6 +13,12 @@ const SKIPPED_CAMPAIGNS_MAX: u32 = 3;
 /// [`super::Config::inflight_bytes_max`].
 const BACKLOG_WINDOWS_MAX: u64 = 64;
 
+/// The limit on a leader's entries that cannot be evicted yet, as a multiple of the log's memory limit.
+const UNSETTLED_FACTOR: u64 = 4;
+/// The lowest limit on a leader's entries that cannot be evicted yet. It has room for the proposals that the members of a
+/// healthy cluster have in flight.
+const UNSETTLED_BYTES_MIN: u64 = 32 << 20;
+
 /// How suitable this member is as a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fitness {
@@ -36,12 +42,15 @@ impl Raft {
     }
 
     /// Returns whether this follower withholds acknowledgements until its applier has caught up. The leader's in-flight
-    /// limit then stops further entries, which would all stay in memory.
+    /// limit then stops further entries, which would all stay in the log.
     ///
     /// A member without a state never applies entries, and may be needed to commit its own exclusion. An etcd leader
     /// would resend the entries instead of waiting.
     pub(super) fn is_backlogged(&self) -> bool {
-        self.backlog_bytes > self.config.inflight_bytes_max.saturating_mul(BACKLOG_WINDOWS_MAX)
+        let (applied, bytes_max) =
+            (self.log.applied(), self.config.inflight_bytes_max.saturating_mul(BACKLOG_WINDOWS_MAX));
+        (self.log.bytes_between(applied, self.settled) > bytes_max
+            || self.settled.0 - applied.0 > self.kept_entries_max())
             && !self.is_state_damaged
             && self.etcd_incarnation.is_none()
     }
@@ -50,8 +59,14 @@ impl Raft {
     /// a quorum answers heartbeats but cannot sync, every retry of a client would otherwise stay in memory. The limit is
     /// raised by `reserve_bytes`.
     pub(crate) fn is_log_full(&self, reserve_bytes: u64) -> bool {
-        let waiting_bytes = (self.log.unapplied_bytes() - self.backlog_bytes).saturating_sub(reserve_bytes);
-        self.leader.is_some() && waiting_bytes > self.config.inflight_bytes_max.saturating_mul(BACKLOG_WINDOWS_MAX)
+        let waiting_bytes = self.log.bytes_between(self.settled, self.log.last()).saturating_sub(reserve_bytes);
+        let bytes_max = self.config.inflight_bytes_max.saturating_mul(BACKLOG_WINDOWS_MAX);
+        self.leader.is_some() && waiting_bytes > bytes_max.min(self.unsettled_bytes_max())
+    }
+
+    /// Returns how many bytes of commands that are not committed and durable this member's memory can hold.
+    pub(crate) fn unsettled_bytes_max(&self) -> u64 {
+        self.eviction.memory_bytes.saturating_mul(UNSETTLED_FACTOR).max(UNSETTLED_BYTES_MIN)
     }
 
     /// Returns the recently active voters to which this leader can transfer its leadership, with their match indexes.

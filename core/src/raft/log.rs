@@ -1,22 +1,29 @@
-//! The in-memory Raft log. It holds all entries after the compaction point and tracks which of them are durable.
+//! The in-memory Raft log. It describes all entries after the compaction point and tracks which of them are durable.
+//! The oldest entries may be [evicted](super::eviction).
 
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use crate::entry::{Configuration, Entry, Payload};
+use crate::operation::encoding::is_inspected_before_apply;
 use crate::{LogIndex, Term, WriteId};
 
 /// The fixed number of bytes that [`cost`] adds to the payload of each entry.
 const ENTRY_OVERHEAD_BYTES: u64 = 32;
 
 /// Returns the approximate size of `entry` in bytes. It is used to enforce limits on messages and memory.
-pub(super) fn cost(entry: &Entry) -> u64 {
+fn cost(entry: &Entry) -> u64 {
     let payload = match &entry.payload {
         Payload::Empty => 0,
         Payload::Command(command) => command.len(),
         Payload::Config(config) => 16 * (config.voters.len() + config.outgoing.len() + config.learners.len()),
     };
     ENTRY_OVERHEAD_BYTES + payload as u64
+}
+
+/// Returns the number of entries in `after + 1 ..= through`.
+fn distance(after: LogIndex, through: LogIndex) -> usize {
+    usize::try_from(through.0 - after.0).expect("the number of entries fits")
 }
 
 /// The entries after the compaction point. Their indexes are contiguous and their terms never decrease.
@@ -26,9 +33,15 @@ pub(super) struct Log {
     start: LogIndex,
     /// The term of the entry at `start`.
     start_term: Term,
-    /// The entries `start + 1 ..= last`.
+    /// The running total of the entries' [`cost`] at each index in `start ..= last`. Only differences have a meaning.
+    totals: VecDeque<u64>,
+    /// The entries `evicted + 1 ..= last`.
     entries: VecDeque<Entry>,
-    /// Each term that occurs in `entries`, with the index of its first entry there, in ascending order.
+    /// The evicted entries that the member may inspect before it applies them. They stay until they are applied.
+    pinned: BTreeMap<LogIndex, Entry>,
+    /// Consecutive entries that were read from the disk for the current step.
+    loaded: Vec<Entry>,
+    /// Each term that occurs after `start`, with the index of its first entry there, in ascending order.
     runs: VecDeque<(Term, LogIndex)>,
     /// The configurations, each with the index at which it becomes active, in ascending order. The first one is the
     /// configuration that is active at `start`, so the list is never empty.
@@ -40,10 +53,6 @@ pub(super) struct Log {
     unpersisted: VecDeque<(WriteId, LogIndex)>,
     /// The applied index. `start <= applied <= durable`, except while a snapshot's record is being written.
     applied: LogIndex,
-    /// The total [`cost`] of the entries `start + 1 ..= applied`.
-    applied_bytes: u64,
-    /// The total [`cost`] of all entries.
-    bytes: u64,
 }
 
 impl Log {
@@ -53,19 +62,26 @@ impl Log {
             start,
             start_term,
             entries: VecDeque::with_capacity(entries.len()),
+            totals: VecDeque::from([0]),
+            pinned: BTreeMap::new(),
+            loaded: Vec::new(),
             runs: VecDeque::new(),
             configs: VecDeque::from([(start, config)]),
             durable: start,
             unpersisted: VecDeque::new(),
             applied: start,
-            applied_bytes: 0,
-            bytes: 0,
         };
-        for entry in entries {
-            log.append(entry, WriteId(0));
-        }
-        log.persisted(WriteId(0));
+        log.extend_durable(entries);
         log
+    }
+
+    /// Appends those of the recovered `entries` that follow the last entry.
+    pub(super) fn extend_durable(&mut self, entries: Vec<Entry>) {
+        let last = self.last();
+        for entry in entries.into_iter().skip_while(|entry| entry.index <= last) {
+            self.append(entry, WriteId(0));
+        }
+        self.persisted(WriteId(0));
     }
 
     /// Returns the compaction point, which is the index just before the first entry.
@@ -75,12 +91,17 @@ impl Log {
 
     /// Returns the index of the last entry, or the compaction point if there are no entries.
     pub(super) fn last(&self) -> LogIndex {
-        LogIndex(self.start.0 + self.entries.len() as u64)
+        LogIndex(self.start.0 + self.totals.len() as u64 - 1)
+    }
+
+    /// Returns the index of the last evicted entry, or the compaction point if no entry is evicted.
+    pub(super) fn evicted(&self) -> LogIndex {
+        LogIndex(self.last().0 - self.entries.len() as u64)
     }
 
     /// Returns the term of the last entry, or of the compaction point if there are no entries.
     pub(super) fn last_term(&self) -> Term {
-        self.entries.back().map_or(self.start_term, |entry| entry.term)
+        self.runs.back().map_or(self.start_term, |(term, _)| *term)
     }
 
     /// Returns the highest index up to which the log is on stable storage.
@@ -93,14 +114,21 @@ impl Log {
         self.applied
     }
 
-    /// Returns the total [`cost`] of the applied entries that are still in memory.
+    /// Returns the total [`cost`] of the applied entries that are not compacted.
     pub(super) fn applied_bytes(&self) -> u64 {
-        self.applied_bytes
+        self.bytes_between(self.start, self.applied)
     }
 
-    /// Returns the total [`cost`] of the entries after the applied index.
-    pub(super) fn unapplied_bytes(&self) -> u64 {
-        self.bytes - self.applied_bytes
+    /// Returns the total [`cost`] of the entries `after + 1 ..= through`.
+    pub(super) fn bytes_between(&self, after: LogIndex, through: LogIndex) -> u64 {
+        self.totals[distance(self.start, through)] - self.totals[distance(self.start, after)]
+    }
+
+    /// Returns the index at which the entries from `first` on reach a total [`cost`] of `bytes`. The result is at least
+    /// `first`, and at most the last index.
+    pub(super) fn index_reaching(&self, first: LogIndex, bytes: u64) -> LogIndex {
+        let goal = self.totals[distance(self.start, first) - 1].saturating_add(bytes);
+        LogIndex(self.start.0 + self.totals.partition_point(|total| *total < goal) as u64).clamp(first, self.last())
     }
 
     /// Returns the latest configuration. A configuration is active as soon as it is appended, even before it is
@@ -138,13 +166,40 @@ impl Log {
         if index == self.start {
             return Some(self.start_term);
         }
-        self.get(index).map(|entry| entry.term)
+        let run = self.runs.partition_point(|(_, first)| *first <= index).checked_sub(1)?;
+        (index <= self.last()).then(|| self.runs[run].0)
     }
 
-    /// Returns the entry at `index`, or `None` if it has been compacted or is after the last entry.
+    /// Returns the entry at `index` if it is in memory.
     pub(super) fn get(&self, index: LogIndex) -> Option<&Entry> {
-        let offset = index.0.checked_sub(self.start.0)?.checked_sub(1)?;
-        self.entries.get(usize::try_from(offset).ok()?)
+        let offset = |first: LogIndex| usize::try_from(index.0.checked_sub(first.0)?).ok();
+        match offset(self.evicted().next()) {
+            Some(offset) => self.entries.get(offset),
+            None => self.pinned.get(&index).or_else(|| self.loaded.get(offset(self.loaded.first()?.index)?)),
+        }
+    }
+
+    /// Returns the entries after `index` that are pinned or not evicted, in order.
+    pub(super) fn entries_after(&self, index: LogIndex) -> impl DoubleEndedIterator<Item = &Entry> {
+        let skipped = distance(self.evicted(), index.clamp(self.evicted(), self.last()));
+        self.pinned.range(index.next()..).map(|(_, entry)| entry).chain(self.entries.range(skipped..))
+    }
+
+    /// Evicts the oldest entry in memory, which must be committed and durable.
+    pub(super) fn evict_oldest(&mut self) {
+        let entry = self.entries.pop_front().expect("the caller has found an entry to evict");
+        if entry.index > self.applied && is_inspected_before_apply(&entry) {
+            self.pinned.insert(entry.index, entry);
+        }
+    }
+
+    /// Replaces the entries that were read from the disk. Those that have been compacted meanwhile are dropped.
+    pub(super) fn set_loaded(&mut self, mut entries: Vec<Entry>) {
+        entries.retain(|entry| entry.index > self.start);
+        for entry in &entries {
+            assert!(self.term(entry.index) == Some(entry.term), "the disk has another entry {}", entry.index);
+        }
+        self.loaded = entries;
     }
 
     /// Returns the highest index that is at most `index` and whose term is at most `term`. This lets a leader and a
@@ -165,12 +220,12 @@ impl Log {
     }
 
     /// Returns entries starting at `from` with a total [`cost`] of at most `bytes_max`, and that total. The first entry
-    /// is included even if it exceeds the limit. Commands are shared, not copied.
+    /// is included even if it exceeds the limit. The result ends before an entry that is not in memory.
+    /// Commands are shared, not copied.
     pub(super) fn slice(&self, from: LogIndex, bytes_max: u64) -> (Vec<Entry>, u64) {
         assert!(from > self.start, "entry {from} is compacted, the log starts after {}", self.start);
-        let skip = usize::try_from(from.0 - self.start.0 - 1).expect("an index in memory fits");
         let (mut entries, mut bytes) = (Vec::new(), 0);
-        for entry in self.entries.iter().skip(skip) {
+        for entry in (from.0..).map_while(|index| self.get(LogIndex(index))) {
             let cost = cost(entry);
             if !entries.is_empty() && bytes + cost > bytes_max {
                 break;
@@ -181,13 +236,14 @@ impl Log {
         (entries, bytes)
     }
 
-    /// Returns the entries `from ..= to`. Commands are shared, not copied.
+    /// Returns the entries `from ..= to`, or those before the first one that is not in memory.
+    /// Commands are shared, not copied.
     pub(super) fn range(&self, from: LogIndex, to: LogIndex) -> Vec<Entry> {
         assert!(from > self.start, "entry {from} is compacted, the log starts after {}", self.start);
         assert!(to <= self.last(), "entry {to} is beyond the last, {}", self.last());
-        let skip = usize::try_from(from.0 - self.start.0 - 1).expect("an index in memory fits");
-        let take = usize::try_from(to.0 - from.0 + 1).expect("an index in memory fits");
-        self.entries.iter().skip(skip).take(take).cloned().collect()
+        let mut entries = Vec::with_capacity(self.get(from).map_or(0, |_| distance(from, to.next())));
+        entries.extend((from.0..=to.0).map_while(|index| self.get(LogIndex(index))).cloned());
+        entries
     }
 
     /// Appends `entry`, which becomes durable when `write` completes.
@@ -204,7 +260,7 @@ impl Log {
             Some((last, to)) if *last == write => *to = entry.index,
             _ => self.unpersisted.push_back((write, entry.index)),
         }
-        self.bytes += cost(&entry);
+        self.totals.push_back(self.totals[self.totals.len() - 1] + cost(&entry));
         self.entries.push_back(entry);
     }
 
@@ -214,7 +270,8 @@ impl Log {
         assert!(from > self.applied, "truncated at {from}, but {} is applied", self.applied);
         let keep = LogIndex(from.0 - 1);
         while self.last() > keep {
-            self.bytes -= cost(&self.entries.pop_back().expect("unapplied entries are in memory"));
+            self.entries.pop_back().expect("uncommitted entries are in memory");
+            self.totals.pop_back();
         }
         while self.runs.back().is_some_and(|(_, first)| *first > keep) {
             self.runs.pop_back();
@@ -257,10 +314,9 @@ impl Log {
     /// Records that all entries up to `index` have been applied.
     pub(super) fn set_applied(&mut self, index: LogIndex) {
         assert!(index <= self.durable, "applied {index}, but only {} is durable", self.durable);
-        while self.applied < index {
-            let next = self.applied.next();
-            self.applied_bytes += cost(self.get(next).expect("durable entries above the start are in memory"));
-            self.applied = next;
+        self.applied = self.applied.max(index);
+        while let Some(first) = self.pinned.first_entry().filter(|first| *first.key() <= index) {
+            first.remove();
         }
     }
 
@@ -272,14 +328,9 @@ impl Log {
         let limit = limit.min(self.applied);
         let mut point = LogIndex(self.applied.0.saturating_sub(entries)).min(limit);
         let too_many = point.0.saturating_sub(self.start.0) >= (entries / 10).max(1);
-        let too_big = self.applied_bytes > bytes.saturating_add(bytes / 10);
+        let too_big = self.applied_bytes() > bytes.saturating_add(bytes / 10);
         if too_big {
-            let (mut index, mut left) = (self.start, self.applied_bytes);
-            while index < limit && left > bytes {
-                index = index.next();
-                left -= cost(self.get(index).expect("applied entries above the start are in memory"));
-            }
-            point = point.max(index);
+            point = point.max(self.index_reaching(self.start.next(), self.applied_bytes() - bytes).min(limit));
         }
         ((too_many || too_big) && point > self.start).then_some(point)
     }
@@ -288,18 +339,14 @@ impl Log {
     pub(super) fn compact(&mut self, index: LogIndex) {
         assert!(index > self.start, "compacted at {index}, but the log starts after {}", self.start);
         assert!(index <= self.applied, "compacted at {index}, but only {} is applied", self.applied);
-        let term = self.term(index).expect("an applied index above the start is in memory");
-        while self.start < index {
-            let entry = self.entries.pop_front().expect("applied entries are in memory");
-            self.applied_bytes -= cost(&entry);
-            self.bytes -= cost(&entry);
-            self.start = entry.index;
-        }
-        self.start_term = term;
+        self.start_term = self.term(index).expect("an applied index above the start has a term");
+        self.entries.drain(..distance(self.evicted().min(index), index));
+        self.totals.drain(..distance(self.start, index));
+        self.start = index;
         while self.runs.get(1).is_some_and(|(_, first)| first.0 <= index.0 + 1) {
             self.runs.pop_front();
         }
-        match (self.entries.is_empty(), self.runs.front_mut()) {
+        match (self.last() == index, self.runs.front_mut()) {
             (true, _) => self.runs.clear(),
             (false, Some((_, first))) => *first = (*first).max(index.next()),
             (false, None) => unreachable!("every entry is in a run"),
@@ -312,11 +359,11 @@ impl Log {
     /// Asserts that the entries are contiguous and that the fields derived from them are consistent. This takes O(n)
     /// time.
     pub(super) fn check_deep(&self) {
-        assert_eq!(self.bytes, self.entries.iter().map(cost).sum::<u64>(), "the size of the entries");
-        let mut last = (self.start_term, self.start);
-        let mut runs = Vec::new();
-        let mut configs = 1;
-        let mut applied_bytes = 0;
+        let evicted = self.evicted();
+        assert!(self.pinned.keys().all(|it| self.applied < *it && *it <= evicted), "an entry is pinned needlessly");
+        let mut last = (self.term(evicted).expect("evicted entries keep their terms"), evicted);
+        let mut runs: Vec<_> = self.runs.iter().copied().filter(|(_, first)| *first <= evicted).collect();
+        let mut configs = 1 + self.configs.iter().filter(|(index, _)| self.start < *index && *index <= evicted).count();
         for entry in &self.entries {
             assert!(entry.index == last.1.next(), "entry {} does not follow {}", entry.index, last.1);
             assert!(entry.term >= last.0, "term {} < previous term {}", entry.term, last.0);
@@ -331,14 +378,11 @@ impl Log {
                 );
                 configs += 1;
             }
-            if entry.index <= self.applied {
-                applied_bytes += cost(entry);
-            }
+            assert_eq!(self.bytes_between(last.1, entry.index), cost(entry), "the size of entry {}", entry.index);
             last = (entry.term, entry.index);
         }
         assert!(self.runs.iter().eq(runs.iter()), "runs are {:?}, not {runs:?}", self.runs);
         assert!(self.configs.len() == configs, "{} configurations, not {configs}", self.configs.len());
-        assert!(self.applied_bytes == applied_bytes, "applied bytes {} instead of {applied_bytes}", self.applied_bytes);
         assert!(self.durable <= self.last(), "durable {} > last {}", self.durable, self.last());
         let to = self.unpersisted.back().map_or(self.durable, |(_, to)| *to);
         assert!(to.max(self.durable) == self.last(), "writes end at {to}, but the log ends at {}", self.last());

@@ -357,6 +357,14 @@ impl Progress {
             || (self.inflight_bytes >= bytes_max && !self.inflight.is_empty())
     }
 
+    /// Returns roughly how many bytes of entries can be sent before the follower has to reply.
+    pub(super) fn room(&self, config: &Config) -> u64 {
+        let messages_max = if self.state == ProgressState::Replicate { config.inflight_messages_max } else { 1 };
+        let messages = messages_max.saturating_sub(self.inflight.len() as u64);
+        let bytes = config.inflight_bytes_max.saturating_sub(self.inflight_bytes);
+        bytes.min(messages.saturating_mul(config.append_bytes_max)).max(config.append_bytes_max)
+    }
+
     fn become_replicate(&mut self, matched: LogIndex) {
         self.clear_inflight();
         self.state = ProgressState::Replicate;

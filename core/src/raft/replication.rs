@@ -2,6 +2,7 @@
 
 use alloc::vec::Vec;
 
+use super::eviction::Reader;
 use super::progress::{Progress, ProgressState};
 use super::quorum::agreed;
 use super::{Body, Message, Output, Raft, Role};
@@ -37,7 +38,7 @@ impl Raft {
     }
 
     /// On the leader, sends each follower its missing entries, up to the in-flight limits, and any new commit index.
-    /// Requests a snapshot for a follower whose next entry has been compacted.
+    /// Requests a snapshot for a follower whose next entry has been compacted, and a read if it has been evicted.
     pub(super) fn send_appends(&mut self, out: &mut Vec<Output>) {
         let header = self.header();
         let Some(leader) = self.leader.as_mut() else { return };
@@ -69,6 +70,10 @@ impl Raft {
                     break;
                 };
                 let (entries, bytes) = self.log.slice(progress.next, config.append_bytes_max);
+                if is_new && entries.is_empty() {
+                    self.eviction.want(Reader::Follower(*to), &self.log, progress.next, progress.room(config));
+                    break;
+                }
                 progress.append_sent(LogIndex(prev_index.0 + entries.len() as u64), bytes);
                 progress.sent_commit = self.commit;
                 out.push(send(Body::Append { prev_index, prev_term, entries, commit: self.commit }));

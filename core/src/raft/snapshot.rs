@@ -44,21 +44,20 @@ impl Raft {
             // durable.
             return;
         }
-        let applied_bytes = self.log.applied_bytes();
         self.log.set_applied(index);
-        self.backlog_bytes -= self.log.applied_bytes() - applied_bytes;
         for progress in self.leader.iter_mut().flat_map(|leader| leader.peers.values_mut()) {
             progress.release_kept_entries(index);
         }
         let config = &self.config;
         // Keep the entries that follow a snapshot until its receiver has caught up, unless the receiver is inactive or
-        // the entries use too much memory. A running transfer counts as activity, so a follower that pauses briefly
+        // the entries take too much space. A running transfer counts as activity, so a follower that pauses briefly
         // does not have to start over. A transfer that makes no progress is aborted elsewhere.
         let is_active = |it: &Progress| it.is_sending_snapshot || it.is_recently_active(self.now, config);
         let catchups = config.catchup_bytes.saturating_mul(KEPT_CATCHUPS_MAX);
         let bytes_max = |it: &Progress| catchups.saturating_add(it.snapshot_bytes.saturating_mul(KEPT_SNAPSHOTS_MAX));
         let peers = self.leader.iter().flat_map(|leader| leader.peers.values());
-        let served = peers.filter(|it| is_active(it) && self.log.applied_bytes() <= bytes_max(it));
+        let is_short = index.0 - self.log.start().0 <= self.kept_entries_max();
+        let served = peers.filter(|it| is_active(it) && is_short && self.log.applied_bytes() <= bytes_max(it));
         let limit = served.filter_map(|progress| progress.kept_after).fold(durable, LogIndex::min);
         reach!(LogKeptForSnapshot if limit < durable);
         let unneeded = self.kept_for_results.map_or(limit, |kept| kept.min(limit));
@@ -106,7 +105,8 @@ impl Raft {
             reach!(SnapshotReplacesLog if self.log.last() > self.log.start());
             if term == self.term {
                 // The current leader created the snapshot's last entry, so the entries that match its log are committed.
-                // Apply them first, because the snapshot lacks their results.
+                // Apply them first, because the snapshot lacks their results. An applier that is behind by more than the
+                // memory limit skips the rest.
                 self.commit = self.received.min(index);
                 self.emit_committed(out);
             }
@@ -116,8 +116,7 @@ impl Raft {
             // the committed log and can never be committed.
             self.log.restore(index, term, config.clone(), self.next_write);
             self.records.push(Record::Snapshot { index, term, config, generation });
-            (self.commit, self.emitted) = (index, index);
-            self.backlog_bytes = 0;
+            (self.commit, self.settled, self.emitted) = (index, index, index);
             self.received = self.received.max(index);
             self.hold(self.next_write, Output::Restore { index, generation });
         }

@@ -192,10 +192,9 @@ impl Replica {
             || self.unapplied().any(|(_, proposal)| matches!(proposal.operation, Operation::V2(_)))
     }
 
-    /// Returns the commands that are in the log and not applied, with their indexes.
+    /// Returns the unapplied commands in memory with their indexes. They include all about members or etcd's v2 data.
     fn unapplied(&self) -> impl Iterator<Item = (LogIndex, Proposal)> {
-        let indexes = (self.applied.max(self.raft.log_start()).0 + 1..).map(LogIndex);
-        indexes.map_while(|index| self.raft.entry(index)).filter_map(|entry| Some((entry.index, proposal(entry)?)))
+        self.raft.entries_after(self.applied).filter_map(|entry| Some((entry.index, proposal(entry)?)))
     }
 }
 

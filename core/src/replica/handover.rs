@@ -38,7 +38,7 @@ pub enum HandoverReason {
     SlowApply,
     /// Too few of the voters that the leader reaches are syncing entries. A follower may reach more of them.
     NoCommit,
-    /// A follower needs a snapshot, but the leader's disk does not return its rows.
+    /// A follower needs a snapshot or old entries, but the leader's disk does not return them.
     SlowRead,
 }
 
@@ -48,7 +48,7 @@ impl fmt::Display for HandoverReason {
             Self::SlowLog => "this member syncs its log much more slowly than the others; check its disk",
             Self::SlowApply => "this member applies entries much more slowly than the others; check its disk and CPU",
             Self::NoCommit => "too few reachable voters are syncing their logs; check their disks and the network",
-            Self::SlowRead => "this member cannot read the snapshot that a follower needs; check its disk",
+            Self::SlowRead => "this member cannot read the data that a follower needs; check its disk",
         })
     }
 }
@@ -152,7 +152,7 @@ impl Replica {
             false => Fitness::Fit,
         });
 
-        let is_late = waited.max(pace.commit.waited(now)) >= heartbeat || self.is_snapshot_read_stuck();
+        let is_late = waited.max(pace.commit.waited(now)) >= heartbeat || self.is_read_stuck();
         if is_late && now >= self.pace.next_comparison && self.leads() {
             self.pace.next_comparison = now + heartbeat;
             self.observe_followers(out);
@@ -160,6 +160,12 @@ impl Replica {
                 self.hand_over(reason, out);
             }
         }
+    }
+
+    /// Returns whether a follower has waited too long for a snapshot or for entries from this member's disk.
+    fn is_read_stuck(&self) -> bool {
+        self.is_snapshot_read_stuck()
+            || self.raft.oldest_read_for_follower().is_some_and(|began| self.now >= began + self.lag_max())
     }
 
     fn lag_max(&self) -> Duration {
@@ -195,7 +201,7 @@ impl Replica {
             Some(HandoverReason::SlowLog)
         } else if pace.apply.sustained(self.now, late) >= lag_max {
             Some(HandoverReason::SlowApply)
-        } else if self.is_snapshot_read_stuck() {
+        } else if self.is_read_stuck() {
             Some(HandoverReason::SlowRead)
         } else {
             // Slow commits are not enough, because the successor may well find no quorum.

@@ -10,6 +10,7 @@ use crate::auth::Author;
 use crate::entry::{Entry, Record};
 use crate::error::Error;
 use crate::operation::{Operation, OperationResult};
+use crate::raft::eviction::LogRead;
 use crate::request::Alarm;
 use crate::store::io::Applied;
 use crate::store::{LeaseRecord, Members, StateHash};
@@ -87,6 +88,14 @@ pub enum Input {
     Persisted {
         /// The latest durable write.
         write: WriteId,
+    },
+    /// Entries have been read from the write-ahead log, as requested by [`Output::ReadLog`].
+    #[doc(hidden)]
+    LogRead {
+        /// The request.
+        read: LogRead,
+        /// The requested entries, without those that have been compacted meanwhile.
+        entries: Vec<Entry>,
     },
     /// The applier has applied entries and published the resulting state to readers.
     Applied {
@@ -172,6 +181,10 @@ pub enum Output {
         /// The records to append to the write-ahead log.
         records: Vec<Record>,
     },
+    /// Read entries from the write-ahead log, and then report [`Input::LogRead`]. Only a replica from
+    /// [`Replica::with_prefix`] requests this.
+    #[doc(hidden)]
+    ReadLog(LogRead),
     /// Apply entries in order, and then report [`Input::Applied`].
     Apply {
         /// Consecutive entries that are committed, and durable on this member.

@@ -41,7 +41,7 @@ impl LeaseLog {
     /// Adds the entries that were appended since the last call. Each entry is inspected once.
     pub(super) fn update(&mut self, raft: &Raft, applied: LogIndex) {
         self.searched = self.searched.max(applied).max(raft.log_start());
-        while let Some(entry) = raft.entry(self.searched.next()) {
+        for entry in raft.entries_after(self.searched) {
             self.searched = entry.index;
             let Payload::Command(command) = &entry.payload else { continue };
             for (id, intent) in intents(command) {

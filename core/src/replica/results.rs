@@ -74,7 +74,7 @@ impl Replica {
         proposer.until = self.now + self.config.request_timeout;
         if matched >= self.raft.log_start() && proposer.deferred.is_empty() {
             proposer.last = self.proposals.hold_for_log(command, &self.raft);
-        } else if self.results.deferred_bytes < WAITING_BYTES_MAX {
+        } else if self.results.deferred_bytes < WAITING_BYTES_MAX.min(self.raft.unsettled_bytes_max() / 2) {
             self.results.deferred_bytes += command.len() as u64;
             proposer.deferred.push_back((proposer.until, command));
         }

@@ -45,6 +45,7 @@ use std::io;
 
 use quorate_core::entry::Recovered;
 use quorate_core::format::wal::Damage;
+use quorate_core::raft::eviction::EvictedPrefix;
 use quorate_core::replica::{self, Replica};
 use quorate_core::store::TooNew;
 use quorate_core::{BootId, Generation, Instant, LogIndex, NodeId, Revision};
@@ -64,8 +65,8 @@ mod tests;
 use alone::{check_has_data, check_may_be_new, go_on_alone};
 pub use conflict::{Conflict, Inventory, Stamp};
 use conflict::{check_owner, last_index};
-use log::open_checked_log;
 pub use log::{BootOptions, BootResult, OpenedLog, create_log_of, create_restored_log, discard_log, open_log};
+use log::{open_checked_log, read_prefix};
 pub use restorable::is_sound_quorum;
 use restorable::{RecoveryPlan, is_removed, plan};
 
@@ -246,8 +247,20 @@ pub fn start<S: Storage>(
     options: StartOptions,
     report: &mut dyn FnMut(StartEvent),
 ) -> Result<Started<S::Disk, S::Backends>, BootError> {
+    start_within(storage, options, u64::MAX, report)
+}
+
+/// Starts a member as [`start`] does, but with a [memory limit](quorate_core::raft::eviction) for its log. The caller must
+/// carry out the driver's [reads of the log](crate::driver::io::Effects::log_reads).
+#[doc(hidden)]
+pub fn start_within<S: Storage>(
+    storage: &mut S,
+    options: StartOptions,
+    log_memory_bytes: u64,
+    report: &mut dyn FnMut(StartEvent),
+) -> Result<Started<S::Disk, S::Backends>, BootError> {
     let has_asked = options.boot.active_configs.is_some();
-    recover(storage, options, report).map_err(|error| match error {
+    recover(storage, options, log_memory_bytes, report).map_err(|error| match error {
         error if error.may_be_restored() && !has_asked => BootError::AskOthers(Box::new(error)),
         error => error,
     })
@@ -256,6 +269,7 @@ pub fn start<S: Storage>(
 fn recover<S: Storage>(
     storage: &mut S,
     options: StartOptions,
+    log_memory_bytes: u64,
     report: &mut dyn FnMut(StartEvent),
 ) -> Result<Started<S::Disk, S::Backends>, BootError> {
     let mut options = options;
@@ -270,8 +284,8 @@ fn recover<S: Storage>(
     if options.forces_new_cluster && !implies_log && !wal::exists(&mut storage.log()?)? {
         check_may_be_new(&options.boot)?;
     }
-    let mut opened =
-        open_checked_log(|| storage.log(), options.wal, &options.boot, &inventory.clone().unwrap_or_default())?;
+    let known = inventory.clone().unwrap_or_default();
+    let mut opened = open_checked_log(|| storage.log(), options.wal, &options.boot, &known, log_memory_bytes)?;
     // The identity in the log overrides the configured identity.
     let boot = options.boot.with_identity(&opened.recovered.identity);
     if options.is_excluded {
@@ -301,6 +315,7 @@ fn recover<S: Storage>(
         }
         applier => applier?,
     };
+    let mut prefix = read_prefix(&mut opened, applier.applied(), log_memory_bytes)?;
     if let Some(configured) = options.replica.publish.as_ref().filter(|_| !options.forces_new_cluster) {
         check_owner(&opened.recovered, &applier.members(), applier.applied(), configured)?;
     }
@@ -313,6 +328,7 @@ fn recover<S: Storage>(
         RecoveryPlan::StartOver(missing) => {
             drop((opened, applier));
             opened = discard_log(storage.log()?, options.wal, &boot, missing)?;
+            prefix = EvictedPrefix::new(&opened.recovered, log_memory_bytes);
             report(StartEvent::LogOpened(opened.result.clone()));
             applier = open_state(storage, &options.applier, &opened, report)?;
         }
@@ -338,8 +354,12 @@ fn recover<S: Storage>(
     let applied = if is_state_lost { recovered.start_index } else { applier.applied() };
     let applier = applier.answering_only(config.boot_id());
     let view = &applier.published().view;
-    let replica = Replica::new(config, recovered, applied, &applier.leases(), applier.members(), options.now)
-        .with_state(view.revision(), view.alarms().collect(), view.feature_level());
+    let (leases, members) = (applier.leases(), applier.members());
+    let replica = Replica::with_prefix(config, prefix, recovered, applied, &leases, members, options.now).with_state(
+        view.revision(),
+        view.alarms().collect(),
+        view.feature_level(),
+    );
     let replica = if is_state_lost { replica.without_state() } else { replica };
     let replica = if options.begins_with_majority { replica.beginning_with_majority() } else { replica };
     Ok(Started { wal, applier, replica, result })

@@ -19,6 +19,19 @@ pub trait Disk {
     /// All bytes of file `name`.
     fn read(&mut self, name: &str) -> io::Result<Vec<u8>>;
 
+    /// The size of file `name`. The default implementation reads the whole file.
+    fn size(&mut self, name: &str) -> io::Result<u64> {
+        Ok(self.read(name)?.len() as u64)
+    }
+
+    /// Fills `buffer` with the bytes at `offset` of file `name`, and fails if the file ends earlier. The default
+    /// implementation reads the whole file, so override it if files can be large.
+    fn read_at(&mut self, name: &str, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        let mut file = io::Cursor::new(self.read(name)?);
+        file.set_position(offset);
+        io::Read::read_exact(&mut file, buffer)
+    }
+
     /// Creates file `name` with `bytes` zeros and reserves its space if the file system supports that. An existing file
     /// is emptied first. If the disk is too full ([`io::ErrorKind::StorageFull`]), no space is consumed.
     fn create(&mut self, name: &str, bytes: u64) -> io::Result<()>;
@@ -48,6 +61,12 @@ impl<D: Disk> Disk for &mut D {
     }
     fn read(&mut self, name: &str) -> io::Result<Vec<u8>> {
         (**self).read(name)
+    }
+    fn size(&mut self, name: &str) -> io::Result<u64> {
+        (**self).size(name)
+    }
+    fn read_at(&mut self, name: &str, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        (**self).read_at(name, offset, buffer)
     }
     fn create(&mut self, name: &str, bytes: u64) -> io::Result<()> {
         (**self).create(name, bytes)

@@ -8,12 +8,15 @@
 //!    [`quorate_core::replica::io::Input::Persisted`]. Only then are votes sent and entries acknowledged.
 //! 3. After that report, [`LogWriter::release`] removes the segments that the records have made obsolete.
 //!
-//! The caller runs [`LogWriter::mark`] when the log has been idle for a while.
+//! The caller runs [`LogWriter::mark`] when the log has been idle for a while, and `LogWriter::read` between two
+//! writes when consensus needs entries that are no longer in memory.
 
 use std::io;
 
 use quorate_core::WriteId;
 use quorate_core::entry::Record;
+use quorate_core::raft::eviction::LogRead;
+use quorate_core::replica::io::Input;
 
 use crate::disk::Disk;
 use crate::wal::Wal;
@@ -68,6 +71,24 @@ impl<D: Disk> LogWriter<D> {
         self.wal.append(&self.waiting)?;
         self.waiting.clear();
         Ok(count)
+    }
+
+    /// Reads entries, and returns the report for the driver.
+    ///
+    /// # Errors
+    /// The disk failed, or a record is damaged.
+    #[doc(hidden)]
+    pub fn read(&mut self, read: LogRead) -> io::Result<Input> {
+        let mut entries = Vec::new();
+        self.wal.read_entries(read.first, read.last, |entry| entries.push(entry))?;
+        Ok(Input::LogRead { read, entries })
+    }
+
+    /// Whether records have been appended and not synced yet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_syncing(&self) -> bool {
+        self.syncing.is_some()
     }
 
     /// Bytes written to the log since it was opened.

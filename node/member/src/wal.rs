@@ -4,12 +4,16 @@
 use std::io;
 
 use quorate_core::LogIndex;
-use quorate_core::entry::{Configuration, HardState, Identity, Record, Recovered};
+use quorate_core::entry::{Configuration, Entry, HardState, Identity, Record, Recovered};
 use quorate_core::format::wal::{
-    Checkpoint, Damage, Layout, LogContents, Recovery, SalvagedLog, Segment, file_name, sequence,
+    Checkpoint, Damage, Layout, LogContents, Recovery, Salvage, SalvagedLog, Segment, file_name, sequence,
 };
 
 use crate::disk::Disk;
+
+mod segment_file;
+
+use segment_file::with_segment;
 
 /// A member's log, open for appending and owned by one thread.
 ///
@@ -64,6 +68,9 @@ pub enum WalError {
 /// exists because offsets have 32 bits.
 const SEGMENT_EXCESS_MAX: u32 = 4;
 
+/// A large batch is written in pieces of about this size, so that it is not in memory twice.
+const WRITE_BYTES_MAX: usize = 1 << 20;
+
 /// The file that becomes the next segment. Its space is allocated already, so that deletes and compactions are still
 /// possible when the disk is full.
 const RESERVE: &str = "reserve";
@@ -114,13 +121,11 @@ pub fn finish_replacing<D: Disk>(disk: &mut D) -> io::Result<Option<u64>> {
 /// The file system failed.
 pub fn salvage<D: Disk>(disk: &mut D) -> io::Result<Option<SalvagedLog>> {
     let sequences = sequences(&disk.list()?);
-    let mut failed = None;
-    let segments = sequences[chain_start(&sequences)..].iter().map_while(|sequence| {
-        let bytes = disk.read(&file_name(*sequence)).map_err(|error| failed = Some(error)).ok()?;
-        Some((*sequence, bytes))
-    });
-    let log = SalvagedLog::of(segments);
-    failed.map_or(Ok(log), Err)
+    let mut salvage = Salvage::default();
+    for sequence in &sequences[chain_start(&sequences)..] {
+        with_segment(disk, *sequence, |file| salvage.stream(*sequence, file))?;
+    }
+    Ok(salvage.finish())
 }
 
 /// Reads the log on `disk` without changing it.
@@ -135,8 +140,6 @@ pub fn read<D: Disk>(disk: &mut D) -> Result<Recovered, WalError> {
 pub struct Inspected {
     /// The contents of the log.
     pub contents: LogContents,
-    /// The bytes of the newest segment.
-    bytes: Vec<u8>,
     /// Segments that no longer belong to the log.
     stale: Vec<u64>,
 }
@@ -147,22 +150,33 @@ impl Inspected {
     /// # Errors
     /// The log is damaged, or the file system failed.
     pub fn read<D: Disk>(disk: &mut D) -> Result<Self, WalError> {
+        Self::read_abridged(disk, u64::MAX)
+    }
+
+    /// Reads the log on `disk`, but keeps only `bytes_max` of its committed entries. See [`Recovery::abridged`].
+    #[doc(hidden)]
+    pub fn read_abridged<D: Disk>(disk: &mut D, bytes_max: u64) -> Result<Self, WalError> {
         let sequences = sequences(&disk.list()?);
         let (stale, chain) = sequences.split_at(chain_start(&sequences));
-        let (contents, bytes) = recover(disk, chain)?;
-        Ok(Self { contents, bytes, stale: stale.to_vec() })
+        let mut recovery = Recovery::abridged(bytes_max);
+        for sequence in chain {
+            with_segment(disk, *sequence, |file| recovery.stream(*sequence, file, chain.last() == Some(sequence)))??;
+        }
+        Ok(Self { contents: recovery.finish()?, stale: stale.to_vec() })
     }
 }
 
-/// Returns the contents of the segments in `chain`, and the bytes of the last segment.
-fn recover<D: Disk>(disk: &mut D, chain: &[u64]) -> Result<(LogContents, Vec<u8>), WalError> {
-    let mut recovery = Recovery::new();
-    let mut bytes = Vec::new();
-    for sequence in chain {
-        bytes = disk.read(&file_name(*sequence))?;
-        recovery.segment(*sequence, &bytes, chain.last() == Some(sequence))?;
+/// Writes the records of the newest segment again that are not proven to be durable.
+fn rewrite_tail<D: Disk>(disk: &mut D, found: &LogContents) -> io::Result<()> {
+    let name = file_name(found.sequence);
+    for offset in (found.proven..=found.end).step_by(WRITE_BYTES_MAX) {
+        let mut piece = vec![0; WRITE_BYTES_MAX.min((found.end - offset) as usize)];
+        disk.read_at(&name, offset.into(), &mut piece)?;
+        disk.write_at(&name, offset.into(), &piece)?;
     }
-    Ok((recovery.finish()?, bytes))
+    // The kernel may have dropped pages that it could not write since the records were replayed.
+    let is_intact = with_segment(disk, found.sequence, |file| found.is_tail_intact(file))?;
+    is_intact.then_some(()).ok_or(io::Error::other(format!("{name} changed while it was read; check the disk")))
 }
 
 /// Returns the position in `sequences` where the newest gapless run begins. Older segments do not belong to the log.
@@ -233,13 +247,13 @@ impl<D: Disk> Wal<D> {
 
     /// Opens the log that was read from `disk` as `inspected`, and begins a new segment.
     pub(crate) fn open_inspected(mut disk: D, options: Options, inspected: Inspected) -> io::Result<(Self, Recovered)> {
-        let Inspected { contents: found, bytes, stale } = inspected;
+        let Inspected { contents: found, stale } = inspected;
 
         // The previous process may have exited before its last sync, or because that sync failed. After a failed sync,
         // the kernel may treat pages as clean although they are not on disk. So rewrite and sync everything that is not
         // proven to be durable.
         let name = file_name(found.sequence);
-        disk.write_at(&name, found.proven.into(), &bytes[found.proven as usize..found.end as usize])?;
+        rewrite_tail(&mut disk, &found)?;
         // Free the segment's unused space before starting the next one, because no later start would do so.
         let (next, previous_end) = (found.sequence + 1, found.end);
         disk.truncate(&name, previous_end.into())?;
@@ -299,16 +313,41 @@ impl<D: Disk> Wal<D> {
         self.buffer.clear();
         let mut offset = self.segment.end();
         for record in records {
-            if !self.buffer.is_empty() && self.segment.end() / SEGMENT_EXCESS_MAX >= self.options.segment_bytes {
+            let is_full =
+                !self.buffer.is_empty() && self.segment.end() / SEGMENT_EXCESS_MAX >= self.options.segment_bytes;
+            if is_full || self.buffer.len() >= WRITE_BYTES_MAX {
                 self.write(offset)?;
-                self.rotate()?;
+                if is_full {
+                    self.rotate()?;
+                }
                 offset = self.segment.end();
             }
             self.checkpoint.apply(record).unwrap_or_else(|reason| panic!("{reason}: {record:?}"));
             self.layout.note(record);
+            self.layout.note_position(record, self.segment.position());
             self.segment.frame(record, &mut self.buffer);
         }
         self.write(offset)
+    }
+
+    /// Passes the entries `first ..= last` to `visit` in order, except those that are compacted. Fails if the disk does,
+    /// or if a record is damaged.
+    pub(crate) fn read_entries(
+        &mut self,
+        first: LogIndex,
+        last: LogIndex,
+        mut visit: impl FnMut(Entry),
+    ) -> io::Result<()> {
+        let first = first.max(self.checkpoint.start_index.next());
+        let runs: Vec<_> = self.layout.runs(first, last).collect();
+        for runs in runs.chunk_by(|a, b| a.sequence() == b.sequence()) {
+            let result = with_segment(&mut self.disk, runs[0].sequence(), |file| {
+                runs.iter()
+                    .try_for_each(|run| run.read(file, first, last).map(|it| it.into_iter().for_each(&mut visit)))
+            });
+            result?.map_err(io::Error::other)?;
+        }
+        Ok(())
     }
 
     /// Returns once everything appended so far survives a power loss.

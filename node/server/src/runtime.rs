@@ -8,7 +8,7 @@
 //! | thread | what it does |
 //! |---|---|
 //! | tokio's workers | handle clients and peers, submit their requests and messages to the driver, and step it (see below) |
-//! | `quorate-log` | writes and syncs the log, and reports durable writes to the driver |
+//! | `quorate-log` | writes and syncs the log, reports durable writes to the driver, and reads evicted entries |
 //! | `quorate-apply` | applies committed entries, publishes the new state, and notifies the driver and the watchers |
 //! | `quorate-history` | reads old revisions for watchers that catch up, and snapshots for followers |
 //! | `quorate-timer` | steps the driver when a heartbeat or a timeout is due, or when other threads leave items to it |

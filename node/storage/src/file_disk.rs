@@ -129,6 +129,17 @@ impl Disk for FileDisk {
         fs::read(self.folder.join(name))
     }
 
+    fn size(&mut self, name: &str) -> io::Result<u64> {
+        Ok(fs::metadata(self.folder.join(name))?.len())
+    }
+
+    fn read_at(&mut self, name: &str, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        match self.open.get(name) {
+            Some(open) => open.file.read_exact_at(buffer, offset),
+            None => File::open(self.folder.join(name))?.read_exact_at(buffer, offset),
+        }
+    }
+
     fn create(&mut self, name: &str, bytes: u64) -> io::Result<()> {
         let path = self.folder.join(name);
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(&path)?;

@@ -32,8 +32,8 @@ pub(crate) trait Machine: Sized {
     fn raft(&self) -> &Raft;
     /// Returns the input that reports `event`.
     fn input(event: Event<Self::Message>) -> Self::Input;
-    /// Does the applier's part of an output, and returns the rest.
-    fn execute(&mut self, output: Self::Output) -> Effect<Self>;
+    /// Does the applier's part of an output, and returns the rest. `log` is the durable log.
+    fn execute(&mut self, output: Self::Output, log: &Recovered) -> Effect<Self>;
 }
 
 /// An event of the clock, the network or the disk.
@@ -168,7 +168,7 @@ impl<M: Machine> Cluster<M> {
     /// Executes an output, and returns the resulting input with its receiver.
     fn execute(&mut self, at: NodeId, output: M::Output) -> Option<(NodeId, M::Input)> {
         let member = &mut self[at];
-        match member.machine.execute(output) {
+        match member.machine.execute(output, &member.log) {
             Effect::Nothing => None,
             Effect::Send(to, message) => {
                 self.messages.push_back((at, to, message));

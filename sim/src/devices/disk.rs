@@ -345,10 +345,23 @@ impl Disk for SimDisk {
     }
 
     fn read(&mut self, name: &str) -> io::Result<Vec<u8>> {
-        if self.0.borrow_mut().take_error(DiskOperation::Read).is_some() {
+        let mut bytes = vec![0; self.0.borrow_mut().file(name)?.current.len()];
+        self.read_at(name, 0, &mut bytes)?;
+        Ok(bytes)
+    }
+
+    fn size(&mut self, name: &str) -> io::Result<u64> {
+        Ok(self.0.borrow_mut().file(name)?.current.len() as u64)
+    }
+
+    fn read_at(&mut self, name: &str, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        let state = &mut *self.0.borrow_mut();
+        if state.take_error(DiskOperation::Read).is_some() {
             return Err(io::Error::other("the disk cannot read this"));
         }
-        Ok(self.0.borrow_mut().file(name)?.current.clone())
+        let mut file = io::Cursor::new(&state.file(name)?.current);
+        file.set_position(offset);
+        io::Read::read_exact(&mut file, buffer)
     }
 
     fn create(&mut self, name: &str, bytes: u64) -> io::Result<()> {

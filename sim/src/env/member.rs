@@ -89,6 +89,8 @@ pub struct Process {
     events: Vec<driver::io::Event>,
     effects: driver::io::Effects,
     log: LogWriter<SimDisk>,
+    /// The error of a read of the log. [`Process::write`] returns it, which ends the process.
+    failed_read: Option<io::Error>,
     applier: Applier<SimBackends>,
     applier_inputs: VecDeque<applier::Input>,
     applier_effects: applier::io::Effects<SimSnapshot>,
@@ -190,10 +192,10 @@ impl Process {
         self.driver.deadline().min(self.following.as_ref().map_or(Instant::FAR, |it| it.deadline()))
     }
 
-    /// Whether the log's thread is idle and has something to write.
+    /// Whether the log's thread is idle and has something to write, or a failure to report.
     #[must_use]
     pub fn can_write(&self) -> bool {
-        self.log.can_append()
+        self.log.can_append() || self.failed_read.is_some()
     }
 
     /// Whether the applier has pending work.
@@ -328,6 +330,7 @@ impl Process {
     /// One turn of the driver.
     pub fn turn(&mut self, now: Instant, actions: &mut Actions) {
         self.run_driver(now);
+        self.read_log();
         let effects = &mut self.effects;
         actions.frames.append(&mut effects.frames);
         if let Some(through) = effects.persist_through.take() {
@@ -397,12 +400,26 @@ impl Process {
         }
     }
 
+    /// The log's thread reads the requested entries, unless it is waiting for a sync.
+    fn read_log(&mut self) {
+        if self.log.is_syncing() {
+            return;
+        }
+        for read in self.effects.log_reads.drain(..) {
+            match self.log.read(read) {
+                Ok(report) => self.events.push(driver::io::Event::Input(report)),
+                Err(error) => self.failed_read = Some(error),
+            }
+        }
+    }
+
     /// The log's thread writes all pending records, and returns their number. Call [`Process::synced`] when the
     /// sync has finished.
     ///
     /// # Errors
     /// The disk failed: the process must exit.
     pub fn write(&mut self) -> io::Result<usize> {
+        self.failed_read.take().map_or(Ok(()), Err)?;
         self.following.iter_mut().for_each(|following| following.flush_archive());
         self.log.append()
     }
@@ -416,6 +433,7 @@ impl Process {
         let write = self.log.sync()?;
         self.events.push(driver::io::Event::Input(replica::io::Input::Persisted { write }));
         let has_released = self.log.release()?;
+        self.read_log();
         if !is_idle || has_released {
             return Ok(false);
         }

@@ -91,6 +91,9 @@ situations! {
     DisruptedTransition "disrupt-transitions: a member gets a fault",
     Transfer "transfer: another member leads",
     Straggler "straggler: a majority is healed alone",
+
+    FollowerFromDisk "a leader reads entries from its disk for a follower",
+    ApplierFromDisk "a member reads entries from its disk to apply them",
 }
 
 /// The situations that a run has reached so far.

@@ -161,9 +161,8 @@ impl Checks {
         if status.role != Role::Leader || self.log.leader(status.term) == Some((id, Program::Quorate)) {
             return Ok(());
         }
-        let holds = |index, term| {
-            index <= raft.log_start().0 || raft.entry(LogIndex(index)).is_some_and(|it| it.term.0 == term)
-        };
+        let holds =
+            |index, term| index <= raft.log_start().0 || raft.term_at(LogIndex(index)).is_some_and(|it| it.0 == term);
         self.log.elected(id, Program::Quorate, status.term, holds)?;
         if raft.status().term == status.term { self.switch.check_leader(id, replica, &self.log) } else { Ok(()) }
     }

@@ -175,7 +175,7 @@ impl Consensus {
             *leading = Leading { term, commit, matched: BTreeMap::new() };
             if let Some((last, known)) = self.committed.rfind(|committed| committed.known_in < term) {
                 let index = LogIndex(last);
-                let held = raft.entry(index).map(|entry| entry.term);
+                let held = raft.term_at(index);
                 let is_complete = index <= raft.log_start() || held == Some(known.term);
                 if !is_complete {
                     let text = format!(
@@ -208,7 +208,7 @@ impl Consensus {
             let running = all.iter().flatten().find(|(raft, _)| raft.identity().member == follower);
             let Some((other, log)) = running else { continue };
             let is_comparable = other.identity().incarnation == incarnation && other.status().term == term;
-            let entry_term = raft.entry(index).map(|entry| entry.term);
+            let entry_term = raft.term_at(index).filter(|_| index > raft.log_start());
             if is_comparable && !log.holds(index, entry_term) {
                 let text = format!(
                     "in term {term} member {member} has match index {index} for {follower}, whose disk has {} entries and \

@@ -2,6 +2,7 @@
 
 use quorate_core::NodeId;
 use quorate_core::entry::Entry;
+use quorate_core::raft::eviction::Reader;
 use quorate_core::raft::{Body, Message, Role};
 use quorate_core::replica::{LeaderReply, LeaderRequest, PeerMessage};
 use quorate_jepsen::history::{Op, Response};
@@ -13,6 +14,7 @@ use crate::devices::time::Nanos;
 use crate::env::Env;
 use crate::env::frames::Summary;
 use crate::env::member::Committed;
+use crate::env::situations::Situation;
 use crate::plan::workload::Token;
 
 /// The history's client ID for automatic compactions, which members start themselves.
@@ -106,6 +108,12 @@ impl Oracles {
         let Some(process) = &env.machines[member].process else { return Ok(()) };
         let raft = process.replica().raft();
         let id = raft.identity().member;
+        let is_awaited = raft.match_indexes().any(|it| raft.awaited_by(Reader::Follower(it.member)).is_some());
+        env.situations.note_if(is_awaited, Situation::FollowerFromDisk);
+        env.situations.note_if(raft.awaited_by(Reader::Applier).is_some(), Situation::ApplierFromDisk);
+        if is_deep {
+            memory::check_log(member, raft, process.replica().applied_index())?;
+        }
         self.rules.check_turn(member, env.machines[member].clock.read(now), process)?;
         self.leadership.check_quorum_contact(now, (member, id), raft.status(), raft.config_index())?;
         if raft.status().role == Role::Leader {

@@ -287,8 +287,12 @@ impl Membership {
             return Ok(()); // This configuration comes from the member records, and is not in the log.
         }
         let (index, config) = (raft.config_index(), &status.config);
-        let logged = raft.entry(index).map(|entry| &entry.payload);
-        if index > raft.log_start() && !matches!(logged, Some(Payload::Config(logged)) if logged == config) {
+        let is_logged = match raft.entry(index) {
+            Some(entry) => matches!(&entry.payload, Payload::Config(logged) if logged == config),
+            // A configuration leaves the memory only after it has been applied.
+            None => self.committed_at(index) == Some(config),
+        };
+        if index > raft.log_start() && !is_logged {
             let text = format!("{id} follows {config} of index {index}, which is not in its log");
             return Err(Oracle::Membership.violation(text));
         }

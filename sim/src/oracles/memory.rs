@@ -1,7 +1,9 @@
 //! `memory`: a member frees data that is no longer needed. This is checked directly, because no run is long enough for
 //! a leak to exhaust memory.
 
-use quorate_core::raft::Role;
+use quorate_core::LogIndex;
+use quorate_core::entry::{Entry, Payload};
+use quorate_core::raft::{Raft, Role};
 
 use super::{Oracle, Verdict};
 use crate::env::member::Process;
@@ -40,6 +42,13 @@ pub fn check_commands(member: usize, process: &Process) -> Verdict {
         _ if process.replica().follows_etcd() => Ok(()),
         bytes => leak(member, &format!("{bytes} bytes of commands that no request waits for")),
     }
+}
+
+/// Checks that the entries before index `applied` stay within the log's memory limit.
+pub(crate) fn check_log(member: usize, raft: &Raft, applied: LogIndex) -> Verdict {
+    let size = |entry: &Entry| if let Payload::Command(command) = &entry.payload { command.len() as u64 } else { 0 };
+    let bytes: u64 = raft.entries_after(LogIndex(0)).take_while(|entry| entry.index < applied).map(size).sum();
+    if bytes <= raft.log_memory_bytes() { Ok(()) } else { leak(member, &format!("{bytes} bytes of applied entries")) }
 }
 
 /// Checks a process that has a memory budget.

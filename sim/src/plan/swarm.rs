@@ -171,6 +171,12 @@ impl Knobs {
     pub fn catchup_bytes(&self) -> u64 {
         self.catchup_entries << 10
     }
+
+    /// Bytes of committed log entries in memory. As in the server, a member with little memory for events also has little
+    /// for entries.
+    pub(crate) fn log_memory_bytes(&self) -> u64 {
+        1_000 + 4 * self.ring_bytes_max
+    }
 }
 
 /// How the membership changes in a run.

@@ -4,13 +4,17 @@ use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use super::segment::{Frame, header_crc};
-use super::{
-    Checkpoint, FRAME_BYTES, HEADER_BYTES, INDEX_END, Layout, MAGIC, VERSION, offset, payload_crc, u32_at, u64_at,
-};
+use super::frames::{Frames, SegmentBytes, frame_bytes};
+use super::positions::Position;
+use super::replayed::Replayed;
+use super::segment::header_crc;
+use super::{Checkpoint, HEADER_BYTES, INDEX_END, Layout, MAGIC, VERSION, offset, u32_at, u64_at};
 use crate::LogIndex;
 use crate::entry::{Configuration, Entry, Identity, Payload, Record, Recovered};
 use crate::format::codec;
+
+/// The size limit of a checkpoint. Without it, a damaged length could load a whole segment into memory.
+const CHECKPOINT_BYTES_MAX: usize = 1 << 20;
 
 /// The reason why a write-ahead log cannot be used, with the segment and byte offset where they are known.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -88,20 +92,33 @@ pub struct LogContents {
     pub proven: u32,
 }
 
+impl LogContents {
+    /// Returns whether the newest segment, `bytes`, still has intact frames from `proven` to `end`.
+    #[doc(hidden)]
+    pub fn is_tail_intact(&self, bytes: &mut dyn SegmentBytes) -> bool {
+        Header::read(self.sequence, bytes).is_ok_and(|header| {
+            let mut frames = Frames { bytes, sequence: self.sequence, header_crc: header.crc };
+            let next = |at: &usize| Some(at + frame_bytes(frames.payload(*at)?.0));
+            core::iter::successors(Some(self.proven as usize), next).any(|at| at == self.end as usize)
+        })
+    }
+}
+
 /// A reader for a write-ahead log. Pass each segment to [`Recovery::segment`], oldest first, and then call
 /// [`Recovery::finish`].
 #[derive(Debug, Default)]
 pub struct Recovery {
     state: Option<State>,
+    /// The memory limit for entries, if the result may be abridged.
+    bytes_max: Option<u64>,
 }
 
 #[derive(Debug)]
 struct State {
     checkpoint: Checkpoint,
-    /// The index of `entries[0]`, or of the next entry if there is none.
-    /// `first + entries.len() == checkpoint.last_index + 1`
+    /// The index of the first entry that the segments contain, or of the next entry if there is none.
     first: LogIndex,
-    entries: Vec<Entry>,
+    entries: Replayed,
     layout: Layout,
     sequence: u64,
     end: u32,
@@ -115,18 +132,32 @@ impl Recovery {
         Self::default()
     }
 
+    /// Creates a reader whose result is *abridged*: [`Recovered::entries`] omits the oldest entries beyond `bytes_max`.
+    /// It still has all configurations, the last entry, and all entries from the commit index on.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn abridged(bytes_max: u64) -> Self {
+        Self { state: None, bytes_max: Some(bytes_max) }
+    }
+
     /// Replays segment `sequence` from the file contents `bytes`. `newest` must be true for the last segment of the
     /// log.
     ///
     /// # Errors
     /// Returns an error if the log is damaged or a newer build wrote it. Do not read further segments after an error.
-    pub fn segment(&mut self, sequence: u64, bytes: &[u8], newest: bool) -> Result<(), Damage> {
+    pub fn segment(&mut self, sequence: u64, mut bytes: &[u8], newest: bool) -> Result<(), Damage> {
+        self.stream(sequence, &mut bytes, newest)
+    }
+
+    /// Replays a segment as [`Recovery::segment`] does, but reads it in pieces.
+    #[doc(hidden)]
+    pub fn stream(&mut self, sequence: u64, bytes: &mut dyn SegmentBytes, newest: bool) -> Result<(), Damage> {
         let header = Header::read(sequence, bytes)?;
         let state = match &mut self.state {
             None => self.state.insert(State {
                 first: header.checkpoint.last_index.next(),
                 checkpoint: header.checkpoint,
-                entries: Vec::new(),
+                entries: Replayed::default(),
                 layout: Layout::default(),
                 sequence,
                 end: 0,
@@ -147,7 +178,7 @@ impl Recovery {
         state.sequence = sequence;
         state.layout.begin(sequence);
 
-        let frames = Frames { bytes, sequence, header_crc: header.crc };
+        let mut frames = Frames { bytes, sequence, header_crc: header.crc };
         let mut at = header.end;
         state.proven = offset(at);
         while let Some((payload, synced)) = frames.payload(at) {
@@ -155,12 +186,14 @@ impl Recovery {
             if !payload.is_empty() {
                 let impossible = |reason| Damage::Impossible { segment: sequence, offset: offset(at), reason };
                 let record = codec::decode_copying(payload).map_err(|error| impossible(error.to_string()))?;
-                state.apply(record).map_err(|reason| impossible(reason.to_string()))?;
+                let position = Position { sequence, header_crc: header.crc, offset: offset(at) };
+                state.apply(record, position).map_err(|reason| impossible(reason.to_string()))?;
+                state.entries.abridge(state.checkpoint.hard_state.commit, self.bytes_max.unwrap_or(u64::MAX));
             }
-            at += FRAME_BYTES + payload.len().next_multiple_of(8);
+            at += frame_bytes(payload);
         }
         state.end = offset(at);
-        reach!(TornTail if newest && end_of_data(&bytes[at..]) > 0);
+        reach!(TornTail if newest && frames.end_of_data(at) > at);
         // This scans every offset after the end, so it is done only for the newest segment. For an older segment, the
         // `previous_end` in the next header shows how much was synced.
         if newest && frames.prove_synced(at) {
@@ -180,18 +213,11 @@ impl Recovery {
             return Err(Damage::Missing { first: checkpoint.start_index.next(), last: LogIndex(first.0 - 1) });
         }
         assert_eq!(first, checkpoint.start_index.next());
-        assert_eq!(first.0 + entries.len() as u64, checkpoint.last_index.next().0);
+        let entries = entries.into_entries();
+        assert_eq!(entries.last().map_or(checkpoint.start_index, |entry| entry.index), checkpoint.last_index);
         let recovered = recovered(&checkpoint, entries);
         Ok(LogContents { recovered, checkpoint, layout, sequence, end, proven })
     }
-}
-
-const ZEROS: [u8; 4096] = [0; 4096];
-
-/// Returns an offset after which `bytes` contains only zeros. Segments are preallocated, so they usually end in zeros.
-fn end_of_data(bytes: &[u8]) -> usize {
-    let last = bytes.chunks(ZEROS.len()).rposition(|chunk| chunk != &ZEROS[..chunk.len()]);
-    last.map_or(0, |chunk| ((chunk + 1) * ZEROS.len()).min(bytes.len()))
 }
 
 /// The identity and the cluster configurations that can still be read from a damaged log. Every intact record is used,
@@ -208,45 +234,62 @@ pub struct SalvagedLog {
     unreadable: LogIndex,
 }
 
+/// Builds a [`SalvagedLog`] from segments that are read in pieces.
+#[derive(Debug, Default)]
+pub struct Salvage {
+    found: Option<SalvagedLog>,
+    /// The sequence number and the file size of the previous segment, if its header was readable.
+    previous: Option<(u64, usize)>,
+}
+
+impl Salvage {
+    /// Reads the next segment.
+    pub fn stream(&mut self, sequence: u64, bytes: &mut dyn SegmentBytes) {
+        let Ok(header) = Header::read(sequence, bytes) else {
+            self.previous = None;
+            return;
+        };
+        // The previous segment is unreadable, missing or truncated.
+        let is_cut = self.previous.replace((sequence, bytes.size())).is_none_or(|(before, size)| {
+            before.checked_add(1) != Some(sequence) || size < header.previous_end as usize
+        });
+        let salvaged = self.found.get_or_insert_with(|| SalvagedLog::new(&header.checkpoint));
+        if is_cut {
+            // An unreadable segment may have replaced the entries that were not committed before it.
+            salvaged.configs.retain(|at, _| *at <= salvaged.commit);
+            salvaged.unreadable = salvaged.unreadable.max(header.checkpoint.last_index);
+        }
+        salvaged.begin(&header.checkpoint);
+        let mut frames = Frames { bytes, sequence, header_crc: header.crc };
+        let mut at = header.end;
+        let end = frames.end_of_data(at);
+        while at < end {
+            let payload = frames.payload(at).map(|(payload, _)| payload);
+            if let Some(Ok(record)) = payload.filter(|it| !it.is_empty()).map(codec::decode_copying) {
+                salvaged.note(record);
+            }
+            at += payload.map_or(8, frame_bytes);
+        }
+    }
+
+    /// Returns the result, or `None` if no segment had a readable header.
+    #[must_use]
+    pub fn finish(self) -> Option<SalvagedLog> {
+        let found = self.found?;
+        Some(if self.previous.is_some() { found } else { SalvagedLog { unreadable: INDEX_END, ..found } })
+    }
+}
+
 impl SalvagedLog {
     /// Salvages a log from its segments, given oldest first as sequence numbers and file contents. Returns `None` if no
     /// segment has a readable header.
     #[must_use]
     pub fn of(segments: impl IntoIterator<Item = (u64, Vec<u8>)>) -> Option<Self> {
-        let (mut found, mut is_cut) = (None, true);
-        // The sequence number and the file size of the last segment with a readable header.
-        let mut previous: Option<(u64, usize)> = None;
+        let mut salvage = Salvage::default();
         for (sequence, bytes) in segments {
-            let Ok(header) = Header::read(sequence, &bytes) else {
-                is_cut = true;
-                continue;
-            };
-            // A segment is missing, or the previous one was truncated.
-            is_cut |= previous.replace((sequence, bytes.len())).is_some_and(|(before, size)| {
-                before.checked_add(1) != Some(sequence) || size < header.previous_end as usize
-            });
-            let salvaged = found.get_or_insert_with(|| Self::new(&header.checkpoint));
-            if core::mem::take(&mut is_cut) {
-                // An unreadable segment may have replaced the entries that were not committed before it.
-                salvaged.configs.retain(|at, _| *at <= salvaged.commit);
-                salvaged.unreadable = salvaged.unreadable.max(header.checkpoint.last_index);
-            }
-            salvaged.begin(&header.checkpoint);
-            let frames = Frames { bytes: &bytes, sequence, header_crc: header.crc };
-            let mut at = header.end;
-            let end = end_of_data(&bytes);
-            while at < end {
-                let payload = frames.payload(at).map(|(payload, _)| payload);
-                if let Some(Ok(record)) = payload.filter(|it| !it.is_empty()).map(codec::decode_copying) {
-                    salvaged.note(record);
-                }
-                at += payload.map_or(8, |payload| FRAME_BYTES + payload.len().next_multiple_of(8));
-            }
+            salvage.stream(sequence, &mut &bytes[..]);
         }
-        if is_cut && let Some(salvaged) = &mut found {
-            salvaged.unreadable = INDEX_END;
-        }
-        found
+        salvage.finish()
     }
 
     /// Returns the configurations that may be active, which are the last one known to be committed and all later ones.
@@ -308,36 +351,31 @@ fn recovered(checkpoint: &Checkpoint, entries: Vec<Entry>) -> Recovered {
 }
 
 impl State {
-    fn apply(&mut self, record: Record) -> Result<(), &'static str> {
+    fn apply(&mut self, record: Record, position: Position) -> Result<(), &'static str> {
         self.checkpoint.apply(&record)?;
         self.layout.note(&record);
+        self.layout.note_position(&record, position);
         match record {
             Record::Entry(entry) => {
                 if entry.index < self.first {
                     self.first = entry.index;
                 }
-                reach!(EntriesReplacedInLog if entry.index.0 < self.first.0 + self.entries.len() as u64);
-                self.entries.truncate(position(self.first, entry.index));
                 self.entries.push(entry);
             }
             Record::Compact { index, .. } => {
                 if index >= self.first {
-                    self.entries.drain(..position(self.first, index.next()));
+                    self.entries.compact(index);
                     self.first = index.next();
                 }
             }
             Record::Snapshot { index, .. } => {
-                self.entries.clear();
+                self.entries = Replayed::default();
                 self.first = index.next();
             }
             Record::Identity(_) | Record::HardState(_) => {}
         }
         Ok(())
     }
-}
-
-fn position(first: LogIndex, index: LogIndex) -> usize {
-    usize::try_from(index.0 - first.0).expect("entries are in memory")
 }
 
 struct Header {
@@ -349,19 +387,20 @@ struct Header {
 }
 
 impl Header {
-    fn read(sequence: u64, bytes: &[u8]) -> Result<Self, Damage> {
+    fn read(sequence: u64, file: &mut dyn SegmentBytes) -> Result<Self, Damage> {
         let damaged = Damage::Header { segment: sequence };
-        if bytes.len() < HEADER_BYTES || u32::try_from(bytes.len()).is_err() || bytes[..8] != MAGIC {
+        let has_valid_size = u32::try_from(file.size()).is_ok();
+        let Some(bytes) = file.piece(0, HEADER_BYTES).filter(|bytes| has_valid_size && bytes[..8] == MAGIC) else {
             return Err(damaged);
-        }
+        };
         let version = u32_at(bytes, 8);
         if version > VERSION {
             return Err(Damage::Newer { segment: sequence, version });
         }
         let crc = u32_at(bytes, 12);
-        let end = HEADER_BYTES.checked_add(u32_at(bytes, 28) as usize);
-        let end = end.filter(|end| end.next_multiple_of(8) <= bytes.len());
-        let Some(end) = end.filter(|end| header_crc(&bytes[..*end]) == crc) else {
+        let end = HEADER_BYTES + (u32_at(bytes, 28) as usize).min(CHECKPOINT_BYTES_MAX);
+        let Some(bytes) = file.piece(0, end.next_multiple_of(8)).filter(|bytes| header_crc(&bytes[..end]) == crc)
+        else {
             return Err(damaged);
         };
         if version != VERSION || u64_at(bytes, 16) != sequence {
@@ -372,36 +411,5 @@ impl Header {
             return Err(damaged);
         }
         Ok(Self { crc, previous_end: u32_at(bytes, 24), checkpoint, end: end.next_multiple_of(8) })
-    }
-}
-
-struct Frames<'a> {
-    bytes: &'a [u8],
-    sequence: u64,
-    header_crc: u32,
-}
-
-impl<'a> Frames<'a> {
-    /// Returns the payload and the `synced` field of the frame at offset `at`, or `None` if the frame is not intact.
-    fn payload(&self, at: usize) -> Option<(&'a [u8], u32)> {
-        let frame = self.header(at, 0)?;
-        let len = frame.len as usize;
-        let payload = self.bytes.get(at + FRAME_BYTES..)?.get(..len.next_multiple_of(8))?.get(..len)?;
-        (payload_crc(payload) == frame.payload_crc).then_some((payload, frame.synced))
-    }
-
-    /// Returns whether a later frame proves that the frame at offset `bad` had been synced.
-    fn prove_synced(&self, bad: usize) -> bool {
-        (bad..end_of_data(self.bytes)).step_by(8).skip(1).any(|at| self.header(at, offset(bad) + 1).is_some())
-    }
-
-    /// Returns the frame header at offset `at` if it is intact and its `synced` field is in `synced_min..=at`.
-    fn header(&self, at: usize, synced_min: u32) -> Option<Frame> {
-        let header = self.bytes.get(at..)?.get(..FRAME_BYTES)?;
-        let (frame, crc) = Frame::read(header);
-        let at = offset(at);
-        // Check the range before the checksum, because `prove_synced` tries millions of offsets.
-        let plausible = (synced_min..=at).contains(&frame.synced);
-        (plausible && frame.crc(self.sequence, self.header_crc, at) == crc).then_some(frame)
     }
 }

@@ -2,6 +2,7 @@
 
 use alloc::vec::Vec;
 
+use super::positions::{Position, Run, Runs};
 use super::{CRC, Checkpoint, FRAME_BYTES, HEADER_BYTES, MAGIC, VERSION, offset, payload_crc, u32_at};
 use crate::LogIndex;
 use crate::entry::Record;
@@ -70,6 +71,13 @@ impl Segment {
     #[must_use]
     pub fn end(&self) -> u32 {
         self.end
+    }
+
+    /// Returns the position of the next frame.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn position(&self) -> Position {
+        Position { sequence: self.sequence, header_crc: self.header_crc, offset: self.end }
     }
 
     /// Returns the segment's sequence number.
@@ -141,6 +149,7 @@ pub struct Layout {
     /// The segments in order, each as its sequence number and the highest entry index written to it. A snapshot resets
     /// these indexes to 0.
     segments: Vec<(u64, LogIndex)>,
+    runs: Runs,
 }
 
 impl Layout {
@@ -159,6 +168,18 @@ impl Layout {
             Record::Snapshot { .. } => self.segments.iter_mut().for_each(|(_, high)| *high = LogIndex(0)),
             Record::Identity(_) | Record::HardState(_) | Record::Compact { .. } => {}
         }
+    }
+
+    /// Records the position of `record`, for [`Layout::runs`].
+    #[doc(hidden)]
+    pub fn note_position(&mut self, record: &Record, at: Position) {
+        self.runs.note(record, at);
+    }
+
+    /// Returns the parts of the segments that contain the entries `first ..= last`.
+    #[doc(hidden)]
+    pub fn runs(&self, first: LogIndex, last: LogIndex) -> impl Iterator<Item = Run> {
+        self.runs.covering(first, last)
     }
 
     /// Removes and returns the sequence numbers of the segments that can be deleted, in ascending order. These are the

@@ -86,7 +86,7 @@ enum Step {
 
 /// Returns whether the log has the translation of `raw`. An index and a term identify an entry. (Raft §5.3)
 fn is_in_log(raw: &RawEntry, raft: &Raft) -> bool {
-    raft.entry(LogIndex(raw.index)).is_some_and(|entry| entry.term == Term(raw.term))
+    raw.index > raft.log_start().0 && raft.term_at(LogIndex(raw.index)) == Some(Term(raw.term))
 }
 
 impl Transfer {

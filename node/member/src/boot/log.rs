@@ -9,6 +9,7 @@ use quorate_core::entry::{
 use quorate_core::format::codec;
 use quorate_core::format::wal::Damage;
 use quorate_core::operation::Proposal;
+use quorate_core::raft::eviction::EvictedPrefix;
 use quorate_core::{ClusterId, Generation, Incarnation, LogIndex, NodeId, Term};
 
 use super::BootError;
@@ -102,18 +103,21 @@ pub fn open_log<D: Disk>(
     options: wal::Options,
     boot: &BootOptions,
 ) -> Result<OpenedLog<D>, BootError> {
-    open_checked_log(open, options, boot, &Inventory::default())
+    open_checked_log(open, options, boot, &Inventory::default(), u64::MAX)
 }
 
 /// Opens or creates the log as [`open_log`] does, after checking it against the other contents of the storage.
 ///
 /// A missing or outdated log is replaced only if another member has confirmed that the cluster can restore this member.
 /// Neither the command line nor an outdated log shows how many voters there are now.
+///
+/// The entries are [abridged](quorate_core::format::wal::Recovery::abridged) to `memory_bytes`.
 pub(super) fn open_checked_log<D: Disk>(
     mut open: impl FnMut() -> io::Result<D>,
     options: wal::Options,
     boot: &BootOptions,
     inventory: &Inventory,
+    memory_bytes: u64,
 ) -> Result<OpenedLog<D>, BootError> {
     inventory.check_generations()?;
     let mut disk = open()?;
@@ -126,7 +130,7 @@ pub(super) fn open_checked_log<D: Disk>(
         let state = if boot.joins || is_lost { RecoveryState::Recovering } else { RecoveryState::Bootstrapping };
         return create_log(disk, options, boot, state);
     }
-    match Inspected::read(&mut disk) {
+    match Inspected::read_abridged(&mut disk, memory_bytes) {
         Ok(inspected) => {
             // Check before opening. Opening adds a segment, so refused starts would let the log catch up with the stamp.
             let log = &inspected.contents.recovered;
@@ -154,6 +158,25 @@ pub(super) fn open_checked_log<D: Disk>(
             discard_log(disk, options, &boot, damage)
         }
     }
+}
+
+/// Reads the entries that an abridged log omits, now that the index of the applied state is known. The unapplied ones that
+/// concern members or leases are added to `opened`.
+pub(super) fn read_prefix<D: Disk>(
+    opened: &mut OpenedLog<D>,
+    applied: LogIndex,
+    memory_bytes: u64,
+) -> io::Result<EvictedPrefix> {
+    let OpenedLog { wal, recovered, .. } = opened;
+    let mut prefix = EvictedPrefix::new(recovered, memory_bytes);
+    let gapless = recovered.entries.chunk_by(|a, b| a.index.next() == b.index).next_back().map_or(0, <[Entry]>::len);
+    let last_omitted = LogIndex(last_index(recovered).0 - gapless as u64);
+    if last_omitted > recovered.start_index {
+        wal.read_entries(recovered.start_index.next(), last_omitted, |entry| prefix.push(entry, applied))?;
+        recovered.entries.extend(prefix.pinned().filter(|it| matches!(it.payload, Payload::Command(_))).cloned());
+        recovered.entries.sort_by_key(|entry| entry.index);
+    }
+    Ok(prefix)
 }
 
 /// Moves the log aside and creates a recovering log with a new incarnation. If a crash interrupts this, the next

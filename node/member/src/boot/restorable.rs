@@ -6,7 +6,7 @@ use quorate_core::entry::{Configuration, Payload, Recovered, RecoveryState};
 use quorate_core::format::wal::{Damage, SalvagedLog};
 use quorate_core::{Incarnation, LogIndex, NodeId};
 
-use super::BootOptions;
+use super::{BootOptions, last_index};
 
 /// Whether `voters` can restore `member`. A voter that starts over is readmitted by a quorum that excludes it, so two
 /// other voters are needed, which are a quorum of three. A learner needs only one voter.
@@ -91,7 +91,7 @@ pub(super) fn plan(boot: &BootOptions, recovered: &Recovered, applied: LogIndex)
 /// records are damaged: without a mark behind them ([`crate::wal::Wal::mark`]) they look like a torn tail.
 fn check_applied(recovered: &Recovered, applied: LogIndex) -> Result<(), Damage> {
     let start = recovered.start_index;
-    let last = LogIndex(start.0 + recovered.entries.len() as u64);
+    let last = last_index(recovered);
     if applied < start {
         return Err(Damage::Missing { first: applied.next(), last: start });
     }

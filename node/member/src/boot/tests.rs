@@ -416,6 +416,40 @@ mod prepared {
     }
 
     #[test]
+    fn a_start_with_little_memory_keeps_only_the_last_entry_and_those_about_members() {
+        let add = change(2, MemberChange::Add { member: member(4), learners_max: 1, strict: false });
+        let large = std::iter::repeat_n(Payload::Command(vec![0xff; 100_000].into()), 7);
+        let payloads = [bootstrap(), Payload::Config(voters(1..=2)), add].into_iter().chain(large).collect();
+        let mut prepared = Prepared::new(payloads, 10, 1);
+        let (mut wal, mut log) = wal::Wal::open(&mut prepared.disk, OPTIONS).unwrap();
+        log.hard_state.commit = LogIndex(10);
+        wal.append(&[Record::HardState(log.hard_state)]).unwrap();
+
+        let mut started = start_within(&mut prepared, start_options(false), 1_000, &mut drop).unwrap();
+        let raft = started.replica.raft();
+        assert_eq!(Vec::from_iter(raft.entries_after(LogIndex(0)).map(|it| it.index.0)), [2, 3, 10]);
+        assert_eq!((raft.term_at(LogIndex(5)), &raft.status().config), (Some(Term(1)), &voters(1..=2)));
+        let mut entries = Vec::new();
+        started.wal.read_entries(LogIndex(1), LogIndex(10), |entry| entries.push(entry)).unwrap();
+        assert!(entries == log.entries);
+
+        let mut events = Vec::new();
+        start_within(&mut prepared, start_options(true), 1_000, &mut |event| events.push(event)).unwrap();
+        assert!(events.contains(&StartEvent::Forced([2, 3, 4].map(NodeId).into())), "{events:?}");
+    }
+
+    #[test]
+    fn a_failed_read_is_never_taken_for_the_end_of_the_log() {
+        let mut prepared = Prepared::new(vec![Payload::Command(vec![0xff; 100_000].into()); 2], 2, 0);
+        let started = (0..1_000).find_map(|reads| {
+            prepared.disk.reads_left = Some(reads);
+            let result = start(&mut prepared, start_options(false), &mut drop);
+            result.inspect_err(|error| assert!(matches!(error, BootError::Io(_)), "{error}")).ok()
+        });
+        assert_eq!(started.unwrap().wal.last_index(), LogIndex(2));
+    }
+
+    #[test]
     fn a_removed_member_does_not_start() {
         let removal = change(2, MemberChange::Remove { id: NodeId(1), strict: false });
         let mut prepared = Prepared::new(vec![bootstrap(), removal, Payload::Config(voters(2..=3))], 3, 3);
@@ -447,7 +481,7 @@ fn a_log_that_is_older_than_the_stamp_is_discarded_if_the_others_can_restore_it(
     let inventory = Inventory { generations: vec![own], stamp: Some(stamp), has_leftovers: false };
     assert_eq!(inventory.own_generation(), Some(own));
     let asked = BootOptions { active_configs: Some(vec![(1..=3).map(NodeId).collect()]), ..options(3, 2) };
-    let opened = open_checked_log(|| Ok(disk.clone()), OPTIONS, &asked, &inventory).unwrap();
+    let opened = open_checked_log(|| Ok(disk.clone()), OPTIONS, &asked, &inventory, u64::MAX).unwrap();
     let missing = Damage::Missing { first: LogIndex(1), last: LogIndex(5) };
     assert_eq!(opened.result, BootResult::Discarded { damage: missing, aside: 1 });
 }

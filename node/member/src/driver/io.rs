@@ -6,6 +6,7 @@ use bytes::Bytes;
 use quorate_core::entry::Record;
 use quorate_core::error::Error;
 use quorate_core::format::codec::{self, CodecError};
+use quorate_core::raft::eviction::LogRead;
 use quorate_core::replica::Replica;
 use quorate_core::replica::io::{Input, Output, Request, Response};
 use quorate_core::store::Members;
@@ -37,6 +38,8 @@ pub struct Effects {
     pub records: Vec<Record>,
     /// The last write in `records`.
     pub persist_through: Option<WriteId>,
+    /// Requests for [`LogWriter::read`](crate::log_writer::LogWriter::read).
+    pub log_reads: Vec<LogRead>,
     /// Inputs for the applier, in order.
     pub applier: Vec<applier::Input>,
     /// Responses for clients.
@@ -80,6 +83,7 @@ impl Effects {
                 self.records.extend(records);
                 self.persist_through = Some(write);
             }
+            Output::ReadLog(read) => self.log_reads.push(read),
             Output::Apply { entries } => self.applier.push(applier::Input::Apply(entries)),
             Output::Restore { index, generation } => self.applier.push(applier::Input::Restore { index, generation }),
             Output::ReadSnapshot { snapshot, to } => self.applier.push(applier::Input::ReadSnapshot { snapshot, to }),

@@ -34,6 +34,9 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(4);
 /// The additional wait for a quorum if the log is damaged, because an operator cannot put the log back.
 const DAMAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The size of the committed entries that stay in memory if memory is ample. Older entries are read from the disk.
+const LOG_MEMORY_BYTES: u64 = 64 << 20;
+
 /// The IDs and peer URLs of the other members.
 pub(super) type Others = Vec<(NodeId, Vec<Url>)>;
 
@@ -54,7 +57,9 @@ pub(super) async fn recover(
     };
     let (boot, others) = configured(config, data_dir, connector).await?;
     let mut options = options(config, boot, is_excluded)?;
-    let reason = match boot::start(&mut &*data_dir, options.clone(), &mut log) {
+    let log_memory_bytes = Memory::of_process().scale(LOG_MEMORY_BYTES);
+    let start = |options| boot::start_within(&mut &*data_dir, options, log_memory_bytes, &mut log);
+    let reason = match start(options.clone()) {
         Err(BootError::AskOthers(reason)) => *reason,
         result => return Ok((result.map_err(refusal)?, others)),
     };
@@ -84,7 +89,7 @@ pub(super) async fn recover(
             return Err(refusal(reason));
         }
     };
-    Ok((boot::start(&mut &*data_dir, options, &mut log).map_err(refusal)?, others))
+    Ok((start(options).map_err(refusal)?, others))
 }
 
 fn log(event: StartEvent) {
@@ -294,7 +299,7 @@ fn replica_config(config: &MemberConfig, seed: u64, boot_id: u64) -> replica::Co
             // Heartbeats wait behind this many bytes. More would not be faster, because it is a stream's HTTP/2 window.
             inflight_bytes_max: 4 << 20,
             catchup_entries: config.catchup_entries,
-            catchup_bytes: Memory::of_process().scale(32 << 20),
+            catchup_bytes: 32 << 20,
             feature_level_max: FEATURE_LEVEL,
         },
         boot_id: Incarnation(boot_id),

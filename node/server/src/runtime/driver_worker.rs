@@ -190,7 +190,11 @@ impl DriverWorker {
         }
         if let Some(through) = effects.persist_through.take() {
             self.writing = Some(through);
-            self.log.add([LogItem { records: std::mem::take(&mut effects.records), through }]);
+            self.log.add([LogItem::Write { records: std::mem::take(&mut effects.records), through }]);
+            wakeups.log = true;
+        }
+        if !effects.log_reads.is_empty() {
+            self.log.add(effects.log_reads.drain(..).map(LogItem::Read));
             wakeups.log = true;
         }
         if !effects.applier.is_empty() {

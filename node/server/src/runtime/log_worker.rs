@@ -1,4 +1,4 @@
-//! The log's worker. It writes all queued records together and syncs them once.
+//! The log's worker. It writes all queued records together and syncs them once. It also reads evicted entries.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -39,15 +39,23 @@ impl<D: Disk + Send> Worker for LogWorker<D> {
     type Output = Vec<DriverItem>;
 
     fn turn(&mut self, now: Instant, items: &mut Vec<LogItem>, output: &mut Vec<DriverItem>) {
-        if items.is_empty() {
+        let mut began = now;
+        for item in items.drain(..) {
+            match item {
+                LogItem::Write { records, through } => self.log.add(records, through),
+                LogItem::Read(read) => {
+                    let fatal = |error| self.observer.fatal(&format!("the write-ahead log cannot be read: {error}"));
+                    output.push(DriverItem::Event(Event::Input(self.log.read(read).unwrap_or_else(fatal))));
+                    began = Instant::now();
+                }
+            }
+        }
+        if !self.log.can_append() {
             if self.mark_at.is_some_and(|at| at <= now) {
                 self.log.mark().unwrap_or_else(|error| self.fatal(&error));
                 self.mark_at = None;
             }
             return;
-        }
-        for LogItem { records, through } in items.drain(..) {
-            self.log.add(records, through);
         }
         self.mark_at = Some(now + LOG_IDLE);
         if let Some(archive) = &self.archive {
@@ -56,7 +64,7 @@ impl<D: Disk + Send> Worker for LogWorker<D> {
         self.log.append().unwrap_or_else(|error| self.fatal(&error));
         let appended = Instant::now();
         let write = self.log.sync().unwrap_or_else(|error| self.fatal(&error));
-        self.observer.synced(appended - now, appended.elapsed(), self.log.written_bytes());
+        self.observer.synced(appended - began, appended.elapsed(), self.log.written_bytes());
         output.push(DriverItem::Event(Event::Input(replica::io::Input::Persisted { write })));
     }
 

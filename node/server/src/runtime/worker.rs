@@ -5,6 +5,7 @@ use std::time::Instant;
 use quorate_core::WriteId;
 use quorate_core::entry::Record;
 use quorate_core::error::Error;
+use quorate_core::raft::eviction::LogRead;
 use quorate_core::replica::io::{Request, Response};
 use quorate_etcd::adapter;
 use quorate_member::applier;
@@ -51,10 +52,12 @@ pub(super) enum DriverItem {
     Etcd(Box<adapter::io::Input>),
 }
 
-/// An item for the log: records to store, and the last write among them.
-pub(super) struct LogItem {
-    pub(super) records: Vec<Record>,
-    pub(super) through: WriteId,
+/// An item for the log.
+pub(super) enum LogItem {
+    /// Records to store, and the last write among them.
+    Write { records: Vec<Record>, through: WriteId },
+    /// A request for entries that are no longer in memory.
+    Read(LogRead),
 }
 
 /// The work that remains after a turn of the driver. It is done once the driver is unlocked, because waking a thread is

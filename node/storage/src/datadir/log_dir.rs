@@ -62,7 +62,7 @@ impl DataDir {
     /// Whether the log in `new` fits the rest of the data directory, and the log in `old` conflicts with it.
     fn supersedes(&self, new: &Path, old: &Path) -> io::Result<bool> {
         let inventory = self.inventory()?;
-        let fits = |folder: &Path| match Inspected::read(&mut FileDisk::new(folder)?) {
+        let fits = |folder: &Path| match Inspected::read_abridged(&mut FileDisk::new(folder)?, 0) {
             Ok(Inspected { contents, .. }) => {
                 Ok(Some(inventory.check_log(&contents.recovered, contents.sequence).is_ok()))
             }
@@ -139,7 +139,8 @@ fn copy_missing(source: &Path, target: &Path) -> io::Result<()> {
 
 fn two_logs(stored: &Path, flagged: &Path) -> DataDirError {
     let describe = |folder: &Path| {
-        let contents = match FileDisk::new(folder).map_err(Into::into).and_then(|mut disk| wal::read(&mut disk)) {
+        let read = |mut disk| Inspected::read_abridged(&mut disk, 0).map(|it| it.contents.recovered);
+        let contents = match FileDisk::new(folder).map_err(Into::into).and_then(read) {
             Ok(log) => {
                 let last = log.entries.last().map_or(log.start_index, |entry| entry.index);
                 format!("member {:x}, term {}, last entry {last}", log.identity.member.0, log.hard_state.term)

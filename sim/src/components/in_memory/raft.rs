@@ -35,7 +35,7 @@ impl Machine for Raft {
         }
     }
 
-    fn execute(&mut self, output: Output) -> Effect<Self> {
+    fn execute(&mut self, output: Output, _: &Recovered) -> Effect<Self> {
         match output {
             Output::Send { to, message } => Effect::Send(to, message),
             Output::Persist { write, records } => Effect::Persist(write, records),

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use quorate_core::entry::{Recovered, RecoveryState};
 use quorate_core::error::Error;
+use quorate_core::raft::eviction::EvictedPrefix;
 use quorate_core::raft::{Body, Raft};
 use quorate_core::replica::io::{Input, Output, Request, Response};
 use quorate_core::replica::{Config, PeerMessage, Replica, SnapshotId};
@@ -41,6 +42,8 @@ pub(crate) struct Process {
     pub(crate) replica: Replica,
     /// The settings of the member's next start.
     pub(crate) config: Config,
+    /// The memory limit of the log after the member's next start.
+    pub(crate) log_memory_bytes: u64,
     pub(crate) store: Store,
     pub(crate) rows: MemRows,
     /// The bits that are flipped in each state hash, until the state is replaced.
@@ -60,9 +63,11 @@ struct Snapshot {
     unread: VecDeque<(Blob, Blob)>,
 }
 
-fn boot(config: &Config, log: &Recovered, store: &Store, now: Instant) -> Replica {
+fn boot(config: &Config, log: &Recovered, log_memory_bytes: u64, store: &Store, now: Instant) -> Replica {
     let (applied, view) = (store.applied().0.max(log.start_index), store.view());
-    let replica = Replica::new(config.clone(), log.clone(), applied, &store.leases(), store.members(), now);
+    let prefix = EvictedPrefix::new(log, log_memory_bytes);
+    let replica =
+        Replica::with_prefix(config.clone(), prefix, log.clone(), applied, &store.leases(), store.members(), now);
     replica.with_state(view.revision(), view.alarms().collect(), view.feature_level())
 }
 
@@ -126,13 +131,17 @@ impl Machine for Process {
         }
     }
 
-    fn execute(&mut self, output: Output) -> Effect<Self> {
+    fn execute(&mut self, output: Output, log: &Recovered) -> Effect<Self> {
         match output {
             Output::Send { to, message } => return Effect::Send(to, message),
             Output::SendExtension { to, message } => {
                 return Effect::Notify(to, Input::ReceiveExtension { from: self.id(), message });
             }
             Output::Persist { write, records } => return Effect::Persist(write, records),
+            Output::ReadLog(read) => {
+                let entries = log.entries.iter().filter(|it| (read.first..=read.last).contains(&it.index));
+                return Effect::Report(Input::LogRead { read, entries: entries.cloned().collect() });
+            }
             Output::Apply { .. } | Output::ReadSnapshot { .. } if self.replica.is_state_lost() => {}
             Output::Apply { entries } => {
                 let mut batch = self.store.execute(&entries, &self.rows);
@@ -179,9 +188,20 @@ impl Cluster {
     pub(crate) fn start_replica(&mut self, config: Config, log: Recovered) {
         let (rows, incoming) = (MemRows::default(), MemRows::default());
         let store = Store::load(log.identity.member, &rows).expect("no rows are an empty store");
-        let (replica, requests, outgoing) = (boot(&config, &log, &store, self.now), BTreeMap::new(), BTreeMap::new());
-        let process =
-            Process { replica, config, store, rows, hash_error: 0, may_differ: false, requests, outgoing, incoming };
+        let (replica, requests, outgoing) =
+            (boot(&config, &log, u64::MAX, &store, self.now), BTreeMap::new(), BTreeMap::new());
+        let process = Process {
+            replica,
+            config,
+            log_memory_bytes: u64::MAX,
+            store,
+            rows,
+            hash_error: 0,
+            may_differ: false,
+            requests,
+            outgoing,
+            incoming,
+        };
         self.add(process, log);
     }
 
@@ -216,7 +236,7 @@ impl Cluster {
         member.writes.clear();
         member.held.clear();
         member.config.boot_id.0 += 1000;
-        member.replica = adjust(boot(&member.config, &member.log, &member.store, now));
+        member.replica = adjust(boot(&member.config, &member.log, member.log_memory_bytes, &member.store, now));
     }
 
     pub(crate) fn ask(&mut self, at: NodeId, request: Request) -> RequestId {

@@ -6,9 +6,11 @@
 
 use std::io;
 
-use quorate_core::WriteId;
 use quorate_core::entry::{Record, Recovered};
+use quorate_core::raft::eviction::LogRead;
+use quorate_core::replica::io::Input;
 use quorate_core::rng::Rng;
+use quorate_core::{LogIndex, WriteId};
 use quorate_member::disk::Disk as _;
 use quorate_member::log_writer::LogWriter;
 use quorate_member::wal::{self, Options, Wal, WalError};
@@ -137,6 +139,7 @@ impl LogTrial<'_> {
         require!(synced.is_ok() || writer.sync().is_err(), "a sync succeeds after one has failed");
         require!(synced? == through, "a sync does not acknowledge the write that it covers");
         writer.release()?;
+        check_reads(&mut writer, &self.possible[durable])?;
         if self.rng.chance(1, 3) {
             writer.mark()?;
         }
@@ -228,6 +231,16 @@ impl LogTrial<'_> {
         }
         Ok(())
     }
+}
+
+/// Checks that ranges of entries are read back without replaced or compacted entries.
+fn check_reads(writer: &mut LogWriter<SimDisk>, log: &Recovered) -> Outcome {
+    for first in log.start_index.0..=last_index(log).0 {
+        let read = LogRead { first: LogIndex(first), last: LogIndex(first + 3).min(last_index(log)) };
+        let entries = log.entries.iter().filter(|it| (read.first..=read.last).contains(&it.index)).cloned().collect();
+        require!(writer.read(read)? == Input::LogRead { read, entries }, "{read:?} differs from {}", describe(log));
+    }
+    Ok(())
 }
 
 fn is_io(error: &(dyn std::error::Error + 'static)) -> bool {

@@ -143,7 +143,8 @@ impl Process {
         };
         let boot_id = options.replica.boot_id();
         let mut storage = SimStorage { disk, backends };
-        let Started { wal, applier, mut replica, result } = boot::start(&mut storage, options, &mut |_| {})?;
+        let Started { wal, applier, mut replica, result } =
+            boot::start_within(&mut storage, options, knobs.log_memory_bytes(), &mut |_| {})?;
         let following = following.map(|it| it.start(&mut replica, &applier.published().view, now));
         let responder = Responder { cluster: CLUSTER, member };
         let settings = Settings {
@@ -171,6 +172,7 @@ impl Process {
             events: Vec::new(),
             effects: driver::io::Effects::default(),
             log: LogWriter::new(wal),
+            failed_read: None,
             published: applier.published(),
             applier,
             applier_inputs: VecDeque::new(),

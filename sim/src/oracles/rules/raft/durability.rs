@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use quorate_core::entry::{Record, RecoveryState};
+use quorate_core::raft::eviction::Reader;
 use quorate_core::raft::{Body, Input, Output, Raft, Role};
 use quorate_core::{LogIndex, NodeId, Term, WriteId};
 
@@ -71,7 +72,7 @@ impl Durability {
 
     /// Returns whether the applier is so far behind that the member may withhold acknowledgements.
     pub(super) fn is_backlogged(&self, step: &Step<'_>) -> bool {
-        self.backlog_bytes > step.settings.inflight_bytes_max.saturating_mul(64)
+        self.backlog_bytes + step.raft.unemitted_bytes() > step.settings.inflight_bytes_max.saturating_mul(64)
     }
 
     /// Requires a message. An acknowledgement may wait for all writes so far, and other messages only for the vote.
@@ -136,7 +137,14 @@ impl Durability {
         let expected = if write <= self.persisted { written } else { before.recovery_state };
         require(after.recovery_state == expected, "a recovery state takes effect when it is durable")?;
         require(self.persisted < self.issued || raft.durable() == after.last, "synced entries count as durable")?;
-        require(self.emitted >= after.commit.min(raft.durable()), "committed, durable entries are applied at once")
+        let (limit, last_bytes) = (raft.log_memory_bytes(), self.backlog.back().map_or(0, |(_, bytes)| *bytes));
+        require(self.backlog_bytes - last_bytes < limit, "the applier's entries stay within the memory limit")?;
+        require(
+            self.emitted >= after.commit.min(raft.durable())
+                || self.backlog_bytes >= limit
+                || step.reads_after(Reader::Applier) == Some(self.emitted),
+            "committed, durable entries are applied or read at once, while the applier has room",
+        )
     }
 
     fn check_record(&mut self, step: &Step<'_>, record: &Record) -> Check {

@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 
+use quorate_core::raft::eviction::Reader;
 use quorate_core::raft::{Body, Input, Output};
 use quorate_core::{LogIndex, NodeId};
 
@@ -113,21 +114,28 @@ impl Flow {
                         require(std::mem::take(&mut may_probe), "a leader sends one probe at a time")?;
                         self.probe = Some(prev_index);
                     }
-                    self.check_pipelined(
-                        step,
-                        reply,
-                        (prev_index, matched),
-                        InFlight { last, bytes, round: self.round },
-                    )?;
+                    self.check_pipelined(step, reply, (prev_index, matched))?;
+                    if let Some(pipeline) = &mut self.pipeline {
+                        pipeline.push_back(InFlight { last, bytes, round: self.round });
+                        self.pipeline_bytes += bytes;
+                    }
                     (self.sent, self.announced) = (last, commit);
                 }
                 _ => {}
             }
         }
+        // A read from the disk follows the rules of the append that it prepares.
+        let reads_after = step.reads_after(Reader::Follower(to));
+        if let Some(prev) = reads_after {
+            require(prev >= matched, "acknowledged entries are not read again")?;
+            require(matched > LogIndex(0) || may_probe, "a leader sends one probe at a time")?;
+            self.check_pipelined(step, reply, (prev, matched))?;
+            (self.sent, self.probe) = (prev, None);
+        }
         if self.is_pipelining() {
             require(
-                self.sent == step.after.last || self.is_full(step),
-                "new entries are sent at once, while the window has room",
+                self.sent == step.after.last || self.is_full(step) || reads_after.is_some(),
+                "new entries are sent or read at once, while the window has room",
             )?;
             require(self.announced == step.after.commit, "a new commit index is announced at once")?;
         }
@@ -143,7 +151,8 @@ impl Flow {
     ) -> Check {
         let next = step
             .sent_to(to)
-            .find_map(|body| if let Body::Append { prev_index, .. } = body { Some(*prev_index) } else { None });
+            .find_map(|body| if let Body::Append { prev_index, .. } = body { Some(*prev_index) } else { None })
+            .or(step.reads_after(Reader::Follower(to)));
         if refused > matched && self.pipeline.take().is_some() {
             require(next == Some(matched), "a refusal restarts the pipeline at the match index")?;
         }
@@ -161,7 +170,6 @@ impl Flow {
         step: &Step<'_>,
         reply: Option<&Body>,
         (prev, matched): (LogIndex, LogIndex),
-        append: InFlight,
     ) -> Check {
         let Some(pipeline) = &mut self.pipeline else { return Ok(()) };
         if prev != self.sent {
@@ -171,9 +179,6 @@ impl Flow {
             require(is_lost, "entries are sent in order, and again only if a later heartbeat finds them missing")?;
             self.pipeline_bytes -= pipeline.drain(kept..).map(|it| it.bytes).sum::<u64>();
         }
-        require(!self.is_full(step), "appends stay within the in-flight limits")?;
-        self.pipeline_bytes += append.bytes;
-        self.pipeline.get_or_insert_default().push_back(append);
-        Ok(())
+        require(!self.is_full(step), "appends stay within the in-flight limits")
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_core::entry::{Configuration, Entry, Payload, Record, RecoveryState};
+use quorate_core::raft::eviction::Reader;
 use quorate_core::raft::{Body, Config, Input, Message, Output, Raft, Role, Status};
 use quorate_core::{Incarnation, Instant, LogIndex, NodeId, Term};
 
@@ -112,6 +113,15 @@ impl Step<'_> {
         self.outputs.iter().flat_map(|it| if let Output::Persist { records, .. } = it { &records[..] } else { &[] })
     }
 
+    /// Returns the index after which the member is reading entries for `reader`, because they are not in memory.
+    pub(super) fn reads_after(&self, reader: Reader) -> Option<LogIndex> {
+        let is_on_disk =
+            |index: &LogIndex| *index > self.raft.log_start() && *index <= self.after.commit.min(self.raft.durable());
+        let first =
+            self.raft.awaited_by(reader).filter(|index| is_on_disk(index) && self.raft.entry(*index).is_none())?;
+        Some(LogIndex(first.0 - 1))
+    }
+
     pub(super) fn reports_change(&self) -> bool {
         matches!(self.outputs.last(), Some(Output::Changed(_)))
     }
@@ -151,10 +161,7 @@ impl Step<'_> {
 }
 
 pub(super) fn term_at(raft: &Raft, index: LogIndex) -> Option<Term> {
-    if index == raft.log_start() {
-        return raft.last_possible_match(index, Term(0)).map(|(_, term)| term);
-    }
-    raft.entry(index).map(|entry| entry.term)
+    raft.entry(index).map(|entry| entry.term).or_else(|| raft.term_at(index))
 }
 
 /// Returns whether the log has this entry, or has compacted its index.

@@ -16,7 +16,7 @@ fn unapplied_changes(replica: &Replica) -> impl Iterator<Item = LogIndex> {
     let (raft, applied) = (replica.raft(), replica.applied_index());
     let is_change =
         |it: Proposal| it.provenance.is_in_etcd() && matches!(it.operation, Operation::V3(Command::Members(_)));
-    let entries = (applied.0 + 1..=raft.status().last.0).rev().map_while(|index| raft.entry(LogIndex(index)));
+    let entries = raft.entries_after(applied).rev();
     entries.filter_map(move |entry| match &entry.payload {
         Payload::Command(bytes) => codec::decode(bytes.0.clone()).is_ok_and(is_change).then_some(entry.index),
         _ => None,

@@ -1,0 +1,173 @@
+//! Bounds the memory of the log, however long it grows.
+//!
+//! An entry is *settled* once it is committed and on this member's disk, because it can then no longer change. If the
+//! settled entries exceed the memory limit, the oldest ones are *evicted*: the log keeps only their terms and sizes. When
+//! a follower or the applier needs such entries, Raft requests them from the write-ahead log, and holds them for one step.
+//!
+//! An instance from [`Raft::new`] has no limit, so it never requests a read.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use super::Raft;
+use super::log::Log;
+use crate::entry::{Entry, Recovered};
+use crate::{Instant, LogIndex, NodeId, Term, WriteId};
+
+/// The size limit of one read, because writes to the log wait for it.
+const READ_BYTES_MAX: u64 = 4 << 20;
+/// The lowest value of [`Raft::kept_entries_max`].
+const KEPT_ENTRIES_MIN: u64 = 1_000_000;
+
+/// A request for the settled entries `first ..= last` from the write-ahead log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogRead {
+    /// The index of the first entry.
+    pub first: LogIndex,
+    /// The index of the last entry.
+    pub last: LogIndex,
+}
+
+/// A consumer of evicted entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reader {
+    /// This member's applier.
+    Applier,
+    /// A follower of this leader.
+    Follower(NodeId),
+}
+
+/// The memory limit, and the reads that it has made necessary.
+#[derive(Clone, Debug)]
+pub(super) struct Eviction {
+    /// The limit on the settled entries in memory, and separately on the entries that the applier has not finished.
+    pub(super) memory_bytes: u64,
+    /// The entries that the latest step would have passed on if they had been in memory.
+    wanted: Vec<(Reader, LogRead)>,
+    /// The unanswered reads with their start times. Each reader has at most one.
+    pending: BTreeMap<Reader, (LogRead, Instant)>,
+}
+
+impl Eviction {
+    pub(super) fn new(memory_bytes: u64) -> Self {
+        Self { memory_bytes, wanted: Vec::new(), pending: BTreeMap::new() }
+    }
+
+    pub(super) fn begin_step(&mut self) {
+        self.wanted.clear();
+    }
+
+    /// Notes that `reader` has room for `bytes` of entries, starting with the evicted entry at `first`.
+    pub(super) fn want(&mut self, reader: Reader, log: &Log, first: LogIndex, bytes: u64) {
+        let last = log.index_reaching(first, bytes.min(READ_BYTES_MAX)).min(log.evicted());
+        self.wanted.push((reader, LogRead { first, last }));
+    }
+}
+
+/// The oldest entries of a starting member's log, which are evicted as they are read.
+#[derive(Debug)]
+pub struct EvictedPrefix {
+    pub(super) log: Log,
+    pub(super) memory_bytes: u64,
+}
+
+impl EvictedPrefix {
+    /// Creates an empty prefix of `recovered`, for a log that keeps `memory_bytes` of settled entries in memory.
+    #[must_use]
+    pub fn new(recovered: &Recovered, memory_bytes: u64) -> Self {
+        let log = Log::new(recovered.start_index, recovered.start_term, recovered.config.clone(), Vec::new());
+        Self { log, memory_bytes }
+    }
+
+    /// Adds the next entry, which must be committed. `applied` is the index of the member's applied state.
+    pub fn push(&mut self, entry: Entry, applied: LogIndex) {
+        let index = entry.index;
+        self.log.append(entry, WriteId(0));
+        self.log.persisted(WriteId(0));
+        self.log.set_applied(applied.min(index));
+        self.log.evict_oldest();
+    }
+
+    /// Returns the unapplied entries that stay in memory because they concern members or leases.
+    pub fn pinned(&self) -> impl Iterator<Item = &Entry> {
+        self.log.entries_after(self.log.start())
+    }
+}
+
+impl Raft {
+    /// Returns the term at `index`, even if that entry is evicted or is the last compacted one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn term_at(&self, index: LogIndex) -> Option<Term> {
+        self.log.term(index)
+    }
+
+    /// Returns the entries after `index` that are in memory, in order. They include all unapplied entries that concern
+    /// members, leases or etcd's v2 data.
+    #[doc(hidden)]
+    pub fn entries_after(&self, index: LogIndex) -> impl DoubleEndedIterator<Item = &Entry> {
+        self.log.entries_after(index)
+    }
+
+    /// Returns the limit on the size of the settled entries in memory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn log_memory_bytes(&self) -> u64 {
+        self.eviction.memory_bytes
+    }
+
+    /// Returns the size of the settled entries that have not been passed to the applier yet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unemitted_bytes(&self) -> u64 {
+        self.log.bytes_between(self.emitted, self.settled)
+    }
+
+    /// Returns the evicted entry that `reader` would have received in the latest step, if there is one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaited_by(&self, reader: Reader) -> Option<LogIndex> {
+        self.eviction.wanted.iter().find(|(other, _)| *other == reader).map(|(_, read)| read.first)
+    }
+
+    /// Returns a read that the driver must start, if there is another one.
+    pub(crate) fn next_log_read(&mut self) -> Option<LogRead> {
+        let Eviction { wanted, pending, .. } = &mut self.eviction;
+        let &(reader, read) = wanted.iter().find(|(reader, _)| !pending.contains_key(reader))?;
+        pending.insert(reader, (read, self.now));
+        Some(read)
+    }
+
+    /// Makes the result of `read` available to the next step.
+    pub(crate) fn log_read(&mut self, read: LogRead, entries: Vec<Entry>) {
+        let pending = &mut self.eviction.pending;
+        if let Some((&reader, _)) = pending.iter().find(|(_, (other, _))| *other == read) {
+            pending.remove(&reader);
+        }
+        self.log.set_loaded(entries);
+    }
+
+    /// Returns the start time of the oldest unanswered read for a follower.
+    pub(crate) fn oldest_read_for_follower(&self) -> Option<Instant> {
+        let reads = self.eviction.pending.iter().filter(|(reader, _)| **reader != Reader::Applier);
+        reads.map(|(_, (_, began))| *began).min()
+    }
+
+    /// Returns the limit on the number of entries that are kept for a slow follower or applier. It is needed because an
+    /// evicted entry still takes eight bytes.
+    pub(super) fn kept_entries_max(&self) -> u64 {
+        (self.eviction.memory_bytes / 8).max(KEPT_ENTRIES_MIN)
+    }
+
+    /// Drops the entries that were read for this step, and evicts those beyond the limit. The last settled entry stays,
+    /// because it shows whether a cluster has switched from etcd.
+    pub(super) fn evict_entries(&mut self) {
+        let log = &mut self.log;
+        log.set_loaded(Vec::new());
+        while log.evicted().next() < self.settled
+            && log.bytes_between(log.evicted(), self.settled) > self.eviction.memory_bytes
+        {
+            log.evict_oldest();
+        }
+    }
+}
