@@ -49,6 +49,7 @@ mod records;
 mod revisions;
 mod rows;
 mod select;
+mod tombstones;
 mod txn;
 #[doc(hidden)]
 pub mod usage;
@@ -80,6 +81,8 @@ use crate::{Blob, BootId, FeatureLevel, LeaseId, LogIndex, NodeId, Revision, Ter
 pub use export::ChangeWindow;
 pub use export::{Change, ChangeSize};
 pub use import::{History, Import, ImportError, Imported, import, import_member, import_with_digest, import_with_v2};
+#[doc(hidden)]
+pub use tombstones::Tombstones;
 #[doc(hidden)]
 pub use value_parts::ValueParts;
 
@@ -177,6 +180,8 @@ pub struct Store {
     boot_id: Option<BootId>,
     /// See [`Store::limit_replies`].
     reply_limits: ReplyLimits,
+    /// See [`Store::limit_deletes`].
+    delete_bytes_max: u64,
     /// The state that readers see once it is published.
     view: View,
     /// The index and term of the last applied entry.
@@ -280,6 +285,7 @@ impl Store {
             member,
             boot_id: None,
             reply_limits: ReplyLimits::NONE,
+            delete_bytes_max: u64::MAX,
             view,
             applied: (LogIndex(0), Term(0)),
             supported,
@@ -305,6 +311,14 @@ impl Store {
     /// result is [`TooLarge`](crate::operation::OperationResult::TooLarge).
     pub fn limit_replies(&mut self, limits: ReplyLimits) {
         self.reply_limits = limits;
+    }
+
+    /// Limits the size of the events that the range deletes and lease revocations of one batch produce. Those that exceed
+    /// it appear in [`io::Batch::tombstones`] instead. This affects neither the rows nor the state hash. By default, there
+    /// is no limit.
+    #[doc(hidden)]
+    pub fn limit_deletes(&mut self, bytes: u64) {
+        self.delete_bytes_max = bytes;
     }
 
     /// Whether a client of this process may be waiting for the result of this proposal.

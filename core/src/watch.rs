@@ -26,6 +26,8 @@
 //! its next response. Once it has, the stream's watcher that is furthest behind is served before the others. That
 //! watcher also goes first if the others have filled the stream again before it could advance.
 //!
+//! A single revision can exceed all of these limits. `watch::large` bounds the memory for such a revision.
+//!
 //! # Invariants
 //!
 //! - A watcher's responses contain exactly the matching events from its start revision up to the last event sent, in
@@ -40,6 +42,7 @@
 
 mod catchup;
 mod index;
+mod large;
 mod progress;
 mod ring;
 mod stream;
@@ -47,6 +50,8 @@ mod watcher;
 
 #[doc(hidden)]
 pub use catchup::WatchedKeys;
+#[doc(hidden)]
+pub use large::{RevisionLimits, Unserved};
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -261,6 +266,7 @@ pub struct WatchHub {
     /// The progress timers, ordered by deadline.
     timers: BTreeSet<(Instant, WatcherId)>,
     room: Option<Arc<dyn Room>>,
+    limits: RevisionLimits,
 }
 
 /// The numbers of streams and watchers in a hub, for metrics.
@@ -296,6 +302,7 @@ impl WatchHub {
             ring_next: Revision(0),
             timers: BTreeSet::new(),
             room: None,
+            limits: RevisionLimits::NONE,
             config,
         }
     }

@@ -39,6 +39,7 @@ impl Replica {
         let entries = std::mem::take(&mut self.waiting);
         let batch = self.store.execute(&entries, &self.rows);
         self.rows.write(&batch.writes);
+        self.rows.write(&Vec::from_iter(batch.tombstones.iter().flat_map(|tombstones| tombstones.writes())));
         batch
     }
 
@@ -70,7 +71,7 @@ struct Run {
     model: Model,
     /// Applies each entry on its own and is compared with the model.
     eager: Replica,
-    /// Applies in batches, restarts and compacts at its own pace.
+    /// Applies in batches and with a limit for deletes. Restarts and compacts at its own pace.
     lazy: Replica,
     eager_results: Vec<(Provenance, Result<OperationResult, Error>)>,
     lazy_results: Vec<(Provenance, Result<OperationResult, Error>)>,
@@ -161,6 +162,7 @@ impl Run {
     }
 
     fn lazy_batch(&mut self) {
+        self.lazy.store.limit_deletes([0, 300, u64::MAX][self.turn % 3]);
         let batch = self.lazy.apply_waiting();
         self.lazy_results.extend(batch.applied.results);
         assert_eq!(self.lazy.store.hash(), self.eager.store.hash(), "the state hash depends on batches");

@@ -39,7 +39,7 @@ released! {
         writes: Vec<RowWrite>,
         sessions: Vec<SessionChange>,
         too_new: Option<TooNew>,
-    }
+    } except tombstones
 }
 
 impl Store {

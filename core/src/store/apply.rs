@@ -11,6 +11,7 @@ use super::allowance::Allowance;
 use super::hash::{Effect, StateHasher, digest};
 use super::io::{Applied, Batch};
 use super::rows::{self, LeaseRow, Put, Record, Totals};
+use super::tombstones::{Group, Tombstones};
 use super::values::Values;
 use super::{Event, LeaseChange, RevisionEvents, SessionChange, Store, TooNew, lease};
 use crate::command::{Command, Outcome};
@@ -41,8 +42,14 @@ pub(super) struct Builder<'a> {
     events: Vec<RevisionEvents>,
     /// The value of [`LogicalSize::removable`](super::quota::LogicalSize::removable) at each revision in `events`.
     removable: Vec<u64>,
-    /// The changes that the revision in progress has made so far.
+    /// The changes that the revision in progress has made so far, except those in `tombstones`.
     pub(super) current: Vec<Event>,
+    /// The number of all changes in the revision in progress.
+    pub(super) changes: u32,
+    /// The batch's deletes that have no events.
+    pub(super) tombstones: Vec<Group>,
+    /// The part of [`Store::limit_deletes`] that the batch has not used.
+    pub(super) delete_bytes_left: u64,
     pub(super) hasher: StateHasher,
     pub(super) writes: Vec<RowWrite>,
     /// The final rows of the users and roles that this batch changed. They are written once per batch because every
@@ -66,11 +73,14 @@ pub(super) struct Builder<'a> {
 
 pub(super) fn apply(store: &mut Store, entries: &[Entry], rows: &dyn Rows) -> Batch {
     let mut builder = Builder {
+        delete_bytes_left: store.delete_bytes_max,
         store,
         rows,
         events: Vec::new(),
         removable: Vec::new(),
         current: Vec::new(),
+        changes: 0,
+        tombstones: Vec::new(),
         hasher: StateHasher::default(),
         writes: Vec::with_capacity(2 * entries.len() + 2),
         auth_rows: BTreeMap::new(),
@@ -99,6 +109,7 @@ pub(super) fn apply(store: &mut Store, entries: &[Entry], rows: &dyn Rows) -> Ba
     if !hashes.is_empty() {
         builder.write_totals();
     }
+    let tombstones = Tombstones::new(builder.tombstones);
     let Builder { store, events, writes, leases, leases_expired, sessions, alarms_changed, members_changed, .. } =
         builder;
     store.check();
@@ -116,7 +127,7 @@ pub(super) fn apply(store: &mut Store, entries: &[Entry], rows: &dyn Rows) -> Ba
         members: members_changed.then(|| store.members()),
         level: store.view.feature_level,
     };
-    Batch { applied, events, writes, sessions, too_new }
+    Batch { applied, events, writes, tombstones, sessions, too_new }
 }
 
 impl Builder<'_> {
@@ -126,7 +137,7 @@ impl Builder<'_> {
         let (applied, term) = self.store.applied;
         assert_eq!(entry.index, applied.next(), "entry {} after {applied} was applied", entry.index);
         assert!(entry.term >= term, "entry {} of term {} after one of {term}", entry.index, entry.term);
-        self.hasher.effect(Effect::Entry).u64(entry.index.0);
+        self.hasher.after(self.store.hash()).effect(Effect::Entry).u64(entry.index.0);
         let (mut result, mut is_hashed) = (None, true);
         if let Payload::Command(bytes) = &entry.payload {
             let Proposal { provenance, operation, author } = codec::decode(bytes.0.clone())
@@ -153,7 +164,7 @@ impl Builder<'_> {
             }
         }
         self.hasher.i64(self.store.view.revision.0).i64(self.store.view.floor.0);
-        let hash = self.hasher.finish(self.store.hash());
+        let hash = self.hasher.finish();
         if is_hashed {
             self.store.view.state_hash = hash.into();
         }
@@ -236,24 +247,33 @@ impl Builder<'_> {
 
     /// The store's revision, including the changes that the current entry has made so far.
     pub(super) fn current_revision(&self) -> Revision {
-        if self.current.is_empty() { self.store.view.revision } else { self.next_revision() }
+        if self.changes == 0 { self.store.view.revision } else { self.next_revision() }
     }
 
     /// Turns the pending changes, if there are any, into the store's next revision.
     fn finish_revision(&mut self) {
-        if self.current.is_empty() {
+        if self.changes == 0 {
             return;
         }
         let main = self.next_revision();
         let events = core::mem::take(&mut self.current);
-        for event in events.iter().filter(|event| event.deleted) {
-            self.store.logical_size.tombstone(event.kv.key.len());
-        }
         let removable = self.store.logical_size.removable();
         self.writes.reserve(events.len() + 2);
-        for group in events.chunks(CHANGES_PER_BUFFER) {
-            self.write_changes(main, group, removable);
+        // The hash covers the changes in the order of their sub revisions, whether they have events or not.
+        let (mut rest, mut buffer) = (&events[..], Vec::new());
+        for at in self.tombstones.partition_point(|group| group.main < main)..self.tombstones.len() {
+            let earlier;
+            (earlier, rest) = rest.split_at(rest.partition_point(|event| event.sub < self.tombstones[at].first_sub));
+            earlier.chunks(CHANGES_PER_BUFFER).for_each(|events| self.write_changes(main, events, removable));
+            let group = &mut self.tombstones[at];
+            group.removable = if group.first_sub == 0 { removable } else { 0 };
+            for key in group.keys.iter() {
+                key.copy_into(&mut buffer);
+                self.hasher.effect(Effect::Delete).bytes(&buffer);
+            }
         }
+        rest.chunks(CHANGES_PER_BUFFER).for_each(|events| self.write_changes(main, events, removable));
+        self.changes = 0;
         self.store.view.revision = main;
         self.events.push(RevisionEvents { revision: main, events });
         self.removable.push(removable);
@@ -342,9 +362,7 @@ impl Builder<'_> {
 
     /// Removes a lease and deletes its keys in key order. Each lease's deletes get their own revision.
     fn revoke(&mut self, id: LeaseId) {
-        for key in self.store.view.leases.keys(id) {
-            self.delete(key);
-        }
+        self.delete_all(self.store.view.leases.select(id));
         self.finish_revision();
         self.store.view.leases.remove(id);
         self.writes.push(rows::remove(rows::lease(id)));

@@ -5,10 +5,11 @@
 //! v2 data, the floor, the branches that txns took, the values that compares read, and errors. It does not depend on batching,
 //! clocks, sizes on disk or physical compaction.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::num::NonZeroU64;
 
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_64_with_seed};
 
 use super::View;
 use crate::error::Error;
@@ -41,9 +42,18 @@ impl View {
     }
 }
 
-/// Collects the effects of the current entry as bytes.
-#[derive(Debug, Default)]
-pub(super) struct StateHasher(Vec<u8>);
+/// Hashes the effects of the current entry.
+#[derive(Default)]
+pub(super) struct StateHasher {
+    /// The state hash before the entry.
+    seed: u64,
+    /// The hash of the bytes before `pending`. Most entries have few effects, which are faster to hash in one call.
+    stream: Option<Box<Xxh3>>,
+    pending: Vec<u8>,
+}
+
+/// The effects of an entry are hashed in pieces of about this size. The size does not affect the result.
+const PENDING_BYTES_MAX: usize = 1024;
 
 /// The tag that precedes each effect's bytes, so that different effects have different encodings.
 #[derive(Clone, Copy, Debug)]
@@ -71,13 +81,23 @@ pub(super) enum Effect {
 }
 
 impl StateHasher {
+    /// Sets the state hash before the next entry. By default, it is the last result of [`StateHasher::finish`], or 0.
+    pub(super) fn after(&mut self, hash: u64) -> &mut Self {
+        self.seed = hash;
+        self
+    }
+
     pub(super) fn effect(&mut self, effect: Effect) -> &mut Self {
-        self.0.push(effect as u8);
+        self.pending.push(effect as u8);
         self
     }
 
     pub(super) fn u64(&mut self, number: u64) -> &mut Self {
-        self.0.extend_from_slice(&number.to_le_bytes());
+        if self.pending.len() > PENDING_BYTES_MAX {
+            self.stream.get_or_insert_with(|| Box::new(Xxh3::with_seed(self.seed))).update(&self.pending);
+            self.pending.clear();
+        }
+        self.pending.extend_from_slice(&number.to_le_bytes());
         self
     }
 
@@ -86,12 +106,12 @@ impl StateHasher {
     }
 
     pub(super) fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
-        self.u64(bytes.len() as u64).0.extend_from_slice(bytes);
+        self.u64(bytes.len() as u64).pending.extend_from_slice(bytes);
         self
     }
 
     pub(super) fn encoded<T: bincode::Encode>(&mut self, value: &T) -> &mut Self {
-        codec::encode_into(value, &mut self.0);
+        codec::encode_into(value, &mut self.pending);
         self
     }
 
@@ -99,16 +119,37 @@ impl StateHasher {
         self.effect(Effect::Refused).encoded(error);
     }
 
-    /// Returns the state hash after the current entry, given the `hash` before it, and resets the hasher for the next
-    /// entry.
-    pub(super) fn finish(&mut self, hash: u64) -> u64 {
-        let next = xxh3_64_with_seed(&self.0, hash);
-        self.0.clear();
-        next
+    /// Returns the state hash after the current entry, and resets the hasher for the next entry.
+    pub(super) fn finish(&mut self) -> u64 {
+        self.seed = match self.stream.take() {
+            Some(mut stream) => {
+                stream.update(&self.pending);
+                stream.digest()
+            }
+            None => xxh3_64_with_seed(&self.pending, self.seed),
+        };
+        self.pending.clear();
+        self.seed
     }
 }
 
 /// Returns the digest that represents a value in the state hash and in records.
 pub(super) fn digest(value: &[u8]) -> u64 {
     xxh3_64(value)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hashing_in_pieces_equals_hashing_at_once() {
+        let mut hasher = StateHasher::default();
+        for (count, seed) in (0..600).flat_map(|count| [(count, 0), (count, u64::MAX - count)]) {
+            hasher.after(seed);
+            (0..count).for_each(|number| _ = hasher.u64(number).effect(Effect::Entry));
+            let bytes: Vec<u8> = (0..count).flat_map(|number| number.to_le_bytes().into_iter().chain([1])).collect();
+            assert_eq!(hasher.finish(), xxh3_64_with_seed(&bytes, seed), "{count} numbers");
+        }
+    }
 }

@@ -6,7 +6,7 @@ use core::ops::ControlFlow;
 use super::range::key_value;
 use super::revisions::Rev;
 use super::rows::{self, Record};
-use super::values::Values;
+use super::values::{Values, detach};
 use super::{Event, RevisionEvents, View};
 use crate::error::Error;
 use crate::request::KeyValue;
@@ -65,8 +65,21 @@ impl View {
     pub fn history_of(
         &self,
         rows: &dyn Rows,
-        (from, through): (Revision, Revision),
+        revisions: (Revision, Revision),
         bytes_max: u64,
+        previous: bool,
+        is_wanted: &dyn Fn(&Blob) -> bool,
+    ) -> Result<(Vec<RevisionEvents>, Revision), Error> {
+        self.history_within(rows, revisions, (bytes_max, u64::MAX), previous, is_wanted)
+    }
+
+    /// Reads events as [`View::history_of`] does, but stops before a revision that exceeds `revision_bytes_max`, even if
+    /// that is the first revision.
+    pub(crate) fn history_within(
+        &self,
+        rows: &dyn Rows,
+        (from, through): (Revision, Revision),
+        (bytes_max, revision_bytes_max): (u64, u64),
         previous: bool,
         is_wanted: &dyn Fn(&Blob) -> bool,
     ) -> Result<(Vec<RevisionEvents>, Revision), Error> {
@@ -80,11 +93,10 @@ impl View {
         }
         let whole = first.max(self.floor.next());
         let mut found: Vec<RevisionEvents> = Vec::new();
-        let (mut bytes, mut last) = (0, through);
+        let (mut bytes, mut earlier_bytes, mut last) = (0, 0, through);
         let range = [rows::record(first, 0), rows::record(through.next(), 0)];
         rows.scan(&range[0], &range[1], &mut |key, row| {
-            let (main, sub) = rows::parse_record(&key[1..]).unwrap_or_else(|| panic!("row key {key:?} is damaged"));
-            let record = Record::decode(row).unwrap_or_else(|| panic!("the record of {main}.{sub} is damaged"));
+            let (main, sub, record) = parse(key, row);
             if found.last().is_none_or(|events| events.revision != main) {
                 if bytes > bytes_max {
                     last = Revision(main.0 - 1);
@@ -95,10 +107,18 @@ impl View {
                 let next = found.last().map_or(whole, |events| events.revision.next());
                 assert!(main == next || main == self.floor, "a record of revision {next} is missing before {main}");
                 found.push(RevisionEvents { revision: main, events: Vec::new() });
+                earlier_bytes = bytes;
             }
             bytes += EVENT_BYTES + record.key.len() as u64 + record.put.map_or(0, |put| u64::from(put.value_bytes));
-            let event = self.event(main, sub, record);
+            let event = event(main, sub, record);
+            // A value below the floor is never returned, even if its rows still exist.
+            let event = if main > self.floor { self.with_previous(event) } else { event };
             bytes += if previous { event.previous_cost() } else { 0 };
+            if bytes - earlier_bytes > revision_bytes_max {
+                found.pop();
+                last = Revision(main.0 - 1);
+                return ControlFlow::Break(());
+            }
             let events = &mut found.last_mut().expect("pushed above").events;
             assert!(sub as usize == events.len() || main == self.floor, "a record of revision {main} is missing");
             events.push(event);
@@ -117,19 +137,44 @@ impl View {
         Ok((found, last))
     }
 
-    /// Builds the event for a record, without the value.
-    fn event(&self, main: Revision, sub: u32, record: Record) -> Event {
-        let Record { key, put, .. } = record;
-        let previous = match self.index.get(&key) {
-            // A value below the floor is never returned, even if its rows still exist.
-            Some(versions) if main > self.floor => versions.before(main, sub),
-            _ => None,
-        };
-        let kv = match put {
-            Some(put) => key_value(key, Rev::put(main, sub, put.value_bytes as usize), put.meta),
-            None => super::tombstone(key, main),
-        };
-        Event::of(kv, put.is_none(), sub, previous)
+    /// Calls `visit` with each stored event of `revision` and the size of its value. The events have neither a value nor a
+    /// previous revision.
+    pub(crate) fn outline(&self, rows: &dyn Rows, revision: Revision, visit: &mut dyn FnMut(Event, u32)) {
+        let mut count = 0;
+        rows.scan(&rows::record(revision, 0), &rows::record(revision.next(), 0), &mut |key, row| {
+            let (main, sub, record) = parse(key, row);
+            assert!(sub == count || main == self.floor, "a record of revision {main} is missing");
+            count += 1;
+            let value_bytes = record.put.map_or(0, |put| put.value_bytes);
+            visit(event(main, sub, record), value_bytes);
+            ControlFlow::Continue(())
+        });
+    }
+
+    /// Returns the wanted events of `revision`, whose rows must not have been compacted physically. `is_wanted` sees each
+    /// event without its value and its previous revision.
+    ///
+    /// # Panics
+    /// If a row is missing, which means that the backend is corrupt.
+    #[doc(hidden)]
+    pub fn events_of(&self, rows: &dyn Rows, revision: Revision, is_wanted: &dyn Fn(&Event) -> bool) -> Vec<Event> {
+        let mut events = Vec::new();
+        self.outline(rows, revision, &mut |mut event, _| {
+            if is_wanted(&event) {
+                event.kv.key = detach(event.kv.key);
+                events.push(self.with_previous(event));
+            }
+        });
+        for event in events.iter_mut().filter(|event| !event.deleted) {
+            event.kv.value = Values::stored(rows).value(&event.kv.key, revision, event.sub);
+        }
+        events
+    }
+
+    /// Adds the key's previous revision to an event.
+    pub(crate) fn with_previous(&self, Event { kv, deleted, sub, .. }: Event) -> Event {
+        let previous = self.index.get(&kv.key).and_then(|versions| versions.before(kv.mod_revision, sub));
+        Event::of(kv, deleted, sub, previous)
     }
 
     /// Returns the key-value pair as it was before `event`. Returns `None` if the event created the key, or if the
@@ -150,4 +195,19 @@ impl View {
         let rev = Rev::put(main, sub, value.len());
         Some(KeyValue { value, ..key_value(key.clone(), rev, meta) })
     }
+}
+
+/// Returns the main revision, the sub revision and the record in a row.
+fn parse(key: &[u8], row: Blob) -> (Revision, u32, Record) {
+    let (main, sub) = rows::parse_record(&key[1..]).unwrap_or_else(|| panic!("row key {key:?} is damaged"));
+    (main, sub, Record::decode(row).unwrap_or_else(|| panic!("the record of {main}.{sub} is damaged")))
+}
+
+/// Builds the event for a record, without the value and the previous revision.
+fn event(main: Revision, sub: u32, Record { key, put, .. }: Record) -> Event {
+    let kv = match put {
+        Some(put) => key_value(key, Rev::put(main, sub, put.value_bytes as usize), put.meta),
+        None => super::tombstone(key, main),
+    };
+    Event::of(kv, put.is_none(), sub, None)
 }

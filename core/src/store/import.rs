@@ -11,6 +11,8 @@ use alloc::format;
 use alloc::string::{String, ToString as _};
 use alloc::vec::Vec;
 
+use bytes::{Buf as _, BufMut as _, Bytes};
+
 use super::auth::{Auth, AuthRow, AuthState, NAME_BYTES_MAX, merged};
 use super::damage::Damage;
 use super::export::Change;
@@ -336,14 +338,14 @@ fn index_change(store: &mut Store, records: &mut RecordLoader, floor: Revision, 
         let is_bump = main <= floor;
         return if is_bump { Ok(()) } else { Err(Damage::EmptyKey { main, sub: *sub }) };
     }
-    records.add(store, main, *sub, &record(change, 0, 0))
+    records.add(store, main, *sub, &record(change, 0))
 }
 
-fn record(change: &Change, digest: u64, removable: u64) -> Record {
+fn record(change: &Change, digest: u64) -> Record {
     let kv = &change.kv;
     let meta = Meta { create: kv.create_revision, version: kv.version, lease: kv.lease };
     let put = (!change.deleted).then_some(Put { meta, value_bytes: change.value_bytes, digest });
-    Record { key: kv.key.clone(), put, removable }
+    Record { key: kv.key.clone(), put, removable: 0 }
 }
 
 /// Builds the records of the retained changes. Also computes a state hash, and the logical size that applying the
@@ -354,8 +356,9 @@ struct RecordBuilder<'a> {
     hasher: StateHasher,
     hash: u64,
     main: Revision,
-    /// The retained changes of revision `main` so far, each with the digest of its value instead of the value.
-    current: Vec<(Change, u64)>,
+    /// The retained changes of revision `main` so far, which may be millions. Each consists of its sub revision, the
+    /// length of its record, and the record.
+    current: Vec<u8>,
 }
 
 impl<'a> RecordBuilder<'a> {
@@ -372,7 +375,7 @@ impl<'a> RecordBuilder<'a> {
         auth.users.iter().for_each(|(name, user)| _ = hasher.bytes(name.as_bytes()).encoded(user));
         auth.roles.iter().for_each(|(name, role)| _ = hasher.bytes(name.as_bytes()).encoded(role));
         hasher.i64(indexed.revision.0).i64(indexed.floor.0);
-        let hash = hasher.finish(0);
+        let hash = hasher.finish();
         Self { indexed, logical_size: LogicalSize::default(), hasher, hash, main: Revision(0), current: Vec::new() }
     }
 
@@ -391,38 +394,38 @@ impl<'a> RecordBuilder<'a> {
             self.end_revision(record);
             self.main = main;
         }
-        let digest = digest(&change.kv.value);
-        let mut change = change.clone();
-        change.kv.value = Blob::EMPTY;
-        change.kv.lease = change.kv.lease.filter(|_| !detached.contains(&(main, sub)));
-        self.current.push((change, digest));
+        let is_creation = !change.deleted && change.kv.version == 1;
+        if !is_creation && let Some(previous) = versions().expect("it is kept").before(main, sub) {
+            self.logical_size.supersede(change.kv.key.len(), previous.value_bytes());
+        }
+        let mut made = self::record(change, digest(&change.kv.value));
+        if let Some(put) = &mut made.put {
+            put.meta.lease = put.meta.lease.filter(|id| id.0 != 0 && !detached.contains(&(main, sub)));
+            self.logical_size.put(change.kv.key.len(), change.value_bytes as usize);
+        } else {
+            self.logical_size.tombstone(change.kv.key.len());
+        }
+        let row = made.encode();
+        self.current.put_u32(sub);
+        self.current.put_u32(u32::try_from(row.len()).expect("a key is far smaller than 4 GiB"));
+        self.current.put_slice(&row);
     }
 
     fn end_revision(&mut self, record: &mut dyn FnMut(Revision, u32, &Record)) {
-        let changes = core::mem::take(&mut self.current);
-        for (change, _) in &changes {
-            let versions = || self.indexed.store.view.index.get(&change.kv.key).expect("it is kept");
-            let is_creation = !change.deleted && change.kv.version == 1;
-            if !is_creation && let Some(previous) = versions().before(self.main, change.sub) {
-                self.logical_size.supersede(change.kv.key.len(), previous.value_bytes());
-            }
-            if change.deleted {
-                self.logical_size.tombstone(change.kv.key.len());
-            } else {
-                self.logical_size.put(change.kv.key.len(), change.value_bytes as usize);
-            }
-        }
         let removable = self.logical_size.removable();
         if self.main <= self.indexed.floor {
             self.logical_size.compact(removable);
         }
-        for (change, digest) in changes {
-            let made = self::record(&change, digest, if change.sub == 0 { removable } else { 0 });
-            self.hasher.u64(change.sub.into()).bytes(&made.encode());
-            record(self.main, change.sub, &made);
+        let mut changes = Bytes::from(core::mem::take(&mut self.current));
+        while !changes.is_empty() {
+            let (sub, length) = (changes.get_u32(), changes.get_u32());
+            let mut made = Record::decode(changes.split_to(length as usize).into()).expect("it was encoded");
+            made.removable = if sub == 0 { removable } else { 0 };
+            self.hasher.u64(sub.into()).bytes(&made.encode());
+            record(self.main, sub, &made);
         }
         self.hasher.i64(self.main.0);
-        self.hash = self.hasher.finish(self.hash);
+        self.hash = self.hasher.finish();
     }
 
     /// Returns the logical size and the state hash after all changes.

@@ -6,7 +6,7 @@ use core::ops::ControlFlow;
 
 use super::revisions::{Older, Replaced, Rev};
 use crate::request::KeyRange;
-use crate::tree::{Item, Key, NEVER, Numbers, Order, Packed, Run, Summary, TreeOf};
+use crate::tree::{Item, Key, NEVER, Numbers, Order, Packed, Run, Selection, Summary, TreeOf};
 use crate::{LeaseId, Revision};
 
 /// The retained revisions of every key. Cloning is O(1), and a clone is a snapshot.
@@ -23,16 +23,22 @@ pub(super) type Entries = Packed<Newest, 9>;
 /// pointers, because it is copied whenever its leaf of the tree is copied.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Newest {
-    /// The newest revision. `version` is 0 if and only if this is a tombstone.
+    /// The newest revision.
     last: Rev,
-    create: Revision,
-    version: i64,
-    /// The key's lease, or 0 if it has none.
-    lease: LeaseId,
-    /// The retained revisions before `last`.
+    detail: Detail,
+    /// The retained revisions before `last`, except the one in [`Detail::Delete`].
     older: Older,
     /// The lowest floor at which the oldest retained revision can be removed.
     due: Revision,
+}
+
+/// The part of an entry that depends on the kind of its newest revision.
+#[derive(Clone, Copy, Debug)]
+enum Detail {
+    Put(Meta),
+    /// The put that the tombstone ends, while it is retained. It takes the place of the metadata, so deleting many keys
+    /// adds nothing to [`Replaced`].
+    Delete(Option<Rev>),
 }
 
 /// All retained revisions of one key.
@@ -65,7 +71,10 @@ impl Item for Newest {
     /// The revision at which the key was created or deleted.
     #[inline]
     fn since(&self) -> Revision {
-        if self.last.is_tombstone() { self.last.main() } else { self.create }
+        match self.detail {
+            Detail::Put(meta) => meta.create,
+            Detail::Delete(_) => self.last.main(),
+        }
     }
 
     fn due(&self) -> Revision {
@@ -78,20 +87,37 @@ impl Numbers<9> for Newest {
     #[inline]
     fn to_numbers(&self) -> [u64; 9] {
         let ([main, sub, size], [position, len]) = (self.last.to_numbers(), self.older.to_numbers());
-        let create = if self.last.is_tombstone() { 0 } else { main.wrapping_sub(self.create.0.cast_unsigned()) };
+        let [age, second, third] = match self.detail {
+            Detail::Put(Meta { create, version, lease }) => {
+                [self.last.main().0.wrapping_sub(create.0), version, lease.map_or(0, |lease| lease.0)]
+                    .map(i64::cast_unsigned)
+            }
+            Detail::Delete(Some(put)) => {
+                let [put_main, sub, size] = put.to_numbers();
+                [main - put_main + 1, sub, size]
+            }
+            Detail::Delete(None) => [0; 3],
+        };
         // `due` is at most `main + 1`, so 0 is free to mean "never".
         let due = if self.due == NEVER { 0 } else { main.wrapping_add(2).wrapping_sub(self.due.0.cast_unsigned()) };
-        [main, sub, size, create, self.version.cast_unsigned(), self.lease.0.cast_unsigned(), position, len, due]
+        [main, sub, size, age, second, third, position, len, due]
     }
 
     #[inline]
-    fn from_numbers([main, sub, size, create, version, lease, position, len, due]: [u64; 9]) -> Self {
+    fn from_numbers([main, sub, size, age, second, third, position, len, due]: [u64; 9]) -> Self {
         let last = Rev::from_numbers([main, sub, size]);
+        let detail = if last.is_tombstone() {
+            Detail::Delete((age > 0).then(|| Rev::from_numbers([main + 1 - age, second, third])))
+        } else {
+            Detail::Put(Meta {
+                create: Revision(main.wrapping_sub(age).cast_signed()),
+                version: second.cast_signed(),
+                lease: (third != 0).then_some(LeaseId(third.cast_signed())),
+            })
+        };
         Self {
             last,
-            create: Revision(if last.is_tombstone() { 0 } else { main.wrapping_sub(create).cast_signed() }),
-            version: version.cast_signed(),
-            lease: LeaseId(lease.cast_signed()),
+            detail,
             older: Older::from_numbers([position, len]),
             due: if due == 0 { NEVER } else { Revision(main.wrapping_add(2).wrapping_sub(due).cast_signed()) },
         }
@@ -116,27 +142,54 @@ impl Newest {
     }
 
     pub(super) fn meta(&self) -> Meta {
-        Meta { create: self.create, version: self.version, lease: (self.lease.0 != 0).then_some(self.lease) }
+        match self.detail {
+            Detail::Put(meta) => meta,
+            Detail::Delete(_) => Meta::TOMBSTONE,
+        }
+    }
+
+    /// Returns the revision in [`Detail::Delete`], which lies between `older` and `last`.
+    fn deleted(&self) -> Option<Rev> {
+        match self.detail {
+            Detail::Put(_) => None,
+            Detail::Delete(put) => put,
+        }
+    }
+
+    /// Returns the number of retained revisions before `last`.
+    fn earlier(&self) -> usize {
+        self.older.len() + usize::from(self.deleted().is_some())
+    }
+
+    /// Drops the `count` oldest revisions, which must not include `last`.
+    fn cut(&mut self, count: usize) {
+        if count > self.older.len() {
+            (self.older, self.detail) = (Older::default(), Detail::Delete(None));
+        } else {
+            self.older.cut(count);
+        }
     }
 
     /// Makes `next`, which has no older revisions of its own, the newest revision. The index must contain no revision
     /// after `through`.
-    fn push(&mut self, next: Self, through: Revision, replaced: &mut Replaced) {
+    fn push(&mut self, mut next: Self, through: Revision, replaced: &mut Replaced) {
         assert!(self.last < next.last, "a key's revisions ascend: {:?}, {:?}", self.last, next.last);
-        replaced.push(&mut self.older, self.last.replaced(self.lease.0 != 0), through);
+        if let Some(put) = self.deleted() {
+            replaced.push(&mut self.older, put, through);
+        }
+        let last = self.last.replaced(self.meta().lease.is_some());
+        match &mut next.detail {
+            Detail::Put(_) => replaced.push(&mut self.older, last, through),
+            Detail::Delete(put) => *put = Some(last),
+        }
         *self = Self { older: self.older, due: self.due.min(next.last.main()), ..next };
     }
 
     /// Creates the entry for a key that has a single revision.
-    pub(super) fn new(last: Rev, Meta { create, version, lease }: Meta) -> Self {
-        Self {
-            last,
-            create,
-            version,
-            lease: lease.unwrap_or(LeaseId(0)),
-            older: Older::default(),
-            due: due(last, None),
-        }
+    pub(super) fn new(last: Rev, meta: Meta) -> Self {
+        let meta = Meta { lease: meta.lease.filter(|lease| lease.0 != 0), ..meta };
+        let detail = if last.is_tombstone() { Detail::Delete(None) } else { Detail::Put(meta) };
+        Self { last, detail, older: Older::default(), due: due(last, None) }
     }
 }
 
@@ -172,8 +225,8 @@ impl Versions<'_> {
     /// record. Returns `None` if that put had a lease, or if the key has been deleted since.
     pub(super) fn former_meta(&self, main: Revision, sub: u32) -> Option<Meta> {
         let (rev, count) = self.older(|rev| (rev.main(), rev.sub()) <= (main, sub))?;
-        let later = i64::try_from(self.newest.older.len() - count + 1).ok()?;
-        let meta = Meta { create: self.newest.create, version: self.newest.version - later, lease: None };
+        let later = i64::try_from(self.newest.earlier() - count + 1).ok()?;
+        let meta = Meta { version: self.meta().version - later, lease: None, ..self.meta() };
         let is_same_generation = meta.version > 0;
         ((rev.main(), rev.sub()) == (main, sub) && is_same_generation && !rev.had_lease()).then_some(meta)
     }
@@ -181,14 +234,17 @@ impl Versions<'_> {
     /// Returns the newest replaced revision that satisfies `is_before`, and the number of revisions up to and including
     /// it.
     fn older(&self, is_before: impl Fn(Rev) -> bool) -> Option<(Rev, usize)> {
-        self.replaced.newest(self.newest.older, is_before)
+        match self.newest.deleted() {
+            Some(put) if is_before(put) => Some((put, self.newest.earlier())),
+            _ => self.replaced.newest(self.newest.older, is_before),
+        }
     }
 
     /// Whether (`main`, `sub`) is a revision of this key that is visible at `floor` or later.
     pub(super) fn is_kept(&self, main: Revision, sub: u32, floor: Revision) -> bool {
         let is_it = |rev: Rev| (rev.main(), rev.sub()) == (main, sub);
         let at = if is_it(self.last()) {
-            self.newest.older.len()
+            self.newest.earlier()
         } else {
             match self.older(|rev| (rev.main(), rev.sub()) <= (main, sub)) {
                 Some((rev, count)) if is_it(rev) => count - 1,
@@ -201,21 +257,22 @@ impl Versions<'_> {
     /// Returns all retained revisions, oldest first.
     pub(super) fn iter(self) -> impl Iterator<Item = Rev> {
         let Newest { last, older, .. } = self.newest;
-        (0..older.len()).map(move |at| self.replaced.at(older, at)).chain([last])
+        (0..older.len()).map(move |at| self.replaced.at(older, at)).chain(self.newest.deleted()).chain([last])
     }
 
     /// Returns the revisions that are visible at `floor` or later, newest first.
     pub(super) fn kept(self, floor: Revision) -> impl Iterator<Item = Rev> {
         let Newest { last, older, due, .. } = self.newest;
         let removable = if due <= floor { self.removable(floor) } else { 0 };
-        [last].into_iter().chain(self.replaced.newest_first(older)).take(older.len() + 1 - removable)
+        let newest = [last].into_iter().chain(self.newest.deleted());
+        newest.chain(self.replaced.newest_first(older)).take(self.newest.earlier() + 1 - removable)
     }
 
     /// Returns how many of the oldest revisions are invisible to all readers at `floor` or later.
     pub(super) fn removable(&self, floor: Revision) -> usize {
         let last = self.last();
         let (newest, below) = if last.main() <= floor {
-            (last, self.newest.older.len() + 1)
+            (last, self.newest.earlier() + 1)
         } else {
             match self.older(|rev| rev.main() <= floor) {
                 Some(found) => found,
@@ -275,6 +332,11 @@ impl Index {
             KeyRange::From(start) => (&start[..], None),
         };
         self.keys.search(bounds, order, skips, |key, newest| visit(key, self.versions(newest)));
+    }
+
+    /// Returns the live keys in `from..to` without copying them. If `to` is `None`, there is no upper bound.
+    pub(super) fn select(&self, from: &[u8], to: Option<&[u8]>) -> Vec<Selection> {
+        self.keys.select(from, to, 0)
     }
 
     /// Returns the number of live keys.
@@ -358,12 +420,13 @@ impl Index {
         reach!(CompactionSplitsKey if count < removable);
         // The two oldest revisions that remain determine when the key is due again.
         let mut revisions = self.replaced.oldest(newest.older, count + 2);
+        revisions.extend(newest.deleted());
         revisions.push(newest.last);
         match revisions.get(count) {
             Some(oldest) => {
                 let due = due(*oldest, revisions.get(count + 1).copied());
                 self.keys.modify(&key, |newest| {
-                    newest.older.cut(count);
+                    newest.cut(count);
                     newest.due = due;
                 });
             }
@@ -396,8 +459,12 @@ impl Index {
         self.keys.check_deep();
         for (key, newest) in self.keys.range(&[], None) {
             let last = newest.last;
-            assert_eq!(last.is_tombstone(), newest.version == 0, "{key:?} is deleted exactly if its version is 0");
-            assert!(newest.create <= last.main(), "{key:?} was created after its last change {last:?}");
+            assert_eq!(
+                last.is_tombstone(),
+                newest.meta().version == 0,
+                "{key:?} is deleted exactly if its version is 0"
+            );
+            assert!(newest.meta().create <= last.main(), "{key:?} was created after its last change {last:?}");
             let mut revisions = self.versions(newest).iter();
             let oldest = revisions.next().expect("a key has a revision");
             assert_eq!(newest.due, due(oldest, revisions.next()), "the floor at which {key:?} is due");
@@ -432,6 +499,10 @@ mod tests {
                     None => Newest::new(Rev::tombstone(Revision(main), sub), Meta::TOMBSTONE),
                 };
                 if let Some((position, len, due)) = replaced {
+                    if put.is_none() && len % 2 == 0 {
+                        let put = Rev::put(Revision(due.min(main)), position, len as usize >> 2);
+                        entry.detail = Detail::Delete(Some(put.replaced(sub % 2 == 0)));
+                    }
                     (entry.older, entry.due) =
                         (Older::from_numbers([position.into(), len.into()]), Revision(due.min(main)));
                 }

@@ -3,7 +3,7 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::{LeaseChange, Members, RevisionEvents, SessionChange, StateHash, TooNew};
+use super::{LeaseChange, Members, RevisionEvents, SessionChange, StateHash, Tombstones, TooNew};
 use crate::error::Error;
 use crate::operation::{OperationResult, Provenance};
 use crate::request::Alarm;
@@ -20,6 +20,10 @@ pub struct Batch {
     pub events: Vec<RevisionEvents>,
     /// The writes to commit atomically to the backend. If a row is written more than once, the last write wins.
     pub writes: Vec<RowWrite>,
+    /// The deletes that exceed [`super::Store::limit_deletes`]. They must be committed atomically with `writes`. `events`
+    /// lists their revisions, but only with the other changes, if there are any.
+    #[doc(hidden)]
+    pub tombstones: Option<Tombstones>,
     /// The changes for [`Sessions`](crate::auth::Sessions), in log order.
     pub sessions: Vec<SessionChange>,
     /// Set if an entry raises the feature level above the level that this build supports. That entry and all later ones

@@ -2,7 +2,6 @@
 
 use alloc::vec::Vec;
 use core::mem;
-use core::ops::ControlFlow;
 
 use bytes::Bytes;
 
@@ -11,6 +10,7 @@ use super::allowance::{Allowance, PAIR_BYTES};
 use super::apply::Builder;
 use super::range::{key_value, unread};
 use super::revisions::Rev;
+use super::tombstones::Group;
 use super::txn::{Done, execute};
 use crate::Blob;
 use crate::error::Error;
@@ -18,11 +18,10 @@ use crate::request::{
     DeleteRangeRequest, DeleteRangeResult, KeyRange, KeyValue, PutRequest, PutResult, RangeRequest, RangeResult,
     RequestOp, ResponseOp, TxnRequest, TxnResult,
 };
-use crate::tree::{Order, Summary};
+use crate::tree::Selection;
 
-/// A delete takes keys from the index in groups of about this many bytes. The keys of a group share one allocation,
-/// which is small because a single event for a watcher keeps it alive.
-const DELETE_GROUP_BYTES: usize = 2048;
+/// The approximate size of an event without its key and value.
+const EVENT_BYTES: u64 = 128;
 /// The approximate size of an entry with one put, without its key and value.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 
@@ -42,7 +41,7 @@ impl Builder<'_> {
                 lease = meta.lease;
             }
         }
-        let (main, sub) = (self.next_revision(), self.sub());
+        let (main, sub) = (self.next_revision(), self.take_sub());
         let rev = Rev::put(main, sub, value.len());
         let (meta, previous) = self.store.view.index.put(key, rev, lease);
         self.store.logical_size.put(key.len(), value.len());
@@ -64,32 +63,43 @@ impl Builder<'_> {
     pub(super) fn delete_range(&mut self, request: &DeleteRangeRequest) -> DeleteRangeResult {
         let prev_kvs =
             if request.prev_kv { self.range(&RangeRequest::new(request.range.clone())).kvs } else { Vec::new() };
-        let count = self.store.view.index.count(&request.range);
-        let count = usize::try_from(count).expect("keys fit in memory");
-        self.current.reserve(count);
-        let end = self.current.len() + count;
-        while self.current.len() < end {
-            self.delete_group(&request.range);
+        let before = self.changes;
+        match &request.range {
+            KeyRange::Key(key) if self.store.view.index.live(key).is_some() => self.delete(Blob::copy(key)),
+            KeyRange::Key(_) => {}
+            KeyRange::Bounded { start, end } => self.delete_all(self.store.view.index.select(start, Some(end))),
+            KeyRange::From(start) => self.delete_all(self.store.view.index.select(start, None)),
         }
-        let deleted = i64::try_from(count).expect("keys fit in memory");
-        DeleteRangeResult { revision: self.current_revision(), deleted, prev_kvs }
+        DeleteRangeResult { revision: self.current_revision(), deleted: (self.changes - before).into(), prev_kvs }
     }
 
-    /// Deletes the first few keys of `range`, which must not be empty.
-    fn delete_group(&mut self, range: &KeyRange) {
-        let (mut keys, mut lengths) = (Vec::new(), Vec::new());
-        let is_deleted = |subtree: Summary| subtree.weight == 0;
-        self.store.view.index.search(range, Order::Ascending, is_deleted, |key, versions| {
-            if versions.live().is_some() {
-                key.append_to(&mut keys);
-                lengths.push(key.len());
+    /// Deletes keys that exist. They get events only if the batch has room for all of them.
+    pub(super) fn delete_all(&mut self, selections: Vec<Selection>) {
+        let bytes = selections.iter().map(|keys| keys.key_bytes() as u64 + EVENT_BYTES * u64::from(keys.len())).sum();
+        let Some(left) = self.delete_bytes_left.checked_sub(bytes) else {
+            return self.delete_without_events(selections);
+        };
+        self.delete_bytes_left = left;
+        self.current.reserve(selections.iter().map(|keys| keys.len() as usize).sum());
+        for keys in selections {
+            // Only a few keys share an allocation, because a single event for a watcher keeps it alive.
+            let mut buffer = Vec::with_capacity(keys.key_bytes());
+            keys.iter().for_each(|key| key.append_to(&mut buffer));
+            let mut buffer = Bytes::from(buffer);
+            keys.iter().for_each(|key| self.delete(Blob(buffer.split_to(key.len()))));
+        }
+    }
+
+    fn delete_without_events(&mut self, selections: Vec<Selection>) {
+        let mut buffer = Vec::new();
+        self.tombstones.reserve(selections.len());
+        for keys in selections {
+            let (main, first_sub) = (self.next_revision(), self.changes);
+            for key in keys.iter() {
+                key.copy_into(&mut buffer);
+                self.add_tombstone(&buffer);
             }
-            if keys.len() < DELETE_GROUP_BYTES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        });
-        assert!(!lengths.is_empty(), "the index has counted keys in {range:?} that it does not contain");
-        let mut keys = Bytes::from(keys.into_boxed_slice());
-        for length in lengths {
-            self.delete(Blob(keys.split_to(length)));
+            self.tombstones.push(Group { main, first_sub, keys, removable: 0 });
         }
     }
 
@@ -105,13 +115,20 @@ impl Builder<'_> {
     }
 
     /// Deletes one key, which must exist.
-    pub(super) fn delete(&mut self, key: Blob) {
-        let (main, sub) = (self.next_revision(), self.sub());
-        let (rev, meta) = self.store.view.index.delete(&key, Rev::tombstone(main, sub));
+    fn delete(&mut self, key: Blob) {
+        let (sub, previous) = self.add_tombstone(&key);
+        let kv = super::tombstone(key, self.next_revision());
+        self.current.push(Event::of(kv, true, sub, Some(previous)));
+    }
+
+    /// Deletes an existing key from the state in memory. Returns the delete's sub revision, and the put that it ends.
+    fn add_tombstone(&mut self, key: &[u8]) -> (u32, Rev) {
+        let (main, sub) = (self.next_revision(), self.take_sub());
+        let (rev, meta) = self.store.view.index.delete(key, Rev::tombstone(main, sub));
         self.store.logical_size.supersede(key.len(), rev.value_bytes());
-        self.store.view.leases.move_key(&key, meta.lease, None);
-        let kv = super::tombstone(key, main);
-        self.current.push(Event::of(kv, true, sub, Some(rev)));
+        self.store.logical_size.tombstone(key.len());
+        self.store.view.leases.move_key(key, meta.lease, None);
+        (sub, rev)
     }
 
     pub(super) fn txn(&mut self, request: &TxnRequest) -> Result<TxnResult, Error> {
@@ -135,8 +152,9 @@ impl Builder<'_> {
         }
     }
 
-    /// The sub revision of the next change.
-    fn sub(&self) -> u32 {
-        u32::try_from(self.current.len()).expect("a request changes fewer than 2^32 keys")
+    /// Counts a change, and returns its sub revision.
+    fn take_sub(&mut self) -> u32 {
+        let changes = self.changes.checked_add(1).expect("a request changes fewer than 2^32 keys");
+        mem::replace(&mut self.changes, changes)
     }
 }

@@ -8,7 +8,7 @@ use bytes::Buf;
 
 use super::LeaseRecord;
 use crate::request::Lease;
-use crate::tree::{Item, Order, Tree};
+use crate::tree::{Item, Order, Selection, Tree};
 use crate::{Blob, LeaseId, Ttl};
 
 /// The maximum TTL of a lease, as in etcd.
@@ -58,6 +58,13 @@ impl Leases {
             ControlFlow::Continue(())
         });
         keys
+    }
+
+    /// Returns the keys that are attached to `id`, in key order and without copying them.
+    pub(super) fn select(&self, id: LeaseId) -> Vec<Selection> {
+        const ID_BYTES: u8 = 8;
+        let to = id.0.checked_add(1).map(|next| prefix(LeaseId(next)));
+        self.attached.select(&prefix(id), to.as_ref().map(|to| &to[..]), ID_BYTES)
     }
 
     /// Returns the lowest key that is attached to `id` and not below `from`.

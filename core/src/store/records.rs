@@ -20,17 +20,40 @@ use super::index::{Entries, Index, Meta, Newest};
 use super::revisions::Rev;
 use super::rows::{self, Record};
 use crate::parallel::Parallel;
+use crate::request::KeyRange;
 use crate::rows::Rows;
 use crate::tree::{Key, Run, RunBuilder, Sorter};
-use crate::{Blob, LeaseId, Revision};
+use crate::{Blob, Revision};
 
 /// The main and sub revision of a record.
 type Place = (Revision, u32);
 
+/// Consecutive records, from the first one at or after (`main`, `sub`).
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Span {
+    main: Revision,
+    sub: u32,
+    records: u32,
+}
+
+/// The maximum number of records in a [`Span`].
+const SPAN_RECORDS: u32 = 1 << 12;
+
+/// Adds a record to `spans`. `is_next` means that it directly follows the last span.
+fn extend(spans: &mut Vec<Span>, (main, sub): Place, is_next: bool) {
+    match spans.last_mut() {
+        Some(last) if is_next && last.records < SPAN_RECORDS => last.records += 1,
+        _ => spans.push(Span { main, sub, records: 1 }),
+    }
+}
+
 /// The maximum number of records that the second phase sorts at once.
 const CHUNK_RECORDS: usize = 1 << 16;
-/// A chunk is also full when its keys reach this many bytes.
-const CHUNK_BYTES: usize = 1 << 22;
+/// A chunk is also full when its keys reach this many bytes for each record that it may hold.
+const CHUNK_BYTES_PER_RECORD: usize = 64;
+/// The second phase divides its records into at least this many chunks, unless they would be smaller than a [`Span`]. A
+/// record takes several times more memory in a chunk than in the index.
+const CHUNKS_MIN: usize = 128;
 
 /// The number of chunks that the second phase reads and sorts in parallel.
 const CHUNKS_AT_ONCE: usize = 4;
@@ -64,16 +87,21 @@ pub(super) fn load(
     if last.0 < revision {
         return Err(Damage::MissingRecords { last: last.0, revision });
     }
-    let mut keys = Vec::new();
+    let (mut keys, mut leased) = (Vec::new(), Vec::new());
     let buckets = parallel.map(bounds.buckets(&[], pieces), &Bucket::divide).into_iter().flatten().collect();
     for part in parallel.map(buckets, &Part::sort) {
         keys.push(part.keys);
         later.extend(part.later);
-        part.leased.iter().for_each(|(key, lease)| store.view.leases.move_key(key, None, Some(*lease)));
+        leased.extend(part.leased);
     }
     store.view.index = Index::from_runs(keys);
+    for (key, versions) in leased.iter().flat_map(|range| store.view.index.iter(range)) {
+        if let Some(lease) = versions.meta().lease {
+            store.view.leases.move_key(&key.to_vec(), None, Some(lease));
+        }
+    }
     later.sort_unstable();
-    add_later(store, rows, &later, parallel)?;
+    add_later(store, rows, &mut later, parallel)?;
     for (lease, key) in store.view.leases.attachments() {
         if !store.view.leases.contains(lease) {
             return Err(Damage::MissingLease { key, lease });
@@ -107,7 +135,7 @@ struct Range {
     /// The records that may be the oldest of their key, by bucket.
     pieces: Vec<Piece>,
     /// The records that are known to have an older record of the same key.
-    later: Vec<Place>,
+    later: Vec<Span>,
     /// The first and the last record above the floor.
     complete: Option<(Place, Place)>,
 }
@@ -122,6 +150,7 @@ impl Range {
         floor: Revision,
     ) -> Result<Self, Damage> {
         let (mut range, mut result) = (Self { pieces: bounds.pieces(), later: Vec::new(), complete: None }, Ok(()));
+        let mut follows_update = false;
         let mut add = |key: &[u8], row| {
             let (place, record) = parse(key, row)?;
             check_revision(place.0, revision)?;
@@ -134,9 +163,11 @@ impl Range {
                 range.complete = Some((first, place));
             }
             if is_update(place.0, &record, floor) {
-                range.later.push(place);
+                extend(&mut range.later, place, follows_update);
+                follows_update = true;
                 return Ok(());
             }
+            follows_update = false;
             if !may_begin(place.0, record.put.map(|put| put.meta), is_complete) {
                 return Err(contradiction(place, &record.key));
             }
@@ -155,16 +186,17 @@ impl Range {
 /// A group of records that is sorted by key in one step.
 type Chunk = Sorter<Newest>;
 
-fn is_full(chunk: &Chunk) -> bool {
-    chunk.items().len() >= CHUNK_RECORDS || chunk.key_bytes() >= CHUNK_BYTES
+fn is_full(chunk: &Chunk, records_max: usize) -> bool {
+    chunk.items().len() >= records_max || chunk.key_bytes() >= records_max * CHUNK_BYTES_PER_RECORD
 }
 
 /// The oldest records of a range of keys.
 struct Part {
     keys: Run<Entries>,
     /// Records that are not the oldest of their keys.
-    later: Vec<Place>,
-    leased: Vec<(Blob, LeaseId)>,
+    later: Vec<Span>,
+    /// A range that contains all of these keys that have a lease.
+    leased: Option<KeyRange>,
 }
 
 impl Part {
@@ -172,16 +204,26 @@ impl Part {
         let mut entries = Sorter::default();
         bucket.drain(|rest, entry| entries.push(rest, entry));
         entries.sort();
-        let (mut keys, mut later, mut leased, mut last) = (RunBuilder::default(), Vec::new(), Vec::new(), None);
+        let (mut keys, mut later, mut leased, mut last) = (RunBuilder::default(), Vec::<Span>::new(), None, None);
         for (rest, entry) in entries.iter() {
             if last.replace(rest) == Some(rest) {
-                later.push((entry.last().main(), entry.last().sub()));
+                let place = (entry.last().main(), entry.last().sub());
+                let is_next = later
+                    .last()
+                    .is_some_and(|span| span.main == place.0 && place.1.checked_sub(span.sub) == Some(span.records));
+                extend(&mut later, place, is_next);
                 continue;
             }
             let key = Key::new(&bucket.prefix, rest);
             keys.push(key, *entry);
-            leased.extend(entry.meta().lease.map(|lease| (key.to_blob(), lease)));
+            if entry.meta().lease.is_some() {
+                leased.get_or_insert((key, key)).1 = key;
+            }
         }
+        let leased = leased.map(|(first, last)| KeyRange::Bounded {
+            start: first.to_blob(),
+            end: [&last.to_vec()[..], &[0]].concat().into(),
+        });
         Self { keys: keys.finish(), later, leased }
     }
 }
@@ -190,44 +232,65 @@ impl Part {
 fn add_later(
     store: &mut Store,
     rows: &(dyn Rows + Sync),
-    later: &[Place],
+    mut later: &mut [Span],
     parallel: &impl Parallel,
 ) -> Result<(), Damage> {
     let floor = floor(store.view.floor);
-    for places in later.chunks(CHUNKS_AT_ONCE * CHUNK_RECORDS) {
-        for mut read in parallel.map(places.chunks(CHUNK_RECORDS).collect(), &|places| read_sorted(rows, places)) {
+    let total: usize = later.iter().map(|span| span.records as usize).sum();
+    let records_max = (total / CHUNKS_MIN).clamp(SPAN_RECORDS as usize, CHUNK_RECORDS);
+    while !later.is_empty() {
+        let jobs = (0..CHUNKS_AT_ONCE).map_while(|_| take_spans(&mut later, records_max)).collect();
+        for mut read in parallel.map(jobs, &|spans| read_sorted(rows, spans, records_max)) {
             // With long keys, a chunk fills up before it has read all its records.
             loop {
                 let (chunk, rest) = read?;
                 let Some(through) = chunk.items().last().map(|item| item.last().main()) else { break };
                 chunk.iter().try_for_each(|(key, next)| add(store, key, *next, through, floor))?;
-                read = read_sorted(rows, rest);
+                read = read_sorted(rows, rest, records_max);
             }
         }
     }
     Ok(())
 }
 
-/// Reads as many of the records at `later` as fit in a chunk, sorted by key. Also returns the places that did not fit.
-fn read_sorted<'a>(rows: &dyn Rows, mut later: &'a [Place]) -> Result<(Chunk, &'a [Place]), Damage> {
+/// Removes the first `spans`, with at most `records_max` records in total. Returns `None` if there are none.
+fn take_spans<'a>(spans: &mut &'a mut [Span], records_max: usize) -> Option<&'a mut [Span]> {
+    let mut records = 0;
+    let fitting = spans.iter().take_while(|span| {
+        records += span.records as usize;
+        records <= records_max
+    });
+    let count = fitting.count();
+    spans.split_off_mut(..count).filter(|taken| !taken.is_empty())
+}
+
+/// Reads as many of the records in `later` as fit in a chunk, sorted by key. Also returns the records that did not fit.
+fn read_sorted<'a>(
+    rows: &dyn Rows,
+    mut later: &'a mut [Span],
+    records_max: usize,
+) -> Result<(Chunk, &'a mut [Span]), Damage> {
     let mut chunk = Chunk::default();
-    while let Some(first) = later.first().filter(|_| !is_full(&chunk)) {
+    while let Some(&first) = later.first().filter(|_| !is_full(&chunk, records_max)) {
         let (mut passed, mut result) = (0, Ok(()));
-        let left = later.len();
-        rows::records_from(rows, *first, &mut |key, row| {
+        rows::records_from(rows, (first.main, first.sub), &mut |key, row| {
             result = parse(key, row).map(|(place, record)| {
-                if later.first() != Some(&place) {
+                if place < (later[0].main, later[0].sub) {
                     passed += 1;
                     return;
                 }
-                (later, passed) = (&later[1..], 0);
+                later[0] = Span { main: place.0, sub: place.1.saturating_add(1), records: later[0].records - 1 };
+                if later[0].records == 0 {
+                    later.split_off_first_mut();
+                }
+                passed = 0;
                 chunk.push(&record.key, newest(place, &record));
             });
-            let goes_on = result.is_ok() && !later.is_empty() && passed < PASSED_MAX && !is_full(&chunk);
+            let goes_on = result.is_ok() && !later.is_empty() && passed < PASSED_MAX && !is_full(&chunk, records_max);
             if goes_on { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
         result?;
-        assert!(later.len() < left, "a record that was just read is there");
+        assert!(later.first() != Some(&first), "a record that was just read is there");
     }
     chunk.sort();
     Ok((chunk, later))
@@ -260,7 +323,7 @@ impl RecordLoader {
             self.last = (main, sub);
         }
         self.chunk.push(&record.key, newest((main, sub), record));
-        if is_full(&self.chunk) { self.flush(store) } else { Ok(()) }
+        if is_full(&self.chunk, CHUNK_RECORDS) { self.flush(store) } else { Ok(()) }
     }
 
     /// Moves the added records to the index, in key order.

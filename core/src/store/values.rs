@@ -174,14 +174,15 @@ impl<'a> Values<'a> {
     }
 
     fn recent(&self, main: Revision, sub: u32) -> Option<&'a Event> {
-        let sub = usize::try_from(sub).expect("a 32-bit number");
+        // Large deletes have no events, so a sub revision is not a position.
+        let find = |events: &'a [Event]| events.get(events.binary_search_by_key(&sub, |event| event.sub).ok()?);
         if main == self.current.0 {
-            return self.current.1.get(sub);
+            return find(self.current.1);
         }
         let first = self.recent.first()?.revision;
         let at = usize::try_from(main.0.checked_sub(first.0)?).ok()?;
         let events = self.recent.get(at)?;
         assert_eq!(events.revision, main, "revisions of a batch follow each other");
-        events.events.get(sub)
+        find(&events.events)
     }
 }

@@ -38,6 +38,12 @@ impl<'a> Key<'a> {
         Self { shared: &[], rest: key }
     }
 
+    /// Returns the key without its first `bytes` bytes.
+    pub(super) fn skip(self, bytes: usize) -> Self {
+        let in_shared = bytes.min(self.shared.len());
+        Self { shared: &self.shared[in_shared..], rest: &self.rest[bytes - in_shared..] }
+    }
+
     pub(crate) fn to_vec(self) -> Vec<u8> {
         [self.shared, self.rest].concat()
     }

@@ -10,8 +10,8 @@ use alloc::vec::Vec;
 
 use super::index::Index;
 use super::ring::SharedEvents;
-use super::watcher::WatcherState;
-use super::{Delivered, Output, Previous, Response, WatchHub, WatcherId};
+use super::watcher::{Watcher, WatcherState};
+use super::{Delivered, Output, Previous, Response, RevisionLimits, WatchHub, WatcherId};
 use crate::request::KeyValue;
 use crate::store::RevisionEvents;
 use crate::{Blob, JobId, Revision, StreamId, WatchId};
@@ -32,14 +32,18 @@ pub(super) struct HistoryRead {
 
 /// The keys that a group of watchers watches.
 #[derive(Debug)]
-pub struct WatchedKeys(Index);
+pub struct WatchedKeys {
+    pub(super) index: Index,
+    pub(super) watchers: BTreeMap<WatcherId, Watcher>,
+    pub(super) limits: RevisionLimits,
+}
 
 impl WatchedKeys {
     /// Whether the range of any watcher contains `key`.
     #[must_use]
     pub fn contains(&self, key: &Blob) -> bool {
         let mut is_watched = false;
-        self.0.matches(key, &mut |_| is_watched = true);
+        self.index.matches(key, &mut |_| is_watched = true);
         is_watched
     }
 }
@@ -49,12 +53,13 @@ impl WatchHub {
     #[doc(hidden)]
     #[must_use]
     pub fn history_keys(&self) -> WatchedKeys {
-        let mut index = Index::new(0);
+        let (mut index, mut watchers) = (Index::new(0), BTreeMap::new());
         let group = self.reading.iter().flat_map(|reading| &reading.group);
         for (id, watcher) in group.filter_map(|id| self.watchers.get_key_value(id)) {
             index.insert(&watcher.range, *id);
+            watchers.insert(*id, watcher.clone());
         }
-        WatchedKeys(index)
+        WatchedKeys { index, watchers, limits: self.limits }
     }
 
     /// Delivers published revisions to the synced watchers, and moves them to the ring. Watchers whose stream is full fall

@@ -9,6 +9,7 @@ pub mod io;
 mod read;
 mod reclaim;
 mod transfer;
+mod watches;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -17,14 +18,12 @@ use std::time::Duration;
 use quorate_core::auth::Sessions;
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::replica::{self, SnapshotId};
-use quorate_core::request::KeyValue;
 use quorate_core::rows::Rows;
 use quorate_core::store::{self, Event, LeaseRecord, Members, RevisionEvents, SessionChange, Store, TooNew, View};
 use quorate_core::watch::{self, WatchHub};
 use quorate_core::{Blob, BootId, FeatureLevel, Generation, Instant, LogIndex, NodeId, Term};
 
 pub use self::read::HistoryRead;
-use self::read::Read;
 pub(crate) use self::read::read_chunk;
 use self::reclaim::{Reclaim, Usage};
 use self::transfer::SnapshotReader;
@@ -56,6 +55,9 @@ pub struct Config {
 /// in the log and in memory until the flush. The memtable's size does not reflect this, because some commands write no
 /// rows, such as a put on an expired lease.
 pub const FLUSH_BYTES: u64 = 64 << 20;
+
+/// The default for [`Store::limit_deletes`], which suits the smallest members.
+pub(crate) const DELETE_BYTES_MAX: u64 = 2 << 20;
 
 /// Limits on the work that an applier does in one step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -156,9 +158,11 @@ pub struct Figures {
 }
 
 impl Figures {
-    fn add(&mut self, revisions: &[RevisionEvents]) {
-        for RevisionEvents { events, .. } in revisions {
-            self.txns += u64::from(events.len() > 1);
+    fn add(&mut self, batch: &store::io::Batch) {
+        for RevisionEvents { revision, events } in &batch.events {
+            let tombstones = batch.tombstones.as_ref().map_or(0, |tombstones| tombstones.count(*revision));
+            self.deletes += tombstones;
+            self.txns += u64::from(events.len() as u64 + tombstones > 1);
             for Event { kv, deleted, .. } in events {
                 if *deleted {
                     self.deletes += 1;
@@ -184,6 +188,11 @@ pub struct Applier<B: Backends> {
     log_tail: BTreeMap<LogIndex, Term>,
     published: Arc<Published<Snap<B>>>,
     hub_outputs: Vec<watch::Output>,
+    /// The watchers that the history read in progress has left out. The read stores them here, because the released
+    /// [`Input`] cannot carry them.
+    unserved: Arc<Mutex<watch::Unserved>>,
+    /// See [`Store::limit_deletes`].
+    delete_bytes_max: u64,
     /// The index that the running flush, if any, makes durable.
     flushing: LogIndex,
     /// The size of the commands in each applied batch that may not be durable yet, with the batch's last index.
@@ -208,14 +217,6 @@ pub struct Applier<B: Backends> {
 
 /// The snapshot type of the backends `B`.
 pub type Snap<B> = <<B as Backends>::Backend as Backend>::Snapshot;
-
-struct PreviousIn<'a, S>(&'a Published<S>);
-
-impl<S: Rows> watch::Previous for PreviousIn<'_, S> {
-    fn previous(&self, event: &Event) -> Option<KeyValue> {
-        self.0.view.previous(&self.0.rows, event)
-    }
-}
 
 /// Why the applied state cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -265,6 +266,8 @@ impl<B: Backends> Applier<B> {
             log_tail: BTreeMap::new(),
             published,
             hub_outputs: Vec::new(),
+            unserved: Arc::default(),
+            delete_bytes_max: DELETE_BYTES_MAX,
             flushing,
             unflushed: VecDeque::new(),
             unflushed_bytes: 0,
@@ -490,11 +493,12 @@ impl<B: Backends> Applier<B> {
     fn apply(&mut self, now: Instant, entries: &[Entry], effects: &mut io::Effects<Snap<B>>) -> Result<(), OpenError> {
         let (floor, v2_index) = (self.published.view.compacted(), self.published.view.v2().index());
         self.store.limit_replies((self.reply_limits)());
-        let batch = self.store.execute(entries, &self.published.rows);
+        self.store.limit_deletes(self.delete_bytes_max);
+        let mut batch = self.store.execute(entries, &self.published.rows);
         if let Some(reason) = batch.too_new {
             return Err(reason.into()); // Nothing is lost: the entries before that one are in the log, too.
         }
-        self.backend.commit(batch.applied.index, &batch.writes)?;
+        self.backend.commit_batch(&batch)?;
         if let Some(recorder) = &self.recorder {
             recorder.record(entries, &batch.applied);
         }
@@ -505,14 +509,10 @@ impl<B: Backends> Applier<B> {
             self.sessions.lock().expect("no holder panics").apply(now, &batch.sessions);
         }
         self.publish(effects);
-        let (revision, compacted) = (batch.applied.revision, batch.applied.compacted);
-        self.compacting |= compacted > floor;
+        self.compacting |= batch.applied.compacted > floor;
         self.reclaim.v2_changed(v2_index, self.published.view.v2().index());
-        effects.figures.add(&batch.events);
-        if let Some(reported) = &mut effects.changes {
-            reported.extend_from_slice(&batch.events);
-        }
-        self.watch(now, watch::Input::Published { revision, compacted, events: batch.events }, effects);
+        effects.figures.add(&batch);
+        self.publish_events(now, &mut batch, effects);
         let bytes = entries.iter().map(command_bytes).sum();
         self.unflushed.push_back((batch.applied.index, bytes));
         self.unflushed_bytes += bytes;
@@ -593,21 +593,6 @@ impl<B: Backends> Applier<B> {
             level: self.store.feature_level(),
         });
         Ok(())
-    }
-
-    fn watch(&mut self, now: Instant, input: watch::Input, effects: &mut io::Effects<Snap<B>>) {
-        self.hub.step(now, input, &PreviousIn(&self.published), &mut self.hub_outputs);
-        for output in self.hub_outputs.drain(..) {
-            match output {
-                watch::Output::Send(stream, response) => effects.watch.push((stream, response)),
-                watch::Output::ReadHistory { job, from, through, bytes_max, previous } => {
-                    let published = Arc::clone(&self.published);
-                    let keys = Box::new(self.hub.history_keys());
-                    let read = Read::Events { job, from, through, bytes_max, previous, keys, published };
-                    effects.history.push(HistoryRead(read));
-                }
-            }
-        }
     }
 
     /// Runs one slice of physical compaction, if any is due.

@@ -2,6 +2,7 @@
 
 use quorate_core::parallel::{Parallel, Sequential};
 use quorate_core::rows::{RowWrite, Rows};
+use quorate_core::store::io::Batch;
 use quorate_core::{Generation, LogIndex};
 
 /// One generation of applied state, open for reading and writing.
@@ -25,6 +26,17 @@ pub trait Backend {
     /// # Errors
     /// After any error the backend is unusable, and the caller must exit the process.
     fn commit(&mut self, applied: LogIndex, writes: &[RowWrite]) -> Result<(), BackendError>;
+
+    /// [Commits](Backend::commit) the writes and the tombstones of `batch` atomically. By default, this encodes all
+    /// tombstones at once. A backend that must bound its memory encodes them as it reads or flushes them.
+    ///
+    /// # Errors
+    /// See [`Backend::commit`].
+    #[doc(hidden)]
+    fn commit_batch(&mut self, batch: &Batch) -> Result<(), BackendError> {
+        let Some(tombstones) = &batch.tombstones else { return self.commit(batch.applied.index, &batch.writes) };
+        self.commit(batch.applied.index, &Vec::from_iter(tombstones.writes().chain(batch.writes.iter().cloned())))
+    }
 
     /// Returns the highest `applied` index that survives a power loss. Only later log entries are still needed. The
     /// call is cheap, and the result never decreases.

@@ -27,6 +27,8 @@ use std::time::Duration;
 use quorate_core::parallel::Parallel;
 use quorate_core::rng::Rng;
 use quorate_core::rows::{DiskUsage, ROW_KEY_BYTES_MAX, RowWrite, Rows};
+use quorate_core::store::Tombstones;
+use quorate_core::store::io::Batch;
 use quorate_core::{Blob, Generation, LogIndex, NodeId};
 use quorate_member::backend::{Backend, BackendError, Backends, Defragmentation, Filling, Verification};
 use quorate_system::fd_limits;
@@ -259,14 +261,14 @@ impl std::fmt::Debug for FjallBackend {
     }
 }
 
-impl Backend for FjallBackend {
-    type Snapshot = FjallSnapshot;
-
-    fn snapshot(&self) -> FjallSnapshot {
-        FjallSnapshot { pinned: Arc::clone(&self.latest), handle: Arc::clone(&self.handle) }
-    }
-
-    fn commit(&mut self, applied: LogIndex, writes: &[RowWrite]) -> Result<(), BackendError> {
+impl FjallBackend {
+    /// Commits a batch. One with `tombstones` always has other writes too.
+    fn write(
+        &mut self,
+        applied: LogIndex,
+        writes: &[RowWrite],
+        tombstones: Option<&Tombstones>,
+    ) -> Result<(), BackendError> {
         assert!(applied >= self.applied, "applied {applied} after {}", self.applied);
         let shared = self.handle.shared();
         // Report a failed flush now. Otherwise the member could exit days later for an error long since resolved.
@@ -278,8 +280,24 @@ impl Backend for FjallBackend {
             assert!(key.len() <= ROW_KEY_BYTES_MAX, "row key of {} bytes", key.len());
         }
         self.applied = applied;
-        let is_full = shared.write(applied, writes, &std::mem::take(&mut self.latest));
+        let is_full = shared.write(applied, writes, tombstones, &std::mem::take(&mut self.latest));
         if is_full { shared.freeze() } else { Ok(()) }
+    }
+}
+
+impl Backend for FjallBackend {
+    type Snapshot = FjallSnapshot;
+
+    fn snapshot(&self) -> FjallSnapshot {
+        FjallSnapshot { pinned: Arc::clone(&self.latest), handle: Arc::clone(&self.handle) }
+    }
+
+    fn commit(&mut self, applied: LogIndex, writes: &[RowWrite]) -> Result<(), BackendError> {
+        self.write(applied, writes, None)
+    }
+
+    fn commit_batch(&mut self, batch: &Batch) -> Result<(), BackendError> {
+        self.write(batch.applied.index, &batch.writes, batch.tombstones.as_ref())
     }
 
     fn durable(&self) -> LogIndex {

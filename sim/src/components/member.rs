@@ -19,6 +19,7 @@ mod applier;
 mod boot;
 mod elections;
 mod format;
+mod large_revisions;
 mod log;
 pub(crate) mod log_model;
 mod logins;
@@ -34,6 +35,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "member/salvage" => Plain(|rng| (0..30).try_for_each(|_| format::salvage(rng))),
     /// A snapshot replaces the state of a busy applier, whose watchers continue.
     "member/transfer" => Plain(applier::transfer),
+    /// A large revision has the same rows, hash and events with any memory limits. A watcher is canceled only if its events exceed them.
+    "member/large-revisions" => Plain(large_revisions::run),
     /// A member continues, starts over or refuses to start as documented, for any log, state, damage and flags.
     "member/boot" => Plain(|rng| (0..25).try_for_each(|_| boot::decide(rng))),
     /// The logins that a starting member replays from its log open no sessions.

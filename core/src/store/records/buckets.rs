@@ -1,6 +1,7 @@
 //! Distributes index entries to buckets of consecutive keys, so that each bucket can be sorted on its own, within the
 //! processor's cache. The boundaries between buckets come from a sample of the keys.
 
+use alloc::borrow::ToOwned as _;
 use alloc::vec;
 use alloc::vec::Vec;
 
@@ -15,6 +16,8 @@ const ENTRIES_MAX: u64 = 8 * ENTRIES;
 /// The number of buckets that are filled at once is limited, because the end of each should stay in the cache.
 const BUCKETS_MAX: u64 = 1024;
 const SAMPLES_PER_BUCKET: usize = 8;
+/// A large piece consists of blocks of about this size, so that it grows without copying and is freed step by step.
+const BLOCK_BYTES: usize = 15 << 10;
 
 /// Returns the number of keys to sample for this many entries, or 0 if one bucket is enough.
 pub(super) fn samples_for(entries: u64) -> usize {
@@ -30,11 +33,16 @@ pub(super) struct Bounds {
     shared: Vec<usize>,
 }
 
-/// The entries that one job has added to a bucket. Each consists of the length of its key without the bucket's prefix,
-/// those bytes, and the entry's numbers.
+/// The entries that one job has added to a bucket, with their keys without the bucket's prefix. Each consists of the number
+/// of bytes taken from the previous key, the length of the rest of the key, those bytes, and the entry's numbers.
 #[derive(Clone, Default)]
 pub(super) struct Piece {
+    /// The full blocks.
+    blocks: Vec<Vec<u8>>,
+    /// The block that is being filled.
     bytes: Vec<u8>,
+    /// The previous key, once a block is full. A large piece suggests that its bucket is wide and has a short prefix.
+    previous: Vec<u8>,
     entries: u64,
 }
 
@@ -63,9 +71,17 @@ impl Bounds {
     /// Adds an entry to the piece of its bucket.
     pub(super) fn add(&self, pieces: &mut [Piece], key: &[u8], entry: &Newest) {
         let bucket = self.finder.count_through(key);
-        let (Piece { bytes, entries }, rest) = (&mut pieces[bucket], &key[self.shared[bucket]..]);
-        leb128(rest.len() as u64, bytes);
-        bytes.extend_from_slice(rest);
+        let (Piece { blocks, bytes, previous, entries }, rest) = (&mut pieces[bucket], &key[self.shared[bucket]..]);
+        if bytes.len() >= BLOCK_BYTES {
+            blocks.push(core::mem::take(bytes));
+        }
+        let taken = common(previous, rest);
+        leb128(taken as u64, bytes);
+        leb128((rest.len() - taken) as u64, bytes);
+        bytes.extend_from_slice(&rest[taken..]);
+        if !blocks.is_empty() {
+            rest.clone_into(previous);
+        }
         for number in entry.to_numbers() {
             leb128(number, bytes);
         }
@@ -86,14 +102,18 @@ impl Bounds {
     }
 }
 
-impl Piece {
-    fn visit(&self, visit: &mut impl FnMut(&[u8], Newest)) {
-        let number = |bytes: &mut &[u8]| take_leb128(bytes).expect("a piece holds whole entries");
-        let mut bytes = &self.bytes[..];
+/// Calls `visit` for each entry in the `blocks` of a [`Piece`].
+fn visit_blocks(blocks: impl Iterator<Item = impl AsRef<[u8]>>, visit: &mut impl FnMut(&[u8], Newest)) {
+    let number = |bytes: &mut &[u8]| take_leb128(bytes).expect("a block holds whole entries");
+    let length = |bytes: &mut &[u8]| usize::try_from(number(bytes)).expect("it was a length");
+    let mut key = Vec::new();
+    for block in blocks {
+        let mut bytes = block.as_ref();
         while !bytes.is_empty() {
-            let len = usize::try_from(number(&mut bytes)).expect("it was a length");
-            let rest = bytes.split_off(..len).expect("a piece holds whole entries");
-            visit(rest, Newest::from_numbers(core::array::from_fn(|_| number(&mut bytes))));
+            key.truncate(length(&mut bytes));
+            let len = length(&mut bytes);
+            key.extend_from_slice(bytes.split_off(..len).expect("a block holds whole entries"));
+            visit(&key, Newest::from_numbers(core::array::from_fn(|_| number(&mut bytes))));
         }
     }
 }
@@ -101,7 +121,7 @@ impl Piece {
 impl Bucket {
     /// Calls `visit` for each entry, with its key without [`Bucket::prefix`]. Frees the memory as it proceeds.
     pub(super) fn drain(&mut self, mut visit: impl FnMut(&[u8], Newest)) {
-        self.pieces.drain(..).for_each(|piece| piece.visit(&mut visit));
+        self.pieces.drain(..).for_each(|piece| visit_blocks(piece.blocks.into_iter().chain([piece.bytes]), &mut visit));
     }
 
     /// Divides the bucket if it is too large, using a sample of its own keys. The first sample may not be representative,
@@ -113,7 +133,7 @@ impl Bucket {
         }
         let (mut samples, mut seen, step) = (Vec::new(), 0_u64, entries / samples_for(entries) as u64);
         for piece in &self.pieces {
-            piece.visit(&mut |key, _| {
+            visit_blocks(piece.blocks.iter().chain([&piece.bytes]), &mut |key, _| {
                 if seen.is_multiple_of(step) {
                     samples.push(key.to_vec());
                 }

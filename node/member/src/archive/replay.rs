@@ -12,6 +12,7 @@ use quorate_core::{Blob, Generation, Revision};
 
 use super::catalog::Target;
 use super::object::{Batch, Damage, Point};
+use crate::applier::DELETE_BYTES_MAX;
 use crate::backend::{Backend, BackendError, Backends};
 
 /// The most entries that are applied at once, and the most keys that are compacted at once.
@@ -106,14 +107,16 @@ impl<B: Backend> Restored<B> {
     fn apply(&mut self, entries: &[Entry], observer: Option<&mut Observer<'_>>) -> Result<(), ReplayError> {
         // While a view exists, the store must copy each node of the index that it changes.
         let observed = observer.map(|observer| (observer, self.store.view()));
-        let batch = self.store.execute(entries, &self.backend.snapshot());
+        // Only an observer needs the events of a large delete.
+        self.store.limit_deletes(if observed.is_some() { u64::MAX } else { DELETE_BYTES_MAX });
+        let mut batch = self.store.execute(entries, &self.backend.snapshot());
         if let Some(reason) = batch.too_new {
             return Err(reason.into());
         }
         if let Some((observer, before)) = observed {
-            observer(&before, &self.backend.snapshot(), batch.events);
+            observer(&before, &self.backend.snapshot(), std::mem::take(&mut batch.events));
         }
-        Ok(self.backend.commit(batch.applied.index, &batch.writes)?)
+        Ok(self.backend.commit_batch(&batch)?)
     }
 
     /// Checks that the store is in the state `point`. Also drops the compacted history, so that a long replay needs no

@@ -20,6 +20,8 @@ use crate::wire::Responder;
 
 /// The watch ID of a response to the whole stream. (etcd)
 const WHOLE_STREAM: i64 = -1;
+/// The events of a larger response are not kept for other watchers, because that takes more memory than their encoding.
+const SHARED_EVENTS_MAX: usize = 4096;
 
 /// The hub's input for a client's message; `None` for a message without content, which etcd ignores.
 #[must_use]
@@ -172,7 +174,7 @@ impl Encoder {
     /// The messages of one response: several if it is too large for one and the client accepts fragments.
     pub fn replies(&mut self, term: Term, response: Response) -> Vec<WatchReply> {
         self.is_sharing |= response.watch.is_some_and(|watch| *self.first_watcher.get_or_insert(watch) != watch);
-        let events = if self.is_sharing {
+        let events = if self.is_sharing && response.events.len() <= SHARED_EVENTS_MAX {
             response.events.iter().map(|event| self.shared_encoding(event)).collect()
         } else {
             events::encode(&response.events)

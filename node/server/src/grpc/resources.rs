@@ -10,11 +10,12 @@ use axum::body::{Body, Bytes, HttpBody as _};
 use axum::http::Extensions;
 use futures_util::StreamExt as _;
 use quorate_core::Instant;
+use quorate_core::watch::RevisionLimits;
 use quorate_member::applier::Applier;
 use quorate_member::backend::Backends;
 use quorate_member::budget::{Backlogs, Budget, Charge, Client, Lane, Limits};
 use quorate_member::status::{Code, Status};
-use quorate_system::memory::Memory;
+use quorate_system::memory::{self, Memory};
 
 use crate::listener::new_client;
 use crate::telemetry::metrics::Metrics;
@@ -46,6 +47,8 @@ impl Resources {
     /// Limits the replies and watch events that `applier` produces, and the commands that it leaves unflushed. A request
     /// has at most `message_bytes_max` bytes.
     pub(crate) fn limit<B: Backends>(&self, applier: Applier<B>, message_bytes_max: u64) -> Applier<B> {
+        let revisions = RevisionLimits::for_memory(memory::limit_bytes().unwrap_or(u64::MAX));
+        let applier = applier.limiting_revisions(revisions);
         applier.within(self.budget.limits(), message_bytes_max, scale).limiting_watches(self.backlogs.clone())
     }
 

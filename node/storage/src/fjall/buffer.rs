@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use quorate_core::Blob;
 use quorate_core::rows::RowWrite;
+use quorate_core::store::Tombstones;
 
 use super::dropper::drop_later;
 
@@ -18,6 +19,8 @@ const LARGE_RUN_VALUES: usize = 4096;
 pub(super) struct Buffer {
     /// Newest last.
     runs: Vec<Arc<Run>>,
+    /// The rows of large deletes, oldest first. They are the first writes to their keys, so a write in a run replaces them.
+    pub(super) tombstones: Vec<Tombstones>,
 }
 
 /// Rows with unique keys in ascending order. Keys are stored contiguously and values stay in their batches, so a merge
@@ -124,18 +127,30 @@ impl Buffer {
 
     /// About how much memory it takes.
     pub(super) fn bytes(&self) -> u64 {
-        self.runs.iter().map(|run| run.bytes()).sum()
+        self.runs.iter().map(|run| run.bytes()).chain(self.tombstones.iter().map(Tombstones::bytes)).sum()
     }
 
     /// Returns the last write to `key`, if any. `hash` is the hash of `key`.
     pub(super) fn get(&self, key: &[u8], hash: u64) -> Option<Option<Blob>> {
-        self.runs.iter().rev().filter(|run| run.filter.may_have(hash)).find_map(|run| {
+        let written = self.runs.iter().rev().filter(|run| run.filter.may_have(hash)).find_map(|run| {
             let at = run.rows.binary_search_by(|row| run.key(row).cmp(key)).ok()?;
             Some(run.value(&run.rows[at]).cloned())
+        });
+        written.or_else(|| {
+            self.tombstone_rows(key, None).next().filter(|(row, _)| **row == *key).map(|(_, value)| Some(value))
         })
     }
 
-    /// Returns the hashes of all written keys. A hash may occur more than once.
+    /// Returns the rows of large deletes in `from..to`, in ascending order. Without `to`, the range has no end.
+    pub(super) fn tombstone_rows<'a>(
+        &'a self,
+        from: &'a [u8],
+        to: Option<&'a [u8]>,
+    ) -> impl Iterator<Item = (Blob, Blob)> {
+        self.tombstones.iter().flat_map(move |tombstones| tombstones.rows(from, to))
+    }
+
+    /// Returns the hashes of all keys in the runs. A hash may occur more than once.
     pub(super) fn hashes(&self) -> impl Iterator<Item = u64> {
         self.runs.iter().flat_map(|run| &run.rows).map(|row| row.hash)
     }

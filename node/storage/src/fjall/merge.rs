@@ -1,8 +1,11 @@
-//! Merges the sorted runs of write buffers into one iterator.
+//! Merges the sorted runs of write buffers into one iterator, and lays them over other rows.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
+use std::ops::ControlFlow;
+
+use quorate_core::Blob;
 
 use super::buffer::{Write, Writes};
 
@@ -22,6 +25,30 @@ impl<'a> Merge<'a> {
     pub(super) fn new(runs: impl Iterator<Item = Writes<'a>>) -> Self {
         let heads = runs.enumerate().filter_map(|(run, mut rest)| Some(Head { write: rest.next()?, run, rest }));
         Self { heads: heads.collect() }
+    }
+
+    /// Calls `visit` for these writes and for the ascending `rows` that they do not replace, in key order, until it returns
+    /// `Break`.
+    pub(super) fn over<B>(
+        self,
+        rows: impl Iterator<Item = fjall::Result<(Blob, Blob)>>,
+        mut visit: impl FnMut(&[u8], Option<Blob>) -> ControlFlow<B>,
+    ) -> fjall::Result<ControlFlow<B>> {
+        let mut writes = self.peekable();
+        for row in rows {
+            let (key, value) = row?;
+            let mut is_replaced = false;
+            while let Some(write) = writes.next_if(|write| *write.key <= *key) {
+                is_replaced = *write.key == *key;
+                if let end @ ControlFlow::Break(_) = visit(write.key, write.value.cloned()) {
+                    return Ok(end);
+                }
+            }
+            if !is_replaced && let end @ ControlFlow::Break(_) = visit(&key, Some(value)) {
+                return Ok(end);
+            }
+        }
+        Ok(writes.try_for_each(|write| visit(write.key, write.value.cloned())))
     }
 
     /// Takes the next write of `head`.

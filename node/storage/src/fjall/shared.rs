@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use quorate_core::LogIndex;
 use quorate_core::rows::{DiskUsage, RowWrite};
+use quorate_core::store::Tombstones;
 use quorate_member::backend::must_wait_for_flush;
 use quorate_system::fd_limits;
 
@@ -149,9 +150,16 @@ impl Shared {
     }
 
     /// Adds a batch to the write buffer, and pins the previous view in `earlier`. Returns whether the buffer is full.
-    pub(super) fn write(&self, applied: LogIndex, writes: &[RowWrite], earlier: &Pinned) -> bool {
+    pub(super) fn write(
+        &self,
+        applied: LogIndex,
+        writes: &[RowWrite],
+        tombstones: Option<&Tombstones>,
+        earlier: &Pinned,
+    ) -> bool {
         let mut writer = self.writer();
         writer.buffer.write(writes);
+        writer.buffer.tombstones.extend(tombstones.cloned());
         writer.applied = applied;
         self.progress.count_commit();
         self.publish(|view| {

@@ -14,6 +14,7 @@ use super::*;
 mod crash;
 mod faults;
 mod space;
+mod tombstones;
 
 const WAIT: Duration = Duration::from_millis(1);
 

@@ -7,7 +7,7 @@ use fjall::Keyspace;
 use quorate_core::rows::ROW_KEY_BYTES_MAX;
 use quorate_core::{Blob, LogIndex};
 
-use super::buffer::{Buffer, Write};
+use super::buffer::Buffer;
 use super::merge::Merge;
 use super::stored::Stored;
 
@@ -64,7 +64,7 @@ impl View {
     }
 
     /// Returns the write buffers that are not in fjall yet, newest first.
-    fn buffers(&self) -> impl Iterator<Item = &Buffer> {
+    fn buffers(&self) -> impl DoubleEndedIterator<Item = &Buffer> {
         std::iter::once(&self.buffer).chain(self.frozen.iter().map(|frozen| &frozen.buffer))
     }
 
@@ -94,22 +94,16 @@ impl View {
         (from, to): (&[u8], &[u8]),
         visit: &mut dyn FnMut(&[u8], Blob) -> ControlFlow<()>,
     ) -> fjall::Result<()> {
-        let mut writes = Merge::new(self.buffers().flat_map(|buffer| buffer.writes(from, Some(to)))).peekable();
-        for row in self.range(rows, from, to).into_iter().flatten() {
-            let (key, value) = row.into_inner()?;
-            let mut is_replaced = false;
-            while let Some(write) = writes.next_if(|write| *write.key <= *key) {
-                is_replaced = *write.key == *key;
-                if visit_write(write, visit).is_break() {
-                    return Ok(());
-                }
-            }
-            if !is_replaced && visit(&key, Blob(value.into())).is_break() {
-                return Ok(());
-            }
+        let writes = Merge::new(self.buffers().flat_map(|buffer| buffer.writes(from, Some(to))));
+        let stored = self.range(rows, from, to).into_iter().flatten();
+        let stored = stored.map(|row| row.into_inner().map(|(key, value)| (Blob(key.into()), Blob(value.into()))));
+        let visit =
+            |key: &[u8], value: Option<Blob>| value.map_or(ControlFlow::Continue(()), |value| visit(key, value));
+        if self.buffers().all(|buffer| buffer.tombstones.is_empty()) {
+            return writes.over(stored, visit).map(drop);
         }
-        let _ = writes.try_for_each(|write| visit_write(write, visit));
-        Ok(())
+        let tombstones = self.buffers().rev().flat_map(|buffer| buffer.tombstone_rows(from, Some(to)));
+        writes.over(union(stored, tombstones), visit).map(drop)
     }
 
     /// Returns keys that are evenly spaced between the first and the last row of `from..to` in fjall. The parts have
@@ -141,8 +135,20 @@ impl View {
     }
 }
 
-fn visit_write(write: Write<'_>, visit: &mut dyn FnMut(&[u8], Blob) -> ControlFlow<()>) -> ControlFlow<()> {
-    write.value.map_or(ControlFlow::Continue(()), |value| visit(write.key, value.clone()))
+/// Merges two ascending lists of rows. A row is in both if fjall has just ingested its buffer.
+fn union(
+    stored: impl Iterator<Item = fjall::Result<(Blob, Blob)>>,
+    buffered: impl Iterator<Item = (Blob, Blob)>,
+) -> impl Iterator<Item = fjall::Result<(Blob, Blob)>> {
+    let (mut stored, mut buffered) = (stored.peekable(), buffered.peekable());
+    std::iter::from_fn(move || match stored.peek() {
+        Some(Ok((next, _))) => {
+            buffered.next_if(|(key, _)| key == next);
+            buffered.next_if(|(key, _)| key < next).map(Ok).or_else(|| stored.next())
+        }
+        Some(Err(_)) => stored.next(),
+        None => buffered.next().map(Ok),
+    })
 }
 
 /// Returns ascending keys that split `first..last` into at most this many equal `parts`. It treats the eight bytes

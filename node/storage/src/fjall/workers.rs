@@ -1,5 +1,6 @@
 //! The background work of an open generation: flushes, and the upkeep that follows fjall's merges.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -76,14 +77,21 @@ fn flush(shared: &Shared) -> Result<(), BackendError> {
 fn ingest(shared: &Shared, frozen: &Frozen) -> fjall::Result<bool> {
     let mut pacer = Pacer::new(&shared.progress, TableFiles::of(shared.engine.rows.path()));
     let mut ingestion = shared.engine.rows.start_ingestion()?;
-    for write in Merge::new(frozen.buffer.writes(&[], None)) {
-        match write.value {
-            Some(value) => ingestion.write(write.key, value.0.clone())?,
-            None => ingestion.write_tombstone(write.key)?,
+    let tombstones = frozen.buffer.tombstone_rows(&[], None).map(Ok);
+    let end = Merge::new(frozen.buffer.writes(&[], None)).over(tombstones, |key, value| {
+        let bytes = key.len() + value.as_ref().map_or(0, |value| value.len());
+        let written = match value {
+            Some(value) => ingestion.write(key, value.0),
+            None => ingestion.write_tombstone(key),
+        };
+        if written.is_ok() && pacer.row(bytes, |_| 1).is_ok() {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(written)
         }
-        if pacer.row(write.key.len() + write.value.map_or(0, |value| value.len()), |_| 1).is_err() {
-            return Ok(false);
-        }
+    })?;
+    if let ControlFlow::Break(written) = end {
+        return written.map(|()| false);
     }
     ingestion.finish()?;
     Ok(true)

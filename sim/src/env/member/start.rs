@@ -29,6 +29,7 @@ use crate::devices::disk::SimDisk;
 use crate::plan::addresses::{CLUSTER, initial_member_id, peer_url};
 use crate::plan::swarm::policies::Policies;
 use crate::plan::swarm::{Churn, Knobs};
+use crate::plan::workload::caller::one_of;
 
 /// The options with which a member is started.
 #[derive(Clone, Debug)]
@@ -174,7 +175,7 @@ impl Process {
             log: LogWriter::new(wal),
             failed_read: None,
             published: applier.published(),
-            applier,
+            applier: applier.limiting_revisions(revision_limits(&mut rng.split(0x1A26E))),
             applier_inputs: VecDeque::new(),
             long_turn: None,
             applier_effects: applier::io::Effects::collecting_changes(),
@@ -201,6 +202,13 @@ impl Process {
             boot_result: result,
         })
     }
+}
+
+/// Draws the limits for each start, so that the members of a cluster apply the same delete in different ways. No watcher is
+/// canceled for the size of a revision, so the oracles expect every event. `member/large-revisions` tests that limit.
+fn revision_limits(rng: &mut Rng) -> watch::RevisionLimits {
+    let small_bytes = one_of(rng, &[250, 1_000, 8 << 20, 8 << 20]);
+    watch::RevisionLimits { small_bytes, pass_bytes: small_bytes * one_of(rng, &[4, 64]), response_bytes: u64::MAX }
 }
 
 fn replica_config(start: &Start<'_>, rng: &mut Rng) -> replica::Config {

@@ -1,0 +1,65 @@
+//! Passes events and requests to the watch hub, and turns its outputs into effects.
+
+use std::mem::take;
+use std::sync::Arc;
+
+use quorate_core::request::KeyValue;
+use quorate_core::rows::Rows;
+use quorate_core::store::io::Batch;
+use quorate_core::store::{Event, RevisionEvents};
+use quorate_core::{Instant, watch};
+
+use super::read::{HistoryRead, Read};
+use super::{Applier, Published, Snap, io};
+use crate::backend::Backends;
+
+struct PreviousIn<'a, S>(&'a Published<S>);
+
+impl<S: Rows> watch::Previous for PreviousIn<'_, S> {
+    fn previous(&self, event: &Event) -> Option<KeyValue> {
+        self.0.view.previous(&self.0.rows, event)
+    }
+}
+
+impl<B: Backends> Applier<B> {
+    /// Limits the memory that a large revision takes while it is applied and sent to watchers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn limiting_revisions(mut self, limits: watch::RevisionLimits) -> Self {
+        self.delete_bytes_max = limits.small_bytes;
+        self.hub.limit_revisions(limits);
+        self
+    }
+
+    /// Moves the events of `batch`, which has just been published, to the hub.
+    pub(super) fn publish_events(&mut self, now: Instant, batch: &mut Batch, effects: &mut io::Effects<Snap<B>>) {
+        let Published { view, rows, .. } = &*self.published;
+        if let Some(reported) = &mut effects.changes {
+            reported.extend(batch.events.iter().map(|listed| match batch.tombstones {
+                Some(_) => RevisionEvents { events: view.events_of(rows, listed.revision, &|_| true), ..*listed },
+                None => listed.clone(),
+            }));
+        }
+        self.hub.publish_large(now, batch, view, rows, &mut self.hub_outputs);
+        let (revision, compacted) = (batch.applied.revision, batch.applied.compacted);
+        self.watch(now, watch::Input::Published { revision, compacted, events: take(&mut batch.events) }, effects);
+    }
+
+    pub(super) fn watch(&mut self, now: Instant, input: watch::Input, effects: &mut io::Effects<Snap<B>>) {
+        if matches!(input, watch::Input::History { .. }) {
+            self.hub.leave_out(take(&mut self.unserved.lock().expect("no holder panics")), &mut self.hub_outputs);
+        }
+        self.hub.step(now, input, &PreviousIn(&self.published), &mut self.hub_outputs);
+        for output in self.hub_outputs.drain(..) {
+            match output {
+                watch::Output::Send(stream, response) => effects.watch.push((stream, response)),
+                watch::Output::ReadHistory { job, from, through, bytes_max, previous } => {
+                    let published = Arc::clone(&self.published);
+                    let (keys, unserved) = (Box::new(self.hub.history_keys()), Arc::clone(&self.unserved));
+                    let read = Read::Events { job, from, through, bytes_max, previous, keys, unserved, published };
+                    effects.history.push(HistoryRead(read));
+                }
+            }
+        }
+    }
+}

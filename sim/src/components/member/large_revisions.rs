@@ -1,0 +1,149 @@
+//! Compares an applier that has tiny limits for one revision with a store that has none.
+
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
+
+use quorate_core::auth::Author;
+use quorate_core::command::Command;
+use quorate_core::request::{DeleteRangeRequest, KeyRange, Lease, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use quorate_core::rng::Rng;
+use quorate_core::rows::{MemRows, Rows as _};
+use quorate_core::store::{Event, RevisionEvents, Store};
+use quorate_core::watch::{self, Create, Response, RevisionLimits};
+use quorate_core::{Blob, Generation, Instant, LeaseId, Revision, StreamId, Ttl, replica};
+use quorate_member::applier::{Applier, Input, io};
+
+use super::{OWN, applier_config, proposal};
+use crate::components::standalone::put;
+use crate::components::{Outcome, below};
+use crate::devices::backend::SimBackends;
+
+pub(super) fn run(rng: &mut Rng) -> Outcome {
+    let memory = 4_000 + rng.below(100_000);
+    let limits = RevisionLimits::for_memory(memory);
+    let disk = SimBackends::new(rng.split(1), 1);
+    let mut applier = Applier::open(applier_config(rng), disk, Generation(1))?.limiting_revisions(limits);
+    let (mut rows, mut effects) = (MemRows::default(), io::Effects::collecting_changes());
+    let (mut store, mut history, mut watchers) = (Store::load(OWN, &rows)?, Vec::new(), Vec::new());
+    for stream in (0..20).map(StreamId) {
+        let create = draw_watcher(store.view().revision(), rng);
+        watchers.push((stream, create.clone()));
+        let indexes = (store.applied().0.next().0..).take(1 + below(rng, 4));
+        let entries = Vec::from_iter(indexes.map(|index| proposal(index, Author::Member, draw_command(rng))));
+        let batch = store.execute(&entries, &rows);
+        rows.write(&batch.writes);
+        history.extend(batch.events);
+        let mut inputs =
+            VecDeque::from([watch::Input::Open(stream), watch::Input::Create(stream, create)].map(Input::Watch));
+        inputs.push_back(Input::Apply(entries));
+        inputs.extend(effects.history.pop().map(|read| read.run()));
+        applier.run_inputs(Instant(0), &mut inputs, &mut effects)?;
+        let report = effects.driver.pop();
+        let is_same = matches!(&report, Some(replica::io::Input::Applied { applied, .. }) if *applied == batch.applied);
+        require!(is_same, "the results or hashes differ: {report:?} instead of {:?}", batch.applied);
+    }
+    for turns in 0.. {
+        require!(turns < 10_000, "the watchers never catch up");
+        applier.run_inputs(
+            Instant(0),
+            &mut effects.history.drain(..).map(|read| read.run()).collect(),
+            &mut effects,
+        )?;
+        applier.hub().check_deep();
+        if applier.watchers().lagging == 0 {
+            break;
+        }
+    }
+    let mut written = Vec::new();
+    applier.published().rows.scan(&[], &[0xff], &mut |key, value| {
+        written.push((Blob::copy(key), value));
+        ControlFlow::Continue(())
+    });
+    same!("the rows", written, Vec::from_iter(rows.iter().map(|(key, value)| (key, value.clone()))));
+    same!("the changes", effects.changes.as_ref(), Some(&history));
+    let deletes = history.iter().flat_map(|it| &it.events).filter(|event| event.deleted).count();
+    same!("the count of deletes", effects.figures.deletes, deletes as u64);
+    for (stream, create) in watchers {
+        let responses = Vec::from_iter(effects.watch.iter().filter(|it| it.0 == stream).map(|it| &it.1));
+        check_watcher(&create, &responses, &history, limits)?;
+        for delivered in responses.iter().flat_map(|response| &response.events) {
+            let previous = store.view().previous(&rows, &delivered.event).filter(|_| create.prev_kv);
+            same!("a previous value", delivered.prev_kv.as_deref(), previous.as_ref());
+        }
+    }
+    Ok(())
+}
+
+/// A watcher gets all its events up to the first revision that is too large for it, and is canceled exactly there.
+fn check_watcher(
+    create: &Create,
+    responses: &[&Response],
+    history: &[RevisionEvents],
+    limits: RevisionLimits,
+) -> Outcome {
+    let is_wanted = |event: &&Event| {
+        create.range.as_ref().is_some_and(|range| range.contains(&event.kv.key)) && !(create.no_delete && event.deleted)
+    };
+    let size = |event: &&Event| {
+        let has_previous = create.prev_kv && event.previous.is_some();
+        let previous = if has_previous { 64 + event.kv.key.len() + event.previous_bytes as usize } else { 0 };
+        (128 + event.kv.key.len() + event.kv.value.len() + previous) as u64
+    };
+    let (mut expected, mut resume) = (Vec::new(), None);
+    for RevisionEvents { revision, events } in history.iter().filter(|it| Some(it.revision) >= create.start) {
+        let events = Vec::from_iter(events.iter().filter(is_wanted));
+        if events.len() > 1 && events.iter().map(size).sum::<u64>() > limits.response_bytes {
+            resume = Some(revision.next());
+            break;
+        }
+        expected.extend(events);
+    }
+    let events = responses.iter().flat_map(|response| &response.events).map(|delivered| &*delivered.event);
+    same!("the events of {create:?}", Vec::from_iter(events), expected);
+    let end = responses.last().map(|last| (last.canceled, last.compact_revision));
+    same!("the end of {create:?}", end, Some((resume.is_some(), resume)));
+    Ok(())
+}
+
+fn key(number: u64) -> Blob {
+    format!("/keys/{number:03}").into_bytes().into()
+}
+
+fn draw_range(rng: &mut Rng) -> KeyRange {
+    let first = rng.below(100);
+    match rng.below(6) {
+        0 => KeyRange::Key(key(first)),
+        1 => KeyRange::From(key(first)),
+        _ => KeyRange::Bounded { start: key(first), end: key(first + 1 + rng.below(60)) },
+    }
+}
+
+fn draw_watcher(revision: Revision, rng: &mut Rng) -> Create {
+    let start = Some(Revision((revision.0 + 2 - rng.below(8).cast_signed()).max(1)));
+    let (range, prev_kv, no_delete) = (Some(draw_range(rng)), rng.chance(1, 2), rng.chance(1, 5));
+    Create { range, start, id: None, progress_notify: false, no_put: false, no_delete, prev_kv, fragment: false }
+}
+
+fn draw_command(rng: &mut Rng) -> Command {
+    let id = LeaseId(1 + rng.below(2).cast_signed());
+    let delete = |rng: &mut Rng| DeleteRangeRequest { range: draw_range(rng), prev_kv: rng.chance(1, 3) };
+    let txn = |success| Command::Txn(TxnRequest { compare: Vec::new(), success, failure: Vec::new() });
+    match rng.below(12) {
+        0..2 => Command::LeaseGrant(Lease { id, ttl: Ttl(60) }),
+        2 => Command::LeaseRevoke(id),
+        3 => Command::LeaseExpire(vec![LeaseId(1), LeaseId(2)]),
+        4 => Command::DeleteRange(delete(rng)),
+        5 => txn(vec![
+            RequestOp::DeleteRange(delete(rng)),
+            RequestOp::Put(put("/a", "between")),
+            RequestOp::DeleteRange(delete(rng)),
+            RequestOp::Put(put("/b", "after")),
+            RequestOp::Range(RangeRequest::new(KeyRange::From("/".into()))),
+        ]),
+        _ => {
+            let (lease, value) = (rng.chance(1, 2).then_some(id), vec![7; below(rng, 100)]);
+            let numbers = (rng.below(100)..).step_by(1 + below(rng, 3)).take(1 << rng.below(7));
+            txn(numbers.map(|number| RequestOp::Put(PutRequest { lease, ..put(key(number), &value) })).collect())
+        }
+    }
+}
