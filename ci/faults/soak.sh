@@ -7,6 +7,7 @@ cd "$(dirname "$(realpath "$0")")/../.."
 . ci/lib/needs.sh
 
 need quorate-load quorate namespaces
+[[ $* != *--ailments* ]] || need nft
 dir=$(mktemp -d "$target/soak.XXXXXX")
 "$QUORATE_LOAD_BIN" soak --dir "$dir" --quorate "$QUORATE_BIN" "$@"
 rm -rf "$dir"

@@ -1,5 +1,6 @@
 //! The cluster under load: starts its members, connects clients to them, and measures their resource usage.
 
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -8,6 +9,7 @@ use quorate_api::etcdserverpb::{RangeRequest, StatusRequest};
 use quorate_cli::client::{Client, Config};
 use quorate_cli::failure::Failure;
 use quorate_cli::progress::Progress;
+use quorate_launcher::Signal;
 use quorate_tls::Connector;
 use tokio::time::{Instant, sleep};
 
@@ -28,8 +30,39 @@ pub(crate) struct Cluster {
     arguments: Vec<Vec<String>>,
     /// How clients connect, if the members use TLS.
     tls: Option<Connector>,
-    /// The directory of each member's cgroup. Empty if the members stay in the cgroup of this process.
-    cgroups: Vec<PathBuf>,
+    /// The host of each member. Empty if the members need no special environment.
+    hosts: Vec<Host>,
+}
+
+/// The environment of one member.
+#[derive(Debug, Default)]
+pub(crate) struct Host {
+    /// The directory of the member's cgroup.
+    pub(crate) cgroup: Option<PathBuf>,
+    /// The member's own `/etc/hosts`. The member then advertises a name such as `m0.test`, and listens for peers on all
+    /// addresses, so the caller must be in a private network namespace.
+    pub(crate) names: Option<PathBuf>,
+}
+
+impl Host {
+    fn command(&self, binary: &Path) -> Command {
+        let mut words: Vec<&OsStr> = Vec::new();
+        if let Some(cgroup) = &self.cgroup {
+            // The server reads its memory limit at startup, so it must already be in the cgroup.
+            words.extend(["sh", "-c", r#"echo $$ >"$0/cgroup.procs" && exec "$@""#].map(OsStr::new));
+            words.push(cgroup.as_ref());
+        }
+        if let Some(names) = &self.names {
+            words.extend(
+                ["unshare", "--mount", "sh", "-c", r#"mount --bind "$0" /etc/hosts && exec "$@""#].map(OsStr::new),
+            );
+            words.push(names.as_ref());
+        }
+        words.push(binary.as_ref());
+        let mut command = Command::new(words[0]);
+        command.args(&words[1..]);
+        command
+    }
 }
 
 impl Cluster {
@@ -60,16 +93,24 @@ impl Cluster {
         Self::new(setup, binary, count, dir, &[], Some(certificates))?.started().await
     }
 
-    /// Starts a cluster like [`Cluster::start_with`], with each member in one of `cgroups` unless that is empty.
-    pub(crate) async fn start_in_cgroups(
+    /// Starts a cluster like [`Cluster::start_with`], with one member on each of `hosts`.
+    pub(crate) async fn start_on_hosts(
         setup: &Setup,
         binary: &Path,
-        count: usize,
         dir: &Path,
         more: &[(&str, &str)],
-        cgroups: Vec<PathBuf>,
+        hosts: Vec<Host>,
     ) -> Result<Cluster, Failure> {
-        Cluster { cgroups, ..Self::new(setup, binary, count, dir, more, None)? }.started().await
+        let mut cluster = Self::new(setup, binary, hosts.len(), dir, more, None)?;
+        for (member, _) in cluster.servers.members.iter_mut().zip(&hosts).filter(|(_, host)| host.names.is_some()) {
+            member.advertised_peer_url = member.peer_url.replace("127.0.0.1", &format!("{}.test", member.name));
+            member.peer_url = member.peer_url.replace("127.0.0.1", "0.0.0.0");
+        }
+        for (member, arguments) in cluster.arguments.iter_mut().enumerate() {
+            let own = cluster.servers.arguments(member);
+            arguments.splice(..own.len(), own);
+        }
+        Cluster { hosts, ..cluster }.started().await
     }
 
     /// Starts `count` servers that [do nothing](crate::do_nothing).
@@ -115,7 +156,7 @@ impl Cluster {
             servers,
             arguments,
             tls: tls.map(Certificates::connector).transpose()?,
-            cgroups: Vec::new(),
+            hosts: Vec::new(),
         })
     }
 
@@ -131,12 +172,7 @@ impl Cluster {
 
     /// Starts a member that is down.
     pub(crate) fn restart(&mut self, member: usize) -> Result<(), Failure> {
-        let mut command = Command::new(&self.binary);
-        if let Some(cgroup) = self.cgroups.get(member) {
-            // The server reads its memory limit at startup, so it must already be in the cgroup.
-            command = Command::new("sh");
-            command.args(["-c", r#"echo $$ >"$0/cgroup.procs" && exec "$@""#]).arg(cgroup).arg(&self.binary);
-        }
+        let mut command = self.hosts.get(member).unwrap_or(&Host::default()).command(&self.binary);
         self.servers.processes[member].start(command.args(&self.arguments[member])).map(drop).map_err(failure)
     }
 
@@ -148,6 +184,24 @@ impl Cluster {
     /// Kills a member's process with SIGKILL.
     pub(crate) fn kill(&mut self, member: usize) {
         self.servers.processes[member].kill();
+    }
+
+    /// Sends a signal to a member's process.
+    pub(crate) fn signal(&self, member: usize, signal: Signal) -> Result<(), Failure> {
+        self.servers.processes[member].signal(signal).map_err(failure)
+    }
+
+    /// Sends SIGTERM to a member, and waits until it has exited.
+    pub(crate) async fn stop(&mut self, member: usize, limit: Duration) -> Result<(), Failure> {
+        self.signal(member, Signal::TERM)?;
+        let (process, began) = (&mut self.servers.processes[member], Instant::now());
+        while process.is_running() {
+            if began.elapsed() > limit {
+                return Err(Failure::error(format!("m{member} still runs {} s after SIGTERM", limit.as_secs())));
+            }
+            sleep(Duration::from_millis(20)).await;
+        }
+        process.wait().map(drop).map_err(failure)
     }
 
     /// Deletes the data of a member that is down.

@@ -1,13 +1,17 @@
 //! Gives a member a small file system and a memory limit.
 
+use std::cell::Cell;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{self, Command};
 use std::{env, fs, io};
 
+use rustix::fs::FallocateFlags;
+use rustix::io::Errno;
+
 /// Executes this program again in a private mount namespace, so that its mounts cannot outlive its processes. Returns
-/// `Ok` in that second execution.
-pub(super) fn enter_mount_namespace() -> io::Result<()> {
+/// `Ok` in that second execution. With `has_own_network`, it also gets a private network namespace.
+pub(super) fn enter_namespaces(has_own_network: bool) -> io::Result<()> {
     const MARKER: &str = "QUORATE_SOAK_UNSHARED_PID";
     let pid = process::id().to_string();
     if env::var(MARKER).is_ok_and(|marked| marked == pid) {
@@ -15,6 +19,7 @@ pub(super) fn enter_mount_namespace() -> io::Result<()> {
     }
     let mut command = Command::new("unshare");
     command.arg("--mount").args((!rustix::process::geteuid().is_root()).then_some("--map-root-user"));
+    command.args(has_own_network.then_some("--net"));
     Err(command.arg(env::current_exe()?).args(env::args_os().skip(1)).env(MARKER, pid).exec())
 }
 
@@ -60,6 +65,30 @@ impl Disk {
         let usage = rustix::fs::statvfs(&self.path)?;
         Ok((usage.f_blocks - usage.f_bfree) * usage.f_frsize)
     }
+
+    /// Takes all but `left_bytes` of the free space, as another program would, until the returned file is closed.
+    pub(super) fn occupy(&self, left_bytes: u64) -> io::Result<fs::File> {
+        let path = self.path.join("other-program");
+        let file = fs::File::create_new(&path)?;
+        fs::remove_file(path)?;
+        // The member writes too, so the free space is taken in halves.
+        loop {
+            let usage = rustix::fs::statvfs(&self.path)?;
+            let bytes = (usage.f_bavail * usage.f_frsize).saturating_sub(left_bytes).div_ceil(2);
+            if bytes == 0 {
+                return Ok(file);
+            }
+            match rustix::fs::fallocate(&file, FallocateFlags::empty(), file.metadata()?.len(), bytes) {
+                Err(Errno::NOSPC) => return Ok(file),
+                outcome => outcome?,
+            }
+        }
+    }
+
+    /// Deletes all files.
+    pub(super) fn erase(&self) -> io::Result<()> {
+        run(Command::new("find").arg(&self.path).args(["-mindepth", "1", "-delete"]))
+    }
 }
 
 impl Drop for Disk {
@@ -68,7 +97,8 @@ impl Drop for Disk {
     }
 }
 
-fn run(command: &mut Command) -> io::Result<()> {
+/// Runs a system program, and reports its stderr if it fails.
+pub(super) fn run(command: &mut Command) -> io::Result<()> {
     let reason = match command.output() {
         Ok(output) if output.status.success() => return Ok(()),
         Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
@@ -79,7 +109,13 @@ fn run(command: &mut Command) -> io::Result<()> {
 
 /// A cgroup with a memory limit. It is a child of this process's cgroup, whose limits therefore still apply.
 #[derive(Debug)]
-pub(super) struct MemoryGroup(PathBuf);
+pub(super) struct MemoryGroup {
+    path: PathBuf,
+    limit_file: PathBuf,
+    limit_bytes: u64,
+    /// The number of kills that happened under a lowered limit.
+    provoked_kills: Cell<u64>,
+}
 
 impl MemoryGroup {
     /// Creates the cgroup for a member that stores its data on `disk`.
@@ -96,32 +132,59 @@ impl MemoryGroup {
         };
         let path = Path::new(root).join(parent).join(format!("quorate-soak-{}-{member}", process::id()));
         fs::create_dir(&path)?;
-        let group = Self(path);
-        if !group.0.join(limit).exists() {
+        let group = Self { limit_file: path.join(limit), path, limit_bytes: bytes, provoked_kills: Cell::new(0) };
+        if !group.limit_file.exists() {
             return Err(io::Error::other("this cgroup does not delegate its memory controller"));
         }
-        fs::write(group.0.join(limit), bytes.to_string())?;
-        if group.0.join(swap).exists() {
-            fs::write(group.0.join(swap), "0")?;
+        fs::write(&group.limit_file, bytes.to_string())?;
+        if group.path.join(swap).exists() {
+            fs::write(group.path.join(swap), "0")?;
         }
         Ok(group)
     }
 
     pub(super) fn path(&self) -> &Path {
-        &self.0
+        &self.path
     }
 
-    /// Returns whether the kernel has killed a process of this cgroup for lack of memory.
+    /// Lowers the limit to the member's anonymous memory plus `left_bytes`, which leaves almost no page cache.
+    pub(super) fn squeeze(&self, left_bytes: u64) -> io::Result<()> {
+        let anonymous = self.counter("memory.stat", "rss ") + self.counter("memory.stat", "anon ");
+        // cgroup v1 refuses a limit if it cannot reclaim enough pages at once.
+        for bytes in (anonymous + left_bytes..self.limit_bytes).step_by(4 << 20) {
+            match fs::write(&self.limit_file, bytes.to_string()) {
+                Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {}
+                outcome => return outcome,
+            }
+        }
+        Ok(())
+    }
+
+    /// Restores the limit, and returns whether the kernel has killed the member under the lower one.
+    pub(super) fn release(&self) -> io::Result<bool> {
+        fs::write(&self.limit_file, self.limit_bytes.to_string())?;
+        let kills = self.kills();
+        Ok(self.provoked_kills.replace(kills) < kills)
+    }
+
+    /// Returns whether the kernel has killed a process of this cgroup under its full limit.
     pub(super) fn has_killed(&self) -> bool {
-        ["memory.oom_control", "memory.events"].iter().any(|file| {
-            let counters = fs::read_to_string(self.0.join(file)).unwrap_or_default();
-            counters.lines().filter_map(|line| line.strip_prefix("oom_kill ")).any(|kills| kills != "0")
-        })
+        self.kills() > self.provoked_kills.get()
+    }
+
+    fn kills(&self) -> u64 {
+        self.counter("memory.oom_control", "oom_kill ") + self.counter("memory.events", "oom_kill ")
+    }
+
+    /// Returns the number after `prefix` in `file`, or 0 if this version of cgroups has no such line.
+    fn counter(&self, file: &str, prefix: &str) -> u64 {
+        let counters = fs::read_to_string(self.path.join(file)).unwrap_or_default();
+        counters.lines().find_map(|line| line.strip_prefix(prefix)?.parse().ok()).unwrap_or(0)
     }
 }
 
 impl Drop for MemoryGroup {
     fn drop(&mut self) {
-        let _ = fs::remove_dir(&self.0);
+        let _ = fs::remove_dir(&self.path);
     }
 }

@@ -32,6 +32,7 @@ pub(super) enum Area {
     Hot,
     Mixed,
     Queue,
+    Resident,
     Rewritten,
 }
 
@@ -60,10 +61,16 @@ pub(super) struct Store {
 
 impl Store {
     pub(super) fn new(cluster: &Cluster, cpu_percent: u64) -> Result<Self, Failure> {
-        let pids: Vec<_> = cluster.pids().chain([std::process::id()]).collect();
-        let paced = (Instant::now(), pids.iter().copied().map(cpu_micros).sum());
+        let (pids, paced) = start_pacing(cluster);
         let (client, values) = (cluster.client(&[0], CALL_TIMEOUT)?, Values::new(VALUE_BYTES_MAX));
         Ok(Self { client, values, expected: BTreeMap::new(), pids, cpu_percent, paced })
+    }
+
+    /// Sends the following calls to `member`, and paces the members' current processes.
+    pub(super) fn connect(&mut self, cluster: &Cluster, member: usize) -> Result<(), Failure> {
+        self.client = cluster.client(&[member], CALL_TIMEOUT)?;
+        (self.pids, self.paced) = start_pacing(cluster);
+        Ok(())
     }
 
     pub(super) fn client(&self) -> &Client {
@@ -166,6 +173,12 @@ impl Store {
         }
         Ok(())
     }
+}
+
+fn start_pacing(cluster: &Cluster) -> (Vec<u32>, (Instant, u64)) {
+    let pids: Vec<_> = cluster.pids().chain([std::process::id()]).collect();
+    let used = pids.iter().copied().map(cpu_micros).sum();
+    (pids, (Instant::now(), used))
 }
 
 fn describe(row: Option<(&Bytes, &Bytes, i64)>) -> String {

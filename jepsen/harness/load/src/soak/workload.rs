@@ -5,12 +5,10 @@ use std::ops::Range;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use quorate_api::etcdserverpb::alarm_request::AlarmAction;
 use quorate_api::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_api::etcdserverpb::{
-    AlarmRequest, AlarmType, Compare, DeleteRangeRequest, RangeRequest, SnapshotRequest, WatchCreateRequest,
-    WatchRequest,
+    Compare, DeleteRangeRequest, RangeRequest, SnapshotRequest, WatchCreateRequest, WatchRequest,
 };
 use quorate_cli::failure::Failure;
 use quorate_core::rng::Rng;
@@ -32,7 +30,8 @@ const HOT_KEYS: Range<u64> = 0..50;
 const QUEUE_LENGTH: u64 = 100;
 /// The size of the values of hot keys and queue entries.
 const SMALL_BYTES: usize = 500;
-/// The history is compacted after any step that leaves a larger logical size, so that only `FillDisk` fills the disk.
+/// The history is compacted after any step that leaves more than this beside the resident values, so that only
+/// `FillDisk` fills the disk.
 const COMPACTION_BYTES: u64 = 128 * MIB;
 
 /// One kind of work.
@@ -56,13 +55,19 @@ pub(super) enum Step {
     Neighbour,
     /// Compacts the history, and checks the data and the cost of the probe calls
     Check,
-    /// Writes until NOSPACE is raised, and recovers
+    /// Writes until puts are refused, and recovers
     FillDisk,
+}
+
+impl Step {
+    /// Whether the step can run while a member is sick. The others need all members, or overload a healthy one.
+    pub(super) fn suits_ailments(self) -> bool {
+        !matches!(self, Self::Neighbour | Self::Check | Self::FillDisk)
+    }
 }
 
 /// Chooses and runs steps.
 pub(super) struct Workload<'a> {
-    cluster: &'a Cluster,
     endpoint: String,
     store: &'a mut Store,
     probes: Probes,
@@ -71,21 +76,35 @@ pub(super) struct Workload<'a> {
     round: Vec<Step>,
     queue_end: u64,
     disk_bytes: u64,
+    /// The size of the values that stay in the store throughout the test.
+    resident_mib: u64,
 }
 
 impl<'a> Workload<'a> {
-    /// Writes the keys that the probes read, and measures the probes.
+    /// Writes the keys that the probes read, measures the probes, and writes the resident values.
     pub(super) async fn start(
-        cluster: &'a Cluster,
+        cluster: &Cluster,
         store: &'a mut Store,
         seed: u64,
         disk_bytes: u64,
+        resident_mib: u64,
     ) -> Result<Self, Failure> {
         store.put(Area::Hot, HOT_KEYS, SMALL_BYTES).await?;
         store.put(Area::Queue, 0..QUEUE_LENGTH, SMALL_BYTES).await?;
         let probes = Probes::measure(cluster, store).await?;
         let (endpoint, rng) = (cluster.endpoints().remove(0), Rng::new(seed));
-        Ok(Self { cluster, endpoint, store, probes, rng, round: Vec::new(), queue_end: QUEUE_LENGTH, disk_bytes })
+        let mut workload =
+            Self { endpoint, store, probes, rng, round: Vec::new(), queue_end: QUEUE_LENGTH, disk_bytes, resident_mib };
+        for mib in 0..resident_mib {
+            workload.write_resident(mib).await?;
+        }
+        Ok(workload)
+    }
+
+    /// Sends the following steps to `member`.
+    pub(super) fn connect(&mut self, cluster: &Cluster, member: usize) -> Result<(), Failure> {
+        self.endpoint = cluster.endpoints().remove(member);
+        self.store.connect(cluster, member)
     }
 
     /// Returns the next step. A round has each of `steps` once, but few rounds fill the disk, because that is slow.
@@ -97,7 +116,16 @@ impl<'a> Workload<'a> {
         self.round.swap_remove(self.rng.below(self.round.len() as u64) as usize)
     }
 
-    pub(super) async fn run(&mut self, step: Step) -> Result<(), Failure> {
+    pub(super) async fn run(&mut self, step: Step, cluster: &Cluster) -> Result<(), Failure> {
+        match step {
+            Step::Check => self.check(cluster).await,
+            Step::FillDisk => self.fill_disk(cluster).await,
+            _ => self.run_on_one_member(step).await,
+        }
+    }
+
+    /// Runs a step that calls only the connected member.
+    pub(super) async fn run_on_one_member(&mut self, step: Step) -> Result<(), Failure> {
         match step {
             Step::Mixed => self.mixed().await?,
             Step::HotKeys => self.hot_keys().await?,
@@ -107,10 +135,10 @@ impl<'a> Workload<'a> {
             Step::Backup => self.backup().await?,
             Step::SlowReaders => self.slow_readers().await?,
             Step::Neighbour => self.neighbour().await?,
-            Step::Check => self.check().await?,
-            Step::FillDisk => self.fill_disk().await?,
+            Step::Check | Step::FillDisk => unreachable!("{step:?} calls all members"),
         }
-        if self.store.client().status(Default::default()).await?.db_size_in_use.unsigned_abs() > COMPACTION_BYTES {
+        let logical_bytes = self.store.client().status(Default::default()).await?.db_size_in_use.unsigned_abs();
+        if logical_bytes > self.resident_mib * MIB + COMPACTION_BYTES {
             self.store.compact(false).await?;
         }
         self.store.pace().await;
@@ -121,7 +149,17 @@ impl<'a> Workload<'a> {
         range.start + self.rng.below(range.end - range.start)
     }
 
+    async fn write_resident(&mut self, mib: u64) -> Result<(), Status> {
+        const BATCH: u64 = 32;
+        self.store.put(Area::Resident, mib * BATCH..(mib + 1) * BATCH, (MIB / BATCH) as usize).await
+    }
+
     async fn mixed(&mut self) -> Result<(), Status> {
+        // Without these writes, no merge would touch the resident values.
+        for _ in 0..self.resident_mib.min(32) {
+            let mib = self.draw(0..self.resident_mib);
+            self.write_resident(mib).await?;
+        }
         for _ in 0..self.draw(100..600) {
             let (key, longest) = (self.draw(0..1000), VALUE_BYTES_MAX as u64 >> self.draw(0..20));
             self.store.put(Area::Mixed, key..key + 1, self.rng.below(longest) as usize).await?;
@@ -218,13 +256,13 @@ impl<'a> Workload<'a> {
         Ok(())
     }
 
-    async fn check(&mut self) -> Result<(), Failure> {
+    async fn check(&mut self, cluster: &Cluster) -> Result<(), Failure> {
         self.store.compact(true).await?;
-        self.probes.check(self.cluster, self.store).await?;
-        self.store.verify(self.cluster).await
+        self.probes.check(cluster, self.store).await?;
+        self.store.verify(cluster).await
     }
 
-    async fn fill_disk(&mut self) -> Result<(), Failure> {
+    async fn fill_disk(&mut self, cluster: &Cluster) -> Result<(), Failure> {
         const BATCH: u64 = 20;
         const BYTES: usize = 50_000;
         // The number of writes depends on timing, so they must not draw from the stream that chooses later steps.
@@ -233,49 +271,39 @@ impl<'a> Workload<'a> {
             let first = rng.below(u64::MAX - BATCH);
             match self.store.put(Area::Ballast, first..first + BATCH, BYTES).await {
                 Ok(()) => written += BATCH * BYTES as u64,
-                Err(status) if is_no_space(&status) => {
-                    // As in etcd, the write that raises the alarm may have been applied.
-                    let (key, range_end) = (Area::Ballast.key(first), Area::Ballast.key(first + BATCH));
-                    self.store.client().delete_range(DeleteRangeRequest { key, range_end, prev_kv: false }).await?;
-                    break;
-                }
+                Err(status) if is_no_space(&status) => break,
                 Err(status) => return Err(status.into()),
             }
             if written > 2 * self.disk_bytes {
-                return Err(Failure::error("NOSPACE was not raised after writing twice the size of the disk"));
+                return Err(Failure::error("no put was refused after writing twice the size of the disk"));
             }
         }
-        println!("         NOSPACE after {} MiB", written / MIB);
-        self.store.verify(self.cluster).await?;
+        println!("         refused after {} MiB", written / MIB);
+        self.store.verify(cluster).await?;
         self.store.delete(Area::Ballast, ALL, false).await?;
         self.store.compact(true).await?;
         // Without this call, the member must free the space by itself.
         if self.rng.chance(1, 2) {
             println!("         defragmenting");
-            for member in 0..self.cluster.endpoints().len() {
-                self.cluster.client(&[member], CALL_TIMEOUT)?.defragment(Default::default()).await?;
+            for member in 0..cluster.endpoints().len() {
+                cluster.client(&[member], CALL_TIMEOUT)?.defragment(Default::default()).await?;
             }
         }
-        self.disarm().await
+        self.wait_for_room().await
     }
 
-    /// Clears NOSPACE until writes succeed. A member may raise the alarm again while it is still freeing space.
-    async fn disarm(&mut self) -> Result<(), Failure> {
+    /// Waits until writes succeed again, which needs no operator.
+    async fn wait_for_room(&mut self) -> Result<(), Failure> {
         const BACKOFF: Duration = Duration::from_secs(2);
         let began = Instant::now();
         while began.elapsed() < CALL_TIMEOUT {
-            let client = self.store.client();
-            for raised in client.alarm(AlarmRequest::default()).await?.alarms {
-                let (action, alarm) = (AlarmAction::Deactivate.into(), AlarmType::Nospace.into());
-                client.alarm(AlarmRequest { action, member_id: raised.member_id, alarm }).await?;
-            }
             sleep(BACKOFF).await;
             match self.rewrite().await {
                 Err(status) if is_no_space(&status) => self.store.compact(true).await?,
                 outcome => return Ok(outcome?),
             }
         }
-        Err(Failure::error("writes still fail with NOSPACE after deleting, compacting and clearing the alarm"))
+        Err(Failure::error("puts are still refused after deleting and compacting"))
     }
 }
 
