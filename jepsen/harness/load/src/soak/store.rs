@@ -85,10 +85,13 @@ impl Store {
     /// Pauses until the CPU usage since the last pause has fallen to the configured share.
     pub(super) async fn pace(&mut self) {
         const BURST: Duration = Duration::from_millis(100);
+        /// If the members alone exceed the share, each pause would otherwise be longer than the previous one.
+        const PAUSE_MAX: Duration = Duration::from_secs(1);
         let (since, before) = self.paced;
         if since.elapsed() >= BURST {
             let used: u64 = self.pids.iter().copied().map(cpu_micros).sum();
-            sleep_until(since + Duration::from_micros(used.saturating_sub(before) * 100 / self.cpu_percent)).await;
+            let end = since + Duration::from_micros(used.saturating_sub(before) * 100 / self.cpu_percent);
+            sleep_until(end.min(Instant::now() + PAUSE_MAX)).await;
             self.paced = (Instant::now(), used);
         }
     }
