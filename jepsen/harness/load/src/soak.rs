@@ -89,7 +89,7 @@ impl Flags {
 
 /// The sizing rule of docs/operations/cluster.md.
 fn advised_disk_bytes(logical_bytes: u64) -> u64 {
-    3 * logical_bytes + 1024 * MIB
+    5 * logical_bytes + 1536 * MIB
 }
 
 /// Runs `quorate-load soak`.
