@@ -226,14 +226,51 @@ def slow_link(site: Site, rate: str = "8mbit") -> None:
 def forgotten_connections(site: Site) -> None:
     """A firewall loses its state, and from then on drops the packets of all existing peer connections."""
     on_hosts("echo 20000 29999 >/proc/sys/net/ipv4/ip_local_port_range")(site)
-    rules = f"""add table inet firewall
-        add chain inet firewall incoming {{ type filter hook input priority 0; }}
-        add rule inet firewall incoming tcp dport {PEER_PORT} tcp sport > 29999 drop"""
     for host in HOSTS:
-        shell(f"echo '{rules}' | nft -f -", host)
+        firewall(host, f"tcp dport {PEER_PORT} tcp sport > 29999 drop")
     site.check()
 
 
+def firewall(host: int, rule: str) -> None:
+    chain = "add chain inet firewall incoming { type filter hook input priority 0; }"
+    shell(f"echo 'add table inet firewall; {chain}; add rule inet firewall incoming {rule}' | nft -f -", host)
+
+
+def cannot_be_dialled(verdict: str) -> Step:
+    """Blocks the peer port of a follower, also for existing connections."""
+    return lambda site: firewall(site.by_role()[1], f"tcp dport {PEER_PORT} {verdict}")
+
+
+def cannot_dial(site: Site) -> None:
+    """The leader's own connections go silent, and it cannot open new ones."""
+    firewall(site.by_role()[0], f"tcp sport {PEER_PORT} drop")
+
+
+def stale_name(site: Site) -> None:
+    site.register(3, BLACK_HOLE)
+    restart(site)
+
+
+def every_pair(site: Site) -> None:
+    """Any two members form a quorum, and the third then catches up."""
+    site.check()
+    for absent in HOSTS:
+        site.stop(absent)
+        for host in site.members:
+            for key in range(10):
+                site.put(host, b"%d" % key, os.urandom(100_000))
+        site.start(absent)
+        site.check()
+
+
+def slow_detour(site: Site) -> None:
+    """The entries for a follower behind a slow link take the connection that the follower has dialled."""
+    cannot_be_dialled("reject with tcp reset")(site)
+    site.check()
+    slow_link(site, "1mbit")
+
+
+SHORT_LOG = flags(snapshot_count="5", snapshot_catchup_entries="5")
 NAMES = known_as(NAME)
 NAME_TLS, WILDCARD_TLS = tls(f"DNS:{NAME}"), tls("DNS:*.peers.test")
 LONG_ELECTIONS = flags(election_timeout="5000", heartbeat_interval="500")
@@ -298,6 +335,13 @@ TABLE = {
     "http-proxy": Environment([NAMES, tls(f"DNS:{NAME},IP:{IPV4.format(BRIDGE)}"), only_through_http_proxy, start]),
     "dead-http-proxy": Environment([dead_http_proxy, start], beyond_etcd="it never connects directly"),
     "connection-burst": Environment([start, connection_burst]),
+    "refused-dials": Environment([start, cannot_be_dialled("reject with tcp reset"), every_pair]),
+    "dropped-dials-tls": Environment([NAMES, WILDCARD_TLS, start, cannot_be_dialled("drop"), every_pair]),
+    "leader-cannot-dial": Environment([start, cannot_dial, every_pair]),
+    "stale-name": Environment(
+        [NAMES, SHORT_LOG, start, stale_name, every_pair], beyond_etcd="its leader must dial to send a snapshot"
+    ),
+    "slow-detour": Environment([start, slow_detour], beyond_etcd="its streams often time out"),
     "very-slow-link": Environment(
         [NAMES, start, lambda site: slow_link(site, "1mbit")], beyond_etcd="its streams often time out"
     ),
@@ -316,6 +360,7 @@ SHORT = [
     "dead-first-name-server",
     "very-slow-link",
     "dns-outage",
+    "leader-cannot-dial",
     "new-address-ipv4-tls",
     "late-names",
     "ipv6-only",

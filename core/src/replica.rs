@@ -60,6 +60,7 @@ pub use peer::{
     ChunkAck, ExtensionMessage, LeaderReply, LeaderRequest, MembersReport, PeerMessage, SnapshotChunk, SnapshotId,
 };
 pub use proposal::ttl_min;
+pub use snapshot::{TransferReport, TransferStage};
 pub use traffic::Traffic;
 
 use compactor::Compactor;
@@ -155,6 +156,8 @@ pub struct Replica {
     /// The outgoing snapshot transfers, keyed by the receiving follower.
     senders: BTreeMap<NodeId, SnapshotSender>,
     snapshots_sent: u64,
+    /// See [`Replica::set_snapshot_window`].
+    snapshot_window_bytes: u64,
     receiver: Option<SnapshotReceiver>,
     hashes: StateHashes,
     exclusion: Exclusion,
@@ -223,6 +226,7 @@ impl Replica {
             transfer: None,
             senders: BTreeMap::new(),
             snapshots_sent: 0,
+            snapshot_window_bytes: snapshot::WINDOW_BYTES_MIN,
             receiver: None,
             hashes: StateHashes::default(),
             exclusion: Exclusion::new(now),
@@ -297,6 +301,9 @@ impl Replica {
             io::Input::Receive { from, message } => self.receive(from, message, out),
             io::Input::ReceiveExtension { message: ExtensionMessage::WantLevel(level), .. } => {
                 self.on_want_level(level)
+            }
+            io::Input::ReceiveExtension { from, message: ExtensionMessage::SnapshotWindow { snapshot, bytes } } => {
+                self.on_snapshot_window(from, snapshot, bytes);
             }
             io::Input::Requests(requests) => {
                 for (id, request) in requests {
@@ -563,7 +570,9 @@ impl Replica {
                     self.results.snapshot_installed(self.proposals.last_sequence());
                     out.push(io::Output::Restore { index, generation });
                 }
-                raft::Output::DiscardSnapshot { .. } => self.abandon_snapshot(out),
+                raft::Output::DiscardSnapshot { .. } => {
+                    self.abandon_snapshot("the snapshot is obsolete or invalid", out)
+                }
                 raft::Output::ReadReady { read, index } => self.read_ready(read, index, out),
                 raft::Output::ReadLost { read } => self.read_lost(read, out),
                 raft::Output::Rejected { commands } => {

@@ -132,7 +132,7 @@ fn the_released_outputs_express_writes_reads_and_snapshots() {
     cluster.run(2000 * MILLI);
     assert!(cluster.has_succeeded(read) && cluster[lagging].count(RESTORES) == 1);
     let outputs = cluster.members.into_values().flat_map(|member| member.journal).map(|(_, output)| output);
-    for output in outputs.filter(|it| !matches!(it, io::Output::SendExtension { .. })) {
+    for output in outputs.filter(|it| !matches!(it, io::Output::SendExtension { .. } | io::Output::Transfer(_))) {
         assert_eq!(io::Output::from(Output::from(output.clone())), output);
     }
 }

@@ -3,7 +3,7 @@
 use quorate_core::error::Error;
 use quorate_core::raft;
 use quorate_core::replica::io::{Input, Output, Request, Response};
-use quorate_core::replica::{Config, PeerMessage, SnapshotChunk, SnapshotId};
+use quorate_core::replica::{Config, PeerMessage, SnapshotChunk, SnapshotId, TransferStage};
 use quorate_core::{Incarnation, NodeId};
 
 use crate::support::{self, CHUNKS, Cluster, HASHES, MILLI, NOTHING, RESTORES, put, record};
@@ -18,6 +18,9 @@ fn config(member: u64) -> Config {
 fn elected() -> Cluster {
     Cluster::with(3, config).elected()
 }
+
+/// A follower that loses these offers gets one chunk at a time.
+const WINDOW_OFFERS: support::Filter = |it| matches!(it, Output::SendExtension { .. });
 
 /// A put of its own key with 2 KiB.
 fn large_put(number: usize) -> Request {
@@ -52,6 +55,7 @@ fn a_leader_that_cannot_read_a_snapshot_hands_over_to_a_member_that_can() {
 fn a_snapshot_arrives_while_clients_write_more_than_the_log_keeps() {
     // A former bug: the log was compacted beyond the snapshot, and the transfer began again with a newer one, for ever.
     let (mut cluster, leader, lagging) = left_behind();
+    cluster[lagging].loses = WINDOW_OFFERS;
     // 160 KiB a second of a MiB, while 100 KiB a second are written. For two seconds, nothing arrives.
     cluster[leader].holds = CHUNKS;
     for number in 500..1030 {
@@ -81,6 +85,7 @@ fn a_snapshot_arrives_while_clients_write_more_than_the_log_keeps() {
 fn a_snapshot_begins_again_at_once_if_its_receiver_has_lost_the_first_chunks() {
     let (mut cluster, leader, lagging) = left_behind();
     cluster[leader].holds = CHUNKS;
+    cluster[lagging].loses = WINDOW_OFFERS;
     let pass_chunks = |cluster: &mut Cluster, count| {
         for _ in 0..count {
             cluster.run(20 * MILLI);
@@ -182,4 +187,33 @@ fn a_repeated_acknowledgement_of_an_earlier_chunk_is_ignored() {
     assert_eq!(chunks.collect::<Vec<_>>(), [1], "chunk 2 must wait until chunk 1 is acknowledged");
     cluster.run(2000 * MILLI);
     assert_eq!(cluster[lagging].count(RESTORES), 1);
+}
+
+#[test]
+fn the_chunks_in_flight_grow_to_the_window_and_both_sides_report_progress() {
+    let (mut cluster, leader, lagging) = left_behind();
+    cluster.cut_off.insert(lagging);
+    for number in 0..64 {
+        cluster.ask(leader, put(vec![b'k', number], vec![7; 256 << 10]));
+    }
+    cluster.cut_off.clear();
+    cluster[leader].holds = CHUNKS;
+    let bytes = |output: &Output| match output {
+        Output::Send { message: PeerMessage::Snapshot(chunk), .. } => chunk.rows.iter().map(|it| it.1.len()).sum(),
+        _ => 0,
+    };
+    let mut most: usize = 0;
+    for _ in 0..20 {
+        cluster.run(600 * MILLI);
+        most = most.max(cluster[leader].held.iter().map(bytes).sum());
+        cluster.release(leader);
+    }
+    assert!((4 << 20..=4400 << 10).contains(&most), "{most} bytes were in flight");
+    for member in [leader, lagging] {
+        let stages = cluster[member].journal.iter().filter_map(|(_, output)| match output {
+            Output::Transfer(report) => Some(report.stage),
+            _ => None,
+        });
+        assert_eq!(Vec::from_iter(stages), [TransferStage::Started, TransferStage::Running, TransferStage::Finished]);
+    }
 }

@@ -109,3 +109,14 @@ fn a_snapshot_is_abandoned_if_the_log_overtakes_it_while_its_last_chunk_is_writt
     cluster.release(RECEIVER);
     assert_eq!(cluster[RECEIVER].count(ABANDONS), 1);
 }
+
+#[test]
+fn early_chunks_beyond_the_window_are_dropped() {
+    let mut cluster = receiver();
+    let rows = vec![("key".into(), vec![0; 4 << 20].into())];
+    for sequence in [0, 1, 3, 4, 2] {
+        offer(&mut cluster, SENDER, SnapshotChunk { rows: rows.clone(), ..chunk(sequence, false) });
+    }
+    let stored = cluster[RECEIVER].count(|it| matches!(it, Output::WriteSnapshot { .. }));
+    assert_eq!(stored, 4, "chunk 3 fills the window");
+}

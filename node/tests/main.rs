@@ -29,6 +29,7 @@ mod monitoring;
 mod observe;
 mod offline;
 mod offline_migration;
+mod one_way;
 mod online_migration;
 mod permissions;
 mod proxy;

@@ -235,7 +235,7 @@ pub(crate) fn needs_hashes(facts: &Facts) -> bool {
 }
 
 /// Returns a problem for each running member that cannot be dialled. etcd works if one of two members can dial the other,
-/// so an outdated peer URL or a firewall goes unnoticed until both run Quorate.
+/// so an outdated peer URL or a firewall goes unnoticed until the migration.
 fn connection_problems(facts: &Facts) -> Vec<Problem> {
     let running = || facts.members.iter().filter(|member| member.lag.is_ok() && !facts.has_switched());
     let fails = |from: &Member, to: &Member| {
@@ -255,7 +255,7 @@ fn connection_problems(facts: &Facts) -> Vec<Problem> {
             true => return None,
         };
         let text = format!(
-            "{} cannot be reached at {} from {from}, and Quorate needs connections in both directions: check its \
+            "{} cannot be reached at {} from {from}, and a migration needs connections in both directions: check its \
              --listen-peer-urls, its certificate and any firewall or proxy, or correct the URL with \"member update\"; \
              {otherwise}",
             to.name,

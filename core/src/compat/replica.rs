@@ -87,7 +87,7 @@ released! {
         Repaired,
         Excluded,
         OtherCluster { leader: NodeId },
-    } except io::Output::SendExtension { .. } | io::Output::ReadLog(_)
+    } except io::Output::SendExtension { .. } | io::Output::ReadLog(_) | io::Output::Transfer(_)
 }
 
 impl Replica {
@@ -120,7 +120,7 @@ impl Replica {
 fn collect<R>(out: &mut Vec<Output>, step: impl FnOnce(&mut Vec<io::Output>) -> R) -> R {
     let mut outputs = Vec::new();
     let result = step(&mut outputs);
-    outputs.retain(|output| !matches!(output, io::Output::SendExtension { .. }));
+    outputs.retain(|output| !matches!(output, io::Output::SendExtension { .. } | io::Output::Transfer(_)));
     out.extend(outputs.into_iter().map(Output::from));
     result
 }

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 #[cfg(doc)]
 use super::Replica;
-use super::{ExtensionMessage, PeerMessage, SnapshotId};
+use super::{ExtensionMessage, PeerMessage, SnapshotId, TransferReport};
 use crate::auth::Author;
 use crate::entry::{Entry, Record};
 use crate::error::Error;
@@ -229,6 +229,8 @@ pub enum Output {
         /// The snapshot to delete.
         snapshot: SnapshotId,
     },
+    /// A snapshot transfer has started, is still running, or has ended.
+    Transfer(TransferReport),
     /// Respond to a client request.
     Respond {
         /// The request's ID, as given in [`Input::Requests`].

@@ -117,6 +117,13 @@ impl PeerMessage {
 pub enum ExtensionMessage {
     /// Asks the leader to raise the cluster to this feature level.
     WantLevel(FeatureLevel),
+    /// Allows the leader to send further chunks of a snapshot before the earlier ones are acknowledged.
+    SnapshotWindow {
+        /// The snapshot that is being transferred.
+        snapshot: SnapshotId,
+        /// The follower holds chunks of this total size in memory until it can store them.
+        bytes: u64,
+    },
 }
 
 impl ExtensionMessage {

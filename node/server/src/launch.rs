@@ -155,6 +155,7 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     let Opened { data_dir, mut started, restored, others, helper_urls, epoch } =
         open::member(&config, &connector, is_excluded).await?;
     let config = restored.as_ref().unwrap_or(&config);
+    started.replica.set_snapshot_window(peer::snapshot_window_bytes());
     let (stage, following, etcd_outputs) = follow_etcd(config, &mut started);
     // From here on, use the IDs recorded in the log.
     let Identity { cluster, member: id, .. } = *started.replica.raft().identity();
@@ -258,6 +259,7 @@ fn dial_peers(
     let Identity { cluster, member, incarnation, .. } = *started.replica.raft().identity();
     let identity = peer::Identity { cluster, member, incarnation };
     let directory = Directory::new(identity, texts(&config.advertise_peer_urls), connector, metrics);
+    directory.allow_duplex(peer_trust(config));
     let opened_streams = directory.opened_streams();
     if stage == Stage::Following {
         directory.dial_only_quorate();
@@ -267,6 +269,15 @@ fn dial_peers(
         directory.update(&started.applier.members()); // Otherwise the others are about to be removed.
     }
     (directory, opened_streams)
+}
+
+fn peer_trust(config: &MemberConfig) -> peer::Trust {
+    let listens_with_tls = config.listen_peer_urls.iter().any(|url| url.is_secure());
+    match &config.peer_tls {
+        tls if tls.self_signed.is_some() => peer::Trust::SelfSigned,
+        tls if tls.verifies_clients() && listens_with_tls => peer::Trust::Mutual,
+        _ => peer::Trust::Dialled,
+    }
 }
 
 /// Starts the tasks that a stop cancels first.

@@ -10,6 +10,7 @@ mod gate;
 pub(crate) mod normalize;
 mod opening;
 mod ping_limit;
+mod pulse;
 mod refusals;
 mod rejections;
 mod socket;
@@ -33,6 +34,7 @@ use axum::http::{Version, header};
 use axum::response::Response;
 use axum::routing::future::RouteFuture;
 use futures_util::FutureExt as _;
+use futures_util::future::OptionFuture;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use pin_project_lite::pin_project;
@@ -50,6 +52,7 @@ pub(crate) use self::fallback::{PLAIN, not_found};
 use self::gate::ConnectionGate;
 use self::normalize::Normalized;
 use self::ping_limit::PingLimit;
+pub(crate) use self::pulse::Pulse;
 use self::rejections::Rejections;
 use self::socket::Accepted;
 pub use self::socket::{Listener, RemoteAddress};
@@ -61,8 +64,10 @@ use crate::telemetry::metrics::refusals::Limit;
 
 /// The largest HTTP/2 frame that a peer may send. The default is 16 KiB, and the sender makes a system call per frame.
 const PEER_FRAME_BYTES_MAX: u32 = 256 << 10;
-/// Large enough that round trips do not slow down replication or a snapshot. A small member gives its clients less, because
-/// a request that waits for the budget fills its window.
+/// Large enough that round trips do not slow down replication or a snapshot.
+const PEER_WINDOW_BYTES: u32 = 16 << 20;
+/// The window of a client's call. A small member gives its clients less, because a request that waits for the budget fills
+/// its window.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 
 /// A request extension that describes the connection on which the request arrived.
@@ -329,11 +334,23 @@ impl Connections {
         name: Option<CommonName>,
     ) -> Result<(), Box<Rejected>> {
         let Some(stream) = self.gate.hold(stream).await else { return Ok(()) };
+        let pulse = self.is_for_peers.then(Arc::<Pulse>::default);
+        let stream = match &pulse {
+            Some(pulse) => pulse.watch(stream),
+            None => stream,
+        };
         let (stream, drain) = self.gate.watch(stream);
         let successor = Successor::default();
         let client = new_client();
         let (routes, address) = (self.routes.clone(), info.address);
-        let service = Connection { routes, info, client: client.clone(), name, successor: successor.clone() };
+        let service = Connection {
+            routes,
+            info,
+            client: client.clone(),
+            name,
+            successor: successor.clone(),
+            pulse: pulse.clone(),
+        };
         let stream = match self.ping_min.filter(|_| !info.is_secure || self.security.limits_pings_over_tls) {
             Some(interval) => Box::new(PingLimit::new(stream, interval)),
             None => stream,
@@ -342,7 +359,7 @@ impl Connections {
         let streams = Streams::default();
         let mut builder = builder(&self.tuning, streams.clone());
         let stream = Corked::new(if self.is_for_peers {
-            builder.http2().max_frame_size(PEER_FRAME_BYTES_MAX).initial_stream_window_size(STREAM_WINDOW_BYTES);
+            builder.http2().max_frame_size(PEER_FRAME_BYTES_MAX).initial_stream_window_size(PEER_WINDOW_BYTES);
             Normalized::keeping_frames(stream)
         } else {
             Normalized::new(stream)
@@ -359,6 +376,7 @@ impl Connections {
             biased;
             // Connection errors are not reported, because the client sees them itself.
             () = streams.run(connection) => Ok(()),
+            Some(()) = OptionFuture::from(pulse.as_deref().map(Pulse::dead)) => Ok(()),
             Err(_) = tokio::time::timeout(self.first_request_max, first_request) => {
                 Limit::FirstRequest.count();
                 Err(Rejected::new(&opening::overdue()))
@@ -420,6 +438,7 @@ struct Connection {
     client: Client,
     name: Option<CommonName>,
     successor: Successor,
+    pulse: Option<Arc<Pulse>>,
 }
 
 impl hyper::service::Service<hyper::Request<hyper::body::Incoming>> for Connection {
@@ -432,6 +451,9 @@ impl hyper::service::Service<hyper::Request<hyper::body::Incoming>> for Connecti
         request.extensions_mut().insert(self.client.clone());
         if let Some(name) = &self.name {
             request.extensions_mut().insert(name.clone());
+        }
+        if let Some(pulse) = &self.pulse {
+            request.extensions_mut().insert(Arc::clone(pulse));
         }
         let is_http2 = request.version() == Version::HTTP_2;
         if !is_http2 && request.headers().contains_key(header::UPGRADE) {

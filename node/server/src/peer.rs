@@ -5,9 +5,10 @@
 //! messages. Each has its own connection, so bulk data delays no urgent message in a queue, in HTTP/2's flow control or
 //! in a socket buffer. Raft limits the entries in flight on the urgent stream.
 //!
-//! Frames flow only from the dialling side. The accepting side replies with a single hello, and closes its response
-//! when the stream is dead. Frames are queued only while a stream is open, so a new stream never starts with stale
-//! frames.
+//! Frames normally flow from the dialling side. A stream is *duplex* if both sides have agreed that frames may also flow
+//! back, so two members work together if either can dial the other (`routes.rs`). On any other stream, such as one with an
+//! older build, the accepting side sends only a hello. Frames are queued only while a stream is open, so a new stream never
+//! starts with stale frames.
 //!
 //! While a cluster migrates from etcd, `etcd.rs` connects this member to the members that still run etcd.
 
@@ -19,9 +20,12 @@ pub(crate) mod etcd;
 pub mod exclusion;
 pub mod join;
 pub(crate) mod names;
+mod outgoing;
 mod probe;
 mod round_trips;
+mod routes;
 mod silence;
+mod trust;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -31,10 +35,12 @@ use bytes::Bytes;
 use quorate_core::format::codec;
 use quorate_member::peer::CLUSTER_MISMATCH;
 use tokio::sync::mpsc;
+use tonic::metadata::{MetadataMap, MetadataValue};
 
 pub use accept::router;
 pub use directory::{Directory, Network};
 pub use quorate_member::peer::{HelloError, Identity};
+pub(crate) use trust::Trust;
 
 /// The maximum number of bytes queued for one stream. Further frames are dropped, but an empty queue accepts any batch.
 fn queue_bytes_max() -> usize {
@@ -46,11 +52,30 @@ fn queue_bytes_max() -> usize {
 /// The size limit of a stream message. One frame may contain a request of the maximum size, and be packed with others.
 const MESSAGE_BYTES_MAX: usize = codec::MESSAGE_BYTES_MAX + (256 << 20);
 
+/// Returns the memory for the chunks of a snapshot that are in flight. They must fit in the queue of their stream.
+pub(crate) fn snapshot_window_bytes() -> u64 {
+    quorate_system::memory::Memory::of_process().scale(16 << 20)
+}
+
 /// How long a peer whose connection is alive may take to send its hello, or to answer a request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The reason given to a removed member when its stream is refused. (etcd's text)
 const REMOVED: &str = "the member has been permanently removed from the cluster";
+
+/// The header with which a request offers a duplex stream, and a response agrees to it.
+const DUPLEX: &str = "quorate-duplex";
+
+fn mark_duplex(headers: &mut MetadataMap) {
+    headers.insert(DUPLEX, MetadataValue::from_static("1"));
+}
+
+fn is_duplex(headers: &MetadataMap) -> bool {
+    headers.contains_key(DUPLEX)
+}
+
+/// The size with which a keep-alive counts in a queue, so that keep-alives cannot pile up.
+const KEEP_ALIVE_BYTES: usize = 1;
 
 /// Why this member refuses an incoming stream.
 #[derive(Debug, thiserror::Error)]
@@ -68,7 +93,7 @@ async fn in_time<T>(answer: impl Future<Output = Result<T, tonic::Status>>) -> R
     tokio::time::timeout(ANSWER_TIMEOUT, answer).await.map_err(timed_out)?
 }
 
-/// One of the two streams to a peer. It has a queue only while the stream is open.
+/// The sending end of a stream to a peer. It has a queue only while the stream is open.
 #[derive(Debug, Default)]
 struct Lane {
     queue: Mutex<Option<Queue>>,
@@ -87,11 +112,20 @@ impl Lane {
         let queue = self.queue.lock().expect("no holder panics");
         let Some(queue) = &*queue else { return false };
         let waiting = queue.waiting_bytes.load(Ordering::Relaxed);
-        if waiting > 0 && waiting + bytes > queue_bytes_max() {
+        if waiting > KEEP_ALIVE_BYTES && waiting + bytes > queue_bytes_max() {
             return false;
         }
         queue.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
         queue.batches.send(batch).is_ok()
+    }
+
+    /// Queues an empty batch, unless another batch is waiting.
+    fn keep_alive(&self) {
+        let queue = self.queue.lock().expect("no holder panics");
+        if let Some(queue) = queue.as_ref().filter(|queue| queue.waiting_bytes.load(Ordering::Relaxed) == 0) {
+            queue.waiting_bytes.fetch_add(KEEP_ALIVE_BYTES, Ordering::Relaxed);
+            let _ = queue.batches.send(Vec::new()); // The stream may have ended.
+        }
     }
 
     /// Returns whether a stream is reading the queue.

@@ -88,6 +88,9 @@ pub trait Observer: Send + Sync + 'static {
     }
     /// The form of [`Observer::applier_reported`] in release 0.1.0, which that method calls by default.
     fn applied(&self, _took: Duration, _counts: &applier::Figures, _reports: &[replica::Input]) {}
+    /// A snapshot transfer has started, is still running, or has ended.
+    #[doc(hidden)]
+    fn transfer_reported(&self, _report: &replica::TransferReport) {}
     /// All rows made obsolete by the last compaction have been removed from disk.
     fn compacted(&self);
     /// The driver's turn started `by` after its deadline.

@@ -28,6 +28,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "protocol/compaction" => Plain(compaction::retention),
     /// A chunk is repeated only after a probe has overtaken it.
     "protocol/lost-chunk" => Plain(snapshots::resend),
+    /// A snapshot fills the window that its follower offers, and survives lost and reordered chunks.
+    "protocol/snapshot-window" => Plain(snapshots::window),
     /// Keep-alives race with expiries, checkpoints, a slow applier and changes of the leader.
     "protocol/keep-alive" => Plain(leases::run),
     /// Defective members are excluded one at a time, once each, and only while the others form a quorum.

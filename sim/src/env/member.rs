@@ -374,6 +374,7 @@ impl Process {
             self.peers.roster.remove(*id);
         }
         actions.removed_peers.append(&mut effects.removed_peers);
+        effects.transfers.clear();
         actions.malformed += effects.malformed.drain(..).count();
     }
 

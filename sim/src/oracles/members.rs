@@ -58,7 +58,10 @@ impl Oracles {
             Summary::Short(PeerMessage::SnapshotAck { snapshot, sequence: u64::MAX, .. }) => {
                 self.replication.observe_lost_snapshot(to, sender, snapshot);
             }
-
+            // Chunks with rows are still arriving, so the leader may wait for room in its window.
+            Summary::Short(PeerMessage::SnapshotAck { snapshot, sequence: 1.., installed: None }) => {
+                self.replication.observe_sent(to, sender, Some(snapshot));
+            }
             _ => {}
         }
         Ok(())

@@ -1,15 +1,17 @@
 //! The leader's side of a snapshot transfer.
 //!
-//! Only one chunk per follower is in flight. A timer cannot tell a lost chunk from one on a slow link, so the sender
-//! repeats a chunk only when it has evidence of a loss. Chunk 0 has no rows, and copies of it serve as *probes* that
-//! follow the chunk on its stream. A receiver of any release acknowledges such a duplicate, unless it is busy storing a
-//! chunk. If a probe is acknowledged before the chunk, the chunk or its acknowledgement was therefore lost.
+//! Several chunks can be in flight (`window.rs`). A timer cannot tell a lost chunk from one on a slow link, so the sender
+//! repeats chunks only when it has evidence of a loss. Chunk 0 has no rows, and copies of it serve as *probes* that
+//! follow the chunks on their stream. A receiver of any release acknowledges such a duplicate, unless it is busy storing a
+//! chunk. If a probe is acknowledged before an earlier chunk, that chunk or its acknowledgement was therefore lost.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::CHUNK_TIMEOUT;
+use super::report::{Reporter, TransferStage};
+use super::window::Window;
+use super::{CHUNK_TIMEOUT, memory_bytes};
 use crate::replica::io::Output;
 use crate::replica::{ChunkAck, PeerMessage, Replica, SnapshotChunk, SnapshotId};
 use crate::{Blob, Instant, LogIndex, NodeId, Term, raft};
@@ -25,99 +27,98 @@ const FAILURES_MAX: u32 = 15;
 /// would only queue behind it.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The size of the first chunk with rows, and the size to which chunks shrink on a slow link.
-const CHUNK_BYTES_MIN: usize = 64 << 10;
-
-/// Chunks grow while they take less than this time plus two round trips, and shrink if they take twice as long. Larger
-/// chunks would fill the link's queue, and delay heartbeats.
-const CHUNK_TIME: Duration = Duration::from_millis(250);
-
 /// The state of a snapshot transfer to one follower.
 #[derive(Debug)]
 pub(in crate::replica) struct SnapshotSender {
     id: SnapshotId,
     /// Chunk 0. It is `None` until the first rows have been read.
     probe: Option<SnapshotChunk>,
-    /// The sequence number of the chunk that is being read or sent.
+    /// The sequence number of the next new chunk.
     sequence: u64,
     /// The rows that have been read, but not sent.
     rows: VecDeque<(Blob, Blob)>,
     /// Whether `rows` ends with the snapshot's final row.
     is_read: bool,
-    /// The chunk that is waiting for an acknowledgement, or `None` while rows are being read.
-    in_flight: Option<InFlight>,
-    /// When rows were last requested.
-    read_began: Instant,
-    /// A chunk takes no further row once it has this many bytes.
-    chunk_bytes: usize,
-    /// The shortest time in which a chunk was acknowledged.
-    round_trip: Duration,
+    /// When rows were requested, until they arrive.
+    read_began: Option<Instant>,
+    window: Window,
+    /// Set while a chunk or the installation is unacknowledged.
+    wait: Option<Wait>,
+    reporter: Reporter,
 }
 
+/// The wait for the follower's next acknowledgement.
 #[derive(Debug)]
-struct InFlight {
-    chunk: SnapshotChunk,
-    /// When the chunk was last sent.
-    sent: Instant,
-    /// When the latest probe after `sent` was sent.
+struct Wait {
+    began: Instant,
+    /// When the latest probe after `began` was sent.
     probed: Option<Instant>,
     failures: u32,
 }
 
 impl SnapshotSender {
-    fn new(id: SnapshotId, now: Instant) -> Self {
+    fn new(id: SnapshotId, reporter: Reporter) -> Self {
         Self {
             id,
             probe: None,
             sequence: 0,
             rows: VecDeque::new(),
             is_read: false,
-            in_flight: None,
-            read_began: now,
-            chunk_bytes: CHUNK_BYTES_MIN,
-            round_trip: CHUNK_TIMEOUT,
+            read_began: None,
+            window: Window::new(),
+            wait: None,
+            reporter,
         }
     }
 
     pub(in crate::replica) fn deadline(&self) -> Instant {
-        self.in_flight.as_ref().map_or(Instant::FAR, |it| it.probed.unwrap_or(it.sent) + PROBE_INTERVAL)
+        self.wait.as_ref().map_or(Instant::FAR, |it| it.probed.unwrap_or(it.began) + PROBE_INTERVAL)
     }
 
-    /// Returns the output that sends the next chunk, or that reads its rows.
-    fn advance(&mut self, to: NodeId, now: Instant) -> Output {
-        let Some(mut chunk) = self.probe.clone().filter(|_| self.is_read || !self.rows.is_empty()) else {
-            self.read_began = now;
-            return Output::ReadSnapshot { snapshot: self.id, to };
-        };
+    /// Returns whether the final chunk has been built.
+    fn is_exhausted(&self) -> bool {
+        self.is_read && self.rows.is_empty() && self.sequence > 1
+    }
+
+    /// Fills the window with chunks, and requests more rows if they run out.
+    fn advance(&mut self, to: NodeId, now: Instant, out: &mut Vec<Output>) {
+        while self.window.has_room() {
+            if let Some(chunk) = self.window.send(now) {
+                out.push(Output::Send { to, message: PeerMessage::Snapshot(chunk) });
+            } else if self.is_exhausted() || self.read_began.is_some() {
+                break;
+            } else if let Some(chunk) = self.next_chunk() {
+                self.window.push(chunk);
+            } else {
+                self.read_began = Some(now);
+                out.push(Output::ReadSnapshot { snapshot: self.id, to });
+            }
+        }
+        if self.window.oldest().is_some() || self.is_exhausted() {
+            self.wait.get_or_insert(Wait { began: now, probed: None, failures: 0 });
+        }
+    }
+
+    /// Builds the next chunk, unless its rows have yet to be read.
+    fn next_chunk(&mut self) -> Option<SnapshotChunk> {
+        let mut chunk = self.probe.clone().filter(|_| self.is_read || !self.rows.is_empty())?;
         if self.sequence > 0 {
             let mut bytes = 0;
-            while bytes < self.chunk_bytes
+            while bytes < self.window.chunk_bytes()
                 && let Some(row) = self.rows.pop_front()
             {
-                bytes += row_bytes(&row);
+                bytes += memory_bytes(&row);
                 chunk.rows.push(row);
             }
             (chunk.sequence, chunk.last) = (self.sequence, self.is_read && self.rows.is_empty());
         }
-        self.in_flight = Some(InFlight { chunk: chunk.clone(), sent: now, probed: None, failures: 0 });
-        Output::Send { to, message: PeerMessage::Snapshot(chunk) }
+        self.sequence += 1;
+        Some(chunk)
     }
 
-    /// Records that the chunk in flight, which has `bytes` bytes, was acknowledged after `took`.
-    fn acknowledged(&mut self, bytes: usize, took: Duration) {
-        (self.in_flight, self.sequence) = (None, self.sequence + 1);
-        self.round_trip = self.round_trip.min(took);
-        let target = CHUNK_TIME + 2 * self.round_trip;
-        if took < target {
-            self.chunk_bytes = self.chunk_bytes.max(2 * bytes);
-        } else if took > 2 * target {
-            self.chunk_bytes = CHUNK_BYTES_MIN.max(self.chunk_bytes / 2);
-        }
+    fn end(self, stage: TransferStage, now: Instant) -> [Output; 2] {
+        [self.reporter.report(stage, now), Output::DropSnapshot { snapshot: self.id }]
     }
-}
-
-fn row_bytes((key, value): &(Blob, Blob)) -> usize {
-    key.len() + value.len()
 }
 
 impl Replica {
@@ -129,23 +130,25 @@ impl Replica {
         }
         self.snapshots_sent += 1;
         let id = SnapshotId { member: self.member, boot_id: self.config.boot_id, number: self.snapshots_sent };
-        self.senders.insert(to, SnapshotSender::new(id, self.now));
-        out.push(Output::ReadSnapshot { snapshot: id, to });
+        let mut sender = SnapshotSender::new(id, Reporter::sending(to, self.now));
+        out.push(sender.reporter.report(TransferStage::Started, self.now));
+        sender.advance(to, self.now, out);
+        self.senders.insert(to, sender);
     }
 
     /// Returns whether a transfer has been waiting for this member's disk for [`READ_TIMEOUT`].
     pub(in crate::replica) fn is_snapshot_read_stuck(&self) -> bool {
-        self.senders.values().any(|sender| sender.in_flight.is_none() && self.now >= sender.read_began + READ_TIMEOUT)
+        self.senders.values().filter_map(|sender| sender.read_began).any(|began| self.now >= began + READ_TIMEOUT)
     }
 
     /// Cancels all outgoing snapshot transfers, because this member is no longer the leader.
     pub(in crate::replica) fn stop_sending_snapshots(&mut self, out: &mut Vec<Output>) {
         for sender in core::mem::take(&mut self.senders).into_values() {
-            out.push(Output::DropSnapshot { snapshot: sender.id });
+            out.extend(sender.end(TransferStage::Failed("this member is no longer the leader"), self.now));
         }
     }
 
-    /// Handles [`crate::replica::Input::SnapshotRead`] by sending the next chunk to the follower.
+    /// Handles [`crate::replica::Input::SnapshotRead`] by sending the next chunks to the follower.
     pub(in crate::replica) fn snapshot_read(
         &mut self,
         snapshot: SnapshotId,
@@ -162,19 +165,28 @@ impl Replica {
             reach!(SnapshotTooOld);
             // The log has been compacted past the snapshot's index, so the follower could not catch up from this
             // snapshot. Start over with a newer snapshot.
-            self.give_up_snapshot(to, out);
+            self.give_up_snapshot(to, "the log no longer has the entries that follow the snapshot", out);
             return;
         };
         let probe =
             SnapshotChunk { snapshot, term, sequence: 0, index, index_term, config, rows: Vec::new(), last: false };
         (sender.probe, sender.rows, sender.is_read) = (Some(probe), rows.into(), last);
-        out.push(sender.advance(to, self.now));
+        (sender.read_began, sender.reporter.index) = (None, Some(index));
+        sender.advance(to, self.now, out);
+    }
+
+    /// Handles [`crate::replica::ExtensionMessage::SnapshotWindow`].
+    pub(in crate::replica) fn on_snapshot_window(&mut self, from: NodeId, snapshot: SnapshotId, bytes: u64) {
+        let bytes = bytes.min(self.snapshot_window_bytes);
+        if let Some(sender) = self.senders.get_mut(&from).filter(|sender| sender.id == snapshot) {
+            sender.window.offer = Some(bytes);
+        }
     }
 
     /// Cancels the snapshot transfer to `to`, and reports the failure to Raft.
-    fn give_up_snapshot(&mut self, to: NodeId, out: &mut Vec<Output>) {
+    fn give_up_snapshot(&mut self, to: NodeId, reason: &'static str, out: &mut Vec<Output>) {
         if let Some(sender) = self.senders.remove(&to) {
-            out.push(Output::DropSnapshot { snapshot: sender.id });
+            out.extend(sender.end(TransferStage::Failed(reason), self.now));
         }
         self.consensus(raft::Input::SnapshotSent { to, index: None }, out);
     }
@@ -190,28 +202,32 @@ impl Replica {
     ) {
         let Some(sender) = self.senders.get_mut(&from).filter(|sender| sender.id == snapshot) else { return };
         if installed.is_some() {
-            self.senders.remove(&from);
+            out.extend(self.senders.remove(&from).into_iter().flat_map(|it| it.end(TransferStage::Finished, self.now)));
             self.hashes.discard(from); // These hashes describe the state that the snapshot replaced.
-            out.push(Output::DropSnapshot { snapshot });
             self.consensus(raft::Input::SnapshotSent { to: from, index: installed }, out);
             return;
         }
-        let ChunkAck::Stored(sequence) = ack else { return self.give_up_snapshot(from, out) };
-        let Some(in_flight) = &mut sender.in_flight else { return };
-        if sequence != sender.sequence {
-            if sequence == 0 && in_flight.probed.take().is_some() {
-                reach!(ChunkResent);
-                (in_flight.sent, in_flight.failures) = (self.now, in_flight.failures + 1);
-                out.push(Output::Send { to: from, message: PeerMessage::Snapshot(in_flight.chunk.clone()) });
+        let ChunkAck::Stored(sequence) = ack else {
+            return self.give_up_snapshot(from, "the transfer was interrupted, and must start over", out);
+        };
+        let Some(wait) = &mut sender.wait else { return };
+        let oldest = sender.window.oldest();
+        if oldest.is_some_and(|oldest| (oldest..sender.sequence).contains(&sequence)) {
+            // Chunks are stored in order, so this also stands for the earlier acknowledgements.
+            let bytes = sender.window.acknowledge(sequence, self.now);
+            sender.wait = None;
+            sender.reporter.advance(bytes, self.now, out);
+            sender.advance(from, self.now, out);
+            self.consensus(raft::Input::SnapshotProgress { to: from, bytes }, out);
+        } else if sequence == 0 && wait.probed.take().is_some() {
+            if oldest.is_none() {
+                // A follower answers no probes while it installs the snapshot.
+                return self.give_up_snapshot(from, "the follower has not installed the snapshot", out);
             }
-        } else if in_flight.chunk.last {
-            // The snapshot is stored but not yet installed. Keep probing until the follower reports the installation.
-            (in_flight.sent, in_flight.probed, in_flight.failures) = (self.now, None, 0);
-        } else {
-            let (bytes, took) = (in_flight.chunk.rows.iter().map(row_bytes).sum(), self.now.since(in_flight.sent));
-            sender.acknowledged(bytes, took);
-            out.push(sender.advance(from, self.now));
-            self.consensus(raft::Input::SnapshotProgress { to: from, bytes: bytes as u64 }, out);
+            reach!(ChunkResent);
+            (wait.began, wait.failures) = (self.now, wait.failures + 1);
+            sender.window.rewind();
+            sender.advance(from, self.now, out);
         }
     }
 
@@ -219,18 +235,19 @@ impl Replica {
     pub(in crate::replica) fn retry_snapshots(&mut self, out: &mut Vec<Output>) {
         let mut failed = Vec::new();
         for (&to, sender) in self.senders.iter_mut().filter(|(_, sender)| self.now >= sender.deadline()) {
-            let (Some(in_flight), Some(probe)) = (&mut sender.in_flight, &sender.probe) else { continue };
-            if in_flight.failures >= FAILURES_MAX || self.now >= in_flight.sent + CHUNK_TIMEOUT {
+            let (Some(wait), Some(probe)) = (&mut sender.wait, &sender.probe) else { continue };
+            if wait.failures >= FAILURES_MAX || self.now >= wait.began + CHUNK_TIMEOUT {
                 reach!(SnapshotAbandoned);
                 failed.push(to);
                 continue;
             }
-            in_flight.failures += u32::from(!self.raft.recently_active_members().contains(&to));
-            in_flight.probed = Some(self.now);
+            wait.failures += u32::from(!self.raft.recently_active_members().contains(&to));
+            wait.probed = Some(self.now);
+            sender.reporter.advance(0, self.now, out);
             out.push(Output::Send { to, message: PeerMessage::Snapshot(probe.clone()) });
         }
         for to in failed {
-            self.give_up_snapshot(to, out);
+            self.give_up_snapshot(to, "the follower does not acknowledge the snapshot", out);
         }
     }
 }

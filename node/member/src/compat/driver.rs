@@ -41,7 +41,7 @@ released! {
         removed_peers: Vec<NodeId>,
         is_removed: bool,
         malformed: Vec<(NodeId, CodecError)>,
-    } except log_reads
+    } except log_reads, transfers
 }
 
 impl Driver {

@@ -7,8 +7,8 @@ use quorate_core::entry::Record;
 use quorate_core::error::Error;
 use quorate_core::format::codec::{self, CodecError};
 use quorate_core::raft::eviction::LogRead;
-use quorate_core::replica::Replica;
 use quorate_core::replica::io::{Input, Output, Request, Response};
+use quorate_core::replica::{Replica, TransferReport};
 use quorate_core::store::Members;
 use quorate_core::{NodeId, RequestId, WriteId, raft};
 
@@ -56,6 +56,8 @@ pub struct Effects {
     /// Set if the peers belong to a different cluster than this member's data, with the ID of their leader. The member
     /// must stop.
     pub other_cluster: Option<NodeId>,
+    /// Reports on snapshot transfers, oldest first.
+    pub transfers: Vec<TransferReport>,
     /// The new member list, if it changed. Frames go to these members from now on.
     pub members: Option<Arc<Members>>,
     /// Other members that were removed from the cluster. Frames to them will soon stop.
@@ -92,6 +94,7 @@ impl Effects {
                 self.applier.push(applier::Input::WriteSnapshot { snapshot, sequence, rows, last });
             }
             Output::AbandonSnapshot { snapshot } => self.applier.push(applier::Input::AbandonSnapshot(snapshot)),
+            Output::Transfer(report) => self.transfers.push(report),
             Output::Respond { id, result } => self.responses.push((id, result)),
             Output::Changed(status) => self.status_changes.push(status),
             Output::Diverged { index, ours, theirs } => self.diverged = Some((index, ours, theirs)),

@@ -84,6 +84,11 @@ impl Tls {
         Ok(Self { files, client_files, client_cert_auth, options, self_signed, endpoint })
     }
 
+    /// Returns whether a TLS listener with these settings requires a valid client certificate.
+    pub(crate) fn verifies_clients(&self) -> bool {
+        self.self_signed.is_none() && (self.client_cert_auth || self.files.trusted_ca.is_some())
+    }
+
     /// Returns whether no server certificate is configured.
     fn is_empty(&self) -> bool {
         self.files.is_empty() && self.self_signed.is_none()
@@ -216,8 +221,7 @@ pub(super) fn warnings(config: &MemberConfig, flags: &Flags) -> Vec<String> {
                 warnings.push(format!("{flag} is ignored because {url} is not an https URL"));
             }
         }
-        let asks = tls.self_signed.is_none() && (tls.client_cert_auth || tls.files.trusted_ca.is_some());
-        if !asks && (tls.options.allowed != AllowedNames::Any || tls.options.crl.is_some()) {
+        if !tls.verifies_clients() && (tls.options.allowed != AllowedNames::Any || tls.options.crl.is_some()) {
             let endpoint = tls.endpoint;
             warnings.push(format!("the allowed names and the CRL of the {endpoint} port are ignored without {flag}"));
         }

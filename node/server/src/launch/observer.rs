@@ -13,7 +13,6 @@ use quorate_member::applier::Figures;
 use tracing::{error, info, warn};
 
 use self::applied::AppliedReporter;
-use self::transfers::Transfers;
 use crate::peer::Directory;
 use crate::runtime::Observer;
 use crate::telemetry::logging;
@@ -30,7 +29,6 @@ pub(super) struct Reporter {
     /// The last leader, role and recovery state that were logged.
     logged: Mutex<(Option<NodeId>, raft::Role, Option<RecoveryState>)>,
     applied: Mutex<AppliedReporter>,
-    transfers: Mutex<Transfers>,
 }
 
 impl Reporter {
@@ -44,7 +42,6 @@ impl Reporter {
         Self {
             member,
             applied: Mutex::new(AppliedReporter::new(&metrics, slow)),
-            transfers: Mutex::default(),
             metrics,
             directory,
             heartbeat,
@@ -106,12 +103,16 @@ impl Observer for Reporter {
     fn applier_reported(&self, took: Duration, counts: &Figures, reports: &[replica::io::Input]) {
         let is_leader = || self.is_leader();
         self.applied.lock().expect("no holder panics").turn(&self.metrics, took, counts, reports, is_leader);
-        self.transfers.lock().expect("no holder panics").turn(&self.metrics, Instant::now, reports);
         for report in reports {
             if let replica::io::Input::Receive { from, message: replica::PeerMessage::SnapshotAck { .. } } = report {
                 warn!(to = %from, "canceled a snapshot transfer because it kept too much old data on disk");
             }
         }
+    }
+
+    fn transfer_reported(&self, report: &replica::TransferReport) {
+        transfers::measure(&self.metrics, report);
+        transfers::log(report);
     }
 
     fn compacted(&self) {

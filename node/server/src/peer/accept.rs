@@ -6,26 +6,34 @@ use std::sync::Arc;
 use axum::Router;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::IntoResponse as _;
-use bytes::Bytes;
+use futures_util::stream::{BoxStream, StreamExt as _};
 use quorate_api::quorate::peer::v1 as pb;
 use quorate_api::quorate::peer::v1::peer_server::{Peer, PeerServer};
 use quorate_core::replica::io::Request::ReadIndex;
 use quorate_core::rows::Rows;
 use quorate_member::peer::inquiry;
 use quorate_member::service::cluster;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::warn;
 
-use super::{Directory, HelloError, MESSAGE_BYTES_MAX, Refusal, etcd};
+use super::dial::Kind;
+use super::outgoing::Outgoing;
+use super::routes::Route;
+use super::{Directory, HelloError, Lane, MESSAGE_BYTES_MAX, Refusal, etcd, is_duplex, mark_duplex};
 use crate::grpc::Server;
 use crate::http;
-use crate::listener::ConnectionInfo;
 use crate::listener::fallback::{self, get};
+use crate::listener::{ConnectionInfo, Pulse};
 
 /// Returns the routes of the peer port: peer streams, `/version` and `/members`.
 pub fn router<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, directory: &Arc<Directory>) -> Router {
+    // The reference is weak because the member owns the directory.
+    let receiver = Arc::downgrade(server);
+    directory.deliver_to(Box::new(move |from, frames| {
+        if let Some(server) = receiver.upgrade() {
+            server.member.receive(from, frames);
+        }
+    }));
     let streams = Streams { server: Arc::clone(server), directory: Arc::clone(directory) };
     let service = PeerServer::new(streams)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -66,19 +74,20 @@ struct Streams<S> {
     directory: Arc<Directory>,
 }
 
-type Answer = Result<Response<ReceiverStream<Result<pb::Message, Status>>>, Status>;
+type Messages = BoxStream<'static, Result<pb::Message, Status>>;
+type Answer = Result<Response<Messages>, Status>;
 
 #[tonic::async_trait]
 impl<S: Rows + Send + Sync + 'static> Peer for Streams<S> {
-    type ExchangeStream = ReceiverStream<Result<pb::Message, Status>>;
-    type SnapshotStream = ReceiverStream<Result<pb::Message, Status>>;
+    type ExchangeStream = Messages;
+    type SnapshotStream = Messages;
 
     async fn exchange(&self, request: Request<Streaming<pb::Message>>) -> Answer {
-        self.accept(request).await
+        self.accept(request, Kind::Urgent).await
     }
 
     async fn snapshot(&self, request: Request<Streaming<pb::Message>>) -> Answer {
-        self.accept(request).await
+        self.accept(request, Kind::Bulk).await
     }
 
     async fn members(&self, request: Request<pb::MembersRequest>) -> Result<Response<pb::MembersResponse>, Status> {
@@ -97,8 +106,11 @@ impl<S: Rows + Send + Sync + 'static> Peer for Streams<S> {
 }
 
 impl<S: Rows + Send + Sync + 'static> Streams<S> {
-    async fn accept(&self, request: Request<Streaming<pb::Message>>) -> Answer {
-        let address = request.extensions().get::<ConnectionInfo>().map(|it| it.address.to_string());
+    async fn accept(&self, request: Request<Streaming<pb::Message>>, kind: Kind) -> Answer {
+        let connection = request.extensions().get::<ConnectionInfo>();
+        let (address, has_tls) =
+            (connection.map(|it| it.address.to_string()), connection.is_some_and(|it| it.is_secure));
+        let pulse = request.extensions().get::<Arc<Pulse>>().filter(|_| is_duplex(request.metadata())).cloned();
         let mut incoming = request.into_inner();
         let hello = self.directory.identity().check(super::in_time(incoming.message()).await?);
         if let Err(HelloError::Member { wanted, .. }) = &hello {
@@ -118,22 +130,22 @@ impl<S: Rows + Send + Sync + 'static> Streams<S> {
             Status::failed_precondition(reason)
         })?;
         self.server.member.peer_connected(from);
-        let (sender, answers) = mpsc::channel(1);
         let hello = self.directory.identity().hello(from, &self.directory.urls());
-        let _ = sender.send(Ok(hello)).await; // The peer may have gone already.
-        let (server, directory) = (Arc::clone(&self.server), Arc::clone(&self.directory));
+        let (lane, directory) = (Arc::<Lane>::default(), Arc::clone(&self.directory));
+        let mut response = Response::new(Outgoing::open(&lane, hello).map(Ok).boxed());
+        if pulse.is_some() && directory.note_accepted(from, kind, Route::new(Arc::clone(&lane), pulse, has_tls)) {
+            mark_duplex(response.metadata_mut());
+        }
         tokio::spawn(async move {
             // Any error ends the stream; the peer dials again.
             while let Ok(Some(pb::Message { message: Some(message) })) = incoming.message().await {
                 let pb::message::Message::Frames(pb::Frames { frames }) = message else { break };
-                if directory.is_removed(from) {
+                if directory.deliver(from, frames, &received).is_err() {
                     break; // It dials again, and then learns that it was removed.
                 }
-                received.inc_by(frames.iter().map(Bytes::len).sum::<usize>() as u64);
-                server.member.receive(from, frames);
             }
-            drop(sender);
+            lane.close();
         });
-        Ok(Response::new(ReceiverStream::new(answers)))
+        Ok(response)
     }
 }

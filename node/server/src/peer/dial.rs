@@ -2,29 +2,27 @@
 //! stream closes.
 
 use std::collections::BTreeSet;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::Bytes;
 use hyper_util::rt::TokioIo;
 use quorate_api::quorate::peer::v1 as pb;
 use quorate_api::quorate::peer::v1::peer_client::PeerClient;
 use quorate_core::NodeId;
 use quorate_member::url::{Address, Url};
 use quorate_tls::{Connector, HANDSHAKE_TIMEOUT};
-use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio_stream::Stream;
 use tonic::transport::{Channel, Endpoint};
+use tonic::{Request, Streaming};
 use tower::ServiceExt as _;
 use tracing::{info, warn};
 
+use super::outgoing::Outgoing;
 use super::probe::probe;
+use super::routes::Route;
 use super::silence::SilenceLimit;
-use super::{CLUSTER_MISMATCH, Directory, Lane, MESSAGE_BYTES_MAX, REMOVED, in_time};
+use super::{CLUSTER_MISMATCH, Directory, Lane, MESSAGE_BYTES_MAX, REMOVED, in_time, is_duplex, mark_duplex};
+use crate::listener::Pulse;
 
 /// The bounds of the retry delay. It starts short because peers often start together.
 const RETRY_MIN: Duration = Duration::from_millis(50);
@@ -37,8 +35,6 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 const PING_TIMEOUT: Duration = Duration::from_secs(120);
 /// An established connection may be silent for at least this long. (etcd: `--raft-read-timeout`)
 const SILENCE_MIN: Duration = Duration::from_secs(5);
-/// A message takes no further frame once it holds this many bytes, because a network thread copies it in one step.
-const PACKED_BYTES: usize = 256 << 10;
 
 /// Which of a peer's two streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,9 +91,10 @@ impl Dial {
     async fn connect(&self, url: &Url, pause: &mut Duration, logged: &mut BTreeSet<String>) -> String {
         let Self { directory, to, lane, kind } = self;
         let (to, identity) = (*to, directory.identity());
+        let pulse = Arc::<Pulse>::default();
         let attempt = || {
-            let (url, connector) = (url.clone(), directory.connector().clone());
-            async move { open_channel(&url, &connector).await }
+            let (url, connector, pulse) = (url.clone(), directory.connector().clone(), Arc::clone(&pulse));
+            async move { open_watched_channel(&url, &connector, pulse).await }
         };
         let channel = match staggered(directory.connector().dial_timeout() / ATTEMPTS_MAX, attempt).await {
             Ok(channel) => channel,
@@ -106,19 +103,17 @@ impl Dial {
         let mut client = PeerClient::new(channel.clone())
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        let (queue, waiting_bytes) = lane.open();
-        let outgoing = Outgoing {
-            hello: Some(identity.hello(to, &directory.urls())),
-            queue,
-            batch: Vec::new().into_iter(),
-            waiting_bytes,
-        };
+        let mut outgoing = Request::new(Outgoing::open(lane, identity.hello(to, &directory.urls())));
+        let offers_duplex = directory.trust().is_some_and(|trust| trust.receives_from(url));
+        if offers_duplex {
+            mark_duplex(outgoing.metadata_mut());
+        }
         let answer = match kind {
             Kind::Urgent => in_time(client.exchange(outgoing)).await,
             Kind::Bulk => in_time(client.snapshot(outgoing)).await,
         };
-        let mut incoming = match answer {
-            Ok(answer) => answer.into_inner(),
+        let (is_duplex, mut incoming) = match answer {
+            Ok(answer) => (offers_duplex && is_duplex(answer.metadata()), answer.into_inner()),
             Err(status) => {
                 lane.close();
                 return status.message().to_owned();
@@ -128,9 +123,12 @@ impl Dial {
             Ok(Ok((peer, _))) if peer == to => {
                 *pause = RETRY_MIN;
                 logged.clear();
-                directory.note_opened(to);
+                directory.note_dialled(
+                    to,
+                    *kind,
+                    Route::new(Arc::clone(lane), is_duplex.then_some(pulse), url.is_secure()),
+                );
                 if *kind == Kind::Urgent {
-                    directory.note_connected(to);
                     info!(peer = format!("{:x}", to.0), url = url.to_string(), "opened the stream to a peer");
                     // Start scripts take etcd's line as proof that this member still belongs to the cluster. An incoming
                     // stream would not prove that, because peers also dial removed members.
@@ -141,14 +139,9 @@ impl Dial {
                         "established TCP streaming connection with remote peer"
                     );
                 }
-                // The peer sends nothing more: the next message is the end of the stream.
-                let end = tokio::select! {
-                    end = incoming.message() => end,
+                tokio::select! {
+                    end = self.receive(incoming, is_duplex) => end,
                     never = probe(channel, |time| directory.note_round_trip(to, time)), if *kind == Kind::Urgent => match never {},
-                };
-                match end {
-                    Ok(_) => "the peer closed the stream".to_owned(),
-                    Err(status) => status.message().to_owned(),
                 }
             }
             Ok(Ok((peer, _))) => format!("the URL belongs to a different member, {:x}", peer.0),
@@ -156,10 +149,23 @@ impl Dial {
             Err(status) => status.message().to_owned(),
         };
         lane.close();
-        if *kind == Kind::Urgent {
-            directory.note_disconnected(to);
-        }
+        directory.note_dial_ended(to, *kind);
         end
+    }
+
+    /// Passes the peer's frames to the member until the stream ends, and returns the reason.
+    async fn receive(&self, mut incoming: Streaming<pb::Message>, is_duplex: bool) -> String {
+        let received = self.directory.received_bytes(self.to);
+        loop {
+            match incoming.message().await.map(|next| next?.message) {
+                Ok(Some(pb::message::Message::Frames(pb::Frames { frames }))) if is_duplex => {
+                    // The stream to a removed member stays open, because that member may need the last entries.
+                    let _ = self.directory.deliver(self.to, frames, &received);
+                }
+                Ok(_) => return "the peer closed the stream".to_owned(),
+                Err(status) => return status.message().to_owned(),
+            }
+        }
     }
 }
 
@@ -182,13 +188,21 @@ async fn staggered<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
 }
 
 pub(super) async fn open_channel(url: &Url, connector: &Connector) -> Result<Channel, tonic::transport::Error> {
+    open_watched_channel(url, connector, Arc::default()).await
+}
+
+async fn open_watched_channel(
+    url: &Url,
+    connector: &Connector,
+    pulse: Arc<Pulse>,
+) -> Result<Channel, tonic::transport::Error> {
     const WINDOW_BYTES: u32 = 16 << 20;
     let silence = PING_INTERVAL + connector.dial_timeout();
     // After a TLS handshake, the peer may have to check this member's address in DNS before it sends anything.
     let first_silence = if url.is_secure() { silence.max(HANDSHAKE_TIMEOUT) } else { silence };
     let (url, connector) = target(url, connector);
     let connector = connector.map_response(move |stream: TokioIo<_>| {
-        TokioIo::new(SilenceLimit::new(stream.into_inner(), first_silence, silence.max(SILENCE_MIN)))
+        TokioIo::new(SilenceLimit::new(pulse.watch(stream.into_inner()), first_silence, silence.max(SILENCE_MIN)))
     });
     Endpoint::from_shared(url)?
         .http2_keep_alive_interval(PING_INTERVAL)
@@ -225,65 +239,11 @@ pub(super) fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// The messages sent to the peer: the hello, followed by the queued frames, several per message.
-struct Outgoing {
-    hello: Option<pb::Message>,
-    queue: mpsc::UnboundedReceiver<Vec<Bytes>>,
-    /// The remaining frames of the batch that was last taken from `queue`.
-    batch: std::vec::IntoIter<Bytes>,
-    waiting_bytes: Arc<AtomicUsize>,
-}
-
-impl Stream for Outgoing {
-    type Item = pb::Message;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<pb::Message>> {
-        if let Some(hello) = self.hello.take() {
-            return Poll::Ready(Some(hello));
-        }
-        let (mut frames, mut bytes) = (Vec::new(), 0);
-        while bytes < PACKED_BYTES {
-            if let Some(frame) = self.batch.next() {
-                bytes += frame.len();
-                frames.push(frame);
-                continue;
-            }
-            match self.queue.poll_recv(context) {
-                Poll::Ready(Some(batch)) => self.batch = batch.into_iter(),
-                _ if !frames.is_empty() => break,
-                Poll::Ready(None) => return Poll::Ready(None),
-                Poll::Pending => return Poll::Pending,
-            }
-        }
-        self.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        Poll::Ready(Some(pb::Message { message: Some(pb::message::Message::Frames(pb::Frames { frames })) }))
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use tokio_stream::StreamExt as _;
+    use std::sync::atomic::{AtomicUsize, Ordering};
 
     use super::*;
-
-    #[tokio::test]
-    async fn frames_are_packed_in_order_into_messages_of_bounded_size() {
-        let lane = Lane::default();
-        let (queue, waiting_bytes) = lane.open();
-        for batch in [&[1, 2][..], &[PACKED_BYTES, 2 * PACKED_BYTES, 3], &[4]] {
-            assert!(lane.send(batch.iter().map(|bytes| vec![0; *bytes].into()).collect(), batch.iter().sum()));
-        }
-        lane.close();
-        let batch = Vec::new().into_iter();
-        let outgoing = Outgoing { hello: None, queue, batch, waiting_bytes: Arc::clone(&waiting_bytes) };
-        let sizes = outgoing.map(|message| match message.message {
-            Some(pb::message::Message::Frames(packed)) => packed.frames.iter().map(Bytes::len).collect(),
-            other => panic!("{other:?}"),
-        });
-        let sizes: Vec<Vec<usize>> = sizes.collect().await;
-        assert_eq!(sizes, [&[1, 2, PACKED_BYTES][..], &[2 * PACKED_BYTES], &[3, 4]]);
-        assert_eq!(waiting_bytes.load(Ordering::Relaxed), 0);
-    }
 
     #[tokio::test]
     async fn an_attempt_that_hangs_does_not_keep_others_from_trying() {

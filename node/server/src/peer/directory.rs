@@ -1,12 +1,13 @@
 //! Tracks the other members' URLs and the streams to them as the membership changes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use prometheus::{IntCounter, IntGauge};
 use quorate_core::NodeId;
+use quorate_core::replica::ExtensionMessage;
 use quorate_core::request::Member;
 use quorate_core::store::Members;
 use quorate_member::driver::Frame;
@@ -18,8 +19,10 @@ use tokio::sync::{broadcast, watch};
 use tokio::task::AbortHandle;
 use tracing::{info, warn};
 
+use super::dial::{Dial, Kind};
 use super::round_trips::RoundTrips;
-use super::{Identity, Lane, REMOVED, Refusal, dial};
+use super::routes::{Route, Routes, TICKS_PER_DIAL_TIMEOUT};
+use super::{Identity, Lane, REMOVED, Refusal, Trust};
 use crate::telemetry::metrics::{Metrics, observe};
 
 /// How long the streams to a removed member stay open. The member may need the last entries to learn of its removal.
@@ -27,6 +30,9 @@ const CLOSE_DELAY: Duration = Duration::from_secs(5);
 
 /// How many announcements of opened streams may wait for a subscriber.
 const OPENED_MAX: usize = 64;
+
+/// Passes a peer's frames to the member.
+type Receiver = Box<dyn Fn(NodeId, Vec<Bytes>) + Send + Sync>;
 
 /// This member's view of its peers.
 pub struct Directory {
@@ -42,6 +48,9 @@ pub struct Directory {
     /// While this member follows etcd, the peers that run Quorate. Only those are dialled.
     quorate_peers: watch::Sender<Option<BTreeSet<NodeId>>>,
     round_trips: Mutex<BTreeMap<NodeId, RoundTrips>>,
+    /// Unless this is set, frames flow only from the dialling side.
+    trust: OnceLock<Trust>,
+    receiver: OnceLock<Receiver>,
 }
 
 struct State {
@@ -56,10 +65,12 @@ struct Peer {
     urls: Vec<Url>,
     urgent: Arc<Lane>,
     bulk: Arc<Lane>,
+    /// Indexed by [`Kind`].
+    routes: [Routes; 2],
     sent_bytes: IntCounter,
     dropped: IntCounter,
-    /// The tasks that keep the streams open.
-    dials: [AbortHandle; 2],
+    /// The tasks that keep the streams open, and that choose among them.
+    tasks: [AbortHandle; 3],
 }
 
 /// The handle through which the driver sends frames to peers.
@@ -84,7 +95,34 @@ impl Directory {
             opened: broadcast::Sender::new(OPENED_MAX),
             quorate_peers: watch::Sender::new(None),
             round_trips: Mutex::default(),
+            trust: OnceLock::new(),
+            receiver: OnceLock::new(),
         })
+    }
+
+    /// Makes the streams that are opened from now on duplex, as far as `trust` allows.
+    pub(crate) fn allow_duplex(&self, trust: Trust) {
+        self.trust.get_or_init(|| trust);
+    }
+
+    pub(super) fn trust(&self) -> Option<Trust> {
+        self.trust.get().copied()
+    }
+
+    /// Sets the receiver of all incoming frames. Earlier frames are dropped.
+    pub(super) fn deliver_to(&self, receiver: Receiver) {
+        self.receiver.get_or_init(|| receiver);
+    }
+
+    /// Passes `frames` to the member, and counts their bytes in `received`. Fails if their sender was removed.
+    pub(super) fn deliver(&self, from: NodeId, frames: Vec<Bytes>, received: &IntCounter) -> Result<(), Refusal> {
+        let Some(receiver) = self.receiver.get().filter(|_| !frames.is_empty()) else { return Ok(()) };
+        if self.is_removed(from) {
+            return Err(Refusal::Removed);
+        }
+        received.inc_by(frames.iter().map(Bytes::len).sum::<usize>() as u64);
+        receiver(from, frames);
+        Ok(())
     }
 
     /// Returns the handle for sending frames.
@@ -99,31 +137,64 @@ impl Directory {
         if state.is_closed || urls.is_empty() || !state.roster.may_dial(id) {
             return;
         }
-        let known = state.peers.get(&id);
-        if known.is_some_and(|peer| peer.urls == urls) {
+        if state.peers.get(&id).is_some_and(|peer| peer.urls == urls) {
             return;
         }
-        let (urgent, bulk) =
-            known.map_or_else(Default::default, |peer| (Arc::clone(&peer.urgent), Arc::clone(&peer.bulk)));
-        if let Some(peer) = known {
+        let (urgent, bulk, routes) = state.peers.remove(&id).map_or_else(Default::default, |mut peer| {
             peer.stop();
-            self.active(id).set(0);
-        }
+            peer.routes.iter_mut().for_each(|routes| routes.dialled = None);
+            self.active(id).set(peer.routes[Kind::Urgent as usize].detour().is_some().into());
+            (peer.urgent, peer.bulk, peer.routes)
+        });
         let label = format!("{:x}", id.0);
         let dial = |lane: &Arc<Lane>, kind| {
-            let dial = dial::Dial { directory: Arc::clone(self), to: id, lane: Arc::clone(lane), kind };
+            let dial = Dial { directory: Arc::clone(self), to: id, lane: Arc::clone(lane), kind };
             self.runtime.spawn(dial.run(urls.to_vec())).abort_handle()
         };
-        let dials = [dial(&urgent, dial::Kind::Urgent), dial(&bulk, dial::Kind::Bulk)];
+        let ticks = self.runtime.spawn(Arc::clone(self).keep_choosing_routes(id)).abort_handle();
+        let tasks = [dial(&urgent, Kind::Urgent), dial(&bulk, Kind::Bulk), ticks];
         let peer = Peer {
             urls: urls.to_vec(),
             urgent,
             bulk,
             sent_bytes: self.metrics.peer_sent_bytes.with_label_values(&[&label]),
             dropped: self.metrics.peer_sent_failures.with_label_values(&[&label]),
-            dials,
+            routes,
+            tasks,
         };
         state.peers.insert(id, peer);
+    }
+
+    async fn keep_choosing_routes(self: Arc<Self>, id: NodeId) {
+        loop {
+            tokio::time::sleep(self.connector.dial_timeout() / TICKS_PER_DIAL_TIMEOUT).await;
+            self.choose_route(id, Kind::Urgent);
+            self.choose_route(id, Kind::Bulk);
+        }
+    }
+
+    /// Runs one tick of the streams of `kind` to `id`, and reports a change.
+    fn choose_route(&self, id: NodeId, kind: Kind) {
+        let mut state = self.state();
+        let Some(Peer { routes, urls, .. }) = state.peers.get_mut(&id) else { return };
+        let routes = &mut routes[kind as usize];
+        if !routes.tick(|has_tls| self.trust().is_some_and(|trust| trust.sends_on_accepted(has_tls, urls))) {
+            return;
+        }
+        let is_detour = routes.detour().is_some();
+        if !is_detour && routes.dialled.is_none() {
+            return self.note_closed(id, kind);
+        }
+        self.note_opened(id, kind);
+        drop(state);
+        let peer = format!("{:x}", id.0);
+        match kind {
+            Kind::Urgent if is_detour => {
+                warn!(peer, "cannot reach a peer at its URLs; using the peer's own connection")
+            }
+            Kind::Urgent => info!(peer, "reached a peer at its URLs again"),
+            Kind::Bulk => {}
+        }
     }
 
     /// Dials a peer only once it is known to run Quorate, until [`Directory::dial_all`].
@@ -150,7 +221,8 @@ impl Directory {
 
     /// Returns whether the streams that this member dials to `id` are open.
     pub(super) fn is_connected(&self, id: NodeId) -> bool {
-        let has_lanes = self.state().peers.get(&id).is_some_and(|peer| peer.urgent.is_open() && peer.bulk.is_open());
+        let has_lanes =
+            self.state().peers.get(&id).is_some_and(|peer| peer.routes.iter().all(|it| it.dialled.is_some()));
         self.active(id).get() == 1 && (has_lanes || !self.runs_quorate(id))
     }
 
@@ -247,7 +319,12 @@ impl Directory {
         }
         self.note_program(from, true);
         self.dial(from);
-        Ok(self.metrics.peer_received_bytes.with_label_values(&[&format!("{:x}", from.0)]))
+        Ok(self.received_bytes(from))
+    }
+
+    /// Returns the counter for the bytes received from `id`.
+    pub(super) fn received_bytes(&self, id: NodeId) -> IntCounter {
+        self.metrics.peer_received_bytes.with_label_values(&[&format!("{:x}", id.0)])
     }
 
     /// Records the peer URLs that `id` has announced, and uses them in addition to those in the membership.
@@ -300,9 +377,42 @@ impl Directory {
         self.opened.subscribe()
     }
 
-    /// Announces that either stream to `id` has opened. Requests that were sent on it before may have been dropped.
-    pub(super) fn note_opened(&self, id: NodeId) {
+    /// Records a duplex stream that `id` has dialled. Returns false if this member sends nothing to `id`.
+    pub(super) fn note_accepted(&self, id: NodeId, kind: Kind, route: Route) -> bool {
+        self.state().peers.get_mut(&id).map(|peer| peer.routes[kind as usize].accepted.push(route)).is_some()
+    }
+
+    /// Records a stream that this member has dialled.
+    pub(super) fn note_dialled(&self, id: NodeId, kind: Kind, route: Route) {
+        if let Some(peer) = self.state().peers.get_mut(&id) {
+            peer.routes[kind as usize].dialled = Some(route);
+            self.note_opened(id, kind);
+        }
+    }
+
+    /// Records the end of a stream that this member has dialled.
+    pub(super) fn note_dial_ended(&self, id: NodeId, kind: Kind) {
+        if let Some(routes) = self.state().peers.get_mut(&id).map(|peer| &mut peer.routes[kind as usize]) {
+            routes.dialled = None;
+            if routes.detour().is_none() {
+                self.note_closed(id, kind);
+            }
+        }
+    }
+
+    /// Announces that the frames of `kind` take a new stream to `id`. Earlier requests may have been dropped.
+    fn note_opened(&self, id: NodeId, kind: Kind) {
         let _ = self.opened.send(id); // There may be no subscriber.
+        if kind == Kind::Urgent {
+            self.note_connected(id);
+        }
+    }
+
+    /// Records that no stream is left for the frames of `kind`.
+    fn note_closed(&self, id: NodeId, kind: Kind) {
+        if kind == Kind::Urgent {
+            self.note_disconnected(id);
+        }
     }
 
     /// Records that the urgent stream to `id` has opened.
@@ -347,9 +457,13 @@ fn parsed(urls: &[String]) -> Vec<Url> {
     urls.iter().filter_map(|url| url.parse().ok()).collect()
 }
 
+fn is_snapshot_window(frame: &Bytes) -> bool {
+    matches!(ExtensionMessage::from_frame(frame.clone()), Some(ExtensionMessage::SnapshotWindow { .. }))
+}
+
 impl Peer {
     fn stop(&self) {
-        self.dials.iter().for_each(AbortHandle::abort);
+        self.tasks.iter().for_each(AbortHandle::abort);
         self.urgent.close();
         self.bulk.close();
     }
@@ -362,11 +476,20 @@ impl crate::runtime::Peers for Network {
             batches.entry((frame.to, frame.bulk)).or_default().push(frame.bytes);
         }
         let state = self.0.state();
-        for ((to, bulk), batch) in batches {
+        for ((to, bulk), mut batch) in batches {
             let Some(peer) = state.peers.get(&to) else { continue };
+            let (dialled, kind) = if bulk { (&peer.bulk, Kind::Bulk) } else { (&peer.urgent, Kind::Urgent) };
+            let routes = &peer.routes[kind as usize];
+            if !routes.has_duplex() {
+                // A build without duplex streams has no snapshot windows either, and would log a malformed message.
+                batch.retain(|frame| !is_snapshot_window(frame));
+                if batch.is_empty() {
+                    continue;
+                }
+            }
             let bytes = batch.iter().map(Bytes::len).sum();
             let count = batch.len() as u64;
-            let lane = if bulk { &peer.bulk } else { &peer.urgent };
+            let lane = routes.detour().unwrap_or(dialled);
             if lane.send(batch, bytes) {
                 peer.sent_bytes.inc_by(bytes as u64);
             } else if self.0.runs_quorate(to) {

@@ -224,6 +224,9 @@ impl DriverWorker {
         if std::mem::take(&mut effects.is_removed) {
             self.observer.removed();
         }
+        for report in effects.transfers.drain(..) {
+            self.observer.transfer_reported(&report);
+        }
         for (from, error) in effects.malformed.drain(..) {
             self.observer.malformed(from, &error.to_string());
         }

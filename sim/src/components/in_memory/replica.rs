@@ -166,7 +166,7 @@ impl Machine for Process {
             }
             Output::Diverged { .. } | Output::Excluded => assert!(self.may_differ, "member {} differs", self.id()),
             Output::Changed(_) | Output::Members(_) | Output::MemberRemoved(_) => {}
-            Output::Removed | Output::Repaired => {}
+            Output::Removed | Output::Repaired | Output::Transfer(_) => {}
             other => panic!("member {} has an unexpected output: {other:?}", self.id()),
         }
         Effect::Nothing

@@ -109,3 +109,34 @@ fn restart_receiver(cluster: &mut Cluster, sent: SnapshotChunk) -> Outcome<Snaps
     require!(sent.snapshot != earlier, "two transfers have the ID {earlier:?}");
     Ok(sent)
 }
+
+/// The chunks per round trip double if the follower offers a window. An older build, which offers none, gets one at a time.
+pub(super) fn window(rng: &mut Rng) -> Outcome {
+    let mut cluster = Cluster::elect(3, SECOND, rng, |_, it| it.raft.catchup_bytes = SHORT_LOG);
+    let (is_older_build, is_lossy) = (rng.chance(1, 4), rng.chance(1, 2));
+    if is_older_build {
+        cluster[THREE].loses = |it| matches!(it, Output::SendExtension { .. });
+    }
+    // Each value fills a chunk.
+    cluster.leave_behind(THREE, 20, 16 << 10);
+    cluster[ONE].holds = ROWS;
+    cluster.wait_for("a snapshot", |cluster| !cluster[ONE].held.is_empty())?;
+    let mut rounds = Vec::new();
+    while cluster[THREE].count(RESTORES) == 0 {
+        require!(rounds.len() < 500, "the snapshot does not arrive");
+        cluster.run(SECOND / 5);
+        let mut chunks = intercept(&mut cluster);
+        rounds.push(chunks.len());
+        while !chunks.is_empty() {
+            let next = chunks.swap_remove(rng.below(chunks.len() as u64) as usize);
+            if !(is_lossy && rng.chance(1, 8)) {
+                cluster.receive(THREE, ONE, PeerMessage::Snapshot(next));
+            }
+        }
+    }
+    let is_right = if is_older_build { rounds.iter().all(|it| *it <= 1) } else { is_lossy || rounds.len() <= 6 };
+    require!(is_right, "the chunks per round trip are {rounds:?}");
+    same!("the transfers", cluster[ONE].count(SENDER_ENDS), 1);
+    same!("the restored state", cluster[THREE].store.hash(), cluster[ONE].store.hash());
+    Ok(())
+}

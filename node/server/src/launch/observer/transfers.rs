@@ -1,79 +1,52 @@
-//! Metrics of snapshot transfers between members.
+//! The log lines and metrics of snapshot transfers between members.
 
-use std::collections::BTreeMap;
-use std::time::Instant;
-
-use quorate_core::NodeId;
-use quorate_core::replica::SnapshotId;
-use quorate_core::replica::io::Input;
+use quorate_core::replica::{TransferReport, TransferStage};
+use quorate_etcd::go::format_duration;
+use tracing::{info, warn};
 
 use crate::telemetry::metrics::{Metrics, observe};
 
-/// The start time of each transfer in progress.
-#[derive(Debug, Default)]
-pub(super) struct Transfers {
-    /// Keyed by receiver. A member receives one snapshot at a time, so a new transfer replaces an abandoned one.
-    outgoing: BTreeMap<NodeId, (SnapshotId, Instant)>,
-    incoming: Option<(SnapshotId, Instant)>,
+pub(super) fn log(report: &TransferReport) {
+    let (peer, index) = (format!("{:x}", report.peer.0), report.index.map(|index| index.0));
+    let (bytes, took) = (report.bytes, format_duration(report.took));
+    let action = if report.is_outgoing { "sending" } else { "receiving" };
+    match report.stage {
+        TransferStage::Started => info!(peer, index, "started {action} a snapshot"),
+        TransferStage::Running => info!(peer, index, bytes, took, "still {action} a snapshot"),
+        TransferStage::Finished => info!(peer, index, bytes, took, "finished {action} a snapshot"),
+        TransferStage::Failed(reason) => warn!(peer, index, bytes, took, reason, "stopped {action} a snapshot"),
+    }
 }
 
-impl Transfers {
-    /// Processes the applier's reports to the driver. Calls `now` only if a report concerns a transfer.
-    pub(super) fn turn(&mut self, metrics: &Metrics, now: impl Fn() -> Instant, reports: &[Input]) {
-        for input in reports {
-            match input {
-                Input::SnapshotRead { snapshot, to, last, .. } => self.read(metrics, now(), (*snapshot, *to), *last),
-                Input::SnapshotWritten { snapshot, .. } => self.written(metrics, now(), *snapshot),
-                Input::Restored { .. } => self.restored(metrics, now()),
-                _ => {}
-            }
-        }
+pub(super) fn measure(metrics: &Metrics, report: &TransferReport) {
+    let labels = [format!("{:x}", report.peer.0)];
+    let (running, successes, failures, durations) = match report.is_outgoing {
+        true => (
+            &metrics.snapshots_sending,
+            &metrics.snapshots_sent,
+            &metrics.snapshot_send_failures,
+            &metrics.snapshot_send,
+        ),
+        false => (
+            &metrics.snapshots_receiving,
+            &metrics.snapshots_received,
+            &metrics.snapshot_receive_failures,
+            &metrics.snapshot_receive,
+        ),
+    };
+    let is_running = matches!(report.stage, TransferStage::Started | TransferStage::Running);
+    running.with_label_values(&labels).set(is_running.into());
+    if !report.is_outgoing {
+        metrics.snapshot_apply_in_progress.set(is_running.into());
     }
-
-    fn read(&mut self, metrics: &Metrics, now: Instant, (snapshot, to): (SnapshotId, NodeId), last: bool) {
-        let label = format!("{:x}", to.0);
-        let labels = [label.as_str()];
-        let began = match self.outgoing.get(&to) {
-            Some((known, began)) if *known == snapshot => *began,
-            other => {
-                if other.is_some() {
-                    metrics.snapshot_send_failures.with_label_values(&labels).inc();
-                }
-                metrics.snapshots_sending.with_label_values(&labels).set(1);
-                self.outgoing.insert(to, (snapshot, now));
-                now
-            }
-        };
-        if last {
-            self.outgoing.remove(&to);
-            metrics.snapshots_sending.with_label_values(&labels).set(0);
-            metrics.snapshots_sent.with_label_values(&labels).inc();
-            observe(&metrics.snapshot_send.with_label_values(&labels), now - began);
+    if report.stage == TransferStage::Finished {
+        successes.with_label_values(&labels).inc();
+        observe(&durations.with_label_values(&labels), report.took);
+        if !report.is_outgoing {
+            observe(&metrics.snapshot_save, report.took);
         }
-    }
-
-    fn written(&mut self, metrics: &Metrics, now: Instant, snapshot: SnapshotId) {
-        if self.incoming.is_some_and(|(known, _)| known == snapshot) {
-            return;
-        }
-        if let Some((given_up, _)) = self.incoming.replace((snapshot, now)) {
-            let label = format!("{:x}", given_up.member.0);
-            metrics.snapshot_receive_failures.with_label_values(&[&label]).inc();
-            metrics.snapshots_receiving.with_label_values(&[&label]).set(0);
-        }
-        metrics.snapshots_receiving.with_label_values(&[&format!("{:x}", snapshot.member.0)]).set(1);
-        metrics.snapshot_apply_in_progress.set(1);
-    }
-
-    fn restored(&mut self, metrics: &Metrics, now: Instant) {
-        let Some((snapshot, began)) = self.incoming.take() else { return };
-        let label = format!("{:x}", snapshot.member.0);
-        let labels = [label.as_str()];
-        metrics.snapshots_receiving.with_label_values(&labels).set(0);
-        metrics.snapshots_received.with_label_values(&labels).inc();
-        observe(&metrics.snapshot_receive.with_label_values(&labels), now - began);
-        observe(&metrics.snapshot_save, now - began);
-        metrics.snapshot_apply_in_progress.set(0);
+    } else if !is_running {
+        failures.with_label_values(&labels).inc();
     }
 }
 
@@ -81,27 +54,25 @@ impl Transfers {
 mod tests {
     use std::time::Duration;
 
-    use quorate_core::{Incarnation, LogIndex, Term};
+    use quorate_core::NodeId;
 
     use super::*;
     use crate::telemetry::metrics::Detail;
 
     #[test]
-    fn a_snapshot_counts_as_sent_with_its_last_chunk_and_as_failed_if_another_follows() {
+    fn a_transfer_counts_as_running_until_it_finishes_or_fails() {
         let metrics = Metrics::new(NodeId(1), &[], Detail::Basic);
-        let (mut transfers, mut now) = (Transfers::default(), Instant::now());
-        let mut read = |number, last| {
-            let snapshot = SnapshotId { member: NodeId(1), boot_id: Incarnation(1), number };
-            let (to, index, term, rows) = (NodeId(0xa), LogIndex(1), Term(1), vec![]);
-            now += Duration::from_secs(1);
-            transfers.turn(&metrics, || now, &[Input::SnapshotRead { snapshot, to, index, term, rows, last }]);
+        let report = |stage| {
+            let (peer, took) = (NodeId(0xa), Duration::from_secs(1));
+            measure(&metrics, &TransferReport { peer, is_outgoing: true, index: None, bytes: 0, took, stage });
             let count = |counters: &prometheus::IntCounterVec| counters.with_label_values(&["a"]).get();
             let sending = metrics.snapshots_sending.with_label_values(&["a"]).get();
             (sending, count(&metrics.snapshots_sent), count(&metrics.snapshot_send_failures))
         };
-        assert_eq!(read(1, false), (1, 0, 0));
-        assert_eq!(read(2, false), (1, 0, 1));
-        assert_eq!(read(2, true), (0, 1, 1));
+        assert_eq!(report(TransferStage::Started), (1, 0, 0));
+        assert_eq!(report(TransferStage::Failed("")), (0, 0, 1));
+        assert_eq!(report(TransferStage::Started), (1, 0, 1));
+        assert_eq!(report(TransferStage::Finished), (0, 1, 1));
         assert_eq!(metrics.snapshot_send.with_label_values(&["a"]).get_sample_sum(), 1.0);
     }
 }

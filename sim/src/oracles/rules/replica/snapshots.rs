@@ -1,16 +1,19 @@
 //! The rules for both sides of a snapshot transfer. (Raft thesis §5.1)
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_core::replica::io::{Input, Output};
-use quorate_core::replica::{ChunkAck, PeerMessage, Replica, SnapshotId};
+use quorate_core::replica::{
+    ChunkAck, ExtensionMessage, PeerMessage, Replica, SnapshotChunk, SnapshotId, TransferStage,
+};
 use quorate_core::{Instant, NodeId, raft};
 
 use super::{RaftStep, Step, leads};
 use crate::oracles::rules::{Check, require};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const WINDOW_CHUNKS: u64 = 64;
 
 /// An output that the current step must have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,9 +30,46 @@ struct Outgoing {
     to: NodeId,
     /// The highest chunk that was sent, and whether it is the final one.
     chunk: Option<(u64, bool)>,
-    /// The time of the latest chunk, probe or acknowledgement, unless rows are being read.
-    active: Option<Instant>,
+    /// The size of the rows in each chunk that was sent, but not acknowledged.
+    unacknowledged: BTreeMap<u64, u64>,
+    /// The bytes that the follower has offered to hold.
+    window: u64,
+    /// The time of the latest chunk, probe or acknowledgement.
+    active: Instant,
+    is_reading: bool,
+    /// The highest chunk that had been sent when a probe was last answered.
+    may_be_lost: u64,
+    /// Whether an acknowledgement has arrived in this step.
     is_acknowledged: bool,
+}
+
+impl Outgoing {
+    fn new(to: NodeId, active: Instant) -> Self {
+        let unacknowledged = BTreeMap::new();
+        Self {
+            to,
+            chunk: None,
+            unacknowledged,
+            window: 0,
+            active,
+            is_reading: false,
+            may_be_lost: 0,
+            is_acknowledged: false,
+        }
+    }
+
+    fn check_sent(&mut self, chunk: &SnapshotChunk) -> Check {
+        if self.chunk.is_some_and(|(highest, _)| chunk.sequence <= highest) {
+            return require(chunk.sequence <= self.may_be_lost, "a chunk is repeated only after a probe was answered");
+        }
+        let (count, bytes) = (self.unacknowledged.len() as u64, self.unacknowledged.values().sum::<u64>());
+        self.chunk = Some((chunk.sequence, chunk.last));
+        self.unacknowledged.insert(chunk.sequence, chunk.rows.iter().map(|it| (it.0.len() + it.1.len()) as u64).sum());
+        require(
+            count == 0 || (chunk.sequence - count > 1 && count < WINDOW_CHUNKS && bytes < self.window),
+            "several chunks are in flight only after chunk 1, and within the follower's window",
+        )
+    }
 }
 
 #[derive(Debug)]
@@ -40,6 +80,14 @@ struct Incoming {
     is_complete: bool,
 }
 
+impl Incoming {
+    /// Returns whether the follower must keep chunk `sequence` until its turn.
+    fn holds(&self, sequence: u64) -> bool {
+        let stored = self.next - u64::from(self.is_storing);
+        stored > 1 && sequence > stored && sequence < stored + WINDOW_CHUNKS
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Snapshots {
     outgoing: BTreeMap<SnapshotId, Outgoing>,
@@ -47,6 +95,10 @@ pub(super) struct Snapshots {
     due: Vec<(SnapshotId, Reaction, &'static str)>,
     /// The followers for which Raft has requested a snapshot, and has not been told the result.
     requested: Vec<NodeId>,
+    /// The chunks that have arrived before their turn.
+    early: BTreeSet<(SnapshotId, u64)>,
+    /// The transfers whose start was reported, but not their end.
+    reported: usize,
 }
 
 impl Snapshots {
@@ -61,6 +113,10 @@ impl Snapshots {
                 let next = self.incoming.as_ref().filter(|it| it.id == chunk.snapshot).map_or(0, |it| it.next);
                 let reaction = match &self.incoming {
                     _ if status.commit >= chunk.index => Reaction::Acknowledge { is_installed: true },
+                    Some(incoming) if incoming.id == chunk.snapshot && incoming.holds(chunk.sequence) => {
+                        self.early.insert((chunk.snapshot, chunk.sequence));
+                        return;
+                    }
                     Some(incoming) if incoming.is_storing || incoming.is_complete => return,
                     _ if chunk.sequence == next => Reaction::Store,
                     _ => Reaction::Acknowledge { is_installed: false },
@@ -68,7 +124,7 @@ impl Snapshots {
                 self.due.push((
                     chunk.snapshot,
                     reaction,
-                    "an idle follower stores the leader's next chunk, and answers any other",
+                    "an idle follower stores the leader's next chunk, and answers any that it does not hold",
                 ));
             }
             Input::Receive { from, message: PeerMessage::SnapshotAck { snapshot, sequence, installed } } => {
@@ -83,13 +139,31 @@ impl Snapshots {
                         Reaction::Release,
                         "a transfer ends when the follower has installed or lost the snapshot",
                     ));
-                } else if outgoing.active.is_some() && outgoing.chunk == Some((*sequence, false)) {
-                    self.due.push((*snapshot, Reaction::Continue, "an acknowledged chunk is followed by the next one"));
+                } else if outgoing.unacknowledged.contains_key(sequence) {
+                    outgoing.unacknowledged.retain(|other, _| other > sequence);
+                    if !outgoing.is_reading && outgoing.chunk == Some((*sequence, false)) {
+                        self.due.push((
+                            *snapshot,
+                            Reaction::Continue,
+                            "an acknowledged chunk is followed by the next one",
+                        ));
+                    }
+                } else if *sequence == 0 {
+                    outgoing.may_be_lost = outgoing.chunk.map_or(0, |(highest, _)| highest);
                 }
+            }
+            Input::ReceiveExtension { message: ExtensionMessage::SnapshotWindow { snapshot, bytes }, .. } => {
+                self.outgoing.entry(*snapshot).and_modify(|it| it.window = it.window.max(*bytes));
+            }
+            Input::SnapshotRead { snapshot, .. } => {
+                self.outgoing.entry(*snapshot).and_modify(|it| it.is_reading = false);
             }
             Input::SnapshotWritten { snapshot, .. } => {
                 if let Some(incoming) = self.incoming.as_mut().filter(|it| it.id == *snapshot) {
                     incoming.is_storing = false;
+                    if self.early.remove(&(*snapshot, incoming.next)) {
+                        self.due.push((*snapshot, Reaction::Store, "an early chunk is stored in its turn"));
+                    }
                     self.due.push((
                         *snapshot,
                         Reaction::Acknowledge { is_installed: false },
@@ -128,6 +202,8 @@ impl Snapshots {
             }
         }
         self.due.first().map_or(Ok(()), |(.., rule)| Err(*rule))?;
+        let running = self.outgoing.len() + usize::from(self.incoming.is_some());
+        require(self.reported == running, "the start and the end of each transfer are reported")?;
         if !leads(step.replica) {
             self.requested.clear();
             return require(self.outgoing.is_empty(), "a leader that steps down releases its snapshots");
@@ -138,10 +214,15 @@ impl Snapshots {
             "a requested snapshot is sent, and its result is reported to Raft",
         )?;
         for outgoing in self.outgoing.values_mut() {
-            let is_acknowledged = std::mem::take(&mut outgoing.is_acknowledged);
-            let Some(active) = &mut outgoing.active else { continue };
-            *active = if is_acknowledged { step.now } else { *active };
-            step.require_by(*active + PROBE_INTERVAL, "an unacknowledged chunk is followed by a probe every second")?;
+            if std::mem::take(&mut outgoing.is_acknowledged) {
+                outgoing.active = step.now;
+            }
+            if !outgoing.unacknowledged.is_empty() || !outgoing.is_reading {
+                step.require_by(
+                    outgoing.active + PROBE_INTERVAL,
+                    "an unacknowledged chunk is followed by a probe every second",
+                )?;
+            }
         }
         Ok(())
     }
@@ -149,17 +230,14 @@ impl Snapshots {
     fn check_output(&mut self, now: Instant, output: &Output) -> Result<Option<(SnapshotId, Reaction)>, &'static str> {
         Ok(Some(match *output {
             Output::ReadSnapshot { snapshot, to } => {
-                self.outgoing
-                    .entry(snapshot)
-                    .or_insert(Outgoing { to, chunk: None, active: None, is_acknowledged: false })
-                    .active = None;
+                let outgoing = self.outgoing.entry(snapshot).or_insert_with(|| Outgoing::new(to, now));
+                require(!std::mem::replace(&mut outgoing.is_reading, true), "a snapshot has one read at a time")?;
                 (snapshot, Reaction::Continue)
             }
             Output::Send { message: PeerMessage::Snapshot(ref chunk), .. } => {
                 let outgoing = self.outgoing.get_mut(&chunk.snapshot).ok_or("a released snapshot is not sent")?;
-                let is_due = chunk.sequence == 0 || outgoing.is_acknowledged || outgoing.active.is_none();
-                require(is_due, "a chunk is sent or repeated only after an acknowledgement")?;
-                (outgoing.chunk, outgoing.active) = (outgoing.chunk.max(Some((chunk.sequence, chunk.last))), Some(now));
+                outgoing.check_sent(chunk)?;
+                outgoing.active = now;
                 (chunk.snapshot, Reaction::Continue)
             }
             Output::DropSnapshot { snapshot } => {
@@ -167,6 +245,7 @@ impl Snapshots {
                 (snapshot, Reaction::Release)
             }
             Output::WriteSnapshot { snapshot, sequence, last, .. } => {
+                self.early.retain(|_| sequence > 0);
                 let earlier = self.incoming.replace(Incoming {
                     id: snapshot,
                     next: sequence + 1,
@@ -175,7 +254,7 @@ impl Snapshots {
                 });
                 require(
                     earlier.as_ref().is_none_or(|it| !it.is_storing && !it.is_complete),
-                    "a follower accepts no chunk while it stores one or installs a snapshot",
+                    "a follower stores no chunk while it stores another or installs a snapshot",
                 )?;
                 require(
                     sequence == earlier.filter(|it| it.id == snapshot).map_or(0, |it| it.next),
@@ -189,6 +268,14 @@ impl Snapshots {
             }
             Output::Send { message: PeerMessage::SnapshotAck { snapshot, installed, .. }, .. } => {
                 (snapshot, Reaction::Acknowledge { is_installed: installed.is_some() })
+            }
+            Output::Transfer(report) => {
+                self.reported = match report.stage {
+                    TransferStage::Started => self.reported + 1,
+                    TransferStage::Running => self.reported,
+                    _ => self.reported.checked_sub(1).ok_or("a transfer ends only once")?,
+                };
+                return Ok(None);
             }
             _ => return Ok(None),
         }))

@@ -1,0 +1,156 @@
+//! Chooses the stream that carries one kind of frames to a peer.
+//!
+//! A member prefers the stream that it has dialled. If that stream is closed or silent, the member takes a *detour*: it
+//! sends on a duplex stream that the peer has dialled. Both sides of a duplex stream send at least one message per *tick*,
+//! so a stream on which nothing arrives is broken, not idle.
+//!
+//! Silence is counted in ticks instead of time, so that a member which was paused does not blame its connections.
+
+use std::sync::Arc;
+
+use super::Lane;
+use crate::listener::Pulse;
+
+/// With the default election timeout, a tick lasts 200 ms.
+pub(super) const TICKS_PER_DIAL_TIMEOUT: u32 = 10;
+/// A stream is avoided once it has been silent for this many ticks longer than another. That is less than an election timeout.
+const LAG_TICKS: u32 = 3;
+/// An accepted stream is not used during this many ticks, in which dialling usually succeeds too. A change of streams
+/// reorders frames, which makes a leader repeat entries.
+const WAIT_TICKS: u32 = 3;
+/// An accepted connection is closed after this many ticks of silence. `silence.rs` closes the dialled ones.
+const DEAD_TICKS: u32 = 25;
+
+/// A stream whose hellos have been exchanged.
+#[derive(Debug)]
+pub(super) struct Route {
+    lane: Arc<Lane>,
+    /// `None` unless the stream is duplex.
+    pulse: Option<Arc<Pulse>>,
+    has_tls: bool,
+    /// The pulse's count at the latest tick.
+    reads: u64,
+    silent_ticks: u32,
+    age_ticks: u32,
+}
+
+impl Route {
+    pub(super) fn new(lane: Arc<Lane>, pulse: Option<Arc<Pulse>>, has_tls: bool) -> Self {
+        Self { lane, pulse, has_tls, reads: 0, silent_ticks: 0, age_ticks: 0 }
+    }
+
+    fn tick(&mut self) {
+        let Some(reads) = self.pulse.as_deref().map(Pulse::reads) else { return };
+        self.silent_ticks = if reads == self.reads { self.silent_ticks.saturating_add(1) } else { 0 };
+        (self.reads, self.age_ticks) = (reads, self.age_ticks.saturating_add(1));
+        self.lane.keep_alive();
+    }
+}
+
+/// The streams of one kind between this member and one peer.
+#[derive(Debug, Default)]
+pub(super) struct Routes {
+    pub(super) dialled: Option<Route>,
+    /// The duplex streams that the peer has dialled, oldest first. All but one are usually about to time out.
+    pub(super) accepted: Vec<Route>,
+    detour: Option<Arc<Lane>>,
+}
+
+impl Routes {
+    /// Returns the lane to use instead of the dialled one.
+    pub(super) fn detour(&self) -> Option<&Arc<Lane>> {
+        self.detour.as_ref()
+    }
+
+    /// Returns whether the peer has agreed to a duplex stream.
+    pub(super) fn has_duplex(&self) -> bool {
+        self.dialled.iter().chain(&self.accepted).any(|route| route.pulse.is_some())
+    }
+
+    /// Keeps the streams alive, and chooses among them. `is_trusted` decides whether an accepted stream with or without TLS
+    /// may be used. Returns whether the choice has changed.
+    pub(super) fn tick(&mut self, is_trusted: impl Fn(bool) -> bool) -> bool {
+        self.dialled.iter_mut().chain(&mut self.accepted).for_each(Route::tick);
+        for dead in self.accepted.extract_if(.., |route| route.silent_ticks >= DEAD_TICKS) {
+            dead.pulse.iter().for_each(|pulse| pulse.declare_dead());
+        }
+        self.accepted.retain(|route| route.lane.is_open());
+        self.dialled.take_if(|route| !route.lane.is_open());
+
+        let mut usable =
+            self.accepted.iter().filter(|route| route.age_ticks >= WAIT_TICKS && is_trusted(route.has_tls));
+        let least_silence = usable.clone().map(|route| route.silent_ticks).min().unwrap_or(0);
+        let keeps_up = |route: &Route| route.silent_ticks < least_silence + LAG_TICKS;
+        let detour = match &self.dialled {
+            Some(dialled) if keeps_up(dialled) => None,
+            // A stream that has gone silent too is no reason to begin a detour.
+            _ if self.detour.is_none() && least_silence >= LAG_TICKS => None,
+            _ => usable.find(|route| keeps_up(route)).map(|route| Arc::clone(&route.lane)),
+        };
+        let has_changed = detour.as_ref().map(Arc::as_ptr) != self.detour.as_ref().map(Arc::as_ptr);
+        self.detour = detour;
+        has_changed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::super::outgoing::Outgoing;
+    use super::*;
+
+    /// A dialled stream with number 0, and two accepted ones with TLS.
+    struct Bench {
+        routes: Routes,
+        streams: [(Arc<Lane>, Arc<Pulse>, Outgoing); 3],
+        is_trusted: bool,
+    }
+
+    impl Bench {
+        fn new() -> Self {
+            let streams = [(); 3].map(|()| {
+                let lane = Arc::default();
+                (Arc::clone(&lane), Arc::default(), Outgoing::open(&lane, Default::default()))
+            });
+            let mut all = streams.iter().map(|it| Route::new(Arc::clone(&it.0), Some(Arc::clone(&it.1)), true));
+            let routes = Routes { dialled: all.next(), accepted: all.collect(), detour: None };
+            Self { routes, streams, is_trusted: true }
+        }
+
+        /// Runs `ticks` in which bytes arrive on the streams `alive`, and returns the chosen stream.
+        fn run(&mut self, ticks: u32, alive: &[usize]) -> usize {
+            for _ in 0..ticks {
+                alive.iter().for_each(|n| self.streams[*n].1.count_read());
+                self.routes.tick(|_| self.is_trusted);
+            }
+            self.routes.detour().map_or(0, |lane| self.streams.iter().position(|it| Arc::ptr_eq(&it.0, lane)).unwrap())
+        }
+    }
+
+    #[test]
+    fn a_silent_stream_is_avoided_until_bytes_arrive_again() {
+        let mut bench = Bench::new();
+        assert_eq!(bench.run(10, &[0, 1, 2]), 0);
+        assert_eq!(bench.run(2, &[1, 2]), 0);
+        assert_eq!(bench.run(1, &[1, 2]), 1);
+        assert_eq!(bench.run(3, &[2]), 2);
+        assert_eq!(bench.run(1, &[0, 2]), 0);
+        assert_eq!(bench.run(10, &[]), 0, "the peer itself is silent");
+    }
+
+    #[test]
+    fn a_detour_needs_a_trusted_stream_that_is_neither_new_nor_closed_nor_dead() {
+        let mut bench = Bench::new();
+        bench.routes.dialled = None;
+        assert_eq!(bench.run(2, &[1, 2]), 0);
+        assert_eq!(bench.run(1, &[1, 2]), 1);
+        bench.is_trusted = false;
+        assert_eq!(bench.run(1, &[1, 2]), 0);
+        bench.is_trusted = true;
+        bench.streams[1].0.close();
+        assert_eq!(bench.run(24, &[]), 2);
+        assert_eq!(bench.run(1, &[]), 0);
+        assert!(bench.streams[2].1.dead().now_or_never().is_some());
+    }
+}
