@@ -13,6 +13,9 @@ const SKIPPED_CAMPAIGNS_MAX: u32 = 3;
 /// [`super::Config::inflight_bytes_max`].
 const BACKLOG_WINDOWS_MAX: u64 = 64;
 
+/// An unapplied entry about a lease stays in memory, where it takes about as much as this many evicted entries.
+const PINNED_WEIGHT: u64 = 32;
+
 /// The limit on a leader's entries that cannot be evicted yet, as a multiple of the log's memory limit.
 const UNSETTLED_FACTOR: u64 = 4;
 /// The lowest limit on a leader's entries that cannot be evicted yet. It has room for the proposals that the members of a
@@ -50,7 +53,7 @@ impl Raft {
         let (applied, bytes_max) =
             (self.log.applied(), self.config.inflight_bytes_max.saturating_mul(BACKLOG_WINDOWS_MAX));
         (self.log.bytes_between(applied, self.settled) > bytes_max
-            || self.settled.0 - applied.0 > self.kept_entries_max())
+            || self.settled.0 - applied.0 + PINNED_WEIGHT * self.log.pinned_count() > self.kept_entries_max())
             && !self.is_state_damaged
             && self.etcd_incarnation.is_none()
     }
@@ -90,5 +93,62 @@ impl Raft {
                 _ => self.counted(id, incarnation).map_or(0, |progress| reached(id, progress.matched).0),
             }
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec::Vec;
+    use core::time::Duration;
+
+    use super::*;
+    use crate::auth::Author;
+    use crate::command::{Command, Origin};
+    use crate::entry::{Configuration, Entry, HardState, Identity, Payload, Recovered, RecoveryState};
+    use crate::format::codec;
+    use crate::operation::Proposal;
+    use crate::raft::eviction::EvictedPrefix;
+    use crate::raft::{Config, Input};
+    use crate::{ClusterId, FeatureLevel, Generation, Incarnation, Instant, LeaseId, Revision, Term};
+
+    /// Returns a follower with little memory that has not applied `count` committed copies of `command`.
+    fn follower(command: Command, count: u64) -> Raft {
+        let (member, incarnation, term) = (NodeId(1), Incarnation(1), Term(1));
+        let origin = Origin { member, incarnation, sequence: 1 };
+        let payload = Payload::Command(codec::encode(&Proposal::new(origin.into(), command, Author::Member)));
+        let log = Recovered {
+            identity: Identity { cluster: ClusterId(1), member, incarnation, recovery_state: RecoveryState::Normal },
+            hard_state: HardState { term, vote: None, commit: LogIndex(count) },
+            start_index: LogIndex(0),
+            start_term: Term(0),
+            config: Configuration { voters: [1, 2].map(|id| (NodeId(id), incarnation)).into(), ..Default::default() },
+            entries: (1..=count).map(|it| Entry { term, index: LogIndex(it), payload: payload.clone() }).collect(),
+            generation: Generation::first(incarnation),
+        };
+        let config = Config {
+            heartbeat: Duration::from_millis(100),
+            election_timeout: Duration::from_secs(1),
+            seed: 1,
+            append_bytes_max: 1 << 20,
+            inflight_messages_max: 64,
+            inflight_bytes_max: 1 << 20,
+            catchup_entries: 1000,
+            catchup_bytes: 1 << 20,
+            feature_level_max: FeatureLevel(1),
+        };
+        let mut raft = Raft::with_prefix(config, EvictedPrefix::new(&log, 1_000), log, LogIndex(0), Instant(0));
+        raft.step(Instant(0), Input::Wake, &mut Vec::new());
+        raft
+    }
+
+    #[test]
+    fn entries_that_stay_in_memory_fill_the_backlog_sooner() {
+        assert!(!follower(Command::Compact { revision: Revision(1) }, 32_000).is_backlogged());
+        let mut raft = follower(Command::LeaseRevoke(LeaseId(1)), 32_000);
+        assert!(raft.is_backlogged());
+        while raft.log.applied() < LogIndex(2_000) {
+            raft.step(Instant(0), Input::Applied { index: raft.emitted, durable: LogIndex(0) }, &mut Vec::new());
+        }
+        assert!(!raft.is_backlogged());
     }
 }

@@ -185,6 +185,11 @@ impl Log {
         self.pinned.range(index.next()..).map(|(_, entry)| entry).chain(self.entries.range(skipped..))
     }
 
+    /// Returns the number of evicted entries that stay in memory until they are applied.
+    pub(super) fn pinned_count(&self) -> u64 {
+        self.pinned.len() as u64
+    }
+
     /// Evicts the oldest entry in memory, which must be committed and durable.
     pub(super) fn evict_oldest(&mut self) {
         let entry = self.entries.pop_front().expect("the caller has found an entry to evict");
