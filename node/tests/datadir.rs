@@ -4,6 +4,7 @@
 //! with a message that names the conflict and the remedy. A refused start must not destroy data.
 
 mod files;
+mod rollback;
 mod runbooks;
 mod slips;
 mod table;

@@ -394,7 +394,12 @@ impl Running {
             }
             self.member.stop(handover_timeout).await;
             let (incarnation, commit) = self.member.with_raft(quorate_member::boot::Stamp::position_of);
-            self.data_dir.stamp_commit(incarnation, commit);
+            let is_alone = self.member.with_raft(open::is_alone);
+            // A new stamp would hide from the next start that an older copy has come back while the member ran.
+            if !(is_alone && self.data_dir.is_copied_over()) {
+                self.data_dir.stamp_commit(incarnation, commit);
+                self.data_dir.mark_alone(is_alone);
+            }
             self.client_servers.shutdown().await;
             self.directory.close();
             self.servers.shutdown().await;

@@ -6,6 +6,7 @@
 //! <data-dir>/member/wal.moved-<n>/   the unused original of a log that was moved to `--wal-dir`
 //! <data-dir>/member/wal-owner        the directory that made the link `wal`, so that a copy does not follow it
 //! <data-dir>/member/log-stamp        text: the log's position at the last start or stop (see boot::Stamp)
+//! <data-dir>/member/alone-<stamp>    empty; shows a single member that an older copy has overwritten `log-stamp`
 //! <data-dir>/member/kv/<generation>/ the applied state (see crate::fjall)
 //! <data-dir>/member/kv.damaged-<n>/  an unused applied state, kept for an operator to inspect and remove
 //! <data-dir>/member/removed          exists if the member was removed from its cluster, and prevents a restart
@@ -21,18 +22,20 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use quorate_core::{Generation, NodeId};
-use quorate_etcd::etcd_dir;
 use quorate_member::backend::BackendError;
 use quorate_member::boot::{Inventory, Stamp, Storage};
 use quorate_member::wal;
 use quorate_system::memory::Memory;
 use tracing::warn;
 
+use self::choice::check_no_etcd_data;
 pub(crate) use self::lock::FlockGuard;
 use self::lock::{LOCK, Lock};
 use crate::file_disk::{FileDisk, sync_dir};
 use crate::fjall::{FjallBackends, Options};
 
+mod alone;
+pub(crate) mod choice;
 mod inventory;
 mod lock;
 mod log_dir;
@@ -386,31 +389,6 @@ fn check_format(text: &str, member: &Path) -> Result<(), DataDirError> {
         Some(feature) => Err(DataDirError::Feature { path: member.to_owned(), feature: feature.to_owned() }),
         None => Ok(()),
     }
-}
-
-/// Refuses a directory of Quorate into which a directory of etcd was copied, such as one that `etcdutl` has restored.
-fn check_no_etcd_data(path: &Path, member: &Path) -> Result<(), DataDirError> {
-    let (snap, wal) = (member.join("snap"), member.join("wal"));
-    if !snap.join("db").exists() {
-        return Ok(());
-    }
-    let list = |folder: &Path| names(folder).map_err(|error| DataDirError::Io { path: folder.to_owned(), error });
-    // After a conversion, etcd's own log stays in the directory of `--wal-dir`.
-    let has_log = !wal.is_symlink() && list(&wal)?.iter().any(|name| etcd_dir::sequence(name).is_some());
-    if !has_log && !list(&snap)?.iter().any(|name| Path::new(name).extension().is_some_and(|it| it == "snap")) {
-        // etcd leaves a bare database behind if it is started on this directory by mistake.
-        let path = snap.join("db").display().to_string();
-        warn!(path, "ignoring a database of etcd; to restore a backup, run `quoratectl snapshot restore`");
-        return Ok(());
-    }
-    let text = format!(
-        "it holds both Quorate's data and etcd's ({snap}), probably because a restored backup was copied over it. To \
-         keep Quorate's data, move {snap} aside. To use the backup, move all of {} aside, and put the restored `member` \
-         directory in its place",
-        member.display(),
-        snap = snap.display()
-    );
-    Err(DataDirError::refusal(path, text))
 }
 
 /// A directory without a format file must be a new one.

@@ -16,6 +16,8 @@ pub mod etcd_snapshot;
 pub mod file_disk;
 pub mod fjall;
 #[doc(hidden)]
+pub mod histories;
+#[doc(hidden)]
 pub mod misplaced;
 pub mod offline;
 pub mod parallel;

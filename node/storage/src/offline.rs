@@ -20,10 +20,13 @@ use crate::snapshot_file::{DiskFile, FileError};
 mod export;
 pub(crate) mod log;
 mod overlay;
-mod stopped;
+mod rollback;
+pub(crate) mod stopped;
 
 #[doc(hidden)]
 pub use export::write_snapshot;
+#[doc(hidden)]
+pub use rollback::finish_rollback;
 #[doc(hidden)]
 pub use stopped::{Reading, Stopped, salvage_members};
 

@@ -3,15 +3,17 @@
 use std::borrow::Cow;
 use std::time::Instant;
 
+use quorate_core::raft::Raft;
 use quorate_etcd::initial_cluster::InitialCluster;
 use quorate_member::boot::{BootError, Started};
 use quorate_member::url::Url;
 use quorate_member::wal;
-use quorate_storage::conversion;
 use quorate_storage::datadir::DataDir;
 use quorate_storage::file_disk::FileDisk;
 use quorate_storage::fjall::FjallBackends;
+use quorate_storage::{conversion, histories, offline};
 use quorate_tls::Connector;
+use tracing::warn;
 
 use super::recover::{Others, recover};
 use super::{LaunchError, from_etcd};
@@ -53,9 +55,26 @@ pub(super) async fn member(
     connector: &Connector,
     is_excluded: bool,
 ) -> Result<Opened, LaunchError> {
+    open(configured, connector, is_excluded).await.map_err(|error| match error {
+        LaunchError::DataDir(error) => histories::explain(error, &configured.data_dir).into(),
+        LaunchError::Takeover(error) => histories::explain_conversion(error).into(),
+        error => error,
+    })
+}
+
+/// Returns whether the log of `raft` lists no other member.
+pub(super) fn is_alone(raft: &Raft) -> bool {
+    raft.status().config.members().map(|(id, _)| id).eq([raft.identity().member])
+}
+
+async fn open(configured: &MemberConfig, connector: &Connector, is_excluded: bool) -> Result<Opened, LaunchError> {
     convert(configured).await?;
     let joining = from_etcd::find_record(configured, connector).await?;
     let data_dir = lock(configured).await?;
+    if let Err(error) = offline::finish_rollback(&data_dir) {
+        // The start decides whether the files are usable as they are.
+        warn!(error = error.to_string(), "cannot continue from the older copy");
+    }
     let etcd_peers = match joining {
         Some(joining) if joining.create_log(&data_dir)? => joining.joined.others,
         _ => Vec::new(),
@@ -73,6 +92,7 @@ pub(super) async fn member(
         }
         recovered => recovered?,
     };
+    data_dir.mark_alone(is_alone(started.replica.raft()));
     others.extend(etcd_peers);
     let helpers = helpers.initial_cluster.iter().filter(|other| other.name != config.name);
     let helper_urls = helpers.flat_map(|other| other.peer_urls.clone()).collect();

@@ -8,6 +8,7 @@ use quorate_etcd::etcd_dir;
 use quorate_member::boot::{BootError, Conflict, Inventory, Stamp};
 use tracing::warn;
 
+use super::choice::{Choice, History};
 use super::{DataDir, DataDirError, names, write_atomically};
 use crate::file_disk::sync_dir;
 
@@ -36,7 +37,7 @@ impl DataDir {
         Ok(generations)
     }
 
-    fn read_stamp(&self) -> io::Result<Option<Stamp>> {
+    pub(super) fn read_stamp(&self) -> io::Result<Option<Stamp>> {
         let path = self.member.join(STAMP);
         let bytes = match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -113,6 +114,12 @@ impl DataDir {
             ),
         };
         let reason = error.conflict().map_or_else(|| error.to_string(), Conflict::to_string);
+        if error.conflict() == Some(&Conflict::Mixed) {
+            let states =
+                self.generations().into_iter().flatten().map(|it| History::State(self.kv().join(it.to_string())));
+            let histories = [History::Log(self.log_path())].into_iter().chain(states).collect();
+            return Choice { conflict: reason, histories, advice }.at(self.path());
+        }
         DataDirError::refusal(self.path(), format!("{reason}. {advice}"))
     }
 

@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use quorate_member::wal::{self, Inspected, WalError};
 use tracing::warn;
 
+use super::choice::{Choice, History};
 use super::{DataDir, DataDirError, Lock, names, unused_name};
 use crate::file_disk::{FileDisk, sync_dir};
 
@@ -149,12 +150,13 @@ fn two_logs(stored: &Path, flagged: &Path) -> DataDirError {
         };
         format!("{} ({contents})", folder.display())
     };
-    let text = format!(
-        "there are two different write-ahead logs: the data directory uses {}, and --wal-dir is {}. Move the *.wal files \
-         that you do not want aside, and start again. After a restore, those are the files from before the restore. \
-         Otherwise keep this member's log with the higher last entry",
+    let conflict = format!(
+        "there are two different write-ahead logs: the data directory uses {}, and --wal-dir is {}",
         describe(stored),
         describe(flagged)
     );
-    DataDirError::refusal(flagged, text)
+    let advice = "Move the *.wal files that you do not want aside, and start again. After a restore, those are the files \
+                  from before the restore. Otherwise keep this member's log with the higher last entry";
+    let histories = [stored, flagged].map(|folder| History::Log(folder.to_owned())).into();
+    Choice { conflict, histories, advice: advice.to_owned() }.at(flagged)
 }

@@ -43,6 +43,11 @@ impl LogFiles {
         Ok(logs.into_values().next_back().unwrap_or_default())
     }
 
+    /// Leaves out the newest segment, and returns its path.
+    pub(super) fn pop(&mut self) -> Option<PathBuf> {
+        self.0.pop_last().map(|(_, path)| path)
+    }
+
     /// Reads the whole log.
     pub(crate) fn read(&self) -> Result<LogContents, WalError> {
         let mut recovery = Recovery::new();

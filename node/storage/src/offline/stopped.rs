@@ -8,7 +8,7 @@ use quorate_core::format::wal::Damage;
 use quorate_core::request::Member;
 use quorate_core::rows::MemRows;
 use quorate_core::store::Store;
-use quorate_core::{Generation, LogIndex};
+use quorate_core::{Generation, LogIndex, Revision};
 use quorate_etcd::snapshot::{Export, RaftPosition};
 use quorate_member::backend::BackendError;
 use quorate_member::boot::Conflict;
@@ -128,6 +128,17 @@ impl Stopped {
 pub fn salvage_members(data_dir: &DataDir) -> Vec<Member> {
     let data = Data::salvage(data_dir, &data_dir.log_path()).ok().flatten();
     data.map(|data| data.store.members().iter().cloned().collect()).unwrap_or_default()
+}
+
+/// Loads the generation of applied state at `path`.
+pub(crate) fn load_store(path: &Path) -> Result<Store, OfflineError> {
+    Ok(Data::load(Some(path.to_owned()))?.store)
+}
+
+/// Returns the revision after the last entry of `log`, whose applied state is among the generations in `kv`.
+pub(crate) fn revision_after(kv: &Path, log: Recovered) -> Result<Revision, OfflineError> {
+    let state = Some(kv.join(log.generation.to_string())).filter(|path| path.exists());
+    Ok(Data::load(state)?.replay(log)?.store.view().revision())
 }
 
 /// Reads the log in `folder`, and checks that it belongs to the other files of `data_dir`.
