@@ -60,6 +60,7 @@ mod open;
 mod ports;
 mod recover;
 mod route;
+mod setup;
 
 pub(crate) use from_etcd::JOIN_REFUSED;
 use observer::Reporter;
@@ -203,7 +204,7 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     servers.spawn(v2::run(Arc::clone(&v2)));
     servers.spawn(report_opened_streams(opened_streams, member.clone()));
     let peer_routes = route_peers(config, &server, &directory, stage, etcd_outputs, &mut servers);
-    let client_servers = ports.serve(config, &server, &v2, &peer_routes, &mut servers);
+    let client_servers = ports.serve(config, &server, &v2, &directory, &peer_routes, &mut servers);
     Ok(Running { member, client_servers, servers, background_tasks, directory, data_dir, spans, activity, archiving })
 }
 

@@ -16,7 +16,7 @@ pub(super) const TARGET: &str = "target";
 
 /// The routes for plain HTTP that need no key. A CPU profile is left out, because it takes at least a second.
 const PAGES: &str = "/ /version /health /livez /readyz /metrics /migration /members /members/hashkv /raft/probing \
-    /console/ /debug/vars /debug/requests /debug/events /debug/pprof/ /debug/pprof/heap /debug/pprof/cmdline \
+    /setup /console/ /debug/vars /debug/requests /debug/events /debug/pprof/ /debug/pprof/heap /debug/pprof/cmdline \
     /proxy/health /proxy/metrics /v2/machines /v2/members /v2/members/leader /v2/stats/self /v2/stats/leader \
     /v2/stats/store /v2/auth/enable /v2/auth/users /v2/auth/users/root /v2/auth/roles /v2/auth/roles/root \
     /v2/keys/?recursive=true";

@@ -8,10 +8,11 @@ use quorate_member::url::{Address, Url};
 use tokio::task::JoinSet;
 use tracing::info;
 
-use super::{LaunchError, Rows};
+use super::{LaunchError, Rows, setup};
 use crate::config::{MemberConfig, Tls};
 use crate::grpc::Server;
 use crate::listener::{self, Listener, Routes, Security, Tuning};
+use crate::peer::Directory;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::metrics::certificates::Source;
 use crate::v2::{self, V2};
@@ -52,6 +53,7 @@ impl Ports {
         config: &MemberConfig,
         server: &Arc<Server<Rows>>,
         v2: &Arc<V2<Rows>>,
+        directory: &Arc<Directory>,
         peer_routes: &Router,
         servers: &mut JoinSet<()>,
     ) -> JoinSet<()> {
@@ -60,7 +62,7 @@ impl Ports {
             servers.spawn(listener::serve_peers(listener, security, peer_routes.clone()));
         }
         let mut client_servers = JoinSet::new();
-        let routes = client_routes(config, server, v2, !self.http.is_empty());
+        let routes = client_routes(config, server, v2, directory, !self.http.is_empty());
         for ((traffic, routes), listeners) in routes.into_iter().zip([self.client, self.http]) {
             for (listener, security) in listeners {
                 let (address, security) = (listener.address(), security.with_http(traffic != "grpc"));
@@ -90,9 +92,11 @@ fn client_routes(
     config: &MemberConfig,
     server: &Arc<Server<Rows>>,
     v2: &Arc<V2<Rows>>,
+    directory: &Arc<Directory>,
     has_http_ports: bool,
 ) -> [(&'static str, Routes); 2] {
     let (mut plain, access) = (http::plain_routes(server, &config.plain), &config.plain.browser_access);
+    plain = plain.merge(setup::route(config, server, directory));
     if config.has_v2 {
         plain = plain.merge(v2::routes(v2));
     }

@@ -62,6 +62,9 @@ impl Dial {
         for url in urls.iter().cycle() {
             self.directory.wait_until_dialled(self.to).await;
             let end = self.connect(url, &mut pause, &mut logged).await;
+            if self.kind == Kind::Urgent {
+                self.directory.note_dial_result(self.to, Some((url.clone(), end.clone())));
+            }
             if self.kind == Kind::Urgent && logged.insert(end.clone()) {
                 warn!(
                     peer = format!("{:x}", self.to.0),
@@ -129,6 +132,7 @@ impl Dial {
                     Route::new(Arc::clone(lane), is_duplex.then_some(pulse), url.is_secure()),
                 );
                 if *kind == Kind::Urgent {
+                    directory.note_dial_result(to, None);
                     info!(peer = format!("{:x}", to.0), url = url.to_string(), "opened the stream to a peer");
                     // Start scripts take etcd's line as proof that this member still belongs to the cluster. An incoming
                     // stream would not prove that, because peers also dial removed members.

@@ -34,6 +34,9 @@ const OPENED_MAX: usize = 64;
 /// Passes a peer's frames to the member.
 type Receiver = Box<dyn Fn(NodeId, Vec<Bytes>) + Send + Sync>;
 
+/// The URL that was dialled, and the reason why the stream failed.
+type DialFailure = (Url, String);
+
 /// This member's view of its peers.
 pub struct Directory {
     identity: Identity,
@@ -51,6 +54,8 @@ pub struct Directory {
     /// Unless this is set, frames flow only from the dialling side.
     trust: OnceLock<Trust>,
     receiver: OnceLock<Receiver>,
+    /// The result of the latest attempt to dial each peer.
+    dials: Mutex<BTreeMap<NodeId, Option<DialFailure>>>,
 }
 
 struct State {
@@ -97,6 +102,7 @@ impl Directory {
             round_trips: Mutex::default(),
             trust: OnceLock::new(),
             receiver: OnceLock::new(),
+            dials: Mutex::default(),
         })
     }
 
@@ -254,6 +260,18 @@ impl Directory {
     pub fn unreachable(&self) -> Vec<NodeId> {
         let ids: Vec<NodeId> = self.state().peers.keys().copied().collect();
         ids.into_iter().filter(|id| self.active(*id).get() == 0).collect()
+    }
+
+    /// Records that the urgent stream that this member dials to `id` has opened, or why it has failed.
+    pub(super) fn note_dial_result(&self, id: NodeId, failure: Option<DialFailure>) {
+        self.dials.lock().expect("no holder panics").insert(id, failure);
+    }
+
+    /// Returns the members that have been dialled, each with the failure of the latest attempt.
+    pub(crate) fn dials(&self) -> BTreeMap<NodeId, Option<DialFailure>> {
+        let mut dials = self.dials.lock().expect("no holder panics").clone();
+        dials.retain(|id, _| !self.is_removed(*id));
+        dials
     }
 
     /// Returns whether there are other members.

@@ -1,0 +1,64 @@
+//! Serves `/setup`: the facts about a member's flags and peer connections from which `quoratectl doctor` finds mistakes.
+//! It needs no leader, and also works while the member is starting.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::http::header;
+use quorate_member::peer::CLUSTER_MISMATCH;
+use quorate_member::url::Url;
+use serde_json::{Value, json};
+
+use super::Rows;
+use crate::config::{ClusterState, MemberConfig, Tls};
+use crate::grpc::Server;
+use crate::listener::fallback::get;
+use crate::peer::Directory;
+
+/// The kinds of failed connections, each with fragments of its errors. Peers and tonic report these only as text.
+const FAILURES: &[(&str, &[&str])] = &[
+    ("other-cluster", &[CLUSTER_MISMATCH]),
+    ("other-member", &["expects member", "belongs to a different member"]),
+    ("refused", &["onnection refused", "No such file"]),
+    ("unresolved", &["no such host", "lookup"]),
+    ("timeout", &["timed out", "timeout", "unreachable", "No route"]),
+    ("tls", &["tls:", "TLS", "ertificate", "fatal alert"]),
+];
+
+/// Returns the route of the page.
+pub(super) fn route(config: &MemberConfig, server: &Arc<Server<Rows>>, directory: &Arc<Directory>) -> Router {
+    let (config, server, directory) = (Arc::new(config.clone()), Arc::clone(server), Arc::clone(directory));
+    let serve = move || async move {
+        ([(header::CONTENT_TYPE, "application/json")], page(&config, &server, &directory).to_string())
+    };
+    Router::new().route("/setup", get(serve))
+}
+
+fn page(config: &MemberConfig, server: &Server<Rows>, directory: &Directory) -> Value {
+    let published = server.member.published();
+    // With authentication, only users may learn names, URLs and paths.
+    let is_open = !published.view.auth().is_enabled();
+    let dials = directory.dials().into_iter().filter(|_| !server.migration.follows_etcd());
+    let peers = dials.map(|(id, failure)| {
+        let mut peer = json!({ "id": format!("{:x}", id.0), "name": is_open.then(|| server.names(&[id])) });
+        if let Some((url, error)) = failure {
+            let known = FAILURES.iter().find(|(_, fragments)| fragments.iter().any(|it| error.contains(it)));
+            peer["failure"] = known.map_or("other", |(kind, _)| kind).into();
+            if is_open {
+                (peer["url"], peer["error"]) = (url.to_string().into(), error.into());
+            }
+        }
+        peer
+    });
+    let is_unused = |tls: &Tls, urls: &[&[Url]]| tls.files.cert.is_some() && !urls.concat().iter().any(Url::is_secure);
+    let client_urls = [&config.listen_client_urls[..], &config.listen_client_http_urls, &config.listen_metrics_urls];
+    let is_alone = published.view.members().iter().count() == 1;
+    let is_other_cluster = config.state == ClusterState::New && config.cluster != server.settings.responder.cluster;
+    json!({
+        "data_dir": std::path::absolute(&config.data_dir).ok().filter(|_| is_open).map(|it| it.display().to_string()),
+        "unused_client_certificate": is_unused(&config.client_tls, &client_urls),
+        "unused_peer_certificate": is_unused(&config.peer_tls, &[&config.listen_peer_urls, &directory.others()]),
+        "ignores_initial_cluster": is_other_cluster && config.initial_cluster.len() > 1 && is_alone,
+        "peers": peers.collect::<Vec<_>>(),
+    })
+}
