@@ -1,27 +1,34 @@
 //! Diagnoses why an endpoint cannot be used, and suggests a fix.
 
 mod problem;
+pub(crate) mod setup;
 mod text;
+mod waiting;
 
 use std::convert::Infallible;
 use std::fmt;
 use std::time::Duration;
 
-use hyper::StatusCode;
 use quorate_tls::{Connector, Files, TlsVersion, Trust};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::Status;
 
 use self::problem::Problem;
+use self::setup::Setup;
+use self::waiting::{INQUIRY_TIMEOUT, for_inquiry, why_no_handshake, without_tls};
+pub(crate) use self::waiting::{awaited_members, why_no_reply};
 use crate::client::Config;
 use crate::connection::{Channel, ConnectError, Pings};
-use crate::{terminal, web};
+use crate::terminal;
+
+/// The beginning of a member's description of its lack of disk space.
+pub(crate) const SHORT_OF_DISK: &str = "short of disk space";
 
 /// The diagnosis of an endpoint that cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cause {
-    /// The machine-readable category: `unreachable`, `starting`, `certificate`, `tls` or `access`.
+    /// The machine-readable category, such as `unreachable`, `starting`, `certificate`, `tls` or `access`.
     pub kind: &'static str,
     /// The problem, phrased to follow the endpoint's name, such as "refuses connections".
     pub problem: String,
@@ -42,7 +49,29 @@ impl Cause {
 
     /// Diagnoses a failed call.
     pub(crate) fn of_status(status: &Status) -> Self {
-        Problem::of_status(status).map_or_else(|| Self::unknown(status.message()), Self::from)
+        let quoted = || {
+            let problem = format!("fails calls: {}", status.message());
+            Self::new("unreachable", problem, "look for the reason in the server's log")
+        };
+        Problem::of_status(status).map_or_else(quoted, Self::from)
+    }
+
+    /// Diagnoses an entry of `errors` in a member's status.
+    pub(crate) fn of_own_error(error: &str) -> Self {
+        match error.starts_with(SHORT_OF_DISK) {
+            true => Problem::ShortOfDisk(error.to_owned()).into(),
+            false => Self::new("error", format!("reports: {error}"), "look for the reason in the member's log"),
+        }
+    }
+
+    /// Whether nothing listens at the address.
+    pub(crate) fn is_refusal(&self) -> bool {
+        [Problem::ConnectionRefused, Problem::MissingSocket].map(Self::from).contains(self)
+    }
+
+    /// Whether the address certainly does not lead to a client port.
+    pub(crate) fn is_wrong_address(&self) -> bool {
+        self.is_refusal() || [Problem::UnresolvedHost, Problem::NotClientPort].map(Self::from).contains(self)
     }
 
     /// Diagnoses a server's error message. Returns `None` if the message is not recognised.
@@ -64,25 +93,41 @@ pub async fn probe(config: &Config, endpoint: &str) -> Result<(), Cause> {
     /// A server's TLS alert can be lost when the server closes the connection, so a dropped connection is retried.
     const TRIES: usize = 3;
     let is_secure = config.target(endpoint).is_ok_and(|(url, _)| url.scheme_str() == Some("https"));
-    let mut tries = 0;
-    let error = loop {
-        tries += 1;
-        match connect(config, endpoint).await {
-            Ok(()) => return Ok(()),
-            Err(error) if is_secure && error.is_dropped() && tries < TRIES => {}
-            Err(error) => break error,
+    let attempts = async {
+        let mut tries = 0;
+        loop {
+            tries += 1;
+            match connect(config, endpoint).await {
+                Err(error) if is_secure && error.is_dropped() && tries < TRIES => {}
+                Err(ConnectError::TimedOut) => return Ok(()),
+                ended => return Err(ended),
+            }
         }
+    };
+    // The inquiry ends together with the dial timeout. Any other result of the attempts cancels it.
+    let inquiry = async {
+        tokio::time::sleep(config.dial_timeout.saturating_sub(INQUIRY_TIMEOUT).max(config.dial_timeout / 2)).await;
+        Ok(Box::pin(why_no_handshake(config, endpoint)).await)
+    };
+    let error = match tokio::try_join!(attempts, inquiry) {
+        Ok(((), cause)) => return Err(cause),
+        Err(Ok(())) => return Ok(()),
+        Err(Err(error)) => error,
     };
     let problem = if error.is_dropped() && is_secure {
         Some(Problem::DroppedAfterHandshake)
     } else if error.is_dropped() && speaks_tls(config, endpoint).await {
         // TLS servers react to plain text in different ways, so only an attempt with TLS can identify them.
-        Some(Problem::TlsRequired)
-    } else if matches!(error, ConnectError::TimedOut) && is_alive(config, endpoint).await {
-        return Err(awaited_members(config, endpoint).await.unwrap_or_else(|| Problem::Starting.into()));
+        Some(if config.is_secure { Problem::PlainScheme } else { Problem::TlsRequired })
     } else {
         Problem::of_connection(&error)
     };
+    if problem == Some(Problem::NoTls) {
+        let setup = Setup::fetch(&for_inquiry(config), &without_tls(endpoint)).await;
+        if let Some(cause) = setup.unused_certificates().next().filter(|_| setup.has_unused_client_certificate) {
+            return Err(cause);
+        }
+    }
     Err(problem.map_or_else(|| Cause::unknown(&error.detail()), Cause::from))
 }
 
@@ -91,22 +136,6 @@ async fn connect(config: &Config, endpoint: &str) -> Result<(), ConnectError> {
     let pings = Pings { interval: config.keepalive_time, timeout: config.keepalive_timeout };
     let opened = timeout(config.dial_timeout, Channel::connect(connector, url, pings)).await;
     opened.map_err(|_| ConnectError::TimedOut)?.map(drop)
-}
-
-/// Whether the server at `endpoint` responds to `/livez`. A member that is still starting does, although it holds back
-/// the gRPC handshake.
-async fn is_alive(config: &Config, endpoint: &str) -> bool {
-    let limit = config.dial_timeout.min(Duration::from_millis(500));
-    timeout(limit, web::get(config, endpoint, "/livez")).await.is_ok_and(|page| page.is_ok())
-}
-
-/// Returns the diagnosis for a member of a new cluster that is waiting for other members, and `None` for any other
-/// server. The member names them in the reason why `/health` fails.
-pub(crate) async fn awaited_members(config: &Config, endpoint: &str) -> Option<Cause> {
-    let page = web::get_with_status(config, endpoint, "/health", StatusCode::SERVICE_UNAVAILABLE);
-    let page = timeout(config.dial_timeout, page).await.ok()?.ok()?;
-    let (_, names) = page.text.split_once("waiting for initial members to start: ")?;
-    Some(Problem::AwaitingMembers(names.trim_end().strip_suffix("\"}")?.to_owned()).into())
 }
 
 /// Whether the server at the plain-text `endpoint` responds to a TLS handshake.

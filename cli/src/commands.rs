@@ -29,6 +29,7 @@ mod program;
 #[cfg(test)]
 mod reference;
 mod role;
+mod setup;
 mod snapshot;
 mod status;
 mod survivor;

@@ -128,6 +128,8 @@ pub(crate) fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
 /// The offset of the type in an HTTP/2 frame header, after three bytes of length.
 const TYPE: usize = 3;
 const SETTINGS: u8 = 4;
+/// The error for a server that answers in another protocol.
+pub(crate) const NOT_HTTP2: &str = "the first frame is not SETTINGS";
 
 /// A socket that signals when the start of the server's first frame has arrived.
 struct Greeted {
@@ -151,7 +153,7 @@ impl AsyncRead for Greeted {
             let bytes = &buffer.filled()[before..];
             match bytes.get(TYPE - self.received) {
                 Some(&SETTINGS) => drop(self.greeting.take().map(|greeting| greeting.send(()))),
-                Some(_) => return Poll::Ready(Err(io::Error::other("the first frame is not SETTINGS"))),
+                Some(_) => return Poll::Ready(Err(io::Error::other(NOT_HTTP2))),
                 None => self.received += bytes.len(),
             }
         }

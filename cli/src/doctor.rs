@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_api::etcdserverpb::StatusResponse;
 
-use crate::cause::Cause;
+use crate::cause::{Cause, SHORT_OF_DISK};
 use crate::expiry::WARNING_DAYS;
 
 /// The largest tolerated clock difference between members. etcd warns at the same difference.
@@ -124,12 +124,37 @@ impl Cluster {
 
     /// The names of the alarms that the members report in their status.
     pub(crate) fn alarms_in_status(&self) -> BTreeSet<String> {
-        let errors = self.answers().flat_map(|answer| &answer.status.errors);
-        errors.filter_map(|error| Some(error.split_once("alarm:")?.1.trim().to_owned())).collect()
+        self.reported_alarms().into_iter().map(|(_, name)| name).collect()
+    }
+
+    /// The member ID and name of each alarm in the most recent status. Unlike the Alarm call, this needs no leader.
+    pub(crate) fn reported_alarms(&self) -> Vec<(u64, String)> {
+        let latest = self.answers().max_by_key(|answer| answer.status.raft_applied_index);
+        let alarm = |error: &String| {
+            let (member, name) = error.split_once("alarm:")?;
+            Some((member.trim_start_matches("memberID:").trim().parse().unwrap_or(0), name.trim().to_owned()))
+        };
+        latest.into_iter().flat_map(|answer| &answer.status.errors).filter_map(alarm).collect()
     }
 }
 
+/// The member's own description of its lack of disk space, which names the directory and the missing bytes.
+pub(crate) fn disk_shortage(status: &StatusResponse) -> Option<&String> {
+    status.errors.iter().find(|error| error.starts_with(SHORT_OF_DISK))
+}
+
+/// Describes the errors in a member's status, apart from alarms and a missing leader.
+pub(crate) fn own_errors(status: &StatusResponse) -> impl Iterator<Item = Cause> {
+    let errors = status.errors.iter().filter(|error| !error.contains("alarm:") && *error != "etcdserver: no leader");
+    errors.map(|error| Cause::of_own_error(error))
+}
+
 impl Member {
+    /// Whether the member was added, and nothing shows that it has been started.
+    pub(crate) fn is_unstarted(&self) -> bool {
+        self.name.is_empty() && matches!(self.answer, Err(Cause { kind: "unreachable" | "silent", .. }))
+    }
+
     /// The member's name, or its ID if it has no name yet.
     pub(crate) fn label(&self) -> String {
         if self.name.is_empty() { format!("{:x}", self.id) } else { self.name.clone() }
@@ -156,7 +181,9 @@ pub fn diagnose(examined: &Examined) -> Vec<Finding> {
     if clusters.len() > 1 {
         let list = clusters.iter().map(|cluster| format!("{:x} ({})", cluster.id, cluster.endpoints.join(", ")));
         let problem = format!("belong to {} clusters: {}", clusters.len(), list.collect::<Vec<_>>().join(", "));
-        found.push(Finding::new("endpoints", "clusters", &problem, "pass only the endpoints of one cluster"));
+        let advice = "pass only the endpoints of one cluster. If they should form one, keep one cluster, and add the other \
+                      machines to it with member add and new data directories";
+        found.push(Finding::new("endpoints", "clusters", &problem, advice));
     }
     for cluster in clusters {
         let mut of_cluster = diagnose_cluster(cluster);
@@ -180,7 +207,7 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
     for member in &cluster.members {
         match &member.answer {
             Ok(answer) => answers.push((member.label(), answer)),
-            Err(_) if member.name.is_empty() => {
+            Err(_) if member.is_unstarted() => {
                 add(
                     &member.label(),
                     "unstarted",
@@ -188,20 +215,24 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
                     "start the member, or remove it",
                 );
             }
-            Err(Cause { kind: "unreachable", problem, .. }) => {
-                add(
-                    &member.label(),
-                    "silent",
-                    problem.clone(),
-                    "check the member's log to see why it exited, then start it",
-                );
+            Err(cause @ Cause { kind: "unreachable", problem, advice }) => {
+                let restart = "check the member's log to see why it exited, then start it";
+                add(&member.label(), "silent", problem.clone(), if cause.is_refusal() { restart } else { advice });
             }
             Err(Cause { kind, problem, advice }) => add(&member.label(), kind, problem.clone(), advice),
         }
     }
+    let voters = cluster.members.iter().filter(|member| !member.is_learner).count();
+    let has_majority = answers.iter().filter(|(_, answer)| !answer.status.is_learner).count() > voters / 2;
     for (member, answer) in &answers {
+        for Cause { kind, problem, advice } in own_errors(&answer.status) {
+            add(member, kind, problem, &advice);
+        }
         if answer.status.leader == 0 {
-            let advice = "start a majority of the members, and check the network between them";
+            let advice = match has_majority {
+                true => "a majority is running, so check the peer URLs and the network between the members",
+                false => "start a majority of the members, and check the network between them",
+            };
             add(member, "no-leader", "has no leader, so it cannot accept writes".into(), advice);
         }
     }
@@ -211,6 +242,14 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
         let member = cluster.members.iter().find(|member| member.id == *id);
         let subject = member.map_or_else(|| "cluster".to_owned(), Member::label);
         let advice = match alarm.as_str() {
+            // Earlier releases also raise the alarm for a full disk.
+            "NOSPACE" if cluster.answers().filter_map(quota_percent).max().is_some_and(|it| it < QUOTA_PERCENT) => {
+                format!(
+                    "the store is below its quota, so check the free space on the member's disk, and run alarm disarm. If the \
+                 alarm returns: {}",
+                    free_space(revision)
+                )
+            }
             "NOSPACE" => free_space(revision),
             _ => "stop writing, run endpoint hashkv --cluster, and replace the member whose hash differs".to_owned(),
         };
@@ -218,7 +257,8 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
     }
     let fastest = answers.iter().map(|(_, answer)| answer.took).min().unwrap_or_default();
     for (member, answer) in &answers {
-        if !answer.has_caught_up {
+        // A missing leader or a full disk has its own finding, and explains the lag.
+        if !answer.has_caught_up && answer.status.leader != 0 && disk_shortage(&answer.status).is_none() {
             let index = answer.status.raft_applied_index;
             let problem = format!("lags behind the other members: its applied index is {index}");
             add(member, "lagging", problem, "check the member's disk, CPU and network");
@@ -265,7 +305,6 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
             add("cluster", "versions", problem, "finish the upgrade");
         }
     }
-    let voters = cluster.members.iter().filter(|member| !member.is_learner).count();
     if voters > 0 && voters.is_multiple_of(2) {
         let failures = match (voters - 1) / 2 {
             0 => "no failures".to_owned(),
@@ -355,6 +394,10 @@ mod tests {
     fn each_problem_of_a_member_is_named() {
         let of_m2 = |kind| vec![("m2".to_owned(), kind)];
         assert_eq!(after(|it| it.status.leader = 0), of_m2("no-leader"));
+        let short =
+            |it: &mut Answer| (it.has_caught_up, it.status.errors) = (false, vec!["short of disk space".into()]);
+        assert_eq!(after(short), of_m2("disk-space"));
+        assert_eq!(after(|it| it.status.errors = vec!["a new error".into()]), of_m2("error"));
         assert_eq!(after(|it| it.has_caught_up = false), of_m2("lagging"));
         assert_eq!(after(|it| it.took = Duration::from_millis(101)), of_m2("slow-member"));
         assert_eq!(after(|it| it.sync_seconds = Some(0.256)), of_m2("slow-disk"));

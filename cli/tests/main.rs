@@ -9,6 +9,7 @@ mod cluster;
 mod completion;
 mod endpoints;
 mod etcdctl;
+mod mistakes;
 mod offline;
 mod print;
 mod processes;

@@ -7,20 +7,27 @@ use quorate_tls::{Alert, HandshakeError, Refusal, UnresolvedHost};
 use tonic::{Code, Status};
 
 use super::Cause;
-use crate::connection::{AddressError, ConnectError};
+use crate::connection::{AddressError, ConnectError, NOT_HTTP2};
 
 /// A known reason why an endpoint cannot be used. The strings are details that appear in the message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Problem {
     ConnectionRefused,
     UnresolvedHost,
+    MissingSocket,
     MissingPort,
+    InvalidAddress,
     NotClientPort,
     TimedOut,
+    Hung,
+    NoLeader,
+    ShortOfDisk(String),
+    LoginTimedOut,
     Starting,
     AwaitingMembers(String),
     NoTls,
     TlsRequired,
+    PlainScheme,
     UntrustedCa,
     CertificateExpired(String),
     CertificateNotYetValid(String),
@@ -43,7 +50,8 @@ const REPLIES: &[(&[&str], Problem)] = &[
     (&["invalid user ID or password"], Problem::WrongPassword),
     (&["etcdserver: permission denied"], Problem::PermissionDenied),
     (&["invalid auth token"], Problem::InvalidToken),
-    (&["404 Not Found"], Problem::NotClientPort),
+    (&["etcdserver: no leader"], Problem::NoLeader),
+    (&["404 Not Found", "HTTP status code 404"], Problem::NotClientPort),
     (&["timed out", "deadline", "Timeout expired"], Problem::TimedOut),
 ];
 
@@ -52,9 +60,10 @@ impl Problem {
     pub(super) fn of_connection(error: &ConnectError) -> Option<Self> {
         match error {
             ConnectError::Address(AddressError::MissingPort(_)) => Some(Self::MissingPort),
-            ConnectError::Address(_) => None,
+            ConnectError::Address(_) => Some(Self::InvalidAddress),
             ConnectError::TimedOut => Some(Self::TimedOut),
             ConnectError::Dial { error, .. } => Self::of_io(error),
+            ConnectError::Preface { reason, .. } if reason == NOT_HTTP2 => Some(Self::NotClientPort),
             ConnectError::Preface { .. } => Self::of_alert(error.alert()?),
         }
     }
@@ -87,6 +96,7 @@ impl Problem {
             (Some(HandshakeError::Alert(alert)), _) => Self::of_alert(alert),
             (Some(HandshakeError::NotTls(_)), _) => Some(Self::NoTls),
             (_, io::ErrorKind::ConnectionRefused) => Some(Self::ConnectionRefused),
+            (_, io::ErrorKind::NotFound) if error.raw_os_error().is_some() => Some(Self::MissingSocket),
             (_, io::ErrorKind::TimedOut) => Some(Self::TimedOut),
             _ => error.get_ref()?.is::<UnresolvedHost>().then_some(Self::UnresolvedHost),
         }
@@ -133,6 +143,32 @@ impl From<Problem> for Cause {
                 "use the port from --listen-client-urls, which is usually 2379",
             ),
             Problem::TimedOut => unreachable("does not respond", "check the address and the network connection"),
+            Problem::MissingSocket => unreachable("has no socket file", "start the server, or correct the path"),
+            Problem::InvalidAddress => {
+                unreachable("is not a valid address", "write it as http://HOST:PORT or https://HOST:PORT")
+            }
+            Problem::Hung => unreachable(
+                "accepts connections, but does not respond",
+                "check whether the process is paused, overloaded, blocked on its disk or still starting",
+            ),
+            Problem::ShortOfDisk(shortage) => Self::new(
+                "disk-space",
+                format!("is {shortage}"),
+                "free that much space on the disk, or enlarge it; the member then resumes by itself",
+            ),
+            Problem::NoLeader => Self::new(
+                "no-leader",
+                "has no leader, so it cannot accept logins or writes",
+                "start a majority of the members, and check the network between them",
+            ),
+            Problem::LoginTimedOut => unreachable(
+                "accepts connections, but does not complete a login",
+                "check that a majority of the members responds, or raise --command-timeout",
+            ),
+            Problem::PlainScheme => tls(
+                "requires TLS, but the certificate flags have no effect without an https:// URL",
+                "use https:// in --endpoints",
+            ),
             Problem::Starting => Self::new(
                 "starting",
                 "is starting and has not caught up with a leader yet",

@@ -3,14 +3,14 @@
 use std::io::stderr;
 use std::time::Duration;
 
-use quorate_api::etcdserverpb::StatusRequest;
+use quorate_api::etcdserverpb::{StatusRequest, StatusResponse};
 use quorate_system::argv::closest;
 use tokio::time::timeout;
 
 use crate::cause::{Cause, probe_all};
 use crate::client::{Client, Config};
 use crate::commands::{Context, Program};
-use crate::doctor::free_space;
+use crate::doctor::{disk_shortage, free_space};
 use crate::flags::{Flag, Word};
 use crate::global;
 use crate::terminal::{self, is_read_on};
@@ -30,6 +30,38 @@ const OTHER_NAMES: &[(&str, &str)] = &[
     ("rm", "del"),
     ("set", "put"),
     ("write", "put"),
+];
+
+/// Flags of the server, and the flags that a client needs to match them.
+const SERVER_FLAGS: &[(&str, &str)] = &[
+    ("advertise-client-urls", "endpoints"),
+    ("ca-file", "cacert"),
+    ("cert-file", "cert"),
+    ("client-cert-auth", "cert"),
+    ("client-cert-file", "cert"),
+    ("client-key-file", "key"),
+    ("initial-advertise-peer-urls", "peer-urls"),
+    ("key-file", "key"),
+    ("listen-client-urls", "endpoints"),
+    ("listen-peer-urls", "peer-urls"),
+    ("peer-cert-file", "cert"),
+    ("peer-key-file", "key"),
+    ("peer-trusted-ca-file", "cacert"),
+    ("trusted-ca-file", "cacert"),
+];
+
+/// The beginnings of other flags of the server.
+const SERVER_PREFIXES: &[&str] = &[
+    "auto-compaction-",
+    "auto-tls",
+    "election-timeout",
+    "force-new-cluster",
+    "heartbeat-",
+    "initial-",
+    "listen-",
+    "log-",
+    "quota-",
+    "snapshot-count",
 ];
 
 /// Suggests commands for a command line whose command is unknown.
@@ -57,9 +89,16 @@ fn global_flag_meant<'a>(program: &Program, words: impl Iterator<Item = &'a str>
 fn similar_flag<'a>(flags: impl Iterator<Item = &'a Flag>, typed: &str) -> Option<String> {
     const SIMILARITY: f64 = 0.85;
     let names: Vec<&str> = flags.map(|flag| flag.name).collect();
+    if let Some((_, own)) = SERVER_FLAGS.iter().find(|(server, own)| *server == typed && names.contains(own)) {
+        return Some(format!("--{typed} is a flag of the server. Did you mean --{own}?"));
+    }
+    let close = closest(typed, names.iter().copied());
+    if close.is_none() && SERVER_PREFIXES.iter().any(|prefix| typed.starts_with(prefix)) {
+        return Some(format!("--{typed} looks like a flag of the server, and this command does not take it."));
+    }
     let similar = names.iter().map(|name| (strsim::jaro_winkler(typed, name), *name));
     let loose = || similar.filter(|(it, _)| *it >= SIMILARITY).max_by(|(a, _), (b, _)| a.total_cmp(b));
-    let name = closest(typed, names.iter().copied()).or_else(|| loose().map(|(_, name)| name))?;
+    let name = close.or_else(|| loose().map(|(_, name)| name))?;
     Some(format!("Did you mean --{name}?"))
 }
 
@@ -103,12 +142,23 @@ pub(super) async fn of_failure(context: &Context, error: &str) -> Option<String>
         return None;
     }
     if error.contains("database space exceeded") {
-        let revision = timeout(DIAGNOSIS_TIMEOUT, latest_revision(context)).await.ok().flatten();
+        let status = member_status(context).await.unwrap_or_default();
+        let name = &context.program.name;
+        if let Some(shortage) = disk_shortage(&status) {
+            return Some(format!("The member is {shortage}. Run \"{name} doctor\" to check the other members."));
+        }
+        let revision = status.header.map(|header| header.revision);
         return Some(format!(
             "The storage quota is exhausted. To free space, run these commands in order: {}. To see which \
              keys use the space, run \"quoratectl usage\".",
             free_space(revision)
         ));
+    }
+    if error.contains("required revision is a future revision") {
+        return Some(match member_status(context).await.and_then(|status| status.header) {
+            Some(header) => format!("The latest revision is {}. Use that revision or an earlier one.", header.revision),
+            None => format!("Run \"{} status\" to see the latest revision.", context.program.name),
+        });
     }
     if let Some(advice) = known(context, error) {
         return Some(advice);
@@ -117,7 +167,9 @@ pub(super) async fn of_failure(context: &Context, error: &str) -> Option<String>
     if !is_late && !error.contains("rpc error: code = ") && error != "unhealthy cluster" {
         return None;
     }
-    let config = config(context, false)?;
+    let mut config = config(context, false)?;
+    // A probe explains a silent endpoint only after its dial timeout.
+    config.dial_timeout = config.dial_timeout.min(DIAGNOSIS_TIMEOUT / 2);
     let mut causes = timeout(DIAGNOSIS_TIMEOUT, probe_all(&config)).await.unwrap_or_default();
     // The endpoint accepts connections, but its reply may still show what is wrong.
     if let ([endpoint], true, Some(cause)) =
@@ -172,6 +224,13 @@ fn known(context: &Context, error: &str) -> Option<String> {
         _ if context.command.name == "snapshot save" && has("is a directory") => {
             "Pass a file name, or add --every 1h to save hourly backups into this directory.".to_owned()
         }
+        _ if has("couldn't find local name") && !args.is_given("name") => {
+            "Add --name with this member's name in --initial-cluster, and --initial-advertise-peer-urls with its URL.".to_owned()
+        }
+        _ if has("couldn't find local name") => "List all members in --initial-cluster as NAME=PEER_URL, including the one in --name.".to_owned(),
+        _ if has("but missing from --initial-") => {
+            "Set --initial-advertise-peer-urls to the URL that --initial-cluster has for the member in --name.".to_owned()
+        }
         _ if has("bad TTL (") => {
             format!("The TTL must be a number of seconds{}.", in_seconds(args.positional().first()?))
         }
@@ -194,10 +253,10 @@ fn config(context: &Context, as_user: bool) -> Option<Config> {
     global::config(context.program.tool, &args).ok()
 }
 
-/// The cluster's latest revision, or `None` if the cluster does not respond.
-async fn latest_revision(context: &Context) -> Option<i64> {
+/// The status of one member, or `None` if the cluster does not respond in time.
+async fn member_status(context: &Context) -> Option<StatusResponse> {
     let client = Client::create(config(context, true)?).ok()?.silent();
-    Some(client.status(StatusRequest {}).await.ok()?.header?.revision)
+    timeout(DIAGNOSIS_TIMEOUT, client.status(StatusRequest {})).await.ok()?.ok()
 }
 
 #[cfg(test)]

@@ -8,21 +8,21 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_api::etcdserverpb::AlarmRequest;
+use futures_util::future::join_all;
 
-use crate::client::Client;
-use crate::commands::examine::{catch_up, examine_all, reports};
+use crate::client::{Client, Config};
+use crate::commands::examine::{Records, catch_up, examine_all, quick_client, reports};
+use crate::commands::setup::Setups;
 use crate::commands::upgrade::pending;
-use crate::commands::{Context, client_of, usage};
+use crate::commands::{Context, usage};
 use crate::doctor::{Cluster, Finding, Trouble, diagnose};
 use crate::download::check_file;
-use crate::escape::report;
-use crate::failure::{Failure, Result, status_text};
+use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::go;
 use crate::json::{self, Object};
 use crate::migration::report::{Comparison, Phase, Report};
-use crate::print::{Show, Style, Text, alarm_name};
+use crate::print::{Show, Style, Text};
 use crate::progress::Progress;
 use crate::table::Table;
 
@@ -42,20 +42,21 @@ pub(super) async fn doctor(context: &Context) -> Result<()> {
         let value = context.args.string("max-backup-age");
         context.misuse(&format!("invalid argument {value:?} for \"--max-backup-age\" flag: {error}"))
     })?;
-    let client = Arc::new(client_of(context.config()?)?.silent());
+    let client = quick_client(context)?;
     let progress = Progress::endless("checking the members");
-    let (mut examined, records) = examine_all(&client).await?;
-    let mut notes = Vec::new();
-    for cluster in &mut examined.clusters {
-        list_alarms(&client, cluster).await?;
-        catch_up(&client, cluster).await;
-        notes.extend(usage::notes(&client, cluster, &context.program.name).await);
-        notes.extend(move_notes(cluster, &reports(&client, cluster, &records).await, &context.program.name));
-        notes.extend(pending(&client, cluster).await.into_iter().flat_map(|step| step.note(&context.program.name)));
-    }
-    let expiring = certificates::findings(client.config(), &examined, &records).await;
-    let (unarchived, archive_notes) = archive::check(client.config(), &examined).await;
-    notes.extend(archive_notes);
+    let (mut examined, records) = examine_all(&client).await;
+    // These checks run together, so that members which hang now cost only one more timeout.
+    let mut caught_up = examined.clusters.clone();
+    let (_, notes, setups, expiring, (unarchived, archive_notes)) = tokio::join!(
+        join_all(caught_up.iter_mut().map(|cluster| catch_up(&client, cluster))),
+        join_all(examined.clusters.iter().map(|cluster| notes(&client, cluster, &records, &context.program.name))),
+        Setups::fetch(client.config(), &examined),
+        certificates::findings(client.config(), &examined, &records),
+        archive::check(client.config(), &examined),
+    );
+    examined.clusters = caught_up;
+    setups.refine(&mut examined, &records);
+    let notes = [notes.concat(), archive_notes, setups.notes(&examined), plain_notes(client.config())].concat();
     let folder = context.args.string("backups");
     if !folder.is_empty() {
         progress.say("verifying the latest backup");
@@ -63,7 +64,8 @@ pub(super) async fn doctor(context: &Context) -> Result<()> {
     }
     drop(progress);
     let members = examined.clusters.iter().map(|cluster| cluster.members.len()).sum();
-    let report = Diagnosis { members, findings: [diagnose(&examined), expiring, unarchived].concat(), notes };
+    let findings = [diagnose(&examined), setups.findings(&examined), expiring, unarchived].concat();
+    let report = Diagnosis { members, findings, notes };
     context.printer.show(&report)?;
     if report.findings.is_empty() { Ok(()) } else { Err(Failure::silent(1)) }
 }
@@ -88,19 +90,22 @@ fn age(text: &str) -> std::result::Result<Duration, AgeError> {
     age.ok_or(AgeError::Days)
 }
 
-/// Adds the active alarms to `cluster`.
-async fn list_alarms(client: &Client, cluster: &mut Cluster) -> Result<()> {
-    // Alarms cannot be listed without a leader, and a missing leader is the more urgent finding.
-    let voter = cluster.answers().find(|answer| answer.status.leader != 0 && !answer.status.is_learner);
-    let Some(answer) = voter else { return Ok(()) };
-    let one = client.at(&answer.endpoint).silent();
-    match one.alarm(AlarmRequest::default()).await {
-        Ok(response) => {
-            cluster.alarms.extend(response.alarms.iter().map(|a| (a.member_id, alarm_name(a.alarm()).to_owned())));
-        }
-        Err(status) => report!("Could not list the alarms: {}", status_text(&status)),
-    }
-    Ok(())
+/// Describes the largest keys of a full store, a migration and a pending upgrade.
+async fn notes(client: &Arc<Client>, cluster: &Cluster, records: &Records, program: &str) -> Vec<String> {
+    let (usage, reports, step) = tokio::join!(
+        usage::notes(client, cluster, program),
+        reports(client, cluster, records),
+        pending(client, cluster)
+    );
+    [usage, move_notes(cluster, &reports, program), step.map(|step| step.note(program)).unwrap_or_default()].concat()
+}
+
+/// Names the endpoints whose scheme turns off this client's certificate flags.
+fn plain_notes(config: &Config) -> Vec<String> {
+    let plain = config.endpoints.iter().filter(|endpoint| config.is_secure && endpoint.starts_with("http://"));
+    plain
+        .map(|endpoint| format!("The certificate flags have no effect on {endpoint}, which is not an https:// URL."))
+        .collect()
 }
 
 /// Describes a migration from etcd that is in progress. That needs no action, because a canary may run for weeks.

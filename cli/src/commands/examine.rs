@@ -2,16 +2,19 @@
 //! `migrate status` and `upgrade finalize`.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, Shared, join_all, select_ok};
 use quorate_api::etcdserverpb::{self as pb, MemberListRequest, StatusRequest};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
-use tonic::Status;
+use tokio::time::{Instant, timeout, timeout_at};
+use tonic::{Code, Status};
 
-use crate::cause::{Cause, awaited_members, probe};
+use crate::cause::{Cause, awaited_members, probe, why_no_reply};
 use crate::client::Client;
+use crate::commands::{Context, client_of};
 use crate::doctor::{Answer, Cluster, Examined, Member, quantile};
 use crate::failure::{Failure, Result};
 use crate::migration::report::{DIVERGED, HALTED, Report, STALEMATE};
@@ -21,32 +24,118 @@ use crate::{expiry, web};
 const ASKED: usize = 3;
 /// How long a member may take to apply the entries that other members had already committed.
 const CATCH_UP: Duration = Duration::from_secs(2);
+/// The default timeout of each call of `doctor` and `status`. They make two rounds of calls, and should finish in 5 s.
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the given endpoints may take before the other members are examined at the same time.
+const HEAD_START: Duration = Duration::from_millis(200);
 /// The [`Cause::kind`] of a learner that has refused a login.
 const LEARNER: &str = "learner";
 
 /// The record of each member, by cluster ID and member ID.
 pub(super) type Records = BTreeMap<(u64, u64), pb::Member>;
 
-/// An endpoint, and its member ID and state.
-type Examination = (String, std::result::Result<(u64, Answer), Cause>);
+/// The member ID and the state of an endpoint.
+type Examination = std::result::Result<(u64, Answer), Cause>;
+type Pending = Shared<BoxFuture<'static, Examination>>;
 
-/// Examines the given endpoints, and then the remaining members of their clusters. Alarms are not listed.
-pub(super) async fn examine_all(client: &Arc<Client>) -> Result<(Examined, Records)> {
-    let mut given = examine_each(client, client.config().endpoints.clone()).await;
+/// Examines each endpoint only once, so that a hung member costs one timeout. The key is the URL, and whether the client
+/// logs in.
+#[derive(Default)]
+struct Examinations(Mutex<BTreeMap<(String, bool), Pending>>);
+
+impl Examinations {
+    fn of(&self, client: &Arc<Client>, endpoint: &str) -> Pending {
+        let config = client.config();
+        let scheme = if config.is_secure { "https" } else { "http" };
+        let url = if endpoint.contains("://") { endpoint.to_owned() } else { format!("{scheme}://{endpoint}") };
+        let (client, endpoint) = (Arc::clone(client), endpoint.to_owned());
+        let start = || {
+            let task = tokio::spawn(async move { examine(&client, &endpoint).await });
+            task.map(|ended| ended.expect("no examination panics")).boxed().shared()
+        };
+        self.0.lock().expect("no holder panics").entry((url, config.user.is_some())).or_insert_with(start).clone()
+    }
+
+    async fn of_each(&self, client: &Arc<Client>, endpoints: &[String]) -> Vec<(String, Examination)> {
+        let results = join_all(endpoints.iter().map(|endpoint| self.of(client, endpoint))).await;
+        endpoints.iter().cloned().zip(results).collect()
+    }
+
+    /// Starts to examine the members that the given endpoints list, without waiting for the slowest endpoint.
+    async fn look_ahead(&self, client: &Arc<Client>) {
+        tokio::time::sleep(HEAD_START).await;
+        let ask = |endpoint| async move {
+            let (own, _) = self.of(client, endpoint).await.ok()?;
+            for (member, client) in list_members(client, endpoint).await.ok()?.iter().filter(|(it, _)| it.id != own) {
+                member.client_ur_ls.iter().for_each(|url| drop(self.of(client, url)));
+            }
+            Some(())
+        };
+        let asked: Vec<_> = client.config().endpoints.iter().map(|endpoint| ask(endpoint.as_str())).collect();
+        join_all(asked).await;
+    }
+
+    /// Returns the first answer of `member` at one of its client URLs.
+    async fn of_member(
+        &self,
+        client: &Arc<Client>,
+        cluster: u64,
+        member: &pb::Member,
+    ) -> std::result::Result<Answer, Cause> {
+        let silent = |problem: String, advice: &str| Cause { kind: "silent", problem, advice: advice.to_owned() };
+        if member.client_ur_ls.is_empty() {
+            let advice = "start the member; if it is running, its log shows what it is waiting for";
+            return Err(silent("has not published any client URLs".to_owned(), advice));
+        }
+        let check = |examination: Examination| {
+            let (id, answer) = examination?;
+            let url = &answer.endpoint;
+            if cluster_of(&answer) != cluster {
+                return Err(silent(
+                    format!(
+                        "advertises {url}, but a member of another cluster, {:x}, responds at that URL",
+                        cluster_of(&answer)
+                    ),
+                    "correct that server's --data-dir and --initial-cluster, or the member's --advertise-client-urls",
+                ));
+            }
+            if id != member.id {
+                let problem = format!("advertises {url}, but member {id:x} responds at that URL");
+                return Err(silent(problem, "correct the member's --advertise-client-urls"));
+            }
+            Ok(answer)
+        };
+        Ok(select_ok(member.client_ur_ls.iter().map(|url| self.of(client, url).map(check))).await?.0)
+    }
+}
+
+/// Returns the client of `doctor` and `status`, whose calls time out early unless `--command-timeout` is given.
+pub(super) fn quick_client(context: &Context) -> Result<Arc<Client>> {
+    let mut config = context.config()?;
+    if !context.args.is_given("command-timeout") {
+        config.command_timeout = Some(CALL_TIMEOUT);
+    }
+    Ok(Arc::new(client_of(config)?.silent()))
+}
+
+/// Examines the given endpoints, and the remaining members of their clusters.
+pub(super) async fn examine_all(client: &Arc<Client>) -> (Examined, Records) {
+    let examinations = Examinations::default();
+    let mut given = tokio::select! {
+        given = examinations.of_each(client, &client.config().endpoints) => given,
+        never = examinations.look_ahead(client).then(|()| std::future::pending()) => never,
+    };
     if !given.iter().any(|(_, answer)| answer.as_ref().is_ok_and(|(_, answer)| !answer.status.is_learner)) {
         // Only a serving voter lists the members. But any member that follows etcd names the others in its report.
         let running = given.iter().filter(|(_, answer)| answer.as_ref().err().is_none_or(is_running));
         let reports = Report::fetch_all(client.config(), running.map(|(endpoint, _)| endpoint.clone())).await;
         let urls = reports.into_values().next().map(|report| report.client_urls).unwrap_or_default();
-        given.extend(examine_each(client, urls).await.into_iter().filter(|(_, answer)| answer.is_ok()));
+        given.extend(examinations.of_each(client, &urls).await.into_iter().filter(|(_, answer)| answer.is_ok()));
     }
     let (mut clusters, mut examined) = (BTreeMap::<u64, Vec<(u64, Answer)>>::new(), Examined::default());
     for (endpoint, answer) in given {
         match answer {
-            Ok((id, answer)) => {
-                let cluster = answer.status.header.as_ref().map_or(0, |header| header.cluster_id);
-                clusters.entry(cluster).or_default().push((id, answer));
-            }
+            Ok((id, answer)) => clusters.entry(cluster_of(&answer)).or_default().push((id, answer)),
             Err(why) => examined.unreachable.push((endpoint, why)),
         }
     }
@@ -55,10 +144,13 @@ pub(super) async fn examine_all(client: &Arc<Client>) -> Result<(Examined, Recor
     examined.unreachable.sort_by(|(a, _), (b, _)| a.cmp(b));
     let mut records = Records::new();
     for (id, answers) in clusters {
-        let cluster = examine_cluster(client, id, answers, &mut examined.unreachable, &mut records).await?;
-        examined.clusters.push(cluster);
+        let endpoints: Vec<String> = answers.iter().map(|(_, answer)| answer.endpoint.clone()).collect();
+        match examine_cluster(client, &examinations, id, answers, &mut examined.unreachable, &mut records).await {
+            Ok(cluster) => examined.clusters.push(cluster),
+            Err(status) => examined.unreachable.extend(endpoints.into_iter().map(|it| (it, refused(&status)))),
+        }
     }
-    Ok((examined, records))
+    (examined, records)
 }
 
 /// Returns the examined cluster. Fails unless there is exactly one.
@@ -86,46 +178,56 @@ pub(super) async fn reports(client: &Client, cluster: &Cluster, records: &Record
     Report::fetch_all(client.config(), cluster.members.iter().filter_map(url)).await
 }
 
-async fn examine_each(client: &Arc<Client>, endpoints: Vec<String>) -> Vec<Examination> {
-    let mut examinations = JoinSet::new();
-    for endpoint in endpoints {
-        let client = client.clone();
-        examinations.spawn(async move { (endpoint.clone(), examine(&client, &endpoint).await) });
-    }
-    examinations.join_all().await
+fn cluster_of(answer: &Answer) -> u64 {
+    answer.status.header.as_ref().map_or(0, |header| header.cluster_id)
+}
+
+/// Returns the members that `endpoint` lists, each with the client that can examine it.
+async fn list_members(
+    client: &Arc<Client>,
+    endpoint: &str,
+) -> std::result::Result<Vec<(pb::Member, Arc<Client>)>, Status> {
+    let one = client.at(endpoint).silent();
+    let list = one.member_list(MemberListRequest { linearizable: false }).await?;
+    let for_learners = Arc::new(one.with_current_token());
+    let with_client = |member: pb::Member| {
+        let client = Arc::clone(if member.is_learner { &for_learners } else { client });
+        (member, client)
+    };
+    Ok(list.members.into_iter().map(with_client).collect())
 }
 
 /// Examines the members of cluster `id` that are not in `answers`, and removes their endpoints from `unreachable`.
 /// Adds the records of all its members to `records`.
 async fn examine_cluster(
     client: &Arc<Client>,
+    examinations: &Examinations,
     id: u64,
     mut answers: Vec<(u64, Answer)>,
     unreachable: &mut Vec<(String, Cause)>,
     records: &mut Records,
-) -> Result<Cluster> {
+) -> std::result::Result<Cluster, Status> {
     answers.sort_by(|(_, a), (_, b)| a.endpoint.cmp(&b.endpoint));
     let endpoints = answers.iter().map(|(_, answer)| answer.endpoint.clone()).collect();
     let mut cluster = Cluster { id, endpoints, ..Cluster::default() };
-    let voter = answers.iter().map(|(_, answer)| answer).find(|answer| !answer.status.is_learner);
+    // A member that is cut off may have an outdated list.
+    let voters = answers.iter().map(|(_, answer)| answer).filter(|answer| !answer.status.is_learner);
+    let voter = voters.max_by_key(|answer| answer.status.raft_applied_index);
     let endpoint = voter.map_or(&cluster.endpoints[0], |answer| &answer.endpoint);
-    let one = client.at(endpoint).silent();
-    let list = one.member_list(MemberListRequest { linearizable: false }).await?;
-    let for_learners = Arc::new(one.with_current_token());
-    let mut others = JoinSet::new();
-    for member in list.members {
+    let mut others = Vec::new();
+    for (member, client) in list_members(client, endpoint).await? {
         records.insert((id, member.id), member.clone());
         match answers.iter().position(|(id, _)| *id == member.id) {
             Some(at) => cluster.members.push(describe(&member, Ok(answers.swap_remove(at).1))),
             None => {
                 let is_its = |endpoint: &str| member.client_ur_ls.iter().any(|url| is_same(url, endpoint));
                 unreachable.retain(|(endpoint, _)| !is_its(endpoint));
-                let client = Arc::clone(if member.is_learner { &for_learners } else { client });
-                others.spawn(async move { describe(&member, examine_any(&client, &member).await) });
+                others.push(async move { describe(&member, examinations.of_member(&client, id, &member).await) });
             }
         }
     }
-    cluster.members.extend(others.join_all().await);
+    cluster.members.extend(join_all(others).await);
+    cluster.alarms = cluster.reported_alarms();
     cluster.members.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
     Ok(cluster)
 }
@@ -139,27 +241,20 @@ fn is_same(url: &str, endpoint: &str) -> bool {
     host(url) == host(endpoint)
 }
 
-async fn examine_any(client: &Client, member: &pb::Member) -> std::result::Result<Answer, Cause> {
-    let silent = |problem: String, advice: &str| Cause { kind: "silent", problem, advice: advice.to_owned() };
-    let mut last = silent(
-        "has not published any client URLs".to_owned(),
-        "start the member; if it is running, its log shows what it is waiting for",
-    );
-    for url in &member.client_ur_ls {
-        match examine(client, url).await {
-            Ok((id, answer)) if id == member.id => return Ok(answer),
-            Ok((id, _)) => {
-                let problem = format!("advertises {url}, but member {id:x} responds at that URL");
-                last = silent(problem, "correct the member's --advertise-client-urls");
-            }
-            Err(why) => last = why,
-        }
+/// Diagnoses a failed call.
+fn refused(status: &Status) -> Cause {
+    match status.message().ends_with("rpc not supported for learner") {
+        true => Cause {
+            kind: LEARNER,
+            problem: "is a learner, which refuses logins and does not list the members".to_owned(),
+            advice: "add the endpoint of a voter".to_owned(),
+        },
+        false => Cause::of_status(status),
     }
-    Err(last)
 }
 
 /// Examines one endpoint. Returns its member ID and its state.
-async fn examine(client: &Client, endpoint: &str) -> std::result::Result<(u64, Answer), Cause> {
+async fn examine(client: &Client, endpoint: &str) -> Examination {
     // Probe first, because a call would retry until its timeout.
     // A member that halts while it starts fails the probe, but serves its report.
     let report = timeout(client.config().dial_timeout, Report::fetch(client.config(), endpoint));
@@ -168,18 +263,15 @@ async fn examine(client: &Client, endpoint: &str) -> std::result::Result<(u64, A
         return Err(cause);
     }
     probed?;
-    let refused = |status: Status| match status.message().ends_with("rpc not supported for learner") {
-        true => Cause {
-            kind: LEARNER,
-            problem: "is a learner, which refuses logins".to_owned(),
-            advice: "add the endpoint of a voter".to_owned(),
-        },
-        false => Cause::of_status(&status),
-    };
     let one = client.at(endpoint).silent();
     let mut answer = Answer { endpoint: endpoint.to_owned(), took: Duration::MAX, ..Answer::default() };
     // The first call is not timed, because it opens the connection.
-    answer.status = one.status(StatusRequest {}).await.map_err(refused)?;
+    answer.status = match one.status(StatusRequest {}).await {
+        Err(status) if status.code() == Code::DeadlineExceeded && refused(&status).kind != LEARNER => {
+            return Err(why_no_reply(client.config(), endpoint, &status).await);
+        }
+        status => status.map_err(|status| refused(&status))?,
+    };
     // Older versions answer while they wait for the initial members, and list even the running ones without client URLs.
     if answer.status.leader == 0
         && let Some(cause) = awaited_members(one.config(), endpoint).await
@@ -188,19 +280,21 @@ async fn examine(client: &Client, endpoint: &str) -> std::result::Result<(u64, A
     }
     for _ in 0..ASKED {
         let asked = Instant::now();
-        one.status(StatusRequest {}).await.map_err(refused)?;
+        one.status(StatusRequest {}).await.map_err(|status| refused(&status))?;
         answer.took = answer.took.min(asked.elapsed());
     }
     // If metrics are served on another port, the clock and disk checks are skipped.
     let asked = SystemTime::now();
-    if let Ok(page) = web::get(one.config(), endpoint, "/metrics").await {
-        answer.clock = page.date.map(|date| (seconds_from(SystemTime::now(), date), seconds_from(asked, date) + 1.0));
+    let metrics = web::get(one.config(), endpoint, "/metrics").map(|page| (page, SystemTime::now()));
+    let ((metrics, received), version) = tokio::join!(metrics, web::get(one.config(), endpoint, "/version"));
+    if let Ok(page) = metrics {
+        answer.clock = page.date.map(|date| (seconds_from(received, date), seconds_from(asked, date) + 1.0));
         answer.sync_seconds = quantile(&page.text, "etcd_disk_wal_fsync_duration_seconds", 0.99);
         if answer.status.db_size_quota == 0 {
             answer.status.db_size_quota = page.metric("etcd_server_quota_backend_bytes").unwrap_or(0.0) as i64;
         }
     }
-    if let Ok(page) = web::get(one.config(), endpoint, "/version").await {
+    if let Ok(page) = version {
         let version = page.text.split_once("\"quorate\":\"").and_then(|(_, rest)| rest.split('"').next());
         answer.quorate = version.map(str::to_owned);
     }
@@ -241,7 +335,9 @@ pub(super) async fn catch_up(client: &Arc<Client>, cluster: &mut Cluster) {
         behind.spawn(async move {
             while status.raft_applied_index < latest && Instant::now() < deadline {
                 tokio::time::sleep(Duration::from_millis(50)).await;
-                if let Ok(newer) = client.at(&endpoint).silent().status(StatusRequest {}).await {
+                if let Ok(Ok(newer)) =
+                    timeout_at(deadline, client.at(&endpoint).silent().status(StatusRequest {})).await
+                {
                     status.raft_applied_index = newer.raft_applied_index;
                 }
             }

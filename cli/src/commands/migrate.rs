@@ -45,7 +45,7 @@ pub(super) async fn status(context: &Context) -> Result<()> {
     let client = Arc::new(client_of(context.config()?)?.silent());
     let progress = Progress::endless("checking the members");
     let http_endpoints = http_endpoints(client.config(), context.args.strings("http-endpoints")).await?;
-    let (examined, records) = examine_all(&client).await?;
+    let (examined, records) = examine_all(&client).await;
     let mut cluster = only_cluster(examined)?;
     peers::mark_forced(&client, &mut cluster).await;
     catch_up(&client, &mut cluster).await;

@@ -1,13 +1,15 @@
 //! `status`: shows a cluster's state and its members in 80 columns.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+
+use futures_util::future::join_all;
 
 use crate::cause::Cause;
-use crate::commands::examine::{Records, examine_all};
+use crate::commands::Context;
+use crate::commands::examine::{Records, examine_all, quick_client};
+use crate::commands::setup::Setups;
 use crate::commands::upgrade::{Step, pending};
-use crate::commands::{Context, client_of};
-use crate::doctor::{Answer, Cluster, Examined, Member};
+use crate::doctor::{Answer, Cluster, Examined, Member, own_errors};
 use crate::failure::{Failure, Result};
 use crate::json::{self, Object};
 use crate::migration::report::{DIVERGED, HALTED};
@@ -25,13 +27,16 @@ const HEADER: [&str; 6] = ["NAME", "ID", "ENDPOINT", "ROLE", "APPLIED", "IN USE"
 /// `status`. Fails unless every cluster that was found has a leader.
 pub(super) async fn status(context: &Context) -> Result<()> {
     context.no_arguments("status does not accept arguments")?;
-    let client = Arc::new(client_of(context.config()?)?.silent());
+    let client = quick_client(context)?;
     let progress = Progress::endless("asking the members");
-    let (examined, records) = examine_all(&client).await?;
+    let (mut examined, records) = examine_all(&client).await;
+    let upgrades = join_all(examined.clusters.iter().map(|cluster| pending(&client, cluster)));
+    let (upgrades, setups) = tokio::join!(upgrades, Setups::fetch(client.config(), &examined));
+    setups.refine(&mut examined, &records);
     let mut overview = Overview::new(&examined, &records, &context.program.name);
-    for (summary, cluster) in overview.clusters.iter_mut().zip(&examined.clusters) {
-        summary.upgrade = pending(&client, cluster).await;
-    }
+    overview.clusters.iter_mut().zip(upgrades).for_each(|(summary, upgrade)| summary.upgrade = upgrade);
+    let findings = setups.findings(&examined).into_iter().map(|it| format!("{} {}.", it.subject, it.problem));
+    overview.warnings = findings.chain(setups.notes(&examined)).collect();
     drop(progress);
     context.printer.show(&overview)?;
     let is_available = !overview.clusters.is_empty() && overview.clusters.iter().all(|it| it.leader.is_some());
@@ -43,6 +48,8 @@ struct Overview<'a> {
     clusters: Vec<Summary>,
     /// Unusable endpoints that do not belong to a known member.
     unreachable: &'a [(String, Cause)],
+    /// Sentences about problems that do not change the state of a cluster.
+    warnings: Vec<String>,
     program: &'a str,
 }
 
@@ -74,7 +81,7 @@ struct Row {
 impl<'a> Overview<'a> {
     fn new(examined: &'a Examined, records: &Records, program: &'a str) -> Self {
         let clusters = examined.clusters.iter().map(|cluster| Summary::new(cluster, records)).collect();
-        Self { clusters, unreachable: &examined.unreachable, program }
+        Self { clusters, unreachable: &examined.unreachable, warnings: Vec::new(), program }
     }
 
     fn lines(&self) -> Vec<String> {
@@ -88,10 +95,10 @@ impl<'a> Overview<'a> {
             ]);
         }
         let unreachable = self.unreachable.iter().map(|(endpoint, cause)| format!("{endpoint} {cause}."));
-        paragraphs.push(sentences(unreachable.collect()));
+        paragraphs.push(sentences(unreachable.chain(self.warnings.clone()).collect()));
         paragraphs.retain(|lines| !lines.is_empty());
         let mut lines = paragraphs.join(&String::new());
-        if self.clusters.iter().any(|cluster| cluster.state() != "healthy") {
+        if !self.warnings.is_empty() || self.clusters.iter().any(|cluster| cluster.state() != "healthy") {
             lines.push(format!("Run \"{} doctor\" for advice.", self.program));
         }
         lines
@@ -165,20 +172,25 @@ impl Row {
                 let follower = if member.is_learner { "learner" } else { "follower" };
                 (if member.id == leader { "leader" } else { follower }, (status.leader == 0).then_some("has no leader"))
             }
-            Err(_) if member.name.is_empty() => ("unknown", Some("was added but has never started")),
+            Err(_) if member.is_unstarted() => ("unknown", Some("was added but has never started")),
             Err(Cause { kind: kind @ ("starting" | HALTED | DIVERGED), problem, .. }) => {
                 (*kind, Some(problem.as_str()))
             }
             Err(Cause { problem, .. }) => ("unknown", Some(problem.as_str())),
         };
         let answer = member.answer.as_ref().ok();
+        let errors = answer.into_iter().flat_map(|answer| own_errors(&answer.status)).map(|cause| cause.problem);
         Self {
             name: member.label(),
             id: member.id,
             endpoint: answer.map(|answer| &answer.endpoint).or(url).cloned().unwrap_or_default(),
             role,
             progress: answer.map(|answer| (answer.status.raft_applied_index, answer.status.db_size_in_use)),
-            problem: problem.map(str::to_owned),
+            problem: problem
+                .map(str::to_owned)
+                .into_iter()
+                .chain(errors)
+                .reduce(|all, next| format!("{all}, and {next}")),
         }
     }
 
@@ -215,7 +227,8 @@ impl Show for Overview<'_> {
             Object::new().string("endpoint", endpoint).string("problem", &cause.problem).build()
         });
         let clusters = json::list(self.clusters.iter().map(Summary::json));
-        Some(Object::new().raw("clusters", clusters).raw("unreachable", json::list(unreachable)).build())
+        let object = Object::new().raw("clusters", clusters).raw("unreachable", json::list(unreachable));
+        Some(object.list("warnings", self.warnings.iter().map(|warning| json::string(warning))).build())
     }
 
     fn table(&self, _style: Style) -> Option<String> {

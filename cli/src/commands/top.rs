@@ -91,7 +91,7 @@ fn request(context: &Context) -> Result<SampleRequest> {
 /// Returns the members that respond, and the problem of each other member.
 async fn find_sources(context: &Context) -> Result<(Vec<Source>, Vec<String>)> {
     let client = Arc::new(client_of(context.config()?)?.silent());
-    let cluster = only_cluster(examine_all(&client).await?.0)?;
+    let cluster = only_cluster(examine_all(&client).await.0)?;
     let for_learners = client_for_learners(&client, &cluster).await;
     let grace = client.config().command_timeout.unwrap_or(client.config().dial_timeout);
     let (mut sources, mut unreachable) = (Vec::new(), Vec::new());

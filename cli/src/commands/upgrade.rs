@@ -21,7 +21,7 @@ pub(super) async fn finalize(context: &Context) -> Result<()> {
     context.no_arguments("upgrade finalize does not accept arguments")?;
     let client = Arc::new(client_of(context.config()?)?.silent());
     let progress = Progress::endless("asking the members");
-    let cluster = only_cluster(examine_all(&client).await?.0)?;
+    let cluster = only_cluster(examine_all(&client).await.0)?;
     let levels = Levels::fetch(&client, &cluster).await;
     let step = levels.step();
     let is_suitable = |member: &&Member| !member.is_learner && levels.obstacle(member).is_none();

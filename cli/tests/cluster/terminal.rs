@@ -84,7 +84,12 @@ async fn people_are_told_how_to_get_on() {
     let large = "x".repeat(90_000);
     while run(&server.endpoint, &["put", "large", &large]).0 == Some(0) {}
     let put = ["put", "a", "1"];
-    let cases: [(&str, &[&str], &str); 11] = [
+    let cases: [(&str, &[&str], &str); 16] = [
+        (&server.endpoint, &["compaction", "999"], "The latest revision is "),
+        (&server.endpoint, &["snapshot", "restore", "x.db", "--initial-cluster=m1=http://127.0.0.1:1"], "Add --name"),
+        (&server.endpoint, &["get", "a", "--trusted-ca-file=ca.crt"], "of the server. Did you mean --cacert?"),
+        (&server.endpoint, &["--cert-file", "a.crt", "get", "a"], "of the server. Did you mean --cert?"),
+        (&server.endpoint, &["defrag", "--quota-backend-bytes=1"], "a flag of the server"),
         (&dead, &["get", "a", "--command-timeout=200ms"], "dead.sock refuses connections: start the server"),
         (&server.endpoint, &put, "in order: del unneeded keys, compaction "),
         (&server.endpoint, &["compaction", "1"], "No action is needed"),

@@ -7,7 +7,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::{Cluster, Error, Result, http_get, programs};
+use crate::{Cluster, Error, Process, Result, http_get, programs};
 
 /// This variable passes a member's arguments to its process, one per line.
 const VARIABLE: &str = "QUORATE_TEST_MEMBER";
@@ -15,12 +15,10 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts `size` members that each run the test named `test`, and waits until all of them serve linearizable reads.
 pub fn start_cluster(test: &str, dir: &Path, size: usize) -> Result<Cluster> {
-    let program = std::env::current_exe().map_err(|error| Error::Start { program: test.into(), error })?;
     let mut cluster = Cluster::new(dir, size)?;
     for member in 0..size {
-        let mut command = programs::command(&program);
-        command.args([test, "--exact", "--nocapture"]).env(VARIABLE, cluster.arguments(member).join("\n"));
-        cluster.processes[member].start(&mut command)?;
+        let arguments = cluster.arguments(member);
+        start_member(test, &mut cluster.processes[member], &arguments)?;
     }
     for (member, process) in cluster.members.iter().zip(&mut cluster.processes) {
         // The log is in a temporary directory, which the failing test deletes.
@@ -28,6 +26,14 @@ pub fn start_cluster(test: &str, dir: &Path, size: usize) -> Result<Cluster> {
         ready.inspect_err(|_| eprintln!("{}", process.log_tail()))?;
     }
     Ok(cluster)
+}
+
+/// Starts a member that runs the test named `test`, without waiting for it.
+#[doc(hidden)]
+pub fn start_member(test: &str, process: &mut Process, arguments: &[String]) -> Result<()> {
+    let program = std::env::current_exe().map_err(|error| Error::Start { program: test.into(), error })?;
+    let mut command = programs::command(program);
+    process.start(command.args([test, "--exact", "--nocapture"]).env(VARIABLE, arguments.join("\n"))).map(drop)
 }
 
 /// Returns the member's arguments in a process that [`start_cluster`] has started, and `None` in a normal test run.

@@ -1,0 +1,85 @@
+//! Finds out why an endpoint keeps a connection or a call waiting. A member answers HTTP requests even while it holds back
+//! the gRPC handshake.
+
+use std::error::Error as _;
+use std::time::Duration;
+
+use hyper::StatusCode;
+use tokio::time::timeout;
+use tonic::Status;
+use tower_service::Service as _;
+
+use super::setup::Setup;
+use super::{Cause, Problem, SHORT_OF_DISK};
+use crate::client::Config;
+use crate::web;
+
+/// The timeout of the requests that explain a failure.
+pub(super) const INQUIRY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Returns the settings for the requests that explain a failure.
+pub(super) fn for_inquiry(config: &Config) -> Config {
+    Config { command_timeout: Some(INQUIRY_TIMEOUT), ..config.clone() }
+}
+
+/// Returns the endpoint with the same address that does not use TLS.
+pub(super) fn without_tls(endpoint: &str) -> String {
+    match endpoint.trim().split_once(':') {
+        Some(("unix" | "unixs", path)) => format!("unix:{path}"),
+        _ => format!("http://{}", endpoint.trim().rsplit("://").next().unwrap_or_default()),
+    }
+}
+
+/// Diagnoses an endpoint that has not completed the handshake.
+pub(super) async fn why_no_handshake(config: &Config, endpoint: &str) -> Cause {
+    let config = &for_inquiry(config);
+    let accepts = async {
+        let Ok((url, mut connector)) = config.target(&without_tls(endpoint)) else { return false };
+        matches!(timeout(INQUIRY_TIMEOUT, connector.call(url)).await, Ok(Ok(_)))
+    };
+    let (accepts, alive, health, setup) = tokio::join!(
+        accepts,
+        web::get(config, endpoint, "/livez"),
+        health(config, endpoint),
+        Setup::fetch(config, endpoint)
+    );
+    match health {
+        Some(problem @ Problem::AwaitingMembers(_)) => setup.explain(problem.into()),
+        Some(problem @ Problem::ShortOfDisk(_)) => problem.into(),
+        _ if alive.is_ok() => setup.explain(Problem::Starting.into()),
+        _ if accepts => Problem::Hung.into(),
+        _ => Problem::TimedOut.into(),
+    }
+}
+
+/// Diagnoses an endpoint that has completed the handshake, and then let a call time out with `status`.
+pub(crate) async fn why_no_reply(config: &Config, endpoint: &str, status: &Status) -> Cause {
+    let config = &for_inquiry(config);
+    match tokio::join!(health(config, endpoint), Setup::fetch(config, endpoint)) {
+        (Some(problem @ Problem::ShortOfDisk(_)), _) => problem.into(),
+        (Some(problem), setup) => setup.explain(problem.into()),
+        (None, _) if status.source().is_some() => Cause::of_status(status),
+        (None, _) if config.user.is_some() => Problem::LoginTimedOut.into(),
+        (None, _) => Problem::Hung.into(),
+    }
+}
+
+/// Returns the diagnosis for a member of a new cluster that is waiting for other members, and `None` for any other
+/// server.
+pub(crate) async fn awaited_members(config: &Config, endpoint: &str) -> Option<Cause> {
+    health(&for_inquiry(config), endpoint).await.filter(|it| matches!(it, Problem::AwaitingMembers(_))).map(Cause::from)
+}
+
+/// Returns the reason why `/health` fails, if that is the lack of a leader or of disk space.
+async fn health(config: &Config, endpoint: &str) -> Option<Problem> {
+    let page = web::get_with_status(config, endpoint, "/health", StatusCode::SERVICE_UNAVAILABLE).await.ok()?;
+    let page: serde_json::Value = serde_json::from_str(&page.text).ok()?;
+    let reason = page["reason"].as_str()?;
+    if let Some(at) = reason.find(SHORT_OF_DISK) {
+        return Some(Problem::ShortOfDisk(reason[at..].to_owned()));
+    }
+    match reason.split_once("waiting for initial members to start: ") {
+        Some((_, names)) => Some(Problem::AwaitingMembers(names.to_owned())),
+        None => reason.contains("RAFT NO LEADER").then_some(Problem::NoLeader),
+    }
+}

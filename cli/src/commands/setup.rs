@@ -1,0 +1,153 @@
+//! Compares the members' own reports with the view from this client, for `doctor` and `status`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use crate::cause::Cause;
+use crate::cause::setup::{Peer, Setup};
+use crate::client::Config;
+use crate::commands::examine::Records;
+use crate::doctor::{Answer, Cluster, Examined, Finding, Member, disk_shortage};
+use crate::go::format_size;
+use crate::web;
+
+/// A member dials a peer that has just started within this time.
+const REDIAL: Duration = Duration::from_millis(600);
+/// The margin is low if the free space is less than this multiple of the needed space, as in the alert
+/// `QuorateDiskNearlyShort`.
+const MARGIN_FACTOR: f64 = 1.25;
+
+/// The reports of the Quorate members that respond, by cluster ID and member ID.
+pub(super) struct Setups(BTreeMap<(u64, u64), Reported>);
+
+struct Reported {
+    setup: Setup,
+    /// The free and the needed bytes on the member's disk.
+    disk: Option<(f64, f64)>,
+}
+
+impl Setups {
+    pub(super) async fn fetch(config: &Config, examined: &Examined) -> Self {
+        let fetches = members(examined).filter_map(|(cluster, member)| {
+            let answer = member.answer.as_ref().ok().filter(|answer| answer.quorate.is_some())?;
+            Some(async move { ((cluster.id, member.id), Reported::fetch(config, cluster, &answer.endpoint).await) })
+        });
+        Self(join_all(fetches).await.into_iter().collect())
+    }
+
+    /// Corrects the diagnosis of each unreachable member about which its peers know more.
+    pub(super) fn refine(&self, examined: &mut Examined, records: &Records) {
+        for cluster in &mut examined.clusters {
+            let reports = self.0.range((cluster.id, 0)..=(cluster.id, u64::MAX));
+            for member in &mut cluster.members {
+                let Err(cause @ Cause { kind: "unreachable" | "silent", .. }) = &mut member.answer else { continue };
+                let seen = reports.clone().flat_map(|(_, it)| &it.setup.peers).filter(|peer| peer.id == member.id);
+                let urls =
+                    records.get(&(cluster.id, member.id)).map(|it| it.client_ur_ls.join(", ")).unwrap_or_default();
+                // The connection to a hung member stays open for some seconds, so it proves nothing after a timeout.
+                if cause.is_wrong_address() && seen.clone().any(|peer| peer.failure.is_none()) {
+                    cause.kind = "silent";
+                    cause.problem = format!("is connected to its peers, but its client URL {urls} {}", cause.problem);
+                    "unless the member is stopping, correct its --advertise-client-urls or --listen-client-urls"
+                        .clone_into(&mut cause.advice);
+                } else if urls.is_empty()
+                    && let Some(mistake) = seen.filter(|peer| !peer.may_be_down()).find_map(Peer::cause)
+                {
+                    *cause = Cause { problem: format!("has not joined: the cluster {}", mistake.problem), ..mistake };
+                }
+            }
+        }
+    }
+
+    /// Returns the problems that the members report about themselves.
+    pub(super) fn findings(&self, examined: &Examined) -> Vec<Finding> {
+        let mut found = Vec::new();
+        for (cluster, member) in members(examined) {
+            let (Some(reported), Ok(answer)) = (self.0.get(&(cluster.id, member.id)), &member.answer) else { continue };
+            let suffix = if examined.clusters.len() > 1 { format!(" of {:x}", cluster.id) } else { String::new() };
+            let causes = broken_links(cluster, &reported.setup).chain(reported.setup.unused_certificates());
+            for Cause { kind, problem, advice } in causes.chain(reported.low_margin(answer)) {
+                found.push(Finding { subject: member.label() + &suffix, kind, problem, advice });
+            }
+        }
+        found
+    }
+
+    /// Names the members whose data overrides their flags. That is intended after `--force-new-cluster` or a restore.
+    pub(super) fn notes(&self, examined: &Examined) -> Vec<String> {
+        let note = |(cluster, member): (&Cluster, &Member)| {
+            self.0.get(&(cluster.id, member.id))?.setup.ignores_initial_cluster.then(|| {
+                let name = member.label();
+                format!(
+                    "{name} has existing data of its own cluster, so it ignores the other members in --initial-cluster."
+                )
+            })
+        };
+        members(examined).filter_map(note).collect()
+    }
+}
+
+impl Reported {
+    async fn fetch(config: &Config, cluster: &Cluster, endpoint: &str) -> Self {
+        let setup = async {
+            let setup = Setup::fetch(config, endpoint).await;
+            if broken_links(cluster, &setup).next().is_none() {
+                return setup;
+            }
+            tokio::time::sleep(REDIAL).await;
+            Setup::fetch(config, endpoint).await
+        };
+        let (setup, metrics) = tokio::join!(setup, web::get(config, endpoint, "/metrics"));
+        let disk =
+            |page: web::Page| page.metric("quorate_disk_free_bytes").zip(page.metric("quorate_disk_needed_bytes"));
+        Self { setup, disk: metrics.ok().and_then(disk) }
+    }
+
+    fn low_margin(&self, answer: &Answer) -> Option<Cause> {
+        let (free, needed) = self.disk.filter(|_| disk_shortage(&answer.status).is_none())?;
+        let size = |bytes: f64| format_size((bytes as i64).unsigned_abs());
+        let directory = Some(self.setup.data_dir.as_str()).filter(|it| !it.is_empty()).unwrap_or("its data directory");
+        (free < needed * MARGIN_FACTOR).then(|| Cause {
+            kind: "disk-margin",
+            problem: format!(
+                "is running out of disk space: the disk of {directory} has {} free, and the member needs {}",
+                size(free),
+                size(needed)
+            ),
+            advice: format!("free at least {} on that disk, or enlarge it", size(needed * MARGIN_FACTOR - free)),
+        })
+    }
+}
+
+fn members(examined: &Examined) -> impl Iterator<Item = (&Cluster, &Member)> {
+    examined.clusters.iter().flat_map(|cluster| cluster.members.iter().map(move |member| (cluster, member)))
+}
+
+/// Describes the failed connections to members that are running. Any other member has a finding of its own.
+fn broken_links(cluster: &Cluster, setup: &Setup) -> impl Iterator<Item = Cause> {
+    let is_running = |member: &&Member| member.answer.as_ref().err().is_none_or(|cause| cause.kind == "starting");
+    cluster.members.iter().filter(is_running).filter_map(|member| {
+        let mut peer = setup.peers.iter().find(|peer| peer.id == member.id)?.clone();
+        peer.name = member.label();
+        peer.cause()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_low_margin_is_reported_until_the_member_is_short() {
+        let mut answer = Answer::default();
+        let advice = |free, answer: &Answer| {
+            Reported { setup: Setup::default(), disk: Some((free, 200e6)) }.low_margin(answer).map(|it| it.advice)
+        };
+        assert_eq!(advice(250e6, &answer), None);
+        assert_eq!(advice(220e6, &answer).unwrap(), "free at least 30 MB on that disk, or enlarge it");
+        answer.status.errors.push("short of disk space".to_owned());
+        assert_eq!(advice(100e6, &answer), None);
+    }
+}
