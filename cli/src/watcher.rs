@@ -292,3 +292,29 @@ fn progress() -> WatchRequest {
 fn create(request: &WatchCreateRequest) -> WatchRequest {
     WatchRequest { request_union: Some(RequestUnion::CreateRequest(request.clone())) }
 }
+
+/// Whether a watch has ended because its history is compacted. A member also sets `compact_revision` if a revision is too
+/// large for its memory. That history still exists, and `cancel_reason` explains the problem.
+pub(crate) fn is_compacted(response: &WatchResponse) -> bool {
+    let reason = &response.cancel_reason;
+    response.compact_revision != 0 && (reason.is_empty() || reason.contains("compacted"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_oversized_revision_is_not_a_compaction() {
+        let canceled = |compact_revision, reason: &str| WatchResponse {
+            canceled: true,
+            compact_revision,
+            cancel_reason: reason.to_owned(),
+            ..Default::default()
+        };
+        assert!(is_compacted(&canceled(8, "")));
+        assert!(is_compacted(&canceled(8, "mvcc: required revision has been compacted")));
+        assert!(!is_compacted(&canceled(8, "the events of revision 7 need 900 bytes")));
+        assert!(!is_compacted(&canceled(0, "")));
+    }
+}

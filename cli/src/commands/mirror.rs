@@ -23,7 +23,7 @@ use crate::global;
 use crate::print::write_stdout;
 use crate::progress::Progress;
 use crate::prompt;
-use crate::watcher::Watcher;
+use crate::watcher::{Watcher, is_compacted};
 
 pub(super) const FLAGS: &[Flag] = &[
     Flag::string("dest-cacert", "", "CA bundle file for verifying the destination's certificates"),
@@ -136,7 +136,7 @@ impl Mirror<'_> {
         let (watcher, mut changes) = Watcher::start(source.clone());
         watcher.create(WatchCreateRequest { key, range_end, start_revision: revision + 1, ..Default::default() }).await;
         while let Some((_, response)) = changes.recv().await {
-            if response.compact_revision != 0 {
+            if is_compacted(&response) {
                 return Err(Failure::error("etcdserver: mvcc: required revision has been compacted"));
             }
             if response.canceled {

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::{COMPACTED, History, is_denied};
 use crate::client::ANSWER_TIMEOUT;
 use crate::failure::{Failure, Result};
-use crate::watcher::Watcher;
+use crate::watcher::{Watcher, is_compacted};
 
 /// A put or a deletion.
 pub(crate) struct Change {
@@ -111,7 +111,7 @@ impl<'a> Replay<'a> {
 
     fn cancellation(&self, response: WatchResponse) -> Failure {
         match response.cancel_reason {
-            _ if response.compact_revision != 0 => Failure::error(COMPACTED),
+            _ if is_compacted(&response) => Failure::error(COMPACTED),
             reason if !self.trusts_progress && reason.contains("permission denied") => Failure::error(
                 "etcdserver: permission denied: before etcd 3.4.31 and 3.5.13, this command must be able to read all keys",
             ),
