@@ -31,6 +31,8 @@ pub mod io;
 pub mod lease_expiry;
 #[doc(hidden)]
 pub mod observer;
+#[doc(hidden)]
+pub mod space;
 
 mod compactor;
 mod etcd;
@@ -78,6 +80,7 @@ use publication::Publication;
 use read::Reads;
 use results::Results;
 use snapshot::{SnapshotReceiver, SnapshotSender};
+use space::Space;
 use state_hash::StateHashes;
 use waiting::WaitingRequests;
 
@@ -162,6 +165,7 @@ pub struct Replica {
     hashes: StateHashes,
     exclusion: Exclusion,
     pace: Pace,
+    space: Space,
     /// Whether the replica is inactive, after [`io::Output::Excluded`] or [`io::Output::OtherCluster`].
     is_excluded: bool,
     /// The store's revision at the applied index.
@@ -231,6 +235,7 @@ impl Replica {
             hashes: StateHashes::default(),
             exclusion: Exclusion::new(now),
             pace: Pace::default(),
+            space: Space::default(),
             is_excluded: false,
             revision: Revision(0),
             compactor: Compactor::new(config.auto_compaction, now),
@@ -295,6 +300,7 @@ impl Replica {
             self.refuse(input, out);
             return;
         }
+        let input = self.space.admit(input);
         self.notify(Observation::Input(&input));
         let earlier_outputs = out.len();
         match input {
@@ -305,6 +311,14 @@ impl Replica {
             io::Input::ReceiveExtension { from, message: ExtensionMessage::SnapshotWindow { snapshot, bytes } } => {
                 self.on_snapshot_window(from, snapshot, bytes);
             }
+            io::Input::ReceiveExtension { from, message: ExtensionMessage::SpaceReport(report) } => {
+                self.on_space_report(from, report, out);
+            }
+            io::Input::ReceiveExtension { from, message: ExtensionMessage::SpaceVerdict(verdict) } => {
+                self.on_space_verdict(from, verdict);
+            }
+            io::Input::DiskMeasured(disk) => self.space.measured(disk),
+            io::Input::SnapshotOutOfSpace => self.reject_snapshot(out),
             io::Input::Requests(requests) => {
                 for (id, request) in requests {
                     self.request(id, request, out);
@@ -317,6 +331,7 @@ impl Replica {
             }
             io::Input::Applied { applied, durable } => self.applied(applied, durable, out),
             io::Input::Restored { index, leases, hash, revision, alarms, members, level } => {
+                self.space.snapshot_installed();
                 self.revision = revision;
                 self.level.applied(level);
                 self.state_replaced(alarms, out);
@@ -349,6 +364,7 @@ impl Replica {
         self.flush_proposals(out);
         self.flush_reads(out);
         self.run_keep_alives(out);
+        self.run_space(out);
         self.run_handover(out);
         self.check();
         self.notify(Observation::Outputs(&out[earlier_outputs..]));
@@ -519,6 +535,9 @@ impl Replica {
         if self.is_diverged() {
             return out.push(refusal(id, Error::Stopped));
         }
+        if self.is_aside() {
+            return out.push(refusal(id, Error::Stopped));
+        }
         if self.waiting.len() >= WAITING_MAX {
             return out.push(refusal(id, Error::TooManyRequests));
         }
@@ -537,6 +556,7 @@ impl Replica {
     fn submit(&mut self, id: RequestId, author: Author, operation: Operation, out: &mut Vec<io::Output>) {
         match operation {
             Operation::V3(Command::Members(change)) => self.change_members(id, author, change, out),
+            operation if self.refuses_growth() && operation.adds_data() => self.respond(id, Err(Error::NoSpace), out),
             operation => self.propose(id, author, operation, out),
         }
     }

@@ -88,6 +88,8 @@ pub struct DiskUsage {
     pub transient_bytes: u64,
     /// The size of the rows that are only in memory so far.
     pub unflushed_bytes: u64,
+    /// Whether a defragmentation is running.
+    pub is_reclaiming: bool,
 }
 
 impl<R: Rows + ?Sized> Rows for &R {

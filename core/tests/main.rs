@@ -21,6 +21,7 @@ mod replica_reads;
 mod replica_results;
 mod replica_snapshot;
 mod replica_snapshot_receiver;
+mod replica_space;
 mod replica_state_lost;
 mod store_auth;
 mod store_hash;

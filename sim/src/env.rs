@@ -218,6 +218,7 @@ impl Env {
             let status = process.replica().raft().status();
             let is_following = status.leader.is_some() && status.leader == leader;
             is_following
+                && !process.replica().is_aside()
                 && status.recovery_state == RecoveryState::Normal
                 && process.published().applied >= status.commit
         })

@@ -466,9 +466,9 @@ fn has_lingering_calls(env: &Env, now: Nanos) -> bool {
     })
 }
 
-/// Whether a disk is still small, or a member still raises an alarm for its disk or sends a backup.
+/// Whether a disk is still small, or a member has not noticed its new space or sends a backup.
 fn may_lack_disk_space(env: &Env) -> bool {
     env.machines.iter().any(|machine| {
-        machine.backends.is_small() || machine.process.as_ref().is_some_and(|process| !process.space.is_idle())
+        machine.backends.is_small() || machine.process.as_ref().is_some_and(|process| process.is_busy_with_space())
     })
 }

@@ -65,6 +65,7 @@ released! {
         Damaged,
         Wake,
     } except io::Input::EtcdFound | io::Input::ReceiveExtension { .. } | io::Input::LogRead { .. }
+        | io::Input::DiskMeasured(_) | io::Input::SnapshotOutOfSpace
 }
 
 released! {

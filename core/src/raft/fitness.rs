@@ -2,7 +2,7 @@
 //! slow. Nothing here affects safety, because it only delays campaigns and acknowledgements.
 
 use super::Raft;
-use super::quorum::agreed;
+use super::quorum::{agreed, is_quorum};
 use crate::{LogIndex, NodeId};
 
 /// The number of election timeouts that a slow member leaves to the others. It campaigns afterwards, because the others
@@ -72,10 +72,35 @@ impl Raft {
         self.eviction.memory_bytes.saturating_mul(UNSETTLED_FACTOR).max(UNSETTLED_BYTES_MIN)
     }
 
+    /// Sets whether this leader sends only heartbeats to `follower`.
+    pub(crate) fn pause(&mut self, follower: NodeId, is_paused: bool) {
+        if let Some(progress) = self.leader.as_mut().and_then(|leader| leader.peers.get_mut(&follower)) {
+            progress.is_paused = is_paused;
+        }
+    }
+
+    /// Returns whether this leader sends only heartbeats to `follower`, because that member lacks disk space.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_paused(&self, follower: NodeId) -> bool {
+        self.leader.as_ref().and_then(|leader| leader.peers.get(&follower)).is_some_and(|it| it.is_paused)
+    }
+
+    /// Returns whether the recently active voters that `is_included` selects form a quorum. After an election, a voter
+    /// counts as active for one election timeout before its first reply.
+    pub(crate) fn is_active_quorum(&self, is_included: impl Fn(NodeId) -> bool) -> bool {
+        is_quorum(self.log.config(), |id, incarnation| {
+            let unheard = self.leader.as_ref().and_then(|leader| leader.peers.get(&id)).filter(|it| !it.is_heard);
+            let progress = self.counted(id, incarnation).or(unheard);
+            let is_active = progress.is_some_and(|it| it.is_recently_active(self.now, &self.config));
+            (is_active || self.is_self(id, incarnation)) && is_included(id)
+        })
+    }
+
     /// Returns the recently active voters to which this leader can transfer its leadership, with their match indexes.
     pub(crate) fn successors(&self) -> impl Iterator<Item = (NodeId, LogIndex)> {
         self.log.config().voters.iter().filter_map(|(id, incarnation)| {
-            let progress = self.counted(*id, *incarnation)?;
+            let progress = self.counted(*id, *incarnation).filter(|it| !it.is_paused)?;
             progress.is_recently_active(self.now, &self.config).then_some((*id, progress.matched))
         })
     }

@@ -72,6 +72,8 @@ pub(super) struct Progress {
     pub(super) heard: Instant,
     /// Whether the follower has replied in the leader's current term.
     pub(super) is_heard: bool,
+    /// Whether the follower takes no entries and no snapshot, because it lacks disk space.
+    pub(super) is_paused: bool,
     /// Whether a snapshot transfer to the follower is running. Only one runs at a time.
     pub(super) is_sending_snapshot: bool,
     /// Compaction keeps the entries after this index for the follower. It is set from the start of a snapshot transfer
@@ -127,6 +129,7 @@ impl Progress {
             sent_commit: LogIndex(0),
             heard: now,
             is_heard: false,
+            is_paused: false,
             is_sending_snapshot: false,
             kept_after: None,
             snapshot_bytes: 0,

@@ -44,6 +44,9 @@ impl Raft {
         let Some(leader) = self.leader.as_mut() else { return };
         let config = &self.config;
         for (to, progress) in &mut leader.peers {
+            if progress.is_paused {
+                continue;
+            }
             let send = |body| Output::Send { to: *to, message: header.with(body) };
             loop {
                 let is_new = progress.next <= self.log.last();

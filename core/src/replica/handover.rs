@@ -40,6 +40,8 @@ pub enum HandoverReason {
     NoCommit,
     /// A follower needs a snapshot or old entries, but the leader's disk does not return them.
     SlowRead,
+    /// The leader is short of disk space, and a quorum of other voters is not.
+    NoSpace,
 }
 
 impl fmt::Display for HandoverReason {
@@ -48,6 +50,7 @@ impl fmt::Display for HandoverReason {
             Self::SlowLog => "this member syncs its log much more slowly than the others; check its disk",
             Self::SlowApply => "this member applies entries much more slowly than the others; check its disk and CPU",
             Self::NoCommit => "too few reachable voters are syncing their logs; check their disks and the network",
+            Self::NoSpace => "this member is short of disk space",
             Self::SlowRead => "this member cannot read the data that a follower needs; check its disk",
         })
     }
@@ -122,10 +125,12 @@ impl Replica {
         }
     }
 
-    /// Returns the possible targets of a leadership transfer, starting with the one that is furthest ahead.
+    /// Returns the possible targets of a leadership transfer, starting with the one that is furthest ahead. Members that
+    /// are short of disk space come last.
     pub(super) fn ranked_successors(&self) -> Vec<NodeId> {
         let mut successors: Vec<_> = self.raft.successors().collect();
         successors.sort_by_key(|&(id, matched)| Reverse((self.pace.applied_by(id), matched, id)));
+        successors.sort_by_key(|&(id, _)| self.space.has_reported(id));
         successors.into_iter().map(|(id, _)| id).collect()
     }
 
@@ -136,6 +141,7 @@ impl Replica {
         let raft::Status { commit, last, .. } = *self.raft.status();
         // A member with a diverged or lost state hands over anyway. See `exclusion.rs`.
         let applied = if self.is_diverged() { commit } else { self.applied };
+        let is_aside = self.is_aside();
         let (now, lag_max, pace) = (self.now, self.lag_max(), &mut self.pace);
         pace.log.observe_own(now, self.raft.durable(), last, election_timeout);
         pace.apply.observe_own(now, applied, commit, election_timeout);
@@ -149,10 +155,12 @@ impl Replica {
         self.raft.set_fitness(match is_resigned {
             true => Fitness::Resigned,
             false if waited >= lag_max => Fitness::Stalled,
+            false if is_aside => Fitness::Stalled,
             false => Fitness::Fit,
         });
 
         let is_late = waited.max(pace.commit.waited(now)) >= heartbeat || self.is_read_stuck();
+        let is_late = is_late || self.must_yield_for_space();
         if is_late && now >= self.pace.next_comparison && self.leads() {
             self.pace.next_comparison = now + heartbeat;
             self.observe_followers(out);
@@ -201,6 +209,8 @@ impl Replica {
             Some(HandoverReason::SlowLog)
         } else if pace.apply.sustained(self.now, late) >= lag_max {
             Some(HandoverReason::SlowApply)
+        } else if self.must_yield_for_space() {
+            Some(HandoverReason::NoSpace)
         } else if self.is_read_stuck() {
             Some(HandoverReason::SlowRead)
         } else {
@@ -213,6 +223,7 @@ impl Replica {
     /// Starts a leadership transfer. Attempts rotate through the successors, because a target may hang or refuse.
     fn hand_over(&mut self, reason: HandoverReason, out: &mut Vec<Output>) {
         let mut successors = self.ranked_successors();
+        successors.retain(|id| reason != HandoverReason::NoSpace || !self.space.has_reported(*id));
         let previous = self.pace.last.filter(|_| self.pace.attempts > 0 && successors.len() > 1);
         successors.retain(|id| previous.is_none_or(|previous| previous.to != *id));
         let Some(&to) = successors.iter().cycle().nth(self.pace.attempts.saturating_sub(1)) else { return };

@@ -152,6 +152,12 @@ pub enum Input {
     /// The applied state is damaged on disk. The member reports the damage to the leader, which excludes this
     /// incarnation once the other voters form a quorum without it.
     Damaged,
+    /// The disk has been measured. A driver that knows its free space reports it several times per second.
+    #[doc(hidden)]
+    DiskMeasured(super::space::Measurement),
+    /// The disk had no space for the chunk of an [`Output::WriteSnapshot`].
+    #[doc(hidden)]
+    SnapshotOutOfSpace,
     /// A timer is due, because `now` has reached [`Replica::deadline`].
     Wake,
 }

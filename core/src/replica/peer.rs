@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 
+use super::space::{SpaceReport, SpaceVerdict};
 use crate::blob::Source;
 use crate::entry::Configuration;
 use crate::format::codec;
@@ -124,6 +125,12 @@ pub enum ExtensionMessage {
         /// The follower holds chunks of this total size in memory until it can store them.
         bytes: u64,
     },
+    /// Tells the leader that the sender is short of disk space, or has recovered.
+    #[doc(hidden)]
+    SpaceReport(SpaceReport),
+    /// Tells a follower whether a quorum has disk space.
+    #[doc(hidden)]
+    SpaceVerdict(SpaceVerdict),
 }
 
 impl ExtensionMessage {

@@ -20,6 +20,11 @@ impl Operation {
         }
     }
 
+    /// Returns whether this operation may add data, and therefore fails if there is no space.
+    pub(crate) fn adds_data(&self) -> bool {
+        self.impact().grows
+    }
+
     /// Returns the effects that decide which alarms block this operation.
     pub(super) fn impact(&self) -> Impact {
         match self {

@@ -51,6 +51,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} has used {{ $value | humanizePercentage }} of its storage quota"
 
+      - alert: QuorateDiskNearlyShort
+        expr: quorate_disk_free_bytes < 1.25 * quorate_disk_needed_bytes
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.job }} has little disk space left beyond its reserve"
+
+      - alert: QuorateDiskShort
+        expr: quorate_disk_short == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.job }} is short of disk space"
+
       - alert: QuorateSyncSlow
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.5
         for: 5m

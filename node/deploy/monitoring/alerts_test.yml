@@ -113,6 +113,40 @@ tests:
             exp_annotations:
               summary: "NOSPACE alarm is active in quorate for member 8e9e05c52164694d"
 
+  # QuorateDiskNearlyShort
+  - interval: 1m
+    input_series:
+      - series: 'quorate_disk_free_bytes{job="quorate",instance="a"}'
+        values: '130x9 120x20'
+      - series: 'quorate_disk_needed_bytes{job="quorate",instance="a"}'
+        values: '100x30'
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: QuorateDiskNearlyShort
+        exp_alerts: []
+      - eval_time: 20m
+        alertname: QuorateDiskNearlyShort
+        exp_alerts:
+          - exp_labels: {job: quorate, instance: a, severity: warning}
+            exp_annotations:
+              summary: "a of quorate has little disk space left beyond its reserve"
+
+  # QuorateDiskShort
+  - interval: 1m
+    input_series:
+      - series: 'quorate_disk_short{job="quorate",instance="a"}'
+        values: '0x9 1x20'
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: QuorateDiskShort
+        exp_alerts: []
+      - eval_time: 20m
+        alertname: QuorateDiskShort
+        exp_alerts:
+          - exp_labels: {job: quorate, instance: a, severity: critical}
+            exp_annotations:
+              summary: "a of quorate is short of disk space"
+
   # QuorateQuotaNearlyUsed
   - interval: 1m
     input_series:

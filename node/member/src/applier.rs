@@ -467,13 +467,11 @@ impl<B: Backends> Applier<B> {
     }
 
     fn usage(&self) -> Usage {
-        let disk = self.published.rows.disk_usage();
-        let may_shrink = disk.table_bytes + disk.unflushed_bytes > self.published.view.logical_bytes();
         Usage {
             disk_bytes: self.backend.disk_bytes(),
-            logical_bytes: self.published.view.logical_bytes() + self.published.view.v2().history_bytes(),
+            logical_bytes: space::live_bytes(&self.published.view),
             slack_bytes: self.backend.slack_bytes(),
-            is_space_needed: may_shrink && space::is_short(disk, space::RESERVE_BYTES),
+            disk: self.published.rows.disk_usage(),
         }
     }
 
@@ -486,7 +484,8 @@ impl<B: Backends> Applier<B> {
     /// Starts a defragmentation if deleted rows use much space. It waits for physical compaction, because the logical
     /// size shrinks before the rows are deleted.
     fn defragment_if_due(&mut self, effects: &mut io::Effects<Snap<B>>) -> Result<(), BackendError> {
-        let is_due = !self.compacting && !self.is_state_lost && self.reclaim.take_check() && self.usage().is_wasteful();
+        let is_due = !self.compacting && !self.is_state_lost && self.reclaim.is_check_due();
+        let is_due = is_due && self.reclaim.check(self.usage());
         if is_due { self.defragment(effects) } else { Ok(()) }
     }
 

@@ -148,3 +148,22 @@ pub enum BackendError {
     #[error("{0}")]
     Failed(String),
 }
+
+impl BackendError {
+    /// Ends the text of an error for a full disk. The released enum cannot gain a variant.
+    const OUT_OF_SPACE: &str = "; the disk is full";
+
+    /// Returns the error for a write that has failed with `cause` because the disk is full.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn out_of_space(cause: &str) -> Self {
+        Self::Failed(format!("{cause}{}", Self::OUT_OF_SPACE))
+    }
+
+    /// Whether [`BackendError::out_of_space`] has created this error.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_out_of_space(&self) -> bool {
+        matches!(self, Self::Failed(text) if text.ends_with(Self::OUT_OF_SPACE))
+    }
+}

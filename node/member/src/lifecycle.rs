@@ -98,6 +98,7 @@ pub(crate) struct Lifecycle {
     /// The cluster has excluded this incarnation.
     is_excluded: bool,
     is_diverged: bool,
+    is_aside: bool,
     leadership: Leadership,
     /// When `leadership` changes next unless a leader is found.
     leadership_due: Instant,
@@ -113,6 +114,7 @@ impl Lifecycle {
             are_clients_gone: false,
             is_excluded: false,
             is_diverged: replica.is_diverged(),
+            is_aside: false,
             leadership: Leadership::Lost,
             leadership_due: Instant::FAR,
         }
@@ -132,7 +134,7 @@ impl Lifecycle {
             Step::Leaving { .. } => Phase::Leaving,
             Step::Stopped => Phase::Stopped,
         };
-        Gate { phase, leadership: self.leadership, is_diverged: self.is_diverged }
+        Gate { phase, leadership: self.leadership, is_diverged: self.is_diverged, is_aside: self.is_aside }
     }
 
     /// When [`Lifecycle::advance`] is due at the latest.
@@ -188,6 +190,7 @@ impl Lifecycle {
     /// Takes all steps that are due at `now`. Returns whether consensus has to transfer the leadership.
     pub(crate) fn advance(&mut self, now: Instant, replica: &Replica) -> bool {
         self.is_diverged = self.is_excluded || replica.is_diverged();
+        self.is_aside = replica.is_aside();
         self.follow_leadership(now, replica);
         let handover_term = self.handover_term;
         while let Some(next) = self.next_step(now, replica) {

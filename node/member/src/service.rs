@@ -12,8 +12,6 @@ pub mod call;
 pub mod cluster;
 mod compat;
 #[doc(hidden)]
-pub mod disk;
-#[doc(hidden)]
 pub mod io;
 pub mod kv;
 pub mod lease;
@@ -166,8 +164,9 @@ impl ServerState<'_> {
 
     /// Whether a v2 write of `cost` bytes would exceed the quota.
     pub(crate) fn is_beyond_v2_quota(&self, cost: u64) -> bool {
-        let takes_v3_space =
-            cost > 0 && self.protects_v3_space() && space::refuses(self.rows, cost + space::RESERVE_BYTES);
+        let takes_v3_space = cost > 0
+            && self.protects_v3_space()
+            && space::is_short(self.rows.disk_usage(), cost + space::RESERVE_BYTES);
         takes_v3_space || self.exceeds_quota(self.view.logical_bytes(), cost)
     }
 
@@ -178,10 +177,9 @@ impl ServerState<'_> {
         self.view.auth().is_enabled()
     }
 
-    /// A disk that has no room for the write counts as an exceeded quota.
     fn exceeds_quota(&self, used: u64, cost: u64) -> bool {
         let quota = self.settings.quota_bytes.unwrap_or(u64::MAX);
-        cost > 0 && (used.saturating_add(cost) >= quota || space::refuses(self.rows, cost))
+        cost > 0 && used.saturating_add(cost) >= quota
     }
 
     /// Returns the request that raises this member's NOSPACE alarm, unless the alarm is active.

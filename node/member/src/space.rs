@@ -1,7 +1,9 @@
-//! Keeps a member within its disk: decides when it refuses writes, and when it ends a reader of an old state.
+//! Keeps a member within its disk: decides when it is short of space, and when it ends a reader of an old state.
+//! [`quorate_core::replica::space`] decides what a shortage means for the cluster.
 
 use std::time::Duration;
 
+use quorate_core::replica::space::{Measurement, Room};
 use quorate_core::rows::{DiskUsage, Rows};
 use quorate_core::store::View;
 
@@ -14,9 +16,14 @@ pub const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) const DISK_FACTOR: u64 = 3;
 /// The space that stays free during a merge, for flushes. Up to the same amount again stays free for the log.
 pub(crate) const RESERVE_BYTES: u64 = 64 << 20;
-/// A disk with less free space than this is full. An alarm could no longer save the member, and would only stop the
-/// writes of the other members.
-const FULL_BYTES: u64 = 1 << 20;
+/// A disk with less free space than this is full.
+const FULL_BYTES: u64 = 16 << 20;
+/// A shortage ends with this many bytes to spare, or after the number of checks below, so that a member does not keep
+/// leaving and returning.
+const RECOVERY_BYTES: u64 = 16 << 20;
+const RECOVERY_CHECKS: u32 = 50;
+/// The number of checks for which a shortage is tolerated while a defragmentation that could end it has not begun.
+const RECLAIM_CHECKS_MAX: u32 = 15;
 /// A reader may keep the bytes by which the tables are below their multiple of the logical size, plus this many.
 const READER_SLACK_BYTES: u64 = 256 << 20;
 /// A reader may keep this many bytes even if the disk is nearly full, because a backup is most needed then.
@@ -40,21 +47,78 @@ pub fn needed_free_bytes(database_bytes: u64) -> u64 {
 
 /// Whether the disk would lack the room to merge all tables if `extra_bytes` of it were in use too.
 pub(crate) fn is_short(usage: DiskUsage, extra_bytes: u64) -> bool {
-    let needed = usage.unflushed_bytes + needed_free_bytes(usage.table_bytes + usage.unflushed_bytes);
+    let needed = usage.unflushed_bytes + needed_free_bytes(stored_bytes(usage));
     usage.free_bytes.is_some_and(|free| free.saturating_add(usage.transient_bytes) < needed.saturating_add(extra_bytes))
 }
 
-/// Whether the member refuses a write of `cost` bytes because of its disk.
-pub(crate) fn refuses(rows: &dyn Rows, cost: u64) -> bool {
-    let usage = rows.disk_usage();
-    is_short(usage, cost) && usage.free_bytes >= Some(FULL_BYTES)
+/// Returns the size of the database once its write buffers are flushed.
+pub(crate) fn stored_bytes(usage: DiskUsage) -> u64 {
+    usage.table_bytes + usage.unflushed_bytes
+}
+
+/// Returns the logical size of the rows that a defragmentation keeps.
+pub(crate) fn live_bytes(view: &View) -> u64 {
+    view.logical_bytes() + view.v2().history_bytes()
+}
+
+/// Classifies a member's disk. Call [`Monitor::measure`] every [`CHECK_INTERVAL`], and pass the result to the replica.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct Monitor {
+    room: Room,
+    /// The number of checks that have found a shortage and no defragmentation, since the disk last had room.
+    idle_checks: u32,
+    /// The number of consecutive checks that have found the reserve free.
+    good_checks: u32,
+}
+
+impl Monitor {
+    /// Returns the measurement for a disk with this `usage`, which holds the state `view`.
+    pub fn measure(&mut self, usage: DiskUsage, view: &View) -> Measurement {
+        self.classify(usage, live_bytes(view))
+    }
+
+    pub(crate) fn classify(&mut self, usage: DiskUsage, store_bytes: u64) -> Measurement {
+        let Some(unused_bytes) = usage.free_bytes else { return Measurement { store_bytes, ..Measurement::default() } };
+        let (free_bytes, stored) = (unused_bytes.saturating_add(usage.transient_bytes), stored_bytes(usage));
+        let was_short = self.room != Room::Enough;
+        self.good_checks = if is_short(usage, 0) { 0 } else { self.good_checks.saturating_add(1) };
+        let spare_bytes = if was_short && self.good_checks < RECOVERY_CHECKS { RECOVERY_BYTES } else { 0 };
+        let needed = |stored| usage.unflushed_bytes + needed_free_bytes(stored) + spare_bytes;
+        let missing = needed(stored).saturating_sub(free_bytes);
+
+        // A member reclaims space first. A defragmentation needs room only for the live rows.
+        self.idle_checks =
+            if missing == 0 { 0 } else { self.idle_checks.saturating_add(u32::from(!usage.is_reclaiming)) };
+        let can_reclaim = has_much_garbage(stored, store_bytes) && free_bytes >= needed(store_bytes);
+        let is_reclaiming = can_reclaim && !was_short && self.idle_checks <= RECLAIM_CHECKS_MAX;
+
+        let full_bytes = FULL_BYTES + u64::from(self.room == Room::Full) * RECOVERY_BYTES;
+        self.room = if unused_bytes < full_bytes || free_bytes < usage.unflushed_bytes + full_bytes {
+            Room::Full
+        } else if missing > 0 && !is_reclaiming {
+            Room::Short
+        } else {
+            Room::Enough
+        };
+        // Each byte that the database loses frees one byte, and lowers the need by at least 1.25.
+        let fitting = u128::from(stored.saturating_sub(missing / 9 * 4)) * u128::from(store_bytes);
+        let fitting_bytes = u64::try_from(fitting / u128::from(stored.max(1))).expect("it is at most `store_bytes`");
+        let needed_bytes = needed(stored).max(usage.transient_bytes + full_bytes);
+        Measurement { room: self.room, free_bytes, needed_bytes, store_bytes, fitting_bytes }
+    }
+}
+
+/// Whether a defragmentation would probably free an eighth of a database.
+pub(crate) fn has_much_garbage(stored_bytes: u64, live_bytes: u64) -> bool {
+    live_bytes < stored_bytes / 8 * 7
 }
 
 /// Whether the reader of `rows` must be ended. `latest` is the member's latest state. `allowed_bytes` do not count
 /// towards the bound on the directory's size, but must fit on the disk.
 fn keeps_too_much(rows: &dyn Rows, latest: &View, allowed_bytes: u64) -> bool {
     let (usage, kept) = (rows.disk_usage(), rows.kept_bytes());
-    let bound = DISK_FACTOR * (latest.logical_bytes() + latest.v2().history_bytes());
+    let bound = DISK_FACTOR * live_bytes(latest);
     let kept_max = bound.saturating_sub(usage.table_bytes) + READER_SLACK_BYTES + allowed_bytes;
     kept > kept_max || (kept > NEGLIGIBLE_BYTES && is_short(usage, kept))
 }

@@ -418,6 +418,12 @@ impl<D: Disk> Wal<D> {
         self.segment.sequence()
     }
 
+    /// Returns the disk, to change its settings.
+    #[doc(hidden)]
+    pub fn disk_mut(&mut self) -> &mut D {
+        &mut self.disk
+    }
+
     /// Returns the disk without syncing it.
     pub fn into_disk(self) -> D {
         self.disk

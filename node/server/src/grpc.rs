@@ -83,6 +83,8 @@ pub struct Server<S> {
     pub(crate) migration: Arc<Migration>,
     pub(crate) activity: Arc<Activity>,
     pub(crate) v2_passwords: Passwords,
+    /// Describes this member's lack of disk space, while it lasts.
+    pub(crate) shortage: tokio::sync::watch::Sender<Option<String>>,
     /// The server itself, for work on other threads.
     pub(crate) this: Weak<Self>,
 }

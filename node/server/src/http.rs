@@ -198,6 +198,8 @@ fn json(body: String) -> Response {
 enum Unhealthy {
     #[error("{0}")]
     AwaitingMembers(String),
+    #[error("{0}")]
+    Aside(String),
     #[error("the member is starting")]
     Starting,
     #[error("the member is stopping")]
@@ -216,6 +218,10 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         if !serializable {
             if let Some(reason) = self.awaited_members() {
                 return Err(Unhealthy::AwaitingMembers(reason));
+            }
+            let shortage = self.shortage.borrow().clone();
+            if let Some(shortage) = shortage.filter(|_| !self.catch_up.gate().is_healthy()) {
+                return Err(Unhealthy::Aside(shortage));
             }
             match self.catch_up.gate().phase() {
                 Phase::Starting => return Err(Unhealthy::Starting),

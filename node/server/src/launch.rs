@@ -170,6 +170,7 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     let observer =
         Arc::new(Reporter::new(id, Arc::clone(&metrics), Arc::clone(&directory), config.heartbeat, config.slow));
     let resources = Resources::new(config.budget.bytes());
+    let disks = disk_space::Disks::new(config, started.wal.disk_mut().wait_when_full());
     let Started { wal, applier, replica, .. } = started;
     let mut applier = resources.limit(applier, config.limits.message_bytes_max());
     if let Some(archiver) = &archiver {
@@ -185,6 +186,7 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
         migration,
         activity: Arc::clone(&activity),
         v2_passwords: Passwords::default(),
+        shortage: Default::default(),
         member: member.clone(),
         settings: settings(config, Responder { cluster, member: id }),
         metrics,
@@ -194,7 +196,7 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
         catch_up: Arc::new(grpc::CatchUp::new(member.gate())),
     });
 
-    let mut background_tasks = spawn_background_tasks(config, &server, &directory);
+    let mut background_tasks = spawn_background_tasks(config, &server, &directory, disks);
     if let Some(incarnation) = lost_incarnation {
         let waiting = exclusion::wait(member.clone(), Arc::clone(&directory), helper_urls, incarnation);
         background_tasks.push(task::spawn(waiting).abort_handle());
@@ -286,11 +288,13 @@ fn spawn_background_tasks(
     config: &MemberConfig,
     server: &Arc<Server<Rows>>,
     directory: &Arc<Directory>,
+    disks: disk_space::Disks,
 ) -> Vec<tokio::task::AbortHandle> {
     let mut tasks = vec![
         task::spawn(scrub(Arc::clone(server), config.scrub_interval)),
         task::spawn(leaderless::log_lost_quorum(Arc::clone(server), Arc::clone(directory))),
-        task::spawn(disk_space::monitor(Arc::clone(server))),
+        task::spawn(disk_space::monitor(Arc::clone(server), disks)),
+        task::spawn(disk_space::explain_alarms(Arc::clone(server))),
         task::spawn(release_memory()),
         task::spawn(v2::warn_if_open(Arc::clone(server), config.has_v2)),
         task::spawn(server.resources.evict_stalled_clients()),

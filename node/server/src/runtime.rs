@@ -84,7 +84,8 @@ pub trait Observer: Send + Sync + 'static {
     /// The applier finished a turn. `counts` describes its work, and `reports` are its messages to the driver.
     #[doc(hidden)]
     fn applier_reported(&self, took: Duration, counts: &applier::Figures, reports: &[replica::io::Input]) {
-        self.applied(took, counts, &Vec::from_iter(reports.iter().cloned().map(Into::into)));
+        let released = reports.iter().filter(|it| !matches!(it, replica::io::Input::SnapshotOutOfSpace));
+        self.applied(took, counts, &Vec::from_iter(released.cloned().map(Into::into)));
     }
     /// The form of [`Observer::applier_reported`] in release 0.1.0, which that method calls by default.
     fn applied(&self, _took: Duration, _counts: &applier::Figures, _reports: &[replica::Input]) {}
@@ -410,6 +411,16 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
     /// form a quorum without it. See [`Member::excluded`].
     pub fn report_damage(&self) {
         self.shared.driver.send([DriverItem::Event(Event::Input(replica::io::Input::Damaged))]);
+    }
+
+    /// Reports a measurement of the disk.
+    pub(crate) fn disk_measured(&self, disk: replica::space::Measurement) {
+        self.shared.driver.send([DriverItem::Event(Event::Input(replica::io::Input::DiskMeasured(disk)))]);
+    }
+
+    /// Returns the consequences of the disk space for this member.
+    pub(crate) fn space_status(&self) -> replica::space::SpaceStatus {
+        self.shared.driver.with(|worker| worker.driver.replica().space_status())
     }
 
     /// Returns the current time on the member's clock.

@@ -4,6 +4,8 @@ use std::collections::btree_map::{BTreeMap, Entry};
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{FileExt, MetadataExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{io, thread};
 
@@ -23,6 +25,8 @@ pub struct FileDisk {
     syncs: bool,
     /// The moving average of the sizes of writes.
     write_bytes: usize,
+    /// See [`FileDisk::wait_when_full`].
+    is_waiting: Option<Arc<AtomicBool>>,
 }
 
 #[derive(Debug)]
@@ -52,7 +56,14 @@ impl FileDisk {
     pub fn new(folder: &Path) -> io::Result<Self> {
         fs::create_dir_all(folder)?;
         sync_dir(folder.parent().unwrap_or(folder))?;
-        Ok(Self { folder: folder.to_owned(), open: BTreeMap::new(), unlinked: Vec::new(), syncs: true, write_bytes: 0 })
+        Ok(Self {
+            folder: folder.to_owned(),
+            open: BTreeMap::new(),
+            unlinked: Vec::new(),
+            syncs: true,
+            write_bytes: 0,
+            is_waiting: None,
+        })
     }
 
     /// Disables syncing unless `syncs` is true. Without syncing, a power loss may lose acknowledged writes. (etcd:
@@ -60,6 +71,28 @@ impl FileDisk {
     #[must_use]
     pub fn syncing(self, syncs: bool) -> Self {
         Self { syncs, ..self }
+    }
+
+    /// Makes later writes wait for space instead of failing. Returns a flag that is set while a write waits. Repeating a
+    /// write is safe, unlike repeating a sync, because it supplies the data again.
+    #[doc(hidden)]
+    pub fn wait_when_full(&mut self) -> Arc<AtomicBool> {
+        Arc::clone(self.is_waiting.get_or_insert_default())
+    }
+
+    /// Runs `write`, and repeats it while the disk is full if [`FileDisk::wait_when_full`] was called.
+    fn with_space<T>(&mut self, mut write: impl FnMut(&mut Self) -> io::Result<T>) -> io::Result<T> {
+        const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+        loop {
+            let result = write(self);
+            let Some(is_waiting) = &self.is_waiting else { return result };
+            let is_full = result.as_ref().is_err_and(is_out_of_space);
+            is_waiting.store(is_full, Ordering::Relaxed);
+            if !is_full {
+                return result;
+            }
+            thread::sleep(RETRY_INTERVAL);
+        }
     }
 
     /// Runs `unlink`, which removes the name `name` from its file, if that file exists.
@@ -81,6 +114,11 @@ impl FileDisk {
             }
         }
     }
+}
+
+/// Whether `error` means that the disk or the user's quota is full.
+pub(crate) fn is_out_of_space(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 /// Makes the names in `folder` survive a power loss.
@@ -142,7 +180,8 @@ impl Disk for FileDisk {
 
     fn create(&mut self, name: &str, bytes: u64) -> io::Result<()> {
         let path = self.folder.join(name);
-        let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(&path)?;
+        let file =
+            self.with_space(|_| OpenOptions::new().read(true).write(true).create(true).truncate(true).open(&path))?;
         if bytes > 0 {
             match fallocate(&file, FallocateFlags::empty(), 0, bytes) {
                 Ok(()) => {}
@@ -172,7 +211,8 @@ impl Disk for FileDisk {
             let _ = fallocate(&open.file, FallocateFlags::KEEP_SIZE, open.size, end - open.size);
             open.size = end;
         }
-        open.file.write_all_at(bytes, offset)?;
+        self.with_space(|disk| disk.file(name)?.file.write_all_at(bytes, offset))?;
+        let open = self.file(name)?;
         if end > open.written && end < open.reserved {
             let padded = end.next_multiple_of(ZEROS as u64).min(open.reserved);
             open.written = if is_padded { padded } else { end };
@@ -212,7 +252,7 @@ impl Disk for FileDisk {
 
     fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
         let source = self.folder.join(from);
-        self.unlink(to, |target| fs::rename(source, target))?;
+        self.with_space(|disk| disk.unlink(to, |target| fs::rename(&source, target)))?;
         if let Some(file) = self.open.remove(from) {
             self.open.insert(to.to_owned(), file);
         }

@@ -15,7 +15,7 @@ use quorate_member::boot::{Inventory, Stamp};
 
 use crate::devices::reseed::reseeded;
 use crate::devices::trace::Digest;
-use crate::devices::volume::{Measurement, Tables, Volume};
+use crate::devices::volume::{Tables, Volume};
 
 /// A row's values by the batch that wrote them, ascending.
 type Versions = Vec<(u64, Option<Blob>)>;
@@ -182,9 +182,9 @@ impl SimBackends {
     }
 
     /// Does the background work on a small disk, and updates the usage that all its generations report.
-    pub(crate) fn measure(&self) -> Measurement {
+    pub(crate) fn measure(&self) -> DiskUsage {
         let store = &mut *lock(&self.0);
-        let Some(volume) = &mut store.volume else { return Measurement::default() };
+        let Some(volume) = &mut store.volume else { return DiskUsage::default() };
         store.removed.retain(|generation| generation.strong_count() > 0);
         let removed = store.removed.iter().filter_map(Weak::upgrade);
         let all: Vec<Shared> = store.generations.values().cloned().chain(removed).collect();
@@ -194,12 +194,12 @@ impl SimBackends {
             let rows = it.rows.len();
             Some((it.tables.as_mut().filter(|tables| tables.is_open)?, rows))
         });
-        let measurement = match open {
+        let usage = match open {
             Some((tables, rows)) => volume.measure(tables, rows, bytes - tables.bytes()),
             None => volume.measure(&mut Tables::default(), 0, bytes),
         };
-        all.iter_mut().for_each(|generation| generation.usage = measurement.usage);
-        measurement
+        all.iter_mut().for_each(|generation| generation.usage = usage);
+        usage
     }
 
     /// Replaces all random streams.
@@ -371,7 +371,6 @@ impl Backends for SimBackends {
         }
         {
             let store = &mut *lock(&self.0);
-            store.volume.iter_mut().for_each(|volume| volume.is_shared = true);
             for (id, other) in &store.generations {
                 lock(other).tables.iter_mut().for_each(|tables| tables.is_open = *id == generation);
             }
@@ -391,7 +390,7 @@ impl Backends for SimBackends {
         let mut store = lock(&self.0);
         store.generations.insert(generation, rows.clone());
         store.digest.number(generation.0);
-        Ok(SimFilling { rows, last: None })
+        Ok(SimFilling { rows, last: None, room: store.volume.as_ref().map_or(u64::MAX, Volume::snapshot_room) })
     }
 
     fn retain(&mut self, generation: Generation) -> Result<(), BackendError> {
@@ -467,6 +466,8 @@ impl Backend for SimBackend {
 /// A generation while a snapshot's rows come in.
 #[derive(Debug)]
 pub struct SimFilling {
+    /// The disk space that the rows can take.
+    room: u64,
     rows: Shared,
     last: Option<Blob>,
 }
@@ -479,6 +480,9 @@ impl Filling for SimFilling {
         let state = &mut *lock(&self.rows);
         state.rows.insert(key, vec![(0, Some(Blob::copy(value)))]);
         state.tables.iter_mut().for_each(Tables::load_row);
+        if state.tables.as_ref().is_some_and(|tables| tables.bytes() > self.room) {
+            return Err(BackendError::out_of_space("cannot write a table"));
+        }
         Ok(())
     }
 

@@ -24,15 +24,6 @@ const MERGE_MARGIN_BYTES: u64 = 8 * MIB;
 /// The capacity of a disk that the operator has enlarged.
 const ENLARGED_BYTES: u64 = 1 << 50;
 
-/// The state of a disk at one measurement.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Measurement {
-    /// The usage that the member sees until the next measurement.
-    pub(crate) usage: DiskUsage,
-    /// Another program or another generation has taken space since the previous measurement.
-    pub(crate) is_shared: bool,
-}
-
 /// A file system that holds the generations of a member, and the files of another program.
 #[derive(Clone, Debug)]
 pub(super) struct Volume {
@@ -41,8 +32,6 @@ pub(super) struct Volume {
     pub(super) row_bytes: u64,
     /// The space that the other program uses.
     foreign_bytes: u64,
-    /// See [`Measurement::is_shared`].
-    pub(super) is_shared: bool,
     /// The result of the latest measurement.
     pub(super) usage: DiskUsage,
 }
@@ -50,7 +39,7 @@ pub(super) struct Volume {
 impl Volume {
     pub(super) fn new(capacity: u64, row_bytes: u64) -> Self {
         let usage = DiskUsage { free_bytes: Some(capacity), ..DiskUsage::default() };
-        Self { capacity, row_bytes, foreign_bytes: 0, is_shared: false, usage }
+        Self { capacity, row_bytes, foreign_bytes: 0, usage }
     }
 
     /// Lets the other program take all free space but `room` bytes. With `None`, it frees all its space.
@@ -58,7 +47,11 @@ impl Volume {
         let DiskUsage { table_bytes, transient_bytes, .. } = self.usage;
         let taken = |room: u64| self.capacity.saturating_sub(table_bytes + transient_bytes).saturating_sub(room);
         self.foreign_bytes = room.map_or(0, |room| taken(room).max(self.foreign_bytes));
-        self.is_shared |= room.is_some();
+    }
+
+    /// Returns the space that a snapshot can take. The other program may have taken some since the latest measurement.
+    pub(super) fn snapshot_room(&self) -> u64 {
+        self.capacity.saturating_sub(self.foreign_bytes + self.usage.table_bytes)
     }
 
     pub(super) fn enlarge(&mut self) {
@@ -71,7 +64,7 @@ impl Volume {
 
     /// Flushes and merges the `tables` of the open generation, which has this many `rows`, and measures the disk. The other
     /// generations use `other_bytes`.
-    pub(super) fn measure(&mut self, tables: &mut Tables, rows: usize, other_bytes: u64) -> Measurement {
+    pub(super) fn measure(&mut self, tables: &mut Tables, rows: usize, other_bytes: u64) -> DiskUsage {
         let room = self.capacity.saturating_sub(self.foreign_bytes + other_bytes);
         let free = |tables: &Tables| room.saturating_sub(tables.bytes());
         if tables.unflushed_bytes >= BUFFER_BYTES {
@@ -85,8 +78,9 @@ impl Volume {
             table_bytes: tables.totals.live_bytes,
             transient_bytes: tables.bytes() - tables.totals.live_bytes + other_bytes,
             unflushed_bytes: tables.unflushed_bytes,
+            is_reclaiming: false,
         };
-        Measurement { usage: self.usage, is_shared: std::mem::take(&mut self.is_shared) || other_bytes > 0 }
+        self.usage
     }
 }
 

@@ -394,8 +394,6 @@ impl Process {
         } else if let Some(to) = self.transfers.remove(&id) {
             let statuses = [&self.status.raft].into_iter().chain(&self.effects.status_changes).cloned().collect();
             actions.transfers.push(TransferAnswer { to, answer: answer.map(Into::into), statuses });
-        } else if self.space.alarm == Some(id) {
-            self.space.alarm = None; // After a failure, the next write causes another attempt.
         } else {
             self.watch_confirmed(now, id, answer.map_err(Status::from), actions);
         }

@@ -47,7 +47,7 @@ situations! {
     RefusedFencedWrite "a fenced write is refused" = locks.fenced_writes_refused,
     CacheHit "the proxy answers from its cache" = proxy.cache_hits,
     DiskRefusal "a write is refused for lack of disk space",
-    DiskAlarm "a disk monitor raises an alarm",
+    SteppedAside "a member steps aside for lack of disk space",
     FinishedBackup "a backup finishes on a small disk",
     CanceledBackup "a backup is canceled for lack of disk space",
     ArchiveUpload "an archiver uploads an object",

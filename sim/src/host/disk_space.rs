@@ -11,7 +11,7 @@ use crate::devices::time::{MILLI, Nanos};
 use crate::devices::trace::Kind;
 use crate::env::event::{Event, queue};
 use crate::env::situations::Situation;
-use crate::oracles::disk_space::{Room, check_backup, check_backup_limit};
+use crate::oracles::disk_space::{check_backup, check_backup_limit};
 use crate::oracles::{Oracle, Verdict};
 use crate::plan::swarm::pick;
 use crate::plan::swarm::small_disks::space_stream;
@@ -21,25 +21,24 @@ impl Host<'_> {
     pub(crate) fn check_disk(&mut self, now: Nanos, member: usize) -> Verdict {
         self.env.events.push((Instant(now) + CHECK_INTERVAL).0, queue::member(member, 4), Event::CheckDisk { member });
         let machine = &self.env.machines[member];
-        if !self.env.stage.clients_are_active() {
-            machine.backends.enlarge(); // The final checks need room for their writes.
+        if self.env.is_healed {
+            machine.backends.enlarge(); // A small disk is a fault, which takes its member out of service.
         }
-        let measurement = machine.backends.measure();
-        let usage = measurement.usage;
+        let usage = machine.backends.measure();
         let free_bytes = usage.free_bytes.unwrap_or(0);
         self.env.trace.event(now, Kind::Disk, member, free_bytes, &[], || format!("{usage:?}"));
-        self.oracles.space.observe_room(member, Room::of(usage, 0));
-        let alarms_cleared = self.oracles.reference.as_ref().map_or(0, |reference| reference.cleared);
-        self.oracles.disk_space.check_not_filled(self.env, now, member, measurement, alarms_cleared)?;
+        self.oracles.disk_space.check(self.env, now, member, usage)?;
+        self.oracles.space.observe_room(self.oracles.disk_space.cluster_room(now));
         let machine = &mut self.env.machines[member];
         let Some(process) = machine.process.as_mut().filter(|_| !machine.paused) else { return Ok(()) };
-        if let Some(is_raised) = process.poll_disk_monitor() {
-            self.oracles.disk_space.check_monitor((member, machine.epoch), process, usage, is_raised)?;
-            if is_raised {
-                self.env.trace.event(now, Kind::Member, member, 0, &[], || "its disk monitor raises NOSPACE".into());
-                self.oracles.space.observe_monitor_alarm(member);
-                self.env.situations.note(Situation::DiskAlarm);
-            }
+        process.measure_disk();
+        let status = process.replica().space_status();
+        if status.is_short || status.refuses_growth {
+            self.env.trace.event(now, Kind::Member, member, 0, &[], || format!("{status:?}"));
+        }
+        if status.is_aside {
+            self.env.situations.note(Situation::SteppedAside);
+            self.env.last_disruption = now;
         }
         self.continue_backups(now, member)?;
         self.may_begin_backup(now, member)?;

@@ -1,8 +1,8 @@
 //! `space`: the promises of members with small disks. `space.rs` checks their alarms and their answers to writes.
 //!
-//! - The disk monitor raises no alarm on an ample disk or on a learner. It does raise the alarm if a voter's store grows on a
-//!   tight disk.
-//! - Writes and backups never fill a disk while its monitor can reach the cluster, and the operator leaves the alarm alone.
+//! - A member with an ample disk is not short of space, so it returns by itself. A member with a tight disk is short.
+//! - While a quorum has ample disks, a member with a tight disk hands over. With a full disk, it takes no entries.
+//! - If the disks of a majority are tight but not full, a quorum still takes entries, so that deletes commit.
 //! - A backup is canceled if it makes the disk tight, and never within the limits that the manual gives.
 //! - A finished backup restores the state with which it began.
 //!
@@ -13,25 +13,25 @@ use std::collections::BTreeMap;
 use std::error::Error;
 
 use bytes::Bytes;
-use quorate_core::Blob;
-use quorate_core::entry::RESTORED_LOG_START;
-use quorate_core::request::{Alarm, AlarmKind, KeyRange, RangeRequest};
+use quorate_core::entry::{RESTORED_LOG_START, RecoveryState};
+use quorate_core::request::{KeyRange, RangeRequest};
 use quorate_core::rows::{DiskUsage, MemRows, RowWrite};
 use quorate_core::store::{Store, View, import_with_v2};
+use quorate_core::{Blob, Instant};
 use quorate_etcd::snapshot::{CHECKSUM_BYTES, Checksum, EtcdFile};
 use quorate_member::applier::Published;
 
 use super::{Oracle, Verdict};
 use crate::devices::backend::SimSnapshot;
-use crate::devices::time::Nanos;
-use crate::devices::volume::{MIB, Measurement};
+use crate::devices::time::{Nanos, SECOND};
+use crate::devices::volume::MIB;
 use crate::env::Env;
 use crate::env::member::Process;
 
 /// A disk is tight unless the member could rewrite its database, and still have this many bytes for its log.
 const LOG_BYTES: u64 = 32 * MIB;
-/// The number of polls at which a store has grown on a tight disk, before the monitor must have raised the alarm.
-const UNPROTECTED_POLLS_MAX: u32 = 3;
+/// The time in which a member must react to its own disk. It includes the attempt to reclaim space.
+const REACTION_TIME: Nanos = 2 * SECOND;
 
 /// How much room a disk has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub(crate) enum Room {
     Ample,
     /// The member could not rewrite its database safely, so it must protect the remaining space.
     Tight,
-    /// The disk is between ample and tight, or so full that a refusal would not save the member.
+    /// The disk is between ample and tight.
     Other,
 }
 
@@ -51,7 +51,7 @@ impl Room {
         let needed = database_bytes(usage) + kept_bytes;
         if free_bytes >= 2 * needed + 256 * MIB {
             Self::Ample
-        } else if free_bytes >= 2 * MIB && free_bytes + usage.transient_bytes < needed + LOG_BYTES {
+        } else if free_bytes + usage.transient_bytes < needed + LOG_BYTES {
             Self::Tight
         } else {
             Self::Other
@@ -63,77 +63,118 @@ fn database_bytes(usage: DiskUsage) -> u64 {
     usage.table_bytes + usage.unflushed_bytes
 }
 
-/// The latest poll of a disk monitor.
+/// The recent measurements of one disk.
 #[derive(Clone, Copy, Debug)]
-struct Poll {
+struct Disk {
+    room: Room,
+    /// Since when the same process has been running with this room.
+    since: Nanos,
     epoch: u64,
-    /// The logical size of the store, with and without the v2 data.
-    sizes: (u64, u64),
-    /// The number of polls without an alarm at which the store has grown, since the disk became tight.
-    unprotected: u32,
+    /// When the disk last had too little space for a snapshot, and when it last had more than a few MiB.
+    last_full: Nanos,
+    last_usable: Nanos,
 }
 
-/// The history of each machine's disk.
+/// The history of the machines' disks.
 #[derive(Debug, Default)]
 pub(crate) struct DiskSpace {
-    polls: BTreeMap<usize, Poll>,
-    /// The disks that must not fill up, each with its process's epoch and the number of cleared alarms when it had room.
-    watched: BTreeMap<usize, (u64, u64)>,
+    disks: BTreeMap<usize, Disk>,
+    /// The machines of the leader's voters, and since when they have all been running and reaching each other.
+    voters: Vec<usize>,
+    calm_since: Nanos,
+    /// The time in which a change of a disk must take effect in a calm cluster.
+    settling_time: Nanos,
+    was_any_short: bool,
 }
 
 impl DiskSpace {
-    /// Checks a poll of the monitor in the process that runs on machine `member` in `epoch`.
-    pub(crate) fn check_monitor(
-        &mut self,
-        (member, epoch): (usize, u64),
-        process: &Process,
-        usage: DiskUsage,
-        is_raised: bool,
-    ) -> Verdict {
-        let fail =
-            |what: &str| Err(Oracle::Space.violation(format!("the monitor of member {member} {what}: {usage:?}")));
-        let (view, room, id) = (&process.published().view, Room::of(usage, 0), process.identity().member);
-        let is_learner = view.members().get(id).is_none_or(|record| record.is_learner);
-        if is_raised && room == Room::Ample {
-            return fail("raises NOSPACE on an ample disk");
-        }
-        if is_raised && view.members().get(id).is_some() && is_learner {
-            return fail("stops the cluster for the disk of a learner");
-        }
-        let sizes = (view.logical_bytes(), view.logical_bytes() - view.v2().bytes());
-        let is_alarmed =
-            is_raised || view.alarms().any(|alarm| alarm == Alarm { kind: AlarmKind::NoSpace, member: id });
-        let is_exposed = room == Room::Tight && !is_learner && !is_alarmed;
-        // With v3 authentication, v2 clients must be unable to raise an alarm.
-        let has_grown = |last: &Poll| sizes.0 > last.sizes.0 && (sizes.1 > last.sizes.1 || !view.auth().is_enabled());
-        let unprotected = match self.polls.get(&member).filter(|last| last.epoch == epoch && is_exposed) {
-            Some(last) => last.unprotected + u32::from(has_grown(last)),
-            None => 0,
+    /// Returns the room that a majority of a calm cluster has had for long enough, or else [`Room::Other`].
+    pub(crate) fn cluster_room(&self, now: Nanos) -> Room {
+        let has_majority = |room: &Room| {
+            let disks = self.voters.iter().filter_map(|member| self.disks.get(member));
+            let lasting = disks.filter(|it| it.room == *room && self.has_lasted(it.since, now));
+            lasting.count() > self.voters.len() / 2
         };
-        self.polls.insert(member, Poll { epoch, sizes, unprotected });
-        if unprotected < UNPROTECTED_POLLS_MAX { Ok(()) } else { fail("lets the store grow on a tight disk") }
+        let unsettled = if self.was_any_short { Room::Other } else { Room::Ample };
+        [Room::Ample, Room::Tight].into_iter().find(has_majority).unwrap_or(unsettled)
     }
 
-    /// Checks that the member's own data has not filled a disk that had room while its monitor could raise the alarm.
-    pub(crate) fn check_not_filled(
-        &mut self,
-        env: &Env,
-        now: Nanos,
-        member: usize,
-        Measurement { usage, is_shared }: Measurement,
-        alarms_cleared: u64,
-    ) -> Verdict {
-        let (machine, free_bytes) = (&env.machines[member], usage.free_bytes.unwrap_or(u64::MAX));
-        let is_voter = machine.process.as_ref().is_some_and(|it| it.gate().is_healthy() && !it.is_learner());
-        let period = (machine.epoch, alarms_cleared);
-        if is_shared || !is_voter || !env.is_undisturbed(now) || !env.is_in_touch(member) {
-            self.watched.remove(&member);
-        } else if free_bytes >= database_bytes(usage) + 2 * LOG_BYTES {
-            self.watched.insert(member, period);
-        } else if free_bytes == 0 && self.watched.get(&member) == Some(&period) {
-            return Err(Oracle::Space.violation(format!("member {member} has filled its own disk: {usage:?}")));
+    /// Whether a condition that began at `since` has held in a calm cluster for long enough to take effect.
+    fn has_lasted(&self, since: Nanos, now: Nanos) -> bool {
+        now > since.max(self.calm_since) + self.settling_time
+    }
+
+    /// Records a measurement of the disk of `member`, and checks the member's reaction to the earlier ones.
+    pub(crate) fn check(&mut self, env: &Env, now: Nanos, member: usize, usage: DiskUsage) -> Verdict {
+        self.observe_cluster(env, now);
+        let disk = self.observe_disk(env, now, member, usage);
+        let Some(process) = &env.machines[member].process else { return Ok(()) };
+        let (status, cluster) = (process.replica().space_status(), self.cluster_room(now));
+        let is_known = now > disk.since + REACTION_TIME;
+        let is_spared = cluster == Room::Ample && self.voters.contains(&member);
+        let has_reserve = |voter| self.disks.get(voter).is_some_and(|it| self.has_lasted(it.last_full, now));
+        let is_aside =
+            |voter: &&usize| env.machines[**voter].process.as_ref().is_some_and(|it| it.replica().is_aside());
+        let lacks_quorum = 2 * self.voters.iter().filter(is_aside).count() >= self.voters.len();
+        let broken = match disk.room {
+            Room::Ample if is_known && (status.is_short || status.is_aside) => "does not return with an ample disk",
+            Room::Tight if is_known && !status.is_short => "ignores a tight disk",
+            Room::Tight if is_spared && self.has_lasted(disk.since, now) && env.leader() == Some(member) => {
+                let is_trying = process.replica().last_handover().is_some();
+                if is_trying { return Ok(()) } else { "keeps the leadership with a tight disk" }
+            }
+            _ if is_spared
+                && self.has_lasted(disk.last_usable, now)
+                && !status.is_aside
+                && env.leader() != Some(member) =>
+            {
+                "takes entries with a full disk"
+            }
+            _ if cluster == Room::Tight && status.is_aside && lacks_quorum && self.voters.iter().all(has_reserve) => {
+                "stays aside although deletes need it"
+            }
+            _ => return Ok(()),
+        };
+        Err(Oracle::Space.violation(format!("member {member} {broken}: {usage:?}, {status:?}")))
+    }
+
+    fn observe_cluster(&mut self, env: &Env, now: Nanos) {
+        let leader = env.leader().and_then(|leader| env.machines[leader].process.as_ref()).map(Process::replica);
+        let Some(leader) = leader else { return self.calm_since = now };
+        let config = &leader.status().config;
+        let is_voter = |member: &usize| {
+            env.machines[*member].process.as_ref().is_some_and(|it| {
+                let (own, status) = (it.identity(), it.replica().status());
+                config.voters.get(&own.member) == Some(&own.incarnation)
+                    && (status.leader, status.recovery_state) == (leader.status().leader, RecoveryState::Normal)
+                    && !it.replica().is_diverged()
+            })
+        };
+        let voters = Vec::from_iter((0..env.machines.len()).filter(is_voter));
+        let is_complete = voters.len() == config.voters.len() && config.outgoing.is_empty();
+        if !is_complete || voters != self.voters || !env.is_undisturbed(now) {
+            (self.voters, self.calm_since) = (voters, now);
         }
-        Ok(())
+        self.settling_time = (Instant(REACTION_TIME) + 4 * leader.config().raft.election_timeout).0;
+    }
+
+    fn observe_disk(&mut self, env: &Env, now: Nanos, member: usize, usage: DiskUsage) -> Disk {
+        let (machine, room, free_bytes) = (&env.machines[member], Room::of(usage, 0), usage.free_bytes.unwrap_or(0));
+        let new = Disk { room, since: now, epoch: machine.epoch, last_full: now, last_usable: now };
+        let disk = self.disks.entry(member).or_insert(new);
+        let is_running = !machine.paused
+            && machine.process.as_ref().is_some_and(|it| it.long_turn.is_none() && !it.replica().is_diverged());
+        if disk.room != room || disk.epoch != machine.epoch || !is_running {
+            *disk = new;
+        }
+        if free_bytes < database_bytes(usage) / 2 + usage.unflushed_bytes + 2 * LOG_BYTES {
+            disk.last_full = now;
+        }
+        if free_bytes > LOG_BYTES / 4 {
+            disk.last_usable = now;
+        }
+        self.was_any_short |= room != Room::Ample;
+        *disk
     }
 }
 

@@ -38,7 +38,7 @@ impl StatelessLeader {
         let is_whole = |machine: &Machine| {
             machine.is_normal
                 && !machine.damage.is_unreliable()
-                && machine.process.as_ref().is_some_and(|it| !it.is_state_lost())
+                && machine.process.as_ref().is_some_and(|it| !it.is_state_lost() && !it.replica().is_aside())
         };
         let has_transfer_target =
             || voters.filter_map(|id| env.machine_of(*id)).any(|other| is_whole(&env.machines[other]));

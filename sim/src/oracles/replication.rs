@@ -90,6 +90,8 @@ impl Replication {
         }
         // While the follower's disk is busy, the leader may wait for it.
         let is_owed = is_ready && matched == received && received < status.last;
+        // The `space` oracle checks when a follower may ask for a pause.
+        let is_owed = is_owed && !raft.is_paused(from);
         let is_owed = is_owed && status.config.members().any(|(id, _)| id == from);
         follower.neglected =
             if is_owed { follower.neglected + self.heartbeat.min(now - follower.answered.1) } else { 0 };

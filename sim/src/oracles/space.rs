@@ -6,8 +6,8 @@
 //! for the request and must not have had the alarm yet. While authentication is enabled, neither v2 requests nor v2
 //! data justify an alarm.
 //!
-//! A small disk that is not ample also justifies a refusal and an alarm. A member must refuse a write while its disk is tight.
-//! `disk_space.rs` defines these terms, and checks the disk monitor.
+//! A disk never justifies an alarm. It justifies a refusal unless a quorum has ample disks, and requires one if the disks of a
+//! majority are tight. `disk_space.rs` defines these terms.
 
 use std::collections::BTreeMap;
 
@@ -39,9 +39,9 @@ struct Request {
     /// An alarm was attributed to it.
     is_used: bool,
     is_v2: bool,
-    /// The member's disk has been ample since the request arrived.
+    /// The cluster's room has been ample since the request arrived.
     is_disk_ample: bool,
-    /// The member's disk has been tight since the request arrived.
+    /// The cluster's room has been tight since the request arrived.
     is_disk_tight: bool,
 }
 
@@ -53,11 +53,9 @@ pub struct Space {
     pending: BTreeMap<(usize, u64), Request>,
     /// Requests that have ended, although an alarm that they proposed may still be committed.
     ended: Vec<Request>,
-    /// The room on each small disk at its latest measurement.
-    rooms: BTreeMap<usize, Room>,
-    /// The number of alarms that each member's disk monitor has proposed, and that may still be committed.
-    monitor_alarms: BTreeMap<usize, u64>,
-    /// The number of writes that members have refused while their disks were tight.
+    /// The room of the cluster at the latest measurement, if its disks are small.
+    room: Option<Room>,
+    /// The number of writes that members have refused while the disks were not ample.
     pub(crate) disk_refusals: u64,
 }
 
@@ -72,7 +70,7 @@ impl Space {
     pub fn observe_arrival(&mut self, now: Nanos, call: (usize, u64), member: usize, cost: u64, committed: LogIndex) {
         if self.quota.is_some() && cost > 0 {
             let until = LogIndex(u64::MAX);
-            let room = self.rooms.get(&member).copied().unwrap_or(Room::Ample);
+            let room = self.room.unwrap_or(Room::Ample);
             let request = Request {
                 member,
                 cost,
@@ -93,29 +91,24 @@ impl Space {
         self.pending.entry(call).and_modify(|request| request.is_v2 = true);
     }
 
-    /// Notes the room that a measurement has found on the disk of `member`.
-    pub(crate) fn observe_room(&mut self, member: usize, room: Room) {
-        self.rooms.insert(member, room);
-        for request in self.pending.values_mut().filter(|request| request.member == member) {
+    /// Notes the room that a measurement has found in the cluster.
+    pub(crate) fn observe_room(&mut self, room: Room) {
+        self.room = Some(room);
+        for request in self.pending.values_mut() {
             request.is_disk_ample &= room == Room::Ample;
             request.is_disk_tight &= room == Room::Tight;
         }
     }
 
-    /// Notes that the disk monitor of `member` has proposed an alarm, which `disk_space.rs` has found justified.
-    pub(crate) fn observe_monitor_alarm(&mut self, member: usize) {
-        *self.monitor_alarms.entry(member).or_default() += 1;
-    }
-
-    /// Checks the answer to a v3 call against the member's disk. Returns whether the disk justifies a refusal.
+    /// Checks the answer to a v3 call against the disks. Returns whether they justify a refusal.
     pub(crate) fn check_disk<T>(&mut self, call: (usize, u64), answer: &Result<T, Status>) -> Result<bool, Violation> {
         let Some(request) = self.pending.get(&call) else { return Ok(false) };
         if answer.is_ok() && request.is_disk_tight {
-            let text = format!("member {} accepts a write although its disk is tight: {request:?}", request.member);
+            let text = format!("member {} accepts a write although no quorum has room: {request:?}", request.member);
             return Err(Oracle::Space.violation(text));
         }
         let is_refused = answer.as_ref().is_err_and(|status| *status == Error::NoSpace.into());
-        self.disk_refusals += u64::from(is_refused && request.is_disk_tight);
+        self.disk_refusals += u64::from(is_refused && !request.is_disk_ample);
         Ok(!request.is_disk_ample)
     }
 
@@ -164,8 +157,7 @@ impl Space {
             let mut states = states.filter(|(at, _)| !(request.is_v2 && reference.monitor(*at).enabled));
             request.member == member
                 && !request.is_used
-                && (!request.is_disk_ample
-                    || states.any(|(at, bytes)| bytes + request.cost >= quota && !reference.has_alarm(alarm, at)))
+                && states.any(|(at, bytes)| bytes + request.cost >= quota && !reference.has_alarm(alarm, at))
         };
         if let Some(found) = self.ended.iter().position(may_have_raised) {
             self.ended.swap_remove(found);
@@ -173,10 +165,6 @@ impl Space {
         }
         if let Some(found) = self.pending.values_mut().find(|request| may_have_raised(request)) {
             found.is_used = true;
-            return Ok(());
-        }
-        if let Some(proposed @ 1..) = self.monitor_alarms.get_mut(&member) {
-            *proposed -= 1;
             return Ok(());
         }
         let requests: Vec<_> = self.pending.values().filter(|request| request.member == member).collect();

@@ -128,6 +128,7 @@ impl Replica {
         if self.senders.contains_key(&to) {
             return;
         }
+        self.announce_snapshot(to, out);
         self.snapshots_sent += 1;
         let id = SnapshotId { member: self.member, boot_id: self.config.boot_id, number: self.snapshots_sent };
         let mut sender = SnapshotSender::new(id, Reporter::sending(to, self.now));
@@ -184,7 +185,7 @@ impl Replica {
     }
 
     /// Cancels the snapshot transfer to `to`, and reports the failure to Raft.
-    fn give_up_snapshot(&mut self, to: NodeId, reason: &'static str, out: &mut Vec<Output>) {
+    pub(in crate::replica) fn give_up_snapshot(&mut self, to: NodeId, reason: &'static str, out: &mut Vec<Output>) {
         if let Some(sender) = self.senders.remove(&to) {
             out.extend(sender.end(TransferStage::Failed(reason), self.now));
         }

@@ -7,15 +7,16 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use quorate_core::Instant;
+use quorate_core::rows::DiskUsage;
 
 use crate::backend::Defragmentation;
-use crate::space::DISK_FACTOR;
+use crate::space::{DISK_FACTOR, RESERVE_BYTES, has_much_garbage, is_short, stored_bytes};
 
 /// The pause after a defragmentation that has failed or freed little. It doubles each time, up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_secs(60);
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
-/// The interval between checks whether a job has ended, because its end does not wake an idle applier.
-const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// The interval between checks whether a job has ended or the disk has filled, because neither wakes an idle applier.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The sizes that decide whether a defragmentation is due.
 #[derive(Clone, Copy)]
@@ -24,14 +25,30 @@ pub(super) struct Usage {
     pub(super) logical_bytes: u64,
     /// See [`crate::backend::Backend::slack_bytes`].
     pub(super) slack_bytes: u64,
-    /// Whether the member will soon refuse writes for lack of disk space, and deleted rows may be using some.
-    pub(super) is_space_needed: bool,
+    pub(super) disk: DiskUsage,
 }
 
 impl Usage {
-    pub(super) fn is_wasteful(self) -> bool {
-        self.is_space_needed
+    fn is_wasteful(self) -> bool {
+        self.is_space_needed()
             || self.disk_bytes > self.logical_bytes.saturating_mul(DISK_FACTOR).saturating_add(self.slack_bytes)
+    }
+
+    /// Whether deleted rows use space that the member will soon need. If they are a third of the database, the job starts
+    /// early, because clients keep writing while it runs.
+    fn is_space_needed(self) -> bool {
+        let stored = stored_bytes(self.disk);
+        let lead_bytes = if self.logical_bytes < stored / 3 * 2 { stored } else { 0 };
+        stored > self.logical_bytes && is_short(self.disk, RESERVE_BYTES + lead_bytes)
+    }
+
+    /// Whether a job promises more now than with the `earlier` usage, because more rows are deleted or more space is free.
+    fn promises_more_than(self, earlier: Self) -> bool {
+        let garbage = |it: Self| stored_bytes(it.disk).saturating_sub(it.logical_bytes);
+        let room = |it: Self| it.disk.free_bytes.unwrap_or(0) + it.disk.transient_bytes + it.disk.table_bytes;
+        has_much_garbage(earlier.logical_bytes, self.logical_bytes)
+            || garbage(self) > garbage(earlier) + stored_bytes(self.disk) / 8
+            || room(self) > room(earlier) + RESERVE_BYTES
     }
 }
 
@@ -46,6 +63,10 @@ pub(super) struct Reclaim {
     pause: Duration,
     /// The end of the current pause.
     resume: Option<Instant>,
+    /// The usage with which the latest job began.
+    began_with: Option<Usage>,
+    /// The time of the next check, if deleted rows may be using space.
+    recheck: Option<Instant>,
     /// The time of the latest [`Reclaim::advance`].
     now: Instant,
 }
@@ -66,6 +87,7 @@ impl Reclaim {
     pub(super) fn advance(&mut self, now: Instant) {
         self.now = now;
         self.resume = self.resume.filter(|resume| now < *resume);
+        self.is_check_due |= self.recheck.take_if(|at| now >= *at).is_some();
         let Some(job) = self.job.take_if(|job| Arc::strong_count(job) == 1) else { return };
         if job.get() == Some(&true) {
             self.pause = (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
@@ -77,20 +99,35 @@ impl Reclaim {
 
     /// Returns the time by which [`Reclaim::advance`] must be called again.
     pub(super) fn deadline(&self) -> Instant {
-        if self.job.is_some() { self.now + POLL_INTERVAL } else { self.resume.unwrap_or(Instant::FAR) }
+        if self.job.is_some() { self.now + POLL_INTERVAL } else { self.recheck.unwrap_or(Instant::FAR) }
     }
 
-    /// Returns `true`, once, if the caller should check the usage now.
-    pub(super) fn take_check(&mut self) -> bool {
-        self.job.is_none() && self.resume.is_none() && std::mem::take(&mut self.is_check_due)
+    /// Whether the caller should call [`Reclaim::check`] now.
+    pub(super) fn is_check_due(&self) -> bool {
+        self.job.is_none() && self.is_check_due
+    }
+
+    /// Returns whether a job should start. A member that needs the space cuts its pause short if the outlook has improved.
+    pub(super) fn check(&mut self, usage: Usage) -> bool {
+        self.is_check_due = false;
+        // Writes or another program may fill the disk long before the next compaction.
+        let may_need_space =
+            usage.disk.free_bytes.is_some() && has_much_garbage(stored_bytes(usage.disk), usage.logical_bytes);
+        self.recheck = if may_need_space { Some(self.now + POLL_INTERVAL) } else { self.resume };
+        match self.began_with.filter(|_| self.resume.is_some()) {
+            Some(earlier) => usage.is_space_needed() && usage.promises_more_than(earlier),
+            None => usage.is_wasteful(),
+        }
     }
 
     /// Wraps `job`, which begins at `usage`, so that no automatic defragmentation starts before it has ended.
     pub(super) fn track(&mut self, job: Defragmentation, usage: Usage) -> Defragmentation {
+        (self.began_with, self.recheck) = (Some(usage), None);
         let is_still_wasted = Arc::clone(self.job.insert(Arc::default()));
         Box::new(move || {
             let result = job();
-            let has_helped = result.as_ref().is_ok_and(|bytes| *bytes <= usage.disk_bytes / 4 * 3);
+            let has_helped =
+                result.as_ref().is_ok_and(|bytes| *bytes <= (usage.disk_bytes + usage.disk.unflushed_bytes) / 4 * 3);
             is_still_wasted.get_or_init(|| usage.is_wasteful() && !has_helped);
             result
         })
@@ -102,7 +139,33 @@ mod tests {
     use super::*;
     use crate::backend::BackendError;
 
-    const WASTEFUL: Usage = Usage { disk_bytes: 401, logical_bytes: 100, slack_bytes: 100, is_space_needed: false };
+    const MIB: u64 = 1 << 20;
+    const UNKNOWN: DiskUsage =
+        DiskUsage { free_bytes: None, table_bytes: 0, transient_bytes: 0, unflushed_bytes: 0, is_reclaiming: false };
+    const WASTEFUL: Usage = Usage { disk_bytes: 401, logical_bytes: 100, slack_bytes: 100, disk: UNKNOWN };
+
+    fn starts(reclaim: &mut Reclaim, usage: Usage) -> bool {
+        reclaim.is_check_due() && reclaim.check(usage)
+    }
+
+    #[test]
+    fn a_disk_that_fills_starts_a_job_early_and_deletes_end_its_pause() {
+        let usage = |logical: u64, free: u64| {
+            let disk = DiskUsage { free_bytes: Some(free * MIB), table_bytes: 1800 * MIB, ..UNKNOWN };
+            Usage { disk_bytes: disk.table_bytes, logical_bytes: logical * MIB, slack_bytes: 512 * MIB, disk }
+        };
+        let mut reclaim = Reclaim::default();
+        reclaim.compacted();
+        assert!(!starts(&mut reclaim, usage(900, 9000)));
+        reclaim.advance(reclaim.deadline());
+        assert!(starts(&mut reclaim, usage(900, 4000)) && !is_short(usage(900, 4000).disk, 1500 * MIB));
+
+        let _ = reclaim.track(Box::new(|| Err(BackendError::Failed("full".to_owned()))), usage(900, 500))();
+        for (logical, free, is_due) in [(900, 500, false), (100, 500, true), (900, 1500, true)] {
+            reclaim.advance(reclaim.deadline());
+            assert_eq!(starts(&mut reclaim, usage(logical, free)), is_due, "{logical} {free}");
+        }
+    }
 
     #[test]
     fn a_job_that_does_not_help_is_repeated_after_longer_and_longer_pauses() {
@@ -114,18 +177,18 @@ mod tests {
             let job = reclaim.track(Box::new(move || result), WASTEFUL);
             reclaim.compacted();
             reclaim.advance(now);
-            assert!(!reclaim.take_check(), "the job is running");
+            assert!(!starts(&mut reclaim, WASTEFUL), "the job is running");
             assert_eq!(reclaim.deadline(), now + POLL_INTERVAL);
             let _ = job();
             let resume = now + PAUSE_MIN * minutes;
             for _ in 0..minutes {
                 reclaim.advance(now);
-                assert!(!reclaim.take_check(), "the pause lasts {minutes} minutes");
+                assert!(!starts(&mut reclaim, WASTEFUL), "the pause lasts {minutes} minutes");
                 assert_eq!(reclaim.deadline(), resume);
                 now = now + PAUSE_MIN;
             }
             reclaim.advance(now);
-            assert!(reclaim.take_check() && !reclaim.take_check(), "after {minutes} minutes");
+            assert!(starts(&mut reclaim, WASTEFUL) && !starts(&mut reclaim, WASTEFUL), "after {minutes} minutes");
         }
     }
 }

@@ -66,8 +66,25 @@ impl<B: Backends> Applier<B> {
         });
     }
 
-    /// Writes a received chunk into the next generation of the backend.
+    /// Writes a received chunk into the next generation of the backend. A full disk ends only the transfer.
     pub(super) fn write_snapshot(
+        &mut self,
+        snapshot: SnapshotId,
+        sequence: u64,
+        rows: &[(Blob, Blob)],
+        last: bool,
+        effects: &mut Effects<Snap<B>>,
+    ) -> Result<(), OpenError> {
+        match self.write_chunk(snapshot, sequence, rows, last, effects) {
+            Err(OpenError::Backend(error)) if error.is_out_of_space() => {
+                effects.driver.push(replica::io::Input::SnapshotOutOfSpace);
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    fn write_chunk(
         &mut self,
         snapshot: SnapshotId,
         sequence: u64,

@@ -9,7 +9,7 @@ use quorate_core::{Instant, Revision, StreamId, released, replica, watch};
 
 use super::with_current;
 use crate::applier::{Applier, Figures, HistoryRead, Input, OpenError, Published, Snap, io};
-use crate::backend::{Backends, Defragmentation, Verification};
+use crate::backend::{BackendError, Backends, Defragmentation, Verification};
 
 released! {
     struct Effects<S> for io::Effects<S> {
@@ -55,7 +55,7 @@ impl<B: Backends> Applier<B> {
         inputs: &mut VecDeque<Input>,
         effects: &mut Effects<Snap<B>>,
     ) -> Result<(), OpenError> {
-        with_current(effects, |effects| self.run_turn(now, inputs, effects))
+        with_current(effects, |effects| self.run_turn(now, inputs, effects).and(fail_if_full(effects)))
     }
 
     /// Calls [`Applier::run_inputs`] with the types of release 0.1.0.
@@ -65,13 +65,19 @@ impl<B: Backends> Applier<B> {
         inputs: &mut VecDeque<Input>,
         effects: &mut Effects<Snap<B>>,
     ) -> Result<(), OpenError> {
-        with_current(effects, |effects| self.run_inputs(now, inputs, effects))
+        with_current(effects, |effects| self.run_inputs(now, inputs, effects).and(fail_if_full(effects)))
     }
 
     /// Calls [`Applier::run_compaction`] with the types of release 0.1.0.
     pub fn compact(&mut self, effects: &mut Effects<Snap<B>>) -> Result<(), OpenError> {
         with_current(effects, |effects| self.run_compaction(effects))
     }
+}
+
+/// Turns the report of a snapshot that does not fit into an error, because the released inputs cannot express it.
+fn fail_if_full<S>(effects: &mut io::Effects<S>) -> Result<(), OpenError> {
+    let reports = effects.driver.extract_if(.., |it| matches!(it, replica::io::Input::SnapshotOutOfSpace)).count();
+    if reports == 0 { Ok(()) } else { Err(BackendError::out_of_space("cannot store a snapshot").into()) }
 }
 
 // Release 3284556 had these auto traits, which private fields have since removed.

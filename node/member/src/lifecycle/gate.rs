@@ -60,6 +60,8 @@ pub struct Gate {
     pub(super) leadership: Leadership,
     /// The member's state is wrong or lost, or the cluster has excluded this incarnation.
     pub(super) is_diverged: bool,
+    /// The member has stepped aside for lack of disk space, so its state does not advance.
+    pub(super) is_aside: bool,
 }
 
 impl Gate {
@@ -72,7 +74,7 @@ impl Gate {
     /// Whether health checks may report that the member is ready for clients.
     #[must_use]
     pub fn is_healthy(self) -> bool {
-        self.phase == Phase::Serving && !self.is_diverged
+        self.phase == Phase::Serving && !self.is_diverged && !self.is_aside
     }
 
     /// Whether the member withholds the HTTP/2 handshake from gRPC clients. They send calls only to endpoints that have
@@ -95,7 +97,7 @@ impl Gate {
     #[must_use]
     pub fn admit(self, wants_leader: bool) -> Admission {
         match (self.phase, self.leadership) {
-            (Phase::Starting, _) if self.is_diverged => Admission::Refuse(Error::Stopped),
+            (Phase::Starting, _) if self.is_diverged || self.is_aside => Admission::Refuse(Error::Stopped),
             (Phase::Starting, _) => Admission::Wait,
             (Phase::Leaving | Phase::Stopped, _) => Admission::Refuse(Error::Stopped),
             (_, Leadership::Changing) if wants_leader => Admission::Wait,
@@ -112,6 +114,9 @@ impl Gate {
             StreamKind::Finite => Phase::Leaving,
         };
         if self.is_diverged || self.phase >= ends_from {
+            return Some(Error::Stopped);
+        }
+        if self.is_aside && kind == StreamKind::Endless {
             return Some(Error::Stopped);
         }
         let is_leaderless = self.phase != Phase::Starting && self.leadership == Leadership::Lost;

@@ -125,7 +125,7 @@ fn a_client_that_stays_delays_the_stop_by_one_request_timeout() {
 #[test]
 fn a_missing_leader_is_reported_to_calls_after_an_election_and_to_streams_later() {
     let decisions = |leadership| {
-        let gate = Gate { phase: Phase::Serving, leadership, is_diverged: false };
+        let gate = Gate { phase: Phase::Serving, leadership, is_diverged: false, is_aside: false };
         assert_eq!((gate.admit(false), gate.interruption(StreamKind::Endless, false)), (Admission::Serve, None));
         (gate.admit(true), gate.interruption(StreamKind::Endless, true))
     };

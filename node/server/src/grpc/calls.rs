@@ -275,6 +275,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             && let Some(status) = (&mut *built.reply as &mut dyn Any).downcast_mut()
         {
             self.migration.present_versions(status);
+            status.errors.extend(self.shortage.borrow().clone());
         }
         let is_cheap = |bytes| format.is_none_or(|format| format.cost(bytes).is_none());
         match progress {

@@ -1,41 +1,97 @@
 //! Runs the member's [`Monitor`] of its disk space, and logs the cause of a NOSPACE alarm.
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_api::quorate::usage::v1::Entry;
+use quorate_core::replica::space::{Measurement, Room, SpaceStatus};
 use quorate_core::request::AlarmKind;
 use quorate_core::rows::Rows;
 use quorate_core::store::usage::Sizes;
 use quorate_etcd::go::format_size;
 use quorate_member::budget::Cost;
 use quorate_member::lifecycle::Phase;
-use quorate_member::service::disk::Monitor;
 use quorate_member::service::usage::{Query, SUMMARY};
-use quorate_member::space::CHECK_INTERVAL;
+use quorate_member::space::{CHECK_INTERVAL, Monitor};
+use quorate_member::wal;
 use tracing::{info, warn};
 
+use crate::config::MemberConfig;
 use crate::grpc::Server;
 
-/// Logs when the disk or the quota runs short of space, and proposes the monitor's alarms. It never returns.
-pub(super) async fn monitor<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>) {
-    server.member.reached(Phase::Serving).await;
-    let (mut monitor, mut was_alarmed) = (Monitor::default(), false);
+/// The directories that a member writes to.
+pub(super) struct Disks {
+    data_dir: PathBuf,
+    log_dir: PathBuf,
+    /// Set while a write to the log waits for space.
+    is_log_full: Arc<AtomicBool>,
+}
+
+impl Disks {
+    pub(super) fn new(config: &MemberConfig, is_log_full: Arc<AtomicBool>) -> Self {
+        let log_dir = config.wal_dir.clone().unwrap_or_else(|| config.data_dir.join("member/wal"));
+        Self { data_dir: config.data_dir.clone(), log_dir, is_log_full }
+    }
+}
+
+/// Passes measurements of the disk to consensus, and publishes their consequences. It never returns.
+pub(super) async fn monitor<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>, disks: Disks) {
+    let (mut monitor, mut before) = (Monitor::default(), SpaceStatus::default());
     loop {
-        let was_short = monitor.is_short();
-        let alarm = monitor.poll(&server.snapshot().state());
-        if monitor.is_short() && !was_short {
-            let usage = server.member.published().rows.disk_usage();
-            warn!(
-                free_bytes = usage.free_bytes,
-                database_bytes = usage.table_bytes,
-                "the disk has no space left for more data; enlarge it, or delete keys, compact and defragment"
-            );
-        } else if was_short && !monitor.is_short() {
-            info!("the disk has space for more data again");
+        let (mut disk, mut directory) = {
+            let published = server.member.published();
+            (monitor.measure(published.rows.disk_usage(), &published.view), &disks.data_dir)
+        };
+        if disk.room != Room::Full && disks.is_log_full.load(Ordering::Relaxed) {
+            let needed_bytes = wal::Options::default().segment_bytes.into();
+            (disk, directory) = (Measurement { room: Room::Full, free_bytes: 0, needed_bytes, ..disk }, &disks.log_dir);
         }
-        if let Some(alarm) = alarm {
-            let _ = server.member.submit(alarm).await; // After a failure, the next write causes another attempt.
-        }
+        server.member.disk_measured(disk);
+        let status = server.member.space_status();
+        server.metrics.disk_free.set(status.free_bytes.try_into().unwrap_or(i64::MAX));
+        server.metrics.disk_needed.set(status.needed_bytes.try_into().unwrap_or(i64::MAX));
+        server.metrics.disk_short.set(status.is_short.into());
+        server.shortage.send_replace(status.is_short.then(|| describe(status, directory)));
+        log_changes(std::mem::replace(&mut before, status), status, directory);
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Returns the text for the Status call and for health checks. `quoratectl doctor` recognizes its beginning.
+fn describe(SpaceStatus { free_bytes, needed_bytes, .. }: SpaceStatus, directory: &Path) -> String {
+    let (free, missing) = (format_size(free_bytes), format_size(needed_bytes.saturating_sub(free_bytes)));
+    format!("short of disk space: {} has {free} free and needs {missing} more", directory.display())
+}
+
+fn log_changes(before: SpaceStatus, now: SpaceStatus, directory: &Path) {
+    match (before.is_short, now.is_short) {
+        (false, true) => warn!(
+            directory = %directory.display(),
+            free_bytes = now.free_bytes,
+            needed_bytes = now.needed_bytes,
+            "the disk has no space left for more data; enlarge it, or delete keys and compact"
+        ),
+        (true, false) => info!("the disk has space for more data again"),
+        _ => {}
+    }
+    match (before.is_aside, now.is_aside) {
+        (false, true) => warn!("stepped aside for lack of disk space; clients must use the other members"),
+        (true, false) => info!("taking entries and serving clients again"),
+        _ => {}
+    }
+    match (before.refuses_growth, now.refuses_growth) {
+        (false, true) => warn!("refusing puts because no quorum has disk space; deletes and compactions still work"),
+        (true, false) => info!("no longer refusing puts for lack of disk space"),
+        _ => {}
+    }
+}
+
+/// Logs the cause of each NOSPACE alarm. It never returns.
+pub(super) async fn explain_alarms<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>) {
+    server.member.reached(Phase::Serving).await;
+    let mut was_alarmed = false;
+    loop {
         let is_alarmed = server.member.published().view.is_alarmed(AlarmKind::NoSpace);
         if is_alarmed && !was_alarmed {
             log_usage(&server).await;

@@ -15,11 +15,20 @@ use super::workers::release;
 const ROW_OVERHEAD_BYTES: u64 = 16;
 /// This many bytes, and a quarter of the merged tables' size, must stay free for the writes during the merge.
 const RESERVE_BYTES: u64 = 64 << 20;
+/// A merge whose result is below 1 MiB is short and needs less, so that deleting all keys helps even on a very full disk.
+const RESERVE_BYTES_MIN: u64 = 8 << 20;
 
 /// Waits for the first `frozen` buffers to be flushed, and then merges all tables so that each row is stored once.
 /// Returns early if the generation is being closed. A lack of disk space is an error that leaves the backend usable.
 pub(super) fn run(shared: &Shared, frozen: u64) -> Result<(), BackendError> {
     let _only = shared.defragmentation.lock().expect("no holder panics");
+    shared.set_reclaiming(true);
+    let result = flush_and_merge(shared, frozen);
+    shared.set_reclaiming(false);
+    result
+}
+
+fn flush_and_merge(shared: &Shared, frozen: u64) -> Result<(), BackendError> {
     // The durable index cannot show this, because a compaction commits batches at an index that may be durable already.
     if shared.progress.wait_for(Duration::MAX, |state| state.flushed >= frozen) {
         match shortage(shared) {
@@ -53,7 +62,9 @@ fn merge_all(shared: &Shared) {
 /// Returns an error message if the disk has no room for the merged tables. fjall writes all of them before it deletes
 /// any table, and a full disk would make the member exit.
 fn shortage(shared: &Shared) -> fjall::Result<Option<String>> {
-    let needed = |merged_bytes: u64| merged_bytes + merged_bytes / 4 + RESERVE_BYTES;
+    let needed = |merged_bytes: u64| {
+        merged_bytes + merged_bytes / 4 + (64 * merged_bytes).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES)
+    };
     if shared.free_bytes().is_none_or(|free| free >= needed(shared.disk_bytes())) {
         return Ok(None);
     }

@@ -95,7 +95,7 @@ impl HeldTables {
     /// Frees the space of deleted tables in the background, and holds new tables as far as the limit on open files
     /// allows. `bytes` is the size of all table files.
     ///
-    /// On a disk with little room it holds nothing, because space that is not free yet could raise the NOSPACE alarm.
+    /// On a disk with little room it holds nothing, because space that is not free yet could make the member step aside.
     pub(super) fn update(&mut self, bytes: u64) {
         const MARGIN_BYTES: u64 = 512 << 20;
         if self.files.free_bytes().is_some_and(|free| free < bytes + bytes / 2 + MARGIN_BYTES) {

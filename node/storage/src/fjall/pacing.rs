@@ -25,6 +25,13 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 const FREE_BYTES_MIN: u64 = 32 << 20;
 /// A merge waits for disk space at most this long in total, because it also blocks the merges that could free some.
 const POSTPONEMENT_MAX: Duration = Duration::from_secs(60);
+/// A merge waits without a time limit while less than this is free, because a failed write would end the process.
+const FULL_BYTES: u64 = 4 << 20;
+/// A merge checks for a full disk after this many bytes, because another program can fill it at any moment.
+const CHECK_BYTES: usize = 8 << 10;
+/// After this many consecutive checks that exceed the time below, as on a network file system, a merge checks once per piece.
+const SLOW_CHECKS_MAX: u32 = 8;
+const CHECK_TIME_MAX: Duration = Duration::from_micros(20);
 
 /// The generation is being closed.
 pub(super) struct Closing;
@@ -81,7 +88,8 @@ impl Factory for Merges {
             priority::give_way_to_clients();
         }
         self.progress.change(|state| state.is_merging = true);
-        Box::new(Merge { pacer: Pacer::new(&self.progress, self.files.clone()), postponed: Duration::ZERO })
+        let pacer = Pacer::new(&self.progress, self.files.clone());
+        Box::new(Merge { pacer, postponed: Duration::ZERO, unchecked_bytes: CHECK_BYTES, slow_checks: 0 })
     }
 }
 
@@ -94,21 +102,27 @@ struct Merge {
     pacer: Pacer,
     /// The time that this merge has waited for disk space.
     postponed: Duration,
+    /// The bytes since the latest check of the free space, and the number of consecutive checks that were slow.
+    unchecked_bytes: usize,
+    slow_checks: u32,
 }
 
 impl Merge {
-    fn free_bytes(&self) -> Option<u64> {
+    fn free_bytes(&mut self) -> Option<u64> {
         #[cfg(test)]
         if let Some(bytes) = self.pacer.progress.state().free_bytes {
             return Some(bytes);
         }
-        self.pacer.files.free_bytes()
+        let (began, bytes) = (Instant::now(), self.pacer.files.free_bytes());
+        self.slow_checks = if began.elapsed() > CHECK_TIME_MAX { self.slow_checks.saturating_add(1) } else { 0 };
+        bytes
     }
 
-    /// Waits while the disk is nearly full. Meanwhile the member ends old readers, and deletes replaced tables.
-    fn wait_for_space(&mut self) {
-        while self.postponed < POSTPONEMENT_MAX
-            && let Some(free_bytes) = self.free_bytes().filter(|free| *free < FREE_BYTES_MIN)
+    /// Waits while less than `wanted_bytes` are free. Meanwhile the member ends old readers, and deletes replaced tables.
+    fn wait_for_space(&mut self, wanted_bytes: u64) {
+        self.unchecked_bytes = 0;
+        while let Some(free_bytes) = self.free_bytes()
+            && free_bytes < if self.postponed < POSTPONEMENT_MAX { wanted_bytes } else { FULL_BYTES }
         {
             if self.postponed.is_zero() {
                 tracing::warn!(free_bytes, "postponed a merge of tables because the disk is nearly full");
@@ -130,10 +144,14 @@ impl CompactionFilter for Merge {
             !state.are_merges_held || (is_defragmentation && state.is_defragmentation_released)
         });
         let bytes = item.key().len() + item.value()?.len();
-        if self.pacer.bytes + bytes >= PIECE_BYTES {
-            self.wait_for_space();
+        let paced = self.pacer.row(bytes, State::merge_rest);
+        self.unchecked_bytes += bytes;
+        if self.pacer.bytes == 0 {
+            self.wait_for_space(FREE_BYTES_MIN);
+        } else if self.unchecked_bytes >= CHECK_BYTES && self.slow_checks < SLOW_CHECKS_MAX {
+            self.wait_for_space(FULL_BYTES);
         }
-        if self.pacer.row(bytes, State::merge_rest).is_err() {
+        if paced.is_err() {
             // An error is the only way to stop a merge, but it is no failure that fjall should log. The thread exits
             // after the error.
             SILENCE.set(Some(tracing::subscriber::set_default(NoSubscriber::new())));

@@ -31,6 +31,8 @@ use super::{BackendError, Options, scrub};
 const ROWS_PER_DELETE: u64 = 64;
 /// The disk is *tight* if its free space is below twice the size of the tables, plus this many write buffers.
 const SPARE_BUFFERS: u64 = 40;
+/// The free space without which no write of fjall is started, because fjall treats most failed writes as fatal.
+const METADATA_BYTES: u64 = 1 << 20;
 /// A write buffer is not flushed for its size before it reaches the maximum size divided by this number.
 const BUFFER_PART_MIN: u64 = 4;
 /// Requested flushes are one millisecond apart for this many bytes of tables, up to [`FLUSH_INTERVAL_MAX`]. fjall
@@ -269,6 +271,15 @@ impl Shared {
 
     pub(super) fn usage(&self) -> DiskUsage {
         *self.usage.lock().expect("no holder panics")
+    }
+
+    pub(super) fn set_reclaiming(&self, is_reclaiming: bool) {
+        self.usage.lock().expect("no holder panics").is_reclaiming = is_reclaiming;
+    }
+
+    /// Whether the disk has room for `bytes` of tables, and for fjall's manifest.
+    pub(super) fn has_room_for(&self, bytes: u64) -> bool {
+        self.free_bytes().is_none_or(|free| free >= bytes + METADATA_BYTES)
     }
 
     /// Returns the usage of the newest generation, for a reader that may have outlived this one.

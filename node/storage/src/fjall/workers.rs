@@ -17,6 +17,10 @@ use super::view::Frozen;
 /// The interval of the upkeep while the tables are changing, and while they are not.
 const BUSY_INTERVAL: Duration = Duration::from_millis(20);
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval at which a postponed flush checks the free space. It doubles with each failed attempt.
+const SPACE_INTERVAL: Duration = Duration::from_millis(100);
+/// A flush fails for good after this many retries on a disk that had seemed to have room.
+const FLUSH_RETRIES_MAX: u32 = 6;
 /// The longest wait for readers of replaced tables. After it, the upkeep deletes the tables later.
 const READERS_TIMEOUT: Duration = Duration::from_millis(100);
 /// Replaced tables are left to the next merge if level 0 has this many runs, because fjall delays writes from 20 on.
@@ -61,13 +65,33 @@ fn flush(shared: &Shared) -> Result<(), BackendError> {
         if let Some(frozen) = oldest {
             // `frozen` is counted only after it is published.
             let is_ready = |state: &State| state.frozen > state.flushed && state.has_room();
-            if !shared.progress.wait_for(Duration::MAX, is_ready) || !ingest(shared, &frozen).map_err(failed)? {
+            if !shared.progress.wait_for(Duration::MAX, is_ready) || !ingest_when_it_fits(shared, &frozen)? {
                 return Ok(());
             }
             shared.measure()?;
             shared.finish_flush(&frozen);
         } else if shared.progress.state().flush_due.is_some_and(|due| due <= Instant::now()) {
             shared.freeze_now();
+        }
+    }
+}
+
+/// Calls [`ingest`] once the disk has room, and again if it fills meanwhile. A failed ingestion changes no row, and the next
+/// one writes new files. fjall removes the unfinished ones at the next start.
+fn ingest_when_it_fits(shared: &Shared, frozen: &Frozen) -> Result<bool, BackendError> {
+    let (mut failures, mut is_logged) = (0, false);
+    loop {
+        if shared.has_room_for(frozen.buffer.bytes()) {
+            match ingest(shared, frozen).map_err(failed) {
+                Err(error) if error.is_out_of_space() && failures < FLUSH_RETRIES_MAX => failures += 1,
+                result => return result,
+            }
+        }
+        if !std::mem::replace(&mut is_logged, true) {
+            tracing::warn!("postponed a flush of the write buffer because the disk has no space left");
+        }
+        if !shared.progress.wait_for(SPACE_INTERVAL * (1 << failures), |_| false) {
+            return Ok(false);
         }
     }
 }
@@ -125,6 +149,9 @@ fn upkeep(shared: &Shared) -> Result<(), BackendError> {
         }
         let usage = shared.usage();
         held.update(usage.table_bytes + usage.transient_bytes);
+        if !shared.has_room_for(0) {
+            continue;
+        }
         if is_merging {
             release_for_postponed_merge(shared).map_err(failed)?;
             continue;
@@ -132,7 +159,10 @@ fn upkeep(shared: &Shared) -> Result<(), BackendError> {
         if latest != manifest || !has_room {
             manifest = latest;
             shared.renew_snapshot();
-            shared.engine.request_merge().map_err(failed)?;
+            match shared.engine.request_merge().map_err(failed) {
+                Err(error) if error.is_out_of_space() => {} // The next flush requests a merge too.
+                result => result?,
+            }
         } else if has_replaced_tables && changed.elapsed() >= IDLE_INTERVAL && !shared.has_old_readers() {
             release(shared).map_err(failed)?;
             // fjall now writes in the background, and may fail.
@@ -156,7 +186,7 @@ fn release_for_postponed_merge(shared: &Shared) -> fjall::Result<()> {
 
 /// Lets fjall discard the tables and rows that have been replaced, as far as no reader needs them.
 pub(super) fn release(shared: &Shared) -> fjall::Result<()> {
-    let would_wait = || shared.progress.state().level_0_runs >= RELEASE_RUNS_MAX;
+    let would_wait = || shared.progress.state().level_0_runs >= RELEASE_RUNS_MAX || !shared.has_room_for(0);
     if would_wait() {
         return Ok(());
     }

@@ -30,6 +30,10 @@ impl Process {
                         outbox.waiting.push_back(response);
                     }
                 }
+                // `Actions` has the released inputs, which lack this one.
+                Output::Report(input @ replica::io::Input::SnapshotOutOfSpace) => {
+                    self.events.push(driver::io::Event::Input(input));
+                }
                 Output::Report(input) => {
                     if let replica::io::Input::Applied { applied, .. } = &input {
                         let (index, published) = (applied.index, self.published.applied);

@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
+use quorate_core::Instant;
 use quorate_core::auth::Author;
 use quorate_core::error::Error;
-use quorate_core::{Instant, RequestId};
+use quorate_core::replica::io::Input;
+use quorate_core::rows::Rows as _;
 use quorate_etcd::snapshot::stream::SnapshotStream;
 use quorate_member::applier::Published;
-use quorate_member::lifecycle::Phase;
-use quorate_member::service::disk::Monitor;
-use quorate_member::space::BackupLimit;
+use quorate_member::driver::io::Event;
+use quorate_member::space::{BackupLimit, Monitor};
 
 use super::Process;
 use crate::devices::backend::SimSnapshot;
@@ -19,16 +20,7 @@ use crate::devices::time::Nanos;
 #[derive(Default)]
 pub(crate) struct SpaceTasks {
     monitor: Monitor,
-    /// The monitor's unanswered request for the alarm.
-    pub(super) alarm: Option<RequestId>,
     pub(crate) backups: Vec<Backup>,
-}
-
-impl SpaceTasks {
-    /// Whether no alarm is being raised, and no backup runs.
-    pub(crate) fn is_idle(&self) -> bool {
-        self.alarm.is_none() && self.backups.is_empty()
-    }
 }
 
 /// A backup, and the client that reads it at a constant rate.
@@ -61,16 +53,16 @@ impl Backup {
 }
 
 impl Process {
-    /// Polls the disk monitor, and returns whether it has proposed the NOSPACE alarm. Returns `None` if the member does not
-    /// serve yet, or the monitor waits for an earlier proposal.
-    pub(crate) fn poll_disk_monitor(&mut self) -> Option<bool> {
-        if self.gate().phase() < Phase::Serving || self.space.alarm.is_some() {
-            return None;
-        }
-        let mut monitor = std::mem::take(&mut self.space.monitor);
-        let request = monitor.poll(&self.server_state());
-        (self.space.monitor, self.space.alarm) = (monitor, request.map(|request| self.submit(request)));
-        Some(self.space.alarm.is_some())
+    /// Passes a measurement of the disk to the driver.
+    pub(crate) fn measure_disk(&mut self) {
+        let disk = self.space.monitor.measure(self.published.rows.disk_usage(), &self.published.view);
+        self.events.push(Event::Input(Input::DiskMeasured(disk)));
+    }
+
+    /// Whether a backup runs, or a lack of disk space still affects the member.
+    pub(crate) fn is_busy_with_space(&self) -> bool {
+        let status = self.replica().space_status();
+        status.is_short || status.refuses_growth || !self.space.backups.is_empty()
     }
 
     /// Begins a backup for a client that needs `read_time` to read it.

@@ -192,7 +192,7 @@ impl ReplicaRules {
         let status = replica.raft().status();
         let stages: [(LogIndex, LogIndex); 2] =
             [(replica.raft().durable(), status.last), (replica.applied_index(), status.commit)];
-        self.may_be_slow = replica.last_handover().is_some();
+        self.may_be_slow = replica.last_handover().is_some() || replica.is_aside();
         for (since, (done, goal)) in self.up_to_date.get_or_insert([now; 2]).iter_mut().zip(stages) {
             *since = if done >= goal { now } else { *since };
             self.may_be_slow |= now >= *since + LAG_MIN;

@@ -67,7 +67,7 @@ impl Setup {
             let member = usize::try_from(rng.below(self.machines() as u64)).expect("few machines");
             let room_max = pick(rng, &[(1, 2), (5, 40), (2, 200)]) * MIB;
             let room = MIB / 2 + rng.below(room_max);
-            let span = pick(rng, &[(1, 150), (2, 1_000), (2, 3_000)]) * MILLI;
+            let span = pick(rng, &[(1, 150), (2, 1_000), (2, 3_000), (1, 10_000)]) * MILLI;
             let at = rng.below(self.duration) / MICRO * MICRO;
             self.schedule.push(ScheduledFault { at, fault: Fault::DiskFull { member, room, span } });
         }

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use std::ops::ControlFlow;
 
+use quorate_core::replica::space::Room;
 use quorate_core::rng::Rng;
 use quorate_core::rows::{DiskUsage, Rows};
 
 use super::*;
-use crate::service::disk::Monitor;
-use crate::space::{BackupLimit, ends_transfer};
+use crate::space::{BackupLimit, Monitor, ends_transfer, is_short};
 
 const MIB: u64 = 1 << 20;
 
@@ -30,7 +30,7 @@ impl Rows for Disk {
 
     fn disk_usage(&self) -> DiskUsage {
         let free_bytes = Some(self.capacity - self.tables - self.kept);
-        DiskUsage { free_bytes, table_bytes: self.tables, transient_bytes: self.kept, unflushed_bytes: 0 }
+        DiskUsage { free_bytes, table_bytes: self.tables, transient_bytes: self.kept, ..DiskUsage::default() }
     }
 
     fn kept_bytes(&self) -> u64 {
@@ -47,7 +47,7 @@ fn a_merge_always_fits_and_a_stalled_backup_stays_bounded() {
         let mut disk = Disk { capacity: (200 + rng.below(4000)) * MIB, tables: 0, kept: 0 };
         for _ in 0..500 {
             let cost = 1 + rng.below(8 * MIB);
-            if member.with_state(|state| ServerState { rows: &disk, ..*state }.is_beyond_quota(cost)) {
+            if is_short(disk.disk_usage(), cost) {
                 assert!(3 * disk.tables + 140 * MIB > disk.capacity, "seed {seed}: a false alarm with {disk:?}");
                 (disk.tables, refusals) = (rng.below(disk.tables), refusals + 1);
             } else if rng.chance(1, 8) {
@@ -87,26 +87,28 @@ fn a_transfer_that_makes_progress_may_keep_more_if_it_fits() {
     assert!(ends_transfer(&Disk { capacity: 1200 * MIB, ..disk }, &view, 50 * MIB));
 }
 
+fn usage(free: u64) -> DiskUsage {
+    Disk { capacity: (400 + free) * MIB, tables: 400 * MIB, kept: 0 }.disk_usage()
+}
+
 #[test]
-fn the_writes_of_other_members_raise_the_alarm_while_it_can_help() {
-    for (free, is_raised) in [(1000 * MIB, false), (150 * MIB, true), (0, false)] {
-        let (mut member, mut monitor) = (TestMember::new(), Monitor::default());
-        let disk = Disk { capacity: 100 * MIB + free, tables: 100 * MIB, kept: 0 };
-        let mut poll =
-            |member: &TestMember| member.with_state(|state| monitor.poll(&ServerState { rows: &disk, ..*state }));
-        assert_eq!((poll(&member), poll(&member)), (None, None), "the store has not grown");
-        let (key, value) = ("k".into(), "v".into());
-        member.apply(Command::Put(PutRequest {
-            key,
-            value,
-            lease: None,
-            prev_kv: false,
-            ignore_value: false,
-            ignore_lease: false,
-        }));
-        let raise = Command::RaiseAlarm(Alarm { kind: AlarmKind::NoSpace, member: OWN });
-        let request = quorate_core::replica::io::Request::CommandBy(Author::Member, raise.into());
-        assert_eq!(poll(&member), is_raised.then_some(request));
-        assert_eq!(monitor.is_short(), is_raised);
+fn a_shortage_ends_with_space_to_spare_or_after_a_while() {
+    use Room::{Enough, Full, Short};
+    let mut monitor = Monitor::default();
+    for (free, room) in [(628, Enough), (627, Short), (643, Short), (644, Enough), (15, Full), (31, Full), (32, Short)]
+    {
+        assert_eq!(monitor.classify(usage(free), 400 * MIB).room, room, "{free} MiB");
+    }
+    assert_eq!(monitor.classify(usage(419), 400 * MIB).fitting_bytes, 300 * MIB);
+    assert_eq!((0..99).filter(|_| monitor.classify(usage(628), 400 * MIB).room == Short).count(), 49);
+    assert_eq!(monitor.classify(DiskUsage::default(), 400 * MIB).room, Enough);
+}
+
+#[test]
+fn a_member_is_not_short_while_it_reclaims_enough_space() {
+    for (live, is_reclaiming, checks) in [(100, true, 99), (100, false, 15), (300, true, 0)] {
+        let (mut monitor, usage) = (Monitor::default(), DiskUsage { is_reclaiming, ..usage(300) });
+        let with_room = (0..99).filter(|_| monitor.classify(usage, live * MIB).room == Room::Enough).count();
+        assert_eq!(with_room, checks, "{live} {is_reclaiming}");
     }
 }

@@ -81,7 +81,7 @@ fn a_defragmentation_needs_room_only_for_the_live_rows_and_is_refused_without_it
         backend.handle.shared().progress.change(|state| state.free_bytes = Some(free_bytes));
         backend.defragment().unwrap()()
     };
-    let free = (64 << 20) + 200_000;
+    let free = (8 << 20) + 200_000;
     commit(&mut backend, &mut model, &(0..100).map(|key| put(key, noise(&mut state))).collect::<Vec<_>>());
     let refusal = defragment(&mut backend, free).unwrap_err();
     assert!(matches!(&refusal, BackendError::Failed(why) if why.contains("not enough disk space")), "{refusal}");
@@ -161,6 +161,19 @@ fn a_reader_keeps_later_rows_even_before_they_are_merged() {
     commit(&mut backend, &mut model, &[put(1, noise(&mut state))]);
     flush(&mut backend, 2);
     assert!(reader.kept_bytes() > before / 2);
+}
+
+#[test]
+fn a_flush_waits_for_disk_space() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut backend, mut model) = (backend(folder.path(), Options::default()), MemRows::default());
+    set_free_bytes(&backend, 0);
+    commit(&mut backend, &mut model, &[put(1, vec![1])]);
+    backend.flush().unwrap();
+    std::thread::sleep(Duration::from_millis(200));
+    assert_eq!(backend.durable().0, 0);
+    set_free_bytes(&backend, 1 << 30);
+    eventually(|| (backend.durable().0 == 1).then_some(()));
 }
 
 #[test]

@@ -58,12 +58,19 @@ impl Flow {
         reply: Option<&Body>,
         (earlier, matched): (LogIndex, LogIndex),
     ) -> Check {
+        if step.raft.is_paused(to) {
+            self.restart();
+            require(
+                !step.sent_to(to).any(|body| matches!(body, Body::Append { .. })),
+                "a follower that has stepped aside gets no entries",
+            )?;
+        }
         if let Some(Body::Refused { prev_index, hint_index, .. }) = reply {
             self.check_refusal(step, to, (*prev_index, *hint_index), matched)?;
         }
         if matched < step.raft.log_start() {
             self.pipeline = None;
-        } else if matched > earlier && matched >= self.sent {
+        } else if matched > earlier && matched >= self.sent && !step.raft.is_paused(to) {
             self.pipeline.get_or_insert_default().clear();
             (self.sent, self.pipeline_bytes) = (matched, 0);
         }

@@ -1,0 +1,127 @@
+//! Tests members that are short of disk space.
+
+use quorate_core::NodeId;
+use quorate_core::command::Command;
+use quorate_core::error::Error;
+use quorate_core::replica::io::{Input, Output, Request};
+use quorate_core::replica::space::{Measurement, Room};
+use quorate_core::request::{DeleteRangeRequest, KeyRange};
+
+use crate::support::{APPENDS, Cluster, MILLI, SECOND, command, config, put};
+
+const MIB: u64 = 1 << 20;
+
+/// Reports a disk with 200 MiB free, which has room for a store of 50 MiB, and lets the cluster react.
+fn measure(cluster: &mut Cluster, member: NodeId, room: Room, store_mib: u64) {
+    let (store_bytes, fitting_bytes) = (store_mib * MIB, 50 * MIB);
+    let disk = Measurement { room, free_bytes: 200 * MIB, needed_bytes: 100 * MIB, store_bytes, fitting_bytes };
+    cluster.step(member, Input::DiskMeasured(disk));
+    cluster.run(500 * MILLI);
+}
+
+fn elected(members: u64) -> Cluster {
+    let mut cluster = Cluster::with(members, config).elected();
+    (1..=members).for_each(|id| measure(&mut cluster, NodeId(id), Room::Enough, 100));
+    cluster
+}
+
+fn error(cluster: &mut Cluster, member: NodeId, request: Request) -> Option<Error> {
+    let id = cluster.ask(member, request);
+    cluster.run(100 * MILLI);
+    cluster.answer(id).expect("no request waits").clone().err()
+}
+
+fn assert_only_deletes_work(cluster: &mut Cluster, members: &[NodeId]) {
+    for &member in members {
+        let delete = Command::DeleteRange(DeleteRangeRequest { range: KeyRange::Key("k".into()), prev_kv: false });
+        assert_eq!(error(cluster, member, put("k", "v")), Some(Error::NoSpace));
+        assert_eq!(error(cluster, member, command(delete)), None);
+    }
+}
+
+#[test]
+fn a_short_member_steps_aside_and_returns() {
+    for is_leader in [false, true] {
+        let mut cluster = elected(3);
+        let (leader, follower, other) = cluster.three();
+        let short = if is_leader { leader } else { follower };
+        measure(&mut cluster, short, Room::Short, 100);
+        assert_ne!(cluster.leader(), short);
+        assert_eq!(error(&mut cluster, other, put("k", "v")), None);
+        assert_eq!(error(&mut cluster, short, Request::ReadIndex), Some(Error::Stopped));
+        let appends = cluster[cluster.leader()].count(APPENDS);
+        cluster.run(5 * SECOND);
+        assert_eq!((cluster.value(short, "k"), cluster[cluster.leader()].count(APPENDS)), (None, appends));
+        measure(&mut cluster, short, Room::Enough, 100);
+        assert_eq!(error(&mut cluster, short, Request::ReadIndex), None);
+        assert_eq!(cluster.value(short, "k"), Some("v".into()));
+    }
+}
+
+#[test]
+fn puts_fail_while_a_majority_is_short() {
+    for (size, short, room) in [(1, 1, Room::Full), (3, 2, Room::Short), (3, 3, Room::Full), (5, 3, Room::Short)] {
+        let (mut cluster, all) = (elected(size), Vec::from_iter((1..=size).map(NodeId)));
+        all[..short].iter().for_each(|id| measure(&mut cluster, *id, room, 100));
+        let term = cluster[all[0]].replica.status().term;
+        cluster.run(10 * SECOND);
+        assert_eq!(cluster[all[0]].replica.status().term, term, "the leadership is stable");
+        assert_only_deletes_work(&mut cluster, &all);
+        all[..short].iter().for_each(|id| measure(&mut cluster, *id, Room::Enough, 100));
+        all.iter().for_each(|id| assert_eq!(error(&mut cluster, *id, put("k", "v")), None));
+    }
+}
+
+#[test]
+fn a_member_that_is_far_behind_spends_its_reserve_only_if_it_is_needed() {
+    let mut cluster = elected(3);
+    let (leader, short, other) = cluster.three();
+    measure(&mut cluster, short, Room::Short, 60);
+    assert_eq!(error(&mut cluster, leader, put("k", "v")), None);
+    measure(&mut cluster, other, Room::Short, 100);
+    assert_only_deletes_work(&mut cluster, &[leader, other]);
+    assert!(cluster[short].replica.is_aside());
+    measure(&mut cluster, other, Room::Enough, 100);
+    cluster.cut_off.insert(other);
+    cluster.run(2 * SECOND);
+    assert_only_deletes_work(&mut cluster, &[leader, short]);
+    cluster.cut_off.clear();
+    cluster.run(SECOND);
+    assert_eq!(error(&mut cluster, leader, put("k", "v")), None);
+}
+
+#[test]
+fn a_short_member_catches_up_once_the_store_has_shrunk() {
+    let mut cluster = elected(3);
+    let (leader, short, _) = cluster.three();
+    measure(&mut cluster, short, Room::Short, 100);
+    assert_eq!(error(&mut cluster, leader, put("k", "v")), None);
+    measure(&mut cluster, leader, Room::Enough, 40);
+    assert_eq!(cluster.value(short, "k"), Some("v".into()));
+}
+
+#[test]
+fn a_snapshot_is_retried_only_if_it_can_fit() {
+    let mut cluster = elected(3);
+    let (leader, short, _) = cluster.three();
+    measure(&mut cluster, leader, Room::Enough, 300);
+    cluster.step(short, Input::SnapshotOutOfSpace);
+    cluster.run(20 * SECOND);
+    let status = cluster[short].replica.space_status();
+    assert_eq!((status.is_aside, status.needed_bytes), (true, 332 * MIB));
+    measure(&mut cluster, leader, Room::Enough, 100);
+    assert!(!cluster[short].replica.is_aside());
+}
+
+#[test]
+fn under_a_leader_of_an_earlier_release_a_member_continues_until_its_disk_is_full() {
+    let mut cluster = elected(3);
+    let (leader, short, _) = cluster.three();
+    cluster.lose(|output| matches!(output, Output::SendExtension { .. }));
+    for (room, refusal) in [(Room::Short, None), (Room::Full, Some(Error::Stopped)), (Room::Enough, None)] {
+        measure(&mut cluster, short, room, 100);
+        cluster.run(3 * SECOND);
+        assert_eq!(error(&mut cluster, leader, put("k", "v")), None);
+        assert_eq!(error(&mut cluster, short, put("k", "w")), refusal);
+    }
+}
