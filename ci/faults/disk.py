@@ -66,6 +66,14 @@ def is_aside(member: Member) -> bool:
     return False
 
 
+def is_sent_elsewhere(member: Member) -> bool:
+    try:
+        put(member)
+    except http.client.HTTPException as error:
+        return "there is no connection available" in str(error)
+    return False
+
+
 def wait_until_well(members: list[Member]) -> None:
     wait("all members accept puts", lambda: all(not it.metric("quorate_disk_short") and put(it) for it in members))
     assert not any(member.call("maintenance/status", {}).get("errors") for member in members)
@@ -78,6 +86,7 @@ def full_leader(cluster: LocalCluster) -> None:
         wait("the leader steps aside", lambda: is_aside(leader))
         assert leader.call("maintenance/status", {})["errors"][0].startswith("short of disk space")
         leader.fetch("/livez")
+        assert is_sent_elsewhere(leader), "etcd's client would not repeat the put on another member"
         grow(other, 15)
 
 

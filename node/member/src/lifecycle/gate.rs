@@ -2,6 +2,9 @@
 
 use quorate_core::error::Error;
 
+use crate::client::UNREACHABLE;
+use crate::status::{Code, Status};
+
 /// The phases of a member's process, in their order. A member may skip phases, but never returns to an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
@@ -106,6 +109,16 @@ impl Gate {
         }
     }
 
+    /// Checks whether a client's call, which has had no effect so far, may use consensus.
+    ///
+    /// # Errors
+    /// The member has stepped aside. After this status, unlike [`Error::Stopped`], clients repeat even a write on another
+    /// member.
+    #[doc(hidden)]
+    pub fn check_not_aside(self) -> Result<(), Status> {
+        if self.is_aside { Err(Status::new(Code::Unavailable, UNREACHABLE)) } else { Ok(()) }
+    }
+
     /// The error that ends an open stream now, if any. After [`Error::Stopped`] clients resume on another member.
     #[must_use]
     pub fn interruption(self, kind: StreamKind, wants_leader: bool) -> Option<Error> {
@@ -121,5 +134,19 @@ impl Gate {
         }
         let is_leaderless = self.phase != Phase::Starting && self.leadership == Leadership::Lost;
         (wants_leader && is_leaderless).then_some(Error::NoLeader)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::Outcome;
+
+    #[test]
+    fn clients_may_repeat_a_write_that_a_member_refuses_while_it_is_aside() {
+        let gate = Gate { phase: Phase::Serving, leadership: Leadership::Known, is_diverged: false, is_aside: false };
+        assert_eq!(gate.check_not_aside(), Ok(()));
+        let status = Gate { is_aside: true, ..gate }.check_not_aside().unwrap_err();
+        assert_eq!(Outcome::of_status(status.code, &status.message), Outcome::NotExecuted);
     }
 }

@@ -43,6 +43,16 @@ pub(super) struct Incoming {
     pub(super) charge: Option<Charge>,
 }
 
+/// The properties of a call that affect how its steps run.
+struct Traits {
+    /// The size of the request message.
+    bytes: usize,
+    /// See [`Server::is_heavy`].
+    is_heavy: bool,
+    /// False for an internal call, such as one step of a lock, whose earlier steps may have taken effect.
+    is_from_client: bool,
+}
+
 /// The result of a call.
 pub(super) enum Answer {
     /// The reply for a caller in this process.
@@ -94,7 +104,8 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         let result = async {
             let is_heavy = self.is_heavy(method, bytes);
             let record = recording.as_mut().map(|recording| &mut *recording.record);
-            let call = self.run(caller, call, bytes, is_heavy, &mut timed, record).await?;
+            let traits = Traits { bytes, is_heavy, is_from_client: format.is_some() };
+            let call = self.run(caller, call, traits, &mut timed, record).await?;
             let place = if is_heavy { Place::Blocking } else { Place::Inline };
             self.reply(caller, call, place, format, charge).await
         };
@@ -141,8 +152,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         &self,
         caller: &Caller,
         mut call: Box<dyn AnyCall>,
-        bytes: usize,
-        is_heavy: bool,
+        Traits { bytes, is_heavy, is_from_client }: Traits,
         timed: &mut Timed<'_>,
         mut record: Option<&mut Record>,
     ) -> Result<Box<dyn AnyCall>, Status> {
@@ -158,6 +168,9 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                 if is_heavy { self.offload(caller, Cost::Short, advance).await? } else { advance(self, caller) }?;
             event = match step {
                 Step::Request(request) => {
+                    if is_from_client {
+                        self.catch_up.gate().check_not_aside()?;
+                    }
                     timed.asks(&request);
                     record.iter_mut().for_each(|record| record.asks(&request));
                     #[deny(clippy::wildcard_enum_match_arm)]
