@@ -190,8 +190,8 @@ pub mod peer_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// One stream per pair and direction of dialling; frames flow from the dialling member to the other one.
-        /// The answer is the other member's hello and then nothing: its end tells that the stream is dead.
+        /// One stream per pair and direction of dialling. Frames flow from the dialling member, and the other answers with its hello.
+        /// If the request and the response both have the header `quorate-duplex`, frames can also follow that hello.
         pub async fn exchange(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::Message>,
@@ -288,8 +288,8 @@ pub mod peer_server {
             >
             + std::marker::Send
             + 'static;
-        /// One stream per pair and direction of dialling; frames flow from the dialling member to the other one.
-        /// The answer is the other member's hello and then nothing: its end tells that the stream is dead.
+        /// One stream per pair and direction of dialling. Frames flow from the dialling member, and the other answers with its hello.
+        /// If the request and the response both have the header `quorate-duplex`, frames can also follow that hello.
         async fn exchange(
             &self,
             request: tonic::Request<tonic::Streaming<super::Message>>,
