@@ -300,6 +300,13 @@ impl SalvagedLog {
         (*since >= self.unreadable).then(|| self.configs.range(since..).map(|(_, config)| config))
     }
 
+    /// Returns the readable configurations that may be active, even if others are missing.
+    #[doc(hidden)]
+    pub fn readable_configs(&self) -> impl Iterator<Item = &Configuration> {
+        let since = self.configs.range(..=self.commit).next_back().map_or(LogIndex(0), |(index, _)| *index);
+        self.configs.range(since..).map(|(_, config)| config)
+    }
+
     fn new(checkpoint: &Checkpoint) -> Self {
         let (commit, unreadable) = (LogIndex(0), LogIndex(0));
         Self { identity: checkpoint.identity.clone(), commit, configs: BTreeMap::new(), unreadable }

@@ -34,7 +34,7 @@ pub fn finish_rollback(data_dir: &DataDir) -> Result<(), OfflineError> {
         return Ok(());
     };
     let has_others = |config: &Configuration| config.members().any(|(id, _)| id != whole.identity.member);
-    if whole.active_configs().into_iter().flatten().any(has_others) {
+    if whole.readable_configs().any(has_others) {
         return Ok(());
     }
     let (applied, term) = match load_store(&data_dir.kv().join(generation.to_string())) {
