@@ -55,6 +55,14 @@ impl LogFiles {
         Ok(recovery.finish()?)
     }
 
+    /// Reads the log, but keeps few of its committed entries. See [`Recovery::abridged`].
+    pub(super) fn read_abridged(&self) -> Result<LogContents, WalError> {
+        const ENTRY_BYTES_MAX: u64 = 1 << 20;
+        let mut recovery = Recovery::abridged(ENTRY_BYTES_MAX);
+        self.replay(&mut recovery)?;
+        Ok(recovery.finish()?)
+    }
+
     /// Reads the records before the first damage. Returns `None` if they do not form a log.
     pub(super) fn read_intact_part(&self) -> Result<Option<LogContents>, WalError> {
         let mut recovery = Recovery::new();

@@ -45,7 +45,7 @@ pub fn finish_rollback(data_dir: &DataDir) -> Result<(), OfflineError> {
     };
     let (mut files, mut later) = (LogFiles::current(&folder)?, Vec::new());
     let LogContents { recovered, checkpoint, .. } = loop {
-        let log = match files.read() {
+        let log = match files.read_abridged() {
             Err(error @ (WalError::Io(_) | WalError::Damage(Damage::Newer { .. }))) => return Err(error.into()),
             log => log.ok().filter(|log| inventory.check_log(&log.recovered, log.sequence).is_ok()),
         };
