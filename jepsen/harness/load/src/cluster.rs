@@ -1,6 +1,7 @@
 //! The cluster under load: starts its members, connects clients to them, and measures their resource usage.
 
 use std::ffi::OsStr;
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -191,7 +192,7 @@ impl Cluster {
         self.servers.processes[member].signal(signal).map_err(failure)
     }
 
-    /// Sends SIGTERM to a member, and waits until it has exited.
+    /// Sends SIGTERM to a member, and waits until it has exited. Fails if it crashes instead.
     pub(crate) async fn stop(&mut self, member: usize, limit: Duration) -> Result<(), Failure> {
         self.signal(member, Signal::TERM)?;
         let (process, began) = (&mut self.servers.processes[member], Instant::now());
@@ -201,7 +202,11 @@ impl Cluster {
             }
             sleep(Duration::from_millis(20)).await;
         }
-        process.wait().map(drop).map_err(failure)
+        let status = process.wait().map_err(failure)?;
+        if status.signal().is_some_and(|signal| signal != Signal::TERM.as_raw()) {
+            return Err(Failure::error(format!("m{member} crashed after SIGTERM ({status})")));
+        }
+        Ok(())
     }
 
     /// Deletes the data of a member that is down.
