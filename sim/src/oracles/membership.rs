@@ -56,6 +56,9 @@ pub struct Membership {
     next: LogIndex,
     /// The committed configurations; ascending.
     committed: Vec<(LogIndex, Configuration)>,
+    /// The members of the configurations that a leader has committed while its applier was behind. Those configurations
+    /// enter `committed` only when an applier receives them.
+    admitted: BTreeSet<(NodeId, Incarnation)>,
     /// All later configurations that are in the log of any member.
     uncommitted: BTreeMap<LogIndex, Vec<Configuration>>,
     /// What the disks have, or last had, of the log of each member's incarnation.
@@ -304,6 +307,12 @@ impl Membership {
         if status.role != Role::Leader {
             return Ok(());
         }
+        let unseen = raft.entries_after(LogIndex(self.next.0.saturating_sub(1)).clamp(start, status.commit));
+        for entry in unseen.take_while(|entry| entry.index <= status.commit) {
+            if let Payload::Config(config) = &entry.payload {
+                self.admitted.extend(config.members());
+            }
+        }
         let now = (status.term, status.commit, raft.config_index());
         let before = self.leaders.insert(id, now);
         let is_own = raft.entry(status.commit).is_some_and(|entry| entry.term == status.term);
@@ -345,7 +354,8 @@ impl Membership {
     /// No committed configuration names its incarnation.
     pub fn check_readmission(&self, identity: &Identity) -> Verdict {
         let Identity { member, incarnation, .. } = *identity;
-        if self.committed.iter().any(|(_, config)| config.members().any(|named| named == (member, incarnation))) {
+        let applied = self.committed.iter().flat_map(|(_, config)| config.members());
+        if applied.chain(self.admitted.iter().copied()).any(|named| named == (member, incarnation)) {
             return Ok(());
         }
         Err(Oracle::Membership.violation(format!("{member} counts again before its readmission is committed")))
