@@ -44,6 +44,10 @@ pub(super) async fn run(
             round.clone_from(&ailments);
         }
         let ailment = round.swap_remove(rng.below(round.len() as u64) as usize);
+        if ailment == Ailment::LostDisk {
+            // The loss would hide any damage from earlier episodes.
+            workload.verify(site.cluster).await?;
+        }
         let leader = site.cluster.leader().await.unwrap_or(0);
         let mut members: Vec<_> = (0..site.disks.len()).collect();
         members.rotate_left(leader);

@@ -107,6 +107,11 @@ impl<'a> Workload<'a> {
         self.store.connect(cluster, member)
     }
 
+    /// Fails unless every member has exactly the acknowledged data.
+    pub(super) async fn verify(&mut self, cluster: &Cluster) -> Result<(), Failure> {
+        self.store.verify(cluster).await
+    }
+
     /// Returns the next step. A round has each of `steps` once, but few rounds fill the disk, because that is slow.
     pub(super) fn choose(&mut self, steps: &[Step]) -> Step {
         while self.round.is_empty() {
