@@ -24,7 +24,7 @@ use crate::{expiry, web};
 const ASKED: usize = 3;
 /// How long a member may take to apply the entries that other members had already committed.
 const CATCH_UP: Duration = Duration::from_secs(2);
-/// The default timeout of each call of `doctor` and `status`. They make two rounds of calls, and should finish in 5 s.
+/// The default timeout of each call of `doctor`. It makes two rounds of calls, and should finish in 5 s.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the given endpoints may take before the other members are examined at the same time.
 const HEAD_START: Duration = Duration::from_millis(200);
@@ -109,7 +109,7 @@ impl Examinations {
     }
 }
 
-/// Returns the client of `doctor` and `status`, whose calls time out early unless `--command-timeout` is given.
+/// Returns the client of `doctor`, whose calls time out early unless `--command-timeout` is given.
 pub(super) fn quick_client(context: &Context) -> Result<Arc<Client>> {
     let mut config = context.config()?;
     if !context.args.is_given("command-timeout") {

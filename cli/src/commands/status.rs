@@ -1,14 +1,15 @@
 //! `status`: shows a cluster's state and its members in 80 columns.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use futures_util::future::join_all;
 
 use crate::cause::Cause;
-use crate::commands::Context;
-use crate::commands::examine::{Records, examine_all, quick_client};
+use crate::commands::examine::{Records, examine_all};
 use crate::commands::setup::Setups;
 use crate::commands::upgrade::{Step, pending};
+use crate::commands::{Context, client_of};
 use crate::doctor::{Answer, Cluster, Examined, Member, own_errors};
 use crate::failure::{Failure, Result};
 use crate::json::{self, Object};
@@ -27,7 +28,7 @@ const HEADER: [&str; 6] = ["NAME", "ID", "ENDPOINT", "ROLE", "APPLIED", "IN USE"
 /// `status`. Fails unless every cluster that was found has a leader.
 pub(super) async fn status(context: &Context) -> Result<()> {
     context.no_arguments("status does not accept arguments")?;
-    let client = quick_client(context)?;
+    let client = Arc::new(client_of(context.config()?)?.silent());
     let progress = Progress::endless("asking the members");
     let (mut examined, records) = examine_all(&client).await;
     let upgrades = join_all(examined.clusters.iter().map(|cluster| pending(&client, cluster)));
