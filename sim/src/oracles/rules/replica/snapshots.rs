@@ -130,9 +130,7 @@ impl Snapshots {
             Input::Receive { from, message: PeerMessage::SnapshotAck { snapshot, sequence, installed } } => {
                 let Some(outgoing) = self.outgoing.get_mut(snapshot) else { return };
                 outgoing.is_acknowledged = true;
-                if replica.members().is_removed(*from) {
-                    return;
-                }
+                let already_due = self.due.len();
                 if installed.is_some() || ChunkAck::from(*sequence) == ChunkAck::StartOver {
                     self.due.push((
                         *snapshot,
@@ -150,6 +148,10 @@ impl Snapshots {
                     }
                 } else if *sequence == 0 {
                     outgoing.may_be_lost = outgoing.chunk.map_or(0, |(highest, _)| highest);
+                }
+                // A leader may use the acknowledgement of a removed member, or ignore it.
+                if replica.members().is_removed(*from) {
+                    self.due.truncate(already_due);
                 }
             }
             Input::ReceiveExtension { message: ExtensionMessage::SnapshotWindow { snapshot, bytes }, .. } => {
