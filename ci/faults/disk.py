@@ -136,7 +136,7 @@ def main() -> None:
             for member in cluster.members:
                 member.data.mkdir(exist_ok=True)
                 subprocess.run(["mount", "-t", "tmpfs", "-o", "size=700m,mode=700", "tmpfs", member.data], check=True)
-                stack.callback(subprocess.run, ["umount", "--lazy", member.data], check=True)
+                stack.callback(subprocess.check_call, ["umount", "--lazy", str(member.data)])
             stack.callback(cluster.kill)
             try:
                 cluster.start(*FLAGS)
