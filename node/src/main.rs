@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use quorate_allocator::Allocator;
-use quorate_system::memory::Memory;
+use quorate_system::memory::{self, Memory};
 
 /// A put allocates in one thread and frees in another; the system's allocator spends a sixth of its CPU on that.
 #[global_allocator]
@@ -11,7 +11,7 @@ static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> ExitCode {
     if Memory::of_process().is_tight() {
-        quorate_allocator::release_promptly();
+        quorate_allocator::release_promptly(memory::limit_bytes().unwrap_or(u64::MAX));
     }
     quorate_server::program::main()
 }

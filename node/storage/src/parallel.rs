@@ -9,6 +9,7 @@ use std::thread;
 use quorate_core::Blob;
 use quorate_core::parallel::{Parallel, Sequential};
 use quorate_core::rows::{Job, Rows};
+use quorate_system::memory::Memory;
 
 /// Runs jobs on one thread per processor. A single job runs on the calling thread.
 #[derive(Clone, Copy, Debug)]
@@ -40,7 +41,9 @@ impl Readers {
 
 impl Parallel for Readers {
     fn map<I: Send, O: Send>(&self, inputs: Vec<I>, job: &(dyn Fn(I) -> O + Sync)) -> Vec<O> {
-        map_on_threads(Self::THREADS, self.on_start, inputs, job)
+        // A scan holds one block of every run of tables, so a small member gets one thread per 64 MiB.
+        let threads = Memory::of_process().scale(32).min(Self::THREADS);
+        map_on_threads(threads, self.on_start, inputs, job)
     }
 }
 
