@@ -72,11 +72,13 @@ pub(super) async fn add(context: &Context) -> Result<()> {
     Ok(())
 }
 
+/// Commands mention the disk space that a new member needs only for a store of at least this size.
+pub(super) const NOTED_STORE_BYTES_MIN: u64 = 10_000_000;
+
 /// Prints the disk space that a new member needs, unless the store is small or its size is not available at once.
 async fn note_needed_space(client: &Client) {
     const TIMEOUT: Duration = Duration::from_secs(2);
-    const STORE_BYTES_MIN: u64 = 10_000_000;
-    if let Ok(Ok(bytes @ STORE_BYTES_MIN..)) = tokio::time::timeout(TIMEOUT, store_bytes(client)).await {
+    if let Ok(Ok(bytes @ NOTED_STORE_BYTES_MIN..)) = tokio::time::timeout(TIMEOUT, store_bytes(client)).await {
         let (store, needed) = (go::format_size(bytes), go::format_size(new_member_bytes(bytes)));
         eprintln!("The store holds {store}, so a new Quorate member needs at least {needed} of free disk space.");
     }

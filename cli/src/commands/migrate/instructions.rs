@@ -5,6 +5,7 @@ use quorate_storage::room::new_member_bytes;
 
 use crate::commands::Context;
 use crate::commands::GLOBAL_FLAGS;
+use crate::commands::member::NOTED_STORE_BYTES_MIN;
 use crate::global::variable_of;
 use crate::migration::plan::{Plan, Stage, Step, WayBack};
 use crate::migration::{Disk, Facts, Member};
@@ -81,10 +82,11 @@ pub(super) fn next(facts: &Facts, plan: &Plan<'_>, shell: &Shell) -> Vec<Part> {
     };
     if let Step::Replace(member) | Step::Switch(member) = plan.next
         && member.disk == Disk::Unchecked
+        && member.bytes_in_use >= NOTED_STORE_BYTES_MIN
     {
         let (name, needed) = (&member.name, format_size(new_member_bytes(member.bytes_in_use)));
-        let advice = "To check that, run this command there with --etcd-data-dir.";
-        parts.insert(0, text(format!("{name} needs about {needed} of free disk space. {advice}")));
+        let advice = "To check that first, run this command there with --etcd-data-dir.";
+        parts.push(text(format!("{name} needs about {needed} of free disk space. {advice}")));
     }
     if plan.risks_unplanned_switch {
         parts.push(text(
