@@ -77,9 +77,26 @@ impl State {
 
     /// Whether level 0 has room for another write buffer.
     pub(super) fn has_room(&self) -> bool {
+        self.level_0_runs < self.runs_max()
+    }
+
+    /// Returns the pause before a flush, which grows as level 0 fills during a merge. Clients that write faster than the merge
+    /// then meet many short delays, instead of one that lasts until its end.
+    pub(super) fn flush_delay(&self) -> Duration {
+        const DELAY_PER_RUN: Duration = Duration::from_millis(40);
+        const SLOWED_RUNS: usize = RUNS_WHILE_MERGING_MAX / 2;
+        #[cfg(test)]
+        if self.are_merges_held {
+            return Duration::ZERO;
+        }
+        let runs = SLOWED_RUNS.saturating_sub(self.runs_max().saturating_sub(self.level_0_runs));
+        if self.is_merging { DELAY_PER_RUN * u32::try_from(runs).expect("it is small") } else { Duration::ZERO }
+    }
+
+    fn runs_max(&self) -> usize {
         let is_shrinking_soon = self.is_merging && !self.is_defragmenting;
         let while_merging = (RUNS_WHILE_MERGING_MAX + self.backlog_runs).min(RUNS_WITH_BACKLOG_MAX);
-        self.level_0_runs < if is_shrinking_soon { while_merging } else { while_merging.max(RUNS_MAX) }
+        if is_shrinking_soon { while_merging } else { while_merging.max(RUNS_MAX) }
     }
 
     /// Records the number of runs in level 0. A smaller number means that the backlog has been merged, because a merge
@@ -117,5 +134,19 @@ impl Progress {
 
     pub(super) fn count_commit(&self) {
         self.commits.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flushes_slow_down_in_small_steps_before_they_stop() {
+        let states = (0..).map(|level_0_runs| State { level_0_runs, is_merging: true, ..State::default() });
+        let delays: Vec<_> = states.take_while(State::has_room).map(|state| state.flush_delay()).collect();
+        assert!(delays[..=32].iter().all(Duration::is_zero), "a store that keeps up is not slowed");
+        assert!(delays.iter().all(|delay| *delay < Duration::from_millis(1500)));
+        assert!(delays.iter().sum::<Duration>() > Duration::from_secs(15), "the merge gains time");
     }
 }

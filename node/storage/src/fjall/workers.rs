@@ -63,6 +63,8 @@ fn flush(shared: &Shared) -> Result<(), BackendError> {
         }
         let oldest = shared.latest().frozen.last().cloned();
         if let Some(frozen) = oldest {
+            let delay = shared.progress.state().flush_delay();
+            shared.progress.wait_for(delay, |state| state.flush_delay().is_zero());
             // `frozen` is counted only after it is published.
             let is_ready = |state: &State| state.frozen > state.flushed && state.has_room();
             if !shared.progress.wait_for(Duration::MAX, is_ready) || !ingest_when_it_fits(shared, &frozen)? {
