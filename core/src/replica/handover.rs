@@ -172,7 +172,12 @@ impl Replica {
 
     /// Returns whether a follower has waited too long for a snapshot or for entries from this member's disk.
     fn is_read_stuck(&self) -> bool {
-        self.is_snapshot_read_stuck()
+        /// A leader cannot cancel a read, so a retry would only queue behind it.
+        const SNAPSHOT_READ_TIMEOUT: Duration = Duration::from_secs(60);
+        // If the log hangs too, nothing may commit until the follower has its snapshot, so a member that is ahead must send it.
+        let stops_commits = self.pace.log.waited(self.now).min(self.pace.commit.waited(self.now)) >= self.lag_max()
+            && self.raft.successors().any(|(_, matched)| matched > self.raft.durable());
+        self.is_snapshot_read_stuck(if stops_commits { self.lag_max() } else { SNAPSHOT_READ_TIMEOUT })
             || self.raft.oldest_read_for_follower().is_some_and(|began| self.now >= began + self.lag_max())
     }
 

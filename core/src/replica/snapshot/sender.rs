@@ -23,10 +23,6 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// to a follower that answers no heartbeats. Raft requests a new snapshot when it hears from the follower again.
 const FAILURES_MAX: u32 = 15;
 
-/// A leader hands over if its disk has not returned a chunk's rows after this time. It cannot cancel the read, so a retry
-/// would only queue behind it.
-const READ_TIMEOUT: Duration = Duration::from_secs(60);
-
 /// The state of a snapshot transfer to one follower.
 #[derive(Debug)]
 pub(in crate::replica) struct SnapshotSender {
@@ -137,9 +133,9 @@ impl Replica {
         self.senders.insert(to, sender);
     }
 
-    /// Returns whether a transfer has been waiting for this member's disk for [`READ_TIMEOUT`].
-    pub(in crate::replica) fn is_snapshot_read_stuck(&self) -> bool {
-        self.senders.values().filter_map(|sender| sender.read_began).any(|began| self.now >= began + READ_TIMEOUT)
+    /// Returns whether a transfer has been waiting for this member's disk for `timeout`.
+    pub(in crate::replica) fn is_snapshot_read_stuck(&self, timeout: Duration) -> bool {
+        self.senders.values().filter_map(|sender| sender.read_began).any(|began| self.now >= began + timeout)
     }
 
     /// Cancels all outgoing snapshot transfers, because this member is no longer the leader.
