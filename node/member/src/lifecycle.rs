@@ -230,6 +230,10 @@ impl Lifecycle {
             Step::Publishing { record_due: Some(due) } if now >= due => {
                 Some(if replica.has_record() { Step::Publishing { record_due: None } } else { awaiting_vote })
             }
+            // The record may still appear during the wait for the vote.
+            Step::AwaitingVote { .. } if replica.has_record() && !replica.is_published() => {
+                Some(Step::Publishing { record_due: None })
+            }
             Step::AwaitingVote { until }
                 if now >= until || raft.is_settled_voter() || replica.is_listed_as_learner() =>
             {
