@@ -2,7 +2,7 @@
 
 use quorate_core::error::Error;
 use quorate_core::raft::{self, Body, Message};
-use quorate_core::replica::io::{Input, Request};
+use quorate_core::replica::io::{Input, Output, Request};
 use quorate_core::replica::{ChunkAck, Config, PeerMessage};
 use quorate_core::{NodeId, RequestId};
 
@@ -186,4 +186,17 @@ fn beyond_the_byte_limit_the_client_is_told_that_the_outcome_is_unknown() {
     cluster.run(1000 * MILLI);
     assert_eq!(cluster.answer(request), Some(&Err(Error::Timeout)));
     assert_eq!((cluster[follower].count(RESTORES), cluster.value(follower, "k")), (1, Some("v".into())));
+}
+
+#[test]
+fn writes_resume_soon_if_the_leaders_disk_hangs_during_a_transfer() {
+    let (mut cluster, [leader, follower, third]) = elected();
+    leave_behind(&mut cluster, follower);
+    cluster[leader].holds = |it| matches!(it, Output::ReadSnapshot { .. } | Output::Persist { .. });
+    cluster.ask(third, put("k", "v"));
+    cluster.run(15_000 * MILLI);
+    assert_eq!(cluster.leader(), third);
+    let request = cluster.ask(follower, put("k", "w"));
+    cluster.run(1000 * MILLI);
+    assert_succeeds(&cluster, follower, request, 1);
 }
