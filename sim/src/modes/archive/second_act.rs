@@ -222,6 +222,7 @@ fn run_thread(env: &mut Env, now: Nanos, member: usize, event: &Event) -> Checke
         Event::Apply { at, .. } if is_due(&mut machine.next_apply, at) => {
             let applied = process.apply(local, usize::MAX, &mut actions);
             applied.map_err(|error| format!("member {member} cannot store its state: {error}"))?;
+            actions.history.drain(..).for_each(|read| process.history_read(read.run()));
         }
         _ => {}
     }
