@@ -139,6 +139,10 @@ impl Space {
 
     /// A member has started, which ends all earlier requests to it. `committed`: the last committed entry.
     pub fn observe_start(&mut self, member: usize, committed: LogIndex) {
+        // A restart ends the calm that a tight cluster requires, even if it falls between two measurements.
+        if self.room == Some(Room::Tight) {
+            self.observe_room(Room::Other);
+        }
         let lost = self.pending.values().filter(|request| request.member == member && !request.is_used);
         self.ended.extend(lost.map(|request| Request { until: committed, ..*request }));
         self.pending.retain(|_, request| request.member != member);
