@@ -5,7 +5,9 @@ use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 /// Flushes wait for a running merge while level 0 has this many runs, because every read must check each run.
-const RUNS_WHILE_MERGING_MAX: usize = 64;
+const RUNS_WHILE_MERGING_MAX: usize = 128;
+/// Flushes slow down during a merge, and the merge no longer pauses, once level 0 has more runs than this.
+const RUNS_BEHIND: usize = 32;
 /// Flushes wait during a defragmentation, or while no merge is running, once level 0 has this many runs. A backlog of
 /// write buffers raises the limit to [`RUNS_WITH_BACKLOG_MAX`].
 const RUNS_MAX: usize = 200;
@@ -60,7 +62,7 @@ impl State {
 
     /// Whether commits will soon have to wait for flushes or merges.
     pub(super) fn is_behind(&self) -> bool {
-        self.frozen - self.flushed > 1 || self.level_0_runs > RUNS_WHILE_MERGING_MAX / 2
+        self.frozen - self.flushed > 1 || self.level_0_runs > RUNS_BEHIND
     }
 
     /// Returns the length of a merge's pauses while clients are writing, as a multiple of its working time. A merge that takes
@@ -69,7 +71,7 @@ impl State {
     pub(super) fn merge_rest(&self) -> u32 {
         const RUNS_PER_REST: usize = 6;
         const REST_MAX: usize = 3;
-        let spare_runs = (RUNS_WHILE_MERGING_MAX / 2).saturating_sub(self.level_0_runs);
+        let spare_runs = RUNS_BEHIND.saturating_sub(self.level_0_runs);
         let is_urgent = self.is_defragmenting || self.is_disk_tight;
         let rest = if is_urgent { 1 } else { (spare_runs / RUNS_PER_REST).clamp(1, REST_MAX) };
         u32::try_from(rest).expect("it is small")
@@ -83,14 +85,16 @@ impl State {
     /// Returns the pause before a flush, which grows as level 0 fills during a merge. Clients that write faster than the merge
     /// then meet many short delays, instead of one that lasts until its end.
     pub(super) fn flush_delay(&self) -> Duration {
-        const DELAY_PER_RUN: Duration = Duration::from_millis(40);
-        const SLOWED_RUNS: usize = RUNS_WHILE_MERGING_MAX / 2;
+        const DELAY_PER_RUN: Duration = Duration::from_millis(25);
+        const DELAY_MAX: Duration = Duration::from_secs(1);
+        const SLOWED_RUNS: usize = RUNS_WHILE_MERGING_MAX - RUNS_BEHIND;
         #[cfg(test)]
         if self.are_merges_held {
             return Duration::ZERO;
         }
         let runs = SLOWED_RUNS.saturating_sub(self.runs_max().saturating_sub(self.level_0_runs));
-        if self.is_merging { DELAY_PER_RUN * u32::try_from(runs).expect("it is small") } else { Duration::ZERO }
+        let delay = DELAY_PER_RUN * u32::try_from(runs).expect("it is small");
+        if self.is_merging || self.is_defragmenting { delay.min(DELAY_MAX) } else { Duration::ZERO }
     }
 
     fn runs_max(&self) -> usize {
@@ -147,6 +151,6 @@ mod tests {
         let delays: Vec<_> = states.take_while(State::has_room).map(|state| state.flush_delay()).collect();
         assert!(delays[..=32].iter().all(Duration::is_zero), "a store that keeps up is not slowed");
         assert!(delays.iter().all(|delay| *delay < Duration::from_millis(1500)));
-        assert!(delays.iter().sum::<Duration>() > Duration::from_secs(15), "the merge gains time");
+        assert!(delays.iter().sum::<Duration>() > Duration::from_secs(60), "the merge gains time");
     }
 }

@@ -212,7 +212,7 @@ fn writes_continue_during_a_defragmentation_and_during_the_merge_after_it() {
     hold_merges(&backend, true);
     let job = std::thread::spawn(backend.defragment().unwrap());
     eventually(|| progress.state().is_merging.then_some(()));
-    flush_buffers(&mut backend, 70); // More flushes than may wait for an ordinary merge.
+    flush_buffers(&mut backend, 130); // More flushes than may wait for an ordinary merge.
     assert!(!job.is_finished());
 
     progress.change(|state| state.is_defragmentation_released = true);
