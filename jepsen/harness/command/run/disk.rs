@@ -11,7 +11,7 @@ use anyhow::Context as _;
 use fuser::{
     BackgroundSession, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
     LockOwner, MountOption, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    ReplyEmpty, ReplyEntry, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
 };
 use quorate_core::rng::Rng;
 
@@ -106,12 +106,19 @@ fn offset(number: u64) -> usize {
 
 impl Filesystem for Files {
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let store = self.store();
+        let mut store = self.store();
         let found = store.names(parent.0).and_then(|names| names.get(name)).copied();
-        match found.and_then(|number| Some((number, store.node(number)?))) {
-            Some((number, node)) => reply.entry(&TTL, &attributes(number, node), Generation(0)),
+        match found.and_then(|number| Some(attributes(number, store.node(number)?))) {
+            Some(attributes) => {
+                store.hold(attributes.ino.0);
+                reply.entry(&TTL, &attributes, Generation(0));
+            }
             None => reply.error(Errno::ENOENT),
         }
+    }
+
+    fn forget(&self, _: &Request, ino: INodeNo, lookups: u64) {
+        self.store().release(ino.0, lookups);
     }
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
@@ -189,25 +196,6 @@ impl Filesystem for Files {
         if is_done { reply.ok() } else { reply.error(Errno::ENOENT) }
     }
 
-    fn open(&self, _: &Request, ino: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
-        self.store().opened(ino.0);
-        reply.opened(FileHandle(0), FopenFlags::empty());
-    }
-
-    fn release(
-        &self,
-        _: &Request,
-        ino: INodeNo,
-        _: FileHandle,
-        _: OpenFlags,
-        _: Option<LockOwner>,
-        _: bool,
-        reply: ReplyEmpty,
-    ) {
-        self.store().closed(ino.0);
-        reply.ok();
-    }
-
     fn create(
         &self,
         _: &Request,
@@ -225,7 +213,7 @@ impl Filesystem for Files {
         let attributes = attributes(0, &node);
         match store.add(parent.0, name, node) {
             Some(number) => {
-                store.opened(number);
+                store.hold(number);
                 let attributes = FileAttr { ino: INodeNo(number), ..attributes };
                 reply.created(&TTL, &attributes, Generation(0), FileHandle(0), FopenFlags::empty());
             }

@@ -32,8 +32,9 @@ pub(super) struct Data {
     /// The sectors that have changed since the last sync.
     changed: BTreeSet<usize>,
     pub(super) modified: Option<SystemTime>,
-    /// A file without a name is kept while it is open.
-    open: usize,
+    /// The kernel's references, which keep a file without a name. Counting open files is not enough, because `open(2)` first
+    /// looks the name up, and another process may replace the file between those two requests.
+    references: u64,
 }
 
 /// Bytes whose trailing zeros take no memory, because servers preallocate their logs.
@@ -183,15 +184,16 @@ impl Store {
         !fails
     }
 
-    pub(super) fn opened(&mut self, number: u64) {
+    /// Counts a reference that the kernel has received.
+    pub(super) fn hold(&mut self, number: u64) {
         if let Some(data) = self.file(number) {
-            data.open += 1;
+            data.references += 1;
         }
     }
 
-    pub(super) fn closed(&mut self, number: u64) {
+    pub(super) fn release(&mut self, number: u64, references: u64) {
         if let Some(data) = self.file(number) {
-            data.open = data.open.saturating_sub(1);
+            data.references = data.references.saturating_sub(references);
         }
     }
 
@@ -201,7 +203,7 @@ impl Store {
         number == ROOT || self.nodes.values().any(names)
     }
 
-    /// Drops files that are not open, have no name, and cannot get one back in a power cut.
+    /// Drops files that have no reference and no name, and cannot get one back in a power cut.
     fn forget_unnamed(&mut self) {
         let current = self.nodes.keys().filter_map(|number| self.names(*number));
         let named = current.chain(self.durable_folders.values()).flat_map(Names::values).copied();
@@ -209,7 +211,7 @@ impl Store {
         let named: BTreeSet<u64> = named.chain(unsynced).chain([ROOT]).collect();
         self.durable_folders.retain(|number, _| named.contains(number));
         self.nodes.retain(|number, node| match node {
-            Node::File(data) => data.open > 0 || named.contains(number),
+            Node::File(data) => data.references > 0 || named.contains(number),
             Node::Folder(_) => named.contains(number),
         });
     }
@@ -286,7 +288,7 @@ impl Data {
             }
         }
         self.bytes.clone_from(&self.durable);
-        self.open = 0;
+        self.references = 0;
     }
 }
 
@@ -371,14 +373,14 @@ mod tests {
     }
 
     #[test]
-    fn a_file_without_a_name_stays_while_it_is_open() {
+    fn a_file_without_a_name_stays_while_the_kernel_refers_to_it() {
         let mut store = Store::new();
         let number = store.add(ROOT, OsStr::new("a"), Node::File(Data::default())).expect("the root is there");
-        store.opened(number);
+        store.hold(number);
         assert!(store.remove(ROOT, OsStr::new("a")));
         store.sync(ROOT);
         assert!(store.node(number).is_some() && !store.is_named(number));
-        store.closed(number);
+        store.release(number, 1);
         store.sync(ROOT);
         assert!(store.node(number).is_none());
     }
