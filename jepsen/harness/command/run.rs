@@ -238,6 +238,7 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
         },
     };
     progress.finish_and_clear();
+    let ended = ended.map_err(|error| cluster.explain(error));
     writers.shutdown().await;
     watchers.shutdown().await;
     let measurements = recorder.measurements();

@@ -328,6 +328,22 @@ impl Cluster {
         Ok(proxies.chain(members).try_for_each(Process::check_running)?)
     }
 
+    /// Adds the last log lines of each member that has exited to `error`, which may only mention a broken connection.
+    pub(crate) fn explain(&mut self, mut error: anyhow::Error) -> anyhow::Error {
+        const LINES: usize = 5;
+        // A process closes its connections shortly before its exit can be seen.
+        std::thread::sleep(Duration::from_millis(200));
+        for member in self.members.values_mut() {
+            if let Err(quorate_launcher::Error::Exited { name, status, log }) = member.process.check_running() {
+                let log = fs::read_to_string(log).unwrap_or_default();
+                let lines: Vec<&str> = log.lines().collect();
+                let last = lines[lines.len().saturating_sub(LINES)..].join("\n");
+                error = anyhow::anyhow!("{error:#}\n{name} has exited with {status}. Its log ends with:\n{last}");
+            }
+        }
+        error
+    }
+
     /// Fails unless a member answers a write and a linearizable read.
     pub(crate) async fn probe(&self, number: usize) -> anyhow::Result<()> {
         probe(&self.connection(number)).await
