@@ -152,8 +152,7 @@ fn identify(page: &Value) -> Option<Program> {
 /// Returns how many entries up to the index `latest` a member has not applied, or why the member is unusable.
 fn lag(member: &doctor::Member, latest: u64) -> std::result::Result<u64, Cause> {
     let cause = |kind, problem: &str, advice: &str| Cause { kind, problem: problem.into(), advice: advice.into() };
-    let mut errors = member.answer.iter().flat_map(|answer| &answer.status.errors);
-    if let Some(shortage) = errors.find(|error| error.starts_with("short of disk space")) {
+    if let Some(shortage) = member.answer.iter().find_map(|answer| doctor::disk_shortage(&answer.status)) {
         return Err(cause(DISK_SPACE, &format!("is {shortage}"), "free up space, or enlarge its disk"));
     }
     match &member.answer {
