@@ -53,6 +53,7 @@ mod engine;
 mod filling;
 mod folder;
 mod merge;
+mod merger;
 mod pacing;
 mod progress;
 pub(crate) mod read_only;

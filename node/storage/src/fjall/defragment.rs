@@ -4,12 +4,12 @@ use std::ops::Bound;
 use std::thread;
 use std::time::Duration;
 
-use super::BackendError;
 use super::damage::failed;
 use super::folder::TableFiles;
 use super::pacing::Pacer;
 use super::shared::Shared;
 use super::workers::release;
+use super::{BackendError, engine, merger};
 
 /// An estimate of the bytes that a table needs for a row, besides its key and value.
 const ROW_OVERHEAD_BYTES: u64 = 16;
@@ -33,22 +33,26 @@ fn flush_and_merge(shared: &Shared, frozen: u64) -> Result<(), BackendError> {
     if shared.progress.wait_for(Duration::MAX, |state| state.flushed >= frozen) {
         match shortage(shared) {
             Ok(Some(why)) => return Err(BackendError::Failed(why)),
-            Ok(None) => merge_all(shared),
+            Ok(None) => match merge_all(shared) {
+                Err(error) if error.is_out_of_space() => return Err(error),
+                result => result.unwrap_or_else(|error| shared.fail(&error)),
+            },
             Err(error) => shared.fail(&failed(error)),
         }
     }
     shared.check()
 }
 
-fn merge_all(shared: &Shared) {
+fn merge_all(shared: &Shared) -> Result<(), BackendError> {
     if shared.progress.state().is_stopped() {
-        return;
+        return Ok(());
     }
     shared.progress.change(|state| state.is_defragmenting = true);
     let merge = || {
-        release(shared).and_then(|()| shared.engine.merge_all()).map_err(failed)?;
+        release(shared)?;
+        merger::attempt(shared, &shared.engine.rows, engine::merge_all)?;
         shared.measure()?;
-        release(shared).map_err(failed)
+        release(shared)
     };
     // A merge permanently lowers the priority of its thread.
     let result = thread::scope(|scope| {
@@ -56,11 +60,11 @@ fn merge_all(shared: &Shared) {
         thread.map_err(failed)?.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     });
     shared.progress.change(|state| (state.is_defragmenting, state.backlog_runs) = (false, state.level_0_runs));
-    result.unwrap_or_else(|error| shared.fail(&error));
+    result
 }
 
 /// Returns an error message if the disk has no room for the merged tables. fjall writes all of them before it deletes
-/// any table, and a full disk would make the member exit.
+/// any table.
 fn shortage(shared: &Shared) -> fjall::Result<Option<String>> {
     let needed = |merged_bytes: u64| {
         merged_bytes + merged_bytes / 4 + (64 * merged_bytes).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES)

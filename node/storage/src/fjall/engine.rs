@@ -1,7 +1,6 @@
 //! The fjall database of one generation.
 //!
-//! This is the only file that calls undocumented methods of fjall. There are three, `major_compact`,
-//! `rotate_memtable` and `worker_threads_unchecked`, and each call states its reason.
+//! This is the only file that uses undocumented parts of fjall, and each use states its reason.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,21 +10,19 @@ use fjall::compaction::filter::Factory;
 use fjall::config::{
     BlockSizePolicy, BloomConstructionPolicy, FilterPolicy, FilterPolicyEntry, PartitioningPolicy, PinningPolicy,
 };
-use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
+use fjall::{AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions};
 
-use super::Options;
+use super::damage::failed;
 use super::folder::TableFiles;
+use super::{BackendError, Options};
 
 const KEYSPACE: &str = "rows";
 
 /// fjall merges level 0 into the next level once it has this many tables. Each such merge rewrites the whole next
-/// level, because every write buffer has rows from both ends of the key space. A higher number makes reads slower, and
-/// fjall delays its own writes from 20 tables on.
+/// level, because every write buffer has rows from both ends of the key space. A higher number makes reads slower.
 pub(super) const LEVEL_0_TABLES: u8 = 14;
 /// The size of a table's blocks. Four times fjall's default, because lists and startup scan many rows.
 const BLOCK_BYTES: u32 = 16 << 10;
-/// A key that no row has.
-const UNUSED_KEY: &[u8] = b"\xff\xff unused";
 
 /// An open fjall database with its only keyspace.
 pub(super) struct Engine {
@@ -43,8 +40,8 @@ impl Engine {
         merges: Option<Arc<dyn Factory>>,
     ) -> fjall::Result<Self> {
         let database = Database::builder(path)
-            // With several workers, the first one spins while a merge is waiting for one of the others.
-            .worker_threads(1)
+            // Undocumented. An open generation has no worker, because it runs its merges itself: see `merger.rs`.
+            .worker_threads_unchecked(usize::from(merges.is_none()))
             .cache_size(options.cache_bytes)
             .max_cached_files(Some(open_tables))
             .manual_journal_persist(true)
@@ -63,14 +60,27 @@ impl Engine {
         Ok(Self { rows, database })
     }
 
-    /// Fails if fjall's worker has stopped because of an error. fjall logs that error, but does not return it.
-    pub(super) fn check(&self) -> fjall::Result<()> {
-        self.database.persist(PersistMode::Buffer)
+    /// Runs the next merge that the strategy of `rows` chooses, if any. A tree with several levels may need more steps.
+    pub(super) fn merge_once(&self, rows: &Keyspace) -> fjall::Result<()> {
+        // Undocumented. fjall's worker makes the same call, but cannot continue after an error.
+        Ok(rows.tree.compact(rows.config.compaction_strategy.clone(), self.watermark())?)
     }
 
-    /// Makes fjall look for tables to merge. It takes only one step per ingestion, but a tree with several levels needs
-    /// more steps than that.
-    pub(super) fn request_merge(&self) -> fjall::Result<()> {
+    /// Returns the sequence number below which no snapshot needs a replaced row or table.
+    fn watermark(&self) -> u64 {
+        self.database.supervisor.snapshot_tracker.get_seqno_safe_to_gc()
+    }
+
+    /// Raises the [watermark](Engine::watermark) past the closed snapshots, which fjall does at the end of an ingestion.
+    /// Does nothing if the disk is too full for an empty file.
+    pub(super) fn note_closed_snapshots(&self) -> Result<(), BackendError> {
+        match self.ingest_nothing().map_err(failed) {
+            Err(error) if error.is_out_of_space() => Ok(()),
+            result => result,
+        }
+    }
+
+    fn ingest_nothing(&self) -> fjall::Result<()> {
         let files = TableFiles::of(self.rows.path());
         let before = files.list();
         let ingestion = self.rows.start_ingestion()?;
@@ -88,26 +98,37 @@ impl Engine {
 
     /// Advances fjall's sequence number without changing a row. fjall discards a row or a table only if the oldest
     /// snapshot is at least two numbers newer than the write that replaced it.
-    ///
-    /// Waits for merges if level 0 has 20 runs or more.
-    pub(super) fn advance(&self) -> fjall::Result<()> {
-        self.rows.remove(UNUSED_KEY)
+    pub(super) fn advance(&self) {
+        // Undocumented. A write has the same effect, but needs disk space and a worker. The lock keeps an ingestion's number
+        // from becoming visible before its tables.
+        let (_no_change, supervisor) = (self.rows.tree.get_version_history_lock(), &self.database.supervisor);
+        supervisor.snapshot_tracker.publish(supervisor.seqno.next());
     }
 
-    /// Deletes the replaced tables that no snapshot needs. Waits like [`Engine::advance`].
-    pub(super) fn delete_replaced_tables(&self) -> fjall::Result<()> {
-        self.advance()?; // An empty memtable is not rotated.
+    /// Deletes the replaced tables that no snapshot needs.
+    pub(super) fn delete_replaced_tables(&self) -> Result<(), BackendError> {
+        self.note_closed_snapshots()?;
         // Undocumented. Otherwise fjall deletes replaced tables only at the end of a later merge, so an idle member
         // would never get the space back.
-        self.rows.rotate_memtable().map(drop)
+        self.rows.tree.get_version_history_lock().maintenance(self.rows.path(), self.watermark()).map_err(failed)
     }
+}
 
-    /// Merges all tables into the last level. Ingestions continue meanwhile, but other merges wait.
-    pub(super) fn merge_all(&self) -> fjall::Result<()> {
-        // Undocumented. No documented method starts a merge, and copying the rows to a new generation would need a
-        // log record to switch to it.
-        self.rows.major_compact()
-    }
+/// Merges all tables into the last level. Ingestions continue meanwhile.
+pub(super) fn merge_all(rows: &Keyspace) -> fjall::Result<()> {
+    // Undocumented. No documented method starts a merge, and copying the rows to a new generation would need a
+    // log record to switch to it.
+    rows.major_compact()
+}
+
+/// Returns the ID of the next new table. Undocumented, and needed to find the files of a failed merge.
+pub(super) fn next_table(rows: &Keyspace) -> u64 {
+    rows.tree.next_table_id()
+}
+
+/// Returns the number of the manifest in fjall's memory. Undocumented, and needed to confirm that a failed merge changed nothing.
+pub(super) fn manifest_number(rows: &Keyspace) -> u64 {
+    rows.tree.current_version().id()
 }
 
 /// fjall stores these options when it creates the keyspace, and ignores them when it opens an existing one.

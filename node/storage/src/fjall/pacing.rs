@@ -25,13 +25,6 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 const FREE_BYTES_MIN: u64 = 32 << 20;
 /// A merge waits for disk space at most this long in total, because it also blocks the merges that could free some.
 const POSTPONEMENT_MAX: Duration = Duration::from_secs(60);
-/// A merge waits without a time limit while less than this is free, because a failed write would end the process.
-const FULL_BYTES: u64 = 4 << 20;
-/// A merge checks for a full disk after this many bytes, because another program can fill it at any moment.
-const CHECK_BYTES: usize = 8 << 10;
-/// After this many consecutive checks that exceed the time below, as on a network file system, a merge checks once per piece.
-const SLOW_CHECKS_MAX: u32 = 8;
-const CHECK_TIME_MAX: Duration = Duration::from_micros(20);
 
 /// The generation is being closed.
 pub(super) struct Closing;
@@ -89,7 +82,7 @@ impl Factory for Merges {
         }
         self.progress.change(|state| state.is_merging = true);
         let pacer = Pacer::new(&self.progress, self.files.clone());
-        Box::new(Merge { pacer, postponed: Duration::ZERO, unchecked_bytes: CHECK_BYTES, slow_checks: 0 })
+        Box::new(Merge { pacer, postponed: Duration::ZERO })
     }
 }
 
@@ -102,27 +95,21 @@ struct Merge {
     pacer: Pacer,
     /// The time that this merge has waited for disk space.
     postponed: Duration,
-    /// The bytes since the latest check of the free space, and the number of consecutive checks that were slow.
-    unchecked_bytes: usize,
-    slow_checks: u32,
 }
 
 impl Merge {
-    fn free_bytes(&mut self) -> Option<u64> {
+    fn free_bytes(&self) -> Option<u64> {
         #[cfg(test)]
         if let Some(bytes) = self.pacer.progress.state().free_bytes {
             return Some(bytes);
         }
-        let (began, bytes) = (Instant::now(), self.pacer.files.free_bytes());
-        self.slow_checks = if began.elapsed() > CHECK_TIME_MAX { self.slow_checks.saturating_add(1) } else { 0 };
-        bytes
+        self.pacer.files.free_bytes()
     }
 
-    /// Waits while less than `wanted_bytes` are free. Meanwhile the member ends old readers, and deletes replaced tables.
-    fn wait_for_space(&mut self, wanted_bytes: u64) {
-        self.unchecked_bytes = 0;
-        while let Some(free_bytes) = self.free_bytes()
-            && free_bytes < if self.postponed < POSTPONEMENT_MAX { wanted_bytes } else { FULL_BYTES }
+    /// Waits while the disk is nearly full. Meanwhile the member ends old readers, and deletes replaced tables.
+    fn wait_for_space(&mut self) {
+        while self.postponed < POSTPONEMENT_MAX
+            && let Some(free_bytes) = self.free_bytes().filter(|free| *free < FREE_BYTES_MIN)
         {
             if self.postponed.is_zero() {
                 tracing::warn!(free_bytes, "postponed a merge of tables because the disk is nearly full");
@@ -143,13 +130,17 @@ impl CompactionFilter for Merge {
             let is_defragmentation = std::thread::current().name() == Some("quorate-defrag");
             !state.are_merges_held || (is_defragmentation && state.is_defragmentation_released)
         });
+        #[cfg(test)]
+        {
+            let left = &mut self.pacer.progress.state().rows_until_full;
+            if let Some(rows) = left.take() {
+                *left = Some(rows.checked_sub(1).ok_or(io::Error::from(io::ErrorKind::StorageFull))?);
+            }
+        }
         let bytes = item.key().len() + item.value()?.len();
         let paced = self.pacer.row(bytes, State::merge_rest);
-        self.unchecked_bytes += bytes;
         if self.pacer.bytes == 0 {
-            self.wait_for_space(FREE_BYTES_MIN);
-        } else if self.unchecked_bytes >= CHECK_BYTES && self.slow_checks < SLOW_CHECKS_MAX {
-            self.wait_for_space(FULL_BYTES);
+            self.wait_for_space();
         }
         if paced.is_err() {
             // An error is the only way to stop a merge, but it is no failure that fjall should log. The thread exits

@@ -36,6 +36,8 @@ pub(super) struct State {
     /// The runs that accumulated in level 0 during a defragmentation, until they are merged. They do not count towards
     /// [`RUNS_WHILE_MERGING_MAX`], because writes would otherwise stop for the whole of that long merge.
     pub(super) backlog_runs: usize,
+    /// Whether the tables have changed since fjall last looked for a merge.
+    pub(super) is_merge_wanted: bool,
     pub(super) is_merging: bool,
     pub(super) is_defragmenting: bool,
     /// Whether the disk lacks the room for large write buffers and for slow merges.
@@ -50,6 +52,9 @@ pub(super) struct State {
     /// Whether a defragmentation continues although merges are held.
     #[cfg(test)]
     pub(super) is_defragmentation_released: bool,
+    /// The number of rows after which a merge finds the disk full, once.
+    #[cfg(test)]
+    pub(super) rows_until_full: Option<u64>,
     /// The free disk space to report instead of the real one.
     #[cfg(test)]
     pub(super) free_bytes: Option<u64>,

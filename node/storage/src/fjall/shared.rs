@@ -31,7 +31,7 @@ use super::{BackendError, Options, scrub};
 const ROWS_PER_DELETE: u64 = 64;
 /// The disk is *tight* if its free space is below twice the size of the tables, plus this many write buffers.
 const SPARE_BUFFERS: u64 = 40;
-/// The free space without which no write of fjall is started, because fjall treats most failed writes as fatal.
+/// The free space that fjall needs for its manifest.
 const METADATA_BYTES: u64 = 1 << 20;
 /// A write buffer is not flushed for its size before it reaches the maximum size divided by this number.
 const BUFFER_PART_MIN: u64 = 4;
@@ -66,6 +66,9 @@ pub(super) struct Shared {
     measurement: Mutex<TableSizes>,
     /// Held during a defragmentation.
     pub(super) defragmentation: Mutex<()>,
+    /// Held during a merge, and during an ingestion. A thread that needs both takes them in this order.
+    pub(super) merge: Mutex<()>,
+    pub(super) ingestion: Mutex<()>,
     /// Whether another generation has been opened since this one.
     pub(super) is_replaced: AtomicBool,
     pub(super) engine: Engine,
@@ -116,6 +119,8 @@ impl Shared {
             replaced_bytes: AtomicU64::new(0),
             measurement: Mutex::default(),
             defragmentation: Mutex::default(),
+            merge: Mutex::default(),
+            ingestion: Mutex::default(),
             is_replaced: AtomicBool::new(false),
             engine,
             folder: Folder { path: path.to_owned(), doomed: AtomicBool::new(false) },

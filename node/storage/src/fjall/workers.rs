@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use super::BackendError;
 use super::damage::failed;
 use super::folder::{HeldTables, TableFiles};
 use super::merge::Merge;
@@ -13,6 +12,7 @@ use super::pacing::Pacer;
 use super::progress::State;
 use super::shared::Shared;
 use super::view::Frozen;
+use super::{BackendError, merger};
 
 /// The interval of the upkeep while the tables are changing, and while they are not.
 const BUSY_INTERVAL: Duration = Duration::from_millis(20);
@@ -23,8 +23,6 @@ const SPACE_INTERVAL: Duration = Duration::from_millis(100);
 const FLUSH_RETRIES_MAX: u32 = 6;
 /// The longest wait for readers of replaced tables. After it, the upkeep deletes the tables later.
 const READERS_TIMEOUT: Duration = Duration::from_millis(100);
-/// Replaced tables are left to the next merge if level 0 has this many runs, because fjall delays writes from 20 on.
-const RELEASE_RUNS_MAX: usize = 19;
 
 /// The threads of an open generation. Dropping this value stops them, and interrupts a long merge.
 pub(super) struct Workers {
@@ -35,7 +33,9 @@ pub(super) struct Workers {
 impl Workers {
     pub(super) fn start(shared: &Arc<Shared>) -> Result<Self, BackendError> {
         let mut workers = Self { shared: Arc::clone(shared), threads: Vec::new() };
-        for (name, work) in [("quorate-flush", flush as fn(&Shared) -> _), ("quorate-upkeep", upkeep)] {
+        for (name, work) in
+            [("quorate-flush", flush as fn(&Shared) -> _), ("quorate-upkeep", upkeep), ("quorate-merge", merger::run)]
+        {
             let shared = Arc::clone(shared);
             let run = move || work(&shared).unwrap_or_else(|error| shared.fail(&error));
             workers.threads.push(thread::Builder::new().name(name.to_owned()).spawn(run).map_err(failed)?);
@@ -84,6 +84,7 @@ fn ingest_when_it_fits(shared: &Shared, frozen: &Frozen) -> Result<bool, Backend
     let (mut failures, mut is_logged) = (0, false);
     loop {
         if shared.has_room_for(frozen.buffer.bytes()) {
+            let _ingestion = shared.ingestion.lock().expect("no holder panics");
             match ingest(shared, frozen).map_err(failed) {
                 Err(error) if error.is_out_of_space() && failures < FLUSH_RETRIES_MAX => failures += 1,
                 result => return result,
@@ -123,8 +124,8 @@ fn ingest(shared: &Shared, frozen: &Frozen) -> fjall::Result<bool> {
     Ok(true)
 }
 
-/// Watches fjall, which reports nothing by itself. It notices failed merges, requests merges until the tables stop
-/// changing, and frees the space of replaced tables.
+/// Watches fjall, which reports nothing by itself. It requests merges until the tables stop changing, and frees
+/// the space of replaced tables.
 fn upkeep(shared: &Shared) -> Result<(), BackendError> {
     let mut held = HeldTables::new(&shared.folder.path);
     let mut manifest = shared.measure()?;
@@ -137,10 +138,6 @@ fn upkeep(shared: &Shared) -> Result<(), BackendError> {
         if !shared.progress.wait_for(interval, |state| activity(state) != before) {
             return Ok(());
         }
-        if shared.engine.check().is_err() {
-            let why = "backend: merging tables has failed; the storage engine has logged the cause";
-            return Err(BackendError::Failed(why.to_owned()));
-        }
         let latest = shared.measure()?;
         let state = shared.progress.state();
         let (is_active, has_room) = (activity(&state) != before, state.has_room());
@@ -151,31 +148,25 @@ fn upkeep(shared: &Shared) -> Result<(), BackendError> {
         }
         let usage = shared.usage();
         held.update(usage.table_bytes + usage.transient_bytes);
-        if !shared.has_room_for(0) {
-            continue;
-        }
         if is_merging {
-            release_for_postponed_merge(shared).map_err(failed)?;
+            release_for_postponed_merge(shared)?;
             continue;
         }
         if latest != manifest || !has_room {
             manifest = latest;
             shared.renew_snapshot();
-            match shared.engine.request_merge().map_err(failed) {
-                Err(error) if error.is_out_of_space() => {} // The next flush requests a merge too.
-                result => result?,
-            }
+            shared.engine.note_closed_snapshots()?;
+            shared.progress.change(|state| state.is_merge_wanted = true);
         } else if has_replaced_tables && changed.elapsed() >= IDLE_INTERVAL && !shared.has_old_readers() {
-            release(shared).map_err(failed)?;
-            // fjall now writes in the background, and may fail.
+            release(shared)?;
+            // Measure the freed space soon.
             changed = Instant::now();
         }
     }
 }
 
-/// Deletes the tables that earlier merges have replaced, if the running merge is waiting for disk space. This happens
-/// at most once per merge, because each release leaves a memtable for fjall's busy worker, and four of them block.
-fn release_for_postponed_merge(shared: &Shared) -> fjall::Result<()> {
+/// Deletes the tables that earlier merges have replaced, if the running merge is waiting for disk space.
+fn release_for_postponed_merge(shared: &Shared) -> Result<(), BackendError> {
     if !shared.progress.state().is_release_wanted || shared.has_old_readers() {
         return Ok(());
     }
@@ -187,18 +178,11 @@ fn release_for_postponed_merge(shared: &Shared) -> fjall::Result<()> {
 }
 
 /// Lets fjall discard the tables and rows that have been replaced, as far as no reader needs them.
-pub(super) fn release(shared: &Shared) -> fjall::Result<()> {
-    let would_wait = || shared.progress.state().level_0_runs >= RELEASE_RUNS_MAX || !shared.has_room_for(0);
-    if would_wait() {
-        return Ok(());
-    }
-    shared.engine.advance()?;
+pub(super) fn release(shared: &Shared) -> Result<(), BackendError> {
+    shared.engine.advance();
     shared.renew_snapshot();
     let deadline = Instant::now() + READERS_TIMEOUT;
     while shared.has_old_readers() && Instant::now() < deadline && shared.progress.wait_for(BUSY_INTERVAL, |_| false) {}
-    if would_wait() {
-        return Ok(());
-    }
     if !shared.has_old_readers() {
         shared.progress.change(|state| state.has_replaced_tables = false);
     }

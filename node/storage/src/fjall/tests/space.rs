@@ -196,6 +196,27 @@ fn a_merge_waits_for_disk_space_while_flushes_continue() {
 }
 
 #[test]
+fn a_merge_that_finds_the_disk_full_leaves_no_files_and_is_repeated() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut backend, mut model, mut seed) = (backend(folder.path(), Options::default()), MemRows::default(), 1);
+    let shared = Arc::clone(backend.handle.shared());
+    let unlisted_bytes = || shared.measure().map(|_| shared.usage().transient_bytes).unwrap();
+    shared.progress.change(|state| state.rows_until_full = Some(40));
+    for applied in 1..=u64::from(engine::LEVEL_0_TABLES) + 2 {
+        commit(&mut backend, &mut model, &(0..50).map(|key| put(key, noise(&mut seed))).collect::<Vec<_>>());
+        flush(&mut backend, applied);
+    }
+    eventually(|| (manifest(&backend).level_0_runs() <= 2 && unlisted_bytes() == 0).then_some(()));
+    assert_eq!(shared.progress.state().rows_until_full, None, "no merge failed");
+
+    shared.progress.change(|state| state.rows_until_full = Some(40));
+    assert!(backend.defragment().unwrap()().unwrap_err().is_out_of_space());
+    assert_eq!(unlisted_bytes(), 0);
+    backend.defragment().unwrap()().unwrap();
+    assert_eq!(rows(&backend.snapshot()), rows(&model));
+}
+
+#[test]
 fn writes_continue_during_a_defragmentation_and_during_the_merge_after_it() {
     let folder = tempfile::tempdir().unwrap();
     let mut backend = backend(folder.path(), SMALL);
