@@ -63,6 +63,15 @@ impl<'a> Bounds<'a> {
         Ok(Self { members, memory_bytes, disk_peak_bytes: 0, memory_peak_bytes: 0 })
     }
 
+    /// Lets each member start with its whole disk in use, for [`RECLAIM_TIMEOUT`]. A backup or a snapshot transfer that has just
+    /// ended may keep tables beyond the bound, as long as they fit on the disk.
+    pub(super) fn after_readers(mut self, disk_bytes: u64) -> Self {
+        for member in &mut self.members {
+            member.sizes.add(Instant::now(), disk_bytes);
+        }
+        self
+    }
+
     /// Returns the first violation.
     pub(super) async fn monitor(&mut self) -> Failure {
         loop {

@@ -55,7 +55,7 @@ pub(super) async fn run(
         let duration = Duration::from_secs(1 + rng.below(flags.ailment_seconds));
         println!("{:5} s, {ailment:?} on m{sick} for {duration:?}; m{leader} leads", began.elapsed().as_secs());
         run_episode(flags, site, workload, Episode { ailment, duration, sick, healthy, spare }, &mut rng).await?;
-        Bounds::new(site.cluster, site.disks, memory_bytes)?.finish().await?;
+        Bounds::new(site.cluster, site.disks, memory_bytes)?.after_readers(flags.disk_bytes()).finish().await?;
         count += 1;
     }
     Ok(())
