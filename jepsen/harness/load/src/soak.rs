@@ -168,7 +168,7 @@ async fn test(
 ) -> Result<(), Failure> {
     let memory_bytes = groups.is_empty().then_some(flags.memory_mib * MIB);
     let mut store = Store::new(cluster, flags.cpu_percent)?;
-    let mut workload = Workload::start(cluster, &mut store, flags.seed, flags.disk_bytes(), flags.store_mib).await?;
+    let mut workload = Workload::start(cluster, &mut store, flags).await?;
     if let Some(network) = network {
         episodes::run(flags, &mut Site { cluster, disks, groups, network }, &mut workload, memory_bytes).await?;
     } else {

@@ -16,9 +16,9 @@ use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
-use super::MIB;
 use super::probes::Probes;
 use super::store::{Area, CALL_TIMEOUT, Store, VALUE_BYTES_MAX};
+use super::{Flags, MIB};
 use crate::cluster::Cluster;
 use crate::cost::client::{Call, Client};
 use crate::deadline::bounded;
@@ -76,25 +76,30 @@ pub(super) struct Workload<'a> {
     round: Vec<Step>,
     queue_end: u64,
     disk_bytes: u64,
+    memory_bytes: u64,
     /// The size of the values that stay in the store throughout the test.
     resident_mib: u64,
 }
 
 impl<'a> Workload<'a> {
     /// Writes the keys that the probes read, measures the probes, and writes the resident values.
-    pub(super) async fn start(
-        cluster: &Cluster,
-        store: &'a mut Store,
-        seed: u64,
-        disk_bytes: u64,
-        resident_mib: u64,
-    ) -> Result<Self, Failure> {
+    pub(super) async fn start(cluster: &Cluster, store: &'a mut Store, flags: &Flags) -> Result<Self, Failure> {
         store.put(Area::Hot, HOT_KEYS, SMALL_BYTES).await?;
         store.put(Area::Queue, 0..QUEUE_LENGTH, SMALL_BYTES).await?;
         let probes = Probes::measure(cluster, store).await?;
-        let (endpoint, rng) = (cluster.endpoints().remove(0), Rng::new(seed));
-        let mut workload =
-            Self { endpoint, store, probes, rng, round: Vec::new(), queue_end: QUEUE_LENGTH, disk_bytes, resident_mib };
+        let (endpoint, rng) = (cluster.endpoints().remove(0), Rng::new(flags.seed));
+        let (disk_bytes, memory_bytes, resident_mib) = (flags.disk_bytes(), flags.memory_mib * MIB, flags.store_mib);
+        let mut workload = Self {
+            endpoint,
+            store,
+            probes,
+            rng,
+            round: Vec::new(),
+            queue_end: QUEUE_LENGTH,
+            disk_bytes,
+            memory_bytes,
+            resident_mib,
+        };
         for mib in 0..resident_mib {
             workload.write_resident(mib).await?;
         }
@@ -203,11 +208,14 @@ impl<'a> Workload<'a> {
 
     async fn large_delete(&mut self) -> Result<(), Failure> {
         const BATCH: u64 = 128;
-        let bytes = self.draw(0..400) as usize;
-        for batch in 0..self.draw(50..400) {
-            self.store.put(Area::Bulk, batch * BATCH..(batch + 1) * BATCH, bytes).await?;
+        let (bytes, batches) = (self.draw(0..400), self.draw(50..400));
+        for batch in 0..batches {
+            self.store.put(Area::Bulk, batch * BATCH..(batch + 1) * BATCH, bytes as usize).await?;
         }
-        self.store.delete(Area::Bulk, ALL, self.rng.chance(1, 2)).await
+        // docs/reference/limits.md defines the size of a reply, and allows a write's reply about a tenth of the memory.
+        let reply_bytes = batches * BATCH * (Area::Bulk.key(0).len() as u64 + bytes + 200);
+        let prev_kv = self.rng.chance(1, 2) && reply_bytes <= self.memory_bytes / 10;
+        self.store.delete(Area::Bulk, ALL, prev_kv).await
     }
 
     async fn backup(&self) -> Result<(), Failure> {
