@@ -3,7 +3,7 @@
 
 use std::io::{self, Write};
 
-use quorate_core::mutant::{self, Mutant};
+use quorate_core::mutant::{self, AnyMutant, Mutant};
 
 use crate::modes::run::{cpu_seconds, run};
 use crate::modes::{migrate, trials};
@@ -19,6 +19,13 @@ pub use ledger::{Ledger, Try};
 #[must_use]
 pub fn find(id: &str) -> Option<Mutant> {
     Mutant::ALL.iter().copied().find(|mutant| mutant.id().eq_ignore_ascii_case(id))
+}
+
+/// Returns the mutant with this ID, also if it is newer than [`Mutant`].
+#[doc(hidden)]
+#[must_use]
+pub fn find_any(id: &str) -> Option<AnyMutant> {
+    AnyMutant::ALL.iter().copied().find(|mutant| mutant.id().eq_ignore_ascii_case(id))
 }
 
 /// How long to try.
@@ -135,10 +142,25 @@ pub fn matrix_from(
     ledger: &mut Ledger,
     out: &mut impl Write,
 ) -> io::Result<bool> {
+    matrix_of_any(&Vec::from_iter(mutants.iter().copied().map(AnyMutant::from)), first_seeds, effort, ledger, out)
+}
+
+/// Runs [`matrix_from`] for mutants that may be newer than [`Mutant`].
+///
+/// # Errors
+/// See [`matrix`].
+#[doc(hidden)]
+pub fn matrix_of_any(
+    mutants: &[AnyMutant],
+    first_seeds: &FirstSeeds,
+    effort: Effort,
+    ledger: &mut Ledger,
+    out: &mut impl Write,
+) -> io::Result<bool> {
     writeln!(out, "{:<7}{:<14}{:>8}{:>8}{:>11}  mistake", "mutant", "killed by", "seeds", "CPU s", "seed")?;
     let (mut alive, mut all_kills) = (0, Vec::new());
     for &mutant in mutants {
-        let effort = Effort { from: first_seeds.of(mutant).unwrap_or(effort.from), ..effort };
+        let effort = Effort { from: first_seeds.of_any(mutant).unwrap_or(effort.from), ..effort };
         let tries = row(mutant, effort, ledger)?;
         let mut kills: Vec<&Try> = tries.iter().filter(|made| made.oracle.is_some()).collect();
         kills.sort_by(|one, two| one.cpu_seconds.total_cmp(&two.cpu_seconds));
@@ -167,7 +189,7 @@ pub fn matrix_from(
         out.flush()?;
     }
     writeln!(out, "{} of {} killed", mutants.len() - alive, mutants.len())?;
-    if mutants.len() == Mutant::ALL.iter().filter(|mutant| !mutant.is_in_checker()).count() {
+    if mutants.len() == AnyMutant::ALL.iter().filter(|mutant| !mutant.is_in_checker()).count() {
         writeln!(out, "cannot be planted:")?;
         for (row, reason) in ABSENT {
             writeln!(out, "{row:<7}{reason}")?;
@@ -180,7 +202,7 @@ pub fn matrix_from(
 }
 
 /// The tries to kill `mutant`, until one fails or the time for all of them is over.
-fn row(mutant: Mutant, effort: Effort, ledger: &mut Ledger) -> io::Result<Vec<Try>> {
+fn row(mutant: AnyMutant, effort: Effort, ledger: &mut Ledger) -> io::Result<Vec<Try>> {
     let mut tries = Vec::new();
     for number in 0..effort.tries {
         let left = effort.cpu_seconds_max - spent(&tries);
@@ -218,8 +240,8 @@ fn required_clean_time(mut kills: Vec<(f64, &str)>) -> String {
 }
 
 /// Runs seeds from `first` on with `mutant` planted, until a run or a component test fails, or `cpu_seconds_max` are over.
-fn attempt(mutant: Mutant, number: u64, first: u64, cpu_seconds_max: f64) -> Try {
-    mutant::plant(Some(mutant));
+fn attempt(mutant: AnyMutant, number: u64, first: u64, cpu_seconds_max: f64) -> Try {
+    mutant::plant_any(Some(mutant));
     let began = cpu_seconds();
     let mut made = Try { mutant: mutant.id().into(), number, oracle: None, seeds: 0, seed: first, cpu_seconds: 0.0 };
     for (seed, is_whole_run) in search_order(first) {
@@ -229,7 +251,7 @@ fn attempt(mutant: Mutant, number: u64, first: u64, cpu_seconds_max: f64) -> Try
             break;
         }
     }
-    mutant::plant(None);
+    mutant::plant_any(None);
     made
 }
 
@@ -242,7 +264,7 @@ fn search_order(first: u64) -> impl Iterator<Item = (u64, bool)> {
 }
 
 /// Runs `seed` in the mode that reaches `mutant`, and returns the oracle that reports a violation.
-fn failing_oracle(mutant: Mutant, seed: u64) -> Option<String> {
+fn failing_oracle(mutant: AnyMutant, seed: u64) -> Option<String> {
     let is_about_migration = mutant.id().starts_with('M');
     let violation = if is_about_migration {
         migrate::run(seed, false).violation
