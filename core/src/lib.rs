@@ -168,6 +168,7 @@ pub mod entry;
 pub mod error;
 #[cfg(not(feature = "mutants"))]
 pub mod format;
+mod load;
 pub mod mutant;
 pub mod operation;
 pub mod parallel;

@@ -24,6 +24,7 @@
 //! | `log.rs`, `snapshot.rs` | the in-memory log, log compaction and snapshots |
 //! | `eviction.rs` | the log's memory limit, and reading entries back from the disk |
 //! | `read_index.rs` | linearizable reads |
+//! | `offer.rs` | commits that a follower makes before its leader |
 //! | `membership.rs`, `quorum.rs` | configuration changes and quorum calculation |
 //! | `recovery.rs` | bootstrap of a new cluster, and recovery of a member that lost its disk |
 //! | `rollback.rs` | detection of followers whose disk was reverted to an older copy |
@@ -36,6 +37,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::entry::{Configuration, Entry, HardState, Identity, RESTORED_LOG_START, Record, Recovered, RecoveryState};
+use crate::load::Load;
 use crate::rng::Rng;
 use crate::{Blob, FeatureLevel, Generation, Incarnation, Instant, LogIndex, NodeId, Term, WriteId};
 
@@ -282,6 +284,8 @@ mod log;
 mod membership;
 pub mod message;
 mod name;
+#[doc(hidden)]
+pub mod offer;
 mod progress;
 mod quorum;
 mod read_index;
@@ -301,6 +305,7 @@ pub use rollback::Rollback;
 use eviction::{EvictedPrefix, Eviction, Reader};
 use former_cluster::LeaderCheck;
 use log::Log;
+use offer::{EarlyCommit, Offered};
 use progress::Progress;
 use recovery::{Bootstrap, StateChange};
 use rollback::Rollbacks;
@@ -338,6 +343,7 @@ pub struct Raft {
     /// The highest index up to which this log is known to match the current leader's log. The entries may not be
     /// durable yet. On a follower, `commit <= received <= last`.
     received: LogIndex,
+    early: EarlyCommit,
     /// The leader of `term`, if known.
     leader_id: Option<NodeId>,
     /// When this member last heard from the leader.
@@ -418,6 +424,10 @@ struct Leader {
     rounds: VecDeque<Round>,
     /// The IDs of reads that wait for the next heartbeat round to start.
     reads: Vec<u64>,
+    /// The heartbeats that were sent for reads.
+    read_load: Load,
+    /// The offers to each follower. A record may be dropped once its index is committed.
+    offers: BTreeMap<NodeId, Offered>,
     transfer: Option<Transfer>,
 }
 
@@ -425,8 +435,10 @@ struct Leader {
 #[derive(Clone, Debug)]
 struct Round {
     round: u64,
-    /// The read index, which is the commit index at the start of the round.
+    /// The commit index at the start of the round.
     index: LogIndex,
+    /// The highest index that a follower may have committed early by then.
+    offered: LogIndex,
     reads: Vec<u64>,
 }
 
@@ -533,6 +545,7 @@ impl Raft {
             commit,
             emitted: applied,
             received,
+            early: EarlyCommit::after_restart(received),
             leader_id: None,
             leader_heard: None,
             election_deadline: now,
@@ -600,6 +613,7 @@ impl Raft {
         }
         self.start_requested_campaign(out);
         self.append_next_config();
+        self.commit_offered();
         self.start_waiting_reads(out);
         self.send_ready_messages(out);
         self.step_down_if_removed(out);
@@ -802,6 +816,7 @@ impl Raft {
         self.term = term;
         self.vote = None;
         self.received = self.commit;
+        self.early = EarlyCommit::default();
         self.is_vote_new = true;
         self.vote_write = self.next_write;
     }

@@ -45,6 +45,7 @@ mod leader_request;
 mod lease;
 mod lease_log;
 mod membership;
+mod offer;
 mod peer;
 mod proposal;
 mod publication;
@@ -75,6 +76,7 @@ use leader_request::{LeaderRequests, Requester};
 use lease::Leases;
 use membership::Membership;
 use observer::{Observation, Observer};
+use offer::UnsyncedWrites;
 use proposal::Proposals;
 use publication::Publication;
 use read::Reads;
@@ -100,7 +102,7 @@ pub struct Config {
     /// timeouts)
     pub request_timeout: Duration,
     /// The time after which an unanswered read index request is retried. It is capped at half the election timeout,
-    /// because later reads queue behind the request. (etcd: 500 ms)
+    /// because later reads can queue behind the request. (etcd: 500 ms)
     ///
     /// Requests forwarded to the leader, rejected proposals and [`Config::publish`] use the same retry interval.
     pub read_retry: Duration,
@@ -148,6 +150,7 @@ pub struct Replica {
     waiting: WaitingRequests,
     proposals: Proposals,
     results: Results,
+    unsynced: UnsyncedWrites,
     publication: Publication,
     reads: Reads,
     leader_requests: LeaderRequests,
@@ -221,6 +224,7 @@ impl Replica {
             waiting: WaitingRequests::default(),
             proposals: Proposals::new(member, &config),
             results: Results::default(),
+            unsynced: UnsyncedWrites::default(),
             publication: Publication::new(member, &config, &members),
             reads: Reads::default(),
             leader_requests: LeaderRequests::new(),
@@ -317,6 +321,9 @@ impl Replica {
             io::Input::ReceiveExtension { from, message: ExtensionMessage::SpaceVerdict(verdict) } => {
                 self.on_space_verdict(from, verdict);
             }
+            io::Input::ReceiveExtension { from, message: ExtensionMessage::Offer { offer, read } } => {
+                self.on_offer(from, offer, read, out);
+            }
             io::Input::DiskMeasured(disk) => self.space.measured(disk),
             io::Input::SnapshotOutOfSpace => self.reject_snapshot(out),
             io::Input::Requests(requests) => {
@@ -324,7 +331,10 @@ impl Replica {
                     self.request(id, request, out);
                 }
             }
-            io::Input::Persisted { write } => self.consensus(raft::Input::Persisted { write }, out),
+            io::Input::Persisted { write } => {
+                self.consensus(raft::Input::Persisted { write }, out);
+                self.offer_synced_writes(out);
+            }
             io::Input::LogRead { read, entries } => {
                 self.raft.log_read(read, entries);
                 self.consensus(raft::Input::Wake, out);

@@ -3,10 +3,15 @@
 
 #![cfg(feature = "mutants")]
 
-use quorate_core::mutant::{Mutant, plant, plant_in_checker};
+use std::sync::Mutex;
+
+use quorate_core::mutant::{AnyMutant, Mutant, plant, plant_any, plant_in_checker};
 use quorate_sim::run::run;
 use quorate_sim::swarm::Setup;
 use quorate_sim::time::SECOND;
+
+/// A mutant affects the whole process, so the tests take turns.
+static TURN: Mutex<()> = Mutex::new(());
 
 /// How many seeds are tried, from the one that once showed it.
 const SEEDS_MAX: u64 = 400;
@@ -41,7 +46,19 @@ fn noticed_by(seed: u64, seconds: u64) -> Option<&'static str> {
 }
 
 #[test]
+fn the_linearizability_checker_notices_a_read_that_misses_an_early_commit() {
+    const FIRST: u64 = 22;
+    let _turn = TURN.lock();
+    quorate_sim::ignore_rules();
+    plant_any(Some(AnyMutant::ReadIgnoresEarlyCommit));
+    let is_noticed = (FIRST..FIRST + SEEDS_MAX).any(|seed| noticed_by(seed, 10) == Some("history"));
+    plant_any(None);
+    assert!(is_noticed);
+}
+
+#[test]
 fn a_blind_oracle_misses_a_bug_that_it_notices_otherwise() {
+    let _turn = TURN.lock();
     quorate_sim::ignore_rules();
     let mut unnoticed = Vec::new();
     for (blindness, bug, seconds, first) in CASES {

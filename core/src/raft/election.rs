@@ -177,6 +177,8 @@ impl Raft {
             round: 0,
             rounds: VecDeque::new(),
             reads: Vec::new(),
+            read_load: Default::default(),
+            offers: BTreeMap::new(),
             transfer: None,
         }));
         self.sync_peers();

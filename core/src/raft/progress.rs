@@ -66,6 +66,12 @@ pub(super) struct Progress {
     /// Whether this incarnation has lost entries that it had acknowledged. If so, it does not count towards quorums and
     /// is due to be excluded.
     pub(super) is_rolled_back: bool,
+    /// The last matching index in the reply to `round`, unless that heartbeat may have overtaken entries.
+    pub(super) received: Option<LogIndex>,
+    /// How many times the leader has gone back to entries that it had already sent.
+    pub(super) resends: u64,
+    /// An index that the follower has received, and when it reported that. Its sync is over once `matched` reaches it.
+    pub(super) syncing: (LogIndex, Instant),
     /// The latest commit index sent to the follower.
     pub(super) sent_commit: LogIndex,
     /// When the leader last heard from the follower. Before the first reply, this is when the progress was created.
@@ -126,6 +132,9 @@ impl Progress {
             congested_round: 0,
             matched_before: None,
             is_rolled_back: false,
+            received: None,
+            resends: 0,
+            syncing: (LogIndex(0), now),
             sent_commit: LogIndex(0),
             heard: now,
             is_heard: false,
@@ -298,6 +307,7 @@ impl Progress {
         }
         if self.state == ProgressState::Replicate && received < sent {
             reach!(AppendsLost);
+            self.resends += 1;
             // The entries after `received` were sent before the heartbeat, so they are lost or badly delayed.
             let agreed = received.max(self.matched);
             while self.inflight.back().is_some_and(|(last, _)| *last > agreed) {
@@ -375,6 +385,7 @@ impl Progress {
     }
 
     fn become_probe(&mut self, next: LogIndex) {
+        self.resends += 1;
         self.clear_inflight();
         self.state = ProgressState::Probe { waiting: false };
         self.next = next;

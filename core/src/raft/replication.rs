@@ -170,11 +170,14 @@ impl Raft {
         if !self.follow_leader(from, out) {
             return;
         }
+        self.early.heartbeat_received(round);
         self.check_own_rollback(commit);
         self.commit = self.commit.max(commit.min(self.received));
         let received = self.received;
         let matched = received.min(self.log.durable());
-        let matched = if self.is_backlogged() { matched.min(self.log.applied()) } else { matched };
+        // Reads rely on this reply to acknowledge all early commits.
+        let owed = self.log.applied().max(self.committed_early());
+        let matched = if self.is_backlogged() { matched.min(owed) } else { matched };
         let level = self.config.feature_level_max;
         if self.is_state_damaged {
             self.send_after_vote(from, Body::Damaged { round }, out);
@@ -221,6 +224,7 @@ impl Raft {
                     progress.append_accepted(matched, start, last);
                 }
                 progress.resend_lost_appends(round, received);
+                progress.note_received(round, received, self.now);
                 self.check_follower_rollback(from, round, received);
                 self.confirm_reads(out);
             }
@@ -243,6 +247,7 @@ impl Raft {
             None => 0,
         };
         let index = LogIndex(agreed(self.log.config(), matched));
+        let index = index.max(self.acknowledged_offer());
         if index <= self.commit {
             return;
         }

@@ -29,6 +29,8 @@ const NEW_CLUSTER: FeatureLevel = FeatureLevel(0);
 const LONG_COMMANDS: FeatureLevel = FeatureLevel(2);
 /// The lowest feature level at which all members understand [`super::PeerMessage::FollowersReadIndex`].
 const FOLLOWERS_READ_INDEX: FeatureLevel = FeatureLevel(3);
+/// The lowest feature level at which all members understand [`super::ExtensionMessage::Offer`].
+const OFFERS: FeatureLevel = FeatureLevel(5);
 /// The highest level that a client's write can activate. Levels are cumulative, so this must stay below any level that
 /// only the operator may activate, such as one that changes the storage format.
 const ON_DEMAND_MAX: FeatureLevel = FeatureLevel(4);
@@ -111,6 +113,12 @@ impl ClusterLevel {
     /// Returns whether every member understands [`super::PeerMessage::FollowersReadIndex`].
     pub(super) fn has_followers_read_index(&self) -> bool {
         self.active >= FOLLOWERS_READ_INDEX
+    }
+
+    /// Returns whether this member may send [`super::ExtensionMessage::Offer`]. The interface of release 0.1.0 cannot
+    /// carry it.
+    pub(super) fn has_offers(&self) -> bool {
+        self.active >= OFFERS && !self.is_eager
     }
 
     pub(super) fn deadline(&self) -> Instant {

@@ -5,7 +5,7 @@ use core::fmt::Debug;
 use core::panic::{RefUnwindSafe, UnwindSafe};
 
 use super::{Replica, io};
-use crate::{Instant, LeaseId, raft};
+use crate::{Instant, LeaseId, NodeId, raft};
 
 /// The start or the end of a step. A step of the replica contains any number of steps of Raft.
 #[derive(Clone, Copy, Debug)]
@@ -18,6 +18,15 @@ pub enum Observation<'a> {
     RaftInput(&'a raft::Input),
     /// Raft has finished a step with these outputs, which the replica has not handled yet.
     RaftOutputs(&'a [raft::Output]),
+    /// The leader has made an offer, between two steps of Raft.
+    Offered {
+        /// The follower.
+        to: NodeId,
+        /// The offer.
+        offer: raft::offer::Offer,
+        /// Whether the offer answers the read index request of Raft's previous step.
+        answers_read: bool,
+    },
     /// The stream to the leader has reopened, between two steps.
     LeaderStreamOpened,
 }

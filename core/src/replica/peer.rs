@@ -131,6 +131,14 @@ pub enum ExtensionMessage {
     /// Tells a follower whether a quorum has disk space.
     #[doc(hidden)]
     SpaceVerdict(SpaceVerdict),
+    /// Lets a follower commit entries before the leader does. It needs feature level 5.
+    #[doc(hidden)]
+    Offer {
+        /// The entries and the receiver.
+        offer: raft::offer::Offer,
+        /// The ID of a read index request for which the offer's index is a read index, although it may never commit.
+        read: Option<u64>,
+    },
 }
 
 impl ExtensionMessage {

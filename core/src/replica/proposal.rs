@@ -16,6 +16,7 @@ use crate::auth::Author;
 use crate::command::{Command, Origin, Outcome};
 use crate::error::Error;
 use crate::format::codec;
+use crate::load::Load;
 use crate::operation::{Operation, OperationResult, Proposal, Provenance};
 use crate::request::Lease;
 use crate::rng::Rng;
@@ -34,6 +35,8 @@ const BATCH_BYTES: u64 = 8 << 20;
 /// The maximum time that a batch waits for the previous batch to commit. The limit matters when the round trip to the
 /// other members is long.
 const BATCH_TIME: Duration = Duration::from_millis(5);
+/// This many bytes of commands add as much to the [`Load`] as one more command.
+const LOAD_BYTES: usize = 8 << 10;
 
 /// The size limit for proposals that clients are waiting for, and separately for queued proposals. New proposals are
 /// rejected once either total reaches the limit.
@@ -109,6 +112,11 @@ pub(super) struct Proposals {
     blocked_until: Option<Instant>,
     /// The time at which this leader must propose the batch that it is collecting.
     collecting_until: Option<Instant>,
+    /// The commands that this member has recently proposed or forwarded.
+    load: Load,
+    /// Whether the load was heavy at this leader's latest batch, and commits were quick or the batch was full. Offers would
+    /// then cost throughput, and save little time.
+    pub(super) is_saturated: bool,
     /// The sequence number of a large forwarded proposal that has timed out and may still be on its way, and the time at
     /// which it is considered lost.
     stuck: Option<(u64, Instant)>,
@@ -134,6 +142,8 @@ impl Proposals {
             timed_out: BTreeSet::new(),
             blocked_until: None,
             collecting_until: None,
+            load: Load::default(),
+            is_saturated: false,
             stuck: None,
         }
     }
@@ -318,6 +328,13 @@ impl Proposals {
         Some((commands, hops))
     }
 
+    /// Returns the load including the queued commands.
+    fn load_with_held(&self, now: Instant) -> Load {
+        let mut load = self.load;
+        load.add(now, self.held.len() + usize::try_from(self.held_bytes).unwrap_or(usize::MAX) / LOAD_BYTES);
+        load
+    }
+
     /// Returns whether the queue has reached its length or size limit.
     fn is_full(&self) -> bool {
         self.held.len() >= self.held_max || self.held_bytes >= WAITING_BYTES_MAX
@@ -455,9 +472,9 @@ impl Replica {
 
     /// Proposes the queued commands if this member is the leader, or forwards them to the leader.
     ///
-    /// A leader collects the next batch while the previous batch is uncommitted, because every batch costs a disk sync
-    /// and several messages regardless of its size. With 64 clients, this gives 25% more put throughput than proposing
-    /// a batch as soon as the log write finishes.
+    /// Under a heavy load, a leader collects the next batch while the previous batch is uncommitted, because every batch
+    /// costs a disk sync and several messages regardless of its size. With 64 clients, this gives 25% more put throughput
+    /// than proposing a batch as soon as the log write finishes.
     pub(super) fn flush_proposals(&mut self, out: &mut Vec<Output>) {
         if self.proposals.held.is_empty() || self.follows_etcd() {
             return;
@@ -469,23 +486,36 @@ impl Replica {
         if self.leads() {
             let raft = self.raft.status();
             let is_small = self.proposals.held.len() < BATCH_COMMANDS && self.proposals.held_bytes < BATCH_BYTES;
-            if raft.commit < raft.last && is_small {
+            let is_heavy = !self.proposals.load_with_held(self.now).is_light(self.now);
+            let collects = raft.commit < raft.last && is_small && is_heavy;
+            if collects {
                 let until = *self.proposals.collecting_until.get_or_insert(self.now + BATCH_TIME);
                 reach!(BatchTimeOver if self.now >= until);
                 if self.now < until {
                     return;
                 }
             }
+            self.proposals.is_saturated = is_heavy && !collects;
             self.propose_held(out);
         } else if let Some(to) = self.remote_leader() {
+            self.proposals.load = self.proposals.load_with_held(self.now);
             while let Some((commands, hops)) = self.proposals.take_batch() {
                 out.push(Output::Send { to, message: PeerMessage::Forward { commands, hops } });
             }
         }
     }
 
+    /// Returns whether the driver should pass commands in even during a log write, because this member is a lightly
+    /// loaded follower.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn forwards_at_once(&self) -> bool {
+        self.remote_leader().is_some() && self.proposals.load.is_light(self.now)
+    }
+
     /// Passes all queued commands to the local Raft instance, which rejects them unless it is the leader.
     fn propose_held(&mut self, out: &mut Vec<Output>) {
+        self.proposals.load = self.proposals.load_with_held(self.now);
         let mut commands = Vec::with_capacity(self.proposals.held.len());
         while let Some(held) = self.proposals.take() {
             self.proposals.proposing.push(held.meta);

@@ -1,21 +1,30 @@
 //! Linearizable reads. (Raft thesis §6.4)
 //!
-//! A member asks the leader for the *read index*, which is the leader's commit index. The leader returns it after a
+//! A member asks the leader for the *read index*, which covers all committed entries. The leader returns it after a
 //! quorum has confirmed its leadership. The member serves the read once it has applied that index.
 //!
-//! One read index request covers all reads that are waiting when it is sent. Reads that arrive later wait for the next
-//! request. If a request is not answered in time, it is retried together with those later reads. The retry has a new
+//! One read index request covers all reads that are waiting when it is sent. Reads that arrive later need the next
+//! request. Under a light load, it is sent at once. Under a heavy load, it waits for the reply to the previous request.
+//!
+//! If a request is not answered in time, it is retried together with the later reads. The retry has a new
 //! ID, because a reply to the old request must not confirm reads that arrived after it was sent. A late reply
 //! still confirms the earlier reads. Otherwise no read would finish while a round trip exceeds the retry interval.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use super::io::{Output, Response};
 use super::leader_request::Requester;
 use super::{Config, LeaderRequest, PeerMessage, Replica, raft};
 use crate::entry::RecoveryState;
+use crate::load::Load;
 use crate::{BootId, Instant, LogIndex, NodeId, RequestId};
+
+/// Only retries are sent while this many read index requests are unanswered.
+const REQUESTS_MAX: usize = 64;
+/// Under a heavy load, a request waits for the previous one only until that one is this old.
+const BATCH_TIME: Duration = Duration::from_millis(5);
 
 /// An operation that needs a read index.
 #[derive(Clone, Debug)]
@@ -42,11 +51,16 @@ pub(super) struct Reads {
     last_id: u64,
     /// The reads that wait for the next read index request.
     queued: Vec<Waiter>,
-    /// The read index request in flight: its ID, the time at which it was sent, and the reads that it covers.
+    /// The latest request in flight: its ID, the time at which it was sent, and the reads that it covers.
     outstanding: Option<(u64, Instant, Vec<Waiter>)>,
-    /// The reads of requests that were not answered in time, keyed by request ID. The reply to that request or to any
+    /// The reads of earlier requests that are unanswered, keyed by request ID. The reply to that request or to any
     /// later one confirms them.
-    overdue: BTreeMap<u64, Vec<Waiter>>,
+    earlier: BTreeMap<u64, Vec<Waiter>>,
+    /// The index that an offer has given to each unanswered request. The request stays unanswered until that index is
+    /// applied, because the index may never commit.
+    offered: BTreeMap<u64, LogIndex>,
+    /// The reads for which this member has recently requested an index.
+    load: Load,
     /// The confirmed reads, keyed by the read index that must be applied before they are served.
     confirmed: BTreeMap<LogIndex, Vec<Waiter>>,
     /// The requests that the local Raft instance is confirming, keyed by ID.
@@ -70,7 +84,7 @@ impl Reads {
         let outstanding = self.outstanding.as_ref().map_or(0, |(_, _, waiters)| waiters.len());
         self.queued.len()
             + outstanding
-            + self.overdue.values().chain(self.confirmed.values()).map(Vec::len).sum::<usize>()
+            + self.earlier.values().chain(self.confirmed.values()).map(Vec::len).sum::<usize>()
     }
 
     /// Records that a client request timed out. Once the timeouts amount to half of the reads in memory, removes all
@@ -96,25 +110,64 @@ impl Reads {
             waiters.retain(is_wanted);
             !waiters.is_empty()
         };
-        self.overdue.retain(|_, waiters| has_wanted(waiters));
+        self.earlier.retain(|_, waiters| has_wanted(waiters));
         self.confirmed.retain(|_, waiters| has_wanted(waiters));
     }
 
     /// Abandons all unanswered requests, and returns their reads to the front of the queue.
     pub(super) fn requeue_outstanding(&mut self) {
-        self.mark_overdue();
-        self.queued.splice(0..0, core::mem::take(&mut self.overdue).into_values().flatten());
+        self.stop_waiting();
+        self.queued.splice(0..0, core::mem::take(&mut self.earlier).into_values().flatten());
     }
 
     /// Stops waiting for the request in flight, so that the next one can be sent.
-    fn mark_overdue(&mut self) {
+    fn stop_waiting(&mut self) {
         if let Some((id, _, waiters)) = self.outstanding.take().filter(|(_, _, waiters)| !waiters.is_empty()) {
-            self.overdue.entry(id).or_default().extend(waiters);
+            self.earlier.entry(id).or_default().extend(waiters);
         }
     }
 
+    /// Returns whether the next request should be sent now.
+    fn is_request_due(&self, now: Instant) -> bool {
+        let Some((_, sent, _)) = self.outstanding else { return !self.queued.is_empty() || !self.earlier.is_empty() };
+        self.wants_overlap() && (self.load.is_light(now) || now >= sent + BATCH_TIME)
+    }
+
+    /// Returns whether reads are queued, and there is room for another request beside the unanswered ones.
+    fn wants_overlap(&self) -> bool {
+        !self.queued.is_empty() && self.earlier.len() + 1 < REQUESTS_MAX
+    }
+
+    /// Assigns the queued reads to a new request, and returns its ID.
+    fn begin_request(&mut self, now: Instant) -> u64 {
+        self.stop_waiting();
+        self.load.add(now, self.queued.len());
+        let id = self.next_id();
+        self.outstanding = Some((id, now, core::mem::take(&mut self.queued)));
+        id
+    }
+
+    /// Records that the reads of request `id` may be served once `index` is applied.
+    pub(super) fn answered_by_offer(&mut self, id: u64, index: LogIndex) {
+        if id <= self.last_id {
+            self.offered.entry(id).or_insert(index);
+        }
+    }
+
+    /// Confirms the reads whose offered index is applied, and forgets the offers that cover no reads.
+    fn confirm_offered(&mut self, applied: LogIndex) {
+        if let Some((&id, &index)) = self.offered.iter().rfind(|(_, index)| **index <= applied)
+            && let Some(waiters) = self.take_outstanding(id)
+        {
+            self.confirmed.entry(index).or_default().extend(waiters);
+        }
+        let oldest = self.earlier.keys().next().or(self.outstanding.as_ref().map(|(id, ..)| id));
+        self.offered.retain(|id, _| oldest.is_some_and(|oldest| id >= oldest));
+    }
+
     pub(super) fn deadline(&self, config: &Config) -> Instant {
-        self.outstanding.as_ref().map_or(Instant::FAR, |&(_, sent, _)| sent + config.read_retry)
+        let wait = if self.wants_overlap() { BATCH_TIME.min(config.read_retry) } else { config.read_retry };
+        self.outstanding.as_ref().map_or(Instant::FAR, |&(_, sent, _)| sent + wait)
     }
 
     pub(super) fn check_deep(&self, applied: LogIndex) {
@@ -130,27 +183,25 @@ impl Reads {
     /// Removes and returns the reads that request `id` covers, or returns `None` if there are none.
     fn take_outstanding(&mut self, id: u64) -> Option<Vec<Waiter>> {
         let latest = self.outstanding.take_if(|(outstanding, ..)| *outstanding == id).map(|(_, _, waiters)| waiters);
-        if id > self.last_id || self.overdue.first_key_value().is_none_or(|(first, _)| *first > id) {
+        if id > self.last_id || self.earlier.first_key_value().is_none_or(|(first, _)| *first > id) {
             return latest;
         }
-        let later = self.overdue.split_off(&(id + 1));
-        Some(core::mem::replace(&mut self.overdue, later).into_values().chain(latest).flatten().collect())
+        let later = self.earlier.split_off(&(id + 1));
+        Some(core::mem::replace(&mut self.earlier, later).into_values().chain(latest).flatten().collect())
     }
 }
 
 impl Replica {
-    /// Sends a read index request for all queued reads, unless a request is in flight or no leader is known.
+    /// Sends a read index request for all queued reads, if one is due and a leader is known.
     pub(super) fn flush_reads(&mut self, out: &mut Vec<Output>) {
-        if (self.reads.queued.is_empty() && self.reads.overdue.is_empty()) || self.reads.outstanding.is_some() {
+        if !self.reads.is_request_due(self.now) {
             return;
         }
         let to = self.remote_leader();
         if to.is_none() && !self.leads() {
             return;
         }
-        let read = self.reads.next_id();
-        let waiters = core::mem::take(&mut self.reads.queued);
-        self.reads.outstanding = Some((read, self.now, waiters));
+        let read = self.reads.begin_request(self.now);
         match to {
             Some(to) => {
                 let (boot_id, identity) = (self.config.boot_id, self.raft.identity());
@@ -172,9 +223,9 @@ impl Replica {
 
     /// Allows another read index request if the reply to the one in flight is overdue.
     pub(super) fn retry_reads(&mut self) {
-        if self.now >= self.reads.deadline(&self.config) {
+        if self.reads.outstanding.as_ref().is_some_and(|&(_, sent, _)| self.now >= sent + self.config.read_retry) {
             reach!(ReadIndexResent);
-            self.reads.mark_overdue();
+            self.reads.stop_waiting();
         }
     }
 
@@ -199,6 +250,9 @@ impl Replica {
             None => raft::Input::ReadIndex { read: id },
         };
         self.consensus(input, out);
+        if let Some(offer) = follower.and_then(|follower| self.raft.offer_for_read(follower, boot_id)) {
+            self.send_offer(from, offer, Some(read), out);
+        }
     }
 
     /// Handles [`PeerMessage::ReadIndexReply`]. Ignores replies to earlier processes of this member.
@@ -271,6 +325,7 @@ impl Replica {
 
     /// Serves every confirmed read whose read index is applied.
     pub(super) fn serve_reads(&mut self, out: &mut Vec<Output>) {
+        self.reads.confirm_offered(self.applied);
         while let Some(first) = self.reads.confirmed.first_entry() {
             if *first.key() > self.applied {
                 reach!(ReadWaitsForApply);

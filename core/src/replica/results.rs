@@ -65,15 +65,16 @@ impl Replica {
     /// Queues a command that was forwarded to this leader. Defers it if its proposer may need a snapshot, or drops it if
     /// too many bytes are deferred.
     pub(super) fn admit_forwarded(&mut self, command: Blob) {
-        let follower = clients_origin(&command).and_then(|it| Some((it.member, self.raft.match_index(it.member)?)));
-        let Some((member, matched)) = follower else {
+        let follower = clients_origin(&command).and_then(|it| Some((it, self.raft.match_index(it.member)?)));
+        let Some((origin, matched)) = follower else {
             self.proposals.hold_for_log(command, &self.raft);
             return;
         };
-        let proposer = self.results.proposers.entry(member).or_default();
+        let proposer = self.results.proposers.entry(origin.member).or_default();
         proposer.until = self.now + self.config.request_timeout;
         if matched >= self.raft.log_start() && proposer.deferred.is_empty() {
             proposer.last = self.proposals.hold_for_log(command, &self.raft);
+            self.unsynced.add(origin, proposer.last);
         } else if self.results.deferred_bytes < WAITING_BYTES_MAX.min(self.raft.unsettled_bytes_max() / 2) {
             self.results.deferred_bytes += command.len() as u64;
             proposer.deferred.push_back((proposer.until, command));
@@ -110,8 +111,8 @@ impl Replica {
                 if origin.sequence <= self.results.before_snapshot {
                     self.results.doubtful.push_back((entry.index, Provenance::Quorate(origin)));
                 }
-            } else if Some(origin.member) != leader {
-                // The leader needs no protection, because it has committed the entry before this member.
+            } else if Some(origin.member) != leader || entry.index <= self.raft.committed_early() {
+                // The leader needs no protection if it has committed the entry before this member.
                 let proposer = self.results.proposers.entry(origin.member).or_default();
                 (proposer.until, proposer.last) = (until, proposer.last.max(entry.index));
             }

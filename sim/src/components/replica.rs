@@ -7,6 +7,7 @@ mod compaction;
 mod health;
 mod leases;
 mod members;
+mod offers;
 mod requests;
 mod snapshots;
 pub(super) mod steps;
@@ -42,6 +43,16 @@ pub(super) const TESTS: &[Test] = tests! {
     "protocol/switch" => Plain(switch::switch),
     /// Read index requests arrive in any order, and each confirms exactly the reads that began before it was sent.
     "protocol/read-order" => Plain(waits::reads),
+    /// Under a light load, each put and each read takes one round trip, whichever calls are in flight.
+    "protocol/round-trip" => Plain(offers::round_trip),
+    /// A burst of puts or reads is batched.
+    "protocol/burst" => Plain(offers::burst),
+    /// Reads see a put that only a follower knows to be committed, whatever happens to that follower.
+    "protocol/early-commit" => Plain(offers::freshness),
+    /// Reads work while syncs hang, also after the holder of an offer has died.
+    "protocol/hung-syncs" => Plain(offers::hung_syncs),
+    /// A leader withholds offers, and a follower ignores them, unless all their conditions hold.
+    "protocol/offer" => Plain(offers::conditions),
     /// Wherever reads wait, fewer than half of those in memory have timed out.
     "protocol/abandoned-reads" => Plain(waits::abandoned_reads),
     /// Requests wait for a hung applier until their timeout.

@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quorate_core::replica::Replica;
+use quorate_core::replica::io::Input;
 use quorate_core::replica::observer::{Observation, Observer};
+use quorate_core::replica::{ExtensionMessage, Replica};
 use quorate_core::rng::Rng;
 use quorate_core::store::LeaseRecord;
 use quorate_core::{Instant, LogIndex};
@@ -136,7 +137,17 @@ impl Observer for Checker {
     fn observe(&mut self, now: Instant, member: &Replica, observation: Observation<'_>) {
         let Some((raft, replica)) = &mut self.rules else { return };
         let result = match observation {
-            Observation::Input(input) => return replica.begin(now, member, input),
+            Observation::Input(input) => {
+                if let Input::ReceiveExtension { from, message: ExtensionMessage::Offer { offer, .. } } = *input
+                    && offer.boot_id == member.config().boot_id()
+                {
+                    raft.observe_offer(member.raft(), from, offer);
+                }
+                return replica.begin(now, member, input);
+            }
+            Observation::Offered { to, offer, answers_read } => raft
+                .check_offer(member.raft(), to, offer, answers_read)
+                .map_err(|rule| format!("{rule}: at {now:?}, in {:?}, with {offer:?} to {to}", member.raft().status())),
             Observation::LeaderStreamOpened => return replica.observe_reconnection(),
             Observation::RaftInput(input) => return raft.begin(now, member.raft(), input, replica.context(member)),
             Observation::RaftOutputs(outputs) => raft

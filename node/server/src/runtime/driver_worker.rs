@@ -120,9 +120,9 @@ impl Worker for DriverWorker {
     }
 
     /// A command proposed during a log write would have to wait for that write anyway. Deferring it makes the next
-    /// batch larger.
+    /// batch larger. A lightly loaded follower forwards the command instead, because the log write can end meanwhile.
     fn is_busy(&self) -> bool {
-        self.writing.is_some() && !self.is_stopped
+        self.writing.is_some() && !self.is_stopped && !self.driver.replica().forwards_at_once()
     }
 }
 

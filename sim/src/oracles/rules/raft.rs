@@ -1,8 +1,9 @@
 //! Passes each step of Raft to the rules for elections, followers, leaders and durability.
 
 use quorate_core::entry::Configuration;
+use quorate_core::raft::offer::Offer;
 use quorate_core::raft::{Config, Input, Output, Raft, Role};
-use quorate_core::{Instant, LogIndex};
+use quorate_core::{Instant, LogIndex, NodeId};
 
 use super::{Check, abridged, require};
 
@@ -12,6 +13,7 @@ mod flow;
 mod follower;
 mod leader;
 mod membership;
+mod offers;
 mod peers;
 mod rare_inputs;
 mod reads;
@@ -74,6 +76,16 @@ impl RaftRules {
             (self.config, before.role) = (config, Role::Follower);
         }
         (self.current, self.context) = (Some((now, input.clone(), before)), context);
+    }
+
+    /// Records an offer that is addressed to this process.
+    pub(super) fn observe_offer(&mut self, raft: &Raft, from: NodeId, offer: Offer) {
+        self.follower.offers.observe(raft, from, offer);
+    }
+
+    /// Checks an offer that the member has made since its last step.
+    pub(super) fn check_offer(&mut self, raft: &Raft, to: NodeId, offer: Offer, answers_read: bool) -> Check {
+        self.leader.as_mut().ok_or("only a leader makes offers")?.check_offer(raft, to, offer, answers_read)
     }
 
     /// Checks the step that has just ended against Raft's rules, and then with `also`.

@@ -5,6 +5,7 @@ use quorate_core::raft::{Body, Input, Output, Raft, Role};
 use quorate_core::{LogIndex, NodeId, Term};
 
 use super::durability::Durability;
+use super::offers::Received;
 use super::step::{Step, has_entry, term_at};
 use crate::oracles::rules::{Check, require};
 
@@ -12,12 +13,14 @@ use crate::oracles::rules::{Check, require};
 pub(super) struct Follower {
     /// The index up to which the member can know that its log matches the current leader's.
     matching: LogIndex,
+    pub(super) offers: Received,
 }
 
 impl Follower {
     pub(super) fn new(raft: &Raft) -> Self {
         let status = raft.status();
-        Self { matching: if term_at(raft, status.last) == Some(status.term) { status.last } else { status.commit } }
+        let matching = if term_at(raft, status.last) == Some(status.term) { status.last } else { status.commit };
+        Self { matching, offers: Received::default() }
     }
 
     pub(super) fn assume_matching(&mut self, index: LogIndex) {
@@ -27,22 +30,25 @@ impl Follower {
     pub(super) fn check(&mut self, step: &Step<'_>, owed: &mut Durability) -> Check {
         let Step { before, after, .. } = step;
         if after.term > before.term || before.role == Role::Leader {
-            self.matching = before.commit;
+            (self.matching, self.offers) = (before.commit, Received::default());
         }
         if let Input::Install { index, term, .. } = *step.input {
             return self.check_install(step, index, term, owed);
         }
         let Some((leader, body)) = step.leaders_message() else {
-            let leads = before.role == Role::Leader || after.role == Role::Leader;
-            let is_same = (after.last, after.commit) == (before.last, before.commit);
-            return require(leads || is_same, "only the current leader changes a follower's log and commit index");
+            if before.role == Role::Leader || after.role == Role::Leader {
+                return Ok(());
+            }
+            require(after.last == before.last, "only the current leader changes a follower's log")?;
+            return self.offers.check(step, before.commit, self.matching, owed.is_backlogged(step));
         };
         let announced = match *body {
             // Only a faulty leader contradicts a committed entry, and the `completeness` oracle reports that leader.
             Body::Append { prev_index, .. } if !before.has_position && prev_index <= before.commit => return Ok(()),
             Body::Append { .. } if before.first_new.is_some_and(|index| index <= before.commit) => return Ok(()),
             Body::Append { prev_index, prev_term, .. } if !before.has_position => {
-                return check_refusal(step, leader, (prev_index, prev_term), owed);
+                check_refusal(step, leader, (prev_index, prev_term), owed)?;
+                before.commit
             }
             Body::Append { prev_index, ref entries, commit, .. } => {
                 self.check_append(step, prev_index, entries, owed)?;
@@ -62,9 +68,11 @@ impl Follower {
             Body::Heartbeat { commit, .. } | Body::Commit { commit } => commit,
             _ => before.commit,
         };
-        require(
-            after.commit == before.commit.max(announced.min(self.matching)),
-            "a follower commits the announced entries that match its log",
+        self.offers.check(
+            step,
+            before.commit.max(announced.min(self.matching)),
+            self.matching,
+            owed.is_backlogged(step),
         )
     }
 
@@ -123,5 +131,5 @@ fn check_refusal(
     let hint_index = earlier.find(|index| term_at(raft, *index) <= Some(prev_term)).unwrap_or(before.start);
     let reply = Body::Refused { prev_index, hint_index, hint_term: term_at(raft, hint_index).unwrap_or_default() };
     owed.expect(step, leader, reply, "an append that does not match is refused, with the last position that may match");
-    require((after.last, after.commit) == (before.last, before.commit), "a refused append changes nothing")
+    require(after.last == before.last, "a refused append changes nothing")
 }

@@ -1,10 +1,12 @@
 //! The rules for a leader's heartbeats, commit index, transfers and resignation. (Raft thesis §3.6, §3.10, §6.2)
 
 use quorate_core::entry::Payload;
-use quorate_core::raft::{Body, Input, Output, Role};
+use quorate_core::raft::offer::Offer;
+use quorate_core::raft::{Body, Input, Output, Raft, Role};
 use quorate_core::{Instant, LogIndex, NodeId};
 
 use super::membership::Changes;
+use super::offers::Made;
 use super::peers::Peers;
 use super::reads::Reads;
 use super::step::{Step, term_at};
@@ -20,6 +22,7 @@ pub(super) struct Leader {
     round: u64,
     peers: Peers,
     reads: Reads,
+    offers: Made,
     changes: Changes,
     /// The target and the deadline of a transfer, and the round in which the target was last told to campaign.
     transfer: Option<(NodeId, Instant, Option<u64>)>,
@@ -34,6 +37,7 @@ impl Leader {
             round: 0,
             peers: Peers::default(),
             reads: Reads::default(),
+            offers: Made::default(),
             changes: Changes::default(),
             transfer: None,
         }
@@ -53,7 +57,8 @@ impl Leader {
         let replier = self.peers.check(step, self.round)?;
         self.check_commit(step, replier.is_some())?;
         let has_committed = after.commit >= self.first;
-        if self.reads.check(step, &self.peers, self.round, replier.is_some(), has_committed)? {
+        self.offers.observe(step);
+        if self.reads.check(step, &self.peers, &self.offers, self.round, replier.is_some(), has_committed)? {
             self.round += 1;
             Peers::check_round(step, self.round)?;
         }
@@ -70,13 +75,21 @@ impl Leader {
         require(!is_removed(step), "a leader steps down once its removal is committed")
     }
 
+    pub(super) fn check_offer(&mut self, raft: &Raft, to: NodeId, offer: Offer, answers_read: bool) -> Check {
+        require(self.transfer.is_none(), "a leader makes no offer during a transfer")?;
+        self.offers.check(raft, &self.peers, to, offer, answers_read)
+    }
+
     fn has_lost_quorum(&self, step: &Step<'_>) -> bool {
         step.now >= self.next_heartbeat.max(self.elected + step.settings.election_timeout)
             && !self.peers.is_quorum(step, true, |peer| peer.is_active(step))
     }
 
     fn check_commit(&self, step: &Step<'_>, is_reply: bool) -> Check {
-        let is_stored = |index| self.peers.is_quorum(step, step.raft.durable() >= index, |peer| peer.matched >= index);
+        let is_stored = |index| {
+            self.peers.is_quorum(step, step.raft.durable() >= index, |peer| peer.matched >= index)
+                || self.offers.is_acknowledged(step.raft, index)
+        };
         let commit = step.after.commit;
         if commit > step.before.commit {
             let is_own = term_at(step.raft, commit) == Some(step.after.term);

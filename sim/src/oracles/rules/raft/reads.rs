@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use quorate_core::LogIndex;
 use quorate_core::raft::{Body, Input, Output};
 
+use super::offers::Made;
 use super::peers::Peers;
 use super::step::{Step, is_quorum, term_at};
 use crate::oracles::rules::{Check, require};
@@ -14,6 +15,8 @@ struct Read {
     id: u64,
     /// The commit index when the read arrived.
     commit: LogIndex,
+    /// The highest index that a follower may have committed by then, as far as the leader knows now.
+    offered: LogIndex,
     /// The first heartbeat round that began after both the read's arrival and the first commit of the term.
     round: Option<u64>,
 }
@@ -34,22 +37,31 @@ impl Reads {
         &mut self,
         step: &Step<'_>,
         peers: &Peers,
+        offers: &Made,
         round: u64,
         is_reply: bool,
         has_committed: bool,
     ) -> Result<bool, &'static str> {
         let mut immediate = None;
+        let offered = |round| offers.bound(step.raft, peers, round).max(step.before.commit);
         if let Input::FollowersReadIndex { read, follower } = *step.input {
             let asker = (follower.member, follower.incarnation);
             let agrees = |voter| voter == step.own() || (voter == asker && peers.counted(voter).is_some());
-            if has_committed && follower.term == step.after.term && is_quorum(step.config, agrees) {
+            let knows_all_commits = has_committed && offered(None) <= step.after.commit;
+            if knows_all_commits && follower.term == step.after.term && is_quorum(step.config, agrees) {
                 let is_ready = step.outputs.contains(&Output::ReadReady { read, index: step.after.commit });
-                require(is_ready, "a follower that forms a quorum with the leader gets its read index at once")?;
-                immediate = Some(read);
+                require(
+                    is_ready || offers.highest() > step.after.commit,
+                    "a follower that forms a quorum with the leader gets its read index at once",
+                )?;
+                immediate = is_ready.then_some(read);
             }
         }
         if let (Input::ReadIndex { read } | Input::FollowersReadIndex { read, .. }, None) = (step.input, immediate) {
-            self.0.push_back(Read { id: *read, commit: step.before.commit, round: None });
+            self.0.push_back(Read { id: *read, commit: step.before.commit, offered: offered(None), round: None });
+        }
+        for read in self.0.iter_mut().filter(|read| read.offered > step.before.commit) {
+            read.offered = read.offered.min(offered(read.round));
         }
         let is_answered = |round| {
             let agrees = |voter| voter == step.own() || peers.counted(voter).is_some_and(|peer| peer.round >= round);
@@ -72,6 +84,7 @@ impl Reads {
                     is_own && (read.commit..=step.after.commit).contains(&index),
                     "a read index is a commit index of the leader's term, from after the read's arrival",
                 )?;
+                require(index >= read.offered, "a read index covers the entries that a follower may have committed")?;
             }
         }
         match self.0.front().map(|read| read.round) {
@@ -79,13 +92,22 @@ impl Reads {
                 if is_reply
                     && step.received().is_some_and(|(_, it)| matches!(it.body, Body::HeartbeatReply { .. })) =>
             {
-                require(!is_answered(oldest)[0], "a read is confirmed as soon as a quorum has answered")?;
+                require(
+                    !is_answered(oldest)[0] || offers.highest() > step.after.commit,
+                    "a read is confirmed as soon as a quorum has answered, unless an offer is uncommitted",
+                )?;
             }
             Some(None) if has_committed => {
                 self.observe_round(round + 1, true);
                 starts_round = true;
             }
             _ => {}
+        }
+        // Whether a round overlaps earlier ones depends on the load. The trial `protocol/round-trip` checks that.
+        let is_waiting = has_committed && self.0.back().is_some_and(|read| read.round.is_none());
+        if is_waiting && step.raft.next_heartbeat_round() > round + 1 {
+            self.observe_round(round + 1, true);
+            starts_round = true;
         }
         Ok(starts_round)
     }

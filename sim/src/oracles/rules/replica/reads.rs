@@ -1,13 +1,19 @@
 //! The rules by which a follower requests read indexes, and serves linearizable reads. (Raft thesis §6.4)
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use quorate_core::replica::io::{Input, Output, Request};
-use quorate_core::replica::{PeerMessage, Replica};
+use quorate_core::replica::{ExtensionMessage, PeerMessage, Replica};
 use quorate_core::{Instant, LogIndex, RequestId};
 
 use super::{Step, leads, remote_leader};
 use crate::oracles::rules::{Check, require};
+
+/// A read may wait for an earlier request while this many requests are unanswered.
+const REQUESTS_MAX: usize = 64;
+/// A read may wait for an earlier request until that request is this old.
+const BATCH_TIME: Duration = Duration::from_millis(5);
 
 #[derive(Clone, Copy, Debug)]
 enum Read {
@@ -22,6 +28,12 @@ pub(super) struct Reads {
     reads: BTreeMap<RequestId, Read>,
     /// The ID and the time of the latest request, until it is answered.
     in_flight: Option<(u64, Instant)>,
+    /// Whether a read has arrived since the latest request. It may have timed out.
+    has_new_reads: bool,
+    /// The IDs of the requests since the last one that was answered.
+    unanswered: BTreeSet<u64>,
+    /// The index that an offer has given to each unanswered request.
+    offered: BTreeMap<u64, LogIndex>,
     /// The ID of the latest request. etcd's reply to an earlier process may have any ID.
     latest: u64,
     /// The sender of this step's reply is being removed, so the member may have rejected the reply.
@@ -33,6 +45,7 @@ impl Reads {
         match *input {
             Input::Requests(ref requests) if !leads(replica) => {
                 let reads = requests.iter().filter(|(_, request)| matches!(request, Request::ReadIndex));
+                self.has_new_reads |= reads.clone().next().is_some();
                 self.reads.extend(reads.map(|(id, _)| (*id, Read::Queued)));
             }
             Input::Receive { from, message: PeerMessage::ReadIndexReply { read, boot_id, index: Some(index) } }
@@ -44,11 +57,27 @@ impl Reads {
                     self.confirm(read, index);
                 }
             }
+            Input::ReceiveExtension { message: ExtensionMessage::Offer { offer, read: Some(read) }, .. }
+                if offer.boot_id == replica.config().boot_id() && self.unanswered.contains(&read) =>
+            {
+                self.offered.entry(read).or_insert(offer.index);
+                self.confirm_offered(replica.applied_index());
+            }
+            Input::Applied { ref applied, .. } => self.confirm_offered(applied.index),
+            Input::Restored { index, .. } => self.confirm_offered(index),
             _ => {}
         }
     }
 
+    fn confirm_offered(&mut self, applied: LogIndex) {
+        if let Some((&request, &index)) = self.offered.iter().rfind(|(_, index)| **index <= applied) {
+            self.confirm(request, index);
+        }
+    }
+
     fn confirm(&mut self, request: u64, index: LogIndex) {
+        self.unanswered.retain(|id| *id > request);
+        self.offered.retain(|id, _| *id > request);
         self.in_flight.take_if(|(id, _)| *id == request);
         for read in self.reads.values_mut().filter(|read| matches!(read, Read::Asked(id) if *id <= request)) {
             *read = Read::Confirmed(index);
@@ -89,15 +118,17 @@ impl Reads {
                     ..
                 } => {
                     self.latest = *id;
+                    let has_new_reads = std::mem::take(&mut self.has_new_reads);
                     let earlier = self.in_flight.replace((*id, step.now));
                     require(
                         earlier.is_none_or(|(earlier, _)| earlier < *id),
                         "a retried read index request has a new ID",
                     )?;
                     require(
-                        earlier.is_none_or(|(_, sent)| step.now >= sent + retry),
-                        "a follower has one read index request in flight",
+                        earlier.is_none_or(|(_, sent)| has_new_reads || step.now >= sent + retry),
+                        "a follower sends another read index request only for new reads, or as a retry",
                     )?;
+                    self.unanswered.insert(*id);
                     self.reads
                         .values_mut()
                         .filter(|read| matches!(read, Read::Queued))
@@ -111,6 +142,11 @@ impl Reads {
             return Ok(());
         }
         let (_, sent) = self.in_flight.ok_or("a follower requests a read index at once")?;
+        let may_wait = step.now < sent + BATCH_TIME || self.unanswered.len() >= REQUESTS_MAX;
+        require(
+            may_wait || !self.reads.values().any(|read| matches!(read, Read::Queued)),
+            "a read does not wait for a request that is older than 5 ms",
+        )?;
         step.require_by(sent + retry, "an unanswered read index request is retried")
     }
 }
