@@ -7,7 +7,8 @@
 #   ci/etcd/bench.sh cost [FLAGS]: measures the CPU time and memory of each call at two store sizes; FLAGS go to `quorate-load cost`
 #   ci/etcd/bench.sh production [FLAGS]: measures with etcd's Go client and mutual TLS; FLAGS go to `quorate-load production`
 #   ci/etcd/bench.sh neighbours [FLAGS]: measures how demanding clients affect a quiet one; FLAGS go to `quorate-load neighbours`
-#   Both take --rows, --runs and --seconds, and --quorate FILE to measure another build as well.
+#   ci/etcd/bench.sh zones [--rtt-ms N] [--rate N] [FLAGS]: measures latency and failovers; FLAGS go to `quorate-load zones`
+#   These three take --rows, --runs and --seconds, and --quorate FILE to measure another build as well.
 #   ci/etcd/bench.sh lifecycle [--keys N] [--value-bytes N] [--runs N]: measures each operation in the life of a filled store
 #   ci/etcd/bench.sh archive [--parts puts export usage] [FLAGS]: measures --archive, an export and `usage`, without etcd; see --help
 # Variables for all modes:

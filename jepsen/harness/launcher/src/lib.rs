@@ -18,6 +18,8 @@ mod ports;
 mod process;
 #[doc(hidden)]
 pub mod programs;
+#[doc(hidden)]
+pub mod relay;
 pub mod test_program;
 mod usage;
 

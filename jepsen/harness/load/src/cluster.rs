@@ -11,6 +11,7 @@ use quorate_cli::client::{Client, Config};
 use quorate_cli::failure::Failure;
 use quorate_cli::progress::Progress;
 use quorate_launcher::Signal;
+use quorate_launcher::relay::Relay;
 use quorate_tls::Connector;
 use tokio::time::{Instant, sleep};
 
@@ -33,6 +34,8 @@ pub(crate) struct Cluster {
     tls: Option<Connector>,
     /// The host of each member. Empty if the members need no special environment.
     hosts: Vec<Host>,
+    /// The relays in front of the peer ports, if any.
+    relays: Vec<Relay>,
 }
 
 /// The environment of one member.
@@ -107,11 +110,34 @@ impl Cluster {
             member.advertised_peer_url = member.peer_url.replace("127.0.0.1", &format!("{}.test", member.name));
             member.peer_url = member.peer_url.replace("127.0.0.1", "0.0.0.0");
         }
-        for (member, arguments) in cluster.arguments.iter_mut().enumerate() {
-            let own = cluster.servers.arguments(member);
+        Cluster { hosts, ..cluster }.with_new_urls().started().await
+    }
+
+    /// Starts a cluster like [`Cluster::start`], whose members are `round_trip` apart.
+    pub(crate) async fn start_in_zones(
+        setup: &Setup,
+        binary: &Path,
+        count: usize,
+        dir: &Path,
+        round_trip: Duration,
+    ) -> Result<Cluster, Failure> {
+        let mut cluster = Self::new(setup, binary, count, dir, &[], None)?;
+        for member in &mut cluster.servers.members {
+            let address = quorate_launcher::free_address().map_err(failure)?;
+            let relay = Relay::start(&address, member.peer_address(), round_trip / 2);
+            cluster.relays.push(relay.map_err(|error| Failure::error(format!("{address}: {error}")))?);
+            member.advertised_peer_url = format!("http://{address}");
+        }
+        cluster.with_new_urls().started().await
+    }
+
+    /// Updates the command lines after a change of the members' URLs.
+    fn with_new_urls(mut self) -> Cluster {
+        for (member, arguments) in self.arguments.iter_mut().enumerate() {
+            let own = self.servers.arguments(member);
             arguments.splice(..own.len(), own);
         }
-        Cluster { hosts, ..cluster }.started().await
+        self
     }
 
     /// Starts `count` servers that [do nothing](crate::do_nothing).
@@ -158,6 +184,7 @@ impl Cluster {
             arguments,
             tls: tls.map(Certificates::connector).transpose()?,
             hosts: Vec::new(),
+            relays: Vec::new(),
         })
     }
 

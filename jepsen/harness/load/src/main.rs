@@ -19,6 +19,7 @@ mod report;
 mod soak;
 mod users;
 mod watchers;
+mod zones;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -57,6 +58,8 @@ enum Command {
     Production(production::Flags),
     /// Ages a cluster on a small disk and with little memory, and checks that it stays within both
     Soak(soak::Flags),
+    /// Measures latency and failovers with a delay between the members
+    Zones(zones::Flags),
     /// The server that `bench --do-nothing` starts
     #[command(hide = true)]
     DoNothing(do_nothing::Flags),
@@ -94,7 +97,7 @@ fn main() -> ExitCode {
     let runtime = match command {
         // Use a single thread, because the servers under test need the other cores.
         Command::Kubernetes(_) | Command::Large(_) => Builder::new_current_thread().enable_all().build(),
-        Command::Neighbours(_) | Command::Production(_) | Command::Soak(_) => {
+        Command::Neighbours(_) | Command::Production(_) | Command::Soak(_) | Command::Zones(_) => {
             Builder::new_current_thread().enable_all().build()
         }
         _ => Builder::new_multi_thread().worker_threads(2).enable_all().build(),
@@ -110,6 +113,7 @@ fn main() -> ExitCode {
                 Command::Neighbours(flags) => until_interrupted(neighbours::neighbours(flags)).await,
                 Command::Production(flags) => until_interrupted(production::production(flags)).await,
                 Command::Soak(flags) => until_interrupted(soak::soak(flags)).await,
+                Command::Zones(flags) => until_interrupted(zones::zones(flags)).await,
                 Command::DoNothing(flags) => do_nothing::do_nothing(flags).await,
             }
         }),
