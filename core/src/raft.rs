@@ -19,6 +19,7 @@
 //! |---|---|
 //! | `message.rs` | messages between members |
 //! | `election.rs` | pre-vote, elections, check quorum and leadership transfer |
+//! | `succession.rs` | detection of a dead leader, and the order of the candidates that replace it |
 //! | `replication.rs`, `progress.rs` | appends, heartbeats, the commit rule and the leader's view of each follower |
 //! | `congestion.rs`, `fitness.rs` | slow links, and members with a slow disk or applier |
 //! | `log.rs`, `snapshot.rs` | the in-memory log, log compaction and snapshots |
@@ -46,8 +47,8 @@ use crate::{Blob, FeatureLevel, Generation, Incarnation, Instant, LogIndex, Node
 pub struct Config {
     /// The interval at which the leader sends heartbeats.
     pub heartbeat: Duration,
-    /// The minimum time without contact from a leader before a voter campaigns. The actual timeout is drawn at random
-    /// between this value and twice this value.
+    /// The time for which a voter waits for a silent leader before it campaigns. A voter that has not heard from a leader
+    /// in its term waits for a random time between this value and twice this value.
     pub election_timeout: Duration,
     /// The seed for all random choices, such as election timeouts.
     pub seed: u64,
@@ -89,8 +90,8 @@ pub enum Input {
         /// The message.
         message: Message,
     },
-    /// A peer opened a stream to this member. This matters only during bootstrap, when contact from a peer that is not
-    /// an initial member shows that the cluster already exists.
+    /// A peer opened a stream to this member. During bootstrap, contact from a peer that is not an initial member
+    /// shows that the cluster already exists. Later, it ends a suspicion that the leader has died.
     PeerConnected {
         /// The peer.
         from: NodeId,
@@ -295,6 +296,8 @@ mod replication;
 pub mod restored;
 mod rollback;
 mod snapshot;
+#[doc(hidden)]
+pub mod succession;
 
 pub use etcd::DeriveIncarnation;
 pub(crate) use fitness::Fitness;
@@ -309,6 +312,7 @@ use offer::{EarlyCommit, Offered};
 use progress::Progress;
 use recovery::{Bootstrap, StateChange};
 use rollback::Rollbacks;
+use succession::Succession;
 
 /// The maximum number of messages that wait for a write. Further messages are dropped, because a member with a hung
 /// disk would otherwise keep a reply to every heartbeat.
@@ -346,8 +350,7 @@ pub struct Raft {
     early: EarlyCommit,
     /// The leader of `term`, if known.
     leader_id: Option<NodeId>,
-    /// When this member last heard from the leader.
-    leader_heard: Option<Instant>,
+    succession: Succession,
     /// The time at which this member starts a pre-vote unless it hears from a leader.
     election_deadline: Instant,
     /// The replies in the current election or pre-vote. Each voter maps to its incarnation and whether it granted its
@@ -547,7 +550,7 @@ impl Raft {
             received,
             early: EarlyCommit::after_restart(received),
             leader_id: None,
-            leader_heard: None,
+            succession: Succession::default(),
             election_deadline: now,
             votes: BTreeMap::new(),
             campaigns: 0,
@@ -609,8 +612,10 @@ impl Raft {
             Input::Install { index, term, config, generation } => self.install((index, term), config, generation, out),
             Input::SnapshotProgress { to, bytes } => self.snapshot_progress(to, bytes),
             Input::SnapshotSent { to, index } => self.snapshot_sent(to, index),
-            Input::PeerConnected { .. } | Input::Wake => {}
+            Input::PeerConnected { .. } => self.end_suspicion(),
+            Input::Wake => {}
         }
+        self.handle_streams();
         self.start_requested_campaign(out);
         self.append_next_config();
         self.commit_offered();
@@ -815,6 +820,7 @@ impl Raft {
         assert!(term > self.term, "new term {term} <= current term {}", self.term);
         self.term = term;
         self.vote = None;
+        self.succession.forget_contact();
         self.received = self.commit;
         self.early = EarlyCommit::default();
         self.is_vote_new = true;

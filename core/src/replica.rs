@@ -359,6 +359,10 @@ impl Replica {
                 self.consensus(raft::Input::Transfer { to }, out);
             }
             io::Input::PeerConnected { from } => self.consensus(raft::Input::PeerConnected { from }, out),
+            io::Input::Streams { peer, streams } => {
+                self.raft.report_streams(peer, streams);
+                self.consensus(raft::Input::Wake, out);
+            }
             io::Input::EtcdFound => {
                 self.raft.note_existing_cluster();
                 self.consensus(raft::Input::Wake, out);

@@ -11,6 +11,7 @@ mod raft_scenarios;
 mod replica;
 mod replica_eviction;
 mod replica_exclusion;
+mod replica_failover;
 mod replica_feature_level;
 mod replica_keep_alive;
 mod replica_lag;

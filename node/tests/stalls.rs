@@ -15,7 +15,7 @@ const LEASE: i64 = 7;
 const TTL: i64 = 600;
 /// The election timeout is long, so that a busy machine causes no election. None could finish while syncs are stalled.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
-/// The longest time that a follower waits for a heartbeat.
+/// A follower that gets no heartbeat campaigns well within this time.
 const ELECTION_TIMEOUT_MAX: Duration = ELECTION_TIMEOUT.saturating_mul(2);
 
 /// A library that blocks `fdatasync` while the file `STALL` exists, for at most a minute. It creates the file `STALLED`

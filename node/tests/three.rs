@@ -6,6 +6,7 @@ use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::cluster_client::ClusterClient;
 use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
+use quorate_launcher::relay::Relay;
 
 use crate::process::{self, Node, cluster};
 
@@ -258,4 +259,44 @@ async fn large_values_are_served_by_all_members_after_a_restart_and_from_a_snaps
     check(&joiner).await;
     let metrics = process::http_get(joiner.client_port, "/metrics");
     assert!(metrics.contains("etcd_network_snapshot_receive_success{"), "{metrics}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restarted_proxy_keeps_the_leader_and_a_killed_leader_is_replaced_without_a_timeout() {
+    let folder = tempfile::tempdir().unwrap();
+    let timers = [("--election-timeout", "10000".to_owned()), ("--heartbeat-interval", "200".to_owned())];
+    let mut nodes = process::cluster_of(folder.path(), 3, "http", &timers);
+    let targets = [(); 3].map(|()| quorate_launcher::free_address().unwrap());
+    let relay =
+        |node: &Node, target| Relay::start(&format!("127.0.0.1:{}", node.peer_port), target, Duration::ZERO).unwrap();
+    let mut relays = Vec::new();
+    for (node, target) in nodes.iter_mut().zip(&targets) {
+        relays.push(Some(relay(node, target)));
+        node.flag("--listen-peer-urls", &format!("http://{target}"));
+        node.start();
+    }
+    nodes.iter_mut().for_each(|node| node.wait_ready(1));
+    let first = leader(&nodes, 0).await;
+    let followers = [1, 2].map(|n| (first + n) % 3);
+
+    // First the leader's proxy restarts, and then all proxies do.
+    for restarted in [&[first][..], &[followers[0], followers[1], first]] {
+        restarted.iter().for_each(|at| relays[*at] = None);
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        let opened = |node: &Node| node.log().matches("opened the stream to a peer").count();
+        let expected = followers.map(|at| (at, opened(&nodes[at]) + restarted.len().min(2)));
+        restarted.iter().for_each(|at| relays[*at] = Some(relay(&nodes[*at], &targets[*at])));
+        for (at, count) in expected {
+            process::wait_for("it does not reconnect", &nodes[at], async || opened(&nodes[at]) >= count).await;
+            put(&nodes[at], "k1").await.unwrap();
+            assert_eq!(leader(&nodes, at).await, first);
+        }
+
+        // The bulk streams reopen without a log line.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+
+    nodes[first].kill();
+    let resumed = tokio::time::timeout(Duration::from_secs(9), put(&nodes[followers[0]], "k2")).await;
+    resumed.expect("the followers wait for their election timeout").unwrap();
 }

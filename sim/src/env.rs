@@ -36,6 +36,7 @@ pub(crate) mod migration;
 mod processes;
 pub(crate) mod recorder;
 pub(crate) mod situations;
+mod streams;
 pub mod timeline;
 pub(crate) mod totals;
 
@@ -167,6 +168,7 @@ impl Env {
             | Event::Synced { member, .. }
             | Event::Apply { member, .. }
             | Event::Scrubbed { member, .. }
+            | Event::Streams { member, .. }
             | Event::FinishCall { member, .. }
             | Event::HistoryRead { member, .. }
             | Event::Request { member, .. }

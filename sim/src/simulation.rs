@@ -261,6 +261,9 @@ impl World {
             Event::V2Task { member, epoch, task } => self.host().run_v2_task(now, member, epoch, *task)?,
             Event::Scrubbed { member, epoch } => self.host().finish_scrub(now, member, epoch),
             Event::CheckDisk { member } => self.host().check_disk(now, member)?,
+            Event::Streams { member, epoch, peer, streams } => {
+                self.host().report_streams(now, member, epoch, peer, streams)
+            }
             Event::DialPeers => self.host().dial_peers(now)?,
             Event::AskIfExcluded { member, epoch } => self.host().ask_if_excluded(now, member, epoch)?,
             Event::Retire { member, id } => env.retire(now, member, id),

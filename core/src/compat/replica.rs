@@ -65,7 +65,7 @@ released! {
         Damaged,
         Wake,
     } except io::Input::EtcdFound | io::Input::ReceiveExtension { .. } | io::Input::LogRead { .. }
-        | io::Input::DiskMeasured(_) | io::Input::SnapshotOutOfSpace
+        | io::Input::DiskMeasured(_) | io::Input::SnapshotOutOfSpace | io::Input::Streams { .. }
 }
 
 released! {

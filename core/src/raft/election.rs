@@ -4,11 +4,12 @@
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use super::quorum::is_quorum;
 use super::{Body, Fitness, Leader, Message, Output, Raft, Role, Transfer};
 use crate::entry::{Configuration, Payload, RecoveryState};
-use crate::{Incarnation, Instant, LogIndex, NodeId, Term};
+use crate::{Incarnation, LogIndex, NodeId, Term};
 
 /// The number of consecutive elections that have the usual timeout. Later ones take longer, because they would never
 /// finish if a voter needs more than the timeout to sync its vote.
@@ -39,7 +40,6 @@ impl Raft {
     /// Handles an election timeout on a member that must not campaign.
     fn forget_leader(&mut self) {
         self.leader_id = None;
-        self.leader_heard = None;
         self.role = Role::Follower;
         self.reset_election_deadline();
     }
@@ -96,12 +96,9 @@ impl Raft {
     pub(super) fn pre_campaign(&mut self, out: &mut Vec<Output>) {
         self.role = Role::PreCandidate;
         self.leader_id = None;
-        self.leader_heard = None;
         self.votes.clear();
         self.votes.insert(self.id(), (self.incarnation(), true));
-        // A pre-vote does not disrupt other members, so it can be retried sooner than an election.
-        let half = u64::try_from(self.config.election_timeout.as_nanos() / 2).unwrap_or(u64::MAX).max(1);
-        self.election_deadline = Instant((self.now + self.config.heartbeat).0.saturating_add(self.rng.below(half)));
+        self.election_deadline = self.now + self.pre_vote_timeout();
         self.query_late_members(out);
         let body = Body::PreVote { last_index: self.log.last(), last_term: self.log.last_term() };
         self.request_votes(&body, out);
@@ -115,7 +112,6 @@ impl Raft {
         self.record_vote(self.id());
         self.role = Role::Candidate;
         self.leader_id = None;
-        self.leader_heard = None;
         self.votes.clear();
         self.reset_election_deadline();
         self.campaigns = self.campaigns.saturating_add(1);
@@ -196,10 +192,10 @@ impl Raft {
         self.start_round(out);
     }
 
-    /// Returns whether this member is the leader or has heard from one within the election timeout. If so, it grants no
+    /// Returns whether this member is the leader or has heard from one that is not lost yet. If so, it grants no
     /// pre-votes and ignores elections other than leadership transfers. (Raft thesis §4.2.3)
     fn has_leader(&self) -> bool {
-        self.role == Role::Leader || self.leader_heard.is_some_and(|at| self.now < at + self.config.election_timeout)
+        self.role == Role::Leader || self.succession.has_contact(self.now)
     }
 
     /// Returns whether a candidate's log is at least as up-to-date as this member's log (Raft §5.4.1). If this member
@@ -231,6 +227,9 @@ impl Raft {
         let campaign = term.next();
         let granted = campaign > self.term && !self.has_leader() && self.is_up_to_date(last_index, last_term);
         reach!(PreVoteRefused if !granted);
+        if granted {
+            self.yield_to(from, last_term, last_index);
+        }
         self.send_after_vote(from, Body::PreVoteReply { campaign, granted }, out);
     }
 
@@ -252,7 +251,8 @@ impl Raft {
     /// Returns whether to ignore a vote request from a higher term. An ignored request does not update this member's
     /// term.
     pub(super) fn is_election_refused(&self, transfer: bool) -> bool {
-        self.recovery_state() != RecoveryState::Normal || (self.has_leader() && !transfer)
+        self.recovery_state() != RecoveryState::Normal
+            || (self.has_leader() && !transfer && !self.succession.expects_vote(self.now))
     }
 
     /// Handles [`Body::Vote`]. The caller has already moved to the message's term if that was higher.
@@ -347,7 +347,6 @@ impl Raft {
         if term > self.term {
             self.set_term(term);
             self.leader_id = None;
-            self.leader_heard = None;
         }
         if let Some(leader) = self.leader.take() {
             reach!(LeaderSteppedDown);
@@ -366,9 +365,8 @@ impl Raft {
         if let Some(id) = leader_id {
             assert!(self.leader_id.is_none_or(|known| known == id), "two leaders in term {}: {id}", self.term);
             self.leader_id = Some(id);
-            self.leader_heard = Some(self.now);
             (self.campaigns, self.skipped_campaigns) = (0, 0);
-            self.reset_election_deadline();
+            self.hear_leader();
         }
     }
 
@@ -384,8 +382,11 @@ impl Raft {
 
     /// Restarts the election timer with a random duration in `[T, 2T)`, where T is the election timeout. (Raft §5.2)
     pub(super) fn reset_election_deadline(&mut self) {
-        let timeout = u64::try_from(self.config.election_timeout.as_nanos()).unwrap_or(u64::MAX).max(1);
-        let jitter = self.rng.below(timeout);
-        self.election_deadline = Instant((self.now + self.config.election_timeout).0.saturating_add(jitter));
+        self.election_deadline = self.now + self.config.election_timeout + self.jitter(self.config.election_timeout);
+    }
+
+    /// Returns a random duration below `limit`.
+    pub(super) fn jitter(&mut self, limit: Duration) -> Duration {
+        Duration::from_nanos(self.rng.below(u64::try_from(limit.as_nanos()).unwrap_or(u64::MAX).max(1)))
     }
 }

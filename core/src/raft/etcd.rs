@@ -62,6 +62,7 @@ impl Raft {
         if self.role == Role::Leader || !self.is_promotable() || !self.rollbacks.allows_leader(self.log.last()) {
             return;
         }
+        self.succession.forget_contact();
         if is_transfer { self.campaign(true, out) } else { self.pre_campaign(out) }
     }
 

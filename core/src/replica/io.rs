@@ -80,6 +80,15 @@ pub enum Input {
         /// The peer.
         from: NodeId,
     },
+    /// The streams between this member and a peer have changed. Without these reports, only the election timeout reveals
+    /// a dead leader.
+    #[doc(hidden)]
+    Streams {
+        /// The peer.
+        peer: NodeId,
+        /// The new state.
+        streams: raft::succession::Streams,
+    },
     /// An etcd answers at the URL of another member, so this member must not bootstrap a new cluster.
     EtcdFound,
     /// Client requests arrived. The replica answers each with exactly one [`Output::Respond`].

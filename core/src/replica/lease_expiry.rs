@@ -9,8 +9,8 @@
 //! or renewal on this member, or from the time at which this member became the leader.
 //!
 //! A new leader starts each timer from the checkpointed remaining TTL, or from the full TTL if there is no checkpoint.
-//! It adds one election timeout, because the previous leader may continue to answer keep-alives for that long before it
-//! learns that it was replaced. The test `replica::lease_expiry::tests::agrees_with_the_model` checks these rules.
+//! It adds one election timeout as a margin, because the previous leader may still be answering keep-alives that a quorum
+//! confirmed before the election. The test `replica::lease_expiry::tests::agrees_with_the_model` checks these rules.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;

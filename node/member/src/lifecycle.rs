@@ -203,7 +203,10 @@ impl Lifecycle {
         let timeout = replica.config().raft.election_timeout;
         (self.leadership, self.leadership_due) = match self.leadership {
             _ if replica.status().leader.is_some() => (Leadership::Known, Instant::FAR),
-            Leadership::Known => (Leadership::Changing, now + timeout),
+            // A member that detects a death early may have to wait for the election timeouts of the other voters.
+            Leadership::Known => {
+                (Leadership::Changing, replica.raft().leader_timeout().unwrap_or(now).max(now) + timeout)
+            }
             _ if now < self.leadership_due => return,
             Leadership::Changing => (Leadership::Missing, now + (LEADERLESS_TIMEOUTS_MAX - 1) * timeout),
             Leadership::Missing | Leadership::Lost => (Leadership::Lost, Instant::FAR),

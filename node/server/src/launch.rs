@@ -205,6 +205,8 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     // Keys expire even without `--enable-v2`, because other members may serve them.
     servers.spawn(v2::run(Arc::clone(&v2)));
     servers.spawn(report_opened_streams(opened_streams, member.clone()));
+    let informed = member.clone();
+    servers.spawn(directory.presence().clone().report(move |peer, streams| informed.streams_changed(peer, streams)));
     let peer_routes = route_peers(config, &server, &directory, stage, etcd_outputs, &mut servers);
     let client_servers = ports.serve(config, &server, &v2, &directory, &peer_routes, &mut servers);
     Ok(Running { member, client_servers, servers, background_tasks, directory, data_dir, spans, activity, archiving })

@@ -308,6 +308,11 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         self.shared.driver.send([DriverItem::Event(Event::Input(replica::io::Input::PeerConnected { from }))]);
     }
 
+    /// Reports that the streams between this member and `peer` have changed.
+    pub(crate) fn streams_changed(&self, peer: NodeId, streams: quorate_core::raft::succession::Streams) {
+        self.shared.driver.send([DriverItem::Event(Event::Input(replica::io::Input::Streams { peer, streams }))]);
+    }
+
     /// Reports that an etcd answers at the URL of another member, which ends a bootstrap.
     pub(crate) fn etcd_found(&self) {
         self.shared.driver.send([DriverItem::Event(Event::Input(replica::io::Input::EtcdFound))]);

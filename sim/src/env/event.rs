@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
+use quorate_core::raft::succession::Streams;
 use quorate_core::{LeaseId, NodeId};
 use quorate_member::applier;
 use quorate_member::archive::{Reply, Ticket};
@@ -22,6 +23,8 @@ pub type VectorClock = Box<[Nanos]>;
 pub(crate) enum Event {
     /// A frame from another member arrives.
     Frame { from: usize, to: usize, epoch: u64, sender: NodeId, receiver: NodeId, bytes: Bytes, clock: VectorClock },
+    /// The member's transport reports a change of its streams with `peer`.
+    Streams { member: usize, epoch: u64, peer: NodeId, streams: Streams },
     /// The member's main thread takes a turn, unless the turn was rescheduled.
     Turn { member: usize, epoch: u64, at: Nanos },
     /// A sync of the log ends.

@@ -292,6 +292,9 @@ impl Env {
         }
 
         self.close_connections(now, member);
+        if crash != CrashKind::Power {
+            self.close_streams(now, member, down, |_| true);
+        }
         for call in calls {
             self.send_answer(now, call, Err(CallError::Broken));
         }

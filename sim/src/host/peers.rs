@@ -1,6 +1,7 @@
 //! Handles what a member receives from its peers: frames, and the news that it was removed or excluded.
 
 use bytes::Bytes;
+use quorate_core::raft::succession::Streams;
 use quorate_core::{Instant, NodeId};
 use quorate_member::peer::{EXCLUSION_POLL_INTERVAL, Identity, REMOVED_DELAY};
 
@@ -58,6 +59,14 @@ impl Host<'_> {
             process.receive(sender, bytes);
         }
         Ok(())
+    }
+
+    /// Passes a report of the transport to a member, unless its process has restarted.
+    pub(crate) fn report_streams(&mut self, now: Nanos, member: usize, epoch: u64, peer: NodeId, streams: Streams) {
+        if self.env.machines[member].epoch == epoch {
+            self.env.trace.event(now, Kind::Network, member, peer.0, &[], || format!("{streams:?} with {peer}"));
+            self.env.with_process(now, member, |process| process.streams_changed(peer, streams));
+        }
     }
 
     /// Lets each member send a hello to the peers that it dials. A refusal tells the member that it was removed.

@@ -21,6 +21,7 @@ pub(crate) fn apply_fault(env: &mut Env, oracles: &mut Oracles, now: Nanos, faul
         return;
     }
     observe_fault(env, now, fault);
+    feign_death(env, now, fault);
     let delays_nobody = matches!(
         fault,
         Fault::Divergence { .. } | Fault::StateBitRot { .. } | Fault::WallClock { .. } | Fault::Straggler { .. }
@@ -123,6 +124,21 @@ pub(crate) fn apply_fault(env: &mut Env, oracles: &mut Oracles, now: Nanos, faul
                 env.schedule_turns(now, leader);
             }
         }
+    }
+}
+
+/// Makes the leader look dead to the members that `fault` separates from it. A cut of one of its links deceives all members,
+/// so a successor may be elected while the leader still has a quorum.
+fn feign_death(env: &mut Env, now: Nanos, fault: Fault) {
+    let Some(leader) = env.leader().filter(|_| !env.is_embedded) else { return };
+    match fault {
+        Fault::Partition { side, span } => {
+            env.close_streams(now, leader, span, |member| (side >> member) & 1 != (side >> leader) & 1);
+        }
+        Fault::Pause { member, span } | Fault::Cut { from: member, span, .. } if member == leader => {
+            env.close_streams(now, leader, span, |_| true);
+        }
+        _ => {}
     }
 }
 

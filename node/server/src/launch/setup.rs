@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::http::header;
-use quorate_member::peer::CLUSTER_MISMATCH;
 use quorate_member::url::Url;
 use serde_json::{Value, json};
 
@@ -13,17 +12,7 @@ use super::Rows;
 use crate::config::{ClusterState, MemberConfig, Tls};
 use crate::grpc::Server;
 use crate::listener::fallback::get;
-use crate::peer::Directory;
-
-/// The kinds of failed connections, each with fragments of its errors. Peers and tonic report these only as text.
-const FAILURES: &[(&str, &[&str])] = &[
-    ("other-cluster", &[CLUSTER_MISMATCH]),
-    ("other-member", &["expects member", "belongs to a different member"]),
-    ("refused", &["onnection refused", "No such file"]),
-    ("unresolved", &["no such host", "lookup"]),
-    ("timeout", &["timed out", "timeout", "unreachable", "No route"]),
-    ("tls", &["tls:", "TLS", "ertificate", "fatal alert"]),
-];
+use crate::peer::{Directory, failure};
 
 /// Returns the route of the page.
 pub(super) fn route(config: &MemberConfig, server: &Arc<Server<Rows>>, directory: &Arc<Directory>) -> Router {
@@ -42,8 +31,7 @@ fn page(config: &MemberConfig, server: &Server<Rows>, directory: &Directory) -> 
     let peers = dials.map(|(id, failure)| {
         let mut peer = json!({ "id": format!("{:x}", id.0), "name": is_open.then(|| server.names(&[id])) });
         if let Some((url, error)) = failure {
-            let known = FAILURES.iter().find(|(_, fragments)| fragments.iter().any(|it| error.contains(it)));
-            peer["failure"] = known.map_or("other", |(kind, _)| kind).into();
+            peer["failure"] = failure::kind(&error).into();
             if is_open {
                 (peer["url"], peer["error"]) = (url.to_string().into(), error.into());
             }

@@ -18,6 +18,7 @@ use tracing::warn;
 
 use super::dial::Kind;
 use super::outgoing::Outgoing;
+use super::presence::Side;
 use super::routes::Route;
 use super::{Directory, HelloError, Lane, MESSAGE_BYTES_MAX, Refusal, etcd, is_duplex, mark_duplex};
 use crate::grpc::Server;
@@ -129,6 +130,7 @@ impl<S: Rows + Send + Sync + 'static> Streams<S> {
             warn!(address, reason, "refused a peer's stream");
             Status::failed_precondition(reason)
         })?;
+        let open = self.directory.presence().open(from, Side::Accepted);
         self.server.member.peer_connected(from);
         let hello = self.directory.identity().hello(from, &self.directory.urls());
         let (lane, directory) = (Arc::<Lane>::default(), Arc::clone(&self.directory));
@@ -145,6 +147,7 @@ impl<S: Rows + Send + Sync + 'static> Streams<S> {
                 }
             }
             lane.close();
+            drop(open);
         });
         Ok(response)
     }

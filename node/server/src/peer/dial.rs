@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hyper_util::rt::TokioIo;
 use quorate_api::quorate::peer::v1 as pb;
@@ -17,7 +17,9 @@ use tonic::{Request, Streaming};
 use tower::ServiceExt as _;
 use tracing::{info, warn};
 
+use super::failure::suggests_death;
 use super::outgoing::Outgoing;
+use super::presence::Side;
 use super::probe::probe;
 use super::routes::Route;
 use super::silence::SilenceLimit;
@@ -27,6 +29,9 @@ use crate::listener::Pulse;
 /// The bounds of the retry delay. It starts short because peers often start together.
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_millis(250);
+/// A stream that has lasted for [`RETRY_MAX`] is dialled again at once, and then after this delay. Followers conclude from
+/// these attempts whether their leader is alive.
+const REDIAL_MIN: Duration = Duration::from_millis(10);
 /// The maximum number of concurrent attempts to open one stream.
 const ATTEMPTS_MAX: u32 = 8;
 /// Pings make an idle peer send something.
@@ -59,9 +64,22 @@ impl Dial {
         let mut pause = RETRY_MIN;
         // Reasons that were logged since the last stream.
         let mut logged = BTreeSet::new();
-        for url in urls.iter().cycle() {
+        // The indexes of the URL to dial, and of the URL of the last stream.
+        let (mut next, mut proven) = (0, None);
+        while let Some(url) = urls.get(next) {
             self.directory.wait_until_dialled(self.to).await;
-            let end = self.connect(url, &mut pause, &mut logged).await;
+            let mut opened = None;
+            let end = self.connect(url, &mut opened).await;
+            let has_lasted = opened.is_some_and(|at| at.elapsed() >= RETRY_MAX);
+            if opened.is_some() {
+                (pause, proven) = (if has_lasted { Duration::ZERO } else { RETRY_MIN }, Some(next));
+                logged.clear();
+            } else if proven == Some(next) && suggests_death(&end) {
+                self.directory.presence().note_failure(self.to);
+            }
+            if !has_lasted {
+                next = (next + 1) % urls.len();
+            }
             if self.kind == Kind::Urgent {
                 self.directory.note_dial_result(self.to, Some((url.clone(), end.clone())));
             }
@@ -86,12 +104,12 @@ impl Dial {
                 self.directory.note_own_removal();
             }
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(RETRY_MAX);
+            pause = (pause * 2).clamp(REDIAL_MIN, RETRY_MAX);
         }
     }
 
-    /// Opens the stream, waits until it closes, and returns the reason.
-    async fn connect(&self, url: &Url, pause: &mut Duration, logged: &mut BTreeSet<String>) -> String {
+    /// Opens the stream, waits until it closes, and returns the reason. Sets `opened` when the peer's hello arrives.
+    async fn connect(&self, url: &Url, opened: &mut Option<Instant>) -> String {
         let Self { directory, to, lane, kind } = self;
         let (to, identity) = (*to, directory.identity());
         let pulse = Arc::<Pulse>::default();
@@ -124,8 +142,8 @@ impl Dial {
         };
         let end = match in_time(incoming.message()).await.map(|first| identity.check(first)) {
             Ok(Ok((peer, _))) if peer == to => {
-                *pause = RETRY_MIN;
-                logged.clear();
+                *opened = Some(Instant::now());
+                let _open = directory.presence().open(to, Side::Dialled);
                 directory.note_dialled(
                     to,
                     *kind,

@@ -20,6 +20,7 @@ use tokio::task::AbortHandle;
 use tracing::{info, warn};
 
 use super::dial::{Dial, Kind};
+use super::presence::Presence;
 use super::round_trips::RoundTrips;
 use super::routes::{Route, Routes, TICKS_PER_DIAL_TIMEOUT};
 use super::{Identity, Lane, REMOVED, Refusal, Trust};
@@ -54,6 +55,7 @@ pub struct Directory {
     /// Unless this is set, frames flow only from the dialling side.
     trust: OnceLock<Trust>,
     receiver: OnceLock<Receiver>,
+    presence: Presence,
     /// The result of the latest attempt to dial each peer.
     dials: Mutex<BTreeMap<NodeId, Option<DialFailure>>>,
 }
@@ -102,6 +104,7 @@ impl Directory {
             round_trips: Mutex::default(),
             trust: OnceLock::new(),
             receiver: OnceLock::new(),
+            presence: Presence::default(),
             dials: Mutex::default(),
         })
     }
@@ -388,6 +391,11 @@ impl Directory {
     pub(super) fn active(&self, id: NodeId) -> IntGauge {
         let labels = [format!("{:x}", self.identity.member.0), format!("{:x}", id.0)];
         self.metrics.active_peers.with_label_values(&[&labels[0], &labels[1]])
+    }
+
+    /// Returns the counts of open streams.
+    pub(crate) fn presence(&self) -> &Presence {
+        &self.presence
     }
 
     /// Subscribes to the peers to which a stream is opened from now on.

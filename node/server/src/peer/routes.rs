@@ -11,15 +11,16 @@ use std::sync::Arc;
 use super::Lane;
 use crate::listener::Pulse;
 
-/// With the default election timeout, a tick lasts 200 ms.
-pub(super) const TICKS_PER_DIAL_TIMEOUT: u32 = 10;
-/// A stream is avoided once it has been silent for this many ticks longer than another. That is less than an election timeout.
+/// With the default election timeout, a tick lasts 143 ms.
+pub(super) const TICKS_PER_DIAL_TIMEOUT: u32 = 14;
+/// A stream is avoided once it has been silent for this many ticks longer than another. One more tick and two heartbeat
+/// intervals may pass without a message, and the sum must stay below the election timeout.
 const LAG_TICKS: u32 = 3;
 /// An accepted stream is not used during this many ticks, in which dialling usually succeeds too. A change of streams
 /// reorders frames, which makes a leader repeat entries.
 const WAIT_TICKS: u32 = 3;
 /// An accepted connection is closed after this many ticks of silence. `silence.rs` closes the dialled ones.
-const DEAD_TICKS: u32 = 25;
+const DEAD_TICKS: u32 = 35;
 
 /// A stream whose hellos have been exchanged.
 #[derive(Debug)]
@@ -149,7 +150,7 @@ mod tests {
         assert_eq!(bench.run(1, &[1, 2]), 0);
         bench.is_trusted = true;
         bench.streams[1].0.close();
-        assert_eq!(bench.run(24, &[]), 2);
+        assert_eq!(bench.run(34, &[]), 2);
         assert_eq!(bench.run(1, &[]), 0);
         assert!(bench.streams[2].1.dead().now_or_never().is_some());
     }

@@ -61,6 +61,11 @@ impl Process {
         self.events.push(Event::Input(replica::io::Input::PeerConnected { from }));
     }
 
+    /// Reports that the streams with `peer` have changed.
+    pub(crate) fn streams_changed(&mut self, peer: NodeId, streams: quorate_core::raft::succession::Streams) {
+        self.events.push(Event::Input(replica::io::Input::Streams { peer, streams }));
+    }
+
     /// The stream to `to` has been opened again.
     pub fn stream_opened(&mut self, to: NodeId) {
         self.driver.stream_opened(to);

@@ -19,7 +19,8 @@ pub(super) struct Lifecycle {
     phase: Option<(Phase, Instant)>,
     /// Whether the member knew a leader after the previous turn.
     had_leader: bool,
-    /// When the member lost its leader, unless it knows one or has never known one.
+    /// When the member lost its leader, unless it knows one or has never known one. After a suspicion, this is the time
+    /// at which the leader would have timed out.
     leader_lost: Option<Instant>,
     /// The term and the time of the latest election that the adapter for etcd may have started. The member may have
     /// heard a leader and accepted its handover within that turn.
@@ -52,7 +53,7 @@ impl Lifecycle {
         let (replica, gate) = (process.replica(), process.gate());
         let (has_leader, timeout) = (replica.status().leader.is_some(), replica.config().raft.election_timeout);
         if std::mem::replace(&mut self.had_leader, has_leader) != has_leader {
-            self.leader_lost = (!has_leader).then_some(now);
+            self.leader_lost = (!has_leader).then(|| replica.raft().leader_timeout().map_or(now, |at| at.max(now)));
         }
         let status = replica.status();
         if replica.follows_etcd()

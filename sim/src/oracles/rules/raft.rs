@@ -19,6 +19,7 @@ mod rare_inputs;
 mod reads;
 mod restored;
 mod step;
+mod succession;
 #[cfg(test)]
 mod tests;
 

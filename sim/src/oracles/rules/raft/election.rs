@@ -1,6 +1,7 @@
 //! The rules for terms, votes, pre-votes and the election timer. (Raft thesis §3.3, §3.4, §3.6.1, §4.2, §9.6)
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use quorate_core::entry::{Configuration, RESTORED_LOG_START, RecoveryState};
 use quorate_core::raft::{Body, Input, Message, Role};
@@ -10,14 +11,14 @@ use quorate_etcd::etcd_dir;
 use super::durability::Durability;
 use super::restored::{self, LateMembers, fits, would_begin_second_history};
 use super::step::{Step, is_quorum};
+use super::succession::Succession;
 use crate::oracles::rules::{Check, require};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Election {
     /// Raft reports its real deadline only after its first step.
     is_started: bool,
-    /// When the member last heard from the leader that it follows.
-    heard: Option<Instant>,
+    succession: Succession,
     /// The voters that have granted the current vote or pre-vote.
     grants: BTreeMap<NodeId, Incarnation>,
     /// The elections that the member has started since it last knew a leader.
@@ -33,10 +34,33 @@ pub(super) struct Election {
     late_members: LateMembers,
 }
 
+/// The request that a member grants in a step.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Grant {
+    None,
+    PreVote,
+    Vote,
+}
+
 impl Election {
     pub(super) fn check(&mut self, step: &Step<'_>, owed: &mut Durability) -> Check {
         let Step { before, after, .. } = step;
         let is_started = std::mem::replace(&mut self.is_started, true);
+        let has_leader = before.role == Role::Leader || self.succession.has_leader(step);
+        let ignores_votes = has_leader && !self.succession.expects_vote(step);
+        let moved = self.succession.observe(step);
+        require(
+            step.raft.leader_timeout() == self.succession.timeout(step),
+            "a member knows when it heard its leader",
+        )?;
+        if let Some((_, &Message { term, is_normal: true, body: Body::PreVote { last_index, last_term }, .. })) =
+            step.received()
+            && step.is_normal()
+            && term >= before.term
+            && self.is_recent(step, last_term, last_index)
+        {
+            self.succession.observe_grant(step);
+        }
         if before.recovery_state == RecoveryState::Bootstrapping {
             return require(
                 (after.term, after.last) == (before.term, before.last),
@@ -57,25 +81,25 @@ impl Election {
         }
         // If a timer and a message share a step, the state in which the message was handled is unknown.
         if !step.is_timer_due() {
-            let has_voted =
-                step.received().map_or(Ok(false), |(from, message)| self.check_message(step, from, message, owed))?;
-            self.check_timer(step, campaigns, has_voted)?;
+            let grant = step.received().map_or(Ok(Grant::None), |(from, message)| {
+                self.check_message(step, from, message, (has_leader, ignores_votes), owed)
+            })?;
+            self.check_timer(step, campaigns, grant, moved)?;
         } else if is_started && before.role != Role::Leader && matches!(step.input, Input::Wake) {
-            self.check_timeout(step, owed)?;
-            self.check_timer(step, campaigns, false)?;
-        }
-        if let Some((_, body)) = step.leaders_message() {
-            self.heard = Some(step.now);
-            if let Body::Heartbeat { commit, .. } = *body
-                && commit > after.last
-                && step.is_normal()
-            {
-                self.lost = self.lost.max(commit);
+            // A stream that opens in the same step ends the pre-vote again.
+            if moved.is_none() {
+                self.check_timeout(step, owed)?;
             }
+            self.check_timer(step, campaigns, Grant::None, moved)?;
         }
-        match after.leader {
-            Some(_) => (self.campaigns, self.skipped) = (0, 0),
-            None => self.heard = None,
+        if let Some((_, &Body::Heartbeat { commit, .. })) = step.leaders_message()
+            && commit > after.last
+            && step.is_normal()
+        {
+            self.lost = self.lost.max(commit);
+        }
+        if after.leader.is_some() {
+            (self.campaigns, self.skipped) = (0, 0);
         }
         Ok(())
     }
@@ -110,6 +134,10 @@ impl Election {
         let is_voter = votes_in(&step.after.config) || (voted_before && !step.after.config.voters.contains_key(&id));
         let last = step.after.last;
         step.is_normal() && is_voter && last >= self.lost && !would_begin_second_history(step, last)
+    }
+
+    fn is_recent(&self, step: &Step<'_>, term: Term, index: LogIndex) -> bool {
+        (term, index) >= step.log_end() && index >= self.lost && !would_begin_second_history(step, index)
     }
 
     fn check_timeout(&mut self, step: &Step<'_>, owed: &mut Durability) -> Check {
@@ -199,22 +227,18 @@ impl Election {
         }
     }
 
-    /// Returns whether the member grants its vote.
     fn check_message(
         &self,
         step: &Step<'_>,
         from: NodeId,
         message: &Message,
+        (has_leader, ignores_votes): (bool, bool),
         owed: &mut Durability,
-    ) -> Result<bool, &'static str> {
+    ) -> Result<Grant, &'static str> {
         let Step { before, after, .. } = step;
-        let has_leader =
-            before.role == Role::Leader || self.heard.is_some_and(|at| step.now < at + step.settings.election_timeout);
-        let is_recent = |term: Term, index: LogIndex| {
-            (term, index) >= step.log_end() && index >= self.lost && !would_begin_second_history(step, index)
-        };
+        let is_recent = |term, index| self.is_recent(step, term, index);
         let (is_later, is_stale) = (message.term > before.term, message.term < before.term);
-        let (mut term, mut has_voted) = (before.term.max(message.term), false);
+        let (mut term, mut grant) = (before.term.max(message.term), Grant::None);
         match message.body {
             _ if step.queries(from) => term = before.term,
             Body::BootstrapQuery | Body::BootstrapReply { .. } => term = before.term,
@@ -228,6 +252,7 @@ impl Election {
             Body::PreVote { last_index, last_term } => {
                 term = before.term;
                 let granted = !is_stale && !has_leader && is_recent(last_term, last_index);
+                grant = if granted { Grant::PreVote } else { Grant::None };
                 let reply = Body::PreVoteReply { campaign: message.term.next(), granted };
                 owed.expect(
                     step,
@@ -236,11 +261,12 @@ impl Election {
                     "a pre-vote is granted if, and only if, no leader is heard and the log is up to date",
                 );
             }
-            Body::Vote { transfer: false, .. } if is_later && has_leader => term = before.term,
+            Body::Vote { transfer: false, .. } if is_later && ignores_votes => term = before.term,
             Body::Vote { last_index, last_term, .. } => {
                 let is_free = is_later || before.vote.map_or(before.leader.is_none(), |vote| vote == from);
-                has_voted = !is_stale && is_free && is_recent(last_term, last_index);
-                let reply = Body::VoteReply { to: message.incarnation, granted: has_voted };
+                let granted = !is_stale && is_free && is_recent(last_term, last_index);
+                grant = if granted { Grant::Vote } else { Grant::None };
+                let reply = Body::VoteReply { to: message.incarnation, granted };
                 owed.expect(
                     step,
                     from,
@@ -248,7 +274,7 @@ impl Election {
                     "a vote is granted if, and only if, it is free and the log is up to date",
                 );
             }
-            Body::PreVoteReply { .. } if !is_later => return Ok(false),
+            Body::PreVoteReply { .. } if !is_later => return Ok(Grant::None),
             Body::Append { .. } | Body::Heartbeat { .. } if is_stale => {
                 owed.expect(step, from, Body::Stale, "a stale leader is told the later term")
             }
@@ -267,7 +293,7 @@ impl Election {
                     (after.role, after.term) == (Role::Candidate, term.next()),
                     "the target of a transfer campaigns at once",
                 )
-                .map(|()| false);
+                .map(|()| Grant::None);
             }
             _ => {}
         }
@@ -275,10 +301,11 @@ impl Election {
         let has_left_term =
             after.role == Role::Follower && (after.leader.is_none() || step.leaders_message().is_some());
         require(term == before.term || has_left_term, "a later term ends a member's role, and its leader's")?;
-        Ok(has_voted)
+        Ok(grant)
     }
 
-    fn check_timer(&mut self, step: &Step<'_>, campaigns: bool, has_voted: bool) -> Check {
+    /// `moved` has the allowed deadlines if the step changes the time at which the leader is lost.
+    fn check_timer(&mut self, step: &Step<'_>, campaigns: bool, grant: Grant, moved: Option<Range<Instant>>) -> Check {
         let Step { before, after, settings, .. } = step;
         if after.role == Role::Leader || after.recovery_state != before.recovery_state {
             return Ok(());
@@ -289,12 +316,29 @@ impl Election {
             // A sole voter can begin and end an election within one step, which is not counted.
             let is_in_time = left < 2 * timeout || after.config.voters.len() == 1;
             require(left >= timeout && is_in_time, "a candidate's timeout doubles in its third and fourth elections")
-        } else if step.restarts_campaign() && after.role == Role::PreCandidate {
+        } else if let Some(allowed) = moved {
             require(
-                (settings.heartbeat..=settings.heartbeat + timeout / 2).contains(&left),
+                allowed.contains(&step.raft.deadline()) && after.role == Role::Follower,
+                "a member campaigns soon after its leader is lost, and not before",
+            )
+        } else if grant == Grant::PreVote {
+            let (role, deadline) = (after.role, step.raft.deadline());
+            let is_right = match self.succession.after_grant(step) {
+                Some(allowed) => role == Role::Follower && allowed.contains(&deadline),
+                None => (role, deadline) == (before.role, before.deadline),
+            };
+            require(is_right, "a member yields only in a succession, and unless it is the preferred pre-candidate")
+        } else if step.restarts_campaign() && after.role == Role::PreCandidate {
+            if self.succession.end(step).is_some() {
+                return require(left == settings.heartbeat / 4, "a pre-vote is repeated quickly during a succession");
+            }
+            let next =
+                self.succession.timeout(step).filter(|at| *at > step.now).unwrap_or(Instant::FAR).since(step.now);
+            require(
+                (settings.heartbeat.min(next)..=(settings.heartbeat + timeout / 2).min(next)).contains(&left),
                 "a pre-vote is retried soon, but not at once",
             )
-        } else if has_voted || step.is_timer_due() || after.role != before.role || step.leaders_message().is_some() {
+        } else if grant == Grant::Vote || step.is_timer_due() || after.role != before.role {
             require(self.timeouts != [left.as_nanos(); 2], "each election timeout is drawn at random")?;
             self.timeouts = [self.timeouts[1], left.as_nanos()];
             require(
@@ -302,7 +346,10 @@ impl Election {
                 "the election timer restarts with one to two election timeouts",
             )
         } else {
-            require(step.raft.deadline() == before.deadline, "only the leader or a granted vote postpones an election")
+            require(
+                step.raft.deadline() == before.deadline,
+                "only news of the leader or a granted vote moves an election",
+            )
         }
     }
 }

@@ -6,6 +6,7 @@
 
 use quorate_core::entry::{Entry, Payload, RecoveryState};
 use quorate_core::raft::restored::{self, is_placeholder};
+use quorate_core::raft::succession::Streams;
 use quorate_core::raft::{Body, Input, Message, Raft, Role, TargetMembership};
 use quorate_core::rng::Rng;
 use quorate_core::{Generation, Incarnation, Instant, LogIndex, NodeId, Term};
@@ -62,6 +63,7 @@ impl RaftRules {
         } else {
             trial.offer_snapshot(rng)?;
         }
+        trial.change_streams(peer, rng)?;
         trial.request_vote(peer, rng)?;
         trial.wait()?;
         if rng.chance(1, 2) {
@@ -108,6 +110,38 @@ impl Trial {
         let (term, last_index) = (Term(near(status.term.0)), LogIndex(near(status.last.0)));
         self.receive(candidate, term, true, Body::PreVote { last_index, last_term })?;
         self.receive(candidate, term, true, Body::Vote { last_index, last_term, transfer })
+    }
+
+    /// Sometimes reports random changes of the streams with the leader and with `other`, which also asks for pre-votes.
+    fn change_streams(&mut self, other: Member, rng: &mut Rng) -> Result<(), String> {
+        let status = self.raft.status();
+        let Some(leader) = status.leader.filter(|_| status.role == Role::Follower && rng.chance(1, 2)) else {
+            return Ok(());
+        };
+        let (term, last_index) = (status.term, status.last);
+        let last_term = term_at(&self.raft, last_index).unwrap_or_default();
+        [leader, other.0].into_iter().try_for_each(|peer| self.report(peer, Streams::OPEN))?;
+        for _ in 0..8 {
+            let peer = if rng.chance(3, 4) { leader } else { other.0 };
+            let [has_dialled, has_accepted, has_failed] = [(); 3].map(|()| rng.chance(1, 2));
+            match rng.below(8) {
+                0 | 1 => self.report(peer, Streams::DEAD)?,
+                2 | 3 => self.report(peer, Streams { has_dialled, has_accepted, has_failed })?,
+                4 => self.step(Input::PeerConnected { from: peer })?,
+                5 => self.receive(other, term, true, Body::PreVote { last_index, last_term })?,
+                _ => {
+                    self.now =
+                        self.raft.deadline().clamp(self.now, self.now + self.rules.settings.election_timeout / 2);
+                    self.step(Input::Wake)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn report(&mut self, peer: NodeId, streams: Streams) -> Result<(), String> {
+        self.raft.report_streams(peer, streams);
+        self.step(Input::Wake)
     }
 
     /// Sometimes installs a snapshot that ends at an uncommitted entry, or that conflicts with one.

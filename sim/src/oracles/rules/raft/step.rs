@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_core::entry::{Configuration, Entry, Payload, Record, RecoveryState};
 use quorate_core::raft::eviction::Reader;
+use quorate_core::raft::succession::Streams;
 use quorate_core::raft::{Body, Config, Input, Message, Output, Raft, Role, Status};
 use quorate_core::{Incarnation, Instant, LogIndex, NodeId, Term};
 
@@ -34,6 +35,8 @@ pub(crate) struct Before {
     /// Whether the member follows etcd, and its log has no configuration of a Quorate leader.
     pub(crate) has_etcds_config: bool,
     pub(crate) deadline: Instant,
+    /// The transport's report that the step handles.
+    pub(crate) streams: Option<(NodeId, Streams)>,
     /// Whether the log has the entry that precedes the input's entries, or that ends the input's snapshot.
     pub(crate) has_position: bool,
     /// The first of the input's entries that the log lacks.
@@ -69,6 +72,7 @@ impl Before {
             config_index,
             has_etcds_config: raft.has_etcds_config(),
             deadline,
+            streams: raft.reported_streams(),
             has_position,
             first_new,
         }

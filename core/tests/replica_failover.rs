@@ -1,0 +1,137 @@
+//! How long writes pause after the leader fails, and which faults must not depose it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_core::raft::succession::Streams;
+use quorate_core::replica::io::{Input, Request};
+use quorate_core::rng::Rng;
+use quorate_core::{Instant, NodeId};
+
+use crate::support::*;
+
+const RUNS: u64 = 20;
+
+/// Returns a cluster whose streams are open, its leader and its followers.
+fn connected(size: u64, seed: u64) -> (Cluster, NodeId, Vec<NodeId>) {
+    let mut cluster = Cluster::with(size, |member| config(10 * seed + member));
+    cluster.run(2 * SECOND);
+    let (leader, mut followers) = (cluster.leader(), Vec::from_iter((1..=size).map(NodeId)));
+    followers.retain(|id| *id != leader);
+    report(&mut cluster, &followers, leader, Streams::OPEN);
+    (cluster, leader, followers)
+}
+
+fn report(cluster: &mut Cluster, members: &[NodeId], peer: NodeId, streams: Streams) {
+    members.iter().for_each(|member| cluster.step(*member, Input::Streams { peer, streams }));
+}
+
+/// Returns the time until a put and a read succeed that were on their way to the failed leader. The followers have different
+/// logs, and each message takes up to `delay_ms`.
+fn pause(size: u64, seed: u64, is_silent: bool, delay_ms: u64) -> Duration {
+    let ((mut cluster, leader, followers), mut rng) = (connected(size, seed), Rng::new(seed));
+    for _ in 0..2 {
+        cluster.now = cluster.now + 10 * MILLI;
+        cluster.ask(leader, put("before", ""));
+        cluster.deliver_unless(|_, _| rng.chance(1, 3));
+    }
+    cluster.members.remove(&leader);
+    let (failed, calls) = (cluster.now, cluster.ask_all(followers[0], vec![put("after", ""), Request::ReadIndex]));
+    if !is_silent {
+        report(&mut cluster, &followers, leader, Streams::DEAD);
+    }
+    let (mut in_flight, mut arrivals) = (Vec::new(), BTreeMap::<_, Instant>::new());
+    while !calls.iter().all(|call| cluster.has_succeeded(*call)) {
+        assert!(cluster.now < failed + REQUEST_TIMEOUT, "{size} members, seed {seed}");
+        for (from, to, message) in std::mem::take(&mut cluster.messages) {
+            let at = arrivals.entry((from, to)).or_default();
+            *at = (*at).max(cluster.now + Duration::from_millis(1 + rng.below(delay_ms)));
+            in_flight.push((*at, to, Input::Receive { from, message }));
+        }
+        let wakes = followers.iter().map(|id| (cluster[*id].replica.deadline(), *id)).min().unwrap();
+        in_flight.sort_by_key(|(at, ..)| *at);
+        let is_message = in_flight.first().is_some_and(|(at, ..)| *at <= wakes.0);
+        let (at, to, input) = if is_message { in_flight.remove(0) } else { (wakes.0, wakes.1, Input::Wake) };
+        cluster.now = cluster.now.max(at);
+        cluster.step(to, input);
+    }
+    cluster.now.since(failed)
+}
+
+#[test]
+fn calls_in_flight_finish_soon_after_the_leader_fails() {
+    for (is_silent, delay_ms, limit_ms) in [(false, 2, 100), (true, 10, 1_150), (false, 50, 600)] {
+        for size in [3, 5, 7] {
+            let pauses = Vec::from_iter((0..RUNS).map(|seed| pause(size, seed, is_silent, delay_ms).as_millis()));
+            let late = pauses.iter().filter(|pause| **pause > limit_ms).count() as u64;
+            assert!(late <= RUNS / 10, "{size} members, limit {limit_ms} ms: {pauses:?}");
+        }
+    }
+}
+
+#[test]
+fn only_the_sudden_loss_of_all_streams_at_a_quorum_deposes_a_leader() {
+    let only_accepted = Streams { has_accepted: true, ..Streams::DEAD };
+    let only_dialled = Streams { has_dialled: true, ..Streams::DEAD };
+    for (earlier, later, witnesses, is_deposed) in [
+        (Streams::OPEN, Streams::DEAD, 3, true),
+        (Streams::OPEN, Streams::DEAD, 2, false),
+        (Streams::OPEN, only_accepted, 4, false),
+        (Streams::OPEN, only_dialled, 4, false),
+        (Streams::OPEN, Streams::default(), 4, false),
+        (only_accepted, Streams::DEAD, 4, false),
+        (only_dialled, Streams::DEAD, 4, false),
+    ] {
+        let (mut cluster, leader, followers) = connected(5, 0);
+        report(&mut cluster, &followers, leader, earlier);
+        cluster.run(SECOND);
+        cluster.cut_off.insert(leader);
+        report(&mut cluster, &followers[..witnesses], leader, later);
+        cluster.run(700 * MILLI);
+        cluster.cut_off.clear();
+        cluster.run(2 * SECOND);
+        assert_eq!(cluster.leader() != leader, is_deposed, "{witnesses} saw {earlier:?} and then {later:?}");
+    }
+}
+
+#[test]
+fn followers_that_reconnect_to_each_other_first_wait_for_their_leader() {
+    let (mut cluster, leader, followers) = connected(3, 0);
+    cluster.cut_off.extend([leader, followers[0]]);
+    report(&mut cluster, &followers, leader, Streams::DEAD);
+    cluster.run(300 * MILLI);
+    cluster.cut_off.remove(&followers[0]);
+    cluster.step(followers[0], Input::PeerConnected { from: followers[1] });
+    report(&mut cluster, &followers[1..], followers[0], Streams::OPEN);
+    cluster.run(400 * MILLI);
+    cluster.cut_off.clear();
+    cluster.run(2 * SECOND);
+    assert_eq!(cluster.leader(), leader);
+}
+
+#[test]
+fn an_election_finishes_although_the_suspected_leader_returns_during_it() {
+    let (mut cluster, leader, followers) = connected(3, 0);
+    cluster.cut_off.insert(leader);
+    followers.iter().for_each(|id| cluster[*id].slow_disk = true);
+    report(&mut cluster, &followers, leader, Streams::DEAD);
+    cluster.run(100 * MILLI);
+    cluster.cut_off.clear();
+    report(&mut cluster, &followers, leader, Streams::OPEN);
+    cluster.run(100 * MILLI);
+    followers.iter().for_each(|id| cluster.resume_disk(*id));
+    assert_ne!(cluster.leader(), leader);
+}
+
+#[test]
+fn a_death_that_only_the_member_with_the_longest_log_detects_costs_one_timeout() {
+    for seed in 0..5 {
+        let (mut cluster, leader, followers) = connected(3, seed);
+        cluster.ask(leader, put("k", ""));
+        cluster.deliver_unless(|(_, to), _| to == followers[1]);
+        cluster.members.remove(&leader);
+        report(&mut cluster, &followers[..1], leader, Streams::DEAD);
+        cluster.run(1_050 * MILLI);
+        assert_eq!(cluster.leader(), followers[0]);
+    }
+}
