@@ -148,7 +148,9 @@ impl Raft {
     }
 
     /// Returns the start time of the oldest unanswered read for a follower.
-    pub(crate) fn oldest_read_for_follower(&self) -> Option<Instant> {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn oldest_read_for_follower(&self) -> Option<Instant> {
         let reads = self.eviction.pending.iter().filter(|(reader, _)| **reader != Reader::Applier);
         reads.map(|(_, (_, began))| *began).min()
     }

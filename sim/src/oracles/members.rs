@@ -51,7 +51,10 @@ impl Oracles {
                     // Heartbeats overtake the entries that are queued for bandwidth. A link without a limit is never busy.
                     let soon = now + env.setup.knobs.heartbeat;
                     let is_sending = env.machine_of(sender).is_some_and(|it| env.network.busy_until(to, it) > soon);
-                    let is_ready = !is_sending && !process.can_apply() && !machine.damage.is_unreliable();
+                    // A read of old entries waits for a running sync. If that hangs, the `liveness` oracle requires a handover.
+                    let is_reading = machine.next_sync.is_some() && raft.oldest_read_for_follower().is_some();
+                    let is_ready =
+                        !is_sending && !is_reading && !process.can_apply() && !machine.damage.is_unreliable();
                     self.replication.check_message(now, (to, raft, is_ready), sender, message)?;
                 }
             }
