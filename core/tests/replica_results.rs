@@ -201,3 +201,14 @@ fn writes_resume_soon_if_the_leaders_disk_hangs_during_a_transfer() {
     cluster.run(1000 * MILLI);
     assert_succeeds(&cluster, follower, request, 1);
 }
+
+#[test]
+fn a_leader_whose_applier_hangs_during_a_transfer_hands_over_soon() {
+    let (mut cluster, [leader, follower, third]) = elected();
+    leave_behind(&mut cluster, follower);
+    cluster[leader].holds = |it| matches!(it, Output::ReadSnapshot { .. } | Output::Apply { .. });
+    cluster.ask(third, put("k", "v"));
+    cluster.run(15_000 * MILLI);
+    assert_eq!(cluster.leader(), third);
+    assert_eq!(cluster.value(follower, "k"), Some("v".into()));
+}

@@ -177,7 +177,10 @@ impl Replica {
         // If the log hangs too, nothing may commit until the follower has its snapshot, so a member that is ahead must send it.
         let stops_commits = self.pace.log.waited(self.now).min(self.pace.commit.waited(self.now)) >= self.lag_max()
             && self.raft.successors().any(|(_, matched)| matched > self.raft.durable());
-        self.is_snapshot_read_stuck(if stops_commits { self.lag_max() } else { SNAPSHOT_READ_TIMEOUT })
+        // If the applier hangs, the follower that waits for its snapshot would hide that this member is behind the others.
+        let is_overtaken = self.pace.apply.waited(self.now) >= self.lag_max()
+            && self.raft.successors().any(|(id, _)| self.pace.applied_by(id) > self.applied);
+        self.is_snapshot_read_stuck(if stops_commits || is_overtaken { self.lag_max() } else { SNAPSHOT_READ_TIMEOUT })
             || self.raft.oldest_read_for_follower().is_some_and(|began| self.now >= began + self.lag_max())
     }
 
