@@ -322,7 +322,10 @@ impl Membership {
             return Ok(());
         }
         let config = &status.config;
-        for voters in [&config.voters, &config.outgoing].into_iter().filter(|voters| !voters.is_empty()) {
+        // A candidate that lacks an entry also lacks every later configuration, so the incoming voters cannot elect it.
+        let precedes_change = !config.outgoing.is_empty() && status.commit < config_index;
+        let deciding = [&config.voters, &config.outgoing].into_iter().skip(usize::from(precedes_change));
+        for voters in deciding.filter(|voters| !voters.is_empty()) {
             let copies = self.durable_copies(voters, status.commit, status.term);
             let is_quorum = copies > voters.len() / 2;
             if !is_quorum {
