@@ -1,9 +1,10 @@
 //! Drills with a single fault, in which the archiver's delays, reports and costs have tight bounds. Each one starts with
 //! a current archive and backlogs that lose no entry.
 
+use std::ops::ControlFlow;
 use std::time::Duration;
 
-use quorate_core::rows::DiskUsage;
+use quorate_core::rows::{DiskUsage, Rows as _};
 use quorate_member::archive::{Action, Target, Timeline, WallTime};
 
 use super::{Ending, FOREVER, STEP, Scene};
@@ -90,6 +91,11 @@ fn steady_load(ending: &mut Ending<'_>, timeline: &Timeline) -> Checked {
     let (leader, config, mut states) = (ending.leader()?, ending.archive().settings.config, Vec::new());
     let (delay_max, began) = (config.segment_interval + Duration::from_secs(1), wall_time(ending, leader));
     let has_later_dates = dated_states(&ending.archive().bucket.objects, timeline.id()).any(|(_, time)| time > began);
+    let mut row_bytes_max = 0;
+    ending.process(leader)?.published().rows.scan(&[], &[0xff], &mut |key, value| {
+        row_bytes_max = row_bytes_max.max(key.len() + value.len());
+        ControlFlow::Continue(())
+    });
     for _ in 0..SECONDS * SECOND / STEP {
         ending.run_with_load(STEP)?;
         let (now, report) = (wall_time(ending, leader), ending.report()?);
@@ -109,7 +115,7 @@ fn steady_load(ending: &mut Ending<'_>, timeline: &Timeline) -> Checked {
     require!(segments.len() <= by_time + by_size + bases + 2, "{} segments are uploaded", segments.len());
     require!(segments.iter().all(|bytes| *bytes < config.object_bytes + 1_500), "a segment is too large");
     // A part ends with the row that reaches the limit.
-    let part_bytes_max = config.object_bytes + 4_000.max(config.object_bytes / 2);
+    let part_bytes_max = config.object_bytes + 4_000.max(config.object_bytes / 2 + row_bytes_max);
     require!(puts(ending, "/base/").iter().all(|bytes| *bytes < part_bytes_max), "a part of a base is too large");
 
     let listed = ending.list(timeline.id())?;
