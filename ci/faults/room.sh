@@ -47,7 +47,7 @@ eventually() {
 
 member "$etcd" 1 2>etcd.log &
 eventually "$ctl" put ready 1
-for key in {1..30}; do head -c 1000000 /dev/zero | "$ctl" put "k$key" >out; done
+for key in {1..30}; do head -c 750000 /dev/urandom | base64 -w 0 | "$ctl" put "k$key" >out; done
 # The file keeps the pages of these keys, but the new member does not need room for them.
 "$ctl" del --prefix k2 >out
 "$ctl" compaction --physical 33 >out

@@ -33,6 +33,8 @@ pub mod lease_expiry;
 pub mod observer;
 #[doc(hidden)]
 pub mod space;
+#[doc(hidden)]
+pub mod turn;
 
 mod compactor;
 mod etcd;
@@ -169,6 +171,7 @@ pub struct Replica {
     exclusion: Exclusion,
     pace: Pace,
     space: Space,
+    turn: turn::Turn,
     /// Whether the replica is inactive, after [`io::Output::Excluded`] or [`io::Output::OtherCluster`].
     is_excluded: bool,
     /// The store's revision at the applied index.
@@ -240,6 +243,7 @@ impl Replica {
             exclusion: Exclusion::new(now),
             pace: Pace::default(),
             space: Space::default(),
+            turn: turn::Turn::default(),
             is_excluded: false,
             revision: Revision(0),
             compactor: Compactor::new(config.auto_compaction, now),
@@ -324,7 +328,13 @@ impl Replica {
             io::Input::ReceiveExtension { from, message: ExtensionMessage::Offer { offer, read } } => {
                 self.on_offer(from, offer, read, out);
             }
-            io::Input::DiskMeasured(disk) => self.space.measured(disk),
+            io::Input::ReceiveExtension { from, message: ExtensionMessage::SnapshotSaving(bytes) } => {
+                self.on_snapshot_saving(from, bytes);
+            }
+            io::Input::ReceiveExtension { from, message: ExtensionMessage::Turn(message) } => {
+                self.on_turn_message(from, message, out);
+            }
+            io::Input::DiskMeasured(disk) => self.disk_measured(disk, out),
             io::Input::SnapshotOutOfSpace => self.reject_snapshot(out),
             io::Input::Requests(requests) => {
                 for (id, request) in requests {

@@ -14,7 +14,14 @@ const MIB: u64 = 1 << 20;
 /// Reports a disk with 200 MiB free, which has room for a store of 50 MiB, and lets the cluster react.
 fn measure(cluster: &mut Cluster, member: NodeId, room: Room, store_mib: u64) {
     let (store_bytes, fitting_bytes) = (store_mib * MIB, 50 * MIB);
-    let disk = Measurement { room, free_bytes: 200 * MIB, needed_bytes: 100 * MIB, store_bytes, fitting_bytes };
+    let disk = Measurement {
+        room,
+        free_bytes: 200 * MIB,
+        needed_bytes: 100 * MIB,
+        store_bytes,
+        fitting_bytes,
+        ..Measurement::default()
+    };
     cluster.step(member, Input::DiskMeasured(disk));
     cluster.run(500 * MILLI);
 }
@@ -114,6 +121,17 @@ fn a_snapshot_is_retried_only_if_it_can_fit() {
 }
 
 #[test]
+fn a_snapshot_needs_room_only_for_its_compressed_size() {
+    let mut cluster = elected(3);
+    let (leader, short, _) = cluster.three();
+    let disk = Measurement { store_bytes: 300 * MIB, saved_bytes: 200 * MIB, ..Measurement::default() };
+    cluster.step(leader, Input::DiskMeasured(disk));
+    cluster.step(short, Input::SnapshotOutOfSpace);
+    cluster.run(20 * SECOND);
+    assert!(!cluster[short].replica.is_aside());
+}
+
+#[test]
 fn under_a_leader_of_an_earlier_release_a_member_continues_until_its_disk_is_full() {
     let mut cluster = elected(3);
     let (leader, short, _) = cluster.three();
@@ -124,4 +142,21 @@ fn under_a_leader_of_an_earlier_release_a_member_continues_until_its_disk_is_ful
         assert_eq!(error(&mut cluster, leader, put("k", "v")), None);
         assert_eq!(error(&mut cluster, short, put("k", "w")), refusal);
     }
+}
+
+#[test]
+fn members_take_turns_to_convert_their_tables() {
+    let mut cluster = elected(3);
+    let mut work = [30; 3];
+    for _ in 0..300 {
+        let holders = Vec::from_iter((0..3).filter(|at| cluster[NodeId(*at as u64 + 1)].replica.has_turn(cluster.now)));
+        assert!(holders.len() <= 1, "{holders:?}");
+        holders.into_iter().for_each(|at| work[at] -= 1);
+        for (id, left) in (1..).zip(work) {
+            cluster
+                .step(NodeId(id), Input::DiskMeasured(Measurement { wants_turn: left > 0, ..Measurement::default() }));
+        }
+        cluster.run(100 * MILLI);
+    }
+    assert!(work.iter().all(|left| *left <= 0), "{work:?}");
 }

@@ -11,6 +11,7 @@ mod auth;
 mod backend_crash;
 mod budget;
 mod certificates;
+mod compression;
 mod damage;
 mod datadir;
 mod dev;

@@ -16,6 +16,7 @@ use quorate_core::entry::FEATURE_LEVEL;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
+use crate::compression::wait_for_format;
 use crate::level::{active_level, finalize};
 use crate::process::{Node, cluster, released, unpack};
 use crate::v2;
@@ -68,7 +69,7 @@ async fn check(node: &Node, hash: u32, lease: i64, members: usize) {
 /// A release's directory, its feature level, and the hash and the lease of `one-clean`, `one-killed` and `three`.
 type Release = (&'static str, u32, [(u32, i64); 3]);
 
-const RELEASES: [Release; 4] = [
+const RELEASES: [Release; 5] = [
     (
         "format-1",
         1,
@@ -105,12 +106,21 @@ const RELEASES: [Release; 4] = [
             (3_287_592_467, 7_083_861_573_286_500_727),
         ],
     ),
+    (
+        "format-2",
+        5,
+        [
+            (2_174_900_603, 7_083_869_035_248_975_569),
+            (565_621_669, 7_083_753_740_764_394_060),
+            (572_558_073, 7_083_732_381_086_227_871),
+        ],
+    ),
 ];
 
 /// One test, since all of these members are at the same addresses.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: starts many processes"]
-async fn data_directories_of_format_1_open_whole() {
+async fn data_directories_of_all_formats_open_whole() {
     for (release, level, [clean, killed, three]) in RELEASES {
         for (archive, (hash, lease)) in [("one-clean", clean), ("one-killed", killed)] {
             let folder = tempfile::tempdir().unwrap();
@@ -137,6 +147,7 @@ async fn data_directories_of_format_1_open_whole() {
         finalize(&nodes[0], "").await.unwrap();
         for node in &nodes {
             assert_eq!(active_level(node).await, FEATURE_LEVEL.0);
+            wait_for_format(node, 2).await;
             check(node, three.0, three.1, 3).await;
         }
     }

@@ -15,6 +15,7 @@ pub mod audit;
 mod blindness;
 pub mod cache;
 pub mod consensus;
+mod conversion;
 pub(crate) mod disk_space;
 pub(crate) mod divergence;
 pub(crate) mod failover;

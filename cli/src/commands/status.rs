@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use crate::cause::Cause;
 use crate::commands::examine::{Records, examine_all};
 use crate::commands::setup::Setups;
-use crate::commands::upgrade::{Step, pending};
+use crate::commands::upgrade::{Converting, Levels, Step};
 use crate::commands::{Context, client_of};
 use crate::doctor::{Answer, Cluster, Examined, Member, own_errors};
 use crate::failure::{Failure, Result};
@@ -31,11 +31,14 @@ pub(super) async fn status(context: &Context) -> Result<()> {
     let client = Arc::new(client_of(context.config()?)?.silent());
     let progress = Progress::endless("asking the members");
     let (mut examined, records) = examine_all(&client).await;
-    let upgrades = join_all(examined.clusters.iter().map(|cluster| pending(&client, cluster)));
+    let upgrades = join_all(examined.clusters.iter().map(|cluster| Levels::fetch(&client, cluster)));
     let (upgrades, setups) = tokio::join!(upgrades, Setups::fetch(client.config(), &examined));
     setups.refine(&mut examined, &records);
     let mut overview = Overview::new(&examined, &records, &context.program.name);
-    overview.clusters.iter_mut().zip(upgrades).for_each(|(summary, upgrade)| summary.upgrade = upgrade);
+    for (summary, levels) in overview.clusters.iter_mut().zip(upgrades) {
+        summary.upgrade = levels.pending();
+        summary.rows.iter_mut().for_each(|row| row.conversion = levels.conversion(row.id));
+    }
     let findings = setups.findings(&examined).into_iter().map(|it| format!("{} {}.", it.subject, it.problem));
     overview.warnings = findings.chain(setups.notes(&examined)).collect();
     drop(progress);
@@ -77,6 +80,7 @@ struct Row {
     progress: Option<(u64, i64)>,
     /// A problem, phrased to follow the member's name.
     problem: Option<String>,
+    conversion: Option<Converting>,
 }
 
 impl<'a> Overview<'a> {
@@ -92,6 +96,7 @@ impl<'a> Overview<'a> {
                 sentences(cluster.heading()),
                 table(HEADER, cluster.rows.iter().map(Row::cells)),
                 sentences(cluster.upgrade.map(|step| step.note(self.program)).unwrap_or_default()),
+                sentences(cluster.rows.iter().filter_map(|row| Some(row.conversion?.note(&row.name))).collect()),
                 sentences(cluster.problems()),
             ]);
         }
@@ -186,6 +191,7 @@ impl Row {
             id: member.id,
             endpoint: answer.map(|answer| &answer.endpoint).or(url).cloned().unwrap_or_default(),
             role,
+            conversion: None,
             progress: answer.map(|answer| (answer.status.raft_applied_index, answer.status.db_size_in_use)),
             problem: problem
                 .map(str::to_owned)
@@ -213,6 +219,7 @@ impl Row {
             .string("role", self.role)
             .some("applied_index", self.progress.map(|(applied, _)| applied))
             .some("db_size_in_use", self.progress.map(|(_, bytes)| bytes))
+            .some("conversion", self.conversion.map(Converting::json))
             .some("problem", self.problem.as_deref().map(json::string))
             .build()
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_api::quorate::upgrade::v1::{FinalizeRequest, LevelsRequest, LevelsResponse};
+use quorate_api::quorate::upgrade::v1::{Conversion, FinalizeRequest, LevelsRequest, LevelsResponse};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
@@ -42,8 +42,30 @@ pub(super) async fn finalize(context: &Context) -> Result<()> {
 
 /// Returns the step that `upgrade finalize` would take, if there is one.
 pub(super) async fn pending(client: &Arc<Client>, cluster: &Cluster) -> Option<Step> {
-    // A cluster at level 0 is new or still follows etcd, and raises its level by itself.
-    Some(Levels::fetch(client, cluster).await.step()).filter(|step| 0 < step.from && step.from < step.to)
+    Levels::fetch(client, cluster).await.pending()
+}
+
+/// A member's unfinished conversion to data format 2.
+#[derive(Clone, Copy)]
+pub(super) struct Converting(Conversion);
+
+impl Converting {
+    /// Returns the state's name for scripts, and its description.
+    fn state(self) -> (&'static str, &'static str) {
+        match self.0 {
+            Conversion { is_running: true, .. } => ("running", "is converting"),
+            Conversion { lacks_space: true, .. } => ("waiting_for_space", "is waiting for disk space to convert"),
+            Conversion { .. } => ("waiting_for_turn", "is waiting for its turn to convert"),
+        }
+    }
+
+    pub(super) fn note(self, member: &str) -> String {
+        format!("{member} {} to data format 2: {}% done.", self.state().1, self.0.percent)
+    }
+
+    pub(super) fn json(self) -> String {
+        Object::new().string("state", self.state().0).raw("percent", self.0.percent).build()
+    }
 }
 
 /// The cluster's feature level, and the highest level that any member supports.
@@ -71,10 +93,10 @@ impl Step {
 }
 
 /// The feature levels of the members that respond, by member ID.
-struct Levels(BTreeMap<u64, std::result::Result<LevelsResponse, Status>>);
+pub(super) struct Levels(BTreeMap<u64, std::result::Result<LevelsResponse, Status>>);
 
 impl Levels {
-    async fn fetch(client: &Arc<Client>, cluster: &Cluster) -> Self {
+    pub(super) async fn fetch(client: &Arc<Client>, cluster: &Cluster) -> Self {
         let for_learners = client_for_learners(client, cluster).await;
         let mut calls = JoinSet::new();
         for member in &cluster.members {
@@ -85,6 +107,16 @@ impl Levels {
             }
         }
         Self(calls.join_all().await.into_iter().collect())
+    }
+
+    /// Returns the step that `upgrade finalize` would take, if there is one.
+    pub(super) fn pending(&self) -> Option<Step> {
+        // A cluster at level 0 is new or still follows etcd, and raises its level by itself.
+        Some(self.step()).filter(|step| 0 < step.from && step.from < step.to)
+    }
+
+    pub(super) fn conversion(&self, member: u64) -> Option<Converting> {
+        self.0.get(&member)?.as_ref().ok()?.conversion.map(Converting)
     }
 
     fn step(&self) -> Step {
@@ -145,6 +177,14 @@ mod tests {
     use crate::doctor::Answer;
 
     #[test]
+    fn a_conversion_shows_its_progress_or_its_obstacle() {
+        let state = |is_running, lacks_space| Converting(Conversion { percent: 42, is_running, lacks_space });
+        assert_eq!(state(true, false).note("m1"), "m1 is converting to data format 2: 42% done.");
+        assert_eq!(state(false, true).json(), r#"{"state":"waiting_for_space","percent":42}"#);
+        assert_eq!(state(false, false).json(), r#"{"state":"waiting_for_turn","percent":42}"#);
+    }
+
+    #[test]
     fn a_refusal_names_the_members_that_are_old_or_down() {
         let running = |leader| {
             let status = StatusResponse { leader, ..Default::default() };
@@ -153,7 +193,7 @@ mod tests {
         let answers = [running(1), running(1), running(1), running(0), Err(Cause::of("connection refused"))];
         let member = |(id, answer)| Member { id, name: format!("m{id}"), is_learner: false, answer };
         let cluster = Cluster { members: (1..).zip(answers).map(member).collect(), ..Default::default() };
-        let supports = |supported| Ok(LevelsResponse { active: 4, supported });
+        let supports = |supported| Ok(LevelsResponse { active: 4, supported, conversion: None });
         let levels = [supports(5), supports(4), Err(Status::unimplemented("unknown service")), supports(5)];
         assert_eq!(
             Levels((1..).zip(levels).collect()).refusal(&cluster),

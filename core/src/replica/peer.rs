@@ -139,6 +139,12 @@ pub enum ExtensionMessage {
         /// The ID of a read index request for which the offer's index is a read index, although it may never commit.
         read: Option<u64>,
     },
+    /// Tells a follower by how many bytes compression makes a snapshot smaller than its logical size.
+    #[doc(hidden)]
+    SnapshotSaving(u64),
+    /// Requests or grants the turn to convert the tables.
+    #[doc(hidden)]
+    Turn(super::turn::TurnMessage),
 }
 
 impl ExtensionMessage {

@@ -19,6 +19,7 @@ use bincode::{Decode, Encode};
 
 use super::io::{Input, Output};
 use super::{ExtensionMessage, PeerMessage, Replica};
+use crate::entry::COMPRESSED_TABLES;
 use crate::raft::{Body, Message};
 use crate::{Instant, NodeId, Term};
 
@@ -61,6 +62,10 @@ pub struct Measurement {
     pub store_bytes: u64,
     /// A short disk would have enough room if the logical size were below this value.
     pub fitting_bytes: u64,
+    /// The part of `store_bytes` that compression saves.
+    pub saved_bytes: u64,
+    /// Whether the member wants the [turn](super::turn) to convert its tables.
+    pub wants_turn: bool,
 }
 
 /// A follower's report about its disk.
@@ -117,11 +122,13 @@ pub(super) struct Space {
     unfit_snapshots: u32,
     /// The latest verdict and its expiry. A short member keeps an expired verdict during an election.
     verdict: Option<(SpaceVerdict, Instant)>,
+    /// The latest [`ExtensionMessage::SnapshotSaving`].
+    snapshot_saving: u64,
     aside_since: Option<Instant>,
     is_dropping: bool,
     /// The current term and leader, and since when they are known.
     leader: (Term, Option<NodeId>),
-    leader_since: Instant,
+    pub(super) leader_since: Instant,
     /// The latest report to that leader, and when it is repeated.
     reported: Option<(SpaceReport, Instant)>,
     /// The time of the oldest report that the leader has not answered.
@@ -141,7 +148,7 @@ impl Space {
         self.reports.contains_key(&follower)
     }
 
-    pub(super) fn measured(&mut self, disk: Measurement) {
+    fn measured(&mut self, disk: Measurement) {
         self.disk = disk;
         // The failure of a snapshot can precede the measurement that shows its cause.
         if let Some(unfit) = &mut self.unfit {
@@ -156,7 +163,8 @@ impl Space {
     /// Returns the free space that a snapshot from the leader needs, or 0 if either size is unknown.
     fn snapshot_bytes(&self) -> u64 {
         let verdict = self.verdict.filter(|_| self.disk.needed_bytes > 0);
-        verdict.map_or(0, |(verdict, _)| verdict.store_bytes.saturating_add(SNAPSHOT_MARGIN_BYTES))
+        let table_bytes = verdict.map(|(verdict, _)| verdict.store_bytes.saturating_sub(self.snapshot_saving));
+        table_bytes.map_or(0, |bytes| bytes.saturating_add(SNAPSHOT_MARGIN_BYTES))
     }
 
     /// Returns `input`, or [`Input::Wake`] in place of entries and snapshot chunks for which this member has no room.
@@ -228,6 +236,21 @@ impl Replica {
 
     fn space_ttl(&self) -> Duration {
         self.config.raft.election_timeout.saturating_mul(EXPIRY_TIMEOUTS)
+    }
+
+    /// Handles [`Input::DiskMeasured`].
+    pub(super) fn disk_measured(&mut self, disk: Measurement, out: &mut Vec<Output>) {
+        self.space.measured(disk);
+        if disk.wants_turn {
+            self.request_turn(out);
+        }
+    }
+
+    /// Handles [`ExtensionMessage::SnapshotSaving`].
+    pub(super) fn on_snapshot_saving(&mut self, from: NodeId, bytes: u64) {
+        if self.remote_leader() == Some(from) {
+            self.space.snapshot_saving = bytes;
+        }
     }
 
     /// Handles [`ExtensionMessage::SpaceReport`].
@@ -325,6 +348,10 @@ impl Replica {
     }
 
     fn send_verdict(&self, to: NodeId, out: &mut Vec<Output>) {
+        if self.level.active() >= COMPRESSED_TABLES {
+            let message = ExtensionMessage::SnapshotSaving(self.space.disk.saved_bytes);
+            out.push(Output::SendExtension { to, message });
+        }
         out.push(Output::SendExtension { to, message: ExtensionMessage::SpaceVerdict(self.verdict_for(to)) });
     }
 

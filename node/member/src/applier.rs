@@ -12,6 +12,7 @@ mod transfer;
 mod watches;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -201,6 +202,8 @@ pub struct Applier<B: Backends> {
     unflushed_bytes_max: u64,
     compacting: bool,
     reclaim: Reclaim,
+    /// The peak logical size of the earlier published states, since the start or the latest defragmentation.
+    peak_bytes: Arc<AtomicU64>,
     /// Snapshots that are being read for followers.
     outgoing: BTreeMap<SnapshotId, SnapshotReader<Snap<B>>>,
     /// The snapshot that is being received.
@@ -274,6 +277,7 @@ impl<B: Backends> Applier<B> {
             unflushed_bytes_max: FLUSH_BYTES,
             compacting: true,
             reclaim: Reclaim::default(),
+            peak_bytes: Arc::default(),
             outgoing: BTreeMap::new(),
             incoming: None,
             is_state_lost: false,
@@ -356,6 +360,16 @@ impl<B: Backends> Applier<B> {
     #[must_use]
     pub fn backend(&self) -> &B::Backend {
         &self.backend
+    }
+
+    /// Returns the size of the database for etcd's `dbSize`: the uncompressed size of the tables, but at most the highest
+    /// logical size since the start or the latest defragmentation. etcd's file has that size, and its alerts rely on it.
+    /// The tables exceed it only by deleted rows that need no operator and do not count towards the quota.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn database_bytes(&self) -> u64 {
+        let tables = self.backend.disk_bytes() + self.published.rows.disk_usage().saved_bytes;
+        tables.min(self.peak_bytes.load(Ordering::Relaxed).max(self.published.view.logical_bytes()))
     }
 
     /// Flushes after `bytes` of commands instead of [`FLUSH_BYTES`]. The log keeps unflushed commands in memory.
@@ -477,6 +491,8 @@ impl<B: Backends> Applier<B> {
 
     fn defragment(&mut self, effects: &mut io::Effects<Snap<B>>) -> Result<(), BackendError> {
         let (job, usage) = (self.backend.defragment()?, self.usage());
+        let peak_bytes = Arc::clone(&self.peak_bytes);
+        let job = Box::new(move || job().inspect(|_| peak_bytes.store(0, Ordering::Relaxed)));
         effects.defragment = Some(self.reclaim.track(job, usage));
         Ok(())
     }
@@ -530,6 +546,7 @@ impl<B: Backends> Applier<B> {
     }
 
     fn publish(&mut self, effects: &mut io::Effects<Snap<B>>) {
+        self.peak_bytes.fetch_max(self.published.view.logical_bytes(), Ordering::Relaxed);
         self.published = Arc::new(publish(&self.store, self.backend.snapshot(), &self.sessions));
         effects.published = Some(Arc::clone(&self.published));
     }

@@ -26,6 +26,7 @@ pub mod budget;
 #[doc(hidden)]
 pub mod client;
 mod compat;
+mod compression;
 #[doc(hidden)]
 pub mod concurrency;
 pub mod disk;

@@ -140,7 +140,7 @@ impl ServerState<'_> {
         self.header(self.view.revision())
     }
 
-    /// The size of the state in bytes: its size on disk, or more if part of it is still only in memory. It is never 0
+    /// The size of the state in bytes: etcd's `dbSize`, which is at most the peak of the logical size. It is never 0
     /// and never less than [`ServerState::db_bytes_in_use`].
     #[must_use]
     pub fn db_bytes(&self) -> u64 {

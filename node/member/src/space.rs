@@ -7,6 +7,7 @@ use quorate_core::replica::space::{Measurement, Room};
 use quorate_core::rows::{DiskUsage, Rows};
 use quorate_core::store::View;
 
+use crate::compression::Schedule;
 use crate::status::{Code, Status};
 
 /// The interval at which a server checks its disk, and calls [`BackupLimit::check`] for each backup.
@@ -61,6 +62,18 @@ pub(crate) fn live_bytes(view: &View) -> u64 {
     view.logical_bytes() + view.v2().history_bytes()
 }
 
+/// Returns the size that the database would have without compression. Only this size is comparable with a logical size.
+pub(crate) fn uncompressed_bytes(usage: DiskUsage) -> u64 {
+    stored_bytes(usage) + usage.saved_bytes
+}
+
+/// Estimates the disk space for rows of `logical_bytes`, if they compress as well as the whole database.
+fn compressed_bytes(usage: DiskUsage, logical_bytes: u64) -> u64 {
+    let saved =
+        u128::from(logical_bytes) * u128::from(usage.saved_bytes) / u128::from(uncompressed_bytes(usage).max(1));
+    logical_bytes - u64::try_from(saved).expect("it is at most `logical_bytes`")
+}
+
 /// Classifies a member's disk. Call [`Monitor::measure`] every [`CHECK_INTERVAL`], and pass the result to the replica.
 #[doc(hidden)]
 #[derive(Debug, Default)]
@@ -70,16 +83,25 @@ pub struct Monitor {
     idle_checks: u32,
     /// The number of consecutive checks that have found the reserve free.
     good_checks: u32,
+    conversion: Schedule,
 }
 
 impl Monitor {
-    /// Returns the measurement for a disk with this `usage`, which holds the state `view`.
-    pub fn measure(&mut self, usage: DiskUsage, view: &View) -> Measurement {
-        self.classify(usage, live_bytes(view))
+    /// Returns the measurement for the disk that holds the latest state, `rows` and `view`, and directs the conversion of
+    /// its tables. `has_turn` is the result of [`quorate_core::replica::Replica::has_turn`].
+    pub fn measure(&mut self, rows: &dyn Rows, view: &View, has_turn: bool) -> Measurement {
+        let usage = rows.disk_usage();
+        let (step, wants_turn) = self.conversion.check(usage, view.feature_level(), has_turn);
+        if usage.conversion.is_some_and(|conversion| conversion.step != step) {
+            rows.convert(step);
+        }
+        Measurement { wants_turn, ..self.classify(usage, live_bytes(view)) }
     }
 
     pub(crate) fn classify(&mut self, usage: DiskUsage, store_bytes: u64) -> Measurement {
-        let Some(unused_bytes) = usage.free_bytes else { return Measurement { store_bytes, ..Measurement::default() } };
+        let kept_bytes = compressed_bytes(usage, store_bytes);
+        let sizes = Measurement { store_bytes, saved_bytes: store_bytes - kept_bytes, ..Measurement::default() };
+        let Some(unused_bytes) = usage.free_bytes else { return sizes };
         let (free_bytes, stored) = (unused_bytes.saturating_add(usage.transient_bytes), stored_bytes(usage));
         let was_short = self.room != Room::Enough;
         self.good_checks = if is_short(usage, 0) { 0 } else { self.good_checks.saturating_add(1) };
@@ -90,7 +112,7 @@ impl Monitor {
         // A member reclaims space first. A defragmentation needs room only for the live rows.
         self.idle_checks =
             if missing == 0 { 0 } else { self.idle_checks.saturating_add(u32::from(!usage.is_reclaiming)) };
-        let can_reclaim = has_much_garbage(stored, store_bytes) && free_bytes >= needed(store_bytes);
+        let can_reclaim = has_much_garbage(stored, kept_bytes) && free_bytes >= needed(kept_bytes);
         let is_reclaiming = can_reclaim && !was_short && self.idle_checks <= RECLAIM_CHECKS_MAX;
 
         let full_bytes = FULL_BYTES + u64::from(self.room == Room::Full) * RECOVERY_BYTES;
@@ -105,7 +127,7 @@ impl Monitor {
         let fitting = u128::from(stored.saturating_sub(missing / 9 * 4)) * u128::from(store_bytes);
         let fitting_bytes = u64::try_from(fitting / u128::from(stored.max(1))).expect("it is at most `store_bytes`");
         let needed_bytes = needed(stored).max(usage.transient_bytes + full_bytes);
-        Measurement { room: self.room, free_bytes, needed_bytes, store_bytes, fitting_bytes }
+        Measurement { room: self.room, free_bytes, needed_bytes, fitting_bytes, ..sizes }
     }
 }
 

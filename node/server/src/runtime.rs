@@ -360,7 +360,8 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
 
     /// Returns the time for which work on the applied state may wait for the disk.
     pub(crate) fn disk_timeout(&self) -> DiskTimeout {
-        DiskTimeout::for_store(self.shared.read_side.disk_bytes.load(Ordering::Relaxed))
+        let usage = self.published().rows.disk_usage();
+        DiskTimeout::for_store(usage.table_bytes + usage.saved_bytes)
     }
 
     /// Returns this member's active configurations, for a peer that has lost its log or its state.
@@ -426,6 +427,11 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
     /// Returns the consequences of the disk space for this member.
     pub(crate) fn space_status(&self) -> replica::space::SpaceStatus {
         self.shared.driver.with(|worker| worker.driver.replica().space_status())
+    }
+
+    /// Returns whether it is this member's turn to convert its tables.
+    pub(crate) fn has_turn(&self) -> bool {
+        self.shared.driver.with(|worker| worker.driver.replica().has_turn(self.now()))
     }
 
     /// Returns the current time on the member's clock.

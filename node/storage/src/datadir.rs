@@ -1,7 +1,7 @@
 //! The data directory: its layout, its lock and its format check.
 //!
 //! ```text
-//! <data-dir>/member/format           text: "quorate data directory, format 1", then "features:" and their names
+//! <data-dir>/member/format           text: "quorate data directory, format <n>", then "features:" and their names
 //! <data-dir>/member/wal/             the write-ahead log (see quorate_core::format::wal), or a link to it
 //! <data-dir>/member/wal.moved-<n>/   the unused original of a log that was moved to `--wal-dir`
 //! <data-dir>/member/wal-owner        the directory that made the link `wal`, so that a copy does not follow it
@@ -16,8 +16,8 @@
 //! ```
 
 use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -31,8 +31,9 @@ use tracing::warn;
 use self::choice::check_no_etcd_data;
 pub(crate) use self::lock::FlockGuard;
 use self::lock::{LOCK, Lock};
-use crate::file_disk::{FileDisk, sync_dir};
+use crate::file_disk::{FileDisk, sync_dir, write_atomically};
 use crate::fjall::{FjallBackends, Options};
+use crate::format_file::{self, TITLE};
 
 mod alone;
 pub(crate) mod choice;
@@ -42,8 +43,8 @@ mod log_dir;
 mod log_owner;
 mod restored_cluster;
 
-/// The format this build writes. A build that must change the layout raises it and reads both.
-pub const FORMAT: u32 = 1;
+/// The newest format that this build reads and writes. Format 2 may have compressed tables.
+pub const FORMAT: u32 = 2;
 
 /// Optional parts of the layout that this build understands: none yet.
 const FEATURES: [&str; 0] = [];
@@ -54,8 +55,6 @@ const REMOVED: &str = "removed";
 /// The directory that a snapshot is restored into until the restore is complete. An interrupted restore leaves it
 /// behind.
 pub(super) const RESTORING: &str = "restoring";
-
-const TITLE: &str = "quorate data directory, format ";
 
 /// A data directory that belongs to this process until the value is dropped.
 #[derive(Debug)]
@@ -108,7 +107,7 @@ pub enum DataDirError {
     /// The directory is not empty, but contains no Quorate data.
     #[error(
         "{0} is not a quorate data directory: its `member` directory has no valid `format` file. Check --data-dir. If Quorate \
-         wrote this directory, put `member/format` back: the file is the same for all members of a release"
+         wrote this directory, put `member/format` back: you can copy the file from another member"
     )]
     Foreign(PathBuf),
     /// etcd wrote it.
@@ -150,7 +149,7 @@ impl DataDir {
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 check_empty(path, &member)?;
-                write_format(&member).map_err(io(&member.join("format")))?;
+                format_file::create(&member).map_err(io(&member.join("format")))?;
             }
             Err(error) => return Err(io(&member.join("format"))(error)),
         }
@@ -406,20 +405,6 @@ fn check_empty(path: &Path, member: &Path) -> Result<(), DataDirError> {
     Ok(())
 }
 
-fn write_format(member: &Path) -> io::Result<()> {
-    let features = FEATURES.map(|feature| format!(" {feature}")).concat();
-    write_atomically(member, "format", &format!("{TITLE}{FORMAT}\nfeatures:{features}\n"))
-}
-
-/// Replaces the file `name` in `folder`. A crash leaves either the old contents or `text`.
-fn write_atomically(folder: &Path, name: &str, text: &str) -> io::Result<()> {
-    let temporary = folder.join(format!("{name}.tmp"));
-    let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(temporary, folder.join(name))
-}
-
 /// Whether the data directory at `path` is etcd's.
 #[must_use]
 pub fn is_etcd(path: &Path) -> bool {
@@ -565,8 +550,8 @@ mod tests {
             fs::write(file, text).unwrap();
             DataDir::open(&path).unwrap_err().to_string()
         };
-        let newer = open("newer", "format", "quorate data directory, format 2\nfeatures:\nwhat comes then\n");
-        assert!(newer.contains("has format 2, newer than this program's 1"), "{newer}");
+        let newer = open("newer", "format", "quorate data directory, format 3\nfeatures:\nwhat comes then\n");
+        assert!(newer.contains("has format 3, newer than this program's 2"), "{newer}");
         let feature = open("feature", "format", "quorate data directory, format 1\nfeatures: blobs\n");
         assert!(feature.contains("uses feature \"blobs\""), "{feature}");
         let etcd = open("etcd", "snap/db", "");

@@ -2,7 +2,7 @@
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::fs::{self, File, OpenOptions};
-use std::os::unix::fs::{FileExt, MetadataExt as _};
+use std::os::unix::fs::{FileExt, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -262,6 +262,15 @@ impl Disk for FileDisk {
     fn remove(&mut self, name: &str) -> io::Result<()> {
         self.unlink(name, |path| fs::remove_file(path))
     }
+}
+
+/// Replaces the file `name` in `folder`. A crash leaves either the old contents or `text`.
+pub(crate) fn write_atomically(folder: &Path, name: &str, text: &str) -> io::Result<()> {
+    let temporary = folder.join(format!("{name}.tmp"));
+    let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
+    file.write_all_at(text.as_bytes(), 0)?;
+    file.sync_all()?;
+    fs::rename(temporary, folder.join(name))
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use quorate_core::parallel::Parallel;
 use quorate_core::rng::Rng;
-use quorate_core::rows::{DiskUsage, ROW_KEY_BYTES_MAX, RowWrite, Rows};
+use quorate_core::rows::{ConversionStep, DiskUsage, ROW_KEY_BYTES_MAX, RowWrite, Rows};
 use quorate_core::store::Tombstones;
 use quorate_core::store::io::Batch;
 use quorate_core::{Blob, Generation, LogIndex, NodeId};
@@ -39,19 +39,23 @@ use self::engine::Engine;
 pub use self::filling::FjallFilling;
 pub(crate) use self::folder::free_bytes;
 use self::folder::{HeldTables, clean, remove, sync_generation};
+use self::format::Format;
 use self::shared::{Pinned, Shared};
 use self::workers::Workers;
 use crate::file_disk::sync_dir;
+use crate::format_file;
 use crate::parallel::Threads;
 
 mod buffer;
 mod cache;
+mod compress;
 mod damage;
 mod defragment;
 mod dropper;
 mod engine;
 mod filling;
 mod folder;
+mod format;
 mod merge;
 mod merger;
 mod pacing;
@@ -162,11 +166,16 @@ impl Backends for FjallBackends {
             self.fill(generation)?.finish()?;
         }
         check_before_opening(&path)?;
-        clean(&path).map_err(failed)?;
+        let format = scrub::format_of(&path)?;
+        if format == Format::Compressed {
+            // An operator may have replaced a lost format file with that of another member.
+            format_file::allow_compression(&self.folder).map_err(failed)?;
+        }
+        let found = HeldTables::new(&path); // An interrupted merge or conversion may have left gigabytes to delete.
+        clean(&path, format).map_err(failed)?;
         sync_generation(&path).map_err(failed)?;
         sync_dir(&self.folder).map_err(failed)?;
-        let found = HeldTables::new(&path); // fjall deletes what an interrupted merge left, which may be gigabytes.
-        let shared = Arc::new(Shared::open(&path, self.options, self.row_cache_bytes)?);
+        let shared = Arc::new(Shared::open(&path, format, self.options, self.row_cache_bytes)?);
         drop(found);
         self.open.retain(|(_, other)| other.strong_count() > 0);
         for other in self.open.iter().filter_map(|(_, other)| other.upgrade()) {
@@ -192,7 +201,8 @@ impl Backends for FjallBackends {
                 remove(old).map_err(failed)?;
             }
         }
-        let engine = Engine::open(&path, self.options, fd_limits::budget().tables, None).map_err(failed)?;
+        let engine =
+            Engine::open(&path, Format::Plain, self.options, fd_limits::budget().tables, None).map_err(failed)?;
         Ok(FjallFilling::new(engine, self.options, path, target))
     }
 
@@ -354,7 +364,7 @@ impl Rows for FjallSnapshot {
         let (view, hash) = (shared.view(&self.pinned), buffer::hash(key));
         view.buffered(key, hash).unwrap_or_else(|| {
             shared.cache.get(key, hash, view.stored.flushes).or_else(|| {
-                let value = view.read(&shared.engine.rows, key).unwrap_or_else(|error| self.unreadable(&error))?;
+                let value = view.read(key).unwrap_or_else(|error| self.unreadable(&error))?;
                 Some(shared.cache.insert(key, hash, view.stored.flushes, value))
             })
         })
@@ -364,7 +374,7 @@ impl Rows for FjallSnapshot {
         let shared = self.handle.shared();
         let view = shared.view(&self.pinned);
         view.buffered(key, buffer::hash(key))
-            .unwrap_or_else(|| view.read(&shared.engine.rows, key).unwrap_or_else(|error| self.unreadable(&error)))
+            .unwrap_or_else(|| view.read(key).unwrap_or_else(|error| self.unreadable(&error)))
     }
 
     fn get_resident(&self, key: &[u8]) -> Option<Blob> {
@@ -376,13 +386,17 @@ impl Rows for FjallSnapshot {
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], Blob) -> ControlFlow<()>) {
         let shared = self.handle.shared();
         if from < to {
-            let result = shared.view(&self.pinned).scan(&shared.engine.rows, (from, to), visit);
+            let result = shared.view(&self.pinned).scan((from, to), visit);
             result.unwrap_or_else(|error| self.unreadable(&error));
         }
     }
 
     fn disk_usage(&self) -> DiskUsage {
         self.handle.shared().latest_usage()
+    }
+
+    fn convert(&self, step: ConversionStep) {
+        compress::direct(self.handle.shared(), step);
     }
 
     fn kept_bytes(&self) -> u64 {
@@ -398,7 +412,7 @@ impl Rows for FjallSnapshot {
         if from >= to {
             return Vec::new();
         }
-        shared.view(&self.pinned).divide(&shared.engine.rows, from, to).unwrap_or_else(|error| self.unreadable(&error))
+        shared.view(&self.pinned).divide(from, to).unwrap_or_else(|error| self.unreadable(&error))
     }
 }
 

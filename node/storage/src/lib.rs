@@ -15,6 +15,7 @@ pub mod datadir;
 pub mod etcd_snapshot;
 pub mod file_disk;
 pub mod fjall;
+mod format_file;
 #[doc(hidden)]
 pub mod histories;
 #[doc(hidden)]

@@ -204,6 +204,7 @@ fn make(
     let mut plan = file.import(RESTORED_LOG_START.0, RESTORED_LOG_START.1)?;
     plan.bump = options.bump;
     let mut filling = FjallBackends::new(&data_dir.kv(), Options::default())?.fill(UNNAMED)?;
+    filling.compress()?;
     let (mut written, mut next_report) = (0, 0);
     let imported = import_with_v2(file, &plan, None, &file.v2()?, &mut |key, value| {
         written += (key.len() + value.len()) as u64;

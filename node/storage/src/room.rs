@@ -28,9 +28,9 @@ pub struct Shortage {
 }
 
 impl Shortage {
-    /// Returns whether the data itself cannot be written. It allows for tables that are smaller than the logical size.
+    /// Returns whether the data itself cannot be written. It allows for tables that compress very well.
     pub(crate) fn prevents_writing(&self) -> bool {
-        self.free_bytes < self.store_bytes / 2
+        self.free_bytes < (self.store_bytes / 2).min(self.store_bytes / 16 + new_log_bytes())
     }
 }
 

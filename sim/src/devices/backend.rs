@@ -6,7 +6,7 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use quorate_core::rng::Rng;
-use quorate_core::rows::{DiskUsage, ROW_KEY_BYTES_MAX, RowWrite, Rows};
+use quorate_core::rows::{ConversionStep, DiskUsage, ROW_KEY_BYTES_MAX, RowWrite, Rows};
 use quorate_core::{Blob, Generation, LogIndex};
 use quorate_member::backend::{
     Backend, BackendError, Backends, Defragmentation, Filling, Verification, must_wait_for_flush,
@@ -473,6 +473,12 @@ pub struct SimFilling {
 }
 
 impl Filling for SimFilling {
+    fn compress(&mut self) -> Result<(), BackendError> {
+        assert!(self.last.is_none(), "the format is chosen before the first row");
+        lock(&self.rows).tables.iter_mut().for_each(|tables| tables.conversion = None);
+        Ok(())
+    }
+
     fn row(&mut self, key: &[u8], value: &[u8]) -> Result<(), BackendError> {
         let key = Blob::copy(key);
         assert!(self.last.as_ref().is_none_or(|last| *last < key), "rows of a snapshot come in ascending order");
@@ -567,6 +573,12 @@ impl Rows for SimSnapshot {
 
     fn disk_usage(&self) -> DiskUsage {
         lock(&self.rows).usage
+    }
+
+    fn convert(&self, step: ConversionStep) {
+        if let Some(conversion) = lock(&self.rows).tables.as_mut().and_then(|tables| tables.conversion.as_mut()) {
+            conversion.step = step;
+        }
     }
 
     fn kept_bytes(&self) -> u64 {

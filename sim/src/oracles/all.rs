@@ -6,6 +6,7 @@ use quorate_jepsen::witness::{Watermarks, Witness};
 use super::archive::ArchiveOracle;
 use super::audit::Audit;
 use super::consensus::Consensus;
+use super::conversion::Conversions;
 use super::disk_space::DiskSpace;
 use super::divergence::Divergence;
 use super::failover::Failover;
@@ -44,6 +45,7 @@ pub(crate) struct Oracles {
     pub(crate) consensus: Consensus,
     pub(crate) deep_checks: DeepChecks,
     pub(crate) disk_space: DiskSpace,
+    pub(crate) conversion: Conversions,
     pub(crate) divergence: Divergence,
     pub(crate) failover: Failover,
     pub(crate) history: ClientHistory,
@@ -76,6 +78,7 @@ impl Oracles {
             consensus: Consensus::default(),
             deep_checks: DeepChecks::new(setup.machines()),
             disk_space: DiskSpace::default(),
+            conversion: Conversions::default(),
             divergence: Divergence::default(),
             failover: Failover::default(),
             history: ClientHistory::new(),

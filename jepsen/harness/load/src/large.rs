@@ -1,11 +1,13 @@
-//! Measures a large store: put latency when it is empty, full and under maintenance, memory usage, and restart time.
+//! Measures a large store: put latency when it is empty, full and under maintenance, disk and memory usage, and restart time.
 
 use std::future::Future;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bytes::Bytes;
 use clap::{Args, ValueEnum};
-use quorate_api::etcdserverpb::{CompactionRequest, DefragmentRequest, PutRequest};
+use quorate_api::etcdserverpb::{CompactionRequest, DefragmentRequest, PutRequest, StatusRequest};
 use quorate_cli::client::Client;
 use quorate_cli::failure::Failure;
 use quorate_cli::progress::Progress;
@@ -15,11 +17,14 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::Status;
 
+use self::sample::Sample;
 use crate::Setup;
 use crate::cluster::Cluster;
 use crate::kubernetes::connection::Connection;
 use crate::kubernetes::histogram::Histogram;
-use crate::kubernetes::objects::{Kind, Values, create};
+use crate::kubernetes::objects::{Kind, Values, create_from};
+
+mod sample;
 
 /// The number of connections that send the puts and fill the store.
 const CONNECTIONS: usize = 4;
@@ -56,6 +61,12 @@ pub(crate) struct Flags {
     /// Size of each object, in bytes
     #[arg(long, default_value_t = 2048, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     object_bytes: u32,
+    /// Store copies of these objects instead of random bytes: the output of `quoratectl get --prefix / -w protobuf`
+    #[arg(long, value_name = "FILE", conflicts_with = "object_bytes")]
+    sample: Option<PathBuf>,
+    /// Size of the full store in GB, instead of --objects
+    #[arg(long, conflicts_with = "objects", value_parser = clap::value_parser!(u32).range(1..=1000))]
+    gigabytes: Option<u32>,
     /// Puts per second
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
@@ -79,16 +90,45 @@ enum Step {
     Follower,
 }
 
+/// The objects of the full store.
+struct Contents {
+    sample: Option<Sample>,
+    objects: u32,
+    /// The mean size of an object.
+    object_bytes: usize,
+}
+
+impl Contents {
+    fn new(flags: &Flags) -> Result<Self, Failure> {
+        let sample = flags.sample.as_deref().map(Sample::read).transpose()?;
+        let object_bytes = sample.as_ref().map_or(flags.object_bytes as usize, Sample::mean_bytes).max(1);
+        let count = |gigabytes| u32::try_from(u64::from(gigabytes) * 1_000_000_000 / object_bytes as u64);
+        let objects = flags.gigabytes.map_or(Ok(flags.objects), count);
+        let objects = objects.map_err(|_| Failure::error("the objects are too small for this many --gigabytes"))?;
+        Ok(Self { sample, objects, object_bytes })
+    }
+
+    /// Returns a function from an object's number to its key and value.
+    fn source(&self) -> impl FnMut(u32) -> (Bytes, Bytes) {
+        let mut values = Values::new(self.object_bytes);
+        move |number| match &self.sample {
+            Some(sample) => sample.object(number),
+            None => (Kind::ConfigMap.key(number), values.take(self.object_bytes)),
+        }
+    }
+}
+
 /// Runs `quorate-load large`.
 pub(crate) async fn large(flags: &Flags) -> Result<(), Failure> {
     terminal::enable();
+    let contents = Contents::new(flags)?;
     for &members in &flags.setup.members {
         for (server, binary) in [("etcd", &flags.etcd), ("quorate", &flags.quorate)] {
             let Some(binary) = binary else { continue };
             let dir = flags.setup.dir.join(format!("{server}-{members}"));
-            let Flags { objects, object_bytes, rate, .. } = flags;
+            let (objects, object_bytes, rate) = (contents.objects, contents.object_bytes, flags.rate);
             println!("{server}, {members} members, {objects} objects of {object_bytes} bytes, {rate} puts/s");
-            measure(flags, binary, members, &dir).await?;
+            measure(flags, &contents, binary, members, &dir).await?;
             let _ = std::fs::remove_dir_all(&dir);
         }
     }
@@ -96,20 +136,22 @@ pub(crate) async fn large(flags: &Flags) -> Result<(), Failure> {
 }
 
 /// Runs all steps on one cluster.
-async fn measure(flags: &Flags, binary: &Path, members: usize, dir: &Path) -> Result<(), Failure> {
+async fn measure(flags: &Flags, contents: &Contents, binary: &Path, members: usize, dir: &Path) -> Result<(), Failure> {
     let mut cluster = Cluster::start_with(&flags.setup, binary, members, dir, &SERVER_FLAGS).await?;
     let everyone: Vec<usize> = (0..members).collect();
     println!("{:16} {:>9} {:>9} {:>9} {:>9} {:>9}", "", "seconds", "median", "99 %", "longest", "memory");
 
-    let puts = Puts::open(flags, cluster.endpoints()).await?;
+    let puts = Puts::open(flags, contents, cluster.endpoints()).await?;
     let (measured, ()) = puts.during(async { Ok(()) }).await?;
     measured.print("empty", &cluster);
-    puts.fill(flags.objects).await?;
+    puts.fill(contents.objects).await?;
     cluster.settle().await;
     let (measured, ()) = puts.during(async { Ok(()) }).await?;
     measured.print("full", &cluster);
+    let logical_bytes = cluster.client(&[0], STEP_TIMEOUT)?.status(StatusRequest {}).await?.db_size_in_use;
+    let [disk_mb, state_mb] = [true, false].map(|with_log| disk_bytes(dir, with_log) / members as u64 / 1_000_000);
 
-    puts.fill(flags.objects / REWRITTEN).await?;
+    puts.fill(contents.objects / REWRITTEN).await?;
     cluster.settle().await;
     let client = cluster.client(&everyone, STEP_TIMEOUT)?;
     let runs = |step| !flags.skip.contains(&step);
@@ -150,7 +192,7 @@ async fn measure(flags: &Flags, binary: &Path, members: usize, dir: &Path) -> Re
     for &member in &everyone {
         cluster.wait_until_serving(member, STEP_TIMEOUT).await?;
     }
-    let puts = Puts::open(flags, cluster.endpoints()).await?;
+    let puts = Puts::open(flags, contents, cluster.endpoints()).await?;
     let (measured, ()) = puts.during(async { Ok(()) }).await?;
     measured.print("restarted", &cluster);
     let (bytes, mut peak_after) = (download.bytes, cluster.peak_bytes_max());
@@ -159,13 +201,18 @@ async fn measure(flags: &Flags, binary: &Path, members: usize, dir: &Path) -> Re
     if members > 2 && runs(Step::Follower) {
         let last = members - 1;
         cluster.kill(last);
-        let puts = Puts::open(flags, cluster.endpoints()[..last].to_vec()).await?;
-        puts.fill(flags.objects / REWRITTEN).await?;
+        let puts = Puts::open(flags, contents, cluster.endpoints()[..last].to_vec()).await?;
+        puts.fill(contents.objects / REWRITTEN).await?;
         cluster.restart(last)?;
         let (measured, taken) = puts.during(cluster.wait_until_serving(last, STEP_TIMEOUT)).await?;
         measured.print("follower", &cluster);
         println!("a follower that got a snapshot served after {:.1} s", taken.as_secs_f64());
         peak_after = peak_after.max(cluster.peak_bytes_max());
+    }
+    let logical_mb = logical_bytes / 1_000_000;
+    println!("full store: {logical_mb} MB in use, {disk_mb} MB of disk per member, {state_mb} MB without the log");
+    if bytes > 0 {
+        println!("snapshot rate: {} MB/s", u128::from(bytes) / download.time.as_micros().max(1));
     }
     println!("peak memory: {} MB before SIGKILL, {} MB after", peak_before / 1_000_000, peak_after / 1_000_000);
     for (name, time) in [("physical compaction", compacted), ("first megabyte of the snapshot", download.first)] {
@@ -174,6 +221,12 @@ async fn measure(flags: &Flags, binary: &Path, members: usize, dir: &Path) -> Re
         }
     }
     Ok(())
+}
+
+/// Returns the space that the files below `dir` take, with or without the write-ahead logs.
+fn disk_bytes(dir: &Path, with_log: bool) -> u64 {
+    let entries = dir.read_dir().into_iter().flatten().flatten().filter(|it| with_log || it.file_name() != "wal");
+    entries.map(|it| it.metadata().map_or(0, |file| file.blocks() * 512) + disk_bytes(&it.path(), with_log)).sum()
 }
 
 /// Abandons `step` after `limit`, and prints a note.
@@ -188,6 +241,8 @@ async fn within(limit: Duration, name: &str, step: impl Future<Output = Result<(
 #[derive(Default)]
 struct Download {
     bytes: u64,
+    /// The time from the request until the latest piece.
+    time: Duration,
     /// The time from the request until a megabyte had arrived.
     first: Option<Duration>,
 }
@@ -199,6 +254,7 @@ impl Download {
         let mut stream = client.snapshot_stream().await?;
         while let Some(piece) = stream.message().await? {
             self.bytes += piece.blob.len() as u64;
+            self.time = begun.elapsed();
             if self.bytes >= 1_000_000 {
                 self.first.get_or_insert_with(|| begun.elapsed());
             }
@@ -208,10 +264,9 @@ impl Download {
 }
 
 /// Sends puts at a constant rate, regardless of how fast the servers respond.
-struct Puts {
+struct Puts<'a> {
     connections: Vec<Connection>,
-    objects: u32,
-    object_bytes: usize,
+    contents: &'a Contents,
     rate: u32,
     time: Duration,
 }
@@ -222,27 +277,26 @@ struct Measured {
     time: Duration,
 }
 
-impl Puts {
-    async fn open(flags: &Flags, endpoints: Vec<String>) -> Result<Self, Failure> {
+impl<'a> Puts<'a> {
+    async fn open(flags: &Flags, contents: &'a Contents, endpoints: Vec<String>) -> Result<Self, Failure> {
         let mut connections = Vec::new();
         for endpoint in endpoints.iter().cycle().take(CONNECTIONS.max(endpoints.len())) {
             connections.push(Connection::open(endpoint).await?);
         }
         let time = Duration::from_secs(flags.seconds.max(1));
-        let object_bytes = flags.object_bytes as usize;
-        Ok(Self { connections, objects: flags.objects, object_bytes, rate: flags.rate, time })
+        Ok(Self { connections, contents, rate: flags.rate, time })
     }
 
     /// Writes the first `count` objects.
     async fn fill(&self, count: u32) -> Result<(), Failure> {
         let progress = Progress::counting(count.into(), "objects");
-        create(&self.connections, Kind::ConfigMap, 0..count, Some(self.object_bytes), &progress).await.map(drop)
+        create_from(&self.connections, 0..count, self.contents.source(), &progress).await.map(drop)
     }
 
     /// Puts objects until `action` is done, and for at least `--seconds`. Latency is measured from when a put was due.
     async fn during<T>(&self, action: impl Future<Output = Result<T, Failure>>) -> Result<(Measured, T), Failure> {
         let (begun, mut puts, mut running) = (Instant::now(), Histogram::default(), JoinSet::new());
-        let (mut values, mut rng) = (Values::new(self.object_bytes), Rng::new(1));
+        let (mut object, mut rng) = (self.contents.source(), Rng::new(1));
         let mut outcome = None;
         tokio::pin!(action);
         for number in 1.. {
@@ -259,8 +313,8 @@ impl Puts {
                 break;
             }
             let connection = self.connections[number as usize % self.connections.len()].clone();
-            let number = u32::try_from(rng.below(self.objects.into())).expect("it is less than a u32");
-            let (key, value) = (Kind::ConfigMap.key(number), values.take(self.object_bytes));
+            let number = u32::try_from(rng.below(self.contents.objects.into())).expect("it is less than a u32");
+            let (key, value) = object(number);
             running.spawn(async move {
                 connection.put(PutRequest { key, value, ..Default::default() }).await.map(|()| due.elapsed())
             });

@@ -10,7 +10,7 @@ use quorate_core::Instant;
 use quorate_core::rows::DiskUsage;
 
 use crate::backend::Defragmentation;
-use crate::space::{DISK_FACTOR, RESERVE_BYTES, has_much_garbage, is_short, stored_bytes};
+use crate::space::{DISK_FACTOR, RESERVE_BYTES, has_much_garbage, is_short, stored_bytes, uncompressed_bytes};
 
 /// The pause after a defragmentation that has failed or freed little. It doubles each time, up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_secs(60);
@@ -31,23 +31,24 @@ pub(super) struct Usage {
 impl Usage {
     fn is_wasteful(self) -> bool {
         self.is_space_needed()
-            || self.disk_bytes > self.logical_bytes.saturating_mul(DISK_FACTOR).saturating_add(self.slack_bytes)
+            || self.disk_bytes + self.disk.saved_bytes
+                > self.logical_bytes.saturating_mul(DISK_FACTOR).saturating_add(self.slack_bytes)
     }
 
     /// Whether deleted rows use space that the member will soon need. If they are a third of the database, the job starts
     /// early, because clients keep writing while it runs.
     fn is_space_needed(self) -> bool {
-        let stored = stored_bytes(self.disk);
-        let lead_bytes = if self.logical_bytes < stored / 3 * 2 { stored } else { 0 };
+        let stored = uncompressed_bytes(self.disk);
+        let lead_bytes = if self.logical_bytes < stored / 3 * 2 { stored_bytes(self.disk) } else { 0 };
         stored > self.logical_bytes && is_short(self.disk, RESERVE_BYTES + lead_bytes)
     }
 
     /// Whether a job promises more now than with the `earlier` usage, because more rows are deleted or more space is free.
     fn promises_more_than(self, earlier: Self) -> bool {
-        let garbage = |it: Self| stored_bytes(it.disk).saturating_sub(it.logical_bytes);
+        let garbage = |it: Self| uncompressed_bytes(it.disk).saturating_sub(it.logical_bytes);
         let room = |it: Self| it.disk.free_bytes.unwrap_or(0) + it.disk.transient_bytes + it.disk.table_bytes;
         has_much_garbage(earlier.logical_bytes, self.logical_bytes)
-            || garbage(self) > garbage(earlier) + stored_bytes(self.disk) / 8
+            || garbage(self) > garbage(earlier) + uncompressed_bytes(self.disk) / 8
             || room(self) > room(earlier) + RESERVE_BYTES
     }
 }
@@ -112,7 +113,7 @@ impl Reclaim {
         self.is_check_due = false;
         // Writes or another program may fill the disk long before the next compaction.
         let may_need_space =
-            usage.disk.free_bytes.is_some() && has_much_garbage(stored_bytes(usage.disk), usage.logical_bytes);
+            usage.disk.free_bytes.is_some() && has_much_garbage(uncompressed_bytes(usage.disk), usage.logical_bytes);
         self.recheck = if may_need_space { Some(self.now + POLL_INTERVAL) } else { self.resume };
         match self.began_with.filter(|_| self.resume.is_some()) {
             Some(earlier) => usage.is_space_needed() && usage.promises_more_than(earlier),
@@ -140,8 +141,15 @@ mod tests {
     use crate::backend::BackendError;
 
     const MIB: u64 = 1 << 20;
-    const UNKNOWN: DiskUsage =
-        DiskUsage { free_bytes: None, table_bytes: 0, transient_bytes: 0, unflushed_bytes: 0, is_reclaiming: false };
+    const UNKNOWN: DiskUsage = DiskUsage {
+        free_bytes: None,
+        table_bytes: 0,
+        transient_bytes: 0,
+        unflushed_bytes: 0,
+        is_reclaiming: false,
+        saved_bytes: 0,
+        conversion: None,
+    };
     const WASTEFUL: Usage = Usage { disk_bytes: 401, logical_bytes: 100, slack_bytes: 100, disk: UNKNOWN };
 
     fn starts(reclaim: &mut Reclaim, usage: Usage) -> bool {
@@ -165,6 +173,15 @@ mod tests {
             reclaim.advance(reclaim.deadline());
             assert_eq!(starts(&mut reclaim, usage(logical, free)), is_due, "{logical} {free}");
         }
+    }
+
+    #[test]
+    fn compression_does_not_hide_deleted_rows() {
+        let disk = DiskUsage { table_bytes: 80, saved_bytes: 321, ..UNKNOWN };
+        let compressed = Usage { disk_bytes: 80, disk, ..WASTEFUL };
+        assert!(compressed.is_wasteful());
+        let tight = Usage { disk: DiskUsage { free_bytes: Some(MIB), ..disk }, ..compressed };
+        assert!(tight.is_space_needed() && !Usage { logical_bytes: 401, ..tight }.is_space_needed());
     }
 
     #[test]

@@ -41,7 +41,11 @@ pub(super) async fn monitor<S: Rows + Send + Sync + 'static>(server: Arc<Server<
     loop {
         let (mut disk, mut directory) = {
             let published = server.member.published();
-            (monitor.measure(published.rows.disk_usage(), &published.view), &disks.data_dir)
+            let usage = published.rows.disk_usage();
+            server.metrics.table_bytes.set(usage.table_bytes.try_into().unwrap_or(i64::MAX));
+            server.metrics.data_format.set(if usage.conversion.is_some() { 1 } else { 2 });
+            let has_turn = usage.conversion.is_some() && server.member.has_turn();
+            (monitor.measure(&published.rows, &published.view, has_turn), &disks.data_dir)
         };
         if disk.room != Room::Full && disks.is_log_full.load(Ordering::Relaxed) {
             let needed_bytes = wal::Options::default().segment_bytes.into();

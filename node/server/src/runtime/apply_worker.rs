@@ -22,6 +22,7 @@ use super::{Observer, deadline, since, spawn};
 /// The state that the applier shares with readers, watchers and callers waiting for a background job.
 pub(super) struct ReadSide<S> {
     pub(super) published: RwLock<Arc<Published<S>>>,
+    /// See [`Applier::database_bytes`].
     pub(super) disk_bytes: AtomicU64,
     pub(super) streams: Mutex<HashMap<StreamId, mpsc::UnboundedSender<watch::Response>>>,
     /// How many watchers there are.
@@ -44,7 +45,7 @@ impl<S> ReadSide<S> {
     {
         Self {
             published: RwLock::new(applier.published()),
-            disk_bytes: AtomicU64::new(applier.backend().disk_bytes()),
+            disk_bytes: AtomicU64::new(applier.database_bytes()),
             streams: Mutex::new(HashMap::new()),
             watchers: Mutex::new(applier.watchers()),
             compacted: tokio::sync::watch::Sender::new(Revision(-1)),
@@ -134,7 +135,7 @@ where
                         read_side.v2.send_replace(v2);
                     }
                     retired.push(old);
-                    read_side.disk_bytes.store(applier.backend().disk_bytes(), Ordering::Relaxed);
+                    read_side.disk_bytes.store(applier.database_bytes(), Ordering::Relaxed);
                 }
                 Output::Respond(stream, response) => {
                     // Network threads take this lock, so it is not held across responses.
@@ -165,14 +166,15 @@ where
         if let Some(job) = effects.defragment.take() {
             let read_side = Arc::clone(read_side);
             let waiting = mem::take(&mut *read_side.defragmenting.lock().expect("no holder panics"));
+            let (is_automatic, bytes) = (waiting.is_empty(), applier.backend().disk_bytes());
             // The thread is not joined, so it does not delay a stop. Interrupting the job is safe.
             drop(spawn("quorate-defrag", move || {
-                let (is_automatic, bytes) = (waiting.is_empty(), read_side.disk_bytes.load(Ordering::Relaxed));
                 info!(is_automatic, bytes, "started defragmentation");
                 let result = job();
                 match &result {
                     Ok(bytes) => {
-                        read_side.disk_bytes.store(*bytes, Ordering::Relaxed);
+                        let logical_bytes = read_side.published.read().expect("no holder panics").view.logical_bytes();
+                        read_side.disk_bytes.store(logical_bytes, Ordering::Relaxed);
                         info!(is_automatic, bytes, "finished defragmentation");
                     }
                     Err(error) => warn!(is_automatic, error = error.to_string(), "defragmentation failed"),

@@ -157,10 +157,14 @@ metrics! {
     txns: counter("etcd_mvcc_txn_total"),
     /// Number of snapshots and chunked ranges being read.
     open_reads: gauge("etcd_mvcc_db_open_read_transactions"),
-    /// Size of the backend on disk, in bytes.
+    /// Uncompressed size of the tables, between the logical size and its peak since the last defragmentation, in bytes.
     db_bytes: gauge("etcd_mvcc_db_total_size_in_bytes"),
     /// Logical size of all retained revisions, in bytes.
     db_bytes_in_use: gauge("etcd_mvcc_db_total_size_in_use_in_bytes"),
+    /// Size of the tables on disk, in bytes.
+    table_bytes: gauge("quorate_disk_table_bytes"),
+    /// Format of the tables: 1 is uncompressed, and 2 is compressed.
+    data_format: gauge("quorate_data_format"),
     /// Free space on the disk of the data directory, including the member's temporary files, in bytes.
     disk_free: gauge("quorate_disk_free_bytes"),
     /// Free space below which the member is short of disk space, in bytes.

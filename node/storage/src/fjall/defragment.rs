@@ -5,7 +5,9 @@ use std::thread;
 use std::time::Duration;
 
 use super::damage::failed;
+use super::engine::COMPRESSED_BLOCK_BYTES;
 use super::folder::TableFiles;
+use super::format::Format;
 use super::pacing::Pacer;
 use super::shared::Shared;
 use super::workers::release;
@@ -50,7 +52,7 @@ fn merge_all(shared: &Shared) -> Result<(), BackendError> {
     shared.progress.change(|state| state.is_defragmenting = true);
     let merge = || {
         release(shared)?;
-        merger::attempt(shared, &shared.engine.rows, engine::merge_all)?;
+        merger::attempt(shared, shared.engine.rows(), engine::merge_all)?;
         shared.measure()?;
         release(shared)
     };
@@ -83,11 +85,20 @@ fn shortage(shared: &Shared) -> fjall::Result<Option<String>> {
 /// after it. It reads all tables, and stops early if the generation is being closed.
 fn kept_bytes(shared: &Shared) -> fjall::Result<u64> {
     let Some(oldest) = shared.oldest_snapshot() else { return Ok(0) };
-    let mut pacer = Pacer::new(&shared.progress, TableFiles::of(shared.engine.rows.path()));
-    let mut bytes = 0;
-    for row in oldest.range(&shared.engine.rows, (Bound::Unbounded, Bound::Unbounded)).into_iter().flatten() {
+    let mut pacer = Pacer::new(&shared.progress, TableFiles::of(shared.engine.rows().path()));
+    let (mut bytes, mut block) = (0, Vec::new());
+    for row in oldest.range((Bound::Unbounded, Bound::Unbounded)).into_iter().flatten() {
         let (key, value) = row.into_inner()?;
         bytes += (key.len() + value.len()) as u64 + ROW_OVERHEAD_BYTES;
+        // The tables' average would mislead, because the deleted rows may compress differently.
+        if shared.engine.format() == Format::Compressed {
+            block.extend_from_slice(&key);
+            block.extend_from_slice(&value);
+            if block.len() >= COMPRESSED_BLOCK_BYTES as usize {
+                bytes = bytes - block.len() as u64 + lz4_flex::block::compress(&block).len() as u64;
+                block.clear();
+            }
+        }
         if pacer.row(key.len() + value.len(), |_| 1).is_err() {
             break;
         }

@@ -3,61 +3,116 @@
 //! This is the only file that uses undocumented parts of fjall, and each use states its reason.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use fjall::compaction::Leveled;
 use fjall::compaction::filter::Factory;
 use fjall::config::{
-    BlockSizePolicy, BloomConstructionPolicy, FilterPolicy, FilterPolicyEntry, PartitioningPolicy, PinningPolicy,
+    BlockSizePolicy, BloomConstructionPolicy, CompressionPolicy, FilterPolicy, FilterPolicyEntry, PartitioningPolicy,
+    PinningPolicy,
 };
-use fjall::{AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions};
+use fjall::{AbstractTree as _, CompressionType, Database, Keyspace, KeyspaceCreateOptions};
 
 use super::damage::failed;
 use super::folder::TableFiles;
+use super::format::Format;
+use super::pacing::Merges;
+use super::progress::Progress;
 use super::{BackendError, Options};
-
-const KEYSPACE: &str = "rows";
 
 /// fjall merges level 0 into the next level once it has this many tables. Each such merge rewrites the whole next
 /// level, because every write buffer has rows from both ends of the key space. A higher number makes reads slower.
 pub(super) const LEVEL_0_TABLES: u8 = 14;
 /// The size of a table's blocks. Four times fjall's default, because lists and startup scan many rows.
 const BLOCK_BYTES: u32 = 16 << 10;
+/// The size of a block before compression. LZ4 finds repetitions only within a block, so a block must hold several
+/// objects. A read of a single row decompresses all of them.
+pub(super) const COMPRESSED_BLOCK_BYTES: u32 = 24 << 10;
 
-/// An open fjall database with its only keyspace.
+/// An open fjall database with a keyspace for its rows, and another one if a conversion has begun.
 pub(super) struct Engine {
-    pub(super) rows: Keyspace,
+    /// The keyspace of each [`Format`].
+    keyspaces: [OnceLock<Keyspace>; 2],
+    is_compressed: AtomicBool,
+    options: Options,
     pub(super) database: Database,
 }
 
 impl Engine {
-    /// Opens or creates the database at `path`, which keeps at most `open_tables` files open. `merges` is called for
-    /// every row that fjall merges.
+    /// Opens or creates the database at `path`, which keeps at most `open_tables` files open. A new database must have
+    /// the plain format. Merges report to `progress`, and are paced by it.
     pub(super) fn open(
         path: &Path,
+        format: Format,
         options: Options,
         open_tables: usize,
-        merges: Option<Arc<dyn Factory>>,
+        progress: Option<Arc<Progress>>,
     ) -> fjall::Result<Self> {
+        let (generation, workers) = (path.to_owned(), usize::from(progress.is_none()));
+        let merges = move |name: &str| -> Option<Arc<dyn Factory>> {
+            let format = Format::ALL.into_iter().find(|format| format.name() == name)?;
+            Some(Arc::new(Merges {
+                progress: progress.clone()?,
+                format,
+                files: TableFiles::of(&format.keyspace(&generation)),
+            }))
+        };
         let database = Database::builder(path)
             // Undocumented. An open generation has no worker, because it runs its merges itself: see `merger.rs`.
-            .worker_threads_unchecked(usize::from(merges.is_none()))
+            .worker_threads_unchecked(workers)
             .cache_size(options.cache_bytes)
             .max_cached_files(Some(open_tables))
             .manual_journal_persist(true)
-            .with_compaction_filter_factories(Arc::new(move |_| merges.clone()))
+            .with_compaction_filter_factories(Arc::new(merges))
             .open()?;
-        let rows = database.keyspace(KEYSPACE, || keyspace_options(options))?;
-        Ok(Self { rows, database })
+        Self::new(database, format, options)
     }
 
     /// Opens the database at `path` for reading, with at most `open_tables` open files. It never merges tables.
-    pub(super) fn open_idle(path: &Path, open_tables: usize) -> fjall::Result<Self> {
+    pub(super) fn open_idle(path: &Path, format: Format, open_tables: usize) -> fjall::Result<Self> {
         // Undocumented. With a worker, fjall starts to merge level 0 as soon as the database is open.
         let database =
             Database::builder(path).worker_threads_unchecked(0).max_cached_files(Some(open_tables)).open()?;
-        let rows = database.keyspace(KEYSPACE, || keyspace_options(Options::default()))?;
-        Ok(Self { rows, database })
+        Self::new(database, format, Options::default())
+    }
+
+    fn new(database: Database, format: Format, options: Options) -> fjall::Result<Self> {
+        let is_compressed = AtomicBool::new(format == Format::Compressed);
+        let engine = Self { keyspaces: Default::default(), is_compressed, options, database };
+        engine.open_keyspace(format)?;
+        Ok(engine)
+    }
+
+    /// Opens or creates the keyspace of `format`. Do not retry after an error, because fjall would choose another directory.
+    pub(super) fn open_keyspace(&self, format: Format) -> fjall::Result<&Keyspace> {
+        let keyspace = self.database.keyspace(format.name(), || keyspace_options(format, self.options))?;
+        assert!(
+            keyspace.path().ends_with(format.keyspace(Path::new(""))),
+            "{format:?} is in {}",
+            keyspace.path().display()
+        );
+        Ok(self.keyspaces[format as usize].get_or_init(|| keyspace))
+    }
+
+    /// Returns the keyspace of `format`, if it is open.
+    pub(super) fn keyspace(&self, format: Format) -> Option<&Keyspace> {
+        self.keyspaces[format as usize].get()
+    }
+
+    /// Returns the format of [`Engine::rows`].
+    pub(super) fn format(&self) -> Format {
+        if self.is_compressed.load(Ordering::Acquire) { Format::Compressed } else { Format::Plain }
+    }
+
+    /// Returns the keyspace that has all rows.
+    pub(super) fn rows(&self) -> &Keyspace {
+        self.keyspace(self.format()).expect("a keyspace is opened before it is used")
+    }
+
+    /// Makes [`Engine::rows`] return the compressed keyspace, which must be open.
+    pub(super) fn use_compressed(&self) {
+        self.is_compressed.store(true, Ordering::Release);
     }
 
     /// Runs the next merge that the strategy of `rows` chooses, if any. A tree with several levels may need more steps.
@@ -81,9 +136,10 @@ impl Engine {
     }
 
     fn ingest_nothing(&self) -> fjall::Result<()> {
-        let files = TableFiles::of(self.rows.path());
+        let keyspace = self.rows();
+        let files = TableFiles::of(keyspace.path());
         let before = files.list();
-        let ingestion = self.rows.start_ingestion()?;
+        let ingestion = keyspace.start_ingestion()?;
         let created: Vec<u64> = files.list().difference(&before).copied().collect();
         ingestion.finish()?;
         // An empty ingestion leaves an empty file. If another table was created meanwhile, we cannot tell which file
@@ -101,7 +157,7 @@ impl Engine {
     pub(super) fn advance(&self) {
         // Undocumented. A write has the same effect, but needs disk space and a worker. The lock keeps an ingestion's number
         // from becoming visible before its tables.
-        let (_no_change, supervisor) = (self.rows.tree.get_version_history_lock(), &self.database.supervisor);
+        let (_no_change, supervisor) = (self.rows().tree.get_version_history_lock(), &self.database.supervisor);
         supervisor.snapshot_tracker.publish(supervisor.seqno.next());
     }
 
@@ -110,7 +166,8 @@ impl Engine {
         self.note_closed_snapshots()?;
         // Undocumented. Otherwise fjall deletes replaced tables only at the end of a later merge, so an idle member
         // would never get the space back.
-        self.rows.tree.get_version_history_lock().maintenance(self.rows.path(), self.watermark()).map_err(failed)
+        let delete = |rows: &Keyspace| rows.tree.get_version_history_lock().maintenance(rows.path(), self.watermark());
+        self.keyspaces.iter().filter_map(OnceLock::get).try_for_each(delete).map_err(failed)
     }
 }
 
@@ -119,6 +176,13 @@ pub(super) fn merge_all(rows: &Keyspace) -> fjall::Result<()> {
     // Undocumented. No documented method starts a merge, and copying the rows to a new generation would need a
     // log record to switch to it.
     rows.major_compact()
+}
+
+/// Drops all tables. Open snapshots can still read them.
+pub(super) fn drop_all(rows: &Keyspace) -> fjall::Result<()> {
+    // Undocumented. `clear` leaves the files. `delete_keyspace` leaves a tombstone, which can hide a later keyspace
+    // with the same number, because fjall does not recover the sequence number of its own keyspace.
+    Ok(rows.tree.drop_range::<&[u8], _>(..)?)
 }
 
 /// Returns the ID of the next new table. Undocumented, and needed to find the files of a failed merge.
@@ -132,17 +196,23 @@ pub(super) fn manifest_number(rows: &Keyspace) -> u64 {
 }
 
 /// fjall stores these options when it creates the keyspace, and ignores them when it opens an existing one.
-fn keyspace_options(options: Options) -> KeyspaceCreateOptions {
+fn keyspace_options(format: Format, options: Options) -> KeyspaceCreateOptions {
     let merges = Leveled::default().with_l0_threshold(LEVEL_0_TABLES).with_table_target_size(options.memtable_bytes);
     // A read checks every run of level 0, and ingestions use the entry of level 1. The last level needs no filters,
     // because the store rarely reads a row that does not exist.
     let mut filters = [FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(10.0)); 7];
     filters[1] = FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(14.0));
     filters[6] = FilterPolicyEntry::None;
+    // fjall's default compresses the lower levels, which earlier releases could not read.
+    let (compression, block_bytes) = match format {
+        Format::Plain => (CompressionType::None, BLOCK_BYTES),
+        Format::Compressed => (CompressionType::Lz4, COMPRESSED_BLOCK_BYTES),
+    };
     KeyspaceCreateOptions::default()
         .manual_journal_persist(true)
         .compaction_strategy(Arc::new(merges))
-        .data_block_size_policy(BlockSizePolicy::all(BLOCK_BYTES))
+        .data_block_size_policy(BlockSizePolicy::all(block_bytes))
+        .data_block_compression_policy(CompressionPolicy::all(compression))
         .filter_policy(FilterPolicy::new(filters))
         // Indexes and filters are read in small parts through the cache, so that their memory is bounded too.
         .index_block_partitioning_policy(PartitioningPolicy::all(true))

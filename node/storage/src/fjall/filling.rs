@@ -14,7 +14,9 @@ use super::Options;
 use super::damage::failed;
 use super::engine::Engine;
 use super::folder::sync_generation;
+use super::format::Format;
 use crate::file_disk::sync_dir;
+use crate::format_file;
 
 /// A table has at least this many bytes of rows, even if write buffers are smaller.
 const TABLE_BYTES_MIN: usize = 2 << 20;
@@ -58,7 +60,7 @@ impl FjallFilling {
     /// Starts to write the collected rows, once the previous table has been written.
     fn write_table(&mut self) -> Result<(), BackendError> {
         self.writing.wait()?;
-        let (table, rows) = (std::mem::take(&mut self.table), self.engine.rows.clone());
+        let (table, rows) = (std::mem::take(&mut self.table), self.engine.rows().clone());
         let thread = thread::Builder::new().name("quorate-fill".to_owned()).spawn(move || table.ingest(&rows));
         self.writing.0 = Some(thread.map_err(failed)?);
         Ok(())
@@ -66,6 +68,13 @@ impl FjallFilling {
 }
 
 impl Filling for FjallFilling {
+    fn compress(&mut self) -> Result<(), BackendError> {
+        format_file::allow_compression(self.path.parent().expect("generations are in a directory")).map_err(failed)?;
+        self.engine.open_keyspace(Format::Compressed).map_err(failed)?;
+        self.engine.use_compressed();
+        Format::Compressed.mark(&self.path).map_err(failed)
+    }
+
     fn row(&mut self, key: &[u8], value: &[u8]) -> Result<(), BackendError> {
         assert!(key.len() <= ROW_KEY_BYTES_MAX, "row key of {} bytes", key.len());
         let Table { bytes, rows } = &self.table;
@@ -82,7 +91,7 @@ impl Filling for FjallFilling {
     fn finish(mut self) -> Result<(), BackendError> {
         self.writing.wait()?;
         let Self { engine, path, target, table, .. } = self;
-        table.ingest(&engine.rows).map_err(failed)?;
+        table.ingest(engine.rows()).map_err(failed)?;
         drop(engine);
         sync_generation(&path).map_err(failed)?;
         fs::rename(&path, &target).map_err(failed)?;

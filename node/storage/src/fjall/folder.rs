@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicBool;
 
 use quorate_system::fd_limits;
 
+use super::format::Format;
 use crate::file_disk::{free_in_background, sync_dir};
 
 /// The directory in a generation that receives files which fjall would refuse.
@@ -33,11 +34,6 @@ impl Drop for Folder {
     }
 }
 
-/// Returns the directories of fjall's own keyspace and of ours, in the generation at `path`.
-pub(super) fn keyspaces(path: &Path) -> [PathBuf; 2] {
-    ["0", "1"].map(|id| path.join("keyspaces").join(id))
-}
-
 /// The table files of a keyspace, including unfinished and replaced ones.
 #[derive(Clone, Debug)]
 pub(super) struct TableFiles(PathBuf);
@@ -45,12 +41,6 @@ pub(super) struct TableFiles(PathBuf);
 impl TableFiles {
     pub(super) fn of(keyspace: &Path) -> Self {
         Self(keyspace.join("tables"))
-    }
-
-    /// Returns the files of our keyspace in the generation at `path`.
-    pub(super) fn of_generation(path: &Path) -> Self {
-        let [_, rows] = keyspaces(path);
-        Self::of(&rows)
     }
 
     pub(super) fn path(&self, id: u64) -> PathBuf {
@@ -80,15 +70,17 @@ impl TableFiles {
 /// Keeps table files open, so that their space can be freed gradually after they are deleted. Deleting a file that is
 /// not open frees its space at once, which can take a second per gigabyte and delays the syncs of the log.
 pub(super) struct HeldTables {
-    files: TableFiles,
-    held: BTreeMap<u64, File>,
+    files: [TableFiles; 2],
+    /// The open files, by their index in `files` and their ID.
+    held: BTreeMap<(usize, u64), File>,
 }
 
 impl HeldTables {
-    /// Holds the tables of the generation at `path`.
+    /// Holds the tables of both formats in the generation at `path`.
     pub(super) fn new(path: &Path) -> Self {
-        let mut tables = Self { files: TableFiles::of_generation(path), held: BTreeMap::new() };
-        tables.update(tables.files.total_bytes());
+        let files = Format::ALL.map(|format| TableFiles::of(&format.keyspace(path)));
+        let mut tables = Self { files, held: BTreeMap::new() };
+        tables.update(tables.files.iter().map(TableFiles::total_bytes).sum());
         tables
     }
 
@@ -98,17 +90,23 @@ impl HeldTables {
     /// On a disk with little room it holds nothing, because space that is not free yet could make the member step aside.
     pub(super) fn update(&mut self, bytes: u64) {
         const MARGIN_BYTES: u64 = 512 << 20;
-        if self.files.free_bytes().is_some_and(|free| free < bytes + bytes / 2 + MARGIN_BYTES) {
+        if self
+            .files
+            .iter()
+            .find_map(TableFiles::free_bytes)
+            .is_some_and(|free| free < bytes + bytes / 2 + MARGIN_BYTES)
+        {
             self.held.clear();
             return;
         }
-        let listed = self.files.list();
-        let deleted: Vec<u64> = self.held.keys().filter(|id| !listed.contains(id)).copied().collect();
+        let listed =
+            BTreeSet::from_iter((0..2).flat_map(|at| self.files[at].list().into_iter().map(move |id| (at, id))));
+        let deleted: Vec<_> = self.held.keys().filter(|id| !listed.contains(id)).copied().collect();
         free_in_background(deleted.iter().filter_map(|id| self.held.remove(id)).collect());
         for id in listed {
             if self.held.len() < fd_limits::budget().removed_tables
                 && !self.held.contains_key(&id)
-                && let Ok(file) = File::options().write(true).open(self.files.path(id))
+                && let Ok(file) = File::options().write(true).open(self.files[id.0].path(id.1))
             {
                 self.held.insert(id, file);
             }
@@ -150,7 +148,9 @@ pub(super) fn free_space(path: &Path) -> String {
 
 /// Prepares the generation at `path` for fjall: leaves one empty journal, and clears away the files that are not
 /// fjall's. fjall refuses to open a database that contains such files.
-pub(super) fn clean(path: &Path) -> io::Result<()> {
+///
+/// It also removes the keyspace that does not have `format`, which a conversion has emptied or has not finished.
+pub(super) fn clean(path: &Path, format: Format) -> io::Result<()> {
     for entry in fs::read_dir(path)? {
         let entry = entry?;
         if entry.path().extension().is_some_and(|extension| extension == "jnl") && entry.file_type()?.is_file() {
@@ -159,12 +159,20 @@ pub(super) fn clean(path: &Path) -> io::Result<()> {
     }
     File::create(path.join(JOURNAL))?;
     remove(&path.join(COPIES))?;
+    if Format::marked(path)?.unwrap_or(Format::Plain) != format {
+        format.mark(path)?;
+    }
+    let unused = format.other().keyspace(path);
+    if unused.is_dir() {
+        sync_dir(path)?; // A process that was killed may not have synced the marker.
+        fs::remove_dir_all(unused)?;
+    }
     clear_strays(path, path, |entry| {
         let is_journal = entry.path().extension().is_some_and(|extension| extension.eq_ignore_ascii_case("jnl"));
         entry.file_name().to_str().is_some_and(|name| name == JOURNAL || !is_journal)
     })?;
-    clear_strays(path, &path.join("keyspaces"), |entry| matches!(number(entry, ""), Some(0 | 1)))?;
-    for keyspace in keyspaces(path) {
+    clear_strays(path, &path.join("keyspaces"), |entry| format.keyspaces(path).contains(&entry.path()))?;
+    for keyspace in format.keyspaces(path) {
         clear_strays(path, &keyspace, |entry| {
             entry.file_name() == "current" || entry.file_name() == "tables" || number(entry, "v").is_some()
         })?;

@@ -11,6 +11,7 @@ use fjall::Keyspace;
 
 use super::damage::failed;
 use super::folder::TableFiles;
+use super::format::Format;
 use super::scrub::Manifest;
 use super::shared::Shared;
 use super::{BackendError, engine};
@@ -24,7 +25,7 @@ pub(super) fn run(shared: &Shared) -> Result<(), BackendError> {
     let mut backoff = BACKOFF_MIN;
     loop {
         shared.progress.change(|state| state.is_merge_wanted = false);
-        let is_running = match attempt(shared, &shared.engine.rows, |rows| shared.engine.merge_once(rows)) {
+        let is_running = match merge_each(shared) {
             Err(error) if error.is_out_of_space() => {
                 tracing::warn!(retry_in = ?backoff, "canceled a merge of tables because the disk has no space left");
                 let pause = backoff;
@@ -41,6 +42,18 @@ pub(super) fn run(shared: &Shared) -> Result<(), BackendError> {
             return Ok(());
         }
     }
+}
+
+/// Runs one step in the keyspace that has the rows, and one in the copy of a running conversion.
+fn merge_each(shared: &Shared) -> Result<(), BackendError> {
+    for format in Format::ALL {
+        let Some(rows) = shared.engine.keyspace(format) else { continue };
+        attempt(shared, rows, |rows| {
+            let is_copy = format == Format::Compressed && !shared.progress.state().is_discarding_copy;
+            if is_copy || format == shared.engine.format() { shared.engine.merge_once(rows) } else { Ok(()) }
+        })?;
+    }
+    Ok(())
 }
 
 /// Runs `merge` as the only merge. After an [out-of-space error](BackendError::is_out_of_space), the tables are unchanged

@@ -15,6 +15,7 @@ use quorate_system::priority;
 use tracing::subscriber::{DefaultGuard, NoSubscriber};
 
 use super::folder::TableFiles;
+use super::format::Format;
 use super::progress::{Progress, State};
 
 /// Tables are synced in pieces of this many bytes, so that a sync of the log waits for one piece and not a whole table.
@@ -68,6 +69,7 @@ impl Pacer {
 /// Creates the compaction filter of each merge.
 pub(super) struct Merges {
     pub(super) progress: Arc<Progress>,
+    pub(super) format: Format,
     pub(super) files: TableFiles,
 }
 
@@ -82,7 +84,7 @@ impl Factory for Merges {
         }
         self.progress.change(|state| state.is_merging = true);
         let pacer = Pacer::new(&self.progress, self.files.clone());
-        Box::new(Merge { pacer, postponed: Duration::ZERO })
+        Box::new(Merge { pacer, format: self.format, postponed: Duration::ZERO })
     }
 }
 
@@ -93,11 +95,17 @@ thread_local! {
 
 struct Merge {
     pacer: Pacer,
+    format: Format,
     /// The time that this merge has waited for disk space.
     postponed: Duration,
 }
 
 impl Merge {
+    /// Whether this merge rewrites a copy that is waiting to be deleted for lack of space.
+    fn is_unwanted(&self) -> bool {
+        self.format == Format::Compressed && self.pacer.progress.state().is_discarding_copy
+    }
+
     fn free_bytes(&self) -> Option<u64> {
         #[cfg(test)]
         if let Some(bytes) = self.pacer.progress.state().free_bytes {
@@ -109,6 +117,7 @@ impl Merge {
     /// Waits while the disk is nearly full. Meanwhile the member ends old readers, and deletes replaced tables.
     fn wait_for_space(&mut self) {
         while self.postponed < POSTPONEMENT_MAX
+            && !self.is_unwanted()
             && let Some(free_bytes) = self.free_bytes().filter(|free| *free < FREE_BYTES_MIN)
         {
             if self.postponed.is_zero() {
@@ -141,6 +150,9 @@ impl CompactionFilter for Merge {
         let paced = self.pacer.row(bytes, State::merge_rest);
         if self.pacer.bytes == 0 {
             self.wait_for_space();
+            if self.is_unwanted() {
+                return Err(io::Error::from(io::ErrorKind::StorageFull).into());
+            }
         }
         if paced.is_err() {
             // An error is the only way to stop a merge, but it is no failure that fjall should log. The thread exits

@@ -17,7 +17,7 @@ use quorate_system::fd_limits;
 
 use super::damage::{failed, failed_at};
 use super::engine::Engine;
-use super::folder::{JOURNAL, TableFiles, keyspaces};
+use super::folder::{JOURNAL, TableFiles};
 use super::scrub::{self, Manifest};
 use crate::scratch::Scratch;
 
@@ -34,14 +34,15 @@ impl ReadOnlyRows {
         let original = path.canonicalize().map_err(io)?;
         scrub::check_all(&original, Duration::ZERO)?;
         let mirror = Scratch::new(None).map_err(io)?;
-        for (from, to) in keyspaces(&original).iter().zip(&keyspaces(mirror.path())) {
+        let format = scrub::format_of(&original)?;
+        for (from, to) in format.keyspaces(&original).iter().zip(&format.keyspaces(mirror.path())) {
             mirror_keyspace(from, to, &Manifest::read(from)?).map_err(io)?;
         }
         copy(&original, mirror.path(), "version").map_err(io)?;
         for name in [JOURNAL, "lock"] {
             File::create(mirror.path().join(name)).map_err(io)?;
         }
-        let engine = Engine::open_idle(mirror.path(), fd_limits::budget().tables).map_err(failed)?;
+        let engine = Engine::open_idle(mirror.path(), format, fd_limits::budget().tables).map_err(failed)?;
         Ok(Self { engine, _mirror: mirror })
     }
 }
@@ -60,11 +61,11 @@ fn copy(from: &Path, to: &Path, name: &str) -> io::Result<()> {
 
 impl Rows for ReadOnlyRows {
     fn get(&self, key: &[u8]) -> Option<Blob> {
-        self.engine.rows.get(key).expect("the tables were verified").map(|value| Blob(value.into()))
+        self.engine.rows().get(key).expect("the tables were verified").map(|value| Blob(value.into()))
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], Blob) -> ControlFlow<()>) {
-        let _ = self.engine.rows.range(from..to).try_for_each(|row| {
+        let _ = self.engine.rows().range(from..to).try_for_each(|row| {
             let (key, value) = row.into_inner().expect("the tables were verified");
             visit(&key, Blob(value.into()))
         });

@@ -22,7 +22,8 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::BackendError;
 use super::damage::failed_at;
-use super::folder::{TableFiles, keyspaces};
+use super::folder::TableFiles;
+use super::format::Format;
 
 /// Tables are read in pieces of this many bytes.
 const PIECE_BYTES: usize = 256 << 10;
@@ -80,12 +81,12 @@ impl Manifest {
 
 /// Verifies the manifests of the database at `path`.
 pub(super) fn check_manifests(path: &Path) -> Result<(), BackendError> {
-    keyspaces(path).iter().try_for_each(|keyspace| Manifest::read(keyspace).map(drop))
+    format_of(path)?.keyspaces(path).iter().try_for_each(|keyspace| Manifest::read(keyspace).map(drop))
 }
 
 /// Verifies the manifests and tables of the database at `path`, which may be open. Sleeps for `pause` after each piece.
 pub(super) fn check_all(path: &Path, pause: Duration) -> Result<(), BackendError> {
-    for keyspace in keyspaces(path) {
+    for keyspace in format_of(path)?.keyspaces(path) {
         for id in Manifest::read(&keyspace)?.tables() {
             let table = TableFiles::of(&keyspace).path(id);
             // A merge may replace and delete the table meanwhile. The merge has then verified its blocks.
@@ -97,6 +98,22 @@ pub(super) fn check_all(path: &Path, pause: Duration) -> Result<(), BackendError
         }
     }
     Ok(())
+}
+
+pub(super) fn format_of(path: &Path) -> Result<Format, BackendError> {
+    Format::of(path).map_err(|error| failed_at(path, &error))
+}
+
+/// Returns the bytes that compression saves in `table`. fjall stores the uncompressed size, but does not report it.
+pub(super) fn saved_bytes(table: &Path) -> io::Result<u64> {
+    /// The name of the property and the length of its value. No property that contains a row's key follows it.
+    const PROPERTY: &[u8] = b"user_data_size\x08";
+    let file = File::open(table)?;
+    let sections = sections(&file)?;
+    let section = |name: &[u8]| sections.iter().find(|it| it.0 == name).map(|it| it.1.clone()).ok_or_else(mismatch);
+    let (data, block) = (section(b"data")?, read_range(&file, section(b"meta")?)?);
+    let at = block.windows(PROPERTY.len()).rposition(|bytes| bytes == PROPERTY).ok_or_else(mismatch)?;
+    Ok((&block[at + PROPERTY.len()..]).try_get_u64_le()?.saturating_sub(data.end - data.start))
 }
 
 fn mismatch() -> io::Error {

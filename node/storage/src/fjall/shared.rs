@@ -8,17 +8,18 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock, Weak};
 use std::time::{Duration, Instant};
 
 use quorate_core::LogIndex;
-use quorate_core::rows::{DiskUsage, RowWrite};
+use quorate_core::rows::{Conversion, DiskUsage, RowWrite};
 use quorate_core::store::Tombstones;
 use quorate_member::backend::must_wait_for_flush;
 use quorate_system::fd_limits;
 
 use super::buffer::Buffer;
 use super::cache::RowCache;
+use super::compress::Cursor;
 use super::damage::{self, failed};
 use super::engine::{Engine, LEVEL_0_TABLES};
 use super::folder::{Folder, TableFiles, free_bytes, free_space};
-use super::pacing::Merges;
+use super::format::Format;
 use super::progress::Progress;
 use super::sizes::{TableSizes, Totals, other_generations_bytes};
 use super::stored::Stored;
@@ -63,12 +64,12 @@ pub(super) struct Shared {
     successor_usage: Mutex<Option<Arc<Mutex<DiskUsage>>>>,
     replaced_bytes: AtomicU64,
     /// Held during [`Shared::measure`], so that an older result cannot replace a newer one.
-    measurement: Mutex<TableSizes>,
+    measurement: Mutex<[TableSizes; 2]>,
     /// Held during a defragmentation.
     pub(super) defragmentation: Mutex<()>,
     /// Held during a merge, and during an ingestion. A thread that needs both takes them in this order.
     pub(super) merge: Mutex<()>,
-    pub(super) ingestion: Mutex<()>,
+    pub(super) ingestion: Mutex<Cursor>,
     /// Whether another generation has been opened since this one.
     pub(super) is_replaced: AtomicBool,
     pub(super) engine: Engine,
@@ -90,13 +91,18 @@ struct Writer {
 
 impl Shared {
     /// Opens the prepared generation at `path`.
-    pub(super) fn open(path: &Path, options: Options, row_cache_bytes: u64) -> Result<Self, BackendError> {
+    pub(super) fn open(
+        path: &Path,
+        format: Format,
+        options: Options,
+        row_cache_bytes: u64,
+    ) -> Result<Self, BackendError> {
         let progress = Arc::new(Progress::default());
-        let merges = Merges { progress: Arc::clone(&progress), files: TableFiles::of_generation(path) };
-        let engine = Engine::open(path, options, fd_limits::budget().tables, Some(Arc::new(merges))).map_err(failed)?;
+        let engine = Engine::open(path, format, options, fd_limits::budget().tables, Some(Arc::clone(&progress)))
+            .map_err(failed)?;
         let snapshots = Arc::new(());
-        let has_rows = engine.rows.approximate_len() > 0;
-        let totals = Totals { live_bytes: engine.rows.disk_space(), replaced_bytes: 0 };
+        let has_rows = engine.rows().approximate_len() > 0;
+        let totals = Totals { live_bytes: engine.rows().disk_space(), replaced_bytes: 0 };
         let stored = Arc::new(if has_rows { Stored::of(&engine, 0, totals, &snapshots) } else { Stored::empty() });
         let shared = Self {
             history: Mutex::new(vec![Arc::downgrade(&stored)]),
@@ -177,7 +183,7 @@ impl Shared {
         writer.deleted_rows += writes.iter().filter(|write| write.value.is_none()).count() as u64;
         let is_growing = writer.deleted_rows * ROWS_PER_DELETE < writer.written_rows;
         let is_large = is_growing && !self.progress.state().is_disk_tight;
-        let enough = if is_large { u64::MAX } else { self.disk_bytes() / u64::from(LEVEL_0_TABLES) };
+        let enough = if is_large { u64::MAX } else { self.uncompressed_bytes() / u64::from(LEVEL_0_TABLES) };
         writer.buffer.bytes() >= enough.clamp(self.buffer_bytes_max / BUFFER_PART_MIN, self.buffer_bytes_max)
     }
 
@@ -207,7 +213,8 @@ impl Shared {
 
     /// Makes the flush thread freeze the write buffer as soon as the interval between flushes allows.
     pub(super) fn request_flush(&self) {
-        let interval = Duration::from_millis(self.disk_bytes() / BYTES_PER_FLUSH_MILLISECOND).min(FLUSH_INTERVAL_MAX);
+        let interval =
+            Duration::from_millis(self.uncompressed_bytes() / BYTES_PER_FLUSH_MILLISECOND).min(FLUSH_INTERVAL_MAX);
         let due = self.writer().begun + interval;
         self.progress.change(|state| state.flush_due = state.flush_due.or(Some(due)));
     }
@@ -250,23 +257,34 @@ impl Shared {
         Arc::strong_count(&self.snapshots) > 2
     }
 
-    /// Updates the disk usage and the number of runs in level 0. Returns the number of the manifest.
+    /// Updates the disk usage and the number of runs in level 0. Returns a number that grows when a manifest changes.
     pub(super) fn measure(&self) -> Result<u64, BackendError> {
         let mut sizes = self.measurement.lock().expect("no holder panics");
-        let manifest = scrub::Manifest::read(self.engine.rows.path())?;
-        let (files, table_bytes) = (TableFiles::of(self.engine.rows.path()), self.engine.rows.disk_space());
-        self.replaced_bytes.fetch_add(sizes.update(&files, &manifest.tables().collect()), Ordering::Relaxed);
-        let transient_bytes = sizes.transient_bytes(&files) + other_generations_bytes(&self.folder.path);
+        let (in_use, mut number, mut level_0_runs) = (self.engine.format(), 0, 0);
+        let (mut live_bytes, mut transient_bytes) = ([0; 2], other_generations_bytes(&self.folder.path));
+        for (format, sizes) in Format::ALL.into_iter().zip(&mut *sizes) {
+            let Some(keyspace) = self.engine.keyspace(format) else { continue };
+            let (manifest, files) = (scrub::Manifest::read(keyspace.path())?, TableFiles::of(keyspace.path()));
+            live_bytes[format as usize] = keyspace.disk_space();
+            self.replaced_bytes.fetch_add(sizes.update(&files, &manifest.tables().collect()), Ordering::Relaxed);
+            transient_bytes += if format == in_use { sizes.transient_bytes(&files) } else { files.total_bytes() };
+            (number, level_0_runs) = (number + manifest.number, level_0_runs.max(manifest.level_0_runs()));
+        }
+        let (table_bytes, saved_bytes) = (live_bytes[in_use as usize], sizes[in_use as usize].saved_bytes());
         let free_bytes = self.free_bytes();
         let mut usage = self.usage.lock().expect("no holder panics");
-        *usage = DiskUsage { free_bytes, table_bytes, transient_bytes, ..*usage };
+        let conversion = (in_use == Format::Plain).then(|| Conversion {
+            table_bytes: live_bytes[Format::Compressed as usize],
+            ..usage.conversion.unwrap_or_default()
+        });
+        *usage = DiskUsage { free_bytes, table_bytes, transient_bytes, saved_bytes, conversion, ..*usage };
         drop(usage);
         let ample_bytes = self.buffer_bytes_max.saturating_mul(SPARE_BUFFERS).saturating_add(2 * table_bytes);
         self.progress.change(|state| {
-            state.set_level_0_runs(manifest.level_0_runs());
+            state.set_level_0_runs(level_0_runs);
             state.is_disk_tight = free_bytes.is_some_and(|free| free < ample_bytes);
         });
-        Ok(manifest.number)
+        Ok(number)
     }
 
     /// Returns the approximate size of the tables, excluding those that have been replaced.
@@ -276,6 +294,19 @@ impl Shared {
 
     pub(super) fn usage(&self) -> DiskUsage {
         *self.usage.lock().expect("no holder panics")
+    }
+
+    /// Changes the reported state of the conversion, unless the tables are compressed.
+    pub(super) fn change_conversion(&self, change: impl FnOnce(&mut Conversion)) {
+        if let Some(conversion) = &mut self.usage.lock().expect("no holder panics").conversion {
+            change(conversion);
+        }
+    }
+
+    /// Returns the size that the tables would have without compression. The work of a merge depends on it.
+    pub(super) fn uncompressed_bytes(&self) -> u64 {
+        let usage = self.usage();
+        usage.table_bytes + usage.saved_bytes
     }
 
     pub(super) fn set_reclaiming(&self, is_reclaiming: bool) {

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use super::folder::TableFiles;
+use super::format::Format;
+use super::scrub;
 
 /// The sizes of a generation's tables at one moment.
 #[derive(Clone, Copy, Default)]
@@ -21,19 +23,25 @@ impl Totals {
     }
 }
 
-/// The size of each table that the manifest listed at the latest measurement.
+/// The size of each table that a keyspace's manifest listed at the latest measurement, and the bytes that compression
+/// saves in it.
 #[derive(Default)]
-pub(super) struct TableSizes(BTreeMap<u64, u64>);
+pub(super) struct TableSizes(BTreeMap<u64, (u64, u64)>);
 
 impl TableSizes {
     /// Notes that the manifest now lists the tables `live`. Returns the size of the tables that it no longer lists.
     pub(super) fn update(&mut self, files: &TableFiles, live: &BTreeSet<u64>) -> u64 {
-        let replaced = self.0.iter().filter(|(id, _)| !live.contains(id)).map(|(_, bytes)| bytes).sum();
+        let replaced = self.0.iter().filter(|(id, _)| !live.contains(id)).map(|(_, (bytes, _))| bytes).sum();
         self.0.retain(|id, _| live.contains(id));
         for &id in live {
-            self.0.entry(id).or_insert_with(|| files.bytes(id));
+            // A merge may have deleted the table meanwhile.
+            self.0.entry(id).or_insert_with(|| (files.bytes(id), scrub::saved_bytes(&files.path(id)).unwrap_or(0)));
         }
         replaced
+    }
+
+    pub(super) fn saved_bytes(&self) -> u64 {
+        self.0.values().map(|(_, saved)| saved).sum()
     }
 
     /// Returns the size of the files that are unfinished or have been replaced.
@@ -46,5 +54,6 @@ impl TableSizes {
 pub(super) fn other_generations_bytes(path: &Path) -> u64 {
     let entries = path.parent().and_then(|parent| parent.read_dir().ok()).into_iter().flatten().flatten();
     let others = entries.map(|entry| entry.path()).filter(|other| other != path);
-    others.map(|other| TableFiles::of_generation(&other).total_bytes()).sum()
+    let keyspaces = others.flat_map(|other| Format::ALL.map(|format| format.keyspace(&other)));
+    keyspaces.map(|keyspace| TableFiles::of(&keyspace).total_bytes()).sum()
 }

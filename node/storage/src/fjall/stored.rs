@@ -14,7 +14,7 @@ use super::sizes::Totals;
 /// The rows in fjall. They may already include those of the oldest frozen buffer.
 pub(super) struct Stored {
     /// `None` if there are no rows. The reference counts the open snapshots.
-    snapshot: Option<(Snapshot, Arc<()>)>,
+    snapshot: Option<(Snapshot, Keyspace, Arc<()>)>,
     /// The number of write buffers that were flushed since the generation was opened.
     pub(super) flushes: u64,
     /// The sizes when the snapshot was taken.
@@ -30,20 +30,27 @@ impl Stored {
 
     /// Takes a snapshot of `engine`, which never waits for the disk. It holds a reference to `counter` while it is open.
     pub(super) fn of(engine: &Engine, flushes: u64, totals: Totals, counter: &Arc<()>) -> Self {
-        Self { snapshot: Some((engine.database.snapshot(), Arc::clone(counter))), flushes, totals }
+        // The keyspace comes first, because an earlier snapshot could precede the last rows of a conversion.
+        let rows = engine.rows().clone();
+        Self { snapshot: Some((engine.database.snapshot(), rows, Arc::clone(counter))), flushes, totals }
     }
 
     pub(super) fn is_snapshot(&self) -> bool {
         self.snapshot.is_some()
     }
 
-    /// Reads the value of `key`. `rows` is the keyspace of the generation.
-    pub(super) fn get(&self, rows: &Keyspace, key: &[u8]) -> fjall::Result<Option<Slice>> {
-        self.snapshot.as_ref().map_or(Ok(None), |(snapshot, _)| snapshot.get(rows, key))
+    /// Returns an estimate of the number of rows.
+    pub(super) fn approximate_len(&self) -> usize {
+        self.snapshot.as_ref().map_or(0, |(_, rows, _)| rows.approximate_len())
     }
 
-    /// Returns the rows in `range`, or `None` if there are no rows at all. `rows` is the keyspace of the generation.
-    pub(super) fn range(&self, rows: &Keyspace, range: (Bound<&[u8]>, Bound<&[u8]>)) -> Option<fjall::Iter> {
-        self.snapshot.as_ref().map(|(snapshot, _)| snapshot.range::<&[u8], _>(rows, range))
+    /// Reads the value of `key`.
+    pub(super) fn get(&self, key: &[u8]) -> fjall::Result<Option<Slice>> {
+        self.snapshot.as_ref().map_or(Ok(None), |(snapshot, rows, _)| snapshot.get(rows, key))
+    }
+
+    /// Returns the rows in `range`, or `None` if there are no rows at all.
+    pub(super) fn range(&self, range: (Bound<&[u8]>, Bound<&[u8]>)) -> Option<fjall::Iter> {
+        self.snapshot.as_ref().map(|(snapshot, rows, _)| snapshot.range::<&[u8], _>(rows, range))
     }
 }

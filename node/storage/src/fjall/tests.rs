@@ -11,6 +11,7 @@ use super::folder::TableFiles;
 use super::scrub::Manifest;
 use super::*;
 
+mod compression;
 mod crash;
 mod faults;
 mod space;
@@ -63,7 +64,7 @@ fn flush(backend: &mut FjallBackend, applied: u64) {
 }
 
 fn manifest(backend: &FjallBackend) -> Manifest {
-    Manifest::read(backend.handle.shared().engine.rows.path()).unwrap()
+    Manifest::read(backend.handle.shared().engine.rows().path()).unwrap()
 }
 
 /// Returns the number of levels below level 0 that have tables.
@@ -72,7 +73,7 @@ fn levels(backend: &FjallBackend) -> usize {
 }
 
 fn table_paths(backend: &FjallBackend) -> Vec<PathBuf> {
-    let files = TableFiles::of(backend.handle.shared().engine.rows.path());
+    let files = TableFiles::of(backend.handle.shared().engine.rows().path());
     manifest(backend).tables().map(|id| files.path(id)).collect()
 }
 

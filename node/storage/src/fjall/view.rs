@@ -3,7 +3,6 @@
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
-use fjall::Keyspace;
 use quorate_core::rows::ROW_KEY_BYTES_MAX;
 use quorate_core::{Blob, LogIndex};
 
@@ -80,22 +79,21 @@ impl View {
     }
 
     /// Reads the value of `key` from fjall, ignoring the write buffers.
-    pub(super) fn read(&self, rows: &Keyspace, key: &[u8]) -> fjall::Result<Option<Blob>> {
+    pub(super) fn read(&self, key: &[u8]) -> fjall::Result<Option<Blob>> {
         if key.len() > ROW_KEY_BYTES_MAX {
             return Ok(None);
         }
-        Ok(self.stored.get(rows, key)?.map(|value| Blob(value.into())))
+        Ok(self.stored.get(key)?.map(|value| Blob(value.into())))
     }
 
     /// Calls `visit` for each row in `from..to`, which must not be empty, until it returns `Break`.
     pub(super) fn scan(
         &self,
-        rows: &Keyspace,
         (from, to): (&[u8], &[u8]),
         visit: &mut dyn FnMut(&[u8], Blob) -> ControlFlow<()>,
     ) -> fjall::Result<()> {
         let writes = Merge::new(self.buffers().flat_map(|buffer| buffer.writes(from, Some(to))));
-        let stored = self.range(rows, from, to).into_iter().flatten();
+        let stored = self.range(from, to).into_iter().flatten();
         let stored = stored.map(|row| row.into_inner().map(|(key, value)| (Blob(key.into()), Blob(value.into()))));
         let visit =
             |key: &[u8], value: Option<Blob>| value.map_or(ControlFlow::Continue(()), |value| visit(key, value));
@@ -108,18 +106,18 @@ impl View {
 
     /// Returns keys that are evenly spaced between the first and the last row of `from..to` in fjall. The parts have
     /// similar sizes if the keys are evenly spread, as revisions are.
-    pub(super) fn divide(&self, rows: &Keyspace, from: &[u8], to: &[u8]) -> fjall::Result<Vec<Blob>> {
-        let parts = (rows.approximate_len() / PART_ROWS).min(PARTS_MAX);
+    pub(super) fn divide(&self, from: &[u8], to: &[u8]) -> fjall::Result<Vec<Blob>> {
+        let parts = (self.stored.approximate_len() / PART_ROWS).min(PARTS_MAX);
         if parts < 2 {
             return Ok(Vec::new());
         }
-        let first = self.range(rows, from, to).and_then(|mut range| range.next());
-        let last = self.range(rows, from, to).and_then(|mut range| range.next_back());
+        let first = self.range(from, to).and_then(|mut range| range.next());
+        let last = self.range(from, to).and_then(|mut range| range.next_back());
         let (Some(first), Some(last)) = (first, last) else { return Ok(Vec::new()) };
         Ok(keys_between(&first.key()?, &last.key()?, parts))
     }
 
-    fn range(&self, rows: &Keyspace, from: &[u8], to: &[u8]) -> Option<fjall::Iter> {
+    fn range(&self, from: &[u8], to: &[u8]) -> Option<fjall::Iter> {
         // fjall panics on a bound that is longer than a key can be.
         let start = match from.split_at_checked(ROW_KEY_BYTES_MAX) {
             Some((longest, [_, ..])) => Bound::Excluded(longest),
@@ -131,7 +129,7 @@ impl View {
             Some((longest, [_, ..])) => Bound::Included(longest),
             _ => Bound::Excluded(to),
         };
-        self.stored.range(rows, (start, end))
+        self.stored.range((start, end))
     }
 }
 

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use fjall::Keyspace;
+
 use super::damage::failed;
 use super::folder::{HeldTables, TableFiles};
 use super::merge::Merge;
@@ -12,7 +14,7 @@ use super::pacing::Pacer;
 use super::progress::State;
 use super::shared::Shared;
 use super::view::Frozen;
-use super::{BackendError, merger};
+use super::{BackendError, compress, merger};
 
 /// The interval of the upkeep while the tables are changing, and while they are not.
 const BUSY_INTERVAL: Duration = Duration::from_millis(20);
@@ -33,9 +35,12 @@ pub(super) struct Workers {
 impl Workers {
     pub(super) fn start(shared: &Arc<Shared>) -> Result<Self, BackendError> {
         let mut workers = Self { shared: Arc::clone(shared), threads: Vec::new() };
-        for (name, work) in
-            [("quorate-flush", flush as fn(&Shared) -> _), ("quorate-upkeep", upkeep), ("quorate-merge", merger::run)]
-        {
+        for (name, work) in [
+            ("quorate-flush", flush as fn(&Shared) -> _),
+            ("quorate-upkeep", upkeep),
+            ("quorate-merge", merger::run),
+            ("quorate-convert", compress::run),
+        ] {
             let shared = Arc::clone(shared);
             let run = move || work(&shared).unwrap_or_else(|error| shared.fail(&error));
             workers.threads.push(thread::Builder::new().name(name.to_owned()).spawn(run).map_err(failed)?);
@@ -84,8 +89,12 @@ fn ingest_when_it_fits(shared: &Shared, frozen: &Frozen) -> Result<bool, Backend
     let (mut failures, mut is_logged) = (0, false);
     loop {
         if shared.has_room_for(frozen.buffer.bytes()) {
-            let _ingestion = shared.ingestion.lock().expect("no holder panics");
-            match ingest(shared, frozen).map_err(failed) {
+            let mut cursor = shared.ingestion.lock().expect("no holder panics");
+            if shared.progress.state().is_stopped() {
+                return Ok(false);
+            }
+            match ingest(shared, shared.engine.rows(), frozen, None).map_err(failed) {
+                Ok(true) => return cursor.update_copy(shared, frozen),
                 Err(error) if error.is_out_of_space() && failures < FLUSH_RETRIES_MAX => failures += 1,
                 result => return result,
             }
@@ -100,12 +109,12 @@ fn ingest_when_it_fits(shared: &Shared, frozen: &Frozen) -> Result<bool, Backend
 }
 
 /// Writes `frozen` to synced tables, which fjall adds to its manifest in one step. Returns `false`, without adding
-/// anything, if the generation is being closed.
-fn ingest(shared: &Shared, frozen: &Frozen) -> fjall::Result<bool> {
-    let mut pacer = Pacer::new(&shared.progress, TableFiles::of(shared.engine.rows.path()));
-    let mut ingestion = shared.engine.rows.start_ingestion()?;
-    let tombstones = frozen.buffer.tombstone_rows(&[], None).map(Ok);
-    let end = Merge::new(frozen.buffer.writes(&[], None)).over(tombstones, |key, value| {
+/// anything, if the generation is being closed. Rows from the key `end` on are left out.
+pub(super) fn ingest(shared: &Shared, rows: &Keyspace, frozen: &Frozen, end: Option<&[u8]>) -> fjall::Result<bool> {
+    let mut pacer = Pacer::new(&shared.progress, TableFiles::of(rows.path()));
+    let mut ingestion = rows.start_ingestion()?;
+    let tombstones = frozen.buffer.tombstone_rows(&[], end).map(Ok);
+    let end = Merge::new(frozen.buffer.writes(&[], end)).over(tombstones, |key, value| {
         let bytes = key.len() + value.as_ref().map_or(0, |value| value.len());
         let written = match value {
             Some(value) => ingestion.write(key, value.0),

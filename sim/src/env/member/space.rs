@@ -6,7 +6,6 @@ use quorate_core::Instant;
 use quorate_core::auth::Author;
 use quorate_core::error::Error;
 use quorate_core::replica::io::Input;
-use quorate_core::rows::Rows as _;
 use quorate_etcd::snapshot::stream::SnapshotStream;
 use quorate_member::applier::Published;
 use quorate_member::driver::io::Event;
@@ -54,8 +53,9 @@ impl Backup {
 
 impl Process {
     /// Passes a measurement of the disk to the driver.
-    pub(crate) fn measure_disk(&mut self) {
-        let disk = self.space.monitor.measure(self.published.rows.disk_usage(), &self.published.view);
+    pub(crate) fn measure_disk(&mut self, now: Instant) {
+        let has_turn = self.replica().has_turn(now);
+        let disk = self.space.monitor.measure(&self.published.rows, &self.published.view, has_turn);
         self.events.push(Event::Input(Input::DiskMeasured(disk)));
     }
 

@@ -206,24 +206,36 @@ pub(crate) async fn create(
     progress: &Progress,
 ) -> Result<Vec<i64>, Failure> {
     let bytes = bytes.unwrap_or(kind.bytes());
-    let in_txn = (TXN_BYTES / bytes.max(1)).clamp(1, TXN_OPERATIONS);
-    let mut revisions = vec![0; numbers.len()];
     let mut values = Values::new(bytes);
-    let mut rest = numbers.clone();
+    create_from(connections, numbers, |number| (kind.key(number), values.take(bytes)), progress).await
+}
+
+/// Writes the keys and values that `object` returns in large, concurrent txns, and returns their mod revisions.
+pub(crate) async fn create_from(
+    connections: &[Connection],
+    numbers: Range<u32>,
+    mut object: impl FnMut(u32) -> (Bytes, Bytes),
+    progress: &Progress,
+) -> Result<Vec<i64>, Failure> {
+    let mut revisions = vec![0; numbers.len()];
+    let mut rest = numbers.clone().map(&mut object).peekable();
     let mut running = JoinSet::new();
     progress.set_total(numbers.len() as u64);
-    let mut created = 0;
+    let (mut txns, mut sent, mut created) = (0, 0, 0);
     loop {
-        while !rest.is_empty() && running.len() < 2 * connections.len() {
-            let some: Vec<u32> = rest.by_ref().take(in_txn).collect();
-            let connection = connections[some[0] as usize / in_txn % connections.len()].clone();
-            let put = |&number| {
-                let put = PutRequest { key: kind.key(number), value: values.take(bytes), ..Default::default() };
-                RequestOp { request: Some(Request::RequestPut(put)) }
-            };
-            let request = TxnRequest { success: some.iter().map(put).collect(), ..Default::default() };
-            let first = (some[0] - numbers.start) as usize;
-            running.spawn(async move { (first, some.len(), insist(&connection, request).await) });
+        while rest.peek().is_some() && running.len() < 2 * connections.len() {
+            let (mut success, mut bytes) = (Vec::new(), 0);
+            while success.len() < TXN_OPERATIONS
+                && let Some((key, value)) = rest.next_if(|(_, value)| bytes == 0 || bytes + value.len() <= TXN_BYTES)
+            {
+                bytes += value.len();
+                let put = PutRequest { key, value, ..Default::default() };
+                success.push(RequestOp { request: Some(Request::RequestPut(put)) });
+            }
+            let (connection, first, count) = (connections[txns % connections.len()].clone(), sent, success.len());
+            (txns, sent) = (txns + 1, sent + count);
+            let request = TxnRequest { success, ..Default::default() };
+            running.spawn(async move { (first, count, insist(&connection, request).await) });
         }
         let Some(done) = running.join_next().await else { break };
         let (first, count, response) = done.map_err(|error| Failure::error(error.to_string()))?;

@@ -41,7 +41,7 @@ fn child() {
 #[test]
 fn a_crash_leaves_a_prefix_of_the_batches_in_three_levels() {
     let folder = tempfile::tempdir().unwrap();
-    let [_, keyspace] = folder::keyspaces(&folder.path().join("1"));
+    let [_, keyspace] = Format::Plain.keyspaces(&folder.path().join("1"));
     let (mut model, mut modelled) = (MemRows::default(), 0);
     for round in 0..5 {
         let mut child = Command::new(std::env::current_exe().unwrap())

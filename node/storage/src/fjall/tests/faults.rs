@@ -78,7 +78,7 @@ fn a_damaged_manifest_is_noticed_before_anything_is_deleted() {
     let path = folder.path().join(number.to_string());
     let files = |folder: &Path| fs::read_dir(folder).unwrap().map(|it| it.unwrap().path()).collect::<Vec<_>>();
     let mut rotten = 0;
-    for keyspace in folder::keyspaces(&path) {
+    for keyspace in Format::Plain.keyspaces(&path) {
         let tables = || files(&keyspace.join("tables"));
         let before = tables();
         let manifest = format!("v{}", Manifest::read(&keyspace).unwrap().number);
@@ -172,7 +172,7 @@ fn a_scrub_finds_damage_in_every_byte_of_a_table() {
 fn a_scrub_finds_damaged_short_and_missing_tables_in_every_level() {
     let folder = tempfile::tempdir().unwrap();
     let generation = folder.path().join("1");
-    let [_, keyspace] = folder::keyspaces(&generation);
+    let [_, keyspace] = Format::Plain.keyspaces(&generation);
     // A merge may empty a level just before the backend closes.
     let tables = eventually(|| {
         let mut backend = backend(folder.path(), SMALL);

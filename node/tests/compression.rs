@@ -1,0 +1,87 @@
+//! Data format 2 on real members: when they use it, and the sizes that they report.
+
+use std::fs;
+
+use quorate_api::etcdserverpb as pb;
+use quorate_api::etcdserverpb::cluster_client::ClusterClient;
+use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
+
+use crate::level::finalize;
+use crate::process::{Node, cluster, http_get, joiner, unpack, wait_for};
+
+fn metric(node: &Node, name: &str) -> u64 {
+    let page = http_get(node.client_port, "/metrics");
+    page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok()).unwrap()
+}
+
+/// Waits until the tables of `node` have `format`, and checks its format file.
+pub(crate) async fn wait_for_format(node: &Node, format: u64) {
+    wait_for("the tables have the format", node, async || metric(node, "quorate_data_format") == format).await;
+    let flags = node.flags();
+    let data_dir = &flags[flags.iter().rposition(|flag| flag == "--data-dir").unwrap() + 1];
+    let text = fs::read_to_string(format!("{data_dir}/member/format")).unwrap();
+    assert_eq!(text, format!("quorate data directory, format {format}\nfeatures:\n"));
+}
+
+async fn put(node: &Node, bytes: usize) -> i64 {
+    let request = pb::PutRequest { key: "k".into(), value: vec![7; bytes].into(), ..Default::default() };
+    node.kv().await.put(request).await.unwrap().into_inner().header.unwrap().revision
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_cluster_compresses_and_reports_the_size_that_etcd_would() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut node = cluster(folder.path(), 1).remove(0);
+    node.add_flags(&["--snapshot-count=1"]);
+    node.start_and_wait();
+    wait_for_format(&node, 2).await;
+    let mut maintenance = MaintenanceClient::new(node.channel().await);
+    for _ in 0..8 {
+        let revision = put(&node, 500_000).await;
+        node.kv().await.compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
+        let status = maintenance.status(pb::StatusRequest {}).await.unwrap().into_inner();
+        assert!((status.db_size_in_use..1_010_000).contains(&status.db_size), "{status:?}");
+    }
+    node.flush().await;
+    let is_small = async || (1..50_000).contains(&metric(&node, "quorate_disk_table_bytes"));
+    wait_for("the tables are compressed", &node, is_small).await;
+}
+
+/// Adds `node` to the cluster of `leader` as a learner, and waits until it has installed a snapshot.
+async fn join(leader: &Node, mut node: Node) -> Node {
+    for _ in 0..3 {
+        put(leader, 10).await;
+        leader.flush().await;
+    }
+    let request = pb::MemberAddRequest { peer_ur_ls: vec![node.peer_url()], is_learner: true };
+    let added = ClusterClient::new(leader.channel().await).member_add(request).await.unwrap().into_inner();
+    node.joins(&added.members, added.member.unwrap().id);
+    node.start_and_wait();
+    node.wait_log("finished receiving a snapshot");
+    node
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts many processes"]
+async fn old_and_new_members_keep_format_1_until_the_upgrade_is_finalized() {
+    let folder = tempfile::tempdir().unwrap();
+    unpack("released/format-1-1f126044/one-clean.tar.xz", folder.path());
+    let mut first = cluster(folder.path(), 1).remove(0);
+    first.flag("--data-dir", folder.path().join("m1").to_str().unwrap());
+    first.add_flags(&["--snapshot-count=1", "--snapshot-catchup-entries=1", "--max-learners=2"]);
+    first.add_flags(&["--strict-reconfig-check=false"]);
+    first.start_and_wait();
+    let mut members = ClusterClient::new(first.channel().await);
+    let id = members.member_list(pb::MemberListRequest::default()).await.unwrap().into_inner().members[0].id;
+    members.member_update(pb::MemberUpdateRequest { id, peer_ur_ls: vec![first.peer_url()] }).await.unwrap();
+
+    let second = join(&first, joiner(folder.path(), 2)).await;
+    for format in [1, 2] {
+        wait_for_format(&first, format).await;
+        wait_for_format(&second, format).await;
+        wait_for("the upgrade is finalized", &first, async || finalize(&first, "").await.is_ok()).await;
+    }
+    let third = join(&first, joiner(folder.path(), 3)).await;
+    wait_for_format(&third, 2).await;
+    assert!(second.log().contains("started the conversion") && !third.log().contains("started the conversion"));
+}
