@@ -12,9 +12,13 @@ const READS: Filter = |it| matches!(it, Output::ReadLog(_));
 
 /// Returns a cluster whose members have room for four of the entries of [`write`].
 fn small_cluster() -> Cluster {
+    cluster_within(4_500)
+}
+
+fn cluster_within(log_memory_bytes: u64) -> Cluster {
     let mut cluster = Cluster::with(3, config);
     for id in [1, 2, 3].map(NodeId) {
-        cluster[id].log_memory_bytes = 4_500;
+        cluster[id].log_memory_bytes = log_memory_bytes;
         cluster.restart(id);
     }
     cluster.elected()
@@ -48,6 +52,24 @@ fn a_lagging_follower_catches_up_from_the_leaders_disk() {
     assert!(has_last_write(&cluster, late));
     assert_eq!((cluster[leader].count(READS), cluster[leader].count(CHUNKS)), (1, 0));
     assert_eq!(entries_in_memory(&cluster, leader), 4);
+}
+
+#[test]
+fn applied_entries_leave_the_memory_after_a_burst() {
+    let mut cluster = cluster_within(1 << 20);
+    let (leader, late, hung) = cluster.three();
+    cluster.cut_off.insert(late);
+    cluster[hung].holds = APPLIES;
+    write(&mut cluster, leader);
+    cluster.run(4 * SECOND);
+    assert!(entries_in_memory(&cluster, leader) >= 30);
+    cluster.run(30 * SECOND);
+    assert_eq!(entries_in_memory(&cluster, leader), 15, "16 KiB stay");
+    assert!(entries_in_memory(&cluster, hung) >= 30, "unapplied entries stay");
+    cluster.cut_off.clear();
+    cluster.run(SECOND);
+    assert!(has_last_write(&cluster, late));
+    assert_eq!((cluster[leader].count(READS), cluster[leader].count(CHUNKS)), (1, 0));
 }
 
 #[test]

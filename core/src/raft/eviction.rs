@@ -4,10 +4,14 @@
 //! settled entries exceed the memory limit, the oldest ones are *evicted*: the log keeps only their terms and sizes. When
 //! a follower or the applier needs such entries, Raft requests them from the write-ahead log, and holds them for one step.
 //!
+//! Below the limit, an entry is evicted once it is old, unless an active follower lacks it. The log's memory
+//! therefore follows the write rate.
+//!
 //! An instance from [`Raft::new`] has no limit, so it never requests a read.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use super::Raft;
 use super::log::Log;
@@ -18,6 +22,13 @@ use crate::{Instant, LogIndex, NodeId, Term, WriteId};
 const READ_BYTES_MAX: u64 = 4 << 20;
 /// The lowest value of [`Raft::kept_entries_max`].
 const KEPT_ENTRIES_MIN: u64 = 1_000_000;
+/// An applied entry is *old* after one to two of these intervals. The longer one applies to the last
+/// [`super::Config::catchup_entries`], so that a follower catches up from memory after a restart or a failover.
+const AGE_INTERVAL: Duration = Duration::from_secs(1);
+const CATCHUP_AGE_INTERVAL: Duration = Duration::from_secs(15);
+/// Old entries may use the memory limit divided by this number, and at least [`OLD_BYTES_MIN`].
+const OLD_PART: u64 = 128;
+const OLD_BYTES_MIN: u64 = 16 << 10;
 
 /// A request for the settled entries `first ..= last` from the write-ahead log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,11 +57,13 @@ pub(super) struct Eviction {
     wanted: Vec<(Reader, LogRead)>,
     /// The unanswered reads with their start times. Each reader has at most one.
     pending: BTreeMap<Reader, (LogRead, Instant)>,
+    /// For each of the two intervals, the time at which the entries up to an index become old.
+    aging: [(Instant, LogIndex); 2],
 }
 
 impl Eviction {
     pub(super) fn new(memory_bytes: u64) -> Self {
-        Self { memory_bytes, wanted: Vec::new(), pending: BTreeMap::new() }
+        Self { memory_bytes, wanted: Vec::new(), pending: BTreeMap::new(), aging: [(Instant(0), LogIndex(0)); 2] }
     }
 
     pub(super) fn begin_step(&mut self) {
@@ -164,11 +177,25 @@ impl Raft {
     /// Drops the entries that were read for this step, and evicts those beyond the limit. The last settled entry stays,
     /// because it shows whether a cluster has switched from etcd.
     pub(super) fn evict_entries(&mut self) {
+        self.log.set_loaded(Vec::new());
+        let Eviction { memory_bytes, aging, .. } = self.eviction;
+        self.evict_before(self.settled, memory_bytes);
+        let now = self.now;
+        for (at, (_, old)) in aging.into_iter().enumerate().filter(|(_, (due, _))| now >= *due) {
+            let peers = self.leader.iter().flat_map(|leader| leader.peers.values());
+            let matched = peers.filter(|it| it.is_recently_active(self.now, &self.config)).map(|it| it.matched);
+            let unneeded = matched.fold(old.min(self.settled), LogIndex::min);
+            self.evict_before(unneeded, (memory_bytes / OLD_PART).max(OLD_BYTES_MIN));
+            self.log.release_spare_capacity();
+            let (interval, kept) = [(AGE_INTERVAL, self.config.catchup_entries), (CATCHUP_AGE_INTERVAL, 0)][at];
+            self.eviction.aging[at] = (now + interval, LogIndex(self.log.applied().0.saturating_sub(kept)));
+        }
+    }
+
+    /// Evicts entries before the settled index `last`, until those up to `last` take at most `bytes_max`.
+    fn evict_before(&mut self, last: LogIndex, bytes_max: u64) {
         let log = &mut self.log;
-        log.set_loaded(Vec::new());
-        while log.evicted().next() < self.settled
-            && log.bytes_between(log.evicted(), self.settled) > self.eviction.memory_bytes
-        {
+        while log.evicted().next() < last && log.bytes_between(log.evicted(), last) > bytes_max {
             log.evict_oldest();
         }
     }

@@ -198,6 +198,13 @@ impl Log {
         }
     }
 
+    /// Frees the capacity that a burst of entries has left unused.
+    pub(super) fn release_spare_capacity(&mut self) {
+        if self.entries.capacity() > 8 * self.entries.len() {
+            self.entries.shrink_to(2 * self.entries.len());
+        }
+    }
+
     /// Replaces the entries that were read from the disk. Those that have been compacted meanwhile are dropped.
     pub(super) fn set_loaded(&mut self, mut entries: Vec<Entry>) {
         entries.retain(|entry| entry.index > self.start);
