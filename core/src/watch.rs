@@ -337,6 +337,7 @@ impl WatchHub {
             Input::HistoryCompacted { job, compacted } => self.history_compacted(job, compacted, out),
             Input::Wake => {}
         }
+        self.ring.expire(now);
         self.catch_up(previous, out);
         self.send_due_progress(out);
         self.check();
@@ -349,7 +350,7 @@ impl WatchHub {
         if self.wants_pass() {
             return self.now;
         }
-        self.timers.first().map_or(Instant::FAR, |&(at, _)| at)
+        self.timers.first().map_or(Instant::FAR, |&(at, _)| at).min(self.ring.deadline())
     }
 
     /// Returns the numbers of streams and watchers.

@@ -26,22 +26,46 @@ fn watch_scenarios_happen_as_written() {
     scenario::happen_as_written("watch", run);
 }
 
-/// The scenario with what really happened in place of what was written.
-fn run(text: &str) -> String {
+#[test]
+fn an_idle_hub_drops_the_events_of_a_burst() {
+    let mut world = world(8 << 20);
+    let step = |world: &mut World, command: &str| {
+        let (input, mut out) = (world.input(command), Vec::new());
+        world.hub.step(world.now, input, &world.history, &mut out);
+        out
+    };
+    let reads_history = |out: Vec<Output>| out.iter().any(|it| matches!(it, Output::ReadHistory { .. }));
+    step(&mut world, "open 1");
+    step(&mut world, &format!("put a={}", "v".repeat(300_000)));
+    assert!(!reads_history(step(&mut world, "create 1 b start=2")));
+    while world.hub.deadline() != Instant::FAR {
+        world.now = world.hub.deadline();
+        assert!(world.now <= Instant(0) + Duration::from_secs(30));
+        world.hub.step(world.now, Input::Wake, &world.history, &mut Vec::new());
+    }
+    assert!(reads_history(step(&mut world, "create 1 b start=2")));
+}
+
+fn world(ring_bytes_max: u64) -> World {
     let config = Config {
         progress_interval: Duration::from_secs(600),
         stream_bytes_max: 1_000,
-        ring_bytes_max: 400,
+        ring_bytes_max,
         history_bytes_max: 10_000,
         seed: 1,
     };
-    let mut world = World {
+    World {
         hub: WatchHub::new(config, Revision(1), Revision(-1)),
         now: Instant(0),
         history: History::new(),
         job: None,
         untaken: BTreeMap::new(),
-    };
+    }
+}
+
+/// The scenario with what really happened in place of what was written.
+fn run(text: &str) -> String {
+    let mut world = world(400);
     let mut happened = String::new();
     for block in text.split("\n\n") {
         let (commands, _) = block.split_once("\n----").unwrap_or((block, ""));

@@ -1,11 +1,16 @@
-//! A ring buffer of the newest events, bounded in bytes.
+//! A ring buffer of the newest events, bounded in bytes and in age.
 
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::time::Duration;
 
-use crate::Revision;
 use crate::store::{Event, RevisionEvents};
+use crate::{Instant, Revision};
+
+/// An event leaves the ring after one to two of these intervals, unless the ring has at most [`IDLE_BYTES`].
+const AGE_INTERVAL: Duration = Duration::from_secs(15);
+const IDLE_BYTES: u64 = 256 << 10;
 
 /// One revision's events, shared by all responses that contain them.
 #[derive(Clone, Debug)]
@@ -46,12 +51,22 @@ pub(super) struct Ring {
     revisions: VecDeque<Arc<SharedEvents>>,
     bytes: u64,
     bytes_max: u64,
+    /// The end of the current [`AGE_INTERVAL`], and the size of the events that were pushed in it.
+    interval_end: Instant,
+    pushed_bytes: u64,
 }
 
 impl Ring {
     /// Creates an empty ring that starts after `revision`.
     pub(super) fn new(bytes_max: u64, revision: Revision) -> Self {
-        Self { from: revision.next(), revisions: VecDeque::new(), bytes: 0, bytes_max }
+        Self {
+            from: revision.next(),
+            revisions: VecDeque::new(),
+            bytes: 0,
+            bytes_max,
+            interval_end: Instant(0),
+            pushed_bytes: 0,
+        }
     }
 
     /// Returns the oldest revision from which the ring has every event.
@@ -61,9 +76,29 @@ impl Ring {
 
     /// Adds the next revision, and then drops the oldest revisions until the ring fits in `bytes_max`.
     pub(super) fn push(&mut self, shared: Arc<SharedEvents>) {
-        self.bytes += shared.bytes();
+        let bytes = shared.bytes();
+        self.bytes += bytes;
+        self.pushed_bytes += bytes;
         self.revisions.push_back(shared);
-        while self.bytes > self.bytes_max {
+        self.shrink_to(self.bytes_max);
+    }
+
+    /// Drops the events from before the current interval, if that has ended.
+    pub(super) fn expire(&mut self, now: Instant) {
+        if now >= self.interval_end {
+            self.shrink_to(self.pushed_bytes.max(IDLE_BYTES));
+            self.revisions.shrink_to(2 * self.revisions.len());
+            (self.interval_end, self.pushed_bytes) = (now + AGE_INTERVAL, 0);
+        }
+    }
+
+    /// Returns the time at which [`Ring::expire`] may have events to drop.
+    pub(super) fn deadline(&self) -> Instant {
+        if self.bytes > IDLE_BYTES { self.interval_end } else { Instant::FAR }
+    }
+
+    fn shrink_to(&mut self, bytes_max: u64) {
+        while self.bytes > bytes_max {
             let oldest = self.revisions.pop_front().expect("bytes are held, so a revision is");
             self.bytes -= oldest.bytes();
             self.from = oldest.revision.next();
