@@ -37,6 +37,12 @@ pub trait Rows {
         Vec::new()
     }
 
+    /// Estimates the number of deleted rows that a scan of `from..to` would step over. It never waits for the disk.
+    #[doc(hidden)]
+    fn deleted_between(&self, _from: &[u8], _to: &[u8]) -> usize {
+        0
+    }
+
     /// Calls `job` with these rows and each number in `0..count`, possibly on several threads. Returns the results in order.
     #[doc(hidden)]
     fn run_jobs(&self, count: usize, job: &Job<'_>) -> Vec<Box<dyn Any + Send>> {
@@ -143,6 +149,9 @@ impl<R: Rows + ?Sized> Rows for &R {
     }
     fn divide(&self, from: &[u8], to: &[u8]) -> Vec<Blob> {
         (**self).divide(from, to)
+    }
+    fn deleted_between(&self, from: &[u8], to: &[u8]) -> usize {
+        (**self).deleted_between(from, to)
     }
     fn run_jobs(&self, count: usize, job: &Job<'_>) -> Vec<Box<dyn Any + Send>> {
         (**self).run_jobs(count, job)

@@ -29,6 +29,11 @@ const SCAN_MIN: usize = 16;
 const PASSED_MAX: usize = 8;
 /// A skipped row counts as one more row per this many bytes, because it is read from disk even though it is not wanted.
 const ROW_BYTES: usize = 1024;
+/// If a scan steps over more than this many deleted rows per wanted row, point reads are faster. The backend usually has two
+/// entries for such a row: its value and its tombstone.
+const DELETED_MAX: usize = PASSED_MAX / 2;
+/// At least this many values among too many deleted rows are divided in two, because one half may be free of them.
+const DIVIDED_MIN: usize = 4 * SCAN_MIN;
 /// A scan stops before a key of which compaction may have deleted more than this many versions.
 const DELETED_VERSIONS_MAX: i64 = 32;
 /// A scan of a queue stops between two keys if more than this many compacted revisions lie between their creations.
@@ -50,7 +55,7 @@ fn missing(key: &[u8], main: Revision, sub: u32) -> ! {
 /// Whether compactions up to `floor` may have deleted many rows between the values of two neighbours in a list.
 ///
 /// The backend steps over deleted rows until it merges them away, and a scan can neither count nor interrupt these
-/// steps. The estimate uses only the keys' metadata, so it also works after a restart.
+/// steps. The estimate uses only the keys' metadata, so it also finds rows that [`Rows::deleted_between`] does not know.
 fn is_gap(before: &KeyValue, after: &KeyValue, is_queue: bool, floor: Revision) -> bool {
     let has_lost_versions = after.create_revision < floor && after.version > DELETED_VERSIONS_MAX;
     // If `after` is older, it is the head of another queue, whose consumed keys may be of any age.
@@ -125,16 +130,19 @@ impl<'a> Values<'a> {
         let descents = wanted.windows(2).filter(|pair| created(pair[0]) > created(pair[1])).count();
         let is_queue = descents * QUEUE_KEYS_MIN <= wanted.len();
         let runs: Vec<_> = wanted.chunk_by(|a, b| !is_gap(&found[*a].0, &found[*b].0, is_queue, floor)).collect();
-        for run in runs {
-            let read = if run.len() >= SCAN_MIN { self.scan(found, run) } else { 0 };
-            for at in &run[read..] {
-                let (kv, sub) = &mut found[*at];
-                kv.value = detach(self.stored_value(&kv.key, kv.mod_revision, *sub));
-            }
+        runs.into_iter().for_each(|run| self.read(found, run));
+    }
+
+    /// Reads the values of `wanted`, which must be in key order, with scans or point reads.
+    fn read(&self, found: &mut [(KeyValue, u32)], wanted: &[usize]) {
+        let read = if wanted.len() >= SCAN_MIN { self.scan(found, wanted) } else { 0 };
+        for at in &wanted[read..] {
+            let (kv, sub) = &mut found[*at];
+            kv.value = detach(self.stored_value(&kv.key, kv.mod_revision, *sub));
         }
     }
 
-    /// Reads the values of `wanted`, which must be in key order, with one scan. Stops early if it skips too many rows,
+    /// Reads the values of `wanted`, which must be in key order, by scanning. Stops early if it skips too many rows,
     /// or at a key that is too long for its row to be sorted by key. Returns the number of values read.
     fn scan(&self, found: &mut [(KeyValue, u32)], wanted: &[usize]) -> usize {
         let row = |kv: &KeyValue, sub: u32, row: &mut Vec<u8>| rows::value_into(&kv.key, kv.mod_revision, sub, row);
@@ -144,6 +152,13 @@ impl<'a> Values<'a> {
             return 0;
         }
         last.push(0);
+        if self.rows.deleted_between(&first, &last) > DELETED_MAX * (wanted.len() + SCAN_MIN) {
+            if wanted.len() < DIVIDED_MIN {
+                return 0;
+            }
+            wanted.chunks(wanted.len().div_ceil(2)).for_each(|half| self.read(found, half));
+            return wanted.len();
+        }
         let (mut read, mut passed, mut next) = (0, 0, first.clone());
         let (mut read_bytes, mut passed_bytes) = (0, 0);
         self.rows.scan(&first, &last, &mut |key, value| {

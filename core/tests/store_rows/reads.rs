@@ -12,6 +12,7 @@ struct Tombstones<'a> {
     live: &'a MemRows,
     ever_written: MemRows,
     steps: Cell<usize>,
+    reports_deleted: bool,
 }
 
 impl Rows for Tombstones<'_> {
@@ -25,17 +26,22 @@ impl Rows for Tombstones<'_> {
             self.live.get(key).map_or(ControlFlow::Continue(()), |value| visit(key, value))
         });
     }
+
+    fn deleted_between(&self, from: &[u8], to: &[u8]) -> usize {
+        let keys = self.ever_written.iter().map(|(key, _)| key).filter(|key| (from..to).contains(&&key[..]));
+        keys.filter(|key| self.reports_deleted && self.live.get(key).is_none()).count()
+    }
 }
 
 /// Returns the number of rows that a list steps over after a compaction and a restart.
-fn steps_after_compaction(mut member: Member) -> usize {
+fn steps_after_compaction(mut member: Member, reports_deleted: bool) -> usize {
     let (expected, ever_written) = (member.list(&member.rows, SortTarget::Key, None), member.rows.clone());
     member.apply(Command::Compact { revision: member.store.view().revision() });
     let slice = member.store.compact_slice(&member.rows, 10_000, None);
     assert!(slice.finished);
     member.rows.write(&slice.writes);
     member.store = Store::load(NodeId(1), &member.rows).unwrap();
-    let rows = Tombstones { live: &member.rows, ever_written, steps: Cell::new(0) };
+    let rows = Tombstones { live: &member.rows, ever_written, steps: Cell::new(0), reports_deleted };
     assert_eq!(member.list(&rows, SortTarget::Key, None), expected);
     rows.steps.get()
 }
@@ -44,7 +50,7 @@ fn steps_after_compaction(mut member: Member) -> usize {
 fn a_list_avoids_the_compacted_versions_of_a_hot_key() {
     let mut member = Member::new();
     (0..50).chain([25; 500]).for_each(|key| member.put(&[key], "v"));
-    assert_eq!(steps_after_compaction(member), 50);
+    assert_eq!(steps_after_compaction(member, false), 50);
 }
 
 #[test]
@@ -59,7 +65,21 @@ fn a_list_avoids_the_consumed_keys_of_queues() {
         let range = KeyRange::Bounded { start: start.into(), end: end.into() };
         member.apply(Command::DeleteRange(DeleteRangeRequest { range, prev_kv: false }));
     }
-    assert_eq!(steps_after_compaction(member), 40);
+    assert_eq!(steps_after_compaction(member, false), 40);
+}
+
+#[test]
+fn a_list_scans_only_where_few_keys_were_deleted() {
+    let mut member = Member::new();
+    for n in (0..128).map(|n: u8| n.wrapping_mul(37) % 128) {
+        member.put(&[n], "v");
+        if n >= 64 {
+            (0..10).for_each(|other| member.put(&[n, other], "v"));
+            let range = KeyRange::Bounded { start: Blob::copy(&[n, 0]), end: Blob::copy(&[n + 1]) };
+            member.apply(Command::DeleteRange(DeleteRangeRequest { range, prev_kv: false }));
+        }
+    }
+    assert_eq!(steps_after_compaction(member, true), 64);
 }
 
 /// Returns a member whose keys were written out of order.

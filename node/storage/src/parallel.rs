@@ -76,6 +76,10 @@ impl<R: Rows + Sync> Rows for LongRead<'_, R> {
         self.rows.scan(from, to, visit);
     }
 
+    fn deleted_between(&self, from: &[u8], to: &[u8]) -> usize {
+        self.rows.deleted_between(from, to)
+    }
+
     fn run_jobs(&self, count: usize, job: &Job<'_>) -> Vec<Box<dyn Any + Send>> {
         self.readers.map((0..count).collect(), &|number| job(self, number))
     }
