@@ -3,6 +3,7 @@
 //! The history is read three times: to build the key index, to compute the totals and the state hash, and to write the
 //! records. Several passes are needed because the rows are written in key order, the first row contains totals over all
 //! other rows, and only the key index is held in memory. A revision bump adds a pass to find the newest revision.
+//! A restore of a short history keeps the records of the second pass, and skips the third.
 //!
 //! Compacted revisions are omitted, as if physical compaction had finished.
 
@@ -158,11 +159,14 @@ pub fn import_with_digest<H: History>(
             .for_each(|user| user.password = user.password.as_deref().map(local_hash::unmark));
     }
     let mut builder = RecordBuilder::new(&indexed, &hashed);
+    // A migrating member imports within the server, whose memory may be small.
+    let mut kept = KeptRecords(members.is_none().then(Vec::new));
+    let mut keep = |revision, sub, record: &Record| kept.push(revision, sub, record);
     history.changes(&mut |change| {
-        builder.count(&change);
+        builder.add(&change, &mut keep);
         Ok(())
     })?;
-    let (logical_size, hash) = builder.finish(&mut |_, _, _| ());
+    let (logical_size, hash) = builder.finish(&mut keep);
     let digest = hash ^ v2.digest();
     let hash = if members.is_some() { StateHash::NotStarted.into() } else { digest };
 
@@ -205,8 +209,42 @@ pub fn import_with_digest<H: History>(
     for (key, value) in state_rows {
         write(&key, &value)?;
     }
+    kept.write(write).unwrap_or_else(|| records(history, RecordBuilder::new(&indexed, import), write))?;
+    values(history, store, write)?;
+    Ok((Imported { revision: *revision, floor: *floor, keys: totals.keys, hash, detached: detached.len() }, digest))
+}
 
-    let mut builder = RecordBuilder::new(&indexed, import);
+/// The rows of all records, each after the lengths of its key and value. `None` if they are not kept.
+struct KeptRecords(Option<Vec<u8>>);
+
+impl KeptRecords {
+    const BYTES_MAX: usize = 16 << 20;
+
+    fn push(&mut self, revision: Revision, sub: u32, record: &Record) {
+        let Some(bytes) = &mut self.0 else { return };
+        let row = [rows::record(revision, sub), record.encode()];
+        row.iter().for_each(|part| bytes.put_u32(u32::try_from(part.len()).expect("a key is far smaller than 4 GiB")));
+        row.iter().for_each(|part| bytes.put_slice(part));
+        self.0.take_if(|bytes| bytes.len() > Self::BYTES_MAX);
+    }
+
+    /// Writes the rows, or returns `None` if they were not kept.
+    fn write<E>(self, write: &mut WriteRow<'_, E>) -> Option<Result<(), E>> {
+        let (mut rest, mut written) = (Bytes::from(self.0?), Ok(()));
+        while !rest.is_empty() && written.is_ok() {
+            let [key, value] = [rest.get_u32(), rest.get_u32()].map(|len| rest.split_to(len as usize));
+            written = write(&key, &value);
+        }
+        Some(written)
+    }
+}
+
+/// Reads the history again, and writes its records.
+fn records<H: History>(
+    history: &H,
+    mut builder: RecordBuilder,
+    write: &mut WriteRow<'_, H::Error>,
+) -> Result<(), H::Error> {
     let mut written = Ok(());
     let mut record = |revision, sub, record: &Record| {
         if written.is_ok() {
@@ -218,9 +256,7 @@ pub fn import_with_digest<H: History>(
         Ok(())
     })?;
     builder.finish(&mut record);
-    written?;
-    values(history, store, write)?;
-    Ok((Imported { revision: *revision, floor: *floor, keys: totals.keys, hash, detached: detached.len() }, digest))
+    written
 }
 
 /// Adds the rows of users and roles.
@@ -377,10 +413,6 @@ impl<'a> RecordBuilder<'a> {
         hasher.i64(indexed.revision.0).i64(indexed.floor.0);
         let hash = hasher.finish();
         Self { indexed, logical_size: LogicalSize::default(), hasher, hash, main: Revision(0), current: Vec::new() }
-    }
-
-    fn count(&mut self, change: &Change) {
-        self.add(change, &mut |_, _, _| ());
     }
 
     fn add(&mut self, change: &Change, record: &mut dyn FnMut(Revision, u32, &Record)) {

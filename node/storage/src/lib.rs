@@ -22,6 +22,7 @@ pub mod histories;
 pub mod misplaced;
 pub mod offline;
 pub mod parallel;
+mod read_ahead;
 pub mod restore;
 #[doc(hidden)]
 pub mod room;

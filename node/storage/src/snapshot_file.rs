@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::thread::{self, JoinHandle};
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
 use crate::datadir::FlockGuard;
+use crate::read_ahead::ReadAhead;
 
 /// A bbolt database on disk, without the checksum that may follow it.
 #[derive(Debug)]
@@ -23,6 +24,7 @@ pub struct DiskFile {
     file: FlockGuard,
     bytes: u64,
     checksum: Option<[u8; CHECKSUM_BYTES]>,
+    read_ahead: Mutex<ReadAhead>,
 }
 
 /// Why a file is not accepted.
@@ -105,7 +107,7 @@ impl DiskFile {
             file.read_exact_at(&mut found, bytes)?;
             checksum = Some(found);
         }
-        Ok(Self { file: FlockGuard(file), bytes, checksum })
+        Ok(Self { file: FlockGuard(file), bytes, checksum, read_ahead: Mutex::default() })
     }
 
     /// Opens the file at `path` and verifies its checksum.
@@ -169,8 +171,6 @@ impl Source for DiskFile {
     }
 
     fn read(&self, offset: u64, len: usize) -> io::Result<Bytes> {
-        let mut bytes = vec![0; len];
-        self.file.0.read_exact_at(&mut bytes, offset)?;
-        Ok(bytes.into())
+        self.read_ahead.lock().expect("no holder panics").read(&self.file.0, self.bytes, offset, len).map(Bytes::from)
     }
 }
