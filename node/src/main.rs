@@ -13,5 +13,6 @@ fn main() -> ExitCode {
     if Memory::of_process().is_tight() {
         quorate_allocator::release_promptly(memory::limit_bytes().unwrap_or(u64::MAX));
     }
+    quorate_system::heap::set_collector(quorate_allocator::collect);
     quorate_server::program::main()
 }

@@ -1,7 +1,7 @@
 //! The server's allocator, mimalloc. This package is internal to Quorate.
 //!
-//! It contains Quorate's only `unsafe` call. mimalloc reads its environment variables before `main` runs, and has no safe
-//! function that sets an option afterwards.
+//! It contains Quorate's only `unsafe` calls. mimalloc's Rust bindings have no safe function that sets an option, or that
+//! returns free memory to the system.
 
 use std::ffi::{c_int, c_long};
 
@@ -38,4 +38,16 @@ pub fn release_promptly(memory_bytes: u64) {
         // static table. The only caller is the start of `main`, so no other thread reads that table.
         unsafe { mi_option_set_default(option, value) }
     }
+}
+
+/// Gives up the calling thread's empty pages, and returns the process's free memory to the system. Unless `is_immediate` is
+/// set, recently freed memory is kept for reuse.
+#[doc(hidden)]
+#[expect(unsafe_code)]
+pub fn collect(is_immediate: bool) {
+    unsafe extern "C" {
+        fn mi_collect(force: bool);
+    }
+    // SAFETY: The declaration matches `mimalloc.h`. Any thread may call the function, and it moves or frees no live block.
+    unsafe { mi_collect(is_immediate) }
 }

@@ -120,7 +120,7 @@ fn serve(config: &MemberConfig) -> ExitCode {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     // Let idle threads exit soon, because a thread that has read a large range keeps that memory until it exits.
     runtime.worker_threads(workers).thread_keep_alive(Duration::from_secs(1)).enable_all();
-    let runtime = match runtime.build() {
+    let runtime = match quorate_system::heap::collecting_runtime(&mut runtime) {
         Ok(runtime) => runtime,
         Err(error) => {
             Failure::new("cannot start threads", &error).log(&config.log_outputs);

@@ -9,6 +9,8 @@ pub mod argv;
 pub mod bounded;
 pub mod dns;
 pub mod fd_limits;
+#[doc(hidden)]
+pub mod heap;
 pub mod memory;
 #[doc(hidden)]
 pub mod net;

@@ -2,7 +2,9 @@
 
 use std::mem;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+use std::time::Instant;
+
+use quorate_system::heap;
 
 /// The sending side; clones send to the same receiver.
 #[derive(Debug)]
@@ -79,8 +81,11 @@ impl<T> Queue<T> {
     /// Waits for an item or until `deadline`, and moves all queued items to `into`, which must be empty. Returns false
     /// once the queue is closed and empty.
     pub(super) fn receive(&self, into: &mut Vec<T>, deadline: Option<Instant>) -> bool {
-        let mut state = self.lock();
         loop {
+            if self.lock().items.is_empty() {
+                heap::collect_if_due();
+            }
+            let mut state = self.lock();
             let left = deadline.map(|at| at.saturating_duration_since(Instant::now()));
             if !state.items.is_empty() || left.is_some_and(|left| left.is_zero()) {
                 mem::swap(&mut state.items, into);
@@ -90,8 +95,7 @@ impl<T> Queue<T> {
                 return false;
             }
             state.is_asleep = true;
-            // Without a deadline, sleep for a day and loop again.
-            let left = left.unwrap_or(Duration::from_secs(86_400));
+            let left = left.map_or(heap::INTERVAL, |left| left.min(heap::INTERVAL));
             state = self.shared.arrived.wait_timeout(state, left).expect("no holder of this lock panics").0;
             state.is_asleep = false;
         }
@@ -100,6 +104,8 @@ impl<T> Queue<T> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]
