@@ -244,7 +244,9 @@ impl Writer {
 
     /// Removes and returns the bytes that have been completed since the last call.
     pub fn take(&mut self) -> Vec<u8> {
-        std::mem::take(&mut self.rendered)
+        // The next piece is likely to have a similar size, and growing to it would copy most of it again.
+        let next = Vec::with_capacity((self.rendered.len() / 8 * 9).min(2 << 20));
+        std::mem::replace(&mut self.rendered, next)
     }
 
     /// The number of bytes that [`Writer::take`] would return.
@@ -288,6 +290,11 @@ impl Writer {
         let child = self.write(&node);
         let element = Element { flags: 0, key_bytes: node.first.len(), value_bytes: 0, child };
         self.add(level + 1, element, &node.first, &[]);
+        // The next node reuses the buffers.
+        let next = &mut self.bucket.as_mut().expect("a bucket is open").1[level];
+        (next.elements, next.data) = (node.elements, node.data);
+        next.elements.clear();
+        next.data.clear();
     }
 
     fn end_bucket(&mut self) {

@@ -26,7 +26,8 @@ use quorate_member::service::kv::RangeStream;
 use quorate_member::space;
 use quorate_member::status::{Code, Status};
 use quorate_storage::parallel::Readers;
-use quorate_system::priority;
+use quorate_system::memory::Memory;
+use quorate_system::{heap, priority};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
@@ -43,6 +44,8 @@ use crate::timeouts::limit_silence;
 
 /// The number of replies buffered for a slow client before the server stops producing more.
 const REPLIES_AHEAD: usize = 4;
+/// A backup queues this many messages of 32 KiB, so that it renders the next piece of its file while one is being sent.
+const SNAPSHOT_MESSAGES_AHEAD: usize = 64;
 
 /// The stream of replies to a client.
 pub(super) type Replies<T> = ReceiverStream<Result<T, tonic::Status>>;
@@ -214,7 +217,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         let super::StateSnapshot { status, published, .. } = snapshot;
         self.authorize_v2_backup(caller, &published.view).await?;
         let pinned = Arc::clone(&published);
-        let (sender, mut messages) = mpsc::channel(REPLIES_AHEAD);
+        let (sender, mut messages) = mpsc::channel(Memory::of_process().scale(SNAPSHOT_MESSAGES_AHEAD));
         let (budget, client) = (self.resources.budget.clone(), self.client(caller).streams());
         let read = move || {
             priority::give_way_to_clients();
@@ -226,6 +229,8 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                     .try_for_each(|it| sender.blocking_send(Ok(it))),
                 Err(error) => sender.blocking_send(Err(error)),
             };
+            drop(sender);
+            heap::collect_all();
         };
         let thread = std::thread::Builder::new().name("quorate-backup".to_owned()).spawn(read);
         thread.map_err(|error| Status::new(Code::ResourceExhausted, error.to_string()))?;
