@@ -51,6 +51,7 @@ mod cache;
 mod compress;
 mod damage;
 mod defragment;
+mod deleted;
 mod dropper;
 mod engine;
 mod filling;
@@ -63,6 +64,7 @@ mod progress;
 pub(crate) mod read_only;
 mod scrub;
 mod shared;
+mod shrink;
 mod sizes;
 mod stored;
 #[cfg(test)]
@@ -77,8 +79,8 @@ pub struct Options {
     /// each row less often, but use more memory and lengthen the log replay at startup. Buffers stay smaller
     /// in a small store that has had many deletes, or whose disk has little free space.
     pub memtable_bytes: u64,
-    /// The size of fjall's block cache in bytes. The cache of single rows takes another half of this size, and write
-    /// buffers of up to twice this size stay in memory after their flush.
+    /// The maximum size of fjall's block cache in bytes. The cache of single rows takes another half of this size, and
+    /// write buffers of up to twice this size stay in memory after their flush.
     pub cache_bytes: u64,
 }
 
@@ -389,6 +391,15 @@ impl Rows for FjallSnapshot {
             let result = shared.view(&self.pinned).scan((from, to), visit);
             result.unwrap_or_else(|error| self.unreadable(&error));
         }
+    }
+
+    fn deleted_between(&self, from: &[u8], to: &[u8]) -> usize {
+        let shared = self.handle.shared();
+        if from >= to {
+            return 0;
+        }
+        let buffered: usize = shared.view(&self.pinned).buffers().map(|buffer| buffer.deleted_between(from, to)).sum();
+        buffered + shared.deleted.between(from, to)
     }
 
     fn disk_usage(&self) -> DiskUsage {

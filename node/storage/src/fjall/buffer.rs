@@ -164,6 +164,16 @@ impl Buffer {
         })
     }
 
+    /// Estimates the number of writes in `from..to` that delete a row, from a few evenly spaced writes of each run.
+    pub(super) fn deleted_between(&self, from: &[u8], to: &[u8]) -> usize {
+        const SAMPLES: usize = 16;
+        let estimate = |Writes { run, rows }: Writes<'_>| {
+            let step = rows.len().div_ceil(SAMPLES).max(1);
+            step * rows.step_by(step).filter(|row| run.value(row).is_none()).count()
+        };
+        self.writes(from, Some(to)).map(estimate).sum()
+    }
+
     #[cfg(test)]
     pub(super) fn runs(&self) -> &[Arc<Run>] {
         &self.runs

@@ -3,8 +3,10 @@
 //! The rows in fjall change only when a write buffer is flushed, so the number of flushes identifies their state. An
 //! entry is valid from the state in which it was read up to the latest state, because each flush removes the entries
 //! whose keys it writes.
+//!
+//! A large cache takes a row at its second read, so that reading many rows once does not fill it.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard};
 
 use quorate_core::Blob;
@@ -17,6 +19,10 @@ const SHARDS_MIN: usize = 32;
 const SHARD_BYTES: usize = 512 << 10;
 /// The approximate memory of an entry without its key and value.
 const ENTRY_BYTES: usize = 160;
+/// The approximate memory of a hash in [`Shard::read_once`].
+const HASH_BYTES: usize = 16;
+/// A row is cached at its first read while the recent entries of all shards take less than this.
+const FIRST_READ_BYTES: usize = 32 << 20;
 
 pub(super) struct RowCache {
     shards: Box<[Mutex<Shard>]>,
@@ -24,12 +30,18 @@ pub(super) struct RowCache {
     recent_bytes_max: usize,
 }
 
-/// Entries by the hash of their key. An older entry is evicted unless it is read before `recent` is full again.
+/// Entries by the hash of their key. An older entry is evicted unless it is read before `recent` is full again, or before
+/// the next [`RowCache::age`].
 #[derive(Default)]
 struct Shard {
     recent: HashMap<u64, Entry>,
     older: HashMap<u64, Entry>,
+    /// The hashes of the rows that were read but not cached since `recent` was begun.
+    read_once: HashSet<u64>,
+    /// The size of `recent` and `read_once`.
     recent_bytes: usize,
+    /// The size that `older` had at first.
+    older_bytes: usize,
     /// The number of flushes whose keys have been removed or are being removed.
     flushes: u64,
 }
@@ -67,9 +79,11 @@ impl RowCache {
             return value;
         }
         let value = Blob::copy(&value);
-        let entry = Entry { key: key.into(), value: value.clone(), flushes };
         let mut shard = self.shard(hash);
-        if shard.flushes == flushes {
+        if shard.recent_bytes > FIRST_READ_BYTES / self.shards.len() && shard.read_once.insert(hash) {
+            shard.make_room(HASH_BYTES, self.recent_bytes_max);
+        } else if shard.flushes == flushes {
+            let entry = Entry { key: key.into(), value: value.clone(), flushes };
             shard.older.remove(&hash);
             shard.insert(hash, entry, self.recent_bytes_max);
         }
@@ -92,6 +106,14 @@ impl RowCache {
         }
     }
 
+    /// Evicts the rows that have not been read since the previous call, if the cache has more than about `kept_bytes`.
+    pub(super) fn age(&self, kept_bytes: u64) {
+        let shards = || self.shards.iter().map(|shard| shard.lock().expect("no holder panics"));
+        if shards().map(|shard| (shard.recent_bytes + shard.older_bytes) as u64).sum::<u64>() > kept_bytes {
+            shards().for_each(|mut shard| shard.age());
+        }
+    }
+
     fn position(&self, hash: u64) -> usize {
         let [_, _, _, low, high, ..] = hash.to_le_bytes();
         usize::from(u16::from_le_bytes([low, high])) % self.shards.len()
@@ -104,12 +126,20 @@ impl RowCache {
 
 impl Shard {
     fn insert(&mut self, hash: u64, entry: Entry, recent_bytes_max: usize) {
-        let bytes = ENTRY_BYTES + entry.key.len() + entry.value.len();
+        self.make_room(ENTRY_BYTES + entry.key.len() + entry.value.len(), recent_bytes_max);
+        self.recent.insert(hash, entry);
+    }
+
+    fn make_room(&mut self, bytes: usize, recent_bytes_max: usize) {
         if self.recent_bytes + bytes > recent_bytes_max {
-            self.older = std::mem::take(&mut self.recent);
-            self.recent_bytes = 0;
+            self.age();
         }
         self.recent_bytes += bytes;
-        self.recent.insert(hash, entry);
+    }
+
+    fn age(&mut self) {
+        self.older = std::mem::take(&mut self.recent);
+        self.older_bytes = std::mem::take(&mut self.recent_bytes);
+        self.read_once = HashSet::new();
     }
 }

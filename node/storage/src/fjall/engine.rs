@@ -12,7 +12,7 @@ use fjall::config::{
     BlockSizePolicy, BloomConstructionPolicy, CompressionPolicy, FilterPolicy, FilterPolicyEntry, PartitioningPolicy,
     PinningPolicy,
 };
-use fjall::{AbstractTree as _, CompressionType, Database, Keyspace, KeyspaceCreateOptions};
+use fjall::{AbstractTree as _, CompressionType, Database, Keyspace, KeyspaceCreateOptions, Slice};
 
 use super::damage::failed;
 use super::folder::TableFiles;
@@ -29,6 +29,10 @@ const BLOCK_BYTES: u32 = 16 << 10;
 /// The size of a block before compression. LZ4 finds repetitions only within a block, so a block must hold several
 /// objects. A read of a single row decompresses all of them.
 pub(super) const COMPRESSED_BLOCK_BYTES: u32 = 24 << 10;
+/// The block cache has the size of the tables at startup divided by this number, and at least [`CACHE_BYTES_MIN`]. fjall can
+/// neither resize nor empty it, so a larger cache would keep its memory after a burst.
+const CACHED_PART: u64 = 32;
+const CACHE_BYTES_MIN: u64 = 8 << 20;
 
 /// An open fjall database with a keyspace for its rows, and another one if a conversion has begun.
 pub(super) struct Engine {
@@ -58,10 +62,11 @@ impl Engine {
                 files: TableFiles::of(&format.keyspace(&generation)),
             }))
         };
+        let table_bytes = TableFiles::of(&format.keyspace(path)).total_bytes();
         let database = Database::builder(path)
             // Undocumented. An open generation has no worker, because it runs its merges itself: see `merger.rs`.
             .worker_threads_unchecked(workers)
-            .cache_size(options.cache_bytes)
+            .cache_size((table_bytes / CACHED_PART).max(CACHE_BYTES_MIN).min(options.cache_bytes))
             .max_cached_files(Some(open_tables))
             .manual_journal_persist(true)
             .with_compaction_filter_factories(Arc::new(merges))
@@ -193,6 +198,32 @@ pub(super) fn next_table(rows: &Keyspace) -> u64 {
 /// Returns the number of the manifest in fjall's memory. Undocumented, and needed to confirm that a failed merge changed nothing.
 pub(super) fn manifest_number(rows: &Keyspace) -> u64 {
     rows.tree.current_version().id()
+}
+
+/// The tombstones of one table.
+pub(super) struct TableTombstones {
+    /// The IDs of the keyspace and of the table.
+    pub(super) id: (u64, u64),
+    pub(super) count: u64,
+    pub(super) table_bytes: u64,
+}
+
+/// Describes each table of `rows`. Undocumented, and needed because scans step over tombstones without reporting them.
+pub(super) fn tombstones(rows: &Keyspace) -> Vec<TableTombstones> {
+    let version = rows.tree.current_version();
+    Vec::from_iter(version.iter_tables().map(|table| TableTombstones {
+        id: (rows.tree.id(), table.id()),
+        count: table.tombstone_count(),
+        table_bytes: table.metadata.file_size,
+    }))
+}
+
+/// Reads the keys of a table's tombstones without the block cache, up to the first error. Returns `None` if the table is gone
+/// or cannot be opened. Undocumented, like [`tombstones`].
+pub(super) fn tombstone_keys(rows: &Keyspace, id: (u64, u64)) -> Option<impl Iterator<Item = Slice>> {
+    let scan =
+        rows.tree.current_version().iter_tables().find(|table| (rows.tree.id(), table.id()) == id)?.scan().ok()?;
+    Some(scan.map_while(Result::ok).filter(|row| row.key.is_tombstone()).map(|row| row.key.user_key))
 }
 
 /// fjall stores these options when it creates the keyspace, and ignores them when it opens an existing one.

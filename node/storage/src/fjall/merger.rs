@@ -35,6 +35,7 @@ pub(super) fn run(shared: &Shared) -> Result<(), BackendError> {
             result => {
                 result?;
                 backoff = BACKOFF_MIN;
+                quorate_system::heap::collect();
                 shared.progress.wait_for(Duration::MAX, |state| state.is_merge_wanted)
             }
         };

@@ -17,6 +17,7 @@ use super::buffer::Buffer;
 use super::cache::RowCache;
 use super::compress::Cursor;
 use super::damage::{self, failed};
+use super::deleted::DeletedRows;
 use super::engine::{Engine, LEVEL_0_TABLES};
 use super::folder::{Folder, TableFiles, free_bytes, free_space};
 use super::format::Format;
@@ -49,6 +50,7 @@ pub(super) struct Shared {
     view: RwLock<Arc<View>>,
     writer: Mutex<Writer>,
     pub(super) cache: RowCache,
+    pub(super) deleted: DeletedRows,
     pub(super) progress: Arc<Progress>,
     /// Has one more reference for each open snapshot of fjall.
     snapshots: Arc<()>,
@@ -57,6 +59,8 @@ pub(super) struct Shared {
     pub(super) buffer_bytes_max: u64,
     /// The total size of the write buffers that stay in memory after their flush.
     flushed_bytes_max: u64,
+    /// A further limit on that size, which follows the store and the write rate.
+    flushed_bytes_wanted: AtomicU64,
     durable: AtomicU64,
     /// The result of [`Shared::measure`], and the size of the write buffers. The lock is never held during I/O.
     usage: Arc<Mutex<DiskUsage>>,
@@ -84,6 +88,8 @@ struct Writer {
     applied: LogIndex,
     /// The time at which the previous buffer was frozen.
     begun: Instant,
+    /// The total size of the previous buffers.
+    frozen_bytes: u64,
     /// The number of all writes since the generation was opened, and the number of deletes among them.
     written_rows: u64,
     deleted_rows: u64,
@@ -111,14 +117,17 @@ impl Shared {
                 buffer: Buffer::default(),
                 applied: LogIndex(0),
                 begun: Instant::now(),
+                frozen_bytes: 0,
                 written_rows: 0,
                 deleted_rows: 0,
             }),
             cache: RowCache::new(row_cache_bytes),
+            deleted: DeletedRows::default(),
             progress,
             snapshots,
             buffer_bytes_max: options.memtable_bytes,
             flushed_bytes_max: options.cache_bytes.saturating_mul(2),
+            flushed_bytes_wanted: AtomicU64::new(u64::MAX),
             durable: AtomicU64::new(0),
             usage: Arc::default(),
             successor_usage: Mutex::default(),
@@ -202,6 +211,7 @@ impl Shared {
         if has_rows {
             let frozen = Arc::new(Frozen { buffer: std::mem::take(&mut writer.buffer), applied: writer.applied });
             writer.begun = Instant::now();
+            writer.frozen_bytes += frozen.buffer.bytes();
             self.publish(|view| {
                 let mut next = view.with_buffer(Buffer::default());
                 next.frozen.insert(0, frozen);
@@ -219,10 +229,27 @@ impl Shared {
         self.progress.change(|state| state.flush_due = state.flush_due.or(Some(due)));
     }
 
+    /// Returns the total size of all write buffers so far, and the time at which the last one was frozen.
+    pub(super) fn written(&self) -> (u64, Instant) {
+        let writer = self.writer();
+        (writer.frozen_bytes + writer.buffer.bytes(), writer.begun)
+    }
+
+    /// Requests a flush if the write buffer exceeds `bytes`, and limits the flushed buffers in memory to the same size.
+    pub(super) fn shrink_buffers(&self, bytes: u64) {
+        self.flushed_bytes_wanted.store(bytes, Ordering::Relaxed);
+        self.publish(|view| view.keeping(bytes));
+        let view = self.latest();
+        if view.buffer.bytes() > bytes && view.frozen.is_empty() && self.has_room_for(view.buffer.bytes()) {
+            self.request_flush();
+        }
+    }
+
     /// Replaces the oldest frozen buffer, which fjall has ingested, with a new snapshot of fjall.
     pub(super) fn finish_flush(&self, frozen: &Frozen) {
         self.cache.invalidate(&frozen.buffer);
-        self.publish(|view| view.after_flush(self.stored(view.stored.flushes + 1), self.flushed_bytes_max));
+        let kept_bytes = self.flushed_bytes_max.min(self.flushed_bytes_wanted.load(Ordering::Relaxed));
+        self.publish(|view| view.after_flush(self.stored(view.stored.flushes + 1), kept_bytes));
         self.set_durable(frozen.applied);
         self.progress.change(|state| state.flushed += 1);
     }

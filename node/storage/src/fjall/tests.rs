@@ -12,6 +12,7 @@ use super::scrub::Manifest;
 use super::*;
 
 mod compression;
+mod cost;
 mod crash;
 mod faults;
 mod space;

@@ -53,17 +53,16 @@ impl View {
     pub(super) fn after_flush(&self, stored: Arc<Stored>, kept_bytes_max: u64) -> Self {
         let mut frozen = self.frozen.clone();
         let newest_first = frozen.pop().into_iter().chain(self.flushed.iter().cloned());
-        let mut bytes = 0;
-        // No buffer may be skipped, because an older one could then return a value that it has replaced.
-        let kept = newest_first.take(FLUSHED_MAX).take_while(|flushed| {
-            bytes += flushed.buffer.bytes();
-            bytes <= kept_bytes_max
-        });
-        Self { buffer: self.buffer.clone(), flushed: kept.collect(), frozen, stored }
+        Self { buffer: self.buffer.clone(), flushed: newest(newest_first, kept_bytes_max), frozen, stored }
+    }
+
+    /// Returns this view with flushed buffers of at most `kept_bytes_max` in total.
+    pub(super) fn keeping(&self, kept_bytes_max: u64) -> Self {
+        Self { flushed: newest(self.flushed.iter().cloned(), kept_bytes_max), ..self.clone() }
     }
 
     /// Returns the write buffers that are not in fjall yet, newest first.
-    fn buffers(&self) -> impl DoubleEndedIterator<Item = &Buffer> {
+    pub(super) fn buffers(&self) -> impl DoubleEndedIterator<Item = &Buffer> {
         std::iter::once(&self.buffer).chain(self.frozen.iter().map(|frozen| &frozen.buffer))
     }
 
@@ -131,6 +130,17 @@ impl View {
         };
         self.stored.range((start, end))
     }
+}
+
+/// Returns the first of the flushed buffers, up to a total size of `bytes_max`.
+fn newest(newest_first: impl Iterator<Item = Arc<Frozen>>, bytes_max: u64) -> Arc<[Arc<Frozen>]> {
+    let mut bytes = 0;
+    // No buffer may be skipped, because an older one could then return a value that it has replaced.
+    let kept = newest_first.take(FLUSHED_MAX).take_while(|flushed| {
+        bytes += flushed.buffer.bytes();
+        bytes <= bytes_max
+    });
+    kept.collect()
 }
 
 /// Merges two ascending lists of rows. A row is in both if fjall has just ingested its buffer.

@@ -6,6 +6,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use fjall::Keyspace;
+use quorate_system::heap;
 
 use super::damage::failed;
 use super::folder::{HeldTables, TableFiles};
@@ -13,8 +14,9 @@ use super::merge::Merge;
 use super::pacing::Pacer;
 use super::progress::State;
 use super::shared::Shared;
+use super::shrink::Shrinker;
 use super::view::Frozen;
-use super::{BackendError, compress, merger};
+use super::{BackendError, compress, deleted, merger};
 
 /// The interval of the upkeep while the tables are changing, and while they are not.
 const BUSY_INTERVAL: Duration = Duration::from_millis(20);
@@ -40,6 +42,7 @@ impl Workers {
             ("quorate-upkeep", upkeep),
             ("quorate-merge", merger::run),
             ("quorate-convert", compress::run),
+            ("quorate-sample", deleted::sample_tables),
         ] {
             let shared = Arc::clone(shared);
             let run = move || work(&shared).unwrap_or_else(|error| shared.fail(&error));
@@ -61,8 +64,9 @@ impl Drop for Workers {
 /// Flushes the frozen buffers, oldest first, and freezes the write buffer when a requested flush is due.
 fn flush(shared: &Shared) -> Result<(), BackendError> {
     loop {
+        heap::collect_if_due();
         let due = shared.progress.state().flush_due;
-        let timeout = due.map_or(Duration::MAX, |due| due.saturating_duration_since(Instant::now()));
+        let timeout = due.map_or(heap::INTERVAL, |due| due.saturating_duration_since(Instant::now()));
         if !shared.progress.wait_for(timeout, |state| state.frozen > state.flushed || state.flush_due != due) {
             return Ok(());
         }
@@ -134,12 +138,17 @@ pub(super) fn ingest(shared: &Shared, rows: &Keyspace, frozen: &Frozen, end: Opt
 }
 
 /// Watches fjall, which reports nothing by itself. It requests merges until the tables stop changing, and frees
-/// the space of replaced tables.
+/// the space of replaced tables and the memory of idle buffers.
 fn upkeep(shared: &Shared) -> Result<(), BackendError> {
     let mut held = HeldTables::new(&shared.folder.path);
     let mut manifest = shared.measure()?;
     let mut changed = Instant::now();
+    let mut shrinker = Shrinker::new(changed);
     loop {
+        // Unit tests run their own shrinker, so that its effects do not depend on their speed.
+        if cfg!(not(test)) {
+            shrinker.run_if_due(shared, Instant::now());
+        }
         let activity = |state: &State| (state.flushed, state.is_merging);
         let before = activity(&shared.progress.state());
         // fjall takes an unknown time to write its manifest after a merge, so look again soon, and then less often.

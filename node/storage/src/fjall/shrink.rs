@@ -1,0 +1,54 @@
+//! Shrinks the write buffers and the row cache to the sizes that the store and its recent load justify.
+
+use std::time::{Duration, Instant};
+
+use quorate_system::heap;
+use quorate_system::memory::Memory;
+
+use super::engine::LEVEL_0_TABLES;
+use super::shared::Shared;
+
+/// The interval over which the write rate is measured.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// A write buffer may hold the writes of this period. A cached row stays for one to two periods after its last read.
+const PERIOD: Duration = Duration::from_secs(20);
+/// The size that write buffers may have during the period after a flush, even without any writes.
+const PAUSED_BYTES: u64 = 16 << 20;
+/// Write buffers and the row cache may always have this size, so a tiny store is read without the disk.
+const IDLE_BYTES: u64 = 2 << 20;
+/// The row cache keeps unused entries if the tables have at least this size, because a miss is then likely to reach the disk.
+const LARGE_STORE_BYTES: u64 = 2 << 30;
+
+pub(super) struct Shrinker {
+    /// The time of the latest run, and the bytes that had been written by then.
+    latest: (Instant, u64),
+    rows_aged: Instant,
+}
+
+impl Shrinker {
+    pub(super) fn new(now: Instant) -> Self {
+        Self { latest: (now, 0), rows_aged: now }
+    }
+
+    /// Call this at least once per [`INTERVAL`].
+    pub(super) fn run_if_due(&mut self, shared: &Shared, now: Instant) {
+        let (then, written_then) = self.latest;
+        if now < then + INTERVAL {
+            return;
+        }
+        let ((written, frozen), table_bytes) = (shared.written(), shared.uncompressed_bytes());
+        self.latest = (now, written);
+        let per_period =
+            u128::from(written.saturating_sub(written_then)) * PERIOD.as_millis() / (now - then).as_millis();
+        let for_rate = u64::try_from(per_period).unwrap_or(u64::MAX);
+        // Smaller buffers would make fjall rewrite all tables for fewer new bytes than they have.
+        let for_store = table_bytes / u64::from(LEVEL_0_TABLES);
+        let least = if now < frozen + PERIOD { PAUSED_BYTES } else { IDLE_BYTES };
+        shared.shrink_buffers(for_rate.max(for_store).max(least));
+        if table_bytes < Memory::of_process().scale(LARGE_STORE_BYTES) && now >= self.rows_aged + PERIOD {
+            self.rows_aged = now;
+            shared.cache.age(IDLE_BYTES);
+        }
+        heap::collect();
+    }
+}
