@@ -241,6 +241,9 @@ impl Progress {
         }
         self.next = self.next.max(self.matched.next());
         match self.state {
+            // A heartbeat reply reports only the entries that the follower knows to match. If their successors are
+            // compacted, the probe continues, because it may find a later match and avoid a snapshot.
+            ProgressState::Probe { .. } if self.matched < start && start < self.next => {}
             // A probe carries an entry if there is one to send, so a reply that does not advance the match index is
             // stale. If it ended the probe, every duplicate reply would cause all in-flight appends to be resent.
             ProgressState::Probe { .. } if is_news || (index == self.matched && self.next > last) => {
@@ -442,6 +445,15 @@ mod tests {
         progress.append_accepted(LogIndex(6), START, LAST);
         assert_eq!((progress.state, progress.next), (ProgressState::Replicate, LogIndex(7)));
         progress.check_deep(LAST);
+    }
+
+    #[test]
+    fn an_acknowledgement_of_compacted_entries_does_not_hide_a_later_match() {
+        let mut progress = Progress::new(Incarnation(1), LogIndex(9), Instant(0));
+        progress.append_sent(LogIndex(9), 1);
+        progress.append_accepted(LogIndex(4), LogIndex(5), LAST);
+        progress.append_refused(LogIndex(8), LogIndex(5));
+        assert_eq!((progress.state, progress.next), (ProgressState::Probe { waiting: false }, LogIndex(6)));
     }
 
     #[test]
