@@ -25,8 +25,9 @@ mod watch;
 
 /// The most clients that stay on one member, as `quoratectl` does. One more uses all members in turn, as the proxy does.
 const STICKY_MAX: usize = 3;
-/// The most calls that members may be working on for these clients, including the calls that were abandoned.
-const CALLS_MAX: usize = 96;
+/// The most calls that a client may have in flight per member, including those that it has abandoned. A call lasts up to 12 s,
+/// and the policy's backoff allows this many attempts in that time.
+const CALLS_PER_MEMBER_MAX: usize = 24;
 /// After healing and recovery, the clients finish within this time. A member may first need a slow snapshot.
 const FINISH_TIME_MAX: Nanos = 60 * SECOND;
 
@@ -154,8 +155,9 @@ impl FailoverClients {
             return Ok(());
         }
         client.step(context)?;
-        if self.clients.iter().map(|client| client.endpoints.calls_in_flight()).sum::<usize>() > CALLS_MAX {
-            return Err(Oracle::Progress.violation(format!("retries have piled up to {CALLS_MAX} calls in flight")));
+        let calls = client.endpoints.calls_in_flight();
+        if calls > CALLS_PER_MEMBER_MAX * env.machines.len().max(2) {
+            return Err(Oracle::Progress.violation(format!("retries have piled up to {calls} calls in flight")));
         }
         if env.stage != RunStage::Ending {
             return Ok(());
