@@ -47,6 +47,9 @@ const ZEROS: usize = 1 << 20;
 const PADDED_BYTES_MAX: usize = 16 << 10;
 /// Each write has a weight of one in this many in that average.
 const AVERAGED_WRITES: usize = 8;
+/// New blocks are written in pieces of this size. Linux caches a large write in units of up to 2 MiB, which outlive the reuse of
+/// a segment. Each small append would then make a whole unit dirty.
+const FIRST_WRITE_BYTES_MAX: usize = 64 << 10;
 
 impl FileDisk {
     /// Opens the directory `folder`. If it does not exist, it is created durably.
@@ -211,7 +214,12 @@ impl Disk for FileDisk {
             let _ = fallocate(&open.file, FallocateFlags::KEEP_SIZE, open.size, end - open.size);
             open.size = end;
         }
-        self.with_space(|disk| disk.file(name)?.file.write_all_at(bytes, offset))?;
+        let piece_bytes = if end > open.written { FIRST_WRITE_BYTES_MAX } else { usize::MAX };
+        let mut at = offset;
+        for piece in bytes.chunks(piece_bytes) {
+            self.with_space(|disk| disk.file(name)?.file.write_all_at(piece, at))?;
+            at += piece.len() as u64;
+        }
         let open = self.file(name)?;
         if end > open.written && end < open.reserved {
             let padded = end.next_multiple_of(ZEROS as u64).min(open.reserved);
