@@ -20,6 +20,8 @@ use crate::format_file;
 
 /// A table has at least this many bytes of rows, even if write buffers are smaller.
 const TABLE_BYTES_MIN: usize = 2 << 20;
+/// The size of the first tables, unless write buffers are smaller.
+const FIRST_TABLE_BYTES: usize = 8 << 20;
 
 /// A generation that is being filled, under another name until it is complete.
 pub struct FjallFilling {
@@ -29,7 +31,9 @@ pub struct FjallFilling {
     path: PathBuf,
     target: PathBuf,
     table: Table,
-    table_bytes: usize,
+    table_bytes_max: usize,
+    /// The size of the rows in the earlier tables.
+    written_bytes: usize,
 }
 
 /// The rows of one table.
@@ -53,13 +57,28 @@ impl std::fmt::Debug for FjallFilling {
 impl FjallFilling {
     /// Fills `engine`, which is at `path`, and finally moves it to `target`.
     pub(super) fn new(engine: Engine, options: Options, path: PathBuf, target: PathBuf) -> Self {
-        let table_bytes = usize::try_from(options.memtable_bytes).unwrap_or(usize::MAX).max(TABLE_BYTES_MIN);
-        Self { writing: Writing(None), engine, path, target, table: Table::default(), table_bytes }
+        let table_bytes_max = usize::try_from(options.memtable_bytes).unwrap_or(usize::MAX).max(TABLE_BYTES_MIN);
+        Self {
+            writing: Writing(None),
+            engine,
+            path,
+            target,
+            table: Table::default(),
+            table_bytes_max,
+            written_bytes: 0,
+        }
+    }
+
+    /// Returns the size of the next table. Tables grow with the state, so that a small one is also compressed and written while
+    /// its later rows arrive.
+    fn table_bytes(&self) -> usize {
+        (self.written_bytes / 8).max(FIRST_TABLE_BYTES).min(self.table_bytes_max)
     }
 
     /// Starts to write the collected rows, once the previous table has been written.
     fn write_table(&mut self) -> Result<(), BackendError> {
         self.writing.wait()?;
+        self.written_bytes = self.written_bytes.saturating_add(self.table.bytes.len());
         let (table, rows) = (std::mem::take(&mut self.table), self.engine.rows().clone());
         let thread = thread::Builder::new().name("quorate-fill".to_owned()).spawn(move || table.ingest(&rows));
         self.writing.0 = Some(thread.map_err(failed)?);
@@ -78,9 +97,9 @@ impl Filling for FjallFilling {
     fn row(&mut self, key: &[u8], value: &[u8]) -> Result<(), BackendError> {
         assert!(key.len() <= ROW_KEY_BYTES_MAX, "row key of {} bytes", key.len());
         let Table { bytes, rows } = &self.table;
-        if !rows.is_empty() && bytes.len() + key.len() + value.len() > self.table_bytes {
+        if !rows.is_empty() && bytes.len() + key.len() + value.len() > self.table_bytes() {
             self.write_table()?;
-            self.table.bytes.reserve_exact(self.table_bytes);
+            self.table.bytes.reserve_exact(self.table_bytes());
         }
         self.table.bytes.extend_from_slice(key);
         self.table.bytes.extend_from_slice(value);
