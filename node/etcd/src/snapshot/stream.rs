@@ -17,8 +17,9 @@ use quorate_member::service::{CLUSTER_VERSION, MemberStatus, check_snapshot};
 
 use crate::snapshot::{CHECKSUM_BYTES, Export, RaftPosition};
 
-/// Bytes of the file in one message. (etcd)
-const BLOB_BYTES: usize = 32 << 10;
+/// Bytes of the file in one message. etcd sends 32 KiB. With that size, every message would be copied from the start of a page to
+/// just behind the start of another, which is five times slower on AMD Zen 3.
+const BLOB_BYTES: usize = (32 << 10) - 64;
 
 /// A snapshot that is being sent to a client.
 pub struct SnapshotStream<S> {
