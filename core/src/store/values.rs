@@ -34,6 +34,8 @@ const ROW_BYTES: usize = 1024;
 const DELETED_MAX: usize = PASSED_MAX / 2;
 /// At least this many values among too many deleted rows are divided in two, because one half may be free of them.
 const DIVIDED_MIN: usize = 4 * SCAN_MIN;
+/// Finding a value in memory is faster than scanning more than this many versions of its key.
+const SCANNED_VERSIONS_MAX: i64 = 2;
 /// A scan stops before a key of which compaction may have deleted more than this many versions.
 const DELETED_VERSIONS_MAX: i64 = 32;
 /// A scan of a queue stops between two keys if more than this many compacted revisions lie between their creations.
@@ -130,7 +132,32 @@ impl<'a> Values<'a> {
         let descents = wanted.windows(2).filter(|pair| created(pair[0]) > created(pair[1])).count();
         let is_queue = descents * QUEUE_KEYS_MIN <= wanted.len();
         let runs: Vec<_> = wanted.chunk_by(|a, b| !is_gap(&found[*a].0, &found[*b].0, is_queue, floor)).collect();
-        runs.into_iter().for_each(|run| self.read(found, run));
+        for run in runs {
+            let read = self.read_resident(found, run);
+            self.read(found, &run[read..]);
+        }
+    }
+
+    /// Looks up the first values of `wanted` for as long as they are mostly in memory, if a scan would pass several old versions
+    /// of each. Returns the number of values read.
+    fn read_resident(&self, found: &mut [(KeyValue, u32)], wanted: &[usize]) -> usize {
+        let overwritten = wanted.iter().filter(|at| found[**at].0.version > SCANNED_VERSIONS_MAX).count();
+        if 2 * overwritten <= wanted.len() {
+            return 0;
+        }
+        let (mut row, mut misses) = (Vec::new(), 0);
+        for (read, at) in wanted.iter().enumerate() {
+            let (kv, sub) = &mut found[*at];
+            rows::value_into(&kv.key, kv.mod_revision, *sub, &mut row);
+            let resident = self.rows.get_resident(&row);
+            misses += usize::from(resident.is_none());
+            if misses * PASSED_MAX > read + SCAN_MIN {
+                return read;
+            }
+            let value = resident.or_else(|| self.rows.get_uncached(&row));
+            kv.value = detach(value.unwrap_or_else(|| missing(&kv.key, kv.mod_revision, *sub)));
+        }
+        wanted.len()
     }
 
     /// Reads the values of `wanted`, which must be in key order, with scans or point reads.

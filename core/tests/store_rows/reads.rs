@@ -69,6 +69,31 @@ fn a_list_avoids_the_consumed_keys_of_queues() {
 }
 
 #[test]
+fn a_list_of_overwritten_keys_scans_only_if_their_values_are_not_in_memory() {
+    struct Cached<'a>(Tombstones<'a>, bool);
+    impl Rows for Cached<'_> {
+        fn get(&self, key: &[u8]) -> Option<Blob> {
+            self.0.get(key)
+        }
+        fn get_resident(&self, key: &[u8]) -> Option<Blob> {
+            self.0.get(key).filter(|_| self.1)
+        }
+        fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], Blob) -> ControlFlow<()>) {
+            self.0.scan(from, to, visit);
+        }
+    }
+    let mut member = Member::new();
+    (0..200).for_each(|n: u8| member.put(&[n % 50], &n.to_string()));
+    let [cold, warm] = [false, true].map(|is_resident| {
+        let (live, ever_written) = (&member.rows, member.rows.clone());
+        let rows = Cached(Tombstones { live, ever_written, steps: Cell::new(0), reports_deleted: false }, is_resident);
+        (member.list(&rows, SortTarget::Key, None), rows.0.steps.get())
+    });
+    assert_eq!(warm, (cold.0, 0));
+    assert!(cold.1 > 150);
+}
+
+#[test]
 fn a_list_scans_only_where_few_keys_were_deleted() {
     let mut member = Member::new();
     for n in (0..128).map(|n: u8| n.wrapping_mul(37) % 128) {
