@@ -94,6 +94,8 @@ mutants! {
     CommitUnmatchedOffer "R109" "a follower commits offered entries that may not match the log of its leader",
     CommitUnsyncedOffer "R110" "a follower commits offered entries before it has synced them",
     UseOfferOfOtherBoot "R111" "a follower uses an offer to its previous process",
+    CompressSnapshotEarly "F10" "a snapshot is written in format 2 before the upgrade is finalized",
+    GrantEveryTurn "F11" "the leader lets several members convert their tables at once",
     UseLapsedOffer "R112" "a follower uses an offer that has lapsed",
     HideEarlyCommit "R113" "a backlogged follower does not acknowledge its early commits",
     HideEarlyCommitAfterRestart "R114" "a backlogged follower does not acknowledge the early commits of its previous process",

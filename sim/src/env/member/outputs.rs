@@ -19,7 +19,7 @@ impl Process {
             match output {
                 Output::Publish(published) => {
                     self.status.applied = published.applied;
-                    self.status.disk_bytes = self.applier.backend().disk_bytes();
+                    self.status.disk_bytes = self.applier.database_bytes();
                     self.published = published;
                 }
                 Output::Respond(stream, response) => {

@@ -162,7 +162,7 @@ impl Process {
         let status = MemberStatus {
             raft: replica.status().clone(),
             applied: applier.applied(),
-            disk_bytes: applier.backend().disk_bytes(),
+            disk_bytes: applier.database_bytes(),
             is_diverged: replica.is_diverged(),
         };
         Ok(Self {

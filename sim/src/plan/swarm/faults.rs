@@ -6,7 +6,9 @@
 //! 3. Add a switch to [`Classes`](super::Classes), draw it in `swarm/draw.rs`, and name it in `swarm/choices.rs`.
 //! 4. Add a line to [`draw_schedule`], with a stream number that has never been used.
 
+use quorate_core::entry::COMPRESSED_TABLES;
 use quorate_core::rng::Rng;
+use quorate_core::v2;
 
 use super::draw::{self, pick, ppm};
 use super::{Setup, Stream, stream, v2};
@@ -255,13 +257,15 @@ fn upgrades(setup: &Setup, begin: Nanos, end: Nanos) -> Vec<ScheduledFault> {
         let is_complete = rng.chance(1, 2);
         let upgraded = if is_complete { order.len() } else { draw_below(rng, order.len()) };
         let is_rolled_back = if is_complete { rollbacks.chance(1, 2) } else { rng.chance(1, 2) };
-        let upgrade = order[..upgraded].iter().map(|member| (*member, level + 1));
+        // No release has the level between these two.
+        let next = if level == v2::LEVEL.0 { COMPRESSED_TABLES.0 } else { level + 1 };
+        let upgrade = order[..upgraded].iter().map(|member| (*member, next));
         let rollback = order[..upgraded].iter().map(|member| (*member, level)).filter(|_| is_rolled_back);
         for (member, level) in upgrade.chain(rollback) {
             faults.push(ScheduledFault { at: at / MICRO * MICRO, fault: Fault::Upgrade { member, level, down } });
             at += down + pause;
         }
-        level += u32::from(is_complete && !is_rolled_back);
+        level = if is_complete && !is_rolled_back { next } else { level };
         at += micros(rng, 20 * SECOND);
     }
     faults.retain(|fault| fault.at < end);

@@ -1,6 +1,6 @@
 //! The settings of runs with clients of the v2 API.
 
-use quorate_core::entry::{COMPRESSED_TABLES, FEATURE_LEVEL};
+use quorate_core::entry::FEATURE_LEVEL;
 use quorate_core::rng::Rng;
 use quorate_core::{FeatureLevel, v2};
 
@@ -33,13 +33,13 @@ impl Setup {
     }
 
     /// Returns the feature level of the members' first build. In half of the v2 runs with upgrades, that build lacks v2.
-    /// In the other runs with upgrades and small disks, it lacks compression.
+    /// In the other runs with upgrades and small disks, it lacks offers and compression.
     pub(crate) fn first_level(&self) -> FeatureLevel {
         let is_old = self.classes.upgrade && stream(self.seed, Stream::Workload, STREAM + 2).chance(1, 2);
         if is_old && is_drawn(self.seed) {
             FeatureLevel(v2::LEVEL.0 - 1)
         } else if self.classes.upgrade && self.small_disks().is_some() {
-            FeatureLevel(COMPRESSED_TABLES.0 - 1)
+            v2::LEVEL
         } else {
             FEATURE_LEVEL
         }
