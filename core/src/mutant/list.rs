@@ -96,6 +96,7 @@ mutants! {
     UseOfferOfOtherBoot "R111" "a follower uses an offer to its previous process",
     CompressSnapshotEarly "F10" "a snapshot is written in format 2 before the upgrade is finalized",
     GrantEveryTurn "F11" "the leader lets several members convert their tables at once",
+    ReopenLapsedOffer "R150" "a lost append makes reads wait for an offer that has lapsed",
     UseLapsedOffer "R112" "a follower uses an offer that has lapsed",
     HideEarlyCommit "R113" "a backlogged follower does not acknowledge its early commits",
     HideEarlyCommitAfterRestart "R114" "a backlogged follower does not acknowledge the early commits of its previous process",

@@ -39,12 +39,26 @@ pub(super) struct Offered {
     resets: u64,
     /// [`Progress::resends`] at the time of the offers.
     resends: u64,
+    /// Whether the holder answered the round of the lapse while it had the entries.
+    has_lapsed: bool,
 }
 
 impl Offered {
     /// Returns whether the holder may have lost entries since the offers. (R3)
     fn is_doubted(&self, holder: &Progress) -> bool {
         (holder.resets, holder.resends) != (self.resets, self.resends)
+    }
+
+    /// Returns whether the holder's replies acknowledge its early commits up to `index`. (R3)
+    fn is_intact(&self, holder: &Progress, index: LogIndex) -> bool {
+        let has_entries = !self.is_doubted(holder) && holder.received.is_none_or(|last| last >= index);
+        has_entries || (self.has_lapsed && holder.resets == self.resets)
+    }
+
+    /// Records a heartbeat reply of the holder.
+    pub(super) fn heartbeat_answered(&mut self, holder: &Progress) {
+        let has_entries = !self.is_doubted(holder) && holder.received >= Some(self.index);
+        self.has_lapsed |= has_entries && holder.round >= self.lapse_round;
     }
 }
 
@@ -95,11 +109,13 @@ impl Raft {
         let holder @ &Progress { incarnation, resets, resends, .. } = leader.peers.get(&to)?;
         let lapse_round = leader.round + (LAPSE_ROUNDS_MIN + leader.rounds.len() as u64).min(LAPSE_ROUNDS_MAX);
         leader.offers.retain(|_, offered| offered.index > self.commit);
-        let offered = leader.offers.entry(to).or_insert(Offered { index, lapse_round, resets, resends });
+        let offered =
+            leader.offers.entry(to).or_insert(Offered { index, lapse_round, resets, resends, has_lapsed: false });
         if offered.is_doubted(holder) {
             return None;
         }
         (offered.index, offered.lapse_round) = (offered.index.max(index), offered.lapse_round.max(lapse_round));
+        offered.has_lapsed = false;
         Some(Offer { term: self.term, index: offered.index, lapse_round: offered.lapse_round, incarnation, boot_id })
     }
 
@@ -146,7 +162,7 @@ impl Raft {
         let Some(leader) = &self.leader else { return LogIndex(0) };
         let bounds = leader.offers.iter().map(|(id, offered)| {
             let index = offered.index.min(limit);
-            let is_intact = |it: &&Progress| !offered.is_doubted(it) && it.received.is_none_or(|last| last >= index); // R3
+            let is_intact = |it: &&Progress| offered.is_intact(it, index);
             let has_answered = |it: &&Progress| it.round >= round.min(offered.lapse_round); // R2
             leader.peers.get(id).filter(is_intact).filter(has_answered).map_or(index, |it| it.matched.min(index))
         });

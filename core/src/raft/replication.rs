@@ -225,6 +225,7 @@ impl Raft {
                 }
                 progress.resend_lost_appends(round, received);
                 progress.note_received(round, received, self.now);
+                leader.offers.entry(from).and_modify(|offered| offered.heartbeat_answered(progress));
                 self.check_follower_rollback(from, round, received);
                 self.confirm_reads(out);
             }

@@ -134,6 +134,10 @@ pub(super) fn hung_syncs(rng: &mut Rng) -> Outcome {
     }
     cluster.cut_off.insert(TWO);
     check_reads(&mut cluster, &[THREE, ONE], "after the offers have lapsed")?;
+    cluster.submit(ONE, put(1));
+    cluster.cut_off.remove(&TWO);
+    cluster.run(SECOND / 2);
+    check_reads(&mut cluster, &[THREE, TWO, ONE], "after the holder of a lapsed offer has missed an append")?;
     cluster.resume_disk(TWO);
     same!("the commit index after a lapse", cluster.status(TWO).commit, cluster.status(ONE).commit);
 
