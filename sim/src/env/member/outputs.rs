@@ -3,7 +3,6 @@
 use quorate_core::operation::{OperationResult, Provenance};
 use quorate_core::replica;
 use quorate_member::applier::io::Output;
-use quorate_member::backend::Backend as _;
 use quorate_member::driver;
 
 use super::{Actions, Process};

@@ -10,7 +10,7 @@ use quorate_core::rng::Rng;
 use quorate_core::store::LeaseRecord;
 use quorate_core::{FeatureLevel, Generation, Incarnation, Instant, LogIndex, NodeId, raft, watch};
 use quorate_member::applier;
-use quorate_member::backend::{Backend as _, BackendError};
+use quorate_member::backend::BackendError;
 use quorate_member::boot::{self, BootError, BootOptions, StartOptions, Started, Storage};
 use quorate_member::driver::{self, Driver};
 use quorate_member::lifecycle::admission_timeout;

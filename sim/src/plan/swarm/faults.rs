@@ -8,7 +8,6 @@
 
 use quorate_core::entry::COMPRESSED_TABLES;
 use quorate_core::rng::Rng;
-use quorate_core::v2;
 
 use super::draw::{self, pick, ppm};
 use super::{Setup, Stream, stream, v2};
@@ -258,7 +257,7 @@ fn upgrades(setup: &Setup, begin: Nanos, end: Nanos) -> Vec<ScheduledFault> {
         let upgraded = if is_complete { order.len() } else { draw_below(rng, order.len()) };
         let is_rolled_back = if is_complete { rollbacks.chance(1, 2) } else { rng.chance(1, 2) };
         // No release has the level between these two.
-        let next = if level == v2::LEVEL.0 { COMPRESSED_TABLES.0 } else { level + 1 };
+        let next = if level == quorate_core::v2::LEVEL.0 { COMPRESSED_TABLES.0 } else { level + 1 };
         let upgrade = order[..upgraded].iter().map(|member| (*member, next));
         let rollback = order[..upgraded].iter().map(|member| (*member, level)).filter(|_| is_rolled_back);
         for (member, level) in upgrade.chain(rollback) {
