@@ -9,7 +9,7 @@ use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use crate::level::finalize;
 use crate::process::{Node, cluster, http_get, joiner, unpack, wait_for};
 
-fn metric(node: &Node, name: &str) -> u64 {
+pub(crate) fn metric(node: &Node, name: &str) -> u64 {
     let page = http_get(node.client_port, "/metrics");
     page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok()).unwrap()
 }
@@ -45,6 +45,22 @@ async fn a_new_cluster_compresses_and_reports_the_size_that_etcd_would() {
     node.flush().await;
     let is_small = async || (1..50_000).contains(&metric(&node, "quorate_disk_table_bytes"));
     wait_for("the tables are compressed", &node, is_small).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_threshold_for_a_defragmentation_at_startup_counts_uncompressed_bytes() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut node = cluster(folder.path(), 1).remove(0);
+    node.add_flags(&["--snapshot-count=1", "--bootstrap-defrag-threshold-megabytes=1"]);
+    node.start_and_wait();
+    wait_for_format(&node, 2).await;
+    put(&node, 1_400_000).await;
+    node.flush().await;
+    let revision = put(&node, 1).await;
+    node.kv().await.compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
+    node.kill();
+    node.start_and_wait();
+    node.wait_log("finished defragmentation at startup");
 }
 
 /// Adds `node` to the cluster of `leader` as a learner, and waits until it has installed a snapshot.

@@ -219,6 +219,9 @@ async fn defragmentation_frees_space_while_the_member_serves() {
     client.defragment(pb::DefragmentRequest {}).await.unwrap();
     let status = client.status(pb::StatusRequest {}).await.unwrap().into_inner();
     assert!((2_400_000..6_000_000).contains(&status.db_size), "{status:?}");
+    let is_small =
+        async || (2_400_000..6_000_000).contains(&crate::compression::metric(&node, "quorate_disk_table_bytes"));
+    crate::process::wait_for("the tables shrink", &node, is_small).await;
     writes.await.unwrap();
     let all = pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
     assert_eq!(node.kv().await.range(all).await.unwrap().into_inner().count, 6);

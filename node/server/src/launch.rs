@@ -297,7 +297,6 @@ fn spawn_background_tasks(
         task::spawn(leaderless::log_lost_quorum(Arc::clone(server), Arc::clone(directory))),
         task::spawn(disk_space::monitor(Arc::clone(server), disks)),
         task::spawn(disk_space::explain_alarms(Arc::clone(server))),
-        task::spawn(release_memory()),
         task::spawn(v2::warn_if_open(Arc::clone(server), config.has_v2)),
         task::spawn(server.resources.evict_stalled_clients()),
     ];
@@ -436,9 +435,11 @@ async fn defragment(server: Arc<Server<Rows>>, threshold: u64) {
     let (bytes, bytes_in_use) = {
         let snapshot = server.snapshot();
         let state = snapshot.state();
-        (state.db_bytes(), state.db_bytes_in_use())
+        // `dbSize` omits the rows that were deleted before the start.
+        let usage = state.rows.disk_usage();
+        (usage.table_bytes + usage.saved_bytes, state.db_bytes_in_use())
     };
-    if bytes - bytes_in_use < threshold {
+    if bytes.saturating_sub(bytes_in_use) < threshold {
         info!(bytes, bytes_in_use, threshold, "Skipping defragmentation");
         return;
     }
@@ -446,17 +447,6 @@ async fn defragment(server: Arc<Server<Rows>>, threshold: u64) {
         Ok(Ok(())) => info!(bytes, bytes_in_use, threshold, "finished defragmentation at startup"),
         Ok(Err(error)) => warn!(error = error.to_string(), "defragmentation at startup failed"),
         Err(late) => warn!(error = %late.message, "defragmentation at startup continues in the background"),
-    }
-}
-
-/// Periodically makes the allocator return freed memory to the system, even if the member is idle. The allocator does
-/// that when a thread that has allocated exits, and otherwise only occasionally during allocations.
-async fn release_memory() {
-    const INTERVAL: Duration = Duration::from_secs(5);
-    loop {
-        tokio::time::sleep(INTERVAL).await;
-        // If the thread cannot start, the next round tries again.
-        let _ = std::thread::Builder::new().spawn(|| drop(std::hint::black_box(Box::new(0_u64))));
     }
 }
 
