@@ -62,7 +62,9 @@ pub(super) async fn add(context: &Context) -> Result<()> {
     if !data_dir.is_empty()
         && let Some(shortage) = Room::at(data_dir.as_ref(), None).shortage(store_bytes(&client).await?)
     {
-        return Err(Failure::error(format!("the member was not added: {shortage}")));
+        return Err(Failure::error(format!(
+            "the member was not added: {shortage}. If the data compresses well enough to fit, omit --data-dir"
+        )));
     }
     let response = client.member_add(request).await?;
     context.printer.show(&MemberAdded { name, peer_urls: peer_ur_ls, response })?;
@@ -80,7 +82,7 @@ async fn note_needed_space(client: &Client) {
     const TIMEOUT: Duration = Duration::from_secs(2);
     if let Ok(Ok(bytes @ NOTED_STORE_BYTES_MIN..)) = tokio::time::timeout(TIMEOUT, store_bytes(client)).await {
         let (store, needed) = (go::format_size(bytes), go::format_size(new_member_bytes(bytes)));
-        eprintln!("The store holds {store}, so a new Quorate member needs at least {needed} of free disk space.");
+        eprintln!("The store holds {store}, so a new Quorate member needs up to {needed} of free disk space.");
     }
 }
 
