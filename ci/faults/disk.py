@@ -10,16 +10,18 @@ import contextlib
 import http.client
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 
 from local_cluster import LocalCluster, Member, encode
-from polling import wait
+from polling import TIMEOUT, wait
 
 MIB = 1 << 20
 VALUE = base64.b64encode(os.urandom(MIB)).decode()
@@ -123,8 +125,50 @@ def large_snapshot(cluster: LocalCluster) -> None:
         wait_until_well(cluster.members)
 
 
+def signal_during_copy(member: Member, number: int) -> None:
+    """Sends a signal as soon as the member writes compressed tables. The whole conversion takes less than a second."""
+    deadline = time.monotonic() + TIMEOUT
+    while time.monotonic() < deadline:
+        with contextlib.suppress(FileNotFoundError):
+            if any(table.stat().st_size for table in member.data.glob("member/kv/*/keyspaces/2/tables/*")):
+                assert member.process
+                member.process.send_signal(number)
+                return
+        time.sleep(0.002)
+    raise AssertionError("the conversion has not begun")
+
+
+def conversion(cluster: LocalCluster) -> None:
+    # A new cluster keeps format 1 until all of its members have started.
+    first, second, late = cluster.members
+    cluster.kill()
+    for member in cluster.members:
+        shutil.rmtree(member.data / "member")
+    for member in (first, second):
+        member.start([os.environ["QUORATE_BIN"]], *FLAGS, variables={})
+    wait("there is a leader", lambda: put(first) and put(second))
+    grow(first, 80)
+    with filled(first, 100):
+        late.start([os.environ["QUORATE_BIN"]], *FLAGS, variables={})
+        wait("the others convert", lambda: all(it.metric("quorate_data_format") == 2 for it in (second, late)))
+        assert first.metric("quorate_data_format") == 1, "a member has converted without room"
+    signal_during_copy(first, signal.SIGSTOP)
+    with filled(first, 0):
+        assert first.process
+        first.process.send_signal(signal.SIGCONT)
+        wait("the copy is deleted", lambda: shutil.disk_usage(first.data).free > 0 and is_aside(first))
+        assert first.metric("quorate_data_format") == 1, "the conversion has finished on a full disk"
+        wait("the others accept puts", lambda: put(second))
+    signal_during_copy(first, signal.SIGKILL)
+    first.kill()
+    cluster.start(*FLAGS)
+    wait("the last member converts", lambda: first.metric("quorate_data_format") == 2)
+    hashes = {it.call("maintenance/hashkv", {"revision": it.revision()})["hash"] for it in cluster.members}
+    assert len(hashes) == 1, "the members differ"
+
+
 def main() -> None:
-    steps = {step.__name__: step for step in (full_leader, no_quorum, one_down, large_snapshot)}
+    steps = {step.__name__: step for step in (full_leader, no_quorum, one_down, large_snapshot, conversion)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--steps", nargs="+", choices=steps, default=list(steps), help="each gets a new cluster")
     names = parser.parse_args().steps

@@ -194,10 +194,8 @@ fn discard(shared: &Shared) -> Result<(), BackendError> {
         files.list().into_iter().for_each(|id| _ = File::options().write(true).truncate(true).open(files.path(id)));
         engine::drop_all(copy)
     };
-    shared.progress.change(|state| state.is_discarding_copy = true);
     if replace(Cursor::Abandoned) == Cursor::Start || free_tables(shared, Format::Compressed, truncate_and_drop)? {
         replace(Cursor::Start);
-        shared.progress.change(|state| state.is_discarding_copy = false);
         shared.change_conversion(|conversion| conversion.copied_bytes = 0);
     }
     Ok(())
@@ -210,6 +208,7 @@ fn free_tables(
     empty: fn(&Keyspace) -> fjall::Result<()>,
 ) -> Result<bool, BackendError> {
     let rows = shared.engine.keyspace(format).expect("a conversion has opened both");
+    shared.progress.change(|state| state.unwanted = Some(format));
     while let Err(error) = merger::attempt(shared, rows, empty) {
         if !error.is_out_of_space() {
             return Err(error);
@@ -219,6 +218,6 @@ fn free_tables(
         }
     }
     shared.measure()?;
-    shared.progress.change(|state| state.has_replaced_tables = true);
+    shared.progress.change(|state| (state.unwanted, state.has_replaced_tables) = (None, true));
     release(shared).map(|()| true)
 }

@@ -52,7 +52,12 @@ fn merge_all(shared: &Shared) -> Result<(), BackendError> {
     shared.progress.change(|state| state.is_defragmenting = true);
     let merge = || {
         release(shared)?;
-        merger::attempt(shared, shared.engine.rows(), engine::merge_all)?;
+        let attempt = || merger::attempt(shared, shared.engine.rows(), engine::merge_all);
+        let (format, result) = (shared.engine.format(), attempt());
+        // The end of a conversion cancels the merge, or makes it useless.
+        let is_repeated =
+            format != shared.engine.format() && result.as_ref().err().is_none_or(BackendError::is_out_of_space);
+        if is_repeated { attempt() } else { result }?;
         shared.measure()?;
         release(shared)
     };

@@ -33,6 +33,8 @@ pub(super) const COMPRESSED_BLOCK_BYTES: u32 = 24 << 10;
 /// neither resize nor empty it, so a larger cache would keep its memory after a burst.
 const CACHED_PART: u64 = 32;
 const CACHE_BYTES_MIN: u64 = 8 << 20;
+/// The cache has four shards per core, each of which must hold several blocks.
+const CACHE_BYTES_PER_CORE: u64 = 512 << 10;
 
 /// An open fjall database with a keyspace for its rows, and another one if a conversion has begun.
 pub(super) struct Engine {
@@ -62,11 +64,13 @@ impl Engine {
                 files: TableFiles::of(&format.keyspace(&generation)),
             }))
         };
+        let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
+        let least = CACHE_BYTES_MIN.max(cores * CACHE_BYTES_PER_CORE);
         let table_bytes = TableFiles::of(&format.keyspace(path)).total_bytes();
         let database = Database::builder(path)
             // Undocumented. An open generation has no worker, because it runs its merges itself: see `merger.rs`.
             .worker_threads_unchecked(workers)
-            .cache_size((table_bytes / CACHED_PART).max(CACHE_BYTES_MIN).min(options.cache_bytes))
+            .cache_size((table_bytes / CACHED_PART).max(least).min(options.cache_bytes))
             .max_cached_files(Some(open_tables))
             .manual_journal_persist(true)
             .with_compaction_filter_factories(Arc::new(merges))

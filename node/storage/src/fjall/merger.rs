@@ -27,7 +27,9 @@ pub(super) fn run(shared: &Shared) -> Result<(), BackendError> {
         shared.progress.change(|state| state.is_merge_wanted = false);
         let is_running = match merge_each(shared) {
             Err(error) if error.is_out_of_space() => {
-                tracing::warn!(retry_in = ?backoff, "canceled a merge of tables because the disk has no space left");
+                if shared.progress.state().unwanted.is_none() {
+                    tracing::warn!(retry_in = ?backoff, "canceled a merge of tables because the disk has no space left");
+                }
                 let pause = backoff;
                 backoff = (2 * backoff).min(BACKOFF_MAX);
                 shared.progress.wait_for(pause, |_| false)
@@ -50,7 +52,7 @@ fn merge_each(shared: &Shared) -> Result<(), BackendError> {
     for format in Format::ALL {
         let Some(rows) = shared.engine.keyspace(format) else { continue };
         attempt(shared, rows, |rows| {
-            let is_copy = format == Format::Compressed && !shared.progress.state().is_discarding_copy;
+            let is_copy = format == Format::Compressed && shared.progress.state().unwanted != Some(format);
             if is_copy || format == shared.engine.format() { shared.engine.merge_once(rows) } else { Ok(()) }
         })?;
     }

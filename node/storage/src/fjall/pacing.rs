@@ -101,9 +101,11 @@ struct Merge {
 }
 
 impl Merge {
-    /// Whether this merge rewrites a copy that is waiting to be deleted for lack of space.
+    /// Whether this merge rewrites tables that are waiting to be deleted, or would wait for the space that they take.
     fn is_unwanted(&self) -> bool {
-        self.format == Format::Compressed && self.pacer.progress.state().is_discarding_copy
+        let unwanted = self.pacer.progress.state().unwanted;
+        unwanted
+            .is_some_and(|format| format == self.format || self.free_bytes().is_some_and(|free| free < FREE_BYTES_MIN))
     }
 
     fn free_bytes(&self) -> Option<u64> {

@@ -40,8 +40,8 @@ pub(super) struct State {
     pub(super) is_merge_wanted: bool,
     pub(super) is_merging: bool,
     pub(super) is_defragmenting: bool,
-    /// Whether a conversion's copy is being deleted, so that it must not be merged.
-    pub(super) is_discarding_copy: bool,
+    /// The keyspace that a conversion is emptying, and which must not be merged.
+    pub(super) unwanted: Option<super::format::Format>,
     /// Whether the disk lacks the room for large write buffers and for slow merges.
     pub(super) is_disk_tight: bool,
     /// Whether a merge has replaced tables that may still be on disk.

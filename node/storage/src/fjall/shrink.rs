@@ -14,7 +14,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const PERIOD: Duration = Duration::from_secs(20);
 /// The size that write buffers may have during the period after a flush, even without any writes.
 const PAUSED_BYTES: u64 = 16 << 20;
-/// Write buffers and the row cache may always have this size, so a tiny store is read without the disk.
+/// Write buffers and the row cache are left alone up to this size.
 const IDLE_BYTES: u64 = 2 << 20;
 /// The row cache keeps unused entries if the tables have at least this size, because a miss is then likely to reach the disk.
 const LARGE_STORE_BYTES: u64 = 2 << 30;
