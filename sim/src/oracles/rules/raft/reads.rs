@@ -92,8 +92,11 @@ impl Reads {
                 if is_reply
                     && step.received().is_some_and(|(_, it)| matches!(it.body, Body::HeartbeatReply { .. })) =>
             {
+                // The step that commits an offer may append a configuration, whose quorum the read then needs.
+                let [by_old, by_new] = is_answered(oldest);
+                let has_quorum = by_old && (by_new || offers.highest() <= step.before.commit);
                 require(
-                    !is_answered(oldest)[0] || offers.highest() > step.after.commit,
+                    !has_quorum || offers.highest() > step.after.commit,
                     "a read is confirmed as soon as a quorum has answered, unless an offer is uncommitted",
                 )?;
             }
