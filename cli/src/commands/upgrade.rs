@@ -25,7 +25,9 @@ pub(super) async fn finalize(context: &Context) -> Result<()> {
     let levels = Levels::fetch(&client, &cluster).await;
     let step = levels.step();
     let is_suitable = |member: &&Member| !member.is_learner && levels.obstacle(member).is_none();
-    let voter = cluster.members.iter().find(is_suitable).and_then(|member| member.answer.as_ref().ok());
+    // The leader comes first, because a follower that has stepped aside would not apply the raise.
+    let follows = |member: &&Member| member.answer.as_ref().is_ok_and(|answer| answer.status.leader != member.id);
+    let voter = cluster.members.iter().filter(is_suitable).min_by_key(follows).and_then(|it| it.answer.as_ref().ok());
     let voter = voter.ok_or_else(|| Failure::error(levels.refusal(&cluster)))?;
     let one = client.at(&voter.endpoint).silent();
     one.finalize(FinalizeRequest { level: step.to }).await.map_err(|status| match status.code() {
