@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Fills the disks of three real members. No member may exit, and each must return without an operator.
 
-Run it under `unshare -rmn`, because it mounts file systems and uses fixed ports. QUORATE_BIN names the server.
+Run it under `unshare -rmn`, because it mounts file systems and uses fixed ports.
+QUORATE_BIN and QUORATECTL_BIN name the programs, and FORMAT_1_BIN the server of release 1f126044.
 """
 
 import argparse
@@ -20,7 +21,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 
-from local_cluster import LocalCluster, Member, encode
+from local_cluster import LocalCluster, Member, encode, quoratectl
 from polling import TIMEOUT, wait
 
 MIB = 1 << 20
@@ -139,18 +140,19 @@ def signal_during_copy(member: Member, number: int) -> None:
 
 
 def conversion(cluster: LocalCluster) -> None:
-    # A new cluster keeps format 1 until all of its members have started.
-    first, second, late = cluster.members
+    first, second, third = cluster.members
     cluster.kill()
     for member in cluster.members:
         shutil.rmtree(member.data / "member")
-    for member in (first, second):
-        member.start([os.environ["QUORATE_BIN"]], *FLAGS, variables={})
-    wait("there is a leader", lambda: put(first) and put(second))
+        member.start([os.environ["FORMAT_1_BIN"]], *FLAGS, variables={})
+    wait("there is a leader", lambda: put(first))
     grow(first, 80)
+    cluster.kill()
+    cluster.start(*FLAGS)
     with filled(first, 100):
-        late.start([os.environ["QUORATE_BIN"]], *FLAGS, variables={})
-        wait("the others convert", lambda: all(it.metric("quorate_data_format") == 2 for it in (second, late)))
+        wait("the member steps aside", lambda: is_aside(first))
+        quoratectl("--endpoints", second.url, "upgrade", "finalize")
+        wait("the others convert", lambda: all(it.metric("quorate_data_format") == 2 for it in (second, third)))
         assert first.metric("quorate_data_format") == 1, "a member has converted without room"
     signal_during_copy(first, signal.SIGSTOP)
     with filled(first, 0):

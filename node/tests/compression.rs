@@ -58,6 +58,12 @@ async fn the_threshold_for_a_defragmentation_at_startup_counts_uncompressed_byte
     node.flush().await;
     let revision = put(&node, 1).await;
     node.kv().await.compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
+    // The check precedes the replay of the log, so the compaction must be in the tables. The first flush may predate it.
+    for _ in 0..3 {
+        let before = metric(&node, "quorate_disk_table_bytes");
+        let has_flushed = async || put(&node, 1).await > 0 && metric(&node, "quorate_disk_table_bytes") != before;
+        wait_for("the member flushes", &node, has_flushed).await;
+    }
     node.kill();
     node.start_and_wait();
     node.wait_log("finished defragmentation at startup");
