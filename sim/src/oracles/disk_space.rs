@@ -143,7 +143,8 @@ impl DiskSpace {
         Err(Oracle::Space.violation(format!("member {member} {broken}: {usage:?}, {status:?}")))
     }
 
-    fn observe_cluster(&mut self, env: &Env, now: Nanos) {
+    /// Notes the leader's voters, and whether the cluster is calm.
+    pub(crate) fn observe_cluster(&mut self, env: &Env, now: Nanos) {
         let leader = env.leader().and_then(|leader| env.machines[leader].process.as_ref()).map(Process::replica);
         let Some(leader) = leader else { return self.calm_since = now };
         let config = &leader.status().config;

@@ -120,6 +120,11 @@ impl Oracles {
     ) -> Verdict {
         let (Some(reference), Some(process)) = (&self.reference, &env.machines[member].process) else { return Ok(()) };
         let applied = process.published().applied;
+        if answer.as_ref().is_err_and(|status| *status == Error::NoSpace.into()) {
+            // The voters may have changed since the latest measurement.
+            self.disk_space.observe_cluster(env, now);
+            self.space.observe_room(self.disk_space.cluster_room(now));
+        }
         if self.space.check_disk((call.client, call.call), answer)? {
             self.audit.observe_short_disk(call.client, call.call);
         }
