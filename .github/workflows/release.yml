@@ -11,7 +11,7 @@ permissions:
 jobs:
   build:
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    timeout-minutes: 150
     steps:
       - uses: actions/checkout@v4
         with:
@@ -19,7 +19,12 @@ jobs:
       - name: Check that the tag names the version in Cargo.toml
         run: grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: sudo apt-get update -qq && sudo apt-get install -y -qq rpm
-      - run: QUORATE_PACKAGES="deb rpm" node/deploy/release.sh target/dist
+      - uses: ./.github/actions/setup
+      # The profile is published too, because the release cannot be reproduced without it.
+      # The version of Rust is that of the Dockerfile, so that the profile also fits the image.
+      - run: rustup default 1.95 && rustup component add llvm-tools
+      - run: ci/deploy/train.sh target/dist/quorate.profdata
+      - run: QUORATE_PROFILE=target/dist/quorate.profdata QUORATE_PACKAGES="deb rpm" node/deploy/release.sh target/dist
       - run: sudo env QUORATE_CI=1 ci/deploy/packages.sh target/dist
       - uses: actions/upload-artifact@v4
         with:

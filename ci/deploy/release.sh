@@ -16,6 +16,9 @@ if [ "${1:-}" = --dynamic ]; then
   need quorate quoratectl quorate-sim
   programs=$tmp
   install --strip "$QUORATE_BIN" "$QUORATECTL_BIN" "$SIM_BIN" "$programs"
+else
+  ci/deploy/train.sh "$tmp/quorate.profdata"
+  export QUORATE_PROFILE=$tmp/quorate.profdata
 fi
 for copy in one two; do
   QUORATE_PROGRAMS=$programs QUORATE_PACKAGES="deb rpm" node/deploy/release.sh "$tmp/$copy"

@@ -5,6 +5,8 @@ FROM rust:1.95-slim-bookworm AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates gcc libc6-dev make
 WORKDIR /source
 COPY . .
+# The path of a profile in the repository and outside target/, which makes the server faster. See docs/install.md.
+ARG QUORATE_PROFILE
 RUN node/deploy/build-static.sh /image/usr/local/bin quorate quoratectl \
  && mkdir /image/data \
  && ln -s quorate /image/usr/local/bin/etcd \

@@ -1,10 +1,13 @@
 #!/usr/bin/env bash
 # Builds static, stripped programs, which run on any Linux with this machine's CPU architecture.
 #   node/deploy/build-static.sh DIRECTORY PROGRAM...   writes each PROGRAM, such as quorate or quoratectl, to DIRECTORY
+#   QUORATE_PROFILE: a file from ci/deploy/train.sh, which guides the optimisation of the server
+#   QUORATE_INSTRUMENT=1: build a server that records such a profile
 set -euo pipefail
 [ $# -ge 2 ] || { echo "usage: $0 DIRECTORY PROGRAM..." >&2; exit 2; }
 out=$(realpath --canonicalize-missing "$1")
 shift
+profile=${QUORATE_PROFILE:+$(realpath --canonicalize-existing "$QUORATE_PROFILE")}
 cd "$(dirname "$0")/../.."
 
 triple=$(rustc -vV | sed -n 's/^host: //p')
@@ -13,10 +16,27 @@ triple=$(rustc -vV | sed -n 's/^host: //p')
 export CARGO_ENCODED_RUSTFLAGS=$'-Ctarget-feature=+crt-static\x1f--cfg=madsim'
 options=(--release --locked --target "$triple" --config 'profile.release.strip="symbols"')
 
+# The counters are kept in a mapped file, because the benchmarks kill their servers. Such a file has no value profiles.
+guidance=
+if [ "${QUORATE_INSTRUMENT:-}" = 1 ]; then
+  guidance=$'\x1f-Cprofile-generate\x1f-Cllvm-args=-runtime-counter-relocation -disable-vp'
+elif [ -n "$profile" ]; then
+  # With a damaged profile, rustc only warns.
+  [ "$(head --bytes 7 "$profile" | tail --bytes 6)" = lprofi ] || { echo "$profile is not a profile from ci/deploy/train.sh" >&2; exit 2; }
+  guidance=$'\x1f-Cllvm-args=-disable-vp\x1f'-Cprofile-use=$profile
+fi
+
 selection=()
 for program in "$@"; do
   case $program in
-    quorate) selection+=(--package quorate-node --bin quorate) ;;
+    quorate)
+      if [ -n "$guidance" ]; then
+        # Other programs would enable more features of the dependencies, whose functions would then not match the profile.
+        CARGO_ENCODED_RUSTFLAGS=$CARGO_ENCODED_RUSTFLAGS$guidance cargo build "${options[@]}" --package quorate-node --bin quorate
+      else
+        selection+=(--package quorate-node --bin quorate)
+      fi
+      ;;
     quoratectl) selection+=(--package quorate-cli --bin quoratectl) ;;
     quorate-sim)
       cargo rustc "${options[@]}" --package quorate-sim --bin quorate-sim -- \

@@ -4,12 +4,14 @@
 #   node/deploy/release.sh [DIRECTORY]  writes the files and SHA256SUMS (default: target/release-archives), and prints
 #                                       the path of the archive
 #   QUORATE_PROGRAMS:  a directory with quorate, quoratectl and quorate-sim to use (default: they are built)
+#   QUORATE_PROFILE:   a profile from ci/deploy/train.sh, which makes the server faster
 #   QUORATE_PACKAGES:  the packages to build, for example "deb rpm" (default: each package whose tool is installed)
 #   SOURCE_DATE_EPOCH: the time of the release, in seconds since 1970 (default: the time of the commit)
 # The script needs Python 3. The Debian package needs dpkg-deb, and the RPM package needs rpmbuild.
-# The files are reproducible: the same commit, tools and source path produce the same bytes.
+# The files are reproducible: the same commit, profile, tools and source path produce the same bytes.
 set -euo pipefail
 programs=${QUORATE_PROGRAMS:+$(realpath "$QUORATE_PROGRAMS")}
+export QUORATE_PROFILE=${QUORATE_PROFILE:+$(realpath --canonicalize-missing "$QUORATE_PROFILE")}
 cd "$(dirname "$0")/../.."
 umask 022
 
@@ -68,6 +70,7 @@ fill_archive() {
   if [ -n "$programs" ]; then
     install -m 755 "${names[@]/#/$programs/}" "$archive/"
   else
+    [ -n "$QUORATE_PROFILE" ] || echo "QUORATE_PROFILE is not set, so the server will be slower; see docs/install.md" >&2
     node/deploy/build-static.sh "$archive" "${names[@]}"
   fi
   install -m 644 README.md LICENSE node/deploy/quorate.service node/deploy/quorate.conf "$archive/"
