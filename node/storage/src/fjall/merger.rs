@@ -14,7 +14,7 @@ use super::folder::TableFiles;
 use super::format::Format;
 use super::scrub::Manifest;
 use super::shared::Shared;
-use super::{BackendError, engine};
+use super::{BackendError, engine, pacing};
 
 /// The pause after a merge that ran out of space. It doubles with each further one.
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
@@ -70,6 +70,7 @@ pub(super) fn attempt(
     let first_table = engine::next_table(rows);
     let result = merge(rows).map_err(failed);
     if result.as_ref().is_err_and(BackendError::is_out_of_space) {
+        pacing::resume_logging();
         delete_unlisted(shared, rows, first_table)?;
     }
     result

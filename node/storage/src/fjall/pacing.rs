@@ -93,6 +93,16 @@ thread_local! {
     static SILENCE: RefCell<Option<DefaultGuard>> = const { RefCell::new(None) };
 }
 
+/// Returns `error`, which is the only way to stop a merge. It is no failure, so this thread logs nothing until [`resume_logging`].
+fn cancel(error: io::Error) -> io::Error {
+    SILENCE.set(Some(tracing::subscriber::set_default(NoSubscriber::new())));
+    error
+}
+
+pub(super) fn resume_logging() {
+    SILENCE.take();
+}
+
 struct Merge {
     pacer: Pacer,
     format: Format,
@@ -153,14 +163,11 @@ impl CompactionFilter for Merge {
         if self.pacer.bytes == 0 {
             self.wait_for_space();
             if self.is_unwanted() {
-                return Err(io::Error::from(io::ErrorKind::StorageFull).into());
+                return Err(cancel(io::ErrorKind::StorageFull.into()).into());
             }
         }
         if paced.is_err() {
-            // An error is the only way to stop a merge, but it is no failure that fjall should log. The thread exits
-            // after the error.
-            SILENCE.set(Some(tracing::subscriber::set_default(NoSubscriber::new())));
-            return Err(io::Error::other("the backend is closing").into());
+            return Err(cancel(io::Error::other("the backend is closing")).into());
         }
         Ok(Verdict::Keep)
     }
