@@ -43,7 +43,7 @@ type run struct {
 
 func measure(s *server) {
 	defer time.AfterFunc(runTimeout, func() { log.Fatalf("timed out waiting for %s", s.name) }).Stop()
-	r := run{server: s, member: must(start(s.binary, original, false)), calls: min(*keyCount, 60_000)}
+	r := run{server: s, member: must(start(s.binary, original, false)), calls: min(*keyCount*6, 60_000)}
 	r.writes()
 	r.reads()
 	r.backups()
