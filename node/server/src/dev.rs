@@ -9,12 +9,14 @@ mod client;
 mod cluster;
 mod data_dir;
 mod fixture;
+mod inherited;
 mod network;
 mod options;
 mod ports;
 mod process;
 mod routes;
 mod scratch;
+mod signals;
 mod supervisor;
 
 use std::io::{self, Write as _};
@@ -23,17 +25,20 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_system::signals::{Signals, end_by};
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use nix::sys::signal::Signal::{SIGINT, SIGTERM};
+use quorate_system::signals::end_by;
+use tokio::signal::unix::{Signal, SignalKind};
 
 use self::chaos::Relay;
 use self::cluster::Cluster;
 use self::data_dir::DataDir;
+pub(crate) use self::inherited::Inherited;
 #[cfg(test)]
 pub(crate) use self::options::FLAGS;
 use self::options::{Invocation, Options, help};
 use self::ports::Ports;
 use self::scratch::Scratch;
+use self::signals::Signals;
 use crate::listener::{self, Security, Tuning};
 use crate::{console, task};
 
@@ -62,15 +67,18 @@ enum DevError {
 }
 
 /// Runs `quorate dev` or one of its hidden subcommands. Returns `None` for other `args`, which exclude the program name.
-pub(crate) fn run(args: &[String]) -> Option<ExitCode> {
+pub(crate) fn run(args: &[String], inherited: &Inherited) -> Option<ExitCode> {
     if let Err(error) = process::exit_with_parent() {
         eprintln!("{error}");
         return Some(ExitCode::FAILURE);
     }
     let invocation = match args.split_first()? {
         (name, []) if name == scratch::COMMAND => return Some(scratch::run_cleanup()),
-        (name, [parent, program, args @ ..]) if name == supervisor::COMMAND => {
-            return Some(supervisor::run(parent, program, args).unwrap_or_else(fixture::fail));
+        (name, [parent, args @ ..]) if name == supervisor::COMMAND => {
+            return Some(supervisor::run(parent, args).unwrap_or_else(fixture::fail));
+        }
+        (name, [settings, program, args @ ..]) if name == inherited::COMMAND => {
+            return Some(inherited::exec(settings, program, args).unwrap_or_else(fixture::fail));
         }
         (name, args) if name == "dev" => Invocation::parse(args),
         _ => return None,
@@ -81,7 +89,7 @@ pub(crate) fn run(args: &[String]) -> Option<ExitCode> {
             Ok(ExitCode::SUCCESS)
         }
         Ok(Invocation::Start(options)) => block_on(serve(&options)).map(end_by),
-        Ok(Invocation::Run(options, fixture)) => Ok(fixture::run(&options, &fixture)),
+        Ok(Invocation::Run(options, fixture)) => Ok(fixture::run(&options, &fixture, inherited)),
         Ok(Invocation::Command { console_port, path }) => block_on(async {
             print(&client::command(console_port, &path).await?);
             Ok(ExitCode::SUCCESS)
@@ -140,7 +148,7 @@ async fn serve(options: &Options) -> Result<SignalKind, DevError> {
 /// Returns the receiver of SIGINT and SIGTERM, and the receiver of SIGCHLD.
 fn listen_for_signals() -> Result<(Signals, Signal), DevError> {
     let no_handler = |error| DevError::Io("install signal handlers", error);
-    Ok((Signals::new().map_err(no_handler)?, signal(SignalKind::child()).map_err(no_handler)?))
+    Ok((Signals::new(&[SIGINT, SIGTERM]).map_err(no_handler)?, signals::child_exits().map_err(no_handler)?))
 }
 
 /// A cluster whose members are running, but may not be ready yet.

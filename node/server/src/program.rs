@@ -35,6 +35,7 @@ pub fn main() -> ExitCode {
     if let Some(code) = entry_point::run() {
         return code;
     }
+    let inherited = dev::Inherited::read();
     // An idle member's heap is small and scattered, so huge pages would quadruple its memory use. A failure to disable
     // them is harmless.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
@@ -47,7 +48,7 @@ pub fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    if let Some(code) = dev::run(&args).or_else(|| proxy::run(&args)) {
+    if let Some(code) = dev::run(&args, &inherited).or_else(|| proxy::run(&args)) {
         return code;
     }
     match CommandLine::parse(&args, &env) {

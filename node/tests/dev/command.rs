@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::process::ExitStatusExt as _;
 
+use quorate_launcher::programs;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 use super::parent::{Dev, eventually, is_alive};
@@ -23,6 +24,20 @@ fn the_command_keeps_its_directory_stdout_and_status() {
     let [directory, endpoints, ctl_endpoints] = stdout.lines().collect::<Vec<_>>()[..] else { panic!("{stdout}") };
     assert_eq!((code, endpoints.split(',').count(), endpoints), (42, 3, ctl_endpoints), "{stderr}");
     assert!(!directory.contains("quorate-dev-") && !endpoints.contains(":2379,"), "{stdout}");
+}
+
+#[test]
+fn the_command_inherits_the_users_limits_and_signal_settings() {
+    let report = "grep -hE '^(Max|SigBlk|SigIgn|THP|Umask)' /proc/self/limits /proc/self/status";
+    for signals in ["", "--ignore-signal=HUP,INT,TERM,USR1 --block-signal=CHLD,TERM,USR2"] {
+        let run = |prefix: &str| {
+            let script = format!("ulimit -Sn 256; exec timeout -s KILL 120 env {signals} {prefix} {report}");
+            let output = programs::command("sh").args(["-c", &script, env!("CARGO_BIN_EXE_quorate")]).output().unwrap();
+            assert!(output.status.success(), "{output:?}");
+            String::from_utf8(output.stdout).unwrap()
+        };
+        assert_eq!(run("\"$0\" dev --members 1 --chaos --seeds 0..2 --"), run("").repeat(2));
+    }
 }
 
 #[test]
@@ -54,6 +69,10 @@ fn no_process_or_file_outlives_a_signal() {
         let script = format!("trap 'echo cleaned; exit 0' INT TERM; {DAEMON}; sleep 300 & echo child $!; wait");
         let mut dev = spawn(&["--chaos", "--seeds", "0..2"], &script);
         dev.until_printed("child ");
+        // A test that runs in the background passes on its ignored SIGINT, which a shell cannot trap.
+        if dev.ignores(signal) {
+            continue;
+        }
         let mut processes = dev.children();
         processes.extend(["daemon", "child"].map(|label| dev.field(label).parse::<u32>().unwrap()));
         send(dev.pid(), signal).unwrap();

@@ -8,15 +8,16 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use quorate_system::signals::{Signals, end_by};
+use quorate_system::signals::end_by;
 use tokio::signal::unix::{Signal, SignalKind};
 use tokio::time::sleep;
 
 use super::chaos::{Injector, Relay, Timeline, schedule};
 use super::cluster::Cluster;
 use super::options::{Chaos, Fixture, Options};
+use super::signals::Signals;
 use super::supervisor::Supervisor;
-use super::{DevError, Started, block_on, listen_for_signals, note, start, until_ready};
+use super::{DevError, Inherited, Started, block_on, listen_for_signals, note, start, until_ready};
 
 /// The exit code after `--timeout`, as with the `timeout` program.
 const TIMED_OUT: u8 = 124;
@@ -34,8 +35,8 @@ enum End {
 }
 
 /// Runs the command, and returns the exit code of `quorate dev`.
-pub(super) fn run(options: &Options, fixture: &Fixture) -> ExitCode {
-    match run_seeds(options, fixture) {
+pub(super) fn run(options: &Options, fixture: &Fixture, inherited: &Inherited) -> ExitCode {
+    match run_seeds(options, fixture, inherited) {
         Ok(End::Exited(status)) => status.into(),
         Ok(End::TimedOut) => TIMED_OUT.into(),
         // `end_by` reports success in the first process of a container, but an interrupted test has not passed.
@@ -52,10 +53,10 @@ pub(super) fn fail(error: DevError) -> ExitCode {
 }
 
 /// Runs the command once without chaos, or else for each seed until a run fails.
-fn run_seeds(options: &Options, fixture: &Fixture) -> Result<End, DevError> {
+fn run_seeds(options: &Options, fixture: &Fixture, inherited: &Inherited) -> Result<End, DevError> {
     let no_directory = |error| DevError::Io("use the working directory", error);
     let directory = std::env::current_dir().map_err(no_directory)?;
-    let Some(chaos) = &fixture.chaos else { return block_on(run_once(options, fixture, &directory, None)) };
+    let Some(chaos) = &fixture.chaos else { return block_on(run_once(options, fixture, inherited, &directory, None)) };
     let seeds = match &chaos.seeds {
         Some(seeds) => seeds.clone(),
         None => {
@@ -67,7 +68,7 @@ fn run_seeds(options: &Options, fixture: &Fixture) -> Result<End, DevError> {
         let mut timeline = Timeline::new(seed);
         // Refuse a bad path before the run, and replace the timeline of an earlier run.
         save(&timeline, fixture, chaos)?;
-        let end = block_on(run_once(options, fixture, &directory, Some((chaos, &mut timeline))))?;
+        let end = block_on(run_once(options, fixture, inherited, &directory, Some((chaos, &mut timeline))))?;
         // The cluster has changed the working directory.
         std::env::set_current_dir(&directory).map_err(no_directory)?;
         if let Err(error) = save(&timeline, fixture, chaos) {
@@ -97,6 +98,7 @@ fn save(timeline: &Timeline, fixture: &Fixture, chaos: &Chaos) -> Result<(), Dev
 async fn run_once(
     options: &Options,
     fixture: &Fixture,
+    inherited: &Inherited,
     directory: &Path,
     mut chaos: Option<(&Chaos, &mut Timeline)>,
 ) -> Result<End, DevError> {
@@ -111,7 +113,7 @@ async fn run_once(
     let endpoints = cluster.endpoints();
     note(&format!("Endpoints {endpoints}, console http://127.0.0.1:{console_port}/console/"));
     chaos.iter_mut().for_each(|(_, timeline)| timeline.start());
-    let command = Supervisor::start(cluster.program(), &fixture.command, directory, &endpoints);
+    let command = Supervisor::start(cluster.program(), &fixture.command, directory, &endpoints, inherited);
     let mut command = command.map_err(|error| DevError::Io("start the command", error))?;
 
     let faults = async {

@@ -11,6 +11,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use nix::sys::signal::SigSet;
 use quorate_archive::Location;
 use rustix::process::{Pid, Signal};
 use serde_json::Value;
@@ -34,6 +35,8 @@ pub(super) fn member_name(index: usize) -> String {
 pub(super) fn exit_with_parent() -> io::Result<()> {
     let Some(parent) = std::env::var_os(PARENT_VARIABLE) else { return Ok(()) };
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
+    // The parent has blocked SIGINT and SIGTERM for itself.
+    SigSet::empty().thread_set_mask()?;
     // The parent may have exited before the request above.
     match parent == *std::os::unix::process::parent_id().to_string() {
         true => Ok(()),

@@ -10,12 +10,16 @@ use std::path::Path;
 use std::process::{Child, Command, ExitCode};
 use std::time::{Duration, Instant};
 
+use nix::sys::signal::Signal::{SIGINT, SIGTERM, SIGUSR1};
 use rustix::process::{self, Pid, Signal, WaitOptions};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::SignalKind;
 
-use super::{DevError, block_on, note};
+use super::inherited::{self, Inherited};
+use super::signals::{Signals, child_exits};
+use super::{DevError, block_on};
 
-/// The hidden subcommand that runs the supervisor. Its arguments are the parent's process ID and the command.
+/// The hidden subcommand that runs the supervisor. Its arguments are the parent's process ID, and then those of
+/// [`inherited::COMMAND`].
 pub(super) const COMMAND: &str = "__dev-supervise";
 
 /// The signal that makes the supervisor kill the command and its descendants.
@@ -34,10 +38,16 @@ pub(super) struct Supervisor {
 
 impl Supervisor {
     /// Starts `command` in `directory`, with `endpoints` in its environment. `program` is the `quorate` executable.
-    pub(super) fn start(program: &Path, command: &[String], directory: &Path, endpoints: &str) -> io::Result<Self> {
-        let child_exits = signal(SignalKind::child())?;
-        let child = Command::new(program)
-            .args([COMMAND, &std::process::id().to_string()])
+    pub(super) fn start(
+        program: &Path,
+        command: &[String],
+        directory: &Path,
+        endpoints: &str,
+        inherited: &Inherited,
+    ) -> io::Result<Self> {
+        let child_exits = child_exits()?;
+        let child = inherited::command(program)
+            .args([COMMAND, &std::process::id().to_string(), &inherited.encode()])
             .args(command)
             .current_dir(directory)
             .envs([("ETCDCTL_ENDPOINTS", endpoints), ("ETCD_ENDPOINTS", endpoints)])
@@ -81,45 +91,32 @@ impl Drop for Supervisor {
 }
 
 /// The main function of the supervisor.
-pub(super) fn run(parent: &str, program: &str, args: &[String]) -> Result<ExitCode, DevError> {
+pub(super) fn run(parent: &str, args: &[String]) -> Result<ExitCode, DevError> {
     // With another name, this process survives `killall -9 quorate`.
     let _ = rustix::thread::set_name(c"dev-supervisor");
-    // The command would inherit this setting of the server.
-    let _ = rustix::thread::disable_transparent_huge_pages(false);
-    let status = block_on(async {
-        supervise(parent, program, args).await.map_err(|error| DevError::Io("supervise the command", error))
-    });
+    let status =
+        block_on(async { supervise(parent, args).await.map_err(|error| DevError::Io("supervise the command", error)) });
     kill_descendants().map_err(|error| DevError::Io("kill the processes that the command has started", error))?;
     status.map(ExitCode::from)
 }
 
 /// Runs the command until it exits or [`KILL_ALL`] arrives, and returns its status.
-async fn supervise(parent: &str, program: &str, args: &[String]) -> io::Result<u8> {
-    let listen = |number: Signal| signal(SignalKind::from_raw(number.as_raw()));
-    let (mut child_exits, mut kill_all) = (listen(Signal::CHILD)?, listen(KILL_ALL)?);
-    let (mut interrupt, mut terminate) = (listen(Signal::INT)?, listen(Signal::TERM)?);
+async fn supervise(parent: &str, args: &[String]) -> io::Result<u8> {
+    let (mut child_exits, mut signals) = (child_exits()?, Signals::new(&[SIGINT, SIGTERM, SIGUSR1])?);
     process::set_child_subreaper(Some(process::getpid()))?;
     process::set_parent_process_death_signal(Some(KILL_ALL))?;
     if parent != parent_id().to_string() {
         return Err(io::Error::other("'quorate dev' has exited"));
     }
-    let command = match spawn_and_leave_group(Command::new(program).args(args)) {
-        Ok(child) => Pid::from_child(&child),
-        Err(error) => {
-            note(&format!("Cannot run {program:?}: {error}"));
-            let is_missing = error.kind() == io::ErrorKind::NotFound;
-            if is_missing && program.contains([' ', '=']) {
-                note("The command does not run in a shell. For shell syntax, use: -- sh -c 'COMMAND'");
-            }
-            return Ok(if is_missing { 127 } else { 126 });
-        }
-    };
+    let mut command = inherited::command(&std::env::current_exe()?);
+    let command = Pid::from_child(&spawn_and_leave_group(command.arg(inherited::COMMAND).args(args))?);
     loop {
         tokio::select! {
             _ = child_exits.recv() => {}
-            _ = interrupt.recv() => process::kill_process(command, Signal::INT)?,
-            _ = terminate.recv() => process::kill_process(command, Signal::TERM)?,
-            _ = kill_all.recv() => return Ok(shell_status(None, Some(Signal::KILL.as_raw()))),
+            signal = signals.next() => match Signal::from_named_raw(signal.as_raw_value()) {
+                Some(signal) if signal != KILL_ALL => process::kill_process(command, signal)?,
+                _ => return Ok(shell_status(None, Some(Signal::KILL.as_raw()))),
+            },
         }
         while let Some((pid, status)) = process::wait(WaitOptions::NOHANG)? {
             if pid == command {
