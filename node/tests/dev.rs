@@ -2,8 +2,10 @@
 
 mod chaos;
 mod command;
+mod control;
 mod parent;
 mod playground;
+mod tls;
 
 use std::fs;
 use std::net::TcpListener;
@@ -26,6 +28,23 @@ fn every_member_serves_once_the_endpoints_are_printed() {
         assert!(dev.output().contains(&format!("export ETCDCTL_ENDPOINTS={endpoints}\n")), "{}", dev.output());
         assert_eq!(request(dev.console, "GET /console/", "", "").0, 200);
     }
+}
+
+#[test]
+fn a_member_keeps_the_users_flags_after_a_restart() {
+    let dev = Dev::start(&[
+        "--members",
+        "1",
+        "--member-flags",
+        "--quota-backend-bytes 123456789",
+        "--member-flags=--max-txn-ops=1",
+    ]);
+    dev.act("restart m1");
+    eventually("the quota is set", || {
+        request(dev.ports[0], "POST /v3/maintenance/status", "", "{}").1.contains("123456789")
+    });
+    let txn = r#"{"compare":[{"key":"key1"},{"key":"key2"}]}"#;
+    assert!(request(dev.ports[0], "POST /v3/kv/txn", "", txn).1.contains("too many operations"));
 }
 
 #[test]

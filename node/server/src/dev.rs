@@ -18,18 +18,19 @@ mod routes;
 mod scratch;
 mod signals;
 mod supervisor;
+mod tls;
 
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal::{SIGINT, SIGTERM};
 use quorate_system::signals::end_by;
 use tokio::signal::unix::{Signal, SignalKind};
 
-use self::chaos::Relay;
+use self::chaos::{Injector, Relay, Timeline};
 use self::cluster::Cluster;
 use self::data_dir::DataDir;
 pub(crate) use self::inherited::Inherited;
@@ -39,6 +40,7 @@ use self::options::{Invocation, Options, help};
 use self::ports::Ports;
 use self::scratch::Scratch;
 use self::signals::Signals;
+use self::tls::Tls;
 use crate::listener::{self, Security, Tuning};
 use crate::{console, task};
 
@@ -131,12 +133,13 @@ fn print(text: &str) {
 /// members and the cleanup process deletes the files.
 async fn serve(options: &Options) -> Result<SignalKind, DevError> {
     let (mut signals, mut child_exits) = listen_for_signals()?;
-    let Started { cluster, console_port, is_new } = start(options, None, print)?;
+    let started = start(options, Arc::new(Mutex::new(Timeline::new(0))), print)?;
+    let cluster = &started.cluster;
     tokio::select! {
-        ready = until_ready(&cluster, is_new, print) => ready?,
+        ready = until_ready(cluster, started.is_new, print) => ready?,
         signal = signals.next() => return Ok(signal),
     }
-    print(&banner(&cluster, console_port, options.data_dir.is_some()));
+    print(&banner(&started, options));
     loop {
         tokio::select! {
             signal = signals.next() => return Ok(signal),
@@ -154,35 +157,47 @@ fn listen_for_signals() -> Result<(Signals, Signal), DevError> {
 /// A cluster whose members are running, but may not be ready yet.
 struct Started {
     cluster: Arc<Cluster>,
+    injector: Arc<Injector>,
+    tls: Option<Tls>,
     console_port: u16,
     /// Whether the members have started without data.
     is_new: bool,
 }
 
-/// Starts the members and the console. If there is a `relay`, clients reach the members through it.
-fn start(options: &Options, relay: Option<&Arc<Relay>>, print: Printer) -> Result<Started, DevError> {
+/// Starts the members and the console. With `--chaos`, clients reach the members through a relay.
+fn start(options: &Options, timeline: Arc<Mutex<Timeline>>, print: Printer) -> Result<Started, DevError> {
     // Check the directory and the ports first, so that a refused start creates nothing.
     let size = match &options.data_dir {
         Some(path) => data_dir::cluster_size(path, options.members)?,
         None => options.members.unwrap_or(options::MEMBERS_DEFAULT),
     };
     let Ports { mut members, console } = Ports::reserve(options, size)?;
-    if let Some(relay) = relay {
-        for (index, member) in members.iter_mut().enumerate() {
-            let listener = member.intercept().map_err(|error| DevError::Io("listen for clients", error))?;
-            task::spawn(Arc::clone(relay).serve(listener, index, member.port));
-        }
-    }
     let data_dir = options.data_dir.as_deref().map(|path| DataDir::open(path, size)).transpose()?;
     let is_new = data_dir.as_ref().is_none_or(DataDir::is_new);
     let program = std::env::current_exe().map_err(|error| DevError::Io("find the quorate executable", error))?;
     let scratch = Scratch::create(&program);
     let scratch = scratch.map_err(|error| DevError::Scratch { parent: std::env::temp_dir(), error })?;
-    let cluster = Arc::new(Cluster::start(program, members, data_dir, scratch, options.archive.as_ref())?);
+    let directory = data_dir.as_ref().map_or(scratch.path(), DataDir::path).join("tls");
+    let tls = options.tls.map(|mode| Tls::open(&directory, mode)).transpose();
+    let tls = tls.map_err(|error| DevError::Io("prepare the certificates", error))?;
 
-    let routes = console::playground_router(routes::router(&cluster, print));
+    let (relay, no_port) = (Arc::<Relay>::default(), |error| DevError::Io("listen for clients", error));
+    for (index, member) in members.iter_mut().enumerate() {
+        if options.plan.is_some() {
+            let listener = member.intercept().map_err(no_port)?;
+            task::spawn(Arc::clone(&relay).serve(listener, index, member.port, tls.clone()));
+        }
+        if tls.is_some() {
+            member.add_tls().map_err(no_port)?;
+        }
+    }
+    let flags: Vec<String> = tls.iter().flat_map(Tls::member_flags).chain(options.member_flags.clone()).collect();
+    let cluster = Arc::new(Cluster::start(program, members, data_dir, scratch, &flags)?);
+    let injector = Injector::new(&cluster, relay, timeline, options.plan.clone());
+
+    let routes = console::playground_router(routes::router(&cluster, &injector, print));
     task::spawn(listener::serve(console.listener, Security::new(None, true, false), Tuning::default(), routes));
-    Ok(Started { cluster, console_port: console.port, is_new })
+    Ok(Started { cluster, injector, tls, console_port: console.port, is_new })
 }
 
 /// Waits until every running member serves clients, and knows the endpoints of the others.
@@ -217,15 +232,18 @@ async fn until_ready(cluster: &Cluster, is_new: bool, print: Printer) -> Result<
 }
 
 /// Returns the text that announces the running cluster.
-fn banner(cluster: &Cluster, console_port: u16, keeps_data: bool) -> String {
+fn banner(Started { cluster, tls, console_port, .. }: &Started, options: &Options) -> String {
     let members = cluster.members();
     let size = if members.len() == 1 { "1 member".to_owned() } else { format!("{} members", members.len()) };
     let endpoints = cluster.endpoints();
-    let export = match members[0].port() {
+    let mut export = match options.port {
         options::PORT_DEFAULT => String::new(),
         _ => format!("  export ETCDCTL_ENDPOINTS={endpoints}\n"),
     };
-    let (data, fate) = (cluster.data_path().display(), if keeps_data { "kept" } else { "deleted" });
+    for (name, path) in tls.iter().flat_map(Tls::variables) {
+        export += &format!("  export {name}='{}'\n", path.replace('\'', r"'\''"));
+    }
+    let (data, fate) = (cluster.data_path().display(), if options.data_dir.is_some() { "kept" } else { "deleted" });
     format!(
         "\
 Quorate is running with {size}.

@@ -4,15 +4,23 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
+use rustix::process::{Pid, Signal, kill_process};
+
 use super::parent::{Dev, VALUE, eventually, put, put_body, read, request, send};
 
 /// Starts a cluster with one kind of fault. The command only sleeps, and the test acts as its client.
 fn start(fault: &str, members: &str) -> (Dev, u16) {
-    let script = "echo first ${ETCD_ENDPOINTS%%,*}; exec sleep 300";
-    let flags = ["--chaos", "--seed", "1", "--faults", fault, "--members", members, "--", "sh", "-c", script];
-    let dev = Dev::spawn(&flags, &[]);
+    start_with(&format!("--faults {fault} --members {members}"))
+}
+
+/// Starts a cluster with `flags`. Its command passes when it receives SIGUSR2.
+fn start_with(flags: &str) -> (Dev, u16) {
+    let script = "trap 'exit 0' USR2; echo shell $$ url $QUORATE_DEV_URL first ${ETCD_ENDPOINTS%%,*}; sleep 300 & wait";
+    let flags: Vec<&str> = flags.split(' ').chain(["--chaos", "--seed", "1", "--", "sh", "-c", script]).collect();
+    let mut dev = Dev::spawn(&flags, &[]);
     dev.until_printed("first ");
-    let port = dev.field("first").split_once(':').unwrap().1.parse().unwrap();
+    let [port, console] = ["first", "url"].map(|label| dev.field(label).rsplit_once(':').unwrap().1.parse().unwrap());
+    dev.console = console;
     (dev, port)
 }
 
@@ -81,4 +89,61 @@ fn the_cluster_keeps_its_data_through_the_faults_of_members() {
         dev.until_printed(report);
     }
     eventually("a read succeeds", || post(port, "kv/range", r#"{"key":"key1"}"#).contains(VALUE));
+}
+
+#[test]
+fn only_a_fault_that_a_client_feels_meets_the_requirement() {
+    for (is_felt, code, row) in [(false, 123, "kill 1 0 0 0 0"), (true, 0, "kill 1 1 0 0 1")] {
+        let (mut dev, port) = start_with("--faults none --members 1 --require-faults");
+        put(port, "key1");
+        dev.fault("kill/start");
+        if is_felt {
+            assert_eq!(read(port, "key1"), "");
+        }
+        kill_process(Pid::from_raw(dev.field("shell").parse().unwrap()).unwrap(), Signal::USR2).unwrap();
+        assert_eq!(dev.wait().code(), Some(code));
+        assert!(dev.output().split_whitespace().collect::<Vec<_>>().join(" ").contains(row));
+    }
+}
+
+#[test]
+#[ignore = "slow: waits for several faults"]
+fn faults_that_wait_for_a_lease_or_a_write_do_not_hold_up_the_others() {
+    let (dev, port) = start_with("--faults lease-expiry,lost-reply,pause --members 1 --longest-fault 10ms");
+    dev.fault("random/stop");
+    assert!(post(port, "lease/grant", r#"{"ID":7,"TTL":60}"#).contains("TTL"));
+    dev.fault("random/start");
+    dev.until_printed("Stalled the renewals of lease 0000000000000007");
+    let pauses = dev.output().matches("Paused").count();
+    eventually("other faults follow", || dev.output().matches("Paused").count() >= pauses + 3);
+    assert!(!dev.output().contains("The lease"));
+    assert_eq!(post(port, "lease/grant", r#"{"ID":8,"TTL":60}"#), "", "lost-reply is still waiting");
+    dev.until_printed("Stalled the renewals of lease 0000000000000008");
+}
+
+#[test]
+#[ignore = "slow: waits for several faults"]
+fn long_faults_overlap_until_the_test_stops_them() {
+    let (dev, port) = start_with("--faults outage,quorum-loss --overlap 2 --longest-fault 1h");
+    read(port, "key1");
+    eventually("both faults are active", || {
+        dev.member("m3")["state"] == "stopped" && dev.member("m3")["partitioned"] == true
+    });
+    dev.fault("random/stop");
+    let output = dev.output();
+    put(port, "key1");
+    std::thread::sleep(Duration::from_secs(2));
+    assert_eq!(dev.output(), output);
+}
+
+#[test]
+#[ignore = "slow: waits for the quiet periods"]
+fn random_faults_keep_to_their_period() {
+    let (dev, port) = start_with("--faults outage --members 1 --longest-fault 1h --faults-after 2s --faults-for 8s");
+    let began = Instant::now();
+    eventually("the outage begins", || read(port, "key1").is_empty());
+    assert!(began.elapsed() >= Duration::from_secs(2));
+    dev.fault("outage/wait");
+    put(port, "key1");
+    assert!(dev.try_fault("random/start").1.contains("--faults-for is over"));
 }

@@ -46,6 +46,7 @@ fn each_kind_of_failure_has_its_exit_code() {
         (&["--", "/no/such/program"][..], 127, "Cannot run \"/no/such/program\""),
         (&["--", "/"], 126, "Permission denied"),
         (&["--chaos", "--timeline", "/", "--", "true"], 125, "cannot write the timeline"),
+        (&["--chaos", "--require-faults", "--", "true"], 123, "the command never connected"),
         (&["--timeout", "100ms", "--", "sleep", "300"], 124, "still running after 100ms"),
         (&["--chaos", "--", "sh", "-c", "kill -9 $$"], 137, "FAILED with status 137"),
     ] {

@@ -126,6 +126,18 @@ impl Dev {
         self.try_act(command).unwrap()
     }
 
+    /// Posts to `path` below the playground's faults, and returns the status and the body.
+    pub(super) fn try_fault(&self, path: &str) -> (u16, String) {
+        request(self.console, &format!("POST /playground/faults/{path}"), "", "")
+    }
+
+    /// Runs an action on a fault that must succeed, and returns its report.
+    pub(super) fn fault(&self, path: &str) -> Value {
+        let (status, body) = self.try_fault(path);
+        assert_eq!(status, 200, "{path}: {body}");
+        serde_json::from_str(&body).unwrap()
+    }
+
     /// Returns the playground's entry for the member `name`.
     pub(super) fn member(&self, name: &str) -> Value {
         let state: Value = serde_json::from_str(&request(self.console, "GET /playground", "", "").1).unwrap();

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use quorate_archive::Location;
 use tokio::sync::Mutex;
 
 use super::data_dir::DataDir;
@@ -97,13 +96,13 @@ impl Cluster {
         ports: Vec<Reservation>,
         data_dir: Option<DataDir>,
         scratch: Scratch,
-        archive: Option<&Location>,
+        flags: &[String],
     ) -> Result<Self, DevError> {
         let network = std::env::set_current_dir(scratch.path()).and_then(|()| Network::start(ports.len()));
         let network = network.map_err(|error| DevError::Io("create the sockets between the members", error))?;
         let mut cluster = Self { members: Vec::new(), network, program, acting: Mutex::default(), data_dir, scratch };
         let members =
-            ports.into_iter().enumerate().map(|(index, port)| Member::new(index, port, cluster.data_path(), archive));
+            ports.into_iter().enumerate().map(|(index, port)| Member::new(index, port, cluster.data_path(), flags));
         cluster.members = members.collect();
         for member in &cluster.members {
             cluster.start_member(member).map_err(|error| DevError::Io("start a member", error))?;
@@ -153,6 +152,16 @@ impl Cluster {
         let index = if target == "leader" { self.leader().await? } else { self.find(target)? };
         let _acting = self.acting.lock().await;
         self.apply(action, index).await
+    }
+
+    /// Applies `action` to the members with these indexes, and returns a sentence that reports it.
+    pub(super) async fn act_on_all(&self, action: Action, indexes: &[usize]) -> Result<String, ActionError> {
+        let (_acting, mut names) = (self.acting.lock().await, Vec::new());
+        for index in indexes {
+            self.apply(action, *index).await?;
+            names.push(self.members[*index].name());
+        }
+        Ok(action.report(&names.join(", ")))
     }
 
     /// Undoes every fault, and returns a line for each action that this needed.
@@ -232,11 +241,13 @@ impl Cluster {
         Err(ActionError::NoLeader)
     }
 
-    /// Returns the members that are running, not paused and not cut off, with their indexes.
+    /// Returns whether the member is running, not paused and not cut off.
+    pub(super) fn is_responsive(&self, index: usize) -> bool {
+        self.members[index].is_running() && !self.members[index].status().is_paused && !self.is_partitioned(index)
+    }
+
+    /// Returns the responsive members with their indexes.
     fn responsive_members(&self) -> impl Iterator<Item = (usize, &Member)> {
-        self.members
-            .iter()
-            .enumerate()
-            .filter(|(index, member)| member.is_running() && !member.status().is_paused && !self.is_partitioned(*index))
+        self.members.iter().enumerate().filter(|(index, _)| self.is_responsive(*index))
     }
 }

@@ -6,19 +6,23 @@ use std::convert::Infallible;
 use std::future::pending;
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_system::signals::end_by;
 use tokio::signal::unix::{Signal, SignalKind};
 use tokio::time::sleep;
 
-use super::chaos::{Injector, Relay, Timeline, schedule};
+use super::chaos::{Injector, Timeline, lock};
 use super::cluster::Cluster;
-use super::options::{Chaos, Fixture, Options};
+use super::options::{Chaos, Fixture, Options, URL_VARIABLE};
 use super::signals::Signals;
 use super::supervisor::Supervisor;
+use super::tls::Tls;
 use super::{DevError, Inherited, Started, block_on, listen_for_signals, note, start, until_ready};
 
+/// The exit code if the command has passed, but `--require-faults` is not met.
+const UNTESTED: u8 = 123;
 /// The exit code after `--timeout`, as with the `timeout` program.
 const TIMED_OUT: u8 = 124;
 /// The exit code if `quorate dev` itself fails, which CI can tell from a failed test.
@@ -30,6 +34,7 @@ const GRACE_PERIOD: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum End {
     Exited(u8),
+    Untested,
     TimedOut,
     Interrupted(SignalKind),
 }
@@ -38,6 +43,7 @@ enum End {
 pub(super) fn run(options: &Options, fixture: &Fixture, inherited: &Inherited) -> ExitCode {
     match run_seeds(options, fixture, inherited) {
         Ok(End::Exited(status)) => status.into(),
+        Ok(End::Untested) => UNTESTED.into(),
         Ok(End::TimedOut) => TIMED_OUT.into(),
         // `end_by` reports success in the first process of a container, but an interrupted test has not passed.
         Ok(End::Interrupted(signal)) if std::process::id() == 1 => (128 + signal.as_raw_value() as u8).into(),
@@ -56,7 +62,9 @@ pub(super) fn fail(error: DevError) -> ExitCode {
 fn run_seeds(options: &Options, fixture: &Fixture, inherited: &Inherited) -> Result<End, DevError> {
     let no_directory = |error| DevError::Io("use the working directory", error);
     let directory = std::env::current_dir().map_err(no_directory)?;
-    let Some(chaos) = &fixture.chaos else { return block_on(run_once(options, fixture, inherited, &directory, None)) };
+    let new_timeline = |seed| Arc::new(Mutex::new(Timeline::new(seed)));
+    let run = |timeline: &Arc<Mutex<Timeline>>| block_on(run_once(options, fixture, inherited, &directory, timeline));
+    let Some(chaos) = &fixture.chaos else { return run(&new_timeline(0)) };
     let seeds = match &chaos.seeds {
         Some(seeds) => seeds.clone(),
         None => {
@@ -65,10 +73,11 @@ fn run_seeds(options: &Options, fixture: &Fixture, inherited: &Inherited) -> Res
         }
     };
     for seed in seeds.clone() {
-        let mut timeline = Timeline::new(seed);
+        let timeline = new_timeline(seed);
         // Refuse a bad path before the run, and replace the timeline of an earlier run.
-        save(&timeline, fixture, chaos)?;
-        let end = block_on(run_once(options, fixture, inherited, &directory, Some((chaos, &mut timeline))))?;
+        save(&lock(&timeline), fixture, chaos)?;
+        let end = run(&timeline)?;
+        let timeline = lock(&timeline);
         // The cluster has changed the working directory.
         std::env::set_current_dir(&directory).map_err(no_directory)?;
         if let Err(error) = save(&timeline, fixture, chaos) {
@@ -76,7 +85,7 @@ fn run_seeds(options: &Options, fixture: &Fixture, inherited: &Inherited) -> Res
         }
         if end != End::Exited(0) {
             if timeline.has_faults() {
-                note(&format!("To repeat these faults, use {}.", chaos.flags(seed, options.members)));
+                note(&format!("To repeat these faults, use --chaos --seed {seed}{}.", chaos.schedule_flags));
             }
             chaos.timeline.iter().for_each(|path| note(&format!("The timeline is in {}.", path.display())));
             return Ok(end);
@@ -100,27 +109,28 @@ async fn run_once(
     fixture: &Fixture,
     inherited: &Inherited,
     directory: &Path,
-    mut chaos: Option<(&Chaos, &mut Timeline)>,
+    timeline: &Arc<Mutex<Timeline>>,
 ) -> Result<End, DevError> {
     let (mut signals, child_exits) = listen_for_signals()?;
-    let relay = Relay::new();
-    let Started { cluster, console_port, is_new } = start(options, chaos.is_some().then_some(&relay), note)?;
+    let Started { cluster, injector, tls, console_port, is_new } = start(options, Arc::clone(timeline), note)?;
     tokio::select! {
         biased;
         signal = signals.next() => return Ok(End::Interrupted(signal)),
         ready = until_ready(&cluster, is_new, note) => ready?,
     }
-    let endpoints = cluster.endpoints();
-    note(&format!("Endpoints {endpoints}, console http://127.0.0.1:{console_port}/console/"));
-    chaos.iter_mut().for_each(|(_, timeline)| timeline.start());
-    let command = Supervisor::start(cluster.program(), &fixture.command, directory, &endpoints, inherited);
+    let (endpoints, url) = (cluster.endpoints(), format!("http://127.0.0.1:{console_port}"));
+    note(&format!("Endpoints {endpoints}, console {url}/console/"));
+    if fixture.chaos.is_some() {
+        lock(timeline).start();
+    }
+    let mut variables =
+        vec![("ETCDCTL_ENDPOINTS", endpoints.clone()), ("ETCD_ENDPOINTS", endpoints), (URL_VARIABLE, url)];
+    variables.extend(tls.iter().flat_map(Tls::variables));
+    let command = Supervisor::start(cluster.program(), &fixture.command, directory, variables, inherited);
     let mut command = command.map_err(|error| DevError::Io("start the command", error))?;
 
     let faults = async {
-        if let Some((chaos, timeline)) = &mut chaos {
-            let steps = schedule(timeline.seed(), &chaos.faults, cluster.members().len());
-            Injector::new(&cluster, &relay, timeline).run(steps).await;
-        }
+        injector.run().await;
         pending::<Infallible>().await
     };
     let end = tokio::select! {
@@ -132,26 +142,32 @@ async fn run_once(
         never = faults => match never {},
     };
     match end {
-        End::Exited(_) => {}
+        End::Exited(_) | End::Untested => {}
         End::TimedOut => {
             note(&format!("Stopping the command, because it is still running after {:?}.", fixture.timeout));
-            stop(command, SignalKind::terminate(), &cluster, &mut signals).await;
+            stop(command, SignalKind::terminate(), &cluster, &injector, &mut signals).await;
         }
-        End::Interrupted(signal) => stop(command, signal, &cluster, &mut signals).await,
+        End::Interrupted(signal) => stop(command, signal, &cluster, &injector, &mut signals).await,
     }
-    if let Some((_, timeline)) = chaos {
-        timeline.finish(&match end {
-            End::Exited(0) => "passed".to_owned(),
-            End::Exited(status) => format!("FAILED with status {status}"),
-            End::TimedOut => "FAILED with a timeout".to_owned(),
-            End::Interrupted(_) => "was interrupted".to_owned(),
-        });
-        if end == End::Exited(0) && !timeline.has_faults() {
-            note(match relay.has_had_clients() {
-                true => "Warning: no fault was injected. Run the command for longer, or choose other --faults.",
-                false => "Warning: the command never connected. It must use the addresses in ETCD_ENDPOINTS.",
-            });
-        }
+    let (Some(chaos), Some(plan)) = (&fixture.chaos, &options.plan) else { return Ok(end) };
+    let mut timeline = lock(timeline);
+    let is_untested = end == End::Exited(0) && timeline.felt() == 0;
+    let end = if is_untested && chaos.requires_faults { End::Untested } else { end };
+    let verdict = match end {
+        End::Exited(0) => "passed".to_owned(),
+        End::Exited(status) => format!("FAILED with status {status}"),
+        End::Untested => "FAILED --require-faults".to_owned(),
+        End::TimedOut => "FAILED with a timeout".to_owned(),
+        End::Interrupted(_) => "was interrupted".to_owned(),
+    };
+    timeline.finish(&verdict, &plan.faults);
+    if is_untested {
+        let reason = match (injector.has_had_clients(), timeline.has_faults()) {
+            (false, _) => "the command never connected. It must use the addresses in ETCD_ENDPOINTS.",
+            (true, false) => "no fault was injected. Run the command for longer, or choose other --faults.",
+            (true, true) => "no fault hit a client. Keep the clients busy for longer, or choose other --faults.",
+        };
+        note(&format!("{}: {reason}", if chaos.requires_faults { "Error" } else { "Warning" }));
     }
     Ok(end)
 }
@@ -165,9 +181,16 @@ async fn report_exits(cluster: &Cluster, mut child_exits: Signal) -> Infallible 
 }
 
 /// Passes `signal` to the command, and kills the command after the grace period or another signal.
-async fn stop(mut command: Supervisor, signal: SignalKind, cluster: &Cluster, signals: &mut Signals) {
+async fn stop(
+    mut command: Supervisor,
+    signal: SignalKind,
+    cluster: &Cluster,
+    injector: &Injector,
+    signals: &mut Signals,
+) {
     // The command may need the cluster to clean up.
     let _ = cluster.recover().await;
+    injector.stop_all();
     command.forward(signal);
     tokio::select! {
         _ = command.wait() => {}

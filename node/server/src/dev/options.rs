@@ -1,17 +1,21 @@
 //! The command line of `quorate dev`.
 
 mod fixture;
+mod member_flags;
 
 use std::path::PathBuf;
 
-use quorate_archive::{Location, LocationError};
+use quorate_archive::LocationError;
 use quorate_etcd::pflag::{Args, Flag, ParseError, help_lines};
 use quorate_system::argv::closest;
 
 pub(super) use self::fixture::{Chaos, Fixture};
-use super::chaos::Fault;
+use super::chaos::{Fault, Plan};
 use super::cluster::Action;
+use super::tls;
 
+/// The environment variable in which the command finds the playground.
+pub(super) const URL_VARIABLE: &str = "QUORATE_DEV_URL";
 pub(super) const MEMBERS_DEFAULT: usize = 3;
 /// The sizes that a cluster can have.
 pub(super) const SIZES: [usize; 4] = [1, 3, 5, 7];
@@ -34,6 +38,12 @@ pub(crate) const FLAGS: &[Flag] = &[
         "The console's port. The default is one below --port. 0 picks a free port."),
     Flag::string("archive", "",
         "Continuously back up the cluster to this directory or S3 URL."),
+    Flag::bool("tls",
+        "Serve clients with TLS, using generated certificates."),
+    Flag::bool("client-cert-auth",
+        "Require the generated client certificate. This implies --tls."),
+    Flag::strings("member-flags", "",
+        "More flags for every member, separated by spaces."),
     Flag::duration("timeout", "0s",
         "Stop the command after this time, and exit with code 124. 0 means no limit."),
     Flag::bool("chaos",
@@ -43,7 +53,17 @@ pub(crate) const FLAGS: &[Flag] = &[
     Flag::string("seeds", "",
         "Run the command for each seed in a range such as 0..20, until one fails."),
     Flag::strings("faults", "all",
-        "The faults to inject, separated by commas."),
+        "The random faults, separated by commas, or none. all does not include outage and quorum-loss."),
+    Flag::duration("faults-after", "0s",
+        "Start the random faults this long after the first connection."),
+    Flag::duration("faults-for", "",
+        "End the random faults after this time. By default, they continue until the command exits."),
+    Flag::duration("longest-fault", "",
+        "Let random faults last up to this long. Outages then last at least 75% of it."),
+    Flag::uint("overlap", "1",
+        "The number of random faults at the same time, from 1 to 8."),
+    Flag::bool("require-faults",
+        "Exit with code 123 if the command passes, but no fault has hit a client."),
     Flag::string("timeline", "",
         "Write the timeline of the last run to this HTML file."),
 ];
@@ -65,13 +85,15 @@ pub(super) enum Invocation {
 }
 
 /// The settings of a cluster. A port of 0 means any free port.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Options {
     /// The number of members, if `--members` was given.
     pub(super) members: Option<usize>,
     pub(super) data_dir: Option<PathBuf>,
-    /// The archive, as an absolute location, because each member has its own working directory.
-    pub(super) archive: Option<Location>,
+    pub(super) member_flags: Vec<String>,
+    pub(super) tls: Option<tls::Mode>,
+    /// The random faults, if `--chaos` was given.
+    pub(super) plan: Option<Plan>,
     pub(super) port: u16,
     pub(super) console_port: u16,
 }
@@ -111,15 +133,23 @@ pub(super) enum UsageError {
     NeedsCommand(&'static str),
     #[error("--{0} needs --chaos")]
     NeedsChaos(&'static str),
-    #[error("--timeout cannot be negative")]
-    NegativeTimeout,
+    #[error("--{0} cannot be negative")]
+    Negative(&'static str),
+    #[error("--{0} must be positive")]
+    NotPositive(&'static str),
+    #[error("--overlap must be between 1 and 8")]
+    Overlap,
+    #[error("--faults none cannot be combined with other faults")]
+    NoneAndFaults,
+    #[error("--member-flags: {0}")]
+    MemberFlags(String),
     #[error("--seeds must be a range A..B with A below B; for example, 0..20 runs the seeds 0 to 19")]
     Seeds,
     #[error("pass either --seed or --seeds")]
     SeedAndSeeds,
     #[error("--seeds starts a new cluster for each seed, so it cannot use --data-dir")]
     SeedsAndDataDir,
-    #[error("unknown fault {0:?}: the faults are {all}", all = Fault::ALL.map(Fault::name).join(", "))]
+    #[error("unknown fault {0:?}: the faults are {all}", all = Fault::names())]
     UnknownFault(String),
     #[error("the fault {0} needs at least 3 members")]
     FaultNeedsMembers(String),
@@ -135,6 +165,10 @@ impl UsageError {
                 let is_short = matches!(self, Self::Flag(ParseError::UnknownShorthand(..)));
                 similar
                     .or(is_short.then(|| "If the flag belongs to your command, put -- before the command.".to_owned()))
+            }
+            Self::MemberFlags(_) => Some("Run \"quorate --help\" for the flags of a member.".to_owned()),
+            Self::UnknownAction(typed) if Fault::named(typed).is_some() => {
+                Some(format!("Did you mean \"quoratectl fault start {typed}\"?"))
             }
             Self::UnknownFault(typed) => {
                 closest(typed, Fault::ALL.map(Fault::name)).map(|name| format!("Did you mean \"{name}\"?"))
@@ -184,10 +218,13 @@ impl Invocation {
             (_, [member]) if is_name(member) => format!("/playground/members/{member}/{action}"),
             _ => return Err(UsageError::NoMember(action.clone())),
         };
-        if let Some(flag) = ["members", "data-dir", "archive"].into_iter().find(|flag| args.is_given(flag)) {
+        let start_flags = ["members", "data-dir", "archive", "tls", "client-cert-auth", "member-flags"];
+        if let Some(flag) = start_flags.into_iter().find(|flag| args.is_given(flag)) {
             return Err(UsageError::StartFlag(flag));
         }
-        match options.console_port {
+        let url = std::env::var(URL_VARIABLE).ok().filter(|_| !args.is_given("port") && !args.is_given("console-port"));
+        let port_in = |url: String| url.rsplit_once(':')?.1.split('/').next()?.parse::<u16>().ok();
+        match url.map_or(options.console_port, |url| port_in(url).unwrap_or(0)) {
             0 => Err(UsageError::NoConsolePort),
             console_port => Ok(Self::Command { console_port, path }),
         }
@@ -208,10 +245,15 @@ impl Options {
         if data_dir == Some("") {
             return Err(UsageError::EmptyPath("data-dir"));
         }
+        let plan = args.bool("chaos").then(|| fixture::plan(args, members)).transpose()?;
         let members = args.is_given("members").then_some(members);
-        let archive = args.is_given("archive").then(|| args.string("archive").parse()).transpose()?;
-        let archive = archive.as_ref().map(Location::absolute).transpose().map_err(UsageError::WorkingDirectory)?;
-        Ok(Self { members, data_dir: data_dir.map(PathBuf::from), archive, port, console_port })
+        let member_flags = member_flags::parse(args)?;
+        let tls = if args.bool("client-cert-auth") {
+            Some(tls::Mode::Mutual)
+        } else {
+            args.bool("tls").then_some(tls::Mode::Server)
+        };
+        Ok(Self { members, data_dir: data_dir.map(PathBuf::from), member_flags, tls, plan, port, console_port })
     }
 }
 
@@ -231,6 +273,7 @@ Usage:
 
 COMMAND finds the cluster in ETCD_ENDPOINTS and ETCDCTL_ENDPOINTS. For example:
   quorate dev --chaos --seed 7 -- go test -count=1 ./...
+It can control the faults with 'quoratectl fault', or over HTTP at {URL_VARIABLE}.
 
 MEMBER is a name such as m1, or 'leader'.
 
@@ -264,7 +307,7 @@ mod tests {
         for (line, port, console_port) in
             [("", PORT_DEFAULT, 2378), ("--port 4000", 4000, 3999), ("--port 0", 0, 0), ("--console-port 0", 2379, 0)]
         {
-            let options = Options { members: None, data_dir: None, archive: None, port, console_port };
+            let options = Options { port, console_port, ..Options::default() };
             assert_eq!(parse(line).unwrap(), Invocation::Start(options), "{line}");
         }
     }
@@ -314,6 +357,12 @@ mod tests {
             ("--chaos --seeds 0..0 -- true", &UsageError::Seeds.to_string()),
             ("--chaos --seeds 0..2 --data-dir d -- true", &UsageError::SeedsAndDataDir.to_string()),
             ("--chaos --members 1 --faults partition -- true", "the fault partition needs at least 3 members"),
+            ("--require-faults -- true", "--require-faults needs --chaos"),
+            ("--chaos --overlap 0 -- true", "--overlap must be between 1 and 8"),
+            ("--chaos --longest-fault 0s -- true", "--longest-fault must be positive"),
+            ("--chaos --faults-after -1s -- true", "--faults-after cannot be negative"),
+            ("--chaos --faults none,kill -- true", "--faults none cannot be combined with other faults"),
+            ("--member-flags --wal-dir=w", "--member-flags: 'quorate dev' controls --wal-dir itself"),
             ("start", "unknown action \"start\""),
             ("kill", "kill needs one member: a name such as m1, or leader"),
             ("kill m1 m2", "kill needs one member: a name such as m1, or leader"),

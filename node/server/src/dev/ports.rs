@@ -37,6 +37,8 @@ pub(super) struct Reservation {
     /// The port that clients use.
     pub(super) advertised: u16,
     socket: TcpSocket,
+    /// The port on which the member serves TLS. Only the parent then uses `port`.
+    pub(super) secure: Option<Box<Self>>,
 }
 
 impl Reservation {
@@ -44,6 +46,13 @@ impl Reservation {
     pub(super) fn intercept(&mut self) -> io::Result<TcpListener> {
         let hidden = Self { advertised: self.advertised, ..bind(0)? };
         std::mem::replace(self, hidden).socket.listen(BACKLOG)
+    }
+
+    /// Makes the member serve TLS on its port, and adds a free port without TLS.
+    pub(super) fn add_tls(&mut self) -> io::Result<()> {
+        let plain = Self { advertised: self.advertised, ..bind(0)? };
+        self.secure = Some(Box::new(std::mem::replace(self, plain)));
+        Ok(())
     }
 }
 
@@ -78,7 +87,7 @@ fn bind(port: u16) -> io::Result<Reservation> {
     socket.set_reuseaddr(true)?;
     socket.bind(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))?;
     let port = socket.local_addr()?.port();
-    Ok(Reservation { port, advertised: port, socket })
+    Ok(Reservation { port, advertised: port, socket, secure: None })
 }
 
 fn explain(error: io::Error, port: u16, user: String, flag: &'static str) -> PortError {

@@ -12,7 +12,6 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::SigSet;
-use quorate_archive::Location;
 use rustix::process::{Pid, Signal};
 use serde_json::Value;
 
@@ -51,7 +50,8 @@ pub(super) struct Member {
     port: Reservation,
     data_dir: PathBuf,
     log: PathBuf,
-    archive: Option<Location>,
+    /// The flags that all members have in common.
+    flags: Vec<String>,
     state: Mutex<State>,
 }
 
@@ -75,17 +75,17 @@ pub(super) struct Status {
 
 impl Member {
     /// Returns a stopped member that keeps its data and its log in `directory`.
-    pub(super) fn new(index: usize, port: Reservation, directory: &Path, archive: Option<&Location>) -> Self {
+    pub(super) fn new(index: usize, port: Reservation, directory: &Path, flags: &[String]) -> Self {
         let name = member_name(index);
         let (data_dir, log) = (directory.join(format!("{name}.etcd")), directory.join(format!("{name}.log")));
-        Self { index, name, port, data_dir, log, archive: archive.cloned(), state: Mutex::default() }
+        Self { index, name, port, data_dir, log, flags: flags.to_vec(), state: Mutex::default() }
     }
 
     pub(super) fn name(&self) -> &str {
         &self.name
     }
 
-    /// Returns the port on which the process listens.
+    /// Returns the port on which the process listens without TLS.
     pub(super) fn port(&self) -> u16 {
         self.port.port
     }
@@ -96,7 +96,7 @@ impl Member {
     }
 
     pub(super) fn client_url(&self) -> String {
-        format!("http://{}", self.endpoint())
+        format!("{}://{}", if self.port.secure.is_some() { "https" } else { "http" }, self.endpoint())
     }
 
     pub(super) fn data_dir(&self) -> &Path {
@@ -125,17 +125,18 @@ impl Member {
         let log_offset = log.metadata()?.len();
         let peers: Vec<String> = (0..size).map(|it| format!("{}={}", member_name(it), network::peer_url(it))).collect();
         let (client_url, peer_url) = (self.client_url(), network::peer_url(self.index));
-        let listen_url = format!("http://127.0.0.1:{}", self.port());
+        let secure_url = self.port.secure.as_ref().map(|secure| format!(",https://127.0.0.1:{}", secure.port));
+        let listen_urls = format!("http://127.0.0.1:{}{}", self.port(), secure_url.unwrap_or_default());
         let mut command = Command::new(program);
         command
             .args(["--name", &self.name, "--data-dir"])
             .arg(&self.data_dir)
-            .args(["--listen-client-urls", &listen_url, "--advertise-client-urls", &client_url])
+            .args(["--listen-client-urls", &listen_urls, "--advertise-client-urls", &client_url])
             .args(["--listen-peer-urls", &peer_url, "--initial-advertise-peer-urls", &peer_url])
             .args(["--initial-cluster", &peers.join(","), "--election-timeout", ELECTION_TIMEOUT_MS])
             // This flag also makes the member refuse requests from other web sites.
             .arg("--enable-console")
-            .args(self.archive.iter().map(|archive| format!("--archive={archive}")))
+            .args(&self.flags)
             .current_dir(network::working_directory(self.index))
             .env(PARENT_VARIABLE, std::process::id().to_string())
             // In a separate process group, the member does not receive the terminal's Ctrl-C.

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use axum::extract::{Path, Request, State};
+use axum::extract::{Path, RawQuery, Request, State};
 use axum::http::{HeaderMap, HeaderName, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
@@ -13,18 +13,21 @@ use axum::{Extension, Router};
 use quorate_member::status::Code;
 use serde_json::{Value, json};
 
+use super::chaos::{ControlError, Injector};
 use super::cluster::{Action, ActionError, Cluster};
 use super::{Printer, client};
 
 /// Returns the routes that act on `cluster`, and report each action with `print`.
-pub(super) fn router(cluster: &Arc<Cluster>, print: Printer) -> Router {
+pub(super) fn router(cluster: &Arc<Cluster>, injector: &Arc<Injector>, print: Printer) -> Router {
     Router::new()
         .route("/playground", get(state))
         .route("/playground/recover", post(recover))
         .route("/playground/members/{name}/{action}", post(act))
+        .route("/playground/faults/{name}/{action}", post(control))
         .route("/members/{name}/v3/{*path}", post(relay))
         .route("/members/{name}/metrics", get(relay))
         .layer(Extension(print))
+        .layer(Extension(Arc::clone(injector)))
         .with_state(Arc::clone(cluster))
 }
 
@@ -60,8 +63,31 @@ async fn act(
     complete(print, async move { cluster.act(action, &name).await }).await
 }
 
-async fn recover(State(cluster): State<Arc<Cluster>>, Extension(print): Extension<Printer>) -> Response {
-    complete(print, async move { cluster.recover().await }).await
+async fn recover(
+    State(cluster): State<Arc<Cluster>>,
+    Extension(injector): Extension<Arc<Injector>>,
+    Extension(print): Extension<Printer>,
+) -> Response {
+    complete(print, async move { cluster.recover().await.inspect(|_| injector.stop_all()) }).await
+}
+
+async fn control(
+    Extension(injector): Extension<Arc<Injector>>,
+    Path((name, action)): Path<(String, String)>,
+    RawQuery(query): RawQuery,
+    body: String,
+) -> Response {
+    let result = match body.trim() {
+        "" | "{}" => injector.control(&name, &action, &query.unwrap_or_default()).await,
+        _ => Err(ControlError::Invalid("pass the parameters in the URL, as in ?duration=30s".to_owned())),
+    };
+    let (status, code, error) = match result {
+        Ok(body) => return json_response(StatusCode::OK, &body),
+        Err(error @ ControlError::Invalid(_)) => (StatusCode::BAD_REQUEST, Code::InvalidArgument, error),
+        Err(error @ ControlError::Failed(_)) => (StatusCode::CONFLICT, Code::FailedPrecondition, error),
+        Err(error @ ControlError::TimedOut(_)) => (StatusCode::GATEWAY_TIMEOUT, Code::DeadlineExceeded, error),
+    };
+    error_response(status, code, error.to_string())
 }
 
 /// Runs `action` in a task of its own, so that it is not left half done if the client disconnects.

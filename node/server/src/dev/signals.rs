@@ -16,6 +16,7 @@ pub(super) struct Signals(AsyncFd<SignalFd>);
 
 impl Signals {
     /// Blocks `signals` for the rest of the process's life. The process must not have another thread yet.
+    #[expect(deprecated, reason = "the replacement is unsafe, and `SignalFd` keeps its descriptor open as required")]
     pub(super) fn new(signals: &[Signal]) -> io::Result<Self> {
         let set: SigSet = signals.iter().copied().collect();
         set.thread_block()?;

@@ -37,12 +37,12 @@ pub(super) struct Supervisor {
 }
 
 impl Supervisor {
-    /// Starts `command` in `directory`, with `endpoints` in its environment. `program` is the `quorate` executable.
+    /// Starts `command` in `directory`, with `variables` in its environment. `program` is the `quorate` executable.
     pub(super) fn start(
         program: &Path,
         command: &[String],
         directory: &Path,
-        endpoints: &str,
+        variables: Vec<(&str, String)>,
         inherited: &Inherited,
     ) -> io::Result<Self> {
         let child_exits = child_exits()?;
@@ -50,7 +50,7 @@ impl Supervisor {
             .args([COMMAND, &std::process::id().to_string(), &inherited.encode()])
             .args(command)
             .current_dir(directory)
-            .envs([("ETCDCTL_ENDPOINTS", endpoints), ("ETCD_ENDPOINTS", endpoints)])
+            .envs(variables)
             .spawn()?;
         Ok(Self { child, child_exits })
     }

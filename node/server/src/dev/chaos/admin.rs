@@ -18,6 +18,7 @@ pub(super) struct Admin {
 }
 
 /// A lease that has not been removed yet. Times are in seconds.
+#[derive(Clone, Copy)]
 pub(super) struct Lease {
     pub(super) id: i64,
     pub(super) granted_ttl: i64,
@@ -76,6 +77,10 @@ impl Admin {
         let reply = self.call("lease/timetolive", json!({ "ID": id.to_string(), "keys": true })).await?;
         let (granted_ttl, remaining_ttl) = (integer(&reply["grantedTTL"]), integer(&reply["TTL"]));
         Ok((granted_ttl > 0).then_some(Lease { id, granted_ttl, remaining_ttl, has_keys: !reply["keys"][0].is_null() }))
+    }
+
+    pub(super) async fn revoke(&self, id: i64) -> io::Result<()> {
+        self.call("lease/revoke", json!({ "ID": id.to_string() })).await.map(drop)
     }
 
     /// Calls a method of the KV service, and returns the revision of its reply.

@@ -1,206 +1,195 @@
-//! Carries out a schedule, one fault at a time. A cluster of three or more members therefore keeps its quorum.
+//! Runs each fault as a task, and starts the random faults of a schedule.
 
-use std::io;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout};
+use futures_util::future::select_all;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{sleep, timeout};
 
-use super::admin::{Admin, Lease};
-use super::relay::{LostReply, Relay, Stall};
-use super::schedule::{Fault, Step};
+use super::faults::{FaultError, Injection};
+use super::hits::Counter;
+use super::lock;
+use super::relay::Relay;
+use super::schedule::{Fault, Plan, Step};
 use super::timeline::Timeline;
-use crate::dev::client;
-use crate::dev::cluster::{Action, ActionError, Cluster};
-use crate::dev::process::member_name;
+use crate::dev::cluster::{Action, Cluster};
+use crate::task;
 
-/// How long `lost-reply` waits for a write.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long the cluster has to become healthy after a fault, or to remove a lease after its TTL.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The longest TTL, in seconds, that `lease-expiry` waits for. It is the default of a session in etcd's Go client.
-const TTL_MAX: i64 = 60;
-/// The number of leases among which `lease-expiry` chooses.
-const LEASES_MAX: usize = 32;
-
-/// Why a fault was skipped or cut short.
-#[derive(Debug, thiserror::Error)]
-enum FaultError {
-    #[error("no client has written within {WRITE_TIMEOUT:?}")]
-    NoWrite,
-    #[error("no client is connected")]
-    NoConnection,
-    #[error("no client is watching")]
-    NoWatcher,
-    #[error("there is no lease with a TTL of at most {TTL_MAX}s")]
-    NoLease,
-    #[error("the lease has not expired")]
-    LeaseAlive,
-    #[error("{0} is not healthy after {RECOVERY_TIMEOUT:?}")]
-    Unhealthy(String),
-    #[error(transparent)]
-    Action(#[from] ActionError),
-    #[error(transparent)]
-    Call(#[from] io::Error),
-}
+/// How long the schedule waits for a fault to begin, and for it to end after its duration. A fault that needs longer,
+/// for example because it waits for a write or a lease, continues beside the following faults.
+const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Injects faults into one cluster, and records them.
-pub(in crate::dev) struct Injector<'a> {
-    cluster: &'a Cluster,
-    relay: &'a Relay,
-    timeline: &'a mut Timeline,
+pub(in crate::dev) struct Injector {
+    pub(super) cluster: Arc<Cluster>,
+    pub(super) relay: Arc<Relay>,
+    pub(super) timeline: Arc<Mutex<Timeline>>,
+    /// The settings of `--chaos`. Without them, clients bypass the relay.
+    pub(super) plan: Option<Plan>,
+    /// The actions that faults have applied to members. An action is undone when the last fault releases it.
+    pub(super) holds: Mutex<Vec<(usize, Action)>>,
+    pub(super) random: watch::Sender<Random>,
+    /// All faults so far.
+    pub(super) faults: watch::Sender<Vec<Arc<Handle>>>,
+    /// Limits the random faults of members. Otherwise a slow recovery and the next fault could cost the quorum.
+    member_faults: Semaphore,
 }
 
-impl<'a> Injector<'a> {
-    pub(in crate::dev) fn new(cluster: &'a Cluster, relay: &'a Relay, timeline: &'a mut Timeline) -> Self {
-        Self { cluster, relay, timeline }
+/// The state of the random faults.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Random {
+    Running,
+    /// The test has stopped them, and may start them again.
+    Stopped,
+    /// The time of `--faults-for` is over.
+    Finished,
+}
+
+/// One fault, which may have ended.
+pub(super) struct Handle {
+    pub(super) step: Step,
+    pub(super) is_random: bool,
+    pub(super) hits: Counter,
+    pub(super) progress: watch::Sender<Progress>,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Progress {
+    /// The report that the fault is in place.
+    pub(super) started: Option<String>,
+    /// The fault's position in the timeline, once it has an event.
+    pub(super) span: Option<usize>,
+    pub(super) is_stopping: bool,
+    pub(super) result: Option<Result<(), Arc<FaultError>>>,
+}
+
+impl Injector {
+    pub(in crate::dev) fn new(
+        cluster: &Arc<Cluster>,
+        relay: Arc<Relay>,
+        timeline: Arc<Mutex<Timeline>>,
+        plan: Option<Plan>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            cluster: Arc::clone(cluster),
+            relay,
+            timeline,
+            member_faults: Semaphore::new(plan.as_ref().map_or(1, |plan| plan.overlap)),
+            plan,
+            holds: Mutex::default(),
+            random: watch::Sender::new(Random::Running),
+            faults: watch::Sender::default(),
+        })
     }
 
-    /// Runs `steps`. They begin when the first client connects, because the command may have to compile its tests first.
-    pub(in crate::dev) async fn run(mut self, steps: impl Iterator<Item = Step>) {
+    pub(in crate::dev) fn has_had_clients(&self) -> bool {
+        self.relay.has_had_clients()
+    }
+
+    /// Runs the random faults. Their times count from the first connection, because the command may have to compile its
+    /// tests first.
+    pub(in crate::dev) async fn run(self: &Arc<Self>) {
+        let Some(plan) = &self.plan else { return };
         self.relay.until_first_client().await;
-        for step in steps {
-            sleep(step.gap).await;
-            let result = match step.fault {
-                Fault::LostReply => self.lose_reply(step).await,
-                Fault::Hang => self.hang(step).await,
-                Fault::Partition => self.disturb_member(step, Action::Partition, Action::Heal).await,
-                Fault::LeaderChange => self.change_leader(step).await,
-                Fault::LeaseExpiry => self.expire_lease(step).await,
-                Fault::Compaction => self.compact(step).await,
-                Fault::Kill => self.disturb_member(step, Action::Kill, Action::Restart).await,
-                Fault::Pause => self.disturb_member(step, Action::Pause, Action::Resume).await,
+        sleep(plan.after).await;
+        if timeout(plan.period.unwrap_or(Duration::MAX), self.follow(plan)).await.is_err() {
+            self.random.send_replace(Random::Finished);
+            lock(&self.timeline).announce("Stopping the random faults, because --faults-for is over.");
+            self.stop(|fault| fault.is_random);
+        }
+    }
+
+    /// Makes all current faults end, without waiting for them.
+    pub(in crate::dev) fn stop_all(&self) {
+        self.stop(|_| true);
+    }
+
+    /// Makes the selected faults end, and returns them.
+    pub(super) fn stop(&self, is_selected: impl Fn(&Handle) -> bool) -> Vec<Arc<Handle>> {
+        let faults = self.select(|fault| fault.is_active() && is_selected(fault));
+        faults.iter().for_each(|fault| fault.progress.send_modify(|progress| progress.is_stopping = true));
+        faults
+    }
+
+    pub(super) fn select(&self, is_selected: impl Fn(&Handle) -> bool) -> Vec<Arc<Handle>> {
+        self.faults.borrow().iter().filter(|fault| is_selected(fault)).cloned().collect()
+    }
+
+    /// Starts a fault. It runs in its own task, so that it is never left half done.
+    pub(super) fn start(self: &Arc<Self>, step: Step, is_random: bool) -> Arc<Handle> {
+        let handle = Arc::new(Handle { step, is_random, hits: Counter::default(), progress: watch::Sender::default() });
+        self.faults.send_modify(|faults| faults.push(Arc::clone(&handle)));
+        let (injector, fault) = (Arc::clone(self), Arc::clone(&handle));
+        task::spawn(async move {
+            let permits = u32::from(is_random && !step.fault.needs_relay());
+            let result = match fault.unless_stopped(injector.member_faults.acquire_many(permits)).await {
+                Ok(_permit) => Injection::new(&injector, &fault).run().await,
+                Err(error) => Err(error),
             };
-            match result {
-                Ok(()) => self.timeline.end(),
-                Err(error) => self.timeline.abandon(step.fault, &error.to_string()),
+            let (span, mut timeline) = (fault.progress.borrow().span, lock(&injector.timeline));
+            match (span, &result) {
+                (Some(span), _) => timeline.end(span, result.as_ref().err().map(ToString::to_string)),
+                (None, Ok(()) | Err(FaultError::Stopped)) => {}
+                (None, Err(error)) => timeline.skip(step.fault, &error.to_string()),
             }
-        }
+            fault.progress.send_modify(|progress| progress.result = Some(result.map_err(Arc::new)));
+            injector.faults.send_modify(|_| ());
+        });
+        handle
     }
 
-    async fn lose_reply(&mut self, step: Step) -> Result<(), FaultError> {
-        let lost = timeout(WRITE_TIMEOUT, self.relay.lose_reply(step.duration)).await;
-        let Ok(Ok(LostReply { rpc, member })) = lost else { return Err(FaultError::NoWrite) };
-        self.timeline.begin(step.fault, &format!("Dropped {}'s reply to a committed {rpc:?}.", member_name(member)));
-        sleep(step.duration).await;
-        self.timeline.add("Closed that connection.");
-        Ok(())
-    }
-
-    async fn hang(&mut self, step: Step) -> Result<(), FaultError> {
-        let stall = Stall::UpTo(self.relay.newest_connection().ok_or(FaultError::NoConnection)?);
-        let _stalled = self.relay.stall(stall);
-        self.timeline.begin(step.fault, &format!("Stalled {}.", self.connections(stall)));
-        sleep(step.duration).await;
-        self.timeline.add("Delivered the delayed data.");
-        Ok(())
-    }
-
-    async fn disturb_member(&mut self, step: Step, action: Action, undo: Action) -> Result<(), FaultError> {
-        let leader = self.cluster.leader().await?;
-        let index = step.member.unwrap_or(leader);
-        let (name, role) = (member_name(index), if index == leader { " It was the leader." } else { "" });
-        if !self.cluster.members()[index].is_running() {
-            return Err(ActionError::Stopped(name).into());
-        }
-        self.timeline.begin(step.fault, &(self.cluster.act(action, &name).await? + role));
-        sleep(step.duration).await;
-        self.timeline.add(&self.cluster.act(undo, &name).await?);
-        self.until_healthy().await
-    }
-
-    async fn change_leader(&mut self, step: Step) -> Result<(), FaultError> {
-        let (leader, admin) = self.leader().await?;
-        let others: Vec<usize> = (0..self.cluster.members().len()).filter(|index| *index != leader).collect();
-        let successor = member_name(*step.choose(&others).expect("a single member's schedule has no leader change"));
-        admin.move_leader(&successor).await?;
-        self.timeline.begin(step.fault, &format!("Moved the leadership from {} to {successor}.", member_name(leader)));
-        Ok(())
-    }
-
-    /// Keeps the renewals of one lease from arriving, until the leader expires it. Other connections are not affected, so
-    /// another client can take over a lock while its holder still runs.
-    async fn expire_lease(&mut self, step: Step) -> Result<(), FaultError> {
-        let (_, admin) = self.leader().await?;
-        let leases = short_leases(&admin).await?;
-        let &Lease { id, granted_ttl, mut remaining_ttl, .. } = step.choose(&leases).ok_or(FaultError::NoLease)?;
-        let _stalled = self.relay.stall(Stall::Renewing(id));
-        self.timeline.begin(step.fault, &format!("Stalled the renewals of lease {id:016x} (TTL {granted_ttl}s)."));
-        let deadline = Instant::now() + Duration::from_secs(granted_ttl.unsigned_abs()) + RECOVERY_TIMEOUT;
-        while let Some(lease) = admin.lease(id).await? {
-            if Instant::now() >= deadline {
-                return Err(FaultError::LeaseAlive);
+    async fn follow(self: &Arc<Self>, plan: &Plan) {
+        let (seed, mut turns) = (lock(&self.timeline).seed(), Vec::new());
+        for step in plan.steps(seed, self.cluster.members().len()) {
+            if turns.len() == plan.overlap {
+                turns = select_all(turns).await.2;
             }
-            remaining_ttl = lease.remaining_ttl;
-            sleep(POLL_INTERVAL).await;
-        }
-        self.timeline.add(if remaining_ttl <= 1 { "The lease has expired." } else { "The lease is gone." });
-        sleep(step.duration).await;
-        self.timeline.add(&format!("Delivered the delayed data of {}.", self.connections(Stall::Renewing(id))));
-        Ok(())
-    }
-
-    /// Lets the watchers fall behind, compacts the revisions that they have missed, and makes them reconnect.
-    async fn compact(&mut self, step: Step) -> Result<(), FaultError> {
-        let (_, admin) = self.leader().await?;
-        if self.relay.count(Stall::Watching) == 0 {
-            return Err(FaultError::NoWatcher);
-        }
-        let _watchers = self.relay.stall(Stall::Watching);
-        self.timeline.begin(step.fault, &format!("Stalled {} with a watch.", self.connections(Stall::Watching)));
-        let seen = admin.revision().await?;
-        sleep(step.duration).await;
-        // Stalling the other clients as well keeps them from reading the key that advances the revision.
-        let _all = self.relay.stall(Stall::All);
-        let mut revision = admin.revision().await?;
-        // A watcher resumes at `seen + 1` at most, which fails only if a later revision is compacted.
-        if revision <= seen + 1 {
-            revision = admin.advance_revision().await?;
-        }
-        admin.compact(revision).await?;
-        self.until_healthy().await?;
-        self.relay.close(Stall::Watching);
-        self.timeline.add(&format!("Compacted at revision {revision}, and closed the watchers' connections."));
-        Ok(())
-    }
-
-    /// Waits until every running member has served a linearizable read, and has therefore applied all earlier writes.
-    async fn until_healthy(&self) -> Result<(), FaultError> {
-        let deadline = Instant::now() + RECOVERY_TIMEOUT;
-        for member in self.cluster.members() {
-            while member.is_running() && !client::is_ready(member.port()).await {
-                if Instant::now() >= deadline {
-                    return Err(FaultError::Unhealthy(member.name().to_owned()));
-                }
-                sleep(POLL_INTERVAL).await;
+            sleep(step.gap).await;
+            let _ = self.random.subscribe().wait_for(|random| *random == Random::Running).await;
+            if self.select(|other| other.step.fault == step.fault && other.blocks_its_kind()).len() < plan.overlap {
+                turns.push(task::spawn(self.start(step, true).until_turn_ends()));
             }
-        }
-        Ok(())
-    }
-
-    /// Returns the index of the leader, and a client of it.
-    async fn leader(&self) -> Result<(usize, Admin), FaultError> {
-        let index = self.cluster.leader().await?;
-        Ok((index, Admin::connect(self.cluster.members()[index].port()).await?))
-    }
-
-    /// Returns the number of connections that `stall` selects, with its noun.
-    fn connections(&self, stall: Stall) -> String {
-        match self.relay.count(stall) {
-            1 => "1 connection".to_owned(),
-            count => format!("{count} connections"),
         }
     }
 }
 
-/// Returns a sample of the leases that can expire soon. If some of them have keys, the others are left out.
-async fn short_leases(admin: &Admin) -> io::Result<Vec<Lease>> {
-    let (ids, mut leases) = (admin.lease_ids().await?, Vec::new());
-    for id in ids.iter().step_by(ids.len() / LEASES_MAX + 1) {
-        leases.extend(admin.lease(*id).await?.filter(|lease| lease.granted_ttl <= TTL_MAX));
+impl Handle {
+    pub(super) fn is_active(&self) -> bool {
+        self.progress.borrow().result.is_none()
     }
-    if leases.iter().any(|lease| lease.has_keys) {
-        leases.retain(|lease| lease.has_keys);
+
+    pub(super) fn is_felt(&self) -> bool {
+        lock(&self.hits).is_felt()
     }
-    Ok(leases)
+
+    /// Waits until `holds` is true or the fault has ended.
+    pub(super) async fn until(&self, holds: fn(&Progress) -> bool) -> Progress {
+        let mut progress = self.progress.subscribe();
+        progress.wait_for(|it| it.result.is_some() || holds(it)).await.expect("the handle has the sender").clone()
+    }
+
+    /// Runs `future`, but drops it if the fault is stopped first.
+    pub(super) async fn unless_stopped<T>(&self, future: impl Future<Output = T>) -> Result<T, FaultError> {
+        tokio::select! {
+            biased;
+            value = future => Ok(value),
+            _ = self.until(|progress| progress.is_stopping) => Err(FaultError::Stopped),
+        }
+    }
+
+    /// Returns whether the schedule skips further faults of this kind, so that waiting faults do not pile up. A lease that
+    /// no client renews must not protect the other leases.
+    fn blocks_its_kind(&self) -> bool {
+        let has_idle_lease =
+            self.step.fault == Fault::LeaseExpiry && self.progress.borrow().span.is_some() && !self.is_felt();
+        self.is_random && self.is_active() && !has_idle_lease
+    }
+
+    /// Waits until the schedule may continue.
+    async fn until_turn_ends(self: Arc<Self>) {
+        if timeout(WAIT_MAX, self.until(|progress| progress.span.is_some())).await.is_ok() {
+            let _ = timeout(self.step.duration + WAIT_MAX, self.until(|_| false)).await;
+        }
+    }
 }

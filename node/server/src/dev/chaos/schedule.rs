@@ -1,4 +1,4 @@
-//! The sequence of faults, as a pure function of the seed, the chosen faults and the cluster's size.
+//! The sequence of faults, as a pure function of the seed, the plan and the cluster's size.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -19,10 +19,12 @@ pub(in crate::dev) enum Fault {
     Compaction,
     Kill,
     Pause,
+    Outage,
+    QuorumLoss,
 }
 
 impl Fault {
-    pub(in crate::dev) const ALL: [Self; 8] = [
+    pub(in crate::dev) const ALL: [Self; 10] = [
         Self::LostReply,
         Self::Hang,
         Self::Partition,
@@ -31,7 +33,23 @@ impl Fault {
         Self::Compaction,
         Self::Kill,
         Self::Pause,
+        Self::Outage,
+        Self::QuorumLoss,
     ];
+
+    /// Returns the faults of `--faults all`, which leave the cluster its quorum.
+    pub(in crate::dev) fn defaults() -> Vec<Self> {
+        Self::ALL.into_iter().filter(|fault| !fault.is_outage()).collect()
+    }
+
+    pub(in crate::dev) fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|fault| fault.name() == name)
+    }
+
+    /// Returns all names, for an error message.
+    pub(in crate::dev) fn names() -> String {
+        Self::ALL.map(Self::name).join(", ")
+    }
 
     /// Returns the name in `--faults` and in the timeline.
     pub(in crate::dev) fn name(self) -> &'static str {
@@ -44,6 +62,8 @@ impl Fault {
             Self::Compaction => "compaction",
             Self::Kill => "kill",
             Self::Pause => "pause",
+            Self::Outage => "outage",
+            Self::QuorumLoss => "quorum-loss",
         }
     }
 
@@ -58,12 +78,29 @@ impl Fault {
             Self::Compaction => "The history is compacted while the watchers are disconnected.",
             Self::Kill => "A member is killed, and later restarted.",
             Self::Pause => "A member is frozen, and later resumed.",
+            Self::Outage => "All members are killed, and later restarted. Not a default.",
+            Self::QuorumLoss => "All members are cut off from each other. Not a default.",
         }
     }
 
     /// Returns whether a cluster of `size` members can have this fault.
     pub(in crate::dev) fn applies_to(self, size: usize) -> bool {
-        size > 1 || !matches!(self, Self::Partition | Self::LeaderChange)
+        size > 1 || !matches!(self, Self::Partition | Self::LeaderChange | Self::QuorumLoss)
+    }
+
+    /// Returns whether this fault affects all members.
+    pub(super) fn is_outage(self) -> bool {
+        matches!(self, Self::Outage | Self::QuorumLoss)
+    }
+
+    /// Returns whether this fault acts on the clients' connections, and not on members.
+    pub(super) fn needs_relay(self) -> bool {
+        matches!(self, Self::LostReply | Self::Hang | Self::LeaseExpiry | Self::Compaction)
+    }
+
+    /// Returns whether this fault is a single event, and not a state that can last for any time.
+    fn is_event(self) -> bool {
+        matches!(self, Self::LostReply | Self::LeaderChange | Self::LeaseExpiry | Self::Compaction)
     }
 
     fn draw_duration(self, rng: &mut Rng) -> Duration {
@@ -77,11 +114,41 @@ impl Fault {
             // This is long enough for an election.
             Self::Partition => draw_ms(rng, 1500..4000),
             Self::LeaseExpiry | Self::Compaction => draw_ms(rng, 300..1000),
+            Self::Outage | Self::QuorumLoss => draw_ms(rng, 3000..7000),
         }
     }
 }
 
-/// One fault of a schedule.
+/// The settings of the random faults.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::dev) struct Plan {
+    pub(in crate::dev) faults: Vec<Fault>,
+    /// The quiet time after the first connection.
+    pub(in crate::dev) after: Duration,
+    /// The time with faults, if it is limited.
+    pub(in crate::dev) period: Option<Duration>,
+    /// The limit of a fault's duration. Outages come close to it, and so do a quarter of the other lasting faults.
+    pub(in crate::dev) longest: Option<Duration>,
+    /// The number of faults that the schedule runs at the same time.
+    pub(in crate::dev) overlap: usize,
+}
+
+impl Plan {
+    /// Returns the steps of `seed` for `size` members.
+    pub(super) fn steps(&self, seed: u64, size: usize) -> impl Iterator<Item = Step> {
+        // With a separate generator, `longest` changes only the durations.
+        let mut rng = Rng::new(!seed);
+        schedule(seed, &self.faults, size).map(move |step| {
+            let Some(longest) = self.longest else { return step };
+            let is_long = step.fault.is_outage() || (!step.fault.is_event() && rng.chance(1, 4));
+            let duration =
+                if is_long { longest * (75 + rng.below(26) as u32) / 100 } else { step.duration.min(longest) };
+            Step { duration, ..step }
+        })
+    }
+}
+
+/// One fault of a schedule, or one that a test has requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::dev) struct Step {
     /// The time between the end of the previous fault and this one.
@@ -91,11 +158,19 @@ pub(in crate::dev) struct Step {
     pub(super) duration: Duration,
     /// The index of the member to partition, kill or pause, or `None` for the current leader.
     pub(super) member: Option<usize>,
+    /// The lease to expire, if a test has named it.
+    pub(super) lease: Option<i64>,
     /// Selects among candidates that are known only at run time, such as leases.
     choice: usize,
 }
 
 impl Step {
+    /// Returns the step for a test's request without parameters. A lasting fault continues until the test stops it.
+    pub(super) fn requested(fault: Fault) -> Self {
+        let duration = if fault.is_event() { Duration::ZERO } else { Duration::MAX };
+        Self { gap: Duration::ZERO, fault, duration, member: None, lease: None, choice: 0 }
+    }
+
     /// Returns this step's choice among `candidates`, or `None` if there are none.
     pub(super) fn choose<'a, T>(&self, candidates: &'a [T]) -> Option<&'a T> {
         candidates.get(self.choice.checked_rem(candidates.len())?)
@@ -105,7 +180,7 @@ impl Step {
 /// Returns the schedule of `seed` for `size` members. It is endless, unless none of `faults` applies to that size.
 ///
 /// The schedule consists of rounds that have each fault once, so that a short run sees as many kinds as possible.
-pub(in crate::dev) fn schedule(seed: u64, faults: &[Fault], size: usize) -> impl Iterator<Item = Step> {
+fn schedule(seed: u64, faults: &[Fault], size: usize) -> impl Iterator<Item = Step> {
     let (mut rng, mut round) = (Rng::new(seed), Vec::new());
     std::iter::from_fn(move || {
         if round.is_empty() {
@@ -117,6 +192,7 @@ pub(in crate::dev) fn schedule(seed: u64, faults: &[Fault], size: usize) -> impl
             fault,
             duration: fault.draw_duration(&mut rng),
             member: rng.chance(2, 3).then(|| rng.below(size as u64) as usize),
+            lease: None,
             choice: rng.below(1 << 16) as usize,
         })
     })
@@ -141,8 +217,26 @@ mod tests {
     #[test]
     fn every_round_has_every_fault() {
         for seed in 0..50 {
-            let faults: Vec<Fault> = schedule(seed, &Fault::ALL, 3).take(24).map(|step| step.fault).collect();
-            assert!(faults.chunks(8).all(|round| Fault::ALL.iter().all(|fault| round.contains(fault))), "{faults:?}");
+            let faults: Vec<Fault> = schedule(seed, &Fault::ALL, 3).take(30).map(|step| step.fault).collect();
+            assert!(faults.chunks(10).all(|round| Fault::ALL.iter().all(|fault| round.contains(fault))), "{faults:?}");
+        }
+    }
+
+    #[test]
+    fn outages_come_close_to_the_longest_duration_and_no_fault_exceeds_it() {
+        for longest in [Duration::from_millis(200), Duration::from_secs(40)] {
+            let plan = Plan {
+                faults: Fault::ALL.into(),
+                after: Duration::ZERO,
+                period: None,
+                longest: Some(longest),
+                overlap: 1,
+            };
+            let (long, short): (Vec<Step>, _) =
+                plan.steps(3, 3).take(300).partition(|it| it.duration >= longest * 3 / 4);
+            assert!(long.iter().all(|step| step.duration <= longest));
+            assert!(long.iter().any(|step| step.fault == Fault::Hang));
+            assert!(!short.iter().any(|step| step.fault.is_outage()));
         }
     }
 

@@ -1,16 +1,19 @@
-//! Recognizes watches, lease renewals and the replies to writes in a client's connection, so that faults can aim at them.
+//! Recognizes the calls in a client's connection, so that faults can aim at them and count them.
 //!
-//! The tap understands gRPC and the JSON gateway over HTTP/1. It only observes, so input that it cannot parse still
-//! reaches the member unchanged.
+//! The tap understands gRPC and the JSON gateway. It only observes, so input that it cannot parse still reaches the
+//! member unchanged.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::BytesMut;
 use prost::Message;
 use quorate_api::etcdserverpb::response_op::Response;
 use quorate_api::etcdserverpb::{LeaseKeepAliveRequest, TxnResponse};
-use quorate_member::rpc::Rpc;
+use quorate_member::rpc::{Rpc, Shape};
 
+use super::hits::Counter;
+use super::lock;
 use crate::listener::frame::{self, HEADER_BYTES, Header, PREFACE};
 use crate::listener::normalize::hpack::{BLOCK_BYTES_MAX, Fields};
 
@@ -26,13 +29,80 @@ pub(super) struct Tap {
     block: Vec<u8>,
     fields: Fields,
     /// The calls in progress, by stream. HTTP/1 uses stream 0.
-    calls: BTreeMap<u32, Rpc>,
+    calls: BTreeMap<u32, Call>,
+}
+
+struct Call {
+    /// The method, or `None` for another request, such as one to the v2 API.
+    rpc: Option<Rpc>,
+    is_json: bool,
+    /// Whether an HTTP/1 call has its reply. It is kept, because more of the reply may follow.
+    is_answered: bool,
+    /// The faults that have counted this call.
+    hit_by: Vec<Counter>,
+}
+
+impl Call {
+    /// Returns the call for a request's `target`, which is a path with an optional query.
+    fn at(target: &str) -> Self {
+        let grpc = Rpc::at(target);
+        let after_version = target.split('?').next().and_then(|path| path.splitn(3, '/').nth(2)).unwrap_or_default();
+        let rpc = grpc.or_else(|| Rpc::ALL.iter().copied().find(|rpc| rpc.row().json_paths.contains(&after_version)));
+        Self { rpc, is_json: grpc.is_none(), is_answered: false, hit_by: Vec::new() }
+    }
+
+    /// Returns whether the call outlasts its first reply. JSON clients send a request for each renewal.
+    fn is_stream(&self) -> bool {
+        self.rpc.is_some_and(|rpc| rpc.row().shape != Shape::Unary && !(self.is_json && rpc == Rpc::LeaseKeepAlive))
+    }
+
+    /// Returns the method if `data` is the reply to a successful write. A failed gRPC call has no data.
+    fn written(&self, data: &[u8]) -> Option<Rpc> {
+        let has = |field: &str| String::from_utf8_lossy(data).contains(field);
+        self.rpc.filter(|rpc| match (*rpc, self.is_json) {
+            (Rpc::Txn, true) => has("\"response_put\"") || has("\"response_delete_range\""),
+            (Rpc::Txn, false) => decode(data).is_some_and(|txn| has_written(&txn)),
+            (rpc, is_json) => is_write(rpc) && (!is_json || has("\"header\"")),
+        })
+    }
+
+    /// Returns the lease that `data` from the client renews, if it is a renewal. The inner `None` is an unknown ID.
+    fn renewal(&self, data: &[u8]) -> Option<Option<i64>> {
+        if self.rpc != Some(Rpc::LeaseKeepAlive) || data.is_empty() {
+            return None;
+        }
+        if !self.is_json {
+            return Some(decode::<LeaseKeepAliveRequest>(data).map(|request| request.id));
+        }
+        let text = String::from_utf8_lossy(data);
+        // A request's head may arrive before its body.
+        let Some((_, rest)) = text.split_once("\"ID\"") else { return (!text.ends_with("\r\n\r\n")).then_some(None) };
+        Some(rest.split_once([',', '}']).and_then(|(id, _)| id.trim().trim_matches([':', ' ', '"']).parse().ok()))
+    }
 }
 
 impl Tap {
     /// Returns whether the connection has an open watch stream.
     pub(super) fn is_watching(&self) -> bool {
-        self.calls.values().any(|rpc| *rpc == Rpc::Watch)
+        self.calls.values().any(|call| call.rpc == Some(Rpc::Watch))
+    }
+
+    /// Adds the calls in progress to `hits`, unless they are already counted there.
+    pub(super) fn hit(&mut self, hits: &Counter, includes_streams: bool) {
+        for call in self.calls.values_mut().filter(|call| !call.is_answered && (includes_streams || !call.is_stream()))
+        {
+            if !call.hit_by.iter().rev().any(|other| Arc::ptr_eq(other, hits)) {
+                call.hit_by.push(Arc::clone(hits));
+                match call.is_stream() {
+                    true => lock(hits).streams += 1,
+                    false => lock(hits).calls += 1,
+                }
+            }
+        }
+    }
+
+    pub(super) fn forget_calls(&mut self) {
+        self.calls.clear();
     }
 
     /// Observes bytes from the client, and returns the leases that they renew. `None` is a lease with an unknown ID.
@@ -48,39 +118,32 @@ impl Tap {
         }
         match self.is_http2 {
             None => Vec::new(),
-            Some(true) => self.grpc_request(),
-            Some(false) => self.json_request(),
+            Some(true) => self.http2_request(),
+            Some(false) => self.http1_request(),
         }
     }
 
     /// Observes bytes from the member. If they contain the reply to a successful write, returns its method.
     pub(super) fn reply(&mut self, bytes: &[u8]) -> Option<Rpc> {
         if self.is_http2 == Some(false) {
-            let rpc = self.calls.get(&0).copied().filter(|rpc| is_write(*rpc))?;
-            let text = String::from_utf8_lossy(bytes);
-            let has_written = match rpc {
-                Rpc::Txn => text.contains("\"response_put\"") || text.contains("\"response_delete_range\""),
-                _ => text.starts_with("HTTP/1.1 200") || text.starts_with("HTTP/1.0 200"),
-            };
-            return has_written.then_some(rpc);
+            let call = self.calls.get_mut(&0)?;
+            call.is_answered = !call.is_stream();
+            return call.written(bytes);
         }
         self.from_member.extend_from_slice(bytes);
         let mut written = None;
         while let Some((header, payload)) = next_frame(&mut self.from_member) {
-            let Some(&rpc) = self.calls.get(&header.stream) else { continue };
-            // A failed call has no DATA frame.
-            let is_result = header.kind == frame::DATA && is_write(rpc);
-            if is_result && (rpc != Rpc::Txn || decode(&payload).is_some_and(|txn| has_written(&txn))) {
-                written = Some(rpc);
-            }
-            if is_result || header.kind == frame::RST_STREAM || header.flags & frame::END_STREAM != 0 {
+            let Some(call) = self.calls.get(&header.stream) else { continue };
+            let write = if header.kind == frame::DATA { call.written(&payload) } else { None };
+            written = write.or(written);
+            if write.is_some() || header.kind == frame::RST_STREAM || header.flags & frame::END_STREAM != 0 {
                 self.calls.remove(&header.stream);
             }
         }
         written
     }
 
-    fn grpc_request(&mut self) -> Vec<Option<i64>> {
+    fn http2_request(&mut self) -> Vec<Option<i64>> {
         let mut renewals = Vec::new();
         while let Some((header, payload)) = next_frame(&mut self.from_client) {
             match header.kind {
@@ -88,12 +151,12 @@ impl Tap {
                     self.block.extend_from_slice(content(header, &payload).unwrap_or_default());
                     if header.flags & frame::END_HEADERS != 0 {
                         let path = self.fields.path(&std::mem::take(&mut self.block));
-                        self.calls.extend(path.and_then(|path| Some((header.stream, Rpc::at(&path)?))));
+                        self.calls.extend(path.map(|path| (header.stream, Call::at(&path))));
                     }
                 }
-                frame::DATA if !payload.is_empty() && self.calls.get(&header.stream) == Some(&Rpc::LeaseKeepAlive) => {
-                    let request = content(header, &payload).and_then(decode::<LeaseKeepAliveRequest>);
-                    renewals.push(request.map(|request| request.id));
+                frame::DATA => {
+                    let data = content(header, &payload).unwrap_or_default();
+                    renewals.extend(self.calls.get(&header.stream).and_then(|call| call.renewal(data)));
                 }
                 frame::RST_STREAM => _ = self.calls.remove(&header.stream),
                 _ => {}
@@ -103,15 +166,15 @@ impl Tap {
     }
 
     /// Observes HTTP/1. Clients wait for each reply, so a request line arrives at the start of a read.
-    fn json_request(&mut self) -> Vec<Option<i64>> {
+    fn http1_request(&mut self) -> Vec<Option<i64>> {
         let bytes = self.from_client.split();
-        if let Some(rest) = bytes.strip_prefix(b"POST /").or(bytes.strip_prefix(b"GET /")) {
-            let target = String::from_utf8_lossy(rest.split(|byte| b" ?".contains(byte)).next().unwrap_or_default());
-            let path = target.split_once('/').map_or("", |(_version, path)| path);
-            let rpc = Rpc::ALL.iter().find(|rpc| rpc.row().json_paths.contains(&path));
-            self.calls = rpc.map(|rpc| (0, *rpc)).into_iter().collect();
+        let mut words = bytes[..].split(|byte| *byte == b' ');
+        if let (Some(b"GET" | b"POST" | b"PUT" | b"DELETE"), Some(target @ [b'/', ..])) = (words.next(), words.next()) {
+            self.calls.insert(0, Call::at(&String::from_utf8_lossy(target)));
         }
-        if self.calls.get(&0) == Some(&Rpc::LeaseKeepAlive) { vec![None] } else { Vec::new() }
+        let Some(call) = self.calls.get_mut(&0) else { return Vec::new() };
+        call.is_answered = false;
+        call.renewal(&bytes).into_iter().collect()
     }
 }
 

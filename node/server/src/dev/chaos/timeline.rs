@@ -4,6 +4,8 @@ use std::time::{Duration, Instant};
 
 use time::OffsetDateTime;
 
+use super::hits::{Counter, Hits, counted};
+use super::lock;
 use super::schedule::Fault;
 use crate::dev::note;
 
@@ -23,6 +25,8 @@ pub(in crate::dev) struct Timeline {
     spans: Vec<Span>,
     /// The faults that were skipped, with each distinct reason.
     skipped: Vec<(Fault, String)>,
+    /// The hits of each kind of fault in a finished run.
+    table: String,
     /// The duration and the summary of a finished run.
     result: Option<(Duration, String)>,
 }
@@ -33,12 +37,13 @@ struct Span {
     /// The fault's events. There is at least one.
     events: Vec<(Duration, String)>,
     ended: Option<Duration>,
+    hits: Counter,
 }
 
 impl Timeline {
     pub(in crate::dev) fn new(seed: u64) -> Self {
         let started = (Instant::now(), OffsetDateTime::now_utc());
-        Self { seed, started, spans: Vec::new(), skipped: Vec::new(), result: None }
+        Self { seed, started, spans: Vec::new(), skipped: Vec::new(), table: String::new(), result: None }
     }
 
     pub(in crate::dev) fn seed(&self) -> u64 {
@@ -49,49 +54,76 @@ impl Timeline {
         !self.spans.is_empty()
     }
 
+    /// Returns the number of faults that a client could feel.
+    pub(in crate::dev) fn felt(&self) -> usize {
+        self.spans.iter().filter(|span| lock(&span.hits).is_felt()).count()
+    }
+
     /// Records that the command starts now.
     pub(in crate::dev) fn start(&mut self) {
-        *self = Self::new(self.seed);
+        self.started = (Instant::now(), OffsetDateTime::now_utc());
         note(&format!("Running seed {}.", self.seed));
     }
 
-    /// Records the first event of a fault.
-    pub(super) fn begin(&mut self, fault: Fault, text: &str) {
-        self.spans.push(Span { fault, events: Vec::new(), ended: None });
-        self.add(text);
+    /// Adds a span for a fault, and returns its position. The caller must add its first event.
+    pub(super) fn begin(&mut self, fault: Fault, hits: &Counter) -> usize {
+        self.spans.push(Span { fault, events: Vec::new(), ended: None, hits: Counter::clone(hits) });
+        self.spans.len() - 1
     }
 
-    /// Records another event of the current fault.
-    pub(super) fn add(&mut self, text: &str) {
-        let (now, span) = (self.started.0.elapsed(), self.spans.last_mut().expect("a fault has begun"));
-        print(now, span.fault, text);
+    /// Records an event of a fault.
+    pub(super) fn add(&mut self, span: usize, text: &str) {
+        let (now, span) = (self.started.0.elapsed(), &mut self.spans[span]);
+        print(now, span.fault.name(), text);
         span.events.push((now, text.to_owned()));
     }
 
-    /// Records that the current fault is over.
-    pub(super) fn end(&mut self) {
-        self.spans.last_mut().expect("a fault has begun").ended = Some(self.started.0.elapsed());
+    /// Records that a fault is over, with the reason if it was cut short.
+    pub(super) fn end(&mut self, span: usize, reason: Option<String>) {
+        if let Some(reason) = reason {
+            self.add(span, &format!("Gave up: {reason}."));
+        }
+        self.spans[span].ended = Some(self.started.0.elapsed());
     }
 
-    /// Records that `fault` could not begin or continue. A skip is not reported again for the same reason.
-    pub(super) fn abandon(&mut self, fault: Fault, reason: &str) {
+    /// Records that `fault` could not begin. A skip is not reported again for the same reason.
+    pub(super) fn skip(&mut self, fault: Fault, reason: &str) {
         let skip = (fault, format!("Skipped: {reason}."));
-        if self.spans.last().is_some_and(|span| span.ended.is_none()) {
-            self.add(&format!("Gave up: {reason}."));
-            self.end();
-        } else if !self.skipped.contains(&skip) {
-            print(self.started.0.elapsed(), fault, &skip.1);
+        if !self.skipped.contains(&skip) {
+            print(self.started.0.elapsed(), fault.name(), &skip.1);
             self.skipped.push(skip);
         }
     }
 
-    /// Records the end of the command. `verdict` continues a sentence that begins with the seed.
-    pub(in crate::dev) fn finish(&mut self, verdict: &str) {
-        let (now, count) = (self.started.0.elapsed(), self.spans.len());
-        let noun = if count == 1 { "fault" } else { "faults" };
-        let summary = format!("Seed {} {verdict} after {:.1}s and {count} {noun}.", self.seed, now.as_secs_f64());
+    /// Prints that the random faults start or stop.
+    pub(super) fn announce(&self, text: &str) {
+        print(self.started.0.elapsed(), "random", text);
+    }
+
+    /// Records the end of the command. `verdict` continues a sentence that begins with the seed. The table has a row for
+    /// each `planned` fault, even if it never happened.
+    pub(in crate::dev) fn finish(&mut self, verdict: &str, planned: &[Fault]) {
+        if self.has_faults() {
+            self.table = self.tabulate(planned);
+            self.table.lines().for_each(note);
+        }
+        let (now, faults) = (self.started.0.elapsed(), counted(self.felt(), "fault"));
+        let summary = format!("Seed {} {verdict} after {:.1}s and {faults}.", self.seed, now.as_secs_f64());
         note(&summary);
         self.result = Some((now, summary));
+    }
+
+    fn tabulate(&self, planned: &[Fault]) -> String {
+        let mut table = "Fault          Injected  Felt   Calls  Streams  Dials\n".to_owned();
+        for fault in Fault::ALL {
+            let hits: Vec<Hits> = self.spans.iter().filter(|it| it.fault == fault).map(|it| *lock(&it.hits)).collect();
+            let (name, injected, felt) = (fault.name(), hits.len(), hits.iter().filter(|it| it.is_felt()).count());
+            let Hits { calls, streams, dials } = hits.into_iter().fold(Hits::default(), Hits::plus);
+            if injected > 0 || planned.contains(&fault) {
+                table += &format!("{name:<14} {injected:8} {felt:5} {calls:7} {streams:8} {dials:6}\n");
+            }
+        }
+        table
     }
 
     /// Returns a self-contained web page about this run of `command`.
@@ -102,9 +134,10 @@ impl Timeline {
         let skipped = self.skipped.iter().map(|(fault, text)| format!("<p><b>{}</b> {}\n", fault.name(), escape(text)));
         format!(
             "<!DOCTYPE html>\n<html lang=en>\n<meta charset=utf-8>\n<title>{summary}</title>\n<style>\n{STYLE}\n</style>\n\
-             <h1>{summary}</h1>\n<p><code>{}</code>\n<table>\n\
+             <h1>{summary}</h1>\n<p><code>{}</code>\n<pre>{}</pre>\n<table>\n\
              <thead><tr><th>Fault<th class=track>Position in the run<th>Time<th>UTC<th>Event\n{rows}</table>\n{}",
             escape(command),
+            self.table,
             skipped.collect::<String>()
         )
     }
@@ -122,16 +155,17 @@ impl Timeline {
             )
         });
         let (name, count, width) = (span.fault.name(), span.events.len(), right - left);
+        let hits = *lock(&span.hits);
         format!(
             "<tbody><tr><th rowspan={count}>{name}<td rowspan={count}>\
-             <div class=bar style=\"margin-left: {left:.1}%; width: {width:.1}%\"></div>{}",
+             <div class=bar style=\"margin-left: {left:.1}%; width: {width:.1}%\"></div><small>Hit {hits}</small>{}",
             events.collect::<Vec<_>>().join("<tr>")
         )
     }
 }
 
-fn print(at: Duration, fault: Fault, text: &str) {
-    note(&format!("{:7.3}s {:<13} {text}", at.as_secs_f64(), fault.name()));
+fn print(at: Duration, name: &str, text: &str) {
+    note(&format!("{:7.3}s {name:<13} {text}", at.as_secs_f64()));
 }
 
 fn escape(text: &str) -> String {
