@@ -145,6 +145,7 @@ OFFLINE = {
     "archive",
     "cert",
     "completion",
+    "fault",
     "hashkv",
     "help",
     "kubernetes",

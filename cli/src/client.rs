@@ -397,7 +397,7 @@ fn not_authenticated(mut status: Status) -> Status {
 }
 
 /// Parses `endpoint` into a URL and, for a Unix socket, its path.
-fn address(endpoint: &str, is_secure: bool) -> Result<(Uri, Option<PathBuf>), AddressError> {
+pub(crate) fn address(endpoint: &str, is_secure: bool) -> Result<(Uri, Option<PathBuf>), AddressError> {
     let endpoint = endpoint.trim();
     // Schemes are case-insensitive.
     let lower = endpoint.split_once(':').map(|(scheme, rest)| format!("{}:{rest}", scheme.to_lowercase()));

@@ -14,6 +14,7 @@ mod doctor;
 mod endpoint;
 mod examine;
 mod export;
+mod fault;
 mod find;
 mod help;
 mod kubernetes;

@@ -5,14 +5,15 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Empty, LengthLimitError, Limited};
 use hyper::client::conn::{http1, http2};
-use hyper::{Request, Response, StatusCode, body::Incoming, header};
+use hyper::{Method, Request, Response, StatusCode, body::Incoming, header};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use quorate_tls::Connector;
 use time::PrimitiveDateTime;
 use time::format_description::BorrowedFormatItem;
 use time::macros::format_description;
 use tower_service::Service as _;
 
-use crate::client::Config;
+use crate::client::{Config, address};
 use crate::connection::AddressError;
 use crate::go;
 
@@ -54,6 +55,16 @@ pub(crate) async fn get_with_status(
     page.await.unwrap_or(Err(FetchError::TimedOut))
 }
 
+/// Sends a POST request without a body or TLS, and returns the status and the text of the response.
+pub(crate) async fn post(url: &str, path: &str, limit: Duration) -> Result<(StatusCode, String), FetchError> {
+    let exchange = async {
+        let (uri, _) = address(url, false)?;
+        let response = send(Connector::plain().for_http1(), Method::POST, uri, path).await?;
+        Ok((response.status(), read(response, path).await?.text))
+    };
+    tokio::time::timeout(limit, exchange).await.unwrap_or(Err(FetchError::TimedOut))
+}
+
 /// Why a page cannot be fetched. The strings are the page's path.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FetchError {
@@ -74,12 +85,25 @@ pub(crate) enum FetchError {
 }
 
 async fn fetch_now(config: &Config, endpoint: &str, path: &str, status: StatusCode) -> Result<Page, FetchError> {
-    let (uri, mut connector) = config.target(endpoint)?;
-    let connection = connector.call(uri.clone()).await.map_err(FetchError::Connect)?;
-    let response = ask(connection, &uri, path).await.map_err(|error| FetchError::Http(error.into()))?;
+    let (uri, connector) = config.target(endpoint)?;
+    let response = send(connector, Method::GET, uri, path).await?;
     if response.status() != status {
         return Err(FetchError::Status(path.to_owned(), response.status()));
     }
+    read(response, path).await
+}
+
+async fn send(
+    mut connector: Connector,
+    method: Method,
+    uri: hyper::Uri,
+    path: &str,
+) -> Result<Response<Incoming>, FetchError> {
+    let connection = connector.call(uri.clone()).await.map_err(FetchError::Connect)?;
+    ask(connection, method, &uri, path).await.map_err(|error| FetchError::Http(error.into()))
+}
+
+async fn read(response: Response<Incoming>, path: &str) -> Result<Page, FetchError> {
     let date = response.headers().get(header::DATE).and_then(|date| parse_date(date.to_str().ok()?));
     let body = Limited::new(response.into_body(), PAGE_MAX).collect().await.map_err(|error| {
         if error.is::<LengthLimitError>() { FetchError::TooLong(path.to_owned()) } else { FetchError::Http(error) }
@@ -88,10 +112,11 @@ async fn fetch_now(config: &Config, endpoint: &str, path: &str, status: StatusCo
     Ok(Page { text, date })
 }
 
-/// Sends a GET request. With TLS it uses HTTP/2, the only protocol that the connector offers. Without TLS it uses
+/// Sends a request. With TLS it uses HTTP/2, the only protocol that the connector offers. Without TLS it uses
 /// HTTP/1.1, because servers treat a plain-text HTTP/2 connection as gRPC.
 async fn ask(
     connection: TokioIo<quorate_tls::Stream>,
+    method: Method,
     uri: &hyper::Uri,
     path: &str,
 ) -> hyper::Result<Response<Incoming>> {
@@ -99,12 +124,13 @@ async fn ask(
     if uri.scheme_str() == Some("https") {
         let (mut sender, driver) = http2::handshake(TokioExecutor::new(), connection).await?;
         tokio::spawn(driver);
-        let request = Request::get(format!("https://{host}{path}")).body(Empty::<Bytes>::new());
+        let request =
+            Request::builder().method(method).uri(format!("https://{host}{path}")).body(Empty::<Bytes>::new());
         return sender.send_request(request.expect("the URL has been parsed")).await;
     }
     let (mut sender, driver) = http1::handshake(connection).await?;
     tokio::spawn(driver);
-    let request = Request::get(path).header(header::HOST, host).body(Empty::<Bytes>::new());
+    let request = Request::builder().method(method).uri(path).header(header::HOST, host).body(Empty::<Bytes>::new());
     sender.send_request(request.expect("the URL has been parsed")).await
 }
 

@@ -458,6 +458,14 @@ pub(crate) static TABLE: &[Command] = &[
         .example("kubernetes start quorate-0 --domain quorate-members.default.svc -- quorate")
         .flags(kubernetes::START_FLAGS)
         .of(OWN),
+    command(Utility, "fault", |c| fault::fault(c).boxed())
+        .about("Starts, stops or waits for a fault in the cluster of quorate dev")
+        .usage("<start|stop|wait> <name> [options]")
+        .example("fault start outage --duration 30s")
+        .flags(fault::FLAGS)
+        .completes(&[OneOf(fault::ACTIONS), OneOf(fault::NAMES)])
+        .formats(&[Json, Simple])
+        .of(OWN),
     command(Utility, "options", |_| ready(help::options()).boxed()).about("Lists the global flags"),
     command(Utility, "help", |c| ready(help::of(c)).boxed())
         .about("Shows help for a command")
