@@ -33,6 +33,10 @@ need() {
       release-*) released_server "${name#release-}" ;;
       go-smoke) from_go jepsen/clients/go build -o "$target/clients/go-smoke" . ;;
       go-cache | go-load | go-lifecycle) from_go jepsen/clients/go build -o "$target/clients/$name" "./${name#go-}" ;;
+      go-libraries)
+        from_go ci/apps/libraries build -o "$target/libraries/buggy/" ./...
+        from_go ci/apps/libraries build -modfile fixed.mod -o "$target/libraries/fixed/" ./...
+        ;;
       rust-smoke) rust_clients build --quiet ;;
 
       etcd-3.[4-7]) ci/lib/etcd.sh "${name#etcd-}" >/dev/null ;;

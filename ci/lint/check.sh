@@ -38,6 +38,7 @@ ci/console/run.sh lint
 [ -z "$(gofmt -l node/tls/testdata/reference)" ] || { echo "node/tls/testdata/reference is not formatted: run gofmt"; exit 1; }
 from_go node/tls/testdata/reference vet .
 [ -z "$(gofmt -l jepsen/clients/go)" ] || { echo "jepsen/clients/go is not formatted: run gofmt"; exit 1; }
+[ -z "$(gofmt -l ci/apps/libraries)" ] || { echo "ci/apps/libraries is not formatted: run gofmt"; exit 1; }
 
 step "test files"
 # A test file runs only if it is a module of its package's test program, or a test program itself.
