@@ -24,6 +24,19 @@ fn an_outage_lasts_until_it_is_stopped_and_outlasts_an_overlapping_kill() {
 }
 
 #[test]
+fn a_pause_outlasts_an_overlapping_kill_and_ends_when_the_user_resumes_the_member() {
+    let dev = start("1");
+    dev.fault("pause/start?member=m1");
+    dev.fault("kill/start?member=m1");
+    dev.fault("kill/stop");
+    assert_eq!(dev.member("m1")["state"], "paused");
+    dev.act("resume m1");
+    dev.fault("pause/wait");
+    put(dev.ports[0], "key1");
+    assert_eq!(dev.fault("pause/wait")["calls"], 0);
+}
+
+#[test]
 #[ignore = "slow: waits for elections"]
 fn the_faults_of_members_work_without_chaos() {
     let dev = Dev::start(&[]);

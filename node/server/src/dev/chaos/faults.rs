@@ -102,7 +102,7 @@ impl<'a> Injection<'a> {
     async fn disturb(&self, action: Action, undo: Action) -> Result<(), FaultError> {
         let (members, was_leader) = self.handle.unless_stopped(self.choose_members()).await??;
         let effect = if action == Action::Partition { Effect::CutOff } else { Effect::Down };
-        let effects: Vec<Applied> = members.iter().map(|index| self.apply(effect(*index))).collect();
+        let mut effects: Vec<_> = members.iter().map(|index| (*index, self.apply(effect(*index)))).collect();
         lock(&self.injector.holds).extend(members.iter().map(|index| (*index, action)));
         let applied = self.cluster.act_on_all(action, &members).await;
         if let Ok(report) = &applied {
@@ -114,14 +114,28 @@ impl<'a> Injection<'a> {
                 }
                 std::future::pending().await
             };
+            // The user can bring a member back by hand. Its clients then no longer feel this fault.
+            let undone = async {
+                while !effects.is_empty() {
+                    sleep(POLL_INTERVAL).await;
+                    effects.retain(|(index, _)| !self.cluster.is_responsive(*index));
+                }
+            };
             tokio::select! {
                 () = self.last() => {}
+                () = undone => {}
                 () = election => {}
             }
         }
         let released = self.release(members, action);
         if !released.is_empty() {
             self.record(&self.cluster.act_on_all(undo, &released).await?);
+        }
+        // A restart must not end the pause of another fault.
+        for index in released {
+            if action == Action::Kill && lock(&self.injector.holds).contains(&(index, Action::Pause)) {
+                self.cluster.members()[index].set_paused(true).map_err(ActionError::Io)?;
+            }
         }
         drop(effects);
         applied?;
