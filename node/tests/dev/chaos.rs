@@ -147,3 +147,10 @@ fn random_faults_keep_to_their_period() {
     put(port, "key1");
     assert!(dev.try_fault("random/start").1.contains("--faults-for is over"));
 }
+
+#[test]
+fn a_wait_fails_when_the_random_faults_end_without_that_fault() {
+    let (dev, port) = start_with("--faults compaction --members 1 --faults-for 1s");
+    read(port, "key1");
+    assert_eq!(dev.try_fault("compaction/wait").0, 409);
+}

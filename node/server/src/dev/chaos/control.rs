@@ -6,11 +6,12 @@ use std::time::Duration;
 use quorate_etcd::go::{format_duration, try_parse_duration};
 use serde_json::{Value, json};
 
-use super::faults::until_healthy;
+use super::faults::{FaultError, until_healthy};
 use super::hits::{Hits, counted};
 use super::injector::{Handle, Injector, Random};
 use super::lock;
 use super::schedule::{Fault, Step};
+use crate::dev::cluster::ActionError;
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(120);
 
@@ -128,8 +129,16 @@ impl Injector {
                     it.step.fault == kind && it.is_felt() && matches!(it.progress.borrow().result, Some(Ok(())))
                 };
                 let (before, mut changes) = (self.select(is_done).len(), self.faults.subscribe());
+                let mut random = self.random.subscribe();
                 while self.select(is_done).len() == before {
-                    let _ = changes.changed().await;
+                    let is_stopped = *random.borrow() != Random::Running;
+                    if is_stopped && self.select(|it| it.step.fault == kind && it.is_active()).is_empty() {
+                        return Err(Failed(format!("the random faults have stopped before a client felt {name}")));
+                    }
+                    tokio::select! {
+                        _ = changes.changed() => {}
+                        _ = random.changed() => {}
+                    }
                 }
                 self.select(is_done).pop().expect("one more is done")
             }
@@ -144,7 +153,12 @@ impl Injector {
     /// Waits until the stopped `faults` have ended, and the cluster has recovered from them.
     async fn finish(&self, faults: Vec<Arc<Handle>>) -> Result<Value, ControlError> {
         for fault in &faults {
-            fault.until(|_| false).await;
+            // The health check skips a member that could not be restarted or resumed.
+            if let Some(Err(error)) = fault.until(|_| false).await.result
+                && matches!(*error, FaultError::Action(ActionError::Io(_)))
+            {
+                return Err(Failed(format!("cannot stop {}: {error}", fault.step.fault.name())));
+            }
         }
         until_healthy(&self.cluster).await.map_err(|error| Failed(error.to_string()))?;
         Ok(self.report(&format!("Stopped {}", counted(faults.len(), "fault")), &faults))
