@@ -82,7 +82,7 @@ jobs:
           SEEDS: ${{ inputs.seeds }}
         run: |
           day=$(($(date +%s) / 86400))
-          ci/sim/campaign.sh "${SEEDS:-$((day * 100000))..$((day * 100000 + 80000))}" \
+          ci/sim/campaign.sh "${SEEDS:-$((day * 100000))..$((day * 100000 + 80000))}" --scheduler queue \
             --shard ${{ matrix.shard }}/${{ strategy.job-total }} --minutes 300 --ledger ledger --require-marks | tee sim.txt
       # Always save the ledger. Plain actions/cache would not save it if the shard failed or timed out.
       - uses: actions/cache/save@v4

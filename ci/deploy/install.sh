@@ -49,7 +49,7 @@ serve() {
 
 # trace_hash COMMAND SEED: prints the hash of all events in the simulation of SEED.
 trace_hash() {
-  "$1" --seed "$2" --duration 10 | grep -oE '\b[0-9a-f]{16}\b'
+  "$1" --seed "$2" --duration 10 --scheduler queue | grep -oE '\b[0-9a-f]{16}\b'
 }
 
 test_git() {

@@ -30,7 +30,6 @@ ci/deploy/packages.sh "$tmp/one"
 tar --extract --file "$tmp"/one/*.tar.gz --strip-components 1 --directory "$tmp"
 # The server must be statically linked, because its container image has no libraries.
 ! ldd "$tmp/quorate" 2>/dev/null | grep '=>' || { echo "the released server is not statically linked"; exit 1; }
-grep -q MADSIM_ "$tmp/quorate-sim" || { echo "the released simulator was built without madsim"; exit 1; }
-"$tmp/quorate-sim" --seeds 0..4
+"$tmp/quorate-sim" --seeds 0..4 --scheduler madsim
 ci/deploy/nss.sh "$tmp"
 QUORATE_BIN=$tmp/quorate ci/deploy/manifests.sh

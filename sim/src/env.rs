@@ -10,7 +10,7 @@ use quorate_core::NodeId;
 use quorate_core::entry::RecoveryState;
 use quorate_core::raft::{Raft, Role};
 
-use self::event::Event;
+use self::event::{Event, FrameInFlight};
 use self::links::ClientLink;
 use self::machine::Machine;
 use self::member::Process;
@@ -74,6 +74,8 @@ pub(crate) struct Env {
     pub(crate) situations: Situations,
     pub(crate) recorder: Recorder,
     pub(crate) network: Network,
+    /// The frames of the current event, if madsim's network carries them.
+    pub(crate) outbox: Vec<FrameInFlight>,
     pub(crate) machines: Vec<Machine>,
     /// The bucket of the continuous backup, if the members archive.
     pub(crate) archive: Option<Box<archive::Archive>>,
@@ -116,6 +118,7 @@ impl Env {
             situations: Situations::new(),
             recorder: Recorder::new(recording),
             network,
+            outbox: Vec::new(),
             machines: (0..setup.machines()).map(|number| Machine::new(&setup, number)).collect(),
             archive: None,
             client_links: Vec::new(),
@@ -162,25 +165,7 @@ impl Env {
 
     /// Returns the member that would receive `event`, if its process is paused.
     pub(crate) fn paused_receiver(&self, event: &Event) -> Option<usize> {
-        let member = match event {
-            Event::Frame { to, .. } => *to,
-            Event::Turn { member, .. }
-            | Event::Synced { member, .. }
-            | Event::Apply { member, .. }
-            | Event::Scrubbed { member, .. }
-            | Event::Streams { member, .. }
-            | Event::FinishCall { member, .. }
-            | Event::HistoryRead { member, .. }
-            | Event::Request { member, .. }
-            | Event::Subscribe { member, .. }
-            | Event::WatchRequest { member, .. }
-            | Event::WatchBytesRead { member, .. }
-            | Event::V2Task { member, .. }
-            | Event::ArchiverTurn { member, .. }
-            | Event::Migration { member, .. }
-            | Event::Unsubscribe { member, .. } => *member,
-            _ => return None,
-        };
+        let member = event.receiver()?;
         let machine = &self.machines[member];
         (machine.paused && machine.is_running()).then_some(member)
     }

@@ -30,8 +30,7 @@
 //! A `RUSTFLAGS` environment variable overrides `rustflags` in that file. If you set the variable, include the flag in
 //! it.
 //!
-//! The `quorate-sim` program does not need the flag, because it has its own event queue, clocks and random numbers. A
-//! seed gives the same run with and without the flag.
+//! The `quorate-sim` program also builds without the flag, and then uses [`Scheduler::Queue`].
 
 // The layers, from the bottom. Each one imports only from those before it.
 //
@@ -45,7 +44,7 @@
 //   migration    the model etcd members and the operator of a run that migrates from etcd
 //   host         runs members' processes, and reports to the layers before it
 //   components   tests of single components, without a cluster
-//   simulation   the event loop
+//   simulation   the event loop, and the madsim nodes that drive it
 //   modes        the ways to run simulations, one for each command
 //   explain      shrinks and displays failed runs
 //   api          `Cluster` and `Chaos`, for testing other projects
@@ -107,6 +106,7 @@ pub use env::totals::Totals;
 pub use madsim;
 pub use oracles::{Oracle, Violation};
 pub use plan::schedule::{Fault, Impairment, ScheduledFault};
+pub use plan::scheduler::Scheduler;
 
 // The rest is public for the `quorate-sim` program and for released paths, and is left out of the documentation.
 #[doc(hidden)]

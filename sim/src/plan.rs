@@ -8,6 +8,7 @@ pub mod call;
 pub(crate) mod migration;
 pub(crate) mod recorded;
 pub mod schedule;
+pub(crate) mod scheduler;
 pub mod script;
 pub mod swarm;
 pub mod text_file;

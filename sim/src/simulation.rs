@@ -30,6 +30,8 @@ use crate::plan::swarm::small_disks::space_stream;
 
 pub(crate) mod embedding;
 mod history_check;
+#[cfg(madsim)]
+pub(crate) mod nodes;
 #[cfg(test)]
 mod tests;
 
@@ -111,29 +113,35 @@ impl World {
         scheduled.chain(self.final_phase.outage.faults.iter().copied()).collect()
     }
 
-    /// Handles events until the run is over, and advances madsim's clock with them. Returns the first violation.
+    /// Handles events until the run is over, without madsim. Returns the first violation.
     pub(crate) fn run(&mut self) -> Verdict {
-        #[cfg(madsim)]
-        let (time, mut reached) = (madsim::time::TimeHandle::try_current(), 0);
+        self.begin();
+        while !self.is_over() {
+            self.handle_next()?;
+        }
+        self.check_whole_run()
+    }
+
+    /// Starts the parts that only a whole run has, and an embedded cluster does not.
+    fn begin(&mut self) {
         self.actors.proxy = Proxy::start(&mut self.env, self.actors.grpc_calls.link());
         self.actors.v2_clients = V2Clients::start(&mut self.env);
         self.actors.failover_clients.start(&mut self.env);
         archive::begin(&mut self.env, &mut self.oracles);
-        while let Some((now, event)) = self.env.events.pop() {
-            #[cfg(madsim)]
-            if let Some(time) = time.as_ref().filter(|_| now > reached) {
-                time.advance(std::time::Duration::from_nanos(now - reached));
-                reached = now;
-            }
-            self.reseed_when_due(now);
-            let marks = reach::reached_by_thread();
-            self.step(now, event)?;
-            self.record_first_hits(now, reach::reached_by_thread() & !marks);
-            if self.final_phase.is_over() {
-                break;
-            }
-        }
-        self.check_whole_run()
+    }
+
+    fn is_over(&self) -> bool {
+        self.final_phase.is_over() || self.env.events.next_at().is_none()
+    }
+
+    /// Handles the earliest event.
+    fn handle_next(&mut self) -> Verdict {
+        let Some((now, event)) = self.env.events.pop() else { return Ok(()) };
+        self.reseed_when_due(now);
+        let marks = reach::reached_by_thread();
+        self.step(now, event)?;
+        self.record_first_hits(now, reach::reached_by_thread() & !marks);
+        Ok(())
     }
 
     /// Handles the events up to the time `until`, after the final phase has ended.

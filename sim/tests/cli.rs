@@ -7,7 +7,7 @@ use std::process::{Command, Output, Stdio};
 
 use rustix::pty::{OpenptFlags, openpt, ptsname, unlockpt};
 
-fn simulator() -> Command {
+pub(crate) fn simulator() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-sim"));
     command.env_remove("CLICOLOR_FORCE").env_remove("COLUMNS").env("TERM", "xterm");
     command
@@ -17,14 +17,14 @@ fn run(arguments: &[&str]) -> Output {
     simulator().args(arguments).output().expect("the simulator starts")
 }
 
-fn refused(arguments: &[&str], because: &str) {
+pub(crate) fn refused(arguments: &[&str], because: &str) {
     let output = run(arguments);
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(2), "{arguments:?}: {text}");
     assert!(text.contains(because), "{arguments:?}: {text}");
 }
 
-fn file(name: &str, text: &str) -> PathBuf {
+pub(crate) fn file(name: &str, text: &str) -> PathBuf {
     let path = std::env::temp_dir().join(format!("quorate-sim-{}-{name}", std::process::id()));
     fs::write(&path, text).expect("a temporary file");
     path
@@ -53,6 +53,8 @@ fn a_schedule_with_unknown_or_contradictory_entries_is_refused() {
         ("5us kill member=1 down=1us colour=2", "no colour="),
         ("5us clock-rate member=0 ppm=900000", "the maximum clock drift"),
         ("5us slow-disk member=0 factor=0 span=1us", "the factor must not be 0"),
+        ("set scheduler=tokio", "line 1: set scheduler=tokio: expected madsim or queue"),
+        ("set mode=migration\nset scheduler=madsim", "a migration runs only on"),
         ("set luck=7", "unknown setting luck"),
         ("99000000000us blackout down=1us", "after the end"),
         ("5us ask client=0 member=0 patience=1us Put=ff", "line 1: ff is not a valid Put request"),
@@ -262,7 +264,7 @@ fn a_failed_run_ends_with_the_command_that_repeats_it() {
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     assert_eq!(output.status.code(), Some(1));
     let again = format!(
-        "again: cargo run --release -p quorate-sim --features mutants -- --seed {seed} --duration 10 --mutant W12"
+        "again: cargo run --release -p quorate-sim --features mutants -- --seed {seed} --duration 10 --mutant W12 --scheduler madsim"
     );
     assert_eq!(text.lines().last(), Some(again.as_str()));
 }
@@ -363,32 +365,19 @@ fn a_matrix_continues_from_its_ledger_alone() {
 }
 
 #[test]
-fn a_printed_schedule_gives_the_same_run() {
-    let printed = run(&["--seed", "3", "--duration", "10", "--print-schedule"]);
-    let path = file("printed.schedule", &String::from_utf8(printed.stdout).expect("text"));
-    let file = path.to_str().expect("UTF-8");
-    let (own, read) =
-        (run(&["--seed", "3", "--duration", "10"]), run(&["--seed", "3", "--duration", "10", "--schedule", file]));
-    let hash = |output: &Output| {
-        let text = String::from_utf8_lossy(&output.stdout).into_owned();
-        text.lines().find(|line| line.contains("trace hash")).map(str::to_owned)
-    };
-    assert!(hash(&own).is_some());
-    assert_eq!(hash(&own), hash(&read));
-    fs::remove_file(path).expect("just written");
-}
-
-#[test]
-fn results_are_written_as_json_and_junit() {
-    let [json, junit] = ["results.json", "results.xml"].map(|name| file(name, ""));
-    let flags = ["--seeds", "3..5", "--members", "1", "--faults", "none", "--json"];
-    let output = simulator().args(flags).arg(&json).arg("--junit").arg(&junit).output().expect("it starts");
-    assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stdout));
-    let results: serde_json::Value = serde_json::from_slice(&fs::read(&json).expect("written")).expect("JSON");
-    assert_eq!((results["passed"].as_bool(), results["seeds"][1]["seed"].as_u64()), (Some(true), Some(4)));
-    assert!(results["counters"]["operations"].as_u64() > Some(0), "{results}");
-    assert!(fs::read_to_string(&junit).expect("written").contains(r#"tests="2" failures="0""#));
-    [json, junit].into_iter().try_for_each(fs::remove_file).expect("just written");
+fn a_printed_schedule_gives_the_same_run_on_its_own_scheduler() {
+    let output = |more: &[&str]| String::from_utf8(run(&[&["--seed=3", "--members=2"], more].concat()).stdout).unwrap();
+    let hashes = [("madsim", "-v"), ("queue", "--scheduler=queue")].map(|(scheduler, flag)| {
+        let path = file("printed.schedule", &output(&[flag, "--print-schedule"]));
+        let [own, read] = [output(&[flag]), output(&["--schedule", path.to_str().unwrap()])].map(|text| {
+            assert!(text.contains(&format!("\nscheduler: {scheduler}\n")), "{text}");
+            text.lines().find(|line| line.contains("trace hash")).unwrap().to_owned()
+        });
+        assert_eq!(own, read);
+        fs::remove_file(path).unwrap();
+        own
+    });
+    assert_ne!(hashes[0], hashes[1]);
 }
 
 #[test]
@@ -486,7 +475,7 @@ fn a_campaign_resumes_from_its_ledger_and_repeats_a_damaged_piece() {
     assert!(complete.contains("\n  seeds                                     2\n"), "{complete}");
     assert_eq!(warnings, "");
 
-    for other in [["--code", "b"], ["--duration", "11"]] {
+    for other in [["--code", "b"], ["--duration", "11"], ["--scheduler", "queue"], ["--small-disks", "-v"]] {
         let (text, _) = campaign(&[&other[..], &["--minutes", "0"]].concat());
         assert!(text.ends_with("nothing to do\n"), "{other:?} must not reuse the results: {text}");
     }

@@ -1,5 +1,6 @@
 //! A seed determines a whole run: inputs, outputs, disk operations, messages and responses, and their times.
 
+use quorate_sim::Scheduler;
 use quorate_sim::run::run;
 use quorate_sim::swarm::Setup;
 use quorate_sim::time::SECOND;
@@ -11,7 +12,8 @@ fn setup(seed: u64) -> Setup {
 #[test]
 #[ignore = "slow: simulates several runs"]
 fn every_seed_run_twice_leaves_the_same_trace() {
-    for seed in 0..6 {
+    for (seed, scheduler) in (0..8).zip([Scheduler::Madsim, Scheduler::Queue].into_iter().cycle()) {
+        let run = |setup, log| scheduler.run(setup, log);
         let (one, two) = (run(setup(seed), false), run(setup(seed), true));
         let first_difference = || {
             let again = run(setup(seed), true);

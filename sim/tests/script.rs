@@ -1,5 +1,6 @@
 //! The clients' operations in a run can be recorded as a script, printed, parsed and replayed.
 
+use quorate_sim::Scheduler::Madsim;
 use quorate_sim::report::Recording;
 use quorate_sim::run::{run, run_recorded};
 use quorate_sim::schedule;
@@ -41,7 +42,7 @@ fn a_recorded_script_can_be_printed_parsed_and_repeated() {
 fn recording_a_timeline_changes_nothing() {
     let setup = Setup::draw_with(2, Some(10 * SECOND));
     let recording = Recording { timeline: true, frames: true, ..Recording::default() };
-    let (with, without) = (run_recorded(setup.clone(), recording), run(setup, false));
+    let (with, without) = (Madsim.run_recorded(setup.clone(), recording), Madsim.run(setup, false));
     assert_eq!((with.hash, with.events), (without.hash, without.events));
     let lines = with.timeline.expect("requested").lines(u64::MAX);
     for word in ["leads term", "starts with", "nemesis", "answered after", "watches"] {

@@ -10,21 +10,21 @@ const MUTANTS: [&str; 10] = ["A05", "A15", "A17", "H03", "L02", "R41", "U02", "W
 
 #[test]
 fn a_failing_run_is_shrunk_to_a_few_events() {
-    for mutant in MUTANTS {
-        let (mut seed, mut events) = shrink_first_failure(mutant, 0);
+    for (mutant, scheduler) in MUTANTS.into_iter().zip(["queue", "madsim"].into_iter().cycle()) {
+        let (mut seed, mut events) = shrink_first_failure(mutant, scheduler, 0);
         // A run that fails early is too easy to shrink.
         while events <= 100 {
-            (seed, events) = shrink_first_failure(mutant, seed + 1);
+            (seed, events) = shrink_first_failure(mutant, scheduler, seed + 1);
         }
     }
 }
 
 /// Shrinks and replays the first failing run from the seed `from` on. Returns its seed, and its original number of events.
-fn shrink_first_failure(mutant: &str, from: u64) -> (u64, u64) {
+fn shrink_first_failure(mutant: &str, scheduler: &str, from: u64) -> (u64, u64) {
     let path = std::env::temp_dir().join(format!("quorate-sim-{}-{mutant}.shrunk", std::process::id()));
     let file = path.to_str().expect("UTF-8");
     let sim = |more: &[&str]| {
-        let command = ["--duration", "20", "--mutant", mutant];
+        let command = ["--duration", "20", "--mutant", mutant, "--scheduler", scheduler];
         let output = Command::new(env!("CARGO_BIN_EXE_quorate-sim")).args(command).args(more).output();
         let output = output.expect("the simulator starts");
         (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())

@@ -80,7 +80,8 @@ def build(sample: int, count: int, cargo_flags: list[str]) -> tuple[str, dict[in
 def commands(first: int, count: int) -> list[list[str]]:
     """Returns the arguments of each run. One run in twenty uses each of the simulator's other modes."""
     others = {5: "migration --seed {0}", 10: "liveness --seed {0}", 15: "failover {0}..{1}"}
-    return [others.get(seed % 20, "--seed {0}").format(seed, seed + 1).split() for seed in range(first, first + count)]
+    usual = "--scheduler queue --seed {0}"
+    return [others.get(seed % 20, usual).format(seed, seed + 1).split() for seed in range(first, first + count)]
 
 
 def component_commands(program: str, first: int, count: int) -> list[list[str]]:
@@ -176,7 +177,7 @@ def main() -> None:
             print(f"    seeds: {seed_verdict:<9} ({seed_evidence})")
             print(f"    tests: {test_verdict:<9} ({test_evidence})", flush=True)
     print(summarize(verdicts))
-    print(f"to run a seed with one mutation: MUTATION=NUMBER {program} --seed SEED")
+    print(f"to run a seed with one mutation: MUTATION=NUMBER {program} --scheduler queue --seed SEED")
     sys.exit(bool(failed))
 
 

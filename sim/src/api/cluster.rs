@@ -17,8 +17,8 @@
 //! });
 //! ```
 //!
-//! All responses to clients are checked, as in the simulator's own runs; [`Cluster::finish`] returns the result. The
-//! cluster advances in steps of a millisecond, which is madsim's own resolution.
+//! All responses to clients are checked, as in the simulator's own runs; [`Cluster::finish`] returns the result. Each
+//! member is a madsim node, so a test can also inject faults with madsim's own API. See [`Cluster::nodes`].
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -32,7 +32,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use madsim::runtime::Runtime;
-use madsim::task::JoinHandle;
+use madsim::task::{JoinHandle, NodeId};
 use quorate_api::etcdserverpb as pb;
 use quorate_core::request::{KeyRange, KeyValue, PutRequest, RangeRequest, TxnRequest, TxnResult};
 use quorate_core::{Blob, LeaseId, Revision, Ttl};
@@ -45,6 +45,7 @@ use crate::modes::report::{Recording, Totals};
 use crate::oracles::Violation;
 use crate::plan::call::{Answer, CallError};
 use crate::plan::schedule::{Fault, ScheduledFault};
+use crate::plan::scheduler::Scheduler;
 use crate::plan::script::RequestKind;
 use crate::plan::swarm::Setup;
 use crate::plan::wire;
@@ -52,6 +53,7 @@ use crate::plan::workload::operator::Task;
 use crate::plan::workload::watcher::Notification;
 use crate::simulation::World;
 use crate::simulation::embedding::{DURATION_MAX, embedded_setup};
+use crate::simulation::nodes::{Nodes, supervise};
 
 #[cfg(feature = "grpc")]
 mod channel;
@@ -65,7 +67,7 @@ pub use watch::{Change, Ended, Watch};
 
 /// Maximum number of calls in flight. Further calls wait.
 pub(crate) const CALLS_MAX: usize = 64;
-/// The simulated time by which the cluster advances in one step.
+/// The simulated time between two exchanges of calls and answers.
 const STEP: Duration = Duration::from_millis(1);
 
 /// The configuration of a simulated cluster.
@@ -150,6 +152,7 @@ pub struct Cluster {
     exchange: Shared,
     members: usize,
     clients: AtomicUsize,
+    nodes: Vec<NodeId>,
 }
 
 impl Cluster {
@@ -159,19 +162,41 @@ impl Cluster {
     /// Returns a message if the number of members is not between 1 and 7, or if a scheduled fault is invalid for this
     /// cluster.
     pub fn start(config: Config) -> Result<Self, String> {
+        Self::start_on(Scheduler::default(), config)
+    }
+
+    /// Starts the members on `scheduler`. On [`Scheduler::Queue`], madsim's network and controls do not affect them.
+    ///
+    /// # Errors
+    /// See [`Cluster::start`].
+    pub fn start_on(scheduler: Scheduler, config: Config) -> Result<Self, String> {
         let setup = embedded_setup(config.seed, config.members, CALLS_MAX, config.schedule)?;
         let world = Rc::new(RefCell::new(World::new(Arc::new(setup), Recording::default())));
-        let (cluster, task) = Self::drive(&world);
+        let (cluster, task) = Self::drive(scheduler, &world);
         madsim::task::spawn_local(async move { task.await.map(|()| drop(world)) });
         Ok(cluster)
     }
 
     /// Starts the task that advances `world`. The caller keeps the world alive, and can still read it after a panic.
-    pub(crate) fn drive(world: &Rc<RefCell<World>>) -> (Self, JoinHandle<()>) {
+    pub(crate) fn drive(scheduler: Scheduler, world: &Rc<RefCell<World>>) -> (Self, JoinHandle<()>) {
         world.borrow_mut().env.is_embedded = true;
         let (exchange, members) = (Shared::default(), world.borrow().env.setup.members);
-        let task = madsim::task::spawn_local(run_cluster(Rc::downgrade(world), exchange.clone()));
-        (Self { exchange, members, clients: AtomicUsize::new(0) }, task)
+        let nodes = (scheduler == Scheduler::Madsim).then(|| Nodes::start(world));
+        let ids = nodes.as_ref().map(|nodes| nodes.borrow().ids()).unwrap_or_default();
+        if let Some(nodes) = &nodes {
+            madsim::task::spawn_local(supervise(Rc::downgrade(nodes)));
+        }
+        let task = madsim::task::spawn_local(run_cluster(Rc::downgrade(world), nodes, exchange.clone()));
+        (Self { exchange, members, clients: AtomicUsize::new(0), nodes: ids }, task)
+    }
+
+    /// Returns the madsim node of each member. The list is empty on [`Scheduler::Queue`].
+    ///
+    /// Pass a node to [`madsim::net::NetSim`] to clog its links to the other members, or to [`madsim::runtime::Handle`] to
+    /// kill, restart, pause or resume it. A kill is a power cut. Clients can still reach a clogged member.
+    #[must_use]
+    pub fn nodes(&self) -> &[NodeId] {
+        &self.nodes
     }
 
     /// Returns the violation that has stopped the cluster, if any.
@@ -366,7 +391,7 @@ impl Exchange {
 }
 
 /// The task that advances the cluster and exchanges calls with the user's tasks.
-async fn run_cluster(world: Weak<RefCell<World>>, exchange: Shared) {
+async fn run_cluster(world: Weak<RefCell<World>>, nodes: Option<Rc<RefCell<Nodes>>>, exchange: Shared) {
     let world = || world.upgrade().expect("the world outlives its task");
     #[expect(clippy::disallowed_types, reason = "madsim's instants advance with simulated time")]
     let began = madsim::time::Instant::now();
@@ -376,12 +401,17 @@ async fn run_cluster(world: Weak<RefCell<World>>, exchange: Shared) {
     let (mut ids, mut watches) = (BTreeMap::new(), Vec::new());
     let result = loop {
         madsim::time::sleep(STEP).await;
-        let now = Nanos::try_from(began.elapsed().as_nanos()).unwrap_or(Nanos::MAX);
+        let clock = Nanos::try_from(began.elapsed().as_nanos()).unwrap_or(Nanos::MAX);
         let world = world();
         let world = &mut *world.borrow_mut();
-        if let Err(violation) = world.advance(now) {
-            break Err(violation);
-        }
+        let advanced = match &nodes {
+            Some(nodes) => nodes.borrow_mut().observe_user(world),
+            None => world.advance(clock).map(|()| clock),
+        };
+        let now = match advanced {
+            Ok(now) => now,
+            Err(violation) => break Err(violation),
+        };
         let exchange = &mut *lock(&exchange);
         for (client, answer) in world.take_answers() {
             free.push(client);
@@ -419,9 +449,13 @@ async fn run_cluster(world: Weak<RefCell<World>>, exchange: Shared) {
             }
         }
         if exchange.is_finishing {
+            // The final checks run without madsim, so that they take none of the test's time, and ignore its controls.
+            nodes.iter().for_each(|nodes| nodes.borrow_mut().stop(world));
             break world.end_run(now).map(|()| world.env.totals);
         }
+        nodes.iter().for_each(|nodes| nodes.borrow_mut().follow(world));
     };
+    nodes.iter().for_each(|nodes| nodes.borrow_mut().stop(&mut world().borrow_mut()));
     let exchange = &mut *lock(&exchange);
     #[cfg(feature = "grpc")]
     exchange.gateway.close();

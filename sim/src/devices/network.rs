@@ -128,6 +128,12 @@ pub struct Network {
     degradations: Vec<Degradation>,
     /// The ID of the last degradation.
     last_id: u64,
+    /// The least time that madsim's network takes, if it carries the messages. It then also drops the messages of cut and
+    /// lossy links, and this network only chooses their times.
+    pub(crate) madsim_delay: Option<Nanos>,
+    /// Whether a link may have been cut or healed since this flag was cleared.
+    #[cfg_attr(not(madsim), allow(dead_code))]
+    pub(crate) has_new_cuts: bool,
 }
 
 impl Network {
@@ -142,7 +148,15 @@ impl Network {
             free: [0; 2],
             accepted_bytes: 0,
         };
-        Self { members, links: (0..members * members).map(link).collect(), quality, degradations: vec![], last_id: 0 }
+        Self {
+            members,
+            links: (0..members * members).map(link).collect(),
+            quality,
+            degradations: vec![],
+            last_id: 0,
+            madsim_delay: None,
+            has_new_cuts: false,
+        }
     }
 
     /// Replaces all random streams.
@@ -159,17 +173,18 @@ impl Network {
 
     /// Sends `bytes` bytes at `now`.
     pub fn send(&mut self, now: Nanos, from: usize, to: usize, lane: Lane, bytes: usize) -> Deliveries {
+        let madsim_delay = self.madsim_delay;
         let link = self.link(from, to);
         let quality = link.quality;
         // Each message takes the same number of draws, so a cut does not change what happens to later messages.
         let lost = link.rng.chance(quality.loss_ppm, 1_000_000);
         let twice = link.rng.chance(quality.duplicate_ppm, 1_000_000);
         let is_reordered = link.rng.chance(quality.reorder_ppm, 1_000_000);
-        let delay = quality.delay_min + long_tail(&mut link.rng, quality.delay_tail);
+        let delay = quality.delay_min.max(madsim_delay.unwrap_or(0)) + long_tail(&mut link.rng, quality.delay_tail);
         let late = link.rng.below(quality.reorder_delay_max.max(1));
         let again = link.rng.below(delay.max(1) + quality.reorder_delay_max);
-        if link.cuts > 0 || lost {
-            return Deliveries::default();
+        if link.cuts > 0 || (lost && madsim_delay.is_none()) {
+            return Deliveries { first: madsim_delay.map(|_| now + delay), second: None };
         }
         let lane = lane as usize;
         let mut start = now;
@@ -196,12 +211,14 @@ impl Network {
     /// Cuts the link. It is open again after as many calls of [`Network::heal`].
     pub fn cut(&mut self, from: usize, to: usize) {
         self.link(from, to).cuts += 1;
+        self.has_new_cuts = true;
     }
 
     /// Undoes one [`Network::cut`], unless [`Network::reset`] has undone all of them.
     pub fn heal(&mut self, from: usize, to: usize) {
         let link = self.link(from, to);
         link.cuts = link.cuts.saturating_sub(1);
+        self.has_new_cuts = true;
     }
 
     /// Makes these links at least as bad as `quality`, until [`Network::end_degradation`] is called with the returned
@@ -233,6 +250,7 @@ impl Network {
         for link in &mut self.links {
             (link.cuts, link.last, link.free) = (0, [0; 2], [0; 2]);
         }
+        self.has_new_cuts = true;
         self.degradations.clear();
         self.quality = quality;
         self.update_links();
@@ -251,6 +269,12 @@ impl Network {
     /// Returns when the last message on the lane arrives that later messages cannot overtake.
     pub(crate) fn last_in_order(&self, from: usize, to: usize, lane: Lane) -> Nanos {
         self.links[from * self.members + to].last[lane as usize]
+    }
+
+    /// Returns the share of messages that the link loses.
+    #[cfg(madsim)]
+    pub(crate) fn loss_rate(&self, from: usize, to: usize) -> f64 {
+        (self.links[from * self.members + to].quality.loss_ppm as f64 / 1e6).min(1.0)
     }
 
     /// Whether the link drops messages that would wait too long for bandwidth.

@@ -109,6 +109,13 @@ impl<E> EventQueue<E> {
         Some((at, event))
     }
 
+    /// Returns the next event and its time, without removing it.
+    #[cfg(madsim)]
+    pub(crate) fn peek(&self) -> Option<(Nanos, &E)> {
+        let Reverse((at, _, slot)) = self.far.peek().max(self.near.peek())?;
+        Some((*at, self.slots[*slot].as_ref()?))
+    }
+
     /// When the next event happens.
     #[must_use]
     pub fn next_at(&self) -> Option<Nanos> {

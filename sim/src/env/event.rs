@@ -119,6 +119,53 @@ pub(crate) enum Event {
     FinalPhaseStep,
 }
 
+impl Event {
+    /// Returns the machine whose process handles this event.
+    pub(crate) fn receiver(&self) -> Option<usize> {
+        match self {
+            Self::Frame { to, .. } => Some(*to),
+            Self::Turn { member, .. }
+            | Self::Synced { member, .. }
+            | Self::Apply { member, .. }
+            | Self::Scrubbed { member, .. }
+            | Self::Streams { member, .. }
+            | Self::FinishCall { member, .. }
+            | Self::HistoryRead { member, .. }
+            | Self::Request { member, .. }
+            | Self::Subscribe { member, .. }
+            | Self::WatchRequest { member, .. }
+            | Self::WatchBytesRead { member, .. }
+            | Self::V2Task { member, .. }
+            | Self::ArchiverTurn { member, .. }
+            | Self::Migration { member, .. }
+            | Self::Unsubscribe { member, .. } => Some(*member),
+            _ => None,
+        }
+    }
+}
+
+/// A frame on its way. It becomes an [`Event::Frame`] when it arrives.
+#[derive(Clone)]
+pub(crate) struct FrameInFlight {
+    /// The time of its arrival.
+    pub(crate) at: Nanos,
+    /// Its [`queue`] number.
+    pub(crate) queue: usize,
+    pub(crate) from: usize,
+    pub(crate) to: usize,
+    pub(crate) epoch: u64,
+    pub(crate) sender: NodeId,
+    pub(crate) receiver: NodeId,
+    pub(crate) bytes: Bytes,
+    pub(crate) clock: VectorClock,
+}
+
+impl From<FrameInFlight> for Event {
+    fn from(FrameInFlight { from, to, epoch, sender, receiver, bytes, clock, .. }: FrameInFlight) -> Self {
+        Self::Frame { from, to, epoch, sender, receiver, bytes, clock }
+    }
+}
+
 /// Events are moved several times each, and a simulated minute has half a million, so they must stay small.
 const _: () = assert!(size_of::<Event>() <= 96);
 

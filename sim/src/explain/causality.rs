@@ -10,7 +10,8 @@ use crate::devices::time::{MILLI, Nanos};
 use crate::env::timeline::seconds;
 use crate::explain::shrink::signature;
 use crate::modes::report::Report;
-use crate::modes::run::{cpu_seconds, run};
+use crate::modes::run::cpu_seconds;
+use crate::plan::scheduler::Scheduler;
 use crate::plan::swarm::Setup;
 
 /// The number of intervals that the run is divided into at first.
@@ -47,6 +48,18 @@ impl Point {
 /// no violation. The points are densest where the curve is steepest. `tell` is called whenever a point has new samples.
 #[must_use]
 pub fn curve(setup: &Setup, report: &Report, cpu_seconds_max: f64, tell: &mut dyn FnMut(&Point)) -> Option<Vec<Point>> {
+    curve_on(Scheduler::Queue, setup, report, cpu_seconds_max, tell)
+}
+
+/// Computes [`curve`] for a run on `scheduler`.
+#[must_use]
+pub fn curve_on(
+    scheduler: Scheduler,
+    setup: &Setup,
+    report: &Report,
+    cpu_seconds_max: f64,
+    tell: &mut dyn FnMut(&Point),
+) -> Option<Vec<Point>> {
     let (violation, end) = report.violation.as_ref()?;
     let began = cpu_seconds();
     let is_over = || cpu_seconds() - began >= cpu_seconds_max;
@@ -55,7 +68,7 @@ pub fn curve(setup: &Setup, report: &Report, cpu_seconds_max: f64, tell: &mut dy
         let wanted = point.samples + SAMPLES;
         while point.samples < wanted && (point.samples == 0 || !is_over()) {
             runs += 1;
-            let future = run(Setup { future: Some((point.at, runs)), ..setup.clone() }, false).violation;
+            let future = scheduler.run(Setup { future: Some((point.at, runs)), ..setup.clone() }, false).violation;
             point.samples += 1;
             let same = future.is_some_and(|(other, _)| signature(&other) == signature(violation));
             point.failures += u64::from(same);

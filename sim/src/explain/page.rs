@@ -11,6 +11,7 @@ use crate::devices::time::{MICRO, Nanos};
 use crate::env::timeline::{TimedEvent, Timeline, TimelineEvent};
 use crate::explain::causality::Point;
 use crate::modes::report::Report;
+use crate::plan::scheduler::Scheduler;
 use crate::plan::swarm::Setup;
 
 /// The template.
@@ -23,7 +24,13 @@ const FRAMES_MAX: usize = 40_000;
 /// Renders the page for a run. Pass an empty `curve` unless [`crate::explain::causality`] has computed one.
 #[must_use]
 pub fn page(setup: &Setup, report: &Report, timeline: &Timeline, curve: &[Point]) -> String {
-    let data = data(setup, report, timeline, curve).to_string();
+    page_on(Scheduler::Queue, setup, report, timeline, curve)
+}
+
+/// Renders [`page`] for a run on `scheduler`.
+#[must_use]
+pub fn page_on(scheduler: Scheduler, setup: &Setup, report: &Report, timeline: &Timeline, curve: &[Point]) -> String {
+    let data = data(scheduler, setup, report, timeline, curve).to_string();
     // In a script element, only `<` could end the element or begin a comment.
     TEMPLATE.replacen(PLACEHOLDER, &data.replace('<', "\\u003c"), 1)
 }
@@ -41,7 +48,7 @@ fn micros(at: Nanos) -> u64 {
     at / MICRO
 }
 
-fn data(setup: &Setup, report: &Report, timeline: &Timeline, curve: &[Point]) -> Value {
+fn data(scheduler: Scheduler, setup: &Setup, report: &Report, timeline: &Timeline, curve: &[Point]) -> Value {
     let (mut faults, mut members, mut watches, mut frames) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     let mut requests: Vec<Request> = Vec::new();
     let mut pending: BTreeMap<(usize, u64), usize> = BTreeMap::new();
@@ -96,7 +103,7 @@ fn data(setup: &Setup, report: &Report, timeline: &Timeline, curve: &[Point]) ->
         .as_ref()
         .map(|(violation, at)| json!({"t": micros(*at), "oracle": violation.oracle, "text": violation.text}));
     json!({
-        "title": format!("Seed {}: {} members, {} clients", setup.seed, setup.members, setup.clients),
+        "title": format!("Seed {}: {} members, {} clients, scheduler {scheduler}", setup.seed, setup.members, setup.clients),
         "settings": setup.file(),
         "lanes": (0..setup.machines()).map(|member| format!("member {member}")).collect::<Vec<_>>(),
         "end": micros(end).max(1),

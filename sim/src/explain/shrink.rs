@@ -16,10 +16,11 @@ use quorate_jepsen::history::Op;
 
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::modes::report::{Recording, Report};
-use crate::modes::run::{cpu_seconds, run, run_recorded};
+use crate::modes::run::cpu_seconds;
 use crate::oracles::{Oracle, Violation};
 use crate::plan::call::Rpc;
 use crate::plan::schedule::{Fault, ScheduledFault};
+use crate::plan::scheduler::Scheduler;
 use crate::plan::script::{ActionKind, ClientAction};
 use crate::plan::swarm::{Knobs, Setup};
 use crate::plan::workload::watcher::Watcher;
@@ -178,8 +179,8 @@ fn with_shorter_gaps(setup: &Setup, gap_max: Nanos, only: Option<usize>) -> Setu
 
 /// `setup` with a recorded script. If leaders are disrupted or isolated, there is another candidate before it, in which
 /// the faults that they suffered stand in the schedule.
-fn with_script(setup: &Setup) -> Vec<Setup> {
-    let report = run_recorded(setup.clone(), Recording { client_actions: true, ..Recording::default() });
+fn with_script(scheduler: Scheduler, setup: &Setup) -> Vec<Setup> {
+    let report = scheduler.run_recorded(setup.clone(), Recording { client_actions: true, ..Recording::default() });
     let scripted = Setup { script: report.client_actions.map(Into::into), ..setup.clone() };
     if report.leader_faults.is_empty() {
         return vec![scripted];
@@ -208,6 +209,7 @@ pub(crate) fn signature(violation: &Violation) -> (&'static str, Option<String>)
 }
 
 struct Search<'a> {
+    scheduler: Scheduler,
     best: Shrunk,
     began: f64,
     cpu_seconds_max: f64,
@@ -219,12 +221,23 @@ struct Search<'a> {
 /// Shrinks `setup`, whose run produced `report`, using at most about `cpu_seconds_max` of CPU time. Calls `tell` after
 /// each successful step. Returns `None` if the run had no violation.
 pub fn shrink(setup: Setup, report: &Report, cpu_seconds_max: f64, tell: &mut dyn FnMut(&Shrunk)) -> Option<Shrunk> {
+    shrink_on(Scheduler::Queue, setup, report, cpu_seconds_max, tell)
+}
+
+/// Shrinks a run on `scheduler`. [`shrink`] describes the other arguments.
+pub fn shrink_on(
+    scheduler: Scheduler,
+    setup: Setup,
+    report: &Report,
+    cpu_seconds_max: f64,
+    tell: &mut dyn FnMut(&Shrunk),
+) -> Option<Shrunk> {
     let violation = report.violation.clone()?;
     let began = cpu_seconds();
-    let scripted = if setup.script.is_some() { vec![setup.clone()] } else { with_script(&setup) };
+    let scripted = if setup.script.is_some() { vec![setup.clone()] } else { with_script(scheduler, &setup) };
     let events_before = scripted.first().map_or(0, |setup| events(setup).len());
     let best = Shrunk { setup, violation, events_before, runs: 1, cpu_seconds: 0.0 };
-    let mut search = Search { best, began, cpu_seconds_max, variations: 8, tell };
+    let mut search = Search { scheduler, best, began, cpu_seconds_max, variations: 8, tell };
     // If no scripted run fails, clients stay random and only faults are removed.
     let _ = scripted.iter().any(|scripted| search.fails(scripted));
     for variations in VARIATIONS {
@@ -271,7 +284,7 @@ impl Search<'_> {
             let variation = if attempt == 0 { candidate.variation } else { self.best.runs + 1 };
             let setup = Setup { variation, ..candidate.clone() };
             self.best.runs += 1;
-            let violation = run(setup.clone(), false).violation;
+            let violation = self.scheduler.run(setup.clone(), false).violation;
             self.best.cpu_seconds = cpu_seconds() - self.began;
             match violation {
                 Some(violation) if signature(&violation.0) == signature(&self.best.violation.0) => {

@@ -14,7 +14,7 @@ use crate::simulation::World;
 /// Each seed of this mode selects from this many seeds of the main run, of which about one in ten matches.
 const CANDIDATES: u64 = 256;
 
-/// Returns the seed of the main run that `seed` selects. `quorate-sim --seed` repeats and shrinks that run.
+/// Returns the seed of the main run that `seed` selects. `quorate-sim --scheduler queue --seed` repeats and shrinks that run.
 #[must_use]
 #[doc(hidden)]
 pub fn main_seed(seed: u64) -> u64 {

@@ -3,8 +3,8 @@
 use crate::devices::time::Nanos;
 pub use crate::migration::{Count, Counts};
 use crate::modes::report::{self, Recording};
-use crate::modes::run::run_counted;
 use crate::oracles::Violation;
+use crate::plan::scheduler::Scheduler;
 use crate::plan::swarm::Setup;
 
 /// The result of one migration.
@@ -30,6 +30,7 @@ pub fn run(seed: u64, has_log: bool) -> Report {
 /// Runs a setup from [`Setup::draw_migration`], which a schedule file may have changed.
 #[must_use]
 pub fn run_setup(setup: Setup, has_log: bool) -> (report::Report, Counts) {
-    let (report, _, counts, _) = run_counted(setup, Recording { log: has_log, ..Recording::default() });
+    let (report, _, counts, _) =
+        Scheduler::Queue.run_counted(setup, Recording { log: has_log, ..Recording::default() });
     (report, counts)
 }

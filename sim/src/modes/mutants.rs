@@ -5,8 +5,9 @@ use std::io::{self, Write};
 
 use quorate_core::mutant::{self, AnyMutant, Mutant};
 
-use crate::modes::run::{cpu_seconds, run};
+use crate::modes::run::cpu_seconds;
 use crate::modes::{migrate, trials};
+use crate::plan::scheduler::Scheduler;
 use crate::plan::swarm::{Choices, Setup};
 
 mod first_seeds;
@@ -209,7 +210,7 @@ fn row(mutant: AnyMutant, effort: Effort, ledger: &mut Ledger) -> io::Result<Vec
         let made = match ledger.find(effort, mutant, number) {
             Some(made) => made,
             None => {
-                let made = attempt(mutant, number, effort.from + number * STRIDE, left);
+                let made = attempt(ledger.scheduler, mutant, number, effort.from + number * STRIDE, left);
                 ledger.add(effort, made.clone())?;
                 made
             }
@@ -240,12 +241,12 @@ fn required_clean_time(mut kills: Vec<(f64, &str)>) -> String {
 }
 
 /// Runs seeds from `first` on with `mutant` planted, until a run or a component test fails, or `cpu_seconds_max` are over.
-fn attempt(mutant: AnyMutant, number: u64, first: u64, cpu_seconds_max: f64) -> Try {
+fn attempt(scheduler: Scheduler, mutant: AnyMutant, number: u64, first: u64, cpu_seconds_max: f64) -> Try {
     mutant::plant_any(Some(mutant));
     let began = cpu_seconds();
     let mut made = Try { mutant: mutant.id().into(), number, oracle: None, seeds: 0, seed: first, cpu_seconds: 0.0 };
     for (seed, is_whole_run) in search_order(first) {
-        made.oracle = if is_whole_run { failing_oracle(mutant, seed) } else { failing_component_test(seed) };
+        made.oracle = if is_whole_run { failing_oracle(scheduler, mutant, seed) } else { failing_component_test(seed) };
         (made.seeds, made.seed, made.cpu_seconds) = (made.seeds + u64::from(is_whole_run), seed, cpu_seconds() - began);
         if made.oracle.is_some() || made.cpu_seconds >= cpu_seconds_max {
             break;
@@ -264,12 +265,12 @@ fn search_order(first: u64) -> impl Iterator<Item = (u64, bool)> {
 }
 
 /// Runs `seed` in the mode that reaches `mutant`, and returns the oracle that reports a violation.
-fn failing_oracle(mutant: AnyMutant, seed: u64) -> Option<String> {
+fn failing_oracle(scheduler: Scheduler, mutant: AnyMutant, seed: u64) -> Option<String> {
     let is_about_migration = mutant.id().starts_with('M');
     let violation = if is_about_migration {
         migrate::run(seed, false).violation
     } else {
-        run(Setup::generate(seed, Choices::default()), false).violation
+        scheduler.run(Setup::generate(seed, Choices::default()), false).violation
     };
     violation.map(|(violation, _)| violation.oracle.into())
 }

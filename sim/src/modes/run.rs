@@ -1,9 +1,6 @@
 //! Runs a simulation on its own thread.
 //!
-//! With `--cfg madsim`, the thread has its own madsim runtime, which also makes the standard library's clocks and
-//! random numbers deterministic. A simulation must not depend on that, because `cargo install --git` builds the program
-//! without the flag by default. A test below runs seeds outside the runtime, and `ci/install.sh` compares
-//! the trace hashes of the two builds.
+//! The released functions of this module use [`Scheduler::Queue`]. The methods of [`Scheduler`] offer both schedulers.
 
 use std::sync::Arc;
 
@@ -16,6 +13,7 @@ use crate::modes::report::{Recording, Report};
 use crate::modes::{archive, disasters};
 use crate::oracles::Verdict;
 use crate::oracles::panics::{catch_panic, on_own_thread};
+use crate::plan::scheduler::Scheduler;
 use crate::plan::swarm::Setup;
 use crate::simulation::World;
 
@@ -28,7 +26,7 @@ pub const FROM_MAX: u64 = u64::MAX / 2;
 /// Panics if a thread cannot be started.
 #[must_use]
 pub fn run(setup: Setup, log: bool) -> Report {
-    run_recorded(setup, Recording { log, ..Recording::default() })
+    Scheduler::Queue.run(setup, log)
 }
 
 /// Runs `setup` and records what is requested.
@@ -37,12 +35,7 @@ pub fn run(setup: Setup, log: bool) -> Report {
 /// Panics if a thread cannot be started.
 #[must_use]
 pub fn run_recorded(setup: Setup, recording: Recording) -> Report {
-    run_counted(setup, recording).0
-}
-
-/// Runs `setup`, and also returns its marks, the counts of a migration, and the situations that it has reached.
-pub(crate) fn run_counted(setup: Setup, recording: Recording) -> (Report, FirstHits, Counts, Vec<Situation>) {
-    on_own_thread(move || simulate_in_runtime(Arc::new(setup), recording))
+    Scheduler::Queue.run_recorded(setup, recording)
 }
 
 /// The coverage marks that a run has reached, each with the simulated time of its first hit.
@@ -65,23 +58,45 @@ pub fn run_with_marks(setup: Setup) -> (Report, FirstHits) {
 #[must_use]
 #[doc(hidden)]
 pub fn run_with_situations(setup: Setup) -> (Report, FirstHits, Vec<Situation>) {
-    let (report, first_hits, _, situations) = run_counted(setup, Recording::default());
-    (report, first_hits, situations)
+    Scheduler::Queue.run_with_situations(setup)
 }
 
-#[cfg(madsim)]
-fn simulate_in_runtime(setup: Arc<Setup>, recording: Recording) -> (Report, FirstHits, Counts, Vec<Situation>) {
-    let runtime = madsim::runtime::Runtime::with_seed_and_config(setup.seed, madsim::Config::default());
-    runtime.block_on(async { simulate(setup, recording) })
+#[doc(hidden)]
+impl Scheduler {
+    /// Runs `setup`. If `log` is true, the report includes one line per event.
+    #[must_use]
+    pub fn run(self, setup: Setup, log: bool) -> Report {
+        self.run_recorded(setup, Recording { log, ..Recording::default() })
+    }
+
+    /// Runs `setup` and records what is requested.
+    #[must_use]
+    pub fn run_recorded(self, setup: Setup, recording: Recording) -> Report {
+        self.run_counted(setup, recording).0
+    }
+
+    /// Runs `setup`, and also returns its marks and the situations that it has reached.
+    #[must_use]
+    pub fn run_with_situations(self, setup: Setup) -> (Report, FirstHits, Vec<Situation>) {
+        let (report, first_hits, _, situations) = self.run_counted(setup, Recording::default());
+        (report, first_hits, situations)
+    }
+
+    /// Runs `setup`, and also returns its marks, the counts of a migration, and the situations that it has reached.
+    pub(crate) fn run_counted(self, setup: Setup, recording: Recording) -> (Report, FirstHits, Counts, Vec<Situation>) {
+        assert!(self == Self::Queue || !setup.is_migration(), "a migration runs only on the queue");
+        on_own_thread(move || simulate(self, World::new(Arc::new(setup), recording)))
+    }
 }
 
-#[cfg(not(madsim))]
-use simulate as simulate_in_runtime;
-
-fn simulate(setup: Arc<Setup>, recording: Recording) -> (Report, FirstHits, Counts, Vec<Situation>) {
-    let mut world = World::new(setup, recording);
+fn simulate(scheduler: Scheduler, mut world: World) -> (Report, FirstHits, Counts, Vec<Situation>) {
+    let (verdict, mut world) = match scheduler {
+        #[cfg(madsim)]
+        Scheduler::Madsim => crate::simulation::nodes::run(world),
+        Scheduler::Queue => (catch_panic(|| world.run()), world),
+    };
     let verdict = catch_panic(|| {
-        world.run()?;
+        verdict?;
         disasters::follow_run(&mut world.env, &world.oracles, world.migration.is_some())?;
         archive::follow_run(&mut world)
     });
@@ -116,22 +131,4 @@ pub fn cpu_seconds() -> f64 {
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
     let ticks = |field: usize| fields.get(field - 3).and_then(|text| text.parse::<f64>().ok()).unwrap_or_default();
     (ticks(14) + ticks(15)) / 100.0
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::devices::time::SECOND;
-
-    /// madsim's runtime would hide a dependency on the real clock, on real random numbers or on a `HashMap`'s order.
-    #[test]
-    #[ignore = "slow: simulates several runs"]
-    fn a_seed_gives_the_same_run_outside_the_madsim_runtime() {
-        for seed in 0..4 {
-            let setup = Setup::draw_with(seed, Some(15 * SECOND));
-            let (outside, ..) = simulate(Arc::new(setup.clone()), Recording::default());
-            let inside = run(setup, false);
-            assert_eq!((outside.hash, outside.events), (inside.hash, inside.events), "seed {seed}");
-        }
-    }
 }

@@ -90,5 +90,8 @@ fn archive(position: u64) -> Verdict {
     let seed = swarm::archive::nth_seed(position);
     let report = super::run::run(Setup::generate(seed, Choices::default()), false);
     let Some((violation, _)) = report.violation else { return Ok(()) };
-    Err(Violation { text: format!("{} (in the run of `quorate-sim --seed {seed}`)", violation.text), ..violation })
+    Err(Violation {
+        text: format!("{} (in the run of `quorate-sim --seed {seed} --scheduler queue`)", violation.text),
+        ..violation
+    })
 }

@@ -62,7 +62,7 @@ pub(super) fn observe_frame(env: &mut Env, now: Nanos, (from, to): (usize, usize
         (is_lost && !is_open && network.is_open(to, from), Situation::Cut),
         (is_lost && is_open && !is_throttled, Situation::Loss),
         (sent.second.is_some(), Situation::Duplication),
-        (sent.first.is_some_and(|at| at != network.last_in_order(from, to, lane)), Situation::Reordering),
+        (is_open && sent.first.is_some_and(|at| at != network.last_in_order(from, to, lane)), Situation::Reordering),
         (is_throttled && network.busy_until(from, to) > now, Situation::Throttle),
     ];
     effects.into_iter().for_each(|(condition, effect)| situations.note_effect(now, condition, effect));

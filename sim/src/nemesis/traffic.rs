@@ -8,7 +8,7 @@ use crate::devices::network::Lane;
 use crate::devices::time::Nanos;
 use crate::devices::trace::Kind;
 use crate::env::Env;
-use crate::env::event::{Event, queue};
+use crate::env::event::{FrameInFlight, queue};
 use crate::env::frames::{Summary, describe};
 use crate::env::timeline::TimelineEvent;
 use crate::oracles::{Oracles, Verdict};
@@ -38,14 +38,39 @@ pub(crate) fn send_frame(
     let epoch = env.machines[from].epoch;
     let clock = oracles.reads.as_ref().map(|reads| reads.clock(now, from)).unwrap_or_default();
     env.totals.frames += 1;
-    let copy = || Event::Frame { from, to, epoch, sender, receiver, bytes: bytes.clone(), clock: clock.clone() };
-    if let Some(again) = sent.second {
-        env.events.push(again, queue::frame(from, to, 2 + lane as usize), copy());
+    let (at, queue) = (sent.first.unwrap_or(now), queue::frame(from, to, lane as usize));
+    let frame = FrameInFlight { at, queue, from, to, epoch, sender, receiver, bytes, clock };
+    if let Some(at) = sent.second {
+        carry(env, FrameInFlight { at, queue: queue::frame(from, to, 2 + lane as usize), ..frame.clone() });
     }
-    late_frames.after_sending(env, now, (from, to), &summary, copy);
-    if let Some(at) = sent.first {
-        let frame = Event::Frame { from, to, epoch, sender, receiver, bytes, clock };
-        env.events.push(at, queue::frame(from, to, lane as usize), frame);
+    late_frames.after_sending(env, now, (from, to), &summary, || frame.clone().into());
+    if sent.first.is_some() {
+        carry(env, frame);
     }
     Ok(())
+}
+
+/// Hands a frame to the scheduler's network.
+fn carry(env: &mut Env, frame: FrameInFlight) {
+    match env.network.madsim_delay {
+        Some(_) => env.outbox.push(frame),
+        None => env.events.push(frame.at, frame.queue, frame.into()),
+    }
+}
+
+/// Records that madsim's network has dropped the frame that would have arrived at the time `at`.
+#[cfg(madsim)]
+pub(crate) fn observe_dropped(env: &mut Env, now: Nanos, link: (usize, usize), at: Nanos) {
+    observe_frame(env, now, link, Lane::Frames, Default::default());
+    env.trace.event(now, Kind::Network, link.0, at, &[], || format!("-> {} lost in madsim's network", link.1));
+    let Some(timeline) = env.recorder.timeline.as_mut().filter(|it| it.with_frames) else { return };
+    // The search is limited, because a duplicate is not on the timeline.
+    for sent in timeline.events.iter_mut().rev().take(10_000) {
+        if let TimelineEvent::Frame { from, to, arrives, .. } = &mut sent.event
+            && ((*from, *to), *arrives) == (link, Some(at))
+        {
+            *arrives = None;
+            break;
+        }
+    }
 }

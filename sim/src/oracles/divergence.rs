@@ -165,7 +165,8 @@ pub(crate) fn check_divergence(env: &mut Env, now: Nanos, member: usize, actions
 /// applying. A peer may have to load its state first.
 fn detection_time_max(env: &Env) -> Nanos {
     let (latencies, network) = (env.setup.latencies, env.setup.network);
-    let step = latencies.turn + latencies.sync + latencies.apply + network.delay_min + 4 * network.delay_tail;
+    let delay = network.delay_min.max(env.network.madsim_delay.unwrap_or(0)) + 4 * network.delay_tail;
+    let step = latencies.turn + latencies.sync + latencies.apply + delay;
     SECOND + 20 * step + 2 * latencies.restore
 }
 

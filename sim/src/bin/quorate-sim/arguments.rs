@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, Parser, Subcommand};
+use quorate_sim::Scheduler;
 use quorate_sim::run::FROM_MAX;
 use quorate_sim::swarm::Classes;
 
@@ -31,6 +32,12 @@ pub(crate) struct Arguments {
     /// With `--seeds`, run this many seeds in parallel
     #[arg(long, default_value_t = 1, conflicts_with = "seed")]
     pub(crate) jobs: usize,
+    /// With `--seeds`, run only the seeds that leave the remainder I when divided by N
+    #[arg(long, value_name = "I/N", default_value = "0/1", conflicts_with = "seed")]
+    pub(crate) shard: Shard,
+    /// With `--seeds`, start no further seed after this many minutes, and print how many seeds are left
+    #[arg(long, value_name = "M", value_parser = minutes, conflicts_with = "seed")]
+    pub(crate) minutes: Option<Duration>,
     /// Check determinism: run each seed twice, and print the first event that differs
     #[arg(long)]
     pub(crate) check: bool,
@@ -56,7 +63,7 @@ pub(crate) struct Arguments {
     #[arg(long, conflicts_with = "seeds")]
     pub(crate) log: bool,
     /// With `--seed`, print the schedule (settings, faults and any client script) and exit without running it
-    #[arg(long, conflicts_with_all = ["seeds", "check", "require_marks", "log", "shrink", "report", "causality"])]
+    #[arg(long, conflicts_with_all = ["seeds", "check", "require_marks", "log", "shrink", "report", "causality", "json", "junit"])]
     pub(crate) print_schedule: bool,
     /// With `--seed`, run the schedule in this file instead of the generated one. `--print-schedule` shows the format
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "faults"])]
@@ -86,11 +93,18 @@ pub(crate) struct Arguments {
     pub(crate) mutant: Option<String>,
     #[command(flatten)]
     pub(crate) shape: ShapeArguments,
+    #[command(flatten)]
+    pub(crate) results: ResultFiles,
+}
+
+// The files for other programs.
+#[derive(Clone, Debug, Default, Args)]
+pub(crate) struct ResultFiles {
     /// Write the result of each seed and all counters to this file as JSON
-    #[arg(long, value_name = "FILE", conflicts_with = "print_schedule")]
+    #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
     /// Write a JUnit XML report to this file, with one test for each seed
-    #[arg(long, value_name = "FILE", conflicts_with = "print_schedule")]
+    #[arg(long, value_name = "FILE")]
     pub(crate) junit: Option<PathBuf>,
 }
 
@@ -109,6 +123,10 @@ pub(crate) struct ShapeArguments {
     /// Give the members small disks, and let clients take backups. By default, a sixth of the seeds do
     #[arg(long)]
     pub(crate) small_disks: bool,
+    /// Run the members as nodes of `madsim`, or on the simulator's own `queue`, which is faster. The default is `madsim`
+    /// if this build contains it. With `--schedule`, it is the scheduler that the file names, or else `queue`
+    #[arg(long, value_name = "NAME")]
+    pub(crate) scheduler: Option<Scheduler>,
 }
 
 fn faults_help() -> String {
@@ -267,6 +285,8 @@ pub(crate) struct CampaignArguments {
     #[arg(long)]
     pub(crate) jobs: Option<usize>,
     #[command(flatten)]
+    pub(crate) results: ResultFiles,
+    #[command(flatten)]
     pub(crate) shape: ShapeArguments,
 }
 
@@ -304,6 +324,9 @@ pub(crate) struct MutantsArguments {
     /// `--from` and `--cpu`
     #[arg(long, value_name = "FILE")]
     pub(crate) ledger: Option<PathBuf>,
+    /// Run the seeds on `madsim` or on the `queue`. Migrations and component tests never use madsim
+    #[arg(long, value_name = "NAME", default_value = "queue")]
+    pub(crate) scheduler: Scheduler,
 }
 
 fn duration() -> RangedU64ValueParser {

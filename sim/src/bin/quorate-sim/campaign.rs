@@ -23,7 +23,8 @@ use quorate_sim::trace::Digest;
 use crate::arguments::CampaignArguments;
 use crate::marks;
 use crate::replay::Replay;
-use crate::verdict::Detail;
+use crate::results::Results;
+use crate::verdict::{self, Detail};
 use ledger::Ledger;
 use piece::Launcher;
 use progress::Progress;
@@ -40,7 +41,8 @@ pub(crate) fn run(arguments: &CampaignArguments, out: &mut impl Write) -> anyhow
     let replay = Replay::of_shape(shape);
     let ledger = Ledger::create(&arguments.ledger, &code, &replay)?;
     let jobs = arguments.jobs.unwrap_or_else(|| thread::available_parallelism().map_or(1, NonZero::get));
-    let launcher = Launcher { program: &program, ledger: &ledger, jobs, replay, verbose };
+    let results = Results::start(arguments.results.clone(), replay.scheduler, plan::count(seeds, shard))?;
+    let launcher = Launcher { program: &program, ledger: &ledger, results: &results, jobs, replay, verbose };
 
     let mut progress = Progress::new(seeds, shard);
     let mut summary = Summary::new();
@@ -49,13 +51,18 @@ pub(crate) fn run(arguments: &CampaignArguments, out: &mut impl Write) -> anyhow
             eprintln!("quorate-sim: ignoring {}, so its seeds must run again: {error}", ledger.path(piece).display());
             None
         });
-        if let Some(tally) = recorded {
+        // A report needs the result of each seed, so a piece without them runs again.
+        if let Some(tally) = recorded.filter(|_| results.merge(&ledger.results_path(piece)).is_ok()) {
             summary.add(piece, &tally);
             summary.seeds_reused += piece.count();
         } else if arguments.minutes.is_some_and(|limit| progress.elapsed() >= limit) {
             summary.seeds_left += piece.count();
         } else {
-            let Some(tally) = launcher.run(piece, out)? else { return Ok(false) };
+            let tally = launcher.run(piece, out).inspect_err(|error| {
+                results.fail("error", &format!("{error:#}"), None);
+                _ = results.finish(false);
+            });
+            let Some(tally) = tally? else { return results.finish(false) };
             summary.add(piece, &tally);
             progress.piece_passed(piece, out)?;
         }
@@ -64,10 +71,11 @@ pub(crate) fn run(arguments: &CampaignArguments, out: &mut impl Write) -> anyhow
 
     if summary.is_empty() {
         writeln!(out, "seeds {seeds}, shard {shard}: nothing to do")?;
-        return Ok(true);
+        return results.finish(true);
     }
     writeln!(out, "seeds {seeds}, shard {shard}, code {code}")?;
-    Ok(summary.print(require_marks, Detail::of_stdout(verbose), out)?)
+    verdict::print_scheduler(replay.scheduler, out)?;
+    results.finish(summary.print(require_marks, Detail::of_stdout(verbose), out)?)
 }
 
 /// Identifies the code by its executable, because any part of the program can change what a seed does.

@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::sync::Mutex;
 
+use quorate_sim::Scheduler;
 use quorate_sim::failover::{self, Counts};
 
 use crate::arguments::FailoverArguments;
@@ -29,7 +30,11 @@ pub(crate) fn run(
             Ok(counts) => total += counts,
             Err((violation, faults)) => {
                 faults.iter().try_for_each(|fault| writeln!(out, "fault: {fault}"))?;
-                writeln!(out, "to shrink this run, pass --seed {} to quorate-sim", failover::main_seed(seed))?;
+                writeln!(
+                    out,
+                    "to shrink this run, pass --seed {} --scheduler queue to quorate-sim",
+                    failover::main_seed(seed)
+                )?;
                 writeln!(out, "seed {seed} FAILED: {violation}\nagain: quorate-sim failover {seed}..{}", seed + 1)?;
                 return Ok(false);
             }
@@ -37,6 +42,7 @@ pub(crate) fn run(
     }
     let Counts { calls, abandoned, unknown_writes, .. } = total;
     writeln!(out, "seeds {seeds}: {calls} calls, {abandoned} abandoned attempts, {unknown_writes} unknown writes")?;
+    verdict::print_scheduler(Scheduler::Queue, out)?;
     verdict::print_passed(0, out)?;
     Ok(true)
 }

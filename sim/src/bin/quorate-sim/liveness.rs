@@ -4,6 +4,7 @@ use std::io::Write;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use quorate_sim::Scheduler;
 use quorate_sim::liveness::{self, Report};
 use quorate_sim::time::MILLI;
 
@@ -44,6 +45,7 @@ pub(crate) fn run(arguments: &SeedArguments, out: &mut impl Write) -> anyhow::Re
     }
     let (mut failures, undecided) = (failures.into_inner().expect("no holder panics"), undecided.into_inner());
     failures.sort();
+    verdict::print_scheduler(Scheduler::Queue, out)?;
     let mutant = arguments.mutant.as_ref().map(|name| format!(" --mutant {name}")).unwrap_or_default();
     for (seed, text) in &failures {
         writeln!(out, "seed {seed} FAILED: {text}\nagain: quorate-sim liveness --seed {seed}{mutant}")?;

@@ -29,7 +29,6 @@ mod verdict;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use anyhow::Context as _;
 use clap::Parser as _;
 
 use arguments::{Arguments, Command};
@@ -62,10 +61,6 @@ fn run(arguments: &Arguments, out: &mut impl Write) -> anyhow::Result<bool> {
     }
     if arguments.require_marks {
         marks::ensure_counted()?;
-    }
-    // A run can take a long time, so report an unwritable output file before it starts.
-    for path in arguments.json.iter().chain(&arguments.junit) {
-        single::check_writable(path).with_context(|| format!("writing {}", path.display()))?;
     }
     match (&arguments.command, arguments.seed, arguments.seeds) {
         (Some(Command::Campaign(arguments)), ..) => campaign::run(arguments, out),

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Mutex;
 
-use anyhow::Context as _;
+use quorate_sim::Scheduler;
 use quorate_sim::migrate::{self, Count, Counts};
 use quorate_sim::report::Report;
 use quorate_sim::swarm::{Choices, Setup};
@@ -13,7 +13,7 @@ use quorate_sim::time::MILLI;
 use crate::arguments::{MigrationArguments, SeedArguments};
 use crate::progress::Progress;
 use crate::seeds::Seeds;
-use crate::{limits, mutants, single, verdict};
+use crate::{limits, mutants, output, single, verdict};
 
 /// Runs the seed or the seeds, and returns whether all checks passed.
 pub(crate) fn run(arguments: &MigrationArguments, out: &mut impl Write) -> anyhow::Result<bool> {
@@ -43,6 +43,7 @@ fn print_outcome(
     out: &mut impl Write,
 ) -> anyhow::Result<bool> {
     write!(out, "{counts}")?;
+    verdict::print_scheduler(Scheduler::Queue, out)?;
     for (seed, text) in &failures {
         writeln!(out, "seed {seed} FAILED: {text}\nagain: {}", command(arguments, *seed, schedule))?;
     }
@@ -69,29 +70,27 @@ type Outcome = (Counts, Vec<(u64, String)>);
 fn run_single(arguments: &MigrationArguments, seed: u64, out: &mut impl Write) -> anyhow::Result<bool> {
     let MigrationArguments { run, print_schedule, schedule, shrink, shrink_cpu, report: page } = arguments;
     let mut setup = match schedule {
-        Some(path) => single::read_schedule(seed, Choices::migration(), path)?,
+        Some(path) => single::read_schedule(None, seed, Choices::migration(), path)?.0,
         None => Setup::draw_migration(seed),
     };
     if *print_schedule {
         write!(out, "{}", setup.to_text())?;
         return Ok(true);
     }
-    for path in shrink.iter().chain(page) {
-        single::check_writable(path).with_context(|| format!("writing {}", path.display()))?;
-    }
+    shrink.iter().chain(page).try_for_each(|path| output::check_writable(path))?;
     let (report, counts) = migrate::run_setup(setup.clone(), run.log);
     report.log.iter().flatten().try_for_each(|line| writeln!(out, "{line}"))?;
     writeln!(out, "seed {seed}: trace hash {:016x}", report.hash)?;
     let failures = failure(run, &setup, &report).map(|text| (seed, text)).into_iter().collect();
     let passed = print_outcome(run, schedule.as_deref(), (counts, failures), out)?;
     if let Some(path) = shrink
-        && let Some(shrunk) = single::shrink_and_print(&setup, &report, path, *shrink_cpu, out)?
+        && let Some(shrunk) = single::shrink_and_print(Scheduler::Queue, &setup, &report, path, *shrink_cpu, out)?
     {
         writeln!(out, "again: {}", command(run, seed, Some(path)))?;
         setup = shrunk.setup;
     }
     if let Some(path) = page {
-        single::write_page(&setup, &[], path)?;
+        single::write_page(Scheduler::Queue, &setup, &[], path)?;
         writeln!(out, "report: {}", path.display())?;
     }
     Ok(passed)

@@ -37,7 +37,7 @@ mod enabled {
 
     /// Prints the kill matrix, and returns whether every mutant was detected.
     pub(crate) fn run(arguments: &MutantsArguments, out: &mut impl Write) -> anyhow::Result<bool> {
-        let MutantsArguments { names, from, first_seeds, tries, cpu, ledger } = arguments;
+        let MutantsArguments { names, from, first_seeds, tries, cpu, ledger, scheduler } = arguments;
         let mut chosen = names.iter().map(|name| find(name)).collect::<anyhow::Result<Vec<AnyMutant>>>()?;
         if let Some(mutant) = chosen.iter().find(|mutant| mutant.is_in_checker()) {
             anyhow::bail!(
@@ -55,9 +55,11 @@ mod enabled {
         };
         let path = ledger.as_deref();
         let context = || format!("opening the ledger {}", path.unwrap_or(Path::new("")).display());
-        let mut ledger = Ledger::open(path).with_context(context)?;
+        let mut ledger = Ledger::open_on(*scheduler, path).with_context(context)?;
         let effort = Effort { from: *from, tries: *tries, cpu_seconds_max: *cpu };
-        Ok(matrix_of_any(&chosen, &first_seeds, effort, &mut ledger, out)?)
+        let passed = matrix_of_any(&chosen, &first_seeds, effort, &mut ledger, out)?;
+        crate::verdict::print_scheduler(*scheduler, out)?;
+        Ok(passed)
     }
 }
 

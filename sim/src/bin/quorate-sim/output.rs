@@ -1,6 +1,21 @@
-//! Standard output that tolerates a closed pipe.
+//! The program's outputs: files that are checked in advance, and standard output that tolerates a closed pipe.
 
+use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
+use std::path::Path;
+
+use anyhow::Context as _;
+
+/// Checks that a file can be written at `path`, without changing an existing file or leaving a new one behind.
+pub(crate) fn check_writable(path: &Path) -> anyhow::Result<()> {
+    let result = match OpenOptions::new().append(true).open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            OpenOptions::new().append(true).create_new(true).open(path).and_then(|_| fs::remove_file(path))
+        }
+        opened => opened.map(drop),
+    };
+    result.with_context(|| format!("writing {}", path.display()))
+}
 
 /// Discards the output once the reader has closed the pipe, so that the exit code still reports the result.
 pub(crate) struct IgnoreBrokenPipe<W>(pub(crate) W);

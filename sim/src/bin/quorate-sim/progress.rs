@@ -9,6 +9,11 @@ use indicatif::{ProgressBar, ProgressStyle};
 /// The seconds between two progress lines.
 const LINE_INTERVAL: u64 = 30;
 
+/// Prints the first line of a failed seed's `message`.
+pub(crate) fn print_failure(seed: u64, message: &str) {
+    eprintln!("seed {seed} FAILED: {}", message.lines().next().unwrap_or_default());
+}
+
 /// The progress of a range of seeds. All threads share one value.
 pub(crate) struct Progress {
     bar: ProgressBar,
@@ -47,8 +52,7 @@ impl Progress {
     pub(crate) fn failed(&self, seed: u64, message: &str) {
         let number = self.failed.fetch_add(1, Ordering::Relaxed) + 1;
         self.bar.set_message(format!("({number} failed)"));
-        let line = message.lines().next().unwrap_or_default();
-        self.bar.suspend(|| eprintln!("seed {seed} FAILED: {line}"));
+        self.bar.suspend(|| print_failure(seed, message));
     }
 
     /// Removes the bar, or prints the last progress line.

@@ -1,36 +1,44 @@
 //! `--seeds`: runs a range of seeds on several threads. A campaign runs its pieces with the same code.
 
+#![expect(clippy::disallowed_types, reason = "the wall time of a run is not part of the simulation")]
+
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::sync::Mutex;
+use std::time::{Duration, Instant};
 
 use quorate_core::reach::Mark;
 use quorate_sim::check::Violation;
 use quorate_sim::report::Totals;
-use quorate_sim::run::{Situation, run as simulate, run_with_situations};
+use quorate_sim::run::Situation;
 use quorate_sim::time::{Nanos, SECOND};
 
 use crate::arguments::Arguments;
-use crate::progress::Progress;
+use crate::progress::{Progress, print_failure};
 use crate::replay::Replay;
-use crate::results::{Results, SeedResult};
+use crate::results::Results;
 use crate::seeds::Seeds;
+use crate::shard::Shard;
 use crate::verdict::{self, Detail};
 use crate::{determinism, limits, marks, situations};
 
 /// Runs `seeds`, and returns whether all of them passed and the range tested enough.
 pub(crate) fn run(arguments: &Arguments, seeds: Seeds, out: &mut impl Write) -> anyhow::Result<bool> {
-    let batch = Batch { seeds, replay: Replay::new(arguments), jobs: arguments.jobs, keep_going: arguments.keep_going };
-    let count = seeds.count();
-    let progress = Progress::new(count);
-    let outcome = batch.run(Some(&progress));
+    let &Arguments { shard, minutes, jobs, keep_going, .. } = arguments;
+    let (replay, planned) = (Replay::new(arguments), shard.count_in(seeds));
+    anyhow::ensure!(planned > 0, "shard {shard} has none of the seeds {seeds}");
+    let results = Results::start(arguments.results.clone(), replay.scheduler, planned)?;
+    let batch = Batch { seeds, shard, time_limit: minutes, replay, jobs, keep_going };
+    let progress = Progress::new(planned);
+    let outcome = batch.run(&results, Some(&progress));
+    let count = outcome.count;
     progress.finish();
     let detail = Detail::of_stdout(arguments.verbose);
     batch.print(&outcome, detail, out)?;
 
     let mut passed = marks::print(arguments.require_marks, detail, out)? && outcome.failures.is_empty();
     let require = arguments.require_situations && outcome.failures.is_empty();
-    passed &= situations::print(&outcome.situations, outcome.results.len() as u64, require, detail, out)?;
+    passed &= situations::print(&outcome.situations, count, require, detail, out)?;
     if outcome.undecided.len() as u64 > arguments.undecided_max.unwrap_or_else(|| limits::undecided_max(count)) {
         let (undecided, first) = (outcome.undecided.len(), outcome.undecided[0]);
         writeln!(out, "FAILED: of {count} histories {undecided} could not be checked, that of seed {first} first")?;
@@ -45,17 +53,22 @@ pub(crate) fn run(arguments: &Arguments, seeds: Seeds, out: &mut impl Write) -> 
             }
         }
     }
+    if count < planned && (keep_going || outcome.failures.is_empty()) {
+        writeln!(out, "{} seeds left: the time was up", planned - count)?;
+    }
     if passed {
         verdict::print_passed(outcome.totals.undecided, out)?;
     }
-    Results { seeds: &outcome.results, totals: &outcome.totals, passed }.write(arguments)?;
-    Ok(passed)
+    results.finish(passed)
 }
 
 /// A range of seeds, and how to run it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Batch<'a> {
     pub(crate) seeds: Seeds,
+    pub(crate) shard: Shard,
+    /// The wall time after which no further seed starts.
+    pub(crate) time_limit: Option<Duration>,
     pub(crate) replay: Replay<'a>,
     /// The number of threads. 0 is treated as 1.
     pub(crate) jobs: usize,
@@ -71,8 +84,8 @@ pub(crate) struct Outcome {
     pub(crate) failures: Vec<Failure>,
     /// The seeds whose history the checker gave up on, in ascending order.
     pub(crate) undecided: Vec<u64>,
-    /// The result of every seed that has run, in ascending order.
-    pub(crate) results: Vec<SeedResult>,
+    /// The number of seeds that have run.
+    pub(crate) count: u64,
     /// For each coverage mark, the number of seeds that reached it, and the highest of them with the time of its hit.
     pub(crate) marks: BTreeMap<Mark, (u64, (u64, Nanos))>,
     /// For each situation, the number of seeds in which it occurred.
@@ -87,33 +100,41 @@ pub(crate) struct Failure {
     pub(crate) is_nondeterministic: bool,
 }
 
-impl Batch<'_> {
-    /// Runs the seeds, and reports each one to `progress` as it finishes.
-    pub(crate) fn run(&self, progress: Option<&Progress>) -> Outcome {
-        let outcome = Mutex::new(Outcome::default());
+impl<'a> Batch<'a> {
+    /// Returns a batch that runs all `seeds` until one fails.
+    pub(crate) fn new(seeds: Seeds, replay: Replay<'a>, jobs: usize) -> Self {
+        Self { seeds, shard: Shard::WHOLE, time_limit: None, replay, jobs, keep_going: false }
+    }
+
+    /// Runs the seeds, and reports each one to `results` and `progress` as it finishes.
+    pub(crate) fn run(&self, results: &Results, progress: Option<&Progress>) -> Outcome {
+        let (outcome, scheduler, batch_began) = (Mutex::new(Outcome::default()), self.replay.scheduler, Instant::now());
         self.seeds.run_in_parallel(self.jobs, |seed| {
-            let setup = self.replay.generate(seed);
-            #[expect(clippy::disallowed_types, reason = "the wall time of a run is not part of the simulation")]
-            let began = std::time::Instant::now();
-            let (report, marks, situations) = run_with_situations(setup.clone());
-            let is_nondeterministic = self.replay.check && simulate(setup, false).hash != report.hash;
-            let result = SeedResult::new(&report, began.elapsed(), is_nondeterministic);
+            if !self.shard.has(seed) {
+                return true;
+            }
+            let (setup, began) = (self.replay.generate(seed), Instant::now());
+            let (report, marks, situations) = scheduler.run_with_situations(setup.clone());
+            let is_nondeterministic = self.replay.check && scheduler.run(setup, false).hash != report.hash;
+            results.add(&self.replay, &report, began.elapsed(), is_nondeterministic);
             let (totals, violation) = (report.totals, report.violation.map(|(violation, _)| violation));
             let has_failed = is_nondeterministic || violation.is_some();
             let failure = has_failed.then_some(Failure { seed, violation, is_nondeterministic });
-            let continues = failure.is_none() || self.keep_going;
-            if let Some(progress) = progress {
-                if let Some(Failure { violation, .. }) = &failure {
-                    let text = violation.as_ref().map_or("two runs of it differ".into(), ToString::to_string);
-                    progress.failed(seed, &text);
+            let has_time = self.time_limit.is_none_or(|limit| batch_began.elapsed() < limit);
+            let continues = has_time && (failure.is_none() || self.keep_going);
+            if let Some(Failure { violation, .. }) = &failure {
+                let text = violation.as_ref().map_or("two runs of it differ".into(), ToString::to_string);
+                match progress {
+                    Some(progress) => progress.failed(seed, &text),
+                    None => print_failure(seed, &text),
                 }
-                progress.done();
             }
+            progress.into_iter().for_each(Progress::done);
             let mut outcome = outcome.lock().expect("no thread panics while it holds the lock");
             outcome.totals.add(&totals);
             outcome.failures.extend(failure);
             outcome.undecided.extend((totals.undecided > 0).then_some(seed));
-            outcome.results.push(result);
+            outcome.count += 1;
             situations.into_iter().for_each(|situation| *outcome.situations.entry(situation).or_default() += 1);
             for (mark, at) in marks {
                 let (seeds, latest) = outcome.marks.entry(mark).or_default();
@@ -124,7 +145,6 @@ impl Batch<'_> {
         let mut outcome = outcome.into_inner().expect("no thread panics while it holds the lock");
         outcome.failures.sort_by_key(|failure| failure.seed);
         outcome.undecided.sort_unstable();
-        outcome.results.sort_by_key(|result| result.seed);
         outcome
     }
 
@@ -137,6 +157,7 @@ impl Batch<'_> {
                 verdict::print_headline(outcome.totals.labelled(), out)?;
             }
         }
+        verdict::print_scheduler(self.replay.scheduler, out)?;
         for Failure { seed, violation, is_nondeterministic } in &outcome.failures {
             if let Some(violation) = violation {
                 writeln!(out, "seed {seed} FAILED: {violation}")?;
@@ -144,7 +165,7 @@ impl Batch<'_> {
             if *is_nondeterministic {
                 writeln!(out, "seed {seed} FAILED: two runs of it differ")?;
                 let setup = self.replay.generate(*seed);
-                determinism::compare_again(|| simulate(setup.clone(), true), out)?;
+                determinism::compare_again(|| self.replay.scheduler.run(setup.clone(), true), out)?;
             }
             writeln!(out, "again: {}", self.replay.seed_command(*seed))?;
         }

@@ -4,6 +4,7 @@ use std::env;
 use std::io::{self, IsTerminal as _};
 use std::path::Path;
 
+use quorate_sim::Scheduler;
 use quorate_sim::swarm::{Choices, Classes, Setup};
 use quorate_sim::time::SECOND;
 
@@ -18,6 +19,7 @@ pub(crate) struct Replay<'a> {
     pub(crate) members: Option<usize>,
     pub(crate) faults: Option<Classes>,
     pub(crate) small_disks: bool,
+    pub(crate) scheduler: Scheduler,
     pub(crate) check: bool,
     pub(crate) mutant: Option<&'a str>,
     pub(crate) require_marks: bool,
@@ -36,8 +38,10 @@ impl<'a> Replay<'a> {
         }
     }
 
-    pub(crate) fn of_shape(ShapeArguments { duration, members, faults, small_disks }: ShapeArguments) -> Self {
-        Self { duration, members, faults, small_disks, ..Self::default() }
+    pub(crate) fn of_shape(
+        ShapeArguments { duration, members, faults, small_disks, scheduler }: ShapeArguments,
+    ) -> Self {
+        Self { duration, members, faults, small_disks, scheduler: scheduler.unwrap_or_default(), ..Self::default() }
     }
 
     pub(crate) fn choices(&self) -> Choices {
@@ -89,6 +93,7 @@ impl<'a> Replay<'a> {
         if let Some(path) = self.schedule {
             flags += &format!(" --schedule {}", path.display());
         }
+        flags += &format!(" --scheduler {}", self.scheduler);
         // A person who has started the program without Cargo may have no copy of the repository.
         match env::args_os().next().filter(|_| io::stdout().is_terminal() && env::var_os("CARGO").is_none()) {
             Some(program) => format!("{} {flags}", program.display()),

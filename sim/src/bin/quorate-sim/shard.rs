@@ -1,13 +1,30 @@
-//! A part of a campaign, written as `I/N`.
+//! A part of a range of seeds, written as `I/N`.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// One of `count` independent parts of a campaign. `index < count`.
+use crate::seeds::Seeds;
+
+/// One of `count` independent parts of a range of seeds. `index < count`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Shard {
     pub(crate) index: u64,
     pub(crate) count: u64,
+}
+
+impl Shard {
+    pub(crate) const WHOLE: Self = Self { index: 0, count: 1 };
+
+    /// Whether the seed or piece with this number belongs to the shard.
+    pub(crate) fn has(self, number: u64) -> bool {
+        number % self.count == self.index
+    }
+
+    /// Returns how many of `seeds` belong to the shard.
+    pub(crate) fn count_in(self, seeds: Seeds) -> u64 {
+        let below = |end: u64| end.saturating_sub(self.index).div_ceil(self.count);
+        below(seeds.to) - below(seeds.from)
+    }
 }
 
 impl fmt::Display for Shard {

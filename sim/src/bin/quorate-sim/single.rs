@@ -1,50 +1,52 @@
 //! `--seed`: runs one seed, and explains a failure with `--shrink`, `--causality` and `--report`.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use quorate_sim::causality::{Point, curve, plot};
-use quorate_sim::page::page;
+use quorate_sim::causality::{Point, curve_on, plot};
+use quorate_sim::page::page_on;
 use quorate_sim::report::{Recording, Report};
-use quorate_sim::run::{run as simulate, run_recorded};
-use quorate_sim::shrink::{Shrunk, shrink};
+use quorate_sim::shrink::{Shrunk, shrink_on};
 use quorate_sim::swarm::{Choices, Setup};
 use quorate_sim::time::{MILLI, SECOND};
-use quorate_sim::{schedule, text_file, timeline};
+use quorate_sim::{Scheduler, schedule, text_file, timeline};
 
 use crate::arguments::Arguments;
+use crate::output::check_writable;
 use crate::replay::Replay;
-use crate::results::{Results, SeedResult};
+use crate::results::Results;
 use crate::verdict::{self, Detail};
 use crate::{determinism, marks};
 
 /// Runs `seed`, and returns whether all checks passed.
 pub(crate) fn run(arguments: &Arguments, seed: u64, out: &mut impl Write) -> anyhow::Result<bool> {
     let replay = Replay::new(arguments);
-    let mut setup = match &arguments.schedule {
-        Some(path) => read_schedule(seed, replay.choices(), path)?,
-        None => replay.generate(seed),
+    let (mut setup, scheduler) = match &arguments.schedule {
+        Some(path) => read_schedule(arguments.shape.scheduler, seed, replay.choices(), path)?,
+        None => (replay.generate(seed), replay.scheduler),
     };
+    let replay = Replay { scheduler, ..replay };
     if arguments.print_schedule {
-        write!(out, "{}", setup.to_text())?;
+        write!(out, "{}", setup.to_text_on(Some(scheduler)))?;
         return Ok(true);
     }
     // A run can take a long time, so report an unwritable output file before it starts.
-    for path in arguments.shrink.iter().chain(&arguments.report) {
-        check_writable(path).with_context(|| format!("writing {}", path.display()))?;
-    }
+    arguments.shrink.iter().chain(&arguments.report).try_for_each(|path| check_writable(path))?;
+    let results = Results::start(arguments.results.clone(), scheduler, 1)?;
 
     let detail = Detail::of_stdout(arguments.verbose);
-    let (mut report, took) = run_and_print(arguments, &setup, detail, out)?;
+    let (mut report, took) = run_and_print(arguments, scheduler, &setup, detail, out)?;
+    verdict::print_scheduler(scheduler, out)?;
     let mut passed = marks::print(arguments.require_marks, detail, out)?;
     if let Some((violation, at)) = &report.violation {
         writeln!(out, "FAILED at {} ms\n{violation}", at / MILLI)?;
         passed = false;
     }
-    let is_nondeterministic = arguments.check && !determinism::compare(&report, &simulate(setup.clone(), true), out)?;
+    let is_nondeterministic =
+        arguments.check && !determinism::compare(&report, &scheduler.run(setup.clone(), true), out)?;
     if is_nondeterministic {
         writeln!(out, "FAILED: the run is not deterministic")?;
         passed = false;
@@ -54,38 +56,48 @@ pub(crate) fn run(arguments: &Arguments, seed: u64, out: &mut impl Write) -> any
     } else {
         writeln!(out, "again: {}", replay.seed_command(seed))?;
     }
-    let seeds = &[SeedResult::new(&report, took, is_nondeterministic)];
-    Results { seeds, totals: &report.totals, passed }.write(arguments)?;
+    results.add(&replay, &report, took, is_nondeterministic);
+    results.finish(passed)?;
 
     if let Some(path) = &arguments.shrink
-        && let Some(shrunk) = shrink_and_print(&setup, &report, path, arguments.shrink_cpu, out)?
+        && let Some(shrunk) = shrink_and_print(scheduler, &setup, &report, path, arguments.shrink_cpu, out)?
     {
         writeln!(out, "again: {}", Replay { schedule: Some(path), ..replay }.seed_command(shrunk.setup.seed))?;
         report.violation = Some(shrunk.violation);
         setup = shrunk.setup;
     }
-    let points =
-        if arguments.causality { print_causality(&setup, &report, arguments.causality_cpu, out)? } else { Vec::new() };
+    let points = if arguments.causality {
+        print_causality(scheduler, &setup, &report, arguments.causality_cpu, out)?
+    } else {
+        Vec::new()
+    };
     if let Some(path) = &arguments.report {
-        write_page(&setup, &points, path)?;
+        write_page(scheduler, &setup, &points, path)?;
         writeln!(out, "report: {}", path.display())?;
     }
     Ok(passed)
 }
 
 /// Runs `setup` again to record its timeline, and writes the HTML report. `points` is the causality curve, if any.
-pub(crate) fn write_page(setup: &Setup, points: &[Point], path: &Path) -> anyhow::Result<()> {
-    let report = run_recorded(setup.clone(), Recording { timeline: true, frames: true, ..Recording::default() });
+pub(crate) fn write_page(scheduler: Scheduler, setup: &Setup, points: &[Point], path: &Path) -> anyhow::Result<()> {
+    let report =
+        scheduler.run_recorded(setup.clone(), Recording { timeline: true, frames: true, ..Recording::default() });
     let timeline = report.timeline.as_ref().context("the run recorded no timeline")?;
-    fs::write(path, page(setup, &report, timeline, points)).with_context(|| format!("writing {}", path.display()))
+    fs::write(path, page_on(scheduler, setup, &report, timeline, points))
+        .with_context(|| format!("writing {}", path.display()))
 }
 
-/// Returns the setup that the schedule file at `path` describes.
-pub(crate) fn read_schedule(seed: u64, choices: Choices, path: &Path) -> anyhow::Result<Setup> {
+/// Returns the setup and the scheduler of the schedule file at `path`. `chosen` overrides that scheduler.
+pub(crate) fn read_schedule(
+    chosen: Option<Scheduler>,
+    seed: u64,
+    choices: Choices,
+    path: &Path,
+) -> anyhow::Result<(Setup, Scheduler)> {
     let text = File::open(path).and_then(|file| text_file::read(file, schedule::FILE_BYTES_MAX));
     let text = text.with_context(|| format!("reading {}", path.display()))?;
-    let setup = Setup::from_text(seed, choices, &text).map_err(anyhow::Error::msg);
-    let setup = setup.with_context(|| format!("in {}", path.display()))?;
+    let setup = Setup::from_text_on(chosen, seed, choices, &text).map_err(anyhow::Error::msg);
+    let (setup, scheduler) = setup.with_context(|| format!("in {}", path.display()))?;
     let warn = |text: &str| eprintln!("quorate-sim: warning: {}: {text}", path.display());
     if let Some(line) = setup.contradicted_comments(&text).first() {
         warn(&format!("the comment in line {line} no longer matches the run, which follows the `set` lines"));
@@ -93,30 +105,20 @@ pub(crate) fn read_schedule(seed: u64, choices: Choices, path: &Path) -> anyhow:
     if choices.duration.is_some_and(|duration| duration != setup.duration) {
         warn("`set duration` overrides --duration");
     }
-    Ok(setup)
-}
-
-/// Checks that a file can be written at `path`, without changing an existing file or leaving a new one behind.
-pub(crate) fn check_writable(path: &Path) -> io::Result<()> {
-    match OpenOptions::new().append(true).open(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            OpenOptions::new().append(true).create_new(true).open(path)?;
-            fs::remove_file(path)
-        }
-        opened => opened.map(drop),
-    }
+    Ok((setup, scheduler))
 }
 
 /// Runs `setup`, and prints its statistics. With `--log`, prints its events first.
 fn run_and_print(
     arguments: &Arguments,
+    scheduler: Scheduler,
     setup: &Setup,
     detail: Detail,
     out: &mut impl Write,
 ) -> io::Result<(Report, Duration)> {
     #[expect(clippy::disallowed_types, reason = "the wall time of a run is not part of the simulation")]
     let began = std::time::Instant::now();
-    let report = simulate(setup.clone(), arguments.log || arguments.check);
+    let report = scheduler.run(setup.clone(), arguments.log || arguments.check);
     let took = began.elapsed();
     if arguments.log {
         for line in report.log.iter().flatten() {
@@ -142,6 +144,7 @@ fn run_and_print(
 /// Searches for the smallest schedule that violates the same guarantee, writes it to `path`, and prints its timeline.
 /// Returns `None` if the run did not fail.
 pub(crate) fn shrink_and_print(
+    scheduler: Scheduler,
     setup: &Setup,
     report: &Report,
     path: &Path,
@@ -151,7 +154,7 @@ pub(crate) fn shrink_and_print(
     let write = |shrunk: &Shrunk| {
         let Shrunk { setup, violation: (violation, at), .. } = shrunk;
         let text = violation.to_string().replace('\n', "\n# ");
-        fs::write(path, format!("{}# breaks after {} ms: {text}\n", setup.to_text(), at / MILLI))
+        fs::write(path, format!("{}# breaks after {} ms: {text}\n", setup.to_text_on(Some(scheduler)), at / MILLI))
     };
     let mut report_progress = |shrunk: &Shrunk| {
         let Shrunk { setup, runs, cpu_seconds, .. } = shrunk;
@@ -160,14 +163,16 @@ pub(crate) fn shrink_and_print(
         // Save the best result so far in case the search is interrupted. The final write reports any error.
         let _ = write(shrunk);
     };
-    let Some(shrunk) = shrink(setup.clone(), report, cpu_seconds_max, &mut report_progress) else {
+    let Some(shrunk) = shrink_on(scheduler, setup.clone(), report, cpu_seconds_max, &mut report_progress) else {
         writeln!(out, "nothing to shrink: every promise was kept")?;
         return Ok(None);
     };
     write(&shrunk).with_context(|| format!("writing {}", path.display()))?;
     let Shrunk { setup: small, violation: (violation, at), events_before, runs, cpu_seconds } = &shrunk;
-    let timeline =
-        run_recorded(small.clone(), Recording { timeline: true, ..Recording::default() }).timeline.unwrap_or_default();
+    let timeline = scheduler
+        .run_recorded(small.clone(), Recording { timeline: true, ..Recording::default() })
+        .timeline
+        .unwrap_or_default();
     for line in timeline.lines(*at) {
         writeln!(out, "{line}")?;
     }
@@ -179,6 +184,7 @@ pub(crate) fn shrink_and_print(
 
 /// Plots how the probability of the failure grows during the run, and returns the points of the plot.
 fn print_causality(
+    scheduler: Scheduler,
     setup: &Setup,
     report: &Report,
     cpu_seconds_max: f64,
@@ -188,7 +194,7 @@ fn print_causality(
         let Point { at, samples, failures } = point;
         eprintln!("{failures} of {samples} futures from {} s fail", timeline::seconds(*at));
     };
-    let Some(points) = curve(setup, report, cpu_seconds_max, &mut report_progress) else {
+    let Some(points) = curve_on(scheduler, setup, report, cpu_seconds_max, &mut report_progress) else {
         writeln!(out, "nothing was decided: every promise was kept")?;
         return Ok(Vec::new());
     };

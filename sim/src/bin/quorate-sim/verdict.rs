@@ -2,6 +2,8 @@
 
 use std::io::{self, IsTerminal as _, Write};
 
+use quorate_sim::Scheduler;
+
 /// The labels of the counters in the short summary.
 const HEADLINE: [&str; 3] = ["operations", "faults", "leader changes"];
 
@@ -29,6 +31,10 @@ pub(crate) fn print_headline<'a>(
     let counters = counters.into_iter().filter(|(label, _)| HEADLINE.contains(label));
     let texts: Vec<String> = counters.map(|(label, count)| format!("{count} {label}")).collect();
     writeln!(out, "{} (--verbose shows all counters)", texts.join(", "))
+}
+
+pub(crate) fn print_scheduler(scheduler: Scheduler, out: &mut impl Write) -> io::Result<()> {
+    writeln!(out, "scheduler: {scheduler}")
 }
 
 /// Prints the verdict for runs that passed. `undecided` is the number of histories that the checker gave up on.

@@ -10,6 +10,7 @@ use quorate_core::mutant::AnyMutant;
 
 use super::Effort;
 use crate::devices::trace::Digest;
+use crate::plan::scheduler::Scheduler;
 use crate::plan::text_file;
 
 /// Maximum size of a ledger: about a million tries.
@@ -35,7 +36,7 @@ pub struct Try {
 /// A line of a ledger: a try, and what else its result depends on.
 #[derive(Clone, Debug, PartialEq)]
 struct Line {
-    /// The build, as [`this_build`] has it.
+    /// The build, as [`this_build`] has it, hashed together with the scheduler.
     build: u64,
     /// [`Effort::from`].
     from: u64,
@@ -89,6 +90,8 @@ impl FromStr for Line {
 /// The tries that this build has made so far, and the file to which new ones are added.
 #[derive(Debug)]
 pub struct Ledger {
+    /// The scheduler of the tries.
+    pub(super) scheduler: Scheduler,
     build: u64,
     lines: Vec<Line>,
     file: Option<File>,
@@ -101,9 +104,20 @@ impl Ledger {
     /// # Errors
     /// The file cannot be read or written, or is no ledger.
     pub fn open(path: Option<&Path>) -> io::Result<Self> {
+        Self::open_on(Scheduler::Queue, path)
+    }
+
+    /// Opens a ledger for tries on `scheduler`. Those of the other scheduler do not count.
+    ///
+    /// # Errors
+    /// See [`Ledger::open`].
+    pub fn open_on(scheduler: Scheduler, path: Option<&Path>) -> io::Result<Self> {
         match path {
-            Some(path) => Self::read(path, this_build()?),
-            None => Ok(Self { build: 0, lines: Vec::new(), file: None }),
+            Some(path) => {
+                let build = Digest::default().number(this_build()?).text(&scheduler.to_string()).get();
+                Ok(Self { scheduler, ..Self::read(path, build)? })
+            }
+            None => Ok(Self { scheduler, build: 0, lines: Vec::new(), file: None }),
         }
     }
 
@@ -125,7 +139,7 @@ impl Ledger {
         }
         file.set_len(whole.len() as u64)?;
         lines.retain(|line| line.build == build);
-        Ok(Self { build, lines, file: Some(file) })
+        Ok(Self { scheduler: Scheduler::Queue, build, lines, file: Some(file) })
     }
 
     pub(super) fn find(&self, effort: Effort, mutant: AnyMutant, number: u64) -> Option<Try> {

@@ -10,9 +10,11 @@ use std::time::Duration;
 use super::{Choices, Classes, DURATION_MAX, Setup};
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND, format_span, parse_span};
 use crate::plan::schedule::{self, Setting};
+use crate::plan::scheduler::Scheduler;
 
 const MEMBERS: &str = "members";
 const FAULT_CLASSES: &str = "fault-classes";
+const SCHEDULER: &str = "scheduler";
 const MODE: &str = "mode";
 const DISKS: &str = "disks";
 const FUTURE: &str = "reseed";
@@ -148,8 +150,15 @@ impl Setup {
     /// Returns a schedule file that lists every setting. [`Setup::from_text`] turns it into this setup again.
     #[must_use]
     pub fn to_text(&self) -> String {
+        self.to_text_on(None)
+    }
+
+    /// Returns [`Setup::to_text`] with a line that names `scheduler`.
+    #[must_use]
+    pub fn to_text_on(&self, scheduler: Option<Scheduler>) -> String {
         let mut lines = vec![self.describe()];
         lines.push("# Comments have no effect. To change the run, edit the lines below.".into());
+        lines.extend(scheduler.map(|scheduler| format!("set {SCHEDULER}={scheduler}")));
         lines.push(if self.is_migration() {
             format!("set {MODE}=migration")
         } else {
@@ -183,7 +192,20 @@ impl Setup {
     ///
     /// # Errors
     /// Describes the first invalid line, or the values that contradict each other.
-    pub fn from_text(seed: u64, mut choices: Choices, text: &str) -> Result<Self, String> {
+    pub fn from_text(seed: u64, choices: Choices, text: &str) -> Result<Self, String> {
+        Self::from_text_on(Some(Scheduler::Queue), seed, choices, text).map(|(setup, _)| setup)
+    }
+
+    /// Reads a schedule file like [`Setup::from_text`], and also returns its scheduler. `chosen` overrides the file's.
+    ///
+    /// # Errors
+    /// See [`Setup::from_text`].
+    pub fn from_text_on(
+        chosen: Option<Scheduler>,
+        seed: u64,
+        mut choices: Choices,
+        text: &str,
+    ) -> Result<(Self, Scheduler), String> {
         let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
         let mut lines = SetLines::new(&text);
         let members = lines.take(MEMBERS, |value| match (value.parse(), choices.members) {
@@ -199,6 +221,12 @@ impl Setup {
         choices.duration = choices.duration.or(has_default.map(|()| default));
         let mode = lines.take(MODE, |value| (value == "migration").then_some(()).ok_or("expected migration".into()))?;
         choices.is_migration |= mode.is_some();
+        // Earlier releases had only the queue, so their files name no scheduler.
+        let scheduler = lines.take(SCHEDULER, |value| chosen.map_or_else(|| value.parse(), Ok))?;
+        let scheduler = scheduler.or(chosen).unwrap_or(Scheduler::Queue);
+        if choices.is_migration && scheduler != Scheduler::Queue {
+            return Err("a migration runs only on the scheduler `queue`".into());
+        }
         let disks = lines.take(DISKS, |value| match value {
             _ if choices.is_migration => Err("a migration does not have this setting".into()),
             "small" => Ok(()),
@@ -229,7 +257,7 @@ impl Setup {
             ));
         }
         setup.check_election_timeout()?;
-        setup.with(file)
+        Ok((setup.with(file)?, scheduler))
     }
 
     /// Rejects timings with which a healthy cluster could not keep a leader.

@@ -6,11 +6,11 @@
 use std::fs::{self, File};
 use std::io::Write;
 use std::sync::Mutex;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use quorate_core::reach::Mark;
 use quorate_core::rng::Rng;
-use quorate_sim::run::run as simulate;
 use quorate_sim::swarm::Setup;
 use quorate_sim::text_file;
 use quorate_sim::time::{Nanos, format_span, parse_span};
@@ -18,6 +18,7 @@ use quorate_sim::time::{Nanos, format_span, parse_span};
 use super::ledger::Ledger;
 use crate::range::{Batch, Outcome};
 use crate::replay::Replay;
+use crate::results::Results;
 use crate::seeds::Seeds;
 
 /// A piece runs one variant per this many seeds.
@@ -55,19 +56,28 @@ fn parse(text: &str) -> Option<(u64, Nanos)> {
 }
 
 /// Runs the variants, and returns whether all passed. A failed variant leaves its schedule and report in the ledger.
-pub(super) fn check(ledger: &Ledger, variants: &[Setup], jobs: usize, out: &mut impl Write) -> anyhow::Result<bool> {
-    let failure = Mutex::new(None);
-    Seeds { from: 0, to: variants.len() as u64 }.run_in_parallel(jobs, |number| {
+pub(super) fn check(
+    ledger: &Ledger,
+    batch: &Batch<'_>,
+    variants: &[Setup],
+    results: &Results,
+    out: &mut impl Write,
+) -> anyhow::Result<bool> {
+    let (failure, scheduler) = (Mutex::new(None), batch.replay.scheduler);
+    Seeds { from: 0, to: variants.len() as u64 }.run_in_parallel(batch.jobs, |number| {
         let setup = &variants[number as usize];
-        let Some((violation, _)) = simulate(setup.clone(), false).violation else { return true };
-        *failure.lock().expect("no holder panics") = Some((setup, violation));
+        let report = scheduler.run(setup.clone(), false);
+        let Some((violation, _)) = report.violation.clone() else { return true };
+        *failure.lock().expect("no holder panics") = Some((setup, report, violation));
         false
     });
-    let Some((setup, violation)) = failure.into_inner().expect("no holder panics") else { return Ok(true) };
+    let Some((setup, report, violation)) = failure.into_inner().expect("no holder panics") else { return Ok(true) };
     writeln!(out, "seed {} FAILED: {violation}\nThis run was a variant of the seed.", setup.seed)?;
     let path = ledger.page_path(setup.seed).with_extension("schedule");
-    fs::write(&path, setup.to_text()).with_context(|| format!("writing {}", path.display()))?;
-    ledger.report_failure(setup, &Replay { schedule: Some(&path), ..Replay::default() }, out)?;
+    fs::write(&path, setup.to_text_on(Some(scheduler))).with_context(|| format!("writing {}", path.display()))?;
+    let replay = Replay { scheduler, schedule: Some(&path), ..Replay::default() };
+    results.add(&replay, &report, Duration::ZERO, false);
+    ledger.report_failure(setup, &replay, out)?;
     Ok(false)
 }
 
@@ -83,7 +93,7 @@ mod tests {
         let ledger = Ledger::create(&root, "code", &Replay::default()).unwrap();
         let varied = |from: u64, rare: Option<(u64, Nanos)>| {
             let seeds = Seeds { from, to: from + 10 };
-            let batch = Batch { seeds, replay: Replay::default(), jobs: 1, keep_going: false };
+            let batch = Batch::new(seeds, Replay::default(), 1);
             let mut outcome = Outcome::default();
             outcome.marks.insert(Mark::AppendRefused, (9, (from, 5)));
             outcome.marks.extend(rare.map(|hit| (Mark::TornTail, (1, hit))));

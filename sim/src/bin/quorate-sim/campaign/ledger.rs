@@ -1,13 +1,15 @@
 //! The ledger: a directory with one file for each piece that passed, so that a campaign can resume.
 //!
 //! A file is named after its piece, such as `50..100`. It holds one JSON object, with the numbers of a [`Tally`] and a
-//! checksum. The checksum also covers the piece, so a file that was copied to another name is not accepted.
+//! checksum. The checksum also covers the piece, so a file that was copied to another name is not accepted. The
+//! directory `results` has the output of `--json` for each piece.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::{io, process};
 
 use anyhow::Context as _;
+use quorate_sim::Scheduler;
 use quorate_sim::swarm::Setup;
 use quorate_sim::text_file;
 use quorate_sim::trace::Digest;
@@ -20,6 +22,7 @@ use crate::single;
 
 /// The size limit of a ledger file. A real file has less than 10 KiB.
 const FILE_BYTES_MAX: u64 = 1 << 20;
+const RESULTS: &str = "results";
 const CHECKSUM: &str = "checksum";
 
 /// The reason why a ledger file cannot be used.
@@ -35,7 +38,7 @@ pub(super) enum ReadError {
     Checksum,
 }
 
-/// The results of one version of the code, with one choice of `--duration`, `--members` and `--faults`.
+/// The results of one version of the code, with one choice of the flags that shape a run.
 #[derive(Debug)]
 pub(super) struct Ledger {
     pub(super) directory: PathBuf,
@@ -50,15 +53,23 @@ impl Ledger {
             replay.members.map(|members| format!("+{members}members")),
             // The list itself can be too long for a file name.
             replay.faults.map(|faults| format!("+faults{:016x}", Digest::default().text(&faults.to_string()).get())),
+            replay.small_disks.then(|| "+small-disks".to_owned()),
+            (replay.scheduler == Scheduler::Queue).then(|| "+queue".to_owned()),
         ];
         let directory = root.join(parts.into_iter().flatten().collect::<String>());
-        fs::create_dir_all(&directory).with_context(|| format!("creating the ledger {}", directory.display()))?;
+        fs::create_dir_all(directory.join(RESULTS))
+            .with_context(|| format!("creating the ledger {}", directory.display()))?;
         Ok(Self { directory })
     }
 
     /// Returns the path of the file for `piece`.
     pub(super) fn path(&self, piece: Seeds) -> PathBuf {
         self.directory.join(piece.to_string())
+    }
+
+    /// Returns the path of the JSON file with the result of each seed of `piece`.
+    pub(super) fn results_path(&self, piece: Seeds) -> PathBuf {
+        self.directory.join(RESULTS).join(format!("{piece}.json"))
     }
 
     /// Returns the path of the HTML report for a seed that failed.
@@ -74,7 +85,7 @@ impl Ledger {
         out: &mut impl io::Write,
     ) -> io::Result<()> {
         let page = self.page_path(setup.seed);
-        match single::write_page(setup, &[], &page) {
+        match single::write_page(replay.scheduler, setup, &[], &page) {
             Ok(()) => writeln!(out, "report: {}", page.display())?,
             // The failed seed matters more than its report, so keep the exit code and the last line.
             Err(error) => eprintln!("quorate-sim: {error:#}"),

@@ -3,6 +3,7 @@
 //! There are two reasons for a separate process. Coverage marks and CPU time are counted per process. And if a seed
 //! overflows the stack or exhausts memory, the campaign survives to print the command that reproduces the crash.
 
+use std::fs;
 use std::io::Write;
 use std::path::Path;
 use std::process::Command;
@@ -13,9 +14,10 @@ use quorate_sim::run::cpu_seconds;
 use super::ledger::Ledger;
 use super::tally::Tally;
 use super::{corpus, plan};
-use crate::arguments::PieceArguments;
+use crate::arguments::{PieceArguments, ResultFiles};
 use crate::range::{Batch, Outcome};
 use crate::replay::Replay;
+use crate::results::Results;
 use crate::seeds::Seeds;
 use crate::verdict::Detail;
 use crate::{EXIT_ERROR, EXIT_FAILED, marks};
@@ -25,6 +27,7 @@ pub(super) struct Launcher<'a> {
     /// The simulator's executable.
     pub(super) program: &'a Path,
     pub(super) ledger: &'a Ledger,
+    pub(super) results: &'a Results,
     pub(super) jobs: usize,
     pub(super) replay: Replay<'a>,
     pub(super) verbose: bool,
@@ -37,11 +40,19 @@ impl Launcher<'_> {
         directory.push(&self.ledger.directory);
         let mut command = Command::new(self.program);
         command.args(["campaign-piece", &piece.to_string(), &format!("--jobs={}", self.jobs)]).arg(directory);
-        command.args(self.replay.shape_flags().split_whitespace());
+        command
+            .args(self.replay.shape_flags().split_whitespace())
+            .arg(format!("--scheduler={}", self.replay.scheduler));
         command.args(self.verbose.then_some("--verbose"));
         // The next seed needs the same memory again. Returning it to the kernel in between costs 10% of the time.
         command.env("MIMALLOC_PURGE_DELAY", "-1");
-        let status = command.status().with_context(|| format!("starting {}", self.program.display()))?;
+        let path = self.ledger.results_path(piece);
+        // The files of an earlier attempt must not be mistaken for this one's.
+        _ = (fs::remove_file(self.ledger.path(piece)), fs::remove_file(&path));
+        let status = self
+            .results
+            .run_child(&mut command, &path)
+            .with_context(|| format!("running {}", self.program.display()))?;
 
         match status.code().and_then(|code| u8::try_from(code).ok()) {
             Some(0) => {
@@ -51,8 +62,10 @@ impl Launcher<'_> {
             Some(EXIT_FAILED) => Ok(None),
             Some(EXIT_ERROR) => anyhow::bail!("the campaign stopped at seeds {piece} because of the error above"),
             _ => {
-                writeln!(out, "seeds {piece} FAILED: the simulator crashed ({status})")?;
-                writeln!(out, "again: {}", self.replay.range_command(piece))?;
+                let message = format!("seeds {piece} FAILED: the simulator crashed ({status})");
+                let command = self.replay.range_command(piece);
+                writeln!(out, "{message}\nagain: {command}")?;
+                self.results.fail("crash", &message, Some(command));
                 Ok(None)
             }
         }
@@ -67,24 +80,28 @@ pub(crate) fn run(arguments: &PieceArguments, out: &mut impl Write) -> anyhow::R
     let ledger = Ledger { directory: arguments.directory.clone() };
     let replay = Replay::of_shape(shape);
 
-    let all = Batch { seeds, replay, jobs, keep_going: false };
-    let outcome = all.run(None);
+    let files = ResultFiles { json: Some(ledger.results_path(seeds)), junit: None };
+    let results = Results::start(files, replay.scheduler, seeds.count())?;
+    results.clone().follow_parent()?;
+    let all = Batch::new(seeds, replay, jobs);
+    let outcome = all.run(&results, None);
     if !check(&all, &outcome, &ledger, detail, out)? {
-        return Ok(false);
+        return results.finish(false);
     }
     // Take the tally now, so that it does not include the marks and CPU time of the determinism check or the variants.
     let mut tally =
         Tally::new(seeds.count(), (cpu_seconds() * 1_000.0).round() as u64, &outcome.totals, marks::counts());
 
     let sample = Batch { seeds: plan::determinism_sample(seeds), replay: Replay { check: true, ..replay }, ..all };
-    if !check(&sample, &sample.run(None), &ledger, detail, out)? {
-        return Ok(false);
+    if !check(&sample, &sample.run(&results, None), &ledger, detail, out)? {
+        return results.finish(false);
     }
     let variants = corpus::keep_and_vary(&ledger, &all, &outcome)?;
-    if !corpus::check(&ledger, &variants, jobs, out)? {
-        return Ok(false);
+    if !corpus::check(&ledger, &all, &variants, &results, out)? {
+        return results.finish(false);
     }
     tally.variants = variants.len() as u64;
+    results.finish(true)?;
     ledger.write(seeds, &tally)?;
     Ok(true)
 }
@@ -107,7 +124,7 @@ fn check(
 
 #[cfg(test)]
 mod tests {
-    use std::{env, fs, process};
+    use std::{env, process};
 
     use quorate_sim::check::Violation;
 
@@ -121,7 +138,7 @@ mod tests {
         let root = env::temp_dir().join(format!("quorate-sim-{}-failed-piece", process::id()));
         let ledger = Ledger::create(&root, "code", &Replay::default()).unwrap();
         let replay = Replay { duration: Some(10), ..Replay::default() };
-        let batch = Batch { seeds: Seeds { from: 0, to: 50 }, replay, jobs: 1, keep_going: false };
+        let batch = Batch::new(Seeds { from: 0, to: 50 }, replay, 1);
         let failure =
             |seed| Failure { seed, violation: Some(Violation::new("assertion", "oops")), is_nondeterministic: false };
         let outcome = Outcome { failures: vec![failure(3), failure(4)], ..Outcome::default() };
@@ -131,7 +148,8 @@ mod tests {
             String::from_utf8(out).unwrap()
         };
 
-        let (page, again) = (root.join("code/seed-3.html"), format!("{AGAIN} --seed 3 --duration 10\n"));
+        let (page, again) =
+            (root.join("code/seed-3.html"), format!("{AGAIN} --seed 3 --duration 10 --scheduler madsim\n"));
         let text = printed();
         assert!(text.contains("seed 3 FAILED: ") && text.contains("seed 4 FAILED: "), "{text}");
         assert!(text.ends_with(&format!("report: {}\n{again}", page.display())), "{text}");

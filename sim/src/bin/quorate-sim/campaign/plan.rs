@@ -12,10 +12,19 @@ const PIECE_SEEDS: u64 = 50;
 /// full pieces, and can reuse each other's results.
 pub(super) fn pieces(seeds: Seeds, shard: Shard) -> impl Iterator<Item = Seeds> {
     let numbers = seeds.from / PIECE_SEEDS..seeds.to.div_ceil(PIECE_SEEDS);
-    numbers.filter(move |number| number % shard.count == shard.index).map(move |number| {
+    numbers.filter(move |number| shard.has(*number)).map(move |number| {
         let start = number * PIECE_SEEDS;
         Seeds { from: start.max(seeds.from), to: start.saturating_add(PIECE_SEEDS).min(seeds.to) }
     })
+}
+
+/// Returns the number of seeds in [`pieces`].
+pub(super) fn count(seeds: Seeds, shard: Shard) -> u64 {
+    let below = |end: u64| {
+        let rest = if shard.has(end / PIECE_SEEDS) { end % PIECE_SEEDS } else { 0 };
+        shard.count_in(Seeds { from: 0, to: end / PIECE_SEEDS }) * PIECE_SEEDS + rest
+    };
+    below(seeds.to) - below(seeds.from)
 }
 
 /// Returns the seeds of `piece` that are checked for determinism: the first tenth, rounded up.
@@ -52,6 +61,8 @@ mod tests {
                 let all = (0..count).flat_map(|index| pieces(Seeds { from, to }, Shard { index, count }));
                 let mut seeds: Vec<u64> = all.flat_map(|piece| piece.from..piece.to).collect();
                 seeds.sort_unstable();
+                let (range, last) = (Seeds { from, to }, Shard { index: count - 1, count });
+                assert_eq!(super::count(range, last), pieces(range, last).map(Seeds::count).sum::<u64>());
                 assert!(seeds.into_iter().eq(from..to), "{from}..{to} in {count} shards");
             }
         }
