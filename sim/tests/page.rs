@@ -32,6 +32,8 @@ try {
   check("the verdict is shown", el("verdict").textContent.includes("liveness: <b>nothing</b> moved") && el("verdict").className === "broken");
   check("hostile values are not executed", document.title === "Quorate simulation" && document.images.length === 0 && !document.querySelector("td b, #verdict b"));
   check("hostile keys are text", list.some(e => e.text.includes("<\/script><img src=x onerror=")));
+  check("the page opens at the violation", view.from > 0 && inView(data.violation.t, data.violation.t) && text().includes("<b>nothing</b> moved"));
+  el("all").click();
   const all = colors();
   check("leaders are drawn", all.has("8fd0a1"));
   check("followers are drawn", all.has("c9d8e8"));
@@ -142,7 +144,7 @@ fn a_browser_shows_the_page_and_its_controls_work() {
     let results = document.split_once("<pre id=\"results\">").and_then(|(_, rest)| rest.split_once("</pre>"));
     let (results, _) = results.unwrap_or_else(|| panic!("the page's script did not end: {document:.2000}"));
     assert!(!results.contains("WRONG"), "{results}");
-    assert!(results.lines().filter(|line| line.starts_with("ok ")).count() >= 31, "{results}");
+    assert!(results.lines().filter(|line| line.starts_with("ok ")).count() >= 32, "{results}");
     fs::remove_file(&path).expect("just written");
     let _ = fs::remove_dir_all(path.with_extension("profile"));
 }

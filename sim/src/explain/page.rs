@@ -30,9 +30,31 @@ pub fn page(setup: &Setup, report: &Report, timeline: &Timeline, curve: &[Point]
 /// Renders [`page`] for a run on `scheduler`.
 #[must_use]
 pub fn page_on(scheduler: Scheduler, setup: &Setup, report: &Report, timeline: &Timeline, curve: &[Point]) -> String {
-    let data = data(scheduler, setup, report, timeline, curve).to_string();
+    page_with_log(scheduler, setup, report, timeline, curve, &[])
+}
+
+/// A line of the log of an application that ran in the simulation.
+#[cfg_attr(not(all(madsim, feature = "grpc")), allow(dead_code, reason = "only `Chaos` records a log"))]
+pub(crate) struct LogLine {
+    pub(crate) at: Nanos,
+    pub(crate) source: String,
+    pub(crate) text: String,
+}
+
+/// Renders the page for a run, with an application's log next to the faults.
+pub(crate) fn page_with_log(
+    scheduler: Scheduler,
+    setup: &Setup,
+    report: &Report,
+    timeline: &Timeline,
+    curve: &[Point],
+    log: &[LogLine],
+) -> String {
+    let mut data = data(scheduler, setup, report, timeline, curve);
+    data["log"] = log.iter().map(|line| json!({"t": micros(line.at), "who": line.source, "text": line.text})).collect();
+    data["end"] = json!(data["end"].as_u64().max(log.last().map(|line| micros(line.at))));
     // In a script element, only `<` could end the element or begin a comment.
-    TEMPLATE.replacen(PLACEHOLDER, &data.replace('<', "\\u003c"), 1)
+    TEMPLATE.replacen(PLACEHOLDER, &data.to_string().replace('<', "\\u003c"), 1)
 }
 
 /// A request and, once it has ended, when and how.
