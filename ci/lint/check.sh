@@ -21,7 +21,7 @@ esac
 step "format"
 cargo fmt --all --check
 (cd fuzz && cargo fmt --check)
-(cd jepsen/clients/rust && cargo fmt --check -p rust-smoke -p fencing)
+(cd jepsen/clients/rust && cargo fmt --check -p rust-smoke -p fencing -p scheduler)
 
 step "lock files"
 # These separate workspaces depend on our packages, so their lock files can go out of date.

@@ -3,3 +3,5 @@
 #[cfg(feature = "grpc")]
 pub mod chaos;
 pub mod cluster;
+#[cfg(feature = "grpc")]
+mod observer;

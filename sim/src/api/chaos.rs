@@ -12,10 +12,15 @@
 //!
 //! Any panic fails the test, which then prints the seed, a shrunk list of faults and the path of an HTML timeline.
 
+mod bridge;
 mod copies;
 mod failure;
 mod faults;
+mod ledger;
+mod log;
+mod process;
 mod trial;
+mod watchdog;
 
 use std::io::{self, Write as _};
 use std::ops::Range;
@@ -23,9 +28,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use self::bridge::with_tokio;
 pub use self::copies::{Node, Run};
 pub use self::failure::Failure;
-pub use self::faults::FaultKind;
+pub use self::faults::{Disruption, FaultKind};
+pub use self::ledger::Hits;
 use self::trial::{Body, Trial};
 use crate::Totals;
 
@@ -44,6 +51,8 @@ pub struct Chaos {
     longest_fault: Duration,
     recovery: Duration,
     faults: Vec<FaultKind>,
+    require_faults: bool,
+    stall_timeout: Duration,
     report_directory: PathBuf,
 }
 
@@ -57,6 +66,8 @@ pub struct Passed {
     pub hash: u64,
     /// The cluster's counters.
     pub totals: Totals,
+    /// The effects on the application, for each kind of fault that was injected.
+    pub hits: Vec<Hits>,
 }
 
 impl Default for Chaos {
@@ -70,6 +81,8 @@ impl Default for Chaos {
             longest_fault: Duration::from_secs(8),
             recovery: Duration::from_secs(10),
             faults: FaultKind::ALL.to_vec(),
+            require_faults: false,
+            stall_timeout: Duration::from_secs(30),
             report_directory: target.join("quorate-sim"),
         }
     }
@@ -116,6 +129,18 @@ impl Chaos {
         Self { faults: faults.to_vec(), ..self }
     }
 
+    /// Sets whether a seed fails if no copy has connected to the cluster, or if no fault was [felt](Hits::felt). The
+    /// default is `false`.
+    pub fn require_faults(self, require_faults: bool) -> Self {
+        Self { require_faults, ..self }
+    }
+
+    /// Sets the real time for which a task may block the simulation before its seed fails. The default is 30 s, and the
+    /// minimum is 1 s.
+    pub fn stall_timeout(self, stall_timeout: Duration) -> Self {
+        Self { stall_timeout, ..self }
+    }
+
     /// Sets the directory for the timelines of failed seeds. The default is `target/quorate-sim`.
     pub fn report_directory(self, directory: impl Into<PathBuf>) -> Self {
         Self { report_directory: directory.into(), ..self }
@@ -149,27 +174,39 @@ impl Chaos {
             Err(text) => panic!("{text}"),
         };
         let body: Body = Arc::new(move |run| Box::pin(body(run)));
-        let mut missed = 0;
         let run_seed = |seed| {
             let trial = Trial::new(self, seed, &body);
             let outcome = trial.run(false);
-            missed += usize::from(outcome.has_missed_faults);
             match outcome.report.violation {
-                None => Ok(Passed { seed, hash: outcome.report.hash, totals: outcome.report.totals }),
+                None => {
+                    Ok(Passed { seed, hash: outcome.report.hash, totals: outcome.report.totals, hits: outcome.hits })
+                }
                 Some(_) => Err(failure::explain(trial, outcome)),
             }
         };
         let passed: Vec<_> = seeds.map(run_seed).collect::<Result<_, _>>()?;
-        if 2 * missed > passed.len() {
-            // The test harness hides the `eprintln!` of a test that passes.
-            let text =
-                format!("warning: in {missed} of {} seeds, the copies finished before the first fault\n", passed.len());
-            let _ = io::stderr().write_all(text.as_bytes());
-        }
+        self.print_summary(&passed);
         Ok(passed)
     }
 
+    fn print_summary(&self, passed: &[Passed]) {
+        let (seeds, hits): (_, Vec<Hits>) = (passed.len(), passed.iter().flat_map(|seed| seed.hits.clone()).collect());
+        if !hits.is_empty() {
+            let plural = if seeds == 1 { "" } else { "s" };
+            print_now(&format!("{}: {seeds} seed{plural} passed\n{}", test_name(), ledger::table(&hits)));
+        }
+        let missed = passed.iter().filter(|seed| seed.hits.iter().all(|hits| hits.felt == 0)).count();
+        if 2 * missed > seeds && !self.faults.is_empty() {
+            print_now(&format!(
+                "warning: in {missed} of {seeds} seeds, the copies finished before the first fault, or felt no fault"
+            ));
+        }
+    }
+
     fn check(&self) -> Result<(), String> {
+        if self.stall_timeout < Duration::from_secs(1) {
+            return Err(format!("stall_timeout must be at least a second, not {:?}", self.stall_timeout));
+        }
         for (name, count, max) in [("members", self.members, 7), ("copies", self.copies, 64)] {
             if !(1..=max).contains(&count) {
                 return Err(format!("a test must have 1 to {max} {name}, not {count}"));
@@ -191,6 +228,16 @@ impl Chaos {
             Some(seeds) => Ok(seeds),
         }
     }
+}
+
+/// Prints to standard error. The test harness would hold back an `eprintln!`, and discard it if the test passes.
+fn print_now(text: &str) {
+    let _ = io::stderr().write_all(format!("{text}\n").as_bytes());
+}
+
+/// Returns the name of the running test, which the test harness gives to its thread.
+fn test_name() -> String {
+    std::thread::current().name().unwrap_or("test").into()
 }
 
 fn parse_seeds(text: &str) -> Option<Range<u64>> {

@@ -39,11 +39,22 @@ fn install_panic_hook() {
     });
 }
 
+/// Leaves the panics of this thread to [`catch_panic`].
+pub(crate) fn enter_simulation() {
+    install_panic_hook();
+    IS_SIMULATION.set(true);
+}
+
+/// Returns the message of this thread's latest panic, unless [`catch_panic`] has taken it.
+#[cfg(all(madsim, feature = "grpc"))]
+pub(crate) fn last_panic() -> Option<String> {
+    PANIC.with_borrow(Clone::clone)
+}
+
 /// Runs `simulation` on a new thread, on which panics are left to [`catch_panic`].
 pub(crate) fn on_own_thread<T: Send + 'static>(simulation: impl FnOnce() -> T + Send + 'static) -> T {
-    install_panic_hook();
     let body = move || {
-        IS_SIMULATION.set(true);
+        enter_simulation();
         simulation()
     };
     let thread = std::thread::Builder::new().name("simulation".into()).spawn(body).expect("a thread can be started");

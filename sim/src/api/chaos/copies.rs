@@ -1,29 +1,26 @@
 //! Runs the copies of an application as madsim nodes, and injects the faults.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::fmt::{self, Display};
 use std::rc::{Rc, Weak};
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use madsim::net::NetSim;
-use madsim::runtime::Handle;
-use madsim::task::NodeId;
+use madsim::task::JoinHandle;
 use madsim::time::{TimeHandle, sleep};
 use quorate_core::request::{KeyRange, RangeRequest};
 use quorate_jepsen::history::Op;
 
-use super::faults::{CopyFault, Effect, Planned, TICK};
+use super::faults::{Disruption, FaultKind, TICK};
+use super::ledger::SharedLedger;
+use super::process::{Main, Process};
 use super::trial::{FirstPanic, Trial, now};
-use crate::api::cluster::gateway::next_ip;
+use super::watchdog::Progress;
+use crate::Fault;
 use crate::api::cluster::{self, Channel, Cluster, nanos};
-use crate::devices::time::{Nanos, SECOND};
+use crate::devices::time::Nanos;
 use crate::env::timeline::TimelineEvent;
 use crate::simulation::World;
-
-/// A copy that has returned an error restarts after this time.
-const RESTART_DELAY: Nanos = SECOND;
 
 /// The run of one seed, as the body of a test sees it.
 #[non_exhaustive]
@@ -32,18 +29,21 @@ pub struct Run {
     pub(super) cluster: Rc<Cluster>,
     pub(super) world: Weak<RefCell<World>>,
     pub(super) first_panic: FirstPanic,
-    /// The time at which the copies were started.
-    pub(super) started: Rc<Cell<Option<Nanos>>>,
-    pub(super) has_missed_faults: Rc<Cell<bool>>,
+    pub(super) progress: Arc<Progress>,
+    pub(super) ledger: SharedLedger,
+    /// The copies, while [`Run::copies`] runs.
+    pub(super) processes: RefCell<Vec<Process>>,
+    /// The latest error that a copy has returned.
+    pub(super) last_error: Rc<RefCell<Option<String>>>,
 }
 
 /// The machine of one copy of the application.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 #[non_exhaustive]
 pub struct Node {
-    index: usize,
+    pub(super) index: usize,
     channel: Channel,
-    skew_millis: Arc<AtomicI64>,
+    pub(super) ledger: SharedLedger,
 }
 
 impl Node {
@@ -64,9 +64,15 @@ impl Node {
     #[must_use]
     #[expect(clippy::disallowed_types, reason = "the time comes from madsim")]
     pub fn now(&self) -> std::time::SystemTime {
-        let (now, millis) = (TimeHandle::current().now_time(), self.skew_millis.load(Ordering::Relaxed));
+        let (now, millis) = (TimeHandle::current().now_time(), self.ledger.lock().read_skew(self.index));
         let skew = Duration::from_millis(millis.unsigned_abs());
         if millis < 0 { now - skew } else { now + skew }
+    }
+}
+
+impl fmt::Debug for Node {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Node").field("index", &self.index).finish_non_exhaustive()
     }
 }
 
@@ -86,7 +92,13 @@ impl Run {
     /// Returns a channel that has none of the copies' faults. Use it to prepare data and to check the results.
     #[must_use]
     pub fn channel(&self) -> Channel {
-        self.cluster.channel_of(self.trial.settings.copies, Arc::default())
+        self.cluster.channel_of(self.trial.settings.copies, self.ledger.observe())
+    }
+
+    /// Returns the number of the member that leads the cluster, if there is one.
+    #[must_use]
+    pub fn leader(&self) -> Option<usize> {
+        self.cluster.leader()
     }
 
     /// Runs `main` on each copy's node, and injects the seed's faults.
@@ -101,31 +113,52 @@ impl Run {
     where
         F: Future<Output = Result<(), E>> + 'static,
     {
-        let (settings, started, main) = (&self.trial.settings, now(), Arc::new(main));
-        assert!(self.started.replace(Some(started)).is_none(), "a test may call Run::copies only once");
-        let mut copies: Vec<Process> = (0..settings.copies).map(|index| self.start(index, main.clone())).collect();
-        let (mut planned, mut active) = (self.trial.faults.iter().peekable(), Vec::<&Planned>::new());
+        let (settings, started) = (&self.trial.settings, now());
+        assert!(self.progress.started.set(started).is_ok(), "a test may call Run::copies only once");
+        let main: Main = Arc::new(move |node| {
+            let future = Box::pin(main(node));
+            Box::pin(async move { future.await.map_err(|error| error.to_string()) })
+        });
+        self.processes.borrow_mut().extend((0..settings.copies).map(|index| {
+            let channel = self.cluster.channel_of(index, self.ledger.observe());
+            Process::new(Node { index, channel, ledger: self.ledger.clone() }, main.clone(), self.first_panic.clone())
+        }));
+        self.supervise();
+        let mut planned = self.trial.faults.iter().peekable();
         for tick in (0..=nanos(settings.duration + settings.recovery) / TICK).map(|ticks| ticks * TICK) {
             sleep(Duration::from_nanos((started + tick).saturating_sub(now()))).await;
-            copies.iter_mut().for_each(|copy| self.supervise(copy));
-            for fault in active.extract_if(.., |fault| fault.at + fault.span <= tick) {
-                if let Effect::Copy(copy, fault) = fault.effect {
-                    copies[copy].end(fault);
-                }
-            }
-            let are_finished = copies.iter().all(|copy| copy.state == State::Finished);
-            if are_finished && active.is_empty() {
+            self.supervise();
+            let are_finished = self.processes.borrow().iter().all(Process::is_finished);
+            if are_finished && self.ledger.lock().is_quiet() {
                 break;
             }
-            while let Some(fault) = planned.next_if(|fault| fault.at <= tick && !are_finished) {
-                self.inject(fault, &mut copies);
-                active.push(fault);
+            while let Some(next) = planned.next_if(|next| next.at <= tick && !are_finished) {
+                self.begin(next.fault, started + tick);
             }
         }
-        self.has_missed_faults.set(!self.trial.faults.is_empty() && planned.len() == self.trial.faults.len());
-        copies.iter().for_each(|copy| Handle::current().kill(copy.id));
+        let mut processes = self.processes.take();
+        processes.iter_mut().for_each(Process::kill);
         self.until_healthy().await;
-        copies.iter().filter(|copy| copy.state == State::Finished).count()
+        processes.iter().filter(|process| process.is_finished()).count()
+    }
+
+    /// Injects `fault` now, in addition to the seed's faults, and returns when it has ended. The cluster may need more
+    /// time to elect a leader. Use `join!` to call this while [`Run::copies`] runs, or to make faults overlap.
+    ///
+    /// # Panics
+    /// Panics if the fault names a copy or a member that does not exist, or is a lost quorum of a single member.
+    pub async fn inject(&self, fault: Disruption) {
+        let (copies, members) = (self.trial.settings.copies, self.trial.settings.members);
+        assert!(fault.copy().is_none_or(|copy| copy < copies), "cannot {fault}: the last copy is {}", copies - 1);
+        assert!(
+            members > 1 || !matches!(fault, Disruption::LostQuorum { .. }),
+            "a single member cannot lose its quorum: use Disruption::ClusterDown"
+        );
+        if let Some(compaction) = self.begin(fault, now()) {
+            compaction.await.expect("nothing cancels the task");
+        }
+        sleep(Duration::from_nanos(fault.span().max(TICK))).await;
+        self.supervise();
     }
 
     /// Waits until all members serve and follow one leader. The run's time limit bounds the wait.
@@ -144,48 +177,55 @@ impl Run {
         self.world.upgrade().expect("the world outlives the runtime")
     }
 
-    fn start<F, E: Display>(&self, index: usize, main: Arc<impl Fn(Node) -> F + Send + Sync + 'static>) -> Process
-    where
-        F: Future<Output = Result<(), E>> + 'static,
-    {
-        let (loses_replies, exit) = (Arc::<AtomicBool>::default(), Arc::new(Mutex::new(None)));
-        let node =
-            Node { index, channel: self.cluster.channel_of(index, loses_replies.clone()), skew_millis: Arc::default() };
-        let captured = (main, node.clone(), exit.clone(), self.first_panic.clone());
-        let init = move || {
-            let (main, node, exit, first_panic) = captured.clone();
-            first_panic.catch(async move {
-                let result = main(node).await.map_err(|error| error.to_string());
-                *exit.lock().expect("no holder panics") = Some(result);
-            })
-        };
-        let id =
-            Handle::current().create_node().name(format!("copy {index}")).ip(next_ip().into()).init(init).build().id();
-        Process { id, node, loses_replies, exit, state: State::Running, is_held: false }
-    }
-
-    /// Notices that a copy has returned, and restarts a copy that is down.
-    fn supervise(&self, copy: &mut Process) {
-        if let Some(result) = copy.exit.lock().expect("no holder panics").take() {
-            copy.state = if result.is_ok() { State::Finished } else { State::Down { until: now() + RESTART_DELAY } };
-            // This frees the node's ports.
-            Handle::current().kill(copy.id);
-            let text = result.map_or_else(|error| format!("exits: {error}"), |()| "finishes".into());
-            self.note(format!("copy {} {text}", copy.node.index), 0);
-        }
-        if matches!(copy.state, State::Down { until } if until <= now()) && !copy.is_held {
-            copy.state = State::Running;
-            Handle::current().restart(copy.id);
+    /// Applies the active faults to the copies, notices those that have returned, and restarts those that are down.
+    fn supervise(&self) {
+        self.ledger.lock().expire(now());
+        for (index, process) in self.processes.borrow_mut().iter_mut().enumerate() {
+            match process.supervise() {
+                None => {}
+                Some(Ok(())) => self.note(format!("copy {index} finishes"), 0),
+                Some(Err(error)) => {
+                    self.note(format!("copy {index} exits: {error}"), 0);
+                    self.last_error.replace(Some(error));
+                }
+            }
         }
     }
 
-    fn inject(&self, fault: &Planned, copies: &mut [Process]) {
-        match fault.effect {
-            Effect::Cluster(fault) => return self.cluster.strike(fault),
-            Effect::Compaction => drop(madsim::task::spawn(compact(self.cluster.client()))),
-            Effect::Copy(copy, fault) => copies[copy].begin(fault),
+    /// Begins a fault that was due at the time `at`. Returns the task of a compaction.
+    fn begin(&self, fault: Disruption, at: Nanos) -> Option<JoinHandle<()>> {
+        let (members, span) = (self.trial.settings.members, fault.span());
+        match fault {
+            Disruption::Cluster(fault) => self.cluster.strike(fault),
+            Disruption::ClusterDown { .. } => self.cluster.strike(Fault::Blackout { down: span }),
+            Disruption::LostQuorum { .. } => {
+                (1..members).for_each(|member| self.cluster.strike(Fault::Partition { side: 1 << member, span }));
+            }
+            _ => self.note(fault.to_string(), span),
         }
-        self.note(fault.to_string(), fault.span);
+        let is_running = |copy: usize| self.processes.borrow().get(copy).is_some_and(Process::is_running);
+        let stops_a_copy =
+            matches!(fault.kind(), FaultKind::Kill | FaultKind::Pause) && fault.copy().is_some_and(is_running);
+        self.ledger.lock().begin(fault, at + span.max(TICK), self.affected_members(fault), stops_a_copy);
+        self.supervise();
+        (fault == Disruption::Compaction).then(|| madsim::task::spawn(compact(self.cluster.client(), members)))
+    }
+
+    /// Returns the members whose clients could feel `fault`, as a bit mask.
+    fn affected_members(&self, fault: Disruption) -> u64 {
+        match fault {
+            Disruption::Cluster(Fault::WallClock { .. }) => 0,
+            Disruption::Cluster(Fault::Transfer { .. })
+            | Disruption::ClusterDown { .. }
+            | Disruption::LostQuorum { .. } => u64::MAX,
+            Disruption::Cluster(fault) => {
+                let members = fault.members();
+                let is_minority = members != 0 && 2 * (members.count_ones() as usize) < self.trial.settings.members;
+                let spares_leader = self.leader().is_some_and(|leader| (members >> leader) & 1 == 0);
+                if is_minority && spares_leader { members } else { u64::MAX }
+            }
+            _ => 0,
+        }
     }
 
     fn note(&self, text: String, span: Nanos) {
@@ -194,54 +234,13 @@ impl Run {
     }
 }
 
-async fn compact(client: cluster::Client) -> Result<(), cluster::Failure> {
-    let revision = client.call(Op::Range(RangeRequest::new(KeyRange::Key("compaction".into())))).await?.revision();
-    client.call(Op::Compact(revision)).await.map(drop)
-}
-
-/// One copy of the application.
-struct Process {
-    id: NodeId,
-    node: Node,
-    loses_replies: Arc<AtomicBool>,
-    /// The result of the copy's main function, until the supervisor has seen it.
-    exit: Arc<Mutex<Option<Result<(), String>>>>,
-    state: State,
-    /// A kill or a pause keeps the copy from restarting.
-    is_held: bool,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
-    Running,
-    Down { until: Nanos },
-    Finished,
-}
-
-impl Process {
-    fn begin(&mut self, fault: CopyFault) {
-        self.is_held = matches!(fault, CopyFault::Kill | CopyFault::Pause);
-        match fault {
-            CopyFault::Kill if self.state == State::Running => {
-                self.state = State::Down { until: 0 };
-                Handle::current().kill(self.id);
-            }
-            CopyFault::Kill => {}
-            CopyFault::Pause => Handle::current().pause(self.id),
-            CopyFault::Partition => NetSim::current().clog_node(self.id),
-            CopyFault::LostReplies => self.loses_replies.store(true, Ordering::Relaxed),
-            CopyFault::ClockSkew { millis } => self.node.skew_millis.store(millis, Ordering::Relaxed),
-        }
-    }
-
-    fn end(&mut self, fault: CopyFault) {
-        self.is_held = false;
-        match fault {
-            CopyFault::Kill => {}
-            CopyFault::Pause => Handle::current().resume(self.id),
-            CopyFault::Partition => NetSim::current().unclog_node(self.id),
-            CopyFault::LostReplies => self.loses_replies.store(false, Ordering::Relaxed),
-            CopyFault::ClockSkew { .. } => self.node.skew_millis.store(0, Ordering::Relaxed),
+/// Compacts the history through the first member that is up.
+async fn compact(client: cluster::Client, members: usize) {
+    for _ in 0..members {
+        match client.call(Op::Range(RangeRequest::new(KeyRange::Key("compaction".into())))).await {
+            Ok(response) => return drop(client.call(Op::Compact(response.revision())).await),
+            Err(cluster::Failure::Unreached) => {}
+            Err(_) => return,
         }
     }
 }

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 use std::{fmt, fs};
 
-use super::SEEDS_VARIABLE;
-use super::faults::Planned;
+use super::faults::{Planned, TICK};
 use super::trial::{Outcome, Trial};
+use super::{SEEDS_VARIABLE, print_now, test_name};
 use crate::devices::time::{MILLI, Nanos, SECOND};
-use crate::explain::page::page;
+use crate::explain::page::page_with_log;
 use crate::explain::shrink::signature;
 use crate::oracles::{Oracle, Violation};
 use crate::plan::swarm::Setup;
@@ -20,6 +20,26 @@ const VARIATIONS: u64 = 3;
 
 /// A shorter list of faults must fail at most this much later.
 const DELAY_MAX: Nanos = 10 * SECOND;
+
+/// Parts of the panic messages of code that cannot run in the simulator, each with the advice for it.
+const HINTS: [(&str, &str); 3] = [
+    (
+        "context of a Tokio 1.x runtime",
+        "this code calls the real tokio. If it is Client::connect, use Client::from_channel with node.channel() \
+         instead. Otherwise, run it inside quorate_sim::chaos::with_tokio, or build it with madsim-tokio.",
+    ),
+    (
+        "IO is disabled",
+        "the simulator has no real sockets. Replace Client::connect by Client::from_channel with node.channel(), and \
+         replace other services by fakes.",
+    ),
+    (
+        // The standard library fails this assertion when madsim refuses to start a thread.
+        "left: -1\n right: 0 (/rustc/",
+        "the simulator has no threads, which tokio also needs for spawn_blocking, files and host names. If this is \
+         Client::connect, use Client::from_channel with node.channel() instead.",
+    ),
+];
 
 /// A seed that has failed. Its `Display` form is the complete report.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,22 +83,44 @@ impl std::error::Error for Failure {}
 
 /// Builds the report for `trial`, which has failed with `outcome`.
 pub(super) fn explain(trial: Trial, outcome: Outcome) -> Failure {
-    let (seed, faults_drawn, again) = (trial.seed, trial.faults.len(), trial.run(false).report);
-    let is_deterministic = again.hash == outcome.report.hash && again.violation.is_some();
-    let mut search = Search { trial, outcome, runs_left: if is_deterministic { RUNS_MAX } else { 0 } };
+    let (seed, faults_drawn) = (trial.seed, trial.faults.len());
+    let mut search = Search { trial, outcome, runs_left: 0 };
+    let (violation, at) = search.violation().clone();
+    print_now(&format!(
+        "{}: seed {seed} failed: {}\nPreparing the report. To run only this seed, set {SEEDS_VARIABLE}={seed}",
+        test_name(),
+        violation.text.lines().next().unwrap_or_default()
+    ));
+    let is_deterministic = if search.outcome.is_abandoned {
+        // Each repetition of the failure would leave another thread behind, so later runs stop just before it.
+        search.trial.passes_at = at - TICK;
+        let first = search.trial.run(false);
+        !first.is_abandoned && first.report.hash == search.trial.run(false).report.hash
+    } else {
+        let again = search.trial.run(false).report;
+        again.hash == search.outcome.report.hash && again.violation.is_some()
+    };
+    if is_deterministic && !search.outcome.is_abandoned && violation.kind() != Some(Oracle::Usage) {
+        search.runs_left = RUNS_MAX;
+    }
     search.shrink(1);
     search.shrink(VARIATIONS);
-    let violation = &search.violation().0;
-    let message = match violation.kind() {
-        None | Some(Oracle::Assertion | Oracle::TimeLimit | Oracle::Usage) => violation.text.clone(),
-        Some(_) => format!("the oracle `{}` reports a bug in Quorate: {}", violation.oracle, violation.text),
-    };
-    let describe = |fault: &Planned| {
-        let at = search.outcome.started.unwrap_or(0) + fault.at;
+    let message = message(&search.violation().0);
+    let describe = |Planned { at, fault }: &Planned| {
+        let at = search.outcome.started.unwrap_or(0) + at;
         format!("at {}.{:03}s: {fault}", at / SECOND, at % SECOND / MILLI)
     };
     let faults = search.trial.faults.iter().map(describe).collect();
-    Failure { seed, message, faults, faults_drawn, is_deterministic, timeline: write_timeline(&search.trial) }
+    Failure { seed, message, faults, faults_drawn, is_deterministic, timeline: write_timeline(&search) }
+}
+
+fn message(violation: &Violation) -> String {
+    let Violation { oracle, text } = violation;
+    match (violation.kind(), HINTS.iter().find(|(symptom, _)| text.contains(symptom))) {
+        (_, Some((_, hint))) => format!("{text}\nhint: {hint}"),
+        (None | Some(Oracle::Assertion | Oracle::TimeLimit | Oracle::Usage), None) => text.clone(),
+        (Some(_), None) => format!("the oracle `{oracle}` reports a bug in Quorate: {text}"),
+    }
 }
 
 /// The smallest trial that is known to fail, and its outcome.
@@ -119,6 +161,10 @@ impl Search {
             let mut trial = self.trial.clone();
             (trial.faults, trial.variation, trial.passes_at) = (faults.to_vec(), variation, at + DELAY_MAX);
             let outcome = trial.run(false);
+            if outcome.is_abandoned {
+                self.runs_left = 0;
+                return false;
+            }
             if outcome.report.violation.as_ref().is_some_and(|(violation, _)| signature(violation) == expected) {
                 (self.trial, self.outcome) = (trial, outcome);
                 self.drop_later_faults();
@@ -135,17 +181,19 @@ impl Search {
     }
 }
 
-fn write_timeline(trial: &Trial) -> Result<PathBuf, String> {
-    let mut report = trial.run(true).report;
-    let mut timeline = report.timeline.take().expect("it was requested");
+fn write_timeline(Search { trial, outcome, .. }: &Search) -> Result<PathBuf, String> {
+    let Outcome { mut report, log, .. } = trial.run(true);
+    let mut timeline = report.timeline.take().ok_or("the application blocked the run that records it")?;
+    if outcome.is_abandoned {
+        report.violation.clone_from(&outcome.report.violation);
+    }
     timeline.events.sort_by_key(|event| event.at);
     let setup = Setup { clients: trial.settings.copies, ..trial.setup() };
-    // Cargo names each test's thread after the test.
-    let test = std::thread::current().name().unwrap_or("test").replace(|it: char| !it.is_alphanumeric(), "_");
+    let test = test_name().replace(|it: char| !it.is_alphanumeric(), "_");
     let directory = &trial.settings.report_directory;
     let path = directory.join(format!("{test}-{}.html", trial.seed));
     fs::create_dir_all(directory)
-        .and_then(|()| fs::write(&path, page(&setup, &report, &timeline, &[])))
+        .and_then(|()| fs::write(&path, page_with_log(&setup, &report, &timeline, &[], &log)))
         .and_then(|()| std::path::absolute(&path))
         .map_err(|error| format!("cannot write {}: {error}", path.display()))
 }

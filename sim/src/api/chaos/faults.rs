@@ -33,6 +33,9 @@ pub enum FaultKind {
     LostReplies,
     /// A copy's wall clock, [`Node::now`](super::Node::now), is wrong by up to an hour.
     ClockSkew,
+    /// The cluster has no quorum, because all members are down or cut off from each other. A seed has at most one
+    /// outage, and half of the outages last for all of [`Chaos::longest_fault`].
+    Outage,
 }
 
 impl FaultKind {
@@ -45,89 +48,149 @@ impl FaultKind {
         Self::Partition,
         Self::LostReplies,
         Self::ClockSkew,
+        Self::Outage,
     ];
+}
+
+/// One fault, for [`Run::inject`](super::Run::inject). `copy` is the [index](super::Node::index) of a copy, and `span`
+/// is the length of the fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the fields are described above")]
+pub enum Disruption {
+    /// A fault of the members.
+    Cluster(Fault),
+    /// All members are down, so they refuse connections.
+    ClusterDown { span: Duration },
+    /// The members accept connections, but cannot reach each other. This needs at least two members.
+    LostQuorum { span: Duration },
+    /// See [`FaultKind::Compaction`].
+    Compaction,
+    /// See [`FaultKind::Kill`].
+    Kill { copy: usize, span: Duration },
+    /// See [`FaultKind::Pause`].
+    Pause { copy: usize, span: Duration },
+    /// See [`FaultKind::Partition`].
+    Partition { copy: usize, span: Duration },
+    /// See [`FaultKind::LostReplies`].
+    LostReplies { copy: usize, span: Duration },
+    /// A copy's wall clock is ahead by `millis` milliseconds, or behind if that number is negative.
+    ClockSkew { copy: usize, millis: i64, span: Duration },
+}
+
+impl Disruption {
+    pub(super) fn kind(self) -> FaultKind {
+        self.parts().0
+    }
+
+    pub(super) fn copy(self) -> Option<usize> {
+        self.parts().1
+    }
+
+    pub(super) fn span(self) -> Nanos {
+        nanos(self.parts().2)
+    }
+
+    fn parts(self) -> (FaultKind, Option<usize>, Duration) {
+        match self {
+            Self::Cluster(fault) => (FaultKind::Cluster, None, Duration::from_nanos(fault.span())),
+            Self::ClusterDown { span } | Self::LostQuorum { span } => (FaultKind::Outage, None, span),
+            Self::Compaction => (FaultKind::Compaction, None, Duration::ZERO),
+            Self::Kill { copy, span } => (FaultKind::Kill, Some(copy), span),
+            Self::Pause { copy, span } => (FaultKind::Pause, Some(copy), span),
+            Self::Partition { copy, span } => (FaultKind::Partition, Some(copy), span),
+            Self::LostReplies { copy, span } => (FaultKind::LostReplies, Some(copy), span),
+            Self::ClockSkew { copy, span, .. } => (FaultKind::ClockSkew, Some(copy), span),
+        }
+    }
+}
+
+impl fmt::Display for Disruption {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Cluster(fault) => return write!(f, "cluster: {fault}"),
+            Self::Compaction => return f.write_str("compact the history"),
+            Self::ClusterDown { .. } => f.write_str("outage: stop all members"),
+            Self::LostQuorum { .. } => f.write_str("outage: cut all links between the members"),
+            Self::Kill { copy, .. } => write!(f, "kill copy {copy}, and leave it down"),
+            Self::Pause { copy, .. } => write!(f, "pause copy {copy}"),
+            Self::Partition { copy, .. } => write!(f, "cut off copy {copy}"),
+            Self::LostReplies { copy, .. } => write!(f, "lose the replies to copy {copy}"),
+            Self::ClockSkew { copy, millis, .. } => write!(f, "skew the clock of copy {copy} by {millis:+}ms"),
+        }?;
+        write!(f, " for {:?}", Duration::from_nanos(self.span()))
+    }
 }
 
 /// A fault, with its time after the copies have started.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Planned {
     pub(super) at: Nanos,
-    pub(super) span: Nanos,
-    pub(super) effect: Effect,
+    pub(super) fault: Disruption,
 }
 
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Effect {
-    Cluster(Fault),
-    Compaction,
-    Copy(usize, CopyFault),
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) enum CopyFault {
-    Kill,
-    Pause,
-    Partition,
-    LostReplies,
-    ClockSkew { millis: i64 },
-}
-
-impl fmt::Display for Planned {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.effect {
-            Effect::Cluster(fault) => return write!(f, "cluster: {fault}"),
-            Effect::Compaction => return f.write_str("compact the history"),
-            Effect::Copy(copy, CopyFault::Kill) => write!(f, "kill copy {copy}, and leave it down"),
-            Effect::Copy(copy, CopyFault::Pause) => write!(f, "pause copy {copy}"),
-            Effect::Copy(copy, CopyFault::Partition) => write!(f, "cut off copy {copy}"),
-            Effect::Copy(copy, CopyFault::LostReplies) => write!(f, "lose the replies to copy {copy}"),
-            Effect::Copy(copy, CopyFault::ClockSkew { millis }) => {
-                write!(f, "skew the clock of copy {copy} by {millis:+}ms")
-            }
-        }?;
-        write!(f, " for {:?}", Duration::from_nanos(self.span))
-    }
-}
-
-/// Draws the faults of `seed`, sorted by time. The cluster and each copy have one fault at a time.
+/// Draws the faults of `seed`, sorted by time.
 pub(super) fn draw(settings: &Chaos, seed: u64) -> Vec<Planned> {
     let rng = &mut stream(seed, Stream::Schedule, 4_800);
-    // Each seed omits some kinds, because one fault can hide the effect of another.
-    let mut kinds: Vec<FaultKind> = settings.faults.iter().copied().filter(|_| rng.chance(2, 3)).collect();
-    if kinds.is_empty() {
+    // Each seed omits some kinds, because one fault can hide the effect of another. An outage hides the most.
+    let is_chosen = |kind: &FaultKind| rng.chance(if *kind == FaultKind::Outage { 1 } else { 2 }, 3);
+    let mut kinds: Vec<FaultKind> = settings.faults.iter().copied().filter(is_chosen).collect();
+    // Many applications never feel these kinds, so a seed with no others could test nothing.
+    if kinds.iter().all(|kind| matches!(kind, FaultKind::Compaction | FaultKind::LostReplies | FaultKind::ClockSkew)) {
         kinds.clone_from(&settings.faults);
     }
+    // The cluster and each copy have up to this many faults at a time.
+    let layers = pick(rng, &[(2, 1), (1, 2)]);
+    let (end, longest) = (nanos(settings.duration) / TICK, (nanos(settings.longest_fault) / TICK).max(1));
     let mut schedule = Vec::new();
-    let mut series = |effect: &dyn Fn(&mut Rng, Nanos) -> Effect| {
-        let (end, longest) = (nanos(settings.duration) / TICK, nanos(settings.longest_fault) / TICK);
+    let mut series = |layers: usize, fault: &dyn Fn(&mut Rng, Duration) -> Disruption| {
         let pause_max = (6 * SECOND / TICK).min(end).max(1);
-        let mut at = rng.below(pause_max);
-        while at < end {
-            let span_max = pick(rng, &[(1, longest / 10), (2, longest)]).max(1);
-            let span = (1 + rng.below(span_max)).min(end - at);
-            let effect = effect(rng, span * TICK);
-            let lasts = if let Effect::Compaction = effect { 0 } else { span };
-            schedule.push(Planned { at: at * TICK, span: lasts * TICK, effect });
-            at += lasts + 1 + rng.below(pause_max);
+        for _ in 0..layers {
+            let mut at = rng.below(pause_max);
+            while at < end {
+                let span_max = pick(rng, &[(1, longest / 10), (2, longest)]).max(1);
+                let span = (1 + rng.below(span_max)).min(end - at);
+                let fault = fault(rng, Duration::from_nanos(span * TICK));
+                schedule.push(Planned { at: at * TICK, fault });
+                at += fault.span() / TICK + 1 + rng.below(pause_max);
+            }
         }
     };
-    let mut of_copies: Vec<fn(&mut Rng) -> CopyFault> = Vec::new();
-    for kind in kinds {
+    let mut of_copies: Vec<fn(&mut Rng, usize, Duration) -> Disruption> = Vec::new();
+    for kind in &kinds {
         match kind {
-            FaultKind::Cluster => series(&|rng, span| Effect::Cluster(cluster_fault(rng, settings.members, span))),
-            FaultKind::Compaction => series(&|_, _| Effect::Compaction),
-            FaultKind::Kill => of_copies.push(|_| CopyFault::Kill),
-            FaultKind::Pause => of_copies.push(|_| CopyFault::Pause),
-            FaultKind::Partition => of_copies.push(|_| CopyFault::Partition),
-            FaultKind::LostReplies => of_copies.push(|_| CopyFault::LostReplies),
+            FaultKind::Cluster => {
+                series(layers, &|rng, span| Disruption::Cluster(cluster_fault(rng, settings.members, nanos(span))));
+            }
+            FaultKind::Compaction => series(1, &|_, _| Disruption::Compaction),
+            FaultKind::Kill => of_copies.push(|_, copy, span| Disruption::Kill { copy, span }),
+            FaultKind::Pause => of_copies.push(|_, copy, span| Disruption::Pause { copy, span }),
+            FaultKind::Partition => of_copies.push(|_, copy, span| Disruption::Partition { copy, span }),
+            FaultKind::LostReplies => of_copies.push(|_, copy, span| Disruption::LostReplies { copy, span }),
             FaultKind::ClockSkew => of_copies.push(clock_skew),
+            FaultKind::Outage => {}
         }
     }
     for copy in (0..settings.copies).filter(|_| !of_copies.is_empty()) {
-        series(&|rng, _| Effect::Copy(copy, of_copies[below(rng, of_copies.len())](rng)));
+        series(layers, &|rng, span| of_copies[below(rng, of_copies.len())](rng, copy, span));
+    }
+    if kinds.contains(&FaultKind::Outage) && end > 0 {
+        let outage = outage(rng, settings.members, end, longest);
+        // A member that is killed again would restart before the end of the outage.
+        let during = outage.at..outage.at + outage.fault.span();
+        schedule.retain(|other| other.fault.kind() != FaultKind::Cluster || !during.contains(&other.at));
+        schedule.push(outage);
     }
     schedule.sort_by_key(|fault| fault.at);
     schedule
+}
+
+/// Draws an outage that is over by `end`. Both `end` and `longest` are numbers of ticks.
+fn outage(rng: &mut Rng, members: usize, end: u64, longest: u64) -> Planned {
+    let ticks = if rng.chance(1, 2) { longest } else { longest - rng.below(longest.div_ceil(2)) }.min(end);
+    let span = Duration::from_nanos(ticks * TICK);
+    let faults = [(1, Disruption::ClusterDown { span }), (u64::from(members > 1), Disruption::LostQuorum { span })];
+    Planned { at: rng.below(end - ticks + 1) * TICK, fault: pick(rng, &faults) }
 }
 
 fn cluster_fault(rng: &mut Rng, members: usize, span: Nanos) -> Fault {
@@ -153,7 +216,7 @@ fn cluster_fault(rng: &mut Rng, members: usize, span: Nanos) -> Fault {
     pick(rng, &faults)
 }
 
-fn clock_skew(rng: &mut Rng) -> CopyFault {
+fn clock_skew(rng: &mut Rng, copy: usize, span: Duration) -> Disruption {
     let far = pick(rng, &[(3, 10_000), (1, 3_600_000)]);
-    CopyFault::ClockSkew { millis: rng.below(2 * far + 1).cast_signed() - far.cast_signed() }
+    Disruption::ClockSkew { copy, millis: rng.below(2 * far + 1).cast_signed() - far.cast_signed(), span }
 }

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::Duration;
@@ -13,13 +14,16 @@ use madsim::time::TimeHandle;
 use quorate_member::applier::Slices;
 
 use super::faults::{self, Planned, TICK};
-use super::{Chaos, Run};
+use super::ledger::{Hits, SharedLedger};
+use super::watchdog::{self, Progress};
+use super::{Chaos, Run, log};
 use crate::api::cluster::gateway::connect_main_node;
 use crate::api::cluster::{CALLS_MAX, Cluster, nanos};
 use crate::devices::time::{MICRO, Nanos, SECOND};
-use crate::modes::report::{Recording, Report};
+use crate::explain::page::LogLine;
+use crate::modes::report::{Recording, Report, Totals};
 use crate::modes::run::report;
-use crate::oracles::panics::{catch_panic, on_own_thread};
+use crate::oracles::panics::catch_panic;
 use crate::oracles::{Oracle, Verdict, Violation};
 use crate::plan::swarm::{Knobs, Setup};
 use crate::simulation::World;
@@ -47,8 +51,11 @@ pub(super) struct Outcome {
     pub(super) report: Report,
     /// The time at which the copies were started.
     pub(super) started: Option<Nanos>,
-    /// Whether all copies finished before the first fault.
-    pub(super) has_missed_faults: bool,
+    pub(super) hits: Vec<Hits>,
+    /// The application's log, if a timeline was requested.
+    pub(super) log: Vec<LogLine>,
+    /// The run's thread could not continue, so the report contains only the violation.
+    pub(super) is_abandoned: bool,
 }
 
 /// Returns the simulated time.
@@ -91,65 +98,108 @@ impl Trial {
 
     /// Runs the body on its own thread and in its own runtime. If `timeline` is set, the report has one.
     pub(super) fn run(&self, timeline: bool) -> Outcome {
-        let trial = self.clone();
-        on_own_thread(move || {
-            let recording = Recording { timeline, ..Recording::default() };
-            let world = Rc::new(RefCell::new(World::new(Arc::new(trial.setup()), recording)));
-            let (started, missed, mut reached) = (Rc::default(), Rc::default(), 0);
-            let runtime =
-                Runtime::with_seed_and_config(trial.seed ^ (trial.variation << 48), madsim::Config::default());
-            let verdict = catch_panic(|| {
-                runtime.block_on(async {
-                    connect_main_node();
-                    let cluster = Rc::new(Cluster::drive(&world).0);
-                    let (world, started) = (Rc::downgrade(&world), Rc::clone(&started));
-                    let run = Run {
-                        trial: trial.clone(),
-                        cluster,
-                        world,
-                        first_panic: FirstPanic::default(),
-                        started,
-                        has_missed_faults: Rc::clone(&missed),
-                    };
-                    trial.watch_over(run, &mut reached).await
-                })?;
-                world.borrow_mut().check_whole_run()
-            });
-            // The application's destructors may expect a runtime, and must not replace the verdict.
-            let _ = catch_panic(|| {
-                drop(runtime);
-                Ok(())
-            });
-            let world = Rc::into_inner(world).expect("tasks have only weak references").into_inner();
-            let mut report = report(world, verdict);
-            report.violation.iter_mut().for_each(|(_, at)| *at = reached + TICK);
-            Outcome { report, started: started.get(), has_missed_faults: missed.get() }
-        })
+        let (progress, ledger) = (Arc::<Progress>::default(), SharedLedger::default());
+        let captured = (self.clone(), progress.clone(), ledger.clone());
+        let result = watchdog::guard(self.seed, &progress, self.settings.stall_timeout, move || {
+            let (trial, progress, ledger) = captured;
+            let simulate = || trial.simulate(timeline, &progress, &ledger);
+            if timeline { log::record(&ledger, simulate) } else { (simulate(), Vec::new()) }
+        });
+        let is_abandoned = result.is_err();
+        let (mut report, log) = result.unwrap_or_else(|violation| (abandoned(self.seed, violation), Vec::new()));
+        report.violation.iter_mut().for_each(|(_, at)| *at = progress.reached.load(Ordering::Relaxed) + TICK);
+        let hits = ledger.lock().hits.clone();
+        Outcome { report, started: progress.started.get().copied(), hits, log, is_abandoned }
     }
 
-    /// Runs the body until it returns, something fails, or time is up. Keeps the current time in `reached`.
-    async fn watch_over(&self, run: Run, reached: &mut Nanos) -> Verdict {
-        let (cluster, first_panic, started) = (run.cluster.clone(), run.first_panic.clone(), run.started.clone());
+    fn simulate(&self, timeline: bool, progress: &Arc<Progress>, ledger: &SharedLedger) -> Report {
+        let recording = Recording { timeline, ..Recording::default() };
+        let world = Rc::new(RefCell::new(World::new(Arc::new(self.setup()), recording)));
+        let runtime = Runtime::with_seed_and_config(self.seed ^ (self.variation << 48), madsim::Config::default());
+        let mut verdict = None;
+        let unwound = catch_panic(|| {
+            runtime.block_on(async {
+                connect_main_node();
+                let run = Run {
+                    trial: self.clone(),
+                    cluster: Rc::new(Cluster::drive(&world).0),
+                    world: Rc::downgrade(&world),
+                    first_panic: FirstPanic::default(),
+                    progress: progress.clone(),
+                    ledger: ledger.clone(),
+                    processes: RefCell::default(),
+                    last_error: Rc::default(),
+                };
+                verdict = Some(self.watch_over(run).await);
+                madsim::task::spawn(watchdog::stop_busy_runtime());
+            });
+            Ok(())
+        });
+        progress.is_over.store(true, Ordering::Relaxed);
+        let verdict = verdict.unwrap_or(unwound).and_then(|()| catch_panic(|| world.borrow_mut().check_whole_run()));
+        // Dropping the runtime would run the destructors of the killed copies.
+        std::mem::forget(runtime);
+        report(Rc::into_inner(world).expect("tasks have only weak references").into_inner(), verdict)
+    }
+
+    /// Runs the body until it returns, something fails, or time is up.
+    async fn watch_over(&self, run: Run) -> Verdict {
+        let (cluster, first_panic, progress) = (run.cluster.clone(), run.first_panic.clone(), run.progress.clone());
+        let (ledger, last_error) = (run.ledger.clone(), run.last_error.clone());
         let body = madsim::task::spawn_local(first_panic.clone().catch(async move {
             run.until_healthy().await;
             run.trial.body.clone()(run).await;
         }));
         let limit = nanos(self.settings.duration + self.settings.recovery) + BODY_TIME_MAX;
-        while !body.is_finished() && *reached < self.passes_at {
-            *reached = now();
+        while !body.is_finished() {
+            progress.reached.store(now(), Ordering::Relaxed);
+            if now() >= self.passes_at {
+                return Ok(());
+            }
             madsim::time::sleep(Duration::from_nanos(TICK)).await;
+            let idle = watchdog::until_idle().await;
             if let Some(violation) = cluster.violation().or_else(|| first_panic.0.get().cloned()) {
                 return Err(violation);
             }
-            if *reached > limit {
+            idle?;
+            if now() > limit {
                 let text = format!("the test has not returned after {} s of simulated time", limit / SECOND);
                 return Err(Oracle::TimeLimit.violation(text));
             }
         }
-        if body.is_finished() && started.get().is_none() {
+        if progress.started.get().is_none() {
             return Err(Oracle::Usage.violation("the test had no faults, because it did not await Run::copies"));
         }
-        Ok(())
+        if self.settings.require_faults { check_tested(&ledger, last_error.take()) } else { Ok(()) }
+    }
+}
+
+/// Checks that the application has connected, and has felt a fault.
+fn check_tested(ledger: &SharedLedger, last_error: Option<String>) -> Verdict {
+    let ledger = ledger.lock();
+    let reason = if !ledger.has_connected {
+        "no copy connected to the cluster. Create the client from node.channel()."
+    } else if ledger.hits.iter().all(|hits| hits.felt == 0) {
+        "the application felt no fault. Let the copies work in a loop, or allow more time or more kinds of faults."
+    } else {
+        return Ok(());
+    };
+    let error = last_error.map_or(String::new(), |error| format!(" The last error of a copy was: {error}"));
+    Err(Oracle::Usage.violation(format!("nothing was tested, because {reason}{error}")))
+}
+
+/// Returns the report of a run whose thread could not continue.
+fn abandoned(seed: u64, violation: Violation) -> Report {
+    Report {
+        seed,
+        hash: 0,
+        events: 0,
+        totals: Totals::default(),
+        violation: Some((violation, 0)),
+        log: None,
+        client_actions: None,
+        leader_faults: Vec::new(),
+        timeline: None,
     }
 }
 

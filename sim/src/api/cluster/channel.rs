@@ -4,15 +4,17 @@ use std::future::poll_fn;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use http_body::{Body as _, Frame};
 use madsim::net::{Endpoint, Receiver, Sender};
+use prost::Message as _;
+use quorate_api::etcdserverpb as pb;
 use quorate_member::client::Kind;
-use quorate_member::rpc::Rpc;
+use quorate_member::rpc::{Rpc, Shape};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderMap, Request, Response};
@@ -21,6 +23,7 @@ use tower::util::BoxCloneSyncService;
 
 use super::{Cluster, gateway};
 use crate::actors::grpc_calls::{Head, Input, Output};
+use crate::api::observer::{CallObserver, Observe};
 use crate::plan::call::CallError;
 
 /// A tower service that speaks gRPC to the members of a [`Cluster`]. It fits `etcd_client::Channel::Custom`, and the
@@ -40,13 +43,12 @@ impl Cluster {
     /// its main node. The calls that change members, alarms or versions, and `Snapshot`, fail with `Unimplemented`.
     #[must_use]
     pub fn channel(&self) -> Channel {
-        self.channel_of(self.clients.fetch_add(1, Ordering::Relaxed), Arc::default())
+        self.channel_of(self.clients.fetch_add(1, Ordering::Relaxed), Arc::new(|_, _| Box::new(())))
     }
 
-    /// Creates a channel that the timeline shows as `client`. While `loses_replies` is set, a reply breaks its
-    /// connection instead of arriving, unless the call is a read.
-    pub(crate) fn channel_of(&self, client: usize, loses_replies: Arc<AtomicBool>) -> Channel {
-        let caller = Caller { address: gateway::address(&self.exchange), members: self.members, client, loses_replies };
+    /// Creates a channel that the timeline shows as `client`.
+    pub(crate) fn channel_of(&self, client: usize, observe: Observe) -> Channel {
+        let caller = Caller { address: gateway::address(&self.exchange), members: self.members, client, observe };
         Channel::new(tower::service_fn(move |request| {
             let caller = caller.clone();
             async move { Ok(caller.call(request).await.unwrap_or_else(Status::into_http)) }
@@ -59,19 +61,28 @@ struct Caller {
     address: SocketAddr,
     members: usize,
     client: usize,
-    loses_replies: Arc<AtomicBool>,
+    observe: Observe,
+}
+
+/// The sending side of a call, which its request and its response share.
+struct Connection {
+    sender: Arc<Sender>,
+    observer: Box<dyn CallObserver>,
 }
 
 impl Caller {
     /// Begins a call, and returns once the member has accepted or answered it.
     async fn call(self, request: Request<Body>) -> Result<Response<Body>, Status> {
         let head = self.head(request.uri().path(), request.headers())?;
+        let (rpc, client) = (head.rpc, self.client);
+        let observer = (self.observe)(head.member, rpc.row().shape != Shape::Unary);
         let (sender, receiver) = connect(self.address).await?;
-        let loses_replies = if head.rpc.row().kind == Kind::Read { Arc::default() } else { self.loses_replies };
         sender.send(Box::new(head)).await.map_err(|_| status(CallError::Refused))?;
         let sender = Arc::new(sender);
-        madsim::task::spawn(send_messages(request.into_body(), sender.clone()));
-        let mut replies = Replies { connection: Some((sender, receiver)), first: None, loses_replies };
+        observer.connected(&sender);
+        let connection = Arc::new(Connection { sender, observer });
+        madsim::task::spawn(send_messages(request.into_body(), connection.clone()));
+        let mut replies = Replies { connection: Some((connection, receiver)), first: None, rpc, client };
         match poll_fn(|context| replies.poll_output(context)).await {
             Some(Output::End(Err(error))) => Err(status(error)),
             first => Ok(Response::new(Body::new(Replies { first, ..replies }))),
@@ -116,8 +127,8 @@ async fn connect(address: SocketAddr) -> Result<(Sender, Receiver), Status> {
 }
 
 /// Splits a request's body into messages, and sends them until the body or the call ends.
-async fn send_messages(mut body: Body, sender: Arc<Sender>) -> std::io::Result<()> {
-    let mut buffer = BytesMut::new();
+async fn send_messages(mut body: Body, connection: Arc<Connection>) -> std::io::Result<()> {
+    let (sender, mut buffer) = (&connection.sender, BytesMut::new());
     while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
         let Ok(frame) = frame else { return sender.send(Box::new(Input::Cancel)).await };
         buffer.extend_from_slice(&frame.into_data().unwrap_or_default());
@@ -146,30 +157,45 @@ fn status(error: CallError) -> Status {
 /// The body of a response. As in HTTP/2, the call is canceled once this is dropped and the request's body has ended.
 struct Replies {
     /// `None` after the end of the call.
-    connection: Option<(Arc<Sender>, Receiver)>,
+    connection: Option<(Arc<Connection>, Receiver)>,
     /// The output that arrived before the response was returned.
     first: Option<Output>,
-    loses_replies: Arc<AtomicBool>,
+    rpc: Rpc,
+    client: usize,
 }
 
 impl Replies {
     fn poll_output(&mut self, context: &mut Context<'_>) -> Poll<Option<Output>> {
-        let (None, Some((sender, receiver))) = (&self.first, &mut self.connection) else {
+        let (None, Some((connection, receiver))) = (&self.first, &mut self.connection) else {
             return Poll::Ready(self.first.take());
         };
         let output = ready!(Pin::new(receiver).poll_next(context)).and_then(|it| it.ok()?.downcast::<Output>().ok());
-        let output = match output.filter(|_| !self.loses_replies.load(Ordering::Relaxed)) {
+        let Connection { sender, observer } = &**connection;
+        let output = match output.filter(|_| self.rpc.row().kind == Kind::Read || !observer.loses_reply(self.client)) {
             Some(output) => *output,
             None => {
-                let sender = sender.clone();
-                madsim::task::spawn(async move { sender.send(Box::new(Input::Cancel)).await });
+                gateway::send_now(sender, Input::Cancel);
                 Output::End(Err(CallError::Broken))
             }
         };
+        if reports_compaction(self.rpc, &output) {
+            observer.compacted();
+        }
         if let Output::End(_) = output {
+            observer.close();
             self.connection = None;
         }
         Poll::Ready(Some(output))
+    }
+}
+
+fn reports_compaction(rpc: Rpc, output: &Output) -> bool {
+    match output {
+        Output::Message(bytes) if rpc == Rpc::Watch => {
+            pb::WatchResponse::decode(bytes.clone()).is_ok_and(|response| response.compact_revision > 0)
+        }
+        Output::End(Err(CallError::Status(status))) => status.message.ends_with("revision has been compacted"),
+        _ => false,
     }
 }
 

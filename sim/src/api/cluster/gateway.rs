@@ -81,6 +81,11 @@ async fn receive<T: 'static>(receiver: &mut Receiver) -> Option<T> {
     Some(*receiver.recv().await.ok()?.downcast().ok()?)
 }
 
+/// Sends a message outside an async function. Sending never waits, and fails only if the other side has left.
+pub(crate) fn send_now(sender: &Sender, message: impl Send + Sync + 'static) {
+    let _ = pin!(sender.send(Box::new(message))).poll(&mut Context::from_waker(Waker::noop()));
+}
+
 impl Gateway {
     /// Whether an application has made a call.
     pub(super) fn is_used(&self) -> bool {
@@ -108,8 +113,7 @@ impl Gateway {
         }
         for (call, output) in calls.poll(env, oracles, now) {
             let ((connection, sender), is_last) = (&self.replies[&call], matches!(output, Output::End(_)));
-            // Sending never waits, and fails only if the client has left.
-            let _ = pin!(sender.send(Box::new(output))).poll(&mut Context::from_waker(Waker::noop()));
+            send_now(sender, output);
             if is_last {
                 self.calls.remove(connection);
                 self.replies.remove(&call);

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant, SystemTime};
 
 use etcd_client::{Channel, Client, ConnectOptions, Error, GetOptions, LeaseGrantOptions};
-use quorate_sim::chaos::{FaultKind, Node, Run};
+use quorate_sim::chaos::{Disruption, FaultKind, Node, Run};
 use tokio::time::{sleep, timeout};
 
-use crate::{SECOND, connect, short};
+use crate::{SECOND, connect, quiet, short};
 
 /// Checks that `holds` keeps returning true, unless there are faults of this `kind`. The report must contain `fault`.
 fn breaks<F: Future<Output = Result<bool, Error>> + 'static>(
@@ -26,8 +26,8 @@ fn breaks<F: Future<Output = Result<bool, Error>> + 'static>(
         };
         run.copies::<_, Error>(copy).await;
     };
-    short().seeds(0..1).faults(&[]).test(body);
-    let failure = short().faults(&[kind]).try_test(body).unwrap_err();
+    quiet().test(body);
+    let failure = short().seeds(0..200).faults(&[kind]).try_test(body).unwrap_err();
     assert!(failure.message.contains("the assumption is wrong") && failure.faults[0].contains(fault), "{failure}");
 }
 
@@ -136,4 +136,72 @@ fn the_oracles_accept_all_services_under_faults() {
         }
         run.copies(move |node| use_all_services(node, options.clone())).await;
     });
+}
+
+#[test]
+fn an_outage_can_last_as_long_as_the_longest_fault() {
+    let chaos = short().faults(&[FaultKind::Outage]).duration(31 * SECOND).longest_fault(30 * SECOND);
+    let failure = chaos.try_test(|run| async move {
+        let copy = |node: Node| async move {
+            let (mut client, mut succeeded) = (connect(node.channel()).await, Instant::now());
+            while succeeded.elapsed() < 29 * SECOND {
+                if let Ok(Ok(_)) = timeout(SECOND / 2, client.put("a", "", None)).await {
+                    succeeded = Instant::now();
+                }
+                sleep(SECOND / 2).await;
+            }
+            panic!("the retries are used up")
+        };
+        run.copies::<_, Error>(copy).await;
+    });
+    let failure = failure.unwrap_err();
+    assert!(failure.message.contains("used up") && failure.faults[0].contains("outage"), "{failure}");
+}
+
+#[test]
+fn seeds_give_a_copy_two_faults_at_once() {
+    let chaos = short().seeds(0..200).members(1).faults(&[FaultKind::ClockSkew, FaultKind::LostReplies]);
+    let failure = chaos.try_test(|run| async move {
+        let copy = |node: Node| async move {
+            let (mut client, is_skewed) = (connect(node.channel()).await, || node.now() != SystemTime::now());
+            while !(is_skewed() && client.put("a", "", None).await.is_err() && is_skewed()) {
+                sleep(SECOND / 10).await;
+            }
+            panic!("two faults at once")
+        };
+        run.copies::<_, Error>(copy).await;
+    });
+    assert!(failure.unwrap_err().message.contains("two faults at once"));
+}
+
+#[test]
+fn a_chosen_fault_outlasts_a_shorter_one_that_overlaps_it() {
+    let faults: [fn(Duration) -> Disruption; 3] = [
+        |span| Disruption::LostQuorum { span },
+        |span| Disruption::Partition { copy: 0, span },
+        |span| Disruption::Pause { copy: 0, span },
+    ];
+    for fault in faults {
+        quiet().duration(20 * SECOND).test(move |run| async move {
+            let began = Instant::now();
+            let copies = run.copies(move |node| async move {
+                sleep(SECOND / 2).await;
+                connect(node.channel()).await.put("a", "", None).await?;
+                assert!(began.elapsed() > 6 * SECOND);
+                Ok::<(), Error>(())
+            });
+            assert_eq!(tokio::join!(copies, run.inject(fault(6 * SECOND)), run.inject(fault(SECOND))).0, 1);
+        });
+    }
+}
+
+#[test]
+fn an_impossible_fault_is_refused() {
+    for (fault, text) in [
+        (Disruption::Kill { copy: 1, span: SECOND }, "the last copy is 0"),
+        (Disruption::LostQuorum { span: SECOND }, "a single member cannot lose its quorum"),
+    ] {
+        let failure = quiet().members(1).try_test(move |run| async move { run.inject(fault).await }).unwrap_err();
+        assert!(failure.message.contains(text), "{failure}");
+    }
 }

@@ -2,6 +2,8 @@
 
 mod api;
 mod faults;
+mod hits;
+mod processes;
 mod reports;
 
 use std::time::Duration;
@@ -18,4 +20,18 @@ async fn connect(channel: cluster::Channel) -> Client {
 /// Returns the settings for short runs with one copy.
 fn short() -> Chaos {
     Chaos::new().copies(1).duration(5 * SECOND).recovery(SECOND).report_directory(env!("CARGO_TARGET_TMPDIR"))
+}
+
+/// Returns the settings for one short run without faults of its own.
+fn quiet() -> Chaos {
+    short().seeds(0..1).faults(&[])
+}
+
+/// A guard that panics if it is dropped before it is committed.
+struct Batch(bool);
+
+impl Drop for Batch {
+    fn drop(&mut self) {
+        assert!(self.0, "a batch was not committed");
+    }
 }
