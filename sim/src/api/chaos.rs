@@ -34,7 +34,7 @@ pub use self::failure::Failure;
 pub use self::faults::{Disruption, FaultKind};
 pub use self::ledger::Hits;
 use self::trial::{Body, Trial};
-use crate::Totals;
+use crate::{Scheduler, Totals};
 
 /// The environment variable that replaces a test's seeds.
 const SEEDS_VARIABLE: &str = "QUORATE_SIM_SEEDS";
@@ -52,6 +52,8 @@ pub struct Chaos {
     recovery: Duration,
     faults: Vec<FaultKind>,
     require_faults: bool,
+    freeze_tasks: bool,
+    scheduler: Scheduler,
     stall_timeout: Duration,
     report_directory: PathBuf,
 }
@@ -82,6 +84,8 @@ impl Default for Chaos {
             recovery: Duration::from_secs(10),
             faults: FaultKind::ALL.to_vec(),
             require_faults: false,
+            freeze_tasks: false,
+            scheduler: Scheduler::default(),
             stall_timeout: Duration::from_secs(30),
             report_directory: target.join("quorate-sim"),
         }
@@ -133,6 +137,18 @@ impl Chaos {
     /// default is `false`.
     pub fn require_faults(self, require_faults: bool) -> Self {
         Self { require_faults, ..self }
+    }
+
+    /// Sets whether a kill also skips the destructors of the madsim tasks that a copy has spawned. The copy then restarts on
+    /// a new madsim node, without its files in `madsim::fs`. The default is `false`, which skips only the destructors of the
+    /// main task and of the tasks in its [`with_tokio`].
+    pub fn freeze_tasks(self, freeze_tasks: bool) -> Self {
+        Self { freeze_tasks, ..self }
+    }
+
+    /// Sets the scheduler of the cluster's members. The default is [`Scheduler::Madsim`].
+    pub fn scheduler(self, scheduler: Scheduler) -> Self {
+        Self { scheduler, ..self }
     }
 
     /// Sets the real time for which a task may block the simulation before its seed fails. The default is 30 s, and the
@@ -193,7 +209,12 @@ impl Chaos {
         let (seeds, hits): (_, Vec<Hits>) = (passed.len(), passed.iter().flat_map(|seed| seed.hits.clone()).collect());
         if !hits.is_empty() {
             let plural = if seeds == 1 { "" } else { "s" };
-            print_now(&format!("{}: {seeds} seed{plural} passed\n{}", test_name(), ledger::table(&hits)));
+            print_now(&format!(
+                "{}: {seeds} seed{plural} passed on the scheduler {}\n{}",
+                test_name(),
+                self.scheduler,
+                ledger::table(&hits)
+            ));
         }
         let missed = passed.iter().filter(|seed| seed.hits.iter().all(|hits| hits.felt == 0)).count();
         if 2 * missed > seeds && !self.faults.is_empty() {

@@ -67,6 +67,8 @@ pub use watch::{Change, Ended, Watch};
 
 /// Maximum number of calls in flight. Further calls wait.
 pub(crate) const CALLS_MAX: usize = 64;
+/// A debug build copies a future on the stack many times while spawning it. Unused stack takes no memory.
+pub(crate) const STACK_BYTES: usize = 256 << 20;
 /// The simulated time between two exchanges of calls and answers.
 const STEP: Duration = Duration::from_millis(1);
 
@@ -478,7 +480,11 @@ pub fn simulate<T: Send + 'static, F: Future<Output = T>>(seed: u64, body: impl 
         body().await
     };
     let run = move || Runtime::with_seed_and_config(seed, madsim::Config::default()).block_on(main());
-    let thread = std::thread::Builder::new().name("simulation".into()).spawn(run).expect("a thread can be started");
+    let thread = std::thread::Builder::new()
+        .name("simulation".into())
+        .stack_size(STACK_BYTES)
+        .spawn(run)
+        .expect("a thread can be started");
     thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 

@@ -121,7 +121,12 @@ impl Run {
         });
         self.processes.borrow_mut().extend((0..settings.copies).map(|index| {
             let channel = self.cluster.channel_of(index, self.ledger.observe());
-            Process::new(Node { index, channel, ledger: self.ledger.clone() }, main.clone(), self.first_panic.clone())
+            Process::new(
+                Node { index, channel, ledger: self.ledger.clone() },
+                main.clone(),
+                self.first_panic.clone(),
+                settings.freeze_tasks,
+            )
         }));
         self.supervise();
         let mut planned = self.trial.faults.iter().peekable();

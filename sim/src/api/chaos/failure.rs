@@ -10,6 +10,7 @@ use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::explain::page::page_with_log;
 use crate::explain::shrink::signature;
 use crate::oracles::{Oracle, Violation};
+use crate::plan::scheduler::Scheduler;
 use crate::plan::swarm::Setup;
 
 /// Shrinking stops after this many runs. A limit on real time would make its result depend on the machine.
@@ -47,6 +48,8 @@ const HINTS: [(&str, &str); 3] = [
 pub struct Failure {
     /// The seed.
     pub seed: u64,
+    /// The scheduler of the cluster's members.
+    pub scheduler: Scheduler,
     /// The message and location of the panic, or another reason for the failure.
     pub message: String,
     /// The faults that remain after shrinking, each with its simulated time.
@@ -68,6 +71,7 @@ impl fmt::Display for Failure {
             Ok(path) => writeln!(f, "timeline: {}", path.display())?,
             Err(error) => writeln!(f, "no timeline: {error}")?,
         }
+        writeln!(f, "scheduler: {}", self.scheduler)?;
         if self.is_deterministic {
             write!(f, "to run only this seed, set {SEEDS_VARIABLE}={}", self.seed)
         } else {
@@ -111,7 +115,8 @@ pub(super) fn explain(trial: Trial, outcome: Outcome) -> Failure {
         format!("at {}.{:03}s: {fault}", at / SECOND, at % SECOND / MILLI)
     };
     let faults = search.trial.faults.iter().map(describe).collect();
-    Failure { seed, message, faults, faults_drawn, is_deterministic, timeline: write_timeline(&search) }
+    let scheduler = search.trial.settings.scheduler;
+    Failure { seed, scheduler, message, faults, faults_drawn, is_deterministic, timeline: write_timeline(&search) }
 }
 
 fn message(violation: &Violation) -> String {
@@ -193,7 +198,7 @@ fn write_timeline(Search { trial, outcome, .. }: &Search) -> Result<PathBuf, Str
     let directory = &trial.settings.report_directory;
     let path = directory.join(format!("{test}-{}.html", trial.seed));
     fs::create_dir_all(directory)
-        .and_then(|()| fs::write(&path, page_with_log(&setup, &report, &timeline, &[], &log)))
+        .and_then(|()| fs::write(&path, page_with_log(trial.settings.scheduler, &setup, &report, &timeline, &[], &log)))
         .and_then(|()| std::path::absolute(&path))
         .map_err(|error| format!("cannot write {}: {error}", path.display()))
 }

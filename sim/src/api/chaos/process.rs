@@ -1,11 +1,13 @@
 //! Starts, stops and restarts one copy of the application.
 //!
-//! madsim's own kill drops a node's tasks, which runs destructors that a killed process would never run. Therefore, a
-//! copy is killed by pausing its node forever, and restarts on a new node that takes over the IP address.
+//! madsim's kill drops a node's tasks, which runs destructors that a killed process would never run. The main task
+//! prevents that by leaking its future, but the tasks that it has spawned are out of our reach. With `Chaos::freeze_tasks`,
+//! a kill therefore pauses the node forever, and the copy restarts on a new node that takes over the IP address.
 
+use std::mem::ManuallyDrop;
 use std::net::Ipv4Addr;
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex};
 
 use madsim::net::NetSim;
 use madsim::runtime::Handle;
@@ -13,8 +15,8 @@ use madsim::task::NodeId;
 
 use super::trial::{FirstPanic, now};
 use super::{FaultKind, Node};
-use crate::api::cluster::gateway::next_ip;
 use crate::devices::time::{Nanos, SECOND};
+use crate::simulation::nodes::next_ip;
 
 /// A copy that has returned an error restarts after this time.
 const RESTART_DELAY: Nanos = SECOND;
@@ -29,26 +31,39 @@ pub(super) struct Process {
     node: Node,
     main: Main,
     first_panic: FirstPanic,
+    freezes_tasks: bool,
     state: State,
-    /// The madsim node of each start.
+    /// The result of the main function, until the supervisor takes it.
+    exit: Arc<Mutex<Option<Exit>>>,
+    /// The copy's madsim nodes. All but the last are frozen.
     ids: Vec<NodeId>,
     ip: Option<Ipv4Addr>,
     is_cut_off: bool,
 }
 
 enum State {
-    Running { id: NodeId, exit: Arc<OnceLock<Exit>>, is_paused: bool },
+    Running { id: NodeId, is_paused: bool },
     Down { until: Nanos },
     Finished,
 }
 
 impl Process {
-    pub(super) fn new(node: Node, main: Main, first_panic: FirstPanic) -> Self {
-        Self { node, main, first_panic, state: State::Down { until: 0 }, ids: Vec::new(), ip: None, is_cut_off: false }
+    pub(super) fn new(node: Node, main: Main, first_panic: FirstPanic, freezes_tasks: bool) -> Self {
+        Self {
+            node,
+            main,
+            first_panic,
+            freezes_tasks,
+            exit: Arc::default(),
+            state: State::Down { until: 0 },
+            ids: Vec::new(),
+            ip: None,
+            is_cut_off: false,
+        }
     }
 
     pub(super) fn is_running(&self) -> bool {
-        matches!(&self.state, State::Running { exit, .. } if exit.get().is_none())
+        matches!(self.state, State::Running { .. }) && self.exit.lock().expect("no holder panics").is_none()
     }
 
     pub(super) fn is_finished(&self) -> bool {
@@ -65,15 +80,15 @@ impl Process {
             let (network, change) = (NetSim::current(), if cuts_off { NetSim::clog_node } else { NetSim::unclog_node });
             self.ids.iter().for_each(|id| change(&network, *id));
         }
+        let exit = self.exit.lock().expect("no holder panics").take();
+        if let Some(exit) = exit {
+            self.kill();
+            self.state = if exit.is_ok() { State::Finished } else { State::Down { until: now() + RESTART_DELAY } };
+            return Some(exit);
+        }
         match &mut self.state {
-            State::Running { exit, .. } if exit.get().is_some() => {
-                let exit = exit.get().cloned()?;
-                self.kill();
-                self.state = if exit.is_ok() { State::Finished } else { State::Down { until: now() + RESTART_DELAY } };
-                return Some(exit);
-            }
             State::Running { .. } if kills => self.kill(),
-            State::Running { id, is_paused, .. } if *is_paused != pauses => {
+            State::Running { id, is_paused } if *is_paused != pauses => {
                 *is_paused = pauses;
                 if pauses { Handle::current().pause(*id) } else { Handle::current().resume(*id) }
             }
@@ -83,22 +98,37 @@ impl Process {
         None
     }
 
-    /// Stops all tasks of the copy without dropping them, and frees its ports.
+    /// Stops all tasks of the copy, and frees its ports.
     pub(super) fn kill(&mut self) {
         let State::Running { id, .. } = self.state else { return };
         self.state = State::Down { until: 0 };
-        Handle::current().pause(id);
         self.node.ledger.lock().disconnect(self.node.index);
-        NetSim::current().reset_node(id);
+        if self.freezes_tasks {
+            Handle::current().pause(id);
+            NetSim::current().reset_node(id);
+        } else {
+            // madsim would drop paused tasks on the caller's node, where the tasks that their destructors spawn would run.
+            Handle::current().resume(id);
+            Handle::current().kill(id);
+        }
     }
 
     fn start(&mut self) {
-        let exit = Arc::new(OnceLock::new());
-        let captured = (self.main.clone(), self.node.clone(), exit.clone(), self.first_panic.clone());
+        let reused = self.ids.last().copied().filter(|_| !self.freezes_tasks);
+        let id = reused.inspect(|id| Handle::current().restart(id)).unwrap_or_else(|| self.create_node());
+        self.state = State::Running { id, is_paused: false };
+    }
+
+    fn create_node(&mut self) -> NodeId {
+        let captured = (self.main.clone(), self.node.clone(), self.exit.clone(), self.first_panic.clone());
         let init = move || {
             let (main, node, exit, first_panic) = captured.clone();
+            let run = async move {
+                let result = ManuallyDrop::new(main(node)).as_mut().await;
+                *exit.lock().expect("no holder panics") = Some(result);
+            };
             async move {
-                first_panic.catch(async move { drop(exit.set(main(node).await)) }).await;
+                first_panic.catch(run).await;
                 // madsim would drop the copy's other tasks if this task returned.
                 Handle::current().pause(madsim::plugin::node());
                 std::future::pending::<()>().await;
@@ -114,6 +144,6 @@ impl Process {
         }
         self.node.ledger.lock().copies.insert(id, index);
         self.ids.push(id);
-        self.state = State::Running { id, exit, is_paused: false };
+        id
     }
 }

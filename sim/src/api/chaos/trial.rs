@@ -122,7 +122,7 @@ impl Trial {
                 connect_main_node();
                 let run = Run {
                     trial: self.clone(),
-                    cluster: Rc::new(Cluster::drive(&world).0),
+                    cluster: Rc::new(Cluster::drive(self.settings.scheduler, &world).0),
                     world: Rc::downgrade(&world),
                     first_panic: FirstPanic::default(),
                     progress: progress.clone(),

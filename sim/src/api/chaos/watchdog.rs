@@ -9,12 +9,10 @@ use std::{panic, thread};
 
 use super::trial::now;
 use super::{SEEDS_VARIABLE, print_now};
+use crate::api::cluster::STACK_BYTES;
 use crate::devices::time::{MILLI, Nanos};
 use crate::oracles::panics::{enter_simulation, last_panic};
 use crate::oracles::{Oracle, Verdict, Violation};
-
-/// A debug build copies a future on the stack many times while spawning it. Unused stack takes no memory.
-const STACK_BYTES: usize = 256 << 20;
 
 /// The real time between two checks of a run's progress.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -99,6 +97,7 @@ fn report_aborts(seed: u64) {
             let panics = PANICS.with_borrow(|all| all[all.len().saturating_sub(2)..].join("\n"));
             print_now(&format!(
                 "seed {seed} failed: a destructor panicked, so the process aborts. The last panics were:\n{panics}\n\
+                 hint: if a kill has dropped the task, set Chaos::freeze_tasks(true)\n\
                  to run only this seed, set {SEEDS_VARIABLE}={seed}"
             ));
         }));

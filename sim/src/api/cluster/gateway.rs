@@ -14,6 +14,7 @@ use super::{Shared, lock};
 use crate::actors::grpc_calls::{Head, Input, Output};
 use crate::devices::time::Nanos;
 use crate::simulation::World;
+use crate::simulation::nodes::next_ip;
 
 /// The connections of applications.
 #[derive(Debug, Default)]
@@ -29,12 +30,6 @@ pub(super) struct Gateway {
     calls: BTreeMap<u64, u64>,
     /// The connection of each open call.
     replies: BTreeMap<u64, (u64, Sender)>,
-}
-
-/// Returns an address for the next madsim node. It is in the range for benchmarks, which tests are unlikely to use.
-pub(crate) fn next_ip() -> Ipv4Addr {
-    let nodes = u32::try_from(Handle::current().metrics().num_nodes()).expect("a simulation has few nodes");
-    Ipv4Addr::from_bits(Ipv4Addr::new(198, 18, 1, 1).to_bits() + nodes)
 }
 
 /// Gives the current node an address, without which it could not connect to the cluster.

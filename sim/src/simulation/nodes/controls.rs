@@ -79,7 +79,7 @@ impl Nodes {
                 );
                 self.runtime.kill(node.id);
             } else if (is_dead && node.life.is_some()) || node.is_restarted_by_user() {
-                // A kill in madsim is a power cut, because the node loses the file contents that it has not synced.
+                // A kill in madsim stands for a power cut, which closes no connections.
                 world.inject_fault(now, Fault::Power { member, down: if is_dead { DURATION_MAX } else { 0 } });
                 self.runtime.kill(node.id);
             }

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use etcd_client::{Error, GetOptions, LockOptions};
+use quorate_sim::Scheduler;
 use quorate_sim::chaos::Disruption;
+use quorate_sim::madsim::fs::{self, File};
 use quorate_sim::madsim::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
 
@@ -47,11 +49,11 @@ fn a_kill_does_not_trip_a_guard() {
 }
 
 #[test]
-fn no_task_runs_destructors_after_a_kill_an_exit_or_the_end_of_the_run() {
+fn no_frozen_task_runs_destructors_after_a_kill_an_exit_or_the_end_of_the_run() {
     static STARTS: AtomicUsize = AtomicUsize::new(0);
     let held = Arc::new(());
     let weak = Arc::downgrade(&held);
-    quiet().test(move |run| {
+    quiet().freeze_tasks(true).test(move |run| {
         let weak = weak.clone();
         async move {
             let copies = run.copies(move |_| {
@@ -78,6 +80,28 @@ fn no_task_runs_destructors_after_a_kill_an_exit_or_the_end_of_the_run() {
 }
 
 #[test]
+fn a_copy_keeps_its_files_across_a_kill_on_both_schedulers() {
+    let hashes = [Scheduler::Madsim, Scheduler::Queue].map(|scheduler| {
+        let passed = quiet().scheduler(scheduler).try_test(|run| async move {
+            let copies = run.copies(|_| async {
+                if fs::read("state").await.is_err() {
+                    File::create("state").await?.sync_all().await?;
+                    pending::<()>().await;
+                }
+                Ok::<(), std::io::Error>(())
+            });
+            let kill = async {
+                sleep(SECOND).await;
+                run.inject(Disruption::Kill { copy: 0, span: SECOND }).await;
+            };
+            assert_eq!(tokio::join!(copies, kill).0, 1);
+        });
+        passed.unwrap()[0].hash
+    });
+    assert_ne!(hashes[0], hashes[1]);
+}
+
+#[test]
 fn a_kill_cancels_open_calls() {
     quiet().test(|run| async move {
         let mut client = connect(run.channel()).await;
@@ -98,7 +122,11 @@ fn a_kill_cancels_open_calls() {
 
 #[test]
 fn a_copy_restarts_with_the_same_address_and_free_ports() {
-    quiet().test(|run| async move {
+    [false, true].into_iter().for_each(restart_listener);
+}
+
+fn restart_listener(freeze_tasks: bool) {
+    quiet().freeze_tasks(freeze_tasks).test(|run| async move {
         let listener = TcpListener::bind("0.0.0.0:80").await.unwrap();
         let copies = run.copies(move |_| {
             async move {
