@@ -222,9 +222,7 @@ impl Invocation {
         if let Some(flag) = start_flags.into_iter().find(|flag| args.is_given(flag)) {
             return Err(UsageError::StartFlag(flag));
         }
-        let url = std::env::var(URL_VARIABLE).ok().filter(|_| !args.is_given("port") && !args.is_given("console-port"));
-        let port_in = |url: String| url.rsplit_once(':')?.1.split('/').next()?.parse::<u16>().ok();
-        match url.map_or(options.console_port, |url| port_in(url).unwrap_or(0)) {
+        match options.console_port {
             0 => Err(UsageError::NoConsolePort),
             console_port => Ok(Self::Command { console_port, path }),
         }
