@@ -51,6 +51,13 @@ pub(crate) fn last_panic() -> Option<String> {
     PANIC.with_borrow(Clone::clone)
 }
 
+/// Unwinds, so that [`catch_panic`] reports `message`.
+#[cfg(all(madsim, feature = "grpc"))]
+pub(crate) fn resume_with(message: String) -> ! {
+    PANIC.set(Some(message.clone()));
+    panic::resume_unwind(Box::new(message))
+}
+
 /// Runs `simulation` on a new thread, on which panics are left to [`catch_panic`].
 pub(crate) fn on_own_thread<T: Send + 'static>(simulation: impl FnOnce() -> T + Send + 'static) -> T {
     let body = move || {

@@ -220,6 +220,7 @@ impl Run {
     fn affected_members(&self, fault: Disruption) -> u64 {
         match fault {
             Disruption::Cluster(Fault::WallClock { .. }) => 0,
+            Disruption::Cluster(Fault::Transfer { .. }) if self.leader().is_none() => 0,
             Disruption::Cluster(Fault::Transfer { .. })
             | Disruption::ClusterDown { .. }
             | Disruption::LostQuorum { .. } => u64::MAX,

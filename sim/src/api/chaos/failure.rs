@@ -77,7 +77,7 @@ impl fmt::Display for Failure {
         } else {
             f.write_str(
                 "The test is not deterministic, so the timeline shows a different run of this seed. Look for state that \
-                 outlives a run, real I/O, or a select! without `biased`.",
+                 outlives a run, real I/O, a tokio::sync::watch with several receivers, or a select! without `biased`.",
             )
         }
     }

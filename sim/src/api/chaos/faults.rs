@@ -187,10 +187,12 @@ pub(super) fn draw(settings: &Chaos, seed: u64) -> Vec<Planned> {
 
 /// Draws an outage that is over by `end`. Both `end` and `longest` are numbers of ticks.
 fn outage(rng: &mut Rng, members: usize, end: u64, longest: u64) -> Planned {
-    let ticks = if rng.chance(1, 2) { longest } else { longest - rng.below(longest.div_ceil(2)) }.min(end);
+    // The application must have its leases and watches first.
+    let warm_up = end / 10;
+    let ticks = if rng.chance(1, 2) { longest } else { longest - rng.below(longest.div_ceil(2)) }.min(end - warm_up);
     let span = Duration::from_nanos(ticks * TICK);
     let faults = [(1, Disruption::ClusterDown { span }), (u64::from(members > 1), Disruption::LostQuorum { span })];
-    Planned { at: rng.below(end - ticks + 1) * TICK, fault: pick(rng, &faults) }
+    Planned { at: (warm_up + rng.below(end - warm_up - ticks + 1)) * TICK, fault: pick(rng, &faults) }
 }
 
 fn cluster_fault(rng: &mut Rng, members: usize, span: Nanos) -> Fault {

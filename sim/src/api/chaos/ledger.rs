@@ -8,6 +8,7 @@ use madsim::net::Sender;
 use madsim::task::NodeId;
 
 use super::{Disruption, FaultKind};
+use crate::Fault;
 use crate::actors::grpc_calls::Input;
 use crate::api::cluster::gateway::send_now;
 use crate::api::observer::{CallObserver, Observe};
@@ -165,7 +166,11 @@ impl Active {
     /// Counts a call that is open during this fault, if the fault affects either end of its connection.
     fn meet(&mut self, call: &mut Call, hits: &mut [Hits]) {
         let kinds = [FaultKind::Kill, FaultKind::Pause, FaultKind::Partition];
-        if (self.members >> call.member) & 1 == 1 || kinds.into_iter().any(|kind| self.is(call.copy, kind)) {
+        // These faults only delay writes, which an idle stream cannot notice.
+        let spares_streams =
+            matches!(self.fault, Disruption::Cluster(Fault::DiskStall { .. } | Fault::Transfer { .. }));
+        let affects_member = (self.members >> call.member) & 1 == 1 && !(spares_streams && call.is_stream);
+        if affects_member || kinds.into_iter().any(|kind| self.is(call.copy, kind)) {
             self.hit(call, hits);
         }
     }

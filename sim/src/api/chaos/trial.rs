@@ -137,7 +137,8 @@ impl Trial {
         });
         progress.is_over.store(true, Ordering::Relaxed);
         let verdict = verdict.unwrap_or(unwound).and_then(|()| catch_panic(|| world.borrow_mut().check_whole_run()));
-        // Dropping the runtime would run the destructors of the killed copies.
+        // Dropping the runtime would run the destructors of the killed copies. Counting its tasks frees the finished ones.
+        runtime.handle().metrics().num_tasks();
         std::mem::forget(runtime);
         report(Rc::into_inner(world).expect("tasks have only weak references").into_inner(), verdict)
     }

@@ -11,7 +11,7 @@ use super::trial::now;
 use super::{SEEDS_VARIABLE, print_now};
 use crate::api::cluster::STACK_BYTES;
 use crate::devices::time::{MILLI, Nanos};
-use crate::oracles::panics::{enter_simulation, last_panic};
+use crate::oracles::panics::{enter_simulation, last_panic, resume_with};
 use crate::oracles::{Oracle, Verdict, Violation};
 
 /// The real time between two checks of a run's progress.
@@ -107,6 +107,13 @@ fn report_aborts(seed: u64) {
 /// Returns the number of panics in this thread's run, including those that were caught.
 pub(super) fn panics() -> usize {
     PANICS.with_borrow(Vec::len)
+}
+
+/// Unwinds with the message of the run's panic that has this number, if there has been one.
+pub(super) fn resume_panic(number: usize) {
+    if let Some(message) = PANICS.with_borrow(|panics| panics.get(number).cloned()) {
+        resume_with(message);
+    }
 }
 
 /// Yields until no other task is ready to run. Fails if other tasks stay ready without ever waiting.

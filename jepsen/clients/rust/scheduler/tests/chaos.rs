@@ -1,5 +1,6 @@
 //! Tests the scheduler under faults, and the simulator's support for code that calls the real tokio.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use etcd_client::{Channel, Client, Compare, CompareOp, GetOptions, Txn, TxnOp};
@@ -82,6 +83,39 @@ fn a_panic_in_a_tokio_task_repeats_and_its_timeline_has_the_log() {
     let page = std::fs::read_to_string(failure.timeline.unwrap()).unwrap();
     assert!(page.contains("INFO scheduler: elected"));
     assert!(page.split('{').any(|line| line.contains("WARN chaos: hello from 2") && line.contains("\"copy 2\"")));
+}
+
+#[test]
+fn the_first_panic_is_reported_and_trips_no_guard() {
+    struct Unlock;
+    impl Drop for Unlock {
+        fn drop(&mut self) {
+            tokio::spawn(async {});
+        }
+    }
+    let failure = failure_of(|_| {
+        with_tokio(async {
+            let _guard = Unlock;
+            tokio::spawn(async { tokio::spawn(async { panic!("the cause") }).await.expect("a consequence") });
+            std::future::pending().await
+        })
+    });
+    assert!(failure.message.starts_with("the cause"), "{failure}");
+}
+
+#[test]
+fn a_tokio_task_that_spins_is_reported() {
+    static IS_OVER: AtomicBool = AtomicBool::new(false);
+    let spin = || async {
+        while !IS_OVER.load(Ordering::Relaxed) {
+            tokio::task::yield_now().await;
+        }
+    };
+    let result = chaos().faults(&[]).stall_timeout(10 * SECOND).try_test(move |run| async move {
+        run.copies(move |_| with_tokio(async move { tokio::spawn(spin()).await })).await;
+    });
+    IS_OVER.store(true, Ordering::Relaxed);
+    assert!(result.unwrap_err().message.starts_with("a task has blocked the simulation"));
 }
 
 #[test]

@@ -140,7 +140,7 @@ fn the_oracles_accept_all_services_under_faults() {
 
 #[test]
 fn an_outage_can_last_as_long_as_the_longest_fault() {
-    let chaos = short().faults(&[FaultKind::Outage]).duration(31 * SECOND).longest_fault(30 * SECOND);
+    let chaos = short().faults(&[FaultKind::Outage]).duration(34 * SECOND).longest_fault(30 * SECOND);
     let failure = chaos.try_test(|run| async move {
         let copy = |node: Node| async move {
             let (mut client, mut succeeded) = (connect(node.channel()).await, Instant::now());
