@@ -54,6 +54,17 @@ fn assert_ends_with(log: &Path, expected: &[Value]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn control_characters_are_escaped() {
+    let directory = tempfile::tempdir().unwrap();
+    let (log, key) = (directory.path().join("audit.log"), "é\x7f\u{9b}\\\u{202e}\u{200f}z");
+    let mut node = started(&log, &[]);
+    node.kv().await.put(put(key)).await.unwrap();
+    node.terminate();
+    assert_ends_with(&log, &[json!({"keys": [{"op": "put", "key": key}]})]);
+    assert!(fs::read_to_string(&log).unwrap().contains(r"é\u007f\u009b\\\u202e\u200fz"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn writes_logins_and_denials_are_recorded_without_secrets() {
     let folder = tempfile::tempdir().unwrap();
     let log = folder.path().join("audit.log");

@@ -1,5 +1,6 @@
 //! Decides whether a person reads stderr, and makes text safe for a terminal.
 
+use std::fmt::Write as _;
 use std::io::{IsTerminal as _, stderr};
 use std::path::Path;
 
@@ -14,12 +15,28 @@ pub(crate) fn is_read_by_person() -> bool {
     stderr().is_terminal() && !is_called_etcd()
 }
 
-/// Escapes the characters that control a terminal, break a line or change the direction of text. Clients and peers
-/// choose some of the texts in the log.
+/// Whether `c` controls a terminal, breaks a line or changes the direction of text.
+fn is_control(c: char) -> bool {
+    c.is_control()
+        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Replaces control characters with JSON's `\u` escapes, so JSON keeps its meaning. Tabs and newlines stay.
+pub(crate) fn escape_json(line: String) -> String {
+    let mut escaped = String::new();
+    let mut done = 0;
+    for (at, c) in line.char_indices().filter(|(_, c)| !matches!(c, ' '..='~' | '\t' | '\n') && is_control(*c)) {
+        let _ = write!(escaped, "{}\\u{:04x}", &line[done..at], u32::from(c)); // Writing to a string cannot fail.
+        done = at + c.len_utf8();
+    }
+    if done == 0 { line } else { escaped + &line[done..] }
+}
+
+/// Escapes control characters, because clients and peers choose some of the texts in the log.
 pub(crate) fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
-        if c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+        if is_control(c) {
             escaped.extend(c.escape_default());
         } else {
             escaped.push(c);

@@ -36,7 +36,7 @@ pub use self::output::LogOutput;
 use self::output::Outputs;
 use self::readable::Readable;
 pub use self::rotation::Rotation;
-use crate::terminal::is_read_by_person;
+use crate::terminal::{escape_json, is_read_by_person};
 
 /// The format of log lines. (etcd: `--log-format`)
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -157,7 +157,7 @@ where
             (Some(file), Some(line)) => format!("{}:{line}", short(file)),
             _ => metadata.target().to_owned(),
         };
-        writeln!(writer, "{}", line(format, level, &ts, &caller, fields))
+        writeln!(writer, "{}", escape_json(line(format, level, &ts, &caller, fields)))
     }
 }
 

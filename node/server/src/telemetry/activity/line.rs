@@ -8,6 +8,7 @@ use time::format_description::BorrowedFormatItem;
 use time::macros::format_description;
 
 use super::record::{Key, Op, Record, Verdict};
+use crate::terminal::escape_json;
 
 /// A fixed width lets tools sort and compare times as text.
 const TIME: &[BorrowedFormatItem<'_>] =
@@ -43,7 +44,8 @@ impl Line {
 
     /// Appends the line to `buffer`.
     pub(super) fn write(&self, buffer: &mut Vec<u8>) {
-        serde_json::to_writer(&mut *buffer, self).expect("all field names are strings");
+        let json = serde_json::to_string(self).expect("all field names are strings");
+        buffer.extend_from_slice(escape_json(json).as_bytes());
         buffer.push(b'\n');
     }
 }
