@@ -30,6 +30,24 @@ test('keys and values that contain HTML are shown as text', async () => {
   });
 });
 
+test('control characters in a value are shown as escapes, and survive an edit', async () => {
+  const [value, shown] = ['pay\x9b\u202e001', 'pay\\u009b\\u202e001'];
+  await keys({ prefix: 'bidi/' }, async (page) => {
+    await see(page, '.badge', 'Live');
+    await member.put('bidi/key', value);
+    await page.locator('.listing .key a').click();
+    for (const place of ['.changes', '.value pre', '.versions']) await see(page, place, shown);
+    await press(page, 'Edit');
+    assert.equal(await page.locator('textarea').inputValue(), base64(value));
+    await press(page, 'Review');
+    await see(page, 'dialog', shown);
+    assert.doesNotMatch(await page.content(), /[\x9b\u202e]/);
+    await press(page, 'Replace');
+    await see(page, '.versions', 'v2');
+    assert.equal((await member.get('bidi/key')).value, base64(value));
+  });
+});
+
 test('binary keys and values are shown, downloaded and edited without loss', async () => {
   const [key, value] = [Buffer.from('bin/\0\xff\\', 'latin1'), Buffer.from(Array.from({ length: 256 }, (_, at) => at))];
   await member.put(key, value);

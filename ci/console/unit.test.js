@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 
-import { escapeKey, fromText, parseKey, prefixRange, preview } from './page/bytes.js';
+import { escapeControls, escapeKey, fromText, parseKey, prefixRange, preview } from './page/bytes.js';
 import { hexId, integer } from './page/format.js';
 import { addRates, noHistograms, parseMetrics, quantile, total } from './page/metrics.js';
 import { summarize } from './page/summary.js';
@@ -17,6 +17,11 @@ test('every key has a visible text that converts back to it', () => {
   for (const key of bytes.flatMap((a) => bytes.flatMap((b) => bytes.flatMap((c) => bytes.map((d) => a + b + c + d))))) {
     assert.equal(parseKey(escapeKey(key)), key);
   }
+});
+
+test('control characters are escaped, but line endings and right-to-left letters are not', () => {
+  assert.equal(escapeControls('\x1b\r\x9b\u200f\u202e\u2066'), '\\u001b\\u000d\\u009b\\u200f\\u202e\\u2066');
+  assert.equal(escapeControls('a\tb\r\n\u05d0\n'), 'a\tb\r\n\u05d0\n');
 });
 
 test('the range of a prefix carries over 0xff', () => {

@@ -10,6 +10,17 @@ const SEQUENCE = /[\xc2-\xdf][\x80-\xbf]|[\xe0-\xef][\x80-\xbf]{2}|[\xf0-\xf4][\
 /** Matches characters that are invisible or change the direction of text, so that two keys could look the same. */
 const INVISIBLE = /[\p{C}\p{Z}]/u;
 
+/** Matches control characters other than tabs and line endings, and characters that change the direction of text. */
+const CONTROL = /(?![\t\n]|\r\n)[\p{Cc}\p{Bidi_Control}\u2028\u2029]/gu;
+
+/**
+ * Replaces control characters and changes of direction with JSON's `\uNNNN` escapes.
+ * @param {string} text
+ */
+export function escapeControls(text) {
+  return text.replace(CONTROL, (it) => `\\u${it.charCodeAt(0).toString(16).padStart(4, '0')}`);
+}
+
 /** @param {Bytes} bytes */
 export function toArray(bytes) {
   const array = new Uint8Array(bytes.length);

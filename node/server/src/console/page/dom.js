@@ -1,4 +1,7 @@
-// Builds and updates elements. Strings always become text nodes, so no data is ever parsed as HTML.
+// Builds and updates elements. Strings always become text nodes, so no data is ever parsed as HTML. Their control
+// characters are escaped, so no value or name can reorder the text around it.
+
+import { escapeControls } from './bytes.js';
 
 /** @typedef {Node | string | false | undefined} Child */
 /** @typedef {Record<string, string | number | boolean | undefined | ((event: never) => unknown)>} Attributes */
@@ -33,6 +36,7 @@ export function svg(tag, attributes = {}, ...children) {
 function fill(element, attributes, children) {
   for (const [name, value] of Object.entries(attributes)) {
     if (typeof value === 'function') Reflect.set(element, name, value);
+    else if (name === 'title' && typeof value === 'string') element.setAttribute(name, escapeControls(value));
     else if (value !== undefined && value !== false) element.setAttribute(name, value === true ? '' : String(value));
   }
   element.append(...nodes(children));
@@ -41,7 +45,9 @@ function fill(element, attributes, children) {
 
 /** @param {(Child | Child[])[]} children */
 function nodes(children) {
-  return children.flat().flatMap((child) => (!child ? [] : [typeof child === 'string' ? new Text(child) : child]));
+  return children
+    .flat()
+    .flatMap((child) => (!child ? [] : [typeof child === 'string' ? new Text(escapeControls(child)) : child]));
 }
 
 /**

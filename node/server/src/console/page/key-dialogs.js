@@ -1,7 +1,7 @@
 // The dialogs that put and delete a key. A write fails if the key has changed since the user saw it.
 
 import { ApiError, Code, call } from './api.js';
-import { escapeKey, fromText, parseKey, preview, toText } from './bytes.js';
+import { escapeControls, escapeKey, fromText, parseKey, preview, toText } from './bytes.js';
 import { showDialog } from './dialog.js';
 import { h } from './dom.js';
 import { integer, size } from './format.js';
@@ -17,8 +17,8 @@ import { toast } from './widgets.js';
  */
 export async function editKey(key, edited) {
   const text = toText(atob(edited?.value ?? ''));
-  // A text area would change carriage returns into line feeds.
-  const isText = text !== undefined && !text.includes('\r');
+  // A text area would change carriage returns into line feeds, and would hide or obey control characters.
+  const isText = text !== undefined && !text.includes('\r') && escapeControls(text) === text;
   const plain = { spellcheck: 'false', autocomplete: 'off', autocapitalize: 'off' };
   const name = h('input', { ...plain, value: escapeKey(key), required: true, readonly: !!edited, autofocus: !edited });
   const value = h('textarea', { ...plain, rows: 9, autofocus: !!edited });
