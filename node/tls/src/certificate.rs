@@ -11,7 +11,7 @@ use x509_parser::x509::X509Name;
 
 use self::algorithm::{PublicKey, SignatureKind};
 use self::extensions::Extensions;
-pub(crate) use self::extensions::{Names, Purposes};
+pub(crate) use self::extensions::{AUTHORITY_KEY_ID, Names, Purposes};
 use crate::der::{Der, INTEGER, SEQUENCE, SET, constructed, primitive};
 use crate::refusal::Refusal::{self, Malformed};
 
@@ -148,6 +148,13 @@ impl<'a> Certificate<'a> {
         algorithm.is_some_and(|algorithm| parent.has_signed(self.signed, signature, *algorithm))
     }
 
+    /// Whether the authority key identifier fits `parent`. OpenSSL and Java require this, but Go does not.
+    pub(crate) fn may_refer_to(&self, parent: &Certificate<'_>) -> bool {
+        let (wanted, id) = (self.extensions.issuer_key_id, parent.extensions.key_id);
+        (wanted.is_empty() || id.is_empty() || wanted == id)
+            && self.extensions.issuer_serial.is_none_or(|serial| serial == parent.serial)
+    }
+
     /// Whether both certificates identify the same CA, even if they have different issuers.
     pub(crate) fn is_same_entity(&self, other: &Certificate<'_>) -> bool {
         self.subject == other.subject
@@ -168,7 +175,12 @@ fn name_text(name: &[u8]) -> String {
 /// Checks an encoded name, and returns its last common name.
 fn read_name(name: &[u8]) -> Result<Option<String>, Refusal> {
     const COMMON_NAME: &[u8] = &[0x55, 4, 3];
-    let attributes = Der(name).read(SEQUENCE).and_then(|sets| {
+    Ok(attributes(name)?.into_iter().rfind(|(oid, _)| *oid == COMMON_NAME).map(|(_, text)| text))
+}
+
+/// Returns the object identifier and the text of each attribute in an encoded name.
+fn attributes(name: &[u8]) -> Result<Vec<(&[u8], String)>, Refusal> {
+    let sets = Der(name).read(SEQUENCE).and_then(|sets| {
         sets.all(|sets| {
             sets.read(SET)?.all(|set| {
                 let mut attribute = set.read(SEQUENCE)?;
@@ -176,14 +188,9 @@ fn read_name(name: &[u8]) -> Result<Option<String>, Refusal> {
             })
         })
     });
-    let mut common_name = None;
-    for (oid, (tag, value)) in attributes.ok_or(Malformed("invalid RDNSequence"))?.into_iter().flatten() {
-        let text = decode_string(tag, value).ok_or(Malformed("invalid string in a name"))?;
-        if oid == COMMON_NAME {
-            common_name = Some(text);
-        }
-    }
-    Ok(common_name)
+    let all = sets.ok_or(Malformed("invalid RDNSequence"))?.into_iter().flatten();
+    let decoded: Option<_> = all.map(|(oid, (tag, value))| Some((oid, decode_string(tag, value)?))).collect();
+    decoded.ok_or(Malformed("invalid string in a name"))
 }
 
 /// The text of a string whose type may occur in names.

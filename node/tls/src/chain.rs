@@ -50,7 +50,12 @@ pub(crate) enum Purpose {
 
 impl Purpose {
     fn is_allowed(self, certificate: &Certificate<'_>) -> bool {
-        certificate.extensions.purposes.is_none_or(|Purposes { server, client }| match self {
+        self.is_in(certificate.extensions.purposes)
+    }
+
+    /// Whether `purposes` includes this purpose. `None` includes all.
+    pub(crate) fn is_in(self, purposes: Option<Purposes>) -> bool {
+        purposes.is_none_or(|Purposes { server, client }| match self {
             Self::Server => server,
             Self::Client => client,
         })

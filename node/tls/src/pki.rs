@@ -1,7 +1,8 @@
-//! Describes, issues and renews certificates, for `quoratectl cert` and for reports of expiry.
+//! Describes, issues, renews and verifies certificates, for `quoratectl cert` and for reports of expiry.
 
 pub(crate) mod in_use;
 mod issue;
+mod verify;
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -11,6 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 
 pub use self::in_use::{InUse, Kind};
 pub use self::issue::{Authority, IssueError, Key, Profile};
+pub use self::verify::Rejection;
 use crate::certificate::Certificate;
 use crate::{Refusal, TlsError, files, pem};
 

@@ -4,13 +4,15 @@
 
 use std::net::IpAddr;
 
-use super::{Certificate, Names};
+use super::{Certificate, Names, attributes};
 use crate::der::{Der, SEQUENCE, constructed};
 use crate::refusal::Refusal;
 use crate::syntax::{self, DNS, EMAIL, IP, URI, is_domain, mailbox};
 
 /// The maximum number of name comparisons per chain. It prevents denial of service with crafted certificates.
 const COMPARISONS_MAX: usize = 250_000;
+/// The tag of a directory name.
+const DIRECTORY: u8 = constructed(4);
 
 /// The name constraints of one certificate.
 pub(crate) struct Constraints<'a> {
@@ -25,6 +27,8 @@ struct Subtrees<'a> {
     emails: Vec<&'a str>,
     uris: Vec<&'a str>,
     ips: Vec<Range>,
+    /// Encoded directory names, which Go does not check.
+    subjects: Vec<&'a [u8]>,
     /// The number of constraints, including those of other kinds.
     count: usize,
     has_other_kinds: bool,
@@ -42,14 +46,22 @@ impl<'a> Constraints<'a> {
 
     /// Whether all constraints are of kinds that are checked.
     pub(crate) fn are_all_known(&self) -> bool {
-        !self.permitted.has_other_kinds && !self.excluded.has_other_kinds
+        [&self.permitted, &self.excluded].iter().all(|list| !list.has_other_kinds && list.subjects.is_empty())
     }
 
     fn count(&self) -> usize {
         self.permitted.count + self.excluded.count
     }
 
-    fn check(&self, names: &Names<'_>) -> Result<(), Refusal> {
+    /// Whether the constraints on directory names permit the encoded name `subject`. (RFC 5280 §4.2.1.10)
+    pub(crate) fn permit_subject(&self, subject: &[u8]) -> bool {
+        let subject = canonical(subject);
+        let matches = |base: &&[u8], _: bool| subject.starts_with(&canonical(base));
+        subject.is_empty() || check_name("", "", &self.permitted.subjects, &self.excluded.subjects, matches).is_ok()
+    }
+
+    /// Checks the alternative names of one certificate.
+    pub(crate) fn check(&self, names: &Names<'_>) -> Result<(), Refusal> {
         let Self { permitted, excluded } = self;
         for ip in &names.ips {
             // An IPv6 range permits an IPv4-mapped address only if the range is IPv4-mapped too.
@@ -96,6 +108,7 @@ impl<'a> Subtrees<'a> {
                 EMAIL => this.emails.push(domain()?),
                 URI => this.uris.push(domain().filter(|text| text.parse::<IpAddr>().is_err())?),
                 IP => this.ips.push(Range::read(base)?),
+                DIRECTORY => this.subjects.push(base),
                 _ => this.has_other_kinds = true,
             }
         }
@@ -133,6 +146,12 @@ fn check_name<T>(
         return Err(Refusal::Constraint(format!("{kind} {name:?} is excluded by a constraint")));
     }
     Ok(())
+}
+
+/// Returns the attributes of an encoded name, without differences of case, spacing and string type.
+fn canonical(name: &[u8]) -> Vec<(&[u8], String)> {
+    let fold = |text: String| Vec::from_iter(text.split_ascii_whitespace()).join(" ").to_ascii_lowercase();
+    attributes(name).unwrap_or_default().into_iter().map(|(oid, text)| (oid, fold(text))).collect()
 }
 
 /// An IP address range, as an address and a mask.

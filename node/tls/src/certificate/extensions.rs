@@ -17,7 +17,7 @@ const NAME_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 30];
 const DISTRIBUTION_POINTS: &[u8] = &[0x55, 0x1d, 31];
 const POLICIES: &[u8] = &[0x55, 0x1d, 32];
 const POLICY_MAPPINGS: &[u8] = &[0x55, 0x1d, 33];
-const AUTHORITY_KEY_ID: &[u8] = &[0x55, 0x1d, 35];
+pub(crate) const AUTHORITY_KEY_ID: &[u8] = &[0x55, 0x1d, 35];
 const POLICY_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 36];
 const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 0x1d, 37];
 const INHIBIT_ANY_POLICY: &[u8] = &[0x55, 0x1d, 54];
@@ -36,6 +36,8 @@ pub(crate) struct Extensions<'a> {
     pub(crate) forbids_signing: bool,
     /// The extended key usage, or `None` if the certificate may be used for any purpose.
     pub(crate) purposes: Option<Purposes>,
+    /// The extended key usage as OpenSSL reads it, which ignores `anyExtendedKeyUsage`.
+    pub(crate) listed_purposes: Option<Purposes>,
     /// Its alternative names; `None` if it has no such extension.
     pub(crate) names: Option<Names<'a>>,
     pub(crate) constraints: Option<Constraints<'a>>,
@@ -44,6 +46,8 @@ pub(crate) struct Extensions<'a> {
     pub(crate) key_id: &'a [u8],
     /// The identifier of its issuer's key, or empty.
     pub(crate) issuer_key_id: &'a [u8],
+    /// The serial number of its issuer's certificate, if the authority key identifier has one.
+    pub(crate) issuer_serial: Option<&'a [u8]>,
     /// Whether the certificate has a critical extension that is not supported.
     pub(crate) has_unknown_critical: bool,
 }
@@ -112,12 +116,18 @@ impl<'a> Extensions<'a> {
                 let usages = value.read(SEQUENCE)?.all(Der::oid)?;
                 let (server, client) = (usages.contains(&SERVER_USAGE), usages.contains(&CLIENT_USAGE));
                 let is_limited = !usages.is_empty() && !usages.contains(&ANY_USAGE);
-                self.purposes = is_limited.then_some(Purposes { server, client });
+                self.listed_purposes = Some(Purposes { server, client });
+                self.purposes = self.listed_purposes.filter(|_| is_limited);
             }
             ALTERNATIVE_NAMES => return Some(self.names.insert(Names::parse(value)?).count() > 0),
             NAME_CONSTRAINTS => return Some(self.constraints.insert(Constraints::parse(value)?).are_all_known()),
             SUBJECT_KEY_ID => self.key_id = value.read(OCTET_STRING)?.0,
-            AUTHORITY_KEY_ID => self.issuer_key_id = value.read(SEQUENCE)?.read_or_empty(primitive(0))?.0,
+            AUTHORITY_KEY_ID => {
+                let mut fields = value.read(SEQUENCE)?;
+                self.issuer_key_id = fields.read_or_empty(primitive(0))?.0;
+                // Go does not read the other fields, so they may be malformed.
+                self.issuer_serial = fields.read_or_empty(constructed(1)).and_then(|_| fields.integer(primitive(2)));
+            }
             POLICIES => {
                 let list = value.read(SEQUENCE)?.all(|list| list.read(SEQUENCE)?.long_oid())?;
                 self.policies.asserted = list.iter().copied().collect();

@@ -1,6 +1,6 @@
 //! Signs certificates.
 //!
-//! Every certificate is signed as a copy of a template, with a new issuer, serial number and validity period. For a
+//! Every certificate is signed as a copy of a template, with a new issuer and validity period. For a
 //! renewal, the template is the old certificate, so its names and extensions survive whichever tool wrote them.
 
 use std::ops::RangeInclusive;
@@ -15,8 +15,11 @@ use rustls::pki_types::{AlgorithmIdentifier, PrivateKeyDer, alg_id};
 use rustls::sign::SigningKey;
 
 use super::{Cert, hex};
-use crate::der::{BIT_STRING, Der, GENERALIZED_TIME, INTEGER, SEQUENCE, UTC_TIME, constructed, primitive};
-use crate::{Refusal, Timestamp, TlsError, files, pem, provider};
+use crate::certificate::AUTHORITY_KEY_ID;
+use crate::der::{
+    BIT_STRING, Der, GENERALIZED_TIME, INTEGER, OCTET_STRING, OID, SEQUENCE, UTC_TIME, constructed, primitive,
+};
+use crate::{Refusal, Timestamp, TlsError, files, provider};
 
 /// The signature algorithm for each type of key.
 const ALGORITHMS: [(SignatureScheme, AlgorithmIdentifier); 5] = [
@@ -144,7 +147,8 @@ impl Authority {
         Ok((self.sign(&Cert::parse(template.der())?, validity)?, pair.serialize_pem()))
     }
 
-    /// Signs a certificate with the subject, public key and extensions of `template`.
+    /// Signs a certificate with the subject, public key and extensions of `template`. A CA also keeps its serial number.
+    /// An authority key identifier that does not fit this CA is replaced.
     ///
     /// # Errors
     /// See [`IssueError`].
@@ -154,14 +158,18 @@ impl Authority {
         let (signer, algorithm) = signers.next().ok_or(IssueError::KeyType)?;
         let algorithm = element(SEQUENCE, &[algorithm]);
         let [version, old_serial, rest] = split(&template.der).expect("the template is well-formed");
-        // An authority key identifier may contain the CA's serial number, which OpenSSL then requires to match.
-        let serial = match template.is_ca && pem::find(rest, &element(primitive(2), &[old_serial])).is_some() {
+        let ca = self.cert.parsed();
+        let repaired =
+            if template.parsed().may_refer_to(&ca) { None } else { with_issuer_key_id(rest, ca.extensions.key_id) };
+        let rest = repaired.as_deref().unwrap_or(rest);
+        // Any certificate that a CA has ever signed may contain the CA's serial number, which must then match.
+        let serial = match template.is_ca {
             true => element(INTEGER, &[old_serial]),
             // The first byte keeps the number positive and its encoding minimal.
             false => element(INTEGER, &[&[1], &random::<15>()?]),
         };
         let validity = element(SEQUENCE, &[&time(*validity.start()), &time(*validity.end())]);
-        let signed = element(SEQUENCE, &[version, &serial, &algorithm, self.cert.parsed().subject(), &validity, rest]);
+        let signed = element(SEQUENCE, &[version, &serial, &algorithm, ca.subject(), &validity, rest]);
         let signature = element(BIT_STRING, &[&[0], &signer.sign(&signed)?]);
         Ok(Cert::parse(&element(SEQUENCE, &[&signed, &algorithm, &signature]))?)
     }
@@ -187,6 +195,21 @@ fn split(der: &[u8]) -> Option<[&[u8]; 3]> {
     let serial = fields.integer(INTEGER)?;
     let (_algorithm, _issuer, _validity) = (fields.any()?, fields.any()?, fields.any()?);
     Some([version, serial, fields.0])
+}
+
+/// Returns a certificate's encoded `fields` with an authority key identifier that has only `key_id`, or with none if
+/// `key_id` is empty.
+fn with_issuer_key_id(fields: &[u8], key_id: &[u8]) -> Option<Vec<u8>> {
+    let mut fields = Der(fields).all(Der::encoded)?;
+    let mut list = Der(fields.pop()?).read(constructed(3))?.read(SEQUENCE)?.all(Der::encoded)?;
+    list.retain(|extension| Der(extension).read(SEQUENCE).and_then(|mut it| it.oid()) != Some(AUTHORITY_KEY_ID));
+    let value = element(SEQUENCE, &[&element(primitive(0), &[key_id])]);
+    let extension = element(SEQUENCE, &[&element(OID, &[AUTHORITY_KEY_ID]), &element(OCTET_STRING, &[&value])]);
+    if !key_id.is_empty() {
+        list.push(&extension);
+    }
+    let extensions = if list.is_empty() { Vec::new() } else { element(constructed(3), &[&element(SEQUENCE, &list)]) };
+    Some([fields.concat(), extensions].concat())
 }
 
 /// Encodes a DER element whose content is the concatenation of `parts`.
