@@ -10,7 +10,7 @@ use std::io;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
-use quorate_tls::pki::{Cert, IssueError};
+use quorate_tls::pki::{Cert, IssueError, Rejection};
 use quorate_tls::{Timestamp, TlsError};
 
 use crate::commands::Context;
@@ -56,6 +56,8 @@ enum CertError {
     UnknownIssuer(PathBuf, String),
     #[error("cannot renew {0}, because its PEM block is not labelled CERTIFICATE")]
     Label(PathBuf),
+    #[error("no file was changed, because {0} would be {1}")]
+    Rejected(PathBuf, Box<Rejection>),
 }
 
 impl From<CertError> for Failure {

@@ -372,7 +372,7 @@ pub(crate) static TABLE: &[Command] = &[
         .completes(&[File])
         .of(OWN),
     command(Authentication, "cert inspect", |c| ready(cert::inspect::run(c)).boxed())
-        .about("Shows certificates, and checks their expiry, issuers and keys")
+        .about("Shows certificates, and checks their expiry, chains and keys")
         .usage("<file or directory>...")
         .example("cert inspect pki -w table")
         .completes(&[Files])

@@ -110,6 +110,12 @@ fn a_command_that_fails_or_is_repeated_changes_no_file() {
         (":", "create pki new --client ../x", Some("invalid name")),
         (":", "create pki new --days 0", Some("--days must be")),
         (":", "create m=10.0.0.1 n=10.0.0.2", Some("expects <directory>")),
+        (":", "create --client root pki m", None),
+        (":", "create pki --client root m=m", None),
+        (":", "create pki --client alice bob", Some("could be a user or a member")),
+        (":", "create pki m --client=alice, bob@example.com", Some("could be a user or a member")),
+        (":", "create pki n=10.0.0.1 bob", Some("could be a user or a member")),
+        (":", "create pki root --replace", Some("could be a user or a member")),
         ("rm pki/ca/ca.key", "create pki m --replace", Some("ca.key is missing")),
         ("rm pki/ca/peer-ca.crt", "create pki m --replace", Some("peer-ca.crt is missing")),
         ("rm -r pki/ca", "create pki new", Some("ca.crt is missing")),
@@ -166,6 +172,50 @@ fn old_and_new_files_work_together_after_extending_a_ca_of_any_key_type() {
                 .ok(&format!("openssl verify -check_ss_sig -CAfile {ca}/members/m/ca.crt {leaf}/members/m/server.crt"));
         }
     }
+}
+
+#[test]
+#[ignore = "needs OpenSSL 3"]
+fn a_certificate_that_names_the_serial_number_of_its_ca_stays_valid_or_is_repaired() {
+    let shell = Shell::after(&format!(
+        "mkdir pki; cd pki
+         openssl req -x509 {NEW_KEY} -keyout ca.key -out ca.crt -subj /CN=own
+         openssl req -x509 {NEW_KEY} -keyout m.key -out m.crt -subj /CN=m -CA ca.crt -CAkey ca.key \
+           -addext basicConstraints=CA:false -addext authorityKeyIdentifier=keyid,issuer:always
+         cp m.crt ../old.crt; quoratectl cert renew . --ca; openssl verify -CAfile ca.crt m.crt ../old.crt
+         openssl req -x509 -key ca.key -out ca.crt -days 99 -subj /CN=own"
+    ));
+    shell.fails("quoratectl cert inspect pki", "rejected by OpenSSL and Java");
+    shell.ok("quoratectl cert renew pki; quoratectl cert inspect pki; openssl verify -CAfile pki/ca.crt pki/m.crt");
+}
+
+#[test]
+#[ignore = "needs OpenSSL 3"]
+fn new_certificates_obey_the_name_constraints_of_their_ca() {
+    let shell = Shell::after(&format!(
+        "mkdir -p pki/ca
+         openssl req -x509 {NEW_KEY} -keyout pki/ca/ca.key -out pki/ca/ca.crt -subj /CN=own \
+           -addext 'nameConstraints=critical,permitted;DNS:corp.test'"
+    ));
+    let before = shell.files();
+    shell.fails("quoratectl cert create pki m=m.corp.test n=localhost", "is not permitted");
+    assert!(shell.files() == before);
+    assert!(shell.ok("quoratectl cert create pki m=m.corp.test").contains("do not cover localhost."));
+    shell.ok("openssl verify -CAfile pki/ca/ca.crt -verify_ip 127.0.0.1 pki/members/m/server.crt");
+}
+
+#[test]
+#[ignore = "needs OpenSSL 3"]
+fn a_missing_root_and_a_ca_that_clients_share_with_peers_are_reported() {
+    let shell = Shell::after(&format!(
+        "mkdir -p pki/ca; cd pki/ca
+         openssl req -x509 {NEW_KEY} -keyout top.key -out top.crt -subj /CN=top
+         openssl req -x509 {NEW_KEY} -keyout ca.key -out ca.crt -subj /CN=own -CA top.crt -CAkey top.key
+         cp ca.crt peer-ca.crt; cp ca.key peer-ca.key"
+    ));
+    let output = shell.ok("quoratectl cert create pki m");
+    assert!(output.contains("does not contain the root CA") && output.contains("separate CA for peers"), "{output}");
+    assert!(!shell.ok("quoratectl cert create other m").contains("Warning"));
 }
 
 #[test]

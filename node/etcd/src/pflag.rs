@@ -184,6 +184,8 @@ pub struct Args {
     texts: Vec<String>,
     /// How many positional arguments precede `--`, if it was given.
     dash: Option<usize>,
+    /// Each use of a flag, with the number of positional arguments that precede it.
+    places: Vec<(&'static str, usize)>,
 }
 
 impl Args {
@@ -284,6 +286,7 @@ impl Args {
         if let Err(reason) = flag.check(&value) {
             return Err(ParseError::InvalidValue { flag: flag.dashed(), value, reason });
         }
+        self.places.push((flag.name, self.positional.len()));
         match self.given.get_mut(flag.name) {
             Some(before) if flag.kind == Kind::Strings => {
                 before.push(',');
@@ -339,6 +342,12 @@ impl Args {
     /// Returns the positional arguments, including everything after `--`. Invalid UTF-8 is replaced.
     pub fn positional(&self) -> &[String] {
         &self.texts
+    }
+
+    /// Returns whether the positional argument at `index` is the first one after a use of the flag `name`.
+    #[doc(hidden)]
+    pub fn follows(&self, index: usize, name: &str) -> bool {
+        self.places.iter().any(|place| *place == (name, index))
     }
 
     /// Returns the positional arguments as unmodified bytes. Use this for keys and values.

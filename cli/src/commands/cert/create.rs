@@ -4,14 +4,15 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use quorate_tls::Timestamp;
-use quorate_tls::pki::{Authority, Cert, Profile};
+use quorate_tls::pki::{Authority, Cert, Profile, Rejection};
 
 use super::files::{self, Access, Batch, CertFile};
 use super::names::{self, NameError};
 use super::{CA_DAYS, CertError, DAYS, Validity};
 use crate::commands::Context;
+use crate::escape::report;
 use crate::failure::Failure;
-use crate::flags::Flag;
+use crate::flags::{Args, Flag};
 use crate::print::write_stdout;
 
 pub(crate) const FLAGS: &[Flag] = &[
@@ -20,6 +21,9 @@ pub(crate) const FLAGS: &[Flag] = &[
     DAYS,
     Flag::bool("replace", "issue new keys and certificates for the given members and clients (never for a CA)"),
 ];
+
+/// A member's certificates also cover these hosts if the CA permits them, so that commands work on its own machine.
+const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 /// `cert create`.
 pub(crate) fn run(context: &Context) -> Result<(), Failure> {
@@ -31,20 +35,37 @@ pub(crate) fn run(context: &Context) -> Result<(), Failure> {
         _ => return Err(Failure::bad_args("cert create expects <directory>, and then <name>=<host> or --client")),
     };
     let invalid = |error: NameError| Failure::bad_args(error.to_string());
+    check_bare_names(&context.args, directory).map_err(invalid)?;
     let members = names::members(members).map_err(invalid)?;
     let clients = clients.iter().map(|name| names::name(name)).collect::<Result<BTreeSet<_>, _>>().map_err(invalid)?;
     let (validity, replaces) = (Validity::from_flags(context)?, context.args.bool("replace"));
+    let now = validity.now;
 
     files::create_directory(directory, Access::Everyone)?;
     let _lock = files::lock(directory)?;
     let mut creation = Creation { directory, validity, replaces, batch: Batch::default(), report: String::new() };
     let client_ca = creation.ca("ca.crt", "Quorate client CA")?;
+    if let Some(top) = client_ca.chain(now).pop().filter(|top| !top.is_root()) {
+        report!(
+            "Warning: ca.crt does not contain the root CA, which most clients that use OpenSSL require. Append the chain \
+             of \"{}\" to the CA file of those clients.",
+            top.issuer
+        );
+    }
     if !members.is_empty() {
         let peer_ca = creation.ca("peer-ca.crt", "Quorate peer CA")?;
+        if let Some(shared) = client_ca.chain(now).into_iter().find(|ca| peer_ca.trusted.contains(ca)) {
+            report!(
+                "Warning: members will accept a client's certificate from a peer, because peer-ca.crt contains the CA \
+                 \"{}\". Use a separate CA for peers, or set --peer-cert-allowed-cn.",
+                shared.subject
+            );
+        }
+        let (server_hosts, peer_hosts) = (client_ca.loopback_hosts(now), peer_ca.loopback_hosts(now));
         for names::Member { name, hosts } in &members {
             let home = directory.join("members").join(name);
-            creation.leaf(&home.join("server.crt"), &client_ca, Profile::Server, name, hosts)?;
-            creation.leaf(&home.join("peer.crt"), &peer_ca, Profile::Peer, name, hosts)?;
+            creation.leaf(&home.join("server.crt"), &client_ca, Profile::Server, name, &(hosts | &server_hosts))?;
+            creation.leaf(&home.join("peer.crt"), &peer_ca, Profile::Peer, name, &(hosts | &peer_hosts))?;
         }
     }
     for name in &clients {
@@ -53,6 +74,22 @@ pub(crate) fn run(context: &Context) -> Result<(), Failure> {
     }
     creation.batch.commit()?;
     write_stdout(creation.report.as_bytes())
+}
+
+/// Refuses a member without `NAME=` if the command line or `directory` suggests that a user was meant. A member's
+/// certificate would give that user access to the peer port, which checks no permissions.
+fn check_bare_names(args: &Args, directory: &Path) -> Result<(), NameError> {
+    let has_named_members = args.positional().iter().any(|argument| argument.contains('='));
+    for (index, argument) in args.positional().iter().enumerate().skip(1) {
+        for name in names::bare(argument) {
+            let has = |kind: &str, file: &str| directory.join(kind).join(name).join(file).exists();
+            let is_only_a_client = has("clients", "client.crt") && !has("members", "peer.crt");
+            if args.follows(index, "client") || has_named_members || is_only_a_client {
+                return Err(NameError::Ambiguous(name.to_owned()));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Why an existing file cannot serve as the requested certificate.
@@ -68,13 +105,33 @@ pub(super) enum Conflict {
     Expired,
     #[error("it is for {}", .0.join(", "))]
     Hosts(Vec<String>),
+    #[error("it is {0}")]
+    Rejected(Box<Rejection>),
 }
 
 /// A CA, and the file that makes members and clients trust it.
 struct Ca {
     authority: Authority,
     file_name: &'static str,
-    pem: String,
+    trusted: Vec<Cert>,
+}
+
+impl Ca {
+    fn chain(&self, now: i64) -> Vec<&Cert> {
+        self.authority.cert().chain(&self.trusted, now)
+    }
+
+    /// Returns the [`LOOPBACK`] hosts that this CA may sign, and warns about the others.
+    fn loopback_hosts(&self, now: i64) -> BTreeSet<String> {
+        let chain = self.chain(now);
+        let (permitted, omitted): (Vec<&str>, Vec<&str>) =
+            LOOPBACK.into_iter().partition(|host| chain.iter().all(|ca| ca.permits(host)));
+        if !omitted.is_empty() {
+            let (file, hosts) = (self.file_name, omitted.join(", "));
+            report!("Warning: because of the name constraints in {file}, its certificates do not cover {hosts}.");
+        }
+        permitted.into_iter().map(str::to_owned).collect()
+    }
 }
 
 struct Creation<'a> {
@@ -96,7 +153,7 @@ impl Creation<'_> {
                 let (certs, private) = (CertFile::read(&cert)?.certs, files::read_key(&key)?);
                 let matching = certs.iter().filter_map(|cert| Authority::new(cert, &private));
                 let authority = matching.max_by_key(|it| it.cert().not_after).ok_or(CertError::NotCa { cert, key })?;
-                Ok(Ca { authority, file_name, pem: certs.iter().map(Cert::to_pem).collect() })
+                Ok(Ca { authority, file_name, trusted: certs })
             }
             (true, false) => Err(CertError::MissingCa { missing: key, found: cert }),
             (false, true) => Err(CertError::MissingCa { missing: cert, found: key }),
@@ -107,7 +164,7 @@ impl Creation<'_> {
                 let (authority, key) = Authority::generate(name, self.validity.until(self.validity.ca_end))?;
                 files::create_directory(&home, Access::Owner)?;
                 self.add(&cert, authority.cert(), &key)?;
-                Ok(Ca { pem: authority.cert().to_pem(), authority, file_name })
+                Ok(Ca { trusted: vec![authority.cert().clone()], authority, file_name })
             }
         }
     }
@@ -129,29 +186,38 @@ impl Creation<'_> {
         hosts: &BTreeSet<String>,
     ) -> Result<(), CertError> {
         if !self.replaces
-            && let Some(cert) = self.existing(path, ca, hosts)?
+            && let Some(cert) = self.existing(path, ca, profile, hosts)?
         {
             self.report += &format!("Kept {}, valid until {}\n", path.display(), Timestamp(cert.not_after));
         } else {
             let validity = self.validity.within(ca.authority.cert(), self.validity.leaf_end)?;
             let (cert, key) = ca.authority.issue(profile, name, &Vec::from_iter(hosts.clone()), validity)?;
+            let verdict = cert.verify(Some(profile), &ca.trusted, self.validity.now);
+            verdict.map_err(|why| CertError::Rejected(path.to_owned(), why.into()))?;
             files::create_directory(path.parent().expect("the path is in a directory"), Access::Everyone)?;
             self.add(path, &cert, &key)?;
         }
         let trusted = path.with_file_name(ca.file_name);
+        let pem: String = ca.trusted.iter().map(Cert::to_pem).collect();
         if !exists(&trusted) {
-            return self.batch.add(&trusted, ca.pem.as_bytes(), Access::Everyone);
+            return self.batch.add(&trusted, pem.as_bytes(), Access::Everyone);
         }
         // Keep the CAs that the file already has, because others may still use them.
         let CertFile { text, certs, .. } = CertFile::read(&trusted)?;
         if certs.contains(ca.authority.cert()) {
             return Ok(());
         }
-        self.batch.add(&trusted, &[text.trim_ascii_end(), b"\n", ca.pem.as_bytes()].concat(), Access::Everyone)
+        self.batch.add(&trusted, &[text.trim_ascii_end(), b"\n", pem.as_bytes()].concat(), Access::Everyone)
     }
 
     /// Returns the certificate at `path` if there is one. Fails if it is not the requested one.
-    fn existing(&self, path: &Path, ca: &Ca, hosts: &BTreeSet<String>) -> Result<Option<Cert>, CertError> {
+    fn existing(
+        &self,
+        path: &Path,
+        ca: &Ca,
+        profile: Profile,
+        hosts: &BTreeSet<String>,
+    ) -> Result<Option<Cert>, CertError> {
         let key = path.with_extension("key");
         if !exists(path) {
             return if exists(&key) { Err(CertError::Exists(key, Conflict::NoCertificate)) } else { Ok(None) };
@@ -163,6 +229,8 @@ impl Creation<'_> {
             Conflict::Issuer
         } else if cert.not_after < self.validity.now {
             Conflict::Expired
+        } else if let Err(why) = cert.verify(Some(profile), &ca.trusted, self.validity.now) {
+            Conflict::Rejected(why.into())
         } else if BTreeSet::from_iter(cert.hosts.clone()) != *hosts {
             Conflict::Hosts(cert.hosts)
         } else {

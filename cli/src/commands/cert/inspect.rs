@@ -22,7 +22,7 @@ pub(crate) fn run(context: &Context) -> Result<()> {
     let paths = files::find_all(context.args.positional())?;
     let read = paths.iter().map(|path| CertFile::read(path).inspect_err(|error| report!("Error: {error}")));
     let files: Vec<CertFile> = read.flatten().collect();
-    let cas: Vec<&Cert> = files.iter().flat_map(|file| &file.certs).filter(|cert| cert.is_ca).collect();
+    let cas: Vec<Cert> = files.iter().flat_map(|file| &file.certs).filter(|cert| cert.is_ca).cloned().collect();
     let (mut entries, now) = (Vec::new(), expiry::now());
     for file in &files {
         let mut key_problem = key_problem(file);
@@ -36,15 +36,19 @@ pub(crate) fn run(context: &Context) -> Result<()> {
     if is_healthy { Ok(()) } else { Err(Failure::silent(1)) }
 }
 
-/// Checks the validity period of `cert`, and its issuer if any CAs are being inspected with it.
-fn problems(cert: &Cert, cas: &[&Cert], now: i64) -> impl Iterator<Item = String> {
-    let of_issuer = match cas.iter().filter(|ca| cert.is_issued_by(ca)).map(|ca| ca.not_after).max() {
+/// Checks the validity period of `cert`, and its chain if any CAs are being inspected with it.
+fn problems(cert: &Cert, cas: &[Cert], now: i64) -> impl Iterator<Item = String> {
+    let issuer_end = cas.iter().filter(|ca| cert.is_issued_by(ca)).map(|ca| ca.not_after).max();
+    let of_issuer = match issuer_end {
         _ if cert.is_ca || cas.is_empty() => None,
         Some(not_after) => expiry::warning(not_after, now).map(|warning| format!("its CA {warning}")),
         None => Some("is not signed by any of these CAs".to_owned()),
     };
     let early = (now < cert.not_before).then(|| "is not valid yet".to_owned());
-    [early, expiry::warning(cert.not_after, now), of_issuer].into_iter().flatten()
+    // Verification would only repeat that a certificate has expired or has no issuer.
+    let is_verifiable = !cert.is_ca && cert.is_valid_at(now) && issuer_end.is_some_and(|end| now <= end);
+    let of_chain = if is_verifiable { cert.verify(None, cas, now).err().map(|why| format!("is {why}")) } else { None };
+    [early, expiry::warning(cert.not_after, now), of_issuer, of_chain].into_iter().flatten()
 }
 
 fn key_problem(file: &CertFile) -> Option<String> {

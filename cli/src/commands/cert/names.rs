@@ -3,8 +3,6 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-/// Every member's certificates cover these hosts, so that commands work on the member's own machine.
-const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 /// The length limit of a common name. (RFC 5280: ub-common-name)
 const NAME_CHARS_MAX: usize = 64;
 const HOST_BYTES_MAX: usize = 253;
@@ -21,6 +19,8 @@ pub(super) enum NameError {
     Host(String),
     #[error("{0} is only an address to listen on: give the addresses that clients and peers connect to")]
     Unspecified(IpAddr),
+    #[error("{0:?} could be a user or a member: write \"--client {0}\" for a user, or \"{0}=<host>\" for a member")]
+    Ambiguous(String),
 }
 
 /// A member, and the host names and IP addresses at which it is reached.
@@ -41,13 +41,19 @@ pub(super) fn members(arguments: &[String]) -> Result<Vec<Member>, NameError> {
             let host = host(address.trim())?;
             let name = name(current.unwrap_or(&host))?;
             let at = members.iter().position(|member| member.name == name).unwrap_or_else(|| {
-                members.push(Member { name, hosts: LOOPBACK.map(str::to_owned).into() });
+                members.push(Member { name, hosts: BTreeSet::new() });
                 members.len() - 1
             });
             members[at].hosts.insert(host);
         }
     }
     Ok(members)
+}
+
+/// Returns the hosts in `argument` that have no `NAME=` before them, and that could also be the names of users.
+pub(super) fn bare(argument: &str) -> impl Iterator<Item = &str> {
+    let unnamed = argument.split(',').map(str::trim).take_while(|item| !item.contains('='));
+    unnamed.filter(|item| name(item).is_ok() && !host(item).is_ok_and(|host| host.parse::<IpAddr>().is_ok()))
 }
 
 /// Checks the name of a member or a user, which also names a directory.
@@ -93,7 +99,7 @@ mod tests {
     #[test]
     fn members_can_be_written_in_several_ways() {
         let expected = parse("a=10.0.0.1,a.example b=fe80::1").unwrap();
-        assert_eq!(Vec::from_iter(&expected[0].hosts), ["10.0.0.1", "127.0.0.1", "::1", "a.example", "localhost"]);
+        assert_eq!(Vec::from_iter(&expected[0].hosts), ["10.0.0.1", "a.example"]);
         let initial_cluster = "a=https://10.0.0.1:2380,b=https://[fe80::1%25eth0]:2380/,a=https://A.example.:2380";
         assert_eq!(parse(initial_cluster).unwrap(), expected);
         assert_eq!(parse("a,b c").unwrap(), parse("a=a b=b c=c").unwrap());

@@ -1,11 +1,11 @@
 //! `cert renew`: signs certificates again, with a new validity period.
 //!
-//! Keys do not change. A running member therefore never reads a mismatched pair, and the old and new certificates of a
-//! certificate authority (CA) verify the same signatures, so files can be distributed in any order.
+//! Keys do not change, so a running member never reads a mismatched pair. A certificate authority (CA) also keeps its
+//! serial number. Its old and new certificates therefore verify the same chains, and can be distributed in any order.
 
 use std::path::{Path, PathBuf};
 
-use quorate_tls::pki::{Authority, Cert};
+use quorate_tls::pki::{Authority, Cert, Rejection};
 
 use super::files::{self, Access, Batch, CertFile};
 use super::{CA_DAYS, CertError, DAYS, Validity, seconds};
@@ -42,9 +42,10 @@ pub(crate) fn run(context: &Context) -> Result<(), Failure> {
         targets = ca_files;
     }
     targets.extend(files::find_all(if paths.is_empty() { args.positional() } else { paths })?);
+    let trusted = renewal.trusted(&[files::find(directory.as_ref())?, targets.clone()].concat())?;
     let (mut batch, mut lines, mut seen) = (Batch::default(), String::new(), std::collections::BTreeSet::new());
     for path in targets.iter().filter(|path| seen.insert(*path)) {
-        lines += &renewal.renew_file(path, &mut batch)?;
+        lines += &renewal.renew_file(path, &trusted, &mut batch)?;
     }
     batch.commit()?;
     for ca in renewal.cas.iter().map(Authority::cert).filter(|ca| renewal.newer(ca).is_none()) {
@@ -86,7 +87,7 @@ impl Renewal {
 
     /// Returns the CA that has signed `cert`, with the latest version of the CA's certificate.
     fn issuer(&self, cert: &Cert) -> Option<(&Authority, &Cert)> {
-        let ca = self.cas.iter().find(|ca| cert.is_issued_by(ca.cert()))?;
+        let ca = self.cas.iter().filter(|ca| cert.is_issued_by(ca.cert())).max_by_key(|ca| ca.cert().not_after)?;
         Some((ca, self.newer(ca.cert()).unwrap_or(ca.cert())))
     }
 
@@ -116,12 +117,35 @@ impl Renewal {
         Ok(())
     }
 
+    /// Returns the latest version of each CA in the files at `paths`, including the CAs whose keys are elsewhere.
+    fn trusted(&self, paths: &[PathBuf]) -> Result<Vec<Cert>, CertError> {
+        let mut trusted = Vec::new();
+        for path in paths {
+            for ca in CertFile::read(path)?.certs.iter().filter(|cert| cert.is_ca) {
+                let latest = self.newer(ca).unwrap_or(ca);
+                if !trusted.contains(latest) {
+                    trusted.push(latest.clone());
+                }
+            }
+        }
+        Ok(trusted)
+    }
+
     /// Adds the new content of the file at `path` to `batch`. Returns a line for each certificate that changes.
-    fn renew_file(&self, path: &Path, batch: &mut Batch) -> Result<String, CertError> {
+    fn renew_file(&self, path: &Path, trusted: &[Cert], batch: &mut Batch) -> Result<String, CertError> {
         let CertFile { mut text, certs, .. } = CertFile::read(path)?;
         let mut lines = String::new();
         for old in &certs {
             let Some(new) = self.replacement(path, old)? else { continue };
+            if !new.is_ca
+                && let Err(why) = new.verify(None, trusted, self.validity.now)
+            {
+                if matches!(why, Rejection::Members(_)) {
+                    return Err(CertError::Rejected(path.to_owned(), why.into()));
+                }
+                // A cluster may be working with this certificate, and a refusal would let it expire.
+                report!("Warning: {} is {why}.", path.display());
+            }
             text = old.replace_in(&text, &new);
             if Cert::from_pem(path, &text)?.contains(old) {
                 return Err(CertError::Label(path.to_owned()));
