@@ -76,8 +76,10 @@ need() {
       console-tools) from_npm console ci/console ;;
 
       chromium | curl | faketime | fish | jq | npm | openssl | prometheus | shellcheck | zsh) from_debian "$name" "$name" ;;
+      cfssl) from_debian cfssl golang-cfssl ;;
       dig) from_debian dig bind9-dnsutils ;;
       ip) from_debian ip iproute2 ;;
+      java) from_debian javac default-jdk-headless ;;
       man) from_debian man man-db ;;
       nft) from_debian nft nftables ;;
       rpmbuild) from_debian rpmbuild rpm ;;
