@@ -79,12 +79,12 @@ pub(crate) fn run(context: &Context) -> Result<(), Failure> {
 /// Refuses a member without `NAME=` if the command line or `directory` suggests that a user was meant. A member's
 /// certificate would give that user access to the peer port, which checks no permissions.
 fn check_bare_names(args: &Args, directory: &Path) -> Result<(), NameError> {
-    let has_named_members = args.positional().iter().any(|argument| argument.contains('='));
     for (index, argument) in args.positional().iter().enumerate().skip(1) {
+        let follows_a_list = args.follows(index, "client") || args.positional()[index - 1].contains('=');
         for name in names::bare(argument) {
             let has = |kind: &str, file: &str| directory.join(kind).join(name).join(file).exists();
             let is_only_a_client = has("clients", "client.crt") && !has("members", "peer.crt");
-            if args.follows(index, "client") || has_named_members || is_only_a_client {
+            if follows_a_list || is_only_a_client {
                 return Err(NameError::Ambiguous(name.to_owned()));
             }
         }
