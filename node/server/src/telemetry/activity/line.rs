@@ -44,8 +44,13 @@ impl Line {
 
     /// Appends the line to `buffer`.
     pub(super) fn write(&self, buffer: &mut Vec<u8>) {
-        let json = serde_json::to_string(self).expect("all field names are strings");
-        buffer.extend_from_slice(escape_json(json).as_bytes());
+        let start = buffer.len();
+        serde_json::to_writer(&mut *buffer, self).expect("all field names are strings");
+        // serde_json escapes every ASCII control character except DEL, so most lines need no copy.
+        if !buffer[start..].is_ascii() || buffer[start..].contains(&0x7f) {
+            let json = String::from_utf8(buffer.split_off(start)).expect("JSON is UTF-8");
+            buffer.extend_from_slice(escape_json(json).as_bytes());
+        }
         buffer.push(b'\n');
     }
 }
