@@ -53,7 +53,8 @@ pub(super) fn members(arguments: &[String]) -> Result<Vec<Member>, NameError> {
 /// Returns the hosts in `argument` that have no `NAME=` before them, and that could also be the names of users.
 pub(super) fn bare(argument: &str) -> impl Iterator<Item = &str> {
     let unnamed = argument.split(',').map(str::trim).take_while(|item| !item.contains('='));
-    unnamed.filter(|item| name(item).is_ok() && !host(item).is_ok_and(|host| host.parse::<IpAddr>().is_ok()))
+    let is_machine = |host: String| host == "localhost" || host.parse::<IpAddr>().is_ok();
+    unnamed.filter(move |item| name(item).is_ok() && !host(item).is_ok_and(is_machine))
 }
 
 /// Checks the name of a member or a user, which also names a directory.
@@ -104,6 +105,11 @@ mod tests {
         assert_eq!(parse(initial_cluster).unwrap(), expected);
         assert_eq!(parse("a,b c").unwrap(), parse("a=a b=b c=c").unwrap());
         assert!(parse("a=*.example").unwrap()[0].hosts.contains("*.example"));
+    }
+
+    #[test]
+    fn addresses_and_named_members_cannot_be_users() {
+        assert_eq!(Vec::from_iter(bare("localhost,10.0.0.1,::1,https://a,bob,m=b,c")), ["bob"]);
     }
 
     #[test]
