@@ -7,8 +7,7 @@ use crate::terminal::is_read_on;
 
 /// Whether `c` controls a terminal, breaks the line or changes the direction of the text.
 pub(crate) fn is_control(c: char) -> bool {
-    c.is_control()
-        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// `name` with control characters, and bytes that are not UTF-8, written as escapes such as `\n` and `\x1b`.
