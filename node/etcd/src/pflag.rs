@@ -347,7 +347,7 @@ impl Args {
     /// Returns whether the positional argument at `index` is the first one after a use of the flag `name`.
     #[doc(hidden)]
     pub fn follows(&self, index: usize, name: &str) -> bool {
-        self.places.iter().any(|place| *place == (name, index))
+        self.places.iter().any(|&(flag, at)| flag == name && at == index)
     }
 
     /// Returns the positional arguments as unmodified bytes. Use this for keys and values.
