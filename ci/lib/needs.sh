@@ -75,18 +75,17 @@ need() {
       node-etcd3) from_npm clients/node jepsen/clients/node ;;
       console-tools) from_npm console ci/console ;;
 
-      chromium | curl | faketime | fish | jq | npm | openssl | prometheus | shellcheck | zsh) from_debian "$name" "$name" ;;
+      chromium | curl | debootstrap | faketime | fish | jq | npm | openssl | prometheus | shellcheck | zsh) from_debian "$name" "$name" ;;
       cfssl) from_debian cfssl golang-cfssl ;;
       dig) from_debian dig bind9-dnsutils ;;
       ip) from_debian ip iproute2 ;;
       java) from_debian javac default-jdk-headless ;;
-      man) from_debian man man-db ;;
       nft) from_debian nft nftables ;;
       rpmbuild) from_debian rpmbuild rpm ;;
-      systemd-analyze) from_debian systemd-analyze systemd ;;
       go | micromamba) type -P "$name" >/dev/null || skip "$name" ;;
 
       namespaces) need ip; "${isolated[@]}" true || skip "permission to create namespaces" ;;
+      machines) need root namespaces; machine_image ;;
       root) [ "$EUID" = 0 ] || skip root ;;
       idle) ;; # ci/run waits for its background jobs first.
       *) echo "ci/lib/needs.sh does not know how to provide '$name'" >&2; exit 2 ;;
@@ -157,6 +156,27 @@ kubernetes() {
   else
     from_conda "kubernetes-server=$1" "kubernetes-client=$1"
   fi
+}
+
+# machine_image: exports QUORATE_MACHINE_IMAGE, the root directory that ci/lib/machines.py boots. Building it takes minutes.
+machine_image() {
+  local suite=trixie packages=systemd,systemd-sysv,dbus,iproute2,procps,curl,jq,sudo,python3,rpm,man-db,zsh,fish
+  local keyring=/usr/share/keyrings/debian-archive-keyring.gpg image
+  image=$target/machines/$suite-$(cksum <<<"$packages" | cut -d ' ' -f 1)
+  export QUORATE_MACHINE_IMAGE=$image
+  [ ! -d "$image" ] || return 0
+  need debootstrap
+  [ -f $keyring ] || from_debian $keyring debian-archive-keyring
+  mkdir -p "$target/machines"
+  (
+    flock 9
+    [ ! -d "$image" ] || exit 0
+    rm -rf "$image.partial"
+    # In these namespaces, an interrupted build leaves no mounts behind.
+    timeout --foreground --signal KILL 1800 unshare --mount --pid --fork --kill-child --mount-proc \
+      debootstrap --variant=minbase --keyring=$keyring --include=$packages $suite "$image.partial" >&2 &&
+      mv "$image.partial" "$image"
+  ) 9<"$target/machines"
 }
 
 # from_debian PROGRAM PACKAGE: installs the package if the program is missing.
