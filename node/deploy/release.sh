@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# Builds a release: an archive, a Debian package and an RPM package, each with static programs, the systemd unit, man
-# pages and shell completions. docs/install.md describes their contents.
+# Builds a release: an archive, a Debian package and an RPM package, each with static programs, the systemd unit, the
+# manual, man pages and shell completions. docs/install.md describes their contents.
 #   node/deploy/release.sh [DIRECTORY]  writes the files and SHA256SUMS (default: target/release-archives), and prints
 #                                       the path of the archive
 #   QUORATE_PROGRAMS:  a directory with quorate, quoratectl and quorate-sim to use (default: they are built)
 #   QUORATE_PROFILE:   a profile from ci/deploy/train.sh, which makes the server faster
 #   QUORATE_PACKAGES:  the packages to build, for example "deb rpm" (default: each package whose tool is installed)
+#   QUORATE_GZIP:      the level of compression, from 1 (fastest) to 9 (the default)
 #   SOURCE_DATE_EPOCH: the time of the release, in seconds since 1970 (default: the time of the commit)
 # The script needs Python 3. The Debian package needs dpkg-deb, and the RPM package needs rpmbuild.
 # The files are reproducible: the same commit, profile, tools and source path produce the same bytes.
@@ -19,6 +20,9 @@ fail() {
   echo "node/deploy/release.sh: $1" >&2
   exit 2
 }
+
+level=${QUORATE_GZIP:-9}
+[[ $level == [1-9] ]] || fail "QUORATE_GZIP must be a level from 1 to 9, but it is '$level'"
 
 # Check the tools now, because the build takes minutes.
 command -v python3 >/dev/null || fail "python3 is not installed, and the man pages need it"
@@ -56,6 +60,7 @@ case $(uname -m) in
 esac
 name=quorate-$version-linux-$arch
 names=(quorate quoratectl quorate-sim)
+manual=(docs README.md ARCHITECTURE.md CHANGELOG.md SECURITY.md)
 # The contents of the archive, and the files that the packages install.
 archive=$tmp/$name root=$tmp/root
 sources=$PWD/node/deploy/package
@@ -73,7 +78,8 @@ fill_archive() {
     [ -n "$QUORATE_PROFILE" ] || echo "QUORATE_PROFILE is not set, so the server will be slower; see docs/install.md" >&2
     node/deploy/build-static.sh "$archive" "${names[@]}"
   fi
-  install -m 644 README.md LICENSE node/deploy/quorate.service node/deploy/quorate.conf "$archive/"
+  cp --recursive --no-preserve=mode "${manual[@]}" "$archive/"
+  install -m 644 LICENSE node/deploy/quorate.service node/deploy/quorate.conf "$archive/"
   python3 "$sources/manuals.py" "$archive" "$version"
 }
 
@@ -90,15 +96,17 @@ fill_root() {
   install -D -m 640 "$sources/default.conf" "$root/etc/quorate/quorate.conf"
   install -D -m 644 node/deploy/quorate.conf "$share/quorate/cluster.conf"
   install -D -m 644 LICENSE "$share/doc/quorate/copyright"
+  cp --recursive "${manual[@]/#/$archive/}" "$share/doc/quorate/"
   # Keep the first line of the unit's header. The other lines explain how to install the unit by hand.
   mkdir -p "$(dirname "$unit")"
   sed -e '2,/^\[Unit\]/{/^#/d}' -e 's|^ExecStart=/usr/local/bin/|ExecStart=/usr/bin/|' \
-    -e 's|^Documentation=.*|Documentation=man:quorate(1)|' node/deploy/quorate.service >"$unit"
+    -e 's|^Documentation=.*|Documentation=man:quorate(1) file:/usr/share/doc/quorate/docs/README.md|' \
+    node/deploy/quorate.service >"$unit"
 }
 
 build_archive() {
   tar --create --directory "$tmp" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" "$name" |
-    gzip --no-name --best >"$out/$name.tar.gz"
+    gzip --no-name "-$level" >"$out/$name.tar.gz"
   files+=("$name.tar.gz")
 }
 
@@ -115,7 +123,7 @@ build_deb() {
   (cd "$tree" && find usr -type f | LC_ALL=C sort | xargs md5sum >DEBIAN/md5sums)
   for script in postinst prerm postrm; do install -m 755 "$sources/$script" "$tree/DEBIAN/"; done
   reset_times "$tree"
-  dpkg-deb --root-owner-group -Zgzip --build "$tree" "$out/$file" >/dev/null
+  dpkg-deb --root-owner-group -Zgzip "-z$level" --build "$tree" "$out/$file" >/dev/null
   files+=("$file")
 }
 
@@ -125,6 +133,7 @@ build_rpm() {
   reset_times "$root"
   rpmbuild -bb --quiet --define "_topdir $tmp/rpm" --define "_rpmdir $out" --define "_rpmfilename $file" \
     --define "quorate_version $package_version" --define "quorate_revision $revision" \
+    --define "_binary_payload w$level.gzdio" \
     --define "quorate_root $root" --define "quorate_scripts $sources" "$sources/quorate.spec" >&2
   files+=("$file")
 }

@@ -30,6 +30,9 @@ The environment variables of quorate.service.
 .TP
 .I /var/lib/quorate
 The data of quorate.service.
+.TP
+.I /usr/share/doc/quorate/docs
+The manual. Paths that start with docs/ refer to this directory.
 """
 
 # Each completion script has two tables. One maps the start of a command line to its flags, and the other maps a whole

@@ -4,7 +4,6 @@
 %global debug_package %{nil}
 %global __os_install_post %{nil}
 %global _build_id_links none
-%global _binary_payload w9.gzdio
 # Keep this machine's name and clock out of the package.
 %global _buildhost reproducible
 %global source_date_epoch_from_changelog 0
@@ -46,4 +45,6 @@ cp -a "%{quorate_root}/." "%{buildroot}"
 /usr/share/quorate
 %dir /usr/share/doc/quorate
 %license /usr/share/doc/quorate/copyright
+%doc /usr/share/doc/quorate/*.md
+%doc /usr/share/doc/quorate/docs
 %doc /usr/share/man/man1/*
