@@ -24,6 +24,7 @@ use quorate_member::wire::Responder;
 use quorate_storage::conversion::ConversionError;
 use quorate_storage::datadir::{DataDir, DataDirError};
 use quorate_storage::fjall::FjallBackend;
+use quorate_system::service_manager;
 use quorate_tls::{Connector, TlsError};
 use tokio::sync::{broadcast, mpsc};
 use tokio::task::JoinSet;
@@ -61,6 +62,7 @@ mod ports;
 mod recover;
 mod route;
 mod setup;
+mod status_line;
 
 pub(crate) use from_etcd::JOIN_REFUSED;
 use observer::Reporter;
@@ -153,6 +155,7 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     let ports = Ports::bind(&config).await?;
     let spans = config.spans.as_ref().map(Spans::new).transpose().map_err(LaunchError::Spans)?;
 
+    service_manager::set_status("opening the data directory, or joining the cluster");
     let Opened { data_dir, mut started, restored, others, helper_urls, epoch } =
         open::member(&config, &connector, is_excluded).await?;
     let config = restored.as_ref().unwrap_or(&config);
@@ -295,6 +298,7 @@ fn spawn_background_tasks(
     let mut tasks = vec![
         task::spawn(scrub(Arc::clone(server), config.scrub_interval)),
         task::spawn(leaderless::log_lost_quorum(Arc::clone(server), Arc::clone(directory))),
+        task::spawn(status_line::report(Arc::clone(server), Arc::clone(directory))),
         task::spawn(disk_space::monitor(Arc::clone(server), disks)),
         task::spawn(disk_space::explain_alarms(Arc::clone(server))),
         task::spawn(v2::warn_if_open(Arc::clone(server), config.has_v2)),

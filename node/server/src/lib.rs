@@ -43,5 +43,6 @@ mod task;
 pub mod telemetry;
 mod terminal;
 mod timeouts;
+mod unit;
 mod v2;
 mod workers;

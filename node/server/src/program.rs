@@ -27,7 +27,7 @@ use crate::config::{CommandLine, FLAGS_TEXT, MemberConfig};
 use crate::launch::{self, Running};
 use crate::telemetry::logging;
 use crate::terminal::is_called_etcd;
-use crate::{dev, http, proxy};
+use crate::{dev, http, proxy, unit};
 
 /// Runs the program with the arguments and the environment of this process.
 #[must_use]
@@ -113,7 +113,8 @@ fn serve(config: &MemberConfig) -> ExitCode {
         use rustix::mm::{MlockAllFlags, mlockall};
         // Lock pages on first use. Otherwise every thread's whole stack would be allocated.
         if let Err(error) = mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT) {
-            warn!(error = error.to_string(), "--memory-mlock failed: raise the locked-memory limit (ulimit -l)");
+            let message = "--memory-mlock failed: raise the locked-memory limit (ulimit -l)";
+            warn!(error = error.to_string(), advice = unit::advice(message).as_deref(), "{message}");
         }
     }
     // Use at least two workers, so that the kernel can interleave a large request or a TLS handshake with heartbeats.
@@ -179,7 +180,11 @@ async fn run(config: &MemberConfig) -> End {
             signal = signals.next() => return stopping(signal),
         };
         let ended = match launched {
-            Ok(running) => until_end(config, running, &mut signals).await,
+            Ok(running) => {
+                let ended = until_end(config, running, &mut signals).await;
+                service_manager::set_status(""); // systemd keeps showing the line after the exit.
+                ended
+            }
             Err(error) => {
                 Failure::of_launch(config, &error).log(&config.log_outputs);
                 Some(End::Code(ExitCode::FAILURE))
@@ -200,6 +205,7 @@ fn listed(urls: &[Url]) -> String {
 /// Notifies the service manager that the process is stopping, and returns the exit for `signal`.
 fn stopping(signal: SignalKind) -> End {
     notify(State::Stopping);
+    service_manager::set_status("");
     End::Signal(signal)
 }
 

@@ -3,6 +3,7 @@
 //! The protocol is implemented here because the small crates for it do not support abstract sockets.
 
 use std::env;
+use std::ffi::OsString;
 use std::io;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
@@ -32,18 +33,40 @@ pub enum State {
 /// # Errors
 /// The service manager's socket cannot be reached.
 pub fn notify(state: State) -> io::Result<()> {
-    let Some(path) = env::var_os("NOTIFY_SOCKET").filter(|path| !path.is_empty()) else { return Ok(()) };
-    let address = match path.as_bytes() {
-        [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
-        _ => SocketAddr::from_pathname(&path)?,
-    };
     let text = match state {
         State::Starting => "EXTEND_TIMEOUT_USEC=60000000",
         State::Ready => "READY=1",
         State::Stopping => "STOPPING=1",
         State::Alive => "WATCHDOG=1",
     };
+    send(text, true)
+}
+
+/// Sets the line that `systemctl status` shows. Never blocks, and returns `false` if the line could not be sent.
+#[allow(clippy::must_use_candidate)] // Most callers also log the line.
+pub fn set_status(line: &str) -> bool {
+    // A line break, for example in a member's name, would start another command of the protocol.
+    send(&format!("STATUS={}", line.replace(char::is_control, " ")), false).is_ok()
+}
+
+/// Returns whether a service manager expects reports from this process.
+#[must_use]
+pub fn is_present() -> bool {
+    socket_path().is_some()
+}
+
+fn socket_path() -> Option<OsString> {
+    env::var_os("NOTIFY_SOCKET").filter(|path| !path.is_empty())
+}
+
+fn send(text: &str, may_block: bool) -> io::Result<()> {
+    let Some(path) = socket_path() else { return Ok(()) };
+    let address = match path.as_bytes() {
+        [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
+        _ => SocketAddr::from_pathname(&path)?,
+    };
     let socket = UnixDatagram::unbound()?;
+    socket.set_nonblocking(!may_block)?;
     socket.set_write_timeout(Some(SEND_TIMEOUT))?;
     socket.send_to_addr(text.as_bytes(), &address).map(drop)
 }

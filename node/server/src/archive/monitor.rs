@@ -8,6 +8,7 @@ use tracing::{info, warn};
 
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::metrics::archive::ArchiveMetrics;
+use crate::unit;
 
 /// The shortest time between two warnings about failures, or about gaps.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -58,7 +59,7 @@ impl Monitor {
         }
         match report {
             Some(Report { error: Some(error), .. }) if may_warn(&mut self.last_failure_warning) => {
-                warn!(archive, error, "cannot update the archive");
+                warn!(archive, error, advice = unit::advice(error).as_deref(), "cannot update the archive");
                 self.is_failing = true;
             }
             Some(Report { error: None, restorable: Some(point), .. }) if self.is_failing => {

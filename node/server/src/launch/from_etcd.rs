@@ -58,6 +58,7 @@ pub(super) async fn await_conversion(config: &MemberConfig, connector: &Connecto
         && let Some(original) = surveyor.witnesses(&own_urls).await.into_iter().find(Witness::is_etcd)
     {
         if reminder.pause().await {
+            service_manager::set_status("waiting for etcd to stop running this member");
             warn!(
                 url = original.url.to_string(),
                 "etcd still runs this member, so the data directory is unchanged; waiting for it to stop. To try \
@@ -92,6 +93,7 @@ pub(super) async fn await_conversion(config: &MemberConfig, connector: &Connecto
             return Err(ConversionError { path: config.data_dir.clone(), reason: Unsupported(obstacles).into() });
         }
         if reminder.pause().await {
+            service_manager::set_status(&format!("cannot join the running etcd cluster: {obstacles}"));
             warn!(
                 reason = obstacles,
                 "cannot join the running etcd cluster, so the data directory is unchanged. Start etcd on it again, or \

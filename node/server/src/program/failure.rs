@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 use quorate_member::boot::BootError;
 use quorate_member::url::Url;
 use quorate_storage::datadir::DataDirError;
+use quorate_system::service_manager;
 use tracing::error;
 
 use crate::config::{ClusterState, MemberConfig};
@@ -12,6 +13,7 @@ use crate::launch::{JOIN_REFUSED, LaunchError};
 use crate::telemetry::activity::audit;
 use crate::telemetry::logging::LogOutput;
 use crate::terminal::{escape, is_called_etcd, is_read_by_person};
+use crate::unit;
 
 /// A reason why the process exits before it serves.
 #[derive(Debug)]
@@ -85,7 +87,9 @@ impl Failure {
         // Scripts that run the program as `etcd` may search for etcd's message.
         let (message, cause) =
             if is_called_etcd() { (self.etcd_message, Some(self.cause)) } else { (self.cause, None) };
-        error!(is_fatal = true, cause, error = self.error, advice = self.advice.as_deref(), "{message}");
+        let advice = self.advice.clone().into_iter().chain(unit::advice(&self.error)).reduce(|a, b| format!("{a} {b}"));
+        error!(is_fatal = true, cause, error = self.error, advice = advice.as_deref(), "{message}");
+        service_manager::set_status(&format!("{}: {}", self.cause, self.error));
         if is_read_by_person() && !outputs.contains(&LogOutput::Stderr) {
             eprintln!("Error: {}\n  {}", self.cause, escape(&self.error));
             self.advice.iter().for_each(|advice| eprintln!("  Hint: {}", escape(advice)));

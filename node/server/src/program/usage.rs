@@ -8,9 +8,9 @@ use quorate_system::argv::closest;
 use tracing::{Level, warn};
 
 use crate::config::{USAGE_TEXT, table};
-use crate::proxy;
 use crate::telemetry::logging::{self, LogFormat};
 use crate::terminal::{escape, is_called_etcd, is_read_by_person};
+use crate::{proxy, unit};
 
 /// The exit code for a command line that cannot be parsed.
 const EXIT_USAGE: u8 = 2;
@@ -58,7 +58,7 @@ pub(super) fn refuse(error: &ConfigError, has_log_format: bool) -> ExitCode {
         hint.iter().for_each(|hint| eprintln!("{hint}"));
     } else {
         logging::start_on_stderr_as(Level::INFO, Some(LogFormat::Json));
-        warn!(error = message, "failed to verify flags");
+        warn!(error = message, advice = unit::advice(message).as_deref(), "failed to verify flags");
     }
     ExitCode::from(*exit_code)
 }

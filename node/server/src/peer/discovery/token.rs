@@ -14,6 +14,7 @@ use quorate_api::etcdserverpb::kv_client::KvClient;
 use quorate_api::mvccpb::KeyValue;
 use quorate_core::NodeId;
 use quorate_member::url::Url;
+use quorate_system::service_manager;
 use quorate_tls::{Connector, Files, TlsError, TlsVersion, Trust};
 use tokio::time::{sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
@@ -89,6 +90,9 @@ impl Registry {
             }
             if registered.len() != found {
                 found = registered.len();
+                service_manager::set_status(&format!(
+                    "waiting for discovery: {found} of {size} members have registered"
+                ));
                 info!(cluster_size = size, found_peers = found, "waiting for peers from discovery service");
             }
             sleep(POLL_INTERVAL).await;
