@@ -7,7 +7,7 @@ cd "$(dirname "$(realpath "$0")")/../.."
 
 [[ $* =~ ^(--dynamic)?$ ]] || { echo "usage: ci/deploy/release.sh [--dynamic]" >&2; exit 2; }
 on_missing=2
-need root rpmbuild
+need machines rpmbuild
 tmp=$(mktemp -d)
 trap 'rm -rf "$tmp"' EXIT
 

@@ -2,7 +2,8 @@
 # Follows the manual's recovery runbooks as they are written, on clusters with TLS and authentication.
 #   ci/deploy/runbooks.sh [FIRST..END [LAYOUT...]]
 # Each seed from FIRST up to END (default: 0..1) runs every runbook once, and chooses their order and their faults. The
-# layouts are plain, service (the Debian package) and compose. ci/deploy/helm.sh tests the Helm chart's runbooks.
+# layouts are plain, service (the Debian package under systemd) and compose.
+# ci/deploy/helm.sh tests the Helm chart's runbooks.
 #   QUORATE_BIN   the server, with quoratectl and quorate-sim beside it; otherwise they are built
 # Each layout runs in private namespaces, so the machine is not changed, and all servers stop when the script does.
 set -euo pipefail
@@ -18,6 +19,7 @@ first=${BASH_REMATCH[1]} end=${BASH_REMATCH[2]} layouts=("${@:2}")
 
 need root namespaces jq openssl
 [[ " ${layouts[*]} " != *" compose "* ]] || need docker-compose
+[[ " ${layouts[*]} " != *" service "* ]] || need machines
 [ -n "${QUORATE_BIN:-}" ] || QUORATE_BUILD=dev need quorate quoratectl quorate-sim
 server=$(realpath "$QUORATE_BIN")
 
@@ -30,9 +32,13 @@ status=0
 for ((seed = first; seed < end; seed++)); do
   jobs=()
   for layout in "${layouts[@]}"; do
-    # The shell is process 1, so that it reaps the servers that exit.
-    timeout --foreground --signal KILL 900 "${isolated[@]}" \
-      bash -c '"$@"; exit' - python3 ci/deploy/runbooks/drills.py "$tmp" "$server" "$layout" "$seed" &
+    if [ "$layout" = service ]; then
+      ci/lib/machines/site.sh 900 python3 ci/deploy/runbooks/drills.py /run/runbooks "$server" "$layout" "$seed" &
+    else
+      # The shell is process 1, so that it reaps the servers that exit.
+      timeout --foreground --signal KILL 900 "${isolated[@]}" \
+        bash -c '"$@"; exit' - python3 ci/deploy/runbooks/drills.py "$tmp" "$server" "$layout" "$seed" &
+    fi
     jobs+=($!)
   done
   for job in "${jobs[@]}"; do wait "$job" || status=1; done

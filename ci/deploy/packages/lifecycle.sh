@@ -1,29 +1,29 @@
 #!/usr/bin/env bash
-# Takes one package, `deb` or `rpm`, from installation to removal. ci/deploy/packages.sh runs this script in an overlay of the
-# root file system, with the release in /test/old and a later release in /test/new.
+# Takes one package, `deb` or `rpm`, from installation to removal. ci/deploy/packages.sh runs this script on a new
+# machine, with the release in /run/test/old and a later release in /run/test/new.
 set -euo pipefail
-if [ $$ -ne 1 ] || [ ! -d /test/new ]; then
+if [ ! -d /run/test/new ]; then
   echo "this script changes the system, so run it only through ci/deploy/packages.sh" >&2
   exit 2
 fi
 format=$1
 cd /tmp
 # shellcheck source=ci/deploy/installed.sh
-. /test/ci/deploy/installed.sh
+. /run/test/ci/deploy/installed.sh
 
 programs=(quorate quoratectl quorate-sim)
 config=/etc/quorate/quorate.conf
 enabled=/etc/systemd/system/multi-user.target.wants/quorate.service
 case $format in
   deb)
-    install_release() { apt-get install --yes -qq -o Dpkg::Use-Pty=0 "/test/$1"/*.deb; }
+    install_release() { apt-get install --yes -qq -o Dpkg::Use-Pty=0 "/run/test/$1"/*.deb; }
     installed_version() { dpkg-query --show --showformat '${Version}' quorate; }
     verify() { dpkg --verify quorate; }
     remove() { dpkg --remove quorate; }
     ;;
   rpm)
     # On Debian, rpm's database is empty, so rpm cannot check the dependencies.
-    install_release() { rpm --upgrade --nodeps "/test/$1"/*.rpm; }
+    install_release() { rpm --upgrade --nodeps "/run/test/$1"/*.rpm; }
     installed_version() { rpm --query quorate; }
     verify() { rpm --verify --nodeps quorate; }
     remove() { rpm --erase quorate; }
@@ -40,8 +40,12 @@ is_running() {
   systemctl is-active --quiet quorate.service
 }
 
+property() {
+  systemctl show --value --property "$1" quorate.service
+}
+
 start() {
-  systemctl start quorate.service
+  timeout 120 systemctl start quorate.service
   wait_for "the service" quoratectl endpoint health
 }
 
@@ -60,7 +64,7 @@ complete_in() {
 check_files() {
   expect "the modified files" "" "$(verify)"
   systemd-analyze verify quorate.service || fail "systemd rejects the unit"
-  local program shell
+  local program shell pages page
   for program in "${programs[@]}"; do
     MANWIDTH=200 man --warnings "$program" >"$program.txt" 2>man.log
     expect "the warnings of man $program" "" "$(cat man.log)"
@@ -71,6 +75,8 @@ check_files() {
     quoratectl:--peer-urls quorate-sim:--seeds quorate-sim:--ledger; do
     grep -qE -- "^ +${entry#*:} " "${entry%:*}.txt" || fail "man ${entry%:*} does not describe ${entry#*:}"
   done
+  pages=$(grep -ohE 'docs/[a-z0-9/-]+\.md' "${programs[@]/%/.txt}") || fail "the help does not refer to the manual"
+  for page in $pages; do [ -s "/usr/share/doc/quorate/$page" ] || fail "the package lacks $page"; done
   for shell in bash fish; do
     expect "$shell's completion" gateway "$(complete_in $shell 'quorate gat')"
     expect "$shell's completion" --data-dir "$(complete_in $shell 'quorate --name a --data-d')"
@@ -78,26 +84,19 @@ check_files() {
     expect "$shell's completion" promote "$(complete_in $shell 'quoratectl member prom')"
     expect "$shell's completion" --ledger "$(complete_in $shell 'quorate-sim campaign --ledg')"
   done
-  echo "ok: $format: the unit, the man pages and the completions are valid"
+  echo "ok: $format: the unit, the manual, the man pages and the completions are valid"
 }
 
-# Minimal systems tell dpkg not to install man pages.
-rm -f /etc/dpkg/dpkg.cfg.d/*
-mv /usr/bin/systemctl /usr/bin/systemctl.real
-cp /test/ci/deploy/packages/systemctl /usr/bin/systemctl
-mkdir -p /run/systemd/system
-
 run install_release old
-[ -e /run/reloaded ] || fail "the installation did not reload systemd's units"
 if is_running || [ -L $enabled ]; then fail "the installation started or enabled the service"; fi
 expect "the data directory" "quorate quorate 700" "$(stat --format '%U %G %a' /var/lib/quorate)"
 check_files
 check_dev setpriv --reuid nobody --regid nogroup --clear-groups quorate
-check_tutorial /test /usr/bin
+check_tutorial /run/test /usr/bin
 
 systemctl --quiet enable quorate.service
 start
-pid=$(cat /run/quorate.pid)
+pid=$(property MainPID)
 expect "the service's program" /usr/bin/quorate "$(readlink "/proc/$pid/exe")"
 expect "the owner of the data" quorate "$(stat --format %U /var/lib/quorate/member)"
 expect "the listening addresses" "127.0.0.1:2379 127.0.0.1:2380" \
@@ -109,7 +108,8 @@ echo ETCD_QUOTA_BACKEND_BYTES=123456789 >>$config
 old=$(installed_version)
 run install_release new
 [ "$(installed_version)" != "$old" ] || fail "the upgrade left version $old installed"
-if ! is_running || [ "$(cat /run/quorate.pid)" != "$pid" ]; then fail "the upgrade stopped or restarted the service"; fi
+if ! is_running || [ "$(property MainPID)" != "$pid" ]; then fail "the upgrade stopped or restarted the service"; fi
+expect "whether systemd has an outdated unit" no "$(property NeedDaemonReload)"
 grep -q 'systemctl restart quorate' package.log || fail "the upgrade did not ask for a restart"
 [ -L $enabled ] || fail "the upgrade disabled the service"
 systemctl stop quorate.service
@@ -118,8 +118,7 @@ expect "the value after the upgrade" yes "$(quoratectl get kept --print-value-on
 [[ $(quoratectl endpoint status -w json) == *123456789* ]] || fail "the upgrade lost the edited configuration"
 echo "ok: $format: an upgrade keeps the service, its configuration and its data"
 
-# The configuration's example must name the directory that the unit's sandbox leaves writable.
-archive=$(sed -n 's/^ReadWritePaths=-//p' /usr/lib/systemd/system/quorate.service)
+archive=$(sed -n 's|^#ETCD_ARCHIVE=/|/|p' $config)
 install -d -m 700 -o quorate "$archive"
 sed -i 's|^#ETCD_ARCHIVE=/|ETCD_ARCHIVE=/|' $config
 systemctl stop quorate.service
@@ -137,8 +136,10 @@ if [ "$format" = deb ]; then
 fi
 
 # Reinstall as in a container, where systemd does not run.
-rmdir /run/systemd/system
+mv /run/systemd/system{,.hidden}
 run install_release new
+mv /run/systemd/system{.hidden,}
+systemctl daemon-reload
 start
 expect "the value after a reinstallation" yes "$(quoratectl get kept --print-value-only)"
 systemctl stop quorate.service

@@ -202,10 +202,42 @@ def lost_cluster(cluster: Cluster, rng: random.Random) -> None:
     assert set(TIMELINE.findall(follow("archive-check"))) > set(TIMELINE.findall(listing)), "there is no new timeline"
 
 
+def crash(cluster: Cluster, rng: random.Random) -> None:
+    """systemd must restart the member."""
+    cluster.layout.shell(rng.choice(MEMBERS), "systemctl kill --kill-whom main --signal KILL quorate")
+
+
+def power_cut(cluster: Cluster, rng: random.Random) -> None:
+    """The first machine to return must finish its boot without a quorum, and name the members that it waits for."""
+    layout = cluster.layout
+    assert isinstance(layout, Service)
+    first, *others = rng.sample(MEMBERS, len(MEMBERS))
+    for machine in layout.machines:
+        machine.cut_power()
+    layout.machines[first].boot()
+    layout.wait_for_status(first, "waiting for a quorum; unreachable members: ", [layout.names[n] for n in others])
+    for member in others:
+        layout.machines[member].boot()
+    layout.wait_for_status(first, "serving clients")
+
+
+def reboot(cluster: Cluster, rng: random.Random) -> None:
+    """A shutdown must stop the member before it stops the network, so that a leader can hand over."""
+    layout, member = cluster.layout, rng.choice(MEMBERS)
+    assert isinstance(layout, Service)
+    layout.machines[member].shut_down()
+    layout.machines[member].boot()
+    log = layout.shell(member, "journalctl --identifier systemd --output cat").rpartition("Stopped target multi-user")[
+        2
+    ]
+    assert re.search(r"(?s)Stopped quorate\.service.*Stopped target network-online", log), log
+
+
 def main(tmp: Path, server: Path, name: str, seed: str) -> None:
     os.umask(0o022)
-    run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", str(tmp))
     create_switch("10.0.0.100")
+    tmp.mkdir(exist_ok=True)
+    run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", str(tmp))
     (tmp / "bin").mkdir()
     for program in ("quorate", "quoratectl", "quorate-sim"):
         shutil.copy(server.with_name(program), tmp / "bin")
@@ -215,6 +247,7 @@ def main(tmp: Path, server: Path, name: str, seed: str) -> None:
     cluster = Cluster(layout)
     drills = [lost_disk, replaced_data, restored_backup, truncated_backup, lost_quorum]
     drills += [forced_cluster, salvaged_log, lost_cluster] if isinstance(layout, Plain) else []
+    drills += [crash, power_cut, reboot] if isinstance(layout, Service) else []
     for drill in rng.sample(drills, len(drills)):
         print(f"{name}, seed {seed}: {drill.__name__}", flush=True)
         layout.shell(0, "rm -f ./*.db ./*.json")

@@ -9,11 +9,14 @@ import shutil
 import subprocess
 import sys
 from abc import ABC, abstractmethod
+from collections.abc import Sequence
+from itertools import permutations
 from pathlib import Path
 
 from containers import create_host, create_image, create_root, run
+from machines import Machine
 from manual import Manual, shell
-from polling import TIMEOUT
+from polling import TIMEOUT, wait
 
 MEMBERS = (0, 1, 2)
 ADDRESSES = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
@@ -60,22 +63,6 @@ class Layout(ABC):
     def follow(self, step: str, member: int = 0, check: bool = True) -> str:
         return self.shell(member, self.manual.step(self.prefix + step, self.words(member)), check)
 
-    def create_machines(self) -> None:
-        """Gives each member private copies of the system's directories."""
-        script = """for directory in etc usr var; do
-          mkdir -p $0/$directory $0/work/$directory
-          mount -t overlay overlay -o lowerdir=/$directory,upperdir=$0/$directory,workdir=$0/work/$directory /$directory
-        done
-        rm -rf /var/lib/etcd /var/lib/quorate /etc/quorate
-        mount -t tmpfs tmpfs /run
-        echo ready
-        exec sleep infinity"""
-        for member, name in enumerate(self.names):
-            command = ["nsenter", f"--net=/run/netns/{name}", "unshare", "--mount", "sh", "-ec", script]
-            holder = subprocess.Popen([*command, self.tmp / name], stdout=subprocess.PIPE)
-            assert holder.stdout and holder.stdout.readline() == b"ready\n", "cannot mount the overlays"
-            self.entrances[member] = ["nsenter", f"--target={holder.pid}", "--net", "--mount"]
-
     @abstractmethod
     def kill(self, member: int) -> None: ...
 
@@ -120,7 +107,7 @@ class Plain(Layout):
         super().__init__(tmp)
         self.manual = Manual("cluster.md", "backup.md", "recovery.md", "archive.md")
         self.servers: dict[int, subprocess.Popen[bytes]] = {}
-        self.create_machines()
+        self.create_overlays()
         run("node/deploy/certs.sh", str(tmp / "certs"), *ADDRESSES)
         use_certificate(tmp / "certs", "tls")
         files = {"CERT_FILE": "tls.crt", "KEY_FILE": "tls.key", "TRUSTED_CA_FILE": "ca.crt"}
@@ -130,6 +117,22 @@ class Plain(Layout):
         for member in MEMBERS:
             self.shell(member, "mkdir /var/lib/etcd; mount -t tmpfs -o mode=700 tmpfs /var/lib/etcd")
         self.start_all()
+
+    def create_overlays(self) -> None:
+        """Gives each member private copies of the system's directories."""
+        script = """for directory in etc usr var; do
+          mkdir -p $0/$directory $0/work/$directory
+          mount -t overlay overlay -o lowerdir=/$directory,upperdir=$0/$directory,workdir=$0/work/$directory /$directory
+        done
+        rm -rf /var/lib/etcd
+        mount -t tmpfs tmpfs /run
+        echo ready
+        exec sleep infinity"""
+        for member, name in enumerate(self.names):
+            command = ["nsenter", f"--net=/run/netns/{name}", "unshare", "--mount", "sh", "-ec", script]
+            holder = subprocess.Popen([*command, self.tmp / name], stdout=subprocess.PIPE)
+            assert holder.stdout and holder.stdout.readline() == b"ready\n", "cannot mount the overlays"
+            self.entrances[member] = ["nsenter", f"--target={holder.pid}", "--net", "--mount"]
 
     def words(self, member: int) -> dict[str, str]:
         return super().words(member) | {"http": "https", "survivor.db": "backup.db"}
@@ -161,7 +164,7 @@ class Plain(Layout):
 
 
 class Service(Layout):
-    """The Debian package, whose service runs as its own user. ci/deploy/packages/systemctl stands in for systemd."""
+    """The Debian package, on three machines with systemd."""
 
     prefix = "service-"
 
@@ -174,21 +177,32 @@ class Service(Layout):
         run("env", f"QUORATE_PROGRAMS={tmp}/packaged", "QUORATE_PACKAGES=deb", "node/deploy/release.sh", str(tmp))
         run("quoratectl", "cert", "create", str(tmp / "pki"), *map("=".join, zip(self.names, ADDRESSES, strict=True)))
         use_certificate(tmp / "pki/members/a", "server")
-        self.create_machines()
+        self.machines = [Machine(name, tmp) for name in self.names]
         for member, name in enumerate(self.names):
-            self.entrances[member] += ["env", f"SERVICE_LOG={tmp}/{name}.log"]
             settings = " ".join(map("=".join, FAST.items()))
-            script = f"""install {Path("ci/deploy/packages/systemctl").absolute()} /usr/bin/systemctl
-                dpkg --no-triggers --install {tmp}/*.deb
+            script = f"""dpkg --no-triggers --install {tmp}/*.deb
                 sed -e '/^ETCD_NAME=/s/=.*/={name}/' -e '/_URLS=/s/{ADDRESSES[0]}/{ADDRESSES[member]}/' \\
                   /usr/share/quorate/cluster.conf >/etc/quorate/quorate.conf
                 printf '%s\\n' {settings} >>/etc/quorate/quorate.conf
-                install -o quorate -m 600 {tmp}/pki/members/{name}/* /etc/quorate/"""
+                install -o quorate -m 600 {tmp}/pki/members/{name}/* /etc/quorate/
+                printf '[Service]\\nStandardOutput=append:{tmp}/{name}.log\\n' | systemctl edit --stdin quorate
+                systemctl enable --now --no-block quorate"""
             self.shell(member, script)
-        self.start_all()
+            if missing := self.names[member + 1 :]:
+                self.wait_for_status(member, "waiting for initial members to start: ", missing)
+
+    def shell(self, member: int, script: str, check: bool = True) -> str:
+        login = {name: value for name, value in os.environ.items() if name.startswith("ETCDCTL_")}
+        return shell(script, self.work, self.machines[member].entrance(login), check)
+
+    def wait_for_status(self, member: int, text: str, names: Sequence[str] = ()) -> None:
+        """Waits until `systemctl status` shows `text`, followed by `names` in any order."""
+        lines = [text + ", ".join(order) for order in permutations(names)]
+        command = "systemctl show --value --property StatusText quorate"
+        wait(f"the status is {lines[0]!r}", lambda: self.shell(member, command).strip() in lines)
 
     def kill(self, member: int) -> None:
-        self.shell(member, "kill -KILL $(cat /run/quorate.pid); systemctl stop quorate")
+        self.shell(member, "systemctl kill --kill-whom main --signal KILL quorate; systemctl stop quorate")
 
     def lose_disk(self, member: int) -> None:
         self.shell(member, "rm -rf /var/lib/quorate/*")
