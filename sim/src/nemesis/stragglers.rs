@@ -2,6 +2,7 @@
 //!
 //! The faults of an outage (`final_phase/outage.rs`) are drawn here too, because they also last until they are healed.
 
+use quorate_core::raft::UNKNOWN_INCARNATION;
 use quorate_core::rng::Rng;
 
 use crate::devices::network::{LinkSelector, Network, Quality};
@@ -27,16 +28,26 @@ pub(crate) struct Stragglers {
 
 impl Stragglers {
     /// Returns the members that stay impaired, and the healthy members. Returns `None` if there are no stragglers, or
-    /// if the healthy members are not a majority with intact logs.
+    /// if the healthy members are not a majority with intact logs and votes.
     pub(crate) fn take(&mut self, env: &Env) -> Option<(Impairments, Vec<usize>)> {
         let stragglers = std::mem::take(&mut self.planned);
         let is_left = |member: &usize| stragglers.iter().all(|(straggler, _)| straggler != member);
         let left: Vec<usize> = env.members().into_iter().filter(is_left).collect();
         let is_any_unreliable = env.machines.iter().any(|machine| machine.damage.is_unreliable());
-        let suffices = 2 * left.len() > env.setup.members && left.iter().all(|member| env.machines[*member].is_sound());
+        let counts = |member: &usize| env.machines[*member].is_sound() && !awaits_admission(env, *member);
+        let suffices = 2 * left.len() > env.setup.members && left.iter().all(counts);
         (!stragglers.is_empty() && suffices && !is_any_unreliable && env.setup.churn.is_none())
             .then_some((stragglers, left))
     }
+}
+
+/// Whether a majority has started the cluster without this member. It may consider itself `Normal`, but its vote counts only
+/// once the others' configurations name its incarnation.
+fn awaits_admission(env: &Env, member: usize) -> bool {
+    let mut rafts = env.members().into_iter().filter_map(|other| env.raft_of(other));
+    env.machines[member]
+        .id
+        .is_some_and(|id| rafts.any(|raft| raft.status().config.voters.get(&id) == Some(&UNKNOWN_INCARNATION)))
 }
 
 /// Impairs a member while the others are healthy.

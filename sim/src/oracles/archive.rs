@@ -192,9 +192,8 @@ impl ArchiveOracle {
         }
         let mut rest = objects.clone();
         rest.0.remove(name);
-        let (before, after) = (list(objects, timeline)?, list(&mut rest, timeline)?);
-        require!(after.bases().count() >= before.bases().count().min(2), "deleting {name} leaves too few bases");
-        let (before, after) = (before.ranges(), after.ranges());
+        let ((bases, before), (bases_left, after)) = (contents(objects, timeline)?, contents(&mut rest, timeline)?);
+        require!(bases_left >= bases.min(2), "deleting {name} leaves too few bases");
         for range in before.iter().filter(|range| range.last.index > expired || before.last() == Some(range)) {
             let keeps =
                 |it: &Range| it.last.index >= range.last.index && it.first.index <= range.first.index.max(expired);
@@ -211,6 +210,12 @@ pub(crate) fn check_turn(member: usize, status: &MemberStatus, sent: &[Request],
     let has_wrong_age = report.is_some_and(|report| report.is_current && !report.age.is_zero());
     require!(!has_wrong_age, "member {member} reports a current archive with an age: {report:?}");
     Ok(())
+}
+
+/// Returns the number of a timeline's bases, and its ranges. A timeline without objects has neither.
+fn contents(objects: &mut Objects, id: Id) -> Checked<(usize, Vec<Range>)> {
+    let timeline = read_timelines(objects)?.into_iter().find(|timeline| timeline.id() == id);
+    Ok(timeline.map(|timeline| (timeline.bases().count(), timeline.ranges())).unwrap_or_default())
 }
 
 /// Lists a timeline as a reader would.

@@ -236,7 +236,7 @@ oracles! {
     /// Each state that an archive advertises restores correctly, and the archive catches up after faults.
     Archive = "archive" in ["oracles/archive.rs"],
     /// The test of an application returns within its limit of simulated time.
-    TimeLimit = "time limit" in ["api/chaos/trial.rs"],
+    TimeLimit = "time limit" in ["api/chaos/trial.rs", "api/chaos/watchdog.rs"],
     /// The test of an application does not return before its faults have begun.
     Usage = "usage" in ["api/chaos/trial.rs"],
     /// Two runs of a seed have the same trace.
