@@ -167,7 +167,8 @@ machine_image() {
   [ ! -d "$image" ] || return 0
   need debootstrap
   [ -f $keyring ] || from_debian $keyring debian-archive-keyring
-  mkdir -p "$target/machines"
+  # The image has setuid programs that get no updates, so the host's other users must not reach it.
+  install -d -m 700 "$target/machines"
   (
     flock 9
     [ ! -d "$image" ] || exit 0

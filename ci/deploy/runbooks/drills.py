@@ -227,9 +227,8 @@ def reboot(cluster: Cluster, rng: random.Random) -> None:
     assert isinstance(layout, Service)
     layout.machines[member].shut_down()
     layout.machines[member].boot()
-    log = layout.shell(member, "journalctl --identifier systemd --output cat").rpartition("Stopped target multi-user")[
-        2
-    ]
+    log = layout.shell(member, "journalctl --identifier systemd --output cat")
+    log = log.rpartition("Stopped target multi-user")[2]
     assert re.search(r"(?s)Stopped quorate\.service.*Stopped target network-online", log), log
 
 
