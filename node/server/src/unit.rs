@@ -20,9 +20,9 @@ fn change(error: &str) -> Option<&'static str> {
     let is_under = |directory: &str| error.split([' ', '"']).any(|word| word.starts_with(directory));
     let is_denied = error.contains("permission denied");
     Some(if is_denied && HOMES.into_iter().any(is_under) {
-        "a path in a home directory needs ProtectHome=no in the unit"
+        "a path in a home directory may need ProtectHome=no in the unit"
     } else if error.contains("read-only file system") {
-        "ProtectSystem= makes directories read-only, so create the directory and add it to the unit's ReadWritePaths="
+        "ProtectSystem= may have made the directory read-only. If so, create it and add it to the unit's ReadWritePaths="
     } else if is_denied && error.starts_with("listen tcp") {
         "a port below 1024 needs AmbientCapabilities=CAP_NET_BIND_SERVICE and \
          CapabilityBoundingSet=CAP_NET_BIND_SERVICE in the unit"
