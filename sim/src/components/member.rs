@@ -11,6 +11,7 @@ use quorate_core::rng::Rng;
 use quorate_core::{Incarnation, LogIndex, NodeId, Term, watch};
 use quorate_member::applier::{Config, Slices};
 
+use super::archive::scenes;
 use super::Body::{CoveredBy, OnStore, Plain};
 use super::{Test, below};
 
@@ -43,6 +44,22 @@ pub(super) const TESTS: &[Test] = tests! {
     "member/sessions" => Plain(startup::sessions),
     /// The first twelve days of the trial `year`.
     "member/archive" => Plain(|rng| super::archive::run(12, rng)),
+    /// Old objects expire although the storage refuses to delete young ones.
+    "member/archive-locks" => Plain(scenes::locked_young_objects),
+    /// The leader reports a storage that deletes bases within the retention time.
+    "member/archive-lifecycle" => Plain(scenes::lifecycle_rule),
+    /// A new leader reports a lost segment, and replaces an unreadable base.
+    "member/archive-takeover" => Plain(scenes::damage_before_election),
+    /// The leader reports that it cannot read its merged segments back.
+    "member/archive-merges" => Plain(scenes::unreadable_merges),
+    /// Bases that cannot be read back are repeated less and less often.
+    "member/archive-bases" => Plain(scenes::unreadable_bases),
+    /// A step of the clock stays visible after merging.
+    "member/archive-steps" => Plain(scenes::merged_clock_step),
+    /// A known gap does not hide the loss of the base that follows it.
+    "member/archive-gaps" => Plain(scenes::damage_after_gap),
+    /// Damage hides neither a fork nor the end of one of its sides.
+    "member/archive-forks" => Plain(scenes::damaged_fork),
     /// The driver does not spin while it waits for its peers.
     "member/deadlines" => Plain(startup::deadlines),
     /// Learners and diverged members refuse the right calls, and oversized or overlapping requests are refused.

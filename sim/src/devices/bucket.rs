@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
 use bytes::Bytes;
+use quorate_core::LogIndex;
 use quorate_core::rng::Rng;
 use quorate_member::archive::{Action, Reply, Source};
 
@@ -30,6 +31,10 @@ pub(crate) enum Condition {
     SlowToList(Nanos),
     /// Deletions are refused.
     Locked,
+    /// Deletions are refused for the objects that start at this index or later.
+    LockedFrom(LogIndex),
+    /// Reads fail for the objects in this directory.
+    Unreadable(&'static str),
     /// There is no room for the parts of a base.
     Full,
     /// Each put takes effect and fails, and no object can be replaced.
@@ -104,6 +109,14 @@ impl Bucket {
             (Condition::Unmounted, _) if lists_timeline || matches!(action, Action::List(_)) => (0, Fate::FindsNothing),
             (Condition::Down | Condition::Unmounted, _) | (Condition::Flaky, 0) => (0, Fate::Fails),
             (Condition::Locked, _) if matches!(action, Action::Delete(_)) => (0, Fate::Fails),
+            (Condition::LockedFrom(index), _)
+                if matches!(action, Action::Delete(name) if name.rsplit('/').next() >= Some(&format!("{index:020}"))) =>
+            {
+                (0, Fate::Fails)
+            }
+            (Condition::Unreadable(directory), _) if matches!(action, Action::Get(name) if name.contains(directory)) => {
+                (0, Fate::Fails)
+            }
             (Condition::Full, _) if is_put && action.name().contains("/base/") => (0, Fate::Fails),
             (Condition::WriteOnce, _) if is_put && self.objects.0.contains_key(action.name()) => (0, Fate::Fails),
             (Condition::WriteOnce, _) if is_put => (0, Fate::FailsAfterEffect),

@@ -1,0 +1,162 @@
+//! Faults that the oracle of a whole year could not judge, because they destroy data or last for days. Each scene has one.
+
+use std::time::Duration;
+
+use quorate_core::rng::Rng;
+use quorate_member::archive::{Config, ReadError, Target, Task, Timeline, forks, read_timelines, restore};
+
+use super::cluster::{Cluster, MEMBERS};
+use super::{DAY, HOUR, MINUTE};
+use crate::components::{Outcome, below};
+use crate::devices::backend::SimBackends;
+use crate::devices::bucket::Condition;
+use crate::devices::time::{Nanos, SECOND};
+
+const RETENTION_DAYS: u64 = 5;
+
+/// Returns a cluster that has archived a few writes on each of `days` days.
+fn aged(days: u64, seed: u64) -> Cluster {
+    let mut config = Config::new(Duration::from_secs(1));
+    (config.retention, config.object_bytes) = (Some(Duration::from_nanos(RETENTION_DAYS * DAY)), 16 << 10);
+    let mut cluster = Cluster::new(config, Rng::new(seed));
+    cluster.load(1, 10 * MINUTE);
+    cluster.load(4 * days, 6 * HOUR);
+    cluster
+}
+
+impl Cluster {
+    fn load(&mut self, writes: u64, pause: Nanos) {
+        for _ in 0..writes {
+            self.write();
+            self.run_until(self.now + pause);
+        }
+    }
+
+    /// Returns the names that contain `text`, oldest first.
+    fn names(&self, text: &str) -> Vec<String> {
+        self.bucket.objects.0.keys().filter(|name| name.contains(text)).cloned().collect()
+    }
+
+    /// Removes the object that `back` later ones with this `text` follow.
+    fn lose(&mut self, text: &str, back: usize) {
+        let names = self.names(text);
+        self.bucket.objects.0.remove(&names[names.len() - 1 - back]);
+    }
+
+    fn timeline(&mut self) -> Timeline {
+        read_timelines(&mut self.bucket.objects).expect("the bucket can be listed").remove(0)
+    }
+
+    fn is_failing(&self, task: Task) -> bool {
+        self.report().failing.iter().any(|(failing, _)| *failing == task)
+    }
+}
+
+pub(crate) fn locked_young_objects(rng: &mut Rng) -> Outcome {
+    let mut cluster = aged(RETENTION_DAYS + 2, rng.next_u64());
+    let oldest = cluster.names("/base/").remove(0);
+    cluster.bucket.condition = Condition::LockedFrom(cluster.timeline().ranges()[0].last.index);
+    cluster.load(600, 5 * SECOND);
+    cluster.load(5, 6 * HOUR);
+    require!(cluster.is_failing(Task::Deletion), "the refused deletions are not reported");
+    require!(cluster.names(&oldest).is_empty(), "{oldest} has not expired");
+    Ok(())
+}
+
+pub(crate) fn lifecycle_rule(rng: &mut Rng) -> Outcome {
+    let mut cluster = aged(4 + rng.below(5), rng.next_u64());
+    require!(cluster.report().gaps == 0, "expiry counts as a loss");
+    cluster.load(1, 2 * HOUR);
+    for name in cluster.names("/base/").iter().rev().skip(2) {
+        cluster.bucket.objects.0.remove(name);
+    }
+    cluster.load(1, 3 * HOUR);
+    require!(cluster.report().gaps == 1, "the loss of the oldest bases gives {:?}", cluster.report());
+    Ok(())
+}
+
+pub(crate) fn damage_before_election(rng: &mut Rng) -> Outcome {
+    let (mut cluster, is_lost) = (aged(0, rng.next_u64()), rng.chance(1, 2));
+    cluster.load(8, 10 * SECOND);
+    if is_lost {
+        cluster.lose("/log/", 1 + below(rng, 6));
+    } else {
+        cluster.bucket.objects.1 = cluster.names("/base/").into_iter().collect();
+    }
+    cluster.elect(below(rng, MEMBERS));
+    cluster.load(6, 10 * SECOND);
+    require!(cluster.report().gaps == u64::from(is_lost), "the new leader reports {:?}", cluster.report());
+    restore(&cluster.timeline(), Target::Latest, &mut cluster.bucket.objects, &mut SimBackends::new(Rng::new(0), 1))?;
+    Ok(())
+}
+
+pub(crate) fn unreadable_merges(rng: &mut Rng) -> Outcome {
+    let mut cluster = aged(0, rng.next_u64());
+    cluster.bucket.condition = Condition::Unreadable("/log/");
+    cluster.load(30, 20 * MINUTE);
+    require!(cluster.is_failing(Task::Merge), "merging has stopped silently");
+    cluster.bucket.condition = Condition::Healthy;
+    cluster.load(1, 3 * HOUR);
+    require!(cluster.report().failing.is_empty(), "the report does not end: {:?}", cluster.report());
+    Ok(())
+}
+
+pub(crate) fn unreadable_bases(rng: &mut Rng) -> Outcome {
+    let mut cluster = aged(0, rng.next_u64());
+    cluster.bucket.condition = Condition::Unreadable("/base/");
+    cluster.load(12, HOUR);
+    let bases = cluster.names("-last").len();
+    require!(cluster.is_failing(Task::Base) && bases < 20, "half a day has left {bases} bases");
+    Ok(())
+}
+
+pub(crate) fn merged_clock_step(rng: &mut Rng) -> Outcome {
+    let mut cluster = aged(0, rng.next_u64());
+    cluster.load(10, 10 * SECOND);
+    cluster.set_clock(cluster.leader, if rng.chance(1, 2) { 60 } else { -60 });
+    cluster.load(20, 10 * SECOND);
+    cluster.load(1, 2 * HOUR);
+    require!(cluster.names("/log/").len() < 10, "nothing was merged");
+    require!(!cluster.timeline().reversals().is_empty(), "the step of the clock is invisible");
+    Ok(())
+}
+
+pub(crate) fn damage_after_gap(rng: &mut Rng) -> Outcome {
+    let mut cluster = aged(0, rng.next_u64());
+    cluster.bucket.condition = Condition::Down;
+    cluster.load(600, SECOND);
+    // The first attempts at a base fail, so it is later than the gap's mark.
+    cluster.bucket.condition = Condition::Full;
+    for _ in 0..2 {
+        cluster.load(rng.below(4), 10 * MINUTE);
+        cluster.elect(below(rng, MEMBERS));
+    }
+    cluster.bucket.condition = Condition::Healthy;
+    cluster.load(5, 6 * HOUR);
+    for is_known in [true, false] {
+        let timeline = cluster.timeline();
+        let [before, _after] = timeline.ranges()[..] else { return Err("the archive must have one gap".into()) };
+        require!(timeline.has_known_gap_after(before.last) == is_known, "the gap after {before} is misjudged");
+        cluster.lose("-last", 1);
+    }
+    Ok(())
+}
+
+pub(crate) fn damaged_fork(rng: &mut Rng) -> Outcome {
+    let seed = rng.next_u64();
+    let [mut original, mut copy] = [1, 2].map(|leader| {
+        let mut cluster = aged(0, seed);
+        (0..leader).for_each(|_| cluster.elect(leader));
+        cluster.load(6, 10 * SECOND);
+        cluster
+    });
+    let writer = original.names("/log/").pop().and_then(|it| it.rsplit('-').next()?.parse().ok()).ok_or("no writer")?;
+    original.lose(&format!("-{writer}"), 3 + below(rng, 3));
+    copy.bucket.objects.0.extend(original.bucket.objects.0);
+
+    let (timeline, objects) = (copy.timeline(), &mut copy.bucket.objects);
+    require!(forks(&timeline, objects)?.len() == 1, "a lost segment hides the fork");
+    let error = restore(&timeline.branch(writer), Target::Latest, objects, &mut SimBackends::new(Rng::new(0), 1)).err();
+    require!(matches!(error, Some(ReadError::Unrestorable { .. })), "the end of a broken branch gives {error:?}");
+    Ok(())
+}
