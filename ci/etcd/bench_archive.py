@@ -34,7 +34,7 @@ def measure_round(directory: Path, is_archived: bool, options: argparse.Namespac
     """Returns the puts per second of a new cluster, and its microseconds of CPU time per put."""
     archive, server = directory / "archive", directory / "server"
     archive.mkdir(parents=True)
-    flags = [f"--archive={archive}"] if is_archived else []
+    flags = [f"--archive={archive}", f"--archive-recipients={options.recipients}"] if is_archived else []
     server.write_text(f'#!/bin/sh\nexec {shlex.join([os.environ["QUORATE_BIN"], *flags])} "$@"\n')
     server.chmod(0o755)
     command = [os.environ["QUORATE_LOAD_BIN"], "bench", f"--quorate={server}", f"--dir={directory}/data", "--members=3"]
@@ -150,6 +150,7 @@ def main() -> None:
     parser = argparse.ArgumentParser("ci/etcd/bench.sh archive", description=__doc__, formatter_class=formatter)
     parser.add_argument("--dir", type=Path, required=True, help=argparse.SUPPRESS)
     parser.add_argument("--parts", nargs="+", choices=PARTS, default=PARTS, help="the parts to run (default: all)")
+    parser.add_argument("--recipients", default="", help="public age keys, with which the puts are encrypted")
     for flag, default, meaning in (
         ("--runs", 5, "rounds of puts on each side"),
         ("--seconds", 5, "duration of a round"),

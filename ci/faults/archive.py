@@ -10,7 +10,7 @@ import time
 from datetime import UTC, datetime
 from pathlib import Path
 
-from archive_load import Load, read_state
+from archive_load import Load, read_export, read_state
 from archive_storage import LockedMinio, Storage
 from local_cluster import LocalCluster, encode, quoratectl
 from polling import wait
@@ -18,7 +18,7 @@ from polling import wait
 LOST_SECONDS_MAX = 10
 RETENTION_SECONDS = 60
 MERGED_SEGMENTS = 100
-PORT, PORT_FOR_READING = 2379, 2479
+PORT = 2379
 
 
 def timelines(objects: set[tuple[str, str]]) -> set[str]:
@@ -128,10 +128,7 @@ class Scenario:
         """Exports and restores a state, compares it with the writes up to its revision, and returns that revision."""
         self.snapshot.unlink(missing_ok=True)
         self.archive("export", self.snapshot, *flags)
-        with LocalCluster(self.tmp / "reader", 1, PORT_FOR_READING) as reader:
-            reader.restore(self.snapshot)
-            reader.start()
-            revision, state = reader.members[0].revision(), read_state(reader.members[0])
+        revision, state = read_export(self.snapshot)
         assert state == self.load.state_at(revision), f"the export with {flags} has wrong data at revision {revision}"
         return revision
 

@@ -1,14 +1,16 @@
-"""The client of ci/faults/archive.py. It knows the exact state at each revision, even if some replies are lost."""
+"""The client of ci/faults/archive.sh. It knows the exact state at each revision, even if some replies are lost."""
 
 import math
 import random
 import threading
 import time
 from dataclasses import dataclass
+from pathlib import Path
 
 from local_cluster import LocalCluster, Member, encode
 from polling import wait
 
+PORT_FOR_READING = 2479
 KEYS = 200
 PAUSE = 0.05
 CALL_TIMEOUT = 3
@@ -20,6 +22,14 @@ State = dict[str, tuple[str, int]]
 def read_state(member: Member) -> State:
     reply = member.call("kv/range", {"key": encode("\0"), "range_end": encode("\0")})
     return {it["key"]: (it.get("value", ""), int(it["mod_revision"])) for it in reply.get("kvs", [])}
+
+
+def read_export(snapshot: Path) -> tuple[int, State]:
+    """Restores a snapshot file as a member of its own, and returns its revision and its keys."""
+    with LocalCluster(snapshot.with_name("reader"), 1, PORT_FOR_READING) as reader:
+        reader.restore(snapshot)
+        reader.start()
+        return reader.members[0].revision(), read_state(reader.members[0])
 
 
 @dataclass
