@@ -159,7 +159,7 @@ def delete_and_restore(manual: Manual, words: dict[str, str], is_stuck: bool) ->
 
     assert step("stop-controllers").endswith("stopped")
     others = {path: items(path) for path in [*SIMILAR, VOLUMES]}
-    words = words | {"5120": step("find-deletion")}
+    words = words | {"5120..5391": step("find-deletion")}
     step("plan")
     result = step("apply")
     print(*(line for line in result.splitlines() if "/events/" not in line), sep="\n")
@@ -176,6 +176,20 @@ def delete_and_restore(manual: Manual, words: dict[str, str], is_stuck: bool) ->
     )
 
 
+def keep_recreated(manual: Manual, words: dict[str, str]) -> None:
+    """A deployment tool has created the namespace and one object again before the runbook starts."""
+    call(f"{SHOP}/configmaps/stuck", {"metadata": {"name": "stuck"}}, "PUT")
+    call(SHOP, method="DELETE")
+    wait("the namespace is gone", lambda: "shop" not in items(f"{CORE}/namespaces"))
+    create(f"{CORE}/namespaces", "shop")
+    recreated = create(f"{SHOP}/configmaps", "db")
+    shell(manual.step("stop-controllers", words), Path())
+    revisions = shell(manual.step("find-deletion", words), Path()).strip()
+    shell(manual.step("apply", words | {"5120..5391": revisions}), Path())
+    assert call(f"{SHOP}/configmaps/db") == recreated and "db" in items(f"{SHOP}/secrets")
+    print("ok: an object that was created again stays, and the others return")
+
+
 def restore_namespace(manual: Manual, quoratectl: str, archive: Path) -> None:
     define("carts", "Cart", "Namespaced")
     define("shop", "Store", "Cluster")
@@ -186,4 +200,5 @@ def restore_namespace(manual: Manual, quoratectl: str, archive: Path) -> None:
     delete_and_restore(manual, words, is_stuck=False)
     # The last hour now includes the first deletion.
     delete_and_restore(manual, words | {"1 hour ago": f"{time.time():.3f}"}, is_stuck=True)
+    keep_recreated(manual, words | {"1 hour ago": f"{time.time():.3f}"})
     manual.check_all_used()
