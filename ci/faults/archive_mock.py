@@ -63,7 +63,7 @@ class Request(http.server.BaseHTTPRequestHandler):
         self.is_put, self.is_virtual = self.command == "PUT", self.headers["Host"].startswith("backups.")
         self.key = urllib.parse.unquote(url.path).removeprefix("" if self.is_virtual else "/backups").removeprefix("/")
         self.query = dict(urllib.parse.parse_qsl(url.query))
-        self.region = self.headers["Authorization"].split("/")[2]
+        self.region = self.headers.get("Authorization", "//").split("/")[2]
         if refusal := self.server.rule(self):
             self.server.refused.append((self.command, self.key))
             status, code = str(refusal).split()
@@ -81,4 +81,4 @@ class Request(http.server.BaseHTTPRequestHandler):
         else:
             self.reply(404, b"<Error><Code>NoSuchKey</Code></Error>")
 
-    do_GET = do_PUT = do_DELETE = serve
+    do_GET = do_POST = do_PUT = do_DELETE = serve

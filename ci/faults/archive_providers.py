@@ -182,6 +182,16 @@ def cold_objects_are_requested_once() -> None:
     assert len(setup.bucket.refused) == len(set(setup.bucket.refused)), setup.bucket.refused
 
 
+def a_pods_token_goes_to_the_private_server() -> None:
+    (TMP / "token").write_text("token")
+    role = f"AWS_ACCESS_KEY_ID= AWS_SECRET_ACCESS_KEY= AWS_ROLE_ARN=role AWS_WEB_IDENTITY_TOKEN_FILE={TMP}/token"
+    for name in ("AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL=https://localhost:1 AWS_ENDPOINT_URL_STS"):
+        variables = f"{role} AWS_CA_BUNDLE={TMP}/tls.crt {name}=https://s3.test:PORT"
+        setup = Setup(Case("", lambda _: DENIED, SECURE, variables))
+        output = setup.run("archive", "list", setup.url, "--archive-instance-role", code=1)
+        assert any(method == "POST" for method, _ in setup.bucket.refused), output
+
+
 def doctor_reports_failures_while_changes_are_uploaded() -> None:
     setup = Setup(Case("", no_deletion))
     with setup.member("--archive-retention=1s") as member:
@@ -216,7 +226,11 @@ def main() -> None:
     subprocess.run(["openssl", *request.split(), *files], cwd=TMP, check=True, capture_output=True)
     word = " ".join(sys.argv[1:])
     cases = [case for case in WORKING + FAILING if word in case.name]
-    tests = [cold_objects_are_requested_once, doctor_reports_failures_while_changes_are_uploaded]
+    tests = [
+        cold_objects_are_requested_once,
+        a_pods_token_goes_to_the_private_server,
+        doctor_reports_failures_while_changes_are_uploaded,
+    ]
     tests = [test for test in tests if word in test.__name__]
     assert cases or tests, f"no test's name contains {word!r}"
     for case in cases:

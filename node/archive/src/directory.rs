@@ -1,6 +1,6 @@
 //! Stores objects as files that only their owner can read. `object_store` cannot set those permissions.
 
-use std::collections::BinaryHeap;
+use std::collections::{BTreeSet, BinaryHeap};
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -30,11 +30,13 @@ pub(crate) struct Directory {
     must_exist: AtomicBool,
     /// Keeps a put from using a directory that another thread has created but not yet synced.
     creating: Mutex<()>,
+    /// The files that are being read. Retries for one that hangs would otherwise use up all threads.
+    reading: Mutex<BTreeSet<PathBuf>>,
 }
 
 impl Directory {
     pub(crate) fn new(root: PathBuf) -> Self {
-        Self { root, must_exist: AtomicBool::new(false), creating: Mutex::default() }
+        Self { root, must_exist: AtomicBool::new(false), creating: Mutex::default(), reading: Mutex::default() }
     }
 
     pub(crate) fn require_root(&self) {
@@ -53,7 +55,7 @@ impl Directory {
         let path = self.root.join(name);
         let (verb, result) = match action {
             Action::Put(_, frame) => ("write", self.put(&path, frame).map(|()| Reply::Done)),
-            Action::Get(_) => ("read", if_exists(read(&path)).map(Reply::Object)),
+            Action::Get(_) => ("read", if_exists(self.get(&path)).map(Reply::Object)),
             Action::List(_) => ("list", self.list(name, "", usize::MAX).map(Reply::Names)),
             Action::Page { after, limit, .. } => ("list", self.list(name, after, *limit).map(Reply::Names)),
             Action::Delete(_) => ("delete", if_exists(fs::remove_file(&path)).map(|_| Reply::Done)),
@@ -62,6 +64,16 @@ impl Directory {
             is_permanent: matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::IsADirectory),
             ..format!("cannot {verb} {}: {error}", path.display()).into()
         })
+    }
+
+    fn get(&self, path: &Path) -> io::Result<Bytes> {
+        let reading = || self.reading.lock().expect("no holder panics");
+        if !reading().insert(path.to_owned()) {
+            return Err(io::Error::other("an earlier read of this file has not returned"));
+        }
+        let result = read(path);
+        reading().remove(path);
+        result
     }
 
     fn put(&self, path: &Path, frame: &[u8]) -> io::Result<()> {

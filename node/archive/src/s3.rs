@@ -22,8 +22,11 @@ use crate::http::Transport;
 use crate::location::{Checksum, S3Address};
 use crate::threads::Threads;
 
-/// The variables with which EKS and ECS assign a role. Without them, the role is that of the EC2 instance.
-const ROLE_VARIABLES: [(&str, AmazonS3ConfigKey); 5] = [
+/// The variables with which EKS and ECS assign a role. Without them, the role is that of the EC2 instance. Of two variables
+/// for one setting, the later one counts.
+const ROLE_VARIABLES: [(&str, AmazonS3ConfigKey); 7] = [
+    ("AWS_ENDPOINT_URL", AmazonS3ConfigKey::StsEndpoint),
+    ("AWS_ENDPOINT_URL_STS", AmazonS3ConfigKey::StsEndpoint),
     ("AWS_ROLE_ARN", AmazonS3ConfigKey::RoleArn),
     ("AWS_WEB_IDENTITY_TOKEN_FILE", AmazonS3ConfigKey::WebIdentityTokenFile),
     ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", AmazonS3ConfigKey::ContainerCredentialsRelativeUri),

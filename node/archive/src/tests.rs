@@ -229,3 +229,17 @@ async fn s3_requests_use_the_current_keys_and_are_made_once() {
     assert!(head.contains("\r\ncontent-md5: ") && head.contains("content-md5;"), "the checksum is not signed: {head}");
     tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut Vec::new())).await.unwrap().unwrap();
 }
+
+#[tokio::test]
+async fn a_file_that_hangs_does_not_block_other_requests() {
+    let root = tempfile::tempdir().unwrap();
+    assert!(std::process::Command::new("mkfifo").arg(root.path().join("hangs")).status().unwrap().success());
+    // While the pipe has a writer, each read waits.
+    let _writer = File::options().read(true).write(true).open(root.path().join("hangs")).unwrap();
+    let bucket = Bucket::open(&location(root.path()), &Access::default()).unwrap();
+    for _ in 0..THREADS_MAX {
+        let _ = tokio::time::timeout(Duration::from_millis(100), bucket.run(Action::Get("hangs".into()))).await;
+    }
+    let reply = tokio::time::timeout(TIMEOUT, bucket.run(Action::Put("other".into(), "object".into()))).await;
+    assert!(matches!(reply, Ok(Reply::Done)), "{reply:?}");
+}
