@@ -151,9 +151,10 @@ calls! {
 impl Client {
     /// Has the leader do `job` on its archive, and waits for the result.
     pub(crate) async fn archive_job(&self, job: Job) -> Result<JobResponse, Status> {
-        self.call(Kind::Write, JobRequest {}, |attempt, request| async move {
+        let time = if let Job::Expire(time) = job { time.0 } else { 0 };
+        self.call(Kind::Write, JobRequest { time }, |attempt, request| async move {
             let mut client = ArchiveClient::new(attempt);
-            if job == Job::Expire { client.archive_expire(request).await } else { client.archive_base(request).await }
+            if job == Job::Base { client.archive_base(request).await } else { client.archive_expire(request).await }
         })
         .await
     }

@@ -54,7 +54,7 @@ pub(super) struct Archive {
 
 impl Archive {
     /// Checks the URL and the flags. It does not read anything yet.
-    pub(super) fn open(url: &str, args: &Args) -> Result<Self> {
+    fn open(url: &str, args: &Args) -> Result<Self> {
         let (location, access) = settings(url, args)?;
         let (timeline, writer) = (id(args, TIMELINE.name)?, id(args, WRITER.name)?);
         let (has_keys, locked) = (access.identity_file.is_some(), BTreeSet::new());
@@ -91,9 +91,10 @@ impl Archive {
 
     fn choose(&self, all: &[Timeline]) -> Result<Timeline> {
         let selected = self.select(all)?;
-        let mut restorable = selected.iter().filter(|timeline| is_restorable(timeline));
+        let mut restorable =
+            selected.iter().filter(|timeline| is_restorable(timeline) || timeline.listing_error().is_some());
         let problem = match (restorable.next(), restorable.next()) {
-            (Some(only), None) => return Ok(only.clone()),
+            (Some(only), None) => return only.listing_error().map_or(Ok(only.clone()), |it| Err(Failure::error(it))),
             (None, _) if all.is_empty() => return Err(Failure::error(self.emptiness())),
             (None, _) => "nothing can be restored, because there is no complete base",
             _ => {
@@ -138,8 +139,41 @@ impl Source for Archive {
 
     fn expect(&mut self, names: Vec<String>) {
         self.expected = self.read + names.len() as u64;
-        self.progress.get_or_insert_with(|| Progress::counting(0, "objects")).set_total(self.expected);
+        if names.is_empty() {
+            self.progress = None;
+        } else {
+            self.progress.get_or_insert_with(|| Progress::counting(0, "objects")).set_total(self.expected);
+        }
         self.download.expect(names);
+    }
+}
+
+/// The archive that `--archive` names. It is opened at its first use and only once, because a key file may be a pipe.
+pub(super) struct LazyArchive<'a> {
+    args: &'a Args,
+    opened: Option<Archive>,
+}
+
+impl<'a> LazyArchive<'a> {
+    pub(super) fn new(args: &'a Args) -> Self {
+        Self { args, opened: None }
+    }
+
+    pub(super) fn is_given(&self) -> bool {
+        self.args.is_given("archive")
+    }
+
+    pub(super) fn open(&mut self) -> Result<&mut Archive> {
+        let archive = self.opened.take().map_or_else(|| Archive::open(self.args.string("archive"), self.args), Ok)?;
+        Ok(self.opened.insert(archive))
+    }
+}
+
+impl Drop for LazyArchive<'_> {
+    fn drop(&mut self) {
+        if let Some(archive) = self.opened.take() {
+            tokio::task::block_in_place(|| drop(archive));
+        }
     }
 }
 

@@ -62,8 +62,9 @@ pub(super) async fn history(context: &Context) -> Result<()> {
         try_write_stdout(change_line(context, change).as_bytes())
     };
     let span = if args.is_given(ARCHIVE.name) || period.has_times() {
-        let span = period.resolve(args, &history, true).await?;
-        Span { base: block_in_place(|| archived::list(args, &history, &period, span, &mut print))?, ..span }
+        let archive = &mut archive::LazyArchive::new(args);
+        let span = period.resolve(archive, &history, true).await?;
+        Span { base: block_in_place(|| archived::list(archive, &history, &period, span, &mut print))?, ..span }
     } else {
         let span = retained(&history, period.revisions).await?;
         // A compaction keeps the version that was current, but a watch does not deliver it.

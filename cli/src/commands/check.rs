@@ -13,9 +13,10 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::client::{Client, Config};
-use crate::commands::{Context, kv};
+use crate::commands::Context;
 use crate::failure::{Failure, Result, rpc_error, status_text};
 use crate::flags::Flag;
+use crate::key_range::prefix_range;
 use crate::print::write_stdout;
 use crate::progress::Progress;
 use crate::signals::{end_by, interrupted};
@@ -149,7 +150,7 @@ async fn resident_bytes(client: &Client, when: &str) -> Result<f64> {
 
 /// Fails if `prefix` already has keys, because the cleanup deletes all keys with that prefix.
 async fn refuse_used(client: &Client, prefix: &str, deletion: impl Fn(&str) -> String) -> Result<()> {
-    let (key, range_end) = kv::prefix_range(prefix.as_bytes());
+    let (key, range_end) = prefix_range(prefix.as_bytes());
     let request = RangeRequest { key, range_end, limit: 1, keys_only: true, ..Default::default() };
     match client.range(request).await?.kvs.is_empty() {
         true => Ok(()),
@@ -164,7 +165,7 @@ async fn refuse_used(client: &Client, prefix: &str, deletion: impl Fn(&str) -> S
 async fn clean_up(context: &Context, client: &Client, prefix: &str) -> Result<()> {
     let config = Config { command_timeout: Some(CLEANUP), ..client.config().clone() };
     let client = Client::create(config)?;
-    let (key, range_end) = kv::prefix_range(prefix.as_bytes());
+    let (key, range_end) = prefix_range(prefix.as_bytes());
     let deleted = client.delete_range(DeleteRangeRequest { key, range_end, prev_kv: false }).await;
     let deleted = deleted.map_err(|status| {
         let why = status_text(&status);

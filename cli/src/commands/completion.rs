@@ -14,11 +14,12 @@ use quorate_api::etcdserverpb::{
 use crate::client::Client;
 use crate::commands::definition::{ALL_FORMATS, Argument};
 use crate::commands::find::{Found, find};
-use crate::commands::{Context, Program, Tool, environment, help, kv};
+use crate::commands::{Context, Program, Tool, environment, help};
 use crate::escape;
 use crate::failure::Result;
 use crate::flags::{Args, Flag, Kind, Word};
 use crate::global;
+use crate::key_range::prefix_range;
 use crate::print::write_stdout;
 
 /// Each shell's name, startup file and script. A comment in the script shows how to load it.
@@ -215,7 +216,7 @@ async fn ask<F: Future<Output = Option<Vec<(String, String)>>>>(
 
 async fn keys(client: Client, prefix: &str) -> Option<Vec<(String, String)>> {
     const KEYS_MAX: i64 = 50;
-    let (key, range_end) = kv::prefix_range(prefix.as_bytes());
+    let (key, range_end) = prefix_range(prefix.as_bytes());
     let range =
         RangeRequest { key, range_end, limit: KEYS_MAX, serializable: true, keys_only: true, ..Default::default() };
     let found = client.range(range).await.ok()?.kvs;

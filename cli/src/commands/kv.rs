@@ -10,7 +10,7 @@ use crate::commands::Context;
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::go;
-use crate::key_range::prefix_end;
+use crate::key_range::prefix_range;
 use crate::print::{Format, Printer};
 use crate::script::{INPUT_MAX, read_value};
 use crate::terminal::is_read_on;
@@ -222,14 +222,6 @@ fn keys(args: &Args, command: &str) -> Result<(Bytes, Bytes)> {
             "{command} command needs one argument as key and an optional argument as range_end"
         ))),
     }
-}
-
-/// The range of all keys that begin with `key`.
-pub(super) fn prefix_range(key: &[u8]) -> (Bytes, Bytes) {
-    if key.is_empty() {
-        return (Bytes::from_static(b"\0"), Bytes::from_static(b"\0"));
-    }
-    (Bytes::copy_from_slice(key), Bytes::from(prefix_end(key)))
 }
 
 #[cfg(test)]

@@ -16,10 +16,11 @@ use quorate_api::mvccpb::event::EventType;
 use self::destination::{Change, Destination, FENCE};
 use crate::cause::tell_why_waiting;
 use crate::client::{ANSWER_TIMEOUT, Client, Config};
-use crate::commands::{Context, GLOBAL_FLAGS, kv};
+use crate::commands::{Context, GLOBAL_FLAGS};
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::global;
+use crate::key_range::prefix_range;
 use crate::print::write_stdout;
 use crate::progress::Progress;
 use crate::prompt;
@@ -132,7 +133,7 @@ impl Mirror<'_> {
             return Err(Failure::bad_args(text));
         }
         let revision = if revision > 0 { revision } else { self.copy_keys(source).await? };
-        let (key, range_end) = kv::prefix_range(self.prefix.as_bytes());
+        let (key, range_end) = prefix_range(self.prefix.as_bytes());
         let (watcher, mut changes) = Watcher::start(source.clone());
         watcher.create(WatchCreateRequest { key, range_end, start_revision: revision + 1, ..Default::default() }).await;
         while let Some((_, response)) = changes.recv().await {
@@ -172,7 +173,7 @@ impl Mirror<'_> {
 
     /// Copies all keys as of one revision, which it returns.
     async fn copy_keys(&self, source: &Client) -> Result<i64> {
-        let (mut key, range_end) = kv::prefix_range(self.prefix.as_bytes());
+        let (mut key, range_end) = prefix_range(self.prefix.as_bytes());
         let mut revision = 0;
         loop {
             let request = RangeRequest {

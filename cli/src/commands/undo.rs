@@ -14,6 +14,7 @@ use std::path::Path;
 use self::plan::{Plan, Scope};
 use self::report::Report;
 use self::run::Run;
+use crate::commands::archive::LazyArchive;
 use crate::commands::changes::{self, Period};
 use crate::commands::{Context, archive};
 use crate::failure::{Failure, Result};
@@ -64,10 +65,11 @@ pub(super) async fn undo(context: &Context) -> Result<()> {
     let history = History::new(context.client()?, keys.clone());
     let (cluster, no_delete) = (history.head().await?.cluster_id, args.bool("no-delete"));
     let load = |path| file::load(path, |saved| objection(args, cluster, &keys, period.revisions, saved));
+    let archive = &mut LazyArchive::new(args);
     let (scope, saved) = match path.map(load).transpose()?.flatten() {
         Some((scope, plan)) => (scope, Some(plan)),
         None => {
-            let span = period.resolve(args, &history, false).await?;
+            let span = period.resolve(archive, &history, false).await?;
             (Scope { cluster, keys, span, times: TIMES.map(|flag| args.string(flag).to_owned()), no_delete }, None)
         }
     };
@@ -76,14 +78,14 @@ pub(super) async fn undo(context: &Context) -> Result<()> {
     }
     let unsaved = path.filter(|_| saved.is_none());
     let plan = match saved {
-        Some(plan) => resume(args, &history, &scope, plan).await?,
-        // Only a replay shows whether the times have come from this cluster's archive.
-        None if period.has_times() => archived::read(args, &history, &scope, None).await?,
-        None => read(args, &history, &scope).await?,
+        Some(plan) => resume(args, archive, &history, &scope, plan).await?,
+        None => read(archive, &history, &scope, period.last_dated(scope.span)).await?,
     };
     let progress = Progress::endless("checking for later changes");
     let mut run = Run::start(&history, plan, no_delete).await?;
-    if let Some(path) = unsaved {
+    // A saved plan would refuse the command with the corrected keys.
+    let hint = scope.keys.hint().filter(|_| run.plan.steps.is_empty());
+    if let Some(path) = unsaved.filter(|_| hint.is_none()) {
         file::save(path, &scope, &run.plan)?;
     }
     run.check_leases().await?;
@@ -93,15 +95,24 @@ pub(super) async fn undo(context: &Context) -> Result<()> {
     let is_kubernetes = is_namespace || run.plan.has_kubernetes_objects();
     // A Kubernetes client resumes a watch after the revision of its last event, so it would miss other objects of that revision.
     let max_keys = if is_kubernetes && !args.is_given("max-txn-ops") { 1 } else { max_keys };
+    if is_kubernetes && scope.keys.filter != Filter::All && run.plan.pending().next().is_some() {
+        eprintln!(
+            "Every kube-controller-manager must have stopped before the plan is made. Otherwise it may delete further \
+             objects, including restored ones."
+        );
+        if !is_namespace {
+            eprintln!(
+                "To restore a whole namespace, use --kubernetes-namespace, because no pattern matches all its keys."
+            );
+        }
+    }
     let is_applied = args.bool("apply");
     if is_applied {
         run.apply(max_keys).await.map_err(|failure| incomplete(failure, path.is_some() || args.is_given("archive")))?;
     }
     context.printer.show(&Report { plan: &run.plan, max_keys, is_applied })?;
-    if let Some(hint) = scope.keys.hint().filter(|_| run.plan.steps.is_empty()) {
+    if let Some(hint) = hint {
         eprintln!("{hint}");
-    } else if is_namespace && run.plan.pending().next().is_some() {
-        eprintln!("Stop every kube-controller-manager first. Otherwise it may delete restored objects again.");
     }
     Ok(())
 }
@@ -145,14 +156,20 @@ fn describe(Span { base, last }: Span) -> String {
     if base < last { format!("the revisions {}..{last}", base + 1) } else { "a period without changes".to_owned() }
 }
 
-/// Makes a new plan from the cluster's history, or else from the archive.
-async fn read(args: &Args, history: &History, scope: &Scope) -> Result<Plan> {
+/// Makes a new plan from the cluster's history, or else from the archive. The revision `dated` has come from a time.
+async fn read(archive: &mut LazyArchive<'_>, history: &History, scope: &Scope, dated: Option<i64>) -> Result<Plan> {
+    if let Some(checked) = dated
+        && history.retained(scope.span.base).await?.base == scope.span.base
+    {
+        // Only a replay shows whether the time has come from this cluster's archive. Later changes need not be there.
+        archived::read(archive, history, scope, Some(Plan { steps: Vec::new(), checked })).await?;
+    }
     match history.retained(scope.span.base).await?.base {
         oldest if oldest == scope.span.base => {
             let _progress = Progress::endless("reading the history");
             Plan::read(history, scope.span).await
         }
-        _ if args.is_given("archive") => archived::read(args, history, scope, None).await,
+        _ if archive.is_given() => archived::read(archive, history, scope, None).await,
         oldest => Err(Failure::error(format!(
             "the history up to revision {oldest} has been compacted, so older values exist only in backups. If the \
              cluster has an archive, add --archive URL"
@@ -161,7 +178,13 @@ async fn read(args: &Args, history: &History, scope: &Scope) -> Result<Plan> {
 }
 
 /// Prepares a saved plan for a cluster that may have been compacted since.
-async fn resume(args: &Args, history: &History, scope: &Scope, mut plan: Plan) -> Result<Plan> {
+async fn resume(
+    args: &Args,
+    archive: &mut LazyArchive<'_>,
+    history: &History,
+    scope: &Scope,
+    mut plan: Plan,
+) -> Result<Plan> {
     let (head, checked) = (history.head().await?.revision, plan.checked);
     if head < checked {
         return Err(Failure::error(format!(
@@ -169,8 +192,8 @@ async fn resume(args: &Args, history: &History, scope: &Scope, mut plan: Plan) -
         )));
     }
     if !history.is_retained(checked).await? {
-        if args.is_given("archive") {
-            return archived::read(args, history, scope, Some(plan)).await;
+        if archive.is_given() {
+            return archived::read(archive, history, scope, Some(plan)).await;
         }
         let _progress = Progress::endless("reading the keys");
         plan.skip_to(history, head).await?;

@@ -11,10 +11,11 @@ use quorate_api::mvccpb::Event;
 use tokio::sync::mpsc;
 
 use crate::child::{exit_text, start_text};
-use crate::commands::{Context, kv};
+use crate::commands::Context;
 use crate::escape::report;
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
+use crate::key_range::prefix_range;
 use crate::print::{WatchEvents, type_name, write_stdout};
 use crate::script::{self, INPUT_MAX, Script};
 use crate::watcher::Watcher;
@@ -154,7 +155,7 @@ fn wanted(args: &Args, vars: &BTreeMap<String, String>) -> Result<Wanted> {
     };
     let (key, range_end) = match args.bool("prefix") {
         true if words.len() == 2 || !end.is_empty() => return Err(Failure::bad_args(PREFIX_WITH_END)),
-        true => kv::prefix_range(key),
+        true => prefix_range(key),
         false => (Bytes::copy_from_slice(key), Bytes::copy_from_slice(end)),
     };
     let request = WatchCreateRequest {

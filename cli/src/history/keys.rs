@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::escape;
 use crate::failure::{Failure, Result};
-use crate::key_range::prefix_end;
+use crate::key_range::prefix_range;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Keys {
@@ -62,8 +62,7 @@ impl Keys {
     pub(crate) fn range(&self) -> (Bytes, Bytes) {
         match self.filter {
             Filter::Exact => (self.prefix.clone(), Bytes::new()),
-            _ if self.prefix.is_empty() => (Bytes::from_static(b"\0"), Bytes::from_static(b"\0")),
-            _ => (self.prefix.clone(), prefix_end(&self.prefix).into()),
+            _ => prefix_range(&self.prefix),
         }
     }
 

@@ -223,6 +223,19 @@ fn each_missing_segment_is_reported_and_never_gives_wrong_data() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lost_timeline_is_reported_beside_that_of_an_empty_cluster() {
+    let golden = Golden::new();
+    fs::remove_dir_all(golden.path("archive").join(TIMELINE)).unwrap();
+    let flag = format!("--archive={}", golden.path("archive").display());
+    let mut server = Server::start_with(golden.0.path(), "unix", &[flag]).await;
+    assert_eq!(run(&server.endpoint, &["archive", "base"]).0, Some(0));
+    server.stop().await;
+    let (is_ok, _, error) = golden.run("archive verify archive");
+    assert!(!is_ok && error.contains("the newest state, revision 12 "), "{error}");
+    assert!(golden.run("archive export archive out.db").2.contains(&format!("{TIMELINE} has no complete base")));
+}
+
 #[test]
 fn mistakes_are_explained() {
     let golden = Golden::new();

@@ -215,8 +215,12 @@ fn patterns_and_namespaces_select_only_their_keys(shell: Shell) {
             assert_eq!(listed(&format!("{command} {selection}")), expected, "{command} {selection}");
         }
     }
-    assert!(shell.run("undo /r/*/other/ --revisions=15").2.contains("add --pattern"));
-    shell.ok("undo /r --kubernetes-namespace=shop --revisions=15 --apply");
+    let directory = tempfile::tempdir().unwrap();
+    let forgetful = format!("undo /r/*/other/ --revisions=15 --plan={}/p", directory.path().display());
+    assert!(shell.run(&forgetful).2.contains("add --pattern"));
+    assert!(shell.ok(&format!("{forgetful} --pattern")).contains("1 to restore"));
+    let (_, _, warning) = shell.run("undo /r --kubernetes-namespace=shop --revisions=15 --apply");
+    assert!(warning.contains("kube-controller-manager"), "{warning}");
     assert_eq!(shell.ok("history / --prefix --revisions=19.. --keys-only"), "19  created  /r/services/specs/shop/db\n");
 }
 

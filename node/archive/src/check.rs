@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use quorate_member::archive::{Action, Reply};
+use quorate_member::archive::{Action, Reply, timeout_for};
 use tokio::time::{sleep, timeout};
 
 use crate::bucket::{Bucket, OpenError, Storage};
@@ -16,9 +16,6 @@ use crate::fault::Fault;
 use crate::location::{Location, Place};
 use crate::threads::Threads;
 
-/// The time that members allow for a request, and for each of its bytes.
-const TIMEOUT: Duration = Duration::from_secs(5);
-const TIME_PER_BYTE: Duration = Duration::from_micros(10);
 /// The pauses before the retries. Some providers accept only one write per second to an object.
 const BACKOFF: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(1)];
 /// The size of a merged segment.
@@ -107,7 +104,7 @@ impl Check {
                           endpoint's host name includes the bucket, add style=virtual to the URL";
             if self.note("list in order", result, advice).is_some()
                 && let Storage::S3(s3) = &self.bucket.storage
-                && timeout(TIMEOUT, s3.ignores_offset("log", "log/3")).await == Ok(true)
+                && timeout(timeout_for(0), s3.ignores_offset("log", "log/3")).await == Ok(true)
             {
                 let advice = "keep the retention short, because each listing reads all names";
                 let problem = Some(("the server ignores start-after".to_owned(), advice));
@@ -134,7 +131,7 @@ impl Check {
                 let _ = created.iter().skip(1).try_for_each(std::fs::remove_dir);
                 Ok(())
             };
-            let _ = timeout(TIMEOUT, Threads::new().run(remove)).await;
+            let _ = timeout(timeout_for(0), Threads::new().run(remove)).await;
             self.steps
         })
     }
@@ -155,7 +152,7 @@ impl Check {
     }
 
     async fn request(&self, action: Action, bytes: usize) -> Result<Reply, Fault> {
-        let (limit, mut pauses) = (TIMEOUT + TIME_PER_BYTE * bytes as u32, BACKOFF.into_iter());
+        let (limit, mut pauses) = (timeout_for(bytes), BACKOFF.into_iter());
         let late = |_| Err(Fault::from(format!("the storage has not answered within {limit:.0?}")));
         loop {
             match (timeout(limit, self.bucket.attempt(action.clone())).await.unwrap_or_else(late), pauses.next()) {

@@ -31,7 +31,7 @@ pub use archiver::{Archiver, Order, Report};
 pub use backlog::Backlog;
 pub use catalog::{Range, Target, Timeline};
 pub(crate) use head::forced_boot;
-pub use lane::{Action, Reply, Request, Ticket};
+pub use lane::{Action, Reply, Request, Ticket, timeout_for};
 pub use object::{Id, Point, WallTime, ciphertext_of, holds_data, wrap_ciphertext};
 pub use reader::{
     Fork, Problem, ReadError, Source, forks, read_timelines, restore, restore_observed, state_at, verify,

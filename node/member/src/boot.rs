@@ -247,20 +247,22 @@ pub fn start<S: Storage>(
     options: StartOptions,
     report: &mut dyn FnMut(StartEvent),
 ) -> Result<Started<S::Disk, S::Backends>, BootError> {
-    start_within(storage, options, u64::MAX, report)
+    start_within(storage, options, u64::MAX, false, report)
 }
 
 /// Starts a member as [`start`] does, but with a [memory limit](quorate_core::raft::eviction) for its log. The caller must
-/// carry out the driver's [reads of the log](crate::driver::io::Effects::log_reads).
+/// carry out the driver's [reads of the log](crate::driver::io::Effects::log_reads). If the member `is_archived`, each
+/// forced start begins a new timeline.
 #[doc(hidden)]
 pub fn start_within<S: Storage>(
     storage: &mut S,
     options: StartOptions,
     log_memory_bytes: u64,
+    is_archived: bool,
     report: &mut dyn FnMut(StartEvent),
 ) -> Result<Started<S::Disk, S::Backends>, BootError> {
     let has_asked = options.boot.active_configs.is_some();
-    recover(storage, options, log_memory_bytes, report).map_err(|error| match error {
+    recover(storage, options, log_memory_bytes, is_archived, report).map_err(|error| match error {
         error if error.may_be_restored() && !has_asked => BootError::AskOthers(Box::new(error)),
         error => error,
     })
@@ -270,6 +272,7 @@ fn recover<S: Storage>(
     storage: &mut S,
     options: StartOptions,
     log_memory_bytes: u64,
+    is_archived: bool,
     report: &mut dyn FnMut(StartEvent),
 ) -> Result<Started<S::Disk, S::Backends>, BootError> {
     let mut options = options;
@@ -344,7 +347,7 @@ fn recover<S: Storage>(
         // These commands need their own boot ID, because the replica also numbers its proposals from 1. The spare
         // incarnation is random at every start, and unused because the log already exists.
         let boot_id = crate::archive::forced_boot(BootId(boot.incarnation.0));
-        let others = go_on_alone(&mut opened, &applier.members(), applier.applied(), own, boot_id)?;
+        let others = go_on_alone(&mut opened, &applier.members(), applier.applied(), own, boot_id, is_archived)?;
         report(StartEvent::Forced(others));
     }
     let OpenedLog { wal, recovered, result } = opened;

@@ -11,8 +11,8 @@ use quorate_core::rng::Rng;
 use quorate_core::{Incarnation, LogIndex, NodeId, Term, watch};
 use quorate_member::applier::{Config, Slices};
 
-use super::archive::scenes;
 use super::Body::{CoveredBy, OnStore, Plain};
+use super::archive::scenes;
 use super::{Test, below};
 
 mod admission;
@@ -60,6 +60,10 @@ pub(super) const TESTS: &[Test] = tests! {
     "member/archive-gaps" => Plain(scenes::damage_after_gap),
     /// Damage hides neither a fork nor the end of one of its sides.
     "member/archive-forks" => Plain(scenes::damaged_fork),
+    /// `archive expire` deletes nothing early if only one of the two clocks is ahead.
+    "member/archive-orders" => Plain(scenes::order_with_wrong_clock),
+    /// A timeline that cannot be listed does not block the others.
+    "member/archive-listing" => Plain(scenes::unlistable_timeline),
     /// The driver does not spin while it waits for its peers.
     "member/deadlines" => Plain(startup::deadlines),
     /// Learners and diverged members refuse the right calls, and oversized or overlapping requests are refused.

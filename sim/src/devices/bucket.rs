@@ -47,7 +47,7 @@ pub(crate) enum Condition {
     Inconsistent,
 }
 
-/// The stored objects by name, and the names of those that are listed but cannot be read.
+/// The stored objects by name, and the names of the objects and directories that exist but cannot be read.
 #[derive(Clone, Default)]
 pub(crate) struct Objects(pub(crate) BTreeMap<String, Bytes>, pub(crate) BTreeSet<String>);
 
@@ -59,7 +59,7 @@ impl Objects {
 
 impl Source for Objects {
     fn list(&mut self, directory: &str) -> Result<Vec<String>, String> {
-        Ok(self.names(directory))
+        if self.1.contains(directory) { Err("permission denied".into()) } else { Ok(self.names(directory)) }
     }
 
     fn get(&mut self, name: &str) -> Result<Option<Bytes>, String> {
@@ -109,9 +109,7 @@ impl Bucket {
             (Condition::Unmounted, _) if lists_timeline || matches!(action, Action::List(_)) => (0, Fate::FindsNothing),
             (Condition::Down | Condition::Unmounted, _) | (Condition::Flaky, 0) => (0, Fate::Fails),
             (Condition::Locked, _) if matches!(action, Action::Delete(_)) => (0, Fate::Fails),
-            (Condition::LockedFrom(index), _)
-                if matches!(action, Action::Delete(name) if name.rsplit('/').next() >= Some(&format!("{index:020}"))) =>
-            {
+            (Condition::LockedFrom(index), _) if matches!(action, Action::Delete(name) if name.rsplit('/').next() >= Some(&format!("{index:020}"))) => {
                 (0, Fate::Fails)
             }
             (Condition::Unreadable(directory), _) if matches!(action, Action::Get(name) if name.contains(directory)) => {

@@ -86,7 +86,7 @@ impl Host<'_> {
             let machine = &self.env.machines[member];
             match Process::start_with(
                 &start,
-                false,
+                (false, false),
                 (&machine.disk, &machine.backends),
                 &mut rng.clone(),
                 machine.following.as_ref(),

@@ -109,7 +109,7 @@ pub(super) fn start_guest(
     let rng = &mut setup.stream(Stream::Process, place(id)).split(now);
     Process::start_with(
         &start,
-        options.is_some_and(|it| it.is_forced),
+        (options.is_some_and(|it| it.is_forced), false),
         (disk, backends),
         rng,
         options,

@@ -270,11 +270,9 @@ impl Oracles {
                 ranges.iter().filter(|it| Some(&it.last.index) > expired).count() as u64 <= oracle.gaps + 1;
             require!(is_reported, "{} gaps are reported, but the archive has {ranges:?}", oracle.gaps);
             let unmarked = ranges
-                .iter()
-                .rev()
-                .skip(1)
-                .find(|it| Some(&it.last.index) > expired && !timeline.has_known_gap_after(it.last));
-            require!(unmarked.is_none(), "the gap after {unmarked:?} looks like damage");
+                .windows(2)
+                .find(|it| Some(&it[0].last.index) > expired && !timeline.is_known_gap(it[0].last, it[1].first));
+            require!(unmarked.is_none(), "the gap between {unmarked:?} looks like damage");
             let reports = env.machines.iter().filter_map(|machine| machine.archive_report());
             for point in reports.filter(|it| it.timeline == Some(timeline.id())).filter_map(|it| it.restorable) {
                 let is_stored = ranges.iter().any(|range| range.last.index >= point.index);

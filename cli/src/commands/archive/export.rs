@@ -49,11 +49,11 @@ pub(crate) fn export(context: &Context) -> Result<()> {
     let all = archive.all_timelines()?;
     let timeline = archive.choose(&all)?;
     let is_chosen = archive.timeline.or(archive.writer).is_some();
-    if let Some(newer) = all.last().map(Timeline::id).filter(|id| !is_chosen && *id != timeline.id()) {
-        eprintln!(
-            "Warning: using timeline {}, because the newer timeline {newer} has no complete base.",
-            timeline.id()
-        );
+    for other in all.iter().filter(|other| !is_chosen && other.id() != timeline.id()) {
+        // The dates may be wrong, so an older timeline is named too.
+        let age = if end(other).map(|it| it.time) >= end(&timeline).map(|it| it.time) { "newer" } else { "other" };
+        let (used, other) = (timeline.id(), other.id());
+        eprintln!("Warning: using timeline {used}, because the {age} timeline {other} has no complete base.");
     }
 
     let directory = Path::new(file).parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -70,6 +70,11 @@ pub(crate) fn export(context: &Context) -> Result<()> {
 
     for doubt in doubts(&timeline, target, restored.point) {
         eprintln!("Warning: {doubt}.");
+    }
+    if let Some(problem) = restored.bypassed.first() {
+        eprintln!(
+            "Warning: {problem}. The export did not need that object, but it could hide a fork. Run \"archive verify\"."
+        );
     }
 
     // Another timeline may belong to an earlier restore, whose bumped revisions the same clients have seen.
@@ -97,10 +102,10 @@ pub(crate) fn doubts(timeline: &Timeline, target: Target, point: Point) -> Vec<S
         ));
     }
     let distance = |(from, _): &(Point, Point)| from.index.0.abs_diff(point.index.0);
-    if let Some((from, to)) = timeline.reversals().into_iter().min_by_key(distance).filter(|_| is_time) {
+    if let Some((from, to)) = timeline.clock_steps().into_iter().min_by_key(distance).filter(|_| is_time) {
         doubts.push(format!(
-            "a leader's clock was wrong, because the dates go back from {} to {} after revision {}. Check that revision \
-             {} is the one that you want",
+            "a leader's clock may have been wrong, because the dates jump from {} to {} after revision {}. Check that \
+             revision {} is the one that you want",
             from.time, to.time, from.revision, point.revision
         ));
     }

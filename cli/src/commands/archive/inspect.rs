@@ -2,10 +2,7 @@
 
 use quorate_member::archive::{self, Fork, Point, Problem, Range, Timeline};
 
-use super::{
-    Archive, CA_FILE, CREDENTIALS_FILE, IDENTITY_FILE, INSTANCE_ROLE, TIMELINE, WRITER, Workspace, failure,
-    is_restorable,
-};
+use super::{Archive, CA_FILE, CREDENTIALS_FILE, IDENTITY_FILE, INSTANCE_ROLE, TIMELINE, WRITER, Workspace, failure};
 use crate::commands::Context;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
@@ -43,8 +40,7 @@ pub(crate) fn verify(context: &Context) -> Result<()> {
         damaged.extend(damage.iter().filter(|it| !source.locked.contains(&it.name)).map(|it| format!("\n  {it}")));
         let mut findings = Findings::of(&intact, &damage);
         findings.problems.extend(archive::forks(&intact, &mut source).map_err(failure)?.iter().map(Fork::to_string));
-        // A leader may have created a head without learning of it, and its successor may have started another timeline.
-        if timeline.is_empty() && timelines.last().is_some_and(is_restorable) {
+        if timelines.last().is_some_and(|newest| is_stray_head(timeline, newest)) {
             eprintln!("Warning: timeline {0} has no objects. You can delete heads/{0}.", timeline.id());
             findings.problems.clear();
         }
@@ -71,6 +67,14 @@ pub(crate) fn verify(context: &Context) -> Result<()> {
         return Err(Failure::error(format!("the archive is incomplete:\n  {lines}\n{advice}")));
     }
     Ok(())
+}
+
+/// A leader may have created a head without learning of it, and its successor may have started the timeline `newest`. Any
+/// other head without objects shows that they are lost.
+fn is_stray_head(timeline: &Timeline, newest: &Timeline) -> bool {
+    let ends = timeline.lost_end().zip(newest.bases().next());
+    let precedes = ends.is_some_and(|(head, base)| head.index <= base.index && head.revision <= base.revision);
+    precedes && timeline.is_empty() && timeline.listing_error().is_none()
 }
 
 fn open(context: &Context) -> Result<(Archive, Vec<Timeline>)> {
@@ -103,13 +107,18 @@ impl Findings {
         let text = |point: Point| format!("revision {} ({})", point.revision, point.time);
         let mut known_gaps = Vec::new();
         for gap @ [before, after] in ranges.windows(2).map(|pair| [pair[0].last, pair[1].first]) {
-            let is_known = timeline.has_known_gap_after(before);
-            known_gaps.extend(is_known.then_some(gap));
-            let cause = if is_known { ", which is known: the cluster could not upload those changes" } else { "" };
+            let cause = if before.time > after.time {
+                ", where the dates go back: a clock was set, or the history has forked"
+            } else if timeline.is_known_gap(before, after) {
+                known_gaps.push(gap);
+                ", which is known: the cluster could not upload those changes"
+            } else {
+                ""
+            };
             problems.push(format!("there is a gap between {} and {}{cause}", text(before), text(after)));
         }
         if ranges.is_empty() {
-            problems.push("there is no complete base".to_owned());
+            problems.push(timeline.listing_error().unwrap_or("there is no complete base").to_owned());
         }
         problems.extend(timeline.lost_end().map(|end| format!("the newest state, {}, is not restorable", text(end))));
         Self { id: timeline.id().to_string(), ranges, bases: timeline.bases().collect(), problems, known_gaps }

@@ -1,9 +1,10 @@
 //! `archive base` and `archive expire`, which the cluster's leader carries out.
 
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 
 use quorate_api::quorate::archive::v1::JobResponse;
-use quorate_member::archive::Job;
+use quorate_member::archive::{Job, WallTime};
 use tonic::Code;
 
 use crate::commands::examine::{examine_all, only_cluster};
@@ -24,7 +25,8 @@ pub(crate) async fn base(context: &Context) -> Result<()> {
 
 /// `archive expire`.
 pub(crate) async fn expire(context: &Context) -> Result<()> {
-    let JobResponse { timeline, deleted, .. } = order(context, Job::Expire).await?;
+    let now = WallTime(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64);
+    let JobResponse { timeline, deleted, .. } = order(context, Job::Expire(now)).await?;
     context.printer.show(&Done {
         text: format!("Deleted {deleted} object{} from timeline {timeline}", if deleted == 1 { "" } else { "s" }),
         json: Object::new().string("timeline", &timeline).raw("deleted", deleted).build(),

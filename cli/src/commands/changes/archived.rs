@@ -18,10 +18,9 @@ use quorate_member::wire::response::key_value;
 use tokio::runtime::Handle;
 
 use super::period::Period;
-use crate::commands::archive::{Archive, Workspace, failure};
+use crate::commands::archive::{Archive, LazyArchive, Workspace, failure};
 use crate::escape;
 use crate::failure::{Failure, Result};
-use crate::flags::Args;
 use crate::history::{Change, History, Scan, Span, is_denied};
 use crate::print::stdout_failure;
 use crate::progress::Progress;
@@ -57,7 +56,13 @@ impl Lag {
 }
 
 /// Prints the changes of `span` until the cluster has all further ones, and returns the revision that it has reached.
-pub(super) fn list(args: &Args, history: &History, period: &Period, span: Span, print: &mut Print<'_>) -> Result<i64> {
+pub(super) fn list(
+    archive: &mut LazyArchive<'_>,
+    history: &History,
+    period: &Period,
+    span: Span,
+    print: &mut Print<'_>,
+) -> Result<i64> {
     // Only a replay shows whether the times have come from this cluster's archive.
     let (mut position, mut must_replay) = (span.base, period.has_times());
     while position < span.last {
@@ -65,7 +70,7 @@ pub(super) fn list(args: &Args, history: &History, period: &Period, span: Span, 
         if !std::mem::take(&mut must_replay) && oldest == position {
             break;
         }
-        let (mut archive, mut lag) = (Archive::open(args.string("archive"), args)?, Lag::new());
+        let (archive, mut lag) = (archive.open()?, Lag::new());
         let mut timeline = archive.only_timeline()?;
         while timeline.ranges().iter().all(|range| range.last.revision.0 < oldest) && lag.wait() {
             timeline = archive.only_timeline()?;
@@ -91,7 +96,7 @@ pub(super) fn list(args: &Args, history: &History, period: &Period, span: Span, 
 /// Prints the changes of `span`, which has no gap, as they are replayed.
 fn list_part(
     history: &History,
-    archive: Archive,
+    archive: &mut Archive,
     timeline: &Timeline,
     span: Span,
     print: &mut Print<'_>,
@@ -113,14 +118,14 @@ fn list_part(
             }
         }
     };
-    let result = replay_checked(history, UntilError { archive, error: &error }, timeline, span, &mut observe);
+    let result = replay_checked(history, &mut UntilError { archive, error: &error }, timeline, span, &mut observe);
     // A closed pipe ends the process, so it is reported only after the temporary store has been removed.
     error.get().map_or(result.map(drop), |error| Err(stdout_failure(error)))
 }
 
 /// Stops a replay once its output has failed, which the observer itself cannot do.
 struct UntilError<'a> {
-    archive: Archive,
+    archive: &'a mut Archive,
     error: &'a OnceCell<io::Error>,
 }
 
@@ -142,7 +147,7 @@ impl Source for UntilError<'_> {
 /// archive and the cluster must have the same keys there.
 pub(crate) fn replay_checked(
     history: &History,
-    mut source: impl Source,
+    source: &mut dyn Source,
     timeline: &Timeline,
     span: Span,
     observer: &mut Observer<'_>,
@@ -156,9 +161,9 @@ pub(crate) fn replay_checked(
         observer(view, rows, revisions);
     };
     let (since, target) = (Revision(span.base), Target::Revision(Revision(span.last)));
-    let restored = restore_observed(timeline, since, target, &mut source, &mut workspace.backends()?, &mut observe);
+    let restored = restore_observed(timeline, since, target, source, &mut workspace.backends()?, &mut observe);
+    source.expect(Vec::new());
     let restored = restored.map_err(failure)?;
-    drop(source);
 
     let _progress = Progress::endless("comparing the archive with the cluster");
     let (view, rows) = (restored.store.view(), restored.backend.snapshot());

@@ -5,7 +5,7 @@ use time::{Duration, OffsetDateTime};
 use tokio::task::block_in_place;
 
 use super::archived::Lag;
-use crate::commands::archive::{Archive, doubts, failure, parse_time};
+use crate::commands::archive::{Archive, LazyArchive, doubts, failure, parse_time};
 use crate::failure::{Failure, Result};
 use crate::flags::Args;
 use crate::history::{History, Revisions, Span};
@@ -54,6 +54,11 @@ impl Period {
         self.since.or(self.until).is_some()
     }
 
+    /// Returns the latest revision of `span` that has come from a time.
+    pub(crate) fn last_dated(&self, span: Span) -> Option<i64> {
+        self.until.map(|_| span.last).or(self.since.map(|_| span.base))
+    }
+
     /// Whether the same flags may select other revisions later.
     pub(crate) fn is_relative(&self) -> bool {
         self.since.is_some_and(|it| it.is_relative)
@@ -61,15 +66,20 @@ impl Period {
     }
 
     /// Finds the revisions. With `may_widen`, a `--since` that precedes the archive leaves the start open.
-    pub(crate) async fn resolve(&self, args: &Args, history: &History, may_widen: bool) -> Result<Span> {
-        if self.has_times() && !args.is_given("archive") {
+    pub(crate) async fn resolve(
+        &self,
+        archive: &mut LazyArchive<'_>,
+        history: &History,
+        may_widen: bool,
+    ) -> Result<Span> {
+        if self.has_times() && !archive.is_given() {
             return Err(Failure::bad_args(
                 "only the archive knows the time of a revision. Add --archive URL, or use --revisions",
             ));
         }
         let Revisions { first, last } = self.revisions;
         let head = history.head_including(first.max(last).unwrap_or(1)).await?;
-        let find = |moment: Moment, may_widen| block_in_place(|| moment.revision(args, head, may_widen));
+        let mut find = |moment: Moment, may_widen| block_in_place(|| moment.revision(archive.open()?, head, may_widen));
         let base = self.since.map_or(Ok(self.revisions.base()), |since| find(since, may_widen))?;
         let last = self.until.map(|until| find(until, false)).transpose()?.or(last);
         let (latest, newest) = (last.map_or(base, |last| last.max(base)), history.head().await?.revision);
@@ -102,15 +112,15 @@ impl Moment {
     }
 
     /// Returns the revision that was current at this time. `head` is the cluster's revision now.
-    fn revision(self, args: &Args, head: i64, may_widen: bool) -> Result<i64> {
+    fn revision(self, archive: &mut Archive, head: i64, may_widen: bool) -> Result<i64> {
         let Self { flag, time, .. } = self;
-        let (mut archive, mut lag) = (Archive::open(args.string("archive"), args)?, Lag::new());
+        let mut lag = Lag::new();
         loop {
             let timeline = archive.only_timeline()?;
             let ranges = timeline.ranges();
             let first = ranges.first().map(|range| range.first).filter(|first| may_widen && time < first.time);
             let last = ranges.last().map(|range| range.last).filter(|last| last.time < time);
-            let point = match (state_at(&timeline, time, &mut archive), first, last) {
+            let point = match (state_at(&timeline, time, archive), first, last) {
                 (Ok(point), ..) => point,
                 (Err(ReadError::Unrestorable { .. }), Some(first), None) => {
                     eprintln!("Warning: ignoring --{flag}, because the archive only starts at {}.", first.time);

@@ -22,7 +22,7 @@ const TASKS: [(&str, &str, &str); 6] = [
     ("base", "store or read a base in the archive", "check the free space, size limits and lifecycle rules"),
     ("listing", "open or list the archive", "check the URL, the credentials and the permissions"),
     ("head", "replace the archive's head", "allow the objects in heads/ to be replaced"),
-    ("merge", "merge the archive's small objects", "check the free space, and allow uploads of 32 MiB"),
+    ("merge", "merge the archive's small objects", "check the free space, and allow uploads and reads of 32 MiB"),
     ("deletion", "delete old objects from the archive", "allow deletions, or set --archive-retention 0"),
 ];
 const METRICS_TIMEOUT: Duration = Duration::from_secs(10);

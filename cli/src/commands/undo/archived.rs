@@ -15,18 +15,22 @@ use quorate_member::archive::Timeline;
 use tokio::task::block_in_place;
 
 use super::plan::{Plan, Scope, Step};
-use crate::commands::archive::{Archive, overview};
+use crate::commands::archive::{Archive, LazyArchive, overview};
 use crate::commands::changes::archived::{Lag, copy, detached, get, replay_checked};
 use crate::failure::{Failure, Result};
-use crate::flags::Args;
 use crate::history::{Change, Difference, History, Keys, Span, is_same};
 
 const REPLAYS_MAX: usize = 3;
 
 /// Makes the plan for `scope`, or brings the `saved` one up to a revision that the cluster still has.
-pub(super) async fn read(args: &Args, history: &History, scope: &Scope, mut saved: Option<Plan>) -> Result<Plan> {
+pub(super) async fn read(
+    archive: &mut LazyArchive<'_>,
+    history: &History,
+    scope: &Scope,
+    mut saved: Option<Plan>,
+) -> Result<Plan> {
     for _ in 0..REPLAYS_MAX {
-        match replay(args, history, scope, saved).await? {
+        match replay(archive, history, scope, saved).await? {
             ControlFlow::Break(plan) => return Ok(plan),
             ControlFlow::Continue(plan) => saved = Some(plan),
         }
@@ -38,12 +42,17 @@ pub(super) async fn read(args: &Args, history: &History, scope: &Scope, mut save
 
 /// Asks to continue if the cluster has compacted the plan's last revision meanwhile. The next replay is shorter, because it
 /// starts at a recent base.
-async fn replay(args: &Args, history: &History, scope: &Scope, saved: Option<Plan>) -> Result<ControlFlow<Plan, Plan>> {
+async fn replay(
+    archive: &mut LazyArchive<'_>,
+    history: &History,
+    scope: &Scope,
+    saved: Option<Plan>,
+) -> Result<ControlFlow<Plan, Plan>> {
     let span = saved.as_ref().map_or(scope.span, |plan| Span { base: plan.checked, last: plan.checked });
     let retained = history.retained(span.last).await?;
     block_in_place(|| {
-        let mut archive = Archive::open(args.string("archive"), args)?;
-        let (timeline, end) = find_overlap(&mut archive, span.base, retained)?;
+        let archive = archive.open()?;
+        let (timeline, end) = find_overlap(archive, span.base, retained)?;
         let mut collector = Collector::new(&scope.keys, span, saved.as_ref());
         let mut observe = |view: &View, rows: &dyn Rows, events| collector.observe(view, rows, events);
         let is_retained = replay_checked(history, archive, &timeline, Span { last: end, ..span }, &mut observe)?;
@@ -72,7 +81,7 @@ fn find_overlap(archive: &mut Archive, base: i64, retained: Span) -> Result<(Tim
         if range != ranges.last() || timeline.lost_end().is_some() || !lag.wait() {
             return Err(Failure::error(format!(
                 "undo needs all revisions from {base} to {}, so that it overwrites no later change, but the archive \
-                 has only:{}",
+                 has only:{}\nIf only the latest revisions are missing, retry after the next upload.",
                 retained.base,
                 overview(slice::from_ref(&timeline))
             )));

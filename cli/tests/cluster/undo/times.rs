@@ -1,10 +1,14 @@
 //! Tests `--since` and `--until`.
 
+use std::io::Write as _;
 use std::thread::sleep;
 use std::time::{Duration, UNIX_EPOCH};
 
+use age::secrecy::ExposeSecret as _;
+
 use super::archived::timeline;
 use super::{Server, Shell};
+use crate::cluster::command::quoratectl;
 
 /// Returns a Unix time in milliseconds that separates the earlier writes from the later ones.
 pub(super) fn mark() -> u128 {
@@ -41,4 +45,28 @@ fn times_work_in_an_idle_cluster_and_are_resolved_once() {
 
         assert_eq!(shell.ok(&format!("put a/2 later; {undo} --apply; get a/ --prefix")), "a/1\nold\na/2\nlater\n");
     });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_time_works_with_a_lagging_archive_and_a_key_from_a_pipe() {
+    let (directory, key) = (tempfile::tempdir().unwrap(), age::pq::Identity::generate());
+    let url = directory.path().join("archive").display().to_string();
+    let flags = [
+        format!("--archive={url}"),
+        "--archive-interval=10m".into(),
+        format!("--archive-recipients={}", key.to_public()),
+    ];
+    let mut server = Server::start_with(directory.path(), "unix", &flags).await;
+    let shell = Shell(&server.endpoint);
+    shell.ok("archive base; put a/1 old; put a/2 old");
+    let since = format!("--since={}", mark());
+    shell.ok("del a/1; archive base; del a/2");
+
+    let (reader, mut writer) = std::io::pipe().unwrap();
+    writer.write_all(key.to_string().expose_secret().as_bytes()).unwrap();
+    drop(writer);
+    let words = ["undo", "a/", &since, "--until=now", &flags[0], "--archive-identity-file=/dev/stdin"];
+    let output = quoratectl(shell.0, &words).arg("--command-timeout=60s").stdin(reader).output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stdout).contains("Plan: 2 to restore."), "{output:?}");
+    server.stop().await;
 }

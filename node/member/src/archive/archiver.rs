@@ -138,7 +138,7 @@ impl<S: Rows + Clone> Archiver<S> {
     /// This member cannot do the job, for the given reason.
     pub fn order(&mut self, now: Instant, job: Job) -> Result<Order, String> {
         let duty = self.duty.as_mut().ok_or("this member does not write the archive")?;
-        if job == Job::Expire && self.config.retention.is_none() {
+        if matches!(job, Job::Expire(_)) && self.config.retention.is_none() {
             return Err("nothing expires, because --archive-retention is 0".into());
         }
         let reason = duty.search.trouble().reason().unwrap_or("try again in a few seconds");

@@ -1,5 +1,7 @@
 //! Uploads the rows of one state, a part at a time. Each part is read back, because older bases are deleted afterwards.
 
+use std::time::Duration;
+
 use quorate_core::Instant;
 use quorate_core::rows::Rows;
 
@@ -13,7 +15,8 @@ use crate::space;
 
 /// The pause between failing bases doubles at most this often.
 const DOUBLINGS_MAX: u32 = 4;
-/// A base starts again if one part fails for this many base pauses, because that one object may be at fault.
+/// A base starts again if one part fails for this many base pauses, because that one object may be at fault. The time
+/// doubles if that happens again, because a versioned bucket keeps each attempt.
 const STALLED_PAUSES: u32 = 5;
 
 pub(super) struct Bases<S> {
@@ -83,9 +86,10 @@ impl<S: Rows + Clone> Bases<S> {
 
     /// Returns the state of a base that has just been completed.
     pub(super) fn receive(&mut self, sweeper: &mut Sweeper, turn: &mut Turn<'_, S>) -> Option<Point> {
+        let pause = self.pause(turn);
         let base = self.current.as_mut()?;
         let is_stalled = self.lane.trouble.duration(turn.now()).min(Some(turn.now().since(base.began)))
-            >= Some(STALLED_PAUSES * turn.config.base_pause);
+            >= Some(STALLED_PAUSES * pause);
         match base.part.as_mut().map(|part| (part.receive(&mut self.lane, &mut turn.outbox), part.bytes())) {
             Some((Progress::Stored, bytes)) => {
                 base.sent_bytes += bytes as u64;
@@ -106,6 +110,7 @@ impl<S: Rows + Clone> Bases<S> {
                 // The first parts of the next attempt may succeed again.
                 self.setback.note(base.began, self.lane.trouble.reason().unwrap_or_default());
                 self.cancel(sweeper, turn);
+                self.failures += 1;
             }
             _ => {}
         }
@@ -139,7 +144,11 @@ impl<S: Rows + Clone> Bases<S> {
     pub(super) fn postpone(&mut self, reason: &str, sweeper: &mut Sweeper, turn: &Turn<'_, S>) {
         self.cancel(sweeper, turn);
         self.setback.note(turn.now(), reason);
-        self.lane.pause(turn.now() + turn.config.base_pause * (1 << self.failures.min(DOUBLINGS_MAX)));
+        self.lane.pause(turn.now() + self.pause(turn));
         self.failures += 1;
+    }
+
+    fn pause(&self, turn: &Turn<'_, S>) -> Duration {
+        turn.config.base_pause * (1 << self.failures.min(DOUBLINGS_MAX))
     }
 }

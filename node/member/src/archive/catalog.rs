@@ -76,6 +76,8 @@ pub struct Timeline {
     /// The newest state that the timeline is known to have had.
     pub(super) newest: Option<Point>,
     pub(super) head_damage: Option<String>,
+    /// Why the objects could not be listed.
+    pub(super) listing_error: Option<String>,
 }
 
 impl Timeline {
@@ -99,7 +101,7 @@ impl Timeline {
             pieces.push(name);
         }
         let newest = names.last().map(|name| name.end);
-        Self { id, names, pieces, ways, newest, head_damage: None }
+        Self { id, names, pieces, ways, newest, head_damage: None, listing_error: None }
     }
 
     /// Returns the timeline's name.
@@ -144,11 +146,12 @@ impl Timeline {
         self.names.is_empty()
     }
 
-    /// Whether a writer has recorded that it skipped the entries after `point`. Their absence is then not damage.
+    /// Whether writers have marked both ends of the gap between two ranges. Otherwise the storage has lost objects.
     #[must_use]
-    pub fn has_known_gap_after(&self, point: Point) -> bool {
-        let mut gaps = self.names.iter().filter(|name| matches!(name.kind, Kind::Gap { .. }));
-        gaps.any(|gap| (gap.start().index..gap.end.index).contains(&point.index))
+    pub fn is_known_gap(&self, before: Point, after: Point) -> bool {
+        let marks = || self.names.iter().filter(|name| matches!(name.kind, Kind::Gap { .. }));
+        let is_marked = |entry| marks().any(|mark| mark.start().index < entry && entry <= mark.end.index);
+        is_marked(before.index.next()) && is_marked(after.index)
     }
 
     /// Whether another writer has taken over at `point`. If it had restarted, it has dated its first changes too late.
@@ -162,19 +165,24 @@ impl Timeline {
     #[must_use]
     pub fn branch(&self, writer: Id) -> Self {
         let (mut needed, mut names) = (BTreeSet::new(), BTreeSet::new());
-        for piece in self.pieces.iter().rev() {
-            if piece.writer == writer || needed.contains(&piece.end.link()) {
-                needed.insert(piece.start().link());
-                names.extend(objects_of(*piece));
+        for name in self.names.iter().rev() {
+            if name.writer == writer || needed.contains(&name.end.link()) {
+                // The states before a gap may belong to the other side.
+                needed.insert(if name.is_segment() { name.start() } else { name.end }.link());
+                names.insert(*name);
             }
         }
-        Self::new(self.id, names)
+        self.with_names(names)
     }
 
     /// Returns the timeline without the objects that `is_removed` selects.
     pub(super) fn without(&self, is_removed: impl Fn(&Name) -> bool) -> Self {
         let names = self.names.iter().copied().filter(|name| !is_removed(name)).collect();
-        Self { newest: self.newest, ..Self::new(self.id, names) }
+        Self { newest: self.newest, ..self.with_names(names) }
+    }
+
+    fn with_names(&self, names: BTreeSet<Name>) -> Self {
+        Self { head_damage: self.head_damage.clone(), ..Self::new(self.id, names) }
     }
 
     /// Returns the newest base from which `point` can be restored.
@@ -215,7 +223,7 @@ impl Timeline {
 
     /// Returns the pairs of segments in which two writers have uploaded the same indexes, oldest first.
     pub(super) fn overlaps(&self) -> Vec<[Name; 2]> {
-        let (segments, mut pairs) = (Vec::from_iter(self.pieces.iter().filter(|it| it.is_segment())), Vec::new());
+        let (segments, mut pairs) = (Vec::from_iter(self.names.iter().filter(|it| it.is_segment())), Vec::new());
         for (position, later) in segments.iter().enumerate() {
             let earlier = segments[..position].iter().rev().take_while(|it| it.end.index > later.start().index);
             pairs.extend(earlier.filter(|it| it.writer != later.writer).map(|it| [**it, **later]));
@@ -223,11 +231,11 @@ impl Timeline {
         pairs
     }
 
-    /// Returns the last piece of the longest history that includes `piece`.
+    /// Returns the last object of the longest history that includes `piece`.
     pub(super) fn tip_of(&self, piece: Name) -> Name {
         let (mut links, mut writers, mut tip) =
             (BTreeSet::from([piece.end.link()]), BTreeSet::from([piece.writer]), piece);
-        for next in self.pieces.iter().filter(|next| next.end.index > piece.end.index) {
+        for next in self.names.iter().filter(|next| next.end.index > piece.end.index) {
             if writers.contains(&next.writer) || links.contains(&next.start().link()) {
                 links.insert(next.end.link());
                 writers.insert(next.writer);

@@ -27,6 +27,12 @@ pub(super) struct Expiry {
     pub(super) lane: Lane,
     /// The number of the operator's orders, and of those that were carried out.
     pub(super) orders: (u64, u64),
+    /// The date on the operator's clock at the latest order.
+    pub(super) ordered_at: WallTime,
+    /// The storage has deleted a base before its time, for example because of a lifecycle rule.
+    pub(super) has_found_loss: bool,
+    /// The oldest base that the previous pass had to keep.
+    kept: Option<LogIndex>,
     /// The two newest bases.
     bases: Option<[Point; 2]>,
     /// A reading that limits the wall clock, and the one that will replace it.
@@ -53,6 +59,11 @@ struct Pass {
     candidates: Vec<LogIndex>,
     /// The date of the last candidate. A later base with an earlier date may be much younger than it looks.
     latest: WallTime,
+    /// Whether the listing has passed the last possible candidate, and the first complete base after that.
+    is_past_candidates: bool,
+    kept: Option<LogIndex>,
+    /// The value of `kept` in the previous pass, until that base is listed.
+    expected: Option<LogIndex>,
     parts: Parts,
     stage: Stage,
     listing: Listing,
@@ -99,7 +110,7 @@ impl Expiry {
         }
         let Some(pass) = &mut self.pass else { return };
         // A page is requested only after the objects of the previous one were deleted.
-        while sweeper.is_idle() || self.lane.is_running() {
+        while sweeper.has_passed(self.floor) || self.lane.is_running() {
             if pass.stage == Stage::Finished {
                 (self.orders.1, self.pass) = (pass.order, None);
                 return;
@@ -107,6 +118,10 @@ impl Expiry {
             let Some(page) = pass.listing.next(&mut self.lane, turn) else { return };
             if page.names.into_iter().all(|name| pass.visit(name, sweeper)) && !page.is_last {
                 continue;
+            }
+            if pass.stage == Stage::FindBases {
+                self.has_found_loss |= pass.expected.zip(pass.kept).is_some_and(|(expected, kept)| expected < kept);
+                self.kept = pass.kept;
             }
             pass.finish_stage(self.floor);
             if let Stage::DeleteBases(first) = pass.stage {
@@ -121,7 +136,7 @@ impl Expiry {
     fn begin<S>(&self, timeline: Id, cursor: Point, retention: Duration, turn: &Turn<'_, S>) -> Option<Pass> {
         let ([earlier, newest], [(date, moment), _], clock) = (self.bases?, self.readings, turn.backlog.now());
         let (today, bases) = if self.orders.0 > self.orders.1 {
-            (clock, ORDERED_BASES_MAX)
+            (clock.min(self.ordered_at), ORDERED_BASES_MAX)
         } else {
             let bases = if self.rests_until <= turn.now() { EXPIRED_BASES_MAX } else { 0 };
             (clock.min(date.plus(turn.now().since(moment))), bases)
@@ -135,6 +150,9 @@ impl Expiry {
             quota: bases + 1,
             candidates: Vec::new(),
             latest: WallTime(0),
+            is_past_candidates: false,
+            kept: None,
+            expected: self.kept,
             parts: Parts::default(),
             stage: Stage::FindBases,
             listing: Listing::bases(timeline, self.floor),
@@ -148,10 +166,16 @@ impl Pass {
         let (start, end) = (name.start().index, name.end.index);
         let is_retained = self.expired < name.end.time && name.end.time <= self.plausible;
         match self.stage {
-            Stage::FindBases if is_retained || end >= self.limit => false,
             Stage::FindBases => {
+                let (is_complete, _) = self.parts.add(name);
+                self.expected.take_if(|expected| is_complete && *expected == end);
+                self.is_past_candidates |= is_retained || end >= self.limit;
+                if self.is_past_candidates {
+                    self.kept = is_complete.then_some(end);
+                    return !is_complete;
+                }
                 let is_old = (self.latest..=self.expired).contains(&name.end.time);
-                if self.parts.add(name).0 && is_old && self.candidates.last() != Some(&end) {
+                if is_complete && is_old && self.candidates.last() != Some(&end) {
                     self.candidates.push(end);
                     self.latest = name.end.time;
                 }

@@ -79,7 +79,8 @@ pub enum Reply {
 }
 
 /// Returns the time that a transfer of this many bytes may take.
-pub(super) fn timeout_for(bytes: usize) -> Duration {
+#[must_use]
+pub fn timeout_for(bytes: usize) -> Duration {
     TIMEOUT + TIME_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX)
 }
 

@@ -126,7 +126,7 @@ pub(super) struct Name {
 pub(super) enum Kind {
     /// The entries that follow the state `start`.
     Segment { start: Point },
-    /// An empty object, which shows that the entries after `start` were never uploaded.
+    /// An empty object, which shows that the entries after `start` were never uploaded, or never had a base.
     Gap { start: Point },
     /// Some of the store's rows. A base is complete once all parts up to the last one exist.
     Part { number: usize, is_last: bool },

@@ -23,6 +23,7 @@ pub trait Source {
     fn get(&mut self, name: &str) -> Result<Option<Bytes>, String>;
 
     /// Announces the objects that are likely to be read next, in order. It serves to read ahead and to show progress.
+    /// An empty list ends both.
     fn expect(&mut self, _names: Vec<String>) {}
 }
 
@@ -119,11 +120,19 @@ pub fn read_timelines(source: &mut dyn Source) -> Result<Vec<Timeline>, ReadErro
         let object = source.get(&Head::name(id)).map_err(Damage::Unreadable).transpose();
         found.entry(id).or_default().0 = object.map(|object| Head::decode(id, &object?));
     }
-    for name in source.list("").map_err(ReadError::Storage)?.iter().filter_map(|name| Name::parse(name)) {
+    let mut errors = BTreeMap::new();
+    let listed = source.list("").or_else(|error| {
+        // One unreadable directory must not prevent the use of the others either.
+        let mut list = |id: Id| source.list(&id.to_string()).map_err(|error| errors.insert(id, error)).ok();
+        let listings = Vec::from_iter(found.keys().filter_map(|id| list(*id)));
+        if listings.is_empty() { Err(ReadError::Storage(error)) } else { Ok(listings.concat()) }
+    })?;
+    for name in listed.iter().filter_map(|name| Name::parse(name)) {
         found.entry(name.timeline).or_default().1.insert(name);
     }
     let mut timelines = Vec::from_iter(found.into_iter().map(|(id, (head, names))| {
         let mut timeline = Timeline::new(id, names);
+        timeline.listing_error = errors.remove(&id);
         match head.transpose() {
             Ok(head) => timeline.newest = timeline.newest.max(head.map(|head| head.end)),
             Err(damage) => timeline.head_damage = Some(damage.to_string()),
@@ -139,6 +148,12 @@ impl Timeline {
     #[must_use]
     pub fn head_problem(&self) -> Option<Problem> {
         self.head_damage.clone().map(|reason| Problem { name: Head::name(self.id()), reason })
+    }
+
+    /// Returns the reason why the timeline's objects are unknown.
+    #[must_use]
+    pub fn listing_error(&self) -> Option<&str> {
+        self.listing_error.as_deref()
     }
 }
 
@@ -275,7 +290,9 @@ impl<'a> Reader<'a> {
                     // A base may have been taken later, if nothing had changed meanwhile.
                     restored.point.time = restored.point.time.min(time);
                 }
-                return self.check_unambiguous(restored.point.revision).map(|()| restored);
+                self.check_unambiguous(restored.point.revision)?;
+                restored.bypassed = self.problems.iter().map(Problem::to_string).collect();
+                return Ok(restored);
             }
         }
     }
@@ -383,6 +400,7 @@ impl<'a> Reader<'a> {
             if forks.contains_key(&writers) || one.end.link() == other.end.link() {
                 continue;
             }
+            // A damaged segment is in `problems`. The later pairs of its writer still show a fork.
             let entries = self.read_entries(one)?.zip(self.read_entries(other)?).unwrap_or_default();
             let differs = |entry: &Entry| entries.1.get(&entry.index).is_some_and(|other| other != entry);
             let index = entries.0.into_values().find(differs).map(|entry| entry.index);

@@ -41,6 +41,8 @@ pub struct Restored<B> {
     pub backend: B,
     /// The state's position and time.
     pub point: Point,
+    /// The problems with objects that the restore could do without. Such an object could hide a fork.
+    pub bypassed: Vec<String>,
 }
 
 impl<B: Backend> Restored<B> {
@@ -55,7 +57,7 @@ impl<B: Backend> Restored<B> {
             LoadError::TooNew(reason) => ReplayError::TooNew(reason),
             LoadError::Damaged(_) => Damage::Mismatch.into(),
         })?;
-        let mut restored = Self { store, backend, point };
+        let mut restored = Self { store, backend, point, bypassed: Vec::new() };
         restored.arrive(point).map(|()| restored)
     }
 

@@ -13,6 +13,8 @@ pub(super) struct Segments {
     pub(super) cursor: Point,
     /// The start of a gap that ends at the cursor, until its mark is stored.
     pub(super) gap: Option<Point>,
+    /// The state at which the next mark starts, while a gap still lacks its base.
+    pub(super) unmarked: Option<Point>,
     pub(super) lane: Lane,
     current: Option<(Name, Upload)>,
     due: Instant,
@@ -27,7 +29,15 @@ impl Segments {
     pub(super) fn skip<S>(&mut self, turn: &Turn<'_, S>) {
         self.gap.get_or_insert(self.cursor);
         (self.cursor, self.current) = (turn.point(), None);
+        self.unmarked = Some(self.cursor);
         self.lane.pause(turn.now());
+    }
+
+    /// Extends a gap to the cursor, because no base has been stored since its mark.
+    pub(super) fn extend_gap(&mut self) {
+        if self.current.is_none() && self.unmarked.is_some_and(|start| start.index < self.cursor.index) {
+            self.gap = self.unmarked.replace(self.cursor);
+        }
     }
 
     /// Returns the name and the size of a segment that has just been stored.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use quorate_core::LogIndex;
 
+use super::catalog::objects_of;
 use super::lane::{Action, Lane, Reply, timeout_for};
 use super::listing::{Listing, Parts};
 use super::merge::{Cover, Covers, merged_bytes};
@@ -33,8 +34,8 @@ pub(super) struct Scope {
     pub(super) tidied: LogIndex,
     /// Merged segments up to this index may replace the small ones.
     pub(super) settled: LogIndex,
-    /// Whether to read a part of the base, which may have moved to cold storage.
-    pub(super) reads_base: bool,
+    /// A random number that selects a part of the base to read, because the base may have moved to cold storage.
+    pub(super) sample: Option<usize>,
 }
 
 #[derive(Default)]
@@ -46,6 +47,9 @@ pub(super) struct Findings {
     /// The newest base from which the scope's point is restorable.
     pub(super) base: Option<Point>,
     pub(super) is_base_unreadable: bool,
+    pub(super) is_merge_unreadable: bool,
+    /// The end of the last gap that a writer has marked.
+    pub(super) marked: Option<Point>,
     /// The newest restorable state, and its base.
     pub(super) end: Option<(Point, Point)>,
     /// A name contradicts this member's history.
@@ -106,6 +110,8 @@ impl Survey {
                     self.add_part(name);
                 } else if name.is_segment() {
                     self.add_segment(name);
+                } else if !name.is_part() {
+                    self.found.marked = self.found.marked.max(Some(name.end));
                 }
             }
             match self.stage {
@@ -186,8 +192,11 @@ impl Survey {
             return self.follow_log(0);
         }
         self.collect_covers(self.scope.settled);
-        let base = self.found.bases.iter().find(|base| self.scope.reads_base && Some(base.end) == self.found.base);
-        self.unread.extend(base.map(|base| (*base, Vec::new())));
+        let base = self.found.bases.iter().find(|base| Some(base.end) == self.found.base);
+        if let Some((base, sample)) = base.zip(self.scope.sample) {
+            let parts = Vec::from_iter(objects_of(*base));
+            self.unread.push((parts[sample % parts.len()], Vec::new()));
+        }
         self.stage = Stage::Reading;
     }
 
@@ -201,7 +210,8 @@ impl Survey {
                     Reply::Object(Some(object)) if is_intact(&name.to_string(), &object) => {
                         self.found.repeated.extend(covered);
                     }
-                    _ => self.found.is_base_unreadable |= name.is_part(),
+                    _ if name.is_part() => self.found.is_base_unreadable = true,
+                    _ => self.found.is_merge_unreadable = true,
                 }
                 self.failures = 0;
                 lane.recover();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_core::Instant;
+use quorate_core::{Instant, LogIndex};
 
 use super::lane::{Action, Lane, Reply, Trouble, timeout_for};
 use super::object::Name;
@@ -35,8 +35,9 @@ impl Sweeper {
         self.names.len()
     }
 
-    pub(super) fn is_idle(&self) -> bool {
-        self.current.is_none() && self.names.is_empty()
+    /// Whether no object that ends at `index` or earlier is waiting. Later ones may be locked for days.
+    pub(super) fn has_passed(&self, index: LogIndex) -> bool {
+        self.current.iter().chain(self.names.first()).all(|name| name.end.index > index)
     }
 
     pub(super) fn trouble(&self) -> &Trouble {

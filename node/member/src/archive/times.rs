@@ -1,8 +1,10 @@
 //! Decides which state a time names. Clocks are set both ways and differ between leaders, so the dates of a timeline need
 //! not increase. A time names a state only if all earlier states have earlier dates, and all later ones have later dates.
 
+use std::collections::BTreeMap;
+
 use super::catalog::{Target, Timeline};
-use super::object::{Batch, CLOCK_TOLERANCE, Name, Point, WallTime};
+use super::object::{Batch, CLOCK_TOLERANCE, Link, Name, Point, WallTime};
 
 /// The meaning of a time.
 pub(super) enum Meaning {
@@ -35,12 +37,22 @@ impl Timeline {
         self.names.iter().flat_map(|name| [name.start(), name.end])
     }
 
-    /// Returns each place at which the dates go back, as the states before and after it. Some clock was wrong there.
+    /// Returns each place at which the dates jump, as the states before and after it. Some dates near it may be wrong.
     #[must_use]
-    pub fn reversals(&self) -> Vec<(Point, Point)> {
+    pub fn clock_steps(&self) -> Vec<(Point, Point)> {
         let ends = self.names.iter().map(|name| name.end);
         let pairs = ends.clone().zip(ends.skip(1));
-        pairs.filter(|(before, after)| before.time.since(after.time) > CLOCK_TOLERANCE).collect()
+        let mut steps = Vec::from_iter(pairs.filter(|(before, after)| before.time.since(after.time) > CLOCK_TOLERANCE));
+        // The ends hide each step forward, and each step back that is shorter than the next segment.
+        let mut dated = BTreeMap::<Link, Vec<Point>>::new();
+        for segment in self.names.iter().filter(|name| name.is_segment()) {
+            let start = segment.start();
+            let distance = |end: &&Point| end.time.distance(start.time);
+            let nearest = dated.get(&start.link()).into_iter().flatten().min_by_key(distance);
+            steps.extend(nearest.filter(|end| distance(end) > CLOCK_TOLERANCE).map(|end| (*end, start)));
+            dated.entry(segment.end.link()).or_default().push(segment.end);
+        }
+        steps
     }
 
     /// Decides the meaning of `time`. `usable` is this timeline without its damaged objects, and has the `crossings`.
@@ -59,7 +71,7 @@ impl Timeline {
         candidates.extend(nearest.filter(|point| crossings.is_empty() && point.time > last_before.time));
         // A clock that was set during a restart, or under an earlier version, looks like a pause between two changes.
         // Its correction gives it away, by returning to a date within that pause.
-        let reversals = self.reversals();
+        let reversals = Vec::from_iter(self.clock_steps().into_iter().filter(|(from, to)| to.time < from.time));
         for Crossing { before, after, .. } in crossings {
             let is_within = |point: &&Point| before.time < point.time && point.time < after.time;
             let earlier = reversals.iter().map(|(from, _)| from).filter(|from| from.index <= before.index);

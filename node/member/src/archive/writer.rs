@@ -8,7 +8,7 @@ use super::expiry::Expiry;
 use super::head::HeadWriter;
 use super::lane::{Lane, Trouble};
 use super::merge::Merger;
-use super::object::{Id, Name, Point};
+use super::object::{Id, Name, Point, WallTime};
 use super::segments::Segments;
 use super::survey::{Findings, Scope, Survey};
 use super::sweeper::Sweeper;
@@ -46,8 +46,8 @@ impl Task {
 pub enum Job {
     /// Takes a base of the current state.
     Base,
-    /// Deletes everything that has expired according to the leader's clock.
-    Expire,
+    /// Deletes everything that has expired according to both the leader's clock and this date, which is the operator's.
+    Expire(WallTime),
 }
 
 pub(super) struct Writer<S> {
@@ -65,6 +65,8 @@ pub(super) struct Writer<S> {
     bases: Bases<S>,
     merger: Merger,
     futile_merges: usize,
+    /// Why merging has paused, unless deletions are the reason.
+    merge_setback: Trouble,
     expiry: Expiry,
     surveys: Lane,
     survey: Option<(Occasion, Survey)>,
@@ -109,6 +111,7 @@ impl<S: Rows + Clone> Writer<S> {
             bases: Bases::new((timeline, id)),
             merger: Merger::default(),
             futile_merges: 0,
+            merge_setback: Trouble::default(),
             expiry: Expiry::default(),
             surveys: Lane::default(),
             survey: None,
@@ -126,7 +129,8 @@ impl<S: Rows + Clone> Writer<S> {
             Task::Base => self.bases.trouble(),
             Task::Listing => &self.surveys.trouble,
             Task::Head => &self.head.lane.trouble,
-            Task::Merge => &self.merger.lane.trouble,
+            Task::Merge if self.merger.lane.is_failing() => &self.merger.lane.trouble,
+            Task::Merge => &self.merge_setback,
             Task::Deletion if self.expiry.lane.is_failing() => &self.expiry.lane.trouble,
             Task::Deletion => self.sweeper.trouble(),
         }
@@ -145,7 +149,8 @@ impl<S: Rows + Clone> Writer<S> {
                 }
                 &mut self.bases.orders
             }
-            Job::Expire => {
+            Job::Expire(date) => {
+                self.expiry.ordered_at = date;
                 self.want(Occasion::Expiry);
                 &mut self.expiry.orders
             }
@@ -160,7 +165,7 @@ impl<S: Rows + Clone> Writer<S> {
         let base = if self.bases.point().is_some() { &self.bases.lane.trouble } else { self.bases.trouble() };
         match job {
             Job::Base => vec![base, self.trouble(Task::Changes), self.trouble(Task::Listing)],
-            Job::Expire => vec![self.trouble(Task::Deletion), self.trouble(Task::Listing)],
+            Job::Expire(_) => vec![self.trouble(Task::Deletion), self.trouble(Task::Listing)],
         }
     }
 
@@ -169,7 +174,7 @@ impl<S: Rows + Clone> Writer<S> {
         match job {
             Job::Base if self.awaits(Occasion::Base) => 0,
             Job::Base => self.bases.orders.1,
-            Job::Expire => self.expiry.orders.1,
+            Job::Expire(_) => self.expiry.orders.1,
         }
     }
 
@@ -186,7 +191,10 @@ impl<S: Rows + Clone> Writer<S> {
             self.bases.consider(self.base, cursor, turn);
         }
         let moves_head = self.head.advance(self.timeline, cursor, turn);
-        if moves_head || self.bases.point().is_some_and(|base| base.index == cursor.index) {
+        if self.bases.point().is_some_and(|base| base.index == cursor.index) {
+            self.merger.cut();
+            self.segments.extend_gap();
+        } else if moves_head {
             self.merger.cut();
         }
         if !self.head.is_founded {
@@ -200,6 +208,7 @@ impl<S: Rows + Clone> Writer<S> {
         self.begin_survey(turn);
         if turn.leads {
             self.expiry.advance(self.timeline, cursor, &mut self.sweeper, turn);
+            self.gaps += u64::from(std::mem::take(&mut self.expiry.has_found_loss));
             self.sweeper.send(turn);
         }
     }
@@ -226,7 +235,7 @@ impl<S: Rows + Clone> Writer<S> {
         }
         self.sweeper.receive(turn);
         if self.base.is_some() {
-            self.restorable = Some(self.segments.cursor);
+            (self.restorable, self.segments.unmarked) = (Some(self.segments.cursor), None);
         }
     }
 
@@ -285,8 +294,8 @@ impl<S: Rows + Clone> Writer<S> {
         }
         let Some(occasion) = self.wanted.take_if(|_| self.survey.is_none()) else { return };
         let Self { timeline, survey_start: start, tidied, .. } = *self;
-        let (settled, reads_base) = (self.merger.settled, occasion == Occasion::Check);
-        let scope = Scope { timeline, point, start, tidied, settled, reads_base };
+        let sample = (occasion == Occasion::Check).then(|| turn.outbox.rng.next_u64() as usize);
+        let scope = Scope { timeline, point, start, tidied, settled: self.merger.settled, sample };
         self.survey.insert((occasion, Survey::new(scope))).1.advance(&mut self.surveys, turn);
     }
 
@@ -303,6 +312,14 @@ impl<S: Rows + Clone> Writer<S> {
                 if let Some((end, base)) = found.end.filter(|(end, _)| is_stuck && is_ahead(end)) {
                     (self.segments, self.merger, self.base) =
                         (Segments::starting_at(end), Merger::default(), Some(base));
+                }
+                if self.base.is_some() {
+                    self.want(Occasion::Check);
+                } else if let Some((end, _)) = found.end.filter(|(end, _)| end.index < point.index) {
+                    // Either the predecessor has left a gap without a base, or the storage has lost objects.
+                    let marked = found.marked.filter(|marked| marked.index > end.index);
+                    self.gaps += u64::from(marked.is_none());
+                    self.segments.unmarked = marked.or(Some(point));
                 }
                 // A base from the future is replaced too, because its age is unknown.
                 let age = self.base.map(|base| turn.backlog.now().distance(base.time)).unwrap_or_default();
@@ -329,6 +346,11 @@ impl<S: Rows + Clone> Writer<S> {
     fn tidy(&mut self, occasion: Occasion, scope: Scope, found: Findings, turn: &Turn<'_, S>) {
         (self.survey_start, self.tidied) = (Some(found.start), scope.tidied.max(scope.settled));
         self.futile_merges = found.futile_merges;
+        if found.is_merge_unreadable && found.futile_merges >= FUTILE_MERGES_MAX {
+            self.merge_setback.note(turn.now(), "the merged objects cannot be read back");
+        } else {
+            self.merge_setback = Trouble::default();
+        }
         if occasion != Occasion::Merge {
             self.expiry.prepare(&found.bases, turn);
         }

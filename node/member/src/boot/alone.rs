@@ -48,7 +48,8 @@ pub(super) fn check_has_data(log: &Recovered) -> Result<(), BootError> {
 }
 
 /// Makes the owner of `opened` the only member, and returns the IDs of the other members. Does nothing if it is already
-/// the only member and its peer URLs are unchanged.
+/// the only member and its peer URLs are unchanged, unless it `is_archived`. It could then be a copy that would continue
+/// and prune the timeline of the original.
 ///
 /// `members` are the records at index `applied`. `own` is this member's record from the command line, and supplies its
 /// peer URLs. `boot_id` identifies the commands and must not have been used before.
@@ -61,6 +62,7 @@ pub(super) fn go_on_alone<D: Disk>(
     applied: LogIndex,
     own: &Member,
     boot_id: BootId,
+    is_archived: bool,
 ) -> Result<Vec<NodeId>, BootError> {
     let Recovered { identity, hard_state, start_index, start_term, config, entries, .. } = &mut opened.recovered;
     let id = identity.member;
@@ -75,7 +77,8 @@ pub(super) fn go_on_alone<D: Disk>(
     let others: BTreeSet<NodeId> = known.filter(|other| *other != id && !members.is_removed(*other)).collect();
     let alone = Configuration { voters: [(id, identity.incarnation)].into(), ..Configuration::default() };
     let has_moved = members.get(id).is_none_or(|record| record.peer_urls != own.peer_urls);
-    if others.is_empty() && *latest == alone && identity.recovery_state == RecoveryState::Normal && !has_moved {
+    let is_alone = others.is_empty() && *latest == alone && identity.recovery_state == RecoveryState::Normal;
+    if is_alone && !has_moved && !is_archived {
         return Ok(Vec::new());
     }
 

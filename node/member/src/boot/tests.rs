@@ -425,7 +425,7 @@ mod prepared {
         log.hard_state.commit = LogIndex(10);
         wal.append(&[Record::HardState(log.hard_state)]).unwrap();
 
-        let mut started = start_within(&mut prepared, start_options(false), 1_000, &mut drop).unwrap();
+        let mut started = start_within(&mut prepared, start_options(false), 1_000, false, &mut drop).unwrap();
         let raft = started.replica.raft();
         assert_eq!(Vec::from_iter(raft.entries_after(LogIndex(0)).map(|it| it.index.0)), [2, 3, 10]);
         assert_eq!((raft.term_at(LogIndex(5)), &raft.status().config), (Some(Term(1)), &voters(1..=2)));
@@ -434,7 +434,7 @@ mod prepared {
         assert!(entries == log.entries);
 
         let mut events = Vec::new();
-        start_within(&mut prepared, start_options(true), 1_000, &mut |event| events.push(event)).unwrap();
+        start_within(&mut prepared, start_options(true), 1_000, false, &mut |event| events.push(event)).unwrap();
         assert!(events.contains(&StartEvent::Forced([2, 3, 4].map(NodeId).into())), "{events:?}");
     }
 

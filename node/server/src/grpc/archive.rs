@@ -8,7 +8,7 @@ use quorate_api::quorate::archive::v1::archive_server::{Archive, ArchiveServer};
 use quorate_api::quorate::archive::v1::{JobRequest, JobResponse};
 use quorate_core::rows::Rows;
 use quorate_core::store::Need;
-use quorate_member::archive::Job;
+use quorate_member::archive::{Job, WallTime};
 use quorate_member::lifecycle::StreamKind;
 use quorate_member::rpc::Rpc;
 use quorate_member::service::Access;
@@ -36,7 +36,11 @@ impl<S: Rows + Send + Sync + 'static> Archive for Service<S> {
     }
 
     async fn archive_expire(&self, request: Request<JobRequest>) -> Result<Response<JobResponse>, tonic::Status> {
-        Ok(Response::new(self.0.audit_job(Rpc::ArchiveExpire, Job::Expire, &Caller::from(&request)).await?))
+        let job = match request.get_ref().time {
+            0 => return Err(tonic::Status::invalid_argument("the request needs the caller's time")),
+            time => Job::Expire(WallTime(time)),
+        };
+        Ok(Response::new(self.0.audit_job(Rpc::ArchiveExpire, job, &Caller::from(&request)).await?))
     }
 }
 

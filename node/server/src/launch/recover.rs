@@ -58,7 +58,8 @@ pub(super) async fn recover(
     let (boot, others) = configured(config, data_dir, connector).await?;
     let mut options = options(config, boot, is_excluded)?;
     let log_memory_bytes = Memory::of_process().scale(LOG_MEMORY_BYTES);
-    let start = |options| boot::start_within(&mut &*data_dir, options, log_memory_bytes, &mut log);
+    let start =
+        |options| boot::start_within(&mut &*data_dir, options, log_memory_bytes, config.archive.is_some(), &mut log);
     let reason = match start(options.clone()) {
         Err(BootError::AskOthers(reason)) => *reason,
         result => return Ok((result.map_err(refusal)?, others)),

@@ -17,7 +17,7 @@ use quorate_core::store::io::Applied;
 use quorate_core::{Incarnation, Instant, LogIndex, NodeId};
 use quorate_member::applier::Published;
 use quorate_member::applier::io::Recorder as _;
-use quorate_member::archive::{Action, Archiver, Backlog, Config, Reply, Report, Request, Ticket, WallTime};
+use quorate_member::archive::{Action, Archiver, Backlog, Config, Job, Reply, Report, Request, Ticket, WallTime};
 
 use crate::components::standalone::{ID, Standalone, put};
 use crate::devices::bucket::{Bucket, Condition, Fate};
@@ -112,6 +112,10 @@ impl Cluster {
 
     pub(super) fn restart(&mut self, member: usize) {
         self.members[member] = self.start(self.members[member].ahead);
+    }
+
+    pub(super) fn order(&mut self, job: Job) -> Result<(), String> {
+        self.members[self.leader].archiver.order(Instant(self.now), job).map(drop)
     }
 
     pub(super) fn set_clock(&mut self, member: usize, ahead: i64) {

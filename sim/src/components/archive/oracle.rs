@@ -121,8 +121,8 @@ impl Oracle {
         let (first, ranges) = (self.revision_at(*start), timeline.ranges());
         let is_kept = ranges[0].first.revision <= first || self.is_near_crash(first);
         require!(is_kept, "revision {first} of day {} has expired", start / DAY);
-        for range in ranges.iter().rev().skip(1).filter(|range| range.last.revision >= first) {
-            let is_known = timeline.has_known_gap_after(range.last) && self.is_near_crash(range.last.revision);
+        for (range, next) in ranges.iter().zip(&ranges[1..]).filter(|(range, _)| range.last.revision >= first) {
+            let is_known = timeline.is_known_gap(range.last, next.first) && self.is_near_crash(range.last.revision);
             require!(is_known, "a gap follows {range}");
         }
         Ok(())

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use quorate_core::rng::Rng;
-use quorate_member::archive::{Config, ReadError, Target, Task, Timeline, forks, read_timelines, restore};
+use quorate_member::archive::{Config, Job, ReadError, Target, Task, Timeline, forks, read_timelines, restore};
 
-use super::cluster::{Cluster, MEMBERS};
+use super::cluster::{Cluster, MEMBERS, date};
 use super::{DAY, HOUR, MINUTE};
 use crate::components::{Outcome, below};
 use crate::devices::backend::SimBackends;
@@ -117,14 +117,14 @@ pub(crate) fn merged_clock_step(rng: &mut Rng) -> Outcome {
     cluster.load(20, 10 * SECOND);
     cluster.load(1, 2 * HOUR);
     require!(cluster.names("/log/").len() < 10, "nothing was merged");
-    require!(!cluster.timeline().reversals().is_empty(), "the step of the clock is invisible");
+    require!(!cluster.timeline().clock_steps().is_empty(), "the step of the clock is invisible");
     Ok(())
 }
 
 pub(crate) fn damage_after_gap(rng: &mut Rng) -> Outcome {
     let mut cluster = aged(0, rng.next_u64());
     cluster.bucket.condition = Condition::Down;
-    cluster.load(600, SECOND);
+    cluster.load(2_500, SECOND);
     // The first attempts at a base fail, so it is later than the gap's mark.
     cluster.bucket.condition = Condition::Full;
     for _ in 0..2 {
@@ -135,9 +135,11 @@ pub(crate) fn damage_after_gap(rng: &mut Rng) -> Outcome {
     cluster.load(5, 6 * HOUR);
     for is_known in [true, false] {
         let timeline = cluster.timeline();
-        let [before, _after] = timeline.ranges()[..] else { return Err("the archive must have one gap".into()) };
-        require!(timeline.has_known_gap_after(before.last) == is_known, "the gap after {before} is misjudged");
-        cluster.lose("-last", 1);
+        let [before, after] = timeline.ranges()[..] else { return Err("the archive must have one gap".into()) };
+        let is_right = timeline.is_known_gap(before.last, after.first) == is_known;
+        require!(is_right, "the gap before {after} is misjudged, with the marks {:?}", cluster.names("-gap"));
+        // A former leader may have finished its base too.
+        (2..cluster.names("-last").len()).for_each(|_| cluster.lose("-last", 1));
     }
     Ok(())
 }
@@ -158,5 +160,31 @@ pub(crate) fn damaged_fork(rng: &mut Rng) -> Outcome {
     require!(forks(&timeline, objects)?.len() == 1, "a lost segment hides the fork");
     let error = restore(&timeline.branch(writer), Target::Latest, objects, &mut SimBackends::new(Rng::new(0), 1)).err();
     require!(matches!(error, Some(ReadError::Unrestorable { .. })), "the end of a broken branch gives {error:?}");
+    Ok(())
+}
+
+pub(crate) fn order_with_wrong_clock(rng: &mut Rng) -> Outcome {
+    let (mut cluster, year) = (aged(4, rng.next_u64()), 365 * 86_400);
+    let oldest = cluster.names("/base/").remove(0);
+    for (leader, operator) in [(0, year), (year, 0), (year, year)] {
+        cluster.set_clock(cluster.leader, leader);
+        cluster.order(Job::Expire(date(cluster.now, operator)))?;
+        cluster.run_until(cluster.now + 10 * MINUTE);
+        let has_expired = cluster.names(&oldest).is_empty();
+        require!(has_expired == (leader == operator), "wrong expiry with clocks {leader} s and {operator} s ahead");
+    }
+    Ok(())
+}
+
+pub(crate) fn unlistable_timeline(rng: &mut Rng) -> Outcome {
+    let [mut cluster, mut other] = [0; 2].map(|days| aged(days, rng.next_u64()));
+    let (expected, hidden) = (cluster.timeline().ranges(), other.timeline().id());
+    let objects = &mut cluster.bucket.objects;
+    objects.0.extend(other.bucket.objects.0);
+    objects.1.extend([String::new(), hidden.to_string()]);
+    let timelines = read_timelines(objects)?;
+    let is_right =
+        |it: &Timeline| if it.id() == hidden { it.listing_error().is_some() } else { it.ranges() == expected };
+    require!(timelines.len() == 2 && timelines.iter().all(is_right), "the timelines are {timelines:?}");
     Ok(())
 }

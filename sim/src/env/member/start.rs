@@ -100,14 +100,14 @@ impl Process {
     /// # Errors
     /// The disks cannot be used.
     pub fn start(start: &Start<'_>, disk: &SimDisk, backends: &SimBackends, rng: &mut Rng) -> Result<Self, BootError> {
-        Self::start_with(start, false, (disk, backends), rng, None, |_, _| BrokenRule::default())
+        Self::start_with(start, (false, false), (disk, backends), rng, None, |_, _| BrokenRule::default())
     }
 
     /// Does the work of [`Process::start`], with `--force-new-cluster` or the options of a migration if they are given.
     /// `observe` receives the replica and its leases before the first step.
     pub(crate) fn start_with(
         start: &Start<'_>,
-        forces_new_cluster: bool,
+        (forces_new_cluster, is_archived): (bool, bool),
         (disk, backends): (&SimDisk, &SimBackends),
         rng: &mut Rng,
         following: Option<&following::Options>,
@@ -145,7 +145,7 @@ impl Process {
         let boot_id = options.replica.boot_id();
         let mut storage = SimStorage { disk, backends };
         let Started { wal, applier, mut replica, result } =
-            boot::start_within(&mut storage, options, knobs.log_memory_bytes(), &mut |_| {})?;
+            boot::start_within(&mut storage, options, knobs.log_memory_bytes(), is_archived, &mut |_| {})?;
         let following = following.map(|it| it.start(&mut replica, &applier.published().view, now));
         let responder = Responder { cluster: CLUSTER, member };
         let settings = Settings {

@@ -77,8 +77,7 @@ fn restore(ending: &mut Ending<'_>) -> Checked {
 fn force(ending: &mut Ending<'_>) -> Checked {
     ending.restart_with_ample_backlogs()?;
     let (leader, executed) = (ending.leader()?, ending.world.oracles.consensus.last_committed());
-    // The flag has no effect on a sole member.
-    if ending.voters().len() < 2 || !accepts_puts(&ending.process(leader)?.published().view) {
+    if !accepts_puts(&ending.process(leader)?.published().view) {
         return Ok(());
     }
     ending.kill_all();
@@ -170,7 +169,7 @@ impl Ending<'_> {
             now: machine.clock.read(now),
         };
         let disks = (&machine.disk, &machine.backends);
-        let started = Process::start_with(&start, is_forced, disks, &mut self.rng, None, BrokenRule::attach);
+        let started = Process::start_with(&start, (is_forced, true), disks, &mut self.rng, None, BrokenRule::attach);
         let mut process = started.map_err(|error| format!("member {member} does not start: {error:?}"))?;
         for other in env.machines.iter_mut().filter_map(|machine| machine.process.as_mut()) {
             other.accept_stream(&process);

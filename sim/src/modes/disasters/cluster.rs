@@ -197,7 +197,7 @@ impl TrialCluster {
         let Disks { log, state } = &node.disks;
         let mut process = Process::start_with(
             &start,
-            self.forces_new_cluster,
+            (self.forces_new_cluster, false),
             (log, state),
             &mut self.rng,
             None,
