@@ -40,8 +40,11 @@ pub(crate) fn verify(context: &Context) -> Result<()> {
         damaged.extend(damage.iter().filter(|it| !source.locked.contains(&it.name)).map(|it| format!("\n  {it}")));
         let mut findings = Findings::of(&intact, &damage);
         findings.problems.extend(archive::forks(&intact, &mut source).map_err(failure)?.iter().map(Fork::to_string));
-        if timelines.last().is_some_and(|newest| is_stray_head(timeline, newest)) {
-            eprintln!("Warning: timeline {0} has no objects. You can delete heads/{0}.", timeline.id());
+        if timelines.iter().any(|other| is_stray_head(timeline, other)) {
+            eprintln!(
+                "Warning: timeline {0} has no objects. Unless they were lost, you can delete heads/{0}.",
+                timeline.id()
+            );
             findings.problems.clear();
         }
         report.0.push(findings);
@@ -69,10 +72,10 @@ pub(crate) fn verify(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// A leader may have created a head without learning of it, and its successor may have started the timeline `newest`. Any
-/// other head without objects shows that they are lost.
-fn is_stray_head(timeline: &Timeline, newest: &Timeline) -> bool {
-    let ends = timeline.lost_end().zip(newest.bases().next());
+/// A leader may have created a head without learning of it, and its successor may have started the timeline `other`. A
+/// later head without objects shows that they are lost.
+fn is_stray_head(timeline: &Timeline, other: &Timeline) -> bool {
+    let ends = timeline.lost_end().zip(other.bases().next());
     let precedes = ends.is_some_and(|(head, base)| head.index <= base.index && head.revision <= base.revision);
     precedes && timeline.is_empty() && timeline.listing_error().is_none()
 }

@@ -149,7 +149,7 @@ impl Timeline {
     /// Whether writers have marked both ends of the gap between two ranges. Otherwise the storage has lost objects.
     #[must_use]
     pub fn is_known_gap(&self, before: Point, after: Point) -> bool {
-        let marks = || self.names.iter().filter(|name| matches!(name.kind, Kind::Gap { .. }));
+        let marks = || self.names.iter().filter(|name| name.is_mark());
         let is_marked = |entry| marks().any(|mark| mark.start().index < entry && entry <= mark.end.index);
         is_marked(before.index.next()) && is_marked(after.index)
     }
@@ -221,13 +221,17 @@ impl Timeline {
         Vec::from_iter(std::iter::successors(Some(piece), previous)).into_iter().rev().flat_map(objects_of).collect()
     }
 
-    /// Returns the pairs of segments in which two writers have uploaded the same indexes, oldest first.
+    /// Returns the pairs of segments in which two writers have uploaded the same indexes, oldest first. It omits those that
+    /// lead through the same state, because entries that differ only in their proposers are no fork.
     pub(super) fn overlaps(&self) -> Vec<[Name; 2]> {
         let (segments, mut pairs) = (Vec::from_iter(self.names.iter().filter(|it| it.is_segment())), Vec::new());
         for (position, later) in segments.iter().enumerate() {
             let earlier = segments[..position].iter().rev().take_while(|it| it.end.index > later.start().index);
             pairs.extend(earlier.filter(|it| it.writer != later.writer).map(|it| [**it, **later]));
         }
+        let passed =
+            BTreeSet::from_iter(segments.iter().flat_map(|it| [it.start(), it.end].map(|end| (it.writer, end.link()))));
+        pairs.retain(|[earlier, later]| !passed.contains(&(later.writer, earlier.end.link())));
         pairs
     }
 
@@ -235,7 +239,7 @@ impl Timeline {
     pub(super) fn tip_of(&self, piece: Name) -> Name {
         let (mut links, mut writers, mut tip) =
             (BTreeSet::from([piece.end.link()]), BTreeSet::from([piece.writer]), piece);
-        for next in self.names.iter().filter(|next| next.end.index > piece.end.index) {
+        for next in self.names.iter().filter(|next| !next.is_mark() && next.end.index > piece.end.index) {
             if writers.contains(&next.writer) || links.contains(&next.start().link()) {
                 links.insert(next.end.link());
                 writers.insert(next.writer);

@@ -172,6 +172,10 @@ impl Name {
         matches!(self.kind, Kind::Segment { .. })
     }
 
+    pub(super) fn is_mark(&self) -> bool {
+        matches!(self.kind, Kind::Gap { .. })
+    }
+
     /// Whether this segment has all batches of the shorter segment `other`.
     pub(super) fn covers(&self, other: &Self) -> bool {
         let [own, theirs] = [self, other].map(|name| (name.start().index, name.end.index));

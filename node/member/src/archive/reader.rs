@@ -397,7 +397,7 @@ impl<'a> Reader<'a> {
         let mut forks = BTreeMap::new();
         for pair @ [one, other] in self.listed.overlaps() {
             let writers = (one.writer.min(other.writer), one.writer.max(other.writer));
-            if forks.contains_key(&writers) || one.end.link() == other.end.link() {
+            if forks.contains_key(&writers) {
                 continue;
             }
             // A damaged segment is in `problems`. The later pairs of its writer still show a fork.

@@ -34,7 +34,7 @@ pub(super) struct Scope {
     pub(super) tidied: LogIndex,
     /// Merged segments up to this index may replace the small ones.
     pub(super) settled: LogIndex,
-    /// A random number that selects a part of the base to read, because the base may have moved to cold storage.
+    /// A counter that selects a part of the base to read, because the base may have moved to cold storage.
     pub(super) sample: Option<usize>,
 }
 
@@ -110,7 +110,7 @@ impl Survey {
                     self.add_part(name);
                 } else if name.is_segment() {
                     self.add_segment(name);
-                } else if !name.is_part() {
+                } else if name.is_mark() {
                     self.found.marked = self.found.marked.max(Some(name.end));
                 }
             }

@@ -75,6 +75,7 @@ pub(super) struct Writer<S> {
     /// See [`Scope`].
     survey_start: Option<LogIndex>,
     tidied: LogIndex,
+    sample: usize,
     check_due: Instant,
     /// While uploads fail, the time of the next search for expired objects.
     room_due: Instant,
@@ -118,6 +119,8 @@ impl<S: Rows + Clone> Writer<S> {
             wanted: Some(Occasion::Takeover),
             survey_start: None,
             tidied: end.index,
+            // Each leader starts at another part, in case leaders change often.
+            sample: usize::from(id.0 as u16),
             check_due: turn.now() + turn.config.check_interval,
             room_due: turn.now(),
         }
@@ -294,7 +297,8 @@ impl<S: Rows + Clone> Writer<S> {
         }
         let Some(occasion) = self.wanted.take_if(|_| self.survey.is_none()) else { return };
         let Self { timeline, survey_start: start, tidied, .. } = *self;
-        let sample = (occasion == Occasion::Check).then(|| turn.outbox.rng.next_u64() as usize);
+        self.sample += usize::from(occasion == Occasion::Check);
+        let sample = (occasion == Occasion::Check).then_some(self.sample);
         let scope = Scope { timeline, point, start, tidied, settled: self.merger.settled, sample };
         self.survey.insert((occasion, Survey::new(scope))).1.advance(&mut self.surveys, turn);
     }
@@ -317,9 +321,8 @@ impl<S: Rows + Clone> Writer<S> {
                     self.want(Occasion::Check);
                 } else if let Some((end, _)) = found.end.filter(|(end, _)| end.index < point.index) {
                     // Either the predecessor has left a gap without a base, or the storage has lost objects.
-                    let marked = found.marked.filter(|marked| marked.index > end.index);
-                    self.gaps += u64::from(marked.is_none());
-                    self.segments.unmarked = marked.or(Some(point));
+                    self.gaps += 1;
+                    self.segments.unmarked = found.marked.filter(|marked| marked.index > end.index).or(Some(point));
                 }
                 // A base from the future is replaced too, because its age is unknown.
                 let age = self.base.map(|base| turn.backlog.now().distance(base.time)).unwrap_or_default();

@@ -85,7 +85,10 @@ impl Audit<'_> {
                 return Ok(first.or(self.restore(&branches[1], target)?));
             }
             Err(ReadError::Forked(fork)) if self.writers_of(timeline.id()).count() > 1 => {
-                return self.restore(&timeline.branch(fork.tips[0].0), target);
+                let branch = timeline.branch(fork.tips[0].0);
+                let left = archive::forks(&branch, &mut self.objects)?;
+                require!(left.is_empty(), "one side of {fork:?} has the forks {left:?}");
+                return self.restore(&branch, target);
             }
             result => result?,
         };
