@@ -56,6 +56,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "member/archive-bases" => Plain(scenes::unreadable_bases),
     /// A step of the clock stays visible after merging.
     "member/archive-steps" => Plain(scenes::merged_clock_step),
+    /// A time that the clocks have shown twice is refused, even if the dates of the changes keep increasing.
+    "member/archive-pauses" => Plain(scenes::step_within_pause),
     /// A known gap does not hide the loss of the base that follows it.
     "member/archive-gaps" => Plain(scenes::damage_after_gap),
     /// Damage hides neither a fork nor the end of one of its sides.

@@ -129,6 +129,24 @@ impl Backlog {
         Some(((self.clock)().1.saturating_sub(first.moment), queue.recorded_bytes - first.bytes.start))
     }
 
+    /// Returns `point` with the date at which this member has applied its entry, if that is known.
+    pub(super) fn as_applied(&self, point: Point) -> Point {
+        let queue = self.lock();
+        let (index, (time, _)) = queue.after(point.index).next().map_or((point.index, queue.reading), |it| it.previous);
+        if index == point.index { Point { time, ..point } } else { point }
+    }
+
+    /// If the next batch's clock is behind the one that has dated `point`, returns the two ends of a
+    /// [`Kind::Step`](super::object::Kind::Step). The dates alone hide such a step, because a pause makes up for it.
+    pub(super) fn step_after(&self, point: Point) -> Option<[Point; 2]> {
+        let queue = self.lock();
+        let first = queue.position(point.index).and(queue.after(point.index).next())?;
+        let (index, (_, moment)) = first.previous;
+        let pause = if index == point.index { first.moment.saturating_sub(moment) } else { Duration::ZERO };
+        let dates = [point.time.plus(pause), first.end.time.minus(pause).unwrap_or_default()];
+        (dates[0].since(first.end.time) > CLOCK_TOLERANCE).then(|| dates.map(|time| Point { time, ..point }))
+    }
+
     /// Returns the start and the batches of a segment that continues `point`. It has about `bytes`, and ends no later than
     /// `last` or the next step of the clock. Returns `None` if there is no such batch, or the first one was dropped.
     pub(super) fn read(&self, point: Point, last: LogIndex, bytes: usize) -> Option<(Point, Vec<Batch>)> {

@@ -90,7 +90,7 @@ impl Timeline {
         for &name in &names {
             let base = match name.kind {
                 Kind::Segment { start } => ways.get(&start.link()).map(|(_, base)| *base),
-                Kind::Gap { .. } => None,
+                Kind::Gap { .. } | Kind::Step { .. } => None,
                 Kind::Part { is_last, .. } => {
                     (is_last && objects_of(name).all(|it| names.contains(&it))).then_some(name.end)
                 }
@@ -130,7 +130,22 @@ impl Timeline {
             }
             is_joined
         });
+        ranges.reverse();
+        ranges.dedup_by(|range, next| self.is_overtaken(range, next.first));
+        ranges.reverse();
         ranges
+    }
+
+    /// Whether the segments that lead to the base `next` pass over all of `range`. That range then belongs to a deposed
+    /// leader, whose successor did not see its base. Listing it would show a gap, although nothing was lost.
+    fn is_overtaken(&self, range: &Range, next: Point) -> bool {
+        let mut past = BTreeSet::from([next.link()]);
+        for segment in self.names.iter().rev().take_while(|name| name.end.index > range.first.index) {
+            if segment.is_segment() && past.contains(&segment.end.link()) {
+                past.insert(segment.start().link());
+            }
+        }
+        range.last.index < next.index && past.first().is_some_and(|(index, _)| *index < range.first.index)
     }
 
     /// Returns the newest state that was archived, if it is not restorable. Either an object is lost, or the base that
@@ -149,7 +164,7 @@ impl Timeline {
     /// Whether writers have marked both ends of the gap between two ranges. Otherwise the storage has lost objects.
     #[must_use]
     pub fn is_known_gap(&self, before: Point, after: Point) -> bool {
-        let marks = || self.names.iter().filter(|name| name.is_mark());
+        let marks = || self.names.iter().filter(|name| name.is_gap());
         let is_marked = |entry| marks().any(|mark| mark.start().index < entry && entry <= mark.end.index);
         is_marked(before.index.next()) && is_marked(after.index)
     }
@@ -239,7 +254,7 @@ impl Timeline {
     pub(super) fn tip_of(&self, piece: Name) -> Name {
         let (mut links, mut writers, mut tip) =
             (BTreeSet::from([piece.end.link()]), BTreeSet::from([piece.writer]), piece);
-        for next in self.names.iter().filter(|next| !next.is_mark() && next.end.index > piece.end.index) {
+        for next in self.names.iter().filter(|next| !next.is_gap() && next.end.index > piece.end.index) {
             if writers.contains(&next.writer) || links.contains(&next.start().link()) {
                 links.insert(next.end.link());
                 writers.insert(next.writer);
@@ -254,4 +269,26 @@ impl Timeline {
 pub(super) fn objects_of(piece: Name) -> impl Iterator<Item = Name> {
     let earlier = if let Kind::Part { number, .. } = piece.kind { number } else { 0 };
     (0..earlier).map(move |number| Name { kind: Kind::Part { number, is_last: false }, ..piece }).chain([piece])
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::LogIndex;
+
+    use super::*;
+
+    #[test]
+    fn the_first_base_of_a_deposed_leader_causes_no_gap() {
+        let point = |index| Point { index: LogIndex(index), ..Point::default() };
+        let name = |writer, kind, end| Name { timeline: Id(0), writer: Id(writer), kind, end: point(end) };
+        let segment = |writer, start, end| name(writer, Kind::Segment { start: point(start) }, end);
+        let base = |writer, end| name(writer, Kind::Part { number: 0, is_last: true }, end);
+        let ranges = |it: &Timeline| Vec::from_iter(it.ranges().iter().map(|it| (it.first.index.0, it.last.index.0)));
+
+        let names = [segment(1, 1, 4), base(1, 4), segment(2, 1, 6), segment(2, 6, 7), base(2, 7), segment(2, 7, 9)];
+        let timeline = Timeline::new(Id(0), names.into());
+        assert_eq!(ranges(&timeline), [(7, 9)]);
+        assert_eq!(ranges(&timeline.without(|it| *it == base(2, 7))), [(4, 4)]);
+        assert_eq!(ranges(&timeline.without(|it| *it == segment(2, 6, 7))), [(4, 4), (7, 9)]);
+    }
 }

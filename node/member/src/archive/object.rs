@@ -113,7 +113,7 @@ impl Point {
     }
 }
 
-/// The name of a segment, a gap's mark or a part of a base. Names sort by the state that they lead to.
+/// The name of a segment, a mark or a part of a base. Names sort by the state that they lead to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Name {
     pub(super) timeline: Id,
@@ -128,6 +128,9 @@ pub(super) enum Kind {
     Segment { start: Point },
     /// An empty object, which shows that the entries after `start` were never uploaded, or never had a base.
     Gap { start: Point },
+    /// An empty object, which shows that the clock went back during one state. That state may have lasted until the date
+    /// of `start` on the old clock, and since the date of the name's end on the new one.
+    Step { start: Point },
     /// Some of the store's rows. A base is complete once all parts up to the last one exist.
     Part { number: usize, is_last: bool },
 }
@@ -138,6 +141,7 @@ impl fmt::Display for Name {
         match self.kind {
             Kind::Segment { start } => write!(f, "{timeline}/log/{}-{end}-{writer}", start.to_text()),
             Kind::Gap { start } => write!(f, "{timeline}/log/{}-{end}-{writer}-gap", start.to_text()),
+            Kind::Step { start } => write!(f, "{timeline}/log/{}-{end}-{writer}-step", start.to_text()),
             Kind::Part { number, is_last: false } => write!(f, "{timeline}/base/{end}-{writer}-{number:06}"),
             Kind::Part { number, is_last: true } => write!(f, "{timeline}/base/{end}-{writer}-{number:06}-last"),
         }
@@ -153,6 +157,9 @@ impl Name {
             }
             [timeline, "log", start, end, writer, "gap"] => {
                 (timeline, end, writer, Kind::Gap { start: Point::parse(start)? })
+            }
+            [timeline, "log", start, end, writer, "step"] => {
+                (timeline, end, writer, Kind::Step { start: Point::parse(start)? })
             }
             [timeline, "base", end, writer, number, ref last @ ..] => {
                 (timeline, end, writer, Kind::Part { number: number.parse().ok()?, is_last: !last.is_empty() })
@@ -172,7 +179,7 @@ impl Name {
         matches!(self.kind, Kind::Segment { .. })
     }
 
-    pub(super) fn is_mark(&self) -> bool {
+    pub(super) fn is_gap(&self) -> bool {
         matches!(self.kind, Kind::Gap { .. })
     }
 
@@ -185,7 +192,7 @@ impl Name {
     /// The state before the object's changes.
     pub(super) fn start(&self) -> Point {
         match self.kind {
-            Kind::Segment { start } | Kind::Gap { start } => start,
+            Kind::Segment { start } | Kind::Gap { start } | Kind::Step { start } => start,
             Kind::Part { .. } => self.end,
         }
     }

@@ -1,4 +1,4 @@
-//! Uploads the backlog as segments, and marks the entries that it has to skip.
+//! Uploads the backlog as segments, and marks the entries that it has to skip and the steps of the clock.
 
 use quorate_core::{Instant, LogIndex};
 
@@ -17,6 +17,8 @@ pub(super) struct Segments {
     pub(super) unmarked: Option<Point>,
     pub(super) lane: Lane,
     current: Option<(Name, Upload)>,
+    /// The state of the latest step that was marked.
+    stepped: Option<LogIndex>,
     due: Instant,
 }
 
@@ -28,14 +30,14 @@ impl Segments {
     /// Continues at the published state.
     pub(super) fn skip<S>(&mut self, turn: &Turn<'_, S>) {
         self.gap.get_or_insert(self.cursor);
-        (self.cursor, self.current) = (turn.point(), None);
+        (self.cursor, self.current) = (turn.backlog.as_applied(turn.point()), None);
         self.unmarked = Some(self.cursor);
         self.lane.pause(turn.now());
     }
 
     /// Extends a gap to the cursor, because no base has been stored since its mark.
     pub(super) fn extend_gap(&mut self) {
-        if self.current.is_none() && self.unmarked.is_some_and(|start| start.index < self.cursor.index) {
+        if self.unmarked.is_some_and(|start| start.index < self.cursor.index) && self.current.is_none() {
             self.gap = self.unmarked.replace(self.cursor);
         }
     }
@@ -48,6 +50,10 @@ impl Segments {
         if progress != Progress::Stored {
             return None;
         }
+        if matches!(name.kind, Kind::Step { .. }) {
+            self.stepped = Some(name.end.index);
+            return None;
+        }
         self.cursor = name.end;
         self.gap.take().is_none().then_some((name, upload.bytes()))
     }
@@ -55,18 +61,20 @@ impl Segments {
     /// Sends the next request. With `cut`, a segment must end at that index.
     pub(super) fn send<S>(&mut self, (timeline, writer): (Id, Id), cut: Option<LogIndex>, turn: &mut Turn<'_, S>) {
         if self.current.is_none() {
-            let (kind, batches) = match self.gap {
-                Some(start) => (Kind::Gap { start }, Vec::new()),
-                None if cut.is_none() && !self.is_due(turn) => return,
-                None => {
+            let step = turn.backlog.step_after(self.cursor).filter(|_| self.stepped != Some(self.cursor.index));
+            let (kind, end, batches) = match (self.gap, step) {
+                (Some(start), _) => (Kind::Gap { start }, self.cursor, Vec::new()),
+                _ if cut.is_none() && !self.is_due(turn) => return,
+                (_, Some([start, end])) => (Kind::Step { start }, end, Vec::new()),
+                _ => {
                     let last = cut.unwrap_or(turn.state.applied);
                     let Some((start, batches)) = turn.backlog.read(self.cursor, last, turn.config.object_bytes) else {
                         return;
                     };
-                    (Kind::Segment { start }, batches)
+                    (Kind::Segment { start }, batches.last().map_or(start, |(end, _)| *end), batches)
                 }
             };
-            let name = Name { timeline, end: batches.last().map_or(self.cursor, |(end, _)| *end), writer, kind };
+            let name = Name { timeline, end, writer, kind };
             self.current = Some((name, Upload::new(name.to_string(), |name| encode_segment(name, &batches))));
             if name.end.index == turn.state.applied {
                 self.due = turn.now() + turn.config.segment_interval;

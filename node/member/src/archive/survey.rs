@@ -110,7 +110,7 @@ impl Survey {
                     self.add_part(name);
                 } else if name.is_segment() {
                     self.add_segment(name);
-                } else if name.is_mark() {
+                } else if name.is_gap() {
                     self.found.marked = self.found.marked.max(Some(name.end));
                 }
             }

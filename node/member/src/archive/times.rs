@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::catalog::{Target, Timeline};
-use super::object::{Batch, CLOCK_TOLERANCE, Link, Name, Point, WallTime};
+use super::object::{Batch, CLOCK_TOLERANCE, Kind, Link, Name, Point, WallTime};
 
 /// The meaning of a time.
 pub(super) enum Meaning {
@@ -40,9 +40,11 @@ impl Timeline {
     /// Returns each place at which the dates jump, as the states before and after it. Some dates near it may be wrong.
     #[must_use]
     pub fn clock_steps(&self) -> Vec<(Point, Point)> {
-        let ends = self.names.iter().map(|name| name.end);
+        let is_step = |name: &&Name| matches!(name.kind, Kind::Step { .. });
+        let ends = self.names.iter().filter(|name| !is_step(name)).map(|name| name.end);
         let pairs = ends.clone().zip(ends.skip(1));
         let mut steps = Vec::from_iter(pairs.filter(|(before, after)| before.time.since(after.time) > CLOCK_TOLERANCE));
+        steps.extend(self.names.iter().filter(is_step).map(|mark| (mark.start(), mark.end)));
         // The ends hide each step forward, and each step back that is shorter than the next segment.
         let mut dated = BTreeMap::<Link, Vec<Point>>::new();
         for segment in self.names.iter().filter(|name| name.is_segment()) {

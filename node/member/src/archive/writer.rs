@@ -94,7 +94,11 @@ enum Occasion {
 impl<S: Rows + Clone> Writer<S> {
     /// Starts a new timeline.
     pub(super) fn founding(timeline: Id, turn: &mut Turn<'_, S>) -> Self {
-        Self { head: HeadWriter::default(), wanted: None, ..Self::continuing(timeline, turn.point(), turn) }
+        Self {
+            head: HeadWriter::default(),
+            wanted: None,
+            ..Self::continuing(timeline, turn.backlog.as_applied(turn.point()), turn)
+        }
     }
 
     pub(super) fn continuing(timeline: Id, end: Point, turn: &mut Turn<'_, S>) -> Self {

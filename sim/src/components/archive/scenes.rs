@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use quorate_core::rng::Rng;
-use quorate_member::archive::{Config, Job, ReadError, Target, Task, Timeline, forks, read_timelines, restore};
+use quorate_member::archive::{
+    Config, Job, ReadError, Target, Task, Timeline, forks, read_timelines, restore, state_at,
+};
 
 use super::cluster::{Cluster, MEMBERS, date};
 use super::{DAY, HOUR, MINUTE};
@@ -118,6 +120,20 @@ pub(crate) fn merged_clock_step(rng: &mut Rng) -> Outcome {
     cluster.load(1, 2 * HOUR);
     require!(cluster.names("/log/").len() < 10, "nothing was merged");
     require!(!cluster.timeline().clock_steps().is_empty(), "the step of the clock is invisible");
+    Ok(())
+}
+
+pub(crate) fn step_within_pause(rng: &mut Rng) -> Outcome {
+    let (mut cluster, behind) = (aged(0, rng.next_u64()), below(rng, 2));
+    cluster.load(3, 10 * MINUTE);
+    let repeated = date(cluster.now - 20 * SECOND, 0);
+    cluster.set_clock(behind, -60);
+    if behind != cluster.leader {
+        cluster.elect(behind);
+    }
+    cluster.load(20, 10 * SECOND);
+    let state = state_at(&cluster.timeline(), repeated, &mut cluster.bucket.objects);
+    require!(matches!(state, Err(ReadError::Ambiguous { .. })), "a time that was shown twice gives {state:?}");
     Ok(())
 }
 
