@@ -104,9 +104,9 @@ pub(crate) fn doubts(timeline: &Timeline, target: Target, point: Point) -> Vec<S
     let distance = |(from, _): &(Point, Point)| from.index.0.abs_diff(point.index.0);
     if let Some((from, to)) = timeline.clock_steps().into_iter().min_by_key(distance).filter(|_| is_time) {
         doubts.push(format!(
-            "the dates jump from {} to {} after revision {}, so a leader's clock was wrong, or a leader crashed. Check \
-             that revision {} is the one that you want",
-            from.time, to.time, from.revision, point.revision
+            "the dates jump after revision {}, between {} and {}, so a leader's clock was wrong, or a leader crashed or \
+             stalled. Check that revision {} is the one that you want",
+            from.revision, from.time.min(to.time), from.time.max(to.time), point.revision
         ));
     }
     if target == Target::Latest {

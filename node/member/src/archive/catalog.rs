@@ -137,7 +137,7 @@ impl Timeline {
     }
 
     /// Whether the segments that lead to the base `next` pass over all of `range`. That range then belongs to a deposed
-    /// leader, whose successor did not see its base. Listing it would show a gap, although nothing was lost.
+    /// leader, whose successor did not see its base. Listing it would show a gap in an undamaged archive.
     fn is_overtaken(&self, range: &Range, next: Point) -> bool {
         let mut past = BTreeSet::from([next.link()]);
         for segment in self.names.iter().rev().take_while(|name| name.end.index > range.first.index) {
@@ -187,6 +187,9 @@ impl Timeline {
                 names.insert(*name);
             }
         }
+        // The other side may have marked a step at the last common state.
+        let writers = BTreeSet::from_iter(names.iter().filter(|name| !name.is_step()).map(|name| name.writer));
+        names.retain(|name| writers.contains(&name.writer));
         self.with_names(names)
     }
 

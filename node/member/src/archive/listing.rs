@@ -17,7 +17,7 @@ pub(super) struct Page {
 }
 
 impl Listing {
-    /// Lists the segments and gaps that start at `index` or later, in the order of their starts.
+    /// Lists the segments and marks that start at `index` or later, in the order of their starts.
     pub(super) fn log(timeline: Id, index: LogIndex) -> Self {
         Self::new(format!("{timeline}/log"), index)
     }

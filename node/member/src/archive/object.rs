@@ -179,6 +179,10 @@ impl Name {
         matches!(self.kind, Kind::Segment { .. })
     }
 
+    pub(super) fn is_step(&self) -> bool {
+        matches!(self.kind, Kind::Step { .. })
+    }
+
     pub(super) fn is_gap(&self) -> bool {
         matches!(self.kind, Kind::Gap { .. })
     }

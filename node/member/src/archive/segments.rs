@@ -50,7 +50,7 @@ impl Segments {
         if progress != Progress::Stored {
             return None;
         }
-        if matches!(name.kind, Kind::Step { .. }) {
+        if name.is_step() {
             self.stepped = Some(name.end.index);
             return None;
         }

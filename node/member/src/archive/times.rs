@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::catalog::{Target, Timeline};
-use super::object::{Batch, CLOCK_TOLERANCE, Kind, Link, Name, Point, WallTime};
+use super::object::{Batch, CLOCK_TOLERANCE, Link, Name, Point, WallTime};
 
 /// The meaning of a time.
 pub(super) enum Meaning {
@@ -40,11 +40,19 @@ impl Timeline {
     /// Returns each place at which the dates jump, as the states before and after it. Some dates near it may be wrong.
     #[must_use]
     pub fn clock_steps(&self) -> Vec<(Point, Point)> {
-        let is_step = |name: &&Name| matches!(name.kind, Kind::Step { .. });
-        let ends = self.names.iter().filter(|name| !is_step(name)).map(|name| name.end);
+        self.visible_steps().into_iter().chain(self.marked_steps()).collect()
+    }
+
+    /// Omits the marks that have outlived their segments, because release 1f126044 does not delete them.
+    fn marked_steps(&self) -> impl Iterator<Item = (Point, Point)> {
+        let marks = self.names.iter().skip_while(|name| name.is_step()).filter(|name| name.is_step());
+        marks.map(|mark| (mark.start(), mark.end))
+    }
+
+    fn visible_steps(&self) -> Vec<(Point, Point)> {
+        let ends = self.names.iter().filter(|name| !name.is_step()).map(|name| name.end);
         let pairs = ends.clone().zip(ends.skip(1));
         let mut steps = Vec::from_iter(pairs.filter(|(before, after)| before.time.since(after.time) > CLOCK_TOLERANCE));
-        steps.extend(self.names.iter().filter(is_step).map(|mark| (mark.start(), mark.end)));
         // The ends hide each step forward, and each step back that is shorter than the next segment.
         let mut dated = BTreeMap::<Link, Vec<Point>>::new();
         for segment in self.names.iter().filter(|name| name.is_segment()) {
@@ -73,8 +81,10 @@ impl Timeline {
         candidates.extend(nearest.filter(|point| crossings.is_empty() && point.time > last_before.time));
         // A clock that was set during a restart, or under an earlier version, looks like a pause between two changes.
         // Its correction gives it away, by returning to a date within that pause.
-        let reversals = Vec::from_iter(self.clock_steps().into_iter().filter(|(from, to)| to.time < from.time));
         for Crossing { before, after, .. } in crossings {
+            // A mark's dates always reach into the neighbouring pauses, so they count only if a restart is possible.
+            let mut reversals = if self.changes_writer_at(*before) { self.clock_steps() } else { self.visible_steps() };
+            reversals.retain(|(from, to)| to.time < from.time);
             let is_within = |point: &&Point| before.time < point.time && point.time < after.time;
             let earlier = reversals.iter().map(|(from, _)| from).filter(|from| from.index <= before.index);
             let later = reversals.iter().map(|(_, to)| to).filter(|to| to.index >= after.index);
@@ -89,14 +99,18 @@ impl Timeline {
         if let Some(crossing) = crossings.first() {
             return Meaning::State(crossing.before, crossing.segment, Target::Time(time));
         }
-        let range =
-            usable.ranges().into_iter().find(|it| (it.first.index..=it.last.index).contains(&last_before.index));
+        let ranges = usable.ranges();
+        let range = ranges.iter().find(|it| (it.first.index..=it.last.index).contains(&last_before.index));
         match range.zip(usable.piece_ending_at(last_before)) {
             // The next segment starts later than this state ends, so no writer vouches for the times between.
             Some((range, _)) if last_before.index < range.last.index && last_before.time < time => {
                 Meaning::Ambiguous(candidates)
             }
             Some((range, piece)) if time <= range.last.time => Meaning::State(last_before, piece, Target::Latest),
+            // The dates have gone back since that range, so they may have passed the time again within a gap.
+            _ if ranges.iter().any(|it| (it.first.time..=it.last.time).contains(&time)) => {
+                Meaning::Ambiguous(candidates)
+            }
             _ => Meaning::Unknown,
         }
     }

@@ -126,7 +126,7 @@ pub(crate) fn merged_clock_step(rng: &mut Rng) -> Outcome {
 pub(crate) fn step_within_pause(rng: &mut Rng) -> Outcome {
     let (mut cluster, behind) = (aged(0, rng.next_u64()), below(rng, 2));
     cluster.load(3, 10 * MINUTE);
-    let repeated = date(cluster.now - 20 * SECOND, 0);
+    let [earlier, repeated] = [15 * MINUTE, 20 * SECOND].map(|age| date(cluster.now - age, 0));
     cluster.set_clock(behind, -60);
     if behind != cluster.leader {
         cluster.elect(behind);
@@ -134,6 +134,7 @@ pub(crate) fn step_within_pause(rng: &mut Rng) -> Outcome {
     cluster.load(20, 10 * SECOND);
     let state = state_at(&cluster.timeline(), repeated, &mut cluster.bucket.objects);
     require!(matches!(state, Err(ReadError::Ambiguous { .. })), "a time that was shown twice gives {state:?}");
+    state_at(&cluster.timeline(), earlier, &mut cluster.bucket.objects)?;
     Ok(())
 }
 
