@@ -53,7 +53,11 @@ pub(crate) fn run(days: u64, rng: &mut Rng) -> Outcome {
             cluster.run_until(day * DAY + at);
             perform(event, &mut cluster, &mut oracle, rng).map_err(|error| format!("on day {day}: {error}"))?;
         }
+        // The leader rightly reports each read that fails, so its fault ends before it must have recovered.
+        cluster.run_until((day + 1) * DAY - 10 * MINUTE);
+        let unreadable = std::mem::take(&mut cluster.bucket.objects.1);
         cluster.run_until((day + 1) * DAY);
+        cluster.bucket.objects.1 = unreadable;
         let faults = events.iter().filter(|(_, event)| !matches!(event, Event::Write));
         let faults = Vec::from_iter(faults.map(|(at, _)| day * DAY + at));
         oracle.check_day(&mut cluster, &faults, rng).map_err(|error| format!("on day {day}: {error}"))?;
