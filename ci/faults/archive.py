@@ -22,7 +22,8 @@ PORT = 2379
 
 
 def timelines(objects: set[tuple[str, str]]) -> set[str]:
-    return {name.split("/")[1] for name, _ in objects} - {"heads"}
+    # After a crash, SeaweedFS can list an object again that `archive check` has deleted.
+    return {name.split("/")[1] for name, _ in objects if "/check-" not in name} - {"heads"}
 
 
 class Scenario:
@@ -67,6 +68,10 @@ class Scenario:
             self.moments[time.time()] = self.load.acknowledged_revision
             # The archive's times are whole milliseconds.
             time.sleep(0.01)
+        # This leader must date the next write. A successor that was down meanwhile cannot, so the time would be refused.
+        self.load.wait_for_writes(2)
+        with self.load.pause:
+            self.cluster.wait_until_archived(self.load.acknowledged_revision)
 
     def kill_leader(self) -> None:
         def kill() -> bool:
