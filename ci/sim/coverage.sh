@@ -58,7 +58,7 @@ run_seeds() {
     range=$first..$((first + piece < $2 ? first + piece : $2))
     # Some lines need the full load. The limit for undecided histories is the campaign's job.
     printf "%s $range\n" {"","--duration 20 "}"--scheduler queue --undecided-max $piece --seeds" {migration,liveness}" --seeds" \
-      failover "trial components"
+      failover "trial components,archive"
   done | LLVM_PROFILE_FILE=$out/runs/%m.profraw xargs -P "$jobs" -L 1 \
     sh -c 'output=$("$0" "$@" 2>&1) || { echo "$output"; exit 255; }' "$sim"
 }

@@ -60,6 +60,10 @@ pub(super) const TESTS: &[Test] = tests! {
     "member/archive-pauses" => Plain(scenes::step_within_pause),
     /// A known gap does not hide the loss of the base that follows it.
     "member/archive-gaps" => Plain(scenes::damage_after_gap),
+    /// States after a fork are refused, and a cluster that notices the fork leaves the timeline.
+    "member/archive-copies" => Plain(scenes::shared_timeline),
+    /// `archive base` succeeds only once the base is stored, and fails on a full storage.
+    "member/archive-jobs" => Plain(scenes::ordered_base),
     /// Damage hides neither a fork nor the end of one of its sides.
     "member/archive-forks" => Plain(scenes::damaged_fork),
     /// `archive expire` deletes nothing early if only one of the two clocks is ahead.

@@ -114,8 +114,13 @@ impl Cluster {
         self.members[member] = self.start(self.members[member].ahead);
     }
 
-    pub(super) fn order(&mut self, job: Job) -> Result<(), String> {
-        self.members[self.leader].archiver.order(Instant(self.now), job).map(drop)
+    /// Orders `job`, and waits for its outcome. Returns `None` if there is none within a minute.
+    pub(super) fn order(&mut self, job: Job) -> Option<Result<(), String>> {
+        let order = self.members[self.leader].archiver.order(Instant(self.now), job).expect("the leader archives");
+        (0..60).find_map(|_| {
+            self.run_until(self.now + SECOND);
+            self.members[self.leader].archiver.outcome(Instant(self.now), order)
+        })
     }
 
     pub(super) fn set_clock(&mut self, member: usize, ahead: i64) {

@@ -161,14 +161,33 @@ pub(crate) fn damage_after_gap(rng: &mut Rng) -> Outcome {
     Ok(())
 }
 
-pub(crate) fn damaged_fork(rng: &mut Rng) -> Outcome {
-    let seed = rng.next_u64();
-    let [mut original, mut copy] = [1, 2].map(|leader| {
+/// Returns a cluster and a copy of it, which have since applied different entries.
+fn forked(seed: u64) -> [Cluster; 2] {
+    [1, 2].map(|leader| {
         let mut cluster = aged(0, seed);
         (0..leader).for_each(|_| cluster.elect(leader));
         cluster.load(6, 10 * SECOND);
         cluster
-    });
+    })
+}
+
+pub(crate) fn shared_timeline(rng: &mut Rng) -> Outcome {
+    let [original, mut copy] = forked(rng.next_u64());
+    copy.bucket.objects.0.extend(original.bucket.objects.0);
+    let timeline = copy.timeline();
+    let revision = timeline.ranges()[0].last.revision;
+    for target in [Target::Latest, Target::Time(date(copy.now - 25 * SECOND, 0)), Target::Revision(revision)] {
+        let error = restore(&timeline, target, &mut copy.bucket.objects, &mut SimBackends::new(Rng::new(0), 1)).err();
+        require!(matches!(error, Some(ReadError::Forked(_) | ReadError::Fork { .. })), "{target} gives {error:?}");
+    }
+    copy.load(2, HOUR);
+    let report = copy.report();
+    require!(report.is_current && report.timeline != Some(timeline.id()), "the copy stays on a fork: {report:?}");
+    Ok(())
+}
+
+pub(crate) fn damaged_fork(rng: &mut Rng) -> Outcome {
+    let [mut original, mut copy] = forked(rng.next_u64());
     let writer = original.names("/log/").pop().and_then(|it| it.rsplit('-').next()?.parse().ok()).ok_or("no writer")?;
     original.lose(&format!("-{writer}"), 3 + below(rng, 3));
     copy.bucket.objects.0.extend(original.bucket.objects.0);
@@ -185,10 +204,22 @@ pub(crate) fn order_with_wrong_clock(rng: &mut Rng) -> Outcome {
     let oldest = cluster.names("/base/").remove(0);
     for (leader, operator) in [(0, year), (year, 0), (year, year)] {
         cluster.set_clock(cluster.leader, leader);
-        cluster.order(Job::Expire(date(cluster.now, operator)))?;
-        cluster.run_until(cluster.now + 10 * MINUTE);
+        cluster.order(Job::Expire(date(cluster.now, operator))).ok_or("the expiry does not end")??;
         let has_expired = cluster.names(&oldest).is_empty();
         require!(has_expired == (leader == operator), "wrong expiry with clocks {leader} s and {operator} s ahead");
+    }
+    Ok(())
+}
+
+pub(crate) fn ordered_base(rng: &mut Rng) -> Outcome {
+    let mut cluster = aged(0, rng.next_u64());
+    for condition in [Condition::Healthy, Condition::Full, Condition::Healthy] {
+        cluster.bucket.condition = condition;
+        cluster.load(1 + rng.below(3), MINUTE);
+        let (outcome, timeline) = (cluster.order(Job::Base).ok_or("the order does not end")?, cluster.timeline());
+        let is_stored = timeline.bases().last().map(|it| it.index) == timeline.ranges().pop().map(|it| it.last.index);
+        let is_right = outcome.is_ok() == is_stored && is_stored == (condition == Condition::Healthy);
+        require!(is_right, "{condition:?} gives {outcome:?} and {:?}", cluster.names("/base/"));
     }
     Ok(())
 }
