@@ -379,7 +379,8 @@ impl Metrics {
     #[must_use]
     pub fn render(&self) -> String {
         self.scrapes.with_label_values(&["200"]).inc();
-        let mut text = Vec::new();
+        // This fits the usual page. A growing buffer would touch about twice as much memory, because it is copied.
+        let mut text = Vec::with_capacity(512 << 10);
         TextEncoder::new().encode(&self.registry.gather(), &mut text).expect("writing to memory cannot fail");
         let text = String::from_utf8(text).expect("the format is text");
         text + &refusals::render() + &process_metrics()
