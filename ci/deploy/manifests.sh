@@ -16,7 +16,12 @@ tmp=$(mktemp -d)
 trap 'rm -rf "$tmp"' EXIT
 
 [ -n "${QUORATE_BIN:-}" ] || need quorate quoratectl
-server=$QUORATE_BIN
+# After large writes, Linux may cache a file in large folios, and count a whole folio as resident once the process touches
+# it. Copy the server page by page, so that the result does not depend on the program that wrote the file.
+server=$tmp/quorate
+dd if="$QUORATE_BIN" of="$server" bs=4096 status=none
+chmod +x "$server"
+ln --symbolic "$(dirname "$(realpath "$QUORATE_BIN")")/quoratectl" "$tmp/"
 
 if command -v systemd-analyze >/dev/null; then
   sed "s|/usr/local/bin/quorate|$(realpath "$server")|" node/deploy/quorate.service >"$tmp/quorate.service"
