@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::pin::Pin;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use quorate_api::etcdserverpb::auth_client::AuthClient;
 use quorate_api::etcdserverpb::kv_client::KvClient;
 use quorate_api::etcdserverpb::lease_client::LeaseClient;
@@ -453,6 +454,22 @@ async fn every_member_accepts_a_token() {
         assert_eq!(refused, (INVALID.0, INVALID.1.to_owned()));
     }
     assert_eq!(outcome(token(&nodes[0], "reader").await), (FAILED.0, FAILED.1.to_owned()));
+
+    // Without a password, the client's hash counts. No such change lets the empty password in.
+    let hash = BASE64_STANDARD.encode("$2a$06$m0CrhHm10qJ3lXRY.5zDGO3rS2KdeeWLuGmsfGlMfOxih58VYVfxe\n"); // of "a"
+    for (password, hashed, valid) in [("", &*hash, Some("a")), ("", "", None), ("b", &*hash, Some("b"))] {
+        let change = pb::AuthUserChangePasswordRequest {
+            name: "reader".into(),
+            password: password.into(),
+            hashed_password: hashed.into(),
+        };
+        unary(nodes[1].channel().await, &root, change).await.unwrap();
+        for attempt in ["", "a", "b"] {
+            let request = pb::AuthenticateRequest { name: "reader".into(), password: attempt.into() };
+            let login = AuthClient::new(nodes[0].channel().await).authenticate(request).await;
+            assert_eq!(login.is_ok(), valid == Some(attempt), "{attempt:?} after {password:?} and {hashed:?}");
+        }
+    }
 
     // A restart forgets sessions, not users.
     nodes[1].terminate();

@@ -95,7 +95,10 @@ impl Authenticator {
 
     /// Whether `password` has this hash. A malformed hash matches nothing.
     pub(crate) async fn matches(&self, password: String, hash: String) -> Result<bool, Status> {
-        self.run_blocking(move || bcrypt::verify(password, &hash).unwrap_or(false)).await
+        /// etcd ignores anything after this many bytes, such as the line break in the output of `htpasswd`.
+        const HASH_BYTES: usize = 60;
+        let verify = move || hash.get(..HASH_BYTES).is_some_and(|hash| bcrypt::verify(password, hash).unwrap_or(false));
+        self.run_blocking(verify).await
     }
 
     async fn run_blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {

@@ -1,7 +1,5 @@
 //! Decodes the entries of etcd's log: the requests that versions 3.4 to 3.7 write, and membership changes.
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
 use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::auth::{AuthCommand, AuthRevision, Author, local_hash};
@@ -309,13 +307,12 @@ fn session(Authenticate { name, simple_token }: Authenticate, revision: AuthRevi
 }
 
 fn users(replicated: &Replicated, release: Release, hash: &Hasher<'_>) -> Result<Option<Command>, RequestError> {
-    // The stored hash. The inner error means that etcd cannot decode the hash, and refuses the request.
+    // The stored hash. The outer `None` means that etcd cannot decode the hash, and refuses the request.
     let hashed = |plain: &str, hashed: &str| {
         let stored = if hashed.is_empty() && (release.replicates_passwords() || !plain.is_empty()) {
-            Ok(hash(plain)?)
+            Some(hash(plain)?)
         } else {
-            // A hash that is not text matches no password, like an empty one.
-            BASE64_STANDARD.decode(hashed).map(|bytes| String::from_utf8(bytes).unwrap_or_default())
+            request::password_hash(hashed)
         };
         Ok::<_, RequestError>(stored.map(|stored| (!stored.is_empty()).then(|| local_hash::mark(&stored))))
     };
@@ -325,13 +322,13 @@ fn users(replicated: &Replicated, release: Release, hash: &Hasher<'_>) -> Result
         AuthCommand::Disable
     } else if let Some(add) = &replicated.user_add {
         let no_password = add.options.as_ref().is_some_and(|options| options.no_password);
-        let password = if no_password { Ok(None) } else { hashed(&add.password, &add.hashed_password)? };
-        let Ok(password) = password else { return Ok(Some(nothing())) };
+        let password = if no_password { Some(None) } else { hashed(&add.password, &add.hashed_password)? };
+        let Some(password) = password else { return Ok(Some(nothing())) };
         AuthCommand::UserAdd { name: add.name.clone(), password, no_password }
     } else if let Some(delete) = &replicated.user_delete {
         AuthCommand::UserDelete(delete.name.clone())
     } else if let Some(change) = &replicated.user_change_password {
-        let Ok(password) = hashed(&change.password, &change.hashed_password)? else { return Ok(Some(nothing())) };
+        let Some(password) = hashed(&change.password, &change.hashed_password)? else { return Ok(Some(nothing())) };
         AuthCommand::UserChangePassword { name: change.name.clone(), password }
     } else if let Some(grant) = &replicated.user_grant_role {
         AuthCommand::UserGrantRole { name: grant.user.clone(), role: grant.role.clone() }

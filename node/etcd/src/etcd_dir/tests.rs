@@ -176,6 +176,10 @@ fn passwords_come_as_text_or_as_hashes() {
     for (request, expected) in [
         (pb::AuthUserAddRequest { name: "u".into(), password: "p".into(), ..Default::default() }, "hash of p"),
         (pb::AuthUserAddRequest { name: "u".into(), hashed_password: "aGFzaA==".into(), ..Default::default() }, "hash"),
+        (
+            pb::AuthUserAddRequest { name: "u".into(), hashed_password: "aGFz\naB==\n".into(), ..Default::default() },
+            "hash",
+        ),
     ] {
         let request = request.encode_to_vec();
         let data = [&[0xe2, 0x44, u8::try_from(request.len()).unwrap()][..], &request].concat();

@@ -8,7 +8,7 @@ use std::mem::take;
 use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::Blob;
-use quorate_core::auth::AuthCommand;
+use quorate_core::auth::{AuthCommand, local_hash};
 use quorate_core::command::{Command, Outcome};
 use quorate_core::error::Error;
 use quorate_core::operation::OperationResult::V3;
@@ -88,6 +88,7 @@ impl Method for pb::AuthUserAddRequest {
     fn begin(mut self, state: &ServerState<'_>) -> Result<(Option<Request>, Self::Context), Status> {
         let password = take(&mut self.password);
         request::check_size(self.encoded_len(), state.settings.limits)?;
+        // Unlike a password change, this call ignores `hashedPassword` and accepts the empty password. (etcd)
         let no_password = self.options.is_some_and(|options| options.no_password);
         let command = AuthCommand::UserAdd { name: self.name, password: None, no_password };
         Ok((Some(Request::Command(Command::Auth(command).into())), (!no_password).then_some(password)))
@@ -103,9 +104,17 @@ impl Method for pb::AuthUserAddRequest {
     }
 }
 
+/// Returns the hash to store for a client's `hashedPassword`, in a form that a backup preserves. Returns `None` if the
+/// field is not base64, and the store then refuses the change with etcd's error.
+fn supplied_hash(encoded: &str) -> Option<String> {
+    /// Matches no password. etcd stores an empty hash, which a backup cannot tell from a missing one.
+    const LOCKED: &str = "*";
+    request::password_hash(encoded).map(|hash| if hash.is_empty() { LOCKED.into() } else { local_hash::unmark(&hash) })
+}
+
 impl Method for pb::AuthUserChangePasswordRequest {
     type Reply = pb::AuthUserChangePasswordResponse;
-    /// The password to hash.
+    /// The password to hash. If it is empty, the command already has the client's own hash.
     type Context = String;
     const PATH: &'static str = "/etcdserverpb.Auth/UserChangePassword";
 
@@ -114,13 +123,14 @@ impl Method for pb::AuthUserChangePasswordRequest {
     }
 
     fn password(password: &String) -> Option<&str> {
-        Some(password)
+        (!password.is_empty()).then_some(password)
     }
 
     fn begin(mut self, state: &ServerState<'_>) -> Result<(Option<Request>, String), Status> {
         let password = take(&mut self.password);
         request::check_size(self.encoded_len(), state.settings.limits)?;
-        let command = AuthCommand::UserChangePassword { name: self.name, password: None };
+        let hash = if password.is_empty() { supplied_hash(&self.hashed_password) } else { None };
+        let command = AuthCommand::UserChangePassword { name: self.name, password: hash };
         Ok((Some(Request::Command(Command::Auth(command).into())), password))
     }
 

@@ -63,7 +63,9 @@ impl AuthenticateCall {
             return Err(Error::AuthNotEnabled);
         }
         let user = auth.user(&self.request.name).ok_or(Error::AuthFailed)?;
-        let hash = user.password.clone().ok_or(Error::NoPasswordUser)?;
+        // A user who comes from etcd may have no hash, because the password was changed to an empty one.
+        let refusal = if user.no_password { Error::NoPasswordUser } else { Error::AuthFailed };
+        let hash = user.password.clone().ok_or(refusal)?;
         self.revision = auth.revision();
         Ok(Step::Authenticate { user: self.request.name.clone(), hash, revision: self.revision })
     }

@@ -2,6 +2,8 @@
 
 pub mod overlap;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::{GeneralPurpose, PAD};
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_api::{authpb, etcdserverpb as pb};
@@ -18,6 +20,17 @@ use super::Limits;
 /// The bytes that etcd's replicated envelope adds to a request: a header with a 64-bit ID, and the request's tag and
 /// length.
 const ENVELOPE_BYTES: u64 = 17;
+
+/// Decodes the field `hashedPassword`, or returns `None` if it is not base64. A hash that is not text matches no
+/// password, so it becomes the empty hash.
+#[doc(hidden)]
+#[must_use]
+pub fn password_hash(encoded: &str) -> Option<String> {
+    // Go's decoder ignores unused bits and line breaks. The `base64` command breaks every bcrypt hash into two lines.
+    const GO: GeneralPurpose =
+        GeneralPurpose::new(&base64::alphabet::STANDARD, PAD.with_decode_allow_trailing_bits(true));
+    GO.decode(encoded.replace(['\r', '\n'], "")).ok().map(|bytes| String::from_utf8(bytes).unwrap_or_default())
+}
 
 /// Converts `key` and `range_end` to a range. An empty end means a single key, and a single zero byte means no upper
 /// bound.

@@ -31,6 +31,7 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
         let token = (changes < 10).then(|| format!("secret.{}", member.status.applied));
         same!("a login during {changes} changes", found, token.ok_or(Error::AuthOldRevision.into()));
     }
+    check_supplied_hashes(&mut member)?;
     member.author = Author::Nobody;
     for action in 0..4 {
         let found = member.call(pb::DowngradeRequest { action, version: DOWNGRADE_VERSION.into() });
@@ -51,6 +52,28 @@ pub(super) fn enable_auth(member: &mut Standalone) -> Outcome {
         succeeds("enabling authentication", member.apply(Author::Member, Command::Auth(change)))?;
     }
     member.author = Author::User { name: ROOT.into(), revision: member.store.view().auth().revision() };
+    Ok(())
+}
+
+/// A password change without a password stores the client's hash, and never the hash of the empty password.
+fn check_supplied_hashes(member: &mut Standalone) -> Outcome {
+    member.author = Author::Member;
+    for (encoded, expected) in
+        [("", Ok("*")), ("/w==", Ok("*")), ("?", Err(Error::NoPasswordUser)), ("aGFz\naA==", Ok("hash"))]
+    {
+        let request = pb::AuthUserChangePasswordRequest {
+            name: ROOT.into(),
+            password: String::new(),
+            hashed_password: encoded.into(),
+        };
+        let changed = member.call(request);
+        let stored = member.with_state(|state| state.view.auth().user(ROOT).and_then(|user| user.password.clone()));
+        same!(
+            "the hash for {encoded:?}",
+            changed.map(|_| stored),
+            expected.map(|hash| Some(hash.to_owned())).map_err(Status::from)
+        );
+    }
     Ok(())
 }
 
