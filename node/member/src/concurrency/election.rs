@@ -6,7 +6,7 @@ use quorate_api::v3electionpb::{
     ResignRequest, ResignResponse,
 };
 
-use super::queue::{QueuedKey, created_at, oldest, op, remove};
+use super::queue::{QueuedKey, created_at, grant, oldest, op, remove};
 use super::{Event, Recipe, Request, Step, without_code};
 use crate::lifecycle::Gate;
 use crate::status::{Code, Status};
@@ -52,11 +52,17 @@ impl Recipe for ProclaimRequest {
     type Reply = ProclaimResponse;
 
     fn advance(&mut self, result: Result<Event, Status>) -> Result<Step<ProclaimResponse>, Status> {
-        let Event::Txn(reply) = result.map_err(without_code)? else {
-            return Ok(proclaim(required(self.leader.as_ref())?, self.value.clone()));
-        };
-        check_proclaimed(&reply)?;
-        Ok(Step::Reply(ProclaimResponse { header: reply.header }))
+        let leader = required(self.leader.as_ref())?;
+        Ok(match result.map_err(without_code)? {
+            Event::Txn(reply) => {
+                check_proclaimed(&reply)?;
+                Step::Reply(ProclaimResponse { header: reply.header })
+            }
+            Event::Granted(lease) => proclaim(&LeaderKey { lease: lease.id, ..leader.clone() }, self.value.clone()),
+            // Without a lease, the key of a dead leader would stay forever.
+            _ if leader.lease == 0 => grant(),
+            _ => proclaim(leader, self.value.clone()),
+        })
     }
 }
 

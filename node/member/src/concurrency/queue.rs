@@ -36,9 +36,7 @@ impl QueuedKey {
     /// Returns the next step towards the front of the queue, or `None` once no older key is left.
     pub(super) fn advance<R>(&mut self, event: Event) -> Option<Step<R>> {
         match event {
-            Event::Ready if self.lease == 0 => {
-                Some(Step::Call(Request::Grant(pb::LeaseGrantRequest { ttl: LEASE_TTL, id: 0 })))
-            }
+            Event::Ready if self.lease == 0 => Some(grant()),
             Event::Ready => Some(self.enqueue()),
             Event::Granted(lease) => {
                 self.lease = lease.id;
@@ -150,4 +148,9 @@ pub(super) fn remove(key: Bytes, revision: i64) -> pb::TxnRequest {
 
 pub(super) fn op(request: pb::request_op::Request) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
+}
+
+/// Grants a lease for a client that has named none.
+pub(super) fn grant<R>() -> Step<R> {
+    Step::Call(Request::Grant(pb::LeaseGrantRequest { ttl: LEASE_TTL, id: 0 }))
 }

@@ -58,6 +58,7 @@ fn contend<R: Recipe>(member: &mut Standalone, rng: &mut Rng, is_lock: bool, new
                     queue.push(mvccpb::KeyValue { key, lease, create_revision: next, ..Default::default() });
                 }
                 if queue[at].version == 0 || queue[at].value != value {
+                    queue[at].lease = lease;
                     change(&mut queue[at]);
                 }
                 let call = Running::new(new(asked, value.clone()));
@@ -77,9 +78,14 @@ fn contend<R: Recipe>(member: &mut Standalone, rng: &mut Rng, is_lock: bool, new
                     Running::new(ResignRequest { leader }).run(member);
                     queue.retain(|kv| is_stale || kv.key != key);
                 } else {
+                    let (asked, granted) = if rng.chance(1, 3) { (0, unused_lease(member)) } else { (lease, lease) };
+                    let leader = leader.map(|leader| LeaderKey { lease: asked, ..leader });
                     let result = Running::new(ProclaimRequest { leader, value: value.clone() }).run(member);
                     same!("whether Proclaim fails", result.map(|it| it.is_err()), Some(is_stale));
-                    queue.iter_mut().filter(|kv| !is_stale && kv.key == key).for_each(change);
+                    if !is_stale {
+                        queue[at].lease = granted;
+                        change(&mut queue[at]);
+                    }
                 }
             }
             9 => {
