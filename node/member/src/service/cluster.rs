@@ -104,7 +104,8 @@ impl Method for pb::MemberUpdateRequest {
 
     // Differs from etcd, which accepts any text as a URL here. Its members panic when they dial it.
     fn begin(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
-        let peer_urls = peer_urls(&self.peer_ur_ls)?;
+        // Unlike `MemberAdd`, this call keeps the order of the URLs. (etcd)
+        let peer_urls = parse_urls(&self.peer_ur_ls)?.iter().map(Url::to_string).collect();
         Ok((Some(command(MemberChange::Update { id: NodeId(self.id), peer_urls })), ()))
     }
 
@@ -149,10 +150,14 @@ fn members_after(answer: Option<Response>) -> Vec<pb::Member> {
     }
 }
 
+fn parse_urls(texts: &[String]) -> Result<Vec<Url>, Error> {
+    let urls: Result<Vec<Url>, _> = texts.iter().map(|text| text.trim().parse()).collect();
+    urls.ok().filter(|urls| !urls.is_empty()).ok_or(Error::BadMemberUrls)
+}
+
 /// Validates peer URLs and sorts them, as etcd does.
 fn peer_urls(texts: &[String]) -> Result<Vec<String>, Status> {
-    let urls: Result<Vec<Url>, _> = texts.iter().map(|text| text.trim().parse()).collect();
-    let mut urls = urls.ok().filter(|urls| !urls.is_empty()).ok_or(Error::BadMemberUrls)?;
+    let mut urls = parse_urls(texts)?;
     urls.sort();
     Ok(urls.iter().map(Url::to_string).collect())
 }

@@ -211,7 +211,8 @@ async fn ask_active_configs(
 /// Returns `config` with the members that only the data lists, because the flags may date from the first start.
 fn with_recorded_members(config: &MemberConfig, data_dir: &DataDir) -> MemberConfig {
     let mut config = config.clone();
-    for MemberInfo { id, name, peer_urls, .. } in salvage_members(data_dir) {
+    for MemberInfo { id, name, mut peer_urls, .. } in salvage_members(data_dir) {
+        peer_urls.sort();
         if config.initial_cluster.iter().all(|known| known.name != name && texts(&known.peer_urls) != peer_urls) {
             let peer_urls = peer_urls.iter().filter_map(|url| url.parse().ok()).collect();
             config.initial_cluster.push(InitialMember { id, name, peer_urls });

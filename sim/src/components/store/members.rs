@@ -112,6 +112,7 @@ fn check_change(member: &mut Standalone, model: &mut Model, id: u64, rng: &mut R
         .map(|_| one_of(rng, &VALID))
         .map(|(text, normal)| (text.to_owned(), normal.to_owned()))
         .unzip();
+    let in_given_order = urls.clone();
     urls.sort();
     if rng.chance(1, 6) {
         given.push(one_of(rng, &INVALID).into());
@@ -142,7 +143,10 @@ fn check_change(member: &mut Standalone, model: &mut Model, id: u64, rng: &mut R
             Action::Add { is_learner } => {
                 member.call(pb::MemberAddRequest { peer_ur_ls: given, is_learner }).map(|reply| reply.member)
             }
-            Action::Update => member.call(pb::MemberUpdateRequest { id, peer_ur_ls: given }).map(|_| None),
+            Action::Update => {
+                urls = in_given_order;
+                member.call(pb::MemberUpdateRequest { id, peer_ur_ls: given }).map(|_| None)
+            }
             Action::Remove => member.call(pb::MemberRemoveRequest { id }).map(|_| None),
             Action::Promote => member.call(pb::MemberPromoteRequest { id }).map(|_| None),
         };
