@@ -7,19 +7,21 @@
 //! # Synced and lagging watchers
 //!
 //! A watcher is either *synced* or *behind* (etcd calls this "unsynced"). Synced watchers are indexed by key and range,
-//! and receive each published revision immediately. Small revisions that are published together share one response,
-//! whose header carries the revision of its last event.
+//! and receive each published revision immediately. Small revisions that are published together share one [`Response`],
+//! whose header carries the revision of its last event. The driver sends each of those revisions in its own message.
 //!
 //! A watcher is behind if it starts in the past, if its client does not read, or if a snapshot skipped revisions. The
 //! hub then stores only the next revision that the watcher needs, and queues no events for it. Each step runs one
 //! catch-up *pass*, limited in bytes, for up to 512 such watchers. The pass reads from the *ring*, an in-memory buffer
 //! of the newest events. If the ring does not reach back far enough, the watchers share one history read instead. A
-//! watcher that reaches the newest revision is synced again.
+//! watcher that reaches the newest revision is synced again. `watch::batch` forms the responses of a catch-up.
 //!
 //! # Memory and backpressure
 //!
-//! Memory is bounded by [`Config::ring_bytes_max`], plus one pass, plus [`Config::stream_bytes_max`] and one response
-//! per stream. A stream is *full* when `stream_bytes_max` bytes have been sent but not yet reported as
+//! Memory is bounded by [`Config::ring_bytes_max`], plus one pass, plus unfinished batches of the size of eight passes,
+//! plus [`Config::stream_bytes_max`] and one response per stream.
+//!
+//! A stream is *full* when `stream_bytes_max` bytes have been sent but not yet reported as
 //! [`Input::Taken`]. Each of its watchers then falls behind at the first event that does not fit, and resumes once the
 //! outstanding bytes have dropped to half the limit. Replies to a client's own requests are always sent, so the driver
 //! must stop reading requests from a full stream. A stream is also full while the member's [`Room`] has no memory for
@@ -40,6 +42,7 @@
 //!
 //! The test `watchers_get_every_event_once_in_order_and_whole` checks the first three invariants.
 
+mod batch;
 mod catchup;
 mod index;
 mod large;
@@ -64,6 +67,7 @@ use crate::rng::Rng;
 use crate::store::{Event, RevisionEvents};
 use crate::{Instant, JobId, Revision, StreamId, WatchId};
 
+use batch::Unfinished;
 use catchup::HistoryRead;
 use index::Index;
 use ring::{Ring, SharedEvents};
@@ -196,6 +200,19 @@ pub struct Delivered {
     pub prev_kv: Option<Arc<KeyValue>>,
 }
 
+impl Delivered {
+    /// Returns the revision of the event.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn revision(&self) -> Revision {
+        self.event.kv.mod_revision
+    }
+
+    fn has_revision_of(&self, other: &Self) -> bool {
+        self.revision() == other.revision()
+    }
+}
+
 /// One response on a stream. (etcd: WatchResponse)
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Response {
@@ -255,6 +272,7 @@ pub struct WatchHub {
     lagging: BTreeSet<(Revision, WatcherId)>,
     /// The watchers in `lagging` that the next pass may serve.
     ready: BTreeSet<(Revision, WatcherId)>,
+    unfinished: Unfinished,
     ring: Ring,
     /// The ID of the most recent history read.
     jobs: JobId,
@@ -295,6 +313,7 @@ impl WatchHub {
             index: Index::new(config.seed),
             lagging: BTreeSet::new(),
             ready: BTreeSet::new(),
+            unfinished: Unfinished::default(),
             ring,
             jobs: JobId(0),
             reading: None,

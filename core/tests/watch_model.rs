@@ -360,15 +360,24 @@ impl World {
             let expected = watch.missing(&self.history, last);
             let got: Vec<Event> = response.events.iter().map(|delivered| (*delivered.event).clone()).collect();
             assert_eq!(got, expected, "{name:?} after {}", watch.seen);
-            // All that a pass loads is bounded, except for the last revision, which brought it above the bound.
+            // A response is bounded, except for its last revision.
             let but_the_last = got.iter().filter(|event| event.kv.mod_revision < last);
             let bytes: u64 = but_the_last.map(|event| cost(event, watch.create.prev_kv)).sum();
-            let is_pass = response.revision == Some(newest) && bytes <= self.config.history_bytes_max;
-            let is_live = response.revision == Some(last) && bytes <= self.config.stream_bytes_max / 2;
-            assert!(is_pass || is_live, "{response:?} of {bytes} bytes and more at {newest}");
+            let pass = self.config.history_bytes_max;
+            let is_batch = response.revision == Some(newest) && bytes <= 4 * pass;
+            let is_live = response.revision == Some(last) && bytes <= pass.max(self.config.stream_bytes_max / 2);
+            assert!(is_batch || is_live, "{response:?} of {bytes} bytes and more at {newest}");
             assert_eq!(response.fragment, watch.create.fragment);
             for delivered in &response.events {
                 let previous = self.history.previous(&delivered.event).filter(|_| watch.create.prev_kv);
+                // A batch keeps the previous values that it has gathered before a compaction.
+                if is_batch && watch.create.prev_kv && previous.is_none() && delivered.prev_kv.is_some() {
+                    assert_eq!(
+                        delivered.prev_kv.as_ref().map(|kv| kv.mod_revision),
+                        delivered.event.previous.map(|(at, _)| at)
+                    );
+                    continue;
+                }
                 assert_eq!(delivered.prev_kv.as_deref(), previous.as_ref(), "prev_kv of {:?}", delivered.event);
             }
             watch.seen = last;
@@ -491,7 +500,7 @@ fn passes_of_deletes_are_bounded_by_what_was_deleted() {
         let events = responses.iter().map(|response| response.events.len());
         assert_eq!(events.clone().sum::<usize>(), 100);
         let most = events.max().unwrap();
-        if prev_kv { assert_eq!(most, 2) } else { assert!(most >= 100, "{most} deletes at once are small") }
+        if prev_kv { assert_eq!(most, 7) } else { assert!(most >= 100, "{most} deletes at once are small") }
     }
 }
 

@@ -45,6 +45,7 @@ mod start_scripts;
 mod three;
 mod tls;
 mod v2;
+mod watch;
 mod websocket;
 
 #[path = "support/authority.rs"]

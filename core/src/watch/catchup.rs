@@ -70,8 +70,15 @@ impl WatchHub {
         previous: &dyn Previous,
         out: &mut Vec<Output>,
     ) {
-        for (id, events) in self.match_events(&self.index, revisions, previous) {
-            let [first, last] = [0, events.len() - 1].map(|at| events[at].event.kv.mod_revision);
+        let mut matched = self.match_events(&self.index, revisions, previous);
+        if revisions.len() > 1 {
+            matched = in_revision_order(matched);
+        }
+        for (id, events) in matched {
+            let [first, last] = [0, events.len() - 1].map(|at| events[at].revision());
+            if self.watchers[&id].state != WatcherState::Synced {
+                continue; // An earlier revision did not fit.
+            }
             if !self.reserve(id, &events) {
                 reach!(WatcherFallsBehind);
                 self.set_state(id, WatcherState::Blocked, first);
@@ -236,22 +243,18 @@ impl WatchHub {
         }
         let mut collected: BTreeMap<_, _> = self.match_events(&index, revisions, previous).into_iter().collect();
         for id in group {
-            if let Some(events) = collected.remove(&id) {
-                if !self.reserve(id, &events) {
-                    reach!(WatcherFallsBehindAgain);
-                    self.set_state(id, WatcherState::Blocked, events[0].event.kv.mod_revision);
-                    continue;
-                }
-                self.deliver(id, self.revision, events, out);
-            } else if self.watchers[&id].next <= through {
-                self.pass_turn(id);
+            if self.watchers[&id].next <= through
+                && let Some(next) = self.send_batches(id, collected.remove(&id).unwrap_or_default(), through, out)
+            {
+                self.set_state(id, WatcherState::Blocked, next);
+                continue;
             }
             let next = self.watchers[&id].next.max(through.next());
             self.set_state(id, if next > self.revision { WatcherState::Synced } else { WatcherState::Ready }, next);
         }
     }
 
-    fn deliver(&mut self, id: WatcherId, revision: Revision, events: Vec<Delivered>, out: &mut Vec<Output>) {
+    pub(super) fn deliver(&mut self, id: WatcherId, revision: Revision, events: Vec<Delivered>, out: &mut Vec<Output>) {
         let watcher = self.watchers.get_mut(&id).expect("matched watchers exist");
         watcher.active = self.now;
         let response = Response { events, fragment: watcher.fragment, ..Response::to(id.1, revision) };
@@ -282,4 +285,22 @@ impl WatchHub {
         }
         found.into_iter().map(|(id, (_, events))| (id, events)).filter(|(_, events)| !events.is_empty()).collect()
     }
+}
+
+/// Splits and sorts the events of watchers that share a stream, so that the stream's revisions ascend, as in etcd.
+/// `matched` must be sorted by watcher.
+fn in_revision_order(mut matched: Vec<(WatcherId, Vec<Delivered>)>) -> Vec<(WatcherId, Vec<Delivered>)> {
+    let mut ordered = Vec::with_capacity(matched.len());
+    for stream in matched.chunk_by_mut(|(a, _), (b, _)| a.0 == b.0) {
+        if let [(id, events)] = stream {
+            ordered.push((*id, core::mem::take(events)));
+            continue;
+        }
+        let start = ordered.len();
+        for (id, events) in stream {
+            ordered.extend(events.chunk_by(Delivered::has_revision_of).map(|revision| (*id, revision.to_vec())));
+        }
+        ordered[start..].sort_by_key(|(_, events)| events[0].revision());
+    }
+    ordered
 }

@@ -207,6 +207,7 @@ impl WatchHub {
             self.set_state(id, WatcherState::Ready, revision);
         }
         for (id, bytes) in oversized {
+            self.send_unfinished(id, out);
             self.remove_watcher(id);
             let limit = self.limits.response_bytes;
             let response = Response {

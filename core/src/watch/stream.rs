@@ -36,6 +36,10 @@ impl Stream {
     pub(super) fn blocks(&self, watch: WatchId) -> bool {
         self.full || self.lacks_room || self.turn.is_some_and(|turn| turn != watch)
     }
+
+    pub(super) fn has_turn(&self, watch: WatchId) -> bool {
+        self.turn == Some(watch)
+    }
 }
 
 impl WatchHub {

@@ -3,6 +3,7 @@
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use super::batch::UNBATCHED_REVISIONS;
 use super::{Create, Output, Response, WatchHub, WatcherId};
 use crate::error::Error;
 use crate::request::KeyRange;
@@ -19,6 +20,8 @@ pub(super) struct Watcher {
     /// the hub's next revision, which then applies instead.
     pub(super) next: Revision,
     pub(super) state: WatcherState,
+    /// The number of revisions that the watcher still gets as if it were synced, while it is behind.
+    pub(super) unbatched: usize,
     pub(super) no_put: bool,
     pub(super) no_delete: bool,
     pub(super) prev_kv: bool,
@@ -77,6 +80,7 @@ impl WatchHub {
             start,
             next,
             state: WatcherState::Synced,
+            unbatched: if next > self.revision { UNBATCHED_REVISIONS } else { 0 },
             no_put: create.no_put,
             no_delete: create.no_delete,
             prev_kv: create.prev_kv,
@@ -137,6 +141,7 @@ impl WatchHub {
         match state {
             WatcherState::Synced => {
                 assert!(next > self.revision, "watcher {id:?} is behind: {next} of {}", self.revision);
+                watcher.unbatched = UNBATCHED_REVISIONS;
                 self.index.insert(&watcher.range, id);
                 self.give_up_turn(id);
                 return;
@@ -164,6 +169,7 @@ impl WatchHub {
     pub(super) fn remove_watcher(&mut self, id: WatcherId) {
         self.leave_state(id);
         let watcher = self.watchers.remove(&id).expect("only held watchers are removed");
+        self.unfinished.remove(id);
         if let Some(at) = watcher.progress {
             self.timers.remove(&(at, id));
         }

@@ -12,6 +12,8 @@
 //! - *is-create*: an event's create revision and version match the store (`Watcher::compare`).
 //! - *filter*: a watcher receives exactly the events in its range that pass its filters (`Watcher::expected`).
 //!
+//! `check_boundaries` checks that a watcher that keeps up gets one revision per response.
+//!
 //! The actors that read the responses report protocol errors under the same oracle name. An example is a response for a
 //! watcher that is not on the stream.
 
@@ -34,11 +36,12 @@ pub fn check_notifications(watcher: &mut Watcher, truth: Truth<'_>) -> Result<u6
     for notification in &all {
         let from = if let Notification::Created { from, .. } = notification { Some(*from) } else { None };
         let new = from.map(|from| watch::Watcher::new(request(watcher, from)));
-        let WatchChecker { watcher: checker, recent } = &mut watcher.checker;
+        let WatchChecker { watcher: checker, announced, recent } = &mut watcher.checker;
         *checker = new.or(checker.take());
         let Some(checker) = checker else {
             return Err(Oracle::Watch.violation(format!("notified before it was created: {}", brief(notification))));
         };
+        check_boundaries(notification, announced)?;
         let verdict = checker.receive(truth, &response(notification));
         if recent.len() == 4 {
             recent.pop_front();
@@ -50,6 +53,21 @@ pub fn check_notifications(watcher: &mut Watcher, truth: Truth<'_>) -> Result<u6
         })?;
     }
     Ok(all.len() as u64)
+}
+
+/// Checks that several revisions share a response only if this header, or the `announced` one before it, is ahead of them.
+fn check_boundaries(notification: &Notification, announced: &mut Revision) -> Verdict {
+    let (header, events) = match notification {
+        Notification::Created { header, .. } => (*header, &[][..]),
+        Notification::Events { header, events } => (*header, &events[..]),
+        Notification::Progress(_) | Notification::Compacted(_) => return Ok(()),
+    };
+    let before = std::mem::replace(announced, header);
+    let [first, last] = [events.first(), events.last()].map(|it| Some(Revision(it?.kv.as_ref()?.mod_revision)));
+    if first > Some(before) && first < last && last == Some(header) {
+        return Err(Oracle::Watch.violation(format!("a watcher that keeps up gets {}", brief(notification))));
+    }
+    Ok(())
 }
 
 /// Checks that a watcher, unless it has ended, got all events up to `last`. Its notifications must have been checked

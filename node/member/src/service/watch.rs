@@ -14,6 +14,8 @@ use quorate_core::request::KeyRange;
 use quorate_core::watch::{Create, Delivered, Input, Response};
 use quorate_core::{Blob, Revision, StreamId, Term, WatchId};
 
+#[doc(hidden)]
+pub use self::stream::Encode;
 pub use self::stream::{REPLIES_AHEAD, Stream};
 use crate::status::Status;
 use crate::wire::Responder;
@@ -118,8 +120,8 @@ pub struct WatchReply {
     pub events: Vec<Bytes>,
 }
 
-/// Appends a reply to the queue. Events for a watcher that is behind are merged into its last reply, because a message
-/// costs more than an event.
+/// Appends a reply to the queue, or merges its events into the last reply if that is for the same watcher. [`Stream`] does
+/// not merge replies, because some clients read only the first event of each.
 pub fn queue(waiting: &mut VecDeque<WatchReply>, reply: WatchReply) {
     /// A larger message would keep the stream's other watchers waiting.
     const JOINED_EVENTS_MAX: usize = 64;

@@ -79,13 +79,23 @@ impl Format {
     /// Appends `reply` to `buffer`. Returns the length of its protobuf encoding.
     pub(super) fn append(&self, reply: &dyn Reply, buffer: &mut Vec<u8>) -> Result<usize, Status> {
         let length = reply.encoded_len();
-        let message = || {
+        self.append_with(length, |buffer| reply.encode(buffer), buffer).map(|()| length)
+    }
+
+    /// Appends a reply to `buffer`. `encode` appends the reply's protobuf encoding, which has this `length`, to its argument.
+    pub(super) fn append_with(
+        &self,
+        length: usize,
+        mut encode: impl FnMut(&mut Vec<u8>),
+        buffer: &mut Vec<u8>,
+    ) -> Result<(), Status> {
+        let mut message = || {
             let mut message = Vec::with_capacity(length);
-            reply.encode(&mut message);
+            encode(&mut message);
             message
         };
         if let Self::Json(to_json) = self {
-            return to_json(message().into(), buffer).map(|()| length);
+            return to_json(message().into(), buffer);
         }
         let start = buffer.len();
         if let Self::Gzip = self {
@@ -95,11 +105,11 @@ impl Format {
         } else {
             buffer.reserve(PREFIX_BYTES + length);
             buffer.extend([0; PREFIX_BYTES]);
-            reply.encode(buffer);
+            encode(buffer);
         }
         let stated = u32::try_from(buffer.len() - start - PREFIX_BYTES).map_err(|_| too_large(length))?;
         buffer[start + 1..start + PREFIX_BYTES].copy_from_slice(&stated.to_be_bytes());
-        Ok(length)
+        Ok(())
     }
 
     /// Encodes `reply` and drops it. `charge` shrinks to the size of the result, and ends when that is dropped.

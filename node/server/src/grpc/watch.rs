@@ -32,6 +32,8 @@ use crate::telemetry::metrics::{MethodMetrics, Metrics, observe};
 const BATCH_BYTES: u64 = 128 << 10;
 /// The number of encoded batches that may wait for the connection.
 const BATCHES_AHEAD: usize = 2;
+/// A smaller message is not compressed, because it would hardly shrink, and each message needs a new compressor.
+const GZIP_BYTES_MIN: usize = 1 << 10;
 
 pub(super) fn route<S: Rows + Send + Sync + 'static>(router: Router, server: &Arc<Server<S>>) -> Router {
     let server = Arc::clone(server);
@@ -74,13 +76,18 @@ struct Batch {
 
 impl Output {
     fn encode(&mut self, term: Term, batch: Batch) -> Result<Bytes, Status> {
-        let (mut responses, mut buffer) = (batch.responses.into_iter(), Vec::new());
-        while responses.len() > 0 {
-            self.stream.fill(&mut self.encoder, term, &mut responses);
-            while let Some((reply, _)) = self.stream.next_reply() {
-                self.metrics.sent(self.format.append(&reply, &mut buffer)?);
-            }
+        let (mut buffer, mut messages, mut bytes) = (Vec::with_capacity(batch.bytes as usize), 0, 0);
+        for response in batch.responses {
+            self.stream.write(&mut self.encoder, term, response, |length, encode| {
+                (messages, bytes) = (messages + 1, bytes + length);
+                let format = match &self.format {
+                    Format::Gzip if length < GZIP_BYTES_MIN => &Format::Plain,
+                    format => format,
+                };
+                format.append_with(length, encode, &mut buffer)
+            })?;
         }
+        self.metrics.sent_many(messages, bytes);
         self.encoder.end_batch();
         Ok(charged(buffer, batch.charges))
     }

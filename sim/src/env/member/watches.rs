@@ -2,8 +2,8 @@
 //! hub and orders the replies.
 
 use std::collections::VecDeque;
+use std::convert::Infallible;
 
-use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_core::auth::Author;
@@ -22,6 +22,9 @@ use quorate_member::status::Status;
 use super::{Actions, Process, Subscription};
 use crate::plan::wire;
 use crate::plan::workload::Token;
+
+/// The number of the hub's responses that are sent before the client has read them.
+const RESPONSES_AHEAD: usize = 256;
 
 /// The requests of one stream that are not answered yet.
 #[derive(Debug, Default)]
@@ -164,11 +167,17 @@ impl Process {
     pub(super) fn send_watch_replies(&mut self, actions: &mut Actions) {
         let term = self.status.raft.term;
         for (stream, outbox) in self.outboxes.iter_mut().filter(|(_, it)| it.unread == 0 && !it.waiting.is_empty()) {
-            outbox.stream.fill(&mut self.encoder, term, std::iter::from_fn(|| outbox.waiting.pop_front()));
-            while let Some((reply, bytes)) = outbox.stream.next_reply() {
-                outbox.unread += bytes;
-                actions.watch.push((self.streams[stream], reply.encode_to_vec().into(), bytes));
+            for response in outbox.waiting.drain(..outbox.waiting.len().min(RESPONSES_AHEAD)) {
+                outbox.unread += response.bytes();
+                let Ok(()) = outbox.stream.write(&mut self.encoder, term, response, |length, encode| {
+                    let mut message = Vec::new();
+                    encode(&mut message);
+                    assert_eq!(message.len(), length, "the length of a watch message");
+                    actions.watch.push((self.streams[stream], message.into(), 0));
+                    Ok::<_, Infallible>(())
+                });
             }
+            actions.watch.last_mut().expect("each response has a message").2 = outbox.unread;
         }
         self.encoder.end_batch();
     }

@@ -78,6 +78,8 @@ fn request(request: RequestUnion) -> pb::WatchRequest {
 #[derive(Clone, Debug, Default)]
 pub struct WatchChecker {
     pub(crate) watcher: Option<quorate_jepsen::watch::Watcher>,
+    /// The revision in the header of the watcher's creation, or of its last events.
+    pub(crate) announced: Revision,
     /// Short descriptions of the latest notifications, for error messages.
     pub(crate) recent: VecDeque<String>,
 }

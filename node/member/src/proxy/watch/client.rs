@@ -57,6 +57,9 @@ pub(super) struct Watcher {
     /// Events before this revision are dropped. It follows `complete` only when the watcher changes its upstream,
     /// because old versions of etcd let progress notifications overtake events.
     next: i64,
+    /// The revision in the header of the watcher's creation, or of its last events. The watcher is catching up until it has
+    /// the events up to this revision. It then gets one revision per reply, even if its feed has to catch up.
+    announced: i64,
     no_put: bool,
     no_delete: bool,
     fragment: bool,
@@ -65,8 +68,8 @@ pub(super) struct Watcher {
 }
 
 impl Watcher {
-    /// A watcher whose first event has revision `next` or a later one.
-    pub(super) fn new(range: Range, create: &pb::WatchCreateRequest, next: i64, now: Instant) -> Self {
+    /// A watcher whose first event has revision `next` or a later one. It was created at revision `announced`.
+    pub(super) fn new(range: Range, create: &pb::WatchCreateRequest, next: i64, announced: i64, now: Instant) -> Self {
         use pb::watch_create_request::FilterType;
         Self {
             range,
@@ -74,6 +77,7 @@ impl Watcher {
             start: create.start_revision,
             complete: next - 1,
             next,
+            announced,
             no_put: create.filters.contains(&(FilterType::Noput as i32)),
             no_delete: create.filters.contains(&(FilterType::Nodelete as i32)),
             fragment: create.fragment,
@@ -216,12 +220,17 @@ impl Watches {
         } else {
             watcher.last_reply = now;
             let may_split = watcher.fragment;
-            let (sent, held) = wanted.split_at(wanted.partition_point(|event| event.revision <= limit));
-            for (part, is_held) in [(sent, false), (held, true)].into_iter().filter(|(part, _)| !part.is_empty()) {
+            let is_live = wanted[0].revision > watcher.announced;
+            watcher.announced = if is_live { wanted[wanted.len() - 1].revision } else { header.revision };
+            let is_held = |event: &Event| event.revision > limit;
+            for part in
+                wanted.chunk_by(|a, b| if is_live { a.revision == b.revision } else { is_held(a) == is_held(b) })
+            {
+                let header = if is_live { pb::ResponseHeader { revision: part[0].revision, ..header } } else { header };
                 let events = part.iter().map(|event| event.bytes.clone()).collect();
                 let reply = WatchReply { header: Some(header), watch_id: id.1, events, ..WatchReply::default() };
                 for reply in if may_split { fragments(reply, fragment_bytes) } else { vec![reply] } {
-                    self.reply_or_hold(id.0, reply, is_held);
+                    self.reply_or_hold(id.0, reply, is_held(part[0]));
                 }
             }
         }

@@ -117,7 +117,7 @@ impl Watches {
                 self.await_new_watcher((id, watch_id));
                 self.reply(id, WatchReply { watch_id, ..created });
                 let next = if request.start_revision == 0 { header.revision + 1 } else { request.start_revision };
-                let watcher = Watcher::new(range, &request, next, self.now);
+                let watcher = Watcher::new(range, &request, next, header.revision, self.now);
                 self.client(id).watchers.insert(watch_id, watcher);
                 // Only a member knows whether a past revision is compacted.
                 if next <= header.revision { self.add_feed((id, watch_id)) } else { self.attach((id, watch_id)) }

@@ -1,13 +1,69 @@
-//! Encodes `mvccpb.Event`s from borrowed data.
+//! Encodes `mvccpb.Event`s, and the messages that carry them, from borrowed data.
 //!
 //! prost's message types own their keys and values. Building them would change reference counts that all watchers of an
 //! event contend for, which costs more than the encoding itself.
 
 use bytes::{Buf as _, Bytes};
-use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
+use prost::encoding::{WireType, encoded_len_varint};
 use quorate_api::mvccpb::event::EventType;
 use quorate_core::request::KeyValue;
 use quorate_core::watch::Delivered;
+use quorate_core::{Revision, Term, WatchId};
+
+use crate::wire::Responder;
+
+// Field numbers of `WatchResponse` and `ResponseHeader`.
+const HEADER: u8 = 1;
+const WATCH_ID: u8 = 2;
+const EVENTS: u8 = 11;
+const CLUSTER_ID: u8 = 1;
+const MEMBER_ID: u8 = 2;
+const REVISION: u8 = 3;
+const RAFT_TERM: u8 = 4;
+
+/// The encoded fields that all `WatchResponse`s with events for one watcher have in common.
+pub(super) struct Envelope {
+    bytes: Vec<u8>,
+    /// The offset in `bytes` at which the header's revision belongs.
+    revision_at: usize,
+    /// The offset in `bytes` at which the header ends.
+    header_end: usize,
+}
+
+impl Envelope {
+    pub(super) fn new(responder: Responder, term: Term, watch: WatchId) -> Self {
+        let mut bytes = Vec::with_capacity(4 * number_length(u64::MAX));
+        append_number(CLUSTER_ID, responder.cluster.0, &mut bytes);
+        append_number(MEMBER_ID, responder.member.0, &mut bytes);
+        let revision_at = bytes.len();
+        append_number(RAFT_TERM, term.0, &mut bytes);
+        let header_end = bytes.len();
+        append_number(WATCH_ID, watch.0.cast_unsigned(), &mut bytes);
+        Self { bytes, revision_at, header_end }
+    }
+
+    /// Returns the number of bytes that [`Envelope::append`] appends.
+    pub(super) fn length(&self, revision: Revision, events: &[Delivered]) -> usize {
+        let events: usize = events.iter().map(|event| delimited_length(message_length(event_fields(event)))).sum();
+        delimited_length(self.header_length(revision)) + self.bytes.len() - self.header_end + events
+    }
+
+    /// Appends a `WatchResponse`. Each event is freed once it is encoded, so a large response is in memory only once.
+    pub(super) fn append(&self, revision: Revision, events: impl Iterator<Item = Delivered>, buffer: &mut Vec<u8>) {
+        append_length(HEADER, self.header_length(revision), buffer);
+        buffer.extend_from_slice(&self.bytes[..self.revision_at]);
+        append_number(REVISION, revision.0.cast_unsigned(), buffer);
+        buffer.extend_from_slice(&self.bytes[self.revision_at..]);
+        for event in events {
+            append_length(EVENTS, message_length(event_fields(&event)), buffer);
+            append_message(event_fields(&event), buffer);
+        }
+    }
+
+    fn header_length(&self, revision: Revision) -> usize {
+        self.header_end + number_length(revision.0.cast_unsigned())
+    }
+}
 
 /// Encodes each event. The results are slices of one allocation.
 pub(super) fn encode(events: &[Delivered]) -> Vec<Bytes> {
@@ -45,36 +101,58 @@ fn pair_fields(kv: &KeyValue) -> [Field<'_>; 6] {
 }
 
 fn message_length<const N: usize>(fields: [Field<'_>; N]) -> usize {
-    let delimited = |length: usize| 1 + encoded_len_varint(length as u64) + length;
     let lengths = fields.map(|field| match field {
-        Field::Number(0) | Field::Bytes([]) | Field::Pair(None) => 0,
-        Field::Number(number) => 1 + encoded_len_varint(number.cast_unsigned()),
-        Field::Bytes(bytes) => delimited(bytes.len()),
-        Field::Pair(Some(kv)) => delimited(message_length(pair_fields(kv))),
+        Field::Bytes([]) | Field::Pair(None) => 0,
+        Field::Number(number) => number_length(number.cast_unsigned()),
+        Field::Bytes(bytes) => delimited_length(bytes.len()),
+        Field::Pair(Some(kv)) => delimited_length(message_length(pair_fields(kv))),
     });
     lengths.iter().sum()
+}
+
+fn number_length(number: u64) -> usize {
+    if number == 0 { 0 } else { 1 + encoded_len_varint(number) }
+}
+
+fn delimited_length(length: usize) -> usize {
+    1 + encoded_len_varint(length as u64) + length
 }
 
 fn append_message<const N: usize>(fields: [Field<'_>; N], buffer: &mut Vec<u8>) {
     for (tag, field) in (1..).zip(fields) {
         match field {
-            Field::Number(0) | Field::Bytes([]) | Field::Pair(None) => {}
-            Field::Number(number) => {
-                encode_key(tag, WireType::Varint, buffer);
-                encode_varint(number.cast_unsigned(), buffer);
-            }
+            Field::Bytes([]) | Field::Pair(None) => {}
+            Field::Number(number) => append_number(tag, number.cast_unsigned(), buffer),
             Field::Bytes(bytes) => {
-                encode_key(tag, WireType::LengthDelimited, buffer);
-                encode_varint(bytes.len() as u64, buffer);
+                append_length(tag, bytes.len(), buffer);
                 buffer.extend_from_slice(bytes);
             }
             Field::Pair(Some(kv)) => {
-                encode_key(tag, WireType::LengthDelimited, buffer);
-                encode_varint(message_length(pair_fields(kv)) as u64, buffer);
+                append_length(tag, message_length(pair_fields(kv)), buffer);
                 append_message(pair_fields(kv), buffer);
             }
         }
     }
+}
+
+fn append_number(tag: u8, number: u64, buffer: &mut Vec<u8>) {
+    if number != 0 {
+        append_varint(tag, WireType::Varint, number, buffer);
+    }
+}
+
+/// Begins a field that holds a message or a byte string of this `length`.
+fn append_length(tag: u8, length: usize, buffer: &mut Vec<u8>) {
+    append_varint(tag, WireType::LengthDelimited, length as u64, buffer);
+}
+
+fn append_varint(tag: u8, wire_type: WireType, mut number: u64, buffer: &mut Vec<u8>) {
+    buffer.push(tag << 3 | wire_type as u8);
+    while number >= 0x80 {
+        buffer.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    buffer.push(number as u8);
 }
 
 #[cfg(test)]
@@ -84,8 +162,8 @@ mod tests {
     use proptest::prelude::*;
     use prost::Message as _;
     use quorate_api::mvccpb;
+    use quorate_core::LeaseId;
     use quorate_core::store::Event;
-    use quorate_core::{LeaseId, Revision};
 
     use super::*;
     use crate::wire::response::key_value;

@@ -3,14 +3,19 @@
 //! The reply to a create does not name its request, so clients match the two by their order. All replies therefore take
 //! one path, through the hub. That includes the refusal of an unauthorized create, which would otherwise overtake the
 //! replies to earlier requests.
+//!
+//! As in etcd, a watcher that keeps up gets one revision per message, because some clients read only the first event of a
+//! message. The hub passes such revisions on together, which is much cheaper, and the stream separates them.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
+use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
-use quorate_core::watch::{Input, Response};
-use quorate_core::{StreamId, Term};
+use quorate_core::watch::{Delivered, Input, Response};
+use quorate_core::{Revision, StreamId, Term, WatchId};
 
-use super::{Encoder, WatchReply, input, queue};
+use super::events::Envelope;
+use super::{Encoder, WatchReply, input};
 use crate::status::Status;
 
 /// At most about this many replies are encoded before the connection has taken them.
@@ -20,12 +25,17 @@ pub const REPLIES_AHEAD: usize = 16;
 /// without reading could otherwise exhaust the member's memory.
 const BACKLOG_MAX: usize = 1024;
 
+/// Appends one `WatchResponse` to a buffer. Call it exactly once.
+pub type Encode<'a> = &'a mut dyn FnMut(&mut Vec<u8>);
+
 /// The state of one watch stream.
 #[derive(Debug)]
 pub struct Stream {
     id: StreamId,
     /// The creates that the hub has not answered yet, oldest first, each with the reason if it is to be refused.
     creates: VecDeque<Option<String>>,
+    /// The revision in the header of each watcher's last response.
+    announced: BTreeMap<WatchId, Revision>,
     /// Encoded replies that the connection has not taken yet.
     replies: VecDeque<WatchReply>,
     /// The size of the hub's responses behind `replies`, in [`Response::bytes`].
@@ -36,7 +46,7 @@ impl Stream {
     /// A stream that the hub knows as `id`.
     #[must_use]
     pub fn new(id: StreamId) -> Self {
-        Self { id, creates: VecDeque::new(), replies: VecDeque::new(), response_bytes: 0 }
+        Self { id, creates: VecDeque::new(), announced: BTreeMap::new(), replies: VecDeque::new(), response_bytes: 0 }
     }
 
     /// Whether to read the client's next request. `backlog` counts the hub's responses that are queued for this stream.
@@ -73,10 +83,63 @@ impl Stream {
             {
                 response.cancel_reason = reason;
             }
-            for reply in encoder.replies(term, response) {
-                queue(&mut self.replies, reply);
+            if !self.announce(&response) {
+                self.replies.extend(encoder.replies(term, response));
+                continue;
+            }
+            let mut rest = std::mem::take(&mut response.events).into_iter();
+            while let Some((revision, count)) = first_revision(rest.as_slice()) {
+                let (revision, events) = (Some(revision), rest.by_ref().take(count).collect());
+                self.replies.extend(encoder.replies(term, Response { revision, events, ..response.clone() }));
             }
         }
+    }
+
+    /// Passes the messages for the hub's next `response` to `send`, each with its length. They are the messages that
+    /// [`Stream::fill`] would queue, but most events are encoded directly into the caller's buffer.
+    ///
+    /// # Errors
+    /// The first error of `send`.
+    ///
+    /// # Panics
+    /// If a reply from [`Stream::fill`] is still waiting.
+    #[doc(hidden)]
+    pub fn write<E>(
+        &mut self,
+        encoder: &mut Encoder,
+        term: Term,
+        response: Response,
+        mut send: impl FnMut(usize, Encode<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        assert!(!self.has_replies(), "the response would overtake {} replies", self.replies.len());
+        let may_fragment = response.fragment && response.bytes() >= encoder.fragment_bytes;
+        let is_plain = !response.events.is_empty() && !may_fragment;
+        let Some((watch, header)) = response.watch.zip(response.revision).filter(|_| is_plain) else {
+            self.fill(encoder, term, std::iter::once(response));
+            let mut replies = std::iter::from_fn(|| self.next_reply());
+            return replies
+                .try_for_each(|(reply, _)| send(reply.encoded_len(), &mut |buffer| reply.encode_raw(buffer)));
+        };
+        let (is_live, envelope) = (self.announce(&response), Envelope::new(encoder.responder, term, watch));
+        let mut rest = response.events.into_iter();
+        while let Some(first) = first_revision(rest.as_slice()) {
+            let (revision, count) = if is_live { first } else { (header, rest.len()) };
+            let length = envelope.length(revision, &rest.as_slice()[..count]);
+            send(length, &mut |buffer| envelope.append(revision, rest.by_ref().take(count), buffer))?;
+        }
+        Ok(())
+    }
+
+    /// Records the header of `response`. Returns whether the response is *live*, which means that neither this header nor
+    /// an earlier one is ahead of its events. Any other response with events is a batch of a catch-up.
+    fn announce(&mut self, response: &Response) -> bool {
+        let Some(watch) = response.watch else { return false };
+        let before = match response.revision.filter(|_| !response.canceled) {
+            Some(revision) => self.announced.insert(watch, revision),
+            None => self.announced.remove(&watch),
+        };
+        let [first, last] = [response.events.first(), response.events.last()].map(|it| it.map(Delivered::revision));
+        first > before && last == response.revision
     }
 
     /// Whether a reply is waiting for the connection.
@@ -86,10 +149,16 @@ impl Stream {
     }
 
     /// Removes the next reply. The number is for [`Input::Taken`], once the connection has taken the reply. It is 0
-    /// except for the last waiting reply, because replies are joined and split.
+    /// except for the last waiting reply, because a response can have several replies.
     pub fn next_reply(&mut self) -> Option<(WatchReply, u64)> {
         let reply = self.replies.pop_front()?;
         let taken = if self.has_replies() { 0 } else { std::mem::take(&mut self.response_bytes) };
         Some((reply, taken))
     }
+}
+
+/// Returns the first revision in `events`, and the number of its events.
+fn first_revision(events: &[Delivered]) -> Option<(Revision, usize)> {
+    let revision = events.first()?.revision();
+    Some((revision, events.iter().take_while(|event| event.revision() == revision).count()))
 }

@@ -42,7 +42,12 @@ impl MethodMetrics {
 
     /// Records a sent message of `bytes` bytes.
     pub fn sent(&self, bytes: usize) {
-        self.sent.inc();
+        self.sent_many(1, bytes);
+    }
+
+    /// Counts sent messages that have `bytes` in total.
+    pub(crate) fn sent_many(&self, messages: u64, bytes: usize) {
+        self.sent.inc_by(messages);
         self.sent_bytes.inc_by(bytes as u64);
     }
 }
