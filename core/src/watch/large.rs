@@ -36,12 +36,17 @@ impl RevisionLimits {
     /// No revision is large.
     pub const NONE: Self = Self { small_bytes: u64::MAX, pass_bytes: u64::MAX, response_bytes: u64::MAX };
 
-    /// Returns the limits for a process with this many bytes of memory. While a response is built and encoded, it takes
-    /// up to three times its size.
+    /// Returns the limits for a process with this many bytes of memory.
     #[must_use]
     pub fn for_memory(bytes: u64) -> Self {
         const SMALL_BYTES_MAX: u64 = 8 << 20;
         Self { small_bytes: (bytes / 64).min(SMALL_BYTES_MAX), pass_bytes: bytes / 8, response_bytes: bytes / 8 }
+    }
+
+    /// Also allows every response that fits in a memory budget of this many bytes.
+    #[must_use]
+    pub fn with_budget(self, bytes: u64) -> Self {
+        Self { response_bytes: self.response_bytes.max(bytes), ..self }
     }
 }
 
@@ -52,6 +57,15 @@ pub struct Unserved {
     /// Watchers whose response is too large, with its size.
     oversized: Vec<(WatcherId, u64)>,
     postponed: Vec<WatcherId>,
+}
+
+impl Response {
+    /// Whether the response cancels a watcher because its events exceed [`RevisionLimits::response_bytes`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cancels_for_size(&self) -> bool {
+        self.compact_revision.is_some() && !self.cancel_reason.is_empty()
+    }
 }
 
 /// A published state.

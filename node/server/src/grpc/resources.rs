@@ -48,7 +48,7 @@ impl Resources {
     /// has at most `message_bytes_max` bytes.
     pub(crate) fn limit<B: Backends>(&self, applier: Applier<B>, message_bytes_max: u64) -> Applier<B> {
         let revisions = RevisionLimits::for_memory(memory::limit_bytes().unwrap_or(u64::MAX));
-        let applier = applier.limiting_revisions(revisions);
+        let applier = applier.limiting_revisions(revisions.with_budget(self.budget.limits().reply_bytes));
         applier.within(self.budget.limits(), message_bytes_max, scale).limiting_watches(self.backlogs.clone())
     }
 

@@ -26,6 +26,7 @@ use super::format::{Format, charged};
 use super::status::transport_error;
 use super::stream::Sender;
 use super::{Caller, GaugeGuard, Server, exchange, wants_leader};
+use crate::telemetry::metrics::refusals::Limit;
 use crate::telemetry::metrics::{MethodMetrics, Metrics, observe};
 
 /// The hub's responses are encoded together until they have this many bytes.
@@ -145,6 +146,9 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                     }
                     let mut next = first;
                     while let Some(response) = next {
+                        if response.cancels_for_size() {
+                            report_cancellation(caller, &response);
+                        }
                         delivery.add(response.events.len());
                         let sizes = response.events.iter().map(key_and_bytes);
                         self.activity.samples.count_sent(identity.as_deref().unwrap_or_default(), sizes);
@@ -181,6 +185,16 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             }
         }
     }
+}
+
+fn report_cancellation(caller: &Caller, response: &Response) {
+    Limit::WatchResponseBytes.count();
+    tracing::warn!(
+        remote = caller.address().map(|address| address.to_string()),
+        watch_id = response.watch.map(|watch| watch.0),
+        reason = response.cancel_reason,
+        "canceled a watcher because its response exceeds the memory budget"
+    );
 }
 
 /// Returns the key of an event, and the size of its keys and values.

@@ -20,7 +20,8 @@ use crate::devices::backend::SimBackends;
 
 pub(super) fn run(rng: &mut Rng) -> Outcome {
     let memory = 4_000 + rng.below(100_000);
-    let limits = RevisionLimits::for_memory(memory);
+    let budget = rng.below(memory / 3);
+    let limits = RevisionLimits::for_memory(memory).with_budget(budget);
     let disk = SimBackends::new(rng.split(1), 1);
     let mut applier = Applier::open(applier_config(rng), disk, Generation(1))?.limiting_revisions(limits);
     let (mut rows, mut effects) = (MemRows::default(), io::Effects::collecting_changes());
@@ -65,7 +66,7 @@ pub(super) fn run(rng: &mut Rng) -> Outcome {
     same!("the count of deletes", effects.figures.deletes, deletes as u64);
     for (stream, create) in watchers {
         let responses = Vec::from_iter(effects.watch.iter().filter(|it| it.0 == stream).map(|it| &it.1));
-        check_watcher(&create, &responses, &history, limits)?;
+        check_watcher(&create, &responses, &history, budget.max(memory / 8))?;
         for delivered in responses.iter().flat_map(|response| &response.events) {
             let previous = store.view().previous(&rows, &delivered.event).filter(|_| create.prev_kv);
             same!("a previous value", delivered.prev_kv.as_deref(), previous.as_ref());
@@ -75,12 +76,7 @@ pub(super) fn run(rng: &mut Rng) -> Outcome {
 }
 
 /// A watcher gets all its events up to the first revision that is too large for it, and is canceled exactly there.
-fn check_watcher(
-    create: &Create,
-    responses: &[&Response],
-    history: &[RevisionEvents],
-    limits: RevisionLimits,
-) -> Outcome {
+fn check_watcher(create: &Create, responses: &[&Response], history: &[RevisionEvents], bytes_max: u64) -> Outcome {
     let is_wanted = |event: &&Event| {
         create.range.as_ref().is_some_and(|range| range.contains(&event.kv.key)) && !(create.no_delete && event.deleted)
     };
@@ -92,7 +88,7 @@ fn check_watcher(
     let (mut expected, mut resume) = (Vec::new(), None);
     for RevisionEvents { revision, events } in history.iter().filter(|it| Some(it.revision) >= create.start) {
         let events = Vec::from_iter(events.iter().filter(is_wanted));
-        if events.len() > 1 && events.iter().map(size).sum::<u64>() > limits.response_bytes {
+        if events.len() > 1 && events.iter().map(size).sum::<u64>() > bytes_max {
             resume = Some(revision.next());
             break;
         }
@@ -100,8 +96,8 @@ fn check_watcher(
     }
     let events = responses.iter().flat_map(|response| &response.events).map(|delivered| &*delivered.event);
     same!("the events of {create:?}", Vec::from_iter(events), expected);
-    let end = responses.last().map(|last| (last.canceled, last.compact_revision));
-    same!("the end of {create:?}", end, Some((resume.is_some(), resume)));
+    let end = responses.last().map(|last| (last.canceled, last.cancels_for_size(), last.compact_revision));
+    same!("the end of {create:?}", end, Some((resume.is_some(), resume.is_some(), resume)));
     Ok(())
 }
 

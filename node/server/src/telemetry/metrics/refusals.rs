@@ -32,6 +32,7 @@ limits! {
     TooManyRequests = "too_many_requests",
     ReplyBytes = "reply_bytes",
     WriteReplyBytes = "write_reply_bytes",
+    WatchResponseBytes = "watch_response_bytes",
     UnreadReplies = "unread_replies",
     Connections = "connections",
     FirstRequest = "first_request",
