@@ -571,6 +571,7 @@ impl Replica {
             io::Request::Command(operation) => self.submit(id, Author::Nobody, operation, out),
             io::Request::CommandBy(author, operation) => self.submit(id, author, operation, out),
             io::Request::ReadIndex => self.reads.queue(id),
+            io::Request::TryReadIndex => self.try_read_index(id, out),
             io::Request::KeepAlive(lease) => self.on_leader_request(client, LeaderRequest::KeepAlive(lease), out),
             io::Request::TimeToLive(lease) => self.on_leader_request(client, LeaderRequest::TimeToLive(lease), out),
             io::Request::Transfer(to) => self.start_transfer(id, to, out),
@@ -766,6 +767,7 @@ impl Replica {
             out.push(refusal(id, if is_transfer { Error::TimeoutLeaderTransfer } else { error }));
         }
         self.proposals.drop_timed_out();
+        self.expire_tries(out);
         self.retry_reads();
         self.run_leases(out);
         self.run_leader_requests(out);

@@ -26,7 +26,7 @@ released! {
         KeepAlive(lease: LeaseId),
         TimeToLive(lease: LeaseId),
         Transfer(to: NodeId),
-    }
+    } except io::Request::TryReadIndex
 }
 
 released! {

@@ -28,6 +28,9 @@ pub enum Request {
     /// Waits until this member has applied every write that any member acknowledged before this request. The response
     /// is [`Response::Readable`].
     ReadIndex,
+    /// Works as [`Request::ReadIndex`], but fails at once if no leader is known, and times out after one election timeout.
+    /// It is for calls that use the local state if there is no quorum.
+    TryReadIndex,
     /// Renews a lease. The leader performs the renewal after a quorum has confirmed its leadership. It waits for the
     /// applier only if an unapplied entry grants or revokes this lease. The response is [`Response::KeptAlive`].
     KeepAlive(LeaseId),

@@ -10,7 +10,7 @@
 //! ID, because a reply to the old request must not confirm reads that arrived after it was sent. A late reply
 //! still confirms the earlier reads. Otherwise no read would finish while a round trip exceeds the retry interval.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -18,6 +18,7 @@ use super::io::{Output, Response};
 use super::leader_request::Requester;
 use super::{Config, LeaderRequest, PeerMessage, Replica, raft};
 use crate::entry::RecoveryState;
+use crate::error::Error;
 use crate::load::Load;
 use crate::{BootId, Instant, LogIndex, NodeId, RequestId};
 
@@ -65,6 +66,8 @@ pub(super) struct Reads {
     confirmed: BTreeMap<LogIndex, Vec<Waiter>>,
     /// The requests that the local Raft instance is confirming, keyed by ID.
     rounds: BTreeMap<u64, Round>,
+    /// The deadlines of recent `TryReadIndex` requests, in ascending order.
+    tries: VecDeque<(Instant, RequestId)>,
     /// The number of client requests that have timed out since abandoned reads were last removed.
     timed_out: usize,
 }
@@ -167,7 +170,8 @@ impl Reads {
 
     pub(super) fn deadline(&self, config: &Config) -> Instant {
         let wait = if self.wants_overlap() { BATCH_TIME.min(config.read_retry) } else { config.read_retry };
-        self.outstanding.as_ref().map_or(Instant::FAR, |&(_, sent, _)| sent + wait)
+        let request = self.outstanding.as_ref().map_or(Instant::FAR, |&(_, sent, _)| sent + wait);
+        self.tries.front().map_or(request, |&(deadline, _)| deadline.min(request))
     }
 
     pub(super) fn check_deep(&self, applied: LogIndex) {
@@ -192,6 +196,29 @@ impl Reads {
 }
 
 impl Replica {
+    /// Handles [`Request::TryReadIndex`](super::io::Request::TryReadIndex).
+    pub(super) fn try_read_index(&mut self, id: RequestId, out: &mut Vec<Output>) {
+        if self.status.leader.is_none() {
+            return self.respond(id, Err(Error::NoLeader), out);
+        }
+        self.reads.tries.push_back((self.now + self.config.raft.election_timeout, id));
+        self.reads.queue(id);
+    }
+
+    /// Fails the `TryReadIndex` requests that are overdue, and forgets the deadlines of answered ones.
+    pub(super) fn expire_tries(&mut self, out: &mut Vec<Output>) {
+        while let Some(&(deadline, id)) = self.reads.tries.front() {
+            if self.waiting.contains(id) {
+                if self.now < deadline {
+                    return;
+                }
+                self.respond(id, Err(Error::Timeout), out);
+                self.forget(id);
+            }
+            self.reads.tries.pop_front();
+        }
+    }
+
     /// Sends a read index request for all queued reads, if one is due and a leader is known.
     pub(super) fn flush_reads(&mut self, out: &mut Vec<Output>) {
         if !self.reads.is_request_due(self.now) {

@@ -244,6 +244,13 @@ pub trait Method: prost::Message + Default + 'static {
     /// The permission that the caller needs. There is no default, so that no method can omit it by accident.
     fn access(context: &Self::Context) -> Access<'_>;
 
+    /// Whether a call without a request to consensus first tries to get a read index, because `view` may lack a write that
+    /// another member has acknowledged. If that fails, the call uses the local state, as it always does in etcd.
+    #[doc(hidden)]
+    fn tries_read_index(_: &Self::Context, _view: &View) -> bool {
+        false
+    }
+
     /// The password that must still be hashed for the command. See `AuthCommand::set_password_hash`.
     fn password(_: &Self::Context) -> Option<&str> {
         None

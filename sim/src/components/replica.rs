@@ -57,6 +57,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "protocol/abandoned-reads" => Plain(waits::abandoned_reads),
     /// Requests wait for a hung applier until their timeout.
     "protocol/timeout" => Plain(waits::timeouts),
+    /// A try for a read index waits for acknowledged writes, but not without a leader or beyond an election timeout.
+    "protocol/try-read-index" => Plain(waits::tries),
     /// A request for the leader is retried until its timeout, and a new leader gets it at once.
     "protocol/leader-request" => Plain(waits::leader_requests),
     /// Puts wait during a transfer, until the new leader is known or a retry succeeds.

@@ -165,7 +165,7 @@ impl Standalone {
         Ok(match request {
             Request::Command(operation) => Response::Outcome(self.apply(Author::Nobody, operation)?),
             Request::CommandBy(author, operation) => Response::Outcome(self.apply(author, operation)?),
-            Request::ReadIndex => Response::Readable,
+            Request::ReadIndex | Request::TryReadIndex => Response::Readable,
             Request::TimeToLive(id) => {
                 Response::TimeToLive(self.store.view().lease(id).map(|(it, _)| (it.lease.ttl, it.lease.ttl)))
             }

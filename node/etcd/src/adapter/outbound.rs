@@ -31,7 +31,11 @@ impl Adapter {
                 let is_supported = matches!(operation, Operation::V3(it) if proposal::is_supported(it, version));
                 (!is_supported).then_some(Err(Error::FeatureLevelTooLow))
             }
-            Request::ReadIndex | Request::KeepAlive(_) | Request::TimeToLive(_) | Request::Transfer(_) => None,
+            Request::ReadIndex
+            | Request::TryReadIndex
+            | Request::KeepAlive(_)
+            | Request::TimeToLive(_)
+            | Request::Transfer(_) => None,
             other => unreachable!("the adapter has no rule for {other:?}"),
         }
     }

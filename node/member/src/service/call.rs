@@ -125,6 +125,8 @@ pub struct MethodCall<M: Method> {
 struct Checked<M: Method> {
     /// What [`Method::finish`] needs of the request. An error is the reply, whatever consensus answers.
     context: Result<M::Context, Status>,
+    /// The call waits for its [`Request::TryReadIndex`]. The authorization begins after that.
+    is_trying: bool,
     authorization: Authorization,
     /// Consensus' answer, if it was sent a request.
     answer: Option<Response>,
@@ -161,8 +163,13 @@ impl<M: Method> MethodCall<M> {
             }
         };
         let needs_hash = context.as_ref().is_ok_and(|context| M::password(context).is_some());
+        let is_trying =
+            consensus_request.is_none() && context.as_ref().is_ok_and(|it| M::tries_read_index(it, state.view));
         let authorization = Authorization::new(consensus_request, self.is_anonymous, needs_hash);
-        let checked = self.checked.insert(Checked { context, authorization, answer: None });
+        let checked = self.checked.insert(Checked { context, is_trying, authorization, answer: None });
+        if is_trying {
+            return Ok(io::Step::Request(Request::TryReadIndex));
+        }
         let authorizer = Authorizer { access: access::<M>(&checked.context), view: state.view, author };
         let next = checked.authorization.begin(&authorizer);
         Ok(checked.follow(next))
@@ -204,6 +211,14 @@ impl<M: Method> Call for MethodCall<M> {
             return self.check(state, author);
         };
         let next = match event {
+            io::Event::Answered(_) if checked.is_trying => {
+                checked.is_trying = false;
+                checked.authorization.begin(&Authorizer {
+                    access: access::<M>(&checked.context),
+                    view: state.view,
+                    author,
+                })
+            }
             io::Event::Answered(answer) => {
                 let authorizer = Authorizer { access: access::<M>(&checked.context), view: state.view, author };
                 let next = checked.authorization.resume(answer, &authorizer);
@@ -213,6 +228,21 @@ impl<M: Method> Call for MethodCall<M> {
             io::Event::Received | io::Event::Authenticated(_) | io::Event::Done => return Ok(io::Step::Reply),
         };
         Ok(checked.follow(next))
+    }
+
+    /// Skips [`Request::TryReadIndex`], which the released types cannot express.
+    fn step(
+        &mut self,
+        event: Event,
+        state: &ServerState<'_>,
+        author: &dyn Fn() -> Result<Author, Error>,
+    ) -> Result<Step, Status> {
+        match self.advance(event.into(), state, author)? {
+            io::Step::Request(Request::TryReadIndex) => {
+                self.step(Event::Answered(Err(Error::Timeout.into())), state, author)
+            }
+            step => Ok(step.into()),
+        }
     }
 
     fn password(&self) -> &str {

@@ -6,7 +6,7 @@ use quorate_core::command::{Command, Outcome};
 use quorate_core::operation::OperationResult::{self, V3};
 use quorate_core::replica::io::{Request, Response};
 use quorate_core::request::{KeyRange, RangeRequest, RequestOp, SortOrder, TxnRequest};
-use quorate_core::store::{Allowance, Need};
+use quorate_core::store::{Allowance, Need, View};
 
 use super::call::Step;
 pub use super::range_stream::RangeStream;
@@ -30,6 +30,10 @@ impl Method for pb::RangeRequest {
 
     fn is_long(range: &RangeRequest) -> bool {
         is_long(range)
+    }
+
+    fn tries_read_index(range: &RangeRequest, view: &View) -> bool {
+        range.revision > Some(view.revision())
     }
 
     fn access(range: &RangeRequest) -> Access<'_> {
@@ -146,6 +150,11 @@ impl Method for pb::TxnRequest {
                     .flatten()
                     .any(|op| matches!(op, RequestOp::Range(range) if is_long(range)))
         })
+    }
+
+    fn tries_read_index(txn: &Self::Context, view: &View) -> bool {
+        let mut ops = txn.iter().flat_map(|txn| txn.success.iter().chain(&txn.failure));
+        ops.any(|op| matches!(op, RequestOp::Range(range) if pb::RangeRequest::tries_read_index(range, view)))
     }
 
     fn access(txn: &Self::Context) -> Access<'_> {

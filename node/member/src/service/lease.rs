@@ -4,7 +4,7 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::command::{Command, Outcome};
 use quorate_core::operation::OperationResult::V3;
 use quorate_core::replica::io::{Request, Response};
-use quorate_core::store::{Allowance, Need};
+use quorate_core::store::{Allowance, Need, View};
 use quorate_core::{LeaseId, Revision};
 
 use super::{Access, Method, ServerState, mismatch};
@@ -112,6 +112,10 @@ impl Method for pb::LeaseLeasesRequest {
     type Reply = pb::LeaseLeasesResponse;
     type Context = ();
     const PATH: &'static str = "/etcdserverpb.Lease/LeaseLeases";
+
+    fn tries_read_index((): &(), _: &View) -> bool {
+        true
+    }
 
     fn access((): &()) -> Access<'_> {
         Access::State(Need::ReadLeases)

@@ -6,7 +6,7 @@ use quorate_core::error::Error;
 use quorate_core::operation::OperationResult::V3;
 use quorate_core::replica::io::{Request, Response};
 use quorate_core::request::{Alarm, AlarmKind};
-use quorate_core::store::{Allowance, KvHash, Need};
+use quorate_core::store::{Allowance, KvHash, Need, View};
 use quorate_core::{NodeId, Revision};
 
 use super::call::Step;
@@ -135,6 +135,10 @@ impl Method for pb::HashKvRequest {
     /// The last revision to hash, or `None` for the current revision.
     type Context = Option<Revision>;
     const PATH: &'static str = "/etcdserverpb.Maintenance/HashKV";
+
+    fn tries_read_index(revision: &Self::Context, view: &View) -> bool {
+        revision.is_none_or(|revision| revision > view.revision())
+    }
 
     fn is_long(_: &Self::Context) -> bool {
         true

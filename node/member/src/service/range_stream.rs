@@ -6,9 +6,9 @@ use quorate_core::Revision;
 use quorate_core::auth::Author;
 use quorate_core::replica::io::Request;
 use quorate_core::request::{KeyRange, RangeRequest, RangeResult, SortOrder, SortTarget};
-use quorate_core::store::{Allowance, Need, Shortfall};
+use quorate_core::store::{Allowance, Need, Shortfall, View};
 
-use super::{Access, ServerState, Settings, check_not_diverged};
+use super::{Access, Method, ServerState, Settings, check_not_diverged};
 use crate::status::{Code, Status};
 use crate::wire::{request, response};
 
@@ -57,6 +57,13 @@ impl RangeStream {
         let read_index = (!request.serializable).then_some(Request::ReadIndex);
         let bytes_max = settings.limits.request_bytes_max;
         Ok((read_index, Self { request, now: None, chunk, bytes_max, sent: 0, count: 0, finished: false }))
+    }
+
+    /// Whether to send [`Request::TryReadIndex`] if [`RangeStream::begin`] has returned no request. Ignore its result.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tries_read_index(&self, view: &View) -> bool {
+        <pb::RangeRequest as Method>::tries_read_index(&self.request, view)
     }
 
     /// The permission that the caller needs.

@@ -168,7 +168,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                 if is_heavy { self.offload(caller, Cost::Short, advance).await? } else { advance(self, caller) }?;
             event = match step {
                 Step::Request(request) => {
-                    if is_from_client {
+                    if is_from_client && !matches!(request, Request::TryReadIndex) {
                         self.catch_up.gate().check_not_aside()?;
                     }
                     timed.asks(&request);
@@ -176,9 +176,11 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                     #[deny(clippy::wildcard_enum_match_arm)]
                     let answer = match request {
                         Request::Command(_) | Request::CommandBy(..) => self.propose(caller, request, bytes).await,
-                        Request::ReadIndex | Request::KeepAlive(_) | Request::TimeToLive(_) | Request::Transfer(_) => {
-                            self.request(request).await
-                        }
+                        Request::ReadIndex
+                        | Request::TryReadIndex
+                        | Request::KeepAlive(_)
+                        | Request::TimeToLive(_)
+                        | Request::Transfer(_) => self.request(request).await,
                         other => unreachable!("the server has no route for {other:?}"),
                     };
                     timed.answered();
@@ -340,6 +342,11 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             self.metrics.proposals_failed.inc();
         }
         answer
+    }
+
+    /// Waits until this member has all acknowledged writes, if a quorum confirms them soon.
+    pub(super) async fn try_read_index(&self) {
+        let _ = self.request(Request::TryReadIndex).await;
     }
 
     /// Submits a request to consensus without waiting for a turn, and counts failed reads in the metrics.

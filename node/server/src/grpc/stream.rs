@@ -186,6 +186,8 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         let (consensus_request, range) = RangeStream::begin(decode(request.into_inner())?, &self.settings)?;
         if let Some(request) = consensus_request {
             self.request(request).await?;
+        } else if range.tries_read_index(&self.member.published().view) {
+            self.try_read_index().await;
         }
         self.authorize_read(Rpc::RangeStream, &caller, range.keys()).await?;
         let charge =
@@ -210,6 +212,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         replies: &Sender<pb::SnapshotResponse>,
         metrics: &MethodMetrics,
     ) -> Result<(), Status> {
+        self.try_read_index().await;
         let _open = GaugeGuard::new(&self.metrics.open_reads);
         let _timer = self.metrics.backend_snapshot.start_timer();
         let snapshot = self.snapshot();

@@ -81,7 +81,7 @@ impl<'a> Timed<'a> {
 
     /// Records that `request` was submitted to consensus.
     pub(super) fn asks(&mut self, request: &Request) {
-        self.is_proposed |= !matches!(request, Request::ReadIndex);
+        self.is_proposed |= !matches!(request, Request::ReadIndex | Request::TryReadIndex);
         self.is_waiting = true;
     }
 

@@ -128,7 +128,12 @@ fn check_role(member: &mut Standalone, is_learner: bool, serves_all: bool, rng: 
 /// The member learns of its divergence between a request and its reply.
 fn check_late_divergence(member: &mut Standalone, request: impl Method, expected: Option<Error>) -> Outcome {
     let mut call = MethodCall::new(request, true);
-    same!("the step of a local call", begin(member, &mut call, &Ok(Author::Nobody)), Ok(Step::Reply));
+    let mut step = begin(member, &mut call, &Ok(Author::Nobody));
+    if step == Ok(Step::Request(Request::TryReadIndex)) {
+        let failure = Event::Answered(Err(Error::NoLeader.into()));
+        step = member.with_state(|state| call.advance(failure, state, &|| Ok(Author::Nobody)));
+    }
+    same!("the step of a local call", step, Ok(Step::Reply));
     member.status.is_diverged = true;
     let found = member.with_state(|state| call.reply(state, &|| Ok(Author::Nobody))).err();
     member.status.is_diverged = false;

@@ -73,6 +73,8 @@ impl Etcd {
         self.waiting.requests.insert(id, asked);
         let (author, command) = match request {
             Request::ReadIndex => return self.read(id, None),
+            // etcd answers these calls from its local state.
+            Request::TryReadIndex => return self.respond(id, Err(Error::Timeout), cx),
             Request::TimeToLive(lease) => return self.read(id, Some(lease)),
             Request::KeepAlive(lease) => return self.ask_leader(Question::KeepAlive { lease, request: id }, cx),
             Request::Command(Operation::V3(command)) => (Author::Nobody, command),

@@ -49,12 +49,42 @@ fn needs_read_index(request: impl Method, state: &ServerState<'_>) -> bool {
     advance(&mut MethodCall::new(request, true), Event::Received, state) == Some(Step::Request(Request::ReadIndex))
 }
 
+/// Returns whether a call tries to get a read index, and continues without one.
+fn tries_read_index(request: impl Method, state: &ServerState<'_>) -> bool {
+    let mut call = MethodCall::new(request, true);
+    advance(&mut call, Event::Received, state) == Some(Step::Request(Request::TryReadIndex))
+        && advance(&mut call, Event::Answered(Err(Error::NoLeader.into())), state) == Some(Step::Reply)
+}
+
+fn check_future_revisions(state: &ServerState<'_>) -> Check {
+    for is_future in [false, true] {
+        let revision = state.view.revision().0 + i64::from(is_future);
+        let range = pb::RangeRequest { key: "k".into(), serializable: true, revision, ..Default::default() };
+        let op = pb::RequestOp { request: Some(pb::request_op::Request::RequestRange(range.clone())) };
+        let tries = [
+            tries_read_index(range, state),
+            tries_read_index(pb::TxnRequest { failure: vec![op], ..Default::default() }, state),
+            tries_read_index(pb::HashKvRequest { revision }, state),
+        ];
+        require(
+            tries == [is_future; 3],
+            "a local read tries a read index if, and only if, its revision is in the future",
+        )?;
+    }
+    require(
+        tries_read_index(pb::LeaseLeasesRequest {}, state)
+            && tries_read_index(pb::HashKvRequest { revision: 0 }, state),
+        "the list of leases and the newest hash try a read index",
+    )
+}
+
 /// Checks the first steps of some calls on a voter without authentication.
 pub(super) fn check_admission(state: &ServerState<'_>, rng: &mut Rng) -> Check {
     let linearizable = rng.chance(1, 2);
     let range = pb::RangeRequest { key: "k".into(), serializable: !linearizable, ..Default::default() };
     let asks = [needs_read_index(range, state), needs_read_index(pb::MemberListRequest { linearizable }, state)];
     require(asks == [linearizable; 2], "a read obtains a read index if, and only if, it is linearizable")?;
+    check_future_revisions(state)?;
 
     let op = Op::Txn(nest(RequestOp::Put(put(&"k".into(), rng)), rng));
     let settings = Settings { quota_bytes: Some(state.view.logical_bytes() + cost(&op)), ..state.settings.clone() };

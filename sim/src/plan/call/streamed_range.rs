@@ -4,9 +4,10 @@ use bytes::Bytes;
 use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::error::Error;
-use quorate_member::service::ServerState;
+use quorate_core::replica::io::Request;
 use quorate_member::service::call::{Event, Step};
 use quorate_member::service::kv::RangeStream;
+use quorate_member::service::{ServerState, io};
 use quorate_member::status::{Code, Status};
 
 use super::{AnyCall, AuthorLookup};
@@ -14,13 +15,15 @@ use super::{AnyCall, AuthorLookup};
 pub(super) struct StreamedRange {
     request: pb::RangeRequest,
     stream: Option<RangeStream>,
+    /// The call has sent [`Request::TryReadIndex`].
+    is_trying: bool,
     /// The chunks so far. Encoded messages that follow each other are one message.
     joined: Vec<u8>,
 }
 
 impl StreamedRange {
     pub(super) fn new(request: pb::RangeRequest) -> Self {
-        Self { request, stream: None, joined: Vec::new() }
+        Self { request, stream: None, is_trying: false, joined: Vec::new() }
     }
 }
 
@@ -32,6 +35,21 @@ impl AnyCall for StreamedRange {
         let (request, stream) = RangeStream::start(std::mem::take(&mut self.request), state.settings)?;
         self.stream = Some(stream);
         Ok(request.map_or(Step::Reply, Step::Request))
+    }
+
+    fn advance(
+        &mut self,
+        event: io::Event,
+        state: &ServerState<'_>,
+        author: &AuthorLookup<'_>,
+    ) -> Result<io::Step, Status> {
+        if self.is_trying {
+            return Ok(io::Step::Reply);
+        }
+        let is_new = self.stream.is_none();
+        let step = self.step(event.into(), state, author)?;
+        self.is_trying = is_new && step == Step::Reply && self.stream.iter().any(|it| it.tries_read_index(state.view));
+        Ok(if self.is_trying { io::Step::Request(Request::TryReadIndex) } else { step.into() })
     }
 
     fn password(&self) -> &str {

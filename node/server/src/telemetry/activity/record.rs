@@ -159,7 +159,7 @@ impl Record {
     /// Notes that `request` goes to consensus. From then on, the call can take effect even if its client leaves.
     pub(crate) fn asks(&mut self, request: &Request) {
         // The member's own command raises an alarm instead of the write.
-        if !matches!(request, Request::ReadIndex | Request::CommandBy(Author::Member, _)) {
+        if !matches!(request, Request::ReadIndex | Request::TryReadIndex | Request::CommandBy(Author::Member, _)) {
             self.result = Verdict::Unknown;
         }
     }

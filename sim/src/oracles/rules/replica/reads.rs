@@ -44,7 +44,9 @@ impl Reads {
     pub(super) fn observe(&mut self, replica: &Replica, input: &Input) {
         match *input {
             Input::Requests(ref requests) if !leads(replica) => {
-                let reads = requests.iter().filter(|(_, request)| matches!(request, Request::ReadIndex));
+                let reads = requests
+                    .iter()
+                    .filter(|(_, request)| matches!(request, Request::ReadIndex | Request::TryReadIndex));
                 self.has_new_reads |= reads.clone().next().is_some();
                 self.reads.extend(reads.map(|(id, _)| (*id, Read::Queued)));
             }
