@@ -285,6 +285,21 @@ fn kv(channel: Channel) -> quorate_api::etcdserverpb::kv_client::KvClient<Channe
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_member_joins_while_others_have_never_started() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut first = cluster(folder.path(), 1).remove(0);
+    first.add_flags(&["--max-learners=3", "--strict-reconfig-check=false"]);
+    first.start_and_wait();
+    let mut added = [2, 3, 4].map(|number| joiner(folder.path(), number));
+    for node in &mut added {
+        add(&first, node, true).await;
+    }
+    added[2].add_flags(&["--max-learners=3"]);
+    added[2].start_and_wait();
+    assert_eq!(list(&first).await.iter().filter(|member| member.name.is_empty()).count(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_was_not_added_cannot_join() {
     let folder = tempfile::tempdir().unwrap();
     let nodes = started(&folder, 1);

@@ -59,9 +59,24 @@ impl InitialCluster {
 /// # Errors
 /// An entry is malformed, or two members share a URL.
 pub fn initial_members(text: &str, token: &str) -> Result<Vec<InitialMember>, ConfigError> {
+    parse_members(text, token, false)
+}
+
+/// Parses the members of a running cluster as [`initial_members`] does. It also accepts the entries `=url` that `member add`
+/// prints for members that have never started, and returns all their URLs as one member without a name.
+///
+/// # Errors
+/// An entry is malformed, or two members share a URL.
+#[doc(hidden)]
+pub fn existing_members(text: &str, token: &str) -> Result<Vec<InitialMember>, ConfigError> {
+    parse_members(text, token, true)
+}
+
+fn parse_members(text: &str, token: &str, allows_unnamed: bool) -> Result<Vec<InitialMember>, ConfigError> {
+    let is_complete = |(name, url): &(&str, &str)| (allows_unnamed || !name.is_empty()) && !url.is_empty();
     let mut by_name: BTreeMap<&str, Vec<Url>> = BTreeMap::new();
     for part in parts(text) {
-        let Some((name, url)) = part.split_once('=').filter(|(name, url)| !name.is_empty() && !url.is_empty()) else {
+        let Some((name, url)) = part.split_once('=').filter(is_complete) else {
             return Err(ConfigError::invalid(format!("--initial-cluster: empty URL or name given in {part:?}")));
         };
         by_name.entry(name).or_default().push(parse_url(url.trim())?);

@@ -2,7 +2,7 @@
 
 use quorate_core::NodeId;
 use quorate_etcd::config_error::ConfigError;
-use quorate_etcd::initial_cluster::{InitialMember, initial_members};
+use quorate_etcd::initial_cluster::{InitialMember, existing_members, initial_members};
 use quorate_member::url::Url;
 
 use super::flags::Flags;
@@ -37,12 +37,15 @@ impl Bootstrap {
             Some(Discovery::Token(registry)) => registry.token.clone(),
             _ => flags.text("initial-cluster-token").to_owned(),
         };
-        let members = initial_members(&initial_cluster, &token)?;
         let state = match flags.text("initial-cluster-state") {
             "existing" => ClusterState::Existing,
             _ => ClusterState::New,
         };
         let has_data = has_data();
+        let members = match (has_data || state == ClusterState::Existing) && !name.is_empty() {
+            true => existing_members(&initial_cluster, &token)?,
+            false => initial_members(&initial_cluster, &token)?,
+        };
         let timeout = if has_data { names::RESTART_TIMEOUT } else { names::NEW_MEMBER_TIMEOUT };
         let (member, state) = match names::own_member_blocking(&members, name, peer_urls, timeout) {
             // As in etcd, a member with data does not need `--initial-cluster`, and its URLs may have changed since.

@@ -204,6 +204,7 @@ pub(crate) async fn match_records(
 /// (etcd: ValidateClusterAndAssignIDs)
 async fn match_up(cluster: &pb::MembersResponse, initial: &[InitialMember], name: &str) -> Result<Joined, JoinError> {
     let refused = |why: &str| JoinError::Mismatch { cluster: describe(cluster), why: why.to_owned() };
+    let initial = split_unnamed(initial, cluster);
     if cluster.members.len() != initial.len() {
         return Err(refused("member count is unequal"));
     }
@@ -232,6 +233,22 @@ async fn match_up(cluster: &pb::MembersResponse, initial: &[InitialMember], name
     let member = member.ok_or_else(|| refused("this member is not among them"))?;
     let (voters, active_configs) = (inquiry::voters(cluster), inquiry::active_configs(cluster));
     Ok(Joined { cluster: ClusterId(cluster.cluster_id), member, others, voters, active_configs })
+}
+
+/// Divides the URLs without a name among the members of `cluster` that have them, because `--initial-cluster` does not show
+/// which of them belong together.
+fn split_unnamed(initial: &[InitialMember], cluster: &pb::MembersResponse) -> Vec<InitialMember> {
+    let (unnamed, mut members): (Vec<_>, Vec<_>) = initial.iter().cloned().partition(|member| member.name.is_empty());
+    for mut rest in unnamed {
+        for theirs in &cluster.members {
+            let urls: Vec<Url> = theirs.peer_urls.iter().flat_map(|url| url.parse()).collect();
+            let peer_urls = rest.peer_urls.extract_if(.., |url| urls.contains(url)).collect();
+            members.push(InitialMember { id: NodeId(theirs.id), name: String::new(), peer_urls });
+        }
+        members.push(rest);
+    }
+    members.retain(|member| !member.peer_urls.is_empty());
+    members
 }
 
 fn sorted(mut urls: Vec<Url>) -> Vec<Url> {
