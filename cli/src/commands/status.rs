@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use crate::cause::Cause;
 use crate::commands::examine::{Records, examine_all};
 use crate::commands::setup::Setups;
-use crate::commands::upgrade::{Converting, Levels, Step};
+use crate::commands::upgrade::{Build, Converting, Levels, Step};
 use crate::commands::{Context, client_of};
 use crate::doctor::{Answer, Cluster, Examined, Member, own_errors};
 use crate::failure::{Failure, Result};
@@ -35,9 +35,11 @@ pub(super) async fn status(context: &Context) -> Result<()> {
     let (upgrades, setups) = tokio::join!(upgrades, Setups::fetch(client.config(), &examined));
     setups.refine(&mut examined, &records);
     let mut overview = Overview::new(&examined, &records, &context.program.name);
-    for (summary, levels) in overview.clusters.iter_mut().zip(upgrades) {
+    for ((summary, levels), cluster) in overview.clusters.iter_mut().zip(upgrades).zip(&examined.clusters) {
         summary.upgrade = levels.pending();
-        summary.rows.iter_mut().for_each(|row| row.conversion = levels.conversion(row.id));
+        for (row, member) in summary.rows.iter_mut().zip(&cluster.members) {
+            (row.conversion, row.build) = (levels.conversion(row.id), levels.build(member, cluster));
+        }
     }
     let findings = setups.findings(&examined).into_iter().map(|it| format!("{} {}.", it.subject, it.problem));
     overview.warnings = findings.chain(setups.notes(&examined)).collect();
@@ -81,6 +83,7 @@ struct Row {
     /// A problem, phrased to follow the member's name.
     problem: Option<String>,
     conversion: Option<Converting>,
+    build: Option<Build>,
 }
 
 impl<'a> Overview<'a> {
@@ -95,6 +98,7 @@ impl<'a> Overview<'a> {
             paragraphs.extend([
                 sentences(cluster.heading()),
                 table(HEADER, cluster.rows.iter().map(Row::cells)),
+                sentences(cluster.rows.iter().filter_map(|row| row.build.as_ref()?.note(&row.name)).collect()),
                 sentences(cluster.upgrade.map(|step| step.note(self.program)).unwrap_or_default()),
                 sentences(cluster.rows.iter().filter_map(|row| Some(row.conversion?.note(&row.name))).collect()),
                 sentences(cluster.problems()),
@@ -192,6 +196,7 @@ impl Row {
             endpoint: answer.map(|answer| &answer.endpoint).or(url).cloned().unwrap_or_default(),
             role,
             conversion: None,
+            build: None,
             progress: answer.map(|answer| (answer.status.raft_applied_index, answer.status.db_size_in_use)),
             problem: problem
                 .map(str::to_owned)
@@ -219,6 +224,9 @@ impl Row {
             .string("role", self.role)
             .some("applied_index", self.progress.map(|(applied, _)| applied))
             .some("db_size_in_use", self.progress.map(|(_, bytes)| bytes))
+            .some("version", self.build.as_ref().and_then(|build| build.version.as_deref()).map(json::string))
+            .some("feature_level", self.build.as_ref().and_then(|build| build.level))
+            .some("needs_upgrade", self.build.as_ref().map(|build| build.is_old))
             .some("conversion", self.conversion.map(Converting::json))
             .some("problem", self.problem.as_deref().map(json::string))
             .build()

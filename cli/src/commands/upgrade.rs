@@ -94,6 +94,29 @@ impl Step {
     }
 }
 
+/// The build of Quorate that a member runs.
+pub(super) struct Build {
+    pub(super) version: Option<String>,
+    /// The highest feature level that the build supports. Version 0.1.0 does not report it.
+    pub(super) level: Option<u32>,
+    /// Whether another member has a higher version or level. Two releases with different levels report version 0.1.1.
+    pub(super) is_old: bool,
+}
+
+impl Build {
+    /// Returns the sentence about a `member` that has not been upgraded.
+    pub(super) fn note(&self, member: &str) -> Option<String> {
+        let version = self.version.as_ref().map_or_else(|| "a build".to_owned(), |it| format!("version {it}"));
+        let level = self.level.map(|level| format!(" with feature level {level}")).unwrap_or_default();
+        self.is_old.then(|| format!("{member} is not upgraded yet: it runs {version}{level}."))
+    }
+}
+
+/// Returns the major, minor and patch numbers of a version.
+fn version_numbers(version: &str) -> Vec<u64> {
+    version.split(['.', '-', '+']).take(3).map_while(|number| number.parse().ok()).collect()
+}
+
 /// The feature levels of the members that respond, by member ID.
 pub(super) struct Levels(BTreeMap<u64, std::result::Result<LevelsResponse, Status>>);
 
@@ -119,6 +142,16 @@ impl Levels {
 
     pub(super) fn conversion(&self, member: u64) -> Option<Converting> {
         self.0.get(&member)?.as_ref().ok()?.conversion.map(Converting)
+    }
+
+    /// Returns the build of `member`, unless the member runs etcd or does not respond.
+    pub(super) fn build(&self, member: &Member, cluster: &Cluster) -> Option<Build> {
+        let version = member.answer.as_ref().ok()?.quorate.clone();
+        let level = self.0.get(&member.id)?.as_ref().ok().map(|levels| levels.supported);
+        let newest = cluster.answers().filter_map(|answer| answer.quorate.as_deref()).map(version_numbers).max();
+        let is_old = version.as_deref().is_some_and(|version| Some(version_numbers(version)) < newest)
+            || level.is_some_and(|level| level < self.step().to);
+        (version.is_some() || level.is_some()).then_some(Build { version, level, is_old })
     }
 
     fn step(&self) -> Step {
@@ -184,6 +217,30 @@ mod tests {
         assert_eq!(state(true, false).note("m1"), "m1 is converting to data format 2: 42% done.");
         assert_eq!(state(false, true).json(), r#"{"state":"waiting_for_space","percent":42}"#);
         assert_eq!(state(false, false).json(), r#"{"state":"waiting_for_turn","percent":42}"#);
+    }
+
+    #[test]
+    fn a_member_is_old_if_another_has_a_higher_version_or_level() {
+        let notes = |builds: [(Option<&str>, Option<u32>); 2]| {
+            let (mut cluster, mut levels) = (Cluster::default(), Levels(BTreeMap::new()));
+            for (id, (version, level)) in (1..).zip(builds) {
+                let answer = Ok(Answer { quorate: version.map(str::to_owned), ..Default::default() });
+                cluster.members.push(Member { id, name: format!("m{id}"), is_learner: false, answer });
+                let reply = level.map(|supported| LevelsResponse { active: 4, supported, conversion: None });
+                levels.0.insert(id, reply.ok_or_else(|| Status::unimplemented("unknown service")));
+            }
+            String::from_iter(cluster.members.iter().filter_map(|it| levels.build(it, &cluster)?.note(&it.name)))
+        };
+        let newest = (Some("0.10.0"), Some(6));
+        assert_eq!(notes([newest, newest]), "");
+        assert_eq!(notes([newest, (None, None)]), "", "etcd is not an old release");
+        for (old, runs) in [
+            ((Some("0.9.0"), Some(6)), "version 0.9.0 with feature level 6"),
+            ((Some("0.10.0"), Some(4)), "version 0.10.0 with feature level 4"),
+            ((Some("0.1.0"), None), "version 0.1.0"),
+        ] {
+            assert_eq!(notes([newest, old]), format!("m2 is not upgraded yet: it runs {runs}."));
+        }
     }
 
     #[test]
