@@ -29,6 +29,9 @@ for workspace in fuzz jepsen/clients/rust; do
   cargo metadata --manifest-path $workspace/Cargo.toml --locked --format-version 1 >/dev/null
 done
 
+step "version"
+ci/lint/versions.py
+
 step "lints"
 cargo clippy --workspace --features quorate-sim/grpc --all-targets --locked -- -D warnings
 
