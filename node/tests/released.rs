@@ -110,9 +110,9 @@ const RELEASES: [Release; 5] = [
         "format-2",
         6,
         [
-            (882_609_508, 7_083_810_399_758_600_443),
-            (319_787_381, 7_083_682_549_618_205_636),
-            (3_367_453_328, 7_083_863_737_686_187_137),
+            (1_544_758_005, 7_083_805_738_514_348_369),
+            (1_195_375_191, 7_083_875_553_109_670_000),
+            (3_331_378_864, 7_083_613_766_126_759_786),
         ],
     ),
 ];
@@ -202,5 +202,19 @@ async fn merged_tables_with_v2_keys_open_whole() {
     assert_eq!(newest_hash(&node).await, (525_403_913, 56_002));
     assert_eq!(active_level(&node).await, 4);
     let expected: Value = serde_json::from_str(include_str!("released/format-1-1f126044/one-merged.v2.json")).unwrap();
+    assert_eq!(v2::keys(&node, "GET /?recursive=true&sorted=true", ""), expected);
+}
+
+/// Release ea0107de wrote these tables in format 2.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: unpacks and reads a large store"]
+async fn merged_compressed_tables_open_whole() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = start_merged("format-2", folder.path());
+    assert_eq!(digest(&node, 0).await, "049394f85994af1edb1ff8fa390d394edf03de57ea41727fa41e2571c82d174b");
+    assert_eq!(digest(&node, 45_000).await, "11e904d4a33daecf99eb3dcc7e2146693a02854a42919104c15dc7ff8f35b59b");
+    assert_eq!(newest_hash(&node).await, (2_324_582_392, 56_002));
+    assert_eq!(active_level(&node).await, 6);
+    let expected: Value = serde_json::from_str(include_str!("released/format-2/one-merged.v2.json")).unwrap();
     assert_eq!(v2::keys(&node, "GET /?recursive=true&sorted=true", ""), expected);
 }

@@ -1,6 +1,6 @@
-//! This version exports the archive that release 1f126044 wrote, and the exports restore the state that its member had.
+//! This version exports the archives that releases wrote, and the exports restore the states that their members had.
 //!
-//! The archive has three bases and 13 segments, from two runs of one member:
+//! The archive of 1f126044 has three bases and 13 segments, from two runs of one member:
 //!
 //! - Revisions 2 to 37 put binary, empty and large values, and keys with leases. The v2 key `/old/key` is as old.
 //! - Revisions 38 to 44 have deletes, a transaction, a revoked and an expired lease, a compaction, and users.
@@ -41,16 +41,21 @@ fn kvs_as_jq_prints_them(json: &str) -> String {
     line + "\n"
 }
 
+/// Restores `out.db`, and starts a member on it.
+async fn start_export(archive: &Golden) -> Server {
+    let peer = format!("unix://{}", archive.path("peer.sock").display());
+    let cluster = format!("--initial-cluster=default={peer} --initial-advertise-peer-urls={peer}");
+    archive.ok(&format!("snapshot restore out.db --data-dir=data {cluster}"));
+    Server::start_with(archive.0.path(), "unix", &["--enable-v2".to_owned()]).await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_archive_of_a_release_restores_its_recorded_states() {
     for (revision, plain_sum, json_sum) in STATES {
         let archive = Golden::unpack("../node/tests/released/archive-1f126044/archive.tar.xz");
         assert!(archive.ok("archive verify archive").contains("revisions 1 to 49"));
         archive.ok(&format!("archive export archive out.db --revision={revision}"));
-        let peer = format!("unix://{}", archive.path("peer.sock").display());
-        let cluster = format!("--initial-cluster=default={peer} --initial-advertise-peer-urls={peer}");
-        archive.ok(&format!("snapshot restore out.db --data-dir=data {cluster}"));
-        let mut server = Server::start_with(archive.0.path(), "unix", &["--enable-v2".to_owned()]).await;
+        let mut server = start_export(&archive).await;
 
         let get = |format| {
             let words = ["get", "", "--from-key", "--user=root:sample", "-w", format];
@@ -61,6 +66,23 @@ async fn the_archive_of_a_release_restores_its_recorded_states() {
         assert_eq!(format!("{:x}", Sha256::digest(kvs)), json_sum, "revision {revision}");
         let v2 = quoratectl(&server.endpoint, &["get", "/old/key"]).env("ETCDCTL_API", "2").output().unwrap();
         assert_eq!(v2.stdout, b"v2-value\n", "revision {revision}: {v2:?}");
+        server.stop().await;
+    }
+}
+
+/// In the archive of ea0107de, the revisions after 21 are encrypted, and most of them are in merged segments.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_encrypted_archive_of_a_release_restores_its_recorded_states() {
+    for (revision, sum) in [
+        (21, "4b7f1a3fd21501a2b272e1033ffd905d144c6234620b643a5c5bb6df2dcf1318"),
+        (32, "bf8111e3584f28c57cf376575843c1655a337e9ab00a16c484b89741fe4d574d"),
+        (441, "b1d20cb95697b18a8c1505bbe0ab4351b7b1116a08acbf1f19d0d6bae85b62aa"),
+    ] {
+        let archive = Golden::unpack("../node/tests/released/archive-ea0107de/archive.tar.xz");
+        archive.ok(&format!("archive export archive out.db --revision={revision} --archive-identity-file=sample.key"));
+        let mut server = start_export(&archive).await;
+        let keys = quoratectl(&server.endpoint, &["get", "", "--from-key"]).output().unwrap().stdout;
+        assert_eq!(format!("{:x}", Sha256::digest(keys)), sum, "revision {revision}");
         server.stop().await;
     }
 }
