@@ -99,6 +99,8 @@ impl Watch {
 }
 
 struct World {
+    /// The watchers that a compaction has canceled, until their client cancels them too.
+    compacted: Vec<(StreamId, WatchId)>,
     hub: WatchHub,
     now: Instant,
     history: History,
@@ -140,6 +142,7 @@ impl World {
             streams: BTreeMap::new(),
             opened: 0,
             watches: BTreeMap::new(),
+            compacted: Vec::new(),
             job: None,
             created: None,
         }
@@ -206,10 +209,11 @@ impl World {
             }
             Op::Cancel(number, id) => {
                 let name = (self.stream(number), WatchId(id));
-                let held = self.watches.contains_key(&name);
+                let held = self.watches.contains_key(&name) || self.compacted.contains(&name);
                 let out = self.step(Input::Cancel(name.0, name.1));
                 let answered = out.iter().any(|response| response.canceled && response.compact_revision.is_none());
                 assert_eq!(answered, held, "a cancel is answered if there is such a watcher");
+                self.compacted.retain(|other| *other != name);
                 self.watches.remove(&name);
             }
             Op::Progress(number) => _ = self.step(Input::Progress(self.stream(number))),
@@ -346,12 +350,16 @@ impl World {
             return;
         };
         let name = (stream, id);
+        if response.canceled && !self.watches.contains_key(&name) && self.compacted.contains(&name) {
+            return assert_eq!((response.revision, response.compact_revision), (Some(newest), None));
+        }
         let watch =
             self.watches.get_mut(&name).unwrap_or_else(|| panic!("response for unknown {name:?}: {response:?}"));
         if let Some(floor) = response.compact_revision {
             assert!(response.canceled && response.revision.is_none() && response.events.is_empty(), "{response:?}");
             assert_eq!(floor, self.floor_told);
             assert!(watch.seen.next() < floor, "{name:?} has seen {} and needs nothing below {floor}", watch.seen);
+            self.compacted.push(name);
             self.watches.remove(&name);
         } else if response.canceled {
             assert!(response.events.is_empty() && response.revision == Some(newest), "{response:?}");

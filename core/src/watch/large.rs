@@ -222,7 +222,7 @@ impl WatchHub {
         }
         for (id, bytes) in oversized {
             self.send_unfinished(id, out);
-            self.remove_watcher(id);
+            self.end_watcher(id);
             let limit = self.limits.response_bytes;
             let response = Response {
                 canceled: true,

@@ -6,6 +6,9 @@ use super::watcher::WatcherState;
 use super::{Delivered, Output, Response, WatchHub, WatcherId, response_bytes};
 use crate::{Revision, StreamId, WatchId};
 
+/// A stream remembers at most this many watchers that the hub has canceled.
+const ENDED_MAX: usize = 4096;
+
 /// The state of one watch stream.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Stream {
@@ -29,6 +32,8 @@ pub(super) struct Stream {
     furthest_behind: Option<(Revision, WatchId)>,
     /// Watchers that are behind and wait for room, with the next revision that each needs.
     pub(super) blocked: BTreeSet<(Revision, WatchId)>,
+    /// The watchers that the hub has canceled, and whose cancel request still gets a reply, as in etcd.
+    ended: BTreeSet<WatchId>,
 }
 
 impl Stream {
@@ -171,6 +176,21 @@ impl WatchHub {
         }
         stream.next_id += 1;
         Some(WatchId(stream.next_id - 1))
+    }
+
+    /// Removes a watcher without a request from its client.
+    pub(super) fn end_watcher(&mut self, id: WatcherId) {
+        self.remove_watcher(id);
+        let ended = &mut self.streams.get_mut(&id.0).expect("a watcher's stream is open").ended;
+        if ended.len() == ENDED_MAX {
+            ended.pop_first();
+        }
+        ended.insert(id.1);
+    }
+
+    /// Forgets that the hub has canceled a watcher with this ID. Returns whether it had.
+    pub(super) fn forget_ended(&mut self, id: WatcherId) -> bool {
+        self.streams.get_mut(&id.0).is_some_and(|stream| stream.ended.remove(&id.1))
     }
 
     /// Returns the IDs of the stream's watchers.

@@ -101,17 +101,20 @@ impl WatchHub {
         }
     }
 
-    /// Handles a cancel request. As in etcd, there is no reply if the watcher does not exist.
+    /// Handles a cancel request. As in etcd, there is no reply if the watcher is unknown.
     pub(super) fn cancel(&mut self, id: WatcherId, out: &mut Vec<Output>) {
-        if self.watchers.contains_key(&id) {
+        let (has_ended, exists) = (self.forget_ended(id), self.watchers.contains_key(&id));
+        if exists {
             self.remove_watcher(id);
+        }
+        if exists || has_ended {
             self.send(id.0, Response { canceled: true, ..Response::to(id.1, self.revision) }, out);
         }
     }
 
     /// Cancels a watcher that needs compacted history.
     pub(super) fn cancel_compacted(&mut self, id: WatcherId, out: &mut Vec<Output>) {
-        self.remove_watcher(id);
+        self.end_watcher(id);
         let response = Response {
             revision: None,
             canceled: true,

@@ -1,6 +1,6 @@
 //! The watch hub with small limits, clients that read slowly, and a memory budget that refuses responses.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -89,6 +89,8 @@ struct Client<'a> {
     /// The key that each revision has changed.
     keys: BTreeMap<i64, &'static str>,
     watchers: BTreeMap<WatchId, Watcher>,
+    /// The watchers that a compaction has canceled.
+    ended: BTreeSet<WatchId>,
     /// The history read in progress.
     read: Option<Output>,
     unread: u64,
@@ -155,6 +157,8 @@ fn check_compaction(member: &mut Standalone, rng: &mut Rng) -> Outcome {
         way => client.write("a", 0, way == 1)?,
     }
     same!("the watchers after a compaction", Vec::from_iter(client.watchers.keys()), vec![&WatchId(2)]);
+    (0..2).try_for_each(|_| client.step(Input::Cancel(STREAM, WatchId(0))))?;
+    same!("the watchers whose cancel request is unanswered", Vec::from_iter(&client.ended), vec![&WatchId(1)]);
     client.check_idle()
 }
 
@@ -204,8 +208,8 @@ impl<'a> Client<'a> {
         let config =
             Config { progress_interval, stream_bytes_max, ring_bytes_max, history_bytes_max, seed: unread_max };
         let hub = WatchHub::new(config, member.model.revision(), member.model.compacted());
-        let (budget, now, keys, watchers, read, unread, is_full) = Default::default();
-        let mut client = Self { member, hub, budget, now, keys, watchers, read, unread, unread_max, is_full };
+        let (budget, now, keys, watchers, ended, read, unread, is_full) = Default::default();
+        let mut client = Self { member, hub, budget, now, keys, watchers, ended, read, unread, unread_max, is_full };
         client.hub.limit_by(client.budget.clone());
         client.step(Input::Open(STREAM)).map(|()| client)
     }
@@ -324,8 +328,13 @@ impl<'a> Client<'a> {
             require!(twin.is_none(), "a watch ID is assigned twice");
             return Ok(());
         }
+        if *input == Input::Cancel(STREAM, id) && self.ended.remove(&id) && !self.watchers.contains_key(&id) {
+            require!(response.canceled, "a canceled watcher gets a response");
+            return Ok(());
+        }
         let mut watcher = self.watchers.remove(&id).ok_or("an unknown watcher gets a response")?;
         if response.canceled {
+            self.ended.extend(response.compact_revision.map(|_| id));
             let is_compacted = watcher.next < self.member.model.compacted().0;
             require!(is_compacted || *input == Input::Cancel(STREAM, id), "a watcher is canceled");
             return Ok(());

@@ -1,7 +1,7 @@
 //! A client's model of the watch IDs on one stream. It predicts the reply to each create, because those replies come in
 //! the order of the requests and name no request.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use quorate_api::etcdserverpb as pb;
 
@@ -34,6 +34,8 @@ pub(super) enum Outcome {
 /// The watch IDs of one stream, as of the last message that the client read.
 #[derive(Clone, Debug, Default)]
 pub(super) struct WatchIds {
+    /// The IDs of the watchers that a compaction has canceled.
+    pub(super) compacted: BTreeSet<i64>,
     creates: VecDeque<Create>,
     /// The watcher behind each ID in use.
     watchers: BTreeMap<i64, usize>,

@@ -447,10 +447,15 @@ impl WatchClient {
             return Ok((header, bytes));
         }
         let Some(number) = self.ids.watcher(response.watch_id) else {
+            // A cancel request gets its reply even if a compaction has canceled the watcher first.
+            if response.canceled && response.compact_revision == 0 && self.ids.compacted.remove(&response.watch_id) {
+                return Ok((header, bytes));
+            }
             return Err(format!("no such watcher: {response:?}"));
         };
         if response.canceled {
             self.ids.release(response.watch_id);
+            self.ids.compacted.extend((response.compact_revision != 0).then_some(response.watch_id));
         }
         self.events.clone_from(&response.events);
         self.watchers[number].last_message_at = now;
