@@ -1,4 +1,4 @@
-"""Three hosts on a bridge, each with a network namespace and a member. Clients and services run on the bridge itself.
+"""Hosts on a bridge, each with a network namespace and a member. Clients and services run on the bridge itself.
 
 The caller must be in new network, mount and PID namespaces, so that nothing here reaches or outlives them.
 """
@@ -33,6 +33,10 @@ def shell(script: str, host: int = BRIDGE) -> None:
     subprocess.run([*entering(host), "sh", "-ec", script], check=True, timeout=TIMEOUT)
 
 
+def output_of(script: str, host: int = BRIDGE) -> str:
+    return subprocess.check_output([*entering(host), "sh", "-ec", script], text=True, timeout=TIMEOUT)
+
+
 def entering(host: int) -> list[str]:
     return [] if host == BRIDGE else ["nsenter", f"--net=net{host}"]
 
@@ -48,8 +52,10 @@ def bracketed(host: str) -> str:
 class Site:
     """The attributes are the settings for the next start. In their texts, `{}` stands for a host's number."""
 
-    def __init__(self, server: Path, client: Path, families: tuple[str, ...]) -> None:
+    def __init__(self, server: Path, client: Path, families: tuple[str, ...], hosts: tuple[int, ...] = HOSTS) -> None:
         self.server, self.client, self.families = server, client, families
+        # The founders are the hosts of the initial cluster.
+        self.hosts = self.founders = hosts
         self.scheme = "http"
         self.listen = "0.0.0.0"
         self.peer_host = self.client_host = bracketed(families[0])
@@ -57,10 +63,10 @@ class Site:
         # etcd's releases use Go's own resolver.
         self.variables = {"PATH": os.environ["PATH"], "GODEBUG": "netdns=go"}
         self.members: dict[int, Member] = {}
-        self.addresses = {host: families[0].format(host) for host in HOSTS}
+        self.addresses = {host: families[0].format(host) for host in hosts}
         self.connect_hosts()
         self.dns = NameServer(families[0].format(BRIDGE))
-        for host in HOSTS:
+        for host in hosts:
             self.register(host, host)
         for name, text in {
             "resolv.conf": f"nameserver {families[0].format(BRIDGE)}\nsearch peers.test\n",
@@ -73,11 +79,11 @@ class Site:
 
     def connect_hosts(self) -> None:
         shell("ip link add name eth0 address 02:00:00:00:01:00 type bridge mcast_snooping 0")
-        for host in HOSTS:
+        for host in self.hosts:
             shell(f"""touch net{host}; unshare --net=net{host} true
                 ip link add name to{host} type veth peer name eth0 netns ./net{host}
                 ip link set to{host} master eth0 up""")
-        for host in (BRIDGE, *HOSTS):
+        for host in (BRIDGE, *self.hosts):
             steps = ["ip link set lo up", "ip link set eth0 addrgenmode none", "ip link set eth0 up"]
             for family in self.families:
                 steps.append(add_address(family, host))
@@ -99,9 +105,9 @@ class Site:
     def endpoint(self, host: int) -> str:
         return f"{self.client_host.format(host)}:{CLIENT_PORT}"
 
-    def start(self, host: int) -> None:
-        members = {n: Member(Path(f"m{n}"), f"http://{self.endpoint(n)}", self.peer_url(n)) for n in HOSTS}
-        form_cluster(members.values())
+    def start(self, host: int, *overrides: str) -> None:
+        members = {n: Member(Path(f"m{n}"), f"http://{self.endpoint(n)}", self.peer_url(n)) for n in self.hosts}
+        form_cluster(members[n] for n in self.founders)
         flags = {
             "listen-peer-urls": f"{self.scheme}://{self.listen}:{PEER_PORT}",
             "listen-client-urls": f"http://{self.listen}:{CLIENT_PORT}",
@@ -109,7 +115,7 @@ class Site:
             "unsafe-no-fsync": "true",
         } | self.flags
         arguments = (f"--{name}={value.format(host)}" for name, value in flags.items())
-        members[host].start([*entering(host), self.server], *arguments, variables=self.variables)
+        members[host].start([*entering(host), self.server], *arguments, *overrides, variables=self.variables)
         self.members[host] = members[host]
 
     def stop(self, host: int) -> None:

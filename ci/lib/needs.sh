@@ -32,10 +32,18 @@ need() {
       quorate-sim-marks | quorate-sim-mutants) program SIM_BIN quorate-sim "${name##*-}" ;;
       release-*) released_server "${name#release-}" ;;
       go-smoke) from_go jepsen/clients/go build -o "$target/clients/go-smoke" . ;;
-      go-cache | go-load | go-lifecycle) from_go jepsen/clients/go build -o "$target/clients/$name" "./${name#go-}" ;;
+      go-cache | go-load | go-lifecycle | go-service) from_go jepsen/clients/go build -o "$target/clients/$name" "./${name#go-}" ;;
       go-libraries)
         from_go ci/apps/libraries build -o "$target/libraries/buggy/" ./...
         from_go ci/apps/libraries build -modfile fixed.mod -o "$target/libraries/fixed/" ./...
+        ;;
+      jetcd)
+        need java
+        from_debian mvn maven
+        rm -rf "$target/clients/jetcd"
+        mvn --batch-mode --quiet --file jepsen/clients/java/pom.xml -DoutputDirectory="$target/clients/jetcd" \
+          org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies >&2
+        javac -cp "$target/clients/jetcd/*" -d "$target/clients/jetcd" jepsen/clients/java/Registry.java
         ;;
       rust-smoke) rust_clients build --quiet ;;
 
@@ -81,7 +89,7 @@ need() {
       node-etcd3) from_npm clients/node jepsen/clients/node ;;
       console-tools) from_npm console ci/console ;;
 
-      chromium | curl | debootstrap | faketime | fish | jq | npm | openssl | prometheus | shellcheck | zsh) from_debian "$name" "$name" ;;
+      chromium | curl | debootstrap | faketime | fish | haproxy | jq | npm | openssl | prometheus | shellcheck | zsh) from_debian "$name" "$name" ;;
       age) from_debian age-keygen age ;;
       cfssl) from_debian cfssl golang-cfssl ;;
       dig) from_debian dig bind9-dnsutils ;;

@@ -1,0 +1,78 @@
+"""Decides whether Quorate is worse than etcd.
+
+One episode proves nothing, because election timeouts and the clients' choices of a member are random. A difference
+counts if it returns when the episode is repeated (`Suspicion`), or if it is one-sided over the whole run (`lopsided`).
+"""
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from twins_symptoms import Symptom, Symptoms
+
+CONFIRMING_LEAD, REPETITIONS_MAX = 5, 15
+# A run compares about 50 symptoms.
+SIGNIFICANCE = 0.0005
+
+
+def clearly_more(symptom: Symptom, value: float, baseline: float) -> bool:
+    if symptom.is_duration:
+        return value > 1.25 * baseline + 0.3
+    return value > (2 * baseline + 3 if baseline else 0)
+
+
+class Pair(NamedTuple):
+    """The symptoms of both twins in one episode."""
+
+    etcd: Symptoms
+    quorate: Symptoms
+
+    def compare(self, symptom: Symptom) -> int:
+        """Returns 1 if Quorate is clearly worse, -1 if etcd is, and otherwise 0."""
+        theirs, ours = self.etcd.get(symptom, 0), self.quorate.get(symptom, 0)
+        return clearly_more(symptom, ours, theirs) - clearly_more(symptom, theirs, ours)
+
+
+@dataclass
+class Suspicion:
+    """A sequential test of one symptom. `pairs` has the episode that raised the suspicion, and then its repetitions.
+
+    If equal servers have a symptom at random, only Quorate has it in at most a quarter of the repetitions. The test
+    then confirms fewer than 0.3% of the suspicions. It confirms 88% if Quorate is worse nine times out of ten.
+    """
+
+    symptom: Symptom
+    pairs: list[Pair]
+
+    @property
+    def lead(self) -> int:
+        """The number of repetitions in which Quorate was clearly worse, minus the number of the others."""
+        return sum(1 if pair.compare(self.symptom) > 0 else -1 for pair in self.pairs[1:])
+
+    @property
+    def is_confirmed(self) -> bool:
+        return self.lead >= CONFIRMING_LEAD
+
+    @property
+    def is_open(self) -> bool:
+        return 0 <= self.lead < CONFIRMING_LEAD and len(self.pairs) <= REPETITIONS_MAX
+
+    def __str__(self) -> str:
+        theirs, ours = (" ".join(f"{round(pair[n].get(self.symptom, 0), 1):g}" for pair in self.pairs) for n in range(2))
+        return f"{self.symptom} (etcd {theirs}; Quorate {ours})"
+
+
+def lopsided(clusters: Sequence[Sequence[Pair]]) -> dict[Symptom, tuple[int, int]]:
+    """Returns the symptoms that fail a sign test, each with the number of clusters that were worse and better than etcd.
+
+    This finds symptoms that are too rare to return in most repetitions. The episodes of one cluster are not independent,
+    so they have one vote together.
+    """
+    found = {}
+    for symptom in {symptom for pairs in clusters for pair in pairs for symptom in pair.quorate}:
+        votes = [vote for pairs in clusters if (vote := sum(pair.compare(symptom) for pair in pairs))]
+        better = sum(vote < 0 for vote in votes)
+        if sum(math.comb(len(votes), n) for n in range(better + 1)) / 2 ** len(votes) < SIGNIFICANCE:
+            found[symptom] = (len(votes) - better, better)
+    return found

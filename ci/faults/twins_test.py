@@ -1,0 +1,89 @@
+#!/usr/bin/env python3
+"""Tests how the twin runs measure symptoms, and how often their rule is wrong."""
+
+import random
+import tempfile
+import unittest
+from collections.abc import Callable
+from pathlib import Path
+
+from twins_rule import Pair, Suspicion, lopsided
+from twins_symptoms import OUTAGE, Journal, Symptom
+
+ERROR = Symptom("put", "error", "timeout")
+Draw = Callable[[random.Random], float]
+
+
+def failure_rate(symptom: Symptom, etcd: Draw, quorate: Draw) -> float:
+    """Returns the share of episodes that end with a confirmed suspicion."""
+    rng, confirmed, episodes = random.Random(0), 0, 10_000
+
+    def draw() -> Pair:
+        return Pair({symptom: etcd(rng)}, {symptom: quorate(rng)})
+
+    for _ in range(episodes):
+        suspicion = Suspicion(symptom, [draw()])
+        while suspicion.pairs[0].compare(symptom) > 0 and suspicion.is_open:
+            suspicion.pairs.append(draw())
+        confirmed += suspicion.is_confirmed
+    return confirmed / episodes
+
+
+def election(rng: random.Random) -> float:
+    """The duration of an election, with an occasional split vote."""
+    return rng.uniform(1, 2) + (rng.random() < 0.1) * rng.uniform(1, 2)
+
+
+def chance(probability: float) -> Draw:
+    return lambda rng: rng.random() < probability
+
+
+class Rule(unittest.TestCase):
+    def test_equal_servers_pass(self) -> None:
+        self.assertLess(failure_rate(OUTAGE, election, election), 0.0005)
+        self.assertLess(failure_rate(ERROR, chance(0.5), chance(0.5)), 0.002)
+
+    def test_worse_server_fails(self) -> None:
+        self.assertGreater(failure_rate(OUTAGE, election, lambda _: 3), 0.75)
+        self.assertGreater(failure_rate(ERROR, chance(0), chance(0.9)), 0.75)
+        self.assertEqual(failure_rate(ERROR, lambda _: 10, lambda _: 30), 1)
+
+    def test_rare_symptom_fails_if_it_is_one_sided(self) -> None:
+        worse, better, equal = Pair({}, {ERROR: 1}), Pair({ERROR: 1}, {}), Pair({}, {})
+        self.assertEqual(lopsided([[worse]] * 11 + [[equal]] * 50), {ERROR: (11, 0)})
+        self.assertEqual(lopsided([[worse]] * 11 + [[better]] * 5), {})
+        self.assertEqual(lopsided([[worse] * 11]), {})
+
+
+class Measurement(unittest.TestCase):
+    def test_symptoms_of_an_episode(self) -> None:
+        lines = [
+            "500\tput\terror\tbefore the episode",
+            "2000\tput\twrote\t7",
+            "3000\tput\twrote\t8",
+            "3000\tput\tok\t",
+            "4000\tput\terror\tcontext deadline exceeded",
+            "5000\tput\terror\trpc error: code = Unavailable desc = etcdserver: no leader",
+            "6000\tget\tread\t7 5500",
+            "6000\tget\tok\t",
+            "7000\tget\terror\tan unfinished li",
+        ]
+        journal = Journal()
+        with tempfile.TemporaryDirectory() as directory:
+            (output := Path(directory, "output")).write_text("\n".join(lines))
+            journal.follow(output, ["put", "get", "cache"])
+            self.assertEqual(journal.idle(since=4), ["put", "cache"])
+            expected = {
+                OUTAGE: 7,
+                Symptom("put", "pause"): 7,
+                Symptom("get", "pause"): 5,
+                Symptom("cache", "pause"): 9,
+                Symptom("get", "age"): 2.5,
+                ERROR: 1,
+                Symptom("put", "error", "etcdserver: no leader"): 1,
+            }
+            self.assertEqual(journal.symptoms(1, 10), expected)
+
+
+if __name__ == "__main__":
+    unittest.main()
