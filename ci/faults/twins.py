@@ -7,6 +7,7 @@ table. twins_faults.py lists the faults, and twins_rule.py has the rule.
 
 import argparse
 import itertools
+import math
 import random
 import shutil
 import sys
@@ -21,7 +22,7 @@ from twins_faults import FAULTS, Episode
 from twins_pair import Programs, TwinError, run_pair
 from twins_rule import Pair, Suspicion, lopsided
 from twins_site import ENDPOINTS, LINKS, Setup
-from twins_symptoms import Symptom
+from twins_symptoms import OUTAGE, Symptom
 from twins_table import row, table
 
 EPISODES_PER_CLUSTER = 4
@@ -31,7 +32,8 @@ def schedule(options: argparse.Namespace) -> Iterator[tuple[int, Setup, list[Epi
     """Yields the number of the pass and a cluster's plan. A pass has each fault once, with other links than before."""
     rng = random.Random(options.seed)
     faults, links, endpoints = (rng.sample(xs, len(xs)) for xs in (options.faults, options.links, options.endpoints))
-    groups = [faults[n : n + EPISODES_PER_CLUSTER] for n in range(0, len(faults), EPISODES_PER_CLUSTER)]
+    count = math.ceil(len(faults) / EPISODES_PER_CLUSTER)
+    groups = [faults[n::count] for n in range(count)]
     for number in itertools.count():
         for turn, group in enumerate(groups, number):
             size = rng.choice(options.members)
@@ -50,7 +52,6 @@ class Comparison:
     def __init__(self, programs: Programs, logs: Path) -> None:
         self.programs, self.logs = programs, logs
         self.clusters: list[list[Pair]] = []
-        # Repetitions are left out of the results, because they are selected for being bad for Quorate.
         self.results: dict[str, list[Pair]] = {fault: [] for fault in FAULTS}
         self.confirmed: set[tuple[str, Symptom]] = set()
         self.failures: list[str] = []
@@ -85,24 +86,31 @@ class Comparison:
 
     def examine(self, setup: Setup, episodes: list[Episode]) -> None:
         """Runs the episodes, and repeats each on new clusters until its differences are confirmed or dismissed."""
-        suspicions = []
-        for episode, pair in self.measure(setup, episodes).items():
-            self.results[episode.fault].append(pair)
-            for symptom in pair.quorate:
-                if pair.compare(symptom) > 0 and (episode.fault, symptom) not in self.confirmed:
-                    suspicions.append((episode, Suspicion(symptom, [pair])))
-                    print(f"  suspected in {episode.fault}: {suspicions[-1][1]}", flush=True)
-        while suspicions:
-            pairs = self.measure(setup, list(dict(suspicions)))
-            suspicions = [(episode, suspicion) for episode, suspicion in suspicions if episode in pairs]
-            for episode, suspicion in suspicions:
-                suspicion.pairs.append(pairs[episode])
-                if suspicion.is_confirmed:
-                    self.confirmed.add((episode.fault, suspicion.symptom))
-                    self.fail(f"{episode}, {setup}: {suspicion}")
-                elif not suspicion.is_open:
-                    print(f"  dismissed in {episode.fault}: {suspicion}", flush=True)
-            suspicions = [(episode, suspicion) for episode, suspicion in suspicions if suspicion.is_open]
+        suspicions: dict[Episode, dict[Symptom, Suspicion]] = {}
+        while episodes:
+            pairs = self.measure(setup, episodes)
+            for episode, pair in pairs.items():
+                self.results[episode.fault].append(pair)
+                # If each repetition could raise any suspicion, chance alone would keep the repetitions going.
+                candidates = [OUTAGE] if episode in suspicions else list(pair.quorate)
+                known = suspicions.setdefault(episode, {})
+                for suspicion in known.values():
+                    if suspicion.is_open:
+                        suspicion.pairs.append(pair)
+                        self.report(setup, episode, suspicion)
+                for symptom in candidates:
+                    is_new = symptom not in known and (episode.fault, symptom) not in self.confirmed
+                    if is_new and pair.compare(symptom) > 0:
+                        known[symptom] = Suspicion(symptom, [pair])
+                        print(f"  suspected in {episode.fault}: {known[symptom]}", flush=True)
+            episodes = [episode for episode in pairs if any(each.is_open for each in suspicions[episode].values())]
+
+    def report(self, setup: Setup, episode: Episode, suspicion: Suspicion) -> None:
+        if suspicion.is_confirmed:
+            self.confirmed.add((episode.fault, suspicion.symptom))
+            self.fail(f"{episode}, {setup}: {suspicion}")
+        elif not suspicion.is_open:
+            print(f"  dismissed in {episode.fault}: {suspicion}", flush=True)
 
 
 def parse_options() -> argparse.Namespace:

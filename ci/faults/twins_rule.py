@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from twins_symptoms import Symptom, Symptoms
 
-CONFIRMING_LEAD, REPETITIONS_MAX = 5, 15
+CONFIRMING_LEAD, CONFIRMING_OUTLIERS, REPETITIONS_MAX = 5, 7, 15
 # A run compares about 50 symptoms.
 SIGNIFICANCE = 0.0005
 
@@ -39,7 +39,7 @@ class Suspicion:
     """A sequential test of one symptom. `pairs` has the episode that raised the suspicion, and then its repetitions.
 
     If equal servers have a symptom at random, only Quorate has it in at most a quarter of the repetitions. The test
-    then confirms fewer than 0.3% of the suspicions. It confirms 88% if Quorate is worse nine times out of ten.
+    then confirms about 0.3% of the suspicions. It confirms 88% if Quorate is worse nine times out of ten.
     """
 
     symptom: Symptom
@@ -51,12 +51,20 @@ class Suspicion:
         return sum(1 if pair.compare(self.symptom) > 0 else -1 for pair in self.pairs[1:])
 
     @property
+    def outliers(self) -> int:
+        """The number of Quorate's durations that clearly exceed etcd's longest. They reveal an intermittent stall."""
+        longest = max(pair.etcd.get(self.symptom, 0) for pair in self.pairs)
+        values = (pair.quorate.get(self.symptom, 0) for pair in self.pairs if self.symptom.is_duration)
+        return sum(clearly_more(self.symptom, value, longest) for value in values)
+
+    @property
     def is_confirmed(self) -> bool:
-        return self.lead >= CONFIRMING_LEAD
+        return self.lead >= CONFIRMING_LEAD or self.outliers >= CONFIRMING_OUTLIERS
 
     @property
     def is_open(self) -> bool:
-        return 0 <= self.lead < CONFIRMING_LEAD and len(self.pairs) <= REPETITIONS_MAX
+        is_plausible = self.lead >= 0 or 3 * self.outliers > len(self.pairs)
+        return is_plausible and not self.is_confirmed and len(self.pairs) <= REPETITIONS_MAX
 
     def __str__(self) -> str:
         theirs, ours = (" ".join(f"{round(pair[n].get(self.symptom, 0), 1):g}" for pair in self.pairs) for n in range(2))

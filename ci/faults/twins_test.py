@@ -42,11 +42,15 @@ class Rule(unittest.TestCase):
     def test_equal_servers_pass(self) -> None:
         self.assertLess(failure_rate(OUTAGE, election, election), 0.0005)
         self.assertLess(failure_rate(ERROR, chance(0.5), chance(0.5)), 0.002)
+        self.assertLess(failure_rate(OUTAGE, chance(0.3), chance(0.3)), 0.002)
 
     def test_worse_server_fails(self) -> None:
         self.assertGreater(failure_rate(OUTAGE, election, lambda _: 3), 0.75)
         self.assertGreater(failure_rate(ERROR, chance(0), chance(0.9)), 0.75)
         self.assertEqual(failure_rate(ERROR, lambda _: 10, lambda _: 30), 1)
+
+    def test_intermittent_stall_fails_although_the_other_runs_are_faster(self) -> None:
+        self.assertGreater(failure_rate(OUTAGE, election, lambda rng: rng.choice([0.5, 10])), 0.25)
 
     def test_rare_symptom_fails_if_it_is_one_sided(self) -> None:
         worse, better, equal = Pair({}, {ERROR: 1}), Pair({ERROR: 1}, {}), Pair({}, {})
