@@ -4,6 +4,7 @@
 #   ci/etcd/differential.sh [A..B] [operations per seed]     the defaults, 0..8 and 1000, take under a minute
 #   ci/etcd/differential.sh 0..200 5000                      the full test, with a million operations
 #   V2_OPS: the operations per seed for the v2 API (default: 300, and 0 skips that test)
+#   FIELDS: 0 skips the probes, which compare the effect of each request field
 #   JOBS: the number of seeds that run in parallel
 #   QUORATE_BIN: the server to test (default: a release build)
 #   JEPSEN_BIN: a prebuilt quorate-jepsen (default: a release build)
@@ -29,7 +30,9 @@ compare() {
     --seeds "$seeds" --jobs "${JOBS:-$(nproc)}"
 }
 
-compare "$ETCD_BIN" --ops "${2:-1000}"
+flags=(--ops "${2:-1000}")
+[ "${FIELDS:-}" = 0 ] || flags+=(--fields)
+compare "$ETCD_BIN" "${flags[@]}"
 [ "${V2_OPS:-}" != 0 ] || exit 0
 if [ -z "${ETCD_V2_BIN:-}" ]; then
   need go

@@ -50,6 +50,11 @@ macro_rules! calls {
                 match self { $(Self::$name(_) => stringify!($name)),* }
             }
 
+            /// Decodes a request for the method at `path`. Returns `None` for an unknown method or malformed bytes.
+            pub(crate) fn decode(path: &str, bytes: &[u8]) -> Option<Self> {
+                match path { $($path => prost::Message::decode(bytes).ok().map(Self::$name),)* _ => None }
+            }
+
             /// Calls the server behind `channel`.
             pub(crate) async fn send(self, channel: &Channel, token: Option<&str>) -> Answer {
                 match self { $(Self::$name(request) => unary(channel, request, $path, token).await.map(Reply::$name)),* }
@@ -79,6 +84,8 @@ calls! {
     MemberAdd(pb::MemberAddRequest) -> pb::MemberAddResponse, "/etcdserverpb.Cluster/MemberAdd";
     MemberRemove(pb::MemberRemoveRequest) -> pb::MemberRemoveResponse, "/etcdserverpb.Cluster/MemberRemove";
     MemberUpdate(pb::MemberUpdateRequest) -> pb::MemberUpdateResponse, "/etcdserverpb.Cluster/MemberUpdate";
+    MemberPromote(pb::MemberPromoteRequest) -> pb::MemberPromoteResponse, "/etcdserverpb.Cluster/MemberPromote";
+    Hash(pb::HashRequest) -> pb::HashResponse, "/etcdserverpb.Maintenance/Hash";
     Status(pb::StatusRequest) -> pb::StatusResponse, "/etcdserverpb.Maintenance/Status";
     Alarm(pb::AlarmRequest) -> pb::AlarmResponse, "/etcdserverpb.Maintenance/Alarm";
     AuthStatus(pb::AuthStatusRequest) -> pb::AuthStatusResponse, "/etcdserverpb.Auth/AuthStatus";

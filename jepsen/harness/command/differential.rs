@@ -3,16 +3,18 @@
 
 mod cluster;
 pub(crate) mod conversion;
+mod fields;
+mod first;
 mod framing;
 mod generate;
 mod identities;
 mod justified;
-mod messages;
 mod op;
 mod report;
 mod session;
 mod shrink;
 mod streams;
+mod topology;
 mod v2;
 
 use std::path::PathBuf;
@@ -63,6 +65,9 @@ pub(crate) struct Flags {
     /// Compare the v2 API instead of the v3 API. This needs etcd 3.5
     #[arg(long)]
     v2: bool,
+    /// Also check that every request field has the same effect on both servers
+    #[arg(long, conflicts_with = "v2")]
+    fields: bool,
 }
 
 /// Parses `A..B`.
@@ -107,6 +112,9 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
             }
             anyhow::Ok(totals)
         });
+    }
+    if flags.fields {
+        failed.fetch_or(!fields::check(&setup(flags)).await?, Ordering::Relaxed);
     }
     let mut totals = Totals::default();
     while let Some(job) = jobs.join_next().await {

@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use quorate_api::etcdserverpb as pb;
-use quorate_launcher::{Member, Process, Signal};
+use quorate_launcher::relay::Relay;
+use quorate_launcher::{Member, Process, Signal, free_address};
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::api::{Answer, Reply, Request};
+use crate::api::{Answer, Reply, Request, TIMEOUT};
 use crate::differential::identities::Identities;
 
 /// The servers' limit on the size of a request. It is small, so that oversized requests are cheap to send.
@@ -36,10 +37,20 @@ pub(crate) struct Setup {
     pub(crate) members: usize,
 }
 
+/// The settings that only some probes need.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Options {
+    /// Flags that override the usual ones.
+    pub(crate) flags: &'static [&'static str],
+    /// Whether peers connect through relays, so that their links can be cut.
+    pub(crate) has_relays: bool,
+}
+
 /// Running members of one implementation. Dropping it kills them and deletes their data.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     servers: quorate_launcher::Cluster,
+    relays: Vec<Relay>,
     /// A connection to each member.
     pub(crate) channels: Vec<Channel>,
     pub(crate) identities: Identities,
@@ -49,9 +60,20 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Starts the members and waits until each of them serves.
-    pub(crate) async fn start(setup: &Setup, implementation: Implementation) -> anyhow::Result<Cluster> {
+    pub(crate) async fn start(
+        setup: &Setup,
+        implementation: Implementation,
+        options: Options,
+    ) -> anyhow::Result<Cluster> {
         let mut cluster = Cluster::new(setup)?;
-        cluster.launch(setup, implementation, &[])?;
+        if options.has_relays {
+            for (member, (_, peer)) in cluster.servers.members.iter_mut().zip(&mut cluster.identities.hosts) {
+                *peer = free_address()?;
+                member.advertised_peer_url = format!("http://{peer}");
+            }
+            cluster.restart_relays(setup.members)?;
+        }
+        cluster.launch(setup, implementation, &options.flags.iter().map(ToString::to_string).collect::<Vec<_>>())?;
         for member in 0..setup.members {
             cluster.wait_until_serving(member).await?;
         }
@@ -66,7 +88,7 @@ impl Cluster {
         let servers = quorate_launcher::Cluster::new(dir.path(), setup.members)?;
         let hosts = |member: &Member| (member.client_address().to_owned(), member.peer_address().to_owned());
         let identities = Identities::new(servers.members.iter().map(hosts).collect());
-        Ok(Cluster { servers, channels: Vec::new(), identities, _dir: dir })
+        Ok(Cluster { servers, relays: Vec::new(), channels: Vec::new(), identities, _dir: dir })
     }
 
     /// Starts the members on their current data directories. `more_flags` override the usual flags.
@@ -114,6 +136,32 @@ impl Cluster {
         Ok(())
     }
 
+    /// Closes all peer connections. Afterwards, only the first `count` members can be dialled.
+    pub(crate) fn restart_relays(&mut self, count: usize) -> anyhow::Result<()> {
+        self.relays.clear();
+        for (member, (_, advertised)) in self.servers.members.iter().zip(&self.identities.hosts).take(count) {
+            self.relays.push(Relay::start(advertised, member.peer_address(), Duration::ZERO)?);
+        }
+        Ok(())
+    }
+
+    /// Waits until no watcher of `member` is catching up.
+    pub(crate) async fn wait_for_watchers(&self, member: usize) -> anyhow::Result<()> {
+        let began = Instant::now();
+        loop {
+            let address = self.client_address(member).to_owned();
+            let metrics =
+                tokio::task::spawn_blocking(move || quorate_launcher::http_get(&address, "/metrics", TIMEOUT));
+            // The lines that frame HTTP chunks can be in the middle of a metric.
+            let metrics: String = metrics.await??.split("\r\n").filter(|chunk| chunk.contains('\n')).collect();
+            if metrics.lines().any(|line| line == "etcd_debugging_mvcc_slow_watcher_total 0") {
+                return Ok(());
+            }
+            anyhow::ensure!(began.elapsed() < TIMEOUT, "a watcher did not catch up");
+            tokio::time::sleep(Duration::from_millis(30)).await;
+        }
+    }
+
     /// Returns the process of `member`.
     pub(crate) fn process(&mut self, member: usize) -> &mut Process {
         &mut self.servers.processes[member]
@@ -149,15 +197,33 @@ impl Cluster {
 
     /// Sends a request of a script to `member`, and returns the normalised answer.
     pub(crate) async fn call(&mut self, member: usize, user: Option<&str>, request: &Request) -> Answer {
+        if matches!(request, Request::MemberAdd(_)) && !self.identities.members.is_empty() {
+            // The same URL would get the ID of a removed member, if it is added again within a second.
+            let address = || free_address().expect("there are free ports");
+            self.identities.expect_member(self.channels.len(), (address(), address()));
+        }
+        let earlier = if grants_lease(request) { Some(self.leases(member).await) } else { None };
         let mut localised = request.clone();
         self.identities.localise(&mut localised);
         let mut answer = localised.send(&self.channels[member], self.identities.token(user)).await;
+        if let Some(earlier) = earlier {
+            for lease in self.leases(member).await.into_iter().filter(|lease| !earlier.contains(lease)) {
+                self.identities.add_lease(lease);
+            }
+        }
         self.identities.normalise(member, request, &mut answer);
         answer
     }
 
+    async fn leases(&self, member: usize) -> Vec<i64> {
+        match Request::from(pb::LeaseLeasesRequest {}).send(&self.channels[member], None).await {
+            Ok(Reply::LeaseLeases(list)) => list.leases.iter().map(|lease| lease.id).collect(),
+            _ => Vec::new(),
+        }
+    }
+
     /// Waits until a linearizable read succeeds at `member`.
-    async fn wait_until_serving(&mut self, member: usize) -> anyhow::Result<()> {
+    pub(crate) async fn wait_until_serving(&mut self, member: usize) -> anyhow::Result<()> {
         let channel = &self.channels[member];
         let probe = || async {
             let read = Request::Range(pb::RangeRequest { key: "ready".into(), ..Default::default() });
@@ -209,6 +275,16 @@ impl Cluster {
     /// Returns whether all members are still running.
     pub(crate) fn is_running(&mut self) -> bool {
         self.servers.is_running()
+    }
+}
+
+/// Returns whether the server grants a lease for the key that this request writes.
+fn grants_lease(request: &Request) -> bool {
+    match request {
+        Request::Lock(lock) => lock.lease == 0,
+        Request::Campaign(campaign) => campaign.lease == 0,
+        Request::Proclaim(proclaim) => proclaim.leader.as_ref().is_some_and(|leader| leader.lease == 0),
+        _ => false,
     }
 }
 

@@ -8,7 +8,7 @@ use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 
-use super::cluster::{Cluster, Implementation, Setup};
+use super::cluster::{Cluster, Implementation, Options, Setup};
 
 /// The time limit for all calls to one server.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -27,7 +27,7 @@ enum Chunk {
 /// Returns whether each of Quorate's streams has the same kinds of chunks as etcd's. Prints any difference.
 pub(super) async fn check(setup: &Setup) -> anyhow::Result<bool> {
     let observe = async |implementation| {
-        let cluster = Cluster::start(setup, implementation).await?;
+        let cluster = Cluster::start(setup, implementation, Options::default()).await?;
         tokio::time::timeout(TIMEOUT, streams(cluster.client_address(0))).await.context("a JSON stream has stalled")?
     };
     let (reference, ours) = tokio::try_join!(observe(Implementation::Etcd), observe(Implementation::Quorate))?;

@@ -1,4 +1,4 @@
-//! Generates scripts from seeds. The scripts use every call with every option, and one call in five is meant to be
+//! Generates scripts from seeds. The scripts mix calls and options at random, and one call in five is meant to be
 //! refused.
 //!
 //! The generator observes etcd's answers, so that it can refer to revisions, leases and watchers that exist. A finished
@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use quorate_core::rng::Rng;
 
-pub(crate) use self::auth::password;
+pub(crate) use self::auth::{HASH, HASHED_PASSWORD, password};
 use crate::api::{Reply, Request};
 use crate::differential::op::{Op, Outcome};
 

@@ -1,9 +1,12 @@
 //! Normalises the identities that servers choose and that differ between any two clusters: IDs, addresses, terms and
 //! tokens. Each is replaced by a value that both clusters share. Everything else is compared as it is.
+//!
+//! `docs/reference/differences.md` says for each of them why no client can depend on it.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use bytes::Bytes;
 use quorate_api::etcdserverpb::{self as pb, request_op, response_op};
 use quorate_api::mvccpb;
 
@@ -12,6 +15,9 @@ use crate::api::{Answer, Reply, Request};
 /// In scripts and normalised answers, leases whose IDs the server chose are numbered from this ID, in the order of
 /// their grants.
 pub(crate) const FIRST_CHOSEN_LEASE: i64 = 0x7000_0000_0000_0000;
+
+/// Stands for a correct term. No server reaches this value by itself.
+const CURRENT_TERM: u64 = u64::MAX;
 
 /// One cluster's identities.
 #[derive(Clone, Debug, Default)]
@@ -26,8 +32,8 @@ pub(crate) struct Identities {
     leases: BTreeMap<i64, i64>,
     /// Each user's last token.
     tokens: BTreeMap<String, String>,
-    /// The highest term seen.
-    term: u64,
+    /// The highest term in each member's replies.
+    terms: BTreeMap<usize, u64>,
     /// When the cluster was set up, which is no later than the start of the script.
     began: Option<Instant>,
 }
@@ -55,12 +61,39 @@ impl Identities {
     }
 
     /// Records the next lease whose ID the server chose.
-    fn add_lease(&mut self, real: i64) {
+    pub(crate) fn add_lease(&mut self, real: i64) {
         let normalised = FIRST_CHOSEN_LEASE + i64::try_from(self.leases.len()).expect("few");
         self.leases.entry(real).or_insert(normalised);
     }
 
-    /// Replaces the normalised lease IDs in a request with this server's IDs.
+    /// Gives the next added member this number and these addresses.
+    pub(crate) fn expect_member(&mut self, number: usize, hosts: (String, String)) {
+        self.members.truncate(number);
+        self.hosts.truncate(number);
+        self.hosts.push(hosts);
+    }
+
+    fn localise_member(&self, id: &mut u64) {
+        *id = (1..).zip(&self.members).find(|(number, _)| *number == *id).map_or(*id, |(_, real): (u64, _)| *real);
+    }
+
+    fn localise_urls(&self, urls: &mut [String]) {
+        for url in urls {
+            for (at, (client, peer)) in self.hosts.iter().enumerate() {
+                *url = url.replace(&format!("client-{at}"), client).replace(&format!("peer-{at}"), peer);
+            }
+        }
+    }
+
+    /// Normalises the lease ID at the end of the key of a lock or an election.
+    fn key(&self, key: &mut Bytes) {
+        let Some((name, id)) = str::from_utf8(key).ok().and_then(|key| key.rsplit_once('/')) else { return };
+        if let Some(lease) = i64::from_str_radix(id, 16).ok().and_then(|id| self.leases.get(&id)) {
+            *key = format!("{name}/{lease:x}").into();
+        }
+    }
+
+    /// Replaces the normalised IDs and addresses in a request with those of this cluster.
     pub(crate) fn localise(&self, request: &mut Request) {
         match request {
             Request::Put(put) => put.lease = self.real_lease(put.lease),
@@ -68,6 +101,14 @@ impl Identities {
             Request::LeaseGrant(grant) => grant.id = self.real_lease(grant.id),
             Request::LeaseRevoke(revoke) => revoke.id = self.real_lease(revoke.id),
             Request::LeaseTimeToLive(ask) => ask.id = self.real_lease(ask.id),
+            Request::MemberAdd(add) => self.localise_urls(&mut add.peer_ur_ls),
+            Request::MemberUpdate(update) => {
+                self.localise_member(&mut update.id);
+                self.localise_urls(&mut update.peer_ur_ls);
+            }
+            Request::MemberRemove(remove) => self.localise_member(&mut remove.id),
+            Request::MemberPromote(promote) => self.localise_member(&mut promote.id),
+            Request::MoveLeader(transfer) => self.localise_member(&mut transfer.target_id),
             _ => {}
         }
     }
@@ -116,7 +157,24 @@ impl Identities {
                 list.leases.sort_unstable_by_key(|lease| lease.id); // etcd orders them by what is left of their time
             }
             Reply::MemberList(list) => self.members(&mut list.members),
-            Reply::Status(status) => self.status(status),
+            // The conversion test learns no IDs, and uses the real ones.
+            Reply::MemberAdd(added) if !self.members.is_empty() => {
+                self.members.extend(added.member.as_ref().map(|member| member.id));
+                self.members(added.member.as_mut_slice());
+                self.members(&mut added.members);
+            }
+            Reply::MemberRemove(list) => self.members(&mut list.members),
+            Reply::MemberUpdate(list) => self.members(&mut list.members),
+            Reply::MemberPromote(list) => self.members(&mut list.members),
+            Reply::Lock(lock) => self.key(&mut lock.key),
+            Reply::Campaign(campaign) => {
+                if let Some(leader) = &mut campaign.leader {
+                    self.key(&mut leader.key);
+                    self.lease(&mut leader.lease);
+                }
+            }
+            Reply::Hash(reply) => reply.hash = 0, // etcd hashes its database, which includes the member IDs
+            Reply::Status(status) => self.status(member, status),
             Reply::Authenticate(granted) => {
                 if let Request::Authenticate(asked) = request
                     && !granted.token.is_empty()
@@ -140,17 +198,27 @@ impl Identities {
     }
 
     /// Normalises a header. The cluster gets ID 1, its members get 1, 2, 3, and every term that has not decreased
-    /// becomes 1.
+    /// becomes [`CURRENT_TERM`].
     pub(crate) fn header(&mut self, member: usize, header: &mut pb::ResponseHeader) {
+        self.header_since(member, self.term(member), header);
+    }
+
+    /// Returns the highest term that `member` has reported.
+    pub(crate) fn term(&self, member: usize) -> u64 {
+        self.terms.get(&member).copied().unwrap_or(1)
+    }
+
+    /// Normalises a header that `member` made after it had reported `term`.
+    pub(crate) fn header_since(&mut self, member: usize, term: u64, header: &mut pb::ResponseHeader) {
+        self.terms.insert(member, self.term(member).max(header.raft_term));
         if header.cluster_id == self.cluster {
             header.cluster_id = 1;
         }
         if self.members.get(member) == Some(&header.member_id) {
             header.member_id = 1 + member as u64;
         }
-        if header.raft_term > 0 && header.raft_term >= self.term {
-            self.term = header.raft_term;
-            header.raft_term = 1;
+        if header.raft_term >= term {
+            header.raft_term = CURRENT_TERM;
         }
     }
 
@@ -161,6 +229,7 @@ impl Identities {
     /// Normalises the leases of keys.
     pub(crate) fn kvs(&self, kvs: &mut [mvccpb::KeyValue]) {
         for kv in kvs {
+            self.key(&mut kv.key);
             self.lease(&mut kv.lease);
         }
     }
@@ -188,6 +257,7 @@ impl Identities {
     }
 
     fn members(&self, members: &mut [pb::Member]) {
+        let is_sorted = members.is_sorted_by_key(|member| member.id);
         for member in members.iter_mut() {
             member.id = self.member(member.id);
             for url in member.client_ur_ls.iter_mut().chain(&mut member.peer_ur_ls) {
@@ -196,19 +266,26 @@ impl Identities {
                 }
             }
         }
-        members.sort_by_key(|member| member.id); // their order is that of the real IDs
+        members.sort_by_key(|member| member.id);
+        // The order of the real IDs differs between clusters, but a list that is not in that order must still differ.
+        if !is_sorted {
+            members.reverse();
+        }
     }
 
-    fn status(&self, status: &mut pb::StatusResponse) {
+    fn status(&self, member: usize, status: &mut pb::StatusResponse) {
         status.leader = u64::from(self.members.contains(&status.leader)); // two clusters may elect different ones
         for error in &mut status.errors {
             *error = error.replace("  ", " "); // builds of etcd differ in their spaces
         }
-        status.raft_index = 0;
-        status.raft_applied_index = 0;
-        status.raft_term = status.raft_term.min(1);
-        status.db_size = status.db_size.min(0); // sizes differ, but are never negative
-        status.db_size_in_use = status.db_size_in_use.min(0);
+        if status.raft_term == self.term(member) {
+            status.raft_term = CURRENT_TERM;
+        }
+        // Indexes and sizes differ, but must be positive.
+        status.raft_index = status.raft_index.min(1);
+        status.raft_applied_index = status.raft_applied_index.min(1);
+        status.db_size = status.db_size.min(1);
+        status.db_size_in_use = status.db_size_in_use.min(1);
     }
 }
 

@@ -33,7 +33,7 @@ enum How {
 pub(crate) const LIST: &[Justified] = &[
     Justified {
         name: "ties",
-        reason: "keys with equal sort values are in no particular order in etcd; Quorate orders them by key",
+        reason: "among more than 12 keys, those with equal sort values are in no particular order in etcd; Quorate orders them by key",
         how: How::Reply(|request, reference, ours| {
             ranges(request, reference, &mut untie);
             ranges(request, ours, &mut untie);
@@ -139,6 +139,11 @@ fn uncount(range: &pb::RangeRequest, chunks: &mut [pb::RangeStreamResponse]) {
 /// Sorts ties by key. If a limit may have truncated a group of ties, only its size is compared.
 fn untie(range: &pb::RangeRequest, reply: &mut pb::RangeResponse) {
     use pb::range_request::SortTarget;
+    /// Go sorts up to this many items by insertion, which keeps ties in key order.
+    const STABLE_MAX: i64 = 12;
+    if reply.count <= STABLE_MAX {
+        return;
+    }
     let tie = |kv: &KeyValue| match SortTarget::try_from(range.sort_target) {
         Ok(SortTarget::Version) => kv.version.to_be_bytes().to_vec(),
         Ok(SortTarget::Create) => kv.create_revision.to_be_bytes().to_vec(),

@@ -1,8 +1,11 @@
 //! One step of a script, and its outcome.
 
+use prost_reflect::DynamicMessage;
 use quorate_api::etcdserverpb as pb;
 
 use crate::api::{Answer, Refusal, Request};
+use crate::differential::streams::Received;
+use crate::differential::topology::Change;
 
 /// A step that both clusters execute.
 #[derive(Clone, Debug, PartialEq)]
@@ -21,6 +24,12 @@ pub(crate) enum Op {
     WatchClose { stream: usize },
     /// Waits until the watch streams of both clusters have received the same messages.
     WatchSync,
+    /// Waits until a watcher has had this many progress notifications for the newest revision.
+    WatchAwait { stream: usize, watcher: i64, notifications: usize },
+    /// Calls the method at `path`, and reads only its first response.
+    First { member: usize, path: String, request: DynamicMessage },
+    /// Changes the leader, or the links between the members.
+    Arrange(Change),
 }
 
 /// The result of a step, with normalised identities.
@@ -29,8 +38,19 @@ pub(crate) enum Outcome {
     Answer(Answer),
     KeptAlive(Result<Vec<pb::LeaseKeepAliveResponse>, Refusal>),
     Chunks(Result<Vec<pb::RangeStreamResponse>, Refusal>),
+    First(Result<String, Refusal>),
+    /// The compared messages of a watch stream that is now closed.
+    Watched(Received),
+    /// A member without a quorum is still waiting for one.
+    Unanswered,
     /// There is nothing to compare yet.
     Done,
+}
+
+impl Outcome {
+    pub(crate) fn is_refusal(&self) -> bool {
+        matches!(self, Self::Answer(Err(_)) | Self::KeptAlive(Err(_)) | Self::Chunks(Err(_)) | Self::First(Err(_)))
+    }
 }
 
 impl Op {
@@ -44,6 +64,9 @@ impl Op {
             Self::WatchOpen { .. } => "WatchOpen",
             Self::WatchClose { .. } => "WatchClose",
             Self::WatchSync => "WatchSync",
+            Self::WatchAwait { .. } => "WatchAwait",
+            Self::First { .. } => "First",
+            Self::Arrange(_) => "Arrange",
             Self::WatchSend { request, .. } => match &request.request_union {
                 Some(RequestUnion::CreateRequest(_)) => "WatchCreate",
                 Some(RequestUnion::CancelRequest(_)) => "WatchCancel",
@@ -59,8 +82,13 @@ impl Op {
             Self::Call { member, .. }
             | Self::RangeStream { member, .. }
             | Self::KeepAlive { member, .. }
+            | Self::First { member, .. }
             | Self::WatchOpen { member, .. } => Some(*member),
-            Self::WatchSend { .. } | Self::WatchClose { .. } | Self::WatchSync => None,
+            Self::WatchSend { .. }
+            | Self::WatchClose { .. }
+            | Self::WatchSync
+            | Self::WatchAwait { .. }
+            | Self::Arrange(_) => None,
         }
     }
 
@@ -74,6 +102,7 @@ impl Op {
                 | Request::LeaseLeases(_)
                 | Request::MemberList(_)
                 | Request::Status(_)
+                | Request::Hash(_)
                 | Request::HashKv(_)
                 | Request::Defragment(_)
                 | Request::MoveLeader(_)

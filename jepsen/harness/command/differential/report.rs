@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use crate::differential::justified::Uses;
 use crate::differential::op::{Op, Outcome};
-use crate::differential::session::Failure;
+use crate::differential::session::{Difference, Failure};
 
 /// Statistics of the compared steps.
 #[derive(Debug, Default)]
@@ -19,8 +19,7 @@ pub(crate) struct Totals {
 impl Totals {
     /// Counts a step.
     pub(crate) fn count(&mut self, op: &Op, outcome: &Outcome) {
-        let refused = matches!(outcome, Outcome::Answer(Err(_)) | Outcome::KeptAlive(Err(_)) | Outcome::Chunks(Err(_)));
-        self.record(op.name(), refused);
+        self.record(op.name(), outcome.is_refusal());
     }
 
     /// Counts a step of the kind `name`.
@@ -79,9 +78,12 @@ pub(crate) fn script(failure: &Failure) -> String {
 }
 
 fn last(failure: &Failure) -> String {
-    let op = failure.script.last().map_or(String::new(), |op| short(&brief(op), 12_000));
-    let (reference, ours) = (&failure.difference.reference, &failure.difference.ours);
-    format!("{op}\n{}", differing_lines(reference, ours))
+    failure.script.last().map_or(String::new(), |op| difference(op, &failure.difference))
+}
+
+/// Describes a step and its two outcomes.
+pub(crate) fn difference(op: &Op, difference: &Difference) -> String {
+    format!("{}\n{}", short(&brief(op), 12_000), differing_lines(&difference.reference, &difference.ours))
 }
 
 /// Describes a step, omitting the fields that have default values.

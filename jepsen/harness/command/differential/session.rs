@@ -1,23 +1,30 @@
 //! Executes the same steps on an etcd cluster and a Quorate cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
+use std::collections::BTreeMap;
+use std::fmt::{Debug, Write as _};
 use std::time::{Duration, Instant};
 
-use quorate_api::etcdserverpb as pb;
+use quorate_api::etcdserverpb::{self as pb, watch_request::RequestUnion::CreateRequest};
 
 use crate::api::{self, Request};
-use crate::differential::cluster::{Cluster, Implementation, Setup};
+use crate::differential::cluster::{Cluster, Implementation, Options, Setup};
+use crate::differential::first;
 use crate::differential::justified::{self, Uses};
-use crate::differential::messages::{Received, differing};
 use crate::differential::op::{Op, Outcome};
-use crate::differential::streams::Streams;
+use crate::differential::streams::{Message, Streams};
+use crate::differential::topology::{Change, arrange};
 
 /// The outcomes of a step on which the two clusters disagree.
 #[derive(Debug)]
 pub(crate) struct Difference {
     pub(crate) reference: String,
     pub(crate) ours: String,
+}
+
+impl Difference {
+    fn of<T: Debug>(reference: &T, ours: &T) -> Self {
+        Self { reference: format!("{reference:#?}"), ours: format!("{ours:#?}") }
+    }
 }
 
 /// A script that ended in a difference.
@@ -43,24 +50,34 @@ pub(crate) struct Session {
     was_auth_enabled: bool,
     /// The member of each watch stream.
     streams: BTreeMap<usize, usize>,
-    /// The streams with watchers that started at a past revision.
-    catching_up: BTreeSet<usize>,
-    /// When the last such watcher was created.
-    last_past_watcher: Option<Instant>,
+    /// The newest revision that etcd has reported.
+    pub(crate) revision: i64,
+    /// The revision at which the watch streams were last compared.
+    compared_revision: i64,
+    /// Whether all links between the members are cut.
+    is_stranded: bool,
     /// How often each justified difference occurred.
     pub(crate) uses: Uses,
 }
 
-/// etcd serves watchers that are behind every 100 ms.
-const CATCH_UP: Duration = Duration::from_millis(300);
-/// How long to wait for an event.
-const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The writes wait for the watchers after this many revisions. Otherwise a stream could fall 128 responses behind on a
+/// busy machine, and etcd would then merge revisions into one response.
+const UNCOMPARED_REVISIONS_MAX: i64 = 4;
+/// How long to wait for a watch response.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a member without a quorum has to answer from its own state.
+const STRANDED_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Session {
-    /// Starts both clusters.
+    /// Starts both clusters with the usual options.
     pub(crate) async fn start(setup: &Setup) -> anyhow::Result<Session> {
-        let (reference, ours) =
-            tokio::join!(Cluster::start(setup, Implementation::Etcd), Cluster::start(setup, Implementation::Quorate));
+        Self::start_with(setup, Options::default()).await
+    }
+
+    /// Starts both clusters.
+    pub(crate) async fn start_with(setup: &Setup, options: Options) -> anyhow::Result<Session> {
+        let start = |implementation| Cluster::start(setup, implementation, options);
+        let (reference, ours) = tokio::join!(start(Implementation::Etcd), start(Implementation::Quorate));
         let side = |cluster| Side { cluster, streams: Streams::default() };
         Ok(Session {
             reference: side(reference?),
@@ -68,8 +85,9 @@ impl Session {
             is_current: vec![false; setup.members],
             was_auth_enabled: false,
             streams: BTreeMap::new(),
-            catching_up: BTreeSet::new(),
-            last_past_watcher: None,
+            revision: 1,
+            compared_revision: 1,
+            is_stranded: false,
             uses: Uses::default(),
         })
     }
@@ -77,20 +95,42 @@ impl Session {
     /// Executes one step on both clusters. Returns etcd's outcome if Quorate's is the same.
     pub(crate) async fn step(&mut self, op: &Op) -> Result<Outcome, Difference> {
         self.catch_up(op).await?;
-        if matches!(op, Op::WatchSync) {
-            return self.sync().await.map(|()| Outcome::Done);
-        }
         self.record(op);
-        let (mut reference, mut ours) = tokio::join!(self.reference.step(op), self.ours.step(op));
-        let seen = reference.clone();
+        let timeout = (self.is_stranded && op.member().is_some()).then_some(STRANDED_TIMEOUT);
+        let (mut reference, mut ours) = tokio::join!(
+            self.reference.step_within(timeout, op, self.revision),
+            self.ours.step_within(timeout, op, self.revision)
+        );
+        let mut seen = reference.clone();
         // A refusal proves nothing: the member may have refused before it applied earlier commands.
-        if let (Op::Call { member, .. }, Outcome::Answer(Ok(_))) = (op, &seen) {
+        if let (Op::Call { member, .. }, Outcome::Answer(Ok(reply))) = (op, &mut seen) {
+            self.revision = self.revision.max(reply.header().map_or(0, |header| header.revision));
             self.is_current[*member] |= !op.is_local();
         }
         if reference != ours && !justified::outcome(op, &mut reference, &mut ours, &mut self.uses) {
-            return Err(Difference { reference: format!("{reference:#?}"), ours: format!("{ours:#?}") });
+            return Err(Difference::of(&reference, &ours));
         }
+        self.settle(op).await?;
         Ok(seen)
+    }
+
+    /// Waits until both clusters have finished the work that `op` begins, so that timing cannot affect the next step.
+    async fn settle(&mut self, op: &Op) -> Result<(), Difference> {
+        let (reference, ours) = (&mut self.reference.cluster, &mut self.ours.cluster);
+        match op {
+            Op::Arrange(change) => both(tokio::join!(arrange(reference, *change), arrange(ours, *change))),
+            // etcd serves watchers that are behind every 100 ms, and a write until then would join their response.
+            Op::WatchSend { stream, request: pb::WatchRequest { request_union: Some(CreateRequest(create)) } }
+                if (1..=self.revision).contains(&create.start_revision) =>
+            {
+                let Some(&member) = self.streams.get(stream) else { return Ok(()) };
+                both(tokio::join!(reference.wait_for_watchers(member), ours.wait_for_watchers(member)))?;
+                self.sync().await
+            }
+            Op::WatchSync => self.sync().await,
+            _ if self.revision - self.compared_revision >= UNCOMPARED_REVISIONS_MAX => self.sync().await,
+            _ => Ok(()),
+        }
     }
 
     /// Stops both clusters. Returns the last log lines if a member was no longer running.
@@ -108,7 +148,6 @@ impl Session {
 
     /// Records what a step changes about members and streams.
     fn record(&mut self, op: &Op) {
-        use pb::watch_request::RequestUnion::CreateRequest;
         match op {
             Op::Call { request, .. } if !op.is_local() => {
                 self.was_auth_enabled |= matches!(request, Request::AuthEnable(_));
@@ -119,14 +158,8 @@ impl Session {
             }
             Op::WatchClose { stream } => {
                 self.streams.remove(stream);
-                self.catching_up.remove(stream);
             }
-            Op::WatchSend { stream, request } => {
-                if matches!(&request.request_union, Some(CreateRequest(create)) if create.start_revision != 0) {
-                    self.catching_up.insert(*stream);
-                    self.last_past_watcher = Some(Instant::now());
-                }
-            }
+            Op::Arrange(change) => self.is_stranded = *change == Change::Strand,
             _ => {}
         }
     }
@@ -140,7 +173,7 @@ impl Session {
         };
         let Some(member) = op.member().or(stream) else { return Ok(()) };
         // Permissions, too, are checked against the state of the member that is called.
-        if !(op.is_local() || self.was_auth_enabled) || self.is_current[member] {
+        if !(op.is_local() || self.was_auth_enabled) || self.is_current[member] || self.is_stranded {
             return Ok(());
         }
         let root = self.was_auth_enabled.then_some("root");
@@ -163,34 +196,36 @@ impl Session {
 
     /// Waits until the streams of both clusters have received the same messages.
     async fn sync(&mut self) -> Result<(), Difference> {
-        if let Some(created) = self.last_past_watcher.take() {
-            tokio::time::sleep(CATCH_UP.saturating_sub(created.elapsed())).await;
-        }
         let began = Instant::now();
         loop {
             let reference = self.reference.streams.received(&mut self.reference.cluster.identities);
             let ours = self.ours.streams.received(&mut self.ours.cluster.identities);
-            let differs = differing(reference, ours, &self.catching_up);
-            if differs.is_empty() {
+            if reference == ours {
                 break;
             }
             if began.elapsed() > DELIVERY_TIMEOUT {
-                let show = |received: &Received| {
-                    let of = |key| received.get(key).map_or(&[][..], Vec::as_slice);
-                    differs.iter().map(|key| format!("stream and watcher {key:?}: {:#?}", of(key))).collect()
-                };
-                return Err(Difference { reference: show(reference), ours: show(ours) });
+                return Err(Difference::of(&reference, &ours));
             }
             tokio::time::sleep(Duration::from_millis(if began.elapsed().as_millis() < 20 { 1 } else { 10 })).await;
         }
-        self.reference.streams.clear();
-        self.ours.streams.clear();
+        self.reference.streams.mark_compared();
+        self.ours.streams.mark_compared();
+        self.compared_revision = self.revision;
         Ok(())
     }
 }
 
 impl Side {
-    async fn step(&mut self, op: &Op) -> Outcome {
+    async fn step_within(&mut self, timeout: Option<Duration>, op: &Op, revision: i64) -> Outcome {
+        let step = self.step(op, revision);
+        match timeout {
+            Some(timeout) => tokio::time::timeout(timeout, step).await.unwrap_or(Outcome::Unanswered),
+            None => step.await,
+        }
+    }
+
+    /// Executes `op` on a cluster whose newest revision is `revision`.
+    async fn step(&mut self, op: &Op, revision: i64) -> Outcome {
         let Self { cluster, streams } = self;
         match op {
             Op::Call { member, user, request } => {
@@ -221,25 +256,42 @@ impl Side {
                 Outcome::KeptAlive(replies)
             }
             Op::WatchOpen { stream, user, member } => {
-                streams.open(*stream, *member, &cluster.channels[*member], cluster.identities.token(*user));
+                let (term, token) = (cluster.identities.term(*member), cluster.identities.token(*user));
+                streams.open(*stream, *member, term, &cluster.channels[*member], token);
                 Outcome::Done
             }
             Op::WatchSend { stream, request } => {
-                use pb::watch_request::RequestUnion::CreateRequest;
                 // Every create is answered. A cancel or a progress request may get no answer.
                 let creates = matches!(request.request_union, Some(CreateRequest(_)));
-                let timeout = Duration::from_millis(if creates { 5000 } else { 40 });
-                let before = streams.answers(*stream);
+                let timeout = if creates { DELIVERY_TIMEOUT } else { Duration::from_millis(40) };
+                let is_answer = |message: &Message| match message {
+                    Message::Response(response) => response.events.is_empty() && response.created == creates,
+                    Message::End(_) => true,
+                };
+                let before = streams.count(*stream, is_answer);
                 streams.send(*stream, request.clone());
-                streams.wait_for_answer(*stream, before, timeout).await;
+                streams.wait_for(*stream, before + 1, timeout, is_answer).await;
                 Outcome::Done
             }
-            Op::WatchClose { stream } => {
-                streams.close(*stream);
+            Op::WatchAwait { stream, watcher, notifications } => {
+                let is_awaited = |message: &Message| message.progress() == Some((*watcher, revision));
+                streams.wait_for(*stream, *notifications, DELIVERY_TIMEOUT, is_awaited).await;
                 Outcome::Done
             }
-            Op::WatchSync => Outcome::Done,
+            Op::WatchClose { stream } => Outcome::Watched(streams.close(*stream)),
+            Op::First { member, path, request } => {
+                Outcome::First(first::response(cluster, *member, path, request).await)
+            }
+            Op::WatchSync | Op::Arrange(_) => Outcome::Done,
         }
+    }
+}
+
+/// Fails unless a preparation has succeeded on both clusters.
+fn both(results: (anyhow::Result<()>, anyhow::Result<()>)) -> Result<(), Difference> {
+    match results {
+        (Ok(()), Ok(())) => Ok(()),
+        (reference, ours) => Err(Difference::of(&reference, &ours)),
     }
 }
 

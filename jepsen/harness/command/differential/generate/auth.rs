@@ -1,6 +1,7 @@
 //! Generates users, roles and permissions. They are created while authentication is disabled, and then enforced for a
 //! while.
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use quorate_api::{authpb, etcdserverpb as pb};
 
 use super::Generator;
@@ -8,6 +9,10 @@ use super::Generator;
 /// `ghost` never exists.
 const USERS: [&str; 4] = ["root", "alice", "bob", "ghost"];
 const ROLES: [&str; 4] = ["root", "reader", "writer", "nothing"];
+/// The password that clients send as [`HASH`].
+pub(crate) const HASHED_PASSWORD: &str = "new-secret";
+/// A bcrypt hash of [`HASHED_PASSWORD`] with the lowest cost.
+pub(crate) const HASH: &str = "$2a$04$abcdefghijklmnopqrstuu3Pu20TXel8FhhEnNrY5yjlYxuoMtNsa";
 
 impl Generator {
     /// The user that makes the next calls.
@@ -30,7 +35,8 @@ impl Generator {
             0 | 1 if self.enabled => self.call(pb::AuthDisableRequest {}),
             0 => self.call(pb::AuthEnableRequest {}),
             1..4 => self.authenticate(invalid),
-            4 | 5 => self.call(pb::AuthStatusRequest {}),
+            4 => self.call(pb::AuthStatusRequest {}),
+            5 => self.change_password(),
             6..13 => self.users(invalid),
             _ => self.roles(invalid),
         }
@@ -61,6 +67,18 @@ impl Generator {
         let name = self.pick(&USERS);
         let password = if invalid { "wrong".into() } else { password(name) };
         self.call(pb::AuthenticateRequest { name: name.into(), password });
+    }
+
+    /// Sends a password, a hash, both or neither, and then tries each password that could result.
+    fn change_password(&mut self) {
+        let name = || "carol".to_owned();
+        let password = self.pick(&["", "plain"]).to_owned();
+        let hashed_password = BASE64_STANDARD.encode(self.pick(&["", HASH]));
+        self.call(pb::AuthUserAddRequest { name: name(), password: "plain".into(), ..Default::default() });
+        self.call(pb::AuthUserChangePasswordRequest { name: name(), password, hashed_password });
+        for password in ["", "plain", HASHED_PASSWORD] {
+            self.call(pb::AuthenticateRequest { name: name(), password: password.into() });
+        }
     }
 
     fn users(&mut self, invalid: bool) {

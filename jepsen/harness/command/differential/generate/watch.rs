@@ -97,10 +97,11 @@ impl Generator {
 
     /// A watcher that starts at a compacted revision, on a stream of its own: see "dead-watchers" in justified.rs.
     fn too_late(&mut self, create: pb::WatchCreateRequest) {
-        let stream = STREAMS;
+        let (stream, watch_id) = (STREAMS, create.watch_id);
         self.sync();
         self.next.push_back(Op::WatchOpen { stream, user: self.user, member: self.member });
         self.send(stream, RequestUnion::CreateRequest(create));
+        self.send(stream, RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }));
         self.next.push_back(Op::WatchSync);
         self.next.push_back(Op::WatchClose { stream });
     }
