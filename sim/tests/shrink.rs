@@ -6,7 +6,7 @@ use std::fs;
 use std::process::Command;
 
 /// Ten mutants in all parts of a member. Each is noticed in one of the first seeds, by a few events.
-const MUTANTS: [&str; 10] = ["A05", "A15", "A17", "H03", "L02", "R41", "U02", "W04", "W07", "W29"];
+const MUTANTS: [&str; 10] = ["A05", "A15", "A17", "H03", "L02", "R41", "U02", "W04", "W07", "W21"];
 
 #[test]
 fn a_failing_run_is_shrunk_to_a_few_events() {
