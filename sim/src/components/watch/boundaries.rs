@@ -41,15 +41,17 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
     let in_turn = revisions.flat_map(|at| (0..3).map(move |watch| (watch, at, vec![at])));
     same!("the messages of three synced watchers", messages, Vec::from_iter(in_turn));
 
-    let mut client = Client::new(&mut member, one_of(rng, &[2_000, 1 << 20]), ring_bytes)?;
+    // The burst fills this stream.
+    let mut client = Client::new(&mut member, one_of(rng, &[2_000, 10_000]), ring_bytes)?;
     client.create(0, false)?;
-    let (burst, messages) = client.write(700 + rng.below(300))?;
-    same!("the messages of a burst", messages, Vec::from_iter(burst.clone().map(|at| (0, at, vec![at]))));
+    let (burst, mut messages) = client.write(1_200)?;
+    messages.truncate(1_000);
+    let singles = burst.clone().take(1_000).map(|at| (0, at, vec![at]));
+    same!("the first messages of a burst", messages, Vec::from_iter(singles));
 
-    let end = client.write(rng.below(400))?.0.end;
-    let history = Vec::from_iter(burst.start..end);
-    let batches = history.chunks(1_000).map(|batch| (1, end - 1, batch.to_vec()));
-    same!("the messages of a catch-up", client.create(burst.start, false)?, Vec::from_iter(batches));
+    let history = Vec::from_iter(burst.end - one_of(rng, &[700, 1_000, 1_001, 1_200])..burst.end);
+    let batches = history.chunks(1_000).map(|batch| (1, burst.end - 1, batch.to_vec()));
+    same!("the messages of a catch-up", client.create(history[0], false)?, Vec::from_iter(batches));
     Ok(())
 }
 
