@@ -19,7 +19,7 @@ SIGNIFICANCE = 0.0005
 def clearly_more(symptom: Symptom, value: float, baseline: float) -> bool:
     if symptom.is_duration:
         return value > 1.25 * baseline + 0.3
-    return value > (2 * baseline + 3 if baseline else 0)
+    return value > (1.25 * baseline + 3 if baseline else 0)
 
 
 class Pair(NamedTuple):
