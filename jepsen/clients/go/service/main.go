@@ -43,11 +43,10 @@ func withTimeout(call func(context.Context) error) error {
 	return call(ctx)
 }
 
-// repeat makes one call after another, with a pause in between.
+// repeat makes one call after another, at a fixed rate, so that a faster server does not get more load.
 func (a activity) repeat(call func(context.Context) error) {
-	for {
+	for range time.Tick(interval) {
 		a.outcome(withTimeout(call))
-		time.Sleep(interval)
 	}
 }
 

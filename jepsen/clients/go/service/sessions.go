@@ -27,7 +27,7 @@ func withSessions(a activity, client *clientv3.Client, work func(*concurrency.Se
 			a.outcome(err)
 			continue
 		}
-		for ; session.Ctx().Err() == nil; time.Sleep(2 * interval) {
+		for tick := time.Tick(3 * interval); session.Ctx().Err() == nil; <-tick {
 			// A call is cancelled only if the lease is lost, which is reported below.
 			if err := work(session); !errors.Is(err, context.Canceled) {
 				a.outcome(err)
