@@ -55,6 +55,17 @@ def error_kind(text: str) -> str:
     return next(kinds, re.sub(r"\b[0-9a-fx]*\d[0-9a-fx.:]*", "N", text))
 
 
+def age(revision: int, began: float, writes: list[tuple[float, int]]) -> float:
+    """Returns the time since the last write that a stale read has, or 0 if the read has all acknowledged writes.
+
+    The time since the first missing write would favour a cluster that accepts no writes while a member is cut off.
+    """
+    for n, (time, written) in enumerate(writes):
+        if written > revision and time < began:
+            return began - writes[max(n - 1, 0)][0]
+    return 0
+
+
 class Journal:
     """The output of all applications of one twin. Times are Unix times in seconds."""
 
@@ -105,10 +116,8 @@ class Journal:
             if record.kind == "wrote" or not start < record.time < end:
                 continue
             if record.kind == "read":
-                # A revision is outdated from the moment at which a later one is acknowledged.
                 revision, began = map(int, record.detail.split())
-                outdated = next((time for time, written in writes if written > revision), end)
-                keep_longest(Symptom(record.activity, "age"), began / 1000 - outdated)
+                keep_longest(Symptom(record.activity, "age"), age(revision, began / 1000, writes))
             else:
                 found[Symptom(record.activity, record.kind, error_kind(record.detail))] += 1
         return dict(found)

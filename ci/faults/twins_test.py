@@ -69,6 +69,7 @@ class Measurement(unittest.TestCase):
             "4000\tput\terror\tcontext deadline exceeded",
             "5000\tput\terror\trpc error: code = Unavailable desc = etcdserver: no leader",
             "6000\tget\tread\t7 5500",
+            "9000\tget\tread\t8 8500",
             "6000\tget\tok\t",
             "7000\tget\terror\tan unfinished li",
         ]
@@ -82,7 +83,7 @@ class Measurement(unittest.TestCase):
                 Symptom("put", "pause"): 7,
                 Symptom("get", "pause"): 5,
                 Symptom("cache", "pause"): 9,
-                Symptom("get", "age"): 2.5,
+                Symptom("get", "age"): 3.5,
                 ERROR: 1,
                 Symptom("put", "error", "etcdserver: no leader"): 1,
             }
