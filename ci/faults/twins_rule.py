@@ -67,7 +67,9 @@ class Suspicion:
         return is_plausible and not self.is_confirmed and len(self.pairs) <= REPETITIONS_MAX
 
     def __str__(self) -> str:
-        theirs, ours = (" ".join(f"{round(pair[n].get(self.symptom, 0), 1):g}" for pair in self.pairs) for n in range(2))
+        theirs, ours = (
+            " ".join(f"{round(pair[n].get(self.symptom, 0), 1):g}" for pair in self.pairs) for n in range(2)
+        )
         return f"{self.symptom} (etcd {theirs}; Quorate {ours})"
 
 
