@@ -73,6 +73,25 @@ async fn a_killed_leader_is_replaced_and_catches_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_return_of_the_same_leader_is_no_leader_change() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut nodes = cluster(folder.path(), 2);
+    nodes.iter_mut().for_each(Node::start);
+    nodes.iter_mut().for_each(|node| node.wait_ready(1));
+    let at = leader(&nodes, 0).await;
+    let (leader, follower) = (&nodes[at], &nodes[1 - at]);
+    let losses = leader.log().matches("lost leader").count();
+    follower.pause();
+    process::wait_for("the leader stays", leader, async || leader.log().matches("lost leader").count() > losses).await;
+    follower.resume();
+    put(leader, "k").await.unwrap();
+    let (metrics, log) = (process::http_get(leader.client_port, "/metrics"), leader.log());
+    let mut elected = Vec::from_iter(log.split("elected leader ").skip(1).map(|rest| rest.split(' ').next()));
+    elected.dedup();
+    assert!(metrics.contains(&format!("\netcd_server_leader_changes_seen_total {}\n", elected.len())), "{log}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_member_whose_disk_is_wiped_comes_back_without_loss() {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = started(&folder);

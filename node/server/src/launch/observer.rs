@@ -28,6 +28,8 @@ pub(super) struct Reporter {
     late_heartbeats: Throttle,
     /// The last leader, role and recovery state that were logged.
     logged: Mutex<(Option<NodeId>, raft::Role, Option<RecoveryState>)>,
+    /// The last leader that this member knew, even if that leader is lost.
+    last_leader: Mutex<Option<NodeId>>,
     applied: Mutex<AppliedReporter>,
 }
 
@@ -47,6 +49,7 @@ impl Reporter {
             heartbeat,
             late_heartbeats: Throttle::default(),
             logged: Mutex::new((None, raft::Role::Follower, None)),
+            last_leader: Mutex::default(),
         }
     }
 
@@ -62,7 +65,9 @@ impl Observer for Reporter {
         if status.leader != logged.0 {
             match (logged.0, status.leader) {
                 (_, Some(leader)) => {
-                    self.metrics.leader_changes.inc();
+                    if self.last_leader.lock().expect("no holder panics").replace(leader) != Some(leader) {
+                        self.metrics.leader_changes.inc();
+                    }
                     let readable = format!("the leader of term {term} is {:x}", leader.0);
                     info!(readable, "raft.node: {member} elected leader {:x} at term {term}", leader.0);
                 }
