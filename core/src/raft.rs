@@ -619,9 +619,9 @@ impl Raft {
         self.start_requested_campaign(out);
         self.append_next_config();
         self.commit_offered();
+        self.step_down_if_removed(out);
         self.start_waiting_reads(out);
         self.send_ready_messages(out);
-        self.step_down_if_removed(out);
         self.finish_recovery();
         self.emit_committed(out);
         self.evict_entries();
@@ -787,6 +787,7 @@ impl Raft {
             }
             _ => {}
         }
+        let was_expected = self.succession.expects_vote(self.now);
         if message.term > self.term {
             self.become_follower(message.term, None, out);
         }
@@ -795,7 +796,9 @@ impl Raft {
             Body::PreVoteReply { campaign, granted } => {
                 self.on_pre_vote_reply(from, message.incarnation, campaign, granted, out);
             }
-            Body::Vote { last_index, last_term, .. } => self.on_vote(from, &message, last_index, last_term, out),
+            Body::Vote { last_index, last_term, .. } => {
+                self.on_vote(from, &message, last_index, last_term, was_expected, out)
+            }
             Body::Append { .. } | Body::Heartbeat { .. } if !is_current => {
                 reach!(StaleLeader);
                 self.send_after_vote(from, Body::Stale, out);

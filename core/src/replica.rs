@@ -287,6 +287,14 @@ impl Replica {
         self
     }
 
+    /// Lets a member that restarts ask for pre-votes early, because all others may have restarted too.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_early_election(mut self) -> Self {
+        self.raft.advance_election();
+        self
+    }
+
     /// Returns whether the applied state differs from the majority's, is lost or is [fenced](Replica::set_fenced). In
     /// each case, the replica rejects client requests.
     #[must_use]
@@ -399,6 +407,7 @@ impl Replica {
     /// have to wait for their timeout.
     pub fn stream_opened(&mut self, to: NodeId) {
         if self.remote_leader() == Some(to) {
+            self.waiting.reconnected(self.now);
             self.resubmit_requests();
             self.notify(Observation::LeaderStreamOpened);
         }
@@ -432,6 +441,7 @@ impl Replica {
             self.publication.deadline(),
             self.compactor.deadline(),
             self.exclusion_deadline(),
+            self.removal_deadline(),
             self.senders.values().map(SnapshotSender::deadline).min().unwrap_or(Instant::FAR),
             self.receiver_deadline(),
         ]
@@ -519,6 +529,8 @@ impl Replica {
             return;
         }
         match message {
+            // Heartbeats and their replies would keep a leader that cannot get entries or proposals across this link.
+            PeerMessage::Raft(message) if self.raft.is_stalled(from, &message) => {}
             PeerMessage::Raft(message) => {
                 self.traffic.count_received(from, &message.body);
                 self.consensus(raft::Input::Receive { from, message }, out);

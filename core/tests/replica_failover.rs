@@ -11,6 +11,9 @@ use quorate_core::{Instant, NodeId};
 use crate::support::*;
 
 const RUNS: u64 = 20;
+const ONE: NodeId = NodeId(1);
+const TWO: NodeId = NodeId(2);
+const THREE: NodeId = NodeId(3);
 
 /// Returns a cluster whose streams are open, its leader and its followers.
 fn connected(size: u64, seed: u64) -> (Cluster, NodeId, Vec<NodeId>) {
@@ -36,19 +39,29 @@ fn pause(size: u64, seed: u64, is_silent: bool, delay_ms: u64) -> Duration {
         cluster.deliver_unless(|_, _| rng.chance(1, 3));
     }
     cluster.members.remove(&leader);
-    let (failed, calls) = (cluster.now, cluster.ask_all(followers[0], vec![put("after", ""), Request::ReadIndex]));
     if !is_silent {
         report(&mut cluster, &followers, leader, Streams::DEAD);
     }
-    let (mut in_flight, mut arrivals) = (Vec::new(), BTreeMap::<_, Instant>::new());
+    time_calls(&mut cluster, followers[0], BTreeMap::new(), || Duration::from_millis(1 + rng.below(delay_ms)))
+}
+
+/// Returns the time until a put and a read succeed. A link delivers nothing before its time in `arrivals`.
+fn time_calls(
+    cluster: &mut Cluster,
+    at: NodeId,
+    mut arrivals: BTreeMap<(NodeId, NodeId), Instant>,
+    mut delay: impl FnMut() -> Duration,
+) -> Duration {
+    let (failed, calls) = (cluster.now, cluster.ask_all(at, vec![put("after", ""), Request::ReadIndex]));
+    let mut in_flight = Vec::new();
     while !calls.iter().all(|call| cluster.has_succeeded(*call)) {
-        assert!(cluster.now < failed + REQUEST_TIMEOUT, "{size} members, seed {seed}");
+        assert!(cluster.now < failed + REQUEST_TIMEOUT);
         for (from, to, message) in std::mem::take(&mut cluster.messages) {
             let at = arrivals.entry((from, to)).or_default();
-            *at = (*at).max(cluster.now + Duration::from_millis(1 + rng.below(delay_ms)));
+            *at = (*at).max(cluster.now + delay());
             in_flight.push((*at, to, Input::Receive { from, message }));
         }
-        let wakes = followers.iter().map(|id| (cluster[*id].replica.deadline(), *id)).min().unwrap();
+        let wakes = cluster.members.keys().map(|id| (cluster[*id].replica.deadline(), *id)).min().unwrap();
         in_flight.sort_by_key(|(at, ..)| *at);
         let is_message = in_flight.first().is_some_and(|(at, ..)| *at <= wakes.0);
         let (at, to, input) = if is_message { in_flight.remove(0) } else { (wakes.0, wakes.1, Input::Wake) };
@@ -66,6 +79,55 @@ fn calls_in_flight_finish_soon_after_the_leader_fails() {
             let late = pauses.iter().filter(|pause| **pause > limit_ms).count() as u64;
             assert!(late <= RUNS / 10, "{size} members, limit {limit_ms} ms: {pauses:?}");
         }
+    }
+}
+
+/// All links stall, and resume up to `spread_ms` apart without a loss. Returns how much longer than the stall calls wait.
+fn wait_after_stall(size: u64, seed: u64, spread_ms: u64) -> Duration {
+    let ((mut cluster, leader, followers), mut rng) = (connected(size, seed), Rng::new(seed));
+    let (stall, mut arrivals) = (Duration::from_millis(900 + rng.below(1_200)), BTreeMap::new());
+    for link in (1..=size).flat_map(|from| (1..=size).map(move |to| (NodeId(from), NodeId(to)))) {
+        arrivals.insert(link, cluster.now + stall + Duration::from_micros(rng.below(1_000 * spread_ms)));
+    }
+    let at = if rng.chance(1, 2) { leader } else { followers[0] };
+    time_calls(&mut cluster, at, arrivals, || Duration::from_micros(200 + rng.below(2_000))) - stall
+}
+
+#[test]
+fn calls_finish_soon_after_a_stall_of_the_network() {
+    for (size, spread_ms) in [(2, 5), (3, 1), (3, 100), (5, 10)] {
+        let waits = Vec::from_iter((0..RUNS).map(|seed| wait_after_stall(size, seed, spread_ms).as_millis()));
+        assert!(waits.iter().all(|wait| *wait <= 300), "{size} members, {spread_ms} ms apart: {waits:?}");
+    }
+}
+
+#[test]
+fn a_member_with_a_longer_election_timeout_succeeds_only_if_no_other_can() {
+    let timeout = |id| if id == ONE { 3 * SECOND } else { SECOND };
+    for (seed, is_silent, is_needed) in (0..RUNS).map(|seed| (seed, seed % 2 == 0, seed % 5 == 0)) {
+        let mut cluster = Cluster::with(3, |member| {
+            let mut config = config(10 * seed + member);
+            config.raft.election_timeout = timeout(NodeId(member));
+            config
+        });
+        cluster.run(2 * SECOND);
+        cluster.ask(cluster.leader(), Request::Transfer(THREE));
+        cluster.run(SECOND);
+        for (at, peer) in [(ONE, TWO), (ONE, THREE), (TWO, ONE), (TWO, THREE)] {
+            report(&mut cluster, &[at], peer, Streams { election_timeout: Some(timeout(peer)), ..Streams::OPEN });
+        }
+        cluster.ask(THREE, put("k", ""));
+        cluster.deliver_unless(|(_, to), _| is_needed && to == TWO);
+        cluster.members.remove(&THREE);
+        if is_silent {
+            cluster.run(3_600 * MILLI);
+        } else {
+            report(&mut cluster, &[ONE, TWO], THREE, Streams::DEAD);
+            cluster.run(100 * MILLI);
+        }
+        assert_eq!(cluster.find_leader(), (!is_needed).then_some(TWO), "seed {seed}");
+        cluster.run(SECOND);
+        assert_eq!(cluster.leader(), if is_needed { ONE } else { TWO }, "seed {seed}");
     }
 }
 
@@ -134,4 +196,15 @@ fn a_death_that_only_the_member_with_the_longest_log_detects_costs_one_timeout()
         cluster.run(1_050 * MILLI);
         assert_eq!(cluster.leader(), followers[0]);
     }
+}
+
+#[test]
+fn a_timeout_reports_a_lost_connection_to_the_leader() {
+    let (mut cluster, leader, followers) = connected(3, 0);
+    cluster.lose(FORWARDS);
+    let call = cluster.ask(followers[0], put("k", ""));
+    cluster.run(SECOND);
+    cluster[followers[0]].replica.stream_opened(leader);
+    cluster.run(REQUEST_TIMEOUT);
+    assert!(matches!(cluster.answer(call), Some(Err(quorate_core::error::Error::TimeoutConnectionLost))));
 }

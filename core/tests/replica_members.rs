@@ -242,3 +242,26 @@ fn a_removal_waits_until_the_remaining_voters_are_a_quorum() {
     assert!(cluster[leader].knows_of_its_removal());
     assert_eq!(cluster.voters(asleep).len(), 2);
 }
+
+#[test]
+fn a_removed_leader_has_a_successor_without_any_timeout() {
+    for size in [2, 3, 5] {
+        let mut cluster = elected(size);
+        let leader = cluster.leader();
+        let removal = cluster.ask(cluster.follower(), remove(leader));
+        cluster.run(10 * MILLI);
+        assert!(cluster.has_succeeded(removal), "{size} members");
+        assert_ne!(cluster.leader(), leader);
+    }
+}
+
+#[test]
+fn a_removed_member_soon_fails_the_requests_that_cannot_finish() {
+    let mut cluster = elected(3);
+    let (leader, follower, _) = cluster.three();
+    cluster.ask(leader, remove(follower));
+    cluster.run(10 * MILLI);
+    let calls = cluster.ask_all(follower, vec![put("k", ""), Request::ReadIndex]);
+    cluster.run(250 * MILLI);
+    assert!(calls.iter().all(|call| matches!(cluster.answer(*call), Some(Err(Error::Stopped)))));
+}

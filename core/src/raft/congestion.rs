@@ -4,6 +4,9 @@
 //! single large entry could then delay them for longer than the election timeout. While a link is *congested*, the
 //! heartbeats of odd rounds therefore take the bulk stream. Their replies maintain the leadership and confirm reads,
 //! but prove no loss. The heartbeats of even rounds stay behind the entries.
+//!
+//! Only the follower can tell a slow stream from a stuck one. It ignores the heartbeats if the entries make no progress
+//! ([`Streams::is_stalled`](super::succession::Streams::is_stalled)).
 
 use super::Raft;
 use super::progress::Progress;

@@ -24,16 +24,22 @@ impl Raft {
             _ if self.recovery_state() == RecoveryState::Bootstrapping => self.continue_bootstrap(out),
             Role::Leader => self.tick_leader(out),
             _ if self.now < self.election_deadline => {}
-            _ if self.has_etcds_config() => self.forget_leader(),
-            _ if self.skips_campaign() => {
-                self.skipped_campaigns += 1;
-                self.forget_leader();
-            }
-            _ if self.is_promotable() && self.rollbacks.allows_leader(self.log.last()) => self.pre_campaign(out),
-            _ => {
-                reach!(NotPromotable);
-                self.forget_leader();
-            }
+            _ => self.seek_election(out),
+        }
+    }
+
+    /// Starts a pre-vote if this member may campaign, and otherwise restarts the election timer.
+    fn seek_election(&mut self, out: &mut Vec<Output>) {
+        if self.has_etcds_config() {
+            self.forget_leader();
+        } else if self.skips_campaign() {
+            self.skipped_campaigns += 1;
+            self.forget_leader();
+        } else if self.is_promotable() && self.rollbacks.allows_leader(self.log.last()) {
+            self.pre_campaign(out);
+        } else {
+            reach!(NotPromotable);
+            self.forget_leader();
         }
     }
 
@@ -62,7 +68,8 @@ impl Raft {
             // A leader that has lost contact with a quorum steps down, so that its clients do not wait forever.
             // (Raft thesis §6.2)
             self.become_follower(self.term, None, out);
-            return;
+            // If the network has only stalled, the pre-vote follows the last heartbeats, and shows that they are outdated.
+            return self.seek_election(out);
         }
         self.start_round(out);
     }
@@ -161,6 +168,7 @@ impl Raft {
         assert!(self.leader.is_none(), "elected twice in term {}", self.term);
         self.role = Role::Leader;
         self.leader_id = Some(self.id());
+        self.succession.leader = self.leader_id;
         (self.campaigns, self.skipped_campaigns) = (0, 0);
         self.votes.clear();
         self.leader = Some(Box::new(Leader {
@@ -224,6 +232,7 @@ impl Raft {
         if !self.may_vote() {
             return;
         }
+        self.note_resignation(from, term);
         let campaign = term.next();
         let granted = campaign > self.term && !self.has_leader() && self.is_up_to_date(last_index, last_term);
         reach!(PreVoteRefused if !granted);
@@ -255,13 +264,15 @@ impl Raft {
             || (self.has_leader() && !transfer && !self.succession.expects_vote(self.now))
     }
 
-    /// Handles [`Body::Vote`]. The caller has already moved to the message's term if that was higher.
+    /// Handles [`Body::Vote`]. The caller has already moved to the message's term if that was higher. `was_expected`
+    /// is whether this member had recently granted a pre-vote.
     pub(super) fn on_vote(
         &mut self,
         from: NodeId,
         message: &Message,
         last_index: LogIndex,
         last_term: Term,
+        was_expected: bool,
         out: &mut Vec<Output>,
     ) {
         if !self.may_vote() {
@@ -281,6 +292,8 @@ impl Raft {
                 self.record_vote(from);
             }
             self.reset_election_deadline();
+        } else if was_expected && is_current && is_free {
+            self.replace_outdated_candidate();
         }
         // Hold the reply until the vote is durable. Otherwise this member could crash, forget the vote and help to
         // elect a second leader in the same term.
@@ -378,6 +391,15 @@ impl Raft {
             1 => self.now,
             _ => self.election_deadline - timeout,
         };
+    }
+
+    /// Shortens the first wait after a restart to two heartbeat intervals plus its random part. A pre-vote does not disturb
+    /// a leader that exists. (etcd: `--initial-election-tick-advance`)
+    pub(crate) fn advance_election(&mut self) {
+        if self.vote.is_some() || self.log.last() > self.log.start() {
+            let early = self.now + self.config.heartbeat * 2 + self.jitter(self.config.election_timeout);
+            self.election_deadline = self.election_deadline.min(early);
+        }
     }
 
     /// Restarts the election timer with a random duration in `[T, 2T)`, where T is the election timeout. (Raft §5.2)

@@ -251,6 +251,9 @@ impl Raft {
 
     /// Steps down once a configuration without this leader is committed, and tells the most up-to-date voter to
     /// campaign immediately. (Raft §6; Raft thesis §4.2.2)
+    ///
+    /// This must precede any message with the new commit index, because members ignore a sender whose removal they know to
+    /// be committed.
     pub(super) fn step_down_if_removed(&mut self, out: &mut Vec<Output>) {
         let config = self.log.config();
         if self.role != Role::Leader || !self.is_config_settled() || config.voters.contains_key(&self.id()) {
@@ -258,7 +261,7 @@ impl Raft {
         }
         reach!(LeaderRemoved);
         let known = config.voters.iter().filter_map(|(id, it)| Some((self.counted(*id, *it)?.matched, *id)));
-        if let Some((_, next)) = known.max() {
+        if let Some((_, next)) = known.max_by_key(|&(matched, id)| (matched, self.priority(id), id)) {
             self.send(next, Body::TimeoutNow, out);
         }
         self.become_follower(self.term, None, out);

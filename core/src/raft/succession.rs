@@ -5,7 +5,7 @@ use alloc::collections::BTreeMap;
 use core::cmp::Reverse;
 use core::time::Duration;
 
-use super::{Raft, Role};
+use super::{Body, Message, Raft, Role};
 use crate::{Instant, LogIndex, NodeId, Term};
 
 /// The maximum duration of a succession, in heartbeat intervals.
@@ -20,13 +20,18 @@ pub struct Streams {
     pub has_accepted: bool,
     /// Whether an attempt to dial the peer has failed since a stream last opened.
     pub has_failed: bool,
+    /// Whether the peer's urgent frames or its bulk frames have stopped arriving, while the other kind continues.
+    pub is_stalled: bool,
+    /// The election timeout that the peer has announced on an open stream.
+    pub election_timeout: Option<Duration>,
 }
 
 impl Streams {
     /// The streams of a healthy link.
-    pub const OPEN: Self = Self { has_dialled: true, has_accepted: true, has_failed: false };
+    pub const OPEN: Self = Self { has_dialled: true, has_accepted: true, has_failed: false, ..Self::DEAD };
     /// The streams to a process that has exited.
-    pub const DEAD: Self = Self { has_dialled: false, has_accepted: false, has_failed: true };
+    pub const DEAD: Self =
+        Self { has_dialled: false, has_accepted: false, has_failed: true, is_stalled: false, election_timeout: None };
 
     fn is_two_way(self) -> bool {
         self.has_dialled && self.has_accepted
@@ -38,11 +43,13 @@ impl Streams {
 pub(super) struct Succession {
     /// `None` unless this member has heard from the leader of its term.
     contact: Option<Contact>,
+    /// The member that has won this term, even if it is lost or has stepped down.
+    pub(super) leader: Option<NodeId>,
     /// The peers that have an open stream.
     streams: BTreeMap<NodeId, Streams>,
     /// The leader whose link has lost at least one of its two directions, and when. A stream that opens clears this.
     broken: Option<(NodeId, Instant)>,
-    /// Until this time, a pre-vote that this member has granted in a succession may lead to a vote request.
+    /// Until this time, a pre-vote that this member has granted may lead to a vote request.
     vote_expected_until: Instant,
     /// The report for the next step.
     report: Option<(NodeId, Streams)>,
@@ -50,7 +57,7 @@ pub(super) struct Succession {
 
 #[derive(Clone, Copy, Debug)]
 struct Contact {
-    /// One election timeout after the leader's last message.
+    /// One election timeout after the leader's last message, or when the leader asked for a pre-vote.
     timeout: Instant,
     /// The time from which the leader counts as lost. It is before `timeout` while the leader is suspected.
     lost: Instant,
@@ -58,7 +65,7 @@ struct Contact {
 
 impl Succession {
     pub(super) fn forget_contact(&mut self) {
-        (self.contact, self.vote_expected_until) = (None, Instant(0));
+        (self.contact, self.leader, self.vote_expected_until) = (None, None, Instant(0));
     }
 
     /// Returns whether this member considers vote requests even if its leader is back. The candidate's term deposes that
@@ -87,7 +94,32 @@ impl Raft {
         self.succession.report
     }
 
-    /// Returns the time of the last message from the leader of this term, plus one election timeout.
+    /// Returns whether to ignore a message because of [`Streams::is_stalled`]. Entries prove that their own path works,
+    /// and a later term keeps no leader in its role.
+    pub(crate) fn is_stalled(&self, peer: NodeId, message: &Message) -> bool {
+        self.succession.streams.get(&peer).is_some_and(|streams| streams.is_stalled)
+            && message.term <= self.term
+            && !matches!(&message.body, Body::Append { entries, .. } if !entries.is_empty())
+    }
+
+    /// Ranks `peer` as a successor. Operators give a member a longer election timeout to keep it from leading.
+    pub(crate) fn priority(&self, peer: NodeId) -> Reverse<Duration> {
+        let announced = self.succession.streams.get(&peer).and_then(|streams| streams.election_timeout);
+        Reverse(announced.unwrap_or(self.config.election_timeout))
+    }
+
+    /// Returns for how long this member leaves the succession to connected voters with a shorter election timeout. Each
+    /// of them asks for a pre-vote at least once within its timeout.
+    fn deference(&self) -> Duration {
+        let Succession { streams, leader, .. } = &self.succession;
+        let shorter = streams.iter().filter_map(|(id, streams)| {
+            let timeout = streams.election_timeout.filter(|timeout| *timeout < self.config.election_timeout)?;
+            (Some(*id) != *leader && self.log.config().voters.contains_key(id)).then_some(timeout)
+        });
+        shorter.max().unwrap_or_default()
+    }
+
+    /// Returns the time at which the leader of this term is lost without a suspicion.
     #[doc(hidden)]
     #[must_use]
     pub fn leader_timeout(&self) -> Option<Instant> {
@@ -97,13 +129,29 @@ impl Raft {
     /// Restarts the election timer after a message from the leader.
     pub(super) fn hear_leader(&mut self) {
         let timeout = self.now + self.config.election_timeout;
+        self.succession.leader = self.leader_id;
         self.set_contact(Contact { timeout, lost: timeout });
+    }
+
+    /// Loses the leader at once if it is the `candidate` that asks for a pre-vote in `term`, because it has stepped down.
+    pub(super) fn note_resignation(&mut self, candidate: NodeId, term: Term) {
+        let has_resigned = self.succession.leader == Some(candidate) && term >= self.term;
+        if has_resigned && self.succession.has_contact(self.now) && self.has_succession() {
+            self.set_contact(Contact { timeout: self.now, lost: self.now });
+        }
+    }
+
+    /// Campaigns soon, because the old leader's entries have arrived between a candidate's pre-vote and its election.
+    /// That candidate has deposed the leader, and probably cannot win.
+    pub(super) fn replace_outdated_candidate(&mut self) {
+        let pause = self.config.heartbeat + self.deference();
+        self.election_deadline = self.now + pause + self.jitter(self.succession_interval());
     }
 
     fn set_contact(&mut self, contact: Contact) {
         self.succession.contact = Some(contact);
         let spread = if self.has_succession() { self.succession_interval() } else { self.config.election_timeout };
-        self.election_deadline = contact.lost + self.jitter(spread);
+        self.election_deadline = contact.lost + self.deference() + self.jitter(spread);
     }
 
     /// Suspects the leader, or ends a suspicion, if the report for this step calls for that.
@@ -118,6 +166,11 @@ impl Raft {
         }
         if self.leader_id != Some(peer) || !self.has_succession() {
             return;
+        }
+        // With a longer timeout than the leader's, this member would wait until a new connection has hidden the stall.
+        let overdue = self.now + self.priority(peer).0;
+        if let Some(contact) = self.succession.contact.filter(|it| streams.is_stalled && it.lost > overdue) {
+            self.set_contact(Contact { lost: overdue, ..contact });
         }
         if earlier.is_two_way() && !streams.is_two_way() {
             self.succession.broken = Some((peer, self.now));
@@ -154,15 +207,20 @@ impl Raft {
         second_succession.map_or(pause, |start| pause.min(start.since(self.now)))
     }
 
-    /// Leaves the rest of the succession to `candidate`, whose pre-vote this member has granted, unless this member is
-    /// a better pre-candidate.
+    /// Leaves the election, and the rest of any succession, to `candidate`, whose pre-vote this member has granted. A
+    /// better pre-candidate does not yield.
     pub(super) fn yield_to(&mut self, candidate: NodeId, last_term: Term, last_index: LogIndex) {
-        let Some(end) = self.succession_end() else { return };
+        if !self.has_succession() {
+            return;
+        }
         self.succession.vote_expected_until = self.now + self.config.election_timeout;
-        let own = (self.log.last_term(), self.log.last(), Reverse(self.id()));
-        if self.role == Role::Follower || (last_term, last_index, Reverse(candidate)) > own {
+        let rank = |id| (self.succession.leader == Some(id), self.priority(id), Reverse(id));
+        let own = (self.log.last_term(), self.log.last(), rank(self.id()));
+        if self.role == Role::Follower || (last_term, last_index, rank(candidate)) > own {
             self.abandon_pre_vote();
-            self.election_deadline = end + self.jitter(self.config.election_timeout / 2);
+            if let Some(end) = self.succession_end() {
+                self.election_deadline = end + self.deference() + self.jitter(self.config.election_timeout / 2);
+            }
         }
     }
 

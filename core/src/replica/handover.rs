@@ -129,7 +129,8 @@ impl Replica {
     /// are short of disk space come last.
     pub(super) fn ranked_successors(&self) -> Vec<NodeId> {
         let mut successors: Vec<_> = self.raft.successors().collect();
-        successors.sort_by_key(|&(id, matched)| Reverse((self.pace.applied_by(id), matched, id)));
+        successors
+            .sort_by_key(|&(id, matched)| Reverse((self.pace.applied_by(id), self.raft.priority(id), matched, id)));
         successors.sort_by_key(|&(id, _)| self.space.has_reported(id));
         successors.into_iter().map(|(id, _)| id).collect()
     }

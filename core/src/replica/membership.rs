@@ -50,8 +50,8 @@ pub(super) struct Membership {
     applied_term: Term,
     /// The removed members that are no longer in any Raft configuration.
     removed: BTreeSet<NodeId>,
-    /// Whether [`Output::Removed`] has been emitted.
-    is_removal_reported: bool,
+    /// When [`Output::Removed`] was emitted.
+    removed_at: Option<Instant>,
 }
 
 impl Membership {
@@ -66,7 +66,7 @@ impl Membership {
             initial_members_term: None,
             applied_term: Term(0),
             removed: BTreeSet::new(),
-            is_removal_reported: false,
+            removed_at: None,
         }
     }
 
@@ -168,6 +168,9 @@ impl Replica {
             }
         }
         self.note_removed_members(out);
+        if self.now >= self.removal_deadline() {
+            self.refuse_waiting(out);
+        }
     }
 
     /// Reports the removed members that are no longer in any Raft configuration, so that the driver stops sending to
@@ -260,9 +263,24 @@ impl Replica {
     /// Emits [`Output::Removed`], at most once. This member learns of its removal from [`PeerMessage::Removed`] or from
     /// its own log.
     pub(super) fn on_removed(&mut self, out: &mut Vec<Output>) {
-        if !core::mem::replace(&mut self.membership.is_removal_reported, true) {
+        if !self.is_removed() {
+            self.membership.removed_at = Some(self.now);
             out.push(Output::Removed);
         }
+    }
+
+    /// Returns whether this member knows that it was removed from the cluster.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_removed(&self) -> bool {
+        self.membership.removed_at.is_some()
+    }
+
+    /// Returns when a removed member fails the requests that still wait, because its peers no longer answer them. It first
+    /// has some time to apply the last entries, and it answers a membership change, which may be the removal itself.
+    pub(super) fn removal_deadline(&self) -> Instant {
+        let is_due = |_: &Instant| self.waiting.len() > 0 && self.membership.requested.is_empty();
+        self.membership.removed_at.filter(is_due).map_or(Instant::FAR, |at| at + self.config.raft.election_timeout / 4)
     }
 }
 

@@ -15,6 +15,8 @@ pub(super) struct WaitingRequests {
     deadlines: VecDeque<(Instant, RequestId)>,
     /// The time at which this member last lost its leader.
     leader_lost: Option<Instant>,
+    /// The time at which the stream to the leader last reopened.
+    reconnected: Option<Instant>,
 }
 
 impl WaitingRequests {
@@ -55,6 +57,10 @@ impl WaitingRequests {
         self.leader_lost = Some(now);
     }
 
+    pub(super) fn reconnected(&mut self, now: Instant) {
+        self.reconnected = Some(now);
+    }
+
     /// Removes the next request that has timed out, and returns it with the error for its client. The request's outcome
     /// is unknown.
     pub(super) fn remove_timed_out(&mut self, now: Instant, is_leader_known: bool) -> Option<(RequestId, Error)> {
@@ -68,6 +74,7 @@ impl WaitingRequests {
             self.arrived.remove(&id);
             let error = match self.leader_lost {
                 Some(lost) if lost >= arrived && is_leader_known => Error::TimeoutLeaderFailed,
+                _ if self.reconnected > Some(arrived) && is_leader_known => Error::TimeoutConnectionLost,
                 _ => Error::Timeout,
             };
             return Some((id, error));

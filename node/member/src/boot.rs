@@ -365,7 +365,7 @@ fn recover<S: Storage>(
     );
     let replica = if is_state_lost { replica.without_state() } else { replica };
     let replica = if options.begins_with_majority { replica.beginning_with_majority() } else { replica };
-    Ok(Started { wal, applier, replica, result })
+    Ok(Started { wal, applier, replica: replica.with_early_election(), result })
 }
 
 /// The error for entries that are `missing` between `log` and an applied state that ends at `applied`.

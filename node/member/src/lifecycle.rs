@@ -190,7 +190,7 @@ impl Lifecycle {
     /// Takes all steps that are due at `now`. Returns whether consensus has to transfer the leadership.
     pub(crate) fn advance(&mut self, now: Instant, replica: &Replica) -> bool {
         self.is_diverged = self.is_excluded || replica.is_diverged();
-        self.is_aside = replica.is_aside();
+        self.is_aside = replica.is_aside() || replica.is_removed();
         self.follow_leadership(now, replica);
         let handover_term = self.handover_term;
         while let Some(next) = self.next_step(now, replica) {

@@ -5,6 +5,8 @@
 pub mod inquiry;
 #[doc(hidden)]
 pub mod roster;
+#[doc(hidden)]
+pub mod stall;
 
 use std::time::Duration;
 

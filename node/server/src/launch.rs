@@ -270,6 +270,7 @@ fn dial_peers(
     let identity = peer::Identity { cluster, member, incarnation };
     let directory = Directory::new(identity, texts(&config.advertise_peer_urls), connector, metrics);
     directory.allow_duplex(peer_trust(config));
+    directory.set_election_timeout(config.election_timeout);
     let opened_streams = directory.opened_streams();
     if stage == Stage::Following {
         directory.dial_only_quorate();

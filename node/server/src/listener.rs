@@ -453,7 +453,7 @@ impl hyper::service::Service<hyper::Request<hyper::body::Incoming>> for Connecti
             request.extensions_mut().insert(name.clone());
         }
         if let Some(pulse) = &self.pulse {
-            request.extensions_mut().insert(Arc::clone(pulse));
+            request.extensions_mut().insert(pulse.sibling());
         }
         let is_http2 = request.version() == Version::HTTP_2;
         if !is_http2 && request.headers().contains_key(header::UPGRADE) {

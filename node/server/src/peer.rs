@@ -76,6 +76,16 @@ fn is_duplex(headers: &MetadataMap) -> bool {
     headers.contains_key(DUPLEX)
 }
 
+/// The header with the sender's election timeout, in milliseconds. Its sender also understands [`SPARE`].
+const ELECTION_TIMEOUT: &str = "quorate-election-timeout";
+
+fn announced_timeout(headers: &MetadataMap) -> Option<Duration> {
+    headers.get(ELECTION_TIMEOUT)?.to_str().ok()?.parse().ok().map(Duration::from_millis)
+}
+
+/// The frame with which a member keeps a stream alive that it does not use for other frames. No message is this short.
+const SPARE: &[u8; KEEP_ALIVE_BYTES] = &[0];
+
 /// The size with which a keep-alive counts in a queue, so that keep-alives cannot pile up.
 const KEEP_ALIVE_BYTES: usize = 1;
 
@@ -121,12 +131,12 @@ impl Lane {
         queue.batches.send(batch).is_ok()
     }
 
-    /// Queues an empty batch, unless another batch is waiting.
-    fn keep_alive(&self) {
+    /// Queues [`SPARE`] or an empty batch, unless another batch is waiting.
+    fn keep_alive(&self, is_spare: bool) {
         let queue = self.queue.lock().expect("no holder panics");
         if let Some(queue) = queue.as_ref().filter(|queue| queue.waiting_bytes.load(Ordering::Relaxed) == 0) {
             queue.waiting_bytes.fetch_add(KEEP_ALIVE_BYTES, Ordering::Relaxed);
-            let _ = queue.batches.send(Vec::new()); // The stream may have ended.
+            let _ = queue.batches.send(Vec::from_iter(is_spare.then_some(Bytes::from_static(SPARE)))); // The stream may have ended.
         }
     }
 

@@ -118,10 +118,17 @@ impl Connector {
     #[doc(hidden)]
     #[must_use]
     pub fn for_peers(mut self, election_timeout: Duration, source: Option<IpAddr>) -> Self {
-        const MARGIN: Duration = Duration::from_secs(1);
-        let timeout = election_timeout.max(MARGIN) + MARGIN;
+        let timeout = Self::peer_dial_timeout(election_timeout);
         (self.dialer.connect_timeout, self.dialer.source) = (timeout, source);
         Self { plain_proxy: ProxyVariable::Http, ..self.with_lookup_timeout(timeout) }
+    }
+
+    /// Returns the dial timeout of a member with this election timeout.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn peer_dial_timeout(election_timeout: Duration) -> Duration {
+        const MARGIN: Duration = Duration::from_secs(1);
+        election_timeout.max(MARGIN) + MARGIN
     }
 
     /// Waits at most `timeout` for the addresses of a host name.

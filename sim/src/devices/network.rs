@@ -107,6 +107,15 @@ struct Link {
     free: [Nanos; 2],
     /// The bytes of all messages that were not lost.
     accepted_bytes: u64,
+    black_hole: Option<BlackHole>,
+}
+
+/// A path that drops large packets. A lane stops at its first large message, as a TCP connection does.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BlackHole {
+    pub(crate) bytes_max: usize,
+    /// Indexed by [`Lane`].
+    pub(crate) is_stuck: [bool; 2],
 }
 
 /// When a message is delivered.
@@ -147,6 +156,7 @@ impl Network {
             last: [0; 2],
             free: [0; 2],
             accepted_bytes: 0,
+            black_hole: None,
         };
         Self {
             members,
@@ -187,6 +197,12 @@ impl Network {
             return Deliveries { first: madsim_delay.map(|_| now + delay), second: None };
         }
         let lane = lane as usize;
+        if let Some(BlackHole { bytes_max, is_stuck }) = &mut link.black_hole {
+            is_stuck[lane] |= bytes > *bytes_max;
+            if is_stuck[lane] {
+                return Deliveries::default();
+            }
+        }
         let mut start = now;
         if quality.bandwidth > 0 {
             start = start.max(link.free[lane]);
@@ -206,6 +222,11 @@ impl Network {
             arrival
         };
         Deliveries { first: Some(arrival), second: twice.then_some(arrival + 1 + again) }
+    }
+
+    /// Returns the link's black hole, to set or change it.
+    pub(crate) fn black_hole(&mut self, from: usize, to: usize) -> &mut Option<BlackHole> {
+        &mut self.link(from, to).black_hole
     }
 
     /// Cuts the link. It is open again after as many calls of [`Network::heal`].
@@ -248,7 +269,7 @@ impl Network {
     /// longer delay later ones.
     pub fn reset(&mut self, quality: Quality) {
         for link in &mut self.links {
-            (link.cuts, link.last, link.free) = (0, [0; 2], [0; 2]);
+            (link.cuts, link.last, link.free, link.black_hole) = (0, [0; 2], [0; 2], None);
         }
         self.has_new_cuts = true;
         self.degradations.clear();

@@ -23,7 +23,8 @@ impl Env {
             // A stream closes after its last frame has arrived.
             let mut at = self.network.last_in_order(peer, member, Lane::Frames).max(now);
             let (epoch, has_dialled) = (self.machines[member].epoch, rng.chance(1, 2));
-            let half = Streams { has_dialled, has_accepted: !has_dialled, has_failed: rng.chance(1, 2) };
+            let half =
+                Streams { has_dialled, has_accepted: !has_dialled, has_failed: rng.chance(1, 2), ..Streams::DEAD };
             for (pause, streams) in [(0, Streams::OPEN), (0, half), (0, Streams::DEAD), (span, Streams::OPEN)] {
                 at = at.saturating_add(pause).saturating_add(1 + long_tail(rng, MILLI));
                 self.events.push(at, queue::NEMESIS, Event::Streams { member, epoch, peer: id, streams });

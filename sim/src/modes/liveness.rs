@@ -8,9 +8,11 @@
 //! | `bench.rs` | the cluster, and calls and waits with a deadline |
 //! | `services.rs` | one use of each service |
 //! | `lasting_faults.rs` | a faulty minority, and members that are all equally slow |
+//! | `black_hole.rs` | a leader whose links drop large packets |
 //! | `slow_links.rs` | transfers over links with little bandwidth |
 
 mod bench;
+mod black_hole;
 mod lasting_faults;
 mod services;
 mod slow_links;
@@ -44,6 +46,7 @@ pub fn run(seed: u64, has_log: bool) -> Report {
         0 => (lasting_faults::equally_slow, &[1, 2, 3, 3, 5]),
         1 => (slow_links::catch_up, &[3]),
         2 => (slow_links::large_writes, &[2, 3]),
+        3 => (black_hole::around_leader, &[3, 3, 5]),
         _ => (lasting_faults::faulty_minority, &[3, 3, 3, 4, 5, 5, 7]),
     };
     on_own_thread(move || {

@@ -98,7 +98,7 @@ impl Starvation {
     /// # Errors
     /// The request timed out, although it arrived more than `ROUNDS` rounds ago.
     pub fn check_failure(&self, member: usize, id: RequestId, error: &Error) -> Verdict {
-        let is_timeout = matches!(error, Error::Timeout | Error::TimeoutLeaderFailed);
+        let is_timeout = matches!(error, Error::Timeout | Error::TimeoutLeaderFailed | Error::TimeoutConnectionLost);
         match self.members.get(&member).and_then(Rounds::long_ago) {
             Some((since, before)) if is_timeout && id <= before => {
                 let text =

@@ -63,7 +63,7 @@ pub struct Gate {
     pub(super) leadership: Leadership,
     /// The member's state is wrong or lost, or the cluster has excluded this incarnation.
     pub(super) is_diverged: bool,
-    /// The member has stepped aside for lack of disk space, so its state does not advance.
+    /// The member has stepped aside for lack of disk space or was removed, so its state does not advance.
     pub(super) is_aside: bool,
 }
 

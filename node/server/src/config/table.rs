@@ -355,7 +355,7 @@ pub(crate) const GROUPS: &[Group] = &[
             "etcd's feature gates, as `NAME=true,NAME=false`. Unknown gates are refused, and known gates are \
              ignored, except for `SetMemberLocalAddr`."),
         ignored("initial-election-tick-advance", Bool, "true",
-            "Ignored, because a new cluster holds its first election immediately."),
+            "Ignored, because a member always shortens its first wait for a leader."),
         ignored("max-snapshots", Uint, "5",
             "Ignored, because the data directory has no snapshot files. etcd has deprecated this flag."),
         ignored("max-wals", Uint, "5",

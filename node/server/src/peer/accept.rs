@@ -13,14 +13,16 @@ use quorate_core::replica::io::Request::ReadIndex;
 use quorate_core::rows::Rows;
 use quorate_member::peer::inquiry;
 use quorate_member::service::cluster;
+use tonic::body::Body;
 use tonic::{Request, Response, Status, Streaming};
+use tower::ServiceExt as _;
 use tracing::warn;
 
 use super::dial::Kind;
 use super::outgoing::Outgoing;
 use super::presence::Side;
 use super::routes::Route;
-use super::{Directory, HelloError, Lane, MESSAGE_BYTES_MAX, Refusal, etcd, is_duplex, mark_duplex};
+use super::{Directory, HelloError, Lane, MESSAGE_BYTES_MAX, Refusal, announced_timeout, etcd, is_duplex, mark_duplex};
 use crate::grpc::Server;
 use crate::http;
 use crate::listener::fallback::{self, get};
@@ -38,7 +40,11 @@ pub fn router<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, director
     let streams = Streams { server: Arc::clone(server), directory: Arc::clone(directory) };
     let service = PeerServer::new(streams)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(MESSAGE_BYTES_MAX);
+        .max_encoding_message_size(MESSAGE_BYTES_MAX)
+        .map_request(|request: axum::extract::Request| {
+            let pulse = request.extensions().get::<Arc<Pulse>>().cloned().unwrap_or_default();
+            request.map(|body| pulse.watch_body(Body::new(body)))
+        });
     let (server, migration) = (Arc::clone(server), Arc::clone(&server.migration));
     Router::new()
         .route_service("/quorate.peer.v1.Peer/Exchange", service.clone())
@@ -112,6 +118,7 @@ impl<S: Rows + Send + Sync + 'static> Streams<S> {
         let (address, has_tls) =
             (connection.map(|it| it.address.to_string()), connection.is_some_and(|it| it.is_secure));
         let pulse = request.extensions().get::<Arc<Pulse>>().filter(|_| is_duplex(request.metadata())).cloned();
+        let timeout = announced_timeout(request.metadata());
         let mut incoming = request.into_inner();
         let hello = self.directory.identity().check(super::in_time(incoming.message()).await?);
         if let Err(HelloError::Member { wanted, .. }) = &hello {
@@ -130,19 +137,22 @@ impl<S: Rows + Send + Sync + 'static> Streams<S> {
             warn!(address, reason, "refused a peer's stream");
             Status::failed_precondition(reason)
         })?;
-        let open = self.directory.presence().open(from, Side::Accepted);
+        let open = self.directory.presence().open(from, Side::Accepted, timeout);
         self.server.member.peer_connected(from);
         let hello = self.directory.identity().hello(from, &self.directory.urls());
         let (lane, directory) = (Arc::<Lane>::default(), Arc::clone(&self.directory));
         let mut response = Response::new(Outgoing::open(&lane, hello).map(Ok).boxed());
-        if pulse.is_some() && directory.note_accepted(from, kind, Route::new(Arc::clone(&lane), pulse, has_tls)) {
+        directory.announce_timeout(response.metadata_mut());
+        let route = Route::new(Arc::clone(&lane), pulse.clone(), has_tls).marking_spare(timeout.is_some());
+        if directory.note_accepted(from, kind, route) && pulse.is_some() {
             mark_duplex(response.metadata_mut());
         }
+        let pulse = pulse.unwrap_or_default();
         tokio::spawn(async move {
             // Any error ends the stream; the peer dials again.
             while let Ok(Some(pb::Message { message: Some(message) })) = incoming.message().await {
                 let pb::message::Message::Frames(pb::Frames { frames }) = message else { break };
-                if directory.deliver(from, frames, &received).is_err() {
+                if directory.deliver(from, frames, &pulse, &received).is_err() {
                     break; // It dials again, and then learns that it was removed.
                 }
             }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use axum::http;
 use hyper_util::rt::TokioIo;
 use quorate_api::quorate::peer::v1 as pb;
 use quorate_api::quorate::peer::v1::peer_client::PeerClient;
@@ -22,8 +23,10 @@ use super::outgoing::Outgoing;
 use super::presence::Side;
 use super::probe::probe;
 use super::routes::Route;
-use super::silence::SilenceLimit;
-use super::{CLUSTER_MISMATCH, Directory, Lane, MESSAGE_BYTES_MAX, REMOVED, in_time, is_duplex, mark_duplex};
+use super::silence::{SilenceLimit, TIMED_OUT};
+use super::{
+    CLUSTER_MISMATCH, Directory, Lane, MESSAGE_BYTES_MAX, REMOVED, announced_timeout, in_time, is_duplex, mark_duplex,
+};
 use crate::listener::Pulse;
 
 /// The bounds of the retry delay. It starts short because peers often start together.
@@ -121,10 +124,13 @@ impl Dial {
             Ok(channel) => channel,
             Err(error) => return chain(&error),
         };
-        let mut client = PeerClient::new(channel.clone())
+        let counted = Arc::clone(&pulse);
+        let watch = move |response: http::Response<_>| response.map(|body| counted.watch_body(body));
+        let mut client = PeerClient::new(channel.clone().map_response(watch))
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         let mut outgoing = Request::new(Outgoing::open(lane, identity.hello(to, &directory.urls())));
+        directory.announce_timeout(outgoing.metadata_mut());
         let offers_duplex = directory.trust().is_some_and(|trust| trust.receives_from(url));
         if offers_duplex {
             mark_duplex(outgoing.metadata_mut());
@@ -133,8 +139,12 @@ impl Dial {
             Kind::Urgent => in_time(client.exchange(outgoing)).await,
             Kind::Bulk => in_time(client.snapshot(outgoing)).await,
         };
-        let (is_duplex, mut incoming) = match answer {
-            Ok(answer) => (offers_duplex && is_duplex(answer.metadata()), answer.into_inner()),
+        let (is_duplex, timeout, mut incoming) = match answer {
+            Ok(answer) => (
+                offers_duplex && is_duplex(answer.metadata()),
+                announced_timeout(answer.metadata()),
+                answer.into_inner(),
+            ),
             Err(status) => {
                 lane.close();
                 return status.message().to_owned();
@@ -143,12 +153,9 @@ impl Dial {
         let end = match in_time(incoming.message()).await.map(|first| identity.check(first)) {
             Ok(Ok((peer, _))) if peer == to => {
                 *opened = Some(Instant::now());
-                let _open = directory.presence().open(to, Side::Dialled);
-                directory.note_dialled(
-                    to,
-                    *kind,
-                    Route::new(Arc::clone(lane), is_duplex.then_some(pulse), url.is_secure()),
-                );
+                let _open = directory.presence().open(to, Side::Dialled, timeout);
+                let route = Route::new(Arc::clone(lane), is_duplex.then(|| Arc::clone(&pulse)), url.is_secure());
+                directory.note_dialled(to, *kind, route.marking_spare(timeout.is_some()));
                 if *kind == Kind::Urgent {
                     directory.note_dial_result(to, None);
                     info!(peer = format!("{:x}", to.0), url = url.to_string(), "opened the stream to a peer");
@@ -162,7 +169,8 @@ impl Dial {
                     );
                 }
                 tokio::select! {
-                    end = self.receive(incoming, is_duplex) => end,
+                    end = self.receive(incoming, &pulse, is_duplex) => end,
+                    () = pulse.dead() => TIMED_OUT.to_owned(),
                     never = probe(channel, |time| directory.note_round_trip(to, time)), if *kind == Kind::Urgent => match never {},
                 }
             }
@@ -176,13 +184,13 @@ impl Dial {
     }
 
     /// Passes the peer's frames to the member until the stream ends, and returns the reason.
-    async fn receive(&self, mut incoming: Streaming<pb::Message>, is_duplex: bool) -> String {
+    async fn receive(&self, mut incoming: Streaming<pb::Message>, pulse: &Pulse, is_duplex: bool) -> String {
         let received = self.directory.received_bytes(self.to);
         loop {
             match incoming.message().await.map(|next| next?.message) {
                 Ok(Some(pb::message::Message::Frames(pb::Frames { frames }))) if is_duplex => {
                     // The stream to a removed member stays open, because that member may need the last entries.
-                    let _ = self.directory.deliver(self.to, frames, &received);
+                    let _ = self.directory.deliver(self.to, frames, pulse, &received);
                 }
                 Ok(_) => return "the peer closed the stream".to_owned(),
                 Err(status) => return status.message().to_owned(),
@@ -224,7 +232,12 @@ async fn open_watched_channel(
     let first_silence = if url.is_secure() { silence.max(HANDSHAKE_TIMEOUT) } else { silence };
     let (url, connector) = target(url, connector);
     let connector = connector.map_response(move |stream: TokioIo<_>| {
-        TokioIo::new(SilenceLimit::new(pulse.watch(stream.into_inner()), first_silence, silence.max(SILENCE_MIN)))
+        TokioIo::new(SilenceLimit::new(
+            stream.into_inner(),
+            Arc::clone(&pulse),
+            first_silence,
+            silence.max(SILENCE_MIN),
+        ))
     });
     Endpoint::from_shared(url)?
         .http2_keep_alive_interval(PING_INTERVAL)

@@ -12,18 +12,21 @@ use quorate_core::request::Member;
 use quorate_core::store::Members;
 use quorate_member::driver::Frame;
 use quorate_member::peer::roster::Roster;
+use quorate_member::peer::stall::{Stall, TICKS_PER_DIAL_TIMEOUT};
 use quorate_member::url::Url;
 use quorate_tls::Connector;
 use tokio::runtime::Handle;
 use tokio::sync::{broadcast, watch};
 use tokio::task::AbortHandle;
+use tonic::metadata::MetadataMap;
 use tracing::{info, warn};
 
 use super::dial::{Dial, Kind};
 use super::presence::Presence;
 use super::round_trips::RoundTrips;
-use super::routes::{Route, Routes, TICKS_PER_DIAL_TIMEOUT};
-use super::{Identity, Lane, REMOVED, Refusal, Trust};
+use super::routes::{Route, Routes};
+use super::{ELECTION_TIMEOUT, Identity, Lane, REMOVED, Refusal, SPARE, Trust};
+use crate::listener::Pulse;
 use crate::telemetry::metrics::{Metrics, observe};
 
 /// How long the streams to a removed member stay open. The member may need the last entries to learn of its removal.
@@ -31,6 +34,9 @@ const CLOSE_DELAY: Duration = Duration::from_secs(5);
 
 /// How many announcements of opened streams may wait for a subscriber.
 const OPENED_MAX: usize = 64;
+
+/// The description of a stalled link.
+const STALLED: &str = "one connection has timed out while another works; check the network's MTU and packet loss";
 
 /// Passes a peer's frames to the member.
 type Receiver = Box<dyn Fn(NodeId, Vec<Bytes>) + Send + Sync>;
@@ -54,6 +60,7 @@ pub struct Directory {
     round_trips: Mutex<BTreeMap<NodeId, RoundTrips>>,
     /// Unless this is set, frames flow only from the dialling side.
     trust: OnceLock<Trust>,
+    election_timeout: OnceLock<Duration>,
     receiver: OnceLock<Receiver>,
     presence: Presence,
     /// The result of the latest attempt to dial each peer.
@@ -103,6 +110,7 @@ impl Directory {
             quorate_peers: watch::Sender::new(None),
             round_trips: Mutex::default(),
             trust: OnceLock::new(),
+            election_timeout: OnceLock::new(),
             receiver: OnceLock::new(),
             presence: Presence::default(),
             dials: Mutex::default(),
@@ -112,6 +120,17 @@ impl Directory {
     /// Makes the streams that are opened from now on duplex, as far as `trust` allows.
     pub(crate) fn allow_duplex(&self, trust: Trust) {
         self.trust.get_or_init(|| trust);
+    }
+
+    /// Sets the election timeout that this member announces to its peers.
+    pub(crate) fn set_election_timeout(&self, timeout: Duration) {
+        self.election_timeout.get_or_init(|| timeout);
+    }
+
+    pub(super) fn announce_timeout(&self, headers: &mut MetadataMap) {
+        if let Some(timeout) = self.election_timeout.get() {
+            headers.insert(ELECTION_TIMEOUT, u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX).into());
+        }
     }
 
     pub(super) fn trust(&self) -> Option<Trust> {
@@ -124,7 +143,14 @@ impl Directory {
     }
 
     /// Passes `frames` to the member, and counts their bytes in `received`. Fails if their sender was removed.
-    pub(super) fn deliver(&self, from: NodeId, frames: Vec<Bytes>, received: &IntCounter) -> Result<(), Refusal> {
+    pub(super) fn deliver(
+        &self,
+        from: NodeId,
+        mut frames: Vec<Bytes>,
+        pulse: &Pulse,
+        received: &IntCounter,
+    ) -> Result<(), Refusal> {
+        frames.extract_if(.., |frame| frame[..] == SPARE[..]).for_each(|_| pulse.note_spare());
         let Some(receiver) = self.receiver.get().filter(|_| !frames.is_empty()) else { return Ok(()) };
         if self.is_removed(from) {
             return Err(Refusal::Removed);
@@ -175,10 +201,20 @@ impl Directory {
     }
 
     async fn keep_choosing_routes(self: Arc<Self>, id: NodeId) {
+        let mut stall = Stall::default();
         loop {
-            tokio::time::sleep(self.connector.dial_timeout() / TICKS_PER_DIAL_TIMEOUT).await;
+            // Both members tick at the faster one's pace. Older builds do not, so their silence proves no stall.
+            let own = self.connector.dial_timeout();
+            let theirs = self.presence.election_timeout(id).map(Connector::peer_dial_timeout);
+            tokio::time::sleep(theirs.map_or(own, |theirs| theirs.min(own)) / TICKS_PER_DIAL_TIMEOUT).await;
             self.choose_route(id, Kind::Urgent);
             self.choose_route(id, Kind::Bulk);
+            let has_arrived = self.state().peers.get(&id).map(|peer| peer.routes.each_ref().map(Routes::is_receiving));
+            let is_stalled = stall.tick(has_arrived.unwrap_or_default()) && theirs.is_some();
+            if !self.presence.replace_stalled(id, is_stalled) && is_stalled {
+                let peer = format!("{:x}", id.0);
+                warn!(peer, reason = STALLED, "ignoring a peer");
+            }
         }
     }
 
@@ -270,10 +306,13 @@ impl Directory {
         self.dials.lock().expect("no holder panics").insert(id, failure);
     }
 
-    /// Returns the members that have been dialled, each with the failure of the latest attempt.
+    /// Returns the members that have been dialled, each with the failure of the latest attempt or of a stalled link.
     pub(crate) fn dials(&self) -> BTreeMap<NodeId, Option<DialFailure>> {
         let mut dials = self.dials.lock().expect("no holder panics").clone();
         dials.retain(|id, _| !self.is_removed(*id));
+        for (id, failure) in dials.iter_mut().filter(|(id, _)| self.presence.is_stalled(**id)) {
+            *failure = self.urls_of(*id).into_iter().next().map(|url| (url, STALLED.to_owned()));
+        }
         dials
     }
 
@@ -403,7 +442,7 @@ impl Directory {
         self.opened.subscribe()
     }
 
-    /// Records a duplex stream that `id` has dialled. Returns false if this member sends nothing to `id`.
+    /// Records a stream that `id` has dialled. Returns false if this member sends nothing to `id`.
     pub(super) fn note_accepted(&self, id: NodeId, kind: Kind, route: Route) -> bool {
         self.state().peers.get_mut(&id).map(|peer| peer.routes[kind as usize].accepted.push(route)).is_some()
     }

@@ -89,7 +89,7 @@ mod tests {
         let lane = Lane::default();
         let mut outgoing = Outgoing { hello: None, ..Outgoing::open(&lane, pb::Message::default()) };
         for _ in 0..2 {
-            (0..3).for_each(|_| lane.keep_alive());
+            (0..3).for_each(|_| lane.keep_alive(false));
             assert_eq!(outgoing.queue.len(), 1);
             let message = outgoing.next().await.unwrap().message;
             assert_eq!(message, Some(pb::message::Message::Frames(pb::Frames::default())));

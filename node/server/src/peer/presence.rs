@@ -1,6 +1,7 @@
 //! Counts the open streams of each peer, from which consensus concludes that its leader's process has exited.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use quorate_core::NodeId;
 use quorate_core::raft::succession::Streams;
@@ -18,12 +19,19 @@ struct Counts {
     /// Indexed by [`Side`].
     open: [usize; 2],
     has_failed: bool,
+    is_stalled: bool,
+    election_timeout: Option<Duration>,
 }
 
 impl Counts {
     fn streams(self) -> Streams {
         let [has_dialled, has_accepted] = self.open.map(|count| count > 0);
-        Streams { has_dialled, has_accepted, has_failed: self.has_failed }
+        let Self { has_failed, is_stalled, election_timeout, .. } = self;
+        if has_dialled || has_accepted {
+            Streams { has_dialled, has_accepted, has_failed, is_stalled, election_timeout }
+        } else {
+            Streams { has_failed, ..Streams::DEAD }
+        }
     }
 }
 
@@ -41,10 +49,10 @@ pub(super) struct OpenStream {
 
 impl Presence {
     /// Records that the hello of `peer` has arrived on a new stream.
-    pub(super) fn open(&self, peer: NodeId, side: Side) -> OpenStream {
+    pub(super) fn open(&self, peer: NodeId, side: Side, election_timeout: Option<Duration>) -> OpenStream {
         self.change(peer, |counts| {
             counts.open[side as usize] += 1;
-            counts.has_failed = false;
+            (counts.has_failed, counts.election_timeout) = (false, election_timeout);
         });
         OpenStream { presence: self.clone(), peer, side }
     }
@@ -52,6 +60,21 @@ impl Presence {
     /// Records that an attempt to dial `peer` was refused, or closed before its hello.
     pub(super) fn note_failure(&self, peer: NodeId) {
         self.change(peer, |counts| counts.has_failed = true);
+    }
+
+    /// Returns the election timeout that `peer` has announced on its latest stream.
+    pub(super) fn election_timeout(&self, peer: NodeId) -> Option<Duration> {
+        self.0.borrow().get(&peer)?.election_timeout
+    }
+
+    pub(super) fn is_stalled(&self, peer: NodeId) -> bool {
+        self.0.borrow().get(&peer).is_some_and(|counts| counts.streams().is_stalled)
+    }
+
+    /// Records [`Streams::is_stalled`], and returns its previous value.
+    pub(super) fn replace_stalled(&self, peer: NodeId, mut is_stalled: bool) -> bool {
+        self.change(peer, |counts| std::mem::swap(&mut counts.is_stalled, &mut is_stalled));
+        is_stalled
     }
 
     fn change(&self, peer: NodeId, change: impl FnOnce(&mut Counts)) {

@@ -4,23 +4,26 @@
 //! sends on a duplex stream that the peer has dialled. Both sides of a duplex stream send at least one message per *tick*,
 //! so a stream on which nothing arrives is broken, not idle.
 //!
+//! The keep-alives also show which stream the peer uses for its frames, which
+//! [`quorate_member::peer::stall`] needs to know.
+//!
 //! Silence is counted in ticks instead of time, so that a member which was paused does not blame its connections.
 
 use std::sync::Arc;
 
+use quorate_member::peer::stall::DEAD_TICKS;
+
 use super::Lane;
 use crate::listener::Pulse;
 
-/// With the default election timeout, a tick lasts 143 ms.
-pub(super) const TICKS_PER_DIAL_TIMEOUT: u32 = 14;
 /// A stream is avoided once it has been silent for this many ticks longer than another. One more tick and two heartbeat
 /// intervals may pass without a message, and the sum must stay below the election timeout.
 const LAG_TICKS: u32 = 3;
 /// An accepted stream is not used during this many ticks, in which dialling usually succeeds too. A change of streams
 /// reorders frames, which makes a leader repeat entries.
 const WAIT_TICKS: u32 = 3;
-/// An accepted connection is closed after this many ticks of silence. `silence.rs` closes the dialled ones.
-const DEAD_TICKS: u32 = 35;
+/// A dialled connection is replaced after this many ticks of silence. etcd notices a dead one after 3.3 to 5 s.
+const REDIAL_TICKS: u32 = 25;
 
 /// A stream whose hellos have been exchanged.
 #[derive(Debug)]
@@ -29,6 +32,10 @@ pub(super) struct Route {
     /// `None` unless the stream is duplex.
     pulse: Option<Arc<Pulse>>,
     has_tls: bool,
+    /// Whether the peer understands [`super::SPARE`].
+    marks_spare: bool,
+    /// Whether bytes have arrived during the latest tick, and the peer uses this stream for its frames.
+    is_receiving: bool,
     /// The pulse's count at the latest tick.
     reads: u64,
     silent_ticks: u32,
@@ -37,14 +44,28 @@ pub(super) struct Route {
 
 impl Route {
     pub(super) fn new(lane: Arc<Lane>, pulse: Option<Arc<Pulse>>, has_tls: bool) -> Self {
-        Self { lane, pulse, has_tls, reads: 0, silent_ticks: 0, age_ticks: 0 }
+        Self { lane, pulse, has_tls, marks_spare: false, is_receiving: false, reads: 0, silent_ticks: 0, age_ticks: 0 }
     }
 
-    fn tick(&mut self) {
-        let Some(reads) = self.pulse.as_deref().map(Pulse::reads) else { return };
+    pub(super) fn marking_spare(self, marks_spare: bool) -> Self {
+        Self { marks_spare, ..self }
+    }
+
+    fn tick(&mut self, dead_ticks: u32) {
+        let Some(pulse) = &self.pulse else { return };
+        let reads = pulse.reads();
+        self.is_receiving = !pulse.take_spare() && reads != self.reads;
         self.silent_ticks = if reads == self.reads { self.silent_ticks.saturating_add(1) } else { 0 };
         (self.reads, self.age_ticks) = (reads, self.age_ticks.saturating_add(1));
-        self.lane.keep_alive();
+        if self.silent_ticks >= dead_ticks {
+            pulse.declare_dead();
+        }
+    }
+
+    fn keep_alive(&self, is_used: bool) {
+        if self.pulse.is_some() {
+            self.lane.keep_alive(self.marks_spare && !is_used);
+        }
     }
 }
 
@@ -52,7 +73,7 @@ impl Route {
 #[derive(Debug, Default)]
 pub(super) struct Routes {
     pub(super) dialled: Option<Route>,
-    /// The duplex streams that the peer has dialled, oldest first. All but one are usually about to time out.
+    /// The streams that the peer has dialled, oldest first. All but one are usually about to time out.
     pub(super) accepted: Vec<Route>,
     detour: Option<Arc<Lane>>,
 }
@@ -68,14 +89,19 @@ impl Routes {
         self.dialled.iter().chain(&self.accepted).any(|route| route.pulse.is_some())
     }
 
+    /// Returns whether the peer's frames could arrive during the latest tick. An accepted stream without keep-alives is
+    /// assumed to work.
+    pub(super) fn is_receiving(&self) -> bool {
+        self.dialled.as_ref().is_some_and(|route| route.is_receiving)
+            || self.accepted.iter().any(|route| route.is_receiving || route.pulse.is_none())
+    }
+
     /// Keeps the streams alive, and chooses among them. `is_trusted` decides whether an accepted stream with or without TLS
     /// may be used. Returns whether the choice has changed.
     pub(super) fn tick(&mut self, is_trusted: impl Fn(bool) -> bool) -> bool {
-        self.dialled.iter_mut().chain(&mut self.accepted).for_each(Route::tick);
-        for dead in self.accepted.extract_if(.., |route| route.silent_ticks >= DEAD_TICKS) {
-            dead.pulse.iter().for_each(|pulse| pulse.declare_dead());
-        }
-        self.accepted.retain(|route| route.lane.is_open());
+        self.dialled.iter_mut().for_each(|route| route.tick(REDIAL_TICKS));
+        self.accepted.iter_mut().for_each(|route| route.tick(DEAD_TICKS));
+        self.accepted.retain(|route| route.lane.is_open() && route.silent_ticks < DEAD_TICKS);
         self.dialled.take_if(|route| !route.lane.is_open());
 
         let mut usable =
@@ -89,6 +115,10 @@ impl Routes {
             _ => usable.find(|route| keeps_up(route)).map(|route| Arc::clone(&route.lane)),
         };
         let has_changed = detour.as_ref().map(Arc::as_ptr) != self.detour.as_ref().map(Arc::as_ptr);
+        self.dialled.iter().for_each(|route| route.keep_alive(detour.is_none()));
+        for route in &self.accepted {
+            route.keep_alive(detour.as_ref().is_some_and(|lane| Arc::ptr_eq(lane, &route.lane)));
+        }
         self.detour = detour;
         has_changed
     }
@@ -138,6 +168,27 @@ mod tests {
         assert_eq!(bench.run(3, &[2]), 2);
         assert_eq!(bench.run(1, &[0, 2]), 0);
         assert_eq!(bench.run(10, &[]), 0, "the peer itself is silent");
+    }
+
+    #[test]
+    fn a_silent_dialled_stream_is_closed() {
+        let mut bench = Bench::new();
+        for (ticks, is_dead) in [(24, false), (1, true)] {
+            bench.run(ticks, &[1]);
+            assert_eq!(bench.streams[0].1.is_dead(), is_dead);
+        }
+    }
+
+    #[test]
+    fn a_spare_stream_does_not_vouch_for_the_stream_in_use() {
+        let mut bench = Bench::new();
+        for (alive, is_receiving) in [(&[0, 1][..], true), (&[0], false)] {
+            bench.streams[0].1.note_spare();
+            bench.run(1, alive);
+            assert_eq!(bench.routes.is_receiving(), is_receiving);
+        }
+        bench.run(1, &[0]);
+        assert!(bench.routes.is_receiving(), "the peer has taken a detour");
     }
 
     #[test]

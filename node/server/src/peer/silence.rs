@@ -5,6 +5,7 @@
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -12,9 +13,15 @@ use quorate_tls::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
+use crate::listener::Pulse;
+
+/// The reason for closing a silent connection or stream.
+pub(super) const TIMED_OUT: &str = "timed out: the peer does not respond";
+
 /// A connection whose reads and writes fail once the peer has been silent for too long.
 pub(super) struct SilenceLimit {
     stream: Stream,
+    pulse: Arc<Pulse>,
     limit: Duration,
     timer: Pin<Box<Sleep>>,
     /// Whether the latest write had to wait.
@@ -23,17 +30,20 @@ pub(super) struct SilenceLimit {
 
 impl SilenceLimit {
     /// Allows `first_limit` until the first sign of life, and `limit` between the later ones.
-    pub(super) fn new(stream: Stream, first_limit: Duration, limit: Duration) -> Self {
-        Self { stream, limit, timer: Box::pin(sleep(first_limit)), is_full: false }
+    pub(super) fn new(stream: Stream, pulse: Arc<Pulse>, first_limit: Duration, limit: Duration) -> Self {
+        Self { stream, pulse, limit, timer: Box::pin(sleep(first_limit)), is_full: false }
     }
 
     fn restart_timer(&mut self) {
-        self.timer.as_mut().reset(Instant::now() + self.limit);
+        // A proxy may answer pings forever, while unsent data keeps a dead stream from closing.
+        if !self.pulse.is_dead() {
+            self.timer.as_mut().reset(Instant::now() + self.limit);
+        }
     }
 
     fn poll_timeout<T>(&mut self, context: &mut Context<'_>) -> Poll<io::Result<T>> {
         ready!(self.timer.as_mut().poll(context));
-        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "timed out: the peer does not respond")))
+        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, TIMED_OUT)))
     }
 
     fn poll_output<T>(
@@ -104,7 +114,7 @@ mod tests {
     async fn only_received_bytes_and_a_draining_socket_are_signs_of_life() {
         for peer_reads in [false, true] {
             let (near, mut far) = duplex(1);
-            let mut near = SilenceLimit::new(Box::new(near), Duration::ZERO, Duration::from_secs(3600));
+            let mut near = SilenceLimit::new(Box::new(near), Arc::default(), Duration::ZERO, Duration::from_secs(3600));
             near.write_u8(1).await.unwrap();
             assert_eq!(near.read_u8().await.unwrap_err().kind(), io::ErrorKind::TimedOut);
             assert_eq!(near.write_u8(2).await.unwrap_err().kind(), io::ErrorKind::TimedOut);

@@ -1,9 +1,10 @@
 //! Overloaded members and links.
 
 use quorate_core::error::Error;
+use quorate_core::raft::succession::Streams;
 use quorate_core::raft::{Body, Message};
 use quorate_core::replica::PeerMessage;
-use quorate_core::replica::io::{Output, Request};
+use quorate_core::replica::io::{Input, Output, Request};
 use quorate_core::rng::Rng;
 use quorate_core::{Incarnation, LogIndex, NodeId, Term};
 
@@ -92,6 +93,11 @@ pub(super) fn congest(rng: &mut Rng) -> Outcome {
     cluster.cut_off.clear();
     cluster.run(SECOND);
     same!("the detours after the follower has caught up", detours(&cluster, TWO), 0);
+    for (at, peer) in one_of(rng, &[[(TWO, ONE), (THREE, ONE)], [(ONE, TWO), (ONE, THREE)]]) {
+        cluster.step(at, Input::Streams { peer, streams: Streams { is_stalled: true, ..Streams::OPEN } });
+    }
+    cluster.run(3 * SECOND);
+    same!("whether a leader with stalled links is replaced", cluster.find_leader().is_some_and(|it| it != ONE), true);
     Ok(())
 }
 

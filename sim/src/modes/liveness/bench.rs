@@ -1,5 +1,6 @@
 //! A simulated cluster with the server's own limits, and calls and waits that fail the run at a deadline.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use quorate_jepsen::history::{Op, Response};
 use quorate_member::applier::Slices;
 use quorate_member::lifecycle::Phase;
 
+use super::black_hole::Transport;
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::devices::trace::Kind;
 use crate::env::member::Process;
@@ -37,10 +39,8 @@ const STEP: Nanos = 50 * MILLI;
 /// The number of this mode's random stream among those of [`Stream::Schedule`].
 const STREAM: usize = 4_500;
 
-/// The client that makes the scenario's calls.
-const CALLER: usize = 0;
-/// The client that writes in the background.
-const WRITER: usize = 1;
+/// The client that writes in the background. Those with lower numbers make the scenario's calls.
+const WRITER: usize = 4;
 
 pub(super) struct Bench {
     pub(super) world: World,
@@ -54,9 +54,10 @@ pub(super) struct Bench {
     pub(super) write_pause: Option<Nanos>,
     /// When the last background write ended, or `None` while one is in flight.
     written: Option<Nanos>,
-    /// The end of the caller's call. The inner `None` is a timeout.
-    answer: Option<Option<Answer>>,
+    /// The end of each caller's call. `None` is a timeout.
+    answers: BTreeMap<usize, Option<Answer>>,
     puts: u64,
+    pub(super) transports: Vec<Transport>,
 }
 
 impl Bench {
@@ -90,7 +91,18 @@ impl Bench {
         let mut world = World::new(Arc::new(setup), Recording { log, ..Recording::default() });
         world.env.is_embedded = true;
         let (healthy, faults) = ((0..members).collect(), Vec::new());
-        Self { world, now: 0, rng, healthy, faults, write_pause: None, written: Some(0), answer: None, puts: 0 }
+        Self {
+            world,
+            now: 0,
+            rng,
+            healthy,
+            faults,
+            write_pause: None,
+            written: Some(0),
+            answers: BTreeMap::new(),
+            puts: 0,
+            transports: Vec::new(),
+        }
     }
 
     /// Waits until all members serve.
@@ -136,10 +148,11 @@ impl Bench {
     fn step(&mut self) -> Verdict {
         self.now += STEP;
         self.world.advance(self.now)?;
+        self.transports.iter_mut().for_each(|transport| transport.advance(&mut self.world.env, self.now));
         for (client, answer) in self.world.take_answers() {
             match client {
                 WRITER => self.written = Some(self.now),
-                _ => self.answer = Some(answer),
+                _ => _ = self.answers.insert(client, answer),
             }
         }
         if self.written.take_if(|at| self.write_pause.is_some_and(|pause| self.now >= *at + pause)).is_some() {
@@ -167,8 +180,18 @@ impl Bench {
 
     /// Makes one call, and returns its reply if it succeeds.
     pub(super) fn call(&mut self, member: usize, request: RequestKind) -> Result<Option<Bytes>, Violation> {
-        self.world.send_external_request(self.now, CALLER, member, request, CALL_TIMEOUT);
-        Ok(self.retry("a call", 2 * CALL_TIMEOUT, |it| Ok(it.answer.take()))?.and_then(Result::ok))
+        Ok(self.call_all(vec![(member, request)])?.remove(0))
+    }
+
+    /// Makes calls to several members at once, and returns the reply of each call that succeeds.
+    pub(super) fn call_all(&mut self, calls: Vec<(usize, RequestKind)>) -> Result<Vec<Option<Bytes>>, Violation> {
+        let count = calls.len();
+        assert!(count <= WRITER, "{count} calls need more clients");
+        for (client, (member, request)) in calls.into_iter().enumerate() {
+            self.world.send_external_request(self.now, client, member, request, CALL_TIMEOUT);
+        }
+        self.retry("a call", 2 * CALL_TIMEOUT, |it| Ok((it.answers.len() == count).then_some(())))?;
+        Ok(std::mem::take(&mut self.answers).into_values().map(|answer| answer?.ok()).collect())
     }
 
     /// Sends the operations that `next` returns until one succeeds.

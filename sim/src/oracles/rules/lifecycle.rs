@@ -63,10 +63,10 @@ impl Lifecycle {
             self.handover = Some((status.term, now));
         }
         let ending = gate.interruption(StreamKind::Endless, true);
-        if replica.is_diverged() || replica.is_aside() || gate.phase() >= Phase::Closing {
+        if replica.is_diverged() || replica.is_aside() || replica.is_removed() || gate.phase() >= Phase::Closing {
             return require(
                 !gate.is_healthy() && ending == Some(Error::Stopped),
-                "a member that is diverged, aside or closing ends its streams",
+                "a member that is diverged, aside, removed or closing ends its streams",
             );
         }
         if gate.phase() != Phase::Serving {

@@ -40,14 +40,17 @@ enum Grant {
     None,
     PreVote,
     Vote,
+    /// The member has granted a pre-vote, but refuses the vote because of its log.
+    Withdrawn,
 }
 
 impl Election {
     pub(super) fn check(&mut self, step: &Step<'_>, owed: &mut Durability) -> Check {
         let Step { before, after, .. } = step;
         let is_started = std::mem::replace(&mut self.is_started, true);
-        let has_leader = before.role == Role::Leader || self.succession.has_leader(step);
-        let ignores_votes = has_leader && !self.succession.expects_vote(step);
+        let has_leader =
+            before.role == Role::Leader || (self.succession.has_leader(step) && !self.succession.is_resignation(step));
+        let expects_vote = self.succession.expects_vote(step);
         let moved = self.succession.observe(step);
         require(
             step.raft.leader_timeout() == self.succession.timeout(step),
@@ -56,7 +59,7 @@ impl Election {
         if let Some((_, &Message { term, is_normal: true, body: Body::PreVote { last_index, last_term }, .. })) =
             step.received()
             && step.is_normal()
-            && term >= before.term
+            && term >= after.term
             && self.is_recent(step, last_term, last_index)
         {
             self.succession.observe_grant(step);
@@ -82,10 +85,13 @@ impl Election {
         // If a timer and a message share a step, the state in which the message was handled is unknown.
         if !step.is_timer_due() {
             let grant = step.received().map_or(Ok(Grant::None), |(from, message)| {
-                self.check_message(step, from, message, (has_leader, ignores_votes), owed)
+                self.check_message(step, from, message, (has_leader, expects_vote), owed)
             })?;
             self.check_timer(step, campaigns, grant, moved)?;
-        } else if is_started && before.role != Role::Leader && matches!(step.input, Input::Wake) {
+        } else if is_started
+            && (before.role != Role::Leader || after.role != Role::Leader)
+            && matches!(step.input, Input::Wake)
+        {
             // A stream that opens in the same step ends the pre-vote again.
             if moved.is_none() {
                 self.check_timeout(step, owed)?;
@@ -150,7 +156,7 @@ impl Election {
             self.skipped += 1;
             require(
                 step.context.may_be_slow && self.skipped <= 3,
-                "a voter campaigns after its timeout, or after four if it is slow",
+                "a voter campaigns after its timeout or the loss of its quorum, or after four timeouts if it is slow",
             )?;
         }
         check_pre_vote(step, owed)
@@ -232,7 +238,7 @@ impl Election {
         step: &Step<'_>,
         from: NodeId,
         message: &Message,
-        (has_leader, ignores_votes): (bool, bool),
+        (has_leader, expects_vote): (bool, bool),
         owed: &mut Durability,
     ) -> Result<Grant, &'static str> {
         let Step { before, after, .. } = step;
@@ -261,11 +267,15 @@ impl Election {
                     "a pre-vote is granted if, and only if, no leader is heard and the log is up to date",
                 );
             }
-            Body::Vote { transfer: false, .. } if is_later && ignores_votes => term = before.term,
+            Body::Vote { transfer: false, .. } if is_later && has_leader && !expects_vote => term = before.term,
             Body::Vote { last_index, last_term, .. } => {
                 let is_free = is_later || before.vote.map_or(before.leader.is_none(), |vote| vote == from);
                 let granted = !is_stale && is_free && is_recent(last_term, last_index);
-                grant = if granted { Grant::Vote } else { Grant::None };
+                if granted {
+                    grant = Grant::Vote;
+                } else if expects_vote && !is_stale && is_free {
+                    grant = Grant::Withdrawn;
+                }
                 let reply = Body::VoteReply { to: message.incarnation, granted };
                 owed.expect(
                     step,
@@ -316,7 +326,13 @@ impl Election {
             // A sole voter can begin and end an election within one step, which is not counted.
             let is_in_time = left < 2 * timeout || after.config.voters.len() == 1;
             require(left >= timeout && is_in_time, "a candidate's timeout doubles in its third and fourth elections")
-        } else if let Some(allowed) = moved {
+        } else if grant == Grant::Withdrawn {
+            let pause = settings.heartbeat + self.succession.deference(step);
+            require(
+                (pause..pause + settings.heartbeat / 4).contains(&left),
+                "a member soon replaces a candidate whose log has become outdated since its pre-vote",
+            )
+        } else if let Some(allowed) = moved.filter(|_| grant != Grant::PreVote) {
             require(
                 allowed.contains(&step.raft.deadline()) && after.role == Role::Follower,
                 "a member campaigns soon after its leader is lost, and not before",
@@ -327,7 +343,10 @@ impl Election {
                 Some(allowed) => role == Role::Follower && allowed.contains(&deadline),
                 None => (role, deadline) == (before.role, before.deadline),
             };
-            require(is_right, "a member yields only in a succession, and unless it is the preferred pre-candidate")
+            require(
+                is_right,
+                "a member yields unless it is the preferred pre-candidate, and waits only in a succession",
+            )
         } else if step.restarts_campaign() && after.role == Role::PreCandidate {
             if self.succession.end(step).is_some() {
                 return require(left == settings.heartbeat / 4, "a pre-vote is repeated quickly during a succession");

@@ -145,6 +145,12 @@ impl Leader {
             if !self.has_lost_quorum(step) {
                 require(is_removed(step), "a leader steps down only for a later term, a lost quorum or its removal")?;
                 require(told_to_campaign(step).is_some(), "a removed leader tells a voter to campaign")?;
+                let announces =
+                    |body: &Body| matches!(body, Body::Commit { commit } if *commit >= step.raft.config_index());
+                require(
+                    !step.sent().any(|(_, message)| announces(&message.body)),
+                    "a removed leader leaves it to its successor to announce the removal",
+                )?;
             }
         }
         self.reads.check_step_down(step)

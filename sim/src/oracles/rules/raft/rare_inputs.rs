@@ -120,15 +120,22 @@ impl Trial {
         };
         let (term, last_index) = (status.term, status.last);
         let last_term = term_at(&self.raft, last_index).unwrap_or_default();
-        [leader, other.0].into_iter().try_for_each(|peer| self.report(peer, Streams::OPEN))?;
+        for peer in [leader, other.0] {
+            let election_timeout = Some(self.rules.settings.election_timeout * (1 + rng.below(3) as u32) / 2);
+            self.report(peer, Streams { election_timeout, ..Streams::OPEN })?;
+            self.report(peer, Streams { election_timeout, is_stalled: rng.chance(1, 4), ..Streams::OPEN })?;
+        }
         for _ in 0..8 {
             let peer = if rng.chance(3, 4) { leader } else { other.0 };
             let [has_dialled, has_accepted, has_failed] = [(); 3].map(|()| rng.chance(1, 2));
             match rng.below(8) {
                 0 | 1 => self.report(peer, Streams::DEAD)?,
-                2 | 3 => self.report(peer, Streams { has_dialled, has_accepted, has_failed })?,
+                2 | 3 => self.report(peer, Streams { has_dialled, has_accepted, has_failed, ..Streams::DEAD })?,
                 4 => self.step(Input::PeerConnected { from: peer })?,
-                5 => self.receive(other, term, true, Body::PreVote { last_index, last_term })?,
+                5 => {
+                    let term = Term(term.0.saturating_sub(rng.chance(1, 4).into()));
+                    self.receive(other, term, true, Body::PreVote { last_index, last_term })?;
+                }
                 _ => {
                     self.now =
                         self.raft.deadline().clamp(self.now, self.now + self.rules.settings.election_timeout / 2);

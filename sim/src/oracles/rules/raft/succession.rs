@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::time::Duration;
 
 use quorate_core::raft::succession::Streams;
 use quorate_core::raft::{Body, Input, Role};
@@ -11,11 +12,15 @@ use super::step::Step;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Succession {
+    /// The member that is known to have won the term.
+    winner: Option<NodeId>,
     /// When the member last heard from the leader of its term.
     heard: Option<Instant>,
-    /// Since when the member has had a reason to suspect that leader.
+    /// When that leader has asked for a pre-vote since then.
+    resigned: Option<Instant>,
+    /// When a suspicion makes the member lose that leader.
     suspected: Option<Instant>,
-    /// When the member last granted a pre-vote during a succession of this term.
+    /// When the member last granted a pre-vote in this term.
     granted: Option<Instant>,
     streams: BTreeMap<NodeId, Streams>,
     /// The leader whose streams were open in both directions, and until when.
@@ -26,12 +31,34 @@ impl Succession {
     /// Returns the time from which the member must treat its leader as lost.
     fn lost(&self, step: &Step<'_>) -> Option<Instant> {
         let timeout = self.timeout(step)?;
-        Some(self.suspected.map_or(timeout, |at| timeout.min(at + step.settings.heartbeat / 2)))
+        Some(self.suspected.map_or(timeout, |at| timeout.min(at)))
     }
 
     /// Returns the time at which the leader is lost without a suspicion.
     pub(super) fn timeout(&self, step: &Step<'_>) -> Option<Instant> {
-        Some(self.heard? + step.settings.election_timeout)
+        Some(self.resigned.unwrap_or(self.heard? + step.settings.election_timeout))
+    }
+
+    fn timeout_of(&self, step: &Step<'_>, id: NodeId) -> Duration {
+        self.streams.get(&id).and_then(|it| it.election_timeout).unwrap_or(step.settings.election_timeout)
+    }
+
+    /// Returns the head start of the other possible successors whose election timeouts are shorter.
+    pub(super) fn deference(&self, step: &Step<'_>) -> Duration {
+        let timeouts = self.streams.iter().filter_map(|(id, it)| Some((id, it.election_timeout?)));
+        let rivals = timeouts.filter(|(id, _)| self.winner != Some(**id) && step.config.voters.contains_key(id));
+        rivals.map(|(_, it)| it).filter(|it| *it < step.settings.election_timeout).max().unwrap_or_default()
+    }
+
+    /// Returns whether the step shows that a leader which was not lost yet has stepped down.
+    pub(super) fn is_resignation(&self, step: &Step<'_>) -> bool {
+        step.received().is_some_and(|(from, message)| {
+            matches!(message.body, Body::PreVote { .. })
+                && (Some(from), message.is_normal, step.is_normal()) == (self.winner, true, true)
+                && message.term >= step.before.term
+                && self.has_leader(step)
+                && !step.context.follows_etcd
+        })
     }
 
     pub(super) fn expects_vote(&self, step: &Step<'_>) -> bool {
@@ -39,7 +66,9 @@ impl Succession {
     }
 
     pub(super) fn observe_grant(&mut self, step: &Step<'_>) {
-        self.granted = self.end(step).map(|_| step.now).or(self.granted);
+        if step.after.role != Role::Leader && !self.has_leader(step) && !step.context.follows_etcd {
+            self.granted = Some(step.now);
+        }
     }
 
     pub(super) fn has_leader(&self, step: &Step<'_>) -> bool {
@@ -55,10 +84,16 @@ impl Succession {
 
     /// Returns the allowed deadlines of a member that has granted a pre-vote in this step, if it must yield.
     pub(super) fn after_grant(&self, step: &Step<'_>) -> Option<Range<Instant>> {
-        let (end, (from, message)) = (self.end(step)?, step.received()?);
+        let (from, message) =
+            step.received().filter(|_| step.before.role != Role::Candidate && !step.context.follows_etcd)?;
         let Body::PreVote { last_index, last_term } = message.body else { return None };
-        let is_preferred = (last_term, last_index) > step.log_end() || from < step.own().0;
-        (step.before.role == Role::Follower || is_preferred).then(|| end..end + step.settings.election_timeout / 2)
+        let place = |id| (self.winner != Some(id), self.timeout_of(step, id), id);
+        let is_preferred = (last_term, last_index) > step.log_end() || place(from) < place(step.own().0);
+        let (start, spread) = match self.end(step) {
+            Some(end) => (end + self.deference(step), step.settings.election_timeout / 2),
+            None => (step.before.deadline, Duration::from_nanos(1)),
+        };
+        (step.before.role == Role::Follower || is_preferred).then(|| start..start + spread)
     }
 
     /// Returns the allowed deadlines if the step changes the time at which the leader is lost.
@@ -66,11 +101,14 @@ impl Succession {
         if step.after.term > step.before.term
             || (step.context.is_campaign_requested && step.after.role != Role::Follower)
         {
-            (self.heard, self.suspected, self.granted) = (None, None, None);
+            (self.heard, self.suspected, self.granted, self.winner) = (None, None, None, None);
         }
+        self.winner = step.after.leader.or(self.winner);
         let (earlier, is_heard) = (self.lost(step), step.leaders_message().is_some());
         if is_heard {
-            (self.heard, self.suspected) = (Some(step.now), None);
+            (self.heard, self.suspected, self.resigned) = (Some(step.now), None, None);
+        } else if self.is_resignation(step) {
+            self.resigned = Some(step.now);
         } else if matches!(step.input, Input::PeerConnected { .. }) {
             self.observe_opening(step);
         } else if let Some((peer, streams)) = step.before.streams {
@@ -78,12 +116,13 @@ impl Succession {
         }
         let spread =
             if step.context.follows_etcd { step.settings.election_timeout } else { step.settings.heartbeat / 4 };
-        self.lost(step).filter(|lost| is_heard || Some(*lost) != earlier).map(|lost| lost..lost + spread)
+        let start = self.lost(step).filter(|lost| is_heard || Some(*lost) != earlier)? + self.deference(step);
+        Some(start..start + spread)
     }
 
     fn observe_opening(&mut self, step: &Step<'_>) {
         self.two_way_until = None;
-        if self.heard.is_some_and(|at| step.now < at + step.settings.election_timeout) {
+        if self.timeout(step).is_some_and(|at| step.now < at) {
             self.suspected = None;
         }
     }
@@ -99,8 +138,14 @@ impl Succession {
             }
             let is_recent = |(id, at)| id == peer && step.now.since(at) < step.settings.election_timeout / 2;
             if is_open == [false; 2] && streams.has_failed && self.two_way_until.is_some_and(is_recent) {
-                self.suspected.get_or_insert(step.now);
+                self.suspect(step.now + step.settings.heartbeat / 2);
+            } else if streams.is_stalled {
+                self.suspect(step.now + self.timeout_of(step, peer));
             }
         }
+    }
+
+    fn suspect(&mut self, lost: Instant) {
+        self.suspected = Some(self.suspected.map_or(lost, |earlier| earlier.min(lost)));
     }
 }

@@ -83,7 +83,7 @@ impl Requests {
                     !is_forwarded && needed <= Some(step.replica.applied_index()),
                     "a follower answers a lease request after the leader, and from a state as recent",
                 )?,
-                Err(error @ (Error::Timeout | Error::TimeoutLeaderFailed))
+                Err(error @ (Error::Timeout | Error::TimeoutLeaderFailed | Error::TimeoutConnectionLost))
                     if step.now >= arrived + timeout && !step.is_leader_new =>
                 {
                     let has_failed = self.leader_lost >= Some(arrived) && step.replica.status().leader.is_some();
@@ -92,7 +92,7 @@ impl Requests {
                         "a timeout reports whether the leader was replaced",
                     )?;
                 }
-                Err(Error::TimeoutLeaderFailed) => {
+                Err(Error::TimeoutLeaderFailed | Error::TimeoutConnectionLost) => {
                     require(step.now >= arrived + timeout, "a request does not time out early")?
                 }
                 Err(_) => {}
