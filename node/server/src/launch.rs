@@ -394,6 +394,11 @@ impl Running {
         self.data_dir.mark_removed()
     }
 
+    /// Begins the stop of a member that cannot lead. Its streams to the peers stay open until [`Running::stop`].
+    pub(crate) fn drain_clients(&self) {
+        self.member.begin_stop(Duration::ZERO);
+    }
+
     /// Transfers leadership, waiting at most `handover_timeout` for a successor. Then sends GOAWAY, finishes the calls
     /// in flight, and syncs pending writes. [`quorate_member::lifecycle`] defines the order and the timeouts.
     pub fn stop(mut self, handover_timeout: Duration) -> Boxed<'static, ()> {

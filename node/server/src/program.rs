@@ -250,7 +250,9 @@ async fn until_end(config: &MemberConfig, mut running: Running, signals: &mut Si
             if let Err(error) = running.mark_removed() {
                 warn!(error = error.to_string(), "failed to mark the data directory as removed");
             }
-            tokio::time::sleep(REMOVED_DELAY).await;
+            // Clients and load balancers must move at once, but the last frames still have to reach the peers.
+            running.drain_clients();
+            let _ = tokio::time::timeout(REMOVED_DELAY, signals.next()).await;
             running.stop(handover_timeout(config.election_timeout)).await;
             return Some(End::Code(ExitCode::SUCCESS));
         }
