@@ -170,6 +170,7 @@ impl Replica {
         self.note_removed_members(out);
         if self.now >= self.removal_deadline() {
             self.refuse_waiting(out);
+            self.proposals.drop_timed_out();
         }
     }
 
