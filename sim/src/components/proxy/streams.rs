@@ -56,8 +56,8 @@ fn held_events(it: &mut Proxy, rng: &mut Rng) -> Outcome {
 fn fragments(it: &mut Proxy, rng: &mut Rng) -> Outcome {
     let fragment = rng.chance(1, 2);
     it.watch(1, pb::WatchCreateRequest { fragment, ..keys("a", 0) });
-    it.answer(pb::WatchResponse { events: [put(6).events, put(7).events].concat(), ..put(7) });
-    it.gives(if fragment { "1/0 k@6, 1/0 k@7" } else { "1/0 k@6" })?;
+    it.answer(pb::WatchResponse { events: [put(7).events, put(7).events].concat(), ..put(7) });
+    it.gives(if fragment { "1/0 k@7, 1/0 k@7" } else { "1/0 k@7" })?;
     let header = Some(pb::ResponseHeader { revision: 7, raft_term: 2, ..Default::default() });
     it.request(1, PROGRESS).answer(pb::WatchResponse { header, ..progress(7) }).gives("1/-1 progress 7 in term 2")
 }
