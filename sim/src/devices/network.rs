@@ -229,11 +229,6 @@ impl Network {
         &mut self.link(from, to).black_hole
     }
 
-    /// Returns whether a black hole has stopped a lane of the link.
-    pub(crate) fn is_stuck(&self, from: usize, to: usize) -> bool {
-        self.links[from * self.members + to].black_hole.is_some_and(|hole| hole.is_stuck.contains(&true))
-    }
-
     /// Cuts the link. It is open again after as many calls of [`Network::heal`].
     pub fn cut(&mut self, from: usize, to: usize) {
         self.link(from, to).cuts += 1;

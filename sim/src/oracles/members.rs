@@ -53,13 +53,8 @@ impl Oracles {
                     let is_sending = env.machine_of(sender).is_some_and(|it| env.network.busy_until(to, it) > soon);
                     // A read of old entries waits for a running sync. If that hangs, the `liveness` oracle requires a handover.
                     let is_reading = machine.next_sync.is_some() && raft.oldest_read_for_follower().is_some();
-                    // A link with a stuck lane counts as cut, so its replies ask for nothing.
-                    let is_cut = env.machine_of(sender).is_some_and(|it| env.network.is_stuck(it, to));
-                    let is_ready = !is_cut
-                        && !is_sending
-                        && !is_reading
-                        && !process.can_apply()
-                        && !machine.damage.is_unreliable();
+                    let is_ready =
+                        !is_sending && !is_reading && !process.can_apply() && !machine.damage.is_unreliable();
                     self.replication.check_message(now, (to, raft, is_ready), sender, message)?;
                 }
             }

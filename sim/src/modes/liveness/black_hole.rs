@@ -62,5 +62,11 @@ pub(super) fn around_leader(bench: &mut Bench) -> Verdict {
             it.healthy.clone().into_iter().map(|at| (at, request(Op::Put(it.put(&format!("large/{at}"), bytes)))));
         let puts = puts.collect();
         Ok(it.call_all(puts)?.iter().all(Option::is_some).then_some(()))
-    })
+    })?;
+    // The transports must report the end of their stalls, because they do not run during the final checks.
+    for Transport { from, to, .. } in &bench.transports {
+        *bench.world.env.network.black_hole(*from, *to) =
+            Some(BlackHole { bytes_max: usize::MAX, is_stuck: [false; 2] });
+    }
+    bench.sleep(SECOND)
 }
