@@ -103,6 +103,10 @@ impl Gate {
             (Phase::Starting, _) if self.is_diverged || self.is_aside => Admission::Refuse(Error::Stopped),
             (Phase::Starting, _) => Admission::Wait,
             (Phase::Leaving | Phase::Stopped, _) => Admission::Refuse(Error::Stopped),
+            // A removed leader never hears of its successor, although the cluster has one.
+            _ if wants_leader && self.is_aside && self.leadership != Leadership::Known => {
+                Admission::Refuse(Error::Stopped)
+            }
             (_, Leadership::Changing) if wants_leader => Admission::Wait,
             (_, Leadership::Missing | Leadership::Lost) if wants_leader => Admission::Refuse(Error::NoLeader),
             _ => Admission::Serve,
@@ -141,6 +145,14 @@ impl Gate {
 mod tests {
     use super::*;
     use crate::client::Outcome;
+
+    #[test]
+    fn a_removed_leader_does_not_claim_that_the_cluster_has_no_leader() {
+        for leadership in [Leadership::Changing, Leadership::Missing, Leadership::Lost] {
+            let gate = Gate { phase: Phase::Closing, leadership, is_diverged: false, is_aside: true };
+            assert_eq!(gate.admit(true), Admission::Refuse(Error::Stopped));
+        }
+    }
 
     #[test]
     fn clients_may_repeat_a_write_that_a_member_refuses_while_it_is_aside() {
