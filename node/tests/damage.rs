@@ -2,14 +2,14 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::cluster_client::ClusterClient;
 use quorate_api::quorate::peer::v1::MembersRequest;
 use quorate_api::quorate::peer::v1::peer_client::PeerClient;
 
-use crate::process::{Node, cluster, joiner, wait_for};
+use crate::process::{Node, add, cluster, joiner, wait_for};
 
 fn started(folder: &tempfile::TempDir, size: usize) -> Vec<Node> {
     let mut nodes = cluster(folder.path(), size);
@@ -46,21 +46,6 @@ async fn members(node: &Node) -> Vec<pb::Member> {
 
 async fn id_of(name: &str, by: &Node) -> u64 {
     members(by).await.iter().find(|member| member.name == name).expect("a member").id
-}
-
-/// Adds `node`, a voter, through `by`; the members then.
-async fn add(by: &Node, node: &mut Node) -> Vec<pb::Member> {
-    let request = pb::MemberAddRequest { peer_ur_ls: vec![node.peer_url()], is_learner: false };
-    let until = Instant::now() + Duration::from_secs(60);
-    let added = loop {
-        match ClusterClient::new(by.channel().await).member_add(request.clone()).await {
-            Ok(added) => break added.into_inner(),
-            Err(status) => assert!(Instant::now() < until, "{status}"),
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    };
-    node.joins(&added.members, added.member.as_ref().unwrap().id);
-    added.members
 }
 
 /// The number of voters of each active configuration, as `node` says.
@@ -163,11 +148,11 @@ async fn a_joined_member_goes_by_the_active_voters_and_not_by_the_member_list() 
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = started(&folder, 1);
     let (mut second, mut third) = (joiner(folder.path(), 2), joiner(folder.path(), 3));
-    add(&nodes[0], &mut second).await;
+    add(&nodes[0], &mut second, false).await;
     second.start();
     second.wait_ready(1);
     wait_for("it does not get its vote", &second, async || active_configs(&second).await == [2]).await;
-    let mut members = add(&nodes[0], &mut third).await;
+    let mut members = add(&nodes[0], &mut third, false).await.members;
     members.iter_mut().filter(|it| it.name.is_empty()).for_each(|it| it.name.clone_from(&third.name));
     put_before_last_sync(&second, "a-value-of-some-length").await;
     let id = id_of("m2", &nodes[0]).await;

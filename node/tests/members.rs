@@ -12,7 +12,7 @@ use quorate_member::service::Method as _;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::process::{self, Node, cluster, joiner};
+use crate::process::{self, Node, add, cluster, joiner};
 
 async fn client(node: &Node) -> ClusterClient<Channel> {
     ClusterClient::new(node.channel().await)
@@ -37,21 +37,6 @@ async fn list(node: &Node) -> Vec<pb::Member> {
 
 async fn id_of(name: &str, by: &Node) -> u64 {
     list(by).await.iter().find(|member| member.name == name).expect("a member").id
-}
-
-/// Adds `node` through `by`, as often as it takes until those added before have started.
-async fn add(by: &Node, node: &mut Node, is_learner: bool) -> pb::MemberAddResponse {
-    let request = pb::MemberAddRequest { peer_ur_ls: vec![node.peer_url()], is_learner };
-    let until = Instant::now() + Duration::from_secs(60);
-    let added = loop {
-        match client(by).await.member_add(request.clone()).await {
-            Ok(added) => break added.into_inner(),
-            Err(status) => assert!(Instant::now() < until, "{status}"),
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    };
-    node.joins(&added.members, added.member.as_ref().unwrap().id);
-    added
 }
 
 async fn remove(by: &Node, id: u64) -> Vec<pb::Member> {

@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use quorate_api::etcdserverpb as pb;
-use quorate_api::etcdserverpb::cluster_client::ClusterClient;
 use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
 use quorate_launcher::relay::Relay;
@@ -269,10 +268,7 @@ async fn large_values_are_served_by_all_members_after_a_restart_and_from_a_snaps
         nodes[0].kv().await.put(small).await.unwrap();
     }
     let mut joiner = process::joiner(folder.path(), 4);
-    let mut members = ClusterClient::new(nodes[0].channel().await);
-    let add = pb::MemberAddRequest { peer_ur_ls: vec![joiner.peer_url()], is_learner: false };
-    let added = members.member_add(add).await.unwrap().into_inner();
-    joiner.joins(&added.members, added.member.unwrap().id);
+    process::add(&nodes[0], &mut joiner, false).await;
     joiner.start();
     joiner.wait_ready(1);
     check(&joiner).await;

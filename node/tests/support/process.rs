@@ -360,3 +360,18 @@ pub(crate) fn unpack(archive: &str, into: &Path) {
     lzma_rs::xz_decompress(&mut BufReader::new(File::open(path).unwrap()), &mut bytes).unwrap();
     tar::Archive::new(bytes.as_slice()).unpack(into).unwrap();
 }
+
+/// Adds `node` through `by`. It retries, because a cluster refuses in the first seconds after a member has started.
+pub(crate) async fn add(by: &Node, node: &mut Node, is_learner: bool) -> pb::MemberAddResponse {
+    let request = pb::MemberAddRequest { peer_ur_ls: vec![node.peer_url()], is_learner };
+    let until = Instant::now() + Duration::from_secs(60);
+    let added = loop {
+        match pb::cluster_client::ClusterClient::new(by.channel().await).member_add(request.clone()).await {
+            Ok(added) => break added.into_inner(),
+            Err(status) => assert!(Instant::now() < until, "{status}"),
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    };
+    node.joins(&added.members, added.member.as_ref().unwrap().id);
+    added
+}
