@@ -78,6 +78,12 @@ enum Next {
 }
 
 impl Drills {
+    pub(crate) fn observe_bulk_frame(&mut self, frame: &bytes::Bytes) {
+        if let Some(Drill::Snapshot(drill)) = self.todo.front_mut() {
+            drill.observe_bulk_frame(frame);
+        }
+    }
+
     /// `member` has stored chunk number `sequence` of a snapshot.
     pub(crate) fn observe_chunk(&mut self, member: usize, sequence: u64) {
         if let Some(Drill::Snapshot(drill)) = self.todo.front_mut() {

@@ -68,6 +68,9 @@ impl Host<'_> {
                     sends_diverged_state = true;
                     continue;
                 }
+                if frame.bulk {
+                    self.final_phase.drills.observe_bulk_frame(&frame.bytes);
+                }
                 send_frame(self.env, self.oracles, &mut self.nemesis.late_frames, now, member, frame)?;
             }
         }

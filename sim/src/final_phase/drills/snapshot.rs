@@ -5,7 +5,12 @@
 //! guaranteed under every load. The drill stays within that limit. During the transfer it writes `catchup_bytes` plus
 //! as many bytes as the follower has stored. Afterwards it writes one entry for every two that the follower applies.
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
 use quorate_core::LogIndex;
+use quorate_core::format::codec;
+use quorate_core::replica::PeerMessage;
 
 use super::{Next, SHORT_LOG_ENTRIES};
 use crate::devices::time::Nanos;
@@ -34,6 +39,8 @@ pub(crate) struct SnapshotDrill {
     stage: Stage,
     /// How many snapshots the follower has begun to receive.
     snapshots: u64,
+    /// The size of the rows in each chunk that was sent, by its number. The leader adapts it to the link.
+    chunk_bytes: BTreeMap<u64, u64>,
     /// Writes since the stage began.
     writes: u64,
     /// The follower's stage and applied index when one of them last changed, and the time of that.
@@ -51,6 +58,13 @@ enum Stage {
 }
 
 impl SnapshotDrill {
+    pub(crate) fn observe_bulk_frame(&mut self, frame: &Bytes) {
+        if let Ok(PeerMessage::Snapshot(chunk)) = codec::decode(frame.clone()) {
+            let bytes = chunk.rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
+            self.chunk_bytes.insert(chunk.sequence, bytes);
+        }
+    }
+
     pub(crate) fn observe_chunk(&mut self, member: usize, sequence: u64) {
         if member == self.follower && !matches!(self.stage, Stage::Cut(_)) {
             self.stage = Stage::Receiving(sequence);
@@ -77,7 +91,6 @@ impl SnapshotDrill {
         let follower = self.follower;
         let Some(process) = &env.machines[follower].process else { return Ok(Next::Done) };
         let (applied, last) = (process.published().applied, process.replica().raft().status().last);
-        let chunk_bytes = env.setup.knobs.slices.chunk_bytes as u64;
         let value_bytes = (env.setup.knobs.slices.chunk_bytes / 4).min(1_000);
         let may_write = match self.stage {
             Stage::Cut(steps) => {
@@ -86,7 +99,8 @@ impl SnapshotDrill {
             }
             Stage::Receiving(chunks) => {
                 let written = self.writes * (value_bytes as u64 + ENTRY_OVERHEAD_BYTES);
-                written < env.setup.knobs.catchup_bytes() + chunks * chunk_bytes
+                let stored: u64 = self.chunk_bytes.range(..=chunks).map(|(_, bytes)| bytes).sum();
+                written < env.setup.knobs.catchup_bytes() + stored
             }
             Stage::Restored(index) => self.writes < 2 + applied.0.saturating_sub(index.0) / 2,
         };
@@ -123,7 +137,14 @@ pub(crate) fn plan_snapshot_drill(env: &Env, oracles: &Oracles) -> Option<Snapsh
     followers.retain(|member| *member != leader);
     (followers.len() >= 2 && env.setup.knobs.catchup_entries <= SHORT_LOG_ENTRIES).then(|| {
         let follower = pick(&mut stream(env.setup.seed, Stream::Drill, 1), &followers);
-        SnapshotDrill { follower, stage: Stage::Cut(0), snapshots: 0, writes: 0, last_progress: None }
+        SnapshotDrill {
+            follower,
+            stage: Stage::Cut(0),
+            snapshots: 0,
+            chunk_bytes: BTreeMap::new(),
+            writes: 0,
+            last_progress: None,
+        }
     })
 }
 
