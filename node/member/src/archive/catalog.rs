@@ -130,9 +130,13 @@ impl Timeline {
             }
             is_joined
         });
-        ranges.reverse();
-        ranges.dedup_by(|range, next| self.is_overtaken(range, next.first));
-        ranges.reverse();
+        let mut listed = Vec::from_iter(ranges.iter().rev().copied());
+        listed.dedup_by(|range, next| self.is_overtaken(range, next.first));
+        // Where objects are lost, the operator needs to know every state that remains.
+        let gaps = listed.windows(2).map(|pair| (pair[1].last, pair[0].first));
+        let losses = Vec::from_iter(gaps.filter(|(before, after)| !self.is_known_gap(*before, *after)));
+        let is_in_loss = |index| losses.iter().any(|(before, after)| before.index < index && index < after.index);
+        ranges.retain(|range| listed.contains(range) || is_in_loss(range.first.index));
         ranges
     }
 
@@ -293,5 +297,9 @@ mod tests {
         assert_eq!(ranges(&timeline), [(7, 9)]);
         assert_eq!(ranges(&timeline.without(|it| *it == base(2, 7))), [(4, 4)]);
         assert_eq!(ranges(&timeline.without(|it| *it == segment(2, 6, 7))), [(4, 4), (7, 9)]);
+
+        let older = Timeline::new(Id(0), names.into_iter().chain([base(1, 0), segment(1, 0, 1)]).collect());
+        assert_eq!(ranges(&older), [(0, 9)]);
+        assert_eq!(ranges(&older.without(|it| *it == segment(1, 0, 1))), [(0, 0), (4, 4), (7, 9)]);
     }
 }
