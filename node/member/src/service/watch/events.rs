@@ -3,6 +3,9 @@
 //! prost's message types own their keys and values. Building them would change reference counts that all watchers of an
 //! event contend for, which costs more than the encoding itself.
 
+use std::iter::Take;
+use std::vec::IntoIter;
+
 use bytes::{Buf as _, Bytes};
 use prost::encoding::{WireType, encoded_len_varint};
 use quorate_api::mvccpb::event::EventType;
@@ -44,19 +47,19 @@ impl Envelope {
 
     /// Returns the number of bytes that [`Envelope::append`] appends.
     pub(super) fn length(&self, revision: Revision, events: &[Delivered]) -> usize {
-        let events: usize = events.iter().map(|event| delimited_length(message_length(event_fields(event)))).sum();
+        let events: usize = events.iter().map(|event| delimited_length(event_length(event))).sum();
         delimited_length(self.header_length(revision)) + self.bytes.len() - self.header_end + events
     }
 
     /// Appends a `WatchResponse`. Each event is freed once it is encoded, so a large response is in memory only once.
-    pub(super) fn append(&self, revision: Revision, events: impl Iterator<Item = Delivered>, buffer: &mut Vec<u8>) {
+    pub(super) fn append(&self, revision: Revision, events: Take<&mut IntoIter<Delivered>>, buffer: &mut Vec<u8>) {
         append_length(HEADER, self.header_length(revision), buffer);
         buffer.extend_from_slice(&self.bytes[..self.revision_at]);
         append_number(REVISION, revision.0.cast_unsigned(), buffer);
         buffer.extend_from_slice(&self.bytes[self.revision_at..]);
         for event in events {
-            append_length(EVENTS, message_length(event_fields(&event)), buffer);
-            append_message(event_fields(&event), buffer);
+            append_length(EVENTS, event_length(&event), buffer);
+            append_event(&event, buffer);
         }
     }
 
@@ -67,74 +70,73 @@ impl Envelope {
 
 /// Encodes each event. The results are slices of one allocation.
 pub(super) fn encode(events: &[Delivered]) -> Vec<Bytes> {
-    let lengths: Vec<usize> = events.iter().map(|event| message_length(event_fields(event))).collect();
+    let lengths: Vec<usize> = events.iter().map(event_length).collect();
     let mut buffer = Vec::with_capacity(lengths.iter().sum());
-    events.iter().for_each(|event| append_message(event_fields(event), &mut buffer));
+    events.iter().for_each(|event| append_event(event, &mut buffer));
     let mut buffer = Bytes::from(buffer);
     lengths.into_iter().map(|length| buffer.copy_to_bytes(length)).collect()
 }
 
-/// A field's value. All field numbers are below 16, so each key takes one byte.
-#[derive(Clone, Copy)]
-enum Field<'a> {
-    Number(i64),
-    Bytes(&'a [u8]),
-    Pair(Option<&'a KeyValue>),
+fn event_length(Delivered { event, prev_kv }: &Delivered) -> usize {
+    let previous = prev_kv.as_deref().map_or(0, |kv| delimited_length(pair_length(kv)));
+    number_length(event_type(event.deleted)) + delimited_length(pair_length(&event.kv)) + previous
 }
 
-/// Returns the fields of `mvccpb.Event`, in the order of their numbers.
-fn event_fields(Delivered { event, prev_kv }: &Delivered) -> [Field<'_>; 3] {
-    let kind = if event.deleted { EventType::Delete } else { EventType::Put };
-    [Field::Number(kind as i64), Field::Pair(Some(&event.kv)), Field::Pair(prev_kv.as_deref())]
+/// Appends the fields of an `mvccpb.Event`.
+fn append_event(Delivered { event, prev_kv }: &Delivered, buffer: &mut Vec<u8>) {
+    append_number(1, event_type(event.deleted), buffer);
+    append_pair(2, &event.kv, buffer);
+    if let Some(kv) = prev_kv {
+        append_pair(3, kv, buffer);
+    }
 }
 
-/// Returns the fields of `mvccpb.KeyValue`, in the order of their numbers.
-fn pair_fields(kv: &KeyValue) -> [Field<'_>; 6] {
-    [
-        Field::Bytes(&kv.key),
-        Field::Number(kv.create_revision.0),
-        Field::Number(kv.mod_revision.0),
-        Field::Number(kv.version),
-        Field::Bytes(&kv.value),
-        Field::Number(kv.lease.map_or(0, |lease| lease.0)),
-    ]
+fn event_type(is_deleted: bool) -> u64 {
+    (if is_deleted { EventType::Delete } else { EventType::Put }) as u64
 }
 
-fn message_length<const N: usize>(fields: [Field<'_>; N]) -> usize {
-    let lengths = fields.map(|field| match field {
-        Field::Bytes([]) | Field::Pair(None) => 0,
-        Field::Number(number) => number_length(number.cast_unsigned()),
-        Field::Bytes(bytes) => delimited_length(bytes.len()),
-        Field::Pair(Some(kv)) => delimited_length(message_length(pair_fields(kv))),
-    });
-    lengths.iter().sum()
+fn pair_numbers(kv: &KeyValue) -> [u64; 4] {
+    [kv.create_revision.0, kv.mod_revision.0, kv.version, kv.lease.map_or(0, |lease| lease.0)].map(i64::cast_unsigned)
 }
 
+fn pair_length(kv: &KeyValue) -> usize {
+    let bytes_length = |bytes: &[u8]| if bytes.is_empty() { 0 } else { delimited_length(bytes.len()) };
+    bytes_length(&kv.key) + bytes_length(&kv.value) + pair_numbers(kv).into_iter().map(number_length).sum::<usize>()
+}
+
+/// Appends a field that holds an `mvccpb.KeyValue`.
+fn append_pair(tag: u8, kv: &KeyValue, buffer: &mut Vec<u8>) {
+    let [created, modified, version, lease] = pair_numbers(kv);
+    append_length(tag, pair_length(kv), buffer);
+    append_bytes(1, &kv.key, buffer);
+    append_number(2, created, buffer);
+    append_number(3, modified, buffer);
+    append_number(4, version, buffer);
+    append_bytes(5, &kv.value, buffer);
+    append_number(6, lease, buffer);
+}
+
+// All field numbers are below 16, so each field's key takes one byte.
+
+#[inline]
 fn number_length(number: u64) -> usize {
     if number == 0 { 0 } else { 1 + encoded_len_varint(number) }
 }
 
+#[inline]
 fn delimited_length(length: usize) -> usize {
     1 + encoded_len_varint(length as u64) + length
 }
 
-fn append_message<const N: usize>(fields: [Field<'_>; N], buffer: &mut Vec<u8>) {
-    for (tag, field) in (1..).zip(fields) {
-        match field {
-            Field::Bytes([]) | Field::Pair(None) => {}
-            Field::Number(number) => append_number(tag, number.cast_unsigned(), buffer),
-            Field::Bytes(bytes) => {
-                append_length(tag, bytes.len(), buffer);
-                buffer.extend_from_slice(bytes);
-            }
-            Field::Pair(Some(kv)) => {
-                append_length(tag, message_length(pair_fields(kv)), buffer);
-                append_message(pair_fields(kv), buffer);
-            }
-        }
+#[inline]
+fn append_bytes(tag: u8, bytes: &[u8], buffer: &mut Vec<u8>) {
+    if !bytes.is_empty() {
+        append_length(tag, bytes.len(), buffer);
+        buffer.extend_from_slice(bytes);
     }
 }
 
+#[inline]
 fn append_number(tag: u8, number: u64, buffer: &mut Vec<u8>) {
     if number != 0 {
         append_varint(tag, WireType::Varint, number, buffer);
@@ -142,10 +144,12 @@ fn append_number(tag: u8, number: u64, buffer: &mut Vec<u8>) {
 }
 
 /// Begins a field that holds a message or a byte string of this `length`.
+#[inline]
 fn append_length(tag: u8, length: usize, buffer: &mut Vec<u8>) {
     append_varint(tag, WireType::LengthDelimited, length as u64, buffer);
 }
 
+#[inline]
 fn append_varint(tag: u8, wire_type: WireType, mut number: u64, buffer: &mut Vec<u8>) {
     buffer.push(tag << 3 | wire_type as u8);
     while number >= 0x80 {
