@@ -63,6 +63,7 @@ impl<'a> Selection<'a> {
         if allowance.shortfall().is_some() {
             return (Vec::new(), false);
         }
+        let bytes = found.iter().map(|found| found.bytes(true)).sum();
         let mut pairs = self.pairs(found, allowance);
         if request.keys_only {
             // etcd serves keys-only ranges from its index, which does not store leases.
@@ -72,7 +73,7 @@ impl<'a> Selection<'a> {
                 kv.value = self.values.value_within(&kv.key, kv.mod_revision, *sub, allowance);
             }
         } else {
-            self.values.fill(&mut pairs, self.floor);
+            self.values.fill_in_jobs(&mut pairs, bytes, self.floor);
         }
         (pairs.into_iter().map(|(kv, _)| kv).collect(), more)
     }

@@ -8,7 +8,7 @@ use super::index::Meta;
 use super::rows::{self, Record};
 use super::{Event, RevisionEvents};
 use crate::request::KeyValue;
-use crate::rows::Rows;
+use crate::rows::{Rows, map_jobs};
 use crate::{Blob, Revision};
 
 /// A reader for the stored values at one point in time. Reads panic if a row of a retained revision is missing, because
@@ -44,6 +44,11 @@ const DELETED_REVISIONS_MAX: i64 = 256;
 const QUEUE_KEYS_MIN: usize = 8;
 /// A value below this size may be a small part of a much larger buffer of the backend, such as a block of a table.
 const SHARED_BYTES_MIN: usize = 16 << 10;
+/// A list is read by one job per this many bytes. A job costs a thread's start, and one block of each run of tables.
+const JOB_BYTES: u64 = 1 << 20;
+const JOBS_MAX: u64 = 4;
+/// A job copies this many pairs at a time, because the memory budget does not cover the copies.
+const COPIED_PAIRS_MAX: usize = 4096;
 
 /// Copies a small value, so that a reply does not keep the backend's buffer alive.
 pub(super) fn detach(value: Blob) -> Blob {
@@ -116,6 +121,25 @@ impl<'a> Values<'a> {
         self.rows.get(&rows::record(main, sub)).and_then(Record::decode)
     }
 
+    /// Like [`Values::fill`], but may read on several threads. `bytes` is the size of the pairs with their values.
+    pub(super) fn fill_in_jobs(&self, found: &mut [(KeyValue, u32)], bytes: u64, floor: Revision) {
+        let jobs = bytes.div_ceil(JOB_BYTES).min(JOBS_MAX) as usize;
+        if jobs < 2 || found.len() < jobs * SCAN_MIN || !found.is_sorted_by(|a, b| a.0.key <= b.0.key) {
+            return self.fill(found, floor);
+        }
+        let (parts, Self { recent, current, .. }) = (Vec::from_iter(found.chunks(found.len().div_ceil(jobs))), *self);
+        let values = map_jobs(self.rows, parts.len(), |rows, job| {
+            let mut values = Vec::with_capacity(parts[job].len());
+            for pairs in parts[job].chunks(COPIED_PAIRS_MAX) {
+                let mut pairs = pairs.to_vec();
+                Values { rows, recent, current }.fill(&mut pairs, floor);
+                values.extend(pairs.into_iter().map(|(kv, _)| kv.value));
+            }
+            values
+        });
+        found.iter_mut().zip(values.into_iter().flatten()).for_each(|((kv, _), value)| kv.value = value);
+    }
+
     /// Fills in the values of `found`, which may be in any order. `floor` is the compacted revision.
     pub(super) fn fill(&self, found: &mut [(KeyValue, u32)], floor: Revision) {
         let mut wanted: Vec<usize> = Vec::new();
@@ -139,10 +163,10 @@ impl<'a> Values<'a> {
     }
 
     /// Looks up the first values of `wanted` for as long as they are mostly in memory, if a scan would pass several old versions
-    /// of each. Returns the number of values read.
+    /// of each. Returns the number of values read. A few values are left to point reads, which fill the cache.
     fn read_resident(&self, found: &mut [(KeyValue, u32)], wanted: &[usize]) -> usize {
         let overwritten = wanted.iter().filter(|at| found[**at].0.version > SCANNED_VERSIONS_MAX).count();
-        if 2 * overwritten <= wanted.len() {
+        if wanted.len() < SCAN_MIN || 2 * overwritten <= wanted.len() {
             return 0;
         }
         let (mut row, mut misses) = (Vec::new(), 0);

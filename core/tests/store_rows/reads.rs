@@ -234,6 +234,32 @@ fn a_previous_value_does_not_enter_the_cache() {
 }
 
 #[test]
+fn a_get_of_an_overwritten_key_fills_the_cache() {
+    struct Cached<'a>(&'a MemRows);
+    impl Rows for Cached<'_> {
+        fn get(&self, key: &[u8]) -> Option<Blob> {
+            self.0.get(key)
+        }
+        fn get_uncached(&self, key: &[u8]) -> Option<Blob> {
+            panic!("{key:?} would not be cached")
+        }
+        fn scan(&self, _: &[u8], _: &[u8], _: &mut dyn FnMut(&[u8], Blob) -> ControlFlow<()>) {}
+    }
+    let mut member = Member::new();
+    ["1", "2", "3", "4"].into_iter().for_each(|value| member.put(b"k", value));
+    let got = member.store.view().range(&Cached(&member.rows), &RangeRequest::new(KeyRange::Key("k".into())));
+    assert_eq!(got.unwrap().kvs[0].value, "4".into());
+}
+
+#[test]
+fn a_list_that_is_read_by_several_jobs_has_the_value_of_each_key() {
+    let (mut member, value) = (Member::new(), |n: usize| format!("{n:04}").repeat(5_000));
+    (0..203).for_each(|n| member.put(format!("k{n:04}").as_bytes(), &value(n)));
+    let got = member.store.view().range(&member.rows, &RangeRequest::new(KeyRange::From("k".into()))).unwrap();
+    assert!(got.kvs.iter().map(|kv| kv.value.to_vec()).eq((0..203).map(|n| value(n).into_bytes())));
+}
+
+#[test]
 fn a_window_returns_a_history_of_one_key_that_needs_several_parts() {
     let mut member = Member::new();
     let values: Vec<String> = ('a'..='z').map(|letter| letter.to_string().repeat(1 << 20)).collect();
