@@ -5,6 +5,7 @@
 
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Wake, Waker};
 
@@ -15,13 +16,17 @@ type Job = Box<dyn FnOnce() + Send>;
 
 /// A thread pool in which connections take turns. Clones are the same pool.
 #[derive(Clone)]
-pub(crate) struct Workers(Arc<Mutex<Turns<Job>>>);
+pub(crate) struct Workers {
+    turns: Arc<Mutex<Turns<Job>>>,
+    /// Whether a task is about to call [`Workers::start_threads`].
+    is_starting: Arc<AtomicBool>,
+}
 
 impl Default for Workers {
     fn default() -> Self {
         let cores = std::thread::available_parallelism().map_or(1, usize::from).min(16);
         // One client can use every core, and still leaves a thread to the others. Short jobs mostly wait for the disk.
-        Self(Arc::new(Mutex::new(Turns::new(cores + 2, cores + 1))))
+        Self { turns: Arc::new(Mutex::new(Turns::new(cores + 2, cores + 1))), is_starting: Arc::default() }
     }
 }
 
@@ -76,27 +81,33 @@ impl Workers {
         self.turns().waiting()
     }
 
+    /// Queues a job. Threads are woken only once the caller's task yields, because a connection often has more jobs by
+    /// then, and waking a thread costs as much as reading a row.
     fn submit(&self, client: &Client, cost: Cost, job: Job) {
-        let mut turns = self.turns();
-        turns.push(client, cost, job);
-        let mut next = turns.start();
-        drop(turns);
-        if next.is_none() {
-            return;
+        self.turns().push(client, cost, job);
+        if !self.is_starting.swap(true, Ordering::AcqRel) {
+            let this = self.clone();
+            tokio::spawn(async move { this.start_threads() });
         }
-        let this = self.clone();
-        tokio::task::spawn_blocking(move || {
-            while let Some((client, cost, job)) = next {
-                job();
-                let mut turns = this.turns();
-                turns.finish(&client, cost);
-                next = turns.start();
-            }
-        });
+    }
+
+    fn start_threads(&self) {
+        self.is_starting.store(false, Ordering::Release);
+        for first in std::iter::from_fn(|| self.turns().start()) {
+            let (this, mut next) = (self.clone(), Some(first));
+            tokio::task::spawn_blocking(move || {
+                while let Some((client, cost, job)) = next {
+                    job();
+                    let mut turns = this.turns();
+                    turns.finish(&client, cost);
+                    next = turns.start();
+                }
+            });
+        }
     }
 
     fn turns(&self) -> MutexGuard<'_, Turns<Job>> {
-        self.0.lock().expect("no holder panics")
+        self.turns.lock().expect("no holder panics")
     }
 }
 
