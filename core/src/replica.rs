@@ -655,6 +655,9 @@ impl Replica {
             if before.leader.is_some() && status.leader != before.leader {
                 self.waiting.leader_lost(self.now);
             }
+            if status.leader.is_some() {
+                self.waiting.leader_found(status.term, self.now);
+            }
             self.resubmit_requests();
             if let (Some((id, to)), Some(leader)) = (self.transfer, status.leader) {
                 self.transfer = None;

@@ -208,3 +208,18 @@ fn a_timeout_reports_a_lost_connection_to_the_leader() {
     cluster.run(REQUEST_TIMEOUT);
     assert!(matches!(cluster.answer(call), Some(Err(quorate_core::error::Error::TimeoutConnectionLost))));
 }
+
+#[test]
+fn a_timeout_does_not_blame_a_leader_that_has_returned() {
+    let (mut cluster, leader, followers) = connected(3, 0);
+    let (follower, term) = (followers[0], cluster[leader].replica.status().term);
+    cluster.lose(FORWARDS);
+    let call = cluster.ask(follower, put("k", ""));
+    cluster.cut_off.insert(follower);
+    cluster.run(3 * SECOND);
+    assert_eq!(cluster[follower].replica.status().leader, None);
+    cluster.cut_off.clear();
+    cluster.run(REQUEST_TIMEOUT);
+    assert_eq!(cluster[leader].replica.status().term, term);
+    assert_eq!(cluster.answer(call), Some(&Err(quorate_core::error::Error::TimeoutConnectionLost)));
+}

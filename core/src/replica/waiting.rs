@@ -4,7 +4,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use crate::error::Error;
-use crate::{Instant, RequestId};
+use crate::{Instant, RequestId, Term};
 
 /// The unanswered client requests. All requests have the same timeout, so they time out in order of arrival.
 #[derive(Debug, Default)]
@@ -13,9 +13,13 @@ pub(super) struct WaitingRequests {
     arrived: BTreeMap<RequestId, Instant>,
     /// The deadlines in ascending order. An answered request's deadline is dropped when it reaches the front.
     deadlines: VecDeque<(Instant, RequestId)>,
-    /// The time at which this member last lost its leader.
+    /// The time at which this member lost its leader, until it has one again.
     leader_lost: Option<Instant>,
-    /// The time at which the stream to the leader last reopened.
+    /// The term of the last known leader.
+    leader_term: Term,
+    /// The time at which this member lost the last leader that has been replaced.
+    leader_failed: Option<Instant>,
+    /// The time at which the stream to the leader last reopened, or the same leader returned.
     reconnected: Option<Instant>,
 }
 
@@ -57,6 +61,14 @@ impl WaitingRequests {
         self.leader_lost = Some(now);
     }
 
+    pub(super) fn leader_found(&mut self, term: Term, now: Instant) {
+        let is_same = core::mem::replace(&mut self.leader_term, term) == term;
+        match self.leader_lost.take() {
+            Some(_) if is_same => self.reconnected(now),
+            lost => self.leader_failed = lost.or(self.leader_failed),
+        }
+    }
+
     pub(super) fn reconnected(&mut self, now: Instant) {
         self.reconnected = Some(now);
     }
@@ -72,9 +84,9 @@ impl WaitingRequests {
             self.deadlines.pop_front();
             let Some(arrived) = arrived else { continue };
             self.arrived.remove(&id);
-            let error = match self.leader_lost {
+            let error = match self.leader_failed {
                 Some(lost) if lost >= arrived && is_leader_known => Error::TimeoutLeaderFailed,
-                _ if self.reconnected > Some(arrived) && is_leader_known => Error::TimeoutConnectionLost,
+                _ if self.reconnected > Some(arrived) => Error::TimeoutConnectionLost,
                 _ => Error::Timeout,
             };
             return Some((id, error));

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_core::error::Error;
 use quorate_core::replica::io::{Input, Output, Request};
 use quorate_core::replica::{LeaderReply, PeerMessage, Replica};
-use quorate_core::{Instant, LogIndex, NodeId, RequestId};
+use quorate_core::{Instant, LogIndex, NodeId, RequestId, Term};
 
 use super::{RaftStep, Step, leads, remote_leader};
 use crate::oracles::rules::{Check, require};
@@ -15,7 +15,8 @@ pub(super) struct Requests {
     /// The arrival time of each unanswered request.
     waiting: BTreeMap<RequestId, Instant>,
     by_arrival: BTreeSet<(Instant, RequestId)>,
-    leader_lost: Option<Instant>,
+    /// The time at which the leader of each term was lost, unless it has returned.
+    leaders_lost: BTreeMap<Term, Instant>,
     /// A follower's lease requests that the leader has not answered, and when each was last sent to that leader.
     forwarded: BTreeMap<RequestId, Option<Instant>>,
     /// The lease requests that the leader has answered, with the index that must be applied first.
@@ -64,7 +65,10 @@ impl Requests {
 
     pub(super) fn observe_raft(&mut self, step: &RaftStep<'_>) {
         if step.before.leader.is_some() && step.after.leader != step.before.leader {
-            self.leader_lost = Some(step.now);
+            self.leaders_lost.insert(step.before.term, step.now);
+        }
+        if step.after.leader.is_some() {
+            self.leaders_lost.remove(&step.after.term);
         }
         if step.after.leader == Some(step.own().0) {
             self.forwarded.clear();
@@ -86,7 +90,8 @@ impl Requests {
                 Err(error @ (Error::Timeout | Error::TimeoutLeaderFailed | Error::TimeoutConnectionLost))
                     if step.now >= arrived + timeout && !step.is_leader_new =>
                 {
-                    let has_failed = self.leader_lost >= Some(arrived) && step.replica.status().leader.is_some();
+                    let lost = self.leaders_lost.values().next_back();
+                    let has_failed = lost >= Some(&arrived) && step.replica.status().leader.is_some();
                     require(
                         has_failed == (*error == Error::TimeoutLeaderFailed),
                         "a timeout reports whether the leader was replaced",
