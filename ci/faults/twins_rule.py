@@ -5,15 +5,18 @@ counts if it returns when the episode is repeated (`Suspicion`), or if it is one
 """
 
 import math
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from twins_symptoms import Symptom, Symptoms
+from twins_symptoms import OUTAGE, Symptom, Symptoms
 
 CONFIRMING_LEAD, CONFIRMING_OUTLIERS, REPETITIONS_MAX = 5, 7, 15
 # A run compares about 50 symptoms.
 SIGNIFICANCE = 0.0005
+# An outage of this many seconds has lasted until the harness ended the fault.
+UNENDING = 9
 
 
 def clearly_more(symptom: Symptom, value: float, baseline: float) -> bool:
@@ -31,7 +34,20 @@ class Pair(NamedTuple):
     def compare(self, symptom: Symptom) -> int:
         """Returns 1 if Quorate is clearly worse, -1 if etcd is, and otherwise 0."""
         theirs, ours = self.etcd.get(symptom, 0), self.quorate.get(symptom, 0)
-        return clearly_more(symptom, ours, theirs) - clearly_more(symptom, theirs, ours)
+        return clearly_more(symptom, ours, self.baseline(symptom)) - clearly_more(symptom, theirs, ours)
+
+    def baseline(self, symptom: Symptom) -> float:
+        """Returns the value that Quorate must not clearly exceed. It is usually etcd's.
+
+        If etcd keeps a leader that cannot commit, its reads neither pause nor age. No server that replaces such a
+        leader can match that, so the election may cost half the time of etcd's outage, and a few timeouts.
+        """
+        theirs, outage = self.etcd.get(symptom, 0), self.etcd.get(OUTAGE, 0)
+        if outage < UNENDING or 2 * self.quorate.get(OUTAGE, 0) > outage:
+            return theirs
+        if symptom.is_duration:
+            return max(theirs, outage / 2)
+        return max(theirs, 1) if re.search("timeout|timed out", symptom.detail) else theirs
 
 
 @dataclass
@@ -53,7 +69,7 @@ class Suspicion:
     @property
     def outliers(self) -> int:
         """The number of Quorate's durations that clearly exceed etcd's longest. They reveal an intermittent stall."""
-        longest = max(pair.etcd.get(self.symptom, 0) for pair in self.pairs)
+        longest = max(pair.baseline(self.symptom) for pair in self.pairs)
         values = (pair.quorate.get(self.symptom, 0) for pair in self.pairs if self.symptom.is_duration)
         return sum(clearly_more(self.symptom, value, longest) for value in values)
 

@@ -39,6 +39,13 @@ def chance(probability: float) -> Draw:
 
 
 class Rule(unittest.TestCase):
+    def test_an_election_is_excused_only_if_it_ends_an_outage_that_etcd_keeps(self) -> None:
+        pause, lease = Symptom("get", "pause"), Symptom("mutex", "lost lease")
+        ours = {OUTAGE: 3, pause: 3.5, ERROR: 1, lease: 1}
+        self.assertEqual([Pair({OUTAGE: 11}, ours).compare(each) for each in (pause, ERROR, lease)], [0, 0, 1])
+        self.assertEqual([Pair({OUTAGE: 7}, ours).compare(each) for each in (pause, ERROR)], [1, 1])
+        self.assertEqual(Pair({OUTAGE: 11}, {OUTAGE: 3, pause: 10}).compare(pause), 1)
+
     def test_equal_servers_pass(self) -> None:
         self.assertLess(failure_rate(OUTAGE, election, election), 0.0005)
         self.assertLess(failure_rate(ERROR, chance(0.5), chance(0.5)), 0.002)
