@@ -93,18 +93,15 @@ impl<'a> Values<'a> {
     }
 
     /// Returns the value of the put of `key` at (`main`, `sub`). If reading it would block an inline attempt, notes that
-    /// in `allowance` and returns an empty value.
+    /// in `allowance` and returns an empty value. An inline reply is encoded at once, so it needs no [copy](detach).
     pub(super) fn value_within(&self, key: &[u8], main: Revision, sub: u32, allowance: &mut Allowance) -> Blob {
         if !allowance.is_inline() {
             return self.value(key, main, sub);
         }
-        self.rows.get_resident(&rows::value(key, main, sub)).map_or_else(
-            || {
-                allowance.block();
-                Blob::EMPTY
-            },
-            detach,
-        )
+        self.rows.get_resident(&rows::value(key, main, sub)).unwrap_or_else(|| {
+            allowance.block();
+            Blob::EMPTY
+        })
     }
 
     /// Returns the metadata of the put of `key` at (`main`, `sub`).
