@@ -16,7 +16,7 @@ use tonic::Status;
 
 use self::problem::Problem;
 use self::setup::Setup;
-use self::waiting::{INQUIRY_TIMEOUT, for_inquiry, why_no_handshake, without_tls};
+use self::waiting::{INQUIRY_TIMEOUT, for_inquiry, why_no_handshake, why_out_of_service, without_tls};
 pub(crate) use self::waiting::{awaited_members, why_no_reply};
 use crate::client::Config;
 use crate::connection::{Channel, ConnectError, Pings};
@@ -24,6 +24,8 @@ use crate::terminal;
 
 /// The beginning of a member's description of its lack of disk space.
 pub(crate) const SHORT_OF_DISK: &str = "short of disk space";
+/// The [`Cause::kind`] of a member that lacks disk space.
+pub(crate) const DISK_SPACE: &str = "disk-space";
 
 /// The diagnosis of an endpoint that cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,6 +64,11 @@ impl Cause {
             true => Problem::ShortOfDisk(error.to_owned()).into(),
             false => Self::new("error", format!("reports: {error}"), "look for the reason in the member's log"),
         }
+    }
+
+    /// Diagnoses an entry of `errors` in a member's status that describes the whole cluster.
+    pub(crate) fn of_cluster_error(error: &str) -> Option<Self> {
+        Problem::of_writes(error).map(Self::from)
     }
 
     /// Whether nothing listens at the address.
@@ -114,6 +121,11 @@ pub async fn probe(config: &Config, endpoint: &str) -> Result<(), Cause> {
         Err(Ok(())) => return Ok(()),
         Err(Err(error)) => error,
     };
+    if error.is_dropped()
+        && let Some(cause) = Box::pin(why_out_of_service(config, endpoint)).await
+    {
+        return Err(cause);
+    }
     let problem = if error.is_dropped() && is_secure {
         Some(Problem::DroppedAfterHandshake)
     } else if error.is_dropped() && speaks_tls(config, endpoint).await {

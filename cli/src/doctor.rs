@@ -116,6 +116,14 @@ impl Cluster {
         Some((latest.leader, latest.raft_term))
     }
 
+    /// The most serious reason why writes fail although there is a leader and no alarm.
+    pub(crate) fn write_failure(&self) -> Option<Cause> {
+        // Only the leader knows that nothing commits, and it reports that first.
+        let mut statuses = Vec::from_iter(self.answers().map(|answer| &answer.status));
+        statuses.sort_by_key(|status| status.header.as_ref().is_none_or(|header| header.member_id != status.leader));
+        statuses.into_iter().flat_map(|status| &status.errors).find_map(|error| Cause::of_cluster_error(error))
+    }
+
     /// Whether the NOSPACE alarm is active, or a member is close to its quota.
     pub(crate) fn is_short_of_space(&self) -> bool {
         self.alarms_in_status().contains("NOSPACE")
@@ -143,10 +151,10 @@ pub(crate) fn disk_shortage(status: &StatusResponse) -> Option<&String> {
     status.errors.iter().find(|error| error.starts_with(SHORT_OF_DISK))
 }
 
-/// Describes the errors in a member's status, apart from alarms and a missing leader.
+/// Describes the errors in a member's status, apart from alarms, a missing leader and [`Cluster::write_failure`].
 pub(crate) fn own_errors(status: &StatusResponse) -> impl Iterator<Item = Cause> {
     let errors = status.errors.iter().filter(|error| !error.contains("alarm:") && *error != "etcdserver: no leader");
-    errors.map(|error| Cause::of_own_error(error))
+    errors.filter(|error| Cause::of_cluster_error(error).is_none()).map(|error| Cause::of_own_error(error))
 }
 
 impl Member {
@@ -203,6 +211,9 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
     let mut add = |subject: &str, kind, problem: String, advice: &str| {
         found.push(Finding::new(subject, kind, &problem, advice));
     };
+    if let Some(Cause { kind, problem, advice }) = cluster.write_failure() {
+        add("cluster", kind, problem, &advice);
+    }
     let mut answers: Vec<(String, &Answer)> = Vec::new();
     for member in &cluster.members {
         match &member.answer {

@@ -6,7 +6,7 @@ use std::io;
 use quorate_tls::{Alert, HandshakeError, Refusal, UnresolvedHost};
 use tonic::{Code, Status};
 
-use super::Cause;
+use super::{Cause, DISK_SPACE};
 use crate::connection::{AddressError, ConnectError, NOT_HTTP2};
 
 /// A known reason why an endpoint cannot be used. The strings are details that appear in the message.
@@ -22,6 +22,9 @@ pub(super) enum Problem {
     Hung,
     NoLeader,
     ShortOfDisk(String),
+    OutOfService(String),
+    NoCommit,
+    PutsRefused,
     LoginTimedOut,
     Starting,
     AwaitingMembers(String),
@@ -82,6 +85,11 @@ impl Problem {
     /// Classifies the message of a gRPC status.
     pub(super) fn of_reply(message: &str) -> Option<Self> {
         Self::find(REPLIES, message)
+    }
+
+    /// Classifies a member's report that the cluster's writes fail.
+    pub(super) fn of_writes(report: &str) -> Option<Self> {
+        Self::find(&[(&["writes do not commit"], Self::NoCommit), (&["puts are refused"], Self::PutsRefused)], report)
     }
 
     /// The first problem in `table` that has a fragment in `message`.
@@ -152,9 +160,23 @@ impl From<Problem> for Cause {
                 "check whether the process is paused, overloaded, blocked on its disk or still starting",
             ),
             Problem::ShortOfDisk(shortage) => Self::new(
-                "disk-space",
+                DISK_SPACE,
                 format!("is {shortage}"),
                 "free that much space on the disk, or enlarge it; the member then resumes by itself",
+            ),
+            Problem::OutOfService(shortage) => {
+                let cause = Self::of_own_error(&shortage);
+                Self { problem: format!("serves no clients, because it {}", cause.problem), ..cause }
+            }
+            Problem::NoCommit => Self::new(
+                "no-commit",
+                "cannot commit any writes, because too few voters store new entries",
+                "start the members that are down, and check whether the others' disks are full or hang",
+            ),
+            Problem::PutsRefused => Self::new(
+                "puts-refused",
+                "refuses puts, because no quorum of reachable voters has room",
+                "start the members that are down, make room on the others, or delete keys and compact",
             ),
             Problem::NoLeader => Self::new(
                 "no-leader",

@@ -45,7 +45,7 @@ pub(super) async fn why_no_handshake(config: &Config, endpoint: &str) -> Cause {
     );
     match health {
         Some(problem @ Problem::AwaitingMembers(_)) => setup.explain(problem.into()),
-        Some(problem @ Problem::ShortOfDisk(_)) => problem.into(),
+        Some(problem @ (Problem::OutOfService(_) | Problem::NoCommit)) => problem.into(),
         _ if alive.is_ok() => setup.explain(Problem::Starting.into()),
         _ if accepts => Problem::Hung.into(),
         _ => Problem::TimedOut.into(),
@@ -56,7 +56,7 @@ pub(super) async fn why_no_handshake(config: &Config, endpoint: &str) -> Cause {
 pub(crate) async fn why_no_reply(config: &Config, endpoint: &str, status: &Status) -> Cause {
     let config = &for_inquiry(config);
     match tokio::join!(health(config, endpoint), Setup::fetch(config, endpoint)) {
-        (Some(problem @ Problem::ShortOfDisk(_)), _) => problem.into(),
+        (Some(problem @ (Problem::OutOfService(_) | Problem::NoCommit)), _) => problem.into(),
         (Some(problem), setup) => setup.explain(problem.into()),
         (None, _) if status.source().is_some() => Cause::of_status(status),
         (None, _) if config.user.is_some() => Problem::LoginTimedOut.into(),
@@ -70,13 +70,22 @@ pub(crate) async fn awaited_members(config: &Config, endpoint: &str) -> Option<C
     health(&for_inquiry(config), endpoint).await.filter(|it| matches!(it, Problem::AwaitingMembers(_))).map(Cause::from)
 }
 
-/// Returns the reason why `/health` fails, if that is the lack of a leader or of disk space.
+/// Returns the diagnosis for a member that closes connections because it is out of room.
+pub(super) async fn why_out_of_service(config: &Config, endpoint: &str) -> Option<Cause> {
+    health(&for_inquiry(config), endpoint).await.filter(|it| matches!(it, Problem::OutOfService(_))).map(Cause::from)
+}
+
+/// Returns the reason why `/health` fails, if that is the lack of a leader, of commits or of room.
 async fn health(config: &Config, endpoint: &str) -> Option<Problem> {
-    let page = web::get_with_status(config, endpoint, "/health", StatusCode::SERVICE_UNAVAILABLE).await.ok()?;
+    let path = "/health?exclude=NOSPACE";
+    let page = web::get_with_status(config, endpoint, path, StatusCode::SERVICE_UNAVAILABLE).await.ok()?;
     let page: serde_json::Value = serde_json::from_str(&page.text).ok()?;
     let reason = page["reason"].as_str()?;
     if let Some(at) = reason.find(SHORT_OF_DISK) {
-        return Some(Problem::ShortOfDisk(reason[at..].to_owned()));
+        return Some(Problem::OutOfService(reason[at..].to_owned()));
+    }
+    if Problem::of_writes(reason) == Some(Problem::NoCommit) {
+        return Some(Problem::NoCommit);
     }
     match reason.split_once("waiting for initial members to start: ") {
         Some((_, names)) => Some(Problem::AwaitingMembers(names.to_owned())),

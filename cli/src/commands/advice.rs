@@ -147,6 +147,9 @@ pub(super) async fn of_failure(context: &Context, error: &str) -> Option<String>
         if let Some(shortage) = disk_shortage(&status) {
             return Some(format!("The member is {shortage}. Run \"{name} doctor\" to check the other members."));
         }
+        if let Some(cause) = status.errors.iter().find_map(|error| crate::cause::Cause::of_cluster_error(error)) {
+            return Some(format!("The cluster {}. Run \"{name} doctor\" to check the members.", cause.problem));
+        }
         let revision = status.header.map(|header| header.revision);
         return Some(format!(
             "The storage quota is exhausted. To free space, run these commands in order: {}. To see which \

@@ -17,14 +17,14 @@ use serde_json::Value;
 
 use self::instructions::Shell;
 use self::output::Output;
-use crate::cause::Cause;
+use crate::cause::{Cause, DISK_SPACE};
 use crate::client::{Client, Config};
 use crate::commands::examine::{Records, catch_up, examine_all, only_cluster, reports};
 use crate::commands::{Context, client_of};
 use crate::doctor::{self, Cluster};
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
-use crate::migration::plan::{DISK_SPACE, Plan, Step, needs_hashes, next_step};
+use crate::migration::plan::{Plan, Step, needs_hashes, next_step};
 use crate::migration::report::Report;
 use crate::migration::{Disk, Facts, Hashes, Member, Program};
 use crate::progress::Progress;

@@ -15,17 +15,18 @@ use crate::web;
 
 /// A member dials a peer that has just started within this time.
 const REDIAL: Duration = Duration::from_millis(600);
-/// The margin is low if the free space is less than this multiple of the needed space, as in the alert
-/// `QuorateDiskNearlyShort`.
-const MARGIN_FACTOR: f64 = 1.25;
+/// Free inodes are low below this number and below a tenth of all, as in the alert `QuorateInodesLow`.
+const INODES_MIN: f64 = 1000.0;
 
 /// The reports of the Quorate members that respond, by cluster ID and member ID.
 pub(super) struct Setups(BTreeMap<(u64, u64), Reported>);
 
 struct Reported {
     setup: Setup,
-    /// The free and the needed bytes on the member's disk.
+    /// The free and the advised bytes on the member's disk.
     disk: Option<(f64, f64)>,
+    /// The numbers of free inodes and of all inodes. Both are 0 if there is no limit.
+    inodes: Option<(f64, f64)>,
 }
 
 impl Setups {
@@ -68,7 +69,9 @@ impl Setups {
             let (Some(reported), Ok(answer)) = (self.0.get(&(cluster.id, member.id)), &member.answer) else { continue };
             let suffix = if examined.clusters.len() > 1 { format!(" of {:x}", cluster.id) } else { String::new() };
             let causes = broken_links(cluster, &reported.setup).chain(reported.setup.unused_certificates());
-            for Cause { kind, problem, advice } in causes.chain(reported.low_margin(answer)) {
+            for Cause { kind, problem, advice } in
+                causes.chain(reported.low_margin(answer)).chain(reported.few_inodes())
+            {
                 found.push(Finding { subject: member.label() + &suffix, kind, problem, advice });
             }
         }
@@ -100,23 +103,35 @@ impl Reported {
             Setup::fetch(config, endpoint).await
         };
         let (setup, metrics) = tokio::join!(setup, web::get(config, endpoint, "/metrics"));
-        let disk =
-            |page: web::Page| page.metric("quorate_disk_free_bytes").zip(page.metric("quorate_disk_needed_bytes"));
-        Self { setup, disk: metrics.ok().and_then(disk) }
+        let metric = |name| metrics.as_ref().ok()?.metric(name);
+        let disk = metric("quorate_disk_free_bytes").zip(metric("quorate_disk_needed_bytes"));
+        Self { setup, disk, inodes: metric("quorate_disk_free_inodes").zip(metric("quorate_disk_inodes")) }
+    }
+
+    fn directory(&self) -> &str {
+        if self.setup.data_dir.is_empty() { "its data directory" } else { &self.setup.data_dir }
     }
 
     fn low_margin(&self, answer: &Answer) -> Option<Cause> {
-        let (free, needed) = self.disk.filter(|_| disk_shortage(&answer.status).is_none())?;
+        let (free, advised) = self.disk.filter(|_| disk_shortage(&answer.status).is_none())?;
         let size = |bytes: f64| format_size((bytes as i64).unsigned_abs());
-        let directory = Some(self.setup.data_dir.as_str()).filter(|it| !it.is_empty()).unwrap_or("its data directory");
-        (free < needed * MARGIN_FACTOR).then(|| Cause {
+        (free < advised).then(|| Cause {
             kind: "disk-margin",
             problem: format!(
-                "is running out of disk space: the disk of {directory} has {} free, and the member needs {}",
+                "is running out of disk space: the disk of {} has {} free, and should have {}",
+                self.directory(),
                 size(free),
-                size(needed)
+                size(advised)
             ),
-            advice: format!("free at least {} on that disk, or enlarge it", size(needed * MARGIN_FACTOR - free)),
+            advice: format!("free at least {} on that disk, or enlarge it", size(advised - free)),
+        })
+    }
+
+    fn few_inodes(&self) -> Option<Cause> {
+        self.inodes.filter(|(free, all)| *free < INODES_MIN.min(all / 10.0)).map(|(free, _)| Cause {
+            kind: "disk-margin",
+            problem: format!("is running out of inodes: the disk of {} has {free} left", self.directory()),
+            advice: "delete other programs' files on that disk, or enlarge it".to_owned(),
         })
     }
 }
@@ -143,7 +158,9 @@ mod tests {
     fn a_low_margin_is_reported_until_the_member_is_short() {
         let mut answer = Answer::default();
         let advice = |free, answer: &Answer| {
-            Reported { setup: Setup::default(), disk: Some((free, 200e6)) }.low_margin(answer).map(|it| it.advice)
+            Reported { setup: Setup::default(), disk: Some((free, 250e6)), inodes: None }
+                .low_margin(answer)
+                .map(|it| it.advice)
         };
         assert_eq!(advice(250e6, &answer), None);
         assert_eq!(advice(220e6, &answer).unwrap(), "free at least 30 MB on that disk, or enlarge it");

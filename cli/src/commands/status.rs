@@ -67,6 +67,8 @@ struct Summary {
     term: u64,
     revision: i64,
     alarms: BTreeSet<String>,
+    /// Why writes fail, phrased to follow "The cluster".
+    problem: Option<String>,
     rows: Vec<Row>,
     /// The upgrade that has not been finalized.
     upgrade: Option<Step>,
@@ -128,6 +130,7 @@ impl Summary {
             term,
             revision: revisions.max().unwrap_or(0),
             alarms: cluster.alarms_in_status(),
+            problem: cluster.write_failure().map(|cause| cause.problem),
             rows: cluster.members.iter().map(row).collect(),
             upgrade: None,
         }
@@ -157,7 +160,11 @@ impl Summary {
 
     fn problems(&self) -> Vec<String> {
         let of_members = self.rows.iter().filter_map(|row| Some(format!("{} {}.", row.name, row.problem.as_ref()?)));
-        of_members.chain(self.alarms.iter().map(|alarm| format!("The {alarm} alarm is active."))).collect()
+        let effect = self.problem.iter().map(|problem| format!("The cluster {problem}."));
+        effect
+            .chain(of_members)
+            .chain(self.alarms.iter().map(|alarm| format!("The {alarm} alarm is active.")))
+            .collect()
     }
 
     fn json(&self) -> String {
@@ -170,6 +177,7 @@ impl Summary {
             .raw("revision", self.revision)
             .raw("alarms", json::list(self.alarms.iter().map(|alarm| json::string(alarm))))
             .raw("members", json::list(self.rows.iter().map(Row::json)))
+            .some("problem", self.problem.as_deref().map(json::string))
             .some("pending_upgrade", self.upgrade.map(Step::json))
             .build()
     }

@@ -7,11 +7,8 @@ use quorate_etcd::peer::{Obstacle, Survey};
 
 use super::report::{Comparison, DIVERGED, HALTED};
 use super::{Disk, Facts, Hashes, Member, Program};
-use crate::cause::Cause;
+use crate::cause::{Cause, DISK_SPACE};
 use crate::failure::status_text;
-
-/// The [`Problem::kind`] of a member whose disk is too small.
-pub(crate) const DISK_SPACE: &str = "disk-space";
 
 /// The decision for one state of a cluster.
 #[derive(Debug)]

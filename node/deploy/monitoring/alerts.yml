@@ -52,11 +52,11 @@ groups:
           summary: "{{ $labels.instance }} of {{ $labels.job }} has used {{ $value | humanizePercentage }} of its storage quota"
 
       - alert: QuorateDiskNearlyShort
-        expr: quorate_disk_free_bytes < 1.25 * quorate_disk_needed_bytes
+        expr: quorate_disk_free_bytes < quorate_disk_needed_bytes
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.job }} has little disk space left beyond its reserve"
+          summary: "{{ $labels.instance }} of {{ $labels.job }} is running out of disk space"
 
       - alert: QuorateDiskShort
         expr: quorate_disk_short == 1
@@ -64,6 +64,27 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} is short of disk space"
+
+      - alert: QuorateInodesLow
+        expr: quorate_disk_free_inodes < clamp_max(quorate_disk_inodes / 10, 1000)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.job }} is running out of inodes"
+
+      - alert: QuoratePutsRefused
+        expr: max by (job) (quorate_puts_refused) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} refuses puts, because no quorum has room"
+
+      - alert: QuorateCommitStalled
+        expr: max by (job) (quorate_commit_stalled) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} commits no writes, because too few voters store new entries"
 
       - alert: QuorateSyncSlow
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.5

@@ -117,7 +117,7 @@ tests:
   - interval: 1m
     input_series:
       - series: 'quorate_disk_free_bytes{job="quorate",instance="a"}'
-        values: '130x9 120x20'
+        values: '110x9 90x20'
       - series: 'quorate_disk_needed_bytes{job="quorate",instance="a"}'
         values: '100x30'
     alert_rule_test:
@@ -129,7 +129,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: quorate, instance: a, severity: warning}
             exp_annotations:
-              summary: "a of quorate has little disk space left beyond its reserve"
+              summary: "a of quorate is running out of disk space"
 
   # QuorateDiskShort
   - interval: 1m
@@ -146,6 +146,56 @@ tests:
           - exp_labels: {job: quorate, instance: a, severity: critical}
             exp_annotations:
               summary: "a of quorate is short of disk space"
+
+  # QuorateInodesLow
+  - interval: 1m
+    input_series:
+      - series: 'quorate_disk_free_inodes{job="quorate",instance="a"}'
+        values: '1100x9 900x20'
+      - series: 'quorate_disk_inodes{job="quorate",instance="a"}'
+        values: '100000x30'
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: QuorateInodesLow
+        exp_alerts: []
+      - eval_time: 20m
+        alertname: QuorateInodesLow
+        exp_alerts:
+          - exp_labels: {job: quorate, instance: a, severity: warning}
+            exp_annotations:
+              summary: "a of quorate is running out of inodes"
+
+  # QuoratePutsRefused
+  - interval: 1m
+    input_series:
+      - series: 'quorate_puts_refused{job="quorate",instance="a"}'
+        values: '0x9 1x20'
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: QuoratePutsRefused
+        exp_alerts: []
+      - eval_time: 20m
+        alertname: QuoratePutsRefused
+        exp_alerts:
+          - exp_labels: {job: quorate, severity: critical}
+            exp_annotations:
+              summary: "quorate refuses puts, because no quorum has room"
+
+  # QuorateCommitStalled
+  - interval: 1m
+    input_series:
+      - series: 'quorate_commit_stalled{job="quorate",instance="a"}'
+        values: '0x9 1x20'
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: QuorateCommitStalled
+        exp_alerts: []
+      - eval_time: 20m
+        alertname: QuorateCommitStalled
+        exp_alerts:
+          - exp_labels: {job: quorate, severity: critical}
+            exp_annotations:
+              summary: "quorate commits no writes, because too few voters store new entries"
 
   # QuorateQuotaNearlyUsed
   - interval: 1m
