@@ -2,16 +2,19 @@
 """Fills the disks of three real members. No member may exit, and each must return without an operator.
 
 Run it under `unshare -rmn`, because it mounts file systems and uses fixed ports.
-QUORATE_BIN and QUORATECTL_BIN name the programs, and FORMAT_1_BIN the server of release 1f126044.
+QUORATE_BIN and QUORATECTL_BIN name the programs, FORMAT_1_BIN the server of release 1f126044, and ETCD_DIR the
+directory with etcd and etcdctl.
 """
 
 import argparse
 import base64
 import contextlib
 import http.client
+import json
 import os
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
@@ -21,11 +24,16 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 
+from launcher import spawn
 from local_cluster import LocalCluster, Member, encode, quoratectl
 from polling import TIMEOUT, wait
 
 MIB = 1 << 20
 VALUE = base64.b64encode(os.urandom(MIB)).decode()
+# This value is too large for the margin.
+MEDIUM = base64.b64encode(bytes(20_000)).decode()
+# With this much free space, a member has used a part of its margin.
+SHORT_MIB = 65
 FLAGS = ["--snapshot-count=10", "--snapshot-catchup-entries=5", "--election-timeout=2000"]
 
 
@@ -40,7 +48,7 @@ def filled(member: Member, free_mib: int) -> Iterator[None]:
     path.unlink()
 
 
-def put(member: Member, key: str = "small", value: str = "") -> bool:
+def put(member: Member, key: str = "small", value: str = MEDIUM) -> bool:
     """Returns False if the put is refused for lack of space."""
     try:
         member.call("kv/put", {"key": encode(key), "value": value})
@@ -69,42 +77,96 @@ def is_aside(member: Member) -> bool:
     return False
 
 
-def is_sent_elsewhere(member: Member) -> bool:
+def closes_connection(member: Member, request: bytes) -> bool:
+    with socket.create_connection(("127.0.0.1", member.port), timeout=8) as connection:
+        connection.sendall(request)
+        return not connection.recv(1)
+
+
+def health(member: Member, query: str = "") -> str:
     try:
-        put(member)
+        return member.fetch(f"/health?{query}")
     except http.client.HTTPException as error:
-        return "there is no connection available" in str(error)
-    return False
+        return str(error)
+
+
+def findings(member: Member) -> list[str]:
+    report = json.loads(quoratectl("--endpoints", member.url, "doctor", "-w", "json", succeeds=None))
+    return [finding["kind"] for finding in report["findings"]]
 
 
 def wait_until_well(members: list[Member]) -> None:
-    wait("all members accept puts", lambda: all(not it.metric("quorate_disk_short") and put(it) for it in members))
-    assert not any(member.call("maintenance/status", {}).get("errors") for member in members)
+    wait("all members accept puts", lambda: all(put(it) for it in members))
+    wait("no member has errors", lambda: not any(it.call("maintenance/status", {}).get("errors") for it in members))
+
+
+def leave_and_return(member: Member, other: Member) -> None:
+    """Fills the disk of `member`, which must send its clients away, and later continue a watch where it ended."""
+    events = member.data.with_suffix(".events")
+    watch = spawn([Path(os.environ["ETCD_DIR"], "etcdctl"), "--endpoints", member.url, "watch", "w"], events)
+    with contextlib.ExitStack() as stack:
+        stack.callback(watch.kill)
+        wait("the watch runs", lambda: put(other, "w", encode("before")) and "before" in events.read_text())
+        idle = http.client.HTTPConnection("127.0.0.1", member.port, timeout=TIMEOUT)
+        idle.request("GET", "/version")
+        idle.getresponse().read()
+        with filled(member, 0):
+            grow(other, 15)
+            wait("the member steps aside", lambda: is_aside(member))
+            wait("a JSON call is refused", lambda: closes_connection(member, b"POST /v3/kv/range HTTP/1.1\r\n\r\n"))
+            assert closes_connection(member, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"), "a gRPC client gets a handshake"
+            assert not idle.sock.recv(1), "an open connection stays"
+            member.fetch("/livez")
+            assert '"true"' in health(member, "exclude=NOSPACE&serializable=true")
+            assert member.metric("quorate_disk_short") and not member.metric("quorate_puts_refused")
+            wait("doctor names the disk", lambda: all("disk-space" in findings(it) for it in (member, other)))
+            grow(other, 15)
+            put(other, "w", encode("after"))
+
+        def serves() -> bool:
+            reply = member.call("kv/range", {"key": encode("w"), "serializable": True})
+            assert reply["kvs"][0]["value"] == encode("after"), "the member serves before it has caught up"
+            return True
+
+        wait("the member serves", serves, pause=0.005)
+        wait("the watch continues", lambda: "after" in events.read_text())
 
 
 def full_leader(cluster: LocalCluster) -> None:
     other, _, leader = sorted(cluster.members, key=lambda member: member.metric("etcd_server_is_leader"))
-    with filled(leader, 0):
-        grow(other, 15)
-        wait("the leader steps aside", lambda: is_aside(leader))
-        assert leader.call("maintenance/status", {})["errors"][0].startswith("short of disk space")
-        leader.fetch("/livez")
-        assert is_sent_elsewhere(leader), "etcd's client would not repeat the put on another member"
-        grow(other, 15)
+    leave_and_return(leader, other)
+
+
+def migration(cluster: LocalCluster) -> None:
+    converted, other, _ = cluster.members
+    cluster.kill()
+    for member in cluster.members:
+        shutil.rmtree(member.data / "member")
+        member.start([Path(os.environ["ETCD_DIR"], "etcd")], *FLAGS, variables={})
+    wait("etcd has a version", lambda: all('"etcdcluster":"3.7' in it.fetch("/version") for it in cluster.members))
+    converted.stop(signal.SIGTERM)
+    cluster.start(*FLAGS)
+    leave_and_return(converted, other)
 
 
 def no_quorum(cluster: LocalCluster) -> None:
     first, second, third = cluster.members
-    grow(third, 40)
-    with filled(first, 100), filled(second, 100):
+    grow(third, 60)
+    with filled(first, SHORT_MIB), filled(second, SHORT_MIB):
         wait("all members refuse puts", lambda: not any(put(member) for member in cluster.members))
+        wait("the health checks fail", lambda: all("ALARM NOSPACE" in health(member) for member in cluster.members))
+        for member in cluster.members:
+            assert '"true"' in health(member, "exclude=NOSPACE") and member.metric("quorate_puts_refused")
+            assert put(member, value=encode("small")), "a small write is refused"
+        assert findings(third)[0] == "puts-refused"
+        assert "The cluster refuses puts" in quoratectl("--endpoints", third.url, "status")
         delete_all(first)
         wait_until_well(cluster.members)
 
 
 def one_down(cluster: LocalCluster) -> None:
     short, down, other = cluster.members
-    with filled(short, 50):
+    with filled(short, SHORT_MIB):
         wait("the member steps aside", lambda: is_aside(short))
         grow(other, 2)
         down.kill()
@@ -112,6 +174,30 @@ def one_down(cluster: LocalCluster) -> None:
         delete_all(other)
         down.start([os.environ["QUORATE_BIN"]], *FLAGS, variables={})
         wait("puts work again", lambda: put(other))
+
+
+def no_commit(cluster: LocalCluster) -> None:
+    full, down, other = cluster.members
+    with filled(full, 0):
+        wait("the member steps aside", lambda: is_aside(full))
+        grow(other, 50)
+        down.kill()
+        wait("doctor reports the effect first", lambda: findings(other)[0] == "no-commit")
+        assert other.metric("quorate_commit_stalled")
+    cluster.start(*FLAGS)
+
+
+def early_warning(cluster: LocalCluster) -> None:
+    member = cluster.members[0]
+    grow(member, 40)
+    assert "disk-margin" not in findings(member)
+    with filled(member, 135):
+        wait("doctor warns of the space", lambda: "disk-margin" in findings(member))
+        assert put(member)
+    wait("the warning ends", lambda: "disk-margin" not in findings(member))
+    for number in range(os.statvfs(member.data).f_ffree - 100):
+        (member.data / f"other-{number}").touch()
+    wait("doctor warns of the inodes", lambda: "disk-margin" in findings(member))
 
 
 def large_snapshot(cluster: LocalCluster) -> None:
@@ -149,7 +235,7 @@ def conversion(cluster: LocalCluster) -> None:
     grow(first, 80)
     cluster.kill()
     cluster.start(*FLAGS)
-    with filled(first, 100):
+    with filled(first, SHORT_MIB):
         wait("the member steps aside", lambda: is_aside(first))
         quoratectl("--endpoints", second.url, "upgrade", "finalize")
         wait("the others convert", lambda: all(it.metric("quorate_data_format") == 2 for it in (second, third)))
@@ -170,7 +256,8 @@ def conversion(cluster: LocalCluster) -> None:
 
 
 def main() -> None:
-    steps = {step.__name__: step for step in (full_leader, no_quorum, one_down, large_snapshot, conversion)}
+    known = (full_leader, migration, no_quorum, one_down, no_commit, early_warning, large_snapshot, conversion)
+    steps = {step.__name__: step for step in known}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--steps", nargs="+", choices=steps, default=list(steps), help="each gets a new cluster")
     names = parser.parse_args().steps
@@ -181,7 +268,8 @@ def main() -> None:
             cluster = LocalCluster(root / "member", 3, 23790)
             for member in cluster.members:
                 member.data.mkdir(exist_ok=True)
-                subprocess.run(["mount", "-t", "tmpfs", "-o", "size=700m,mode=700", "tmpfs", member.data], check=True)
+                options = "size=700m,nr_inodes=3000,mode=700"
+                subprocess.run(["mount", "-t", "tmpfs", "-o", options, "tmpfs", member.data], check=True)
                 stack.callback(subprocess.check_call, ["umount", "--lazy", str(member.data)])
             stack.callback(cluster.kill)
             try:

@@ -571,7 +571,7 @@ impl Replica {
         if self.is_diverged() {
             return out.push(refusal(id, Error::Stopped));
         }
-        if self.is_aside() {
+        if self.space.is_dropping {
             return out.push(refusal(id, Error::Stopped));
         }
         if self.waiting.len() >= WAITING_MAX {
@@ -593,7 +593,7 @@ impl Replica {
     fn submit(&mut self, id: RequestId, author: Author, operation: Operation, out: &mut Vec<io::Output>) {
         match operation {
             Operation::V3(Command::Members(change)) => self.change_members(id, author, change, out),
-            operation if self.refuses_growth() && operation.adds_data() => self.respond(id, Err(Error::NoSpace), out),
+            operation if !self.find_room(&operation) => self.respond(id, Err(Error::NoSpace), out),
             operation => self.propose(id, author, operation, out),
         }
     }

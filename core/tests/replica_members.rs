@@ -6,7 +6,8 @@ use quorate_core::command::{Command, Outcome};
 use quorate_core::entry::RecoveryState;
 use quorate_core::error::Error;
 use quorate_core::operation::OperationResult::V3;
-use quorate_core::replica::io::{Request, Response};
+use quorate_core::replica::io::{Input, Request, Response};
+use quorate_core::replica::space::{Measurement, Room};
 use quorate_core::replica::{Config, PeerMessage};
 use quorate_core::request::{Alarm, AlarmKind, Member as MemberInfo, MemberChange};
 use quorate_core::{Incarnation, NodeId};
@@ -58,6 +59,17 @@ impl Cluster {
             Ok(other) => panic!("{other:?}"),
             Err(error) => Err(error),
         }
+    }
+
+    fn set_room(&mut self, at: NodeId, room: Room) {
+        self.step(at, Input::DiskMeasured(Measurement { room, ..Measurement::default() }));
+        self.run(50 * MILLI);
+    }
+
+    fn accepts_put(&mut self) -> bool {
+        let id = self.ask(self.leader(), put("k", "v"));
+        self.run(200 * MILLI);
+        self.has_succeeded(id)
     }
 
     fn voters(&self, at: NodeId) -> Vec<u64> {
@@ -264,4 +276,49 @@ fn a_removed_member_soon_fails_the_requests_that_cannot_finish() {
     let calls = cluster.ask_all(follower, vec![put("k", ""), Request::ReadIndex]);
     cluster.run(250 * MILLI);
     assert!(calls.iter().all(|call| matches!(cluster.answer(*call), Some(Err(Error::Stopped)))));
+}
+
+#[test]
+fn a_removal_does_not_count_on_a_member_that_is_out_of_room() {
+    let mut cluster = elected(3);
+    let (leader, full, other) = cluster.three();
+    cluster.set_room(full, Room::Full);
+    // The first request arrives while the member still drains its clients.
+    for removed in [other, other, leader] {
+        assert_eq!(cluster.ask_change(leader, remove(removed)), Err(Error::Unhealthy));
+    }
+    assert!(cluster.ask_change(other, remove(full)).is_ok());
+    assert!(cluster.accepts_put());
+}
+
+#[test]
+fn a_short_member_that_the_quorum_needs_is_not_removed() {
+    let mut cluster = elected(3);
+    let (leader, short, down) = cluster.three();
+    cluster.set_room(short, Room::Short);
+    cluster.cut_off.insert(down);
+    cluster.run(3000 * MILLI);
+    assert_eq!(cluster.ask_change(leader, remove(short)), Err(Error::Unhealthy));
+}
+
+#[test]
+fn a_new_member_that_is_out_of_room_gets_no_vote_and_stops_no_put() {
+    for is_learner in [true, false] {
+        let (mut cluster, leader, new) = (elected(1), NodeId(1), NodeId(2));
+        assert!(cluster.ask_change(leader, add(2, is_learner)).is_ok());
+        cluster.join(new, config(2));
+        if is_learner {
+            cluster.run(3000 * MILLI);
+        }
+        cluster.set_room(new, Room::Full);
+        cluster.run(3000 * MILLI);
+        if is_learner {
+            assert_eq!(cluster.ask_change(leader, promote(2)), Err(Error::LearnerNotReady));
+        }
+        assert_eq!((cluster.voters(leader), cluster.accepts_put()), (vec![1], true));
+        cluster.set_room(new, Room::Enough);
+        cluster.run(3000 * MILLI);
+        assert!(!is_learner || cluster.ask_change(leader, promote(2)).is_ok());
+        assert_eq!(cluster.voters(leader), [1, 2]);
+    }
 }

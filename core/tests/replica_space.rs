@@ -5,7 +5,9 @@ use quorate_core::command::Command;
 use quorate_core::error::Error;
 use quorate_core::replica::io::{Input, Output, Request};
 use quorate_core::replica::space::{Measurement, Room};
-use quorate_core::request::{DeleteRangeRequest, KeyRange};
+use quorate_core::request::{
+    Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyRange, PutRequest, RequestOp, TxnRequest,
+};
 
 use crate::support::{APPENDS, Cluster, MILLI, SECOND, command, config, put};
 
@@ -23,7 +25,7 @@ fn measure(cluster: &mut Cluster, member: NodeId, room: Room, store_mib: u64) {
         ..Measurement::default()
     };
     cluster.step(member, Input::DiskMeasured(disk));
-    cluster.run(500 * MILLI);
+    cluster.run(SECOND);
 }
 
 fn elected(members: u64) -> Cluster {
@@ -80,7 +82,51 @@ fn puts_fail_while_a_majority_is_short() {
 }
 
 #[test]
-fn a_member_that_is_far_behind_spends_its_reserve_only_if_it_is_needed() {
+fn other_small_writes_leave_room_for_the_record_of_a_compaction() {
+    let (mut cluster, member) = (elected(1), NodeId(1));
+    let record = |ignore_value| {
+        let key = || "compact_rev_key".into();
+        let compare = Compare {
+            range: KeyRange::Key(key()),
+            result: CompareResult::Equal,
+            target: CompareTarget::Value("1".into()),
+        };
+        let put =
+            PutRequest { key: key(), value: "".into(), lease: None, prev_kv: false, ignore_value, ignore_lease: false };
+        command(Command::Txn(TxnRequest {
+            compare: vec![compare],
+            success: vec![RequestOp::Put(put)],
+            failure: vec![],
+        }))
+    };
+    for _shortage in 0..2 {
+        let disk = Measurement { room: Room::Short, small_write_bytes: 130 << 10, ..Measurement::default() };
+        cluster.step(member, Input::DiskMeasured(disk));
+        assert_eq!(error(&mut cluster, member, put("k", vec![0; 300])), Some(Error::NoSpace));
+        assert_eq!(error(&mut cluster, member, record(true)), Some(Error::NoSpace));
+        assert_eq!((0..20).filter(|_| error(&mut cluster, member, put("k", "v")).is_none()).count(), 9);
+        assert_eq!((0..600).filter(|_| error(&mut cluster, member, record(false)).is_none()).count(), 511);
+        cluster.run(130 * SECOND);
+        assert_eq!(error(&mut cluster, member, record(false)), None);
+        (0..2).for_each(|_| measure(&mut cluster, member, Room::Enough, 100));
+    }
+}
+
+#[test]
+fn a_leader_knows_that_nothing_can_commit() {
+    let mut cluster = elected(3);
+    let (leader, full, down) = cluster.three();
+    measure(&mut cluster, full, Room::Full, 60);
+    assert!(!cluster[leader].replica.is_commit_stalled());
+    cluster.cut_off.insert(down);
+    cluster.run(2 * SECOND);
+    assert!(cluster[leader].replica.is_commit_stalled());
+    measure(&mut cluster, full, Room::Enough, 60);
+    assert!(!cluster[leader].replica.is_commit_stalled());
+}
+
+#[test]
+fn a_member_that_is_far_behind_spends_its_margin_only_if_it_is_needed() {
     let mut cluster = elected(3);
     let (leader, short, other) = cluster.three();
     measure(&mut cluster, short, Room::Short, 60);

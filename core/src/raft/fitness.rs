@@ -72,11 +72,19 @@ impl Raft {
         self.eviction.memory_bytes.saturating_mul(UNSETTLED_FACTOR).max(UNSETTLED_BYTES_MIN)
     }
 
-    /// Sets whether this leader sends only heartbeats to `follower`.
-    pub(crate) fn pause(&mut self, follower: NodeId, is_paused: bool) {
+    /// Sets whether `follower` is out of room, and whether this leader sends it only heartbeats.
+    pub(crate) fn set_room(&mut self, follower: NodeId, is_out_of_room: bool, is_paused: bool) {
         if let Some(progress) = self.leader.as_mut().and_then(|leader| leader.peers.get_mut(&follower)) {
-            progress.is_paused = is_paused;
+            (progress.is_out_of_room, progress.is_paused) = (is_out_of_room, is_paused);
         }
+    }
+
+    /// Returns whether this member leads, and may count on `follower` to store further entries.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn can_take_entries(&self, follower: NodeId) -> bool {
+        let progress = self.leader.as_ref().and_then(|leader| leader.peers.get(&follower));
+        progress.is_some_and(|it| it.can_take_entries(self.now, &self.config))
     }
 
     /// Returns whether this leader sends only heartbeats to `follower`, because that member lacks disk space.
@@ -100,8 +108,8 @@ impl Raft {
     /// Returns the recently active voters to which this leader can transfer its leadership, with their match indexes.
     pub(crate) fn successors(&self) -> impl Iterator<Item = (NodeId, LogIndex)> {
         self.log.config().voters.iter().filter_map(|(id, incarnation)| {
-            let progress = self.counted(*id, *incarnation).filter(|it| !it.is_paused)?;
-            progress.is_recently_active(self.now, &self.config).then_some((*id, progress.matched))
+            let progress = self.counted(*id, *incarnation)?;
+            progress.can_take_entries(self.now, &self.config).then_some((*id, progress.matched))
         })
     }
 

@@ -113,13 +113,13 @@ impl Raft {
         (next != *config).then_some(next)
     }
 
-    /// Returns whether a majority of `voters` is recently active, counts towards quorums and is not in `excluded`.
+    /// Returns whether a majority of `voters` can take entries, counts towards quorums and is not in `excluded`.
     fn has_active_quorum(
         &self,
         voters: &BTreeMap<NodeId, Incarnation>,
         excluded: &BTreeSet<(NodeId, Incarnation)>,
     ) -> bool {
-        let is_active = |progress: &Progress| progress.is_recently_active(self.now, &self.config);
+        let is_active = |progress: &Progress| progress.can_take_entries(self.now, &self.config);
         let config = Configuration { voters: voters.clone(), ..Configuration::default() };
         is_quorum(&config, |id, incarnation| {
             !excluded.contains(&(id, incarnation))
@@ -128,13 +128,13 @@ impl Raft {
     }
 
     /// Returns whether the learner `id` can become a voter without delaying commits. Its configured incarnation must be
-    /// in state Normal, be recently active and keep up with the leader.
+    /// in state Normal, be able to take entries and keep up with the leader.
     fn is_ready_to_vote(&self, id: NodeId, incarnation: Incarnation) -> bool {
         self.counted(id, incarnation).is_some_and(|progress| {
             progress.state == ProgressState::Replicate
                 && progress.catch_up_index.is_some_and(|index| progress.matched >= index)
                 && self.has_nearly_all(progress)
-                && progress.is_recently_active(self.now, &self.config)
+                && progress.can_take_entries(self.now, &self.config)
         })
     }
 

@@ -80,6 +80,8 @@ pub(super) struct Progress {
     pub(super) is_heard: bool,
     /// Whether the follower takes no entries and no snapshot, because it lacks disk space.
     pub(super) is_paused: bool,
+    /// Whether the follower is paused, or may soon be.
+    pub(super) is_out_of_room: bool,
     /// Whether a snapshot transfer to the follower is running. Only one runs at a time.
     pub(super) is_sending_snapshot: bool,
     /// Compaction keeps the entries after this index for the follower. It is set from the start of a snapshot transfer
@@ -112,6 +114,12 @@ impl Progress {
         now < self.heard + config.election_timeout
     }
 
+    /// Returns whether a decision may count on the follower to store further entries. Removals, promotions, exclusions
+    /// and handovers all use this definition.
+    pub(super) fn can_take_entries(&self, now: Instant, config: &Config) -> bool {
+        self.is_recently_active(now, config) && !self.is_out_of_room
+    }
+
     /// Creates the progress of a follower whose log is unknown, after an election or a configuration change. Probing
     /// starts at index `next`.
     pub(super) fn new(incarnation: Incarnation, next: LogIndex, now: Instant) -> Self {
@@ -139,6 +147,7 @@ impl Progress {
             heard: now,
             is_heard: false,
             is_paused: false,
+            is_out_of_room: false,
             is_sending_snapshot: false,
             kept_after: None,
             snapshot_bytes: 0,

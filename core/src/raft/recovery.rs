@@ -527,15 +527,14 @@ impl Raft {
         self.leader.as_ref().map_or(0, |leader| leader.round + 1)
     }
 
-    /// Returns whether a quorum that does not include `id` is recently active and has answered heartbeat round `since`
+    /// Returns whether a quorum that does not include `id` can take entries and has answered heartbeat round `since`
     /// or a later one. Returns false unless this member is the leader.
     #[must_use]
     pub fn has_quorum_without(&self, id: NodeId, since: u64) -> bool {
         self.leader.is_some()
             && is_quorum(self.log.config(), |other, incarnation| {
-                let is_heard = |progress: &Progress| {
-                    progress.is_recently_active(self.now, &self.config) && progress.round >= since
-                };
+                let is_heard =
+                    |progress: &Progress| progress.can_take_entries(self.now, &self.config) && progress.round >= since;
                 other != id
                     && (self.is_self(other, incarnation) || self.counted(other, incarnation).is_some_and(is_heard))
             })

@@ -185,6 +185,16 @@ impl Replica {
             || self.raft.oldest_read_for_follower().is_some_and(|began| self.now >= began + self.lag_max())
     }
 
+    /// Returns whether this member leads a quorum that answers heartbeats, but commits no entries.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn is_commit_stalled(&self) -> bool {
+        let Self { raft, pace, .. } = self;
+        self.leads()
+            && raft.is_active_quorum(|_| true)
+            && (!raft.is_active_quorum(|id| !raft.is_paused(id)) || pace.commit.waited(self.now) >= self.lag_max())
+    }
+
     fn lag_max(&self) -> Duration {
         self.config.raft.election_timeout.saturating_mul(LAG_TIMEOUTS).max(LAG_MIN)
     }
@@ -232,7 +242,6 @@ impl Replica {
     /// Starts a leadership transfer. Attempts rotate through the successors, because a target may hang or refuse.
     fn hand_over(&mut self, reason: HandoverReason, out: &mut Vec<Output>) {
         let mut successors = self.ranked_successors();
-        successors.retain(|id| reason != HandoverReason::NoSpace || !self.space.has_reported(*id));
         let previous = self.pace.last.filter(|_| self.pace.attempts > 0 && successors.len() > 1);
         successors.retain(|id| previous.is_none_or(|previous| previous.to != *id));
         let Some(&to) = successors.iter().cycle().nth(self.pace.attempts.saturating_sub(1)) else { return };

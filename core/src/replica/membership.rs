@@ -109,11 +109,14 @@ impl Replica {
         self.propose(id, author, Command::Members(change).into(), out);
     }
 
-    /// Returns this leader's report of which members are reachable and which learners are in sync.
+    /// Returns this leader's report of which members can take entries and which learners are in sync.
     pub(super) fn report_members(&self) -> MembersReport {
-        let learners = self.status.config.learners.keys().copied();
+        let counts = |id: &NodeId| {
+            if *id == self.member { !self.must_yield_for_space() } else { self.raft.can_take_entries(*id) }
+        };
+        let learners = self.status.config.learners.keys().copied().filter(counts);
         MembersReport {
-            heard: self.raft.recently_active_members().into_iter().collect(),
+            heard: self.raft.recently_active_members().into_iter().filter(counts).collect(),
             in_sync: learners.filter(|id| self.raft.is_in_sync(*id)).collect(),
             index: self.applied,
         }

@@ -196,6 +196,7 @@ pub enum LeaderReply {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct MembersReport {
     /// The members that the leader has heard from within the last election timeout, including the leader itself.
+    /// Members that are out of room are omitted.
     pub heard: Vec<NodeId>,
     /// The learners that have replicated at least 90% of the committed log.
     pub in_sync: Vec<NodeId>,

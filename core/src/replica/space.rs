@@ -2,14 +2,16 @@
 //!
 //! A short member repeats a [`SpaceReport`] to its leader, which answers with a [`SpaceVerdict`]:
 //!
-//! - While a quorum has room, the member *steps aside*. It still votes and answers heartbeats, but takes no entries and
-//!   refuses its clients. A short leader hands over first.
-//! - Otherwise all members refuse the requests that add data. Short members then use their reserve for the remaining
-//!   entries, so that deletes and compactions still commit.
+//! - While a quorum has room, the member *steps aside*: it leaves service as for a stop, and then takes no entries. It
+//!   still votes and answers heartbeats. A short leader hands over first.
+//! - Otherwise all members refuse the requests that add data, apart from a few small ones. Short members use their margin
+//!   for the remaining entries, so that deletes and compactions still commit.
 //!
 //! None of this is stored or replicated. Reports and verdicts expire, so each state ends with its cause. Safety does not
 //! depend on it, because Raft sees only lost messages. Earlier releases and etcd send no verdicts. Under such a leader, a
 //! member continues until its disk is full.
+
+mod small_writes;
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -17,9 +19,11 @@ use core::time::Duration;
 
 use bincode::{Decode, Encode};
 
+use self::small_writes::SmallWrites;
 use super::io::{Input, Output};
 use super::{ExtensionMessage, PeerMessage, Replica};
 use crate::entry::COMPRESSED_TABLES;
+use crate::operation::Operation;
 use crate::raft::{Body, Message};
 use crate::{Instant, NodeId, Term};
 
@@ -29,13 +33,16 @@ const EXPIRY_TIMEOUTS: u32 = 2;
 const SETTLING_HEARTBEATS: u32 = 3;
 /// The longest interval between reports to a leader that does not answer. Earlier releases log a warning for each one.
 const REPORT_INTERVAL_MAX: Duration = Duration::from_secs(10);
-/// A member that the quorum does not need spends at most this much of its reserve on catching up.
+/// A member that the quorum does not need spends at most this much of its margin on catching up.
 const CATCH_UP_BYTES_MAX: u64 = 32 << 20;
-/// A snapshot fits if it leaves this many bytes free.
+/// A snapshot fits if it leaves this many bytes free, or the margin of a small disk.
 const SNAPSHOT_MARGIN_BYTES: u64 = 32 << 20;
 /// The pause after a snapshot that did not fit, and the most times that it doubles.
 const SNAPSHOT_PAUSE: Duration = Duration::from_secs(5);
 const SNAPSHOT_DOUBLINGS_MAX: u32 = 6;
+
+/// A server's value of [`Measurement::small_write_bytes`].
+pub const SMALL_WRITE_BYTES: u64 = 2 << 20;
 
 /// How much room a member's disk has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -62,6 +69,8 @@ pub struct Measurement {
     pub store_bytes: u64,
     /// A short disk would have enough room if the logical size were below this value.
     pub fitting_bytes: u64,
+    /// The part of the margin that this member's clients may use for small writes while no quorum has room.
+    pub small_write_bytes: u64,
     /// The part of `store_bytes` that compression saves.
     pub saved_bytes: u64,
     /// Whether the member wants the [turn](super::turn) to convert its tables.
@@ -125,7 +134,9 @@ pub(super) struct Space {
     /// The latest [`ExtensionMessage::SnapshotSaving`].
     snapshot_saving: u64,
     aside_since: Option<Instant>,
-    is_dropping: bool,
+    /// Whether the member has stepped aside, and the time for its clients' last calls is over.
+    pub(super) is_dropping: bool,
+    small_writes: SmallWrites,
     /// The current term and leader, and since when they are known.
     leader: (Term, Option<NodeId>),
     pub(super) leader_since: Instant,
@@ -164,7 +175,7 @@ impl Space {
     fn snapshot_bytes(&self) -> u64 {
         let verdict = self.verdict.filter(|_| self.disk.needed_bytes > 0);
         let table_bytes = verdict.map(|(verdict, _)| verdict.store_bytes.saturating_sub(self.snapshot_saving));
-        table_bytes.map_or(0, |bytes| bytes.saturating_add(SNAPSHOT_MARGIN_BYTES))
+        table_bytes.map_or(0, |bytes| bytes.saturating_add(SNAPSHOT_MARGIN_BYTES.min(self.disk.needed_bytes)))
     }
 
     /// Returns `input`, or [`Input::Wake`] in place of entries and snapshot chunks for which this member has no room.
@@ -219,10 +230,15 @@ impl Replica {
         self.space.aside_since.is_some()
     }
 
-    /// Returns whether requests that add data must fail. A member that follows etcd knows only its own disk.
-    pub(super) fn refuses_growth(&self) -> bool {
+    /// Returns whether requests that add data must fail, unless they are small.
+    fn refuses_growth(&self) -> bool {
         self.space.verdict.is_some_and(|(verdict, expiry)| verdict.lacks_room && self.now < expiry)
-            || self.space.is_short() && self.follows_etcd()
+    }
+
+    /// Returns whether there is room for a client's `operation`. If it uses the margin, it is counted.
+    pub(super) fn find_room(&mut self, operation: &Operation) -> bool {
+        !(self.refuses_growth() && operation.adds_data())
+            || self.space.small_writes.admit(self.now, operation, self.space.disk.small_write_bytes)
     }
 
     /// Returns whether this leader is short of space although a quorum has room.
@@ -241,6 +257,9 @@ impl Replica {
     /// Handles [`Input::DiskMeasured`].
     pub(super) fn disk_measured(&mut self, disk: Measurement, out: &mut Vec<Output>) {
         self.space.measured(disk);
+        if !self.refuses_growth() && self.status.leader.is_some() && self.is_leader_settled() {
+            self.space.small_writes = SmallWrites::default();
+        }
         if disk.wants_turn {
             self.request_turn(out);
         }
@@ -264,8 +283,11 @@ impl Replica {
             self.space.reports.insert(from, (report, self.now + self.space_ttl()));
             self.send_verdict(from, out);
         }
-        self.raft.pause(from, report == SpaceReport::Aside);
-        if report == SpaceReport::Aside && self.senders.contains_key(&from) {
+        // A short voter stays in service for as long as no quorum has room.
+        let stays = self.verdict_for(from).lacks_room && self.status.config.voters.contains_key(&from);
+        let is_paused = report == SpaceReport::Aside;
+        self.raft.set_room(from, is_paused || report == SpaceReport::Short && !stays, is_paused);
+        if is_paused && self.senders.contains_key(&from) {
             self.give_up_snapshot(from, "the follower is short of disk space", out);
         }
     }
@@ -319,7 +341,7 @@ impl Replica {
         (self.space.aside_since, self.space.is_dropping, self.space.unfit) = (None, false, None);
         self.space.reports.retain(|follower, (_, expiry)| {
             if self.now >= *expiry {
-                self.raft.pause(*follower, false);
+                self.raft.set_room(*follower, false, false);
             }
             self.now < *expiry
         });
@@ -373,9 +395,13 @@ impl Replica {
 
         let space = &mut self.space;
         space.aside_since = space.steps_aside(is_leader_silent).then(|| space.aside_since.unwrap_or(now));
-        // Requests in flight get a moment to finish, because their outcome would otherwise be unknown.
-        let may_finish = self.waiting.len() > 0 && space.unfit.is_none();
-        let grace = if may_finish { self.config.raft.election_timeout / 2 } else { Duration::ZERO };
+        // Calls may arrive until the clients have seen GOAWAY. They get a moment to finish, because their outcome would
+        // otherwise be unknown.
+        let grace = match self.waiting.len() {
+            _ if space.unfit.is_some() || space.is_dropping => Duration::ZERO,
+            0 => self.config.raft.election_timeout / 4,
+            _ => self.config.raft.election_timeout / 2,
+        };
         space.is_dropping = space.aside_since.is_some_and(|since| now >= since + grace);
         if space.is_dropping {
             self.refuse_waiting(out);

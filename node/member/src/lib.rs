@@ -31,6 +31,7 @@ mod compression;
 pub mod concurrency;
 pub mod disk;
 pub mod driver;
+#[cfg(not(feature = "mutants"))]
 pub mod lifecycle;
 #[cfg(not(feature = "mutants"))]
 pub mod log_writer;

@@ -4,6 +4,8 @@
 //! Both read them from the member's [`Gate`].
 //!
 //! ```text
+//!     ┌─────────────── out of room ──────────────────────────┐
+//!     ▼                                                      │
 //! Starting ──► Serving ──► HandingOver ──► Draining ──► Closing ──► Leaving ──► Stopped
 //!     └────────────────────────── stopped while starting ─────────────┘
 //! ```
@@ -17,6 +19,11 @@
 //!
 //! A new member, or a member with a new disk, also waits until its vote counts. Operators stop the next member as soon as
 //! this one reports ready, and the cluster would otherwise lose its quorum.
+//!
+//! # Out of room
+//!
+//! A member that [steps aside](quorate_core::replica::space) drains its clients as for a stop, and then starts again in
+//! the same process. The start waits until the member has room, and has caught up.
 
 use std::time::Duration;
 
@@ -98,6 +105,7 @@ pub(crate) struct Lifecycle {
     /// The cluster has excluded this incarnation.
     is_excluded: bool,
     is_diverged: bool,
+    is_removed: bool,
     is_aside: bool,
     leadership: Leadership,
     /// When `leadership` changes next unless a leader is found.
@@ -114,6 +122,7 @@ impl Lifecycle {
             are_clients_gone: false,
             is_excluded: false,
             is_diverged: replica.is_diverged(),
+            is_removed: false,
             is_aside: false,
             leadership: Leadership::Lost,
             leadership_due: Instant::FAR,
@@ -134,7 +143,8 @@ impl Lifecycle {
             Step::Leaving { .. } => Phase::Leaving,
             Step::Stopped => Phase::Stopped,
         };
-        Gate { phase, leadership: self.leadership, is_diverged: self.is_diverged, is_aside: self.is_aside }
+        let Self { leadership, is_diverged, is_removed, is_aside, .. } = *self;
+        Gate { phase, leadership, is_diverged, is_removed, is_aside, is_stopping: self.handover_timeout.is_some() }
     }
 
     /// When [`Lifecycle::advance`] is due at the latest.
@@ -169,7 +179,7 @@ impl Lifecycle {
         }
         self.step = match answer {
             Ok(()) => Step::Storing { commit: replica.raft().status().commit },
-            // A member whose state is wrong or lost refuses at once. Without a pause it would spin.
+            // A member whose state is wrong or lost, or that is out of room, refuses at once. Without a pause it would spin.
             Err(Error::Stopped) => Step::CatchingUp { ask_at: Some(now + replica.config().raft.heartbeat) },
             Err(_) => Step::CatchingUp { ask_at: Some(now) },
         };
@@ -190,7 +200,7 @@ impl Lifecycle {
     /// Takes all steps that are due at `now`. Returns whether consensus has to transfer the leadership.
     pub(crate) fn advance(&mut self, now: Instant, replica: &Replica) -> bool {
         self.is_diverged = self.is_excluded || replica.is_diverged();
-        self.is_aside = replica.is_aside() || replica.is_removed();
+        (self.is_removed, self.is_aside) = (replica.is_removed(), replica.is_aside());
         self.follow_leadership(now, replica);
         let handover_term = self.handover_term;
         while let Some(next) = self.next_step(now, replica) {
@@ -217,9 +227,16 @@ impl Lifecycle {
         let (raft, request_timeout) = (replica.raft(), replica.config().request_timeout);
         let has_successor = || replica.status().role != Role::Leader && replica.status().leader.is_some();
         let awaiting_vote = Step::AwaitingVote { until: now + request_timeout };
+        let (config, is_stopping) = (&replica.config().raft, self.handover_timeout.is_some());
+        let restart = Step::CatchingUp { ask_at: Some(now + config.heartbeat) };
         match self.step {
-            _ if self.handover_timeout.is_some() && self.gate().phase == Phase::Starting => {
+            _ if is_stopping && self.gate().phase == Phase::Starting => {
                 Some(Step::Leaving { until: self.hand_over(now, replica) })
+            }
+            Step::Storing { .. } | Step::Acknowledging { .. } | Step::Publishing { .. } | Step::AwaitingVote { .. }
+                if self.is_aside =>
+            {
+                Some(restart)
             }
             Step::Storing { commit } if raft.durable() >= commit => {
                 Some(Step::Acknowledging { heartbeats: raft.heartbeats_answered() })
@@ -242,16 +259,16 @@ impl Lifecycle {
             {
                 Some(Step::Serving)
             }
-            Step::Serving if self.handover_timeout.is_some() => {
-                Some(Step::HandingOver { until: self.hand_over(now, replica) })
-            }
+            Step::Serving if is_stopping => Some(Step::HandingOver { until: self.hand_over(now, replica) }),
+            Step::Serving if self.is_aside => Some(Step::Draining { until: now + GOAWAY_LEAD }),
             Step::HandingOver { until } if now >= until || has_successor() => {
                 Some(Step::Draining { until: now + GOAWAY_LEAD })
             }
             // By this deadline consensus has answered every request of the calls in flight, or timed it out.
-            Step::Draining { until } if now >= until || self.are_clients_gone => {
-                Some(Step::Closing { until: now + request_timeout })
-            }
+            Step::Draining { until } if now >= until || self.are_clients_gone => Some(Step::Closing {
+                until: now + if is_stopping { request_timeout } else { config.election_timeout / 2 },
+            }),
+            Step::Closing { until } if !is_stopping => (now >= until).then_some(restart),
             Step::Closing { until } if now >= until || self.are_clients_gone => {
                 Some(Step::Leaving { until: self.hand_over(now, replica) })
             }

@@ -87,10 +87,30 @@ pub struct Server<S> {
     /// `None` without `--archive`.
     pub(crate) archive_orders: Option<Orders>,
     pub(crate) v2_passwords: Passwords,
-    /// Describes this member's lack of disk space, while it lasts.
-    pub(crate) shortage: tokio::sync::watch::Sender<Option<String>>,
+    /// The current obstacles to writes, for the Status call and for health checks.
+    pub(crate) obstacles: tokio::sync::watch::Sender<Obstacles>,
     /// The server itself, for work on other threads.
     pub(crate) this: Weak<Self>,
+}
+
+/// The reasons why writes fail although there is a leader and no alarm.
+#[derive(Debug, Default)]
+pub(crate) struct Obstacles {
+    pub(crate) is_commit_stalled: bool,
+    pub(crate) refuses_puts: bool,
+    /// Describes this member's own lack of room.
+    pub(crate) shortage: Option<String>,
+}
+
+impl Obstacles {
+    /// Describes the effects, and then their cause. `quoratectl` recognizes the beginning of each text.
+    pub(crate) fn errors(&self) -> impl Iterator<Item = String> {
+        let effects = [
+            self.is_commit_stalled.then_some("writes do not commit, because too few voters store new entries"),
+            self.refuses_puts.then_some("puts are refused, because no quorum of reachable voters has room"),
+        ];
+        effects.into_iter().flatten().map(str::to_owned).chain(self.shortage.clone())
+    }
 }
 
 /// A consistent view of the member's state at one point in time.

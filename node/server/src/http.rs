@@ -67,7 +67,16 @@ pub(crate) fn with_grpc<S: Rows + Send + Sync + 'static>(
 
 /// Returns only the gRPC routes, for use when plain HTTP has separate listeners.
 pub fn grpc_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>) -> Routes {
-    Routes { http2: grpc::router(Arc::clone(server)), http1: Router::new().fallback(not_found) }
+    let it = Arc::clone(server);
+    // `quoratectl doctor` knows only this port, and cannot ask a member that is out of service over gRPC.
+    let explain = move |request: Request| async move {
+        let uri = request.uri().clone();
+        match uri.path() == "/health" && it.why_out_of_service().is_some() {
+            true => health(&it, &uri).await,
+            false => not_found(request).await,
+        }
+    };
+    Routes { http2: grpc::router(Arc::clone(server)), http1: Router::new().fallback(explain) }
 }
 
 /// Returns the routes of a port that serves only `plain`. (etcd: `--listen-client-http-urls`)
@@ -198,8 +207,8 @@ fn json(body: String) -> Response {
 enum Unhealthy {
     #[error("{0}")]
     AwaitingMembers(String),
-    #[error("{0}")]
-    Aside(String),
+    #[error("the member is out of service: {0}")]
+    OutOfService(String),
     #[error("the member is starting")]
     Starting,
     #[error("the member is stopping")]
@@ -213,15 +222,20 @@ enum Unhealthy {
 }
 
 impl<S: Rows + Send + Sync + 'static> Server<S> {
+    /// Returns the obstacles that keep this member from serving, if there are any.
+    pub(crate) fn why_out_of_service(&self) -> Option<String> {
+        let errors = self.obstacles.borrow().errors().reduce(|all, next| format!("{all}; {next}"));
+        errors.filter(|_| !self.catch_up.gate().is_healthy())
+    }
+
     /// Reads one key as a health check. Unless `serializable` is set, this requires a quorum.
     async fn test_read(&self, serializable: bool) -> Result<(), Unhealthy> {
         if !serializable {
             if let Some(reason) = self.awaited_members() {
                 return Err(Unhealthy::AwaitingMembers(reason));
             }
-            let shortage = self.shortage.borrow().clone();
-            if let Some(shortage) = shortage.filter(|_| !self.catch_up.gate().is_healthy()) {
-                return Err(Unhealthy::Aside(shortage));
+            if let Some(reason) = self.why_out_of_service() {
+                return Err(Unhealthy::OutOfService(reason));
             }
             match self.catch_up.gate().phase() {
                 Phase::Starting => return Err(Unhealthy::Starting),
@@ -258,12 +272,14 @@ async fn health<S: Rows + Send + Sync + 'static>(server: &Server<S>, uri: &Uri) 
     let excluded: Vec<&str> = query(uri).filter(|(name, _)| *name == "exclude").map(|(_, value)| value).collect();
     let alarm = {
         let snapshot = server.snapshot();
-        own_alarms(&snapshot.state()).map(|alarm| alarm.as_str_name()).find(|it| !excluded.contains(it))
+        let refusal = server.obstacles.borrow().refuses_puts.then_some(pb::AlarmType::Nospace);
+        own_alarms(&snapshot.state()).chain(refusal).map(|alarm| alarm.as_str_name()).find(|it| !excluded.contains(it))
     };
     let reason = if let Some(alarm) = alarm {
         Some(format!("ALARM {alarm}"))
     } else if !serializable && server.member.status().raft.leader.is_none() {
-        Some(server.awaited_members().map_or("RAFT NO LEADER".into(), |why| format!("RAFT NO LEADER: {why}")))
+        let why = server.awaited_members().or_else(|| server.why_out_of_service());
+        Some(why.map_or("RAFT NO LEADER".into(), |why| format!("RAFT NO LEADER: {why}")))
     } else {
         server.test_read(serializable).await.err().map(|error| format!("RANGE ERROR:{error}"))
     };

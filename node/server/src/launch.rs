@@ -191,7 +191,7 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
         activity: Arc::clone(&activity),
         archive_orders,
         v2_passwords: Passwords::default(),
-        shortage: Default::default(),
+        obstacles: Default::default(),
         member: member.clone(),
         settings: settings(config, Responder { cluster, member: id }),
         metrics,

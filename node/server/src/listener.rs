@@ -211,7 +211,7 @@ pub(crate) fn serve_peers(listener: Listener, security: Security, routes: Router
     Box::pin(accept(listener, Connections { is_for_peers: true, ..connections }))
 }
 
-/// Serves a member's clients as [`serve`] does, but follows the member's `gate`. Returns once the member turns clients away
+/// Serves a member's clients as [`serve`] does, but follows the member's `gate`. Returns once the member closes its ports
 /// and all connections have ended.
 pub(crate) fn serve_clients(
     listener: Listener,
@@ -240,7 +240,7 @@ async fn accept(listener: Listener, connections: Connections) {
         })
     };
     let mut tasks = JoinSet::new();
-    let mut closed = pin!(connections.gate.closed());
+    let mut closed = pin!(connections.gate.reached(Gate::closes_ports));
     loop {
         let slot = tokio::select! {
             slot = slots.acquire() => slot,
@@ -312,7 +312,9 @@ impl Connections {
 
     /// Serves one connection until it closes. Fails if the TLS handshake fails or the first request times out.
     async fn serve(&self, stream: Accepted, address: RemoteAddress) -> Result<(), Box<Rejected>> {
-        let Some(acceptor) = self.gate.unless_late(self.security.acceptor(&stream)).await else { return Ok(()) };
+        let Some(acceptor) = self.gate.unless_late(Gate::closes_ports, self.security.acceptor(&stream)).await else {
+            return Ok(());
+        };
         let Some(acceptor) = acceptor.map_err(|error| Rejected::new(&error))? else {
             return self.answer(stream.into_stream(), ConnectionInfo { address, is_secure: false }, None).await;
         };
@@ -320,7 +322,7 @@ impl Connections {
             RemoteAddress::Tcp(address) => Some(address.ip()),
             RemoteAddress::Unix => None,
         };
-        let accepted = self.gate.unless_late(acceptor.accept(stream.into_stream(), ip)).await;
+        let accepted = self.gate.unless_late(Gate::closes_ports, acceptor.accept(stream.into_stream(), ip)).await;
         let accepted = accepted.transpose().inspect_err(|rejected| Limit::count_error(&rejected.reason));
         let Some(accepted) = accepted? else { return Ok(()) };
         let name = accepted.common_name.filter(|_| self.security.has_user_certs).map(CommonName);
@@ -370,7 +372,7 @@ impl Connections {
         let connection = stream.run(async {
             http.await;
             // A WebSocket without a call would otherwise delay the member's stop.
-            self.gate.unless_late(successor.run()).await;
+            self.gate.unless_late(Gate::turns_clients_away, successor.run()).await;
         });
         tokio::select! {
             biased;

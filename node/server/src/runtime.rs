@@ -429,6 +429,11 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         self.shared.driver.with(|worker| worker.driver.replica().space_status())
     }
 
+    /// Returns whether this member leads, but commits no entries.
+    pub(crate) fn is_commit_stalled(&self) -> bool {
+        self.shared.driver.with(|worker| worker.driver.replica().is_commit_stalled())
+    }
+
     /// Returns whether it is this member's turn to convert its tables.
     pub(crate) fn has_turn(&self) -> bool {
         self.shared.driver.with(|worker| worker.driver.replica().has_turn(self.now()))

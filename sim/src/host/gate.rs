@@ -112,6 +112,10 @@ impl Host<'_> {
             return Ok(());
         }
         self.env.trace.event(now, Kind::Member, member, phase as u64, &[], || format!("is {phase:?}"));
+        if gate.turns_clients_away() && !gate.closes_ports() {
+            // This drain is the only one that the calls in flight get, even if a stop follows.
+            self.env.machines[member].connections.ready_at = None;
+        }
         if phase == Phase::Serving {
             self.env.machines[member].connections.ready_at = Some(now);
             self.oracles.restarts.check_ready(now, id)?;
@@ -119,7 +123,7 @@ impl Host<'_> {
             self.oracles.check_sessions(self.env, now, member)?;
         }
         self.release_held(now, member);
-        if gate.turns_clients_away() && before < Phase::Draining {
+        if gate.closes_ports() && before < Phase::Draining {
             self.check_handover(now, member)?;
         }
         if gate.interruption(StreamKind::Endless, false).is_some() {
@@ -153,7 +157,7 @@ impl Host<'_> {
     pub(super) fn report_clients_gone(&mut self, member: usize) {
         let machine = &mut self.env.machines[member];
         if let Some(process) = &mut machine.process
-            && process.gate().turns_clients_away()
+            && process.gate().closes_ports()
             && machine.connections.in_flight.is_empty()
             && process.connections().1.is_empty()
             && process.space.backups.is_empty()

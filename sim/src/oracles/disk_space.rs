@@ -115,13 +115,17 @@ impl DiskSpace {
         let disk = self.observe_disk(env, now, member, usage);
         let Some(process) = &env.machines[member].process else { return Ok(()) };
         let (status, cluster) = (process.replica().space_status(), self.cluster_room(now));
+        let id = process.identity().member;
         let is_known = now > disk.since + REACTION_TIME;
         let is_spared = cluster == Room::Ample && self.voters.contains(&member);
         let has_reserve = |voter| self.disks.get(voter).is_some_and(|it| self.has_lasted(it.last_full, now));
         let is_aside =
             |voter: &&usize| env.machines[**voter].process.as_ref().is_some_and(|it| it.replica().is_aside());
         let lacks_quorum = 2 * self.voters.iter().filter(is_aside).count() >= self.voters.len();
+        let leader = env.leader().and_then(|leader| env.raft_of(leader));
+        let is_counted_on = leader.is_some_and(|raft| raft.is_paused(id) && raft.can_take_entries(id));
         let broken = match disk.room {
+            _ if is_counted_on => "takes no entries, but its leader's decisions count on it",
             Room::Ample if is_known && (status.is_short || status.is_aside) => "does not return with an ample disk",
             Room::Tight if is_known && !status.is_short => "ignores a tight disk",
             Room::Tight if is_spared && self.has_lasted(disk.since, now) && env.leader() == Some(member) => {

@@ -7,7 +7,7 @@
 //! data justify an alarm.
 //!
 //! A disk never justifies an alarm. It justifies a refusal unless a quorum has ample disks, and requires one if the disks of a
-//! majority are tight. `disk_space.rs` defines these terms.
+//! majority are tight, apart from a few small writes. `disk_space.rs` defines these terms.
 
 use std::collections::BTreeMap;
 
@@ -24,6 +24,9 @@ use crate::devices::time::{Nanos, SECOND};
 /// A lower bound on a member's proposal timeout, which is 5 s on the member's own clock. Before the timeout, a call
 /// that raises an alarm ends only when the alarm is applied.
 const PROPOSAL_TIMEOUT_MIN: Nanos = 4 * SECOND;
+
+/// The writes that a simulated member may accept while the cluster is tight. It earns another every two minutes.
+const SMALL_WRITES_MAX: u64 = 2;
 
 /// A request that adds data.
 #[derive(Clone, Copy, Debug)]
@@ -55,6 +58,8 @@ pub struct Space {
     ended: Vec<Request>,
     /// The room of the cluster at the latest measurement, if its disks are small.
     room: Option<Room>,
+    /// The writes that each member has accepted since the room became tight.
+    small_writes: BTreeMap<usize, u64>,
     /// The number of writes that members have refused while the disks were not ample.
     pub(crate) disk_refusals: u64,
 }
@@ -94,6 +99,9 @@ impl Space {
     /// Notes the room that a measurement has found in the cluster.
     pub(crate) fn observe_room(&mut self, room: Room) {
         self.room = Some(room);
+        if room != Room::Tight {
+            self.small_writes.clear();
+        }
         for request in self.pending.values_mut() {
             request.is_disk_ample &= room == Room::Ample;
             request.is_disk_tight &= room == Room::Tight;
@@ -103,7 +111,10 @@ impl Space {
     /// Checks the answer to a v3 call against the disks. Returns whether they justify a refusal.
     pub(crate) fn check_disk<T>(&mut self, call: (usize, u64), answer: &Result<T, Status>) -> Result<bool, Violation> {
         let Some(request) = self.pending.get(&call) else { return Ok(false) };
-        if answer.is_ok() && request.is_disk_tight {
+        let uses_margin = answer.is_ok() && request.is_disk_tight;
+        let accepted = self.small_writes.entry(request.member).or_default();
+        *accepted += u64::from(uses_margin);
+        if uses_margin && *accepted > SMALL_WRITES_MAX + request.arrived / (120 * SECOND) {
             let text = format!("member {} accepts a write although no quorum has room: {request:?}", request.member);
             return Err(Oracle::Space.violation(text));
         }

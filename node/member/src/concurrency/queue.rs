@@ -96,10 +96,11 @@ impl QueuedKey {
     /// Returns the transaction that takes the key out of the queue, unless the key must stay.
     ///
     /// If the outcome of creating the key is unknown, the key may have existed before, and its owner may hold the lock.
-    /// It then expires with its lease, as in etcd. A stopping member also keeps the key, because the client retries on
+    /// It then expires with its lease, as in etcd. A draining member also keeps the key, because the client retries on
     /// another member and may acquire the lock with it.
     pub(super) fn cleanup(&self, gate: Gate) -> Option<pb::TxnRequest> {
-        (self.revision != 0 && !self.is_kept && !gate.turns_clients_away()).then(|| remove(self.key(), self.revision))
+        let is_in_service = !gate.turns_clients_away() && !gate.holds_connections();
+        (self.revision != 0 && !self.is_kept && is_in_service).then(|| remove(self.key(), self.revision))
     }
 }
 

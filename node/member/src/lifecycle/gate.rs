@@ -5,7 +5,8 @@ use quorate_core::error::Error;
 use crate::client::UNREACHABLE;
 use crate::status::{Code, Status};
 
-/// The phases of a member's process, in their order. A member may skip phases, but never returns to an earlier one.
+/// The phases of a member's process, in their order. A member may skip phases. If it has drained its clients because
+/// it is out of room, it returns from [`Phase::Closing`] to [`Phase::Starting`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
     /// The member has not caught up with the leader, or has not published its name and client URLs. It serves no call.
@@ -63,8 +64,12 @@ pub struct Gate {
     pub(super) leadership: Leadership,
     /// The member's state is wrong or lost, or the cluster has excluded this incarnation.
     pub(super) is_diverged: bool,
-    /// The member has stepped aside for lack of disk space or was removed, so its state does not advance.
+    /// The member was removed, so its state does not advance.
+    pub(super) is_removed: bool,
+    /// The member has stepped aside, and cannot begin to catch up yet.
     pub(super) is_aside: bool,
+    /// The member was told to stop.
+    pub(super) is_stopping: bool,
 }
 
 impl Gate {
@@ -77,7 +82,7 @@ impl Gate {
     /// Whether health checks may report that the member is ready for clients.
     #[must_use]
     pub fn is_healthy(self) -> bool {
-        self.phase == Phase::Serving && !self.is_diverged && !self.is_aside
+        self.phase == Phase::Serving && !self.is_diverged && !self.is_removed
     }
 
     /// Whether the member withholds the HTTP/2 handshake from gRPC clients. They send calls only to endpoints that have
@@ -90,7 +95,14 @@ impl Gate {
     /// Whether the member refuses new connections, and tells connected clients to send no more calls.
     #[must_use]
     pub fn turns_clients_away(self) -> bool {
-        self.phase >= Phase::Draining
+        self.phase >= Phase::Draining || self.phase == Phase::Starting && self.is_aside
+    }
+
+    /// Whether the member turns clients away for good. Otherwise its ports stay open for health checks and metrics.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn closes_ports(self) -> bool {
+        self.is_stopping && self.phase >= Phase::Draining
     }
 
     /// Decides on a call or a new stream. `wants_leader` is true if the call requires a leader. (etcd: metadata
@@ -100,11 +112,13 @@ impl Gate {
     #[must_use]
     pub fn admit(self, wants_leader: bool) -> Admission {
         match (self.phase, self.leadership) {
-            (Phase::Starting, _) if self.is_diverged || self.is_aside => Admission::Refuse(Error::Stopped),
+            (Phase::Starting, _) if self.is_diverged || self.is_removed || self.is_aside => {
+                Admission::Refuse(Error::Stopped)
+            }
             (Phase::Starting, _) => Admission::Wait,
             (Phase::Leaving | Phase::Stopped, _) => Admission::Refuse(Error::Stopped),
             // A removed leader never hears of its successor, although the cluster has one.
-            _ if wants_leader && self.is_aside && self.leadership != Leadership::Known => {
+            _ if wants_leader && self.is_removed && self.leadership != Leadership::Known => {
                 Admission::Refuse(Error::Stopped)
             }
             (_, Leadership::Changing) if wants_leader => Admission::Wait,
@@ -116,11 +130,11 @@ impl Gate {
     /// Checks whether a client's call, which has had no effect so far, may use consensus.
     ///
     /// # Errors
-    /// The member has stepped aside. After this status, unlike [`Error::Stopped`], clients repeat even a write on another
+    /// The member was removed. After this status, unlike [`Error::Stopped`], clients repeat even a write on another
     /// member.
     #[doc(hidden)]
-    pub fn check_not_aside(self) -> Result<(), Status> {
-        if self.is_aside { Err(Status::new(Code::Unavailable, UNREACHABLE)) } else { Ok(()) }
+    pub fn check_not_removed(self) -> Result<(), Status> {
+        if self.is_removed { Err(Status::new(Code::Unavailable, UNREACHABLE)) } else { Ok(()) }
     }
 
     /// The error that ends an open stream now, if any. After [`Error::Stopped`] clients resume on another member.
@@ -133,7 +147,7 @@ impl Gate {
         if self.is_diverged || self.phase >= ends_from {
             return Some(Error::Stopped);
         }
-        if self.is_aside && kind == StreamKind::Endless {
+        if (self.is_removed || self.phase == Phase::Starting && self.is_aside) && kind == StreamKind::Endless {
             return Some(Error::Stopped);
         }
         let is_leaderless = self.phase != Phase::Starting && self.leadership == Leadership::Lost;
@@ -145,20 +159,20 @@ impl Gate {
 mod tests {
     use super::*;
     use crate::client::Outcome;
+    use crate::lifecycle::tests::SERVING;
 
     #[test]
     fn a_removed_leader_does_not_claim_that_the_cluster_has_no_leader() {
         for leadership in [Leadership::Changing, Leadership::Missing, Leadership::Lost] {
-            let gate = Gate { phase: Phase::Closing, leadership, is_diverged: false, is_aside: true };
+            let gate = Gate { phase: Phase::Closing, leadership, is_removed: true, ..SERVING };
             assert_eq!(gate.admit(true), Admission::Refuse(Error::Stopped));
         }
     }
 
     #[test]
-    fn clients_may_repeat_a_write_that_a_member_refuses_while_it_is_aside() {
-        let gate = Gate { phase: Phase::Serving, leadership: Leadership::Known, is_diverged: false, is_aside: false };
-        assert_eq!(gate.check_not_aside(), Ok(()));
-        let status = Gate { is_aside: true, ..gate }.check_not_aside().unwrap_err();
+    fn clients_may_repeat_a_write_that_a_removed_member_refuses() {
+        assert_eq!(SERVING.check_not_removed(), Ok(()));
+        let status = Gate { is_removed: true, ..SERVING }.check_not_removed().unwrap_err();
         assert_eq!(Outcome::of_status(status.code, &status.message), Outcome::NotExecuted);
     }
 }

@@ -16,6 +16,14 @@ use crate::driver::io::{Effects, Event};
 const ID: NodeId = NodeId(1);
 const SECOND: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
+pub(super) const SERVING: Gate = Gate {
+    phase: Phase::Serving,
+    leadership: Leadership::Known,
+    is_diverged: false,
+    is_removed: false,
+    is_aside: false,
+    is_stopping: false,
+};
 
 /// The only voter of a cluster, with a disk that takes no time.
 struct Alone {
@@ -125,7 +133,7 @@ fn a_client_that_stays_delays_the_stop_by_one_request_timeout() {
 #[test]
 fn a_missing_leader_is_reported_to_calls_after_an_election_and_to_streams_later() {
     let decisions = |leadership| {
-        let gate = Gate { phase: Phase::Serving, leadership, is_diverged: false, is_aside: false };
+        let gate = Gate { leadership, ..SERVING };
         assert_eq!((gate.admit(false), gate.interruption(StreamKind::Endless, false)), (Admission::Serve, None));
         (gate.admit(true), gate.interruption(StreamKind::Endless, true))
     };

@@ -169,7 +169,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             event = match step {
                 Step::Request(request) => {
                     if is_from_client && !matches!(request, Request::TryReadIndex) {
-                        self.catch_up.gate().check_not_aside()?;
+                        self.catch_up.gate().check_not_removed()?;
                     }
                     timed.asks(&request);
                     record.iter_mut().for_each(|record| record.asks(&request));
@@ -290,7 +290,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             && let Some(status) = (&mut *built.reply as &mut dyn Any).downcast_mut()
         {
             self.migration.present_versions(status);
-            status.errors.extend(self.shortage.borrow().clone());
+            status.errors.extend(self.obstacles.borrow().errors());
         }
         let is_cheap = |bytes| format.is_none_or(|format| format.cost(bytes).is_none());
         match progress {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_api::quorate::usage::v1::Entry;
-use quorate_core::replica::space::{Measurement, Room, SpaceStatus};
+use quorate_core::replica::space::{Measurement, Room, SMALL_WRITE_BYTES, SpaceStatus};
 use quorate_core::request::AlarmKind;
 use quorate_core::rows::Rows;
 use quorate_core::store::usage::Sizes;
@@ -18,7 +18,7 @@ use quorate_member::wal;
 use tracing::{info, warn};
 
 use crate::config::MemberConfig;
-use crate::grpc::Server;
+use crate::grpc::{Obstacles, Server};
 
 /// The directories that a member writes to.
 pub(super) struct Disks {
@@ -51,12 +51,16 @@ pub(super) async fn monitor<S: Rows + Send + Sync + 'static>(server: Arc<Server<
             let needed_bytes = wal::Options::default().segment_bytes.into();
             (disk, directory) = (Measurement { room: Room::Full, free_bytes: 0, needed_bytes, ..disk }, &disks.log_dir);
         }
-        server.member.disk_measured(disk);
+        server.member.disk_measured(Measurement { small_write_bytes: SMALL_WRITE_BYTES, ..disk });
         let status = server.member.space_status();
         server.metrics.disk_free.set(status.free_bytes.try_into().unwrap_or(i64::MAX));
         server.metrics.disk_needed.set(status.needed_bytes.try_into().unwrap_or(i64::MAX));
         server.metrics.disk_short.set(status.is_short.into());
-        server.shortage.send_replace(status.is_short.then(|| describe(status, directory)));
+        let (is_commit_stalled, refuses_puts) = (server.member.is_commit_stalled(), status.refuses_growth);
+        server.metrics.commit_stalled.set(is_commit_stalled.into());
+        server.metrics.puts_refused.set(refuses_puts.into());
+        let shortage = status.is_short.then(|| describe(status, directory));
+        server.obstacles.send_replace(Obstacles { is_commit_stalled, refuses_puts, shortage });
         log_changes(std::mem::replace(&mut before, status), status, directory);
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
@@ -81,7 +85,7 @@ fn log_changes(before: SpaceStatus, now: SpaceStatus, directory: &Path) {
     }
     match (before.is_aside, now.is_aside) {
         (false, true) => warn!("stepped aside for lack of disk space; clients must use the other members"),
-        (true, false) => info!("taking entries and serving clients again"),
+        (true, false) => info!("taking entries again; clients are served once the member has caught up"),
         _ => {}
     }
     match (before.refuses_growth, now.refuses_growth) {

@@ -28,6 +28,9 @@ fn describe<S: Rows + Send + Sync + 'static>(server: &Server<S>, directory: &Dir
     if let Some(reason) = &server.migration.status().halted {
         return format!("the migration from etcd has halted: {reason}");
     }
+    if let Some(reason) = server.why_out_of_service() {
+        return format!("out of service: {reason}");
+    }
     if server.member.status().raft.leader.is_some() {
         let is_serving = server.member.gate().borrow().phase() == Phase::Serving;
         return if is_serving { "serving clients" } else { "catching up with the leader" }.to_owned();

@@ -1,4 +1,5 @@
-//! Applies a member's [`Gate`] to client connections: holds them while the member starts, and drains them when it stops.
+//! Applies a member's [`Gate`] to client connections: holds them while the member starts, and drains them when it stops
+//! or is out of room.
 
 use std::future::{Future, pending};
 use std::io::Cursor;
@@ -7,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use quorate_member::lifecycle::Gate;
+use quorate_member::lifecycle::{Gate, Phase};
 use quorate_tls::Stream;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::sync::watch::Receiver;
@@ -21,6 +22,9 @@ use super::opening;
 /// stays silent for this long is stuck or gone.
 const SILENCE_MAX: Duration = Duration::from_millis(700);
 
+/// A member that is out of room takes an HTTP/2 client for a gRPC client if no request follows its preface in this time.
+const REQUEST_DELAY_MAX: Duration = Duration::from_millis(100);
+
 /// A held client that sends more than this before its first request is passed on to the limits of HTTP/2.
 const HELD_BYTES_MAX: usize = 16 << 10;
 
@@ -33,19 +37,19 @@ impl ConnectionGate {
         Self(Some(gate))
     }
 
-    /// Returns once the member turns clients away.
-    pub(super) async fn closed(&self) {
+    /// Returns once `is_reached` holds for the member's gate.
+    pub(super) async fn reached(&self, is_reached: fn(Gate) -> bool) {
         match self.0.clone() {
-            Some(mut gate) => drop(gate.wait_for(|gate| gate.turns_clients_away()).await),
+            Some(mut gate) => drop(gate.wait_for(|gate| is_reached(*gate)).await),
             None => pending().await,
         }
     }
 
-    /// Runs a handshake or a WebSocket session. Returns `None` if it takes so long that it would delay the member's stop.
-    pub(super) async fn unless_late<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+    /// Runs a handshake or a WebSocket session. Returns `None` if it does not end soon after `is_due` holds.
+    pub(super) async fn unless_late<T>(&self, is_due: fn(Gate) -> bool, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             result = work => Some(result),
-            () = async { self.closed().await; sleep(SILENCE_MAX).await } => None,
+            () = async { self.reached(is_due).await; sleep(SILENCE_MAX).await } => None,
         }
     }
 
@@ -54,23 +58,35 @@ impl ConnectionGate {
     ///
     /// A gRPC client waits for the server's first frame before it sends calls on a connection, so it keeps using its other
     /// endpoints. curl and health probes send their request at once, and still reach `/health` and `/metrics`.
+    ///
+    /// A member that is out of room closes the connections of the API's clients, because it may stay away for long, and
+    /// some clients try another member only after a connection error.
     pub(super) async fn hold(&self, mut stream: Stream) -> Option<Stream> {
-        let Some(mut gate) = self.0.clone().filter(|gate| gate.borrow().holds_connections()) else {
+        let is_away = |gate: Gate| gate.turns_clients_away() && gate.phase() != Phase::Draining && !gate.closes_ports();
+        let is_held = |gate: Gate| gate.holds_connections() || is_away(gate);
+        let Some(mut changes) = self.0.clone().filter(|gate| is_held(*gate.borrow())) else {
             return Some(stream);
         };
         let mut received = Vec::new();
-        let request = async {
-            while !has_request(&received) && received.len() < HELD_BYTES_MAX {
-                stream.read_buf(&mut received).await.ok().filter(|bytes| *bytes > 0)?;
+        let held = async {
+            loop {
+                let gate = *changes.borrow_and_update();
+                if gate.closes_ports() || is_away(gate) && is_http1_call(&received) {
+                    return None;
+                }
+                if !is_held(gate) || has_request(&received) || received.len() >= HELD_BYTES_MAX {
+                    return Some(());
+                }
+                let may_be_grpc = received.starts_with(PREFACE);
+                tokio::select! {
+                    biased;
+                    bytes = stream.read_buf(&mut received) => bytes.is_ok_and(|bytes| bytes > 0).then_some(())?,
+                    changed = changes.changed() => changed.ok()?,
+                    () = sleep(REQUEST_DELAY_MAX), if may_be_grpc && is_away(gate) => return None,
+                }
             }
-            Some(())
         };
-        tokio::select! {
-            request = timeout(opening::LIMIT, request) => request.ok()??,
-            gate = gate.wait_for(|gate| !gate.holds_connections()) => {
-                gate.ok().filter(|gate| !gate.turns_clients_away())?;
-            }
-        }
+        Box::pin(timeout(opening::LIMIT, held)).await.ok()??;
         let (reader, writer) = tokio::io::split(stream);
         Some(Box::new(tokio::io::join(Cursor::new(received).chain(reader), writer)))
     }
@@ -99,6 +115,11 @@ fn has_request(received: &[u8]) -> bool {
     false
 }
 
+/// Whether the first bytes of a connection are an HTTP/1.1 request for the JSON gateway or the v2 API.
+fn is_http1_call(received: &[u8]) -> bool {
+    received.split(|byte| *byte == b' ').nth(1).is_some_and(|path| path.starts_with(b"/v2") || path.starts_with(b"/v3"))
+}
+
 /// What a client has sent on a connection.
 #[derive(Debug, Default)]
 struct Traffic {
@@ -119,7 +140,7 @@ impl Traffic {
     }
 }
 
-/// Ends one connection gracefully when the member stops.
+/// Ends one connection gracefully when the member turns clients away.
 pub(super) struct Drain {
     gate: ConnectionGate,
     traffic: Arc<Traffic>,
@@ -138,7 +159,7 @@ impl Drain {
         const PAUSE: Duration = Duration::from_millis(5);
         let Self { gate, traffic } = self;
         let closed = async {
-            gate.closed().await;
+            gate.reached(Gate::turns_clients_away).await;
             // A client that has just connected is about to send its request, and hyper would drop that.
             let first_bytes = async {
                 while traffic.bytes() == 0 {

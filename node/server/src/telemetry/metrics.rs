@@ -171,6 +171,10 @@ metrics! {
     disk_needed: gauge("quorate_disk_needed_bytes"),
     /// Whether the member is short of disk space (1) or not (0).
     disk_short: gauge("quorate_disk_short"),
+    /// Whether the member refuses puts because no quorum has room (1) or not (0).
+    puts_refused: gauge("quorate_puts_refused"),
+    /// Whether the member leads a quorum that commits no entries (1) or not (0).
+    commit_stalled: gauge("quorate_commit_stalled"),
     /// Duration of Hash calls.
     hash: histogram("etcd_mvcc_hash_duration_seconds", 0.01, 15),
     /// Duration of HashKV calls.

@@ -6,6 +6,7 @@ use quorate_core::Instant;
 use quorate_core::auth::Author;
 use quorate_core::error::Error;
 use quorate_core::replica::io::Input;
+use quorate_core::replica::space::Measurement;
 use quorate_etcd::snapshot::stream::SnapshotStream;
 use quorate_member::applier::Published;
 use quorate_member::driver::io::Event;
@@ -51,12 +52,16 @@ impl Backup {
     }
 }
 
+/// This allowance admits only two small guarded transactions, because a simulated row is far larger than its request.
+const SMALL_WRITE_BYTES: u64 = (64 << 10) + 128;
+
 impl Process {
     /// Passes a measurement of the disk to the driver.
     pub(crate) fn measure_disk(&mut self, now: Instant) {
         let has_turn = self.replica().has_turn(now);
         let disk = self.space.monitor.measure(&self.published.rows, &self.published.view, has_turn);
-        self.events.push(Event::Input(Input::DiskMeasured(disk)));
+        self.events
+            .push(Event::Input(Input::DiskMeasured(Measurement { small_write_bytes: SMALL_WRITE_BYTES, ..disk })));
     }
 
     /// Whether a backup runs, or a lack of disk space still affects the member.

@@ -32,6 +32,7 @@ impl Lifecycle {
     pub(super) fn check(&mut self, now: Instant, process: &Process) -> Check {
         let (replica, phase) = (process.replica(), process.gate().phase());
         self.check_gate(now, process)?;
+        self.check_absence(process)?;
         let ended = self.phase.take_if(|(earlier, _)| *earlier != phase);
         let (_, since) = *self.phase.get_or_insert((phase, now));
         let has_successor = replica.status().role != Role::Leader && replica.status().leader.is_some();
@@ -49,6 +50,25 @@ impl Lifecycle {
         require(now < since + limit && process.deadline() <= since + limit, "each phase of a stop ends in time")
     }
 
+    /// Checks that a member that steps aside leaves and returns as in a restart.
+    fn check_absence(&self, process: &Process) -> Check {
+        let (gate, before) = (process.gate(), self.phase.map(|(phase, _)| phase));
+        require(
+            !process.replica().is_aside() || gate.turns_clients_away() || gate.phase() == Phase::HandingOver,
+            "a member that has stepped aside turns its clients away",
+        )?;
+        match gate.phase() {
+            Phase::Starting => require(
+                matches!(before, None | Some(Phase::Starting | Phase::Closing)),
+                "a member drains its clients before it starts again",
+            ),
+            Phase::Serving => {
+                require(before <= Some(Phase::Serving), "a member that has drained catches up before it serves")
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn check_gate(&mut self, now: Instant, process: &Process) -> Check {
         let (replica, gate) = (process.replica(), process.gate());
         let (has_leader, timeout) = (replica.status().leader.is_some(), replica.config().raft.election_timeout);
@@ -62,8 +82,9 @@ impl Lifecycle {
         {
             self.handover = Some((status.term, now));
         }
+        let is_away = replica.is_aside() && gate.phase() == Phase::Starting;
         let ending = gate.interruption(StreamKind::Endless, true);
-        if replica.is_diverged() || replica.is_aside() || replica.is_removed() || gate.phase() >= Phase::Closing {
+        if replica.is_diverged() || is_away || replica.is_removed() || gate.phase() >= Phase::Closing {
             return require(
                 !gate.is_healthy() && ending == Some(Error::Stopped),
                 "a member that is diverged, aside, removed or closing ends its streams",
