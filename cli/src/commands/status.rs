@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 
 use crate::cause::Cause;
-use crate::commands::examine::{Records, examine_all};
+use crate::commands::examine::{Records, catch_up, examine_all};
 use crate::commands::setup::Setups;
 use crate::commands::upgrade::{Build, Converting, Levels, Step};
 use crate::commands::{Context, client_of};
@@ -32,7 +32,10 @@ pub(super) async fn status(context: &Context) -> Result<()> {
     let progress = Progress::endless("asking the members");
     let (mut examined, records) = examine_all(&client).await;
     let upgrades = join_all(examined.clusters.iter().map(|cluster| Levels::fetch(&client, cluster)));
-    let (upgrades, setups) = tokio::join!(upgrades, Setups::fetch(client.config(), &examined));
+    let mut caught_up = examined.clusters.clone();
+    let catching_up = join_all(caught_up.iter_mut().map(|cluster| catch_up(&client, cluster)));
+    let (upgrades, setups, _) = tokio::join!(upgrades, Setups::fetch(client.config(), &examined), catching_up);
+    examined.clusters = caught_up;
     setups.refine(&mut examined, &records);
     let mut overview = Overview::new(&examined, &records, &context.program.name);
     for ((summary, levels), cluster) in overview.clusters.iter_mut().zip(upgrades).zip(&examined.clusters) {
@@ -186,9 +189,15 @@ impl Summary {
 impl Row {
     fn new(member: &Member, leader: u64, url: Option<&String>) -> Self {
         let (role, problem) = match &member.answer {
-            Ok(Answer { status, .. }) => {
+            Ok(Answer { status, has_caught_up, .. }) => {
                 let follower = if member.is_learner { "learner" } else { "follower" };
-                (if member.id == leader { "leader" } else { follower }, (status.leader == 0).then_some("has no leader"))
+                let is_lagging = !has_caught_up && status.errors.is_empty();
+                let problem = if status.leader == 0 {
+                    Some("has no leader")
+                } else {
+                    is_lagging.then_some("lags behind the others")
+                };
+                (if member.id == leader { "leader" } else { follower }, problem)
             }
             Err(_) if member.is_unstarted() => ("unknown", Some("was added but has never started")),
             Err(Cause { kind: kind @ ("starting" | HALTED | DIVERGED), problem, .. }) => {
@@ -314,7 +323,8 @@ mod tests {
             db_size_in_use: 1200,
             ..Default::default()
         };
-        let answer = Answer { endpoint: format!("http://10.0.0.{id}:2379"), status, ..Default::default() };
+        let answer =
+            Answer { endpoint: format!("http://10.0.0.{id}:2379"), status, has_caught_up: true, ..Default::default() };
         Member { id, name: format!("m{id}"), is_learner: false, answer: Ok(answer) }
     }
 
@@ -353,6 +363,14 @@ Run \"quoratectl doctor\" for advice.";
         full.answer.as_mut().unwrap().status.errors = vec!["memberID:1 alarm:NOSPACE ".to_owned()];
         let text = shown(vec![full]);
         assert!(text.contains(" is degraded: ") && text.contains("\nThe NOSPACE alarm is active.\n"), "{text}");
+    }
+
+    #[test]
+    fn a_member_that_hears_its_leader_but_gets_no_entries_degrades_the_cluster() {
+        let mut stuck = member(2, 1, 2);
+        stuck.answer.as_mut().unwrap().has_caught_up = false;
+        let text = shown(vec![member(1, 1, 2), stuck]);
+        assert!(text.contains(" is degraded: ") && text.contains("\nm2 lags behind the others.\n"), "{text}");
     }
 
     #[test]
