@@ -44,9 +44,10 @@ const DELETED_REVISIONS_MAX: i64 = 256;
 const QUEUE_KEYS_MIN: usize = 8;
 /// A value below this size may be a small part of a much larger buffer of the backend, such as a block of a table.
 const SHARED_BYTES_MIN: usize = 16 << 10;
-/// A list is read by one job per this many bytes. A job costs a thread's start, and one block of each run of tables.
-const JOB_BYTES: u64 = 1 << 20;
-const JOBS_MAX: u64 = 4;
+/// A list of this size is read by several jobs. Each costs a thread's start, and one block of each run of tables.
+const JOBS_BYTES_MIN: u64 = 2 << 20;
+/// On a busy machine, the additional threads run at a third of the speed. Fewer jobs would then be slower than one.
+const JOBS: usize = 4;
 /// A job copies this many pairs at a time, because the memory budget does not cover the copies.
 const COPIED_PAIRS_MAX: usize = 4096;
 
@@ -120,11 +121,10 @@ impl<'a> Values<'a> {
 
     /// Like [`Values::fill`], but may read on several threads. `bytes` is the size of the pairs with their values.
     pub(super) fn fill_in_jobs(&self, found: &mut [(KeyValue, u32)], bytes: u64, floor: Revision) {
-        let jobs = bytes.div_ceil(JOB_BYTES).min(JOBS_MAX) as usize;
-        if jobs < 2 || found.len() < jobs * SCAN_MIN || !found.is_sorted_by(|a, b| a.0.key <= b.0.key) {
+        if bytes < JOBS_BYTES_MIN || found.len() < JOBS * SCAN_MIN || !found.is_sorted_by(|a, b| a.0.key <= b.0.key) {
             return self.fill(found, floor);
         }
-        let (parts, Self { recent, current, .. }) = (Vec::from_iter(found.chunks(found.len().div_ceil(jobs))), *self);
+        let (parts, Self { recent, current, .. }) = (Vec::from_iter(found.chunks(found.len().div_ceil(JOBS))), *self);
         let values = map_jobs(self.rows, parts.len(), |rows, job| {
             let mut values = Vec::with_capacity(parts[job].len());
             for pairs in parts[job].chunks(COPIED_PAIRS_MAX) {
