@@ -43,7 +43,8 @@ class Pair(NamedTuple):
         leader can match that, so the election may cost half the time of etcd's outage, and a few timeouts.
         """
         theirs, outage = self.etcd.get(symptom, 0), self.etcd.get(OUTAGE, 0)
-        if outage < UNENDING or 2 * self.quorate.get(OUTAGE, 0) > outage:
+        keeps_leader = self.etcd.get(Symptom("get", "pause"), 0) < outage / 4
+        if outage < UNENDING or not keeps_leader or 2 * self.quorate.get(OUTAGE, 0) > outage:
             return theirs
         if symptom.is_duration:
             return max(theirs, outage / 2)

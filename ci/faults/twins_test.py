@@ -44,6 +44,7 @@ class Rule(unittest.TestCase):
         ours = {OUTAGE: 3, pause: 3.5, ERROR: 1, lease: 1}
         self.assertEqual([Pair({OUTAGE: 11}, ours).compare(each) for each in (pause, ERROR, lease)], [0, 0, 1])
         self.assertEqual([Pair({OUTAGE: 7}, ours).compare(each) for each in (pause, ERROR)], [1, 1])
+        self.assertEqual(Pair({OUTAGE: 11, pause: 11}, ours).compare(ERROR), 1)
         self.assertEqual(Pair({OUTAGE: 11}, {OUTAGE: 3, pause: 10}).compare(pause), 1)
 
     def test_equal_servers_pass(self) -> None:
