@@ -97,6 +97,20 @@ async fn watches_and_keep_alives_are_streams_in_both_directions(program: &Path) 
     assert_eq!(Socket::open(&server, "/v3/nope", "").await.reply().await["code"], 5);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_response_that_is_converted_in_parts_arrives_as_one_message() {
+    let server = Listening::member(&quorate(), "http", &[]).await;
+    let mut kv = KvClient::new(server.channel());
+    for key in ["k", "k1", "k2", "k3"] {
+        kv.put(pb::PutRequest { key: key.into(), value: vec![0; 900_000].into(), ..Default::default() }).await.unwrap();
+    }
+    let mut watch = Socket::open(&server, "/v3/watch", "").await;
+    watch.ask(r#"{"create_request":{"key":"aw==","range_end":"bA==","prev_kv":true}}"#).await;
+    kv.delete_range(pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false }).await.unwrap();
+    let reply = watch.reply().await;
+    assert!((0..4).all(|at| reply["result"]["events"][at]["prev_kv"]["value"] == "A".repeat(1_200_000)));
+}
+
 test_both_servers!(a_token_is_taken_from_the_subprotocol_or_the_cookie);
 async fn a_token_is_taken_from_the_subprotocol_or_the_cookie(program: &Path) {
     let server = Listening::member(program, "http", &[]).await;

@@ -176,7 +176,10 @@ impl Encoder {
     /// The messages of one response: several if it is too large for one and the client accepts fragments.
     pub fn replies(&mut self, term: Term, response: Response) -> Vec<WatchReply> {
         self.is_sharing |= response.watch.is_some_and(|watch| *self.first_watcher.get_or_insert(watch) != watch);
-        let events = if self.is_sharing && response.events.len() <= SHARED_EVENTS_MAX {
+        let events = if response.bytes() >= self.fragment_bytes && response.fragment {
+            // Each event is freed once it is encoded, and each fragment once it is sent.
+            response.events.into_iter().flat_map(|event| events::encode(&[event])).collect()
+        } else if self.is_sharing && response.events.len() <= SHARED_EVENTS_MAX {
             response.events.iter().map(|event| self.shared_encoding(event)).collect()
         } else {
             events::encode(&response.events)
@@ -209,7 +212,7 @@ pub(crate) fn fragments(whole: WatchReply, bytes_max: u64) -> Vec<WatchReply> {
     if size(whole.encoded_len()) < bytes_max || whole.events.len() < 2 {
         return vec![whole];
     }
-    let empty = WatchReply { events: vec![], fragment: true, ..whole.clone() };
+    let empty = WatchReply { events: vec![], fragment: true, cancel_reason: whole.cancel_reason.clone(), ..whole };
     let overhead = size(empty.encoded_len());
     let mut pieces = vec![empty.clone()];
     let mut bytes = overhead;

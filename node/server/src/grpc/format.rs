@@ -1,7 +1,7 @@
 //! Encodes replies for the wire, and keeps their memory charged until the connection has sent them.
 
 use std::convert::Infallible;
-use std::io::Write as _;
+use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 use axum::body::{Body, HttpBody};
 use axum::http::{Extensions, HeaderMap, HeaderValue, header};
 use axum::response::Response;
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use hyper::body::Frame;
@@ -28,7 +28,7 @@ const WHOLE_BYTES_MAX: u64 = 2 << 20;
 pub(crate) const WHOLE_JSON_BYTES_MAX: usize = 4 * pieces::PIECE_BYTES;
 
 /// Converts a protobuf message to JSON, and appends it to a buffer.
-type ToJson = dyn Fn(Bytes, &mut Vec<u8>) -> Result<(), Status> + Send + Sync;
+type ToJson = dyn Fn(&mut dyn Buf, &mut Vec<u8>) -> Result<(), Status> + Send + Sync;
 
 /// The encoding of a call's replies.
 #[derive(Clone)]
@@ -79,33 +79,36 @@ impl Format {
     /// Appends `reply` to `buffer`. Returns the length of its protobuf encoding.
     pub(super) fn append(&self, reply: &dyn Reply, buffer: &mut Vec<u8>) -> Result<usize, Status> {
         let length = reply.encoded_len();
-        self.append_with(length, |buffer| reply.encode(buffer), buffer).map(|()| length)
+        let encode = |buffer: &mut Vec<u8>| {
+            buffer.reserve(length);
+            reply.encode(buffer);
+        };
+        self.append_with(length, encode, buffer).map(|()| length)
     }
 
-    /// Appends a reply to `buffer`. `encode` appends the reply's protobuf encoding, which has this `length`, to its argument.
+    /// Appends a reply to `buffer`. Each call of `encode` appends the next part of the reply's protobuf encoding, which
+    /// has this `length`, to its argument.
     pub(super) fn append_with(
         &self,
         length: usize,
         mut encode: impl FnMut(&mut Vec<u8>),
         buffer: &mut Vec<u8>,
     ) -> Result<(), Status> {
-        let mut message = || {
-            let mut message = Vec::with_capacity(length);
-            encode(&mut message);
-            message
-        };
         if let Self::Json(to_json) = self {
-            return to_json(message().into(), buffer);
+            return to_json(&mut Parts::new(length, &mut encode), buffer);
         }
         let start = buffer.len();
         if let Self::Gzip = self {
             buffer.extend([1, 0, 0, 0, 0]);
             let mut gzip = GzEncoder::new(&mut *buffer, Compression::default());
-            gzip.write_all(&message()).and_then(|()| gzip.try_finish()).expect("writing to memory cannot fail");
+            let mut message = Parts::new(length, &mut encode).reader();
+            io::copy(&mut message, &mut gzip).and_then(|_| gzip.try_finish()).expect("writing to memory cannot fail");
         } else {
             buffer.reserve(PREFIX_BYTES + length);
             buffer.extend([0; PREFIX_BYTES]);
-            encode(buffer);
+            while buffer.len() < start + PREFIX_BYTES + length {
+                encode(buffer);
+            }
         }
         let stated = u32::try_from(buffer.len() - start - PREFIX_BYTES).map_err(|_| too_large(length))?;
         buffer[start + 1..start + PREFIX_BYTES].copy_from_slice(&stated.to_be_bytes());
@@ -169,6 +172,51 @@ impl Format {
             Self::Json(_) => drop(response.extensions_mut().insert(self.clone())),
         }
         response
+    }
+}
+
+/// A protobuf message that is encoded as it is read, so that it is never in memory as a whole beside its conversion.
+struct Parts<'a> {
+    encode: &'a mut dyn FnMut(&mut Vec<u8>),
+    part: Bytes,
+    /// The length of the parts that have not been encoded yet.
+    later_bytes: usize,
+}
+
+impl<'a> Parts<'a> {
+    fn new(length: usize, encode: &'a mut dyn FnMut(&mut Vec<u8>)) -> Self {
+        let mut parts = Self { encode, part: Bytes::new(), later_bytes: length };
+        parts.advance(0);
+        parts
+    }
+}
+
+impl Buf for Parts<'_> {
+    fn remaining(&self) -> usize {
+        self.part.len() + self.later_bytes
+    }
+
+    fn chunk(&self) -> &[u8] {
+        &self.part
+    }
+
+    fn advance(&mut self, mut count: usize) {
+        while count >= self.part.len() && self.later_bytes > 0 {
+            count -= self.part.len();
+            let mut next = Vec::with_capacity(self.later_bytes.min(pieces::PIECE_BYTES));
+            (self.encode)(&mut next);
+            assert!(!next.is_empty(), "{} bytes of a message are missing", self.later_bytes);
+            self.later_bytes -= next.len();
+            self.part = next.into();
+        }
+        self.part.advance(count);
+    }
+
+    fn copy_to_bytes(&mut self, length: usize) -> Bytes {
+        // A part ends between two fields.
+        let field = self.part.split_to(length);
+        self.advance(0);
+        field
     }
 }
 

@@ -77,7 +77,9 @@ struct Batch {
 
 impl Output {
     fn encode(&mut self, term: Term, batch: Batch) -> Result<Bytes, Status> {
-        let (mut buffer, mut messages, mut bytes) = (Vec::with_capacity(batch.bytes as usize), 0, 0);
+        // A buffer that grows is in memory twice while it is copied.
+        let capacity = batch.bytes * expansion(&self.format);
+        let (mut buffer, mut messages, mut bytes) = (Vec::with_capacity(capacity as usize), 0, 0);
         for response in batch.responses {
             self.stream.write(&mut self.encoder, term, response, |length, encode| {
                 (messages, bytes) = (messages + 1, bytes + length);
@@ -112,8 +114,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
     ) -> Status {
         let canceled = || Status::new(Code::Cancelled, "etcdserver: watch canceled");
         let mut hub = self.member.watch();
-        let expansion = if matches!(format, Format::Json(_)) { 2 } else { 1 };
-        let backlog = self.resources.backlogs.open(hub.id, self.client(caller), expansion);
+        let backlog = self.resources.backlogs.open(hub.id, self.client(caller), expansion(&format));
         let encoder = Encoder::new(self.settings.responder, self.settings.limits.message_bytes_max());
         let mut output =
             Output { stream: Stream::new(hub.id), encoder, format, metrics: self.metrics.method(Rpc::Watch.path()) };
@@ -185,6 +186,11 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             }
         }
     }
+}
+
+/// Returns how many times larger than [`Response::bytes`] a response in `format` can be.
+fn expansion(format: &Format) -> u64 {
+    if matches!(format, Format::Json(_)) { 2 } else { 1 }
 }
 
 fn report_cancellation(caller: &Caller, response: &Response) {

@@ -143,12 +143,25 @@ async fn relay(gateway: &Gateway, request: Request, socket: &mut Socket) -> Resu
 /// Converts a response of the gateway to WebSocket frames. The pieces of a large reply become the fragments of one message.
 fn frames(response: Response) -> impl Stream<Item = Result<Frame, axum::Error>> {
     let is_in_pieces = response.extensions().get::<InPieces>().is_some();
-    let parts = response.into_body().into_data_stream().enumerate().map(move |(index, part)| {
-        let (part, kind) = (part?, if is_in_pieces && index > 0 { Data::Continue } else { Data::Text });
-        Ok(Frame::message(part.slice_ref(part.trim_ascii_end()), OpCode::Data(kind), !is_in_pieces))
+    let parts = response.into_body().into_data_stream().enumerate().flat_map(move |(index, part)| {
+        stream::iter(match part {
+            Ok(part) => fragments(&part, !is_in_pieces || index == 0, !is_in_pieces).map(Ok).collect(),
+            Err(error) => vec![Err(error)],
+        })
     });
     let end = is_in_pieces.then(|| Ok(Frame::message(Bytes::new(), OpCode::Data(Data::Continue), true)));
     parts.chain(stream::iter(end))
+}
+
+/// Splits a part of a message into frames, because the socket keeps a copy of each frame that it sends.
+fn fragments(part: &Bytes, is_first: bool, is_last: bool) -> impl Iterator<Item = Frame> {
+    const FRAME_BYTES_MAX: usize = 4 << 20;
+    let chunks = part.trim_ascii_end().chunks(FRAME_BYTES_MAX);
+    let count = chunks.len();
+    chunks.enumerate().map(move |(index, chunk)| {
+        let kind = if is_first && index == 0 { Data::Text } else { Data::Continue };
+        Frame::message(part.slice_ref(chunk), OpCode::Data(kind), is_last && index + 1 == count)
+    })
 }
 
 /// Tells the client why the connection ends, and gives it time to read that.

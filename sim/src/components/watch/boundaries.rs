@@ -112,9 +112,11 @@ impl<'a> Client<'a> {
 
     fn encode(&mut self, response: Response) -> Outcome<Vec<Message>> {
         let ([direct, queueing], mut written) = (&mut self.streams, Vec::new());
-        let Ok(()) = direct.write(&mut self.encoder, Term(7), response.clone(), |_, encode| {
+        let Ok(()) = direct.write(&mut self.encoder, Term(7), response.clone(), |length, encode| {
             let mut message = Vec::new();
-            encode(&mut message);
+            while message.len() < length {
+                encode(&mut message);
+            }
             written.push(message);
             Ok::<_, Infallible>(())
         });

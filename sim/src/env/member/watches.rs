@@ -171,7 +171,9 @@ impl Process {
                 outbox.unread += response.bytes();
                 let Ok(()) = outbox.stream.write(&mut self.encoder, term, response, |length, encode| {
                     let mut message = Vec::new();
-                    encode(&mut message);
+                    while message.len() < length {
+                        encode(&mut message);
+                    }
                     assert_eq!(message.len(), length, "the length of a watch message");
                     actions.watch.push((self.streams[stream], message.into(), 0));
                     Ok::<_, Infallible>(())

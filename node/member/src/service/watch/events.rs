@@ -15,6 +15,9 @@ use quorate_core::{Revision, Term, WatchId};
 
 use crate::wire::Responder;
 
+/// A large message is encoded in parts of about this size.
+const PART_BYTES: usize = 64 << 10;
+
 // Field numbers of `WatchResponse` and `ResponseHeader`.
 const HEADER: u8 = 1;
 const WATCH_ID: u8 = 2;
@@ -45,26 +48,34 @@ impl Envelope {
         Self { bytes, revision_at, header_end }
     }
 
-    /// Returns the number of bytes that [`Envelope::append`] appends.
+    /// Returns the number of bytes of a `WatchResponse`.
     pub(super) fn length(&self, revision: Revision, events: &[Delivered]) -> usize {
         let events: usize = events.iter().map(|event| delimited_length(event_length(event))).sum();
         delimited_length(self.header_length(revision)) + self.bytes.len() - self.header_end + events
     }
 
-    /// Appends a `WatchResponse`. Each event is freed once it is encoded, so a large response is in memory only once.
-    pub(super) fn append(&self, revision: Revision, events: Take<&mut IntoIter<Delivered>>, buffer: &mut Vec<u8>) {
+    /// Appends the fields of a `WatchResponse` that precede its events.
+    pub(super) fn append(&self, revision: Revision, buffer: &mut Vec<u8>) {
         append_length(HEADER, self.header_length(revision), buffer);
         buffer.extend_from_slice(&self.bytes[..self.revision_at]);
         append_number(REVISION, revision.0.cast_unsigned(), buffer);
         buffer.extend_from_slice(&self.bytes[self.revision_at..]);
-        for event in events {
-            append_length(EVENTS, event_length(&event), buffer);
-            append_event(&event, buffer);
-        }
     }
 
     fn header_length(&self, revision: Revision) -> usize {
         self.header_end + number_length(revision.0.cast_unsigned())
+    }
+}
+
+/// Appends the next `events` of a `WatchResponse`, until they have [`PART_BYTES`]. Each event is freed once it is encoded, so
+/// a large response is in memory only once.
+pub(super) fn append_part(events: &mut Take<&mut IntoIter<Delivered>>, buffer: &mut Vec<u8>) {
+    let end = buffer.len() + PART_BYTES;
+    while buffer.len() < end
+        && let Some(event) = events.next()
+    {
+        append_length(EVENTS, event_length(&event), buffer);
+        append_event(&event, buffer);
     }
 }
 

@@ -14,7 +14,7 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::watch::{Delivered, Input, Response};
 use quorate_core::{Revision, StreamId, Term, WatchId};
 
-use super::events::Envelope;
+use super::events::{Envelope, append_part};
 use super::{Encoder, WatchReply, input};
 use crate::status::Status;
 
@@ -25,7 +25,7 @@ pub const REPLIES_AHEAD: usize = 16;
 /// without reading could otherwise exhaust the member's memory.
 const BACKLOG_MAX: usize = 1024;
 
-/// Appends one `WatchResponse` to a buffer. Call it exactly once.
+/// Appends the next part of one `WatchResponse` to a buffer. Call it until the parts add up to the length of the message.
 pub type Encode<'a> = &'a mut dyn FnMut(&mut Vec<u8>);
 
 /// The state of one watch stream.
@@ -125,7 +125,13 @@ impl Stream {
         while let Some(first) = first_revision(rest.as_slice()) {
             let (revision, count) = if is_live { first } else { (header, rest.len()) };
             let length = envelope.length(revision, &rest.as_slice()[..count]);
-            send(length, &mut |buffer| envelope.append(revision, rest.by_ref().take(count), buffer))?;
+            let (mut header, mut events) = (Some(revision), rest.by_ref().take(count));
+            send(length, &mut |buffer| {
+                if let Some(revision) = header.take() {
+                    envelope.append(revision, buffer);
+                }
+                append_part(&mut events, buffer);
+            })?;
         }
         Ok(())
     }
