@@ -6,6 +6,12 @@ use alloc::vec::Vec;
 pub trait Parallel {
     /// Runs `job` on each input, possibly in parallel, and returns the results in input order.
     fn map<I: Send, O: Send>(&self, inputs: Vec<I>, job: &(dyn Fn(I) -> O + Sync)) -> Vec<O>;
+
+    /// Returns the memory that the jobs of loading a store may use for keys that are not in the index yet.
+    #[doc(hidden)]
+    fn staging_bytes(&self) -> usize {
+        usize::MAX
+    }
 }
 
 /// Runs the jobs one after another on the calling thread.

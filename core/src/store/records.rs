@@ -7,11 +7,15 @@
 //!    can run on several threads.
 //! 2. The remaining records are added in batches of consecutive revisions. Each batch is added in key order, so that
 //!    every lookup lands close to the previous one.
+//!
+//! The first phase holds its keys twice. It therefore ends early if they exceed [`Parallel::staging_bytes`], so that an
+//! index that fits in memory can also be loaded.
 
 mod buckets;
 
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
+use core::sync::atomic::{AtomicUsize, Ordering};
 
 use self::buckets::{Bounds, Bucket, Piece};
 use super::Store;
@@ -72,17 +76,24 @@ pub(super) fn load(
     let (revision, floor) = (store.view.revision, floor(store.view.floor));
     let ranges = rows::record_ranges(rows, revision);
     let bounds = Bounds::new(sample(rows, &ranges, buckets::samples_for(live)));
-    let ranges = parallel.map(ranges, &|(from, to)| Range::read(rows, &from, &to, &bounds, revision, floor));
+    let staging = Staging { bytes: AtomicUsize::new(0), bytes_max: parallel.staging_bytes() };
+    let ranges = parallel.map(ranges, &|(from, to)| Range::read(rows, &from, &to, &bounds, &staging, revision, floor));
     let mut last = (floor, u32::MAX);
-    let (mut pieces, mut later) = (Vec::new(), Vec::new());
+    let (mut pieces, mut later, mut is_cut) = (Vec::new(), Vec::new(), false);
     for range in ranges {
         let range = range?;
         if let Some((first, end)) = range.complete {
             check_order(last, first)?;
             last = end;
         }
-        pieces.push(range.pieces);
-        later.extend(range.later);
+        if is_cut {
+            // An earlier range may have left an older record of any key to the second phase.
+            later.extend(range.all);
+        } else {
+            pieces.push(range.pieces);
+            later.extend(range.later);
+            is_cut = range.is_cut;
+        }
     }
     if last.0 < revision {
         return Err(Damage::MissingRecords { last: last.0, revision });
@@ -130,12 +141,40 @@ fn sample(rows: &dyn Rows, ranges: &[(Blob, Blob)], count: usize) -> Vec<Vec<u8>
     keys
 }
 
+/// The memory that the jobs of the first phase have used together.
+struct Staging {
+    bytes: AtomicUsize,
+    bytes_max: usize,
+}
+
+impl Staging {
+    /// Counts a record, and returns whether it fits. A job takes memory in portions, and keeps the rest in `credit`.
+    fn take(&self, key: &[u8], credit: &mut usize) -> bool {
+        const ENTRY_BYTES: usize = 16;
+        const PORTION_BYTES_MAX: usize = 64 << 10;
+        let bytes = key.len() + ENTRY_BYTES;
+        if *credit < bytes {
+            let portion = bytes + PORTION_BYTES_MAX.min(self.bytes_max / 1024);
+            if self.bytes.fetch_add(portion, Ordering::Relaxed) >= self.bytes_max {
+                return false;
+            }
+            *credit += portion;
+        }
+        *credit -= bytes;
+        true
+    }
+}
+
 /// The records of a range of revisions.
 struct Range {
     /// The records that may be the oldest of their key, by bucket.
     pieces: Vec<Piece>,
-    /// The records that are known to have an older record of the same key.
+    /// The records that are known to have an older record of the same key, or did not fit.
     later: Vec<Span>,
+    /// Whether the records from some point on did not fit in `pieces`.
+    is_cut: bool,
+    /// All records of the range.
+    all: Vec<Span>,
     /// The first and the last record above the floor.
     complete: Option<(Place, Place)>,
 }
@@ -146,11 +185,13 @@ impl Range {
         from: &[u8],
         to: &[u8],
         bounds: &Bounds,
+        staging: &Staging,
         revision: Revision,
         floor: Revision,
     ) -> Result<Self, Damage> {
-        let (mut range, mut result) = (Self { pieces: bounds.pieces(), later: Vec::new(), complete: None }, Ok(()));
-        let mut follows_update = false;
+        let mut range =
+            Self { pieces: bounds.pieces(), later: Vec::new(), is_cut: false, all: Vec::new(), complete: None };
+        let (mut result, mut follows_update, mut credit) = (Ok(()), false, 0);
         let mut add = |key: &[u8], row| {
             let (place, record) = parse(key, row)?;
             check_revision(place.0, revision)?;
@@ -162,7 +203,10 @@ impl Range {
                 }
                 range.complete = Some((first, place));
             }
-            if is_update(place.0, &record, floor) {
+            extend(&mut range.all, place, true);
+            let is_update = is_update(place.0, &record, floor);
+            range.is_cut = range.is_cut || !is_update && !staging.take(&record.key, &mut credit);
+            if is_update || range.is_cut {
                 extend(&mut range.later, place, follows_update);
                 follows_update = true;
                 return Ok(());

@@ -16,6 +16,10 @@ use quorate_system::memory::Memory;
 pub(super) struct Threads;
 
 impl Parallel for Threads {
+    fn staging_bytes(&self) -> usize {
+        quorate_system::memory::limit_bytes().and_then(|bytes| (bytes / 8).try_into().ok()).unwrap_or(usize::MAX)
+    }
+
     fn map<I: Send, O: Send>(&self, inputs: Vec<I>, job: &(dyn Fn(I) -> O + Sync)) -> Vec<O> {
         let processors = thread::available_parallelism().map_or(1, usize::from);
         map_on_threads(processors, || (), inputs, job)

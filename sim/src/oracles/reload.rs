@@ -2,11 +2,24 @@
 //! difference only if a client reads the affected data before it is overwritten.
 
 use quorate_core::NodeId;
-use quorate_core::parallel::Sequential;
+use quorate_core::parallel::{Parallel, Sequential};
 use quorate_core::rows::Rows;
 use quorate_core::store::Store;
 
 use super::{Oracle, Verdict};
+
+/// Loads a store with this many [staging bytes](Parallel::staging_bytes).
+struct Staging(usize);
+
+impl Parallel for Staging {
+    fn map<I: Send, O: Send>(&self, inputs: Vec<I>, job: &(dyn Fn(I) -> O + Sync)) -> Vec<O> {
+        Sequential.map(inputs, job)
+    }
+
+    fn staging_bytes(&self) -> usize {
+        self.0
+    }
+}
 
 /// Checks that loading `rows` gives the `store` that `member` has in memory.
 ///
@@ -20,7 +33,7 @@ pub fn check(member: usize, store: &Store, rows: &(dyn Rows + Sync)) -> Verdict 
         let (alarms, revisions) = (view.alarms().collect::<Vec<_>>(), (view.revision(), view.compacted()));
         (revisions, view.all_leases(), view.members().clone(), alarms, view.auth().state(), view.logical_bytes())
     };
-    match Store::load_as(NodeId(0), store.feature_level(), rows, &Sequential) {
+    match Store::load_as(NodeId(0), store.feature_level(), rows, &Staging(store.applied().0.0 as usize % 1_000)) {
         Err(error) => fail(format!("cannot load its rows: {error}")),
         Ok(loaded) if state(&loaded) != state(store) => {
             fail(format!("has {:?} in memory, but loads {:?}", state(store), state(&loaded)))
