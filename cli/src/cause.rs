@@ -24,6 +24,12 @@ use crate::terminal;
 
 /// The beginning of a member's description of its lack of disk space.
 pub(crate) const SHORT_OF_DISK: &str = "short of disk space";
+/// The beginning of a member's description of an index that is too large.
+pub(crate) const SHORT_OF_MEMORY: &str = "short of memory";
+/// The [`Cause::kind`] of a member that is near a limit of its memory, or has reached it.
+pub(crate) const MEMORY: &str = "memory";
+/// The advice for an index that is too large.
+pub(crate) const SHRINK_INDEX: &str = "compact the history, delete keys or leases, or give the member more memory";
 /// The [`Cause::kind`] of a member that lacks disk space.
 pub(crate) const DISK_SPACE: &str = "disk-space";
 
@@ -62,6 +68,7 @@ impl Cause {
     pub(crate) fn of_own_error(error: &str) -> Self {
         match error.starts_with(SHORT_OF_DISK) {
             true => Problem::ShortOfDisk(error.to_owned()).into(),
+            false if error.starts_with(SHORT_OF_MEMORY) => Self::new(MEMORY, format!("is {error}"), SHRINK_INDEX),
             false => Self::new("error", format!("reports: {error}"), "look for the reason in the member's log"),
         }
     }

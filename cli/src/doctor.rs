@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_api::etcdserverpb::StatusResponse;
 
-use crate::cause::{Cause, SHORT_OF_DISK};
+use crate::cause::{Cause, SHORT_OF_DISK, SHORT_OF_MEMORY};
 use crate::expiry::WARNING_DAYS;
 
 /// The largest tolerated clock difference between members. etcd warns at the same difference.
@@ -151,6 +151,11 @@ pub(crate) fn disk_shortage(status: &StatusResponse) -> Option<&String> {
     status.errors.iter().find(|error| error.starts_with(SHORT_OF_DISK))
 }
 
+/// Returns the member's description of an index that is too large for its memory.
+pub(crate) fn memory_shortage(status: &StatusResponse) -> Option<&String> {
+    status.errors.iter().find(|error| error.starts_with(SHORT_OF_MEMORY))
+}
+
 /// Describes the errors in a member's status, apart from alarms, a missing leader and [`Cluster::write_failure`].
 pub(crate) fn own_errors(status: &StatusResponse) -> impl Iterator<Item = Cause> {
     let errors = status.errors.iter().filter(|error| !error.contains("alarm:") && *error != "etcdserver: no leader");
@@ -254,6 +259,7 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
         let subject = member.map_or_else(|| "cluster".to_owned(), Member::label);
         let advice = match alarm.as_str() {
             // Earlier releases also raise the alarm for a full disk.
+            "NOSPACE" if cluster.answers().any(|it| memory_shortage(&it.status).is_some()) => free_space(revision),
             "NOSPACE" if cluster.answers().filter_map(quota_percent).max().is_some_and(|it| it < QUOTA_PERCENT) => {
                 format!(
                     "the store is below its quota, so check the free space on the member's disk, and run alarm disarm. If the \

@@ -47,6 +47,8 @@ mod leader_request;
 mod lease;
 mod lease_log;
 mod membership;
+#[doc(hidden)]
+pub mod memory;
 mod offer;
 mod peer;
 mod proposal;
@@ -343,6 +345,10 @@ impl Replica {
                 self.on_turn_message(from, message, out);
             }
             io::Input::DiskMeasured(disk) => self.disk_measured(disk, out),
+            io::Input::IndexMeasured(index) => self.space.memory.measured(index),
+            io::Input::ReceiveExtension { from, message: ExtensionMessage::Index(message) } => {
+                self.on_index_message(from, message, out);
+            }
             io::Input::SnapshotOutOfSpace => self.reject_snapshot(out),
             io::Input::Requests(requests) => {
                 for (id, request) in requests {
@@ -396,6 +402,7 @@ impl Replica {
         self.flush_proposals(out);
         self.flush_reads(out);
         self.run_keep_alives(out);
+        self.run_memory(out);
         self.run_space(out);
         self.run_handover(out);
         self.check();

@@ -42,6 +42,7 @@ mod kv;
 mod lease;
 mod load;
 mod members;
+mod memory;
 mod operation;
 mod quota;
 mod range;
@@ -209,6 +210,8 @@ pub struct View {
     feature_level: FeatureLevel,
     v2: Arc<crate::v2::State>,
     state_hash: StateHash,
+    /// See [`Store::unload`].
+    is_unloaded: bool,
 }
 
 /// Returns the key-value pair that represents a delete of `key` at revision `main`.
@@ -287,6 +290,7 @@ impl Store {
             feature_level: FeatureLevel(0),
             v2: Arc::default(),
             state_hash: StateHash::NotStarted,
+            is_unloaded: false,
         };
         Self {
             member,

@@ -79,6 +79,8 @@ pub(crate) type Tree<V> = TreeOf<Vec<V>>;
 #[derive(Clone, Debug)]
 pub(crate) struct TreeOf<L> {
     root: Arc<Node<L>>,
+    /// The sum of [`Node::bytes`] over all nodes.
+    bytes: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -115,11 +117,20 @@ struct Split<L> {
 
 impl<L: Items> Default for TreeOf<L> {
     fn default() -> Self {
-        Self { root: Arc::new(Node::Leaf(Leaf { keys: Keys::default(), items: L::default() })) }
+        Self::with_root(Arc::new(Node::Leaf(Leaf { keys: Keys::default(), items: L::default() })))
     }
 }
 
 impl<L: Items> TreeOf<L> {
+    fn with_root(root: Arc<Node<L>>) -> Self {
+        Self { bytes: root.subtree_bytes(), root }
+    }
+
+    /// Returns the memory of the nodes, without any memory that the items point to.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.bytes as u64
+    }
+
     /// The item under `key`.
     pub(crate) fn get(&self, key: &[u8]) -> Option<L::Ref<'_>> {
         let mut node = &*self.root;
@@ -133,18 +144,19 @@ impl<L: Items> TreeOf<L> {
 
     /// Changes the item under `key` in place; `None` if there is none.
     pub(crate) fn modify<R>(&mut self, key: &[u8], change: impl FnOnce(&mut L::Item) -> R) -> Option<R> {
-        modify(Arc::make_mut(&mut self.root), key, change).map(|(result, ..)| result)
+        modify(Arc::make_mut(&mut self.root), key, &mut self.bytes, change).map(|(result, ..)| result)
     }
 
     /// Stores `item` under `key` and returns the previous item.
     pub(crate) fn insert(&mut self, key: &[u8], item: L::Item) -> Option<L::Item> {
         let root = Arc::make_mut(&mut self.root);
-        let (old, split) = insert(root, key, item);
+        let (old, split) = insert(root, key, item, &mut self.bytes);
         if let Some(Split { key, right }) = split {
             let left = core::mem::replace(root, Node::Leaf(Leaf { keys: Keys::default(), items: L::default() }));
             let mut keys = Keys::default();
             keys.insert(0, &key);
             *root = Node::Inner(Inner { keys, children: vec![Child::new(left), Child::new(right)] });
+            self.bytes += root.bytes();
         }
         old
     }
@@ -152,10 +164,13 @@ impl<L: Items> TreeOf<L> {
     /// Removes the item under `key` and returns it.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<L::Item> {
         self.get(key)?; // Avoid copying nodes if the key is absent.
-        let removed = remove(Arc::make_mut(&mut self.root), key);
+        let removed = remove(Arc::make_mut(&mut self.root), key, &mut self.bytes);
         loop {
             match &*self.root {
-                Node::Inner(inner) if inner.children.len() == 1 => self.root = inner.children[0].node.clone(),
+                Node::Inner(inner) if inner.children.len() == 1 => {
+                    self.bytes -= self.root.bytes();
+                    self.root = inner.children[0].node.clone();
+                }
                 Node::Inner(inner) if inner.children.is_empty() => *self = Self::default(),
                 _ => return Some(removed),
             }
@@ -256,6 +271,7 @@ impl<L: Items> TreeOf<L> {
             last = Some(key);
         }
         self.root.check_summaries();
+        assert_eq!(self.bytes, self.root.subtree_bytes(), "the size of the tree is that of its nodes");
     }
 }
 
@@ -264,25 +280,37 @@ impl<L: Items> TreeOf<L> {
 fn modify<L: Items, R>(
     node: &mut Node<L>,
     key: &[u8],
+    tree_bytes: &mut usize,
     change: impl FnOnce(&mut L::Item) -> R,
 ) -> Option<(R, Summary, Summary)> {
     match node {
-        Node::Leaf(leaf) => Some(leaf.items.modify(leaf.keys.search(key).ok()?, |item| {
-            let before = Summary::of(item);
-            (change(item), before, Summary::of(item))
-        })),
+        Node::Leaf(leaf) => {
+            let old_bytes = leaf.items.memory_bytes();
+            let changed = leaf.items.modify(leaf.keys.search(key).ok()?, |item| {
+                let before = Summary::of(item);
+                (change(item), before, Summary::of(item))
+            });
+            *tree_bytes = *tree_bytes + leaf.items.memory_bytes() - old_bytes;
+            Some(changed)
+        }
         Node::Inner(inner) => {
             let at = inner.child(key);
             let child = &mut inner.children[at];
-            let (result, before, after) = modify(Arc::make_mut(&mut child.node), key, change)?;
+            let (result, before, after) = modify(Arc::make_mut(&mut child.node), key, tree_bytes, change)?;
             child.replace(before, after);
             Some((result, before, after))
         }
     }
 }
 
-fn insert<L: Items>(node: &mut Node<L>, key: &[u8], item: L::Item) -> (Option<L::Item>, Option<Split<L>>) {
-    match node {
+fn insert<L: Items>(
+    node: &mut Node<L>,
+    key: &[u8],
+    item: L::Item,
+    tree_bytes: &mut usize,
+) -> (Option<L::Item>, Option<Split<L>>) {
+    let old_bytes = node.bytes();
+    let (old, split) = match node {
         Node::Leaf(leaf) => match leaf.keys.search(key) {
             Ok(at) => (Some(leaf.items.modify(at, |old| core::mem::replace(old, item))), None),
             Err(at) => {
@@ -294,7 +322,7 @@ fn insert<L: Items>(node: &mut Node<L>, key: &[u8], item: L::Item) -> (Option<L:
         Node::Inner(inner) => {
             let at = inner.child(key);
             let (child, after) = (&mut inner.children[at], Summary::of(&item));
-            let (old, split) = insert(Arc::make_mut(&mut child.node), key, item);
+            let (old, split) = insert(Arc::make_mut(&mut child.node), key, item, tree_bytes);
             let Some(Split { key, right }) = split else {
                 child.replace(old.as_ref().map_or(Summary::EMPTY, Summary::of), after);
                 return (old, None);
@@ -305,12 +333,15 @@ fn insert<L: Items>(node: &mut Node<L>, key: &[u8], item: L::Item) -> (Option<L:
             inner.children.insert(at + 1, Child::new(right));
             (old, inner.split(at + 1))
         }
-    }
+    };
+    *tree_bytes = *tree_bytes + node.bytes() + split.as_ref().map_or(0, |split| split.right.bytes()) - old_bytes;
+    (old, split)
 }
 
 /// Removes and returns the item under `key`, which must exist.
-fn remove<L: Items>(node: &mut Node<L>, key: &[u8]) -> L::Item {
-    match node {
+fn remove<L: Items>(node: &mut Node<L>, key: &[u8], tree_bytes: &mut usize) -> L::Item {
+    *tree_bytes -= node.bytes();
+    let removed = match node {
         Node::Leaf(leaf) => {
             let at = leaf.keys.search(key).expect("the caller has found it");
             leaf.keys.remove(at);
@@ -319,17 +350,22 @@ fn remove<L: Items>(node: &mut Node<L>, key: &[u8]) -> L::Item {
         Node::Inner(inner) => {
             let at = inner.child(key);
             let child = &mut inner.children[at];
-            let removed = remove(Arc::make_mut(&mut child.node), key);
+            let removed = remove(Arc::make_mut(&mut child.node), key, tree_bytes);
             child.replace(Summary::of(&removed), Summary::EMPTY);
             match child.node.width() {
-                0 => inner.remove_child(at),
+                0 => {
+                    *tree_bytes -= child.node.bytes();
+                    inner.remove_child(at);
+                }
                 // A narrow node is merged with a neighbour if the two fit in one.
-                width if width < child.node.width_max() / 4 => inner.merge(at),
+                width if width < child.node.width_max() / 4 => inner.merge(at, tree_bytes),
                 _ => {}
             }
             removed
         }
-    }
+    };
+    *tree_bytes += node.bytes();
+    removed
 }
 
 impl<L: Items> Leaf<L> {
@@ -383,7 +419,7 @@ impl<L: Items> Inner<L> {
     }
 
     /// Joins the child at `at` with a neighbour if both fit in one node with room to grow.
-    fn merge(&mut self, at: usize) {
+    fn merge(&mut self, at: usize, tree_bytes: &mut usize) {
         if self.children.len() < 2 {
             return;
         }
@@ -394,6 +430,7 @@ impl<L: Items> Inner<L> {
         if a.width() + b.width() > a.width_max() * 3 / 4 || bytes > KEY_BYTES_MAX {
             return;
         }
+        *tree_bytes -= a.bytes() + b.bytes();
         self.keys.remove(left);
         let right = self.children.remove(left + 1);
         let child = &mut self.children[left];
@@ -410,6 +447,7 @@ impl<L: Items> Inner<L> {
             }
             _ => unreachable!("all leaves are equally deep"),
         }
+        *tree_bytes += child.node.bytes();
     }
 }
 
@@ -419,6 +457,18 @@ impl<L: Items> Node<L> {
             Self::Leaf(leaf) => &leaf.keys,
             Self::Inner(inner) => &inner.keys,
         }
+    }
+
+    /// Returns the memory of this node and of its slot in the parent, without its children.
+    fn bytes(&self) -> usize {
+        const REFERENCE_COUNTS_BYTES: usize = 4 * size_of::<usize>();
+        let items = if let Self::Leaf(leaf) = self { leaf.items.memory_bytes() } else { 0 };
+        size_of::<Self>() + size_of::<Child<L>>() + REFERENCE_COUNTS_BYTES + self.keys().memory_bytes() + items
+    }
+
+    fn subtree_bytes(&self) -> usize {
+        let Self::Inner(inner) = self else { return self.bytes() };
+        self.bytes() + inner.children.iter().map(|child| child.node.subtree_bytes()).sum::<usize>()
     }
 
     fn width(&self) -> usize {

@@ -216,6 +216,11 @@ impl State {
         self.node_bytes + self.auth.bytes()
     }
 
+    /// Returns the memory of the data, including the values.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.bytes() + self.nodes.memory_bytes() + self.timers.memory_bytes()
+    }
+
     /// Returns the size of the paths and values in the history. It does not count against the quota, because deleting keys
     /// does not reduce it.
     #[must_use]

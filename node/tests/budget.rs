@@ -48,12 +48,12 @@ fn list() -> pb::RangeRequest {
     pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() }
 }
 
-fn metric(node: &Node, series: &str) -> usize {
+pub(crate) fn metric(node: &Node, series: &str) -> usize {
     let page = http_get(node.client_port, "/metrics");
     page.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')).unwrap().parse().unwrap()
 }
 
-fn refusals(node: &Node, limit: &str) -> usize {
+pub(crate) fn refusals(node: &Node, limit: &str) -> usize {
     metric(node, &format!("quorate_refusals_total{{limit=\"{limit}\"}}"))
 }
 

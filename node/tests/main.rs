@@ -25,6 +25,7 @@ mod level;
 mod lifecycle;
 mod maintenance;
 mod members;
+mod memory;
 mod messages;
 mod monitoring;
 mod observe;

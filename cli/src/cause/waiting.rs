@@ -10,7 +10,7 @@ use tonic::Status;
 use tower_service::Service as _;
 
 use super::setup::Setup;
-use super::{Cause, Problem, SHORT_OF_DISK};
+use super::{Cause, Problem, SHORT_OF_DISK, SHORT_OF_MEMORY};
 use crate::client::Config;
 use crate::web;
 
@@ -81,7 +81,7 @@ async fn health(config: &Config, endpoint: &str) -> Option<Problem> {
     let page = web::get_with_status(config, endpoint, path, StatusCode::SERVICE_UNAVAILABLE).await.ok()?;
     let page: serde_json::Value = serde_json::from_str(&page.text).ok()?;
     let reason = page["reason"].as_str()?;
-    if let Some(at) = reason.find(SHORT_OF_DISK) {
+    if let Some(at) = reason.find(SHORT_OF_DISK).or_else(|| reason.find(SHORT_OF_MEMORY)) {
         return Some(Problem::OutOfService(reason[at..].to_owned()));
     }
     if Problem::of_writes(reason) == Some(Problem::NoCommit) {

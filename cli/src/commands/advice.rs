@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use crate::cause::{Cause, probe_all};
 use crate::client::{Client, Config};
 use crate::commands::{Context, Program};
-use crate::doctor::{disk_shortage, free_space};
+use crate::doctor::{disk_shortage, free_space, memory_shortage};
 use crate::flags::{Flag, Word};
 use crate::global;
 use crate::terminal::{self, is_read_on};
@@ -144,6 +144,10 @@ pub(super) async fn of_failure(context: &Context, error: &str) -> Option<String>
     if error.contains("database space exceeded") {
         let status = member_status(context).await.unwrap_or_default();
         let name = &context.program.name;
+        if let Some(shortage) = memory_shortage(&status) {
+            let steps = free_space(status.header.as_ref().map(|header| header.revision));
+            return Some(format!("The member is {shortage}. Add memory, or run these commands in order: {steps}."));
+        }
         if let Some(shortage) = disk_shortage(&status) {
             return Some(format!("The member is {shortage}. Run \"{name} doctor\" to check the other members."));
         }

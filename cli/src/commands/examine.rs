@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, Status};
 
-use crate::cause::{Cause, DISK_SPACE, awaited_members, probe, why_no_reply};
+use crate::cause::{Cause, DISK_SPACE, MEMORY, awaited_members, probe, why_no_reply};
 use crate::client::Client;
 use crate::commands::{Context, client_of};
 use crate::doctor::{Answer, Cluster, Examined, Member, quantile};
@@ -165,7 +165,7 @@ pub(super) fn only_cluster(Examined { mut clusters, unreachable, .. }: Examined)
 
 /// Returns whether an unusable endpoint may be a Quorate member that still serves its report.
 fn is_running(cause: &Cause) -> bool {
-    matches!(cause.kind, "starting" | DISK_SPACE | HALTED | DIVERGED | STALEMATE | LEARNER)
+    matches!(cause.kind, "starting" | DISK_SPACE | MEMORY | HALTED | DIVERGED | STALEMATE | LEARNER)
 }
 
 /// Fetches the reports of the members that run Quorate, and returns them by member ID.

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use crate::cause::Cause;
 use crate::cause::setup::{Peer, Setup};
+use crate::cause::{Cause, MEMORY, SHRINK_INDEX};
 use crate::client::Config;
 use crate::commands::examine::Records;
-use crate::doctor::{Answer, Cluster, Examined, Finding, Member, disk_shortage};
+use crate::doctor::{Answer, Cluster, Examined, Finding, Member, disk_shortage, memory_shortage};
 use crate::go::format_size;
 use crate::web;
 
@@ -17,6 +17,8 @@ use crate::web;
 const REDIAL: Duration = Duration::from_millis(600);
 /// Free inodes are low below this number and below a tenth of all, as in the alert `QuorateInodesLow`.
 const INODES_MIN: f64 = 1000.0;
+/// Memory is low from this share of a limit, as in the alert `QuorateMemoryNearLimit`.
+const MEMORY_SHARE_MAX: f64 = 0.8;
 
 /// The reports of the Quorate members that respond, by cluster ID and member ID.
 pub(super) struct Setups(BTreeMap<(u64, u64), Reported>);
@@ -27,6 +29,8 @@ struct Reported {
     disk: Option<(f64, f64)>,
     /// The numbers of free inodes and of all inodes. Both are 0 if there is no limit.
     inodes: Option<(f64, f64)>,
+    /// The held and the allowed bytes of memory, of the index and of the clients.
+    memory: [Option<(f64, f64)>; 2],
 }
 
 impl Setups {
@@ -69,8 +73,10 @@ impl Setups {
             let (Some(reported), Ok(answer)) = (self.0.get(&(cluster.id, member.id)), &member.answer) else { continue };
             let suffix = if examined.clusters.len() > 1 { format!(" of {:x}", cluster.id) } else { String::new() };
             let causes = broken_links(cluster, &reported.setup).chain(reported.setup.unused_certificates());
-            for Cause { kind, problem, advice } in
-                causes.chain(reported.low_margin(answer)).chain(reported.few_inodes())
+            for Cause { kind, problem, advice } in causes
+                .chain(reported.low_margin(answer))
+                .chain(reported.few_inodes())
+                .chain(reported.low_memory(answer))
             {
                 found.push(Finding { subject: member.label() + &suffix, kind, problem, advice });
             }
@@ -103,9 +109,11 @@ impl Reported {
             Setup::fetch(config, endpoint).await
         };
         let (setup, metrics) = tokio::join!(setup, web::get(config, endpoint, "/metrics"));
-        let metric = |name| metrics.as_ref().ok()?.metric(name);
+        let metric = |name: &str| metrics.as_ref().ok()?.metric(name);
         let disk = metric("quorate_disk_free_bytes").zip(metric("quorate_disk_needed_bytes"));
-        Self { setup, disk, inodes: metric("quorate_disk_free_inodes").zip(metric("quorate_disk_inodes")) }
+        let bytes = |name, by| metric(&format!("quorate_memory_{name}_bytes{{by=\"{by}\"}}"));
+        let memory = ["index", "clients"].map(|by| bytes("held", by).zip(bytes("limit", by)));
+        Self { setup, disk, memory, inodes: metric("quorate_disk_free_inodes").zip(metric("quorate_disk_inodes")) }
     }
 
     fn directory(&self) -> &str {
@@ -124,6 +132,24 @@ impl Reported {
                 size(advised)
             ),
             advice: format!("free at least {} on that disk, or enlarge it", size(advised - free)),
+        })
+    }
+
+    fn low_memory(&self, answer: &Answer) -> impl Iterator<Item = Cause> {
+        let [index, clients] = self.memory;
+        let uses = [
+            (
+                index.filter(|_| memory_shortage(&answer.status).is_none()),
+                "its keys, revisions and leases",
+                SHRINK_INDEX,
+            ),
+            (clients, "connections, streams and watchers", "run top to find the client that holds them, or add memory"),
+        ];
+        uses.into_iter().filter_map(|(bytes, what, advice)| {
+            let (held, limit) = bytes.filter(|(held, limit)| *held > limit * MEMORY_SHARE_MAX)?;
+            let [held, limit] = [held, limit].map(|bytes| format_size((bytes as i64).unsigned_abs()));
+            let problem = format!("is running out of memory: {what} take {held}, and the limit is {limit}");
+            Some(Cause { kind: MEMORY, problem, advice: advice.to_owned() })
         })
     }
 
@@ -155,10 +181,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn memory_is_reported_before_its_limit() {
+        let memory = [Some((80e6, 100e6)), Some((41e6, 50e6))];
+        let reported = Reported { setup: Setup::default(), disk: None, inodes: None, memory };
+        assert_eq!(
+            Vec::from_iter(reported.low_memory(&Answer::default()).map(|it| it.problem)),
+            ["is running out of memory: connections, streams and watchers take 41 MB, and the limit is 50 MB"]
+        );
+    }
+
+    #[test]
     fn a_low_margin_is_reported_until_the_member_is_short() {
         let mut answer = Answer::default();
         let advice = |free, answer: &Answer| {
-            Reported { setup: Setup::default(), disk: Some((free, 250e6)), inodes: None }
+            Reported { setup: Setup::default(), disk: Some((free, 250e6)), inodes: None, memory: [None; 2] }
                 .low_margin(answer)
                 .map(|it| it.advice)
         };

@@ -1,6 +1,7 @@
 //! `top`: shows the busiest clients and prefixes. Each member counts its own calls, and this command adds them up.
 
 mod frame;
+mod holders;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -23,6 +23,7 @@ async fn top_needs_root_and_names_writers_and_watchers() {
         "user grant-role app app",
         "put /app/jobs/1 old",
         "auth enable",
+        "lease grant 600 --user=root:pw",
     ];
     setup.into_iter().for_each(succeeds);
     for (line, expected) in [
@@ -40,8 +41,12 @@ async fn top_needs_root_and_names_writers_and_watchers() {
     let mut watch = Going::start(&server.endpoint, &words("watch --user=root:pw --prefix / --rev=1"));
     assert_eq!(watch.lines.next().unwrap().unwrap(), "PUT");
     let mut top = Going::start(&server.endpoint, &words("top /app/ --user=root:pw --depth=1 --interval=300ms -w json"));
-    let expected =
-        [r#"{"name":"user:app","#, r#"{"name":"user:root","calls":0,"#, r#""prefixes":[{"name":"/app/jobs/","#];
+    let expected = [
+        r#"{"name":"user:app","#,
+        r#"{"name":"user:root","calls":0,"#,
+        r#""prefixes":[{"name":"/app/jobs/","#,
+        r#""watchers":1,"leases":1}"#,
+    ];
     let (mut seen, deadline) = (String::new(), Instant::now() + Duration::from_secs(60));
     while !expected.iter().all(|text| seen.contains(text)) {
         assert!(Instant::now() < deadline, "{seen}");

@@ -183,6 +183,10 @@ impl Replica {
         self.exclusion.alarms.iter().copied().chain(proposed).filter_map(Alarm::excluded).collect()
     }
 
+    pub(super) fn is_alarmed(&self, kind: AlarmKind) -> bool {
+        self.exclusion.alarms.iter().any(|alarm| alarm.kind == kind)
+    }
+
     /// Proposes the alarm that excludes an incarnation. Raft learns of the exclusion first, because the step that
     /// appends the alarm can also append a configuration.
     fn exclude(&mut self, alarm: Alarm, out: &mut Vec<Output>) {

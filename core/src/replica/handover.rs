@@ -50,7 +50,7 @@ impl fmt::Display for HandoverReason {
             Self::SlowLog => "this member syncs its log much more slowly than the others; check its disk",
             Self::SlowApply => "this member applies entries much more slowly than the others; check its disk and CPU",
             Self::NoCommit => "too few reachable voters are syncing their logs; check their disks and the network",
-            Self::NoSpace => "this member is short of disk space",
+            Self::NoSpace => "this member is short of disk space or memory",
             Self::SlowRead => "this member cannot read the data that a follower needs; check its disk",
         })
     }

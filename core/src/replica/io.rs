@@ -167,6 +167,9 @@ pub enum Input {
     /// The disk has been measured. A driver that knows its free space reports it several times per second.
     #[doc(hidden)]
     DiskMeasured(super::space::Measurement),
+    /// The size of the index has changed.
+    #[doc(hidden)]
+    IndexMeasured(super::memory::IndexUsage),
     /// The disk had no space for the chunk of an [`Output::WriteSnapshot`].
     #[doc(hidden)]
     SnapshotOutOfSpace,

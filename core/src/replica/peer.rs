@@ -145,6 +145,9 @@ pub enum ExtensionMessage {
     /// Requests or grants the turn to convert the tables.
     #[doc(hidden)]
     Turn(super::turn::TurnMessage),
+    /// Reports the size of the sender's index.
+    #[doc(hidden)]
+    Index(super::memory::IndexMessage),
 }
 
 impl ExtensionMessage {

@@ -1,4 +1,4 @@
-//! A member that is short of disk space steps aside, unless the cluster needs it.
+//! A member that is short of disk space or of [memory](super::memory) steps aside, unless the cluster needs it.
 //!
 //! A short member repeats a [`SpaceReport`] to its leader, which answers with a [`SpaceVerdict`]:
 //!
@@ -21,6 +21,7 @@ use bincode::{Decode, Encode};
 
 use self::small_writes::SmallWrites;
 use super::io::{Input, Output};
+use super::memory::{IndexMessage, Memory};
 use super::{ExtensionMessage, PeerMessage, Replica};
 use crate::entry::COMPRESSED_TABLES;
 use crate::operation::Operation;
@@ -102,8 +103,10 @@ pub struct SpaceVerdict {
 /// The consequences of the disk space for this member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SpaceStatus {
-    /// Whether this member lacks the room for its store, or for a snapshot.
+    /// Whether this member lacks the disk space for its store, or for a snapshot.
     pub is_short: bool,
+    /// Whether this member lacks the memory for its index, or for that of a snapshot.
+    pub lacks_memory: bool,
     /// Whether this member has stepped aside.
     pub is_aside: bool,
     /// Whether requests that add data fail, because no quorum has room.
@@ -126,6 +129,7 @@ struct Unfit {
 #[derive(Debug, Default)]
 pub(super) struct Space {
     disk: Measurement,
+    pub(super) memory: Memory,
     unfit: Option<Unfit>,
     /// The number of snapshots that did not fit since one was installed.
     unfit_snapshots: u32,
@@ -151,6 +155,10 @@ pub(super) struct Space {
 
 impl Space {
     fn is_short(&self) -> bool {
+        self.lacks_disk() || self.memory.is_short()
+    }
+
+    pub(super) fn lacks_disk(&self) -> bool {
         self.disk.room != Room::Enough || self.unfit.is_some()
     }
 
@@ -181,6 +189,7 @@ impl Space {
     /// Returns `input`, or [`Input::Wake`] in place of entries and snapshot chunks for which this member has no room.
     pub(super) fn admit(&self, input: Input) -> Input {
         match input {
+            Input::Receive { message: PeerMessage::Snapshot(_), .. } if self.memory.wants_snapshot => input,
             Input::Receive {
                 message: PeerMessage::Snapshot(_) | PeerMessage::Raft(Message { body: Body::Append { .. }, .. }),
                 ..
@@ -192,8 +201,13 @@ impl Space {
     /// Returns whether a follower steps aside. `is_leader_silent` means that no verdict is to be expected.
     fn steps_aside(&self, is_leader_silent: bool) -> bool {
         let Measurement { room, store_bytes, fitting_bytes, .. } = self.disk;
+        let exceeds_memory = self.memory.is_short()
+            && match self.verdict {
+                Some((it, _)) => !(it.lacks_room && self.memory.can_follow(it.store_bytes.saturating_sub(store_bytes))),
+                None => is_leader_silent || self.aside_since.is_some() || !self.memory.can_follow(0),
+            };
         match self.verdict {
-            _ if self.unfit.is_some() => true,
+            _ if self.unfit.is_some() || exceeds_memory => true,
             _ if room == Room::Enough => false,
             None => room == Room::Full && (is_leader_silent || self.aside_since.is_some()),
             Some((verdict, _)) => {
@@ -215,7 +229,8 @@ impl Replica {
         let space = &self.space;
         let for_snapshot = space.unfit.map_or(0, |unfit| unfit.retry_bytes.max(space.snapshot_bytes()));
         SpaceStatus {
-            is_short: space.is_short(),
+            is_short: space.lacks_disk(),
+            lacks_memory: space.memory.is_short(),
             is_aside: self.is_aside(),
             refuses_growth: self.refuses_growth(),
             free_bytes: space.disk.free_bytes,
@@ -223,7 +238,7 @@ impl Replica {
         }
     }
 
-    /// Returns whether this member has stepped aside for lack of disk space.
+    /// Returns whether this member has stepped aside for lack of disk space or memory.
     #[must_use]
     #[doc(hidden)]
     pub fn is_aside(&self) -> bool {
@@ -250,7 +265,7 @@ impl Replica {
         self.now >= self.space.leader_since + self.config.raft.heartbeat.saturating_mul(SETTLING_HEARTBEATS)
     }
 
-    fn space_ttl(&self) -> Duration {
+    pub(super) fn space_ttl(&self) -> Duration {
         self.config.raft.election_timeout.saturating_mul(EXPIRY_TIMEOUTS)
     }
 
@@ -287,8 +302,11 @@ impl Replica {
         let stays = self.verdict_for(from).lacks_room && self.status.config.voters.contains_key(&from);
         let is_paused = report == SpaceReport::Aside;
         self.raft.set_room(from, is_paused || report == SpaceReport::Short && !stays, is_paused);
-        if is_paused && self.senders.contains_key(&from) {
-            self.give_up_snapshot(from, "the follower is short of disk space", out);
+        if is_paused
+            && self.senders.contains_key(&from)
+            && !self.space.memory.has_heard(from, IndexMessage::WantSnapshot)
+        {
+            self.give_up_snapshot(from, "the follower is short of disk space or memory", out);
         }
     }
 
@@ -398,7 +416,7 @@ impl Replica {
         // Calls may arrive until the clients have seen GOAWAY. They get a moment to finish, because their outcome would
         // otherwise be unknown.
         let grace = match self.waiting.len() {
-            _ if space.unfit.is_some() || space.is_dropping => Duration::ZERO,
+            _ if space.unfit.is_some() || space.is_dropping || space.memory.is_urgent() => Duration::ZERO,
             0 => self.config.raft.election_timeout / 4,
             _ => self.config.raft.election_timeout / 2,
         };
@@ -406,8 +424,8 @@ impl Replica {
         if space.is_dropping {
             self.refuse_waiting(out);
             // A receiver has no deadline while the applier works for it.
-            if self.receiver_deadline() != Instant::FAR {
-                self.abandon_snapshot("this member is short of disk space", out);
+            if self.receiver_deadline() != Instant::FAR && !self.space.memory.wants_snapshot {
+                self.abandon_snapshot("this member is short of disk space or memory", out);
             }
         }
         self.report_space(if is_leader_silent { silence / 4 } else { Duration::ZERO }, out);

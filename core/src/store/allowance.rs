@@ -68,6 +68,13 @@ impl Allowance {
         Self { limit: self.limit.min(bytes), ceiling: self.ceiling.min(bytes), ..self }
     }
 
+    /// Returns the bytes that this attempt may use.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.limit
+    }
+
     /// Returns the most bytes that any attempt could get. See [`Allowance::up_to`].
     #[must_use]
     pub fn ceiling(&self) -> u64 {

@@ -339,6 +339,10 @@ impl Index {
         self.keys.select(from, to, 0)
     }
 
+    pub(super) fn memory_bytes(&self) -> u64 {
+        self.keys.memory_bytes() + self.replaced.memory_bytes()
+    }
+
     /// Returns the number of live keys.
     pub(super) fn len(&self) -> u64 {
         self.keys.weight(&[], None)

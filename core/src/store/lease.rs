@@ -41,6 +41,13 @@ impl Leases {
         self.len() * LEASE_BYTES
     }
 
+    /// Returns the memory of the leases and their attachments.
+    pub(super) fn memory_bytes(&self) -> u64 {
+        /// Outside the store, a lease has timers, and a record of the client that was granted it.
+        const OTHER_BYTES: u64 = 256;
+        self.leases.memory_bytes() + self.attached.memory_bytes() + self.len() * OTHER_BYTES
+    }
+
     pub(super) fn len(&self) -> u64 {
         self.leases.weight(&[], None)
     }

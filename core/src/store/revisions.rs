@@ -244,6 +244,12 @@ impl Replaced {
         }
     }
 
+    /// Returns the memory of the full chunks.
+    pub(super) fn memory_bytes(&self) -> u64 {
+        let chunks = self.rest.levels.iter().rev().fold(0, |above, level| above * CHUNK + level.len());
+        (chunks * (size_of::<Chunk>() + CHUNK * size_of::<Element>())) as u64
+    }
+
     /// Returns the level whose first chunk [`Replaced::free`] would free next, if any.
     pub(super) fn freeable(&self, by: Revision) -> Option<usize> {
         let level = self.rest.levels.iter().rposition(|level| !level.is_empty())?;

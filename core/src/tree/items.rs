@@ -19,6 +19,7 @@ pub(crate) trait Items: Clone + Default {
     /// Creates a list without spare capacity.
     fn of(items: &[Self::Item]) -> Self;
     fn len(&self) -> usize;
+    fn memory_bytes(&self) -> usize;
     fn at(&self, at: usize) -> Self::Ref<'_>;
     fn modify<R>(&mut self, at: usize, change: impl FnOnce(&mut Self::Item) -> R) -> R;
     fn insert(&mut self, at: usize, item: Self::Item);
@@ -50,6 +51,10 @@ impl<V: Item> Items for Vec<V> {
 
     fn len(&self) -> usize {
         Vec::len(self)
+    }
+
+    fn memory_bytes(&self) -> usize {
+        size_of_val(self.as_slice())
     }
 
     fn at(&self, at: usize) -> &V {
@@ -154,6 +159,10 @@ impl<V: Numbers<N>, const N: usize> Items for Packed<V, N> {
         let mut packed = Self { bytes, widths, stride, len, item: PhantomData };
         items.iter().enumerate().for_each(|(at, item)| packed.write(at, item.to_numbers()));
         packed
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.bytes.len()
     }
 
     fn len(&self) -> usize {

@@ -143,6 +143,10 @@ impl Keys {
         self.packed.len() - self.len() * END
     }
 
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.packed.len()
+    }
+
     pub(super) fn get(&self, at: usize) -> Key<'_> {
         Key { shared: self.shared(), rest: find(self.parts(), at) }
     }

@@ -79,6 +79,6 @@ impl<L: Items> TreeOf<L> {
             }
             nodes = above;
         }
-        nodes.pop().map_or_else(Self::default, |(_, root)| Self { root: root.node })
+        nodes.pop().map_or_else(Self::default, |(_, root)| Self::with_root(root.node))
     }
 }

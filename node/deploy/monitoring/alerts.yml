@@ -51,6 +51,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} has used {{ $value | humanizePercentage }} of its storage quota"
 
+      - alert: QuorateMemoryNearLimit
+        expr: quorate_memory_held_bytes > 0.8 * quorate_memory_limit_bytes
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.job }} has little memory left for its {{ $labels.by }}"
+
       - alert: QuorateDiskNearlyShort
         expr: quorate_disk_free_bytes < quorate_disk_needed_bytes
         for: 5m

@@ -113,6 +113,24 @@ tests:
             exp_annotations:
               summary: "NOSPACE alarm is active in quorate for member 8e9e05c52164694d"
 
+  # QuorateMemoryNearLimit
+  - interval: 1m
+    input_series:
+      - series: 'quorate_memory_held_bytes{job="quorate",instance="a",by="index"}'
+        values: '79x9 81x20'
+      - series: 'quorate_memory_limit_bytes{job="quorate",instance="a",by="index"}'
+        values: '100x30'
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: QuorateMemoryNearLimit
+        exp_alerts: []
+      - eval_time: 20m
+        alertname: QuorateMemoryNearLimit
+        exp_alerts:
+          - exp_labels: {job: quorate, instance: a, by: index, severity: warning}
+            exp_annotations:
+              summary: "a of quorate has little memory left for its index"
+
   # QuorateDiskNearlyShort
   - interval: 1m
     input_series:

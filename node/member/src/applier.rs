@@ -210,6 +210,8 @@ pub struct Applier<B: Backends> {
     incoming: Option<(SnapshotId, B::Filling)>,
     /// The state that the log continues is lost.
     is_state_lost: bool,
+    /// See [`Applier::unloading_above`].
+    kept_index_bytes_max: u64,
     /// See [`Applier::answering_only`].
     boot_id: Option<BootId>,
     /// See [`Applier::limiting_replies`].
@@ -281,6 +283,7 @@ impl<B: Backends> Applier<B> {
             outgoing: BTreeMap::new(),
             incoming: None,
             is_state_lost: false,
+            kept_index_bytes_max: u64::MAX,
             boot_id: None,
             reply_limits: Box::new(|| store::ReplyLimits::NONE),
             recorder: None,
@@ -380,6 +383,16 @@ impl<B: Backends> Applier<B> {
         self
     }
 
+    /// Frees an index of more than `bytes` before a snapshot is loaded. The turn then publishes an
+    /// [unloaded](View::is_unloaded) state, and ends with [`Input::Restore`] still at the front of its inputs. The caller
+    /// lets readers release the earlier states, and runs another turn.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unloading_above(mut self, bytes: u64) -> Self {
+        self.kept_index_bytes_max = bytes;
+        self
+    }
+
     /// Makes the watch hub reserve memory in `room` before it sends events.
     #[must_use]
     pub fn limiting_watches(mut self, room: Arc<dyn watch::Room>) -> Self {
@@ -456,6 +469,11 @@ impl<B: Backends> Applier<B> {
                         inputs.pop_front();
                     }
                     self.apply(now, &entries, effects)?;
+                }
+                Input::Restore { .. } if self.must_unload() => {
+                    inputs.push_front(input);
+                    self.unload(effects);
+                    return Ok(());
                 }
                 Input::Restore { index, generation } => self.restore(now, index, generation, effects)?,
                 Input::ReadSnapshot { snapshot, to } => self.read_snapshot(snapshot, to, effects),
@@ -565,6 +583,16 @@ impl<B: Backends> Applier<B> {
             self.backend.flush()?;
         }
         Ok(())
+    }
+
+    fn must_unload(&self) -> bool {
+        !self.published.view.is_unloaded() && self.published.view.index_bytes() > self.kept_index_bytes_max
+    }
+
+    fn unload(&mut self, effects: &mut io::Effects<Snap<B>>) {
+        self.store.unload();
+        self.compacting = false;
+        self.publish(effects);
     }
 
     fn restore(

@@ -13,6 +13,7 @@
 //!
 //! [`boot`] recovers a member from its disk, and [`lifecycle`] decides when it starts and stops serving clients. [`proxy`] holds
 //! the state machines of the gRPC proxy. [`budget`] bounds the memory that clients can occupy, and gives them fair turns.
+//! `memory` limits the index, and the connections, streams, watchers and leases of clients.
 //! [`v2`] has the handlers of etcd's v2 API.
 
 #[cfg(not(feature = "mutants"))]
@@ -35,6 +36,9 @@ pub mod driver;
 pub mod lifecycle;
 #[cfg(not(feature = "mutants"))]
 pub mod log_writer;
+#[cfg(not(feature = "mutants"))]
+#[doc(hidden)]
+pub mod memory;
 pub mod peer;
 pub mod proxy;
 #[cfg(not(feature = "mutants"))]

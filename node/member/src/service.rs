@@ -331,6 +331,7 @@ pub enum Access<'a> {
 /// [`Error::Stopped`], [`Error::NotSupportedForLearner`].
 pub fn admit(is_for_learners: bool, state: &ServerState<'_>) -> Result<(), Error> {
     check_not_diverged(state.status)?;
+    check_loaded(state.view)?;
     if state.is_learner() && !is_for_learners {
         return Err(Error::NotSupportedForLearner);
     }
@@ -343,6 +344,7 @@ pub fn admit(is_for_learners: bool, state: &ServerState<'_>) -> Result<(), Error
 /// [`Error::Stopped`] if the member's state has diverged, or an authorization error if the author lacks the root role.
 pub fn check_snapshot<S>(author: &Author, published: &Published<S>, status: &MemberStatus) -> Result<(), Error> {
     check_not_diverged(status)?;
+    check_loaded(&published.view)?;
     published.view.authorize(author, &Need::Root)
 }
 
@@ -352,6 +354,11 @@ pub fn check_snapshot<S>(author: &Author, published: &Published<S>, status: &Mem
 /// [`Error::Stopped`].
 pub fn check_not_diverged(status: &MemberStatus) -> Result<(), Error> {
     if status.is_diverged { Err(Error::Stopped) } else { Ok(()) }
+}
+
+/// Fails if `view` lacks its keys and leases, because the member is loading a snapshot.
+fn check_loaded(view: &View) -> Result<(), Error> {
+    if view.is_unloaded() { Err(Error::Stopped) } else { Ok(()) }
 }
 
 /// Panics because consensus returned an answer of the wrong kind, which is a bug.

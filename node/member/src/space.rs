@@ -175,6 +175,10 @@ impl BackupLimit {
     pub fn check(self, rows: &dyn Rows, latest: &View, elapsed: Duration) -> Result<(), Status> {
         const WHY: &str = "the snapshot was canceled because it kept too much old data on the member's disk; \
                            retry with a faster connection, or while there are fewer writes";
+        if latest.is_unloaded() {
+            // The backup would keep the former index in memory beside the new one.
+            return Err(quorate_core::error::Error::Stopped.into());
+        }
         // A merge that frees much space would otherwise cancel even the fastest backup.
         let allowed_bytes = if elapsed < self.grace { self.table_bytes } else { 0 };
         if keeps_too_much(rows, latest, allowed_bytes) {

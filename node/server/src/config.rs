@@ -16,6 +16,7 @@ mod help;
 mod host;
 mod legacy;
 mod memory_budget;
+mod memory_limit;
 pub(crate) mod table;
 mod tls;
 mod yaml;
@@ -33,6 +34,7 @@ use quorate_member::wire::Limits;
 pub use self::command_line::CommandLine;
 pub use self::help::{FLAGS_TEXT, USAGE_TEXT};
 pub use self::memory_budget::MemoryBudget;
+use self::memory_limit::MemoryLimit;
 pub use self::tls::Tls;
 use crate::auth::JwtOptions;
 pub use crate::compat::config::{Config, Extras, Invocation};
@@ -164,6 +166,8 @@ pub struct MemberConfig {
     pub(crate) peer_tls: Tls,
     /// The memory for replies and watch events. (`--memory-budget-bytes`)
     pub(crate) budget: MemoryBudget,
+    /// The memory from which other limits follow. (`--memory-limit-bytes`)
+    pub(crate) memory_limit: MemoryLimit,
     /// Whether the web console is served. (`--enable-console`)
     pub(crate) has_console: bool,
     /// Whether etcd's v2 API is served. (`--enable-v2`)

@@ -13,6 +13,7 @@ pub mod exchange;
 mod format;
 mod health;
 mod measured;
+mod memory;
 mod message;
 mod pieces;
 mod recording;
@@ -43,6 +44,7 @@ use tonic::codec::{Codec, CompressionEncoding};
 use tonic::server::{Grpc, NamedService};
 use tower_service::Service;
 
+pub(crate) use self::admission::holding;
 pub(crate) use self::any_call::decode;
 pub use self::caller::Caller;
 pub(crate) use self::caller::ViaGateway;
@@ -50,6 +52,7 @@ pub use self::catch_up::CatchUp;
 pub(crate) use self::format::{Format, WHOLE_JSON_BYTES_MAX, charged};
 pub use self::measured::METHODS;
 use self::measured::method_index;
+pub(crate) use self::memory::MemoryUse;
 pub use self::message::Reply;
 pub(crate) use self::recording::Recording;
 pub(crate) use self::resources::{Prepaid, Resources};
@@ -82,6 +85,7 @@ pub struct Server<S> {
     /// Delays or rejects calls while the member starts or stops.
     pub catch_up: Arc<CatchUp>,
     pub(crate) resources: Resources,
+    pub(crate) memory: MemoryUse,
     pub(crate) migration: Arc<Migration>,
     pub(crate) activity: Arc<Activity>,
     /// `None` without `--archive`.

@@ -37,7 +37,7 @@ use crate::auth::v2::Passwords;
 use crate::auth::{Authenticator, Jwt, Tokens};
 pub use crate::compat::config::{launch, launch_with_extras};
 use crate::config::{AuthToken, MemberConfig};
-use crate::grpc::{self, Resources, Server, SlowRequests};
+use crate::grpc::{self, MemoryUse, Resources, Server, SlowRequests};
 use crate::migration::archive::Archive;
 use crate::migration::{Migration, Stage};
 use crate::peer::etcd::Transport;
@@ -175,6 +175,8 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     let resources = Resources::new(config.budget.bytes());
     let disks = disk_space::Disks::new(config, started.wal.disk_mut().wait_when_full());
     let Started { wal, applier, replica, .. } = started;
+    let memory = MemoryUse::new(config.memory_limit.limits());
+    let applier = applier.unloading_above(memory.limits.kept_index_bytes());
     let mut applier = resources.limit(applier, config.limits.message_bytes_max());
     if let Some(archiver) = &archiver {
         applier = applier.archiving(archiver.backlog.clone());
@@ -187,6 +189,7 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     let server = Arc::new_cyclic(|this| Server {
         this: this.clone(),
         resources,
+        memory,
         migration,
         activity: Arc::clone(&activity),
         archive_orders,
@@ -305,6 +308,7 @@ fn spawn_background_tasks(
         task::spawn(disk_space::monitor(Arc::clone(server), disks)),
         task::spawn(disk_space::explain_alarms(Arc::clone(server))),
         task::spawn(v2::warn_if_open(Arc::clone(server), config.has_v2)),
+        task::spawn(Arc::clone(server).monitor_memory()),
         task::spawn(server.resources.evict_stalled_clients()),
     ];
     if let Some(threshold) = config.defragment_threshold_bytes {

@@ -13,6 +13,7 @@ mod ping_limit;
 mod pulse;
 mod refusals;
 mod rejections;
+mod shortage;
 mod socket;
 mod streams;
 mod unsent;
@@ -40,6 +41,7 @@ use hyper_util::server::conn::auto::Builder;
 use pin_project_lite::pin_project;
 use quorate_member::budget::Client;
 use quorate_member::lifecycle::Gate;
+use quorate_member::memory::{Hold, Holdings};
 use quorate_system::fd_limits::ConnectionLimit;
 use quorate_system::memory::Memory;
 use quorate_tls::{Acceptor, Rejected, Stream};
@@ -219,9 +221,13 @@ pub(crate) fn serve_clients(
     tuning: Tuning,
     routes: Routes,
     gate: watch::Receiver<Gate>,
+    holdings: Holdings,
 ) -> task::Boxed {
     let gate = ConnectionGate::new(gate);
-    Box::pin(accept(listener, Connections { gate, ..Connections::new(security, tuning, routes) }))
+    Box::pin(accept(
+        listener,
+        Connections { gate, holdings: Some(holdings), ..Connections::new(security, tuning, routes) },
+    ))
 }
 
 /// Accepts connections and serves each in its own task. Returns once the gate has closed and all connections have
@@ -230,12 +236,22 @@ async fn accept(listener: Listener, connections: Connections) {
     let connections = Arc::new(connections);
     let local_addr = listener.address();
     let slots = Slots { free: connections.tuning.limit.slots(), local_addr: local_addr.clone() };
-    let serve = |stream, address, slot| -> task::Boxed {
+    let serve = |stream, address: RemoteAddress, slot| -> task::Boxed {
+        let client = new_client();
+        let hold = match connections.holdings.as_ref().map(|it| it.connect(&client, &address.client_name())).transpose()
+        {
+            Ok(hold) => hold,
+            Err(status) => return Box::pin(async move { shortage::refuse(stream, address, status) }),
+        };
         let (connections, local_addr) = (Arc::clone(&connections), local_addr.clone());
         Box::pin(async move {
             let _slot: OwnedSemaphorePermit = slot;
-            if let Err(client) = connections.serve(stream, address).await {
-                connections.rejections.log(&client, &local_addr, address, connections.security.endpoint);
+            tokio::select! {
+                biased;
+                served = connections.serve(stream, address, &client, hold.as_ref()) => if let Err(rejected) = served {
+                    connections.rejections.log(&rejected, &local_addr, address, connections.security.endpoint);
+                },
+                () = poll_fn(|context| client.poll_evicted(context)) => report_eviction(address, hold.as_ref()),
             }
         })
     };
@@ -262,6 +278,14 @@ async fn accept(listener: Listener, connections: Connections) {
     }
     drop(listener);
     while tasks.join_next().await.is_some() {}
+}
+
+fn report_eviction(address: RemoteAddress, hold: Option<&Hold>) {
+    if hold.is_some_and(Hold::is_revoked) {
+        return shortage::report(address);
+    }
+    Limit::UnreadReplies.count();
+    warn!(remote_addr = %address, "closed a connection that holds memory and does not read its replies");
 }
 
 /// The remaining connection capacity of a listener.
@@ -293,6 +317,8 @@ struct Connections {
     rejections: Rejections,
     gate: ConnectionGate,
     is_for_peers: bool,
+    /// Set on the client ports of a member.
+    holdings: Option<Holdings>,
 }
 
 impl Connections {
@@ -307,16 +333,25 @@ impl Connections {
             rejections: Rejections::default(),
             gate: ConnectionGate::default(),
             is_for_peers: false,
+            holdings: None,
         }
     }
 
     /// Serves one connection until it closes. Fails if the TLS handshake fails or the first request times out.
-    async fn serve(&self, stream: Accepted, address: RemoteAddress) -> Result<(), Box<Rejected>> {
+    async fn serve(
+        &self,
+        stream: Accepted,
+        address: RemoteAddress,
+        client: &Client,
+        hold: Option<&Hold>,
+    ) -> Result<(), Box<Rejected>> {
         let Some(acceptor) = self.gate.unless_late(Gate::closes_ports, self.security.acceptor(&stream)).await else {
             return Ok(());
         };
         let Some(acceptor) = acceptor.map_err(|error| Rejected::new(&error))? else {
-            return self.answer(stream.into_stream(), ConnectionInfo { address, is_secure: false }, None).await;
+            return self
+                .answer(stream.into_stream(), ConnectionInfo { address, is_secure: false }, None, client, hold)
+                .await;
         };
         let ip = match address {
             RemoteAddress::Tcp(address) => Some(address.ip()),
@@ -326,7 +361,10 @@ impl Connections {
         let accepted = accepted.transpose().inspect_err(|rejected| Limit::count_error(&rejected.reason));
         let Some(accepted) = accepted? else { return Ok(()) };
         let name = accepted.common_name.filter(|_| self.security.has_user_certs).map(CommonName);
-        self.answer(Box::new(accepted.stream), ConnectionInfo { address, is_secure: true }, name).await
+        if let Some((holdings, CommonName(name))) = self.holdings.as_ref().zip(name.as_ref()) {
+            holdings.identify(client, &format!("cert:{name}"));
+        }
+        self.answer(Box::new(accepted.stream), ConnectionInfo { address, is_secure: true }, name, client, hold).await
     }
 
     async fn answer(
@@ -334,6 +372,8 @@ impl Connections {
         stream: Stream,
         info: ConnectionInfo,
         name: Option<CommonName>,
+        client: &Client,
+        hold: Option<&Hold>,
     ) -> Result<(), Box<Rejected>> {
         let Some(stream) = self.gate.hold(stream).await else { return Ok(()) };
         let pulse = self.is_for_peers.then(Arc::<Pulse>::default);
@@ -343,10 +383,8 @@ impl Connections {
         };
         let (stream, drain) = self.gate.watch(stream);
         let successor = Successor::default();
-        let client = new_client();
-        let (routes, address) = (self.routes.clone(), info.address);
         let service = Connection {
-            routes,
+            routes: self.routes.clone(),
             info,
             client: client.clone(),
             name,
@@ -367,6 +405,7 @@ impl Connections {
             Normalized::new(stream)
         })
         .reporting_to(client.clone());
+        let _farewell = hold.map(|hold| shortage::Farewell(stream.clone(), hold));
         let http = Box::pin(builder.serve_connection_with_upgrades(TokioIo::new(stream.clone()), service));
         let http = drain.run(http, |http| http.graceful_shutdown(), stream.clone());
         let connection = stream.run(async {
@@ -377,16 +416,11 @@ impl Connections {
         tokio::select! {
             biased;
             // Connection errors are not reported, because the client sees them itself.
-            () = streams.run(connection) => Ok(()),
+            () = streams.run(hold, connection) => Ok(()),
             Some(()) = OptionFuture::from(pulse.as_deref().map(Pulse::dead)) => Ok(()),
             Err(_) = tokio::time::timeout(self.first_request_max, first_request) => {
                 Limit::FirstRequest.count();
                 Err(Rejected::new(&opening::overdue()))
-            }
-            () = poll_fn(|context| client.poll_evicted(context)) => {
-                Limit::UnreadReplies.count();
-                warn!(remote_addr = %address, "closed a connection that holds memory and does not read its replies");
-                Ok(())
             }
         }
     }

@@ -341,6 +341,24 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         Arc::clone(&self.shared.read_side.published.read().expect("no holder panics"))
     }
 
+    /// Waits while the member has freed its index to load a snapshot. After a timeout, the caller's next step fails.
+    pub(crate) async fn loaded(&self) {
+        let is_unloaded = || self.shared.read_side.is_unloaded.load(Ordering::Acquire);
+        if is_unloaded() {
+            let loaded = || async {
+                while is_unloaded() {
+                    tokio::time::sleep(Duration::from_millis(50)).await;
+                }
+            };
+            let _ = Box::pin(self.disk_timeout().wait("loading the snapshot", loaded())).await;
+        }
+    }
+
+    /// Reports a measurement of the index.
+    pub(crate) fn index_measured(&self, index: replica::memory::IndexUsage) {
+        self.shared.driver.send([DriverItem::Event(Event::Input(replica::io::Input::IndexMeasured(index)))]);
+    }
+
     /// Returns the number of watchers.
     #[must_use]
     pub fn watchers(&self) -> watch::Counts {

@@ -59,28 +59,39 @@ async fn serve<S: Rows + Send + Sync + 'static>(State(api): State<Arc<V2<S>>>, r
     if !v2::is_route(request.uri().path()) {
         return not_found(request).await;
     }
-    match answer(&api, request).await {
+    let caller = Caller::anonymous(request.extensions());
+    match answer(&api, &caller, request).await {
+        Ok((reply @ Reply { body: Body::Watch(_), .. }, meter)) => match api.server.hold_stream(&caller) {
+            Ok(hold) => respond(api, reply, meter).map(|body| crate::grpc::holding(body, hold)),
+            Err(status) => {
+                Limit::Memory.count();
+                respond(api, Reply::unavailable(&status.message), meter)
+            }
+        },
         Ok((reply, meter)) => respond(api, reply, meter),
         Err(status) => respond(api, Reply::unavailable(&status.message), Meter::default()),
     }
 }
 
 /// Reads `request`, and returns its reply and the meter for the body.
-async fn answer<S: Rows + Send + Sync + 'static>(api: &V2<S>, request: Request) -> Result<(Reply, Meter), Status> {
+async fn answer<S: Rows + Send + Sync + 'static>(
+    api: &V2<S>,
+    caller: &Caller,
+    request: Request,
+) -> Result<(Reply, Meter), Status> {
     let server = &api.server;
     let ((parts, body), limits) = (request.into_parts(), server.settings.limits);
-    let caller = Caller::anonymous(&parts.extensions);
     let (body, _charge) = server.resources.read_body(body, &parts.extensions, v2::body_bytes_max(&limits)).await?;
     let bytes = body.len() + parts.uri.path_and_query().map_or(0, |it| it.as_str().len());
     let is_large = bytes as u64 > server.resources.budget.limits().small_bytes;
     let is_write = !parts.method.is_safe();
     let parse = move || Call::new(convert(&parts, body), &limits);
-    let mut call = if is_large { server.offload(&caller, Cost::Short, |_, _| parse()).await? } else { parse() };
+    let mut call = if is_large { server.offload(caller, Cost::Short, |_, _| parse()).await? } else { parse() };
     if let Err(error) = server.pass_gate(false).await {
         return Ok((call.failed(&error.into()), Meter::default()));
     }
-    let mut recorded = Recorded::start(server, &caller, &call, is_write, bytes);
-    let reply = perform(api, &caller, &mut call, bytes, &mut recorded).await;
+    let mut recorded = Recorded::start(server, caller, &call, is_write, bytes);
+    let reply = perform(api, caller, &mut call, bytes, &mut recorded).await;
     let meter = recorded.finish(&call, &reply);
     Ok((reply?, meter))
 }

@@ -1,5 +1,7 @@
 //! Finds out how much memory this process may use, and sizes its buffers and caches accordingly.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::LazyLock;
 
@@ -48,6 +50,29 @@ impl Memory {
 #[must_use]
 pub fn limit_bytes() -> Option<u64> {
     limit_in(&|path| std::fs::read_to_string(path).ok())
+}
+
+/// Measures the memory of this process. It keeps its file open, because a leak may use up the file descriptors.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Meter(Option<File>);
+
+impl Default for Meter {
+    fn default() -> Self {
+        Self(File::open("/proc/self/statm").ok())
+    }
+}
+
+impl Meter {
+    /// Returns the resident memory that no file backs, or `None` if the system does not report it.
+    #[must_use]
+    pub fn anonymous_bytes(&self) -> Option<u64> {
+        let mut buffer = [0; 160];
+        let length = self.0.as_ref()?.read_at(&mut buffer, 0).ok()?;
+        let mut pages = str::from_utf8(&buffer[..length]).ok()?.split(' ').skip(1).map(str::parse::<u64>);
+        let (resident, shared) = (pages.next()?.ok()?, pages.next()?.ok()?);
+        Some(resident.saturating_sub(shared) * rustix::param::page_size() as u64)
+    }
 }
 
 fn limit_in(read: &dyn Fn(&Path) -> Option<String>) -> Option<u64> {

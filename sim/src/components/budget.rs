@@ -1,9 +1,10 @@
 //! Tests of the memory budget, and of the turns on worker threads.
 
-use super::Body::{CoveredBy, Plain};
+use super::Body::{CoveredBy, OnStore, Plain};
 use super::Test;
 
 mod lanes;
+mod leaks;
 mod turns;
 
 pub(super) const TESTS: &[Test] = tests! {
@@ -13,5 +14,11 @@ pub(super) const TESTS: &[Test] = tests! {
     "budget/eviction" => Plain(lanes::evict),
     /// Connections take turns on the worker threads, and none gets all of them.
     "budget/turns" => Plain(turns::take_turns),
+    /// A client that leaks is refused only near the end of the memory, never exhausts it, and does not affect the others.
+    "budget/leaks" => Plain(leaks::holdings),
+    /// A client that leaks leases is refused before the index is full, until its leases end.
+    "budget/leases" => OnStore(leaks::leases),
+    /// A watcher holds memory from its creation to its cancellation, and a refusal leaves its stream open.
+    "budget/watchers" => Plain(leaks::watchers),
     "exercise/pressure" => CoveredBy("budget/eviction"),
 };

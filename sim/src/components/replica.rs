@@ -7,6 +7,7 @@ mod compaction;
 mod health;
 mod leases;
 mod members;
+mod memory;
 mod offers;
 mod requests;
 mod snapshots;
@@ -27,6 +28,10 @@ pub(super) const TESTS: &[Test] = tests! {
     "protocol/failed-snapshot" => Plain(snapshots::fail),
     /// Automatic compaction retains the configured history, and at most one interval more.
     "protocol/compaction" => Plain(compaction::retention),
+    /// An index stays near its limit. A small minority steps aside, a small majority raises NOSPACE, and a compaction ends both.
+    "protocol/index-limit" => Plain(memory::outgrow),
+    /// A member takes no snapshot whose index would not fit.
+    "protocol/large-snapshot" => Plain(memory::refuse_snapshot),
     /// A chunk is repeated only after a probe has overtaken it.
     "protocol/lost-chunk" => Plain(snapshots::resend),
     /// A snapshot fills the window that its follower offers, and survives lost and reordered chunks.

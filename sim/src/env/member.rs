@@ -446,7 +446,11 @@ impl Process {
     /// The applied state is damaged.
     pub fn apply(&mut self, now: Instant, inputs_max: usize, actions: &mut Actions) -> Result<(), OpenError> {
         let rest = self.applier_inputs.split_off(inputs_max.min(self.applier_inputs.len()));
-        let result = self.applier.run_turn(now, &mut self.applier_inputs, &mut self.applier_effects);
+        let mut result = self.applier.run_turn(now, &mut self.applier_inputs, &mut self.applier_effects);
+        // A turn ends early when it frees the index for a snapshot. The server holds its calls until the next turn.
+        while result.is_ok() && !self.applier_inputs.is_empty() {
+            result = self.applier.run_turn(now, &mut self.applier_inputs, &mut self.applier_effects);
+        }
         self.applier_inputs.extend(rest);
         result?;
         self.deliver_applier_outputs(actions);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_api::quorate::traffic::v1::{Counts, SampleResponse};
 
+use super::holders::Holders;
 use crate::commands::status::{sentences, shorten};
 use crate::json::{self, Object};
 use crate::print::{Show, Style, Text};
@@ -26,7 +27,7 @@ pub(super) const COLUMNS: [Column; 5] = [
 ];
 
 /// With these widths, a line has 80 columns.
-const NAME_WIDTH: usize = 35;
+pub(super) const NAME_WIDTH: usize = 35;
 const NUMBER_WIDTH: usize = 8;
 
 /// The rate per second of each of [`COLUMNS`].
@@ -48,6 +49,7 @@ pub(super) struct Frame {
     total: Rates,
     clients: Ranking,
     prefixes: Ranking,
+    holders: Holders,
 }
 
 fn columns(counts: &Counts) -> [u64; COLUMNS.len()] {
@@ -128,7 +130,7 @@ impl Frame {
         samples.iter().for_each(|sample| sum.add(Rates::of(total(sample), sample)));
         let clients = Ranking::new(samples, |sample| &sample.clients, sort, limit);
         let prefixes = Ranking::new(samples, |sample| &sample.prefixes, sort, limit);
-        Self { members: samples.len(), missing, total: sum, clients, prefixes }
+        Self { members: samples.len(), missing, total: sum, clients, prefixes, holders: Holders::new(samples, limit) }
     }
 
     fn lines(&self) -> Vec<String> {
@@ -140,7 +142,8 @@ impl Frame {
         let [calls, _, _, received, sent] = self.total.cells();
         let heading = format!("Per second on {members}: {calls} calls, {received} received, {sent} sent.");
         let problems = sentences(self.missing.iter().map(|problem| format!("{problem}.")).collect());
-        [vec![heading], problems, self.clients.lines("CLIENT"), self.prefixes.lines("PREFIX")].concat()
+        [vec![heading], problems, self.clients.lines("CLIENT"), self.prefixes.lines("PREFIX"), self.holders.lines()]
+            .concat()
     }
 }
 
@@ -155,13 +158,16 @@ impl Show for Frame {
             .raw("missing", json::list(self.missing.iter().map(|problem| json::string(problem))))
             .raw("total", self.total.json(Object::new()))
             .raw("clients", self.clients.json())
-            .raw("prefixes", self.prefixes.json());
+            .raw("prefixes", self.prefixes.json())
+            .raw("holders", self.holders.json());
         Some(object.build())
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use quorate_api::quorate::traffic::v1::Holder;
+
     use super::*;
 
     #[test]
@@ -172,11 +178,19 @@ mod tests {
             sent_bytes: 1000 * calls,
             ..Counts::default()
         };
+        let holder = |name: &'static str, watchers| Holder {
+            name: name.into(),
+            connections: 1,
+            streams: 2,
+            watchers,
+            leases: 3,
+        };
         let sample = |microseconds| SampleResponse {
             microseconds,
             total: Some(row("", 100)),
             clients: vec![row("user:\x1b", 100)],
             prefixes: vec![row("/a/", 2), row("", 6), row("/b/", 90)],
+            holders: vec![holder("a", 1), holder("b", 900), holder("c", 0)],
         };
         let frame = Frame::new(&[sample(1_000_000), sample(2_000_000)], vec!["m3 does not respond".to_owned()], 0, 2);
         let expected = r"Per second on 2 of 3 members: 150 calls, 0 B received, 150 kB sent.
@@ -188,7 +202,11 @@ user:\x1b                                150        0        0      0 B   150 kB
 PREFIX                               CALLS/S WRITES/S ERRORS/S   RECV/S   SENT/S
 /b/                                      135        0        0      0 B   135 kB
 (no key)                                 9.0        0        0      0 B   9.0 kB
-(others)                                 6.0        0        0      0 B   6.0 kB";
+(others)                                 6.0        0        0      0 B   6.0 kB
+
+HELD BY                                   CONNECTIONS  STREAMS WATCHERS   LEASES
+b                                                   2        4     1800        6
+a                                                   2        4        2        6";
         assert_eq!(frame.lines().join("\n"), expected);
     }
 }

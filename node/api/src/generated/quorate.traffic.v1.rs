@@ -30,6 +30,21 @@ pub struct Counts {
     #[prost(uint64, tag = "6")]
     pub sent_bytes: u64,
 }
+/// The things that one client keeps open on a member.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Holder {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub connections: u64,
+    #[prost(uint64, tag = "3")]
+    pub streams: u64,
+    #[prost(uint64, tag = "4")]
+    pub watchers: u64,
+    /// The leases that were granted through this member since its start, and still exist.
+    #[prost(uint64, tag = "5")]
+    pub leases: u64,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SampleResponse {
     /// How long the member counted.
@@ -44,6 +59,9 @@ pub struct SampleResponse {
     /// Up to 1,000 of the busiest prefixes. Calls without a key have the empty name.
     #[prost(message, repeated, tag = "4")]
     pub prefixes: ::prost::alloc::vec::Vec<Counts>,
+    /// Up to 1,000 of the clients that hold the most at the end of the sample, whatever the prefix.
+    #[prost(message, repeated, tag = "5")]
+    pub holders: ::prost::alloc::vec::Vec<Holder>,
 }
 /// Generated client implementations.
 #[cfg(feature = "grpc")]

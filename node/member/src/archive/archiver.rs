@@ -102,7 +102,7 @@ impl<S: Rows + Clone> Archiver<S> {
         // A member that has lost its quorum has no successor to upload its last entries.
         let finishes = self.is_stopping || (status.raft.leader.is_none() && !self.has_finished());
         self.duty = match self.duty.take() {
-            _ if status.is_diverged => None,
+            _ if status.is_diverged || state.view.is_unloaded() => None,
             Some(duty) if leads && duty.term == term => Some(duty),
             Some(duty) if finishes && duty.writer.is_some() => Some(duty),
             _ => leads.then(|| Duty {

@@ -106,7 +106,11 @@ impl Client {
         self.0.delays.load(Ordering::Relaxed) > 0
     }
 
-    pub(super) fn evict(&self) {
+    pub(crate) fn id(&self) -> u64 {
+        self.0.id
+    }
+
+    pub(crate) fn evict(&self) {
         let waker = std::mem::replace(&mut *self.eviction(), Eviction { is_due: true, waker: None }).waker;
         waker.into_iter().for_each(Waker::wake);
     }

@@ -17,7 +17,7 @@ use quorate_core::store::{Allowance, Need, Shortfall};
 use super::authorization::{Authorization, Authorizer};
 pub use super::compat::{Event, Step};
 use super::io::{self, Next};
-use super::{Access, Method, ServerState, admit, check_not_diverged, reply_size};
+use super::{Access, Method, ServerState, admit, check_loaded, check_not_diverged, reply_size};
 use crate::status::Status;
 
 /// A unary call.
@@ -297,6 +297,10 @@ impl<M: Method> Checked<M> {
         let author = if let Access::State(_) = M::access(context) { author()? } else { Author::Nobody };
         if !M::IS_SERVED_BY_ANY_MEMBER {
             check_not_diverged(state.status)?;
+            // The reply to a command comes from the applier.
+            if !matches!(M::access(context), Access::Command) {
+                check_loaded(state.view)?;
+            }
         }
         if let Access::State(need) = M::access(context) {
             state.view.authorize(&author, &need)?;

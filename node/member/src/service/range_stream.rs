@@ -8,7 +8,7 @@ use quorate_core::replica::io::Request;
 use quorate_core::request::{KeyRange, RangeRequest, RangeResult, SortOrder, SortTarget};
 use quorate_core::store::{Allowance, Need, Shortfall, View};
 
-use super::{Access, Method, ServerState, Settings, check_not_diverged};
+use super::{Access, Method, ServerState, Settings, check_loaded, check_not_diverged};
 use crate::status::{Code, Status};
 use crate::wire::{request, response};
 
@@ -109,6 +109,7 @@ impl RangeStream {
             return Ok(Ok(None));
         }
         check_not_diverged(state.status)?;
+        check_loaded(state.view)?;
         if self.now.is_none() {
             state.view.authorize(author, &Need::Read(&self.request.range))?;
         }

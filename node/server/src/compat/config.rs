@@ -48,6 +48,7 @@ macro_rules! config {
                 member: Some(config.member).filter(|member| *member != NodeId(0)),
                 log_format: extras.has_log_format.then_some(config.log_format),
                 budget: extras.budget,
+                memory_limit: Default::default(),
                 has_console: extras.has_console,
                 has_v2: extras.has_v2,
                 migration: extras.migration,

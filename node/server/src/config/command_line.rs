@@ -70,6 +70,7 @@ impl CommandLine {
             ));
         }
         config.budget.check()?;
+        config.memory_limit.check()?;
         config.config_file = config_file;
         if u64::from(config.bcrypt_cost) != flags.uint("bcrypt-cost") {
             warnings.push(format!("--bcrypt-cost must be between 4 and 31, using {BCRYPT_COST}"));

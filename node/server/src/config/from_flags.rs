@@ -15,8 +15,8 @@ use quorate_system::fd_limits::ConnectionLimit;
 use super::addresses::{Advertising, Listening};
 use super::bootstrap::Bootstrap;
 use super::{
-    AuthToken, DefaultHost, HoldsMember, MemberConfig, MemoryBudget, MigrationFlags, QUOTA_BYTES_DEFAULT, archive,
-    flags, gates,
+    AuthToken, DefaultHost, HoldsMember, MemberConfig, MemoryBudget, MemoryLimit, MigrationFlags, QUOTA_BYTES_DEFAULT,
+    archive, flags, gates,
 };
 use crate::auth::JwtOptions;
 use crate::http::{BrowserAccess, DebugPages, HttpOptions};
@@ -106,6 +106,7 @@ impl MemberConfig {
             client_tls,
             peer_tls,
             budget: MemoryBudget::from_flags(flags),
+            memory_limit: MemoryLimit::from_flags(flags),
             has_console: flags.bool("enable-console"),
             has_v2: flags.bool("enable-v2"),
             audit: audit_options(flags)?,

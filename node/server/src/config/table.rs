@@ -117,6 +117,10 @@ pub(crate) const GROUPS: &[Group] = &[
             "The memory for replies and watch events that are being built or have not been read, in bytes. Calls wait \
              for their share. 0 means a quarter of the cgroup's limit or of the machine's memory. The minimum is \
              1 MiB. etcd does not have this flag."),
+        served("memory-limit-bytes", Uint, "0",
+            "The memory from which the limits for connections, streams, watchers, leases and the index follow, in \
+             bytes. 0 means the cgroup's limit or the machine's memory. The minimum is 32 MiB. etcd does not have \
+             this flag."),
         served("max-concurrent-streams", Uint32, "4294967295",
             "The maximum number of concurrent calls on one client connection. 0 means no limit."),
         served("watch-progress-notify-interval", Duration, "0s",

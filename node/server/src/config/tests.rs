@@ -342,6 +342,14 @@ fn large_requests_are_taken_with_a_warning() {
 }
 
 #[test]
+fn the_limit_of_the_index_follows_from_the_memory_limit() {
+    let index_mib =
+        |mib: u64| config(&[&format!("--memory-limit-bytes={}", mib << 20)]).memory_limit.limits().index_bytes >> 20;
+    assert_eq!([128, 256, 2048, 16_384].map(index_mib), [67, 150, 1315, 13_769]);
+    assert!(refusal(&["--memory-limit-bytes=128"], &[]).1.contains("at least 33554432"));
+}
+
+#[test]
 fn the_memory_budget_has_a_default_and_a_minimum() {
     assert_eq!(config(&["--memory-budget-bytes=0"]).budget, MemoryBudget::default());
     assert_eq!(config(&["--memory-budget-bytes=1048576"]).budget.bytes(), 1 << 20);

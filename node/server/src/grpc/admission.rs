@@ -5,28 +5,42 @@
 use std::sync::Arc;
 
 use axum::Router;
+use axum::body::Body;
 use axum::extract::Request;
 use axum::middleware::{self, Next};
+use http_body_util::BodyExt as _;
 use quorate_core::error::Error;
 use quorate_core::rows::Rows;
+use quorate_member::memory::Hold;
 use quorate_member::rpc::Rpc;
 use quorate_member::service;
 use quorate_member::status::Status;
+use tonic::metadata::MetadataMap;
 
-use super::{Server, health, wants_leader};
+use super::{Caller, Server, health, wants_leader};
 
-/// Wraps `routes` so that each call must pass [`service::admit`].
+/// Wraps `routes` so that each call must pass [`service::admit`], and counts as a stream of its client.
 pub(super) fn admitted<S: Rows + Send + Sync + 'static>(routes: Router, server: &Arc<Server<S>>) -> Router {
     let server = Arc::clone(server);
     routes.route_layer(middleware::from_fn(move |request: Request, next: Next| {
         let server = Arc::clone(&server);
         let (uri, wants_leader) = (request.uri().clone(), wants_leader(request.headers()));
+        let caller = Caller::of(&MetadataMap::from_headers(request.headers().clone()), request.extensions());
         async move {
-            match server.admit(uri.path(), wants_leader).await {
-                Err(error) => tonic::Status::from(Status::from(error)).into_http(),
-                Ok(()) => next.run(request).await,
+            let admitted = server.admit(uri.path(), wants_leader).await.map_err(Status::from);
+            match admitted.and_then(|()| server.hold_stream(&caller)) {
+                Err(status) => tonic::Status::from(status).into_http(),
+                Ok(hold) => next.run(request).await.map(|body| holding(body, hold)),
             }
         }
+    }))
+}
+
+/// Returns a body that keeps `hold` until it is dropped.
+pub(crate) fn holding(body: Body, hold: Hold) -> Body {
+    Body::new(body.map_err(move |error| {
+        let _hold = &hold;
+        error
     }))
 }
 
@@ -37,6 +51,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             return Ok(());
         }
         self.pass_gate(wants_leader).await?;
+        self.member.loaded().await;
         let is_for_learners =
             [Rpc::Snapshot.path(), Rpc::Sample.path()].contains(&path) || self.migration.flags.learner_serves_all;
         service::admit(is_for_learners, &self.snapshot().state())

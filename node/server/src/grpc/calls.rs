@@ -6,6 +6,7 @@ use std::any::Any;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use quorate_core::command::Command;
 use quorate_core::error::Error;
 use quorate_core::operation::Operation;
 use quorate_core::replica::io::{Request, Response};
@@ -158,6 +159,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
     ) -> Result<Box<dyn AnyCall>, Status> {
         let mut event = Event::Received;
         loop {
+            self.member.loaded().await;
             // Each step takes a new snapshot, because an earlier one may lack the state that consensus has confirmed.
             let advance = move |server: &Self, caller: &Caller| {
                 let snapshot = server.snapshot();
@@ -175,6 +177,10 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                     record.iter_mut().for_each(|record| record.asks(&request));
                     #[deny(clippy::wildcard_enum_match_arm)]
                     let answer = match request {
+                        Request::Command(Operation::V3(Command::LeaseGrant(_)))
+                        | Request::CommandBy(_, Operation::V3(Command::LeaseGrant(_))) => {
+                            Box::pin(self.grant(caller, request, bytes)).await
+                        }
                         Request::Command(_) | Request::CommandBy(..) => self.propose(caller, request, bytes).await,
                         Request::ReadIndex
                         | Request::TryReadIndex
@@ -284,6 +290,9 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         let state = ServerState { rows: long.as_ref().map_or(rows as &dyn Rows, |long| long), ..snapshot.state() };
         let mut progress =
             self.builder(caller, format.unwrap_or(&Format::Plain)).build(place, charge, call, |call, allowance| {
+                if place == Place::Blocking {
+                    self.make_room(allowance.bytes());
+                }
                 call.try_reply(&state, &|| self.author(caller, &snapshot), allowance)
             })?;
         if let Progress::Built(built) = &mut progress

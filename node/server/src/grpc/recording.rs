@@ -59,8 +59,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
     pub(crate) fn identity(&self, caller: &Caller) -> String {
         self.user(caller).unwrap_or_else(|| match (caller.certificate_name(), caller.address()) {
             (Some(name), _) => format!("cert:{name}"),
-            (None, Some(RemoteAddress::Tcp(address))) => format!("ip:{}", address.ip().to_canonical()),
-            (None, _) => "local".to_owned(),
+            (None, address) => address.unwrap_or(RemoteAddress::Unix).client_name(),
         })
     }
 

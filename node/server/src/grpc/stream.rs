@@ -261,6 +261,9 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         loop {
             tokio::time::sleep(space::CHECK_INTERVAL).await;
             if let Err(why) = limit.check(rows, &self.member.published().view, began.elapsed()) {
+                if why.code != Code::ResourceExhausted {
+                    return why;
+                }
                 tracing::warn!(
                     bytes = rows.kept_bytes(),
                     "canceled a backup because it kept too much old data on disk"

@@ -54,7 +54,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         if let Ok(why) = tokio::time::timeout(duration, self.interrupted(StreamKind::Endless, false)).await {
             return Err(why.into());
         }
-        let sample = sampling.finish();
+        let sample = SampleResponse { holders: self.memory.holders(), ..sampling.finish() };
         // The caller may have lost the permission in the meantime.
         self.authorize_sample(caller).await?;
         Ok(sample)

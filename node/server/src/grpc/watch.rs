@@ -16,6 +16,7 @@ use quorate_core::error::Error;
 use quorate_core::rows::Rows;
 use quorate_core::watch::{Delivered, Input, Response};
 use quorate_member::budget::Charge;
+use quorate_member::memory::Hold;
 use quorate_member::rpc::Rpc;
 use quorate_member::service::watch::{self, Encoder, Stream};
 use quorate_member::status::{Code, Status};
@@ -104,6 +105,10 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         self.authorize_read(Rpc::Watch, caller, &keys).await.err()
     }
 
+    fn hold_watcher(&self, caller: &Caller, bytes: usize) -> Result<Hold, Status> {
+        self.memory.holdings.add_watcher(self.client(caller), bytes).inspect_err(|_| Limit::Memory.count())
+    }
+
     /// Moves messages between the connection, a [`Stream`] and the hub, until the client leaves or the member stops.
     async fn watch(
         &self,
@@ -133,7 +138,8 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                         output.metrics.received(request.encoded_len());
                         let refusal = self.refusal(caller, &request).await;
                         identity.get_or_insert_with(|| self.identity(caller));
-                        if let Some(input) = output.stream.request(request, refusal.as_ref()) {
+                        let hold = |bytes| refusal.map_or_else(|| self.hold_watcher(caller, bytes), Err);
+                        if let Some(input) = output.stream.admit(request, |bytes| Ok(Box::new(hold(bytes)?))) {
                             hub.send(input);
                         }
                     }

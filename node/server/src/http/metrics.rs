@@ -45,7 +45,14 @@ fn refresh<S: Rows + Send + Sync + 'static>(server: &Server<S>) {
     metrics.revision.set(state.view.revision().0);
     metrics.compact_revision.set(state.view.compacted().0);
     metrics.auth_revision.set(signed(state.view.auth().revision().0));
-    metrics.keys.set(signed(state.view.keys()));
+    if !state.view.is_unloaded() {
+        metrics.keys.set(signed(state.view.keys()));
+    }
+    let index = (state.view.index_bytes(), server.memory.limits.index_bytes);
+    for (holder, (held, limit)) in [("index", index), ("clients", server.memory.holdings.usage())] {
+        metrics.memory_held.with_label_values(&[holder]).set(signed(held));
+        metrics.memory_limit.with_label_values(&[holder]).set(signed(limit));
+    }
     metrics.db_bytes.set(signed(state.db_bytes()));
     metrics.db_bytes_in_use.set(signed(state.db_bytes_in_use()));
     metrics.quota_bytes.set(server.settings.quota_bytes.map_or(-1, signed));

@@ -60,6 +60,8 @@ pub(super) async fn monitor<S: Rows + Send + Sync + 'static>(server: Arc<Server<
         server.metrics.commit_stalled.set(is_commit_stalled.into());
         server.metrics.puts_refused.set(refuses_puts.into());
         let shortage = status.is_short.then(|| describe(status, directory));
+        let shortage =
+            shortage.or_else(|| status.lacks_memory.then(|| describe_memory(server.memory.limits.index_bytes)));
         server.obstacles.send_replace(Obstacles { is_commit_stalled, refuses_puts, shortage });
         log_changes(std::mem::replace(&mut before, status), status, directory);
         tokio::time::sleep(CHECK_INTERVAL).await;
@@ -70,6 +72,14 @@ pub(super) async fn monitor<S: Rows + Send + Sync + 'static>(server: Arc<Server<
 fn describe(SpaceStatus { free_bytes, needed_bytes, .. }: SpaceStatus, directory: &Path) -> String {
     let (free, missing) = (format_size(free_bytes), format_size(needed_bytes.saturating_sub(free_bytes)));
     format!("short of disk space: {} has {free} free and needs {missing} more", directory.display())
+}
+
+/// Returns the text that takes the place of [`describe`] for an index that may have `limit_bytes`.
+fn describe_memory(limit_bytes: u64) -> String {
+    format!(
+        "short of memory: the index of keys, revisions and leases has reached its limit of {}",
+        format_size(limit_bytes)
+    )
 }
 
 fn log_changes(before: SpaceStatus, now: SpaceStatus, directory: &Path) {
@@ -83,14 +93,22 @@ fn log_changes(before: SpaceStatus, now: SpaceStatus, directory: &Path) {
         (true, false) => info!("the disk has space for more data again"),
         _ => {}
     }
+    match (before.lacks_memory, now.lacks_memory) {
+        (false, true) => warn!("the index has reached its memory limit; compact, delete keys or add memory"),
+        (true, false) => info!("the index fits in memory again"),
+        _ => {}
+    }
     match (before.is_aside, now.is_aside) {
+        (false, true) if !now.is_short => warn!("stepped aside for lack of memory; clients must use the other members"),
         (false, true) => warn!("stepped aside for lack of disk space; clients must use the other members"),
         (true, false) => info!("taking entries again; clients are served once the member has caught up"),
         _ => {}
     }
     match (before.refuses_growth, now.refuses_growth) {
-        (false, true) => warn!("refusing puts because no quorum has disk space; deletes and compactions still work"),
-        (true, false) => info!("no longer refusing puts for lack of disk space"),
+        (false, true) => {
+            warn!("refusing puts because no quorum has disk space or memory; deletes and compactions still work")
+        }
+        (true, false) => info!("no longer refusing puts for lack of disk space or memory"),
         _ => {}
     }
 }

@@ -76,7 +76,15 @@ impl Ports {
                     info!(traffic, address, "serving client traffic securely");
                 }
                 let (routes, gate) = (routes.clone(), server.member.gate());
-                client_servers.spawn(listener::serve_clients(listener, security, config.tuning, routes, gate));
+                let holdings = server.memory.holdings.clone();
+                client_servers.spawn(listener::serve_clients(
+                    listener,
+                    security,
+                    config.tuning,
+                    routes,
+                    gate,
+                    holdings,
+                ));
             }
         }
         for (listener, security) in self.metrics {

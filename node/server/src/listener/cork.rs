@@ -12,7 +12,7 @@ use std::future::{Future, poll_fn};
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 
 use quorate_member::budget::Client;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -82,6 +82,15 @@ impl<S: AsyncWrite + Unpin> Corked<S> {
             }
         })
         .await;
+    }
+
+    /// Sends a last HTTP/2 `frame`, if that is possible without waiting.
+    pub(super) fn try_send_last(&self, frame: &[u8]) {
+        let mut buffered = self.lock();
+        if buffered.refusals.is_between_frames() {
+            buffered.unsent.fill(frame);
+            let _ = buffered.poll_flush(&mut Context::from_waker(Waker::noop())); // The connection ends in any case.
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, Buffered<S>> {

@@ -44,7 +44,6 @@ impl Header {
 }
 
 /// Returns a whole frame.
-#[cfg(test)]
 pub(crate) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&Header { length: payload.len(), kind, flags, stream }.encode(), payload].concat()
 }

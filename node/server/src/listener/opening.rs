@@ -98,7 +98,11 @@ mod tests {
         client.write_all(first).await.unwrap();
         let served = async move {
             let info = super::super::ConnectionInfo { address: RemoteAddress::Unix, is_secure: false };
-            connections.answer(Box::new(server), info, None).await.err().map(|client| client.reason)
+            connections
+                .answer(Box::new(server), info, None, &crate::listener::new_client(), None)
+                .await
+                .err()
+                .map(|client| client.reason)
         };
         (client, tokio::spawn(served))
     }

@@ -21,6 +21,11 @@ pub(super) struct Refusals {
 }
 
 impl Refusals {
+    /// Returns whether the output is HTTP/2, and ends with a whole frame.
+    pub(super) fn is_between_frames(&self) -> bool {
+        self.is_http2 == Some(true) && self.have == 0 && self.skip == 0
+    }
+
     /// Calls `found` for each refusal in the next `bytes` of the output.
     pub(super) fn scan(&mut self, mut bytes: &[u8], mut found: impl FnMut(Limit)) {
         let Some(first) = bytes.first() else { return };

@@ -21,6 +21,16 @@ pub enum RemoteAddress {
     Unix,
 }
 
+impl RemoteAddress {
+    /// Returns the name of a client that has neither a user nor a certificate.
+    pub(crate) fn client_name(self) -> String {
+        match self {
+            Self::Tcp(address) => format!("ip:{}", address.ip().to_canonical()),
+            Self::Unix => "local".to_owned(),
+        }
+    }
+}
+
 impl fmt::Display for RemoteAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

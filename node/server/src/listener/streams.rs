@@ -16,6 +16,7 @@ use std::task::{Context, Poll, Waker};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use hyper::rt::Executor;
+use quorate_member::memory::Hold;
 use tokio::task::coop::unconstrained;
 
 use super::wakeup::Wakeup;
@@ -25,6 +26,8 @@ const ROUNDS_MAX: usize = 4;
 /// How many calls of a connection begin in one turn. A keep-alive waits for the turns of all busy connections several
 /// times, once for each socket that it and its heartbeat round pass.
 const NEW_CALLS_MAX: usize = 64;
+/// The number of calls is reported in steps of this size, because each report takes a lock that all connections share.
+const REPORT_STEP: usize = 256;
 
 type Answer = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -80,12 +83,12 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Streams {
 }
 
 impl Streams {
-    /// Runs `connection` and its streams until the connection closes.
-    pub(super) async fn run<T>(self, connection: impl Future<Output = T>) -> T {
+    /// Runs `connection` and its streams until the connection closes. Reports the number of its calls to `hold`.
+    pub(super) async fn run<T>(self, hold: Option<&Hold>, connection: impl Future<Output = T>) -> T {
         let mut connection = pin!(connection);
         let (mut neighbours, wakeup) = (FuturesUnordered::new(), Arc::new(Wakeup::default()));
         let waker = Waker::from(Arc::clone(&wakeup));
-        let mut begun = VecDeque::new();
+        let (mut begun, mut reported) = (VecDeque::new(), 0);
         poll_fn(|task| {
             let context = &mut Context::from_waker(&waker);
             let mut new_calls = 0;
@@ -93,6 +96,10 @@ impl Streams {
             for _ in 0..ROUNDS_MAX {
                 poll_calls(&mut neighbours, &wakeup, context);
                 neighbours.extend(SPAWNED.take().into_iter().inspect(|_| waker.wake_by_ref()));
+                if let Some(hold) = hold.filter(|_| neighbours.len().abs_diff(reported) >= REPORT_STEP) {
+                    reported = neighbours.len() / REPORT_STEP * REPORT_STEP;
+                    hold.report_tasks(reported);
+                }
                 // No more calls are read while some have not begun, so `begun` is bounded.
                 if begun.is_empty() {
                     if let Poll::Ready(ended) = connection.as_mut().poll(context) {
@@ -158,7 +165,8 @@ mod tests {
             streams.execute(async move { _ = served.fetch_add(1, Ordering::Relaxed) });
         }
         let count = || served.load(Ordering::Relaxed);
-        let mut run = pin!(streams.run(poll_fn(|_| if count() == BURST { Poll::Ready(()) } else { Poll::Pending })));
+        let mut run =
+            pin!(streams.run(None, poll_fn(|_| if count() == BURST { Poll::Ready(()) } else { Poll::Pending })));
         for turn in 1.. {
             if poll_fn(|context| Poll::Ready(run.as_mut().poll(context))).await.is_ready() {
                 break;
@@ -184,7 +192,7 @@ mod tests {
                 events.0.lock().unwrap().push_str("call ");
             });
         }
-        streams.run(tokio::task::yield_now()).await;
+        streams.run(None, tokio::task::yield_now()).await;
         assert_eq!(*events.0.lock().unwrap(), "call call call woken");
     }
 
@@ -203,13 +211,13 @@ mod tests {
             [false, ..] => Poll::Pending,
             polled => Poll::Ready(polled),
         });
-        assert_eq!(streams.run(connection).await, [true; 20]);
+        assert_eq!(streams.run(None, connection).await, [true; 20]);
     }
 
     #[tokio::test]
     async fn what_a_call_spawns_stays_in_its_connection() {
         let (streams, (end, ended)) = (Streams::default(), oneshot::channel());
         streams.execute(async { spawn_neighbour(Box::pin(async { end.send(CALLS.get()).unwrap() })) });
-        assert_eq!(streams.run(ended).await, Ok(1));
+        assert_eq!(streams.run(None, ended).await, Ok(1));
     }
 }

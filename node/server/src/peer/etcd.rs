@@ -136,6 +136,9 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
     fn hash(&self) {
         let Ok(_turn) = self.hashing.try_acquire() else { return }; // The adapter gets the result of the earlier one.
         let published = self.server.member.published();
+        if published.view.is_unloaded() {
+            return;
+        }
         let Ok(hash) = published.view.hash_kv(&published.rows, None) else { return };
         self.server
             .member

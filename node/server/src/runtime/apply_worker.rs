@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::mem;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::{Duration, Instant};
 
@@ -22,6 +22,8 @@ use super::{Observer, deadline, since, spawn};
 /// The state that the applier shares with readers, watchers and callers waiting for a background job.
 pub(super) struct ReadSide<S> {
     pub(super) published: RwLock<Arc<Published<S>>>,
+    /// Whether the published state lacks its index. See [`Applier::unloading_above`].
+    pub(super) is_unloaded: AtomicBool,
     /// See [`Applier::database_bytes`].
     pub(super) disk_bytes: AtomicU64,
     pub(super) streams: Mutex<HashMap<StreamId, mpsc::UnboundedSender<watch::Response>>>,
@@ -45,6 +47,7 @@ impl<S> ReadSide<S> {
     {
         Self {
             published: RwLock::new(applier.published()),
+            is_unloaded: AtomicBool::new(false),
             disk_bytes: AtomicU64::new(applier.database_bytes()),
             streams: Mutex::new(HashMap::new()),
             watchers: Mutex::new(applier.watchers()),
@@ -75,6 +78,8 @@ pub(super) struct ApplyWorker<B: Backends, S> {
 
 /// How often an idle applier checks whether readers have released the retired states.
 const RETIRED_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the loading of a snapshot waits for readers to release the former index.
+const RETIRED_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Physical compaction pauses for this multiple of its working time, because it delays entries while it runs.
 const COMPACTION_REST: u32 = 3;
@@ -82,6 +87,16 @@ const COMPACTION_REST: u32 = 3;
 const IDLE_TIME: Duration = Duration::from_millis(20);
 
 impl<B: Backends<Backend: Backend<Snapshot = S>>, S> ApplyWorker<B, S> {
+    /// Waits for the readers of the retired states, and returns the memory of those states to the system.
+    fn free_retired(&mut self) {
+        let began = Instant::now();
+        while self.retired.iter().any(|state| Arc::strong_count(state) > 1) && began.elapsed() < RETIRED_TIMEOUT {
+            std::thread::sleep(RETIRED_INTERVAL);
+        }
+        self.retired.retain(|state| Arc::strong_count(state) > 1);
+        quorate_system::heap::collect_all();
+    }
+
     /// Runs physical compaction for its share of the elapsed time. A long turn earns a larger share, so compaction
     /// keeps up under any load.
     fn compact(&mut self, turn_began: Instant) -> Result<(), OpenError> {
@@ -113,6 +128,9 @@ where
         if !items.is_empty() {
             self.last_input = now;
         }
+        if self.read_side.is_unloaded.load(Ordering::Relaxed) {
+            self.free_retired();
+        }
         self.inputs.extend(items.drain(..));
         let taken = self.applier.run_inputs(since(self.epoch, now), &mut self.inputs, &mut self.effects);
         if let Err(error) = taken.and_then(|()| self.compact(now)) {
@@ -129,10 +147,13 @@ where
         for applied in effects.outputs() {
             match applied {
                 Output::Publish(published) => {
-                    let v2 = Arc::clone(published.view.v2());
+                    let (v2, is_unloaded) = (Arc::clone(published.view.v2()), published.view.is_unloaded());
                     let old = mem::replace(&mut *read_side.published.write().expect("no holder panics"), published);
                     if !Arc::ptr_eq(old.view.v2(), &v2) {
                         read_side.v2.send_replace(v2);
+                    }
+                    if is_unloaded != old.view.is_unloaded() {
+                        read_side.is_unloaded.store(is_unloaded, Ordering::Release);
                     }
                     retired.push(old);
                     read_side.disk_bytes.store(applier.database_bytes(), Ordering::Relaxed);
@@ -187,6 +208,9 @@ where
     }
 
     fn deadline(&self) -> Option<Instant> {
+        if !self.inputs.is_empty() {
+            return Some(self.last_input);
+        }
         let work =
             if self.applier.has_work() { Some(self.resume) } else { deadline(self.epoch, self.applier.deadline()) };
         let release = (!self.retired.is_empty()).then(|| Instant::now() + RETIRED_INTERVAL);

@@ -260,6 +260,10 @@ metrics! {
     /// Time to receive a snapshot from a peer.
     snapshot_receive: histograms("etcd_network_snapshot_receive_total_duration_seconds", 0.1, 10, &["From"]),
 
+    /// Estimated memory of the index, and of the clients' connections, streams and watchers, in bytes.
+    memory_held: gauges("quorate_memory_held_bytes", &["by"]),
+    /// Memory that the index and the clients may hold, in bytes.
+    memory_limit: gauges("quorate_memory_limit_bytes", &["by"]),
     /// Memory budget for replies and watch events, in bytes.
     budget_bytes: gauge("quorate_memory_budget_bytes"),
     /// Bytes of the memory budget that are in use.

@@ -14,8 +14,10 @@ use quorate_core::rng::Rng;
 use quorate_core::rows::Rows as _;
 use quorate_core::{Blob, Generation, Incarnation, Instant, NodeId, StreamId, watch};
 use quorate_member::applier::{Applier, Config, Figures, Input, io};
+use quorate_member::service::{self, ServerState};
 
 use super::{OWN, SECOND, applier_config, proposal};
+use crate::components::standalone::Standalone;
 use crate::components::{Outcome, below};
 use crate::devices::backend::{SimBackends, SimSnapshot};
 
@@ -173,8 +175,16 @@ pub(super) fn transfer(rng: &mut Rng) -> Outcome {
         source.turn([read(2), Input::DropSnapshot(snapshot(2))])?.driver.is_empty(),
         "a dropped transfer continues"
     );
-    let effects =
-        target.turn([read(3), Input::Restore { index: source.applier.applied(), generation: Generation(2) }])?;
+    let restore = || Input::Restore { index: source.applier.applied(), generation: Generation(2) };
+    if rng.chance(1, 2) {
+        target.applier = target.applier.unloading_above(0);
+        let (effects, old) = (target.turn([restore()])?, Standalone::new());
+        let state = effects.published.ok_or("readers keep the former index")?;
+        same!("the keys and reports before a restore", (state.view.keys(), effects.driver.len()), (0, 0));
+        let admitted = service::admit(false, &ServerState::new(&old.settings, &old.status, &state));
+        require!(admitted.is_err(), "a state without its index is served");
+    }
+    let effects = target.turn([read(3), restore()])?;
     require!(matches!(effects.driver[..], [Report::Restored { .. }]), "a restore reports {:?}", effects.driver);
     same!("the restored hash", target.applier.published().hash, source.applier.published().hash);
     same!("the generations after a restore", target.disk.inventory().generations, [Generation(2)]);

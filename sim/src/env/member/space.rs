@@ -10,6 +10,7 @@ use quorate_core::replica::space::Measurement;
 use quorate_etcd::snapshot::stream::SnapshotStream;
 use quorate_member::applier::Published;
 use quorate_member::driver::io::Event;
+use quorate_member::memory::Limits;
 use quorate_member::space::{BackupLimit, Monitor};
 
 use super::Process;
@@ -62,6 +63,12 @@ impl Process {
         let disk = self.space.monitor.measure(&self.published.rows, &self.published.view, has_turn);
         self.events
             .push(Event::Input(Input::DiskMeasured(Measurement { small_write_bytes: SMALL_WRITE_BYTES, ..disk })));
+    }
+
+    /// Passes a measurement of the index to the driver, for a member whose index may take `index_bytes`.
+    pub(crate) fn measure_index(&mut self, index_bytes: u64) {
+        let index = Limits { memory_bytes: u64::MAX, index_bytes }.index_usage(&self.published.view);
+        self.events.push(Event::Input(Input::IndexMeasured(index)));
     }
 
     /// Whether a backup runs, or a lack of disk space still affects the member.

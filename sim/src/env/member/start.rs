@@ -175,7 +175,7 @@ impl Process {
             log: LogWriter::new(wal),
             failed_read: None,
             published: applier.published(),
-            applier: applier.limiting_revisions(revision_limits(&mut rng.split(0x1A26E))),
+            applier: applier.unloading_above(0).limiting_revisions(revision_limits(&mut rng.split(0x1A26E))),
             applier_inputs: VecDeque::new(),
             long_turn: None,
             applier_effects: applier::io::Effects::collecting_changes(),

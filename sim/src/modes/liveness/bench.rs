@@ -58,6 +58,8 @@ pub(super) struct Bench {
     answers: BTreeMap<usize, Option<Answer>>,
     puts: u64,
     pub(super) transports: Vec<Transport>,
+    /// The limit for the index of each machine, if the members measure their indexes.
+    pub(super) index_limits: Vec<u64>,
 }
 
 impl Bench {
@@ -102,6 +104,7 @@ impl Bench {
             answers: BTreeMap::new(),
             puts: 0,
             transports: Vec::new(),
+            index_limits: Vec::new(),
         }
     }
 
@@ -149,6 +152,9 @@ impl Bench {
         self.now += STEP;
         self.world.advance(self.now)?;
         self.transports.iter_mut().for_each(|transport| transport.advance(&mut self.world.env, self.now));
+        for (member, bytes) in self.index_limits.iter().enumerate() {
+            self.world.env.with_process(self.now, member, |process| process.measure_index(*bytes));
+        }
         for (client, answer) in self.world.take_answers() {
             match client {
                 WRITER => self.written = Some(self.now),

@@ -8,6 +8,8 @@
 //! message. The hub passes such revisions on together, which is much cheaper, and the stream separates them.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt::Debug;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 
 use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
@@ -28,12 +30,17 @@ const BACKLOG_MAX: usize = 1024;
 /// Appends the next part of one `WatchResponse` to a buffer. Call it until the parts add up to the length of the message.
 pub type Encode<'a> = &'a mut dyn FnMut(&mut Vec<u8>);
 
+/// Accounts for the memory of a watcher until it is dropped.
+type Guard = Box<dyn Debug + Send + Sync + UnwindSafe + RefUnwindSafe>;
+
 /// The state of one watch stream.
 #[derive(Debug)]
 pub struct Stream {
     id: StreamId,
-    /// The creates that the hub has not answered yet, oldest first, each with the reason if it is to be refused.
-    creates: VecDeque<Option<String>>,
+    /// The creates that the hub has not answered yet, oldest first, each with its memory or the reason to refuse it.
+    creates: VecDeque<Result<Guard, String>>,
+    /// The memory of the open watchers.
+    holds: BTreeMap<WatchId, Guard>,
     /// The revision in the header of each watcher's last response.
     announced: BTreeMap<WatchId, Revision>,
     /// Encoded replies that the connection has not taken yet.
@@ -46,7 +53,14 @@ impl Stream {
     /// A stream that the hub knows as `id`.
     #[must_use]
     pub fn new(id: StreamId) -> Self {
-        Self { id, creates: VecDeque::new(), announced: BTreeMap::new(), replies: VecDeque::new(), response_bytes: 0 }
+        Self {
+            id,
+            creates: VecDeque::new(),
+            holds: BTreeMap::new(),
+            announced: BTreeMap::new(),
+            replies: VecDeque::new(),
+            response_bytes: 0,
+        }
     }
 
     /// Whether to read the client's next request. `backlog` counts the hub's responses that are queued for this stream.
@@ -58,13 +72,26 @@ impl Stream {
     /// Takes the client's next request, and returns the input for the hub, if there is one. `refusal` is the error from
     /// authorizing its [`keys`](super::keys).
     pub fn request(&mut self, request: pb::WatchRequest, refusal: Option<&Status>) -> Option<Input> {
+        self.admit(request, |_| refusal.cloned().map_or(Ok(Box::new(()) as Guard), Err))
+    }
+
+    /// Takes a request as [`Stream::request`] does. For a create, `decide` receives the size of the request. It returns
+    /// the refusal, or the memory to hold until the watcher ends.
+    #[doc(hidden)]
+    pub fn admit(
+        &mut self,
+        request: pb::WatchRequest,
+        decide: impl FnOnce(usize) -> Result<Guard, Status>,
+    ) -> Option<Input> {
+        let bytes = request.encoded_len();
         let mut input = input(self.id, request)?;
         if let Input::Create(_, create) = &mut input {
-            self.creates.push_back(refusal.map(Status::to_go_string));
-            if refusal.is_some() {
+            let decision = decide(bytes);
+            if decision.is_err() {
                 // The hub refuses a create without a range, in its turn. `fill` replaces the hub's reason.
                 create.range = None;
             }
+            self.creates.push_back(decision.map_err(|refusal| refusal.to_go_string()));
         }
         Some(input)
     }
@@ -78,10 +105,13 @@ impl Stream {
             && let Some(mut response) = responses.next()
         {
             self.response_bytes += response.bytes();
-            if response.created
-                && let Some(reason) = self.creates.pop_front().expect("the hub answers each create once")
-            {
-                response.cancel_reason = reason;
+            if response.created {
+                match self.creates.pop_front().expect("the hub answers each create once") {
+                    Ok(hold) => self.holds.extend(response.watch.filter(|_| !response.canceled).zip(Some(hold))),
+                    Err(reason) => response.cancel_reason = reason,
+                }
+            } else if let Some(watch) = response.watch.filter(|_| response.canceled) {
+                self.holds.remove(&watch);
             }
             if !self.announce(&response) {
                 self.replies.extend(encoder.replies(term, response));

@@ -104,6 +104,7 @@ impl Sampling<'_> {
             total: Some(row((Vec::new(), sample.total))),
             clients: sample.clients.into_rows(),
             prefixes: sample.prefixes.into_rows(),
+            holders: Vec::new(),
         }
     }
 }

@@ -1,0 +1,85 @@
+//! Limits the long-lived uses of a member's memory. [`crate::budget`] limits the requests and replies in flight.
+//!
+//! | Use | Limit | Decided in |
+//! |---|---|---|
+//! | connections, streams and watchers | the memory that is measured to be free | [`Holdings`] |
+//! | the index, including the leases | the memory that full buffers leave | `quorate_core::replica::memory` |
+//! | the leases of one client | slightly below the limit of the index | [`LeaseOwners`] |
+//!
+//! The limit of the index is fixed, because a member cannot give that memory back when its load rises.
+
+mod accounts;
+mod holdings;
+mod leases;
+
+use quorate_core::replica::memory::IndexUsage;
+use quorate_core::store::View;
+
+pub use self::holdings::{Hold, Holdings};
+pub use self::leases::LeaseOwners;
+use crate::status::{Code, Status};
+
+/// The limits that follow from a member's memory.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// The memory of the process.
+    pub memory_bytes: u64,
+    /// The limit for [`View::index_bytes`].
+    pub index_bytes: u64,
+}
+
+impl Limits {
+    /// Returns the limits of a process with `memory_bytes`.
+    #[must_use]
+    pub fn new(memory_bytes: u64) -> Self {
+        const FIXED_BYTES: u64 = 16 << 20;
+        /// Buffers grow with the memory up to this size. Beyond it, only the row cache does.
+        const AMPLE_BYTES: u64 = 2 << 30;
+        let buffers = FIXED_BYTES + memory_bytes.min(AMPLE_BYTES) / 4 + memory_bytes.saturating_sub(AMPLE_BYTES) / 32;
+        Self { memory_bytes, index_bytes: usable(memory_bytes).saturating_sub(buffers) }
+    }
+
+    /// Returns the size up to which an index stays readable while a snapshot is loaded.
+    #[must_use]
+    pub fn kept_index_bytes(self) -> u64 {
+        self.index_bytes / 8
+    }
+
+    /// Measures the index of `view`, for the replica.
+    #[must_use]
+    pub fn index_usage(self, view: &View) -> IndexUsage {
+        IndexUsage { bytes: view.index_bytes(), limit_bytes: self.index_bytes, is_compacting: view.is_compacting() }
+    }
+}
+
+/// Returns the part of `memory_bytes` that can be in use before anything is refused.
+fn usable(memory_bytes: u64) -> u64 {
+    memory_bytes - memory_bytes / 10
+}
+
+/// Something that a client keeps open.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// A connection to a client port.
+    Connection,
+    /// A streaming call, or another call that can wait without end, such as a lock.
+    Stream,
+    /// A watcher on a watch stream.
+    Watcher,
+    /// A lease that was granted through this member.
+    Lease,
+}
+
+/// A number for each [`Kind`].
+pub type Counts = [u64; 4];
+
+/// The start of the message of every refusal.
+pub const REFUSAL: &str = "this member is short of memory";
+
+/// Returns the error for a `client` that already holds `count` of `kind`.
+fn refusal(client: &str, kind: Kind, count: u64) -> Status {
+    let things = ["connections", "streams", "watchers", "leases"][kind as usize];
+    let text =
+        format!("{REFUSAL}, and client {client} already holds {count} {things}: release those that it no longer needs");
+    Status::new(Code::ResourceExhausted, text)
+}

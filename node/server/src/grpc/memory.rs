@@ -1,0 +1,132 @@
+//! Connects the limits of [`quorate_member::memory`] to the calls, and to measurements of the process.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use quorate_api::quorate::traffic::v1::Holder;
+use quorate_core::command::Outcome;
+use quorate_core::operation::OperationResult;
+use quorate_core::replica::io::{Request, Response};
+use quorate_core::rows::Rows;
+use quorate_member::memory::{Hold, Holdings, Kind, LeaseOwners, Limits};
+use quorate_member::space::CHECK_INTERVAL;
+use quorate_member::status::Status;
+use quorate_system::heap;
+use quorate_system::memory::Meter;
+
+use super::{Caller, Server};
+
+/// The interval between measurements while the clients or the index hold much of the memory.
+const SHORT_INTERVAL: Duration = Duration::from_millis(10);
+/// The longest time for which a large reply waits until closed connections have freed their memory.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The memory that a measurement lacks: the code that runs all the time, and the kernel's tables.
+const UNMEASURED_BYTES: u64 = 4 << 20;
+/// The most clients that `top` receives for their connections, and the most for their leases.
+const HOLDERS_MAX: usize = 500;
+
+/// The long-lived uses of a member's memory.
+pub(crate) struct MemoryUse {
+    pub(crate) limits: Limits,
+    pub(crate) holdings: Holdings,
+    lease_owners: Mutex<LeaseOwners>,
+    meter: Meter,
+}
+
+impl MemoryUse {
+    pub(crate) fn new(limits: Limits) -> Self {
+        Self {
+            limits,
+            holdings: Holdings::new(limits.memory_bytes),
+            lease_owners: Mutex::default(),
+            meter: Meter::default(),
+        }
+    }
+
+    fn lease_owners(&self) -> MutexGuard<'_, LeaseOwners> {
+        self.lease_owners.lock().expect("no holder panics")
+    }
+
+    fn process_bytes(&self) -> u64 {
+        self.meter.anonymous_bytes().unwrap_or(0) + UNMEASURED_BYTES
+    }
+
+    /// Returns the clients that hold the most.
+    pub(super) fn holders(&self) -> Vec<Holder> {
+        let mut clients = BTreeMap::from_iter(self.holdings.largest(HOLDERS_MAX));
+        let mut owners = Vec::from_iter(self.lease_owners().clients().clone());
+        owners.sort_by_key(|(_, leases)| std::cmp::Reverse(*leases));
+        for (name, leases) in owners.into_iter().take(HOLDERS_MAX) {
+            clients.entry(name).or_default()[Kind::Lease as usize] = leases;
+        }
+        let holders = clients.into_iter().map(|(name, [connections, streams, watchers, leases])| Holder {
+            name: name.as_bytes().to_vec().into(),
+            connections,
+            streams,
+            watchers,
+            leases,
+        });
+        holders.collect()
+    }
+}
+
+impl<S: Rows + Send + Sync + 'static> Server<S> {
+    /// Measures the process and the index. It never returns.
+    pub(crate) async fn monitor_memory(self: Arc<Self>) {
+        let (memory, mut swept, mut reported) = (&self.memory, Instant::now(), None);
+        loop {
+            let process_bytes = memory.process_bytes();
+            memory.holdings.measured(self.member.now(), process_bytes);
+            let index = memory.limits.index_usage(&self.member.published().view);
+            if reported.replace(index) != Some(index) {
+                self.member.index_measured(index);
+            }
+            if swept.elapsed() >= CHECK_INTERVAL {
+                swept = Instant::now();
+                // The lock is taken before the view, so the view includes every recorded grant.
+                memory.lease_owners().sweep(&self.member.published().view);
+                if process_bytes > memory.limits.memory_bytes / 8 * 7 {
+                    heap::collect();
+                }
+            }
+            let is_tight = memory.holdings.are_large() || index.bytes > index.limit_bytes / 2;
+            tokio::time::sleep(if is_tight { SHORT_INTERVAL } else { CHECK_INTERVAL }).await;
+        }
+    }
+
+    /// Frees memory for a reply of `bytes` if clients hold it, because such a reply can be built between two measurements.
+    /// This may block the thread.
+    pub(super) fn make_room(&self, bytes: u64) {
+        let MemoryUse { limits, holdings, .. } = &self.memory;
+        if bytes < limits.memory_bytes / 64 {
+            return;
+        }
+        let needed = || self.memory.process_bytes() + bytes;
+        if holdings.are_large() && holdings.measured(self.member.now(), needed()) {
+            let began = Instant::now();
+            while needed() > limits.memory_bytes / 8 * 7 && began.elapsed() < RELEASE_TIMEOUT {
+                std::thread::sleep(SHORT_INTERVAL);
+            }
+        }
+    }
+
+    /// Admits a stream of `caller`, and attributes its connection to that caller.
+    pub(crate) fn hold_stream(&self, caller: &Caller) -> Result<Hold, Status> {
+        if !caller.is_anonymous() {
+            self.memory.holdings.identify(self.client(caller), &self.identity(caller));
+        }
+        self.memory.holdings.open_stream(self.client(caller))
+    }
+
+    /// Proposes the grant of a lease, unless `caller` holds too many.
+    pub(super) async fn grant(&self, caller: &Caller, request: Request, bytes: usize) -> Result<Response, Status> {
+        let (name, handle) = (self.identity(caller), self.client(caller));
+        self.memory.lease_owners().admit(&name, handle, &self.member.published().view, self.memory.limits)?;
+        let answer = self.propose(caller, request, bytes).await;
+        if let Ok(Response::Outcome(OperationResult::V3(Outcome::LeaseGrant(lease, _)))) = &answer {
+            self.memory.lease_owners().granted(lease.id, &name, handle);
+        }
+        answer
+    }
+}

@@ -1,0 +1,35 @@
+//! The scenario in which one member has too little memory for the index.
+
+use quorate_core::request::{DeleteRangeRequest, KeyRange};
+use quorate_jepsen::history::Op;
+
+use super::bench::{Bench, PROGRESS_TIME_MAX};
+use crate::devices::time::SECOND;
+use crate::oracles::{Oracle, Verdict};
+
+const LIMIT_BYTES: u64 = 20_000;
+
+/// The other members keep taking writes. The small one stays near its limit, and returns once the keys are compacted.
+pub(super) fn outgrown(bench: &mut Bench) -> Verdict {
+    let small = if bench.rng.chance(1, 2) { bench.leader()? } else { bench.served_member() };
+    bench.index_limits = bench.healthy.iter().map(|at| if *at == small { LIMIT_BYTES } else { u64::MAX }).collect();
+    bench.healthy.retain(|member| *member != small);
+    bench.note(format!("the index of member {small} may take {LIMIT_BYTES} bytes"));
+    let check = |bench: &Bench| match bench.process(small).published().view.index_bytes() {
+        bytes if bytes < LIMIT_BYTES / 2 * 3 => Ok(()),
+        bytes => Err(Oracle::Memory.violation(format!("the index of member {small} has {bytes} bytes"))),
+    };
+    for number in 0..60 + bench.rng.below(100) {
+        bench.perform("a write", |it| Op::Put(it.put(&format!("long/{number:-<600}"), 0)))?;
+        check(bench)?;
+    }
+    let delete = DeleteRangeRequest { range: KeyRange::From("long/".into()), prev_kv: false };
+    bench.perform("a delete", |_| Op::DeleteRange(delete.clone()))?;
+    bench.write_pause = Some(SECOND);
+    bench.retry("the return of the small member", PROGRESS_TIME_MAX, |it| {
+        let process = it.process(small);
+        check(it).map(|()| (process.gate().is_healthy() && process.published().view.keys() <= 1).then_some(()))
+    })?;
+    bench.write_pause = None;
+    bench.sleep(SECOND)
+}
