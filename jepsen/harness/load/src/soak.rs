@@ -4,6 +4,7 @@
 mod ailments;
 mod bounds;
 mod episodes;
+mod leaks;
 mod limits;
 mod network;
 mod probes;

@@ -49,6 +49,10 @@ impl Client {
         Ok(Self { channel, token: None })
     }
 
+    pub(crate) fn channel(&self) -> Channel {
+        self.channel.clone()
+    }
+
     /// Returns a client that sends `token` with its calls.
     pub(crate) fn with_token(&self, token: &str) -> Self {
         Self { channel: self.channel.clone(), token: token.parse().ok() }
@@ -76,7 +80,8 @@ impl Client {
         R::decode(last).map_err(|error| Status::internal(error.to_string()))
     }
 
-    async fn start(&self, call: &Call) -> Result<Streaming<Bytes>, Status> {
+    /// Starts a call, which stays open until its responses are dropped.
+    pub(crate) async fn start(&self, call: &Call) -> Result<Streaming<Bytes>, Status> {
         let mut grpc = tonic::client::Grpc::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
         grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let mut request = Request::new(call.request.clone());

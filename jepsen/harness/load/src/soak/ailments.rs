@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::limits::{Disk, MemoryGroup};
 use super::network::{Link, Network};
 use super::store::CALL_TIMEOUT;
-use super::{MIB, broken};
+use super::{MIB, broken, leaks};
 use crate::cluster::Cluster;
 
 /// One kind of trouble.
@@ -31,9 +31,15 @@ pub(super) enum Ailment {
     Restarts,
     /// The member returns with an empty disk, which may be too full for a snapshot at first
     LostDisk,
+    /// A client leaks connections, streams and watchers on the member until its memory is used up, and some leases. Needs a cgroup
+    Leaks,
 }
 
 impl Ailment {
+    pub(super) fn needs_cgroup(self) -> bool {
+        matches!(self, Self::Memory | Self::Leaks)
+    }
+
     /// Whether the sick member must still count towards a quorum, which the restart of [`Episode::spare`] tests.
     pub(super) fn keeps_voting(self) -> bool {
         matches!(self, Self::OneWay | Self::StaleDns)
@@ -86,6 +92,7 @@ impl Site<'_> {
                     self.cluster.restart(sick)?;
                 }
             }
+            Ailment::Leaks => leaks::run(self.cluster, sick, duration).await?,
             Ailment::Cpu => {
                 let (running_ms, began) = (5 + rng.below(16), Instant::now());
                 while began.elapsed() < duration {

@@ -30,12 +30,12 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let chosen = flags.ailments.as_deref().unwrap_or_default();
     let mut ailments = if chosen.is_empty() { Ailment::value_variants() } else { chosen }.to_vec();
-    if site.groups.is_empty() && ailments.contains(&Ailment::Memory) {
+    if site.groups.is_empty() && ailments.iter().any(|ailment| ailment.needs_cgroup()) {
         if !chosen.is_empty() {
-            return Err(Failure::error("the ailment `memory` needs a cgroup"));
+            return Err(Failure::error("the ailments `memory` and `leaks` need a cgroup"));
         }
-        println!("The ailment `memory` is left out, because it needs a cgroup.");
-        ailments.retain(|&ailment| ailment != Ailment::Memory);
+        println!("The ailments `memory` and `leaks` are left out, because they need a cgroup.");
+        ailments.retain(|ailment| !ailment.needs_cgroup());
     }
     // The number of steps depends on timing, so the episodes have their own stream.
     let (mut rng, began, mut round, mut count) = (Rng::new(!flags.seed), Instant::now(), Vec::new(), 0);
