@@ -191,7 +191,7 @@ def early_warning(cluster: LocalCluster) -> None:
     member = cluster.members[0]
     grow(member, 40)
     assert "disk-margin" not in findings(member)
-    with filled(member, 135):
+    with filled(member, 110):
         wait("doctor warns of the space", lambda: "disk-margin" in findings(member))
         assert put(member)
     wait("the warning ends", lambda: "disk-margin" not in findings(member))

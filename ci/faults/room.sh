@@ -52,13 +52,13 @@ for key in {1..30}; do head -c 750000 /dev/urandom | base64 -w 0 | "$ctl" put "k
 "$ctl" del --prefix k2 >out
 "$ctl" compaction --physical 33 >out
 "$ctl" snapshot save backup.db >out 2>&1
-leave disk1 150
+leave disk1 30
 expect 1 "$short in $PWD/disk1/data: a member with 19 MB" "$ctl" migrate status
 expect 1 '"disk-space"' "$ctl" migrate status --etcd-data-dir disk1/data -w json
 kill $!
 wait $! || true
 
-leave disk1 150
+leave disk1 30
 expect 1 "which is unchanged: $short" member "$quorate" 1
 [[ $(ls disk1/data) == member && -f disk1/data/member/snap/db ]] || fail "etcd's directory has changed"
 leave disk1 "$(asked)"
@@ -71,7 +71,7 @@ leave disk1 1000
 restore=("$ctl" snapshot restore backup.db --data-dir disk2/data)
 leave disk2 5
 expect 1 "Error: $short" "${restore[@]}"
-leave disk2 100
+leave disk2 21
 expect 0 "Warning: $short" "${restore[@]}"
 rm -r disk2/data
 leave disk2 "$(asked)"
@@ -80,7 +80,7 @@ expect 0 '' "${restore[@]}"
 rm -r disk2/data
 
 add=("$ctl" member add m2 --peer-urls http://127.0.0.2:2380)
-leave disk2 180
+leave disk2 20
 expect 1 "$short" "${add[@]}" --data-dir disk2/data
 expect 0 'MB of free disk space' "${add[@]}"
 member "$quorate" 2 --initial-cluster-state existing \

@@ -92,6 +92,14 @@ pub(crate) fn map_jobs<T: Any + Send>(
 pub struct DiskUsage {
     /// The free space on the file system, if it is known.
     pub free_bytes: Option<u64>,
+    /// The free space that the member keeps on a file system of this size.
+    pub margin_bytes: u64,
+    /// The file system's limit on the number of files, or 0 if it has none.
+    pub inodes: u64,
+    /// The number of files that can still be created, if there is a limit.
+    pub free_inodes: u64,
+    /// Whether the backend cannot store more rows, whatever the free space. For example, a user's quota may be used up.
+    pub is_blocked: bool,
     /// The size of the live tables.
     pub table_bytes: u64,
     /// The size of the tables that are unfinished or have been replaced.

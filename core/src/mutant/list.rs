@@ -343,6 +343,7 @@ mutants! {
     ReturnWithoutCatchingUp "Q21" "a member that has room again serves before it has caught up",
     CountOnMemberWithoutRoom "Q22" "the leader's decisions count on a member that is out of room",
     UnlimitedSmallWrites "Q23" "small writes may use the whole margin",
+    KeepRoomForMerges "Q40" "a member is short as soon as a merge of all its tables might not fit",
     RefuseModestConnection "Q60" "a modest connection is refused because it shares its name with the largest holder",
     KeepLeakUnderLoad "Q61" "a member keeps all connections when its own work needs their memory",
     RefuseEveryGrant "Q62" "a leak of leases makes a member refuse the grants of all clients",

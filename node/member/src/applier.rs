@@ -379,7 +379,9 @@ impl<B: Backends> Applier<B> {
     #[doc(hidden)]
     #[must_use]
     pub fn flushing_after(mut self, bytes: u64) -> Self {
-        self.unflushed_bytes_max = bytes;
+        // The log also keeps them on the disk, which may be small.
+        let disk = self.published().rows.disk_usage();
+        self.unflushed_bytes_max = disk.free_bytes.map_or(bytes, |_| bytes.min(disk.margin_bytes));
         self
     }
 

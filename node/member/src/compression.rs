@@ -7,7 +7,7 @@ use quorate_core::FeatureLevel;
 use quorate_core::entry::COMPRESSED_TABLES;
 use quorate_core::rows::{Conversion, ConversionStep, DiskUsage};
 
-use crate::space::is_short;
+use crate::space::is_tight;
 
 /// Tables of this total size need no turn, because they take less time than a flush. This includes a new member.
 const SMALL_BYTES: u64 = 16 << 20;
@@ -39,7 +39,7 @@ impl Schedule {
         self.resting_checks = self.resting_checks.saturating_sub(1);
         // The room for a merge stays free beside the copy, because the engine may start one at any time.
         let expected_bytes = (usage.table_bytes / 4) << self.size_doublings;
-        if is_short(usage, copy.table_bytes.max(expected_bytes)) {
+        if is_tight(usage, copy.table_bytes.max(expected_bytes)) {
             if copy.step != ConversionStep::Discard && copy.copied_bytes > 0 {
                 self.size_doublings += u32::from(copy.table_bytes > expected_bytes && self.size_doublings < 2);
                 self.rest();
@@ -76,14 +76,13 @@ mod tests {
     use ConversionStep::{Copy, Discard, Forbidden, Pause};
 
     use super::*;
-    use crate::space::needed_free_bytes;
 
     const MIB: u64 = 1 << 20;
 
     /// Returns the usage of 1,000 MiB of tables and a copy, on a disk with `spare` MiB more than the tables need.
     fn usage(step: ConversionStep, copy: u64, spare: u64) -> DiskUsage {
         DiskUsage {
-            free_bytes: Some(needed_free_bytes(1000 * MIB) + spare * MIB - copy * MIB),
+            free_bytes: Some(1250 * MIB + spare * MIB - copy * MIB),
             table_bytes: 1000 * MIB,
             transient_bytes: copy * MIB,
             conversion: Some(Conversion { step, copied_bytes: copy * MIB, table_bytes: copy * MIB }),

@@ -49,6 +49,7 @@ pub mod rpc;
 pub mod scrub;
 #[cfg(not(feature = "mutants"))]
 pub mod service;
+#[cfg(not(feature = "mutants"))]
 #[doc(hidden)]
 pub mod space;
 pub mod status;

@@ -164,9 +164,8 @@ impl ServerState<'_> {
 
     /// Whether a v2 write of `cost` bytes would exceed the quota.
     pub(crate) fn is_beyond_v2_quota(&self, cost: u64) -> bool {
-        let takes_v3_space = cost > 0
-            && self.protects_v3_space()
-            && space::is_short(self.rows.disk_usage(), cost + space::RESERVE_BYTES);
+        let takes_v3_space =
+            cost > 0 && self.protects_v3_space() && space::is_nearly_short(self.rows.disk_usage(), cost);
         takes_v3_space || self.exceeds_quota(self.view.logical_bytes(), cost)
     }
 

@@ -15,20 +15,20 @@ pub const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The tables may use this multiple of the logical size, plus a constant.
 pub(crate) const DISK_FACTOR: u64 = 3;
-/// The space that stays free during a merge, for flushes. Up to the same amount again stays free for the log.
-pub(crate) const RESERVE_BYTES: u64 = 64 << 20;
-/// A disk with less free space than this is full.
-const FULL_BYTES: u64 = 16 << 20;
-/// A shortage ends with this many bytes to spare, or after the number of checks below, so that a member does not keep
-/// leaving and returning.
-const RECOVERY_BYTES: u64 = 16 << 20;
+/// The margin is one part in this many of the disk, up to the limit below.
+const MARGIN_PART: u64 = 8;
+const MARGIN_BYTES_MAX: u64 = 128 << 20;
+/// A shortage ends with one part in this many of the margin to spare, or after the number of checks below, so that a member
+/// does not keep leaving and returning.
+const RECOVERY_PART: u64 = 8;
 const RECOVERY_CHECKS: u32 = 50;
-/// The number of checks for which a shortage is tolerated while a defragmentation that could end it has not begun.
-const RECLAIM_CHECKS_MAX: u32 = 15;
+/// Near the margin, checks are frequent enough for clients that fill the disk at this rate, down to the interval below.
+const FILL_BYTES_PER_MILLISECOND: u64 = 1 << 20;
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(5);
 /// A reader may keep the bytes by which the tables are below their multiple of the logical size, plus this many.
 const READER_SLACK_BYTES: u64 = 256 << 20;
-/// A reader may keep this many bytes even if the disk is nearly full, because a backup is most needed then.
-const NEGLIGIBLE_BYTES: u64 = 16 << 20;
+/// A reader may keep one part in this many of the margin even if the disk is nearly full, because a backup is most needed then.
+const NEGLIGIBLE_PART: u64 = 8;
 /// A transfer may additionally keep this multiple of the bytes that it has sent. The log lets a follower catch up while
 /// clients write twice as fast as the transfer runs, and this allows for merges that rewrite each row eight times.
 const TRANSFER_FACTOR: u64 = 16;
@@ -36,20 +36,42 @@ const TRANSFER_FACTOR: u64 = 16;
 const BACKUP_TIME_MIN: Duration = Duration::from_secs(30);
 const BACKUP_BYTES_PER_SECOND: u64 = 10_000_000;
 
-/// Returns the free space that a member needs beside a database of `database_bytes`. It is the room to merge all tables:
-/// deleted rows free their space only in a merge, and a merge writes its result before it deletes anything.
-///
-/// The files of the write-ahead log are not included. A new member allocates two segments.
+/// Returns the *margin* of a disk: the free space below which its member is short. Small writes may use the first half. The
+/// second half is for deletes, and for the defragmentation that frees their space.
 #[doc(hidden)]
 #[must_use]
-pub fn needed_free_bytes(database_bytes: u64) -> u64 {
-    database_bytes.saturating_add(database_bytes / 4 + RESERVE_BYTES + database_bytes.min(RESERVE_BYTES))
+pub fn margin_bytes(disk_bytes: u64) -> u64 {
+    (disk_bytes / MARGIN_PART).min(MARGIN_BYTES_MAX)
+}
+
+/// Returns the limit for a table or a segment of the log on a disk of this size, so that several fit in the margin.
+#[doc(hidden)]
+#[must_use]
+pub fn file_bytes_max(disk_bytes: u64) -> u64 {
+    (disk_bytes / MARGIN_PART / 4).max(1 << 20)
+}
+
+/// Returns the free space with which any merge fits while clients write, or 0 if the free space is unknown. With less, the
+/// operator is warned and optional work waits, but no request is refused.
+#[doc(hidden)]
+#[must_use]
+pub fn warning_bytes(usage: DiskUsage) -> u64 {
+    let merge_bytes = (stored_bytes(usage) / 4 * 5).max(usage.margin_bytes / 2);
+    usage.free_bytes.map_or(0, |_| usage.unflushed_bytes + usage.margin_bytes + merge_bytes)
 }
 
 /// Whether the disk would lack the room to merge all tables if `extra_bytes` of it were in use too.
-pub(crate) fn is_short(usage: DiskUsage, extra_bytes: u64) -> bool {
-    let needed = usage.unflushed_bytes + needed_free_bytes(stored_bytes(usage));
-    usage.free_bytes.is_some_and(|free| free.saturating_add(usage.transient_bytes) < needed.saturating_add(extra_bytes))
+pub(crate) fn is_tight(usage: DiskUsage, extra_bytes: u64) -> bool {
+    has_less_than(usage, warning_bytes(usage).saturating_add(extra_bytes))
+}
+
+/// Whether the disk would be within half a margin of a shortage if `extra_bytes` of it were in use too.
+pub(crate) fn is_nearly_short(usage: DiskUsage, extra_bytes: u64) -> bool {
+    has_less_than(usage, (usage.unflushed_bytes + usage.margin_bytes / 2 * 3).saturating_add(extra_bytes))
+}
+
+fn has_less_than(usage: DiskUsage, bytes: u64) -> bool {
+    usage.free_bytes.is_some_and(|free| free.saturating_add(usage.transient_bytes) < bytes)
 }
 
 /// Returns the size of the database once its write buffers are flushed.
@@ -74,14 +96,14 @@ fn compressed_bytes(usage: DiskUsage, logical_bytes: u64) -> u64 {
     logical_bytes - u64::try_from(saved).expect("it is at most `logical_bytes`")
 }
 
-/// Classifies a member's disk. Call [`Monitor::measure`] every [`CHECK_INTERVAL`], and pass the result to the replica.
+/// Classifies a member's disk. Call [`Monitor::measure`] every [`Monitor::interval`], and pass the result to the replica.
 #[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Monitor {
     room: Room,
-    /// The number of checks that have found a shortage and no defragmentation, since the disk last had room.
-    idle_checks: u32,
-    /// The number of consecutive checks that have found the reserve free.
+    /// The free space beyond the margin, if the disk has enough room.
+    spare_bytes: Option<u64>,
+    /// The number of consecutive checks that have found the margin free.
     good_checks: u32,
     conversion: Schedule,
 }
@@ -98,35 +120,40 @@ impl Monitor {
         Measurement { wants_turn, ..self.classify(usage, live_bytes(view)) }
     }
 
+    /// Returns the time until the next measurement. Fast clients could fill a small margin within [`CHECK_INTERVAL`].
+    #[must_use]
+    pub fn interval(&self) -> Duration {
+        let milliseconds = self.spare_bytes.unwrap_or(u64::MAX) / FILL_BYTES_PER_MILLISECOND;
+        Duration::from_millis(milliseconds).clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL)
+    }
+
     pub(crate) fn classify(&mut self, usage: DiskUsage, store_bytes: u64) -> Measurement {
         let kept_bytes = compressed_bytes(usage, store_bytes);
         let sizes = Measurement { store_bytes, saved_bytes: store_bytes - kept_bytes, ..Measurement::default() };
         let Some(unused_bytes) = usage.free_bytes else { return sizes };
         let (free_bytes, stored) = (unused_bytes.saturating_add(usage.transient_bytes), stored_bytes(usage));
-        let was_short = self.room != Room::Enough;
-        self.good_checks = if is_short(usage, 0) { 0 } else { self.good_checks.saturating_add(1) };
-        let spare_bytes = if was_short && self.good_checks < RECOVERY_CHECKS { RECOVERY_BYTES } else { 0 };
-        let needed = |stored| usage.unflushed_bytes + needed_free_bytes(stored) + spare_bytes;
-        let missing = needed(stored).saturating_sub(free_bytes);
-
-        // A member reclaims space first. A defragmentation needs room only for the live rows.
-        self.idle_checks =
-            if missing == 0 { 0 } else { self.idle_checks.saturating_add(u32::from(!usage.is_reclaiming)) };
-        let can_reclaim = has_much_garbage(stored, kept_bytes) && free_bytes >= needed(kept_bytes);
-        let is_reclaiming = can_reclaim && !was_short && self.idle_checks <= RECLAIM_CHECKS_MAX;
-
-        let full_bytes = FULL_BYTES + u64::from(self.room == Room::Full) * RECOVERY_BYTES;
-        self.room = if unused_bytes < full_bytes || free_bytes < usage.unflushed_bytes + full_bytes {
-            Room::Full
-        } else if missing > 0 && !is_reclaiming {
-            Room::Short
+        let DiskUsage { margin_bytes, unflushed_bytes, .. } = usage;
+        self.good_checks =
+            if free_bytes < unflushed_bytes + margin_bytes { 0 } else { self.good_checks.saturating_add(1) };
+        let is_recovering = self.room != Room::Enough && self.good_checks < RECOVERY_CHECKS;
+        let recovery_bytes = margin_bytes / RECOVERY_PART;
+        let needed_bytes = unflushed_bytes + margin_bytes + u64::from(is_recovering) * recovery_bytes;
+        let full_bytes = unflushed_bytes + margin_bytes / 2 + u64::from(self.room == Room::Full) * recovery_bytes;
+        // A blocked backend does not know how much it lacks.
+        let needed_bytes = if usage.is_blocked && free_bytes >= needed_bytes {
+            free_bytes.saturating_add(margin_bytes)
         } else {
-            Room::Enough
+            needed_bytes
         };
-        // Each byte that the database loses frees one byte, and lowers the need by at least 1.25.
-        let fitting = u128::from(stored.saturating_sub(missing / 9 * 4)) * u128::from(store_bytes);
+        self.spare_bytes = free_bytes.checked_sub(needed_bytes);
+        self.room = match self.spare_bytes {
+            Some(_) => Room::Enough,
+            None if free_bytes < full_bytes => Room::Full,
+            None => Room::Short,
+        };
+        let fitting =
+            u128::from(stored.saturating_sub(needed_bytes.saturating_sub(free_bytes))) * u128::from(store_bytes);
         let fitting_bytes = u64::try_from(fitting / u128::from(stored.max(1))).expect("it is at most `store_bytes`");
-        let needed_bytes = needed(stored).max(usage.transient_bytes + full_bytes);
         Measurement { room: self.room, free_bytes, needed_bytes, fitting_bytes, ..sizes }
     }
 }
@@ -142,7 +169,7 @@ fn keeps_too_much(rows: &dyn Rows, latest: &View, allowed_bytes: u64) -> bool {
     let (usage, kept) = (rows.disk_usage(), rows.kept_bytes());
     let bound = DISK_FACTOR * live_bytes(latest);
     let kept_max = bound.saturating_sub(usage.table_bytes) + READER_SLACK_BYTES + allowed_bytes;
-    kept > kept_max || (kept > NEGLIGIBLE_BYTES && is_short(usage, kept))
+    kept > kept_max || (kept > usage.margin_bytes / NEGLIGIBLE_PART && is_nearly_short(usage, kept))
 }
 
 /// Whether the transfer of `rows` to a follower must be ended, after it has sent `sent_bytes`.

@@ -35,7 +35,7 @@ use quorate_etcd::etcd_dir::{
 use quorate_etcd::snapshot::{EtcdFile, SnapshotError};
 use quorate_member::backend::{BackendError, Backends as _, Filling as _};
 use quorate_member::boot::create_log_of;
-use quorate_member::wal::{self, WalError};
+use quorate_member::wal::WalError;
 use quorate_system::service_manager::{self, State};
 use tracing::{info, warn};
 
@@ -368,13 +368,13 @@ impl Paths {
             let digest = fill(RESTORED_LOG_START, UNNAMED)?;
             let (incarnation, placeholder) = name_state(&data_dir, log.identity.cluster, digest)?;
             let log = restored(log, incarnation, placeholder);
-            return Ok(create_log_of(data_dir.wal()?, wal::Options::default(), &log)?);
+            return Ok(create_log_of(data_dir.wal()?, data_dir.log_options(), &log)?);
         }
         // A log that begins with its first entry needs no state.
         if log.start_index > LogIndex(0) {
             fill((log.start_index, log.start_term), log.generation)?;
         }
-        create_log_of(data_dir.wal()?, wal::Options::default(), &log)?;
+        create_log_of(data_dir.wal()?, data_dir.log_options(), &log)?;
         Ok(())
     }
 

@@ -32,6 +32,7 @@ use self::choice::check_no_etcd_data;
 pub(crate) use self::lock::FlockGuard;
 use self::lock::{LOCK, Lock};
 use crate::file_disk::{FileDisk, sync_dir, write_atomically};
+use crate::file_system::{disk_bytes, log_options};
 use crate::fjall::{FjallBackends, Options};
 use crate::format_file::{self, TITLE};
 
@@ -243,6 +244,13 @@ impl DataDir {
             return Err(io::Error::new(io::ErrorKind::NotFound, text));
         }
         Ok(FileDisk::new(&wal)?.syncing(self.syncs_log))
+    }
+
+    /// Returns the options for the log, whose segments are smaller on a small disk.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn log_options(&self) -> quorate_member::wal::Options {
+        log_options(disk_bytes(&self.log_path()))
     }
 
     /// Whether the member that this directory belongs to was removed from its cluster.

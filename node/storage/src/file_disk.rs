@@ -10,8 +10,11 @@ use std::time::Duration;
 use std::{io, thread};
 
 use quorate_member::disk::Disk;
+use quorate_member::space::margin_bytes;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
+
+use crate::file_system::Capacity;
 
 /// A directory in the file system. Its subdirectories are not listed.
 #[derive(Debug)]
@@ -119,9 +122,10 @@ impl FileDisk {
     }
 }
 
-/// Whether `error` means that the disk or the user's quota is full.
+/// Whether `error` means that the disk or the user's quota is full. A full btrfs can return `EAGAIN` for a write to
+/// preallocated blocks.
 pub(crate) fn is_out_of_space(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::WouldBlock)
 }
 
 /// Makes the names in `folder` survive a power loss.
@@ -186,14 +190,17 @@ impl Disk for FileDisk {
         let file =
             self.with_space(|_| OpenOptions::new().read(true).write(true).create(true).truncate(true).open(&path))?;
         if bytes > 0 {
-            match fallocate(&file, FallocateFlags::empty(), 0, bytes) {
+            // Allocating in advance is a precaution, so it must not make the member short of space.
+            let fits = Capacity::of(&self.folder)
+                .is_none_or(|disk| disk.free_bytes.saturating_sub(bytes) >= margin_bytes(disk.bytes) / 2 * 3);
+            match if fits { fallocate(&file, FallocateFlags::empty(), 0, bytes) } else { Err(Errno::NOSPC) } {
                 Ok(()) => {}
                 Err(Errno::OPNOTSUPP | Errno::NOSYS) => file.set_len(bytes)?,
                 Err(error) => {
                     // The file may have taken all remaining space, which other writers may need.
                     self.open.remove(name);
                     let _ = fs::remove_file(path);
-                    return Err(error.into());
+                    return Err(if error == Errno::AGAIN { Errno::NOSPC } else { error }.into());
                 }
             }
         }

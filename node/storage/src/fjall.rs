@@ -31,18 +31,19 @@ use quorate_core::store::Tombstones;
 use quorate_core::store::io::Batch;
 use quorate_core::{Blob, Generation, LogIndex, NodeId};
 use quorate_member::backend::{Backend, BackendError, Backends, Defragmentation, Filling, Verification};
+use quorate_member::space::file_bytes_max;
 use quorate_system::fd_limits;
 use quorate_system::memory::Memory;
 
 use self::damage::failed;
 use self::engine::Engine;
 pub use self::filling::FjallFilling;
-pub(crate) use self::folder::free_bytes;
 use self::folder::{HeldTables, clean, remove, sync_generation};
 use self::format::Format;
 use self::shared::{Pinned, Shared};
 use self::workers::Workers;
 use crate::file_disk::sync_dir;
+use crate::file_system::disk_bytes;
 use crate::format_file;
 use crate::parallel::Threads;
 
@@ -60,6 +61,7 @@ mod format;
 mod merge;
 mod merger;
 mod pacing;
+mod pieces;
 mod progress;
 pub(crate) mod read_only;
 mod scrub;
@@ -102,6 +104,10 @@ impl Options {
     }
 }
 
+/// Begins the message of the panic with which a failed read of the tables stops the process. Its cause is the disk.
+#[doc(hidden)]
+pub const UNREADABLE: &str = "the backend cannot be read";
+
 /// The row cache has the size of the block cache divided by this number.
 const ROW_CACHE_PART: u64 = 2;
 /// Level 0 holds about this many write buffers, even if all their rows have been deleted.
@@ -136,6 +142,12 @@ impl FjallBackends {
         self.options = Options { memtable_bytes: memory.scale(memtable_bytes), cache_bytes: memory.scale(cache_bytes) };
         self.row_cache_bytes = memory.cache_bytes(self.row_cache_bytes);
         self
+    }
+
+    /// Returns the options with write buffers and tables that suit the size of the disk.
+    fn fitted_options(&self) -> Options {
+        let memtable_bytes = self.options.memtable_bytes.min(file_bytes_max(disk_bytes(&self.folder)));
+        Options { memtable_bytes, ..self.options }
     }
 
     fn path(&self, generation: Generation) -> PathBuf {
@@ -177,7 +189,7 @@ impl Backends for FjallBackends {
         clean(&path, format).map_err(failed)?;
         sync_generation(&path).map_err(failed)?;
         sync_dir(&self.folder).map_err(failed)?;
-        let shared = Arc::new(Shared::open(&path, format, self.options, self.row_cache_bytes)?);
+        let shared = Arc::new(Shared::open(&path, format, self.fitted_options(), self.row_cache_bytes)?);
         drop(found);
         self.open.retain(|(_, other)| other.strong_count() > 0);
         for other in self.open.iter().filter_map(|(_, other)| other.upgrade()) {
@@ -189,6 +201,7 @@ impl Backends for FjallBackends {
             handle: Arc::new(Handle(Some(shared))),
             applied: LogIndex(0),
             latest: Arc::default(),
+            is_buffer_full: false,
         };
         backend.applied = applied(&backend.snapshot());
         backend.handle.shared().set_durable(backend.applied);
@@ -203,9 +216,9 @@ impl Backends for FjallBackends {
                 remove(old).map_err(failed)?;
             }
         }
-        let engine =
-            Engine::open(&path, Format::Plain, self.options, fd_limits::budget().tables, None).map_err(failed)?;
-        Ok(FjallFilling::new(engine, self.options, path, target))
+        let options = self.fitted_options();
+        let engine = Engine::open(&path, Format::Plain, options, fd_limits::budget().tables, None).map_err(failed)?;
+        Ok(FjallFilling::new(engine, options, path, target))
     }
 
     fn retain(&mut self, generation: Generation) -> Result<(), BackendError> {
@@ -265,6 +278,8 @@ pub struct FjallBackend {
     handle: Arc<Handle>,
     /// The last batch committed.
     applied: LogIndex,
+    /// Whether the write buffer is full, but could not be frozen because flushes lag behind.
+    is_buffer_full: bool,
 }
 
 impl std::fmt::Debug for FjallBackend {
@@ -292,9 +307,16 @@ impl FjallBackend {
         for RowWrite { key, .. } in writes {
             assert!(key.len() <= ROW_KEY_BYTES_MAX, "row key of {} bytes", key.len());
         }
+        // Wait before the write and not after it. Once the published state is pinned, it keeps replaced tables, whose space
+        // the flush may need.
+        if self.is_buffer_full {
+            shared.wait_for_flushes()?;
+            shared.try_freeze();
+        }
         self.applied = applied;
         let is_full = shared.write(applied, writes, tombstones, &std::mem::take(&mut self.latest));
-        if is_full { shared.freeze() } else { Ok(()) }
+        self.is_buffer_full = is_full && !shared.try_freeze();
+        Ok(())
     }
 }
 
@@ -338,7 +360,8 @@ impl Backend for FjallBackend {
     /// Flushes the write buffer, then merges all tables so that each row is stored once.
     fn defragment(&mut self) -> Result<Defragmentation, BackendError> {
         let handle = Arc::clone(&self.handle);
-        handle.shared().freeze()?;
+        handle.shared().wait_for_flushes()?;
+        handle.shared().freeze_now();
         let frozen = handle.shared().progress.state().frozen;
         Ok(Box::new(move || {
             defragment::run(handle.shared(), frozen)?;
@@ -432,7 +455,7 @@ impl FjallSnapshot {
     /// same way.
     fn unreadable(&self, error: &fjall::Error) -> ! {
         damage::note_fatal(&self.handle.shared().folder.path, error);
-        panic!("the backend cannot be read: {error}")
+        panic!("{UNREADABLE}: {}: {error}", self.handle.shared().folder.path.display())
     }
 }
 

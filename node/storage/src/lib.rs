@@ -14,6 +14,8 @@ pub mod conversion;
 pub mod datadir;
 pub mod etcd_snapshot;
 pub mod file_disk;
+#[doc(hidden)]
+pub mod file_system;
 pub mod fjall;
 mod format_file;
 #[doc(hidden)]

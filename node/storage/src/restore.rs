@@ -18,7 +18,6 @@ use quorate_etcd::initial_cluster::InitialCluster;
 use quorate_etcd::snapshot::{EtcdFile, SnapshotError};
 use quorate_member::backend::{BackendError, Backends as _, Filling as _};
 use quorate_member::boot::{BootError, BootOptions, create_restored_log};
-use quorate_member::wal;
 
 use crate::datadir::{DataDir, DataDirError, RESTORING};
 use crate::file_disk::sync_dir;
@@ -223,7 +222,7 @@ fn make(
     let voters = members.iter().map(|member| member.id).collect();
     let boot = BootOptions { cluster, member, voters, incarnation, joins: false, active_configs: None };
     // The log says where the state is, so it comes last.
-    create_restored_log(data_dir.wal()?, wal::Options::default(), &boot, placeholder)?;
+    create_restored_log(data_dir.wal()?, data_dir.log_options(), &boot, placeholder)?;
     Ok(imported)
 }
 

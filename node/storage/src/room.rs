@@ -8,9 +8,9 @@ use quorate_core::Blob;
 use quorate_core::request::KeyRange;
 use quorate_etcd::go::format_size;
 use quorate_etcd::snapshot::{EtcdFile, SnapshotError};
-use quorate_member::space::needed_free_bytes;
-use quorate_member::wal;
+use quorate_member::space::margin_bytes;
 
+use crate::file_system::{disk_bytes, free_bytes, log_options, nearest_existing};
 use crate::snapshot_file::DiskFile;
 
 /// A disk on which a member would not accept writes.
@@ -30,7 +30,7 @@ pub struct Shortage {
 impl Shortage {
     /// Returns whether the data itself cannot be written. It allows for tables that compress very well.
     pub(crate) fn prevents_writing(&self) -> bool {
-        self.free_bytes < (self.store_bytes / 2).min(self.store_bytes / 16 + new_log_bytes())
+        self.free_bytes < (self.store_bytes / 2).min(self.store_bytes / 16 + new_log_bytes(u64::MAX))
     }
 }
 
@@ -40,15 +40,16 @@ impl From<Shortage> for std::io::Error {
     }
 }
 
-/// Returns the free space that a new member needs for a store of `store_bytes`, with its log on the same disk.
+/// Returns the free space that a new member needs for a store of `store_bytes`, with its log on the same disk. A small
+/// disk needs less.
 #[must_use]
 pub fn new_member_bytes(store_bytes: u64) -> u64 {
-    needed_free_bytes(store_bytes).saturating_add(store_bytes).saturating_add(new_log_bytes())
+    store_bytes.saturating_add(margin_bytes(u64::MAX) + new_log_bytes(u64::MAX))
 }
 
 /// Returns the size of a new log, which consists of a segment and the reserve for the next one.
-fn new_log_bytes() -> u64 {
-    2 * u64::from(wal::Options::default().segment_bytes)
+fn new_log_bytes(disk_bytes: u64) -> u64 {
+    2 * u64::from(log_options(disk_bytes).segment_bytes)
 }
 
 /// The free space for a data directory.
@@ -57,6 +58,7 @@ pub struct Room {
     path: PathBuf,
     /// `None` if the file system reports no size. Every check then passes, as in a running member.
     free_bytes: Option<u64>,
+    disk_bytes: u64,
     has_separate_log: bool,
 }
 
@@ -67,7 +69,8 @@ impl Room {
         let device = |path| nearest_existing(path).metadata().ok().map(|it| it.dev());
         Self {
             path: data_dir.to_owned(),
-            free_bytes: crate::fjall::free_bytes(nearest_existing(data_dir)),
+            free_bytes: free_bytes(nearest_existing(data_dir)),
+            disk_bytes: disk_bytes(data_dir),
             has_separate_log: wal_dir.is_some_and(|wal_dir| device(wal_dir) != device(data_dir)),
         }
     }
@@ -75,9 +78,14 @@ impl Room {
     /// Returns the shortage for a new member whose store has this logical size.
     #[must_use]
     pub fn shortage(&self, store_bytes: u64) -> Option<Shortage> {
-        let elsewhere = if self.has_separate_log { new_log_bytes() } else { 0 };
-        let needed_bytes = new_member_bytes(store_bytes) - elsewhere;
-        let free_bytes = self.free_bytes.filter(|free| *free < needed_bytes)?;
+        let free_bytes = self.free_bytes?;
+        // The margin and the log grow with the disk, so ask for an amount that also suffices if the disk is enlarged by it.
+        let with_free = |&bytes: &u64| {
+            let disk_bytes = self.disk_bytes.saturating_add(bytes - free_bytes);
+            let log_bytes = if self.has_separate_log { 0 } else { new_log_bytes(disk_bytes) };
+            Some(store_bytes.saturating_add(margin_bytes(disk_bytes) + log_bytes)).filter(|needed| *needed > bytes)
+        };
+        let needed_bytes = std::iter::successors(with_free(&free_bytes), with_free).last()?;
         Some(Shortage { path: self.path.clone(), store_bytes, needed_bytes, free_bytes })
     }
 
@@ -110,10 +118,6 @@ impl Room {
     }
 }
 
-fn nearest_existing(path: &Path) -> &Path {
-    path.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."))
-}
-
 /// Returns the space that the files below `directory` occupy.
 fn allocated_bytes(directory: &Path) -> u64 {
     const BLOCK_BYTES: u64 = 512;
@@ -132,10 +136,10 @@ mod tests {
     fn a_new_member_needs_its_data_its_log_and_the_margin_of_a_running_member() {
         const STORE: u64 = 1 << 30;
         let fits = |free_bytes, has_separate_log| {
-            Room { path: "data".into(), free_bytes, has_separate_log }.shortage(STORE).is_none()
+            Room { path: "data".into(), free_bytes, disk_bytes: 8 * STORE, has_separate_log }.shortage(STORE).is_none()
         };
-        for (log_bytes, is_separate) in [(new_log_bytes(), false), (0, true)] {
-            let enough = STORE + log_bytes + needed_free_bytes(STORE);
+        for (log_bytes, is_separate) in [(128 << 20, false), (0, true)] {
+            let enough = STORE + log_bytes + (128 << 20);
             assert_eq!([Some(enough - 1), Some(enough), None].map(|free| fits(free, is_separate)), [false, true, true]);
         }
     }

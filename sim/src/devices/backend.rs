@@ -458,7 +458,7 @@ impl Backend for SimBackend {
             let bytes = backend.disk_bytes();
             let state = &mut *lock(&backend.rows);
             let (rows, free_bytes) = (state.rows.len(), state.usage.free_bytes.unwrap_or(0));
-            Ok(state.tables.as_mut().map_or(bytes, |tables| tables.merge(rows, free_bytes)))
+            Ok(state.tables.as_mut().map_or(bytes, |tables| tables.defragment(rows, free_bytes)))
         }))
     }
 }

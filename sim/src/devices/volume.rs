@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use quorate_core::rows::{Conversion, ConversionStep, DiskUsage};
+use quorate_member::space::margin_bytes;
 
 /// One mebibyte.
 pub(crate) const MIB: u64 = 1 << 20;
@@ -20,7 +21,9 @@ const ENTRY_BYTES_MAX: u64 = 3 * MIB / 2;
 const BUFFER_BYTES: u64 = 2 * MIB;
 /// All tables are merged after this many bytes have been flushed.
 const MERGE_INTERVAL_BYTES: u64 = 8 * MIB;
-/// A merge waits until it can leave this many bytes free.
+/// The size of the whole file system. A member's capacity is the part that permanent files leave.
+const FILE_SYSTEM_BYTES: u64 = 1 << 34;
+/// A merge waits until it can leave this many bytes free. A defragmentation in pieces needs twice as many.
 const MERGE_MARGIN_BYTES: u64 = 8 * MIB;
 /// A conversion copies this many bytes between two measurements.
 const PIECE_BYTES: u64 = 2 * MIB;
@@ -43,7 +46,11 @@ pub(super) struct Volume {
 
 impl Volume {
     pub(super) fn new(capacity: u64, row_bytes: u64) -> Self {
-        let usage = DiskUsage { free_bytes: Some(capacity), ..DiskUsage::default() };
+        let usage = DiskUsage {
+            free_bytes: Some(capacity),
+            margin_bytes: margin_bytes(FILE_SYSTEM_BYTES),
+            ..DiskUsage::default()
+        };
         Self { capacity, row_bytes, foreign_bytes: 0, usage }
     }
 
@@ -84,9 +91,9 @@ impl Volume {
             table_bytes: tables.totals.live_bytes,
             transient_bytes: tables.bytes() - tables.totals.live_bytes + other_bytes,
             unflushed_bytes: tables.unflushed_bytes,
-            is_reclaiming: false,
             saved_bytes: if tables.conversion.is_none() { tables.totals.live_bytes / (SAVED_PART - 1) } else { 0 },
             conversion: tables.conversion,
+            ..self.usage
         };
         self.usage
     }
@@ -196,9 +203,15 @@ impl Tables {
         self.unmerged_bytes += bytes;
     }
 
+    /// Merges the tables, in pieces if necessary. Pieces free no space while a reader keeps the old tables.
+    pub(super) fn defragment(&mut self, rows: usize, free_bytes: u64) -> u64 {
+        let pieces_fit = self.pinned.is_empty() && free_bytes >= 2 * MERGE_MARGIN_BYTES;
+        self.merge(rows, if pieces_fit { u64::MAX } else { free_bytes })
+    }
+
     /// Rewrites the tables so that they hold only this many `rows`, if the result fits in `free_bytes`. Returns the size
     /// of the live tables.
-    pub(super) fn merge(&mut self, rows: usize, free_bytes: u64) -> u64 {
+    fn merge(&mut self, rows: usize, free_bytes: u64) -> u64 {
         let Totals { live_bytes, replaced_bytes } = self.totals;
         let merged_bytes = live_bytes.min(self.on_disk(BASE_BYTES + rows as u64 * self.row_bytes));
         if merged_bytes + MERGE_MARGIN_BYTES <= free_bytes {

@@ -1,6 +1,7 @@
 //! `space`: the promises of members with small disks. `space.rs` checks their alarms and their answers to writes.
 //!
 //! - A member with an ample disk is not short of space, so it returns by itself. A member with a tight disk is short.
+//! - A leader, which needs no room for a snapshot, is not short before it reaches its margin, however large its database is.
 //! - While a quorum has ample disks, a member with a tight disk hands over. With a full disk, it takes no entries.
 //! - If the disks of a majority are tight but not full, a quorum still takes entries, so that deletes commit.
 //! - A backup is canceled if it makes the disk tight, and never within the limits that the manual gives.
@@ -28,9 +29,11 @@ use crate::devices::volume::MIB;
 use crate::env::Env;
 use crate::env::member::Process;
 
-/// A disk is tight unless the member could rewrite its database, and still have this many bytes for its log.
-const LOG_BYTES: u64 = 32 * MIB;
-/// The time in which a member must react to its own disk. It includes the attempt to reclaim space.
+/// The margin that the manual gives for a large file system.
+const MARGIN_BYTES: u64 = 128 * MIB;
+/// A member may decide either way within this many bytes of a limit.
+const TOLERANCE_BYTES: u64 = 32 * MIB;
+/// The time in which a member must react to its own disk.
 const REACTION_TIME: Nanos = 2 * SECOND;
 
 /// How much room a disk has.
@@ -38,7 +41,7 @@ const REACTION_TIME: Nanos = 2 * SECOND;
 pub(crate) enum Room {
     /// The disk has room for two more copies of the database, and 256 MiB.
     Ample,
-    /// The member could not rewrite its database safely, so it must protect the remaining space.
+    /// The member is well within its margin, so it must protect the remaining space.
     Tight,
     /// The disk is between ample and tight.
     Other,
@@ -51,7 +54,7 @@ impl Room {
         let needed = database_bytes(usage) + kept_bytes;
         if free_bytes >= 2 * needed + 256 * MIB {
             Self::Ample
-        } else if free_bytes + usage.transient_bytes < needed + LOG_BYTES {
+        } else if free_bytes + usage.transient_bytes < kept_bytes + MARGIN_BYTES - TOLERANCE_BYTES / 4 {
             Self::Tight
         } else {
             Self::Other
@@ -73,6 +76,8 @@ struct Disk {
     /// When the disk last had too little space for a snapshot, and when it last had more than a few MiB.
     last_full: Nanos,
     last_usable: Nanos,
+    /// When the disk was last near its margin.
+    last_low: Nanos,
 }
 
 /// The history of the machines' disks.
@@ -128,6 +133,9 @@ impl DiskSpace {
             _ if is_counted_on => "takes no entries, but its leader's decisions count on it",
             Room::Ample if is_known && (status.is_short || status.is_aside) => "does not return with an ample disk",
             Room::Tight if is_known && !status.is_short => "ignores a tight disk",
+            Room::Other if status.is_short && env.leader() == Some(member) && now > disk.last_low + REACTION_TIME => {
+                "is short although its margin is free"
+            }
             Room::Tight if is_spared && self.has_lasted(disk.since, now) && env.leader() == Some(member) => {
                 let is_trying = process.replica().last_handover().is_some();
                 if is_trying { return Ok(()) } else { "keeps the leadership with a tight disk" }
@@ -170,17 +178,20 @@ impl DiskSpace {
 
     fn observe_disk(&mut self, env: &Env, now: Nanos, member: usize, usage: DiskUsage) -> Disk {
         let (machine, room, free_bytes) = (&env.machines[member], Room::of(usage, 0), usage.free_bytes.unwrap_or(0));
-        let new = Disk { room, since: now, epoch: machine.epoch, last_full: now, last_usable: now };
+        let new = Disk { room, since: now, epoch: machine.epoch, last_full: now, last_usable: now, last_low: now };
         let disk = self.disks.entry(member).or_insert(new);
         let is_running = !machine.paused
             && machine.process.as_ref().is_some_and(|it| it.long_turn.is_none() && !it.replica().is_diverged());
         if disk.room != room || disk.epoch != machine.epoch || !is_running {
             *disk = new;
         }
-        if free_bytes < database_bytes(usage) / 2 + usage.unflushed_bytes + 2 * LOG_BYTES {
+        if free_bytes < database_bytes(usage) / 2 + usage.unflushed_bytes + MARGIN_BYTES / 2 + TOLERANCE_BYTES {
             disk.last_full = now;
         }
-        if free_bytes > LOG_BYTES / 4 {
+        if free_bytes < usage.unflushed_bytes + MARGIN_BYTES + TOLERANCE_BYTES {
+            disk.last_low = now;
+        }
+        if free_bytes + usage.transient_bytes > TOLERANCE_BYTES / 4 {
             disk.last_usable = now;
         }
         self.was_any_short |= room != Room::Ample;
@@ -192,7 +203,7 @@ impl DiskSpace {
 pub(crate) fn check_backup_limit(member: usize, usage: DiskUsage, kept_bytes: u64, is_canceled: bool) -> Verdict {
     let room = Room::of(usage, kept_bytes);
     let is_harmless = kept_bytes <= 16 * MIB || (room == Room::Ample && kept_bytes <= 256 * MIB);
-    let is_harmful = kept_bytes > LOG_BYTES && room == Room::Tight;
+    let is_harmful = kept_bytes > TOLERANCE_BYTES && room == Room::Tight;
     let verb = match is_canceled {
         true if is_harmless => "cancels",
         false if is_harmful => "continues",

@@ -10,7 +10,7 @@ use quorate_core::Instant;
 use quorate_core::rows::DiskUsage;
 
 use crate::backend::Defragmentation;
-use crate::space::{DISK_FACTOR, RESERVE_BYTES, has_much_garbage, is_short, stored_bytes, uncompressed_bytes};
+use crate::space::{DISK_FACTOR, has_much_garbage, is_nearly_short, is_tight, stored_bytes, uncompressed_bytes};
 
 /// The pause after a defragmentation that has failed or freed little. It doubles each time, up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_secs(60);
@@ -40,16 +40,20 @@ impl Usage {
     fn is_space_needed(self) -> bool {
         let stored = uncompressed_bytes(self.disk);
         let lead_bytes = if self.logical_bytes < stored / 3 * 2 { stored_bytes(self.disk) } else { 0 };
-        stored > self.logical_bytes && is_short(self.disk, RESERVE_BYTES + lead_bytes)
+        stored > self.logical_bytes && is_tight(self.disk, self.disk.margin_bytes / 2 + lead_bytes)
     }
 
     /// Whether a job promises more now than with the `earlier` usage, because more rows are deleted or more space is free.
+    /// Near the margin, the backend accepts smaller gains.
     fn promises_more_than(self, earlier: Self) -> bool {
         let garbage = |it: Self| uncompressed_bytes(it.disk).saturating_sub(it.logical_bytes);
         let room = |it: Self| it.disk.free_bytes.unwrap_or(0) + it.disk.transient_bytes + it.disk.table_bytes;
+        let usual_gain = uncompressed_bytes(self.disk) / 8;
+        let gain = if is_nearly_short(self.disk, 0) { usual_gain.min(self.disk.margin_bytes / 4) } else { usual_gain };
         has_much_garbage(earlier.logical_bytes, self.logical_bytes)
-            || garbage(self) > garbage(earlier) + uncompressed_bytes(self.disk) / 8
-            || room(self) > room(earlier) + RESERVE_BYTES
+            || garbage(self) > garbage(earlier) + gain
+            || (is_nearly_short(self.disk, 0) && !is_nearly_short(earlier.disk, 0))
+            || room(self) > room(earlier) + self.disk.margin_bytes / 2
     }
 }
 
@@ -112,8 +116,9 @@ impl Reclaim {
     pub(super) fn check(&mut self, usage: Usage) -> bool {
         self.is_check_due = false;
         // Writes or another program may fill the disk long before the next compaction.
-        let may_need_space =
-            usage.disk.free_bytes.is_some() && has_much_garbage(uncompressed_bytes(usage.disk), usage.logical_bytes);
+        let stored = uncompressed_bytes(usage.disk);
+        let has_garbage = has_much_garbage(stored, usage.logical_bytes) || usage.is_space_needed();
+        let may_need_space = usage.disk.free_bytes.is_some() && has_garbage;
         self.recheck = if may_need_space { Some(self.now + POLL_INTERVAL) } else { self.resume };
         match self.began_with.filter(|_| self.resume.is_some()) {
             Some(earlier) => usage.is_space_needed() && usage.promises_more_than(earlier),
@@ -143,6 +148,10 @@ mod tests {
     const MIB: u64 = 1 << 20;
     const UNKNOWN: DiskUsage = DiskUsage {
         free_bytes: None,
+        margin_bytes: 128 * MIB,
+        inodes: 0,
+        free_inodes: 0,
+        is_blocked: false,
         table_bytes: 0,
         transient_bytes: 0,
         unflushed_bytes: 0,
@@ -166,7 +175,7 @@ mod tests {
         reclaim.compacted();
         assert!(!starts(&mut reclaim, usage(900, 9000)));
         reclaim.advance(reclaim.deadline());
-        assert!(starts(&mut reclaim, usage(900, 4000)) && !is_short(usage(900, 4000).disk, 1500 * MIB));
+        assert!(starts(&mut reclaim, usage(900, 4000)) && !is_tight(usage(900, 4000).disk, 1500 * MIB));
 
         let _ = reclaim.track(Box::new(|| Err(BackendError::Failed("full".to_owned()))), usage(900, 500))();
         for (logical, free, is_due) in [(900, 500, false), (100, 500, true), (900, 1500, true)] {

@@ -13,7 +13,7 @@ use quorate_etcd::go::format_size;
 use quorate_member::budget::Cost;
 use quorate_member::lifecycle::Phase;
 use quorate_member::service::usage::{Query, SUMMARY};
-use quorate_member::space::{CHECK_INTERVAL, Monitor};
+use quorate_member::space::{CHECK_INTERVAL, Monitor, warning_bytes};
 use quorate_member::wal;
 use tracing::{info, warn};
 
@@ -39,9 +39,12 @@ impl Disks {
 pub(super) async fn monitor<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>, disks: Disks) {
     let (mut monitor, mut before) = (Monitor::default(), SpaceStatus::default());
     loop {
+        let usage = server.member.published().rows.disk_usage();
+        server.metrics.disk_margin.set(usage.margin_bytes.try_into().unwrap_or(i64::MAX));
+        server.metrics.disk_inodes.set(usage.inodes.try_into().unwrap_or(i64::MAX));
+        server.metrics.disk_free_inodes.set(usage.free_inodes.try_into().unwrap_or(i64::MAX));
         let (mut disk, mut directory) = {
             let published = server.member.published();
-            let usage = published.rows.disk_usage();
             server.metrics.table_bytes.set(usage.table_bytes.try_into().unwrap_or(i64::MAX));
             server.metrics.data_format.set(if usage.conversion.is_some() { 1 } else { 2 });
             let has_turn = usage.conversion.is_some() && server.member.has_turn();
@@ -54,7 +57,7 @@ pub(super) async fn monitor<S: Rows + Send + Sync + 'static>(server: Arc<Server<
         server.member.disk_measured(Measurement { small_write_bytes: SMALL_WRITE_BYTES, ..disk });
         let status = server.member.space_status();
         server.metrics.disk_free.set(status.free_bytes.try_into().unwrap_or(i64::MAX));
-        server.metrics.disk_needed.set(status.needed_bytes.try_into().unwrap_or(i64::MAX));
+        server.metrics.disk_needed.set(status.needed_bytes.max(warning_bytes(usage)).try_into().unwrap_or(i64::MAX));
         server.metrics.disk_short.set(status.is_short.into());
         let (is_commit_stalled, refuses_puts) = (server.member.is_commit_stalled(), status.refuses_growth);
         server.metrics.commit_stalled.set(is_commit_stalled.into());
@@ -64,7 +67,7 @@ pub(super) async fn monitor<S: Rows + Send + Sync + 'static>(server: Arc<Server<
             shortage.or_else(|| status.lacks_memory.then(|| describe_memory(server.memory.limits.index_bytes)));
         server.obstacles.send_replace(Obstacles { is_commit_stalled, refuses_puts, shortage });
         log_changes(std::mem::replace(&mut before, status), status, directory);
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        tokio::time::sleep(monitor.interval()).await;
     }
 }
 

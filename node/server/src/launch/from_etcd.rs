@@ -234,7 +234,7 @@ impl Joining {
             entries: Vec::new(),
             generation: Generation::first(own),
         };
-        match create_log_of(data_dir.wal()?, wal::Options::default(), &log) {
+        match create_log_of(data_dir.wal()?, data_dir.log_options(), &log) {
             Ok(()) => Ok(true),
             Err(WalError::Io(error)) => Err(BootError::Io(error).into()),
             Err(WalError::Damage(damage)) => Err(BootError::Damage(damage).into()),

@@ -56,7 +56,7 @@ pub(super) async fn recover(
         false => LaunchError::Boot(error),
     };
     let (boot, others) = configured(config, data_dir, connector).await?;
-    let mut options = options(config, boot, is_excluded)?;
+    let mut options = options(config, data_dir.log_options(), boot, is_excluded)?;
     let log_memory_bytes = Memory::of_process().scale(LOG_MEMORY_BYTES);
     let start =
         |options| boot::start_within(&mut &*data_dir, options, log_memory_bytes, config.archive.is_some(), &mut log);
@@ -259,15 +259,15 @@ fn random() -> io::Result<u64> {
     getrandom::u64().map_err(io::Error::other)
 }
 
-fn options(config: &MemberConfig, boot: BootOptions, is_excluded: bool) -> io::Result<StartOptions> {
+fn options(config: &MemberConfig, wal: wal::Options, boot: BootOptions, is_excluded: bool) -> io::Result<StartOptions> {
     Ok(StartOptions {
         applier: applier_config(config, boot.member, random()?),
-        replica: replica_config(config, random()?, random()?),
+        replica: replica_config(config, wal, random()?, random()?),
         boot,
         is_excluded,
         begins_with_majority: config.begins_with_majority,
         forces_new_cluster: config.forces_new_cluster,
-        wal: wal::Options::default(),
+        wal,
         now: Instant::default(),
     })
 }
@@ -290,7 +290,7 @@ fn applier_config(config: &MemberConfig, member: NodeId, seed: u64) -> applier::
     }
 }
 
-fn replica_config(config: &MemberConfig, seed: u64, boot_id: u64) -> replica::Config {
+fn replica_config(config: &MemberConfig, wal: wal::Options, seed: u64, boot_id: u64) -> replica::Config {
     replica::Config {
         raft: raft::Config {
             heartbeat: config.heartbeat,
@@ -301,7 +301,8 @@ fn replica_config(config: &MemberConfig, seed: u64, boot_id: u64) -> replica::Co
             // Heartbeats wait behind this many bytes. More would not be faster, because it is a stream's HTTP/2 window.
             inflight_bytes_max: 4 << 20,
             catchup_entries: config.catchup_entries,
-            catchup_bytes: 32 << 20,
+            // Segments are smaller on a small disk.
+            catchup_bytes: (2 * u64::from(wal.segment_bytes)).min(32 << 20),
             feature_level_max: FEATURE_LEVEL,
         },
         boot_id: Incarnation(boot_id),

@@ -66,8 +66,8 @@ impl Archive {
         self.reader = Some(Reader::new(FileDisk::new(&self.path)?, etcds)).into();
         let disk = FileDisk::new(&self.path)?.syncing(syncs);
         FileDisk::new(&self.inside)?;
-        let space = rustix::fs::statvfs(&self.path).ok().filter(|space| space.f_blocks > 0);
-        let share = space.map_or(BYTES_MAX, |space| space.f_bavail.saturating_mul(space.f_frsize) / FREE_SPACE_PARTS);
+        let space = quorate_storage::file_system::Capacity::of(&self.path);
+        let share = space.map_or(BYTES_MAX, |space| space.free_bytes / FREE_SPACE_PARTS);
         self.writer = Some(Writer::open(disk, share.min(BYTES_MAX))?).into();
         Ok(())
     }

@@ -168,6 +168,12 @@ metrics! {
     /// Free space on the disk of the data directory, including the member's temporary files, in bytes.
     disk_free: gauge("quorate_disk_free_bytes"),
     /// Free space below which the member is short of disk space, in bytes.
+    disk_margin: gauge("quorate_disk_margin_bytes"),
+    /// Limit on the number of files on the disk of the data directory, or 0 if there is none.
+    disk_inodes: gauge("quorate_disk_inodes"),
+    /// Number of files that can still be created on the disk of the data directory, if it has a limit.
+    disk_free_inodes: gauge("quorate_disk_free_inodes"),
+    /// Free space that the member needs to merge all its tables at once, or to receive a snapshot, in bytes.
     disk_needed: gauge("quorate_disk_needed_bytes"),
     /// Whether the member is short of disk space (1) or not (0).
     disk_short: gauge("quorate_disk_short"),

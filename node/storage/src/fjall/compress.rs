@@ -47,7 +47,7 @@ impl Cursor {
     /// Writes a flushed buffer to the copy, if there is one. Returns `false` if the generation is being closed.
     pub(super) fn update_copy(&mut self, shared: &Shared, frozen: &Frozen) -> Result<bool, BackendError> {
         let (Self::At(end), Some(copy)) = (&*self, shared.engine.keyspace(Format::Compressed)) else { return Ok(true) };
-        let result = ingest(shared, copy, frozen, Some(end)).map_err(failed);
+        let result = ingest(shared, copy, frozen, Some(end));
         if result != Ok(true) {
             *self = Self::Abandoned;
         }

@@ -2,6 +2,7 @@
 //!
 //! This is the only file that uses undocumented parts of fjall, and each use states its reason.
 
+use std::ops::Bound;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -12,7 +13,8 @@ use fjall::config::{
     BlockSizePolicy, BloomConstructionPolicy, CompressionPolicy, FilterPolicy, FilterPolicyEntry, PartitioningPolicy,
     PinningPolicy,
 };
-use fjall::{AbstractTree as _, CompressionType, Database, Keyspace, KeyspaceCreateOptions, Slice};
+use fjall::{AbstractTree as _, CompressionType, Database, Keyspace, KeyspaceCreateOptions, SeqNo, Slice};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::damage::failed;
 use super::folder::TableFiles;
@@ -124,10 +126,19 @@ impl Engine {
         self.is_compressed.store(true, Ordering::Release);
     }
 
-    /// Runs the next merge that the strategy of `rows` chooses, if any. A tree with several levels may need more steps.
+    /// Runs the next merge that fjall's strategy chooses, if any. A tree with several levels may need more steps.
     pub(super) fn merge_once(&self, rows: &Keyspace) -> fjall::Result<()> {
         // Undocumented. fjall's worker makes the same call, but cannot continue after an error.
-        Ok(rows.tree.compact(rows.config.compaction_strategy.clone(), self.watermark())?)
+        // The stored strategy is not used, because its tables may have been sized for another disk.
+        Ok(rows.tree.compact(strategy(self.options), self.watermark())?)
+    }
+
+    /// Merges all tables into the last level. Ingestions continue meanwhile.
+    pub(super) fn merge_all(&self, rows: &Keyspace) -> fjall::Result<()> {
+        const TABLE_BYTES_MIN: u64 = 1 << 20;
+        // Undocumented. No documented method starts a merge, and copying the rows to a new generation would need a
+        // log record to switch to it.
+        Ok(rows.tree.major_compact(self.options.memtable_bytes.max(TABLE_BYTES_MIN), self.watermark())?)
     }
 
     /// Returns the sequence number below which no snapshot needs a replaced row or table.
@@ -180,11 +191,66 @@ impl Engine {
     }
 }
 
-/// Merges all tables into the last level. Ingestions continue meanwhile.
-pub(super) fn merge_all(rows: &Keyspace) -> fjall::Result<()> {
-    // Undocumented. No documented method starts a merge, and copying the rows to a new generation would need a
-    // log record to switch to it.
-    rows.major_compact()
+/// A key and its value, or `None` for a tombstone.
+pub(super) type Row = (Slice, Option<Slice>);
+
+/// The size and the range of keys of a table.
+pub(super) struct TableSpan {
+    pub(super) id: u64,
+    pub(super) first: Slice,
+    pub(super) last: Slice,
+    pub(super) bytes: u64,
+}
+
+/// Describes each table of `rows`. Undocumented, and needed to predict the effect of [`drop_within`].
+pub(super) fn spans(rows: &Keyspace) -> Vec<TableSpan> {
+    let version = rows.tree.current_version();
+    Vec::from_iter(version.iter_tables().map(|table| TableSpan {
+        id: table.id(),
+        first: table.metadata.key_range.min().clone(),
+        last: table.metadata.key_range.max().clone(),
+        bytes: table.metadata.file_size,
+    }))
+}
+
+/// Reads the rows of a live table that no newer table replaces, without the tombstones that hide no value. Undocumented,
+/// and needed because a read does not report which table has answered it.
+pub(super) fn needed_rows(rows: &Keyspace, id: u64) -> fjall::Result<impl Iterator<Item = fjall::Result<Row>>> {
+    // This is the order in which a read searches the tables.
+    let tables = Vec::from_iter(rows.tree.current_version().iter_tables().cloned());
+    let at = tables.iter().position(|table| table.id() == id).expect("the caller excludes merges");
+    let (scan, mut previous) = (tables[at].scan()?, None);
+    let mut if_needed = move |(key, value): Row| -> fjall::Result<Option<Row>> {
+        // A table may have several versions of a key, of which the first is the newest.
+        if previous.replace(key.clone()).is_some_and(|previous| previous == key) {
+            return Ok(None);
+        }
+        let (hash, searched) = (xxh3_64(&key), if value.is_some() { &tables[..at] } else { &tables[..] });
+        for (other, table) in searched.iter().enumerate() {
+            if other != at
+                && table.metadata.key_range.contains_key(&key)
+                && let Some(found) = table.get(&key, SeqNo::MAX, hash)?
+                && (other < at || !found.key.is_tombstone())
+            {
+                return Ok((other > at).then_some((key, None)));
+            }
+        }
+        Ok(value.is_some().then_some((key, value)))
+    };
+    Ok(scan.filter_map(move |row| {
+        let row = row.map(|row| (row.key.user_key.clone(), (!row.key.is_tombstone()).then_some(row.value)));
+        row.map_err(fjall::Error::from).and_then(&mut if_needed).transpose()
+    }))
+}
+
+/// Drops the tables whose keys are all greater than `after` and at most `last`. Undocumented, like [`drop_all`].
+pub(super) fn drop_within(rows: &Keyspace, after: Option<&[u8]>, last: &[u8]) -> fjall::Result<()> {
+    Ok(rows.tree.drop_range::<&[u8], _>((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Included(last)))?)
+}
+
+/// Returns the number of runs in level 0. Undocumented, and needed because the manifest cannot store more than 255.
+pub(super) fn level_0_runs(rows: &Keyspace) -> usize {
+    rows.tree.l0_run_count()
 }
 
 /// Drops all tables. Open snapshots can still read them.
@@ -199,7 +265,7 @@ pub(super) fn next_table(rows: &Keyspace) -> u64 {
     rows.tree.next_table_id()
 }
 
-/// Returns the number of the manifest in fjall's memory. Undocumented, and needed to confirm that a failed merge changed nothing.
+/// Returns the number of the manifest in fjall's memory. Undocumented, and needed to confirm that a failed write changed nothing.
 pub(super) fn manifest_number(rows: &Keyspace) -> u64 {
     rows.tree.current_version().id()
 }
@@ -230,9 +296,12 @@ pub(super) fn tombstone_keys(rows: &Keyspace, id: (u64, u64)) -> Option<impl Ite
     Some(scan.map_while(Result::ok).filter(|row| row.key.is_tombstone()).map(|row| row.key.user_key))
 }
 
+fn strategy(options: Options) -> Arc<Leveled> {
+    Arc::new(Leveled::default().with_l0_threshold(LEVEL_0_TABLES).with_table_target_size(options.memtable_bytes))
+}
+
 /// fjall stores these options when it creates the keyspace, and ignores them when it opens an existing one.
 fn keyspace_options(format: Format, options: Options) -> KeyspaceCreateOptions {
-    let merges = Leveled::default().with_l0_threshold(LEVEL_0_TABLES).with_table_target_size(options.memtable_bytes);
     // A read checks every run of level 0, and ingestions use the entry of level 1. The last level needs no filters,
     // because the store rarely reads a row that does not exist.
     let mut filters = [FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(10.0)); 7];
@@ -245,7 +314,7 @@ fn keyspace_options(format: Format, options: Options) -> KeyspaceCreateOptions {
     };
     KeyspaceCreateOptions::default()
         .manual_journal_persist(true)
-        .compaction_strategy(Arc::new(merges))
+        .compaction_strategy(strategy(options))
         .data_block_size_policy(BlockSizePolicy::all(block_bytes))
         .data_block_compression_policy(CompressionPolicy::all(compression))
         .filter_policy(FilterPolicy::new(filters))

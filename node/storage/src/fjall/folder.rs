@@ -5,11 +5,13 @@ use std::fs::{self, DirEntry, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use quorate_system::fd_limits;
 
 use super::format::Format;
 use crate::file_disk::{free_in_background, sync_dir};
+use crate::file_system::{free_bytes, unlinks_open_files};
 
 /// The directory in a generation that receives files which fjall would refuse.
 const STRAY: &str = "stray";
@@ -52,6 +54,13 @@ impl TableFiles {
         self.path(id).metadata().map_or(0, |file| file.len())
     }
 
+    /// Deletes an unfinished table. The next start removes it if that fails.
+    pub(super) fn discard(&self, id: u64) {
+        // fjall may still have the file open, so truncate it.
+        let _ = File::options().write(true).truncate(true).open(self.path(id));
+        let _ = fs::remove_file(self.path(id));
+    }
+
     pub(super) fn total_bytes(&self) -> u64 {
         self.list().into_iter().map(|id| self.bytes(id)).sum()
     }
@@ -73,13 +82,15 @@ pub(super) struct HeldTables {
     files: [TableFiles; 2],
     /// The open files, by their index in `files` and their ID.
     held: BTreeMap<(usize, u64), File>,
+    held_max: usize,
 }
 
 impl HeldTables {
     /// Holds the tables of both formats in the generation at `path`.
     pub(super) fn new(path: &Path) -> Self {
         let files = Format::ALL.map(|format| TableFiles::of(&format.keyspace(path)));
-        let mut tables = Self { files, held: BTreeMap::new() };
+        let held_max = if unlinks_open_files(path) { fd_limits::budget().removed_tables } else { 0 };
+        let mut tables = Self { files, held: BTreeMap::new(), held_max };
         tables.update(tables.files.iter().map(TableFiles::total_bytes).sum());
         tables
     }
@@ -104,7 +115,7 @@ impl HeldTables {
         let deleted: Vec<_> = self.held.keys().filter(|id| !listed.contains(id)).copied().collect();
         free_in_background(deleted.iter().filter_map(|id| self.held.remove(id)).collect());
         for id in listed {
-            if self.held.len() < fd_limits::budget().removed_tables
+            if self.held.len() < self.held_max
                 && !self.held.contains_key(&id)
                 && let Ok(file) = File::options().write(true).open(self.files[id.0].path(id.1))
             {
@@ -122,17 +133,21 @@ impl Drop for HeldTables {
 
 /// Removes a generation that nobody reads, now or after a power loss.
 pub(super) fn remove(path: &Path) -> io::Result<()> {
-    let _tables = HeldTables::new(path);
-    match fs::remove_dir_all(path) {
-        // Its last reader may have removed it meanwhile.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result,
+    const PAUSE_MAX: Duration = Duration::from_secs(1);
+    let (_tables, mut pause) = (HeldTables::new(path), Duration::from_millis(10));
+    loop {
+        let Err(error) = fs::remove_dir_all(path) else { return Ok(()) };
+        match error.kind() {
+            // Its last reader may have removed it meanwhile.
+            io::ErrorKind::NotFound => return Ok(()),
+            // A network file system may not know yet that a file has been closed.
+            io::ErrorKind::DirectoryNotEmpty | io::ErrorKind::ResourceBusy if pause < PAUSE_MAX => {
+                std::thread::sleep(pause)
+            }
+            _ => return Err(error),
+        }
+        pause *= 2;
     }
-}
-
-/// Returns the free space on the file system of `path`, unless that file system reports no size, as some FUSE ones do.
-pub(crate) fn free_bytes(path: &Path) -> Option<u64> {
-    rustix::fs::statvfs(path).ok().filter(|disk| disk.f_blocks > 0).map(|disk| disk.f_bavail * disk.f_frsize)
 }
 
 /// Returns a suffix for an error message if the file system of `path` is nearly full.

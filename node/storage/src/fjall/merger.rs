@@ -1,10 +1,9 @@
-//! Runs fjall's merges, and cleans up after one that found the disk full.
+//! Runs fjall's merges, and postpones those for which the disk has no room.
 //!
 //! fjall's own worker makes the database unusable after any failed write. No check of the free space can prevent that,
 //! because another program can fill the disk at any moment.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
 use std::time::Duration;
 
 use fjall::Keyspace;
@@ -12,39 +11,78 @@ use fjall::Keyspace;
 use super::damage::failed;
 use super::folder::TableFiles;
 use super::format::Format;
+use super::pieces::{self, Selection};
 use super::scrub::Manifest;
 use super::shared::Shared;
-use super::{BackendError, engine, pacing};
+use super::workers::release;
+use super::{BackendError, defragment, engine, pacing};
 
 /// The pause after a merge that ran out of space. It doubles with each further one.
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
-const BACKOFF_MAX: Duration = Duration::from_secs(30);
+const BACKOFF_MAX: Duration = Duration::from_secs(300);
+/// While merges are postponed, small tables are combined in pieces once level 0 has gained twice this many runs.
+const RUNS_STEP: usize = 16;
+/// The tables of a store with more pieces than this are not combined, because each piece becomes a run of level 0.
+const PIECES_MAX: usize = 64;
 
 /// Runs one step of fjall's merge strategy at the start, and one per request, until the generation stops.
 pub(super) fn run(shared: &Shared) -> Result<(), BackendError> {
     let mut backoff = BACKOFF_MIN;
     loop {
         shared.progress.change(|state| state.is_merge_wanted = false);
-        let is_running = match merge_each(shared) {
-            Err(error) if error.is_out_of_space() => {
-                if shared.progress.state().unwanted.is_none() {
-                    tracing::warn!(retry_in = ?backoff, "canceled a merge of tables because the disk has no space left");
-                }
-                let pause = backoff;
-                backoff = (2 * backoff).min(BACKOFF_MAX);
-                shared.progress.wait_for(pause, |_| false)
-            }
-            result => {
-                result?;
-                backoff = BACKOFF_MIN;
-                quorate_system::heap::collect();
-                shared.progress.wait_for(Duration::MAX, |state| state.is_merge_wanted)
-            }
+        if shared.progress.state().is_release_urgent() {
+            release(shared)?;
+        }
+        let is_postponed = lacked_space(merge_each(shared))?;
+        shared.progress.change(|state| state.is_merge_postponed = is_postponed);
+        quorate_system::heap::collect();
+        if is_postponed && shared.progress.state().unwanted.is_none() {
+            tracing::warn!(retry_in = ?backoff, "postponed a merge of tables because the disk has no room for it");
+        }
+        let is_running = if is_postponed || shared.progress.state().is_flush_blocked {
+            lacked_space(make_room_for_flushes(shared))?;
+            let pause = backoff;
+            backoff = (2 * backoff).min(BACKOFF_MAX);
+            wait_for_change(shared, pause)?
+        } else {
+            backoff = BACKOFF_MIN;
+            shared.progress.wait_for(Duration::MAX, |state| state.is_merge_wanted || state.is_flush_blocked)
         };
         if !is_running {
             return Ok(());
         }
     }
+}
+
+/// Returns whether `result` is a lack of disk space. Other errors are passed on.
+pub(super) fn lacked_space(result: Result<(), BackendError>) -> Result<bool, BackendError> {
+    result.map(|()| false).or_else(|error| if error.is_out_of_space() { Ok(true) } else { Err(error) })
+}
+
+/// Frees disk space or runs of level 0, if flushes need them. The applier cannot ask for that while it waits for a flush.
+fn make_room_for_flushes(shared: &Shared) -> Result<(), BackendError> {
+    let runs = || shared.progress.state().level_0_runs;
+    let pieces = usize::try_from(shared.disk_bytes() / pieces::piece_bytes(shared).max(1)).unwrap_or(usize::MAX);
+    if pieces <= PIECES_MAX {
+        let runs_min = RUNS_STEP + pieces + pieces / 2;
+        if runs() > runs_min + 2 * RUNS_STEP {
+            pieces::sweep(shared, Selection::All, || runs() <= runs_min)?;
+        }
+    }
+    if shared.progress.state().is_blocked() { defragment::tables(shared, u64::MAX) } else { Ok(()) }
+}
+
+/// Waits for `pause`, or until the free space or level 0 has changed much. Returns `false` if the generation has stopped.
+fn wait_for_change(shared: &Shared, pause: Duration) -> Result<bool, BackendError> {
+    shared.measure()?;
+    let free = || shared.usage().free_bytes.unwrap_or(0);
+    let enough = free().saturating_add(free() / 4 + shared.usage().margin_bytes / 4);
+    let state = shared.progress.state();
+    let (runs, was_blocked) = (state.level_0_runs..state.level_0_runs + RUNS_STEP, state.is_blocked());
+    drop(state);
+    Ok(shared.progress.wait_for(pause, |state| {
+        free() > enough || !runs.contains(&state.level_0_runs) || state.is_blocked() != was_blocked
+    }))
 }
 
 /// Runs one step in the keyspace that has the rows, and one in the copy of a running conversion.
@@ -53,19 +91,20 @@ fn merge_each(shared: &Shared) -> Result<(), BackendError> {
         let Some(rows) = shared.engine.keyspace(format) else { continue };
         attempt(shared, rows, |rows| {
             let is_copy = format == Format::Compressed && shared.progress.state().unwanted != Some(format);
-            if is_copy || format == shared.engine.format() { shared.engine.merge_once(rows) } else { Ok(()) }
+            let is_wanted = (is_copy || format == shared.engine.format()) && !shared.progress.state().is_defragmenting;
+            if is_wanted { shared.engine.merge_once(rows) } else { Ok(()) }
         })?;
     }
     Ok(())
 }
 
-/// Runs `merge` as the only merge. After an [out-of-space error](BackendError::is_out_of_space), the tables are unchanged
-/// and the merge's files are deleted. Any other error is fatal.
-pub(super) fn attempt(
+/// Runs `merge` as the only merge. After an [out-of-space error](BackendError::is_out_of_space), the rows are unchanged
+/// and the merge's unfinished files are deleted. Any other error is fatal.
+pub(super) fn attempt<T>(
     shared: &Shared,
     rows: &Keyspace,
-    merge: impl FnOnce(&Keyspace) -> fjall::Result<()>,
-) -> Result<(), BackendError> {
+    merge: impl FnOnce(&Keyspace) -> fjall::Result<T>,
+) -> Result<T, BackendError> {
     let _only = shared.merge.lock().expect("no holder panics");
     let first_table = engine::next_table(rows);
     let result = merge(rows).map_err(failed);
@@ -80,15 +119,21 @@ pub(super) fn attempt(
 fn delete_unlisted(shared: &Shared, rows: &Keyspace, first: u64) -> Result<(), BackendError> {
     // The tables of a running flush are not in the manifest yet.
     let _no_flush = shared.ingestion.lock().expect("no holder panics");
-    let manifest = Manifest::read(rows.path())?;
-    if manifest.number != engine::manifest_number(rows) {
-        return Err(BackendError::Failed("backend: the manifest of a merge could not be synced".to_owned()));
-    }
+    let manifest = manifest_after_failure(rows)?;
     let (files, listed) = (TableFiles::of(rows.path()), manifest.tables().collect::<BTreeSet<u64>>());
     // An empty file may belong to `Engine::note_closed_snapshots`.
     for &id in files.list().range(first..).filter(|id| !listed.contains(id) && files.bytes(**id) > 0) {
-        // fjall may still have the file open, so truncate it. The next start removes any leftovers.
-        let _ = File::create(files.path(id)).and_then(|_| fs::remove_file(files.path(id)));
+        files.discard(id);
     }
     Ok(())
+}
+
+/// Reads the manifest after a failed flush or merge. Fails if only the last sync has failed, so that the disk has a manifest
+/// that fjall does not know. A second attempt would overwrite that manifest in place, which a crash could interrupt.
+pub(super) fn manifest_after_failure(rows: &Keyspace) -> Result<Manifest, BackendError> {
+    let manifest = Manifest::read(rows.path())?;
+    if manifest.number > engine::manifest_number(rows) {
+        return Err(BackendError::Failed("backend: a new manifest could not be synced".to_owned()));
+    }
+    Ok(manifest)
 }

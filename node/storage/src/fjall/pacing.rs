@@ -1,5 +1,5 @@
 //! Slows flushes and merges down while clients are writing, and stops them when the generation is closed. A merge
-//! also waits while the disk is nearly full.
+//! also stops before it fills the disk.
 //!
 //! fjall has no options for this. It does call a *compaction filter* for each row that it merges, so we install a
 //! filter that keeps every row and only pauses.
@@ -20,12 +20,15 @@ use super::progress::{Progress, State};
 
 /// Tables are synced in pieces of this many bytes, so that a sync of the log waits for one piece and not a whole table.
 const PIECE_BYTES: usize = 2 << 20;
+/// A merge checks the free space after this many bytes.
+const UNCHECKED_BYTES_MAX: usize = 256 << 10;
 /// The longest pause between two pieces.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// A merge waits while less disk space than this is free, so that flushes and the log can continue.
-const FREE_BYTES_MIN: u64 = 32 << 20;
-/// A merge waits for disk space at most this long in total, because it also blocks the merges that could free some.
-const POSTPONEMENT_MAX: Duration = Duration::from_secs(60);
+
+/// Returns the part of `free_bytes` that a merge leaves free, so that flushes and the log can continue.
+pub(super) fn spared_bytes(free_bytes: u64) -> u64 {
+    (free_bytes / 4).min(64 << 20)
+}
 
 /// The generation is being closed.
 pub(super) struct Closing;
@@ -84,7 +87,8 @@ impl Factory for Merges {
         }
         self.progress.change(|state| state.is_merging = true);
         let pacer = Pacer::new(&self.progress, self.files.clone());
-        Box::new(Merge { pacer, format: self.format, postponed: Duration::ZERO })
+        let spared_bytes = self.progress.free_bytes(&self.files).map_or(0, spared_bytes);
+        Box::new(Merge { pacer, format: self.format, spared_bytes })
     }
 }
 
@@ -106,41 +110,15 @@ pub(super) fn resume_logging() {
 struct Merge {
     pacer: Pacer,
     format: Format,
-    /// The time that this merge has waited for disk space.
-    postponed: Duration,
+    spared_bytes: u64,
 }
 
 impl Merge {
-    /// Whether this merge rewrites tables that are waiting to be deleted, or would wait for the space that they take.
-    fn is_unwanted(&self) -> bool {
-        let unwanted = self.pacer.progress.state().unwanted;
-        unwanted
-            .is_some_and(|format| format == self.format || self.free_bytes().is_some_and(|free| free < FREE_BYTES_MIN))
-    }
-
-    fn free_bytes(&self) -> Option<u64> {
-        #[cfg(test)]
-        if let Some(bytes) = self.pacer.progress.state().free_bytes {
-            return Some(bytes);
-        }
-        self.pacer.files.free_bytes()
-    }
-
-    /// Waits while the disk is nearly full. Meanwhile the member ends old readers, and deletes replaced tables.
-    fn wait_for_space(&mut self) {
-        while self.postponed < POSTPONEMENT_MAX
-            && !self.is_unwanted()
-            && let Some(free_bytes) = self.free_bytes().filter(|free| *free < FREE_BYTES_MIN)
-        {
-            if self.postponed.is_zero() {
-                tracing::warn!(free_bytes, "postponed a merge of tables because the disk is nearly full");
-                self.pacer.progress.change(|state| state.is_release_wanted = true);
-            }
-            self.postponed += PAUSE_MAX;
-            if !self.pacer.progress.wait_for(PAUSE_MAX, |_| false) {
-                return;
-            }
-        }
+    /// Whether this merge rewrites tables that are waiting to be deleted, or has used up its disk space.
+    fn must_stop(&self) -> bool {
+        let Pacer { progress, files, .. } = &self.pacer;
+        progress.free_bytes(files).is_some_and(|free| free < self.spared_bytes)
+            || progress.state().unwanted == Some(self.format)
     }
 }
 
@@ -160,11 +138,8 @@ impl CompactionFilter for Merge {
         }
         let bytes = item.key().len() + item.value()?.len();
         let paced = self.pacer.row(bytes, State::merge_rest);
-        if self.pacer.bytes == 0 {
-            self.wait_for_space();
-            if self.is_unwanted() {
-                return Err(cancel(io::ErrorKind::StorageFull.into()).into());
-            }
+        if self.pacer.bytes % UNCHECKED_BYTES_MAX < bytes && self.must_stop() {
+            return Err(cancel(io::ErrorKind::StorageFull.into()).into());
         }
         if paced.is_err() {
             return Err(cancel(io::Error::other("the backend is closing")).into());
@@ -175,8 +150,6 @@ impl CompactionFilter for Merge {
 
 impl Drop for Merge {
     fn drop(&mut self) {
-        self.pacer.progress.change(|state| {
-            (state.is_merging, state.is_release_wanted, state.has_replaced_tables) = (false, false, true);
-        });
+        self.pacer.progress.change(|state| (state.is_merging, state.has_replaced_tables) = (false, true));
     }
 }

@@ -4,6 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use super::folder::TableFiles;
+
 /// Flushes wait for a running merge while level 0 has this many runs, because every read must check each run.
 const RUNS_WHILE_MERGING_MAX: usize = 128;
 /// Flushes slow down during a merge, and the merge no longer pauses, once level 0 has more runs than this.
@@ -12,7 +14,9 @@ const RUNS_BEHIND: usize = 32;
 /// write buffers raises the limit to [`RUNS_WITH_BACKLOG_MAX`].
 const RUNS_MAX: usize = 200;
 /// Flushes always wait while level 0 has this many runs, because fjall's manifest cannot store more than 255.
-const RUNS_WITH_BACKLOG_MAX: usize = 250;
+pub(super) const RUNS_WITH_BACKLOG_MAX: usize = 250;
+/// The store must stop growing if level 0 has this many runs and cannot be merged. The remaining runs are for deletes.
+const RUNS_BLOCKED: usize = 160;
 
 #[derive(Default)]
 pub(super) struct Progress {
@@ -46,8 +50,10 @@ pub(super) struct State {
     pub(super) is_disk_tight: bool,
     /// Whether a merge has replaced tables that may still be on disk.
     pub(super) has_replaced_tables: bool,
-    /// Whether the running merge needs the space of those tables.
-    pub(super) is_release_wanted: bool,
+    /// Whether the latest merge did not fit on the disk.
+    pub(super) is_merge_postponed: bool,
+    /// Whether a flush has been waiting for disk space for a while.
+    pub(super) is_flush_blocked: bool,
     /// Whether merges pause at their next row.
     #[cfg(test)]
     pub(super) are_merges_held: bool,
@@ -60,11 +66,24 @@ pub(super) struct State {
     /// The free disk space to report instead of the real one.
     #[cfg(test)]
     pub(super) free_bytes: Option<u64>,
+    /// The size of a disk that holds only the tables, to report instead of the real one.
+    #[cfg(test)]
+    pub(super) disk_bytes: Option<u64>,
 }
 
 impl State {
     pub(super) fn is_stopped(&self) -> bool {
         self.is_closing || self.failure.is_some()
+    }
+
+    /// Whether a lack of disk space stops flushes, or soon will.
+    pub(super) fn is_blocked(&self) -> bool {
+        self.is_flush_blocked || (self.is_merge_postponed && self.level_0_runs >= RUNS_BLOCKED)
+    }
+
+    /// Whether replaced tables take space that the next flush or merge may need.
+    pub(super) fn is_release_urgent(&self) -> bool {
+        self.is_disk_tight && self.has_replaced_tables
     }
 
     /// Whether commits will soon have to wait for flushes or merges.
@@ -136,6 +155,19 @@ impl Progress {
         let is_waiting = |state: &mut State| !state.is_stopped() && !is_ready(state);
         let (state, _) = self.changed.wait_timeout_while(self.state(), timeout, is_waiting).expect("no holder panics");
         !state.is_stopped()
+    }
+
+    /// Returns the free space on the file system of `files`, if it is known.
+    #[cfg_attr(not(test), expect(clippy::unused_self, reason = "tests replace the disk"))]
+    pub(super) fn free_bytes(&self, files: &TableFiles) -> Option<u64> {
+        #[cfg(test)]
+        {
+            let State { free_bytes, disk_bytes, .. } = *self.state();
+            if let Some(bytes) = free_bytes.or(disk_bytes.map(|bytes| bytes.saturating_sub(files.total_bytes()))) {
+                return Some(bytes);
+            }
+        }
+        files.free_bytes()
     }
 
     /// Returns the number of batches that were committed.

@@ -11,6 +11,7 @@ use quorate_core::LogIndex;
 use quorate_core::rows::{Conversion, DiskUsage, RowWrite};
 use quorate_core::store::Tombstones;
 use quorate_member::backend::must_wait_for_flush;
+use quorate_member::space::margin_bytes;
 use quorate_system::fd_limits;
 
 use super::buffer::Buffer;
@@ -19,13 +20,14 @@ use super::compress::Cursor;
 use super::damage::{self, failed};
 use super::deleted::DeletedRows;
 use super::engine::{Engine, LEVEL_0_TABLES};
-use super::folder::{Folder, TableFiles, free_bytes, free_space};
+use super::folder::{Folder, TableFiles, free_space};
 use super::format::Format;
 use super::progress::Progress;
 use super::sizes::{TableSizes, Totals, other_generations_bytes};
 use super::stored::Stored;
 use super::view::{Frozen, View};
 use super::{BackendError, Options, scrub};
+use crate::file_system::Capacity;
 
 /// A store is *growing* if fewer than one in this many of its writes since it was opened were deletes. It then gets write
 /// buffers of the maximum size, which need the fewest merges. Otherwise the buffers are sized so that a full level 0 is
@@ -196,12 +198,26 @@ impl Shared {
         writer.buffer.bytes() >= enough.clamp(self.buffer_bytes_max / BUFFER_PART_MIN, self.buffer_bytes_max)
     }
 
-    /// Queues the write buffer for flushing. Waits if flushes lag behind commits.
-    pub(super) fn freeze(&self) -> Result<(), BackendError> {
-        self.progress.wait_for(Duration::MAX, |state| !must_wait_for_flush(state.frozen - state.flushed));
-        self.check()?;
-        self.freeze_now();
-        Ok(())
+    /// Waits while flushes lag behind commits. It returns early if they may need the space of tables that an older state keeps,
+    /// because the applier releases its states only at the end of its turn. The write buffer can thus grow to twice its size.
+    pub(super) fn wait_for_flushes(&self) -> Result<(), BackendError> {
+        let may_grow = self.writer().buffer.bytes() / 2 < self.buffer_bytes_max;
+        self.progress.wait_for(Duration::MAX, |state| {
+            let needs_space = state.is_release_urgent() && (state.is_flush_blocked || state.is_defragmenting);
+            !must_wait_for_flush(state.frozen - state.flushed) || (may_grow && needs_space && self.has_old_readers())
+        });
+        self.check()
+    }
+
+    /// Queues the write buffer for flushing and returns `true`, unless flushes lag behind commits.
+    pub(super) fn try_freeze(&self) -> bool {
+        let state = self.progress.state();
+        let may_freeze = !must_wait_for_flush(state.frozen - state.flushed);
+        drop(state);
+        if may_freeze {
+            self.freeze_now();
+        }
+        may_freeze
     }
 
     /// Queues the write buffer for flushing, however many are queued already.
@@ -298,13 +314,29 @@ impl Shared {
             (number, level_0_runs) = (number + manifest.number, level_0_runs.max(manifest.level_0_runs()));
         }
         let (table_bytes, saved_bytes) = (live_bytes[in_use as usize], sizes[in_use as usize].saved_bytes());
-        let free_bytes = self.free_bytes();
+        let (free_bytes, disk) = (self.free_bytes(), Capacity::of(&self.folder.path));
+        let (disk_bytes, inodes, free_inodes) =
+            disk.map_or((u64::MAX, 0, 0), |it| (it.bytes, it.inodes, it.free_inodes));
+        #[cfg(test)]
+        let disk_bytes = self.progress.state().disk_bytes.unwrap_or(disk_bytes);
+        let (margin_bytes, is_blocked) = (margin_bytes(disk_bytes), self.progress.state().is_blocked());
         let mut usage = self.usage.lock().expect("no holder panics");
         let conversion = (in_use == Format::Plain).then(|| Conversion {
             table_bytes: live_bytes[Format::Compressed as usize],
             ..usage.conversion.unwrap_or_default()
         });
-        *usage = DiskUsage { free_bytes, table_bytes, transient_bytes, saved_bytes, conversion, ..*usage };
+        *usage = DiskUsage {
+            free_bytes,
+            margin_bytes,
+            inodes,
+            free_inodes,
+            is_blocked,
+            table_bytes,
+            transient_bytes,
+            saved_bytes,
+            conversion,
+            ..*usage
+        };
         drop(usage);
         let ample_bytes = self.buffer_bytes_max.saturating_mul(SPARE_BUFFERS).saturating_add(2 * table_bytes);
         self.progress.change(|state| {
@@ -363,11 +395,7 @@ impl Shared {
 
     /// Returns the free space on the generation's file system, if it is known.
     pub(super) fn free_bytes(&self) -> Option<u64> {
-        #[cfg(test)]
-        if let Some(bytes) = self.progress.state().free_bytes {
-            return Some(bytes);
-        }
-        free_bytes(&self.folder.path)
+        self.progress.free_bytes(&TableFiles::of(self.engine.rows().path()))
     }
 
     /// Returns the last batch that is in synced tables.

@@ -1,8 +1,9 @@
-//! Measures the table files that fjall's own statistics omit.
+//! Measures the table files that fjall's own statistics omit, and estimates the size of future ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use super::engine::COMPRESSED_BLOCK_BYTES;
 use super::folder::TableFiles;
 use super::format::Format;
 use super::scrub;
@@ -47,6 +48,39 @@ impl TableSizes {
     /// Returns the size of the files that are unfinished or have been replaced.
     pub(super) fn transient_bytes(&self, files: &TableFiles) -> u64 {
         files.list().into_iter().filter(|id| !self.0.contains_key(id)).map(|id| files.bytes(id)).sum()
+    }
+}
+
+/// Estimates the size of the tables for some rows. The average of the existing tables would mislead, because their deleted
+/// rows may compress differently.
+pub(super) struct Estimate {
+    format: Format,
+    bytes: u64,
+    block: Vec<u8>,
+}
+
+impl Estimate {
+    /// The bytes that a table needs for a row, besides its key and value.
+    const ROW_OVERHEAD_BYTES: u64 = 6;
+
+    pub(super) fn new(format: Format) -> Self {
+        Self { format, bytes: 0, block: Vec::new() }
+    }
+
+    pub(super) fn add(&mut self, key: &[u8], value: &[u8]) {
+        self.bytes += (key.len() + value.len()) as u64 + Self::ROW_OVERHEAD_BYTES;
+        if self.format == Format::Compressed {
+            self.block.extend_from_slice(key);
+            self.block.extend_from_slice(value);
+            if self.block.len() >= COMPRESSED_BLOCK_BYTES as usize {
+                self.bytes = self.bytes - self.block.len() as u64 + lz4_flex::block::compress(&self.block).len() as u64;
+                self.block.clear();
+            }
+        }
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
     }
 }
 

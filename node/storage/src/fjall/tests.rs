@@ -15,6 +15,7 @@ mod compression;
 mod cost;
 mod crash;
 mod faults;
+mod pieces;
 mod space;
 mod tombstones;
 

@@ -6,6 +6,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use fjall::Keyspace;
+use quorate_core::Blob;
 use quorate_system::heap;
 
 use super::damage::failed;
@@ -15,16 +16,18 @@ use super::pacing::Pacer;
 use super::progress::State;
 use super::shared::Shared;
 use super::shrink::Shrinker;
+use super::sizes::Estimate;
 use super::view::Frozen;
-use super::{BackendError, compress, deleted, merger};
+use super::{BackendError, compress, defragment, deleted, engine, merger, pieces};
 
 /// The interval of the upkeep while the tables are changing, and while they are not.
 const BUSY_INTERVAL: Duration = Duration::from_millis(20);
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval at which a postponed flush checks the free space. It doubles with each failed attempt.
 const SPACE_INTERVAL: Duration = Duration::from_millis(100);
-/// A flush fails for good after this many retries on a disk that had seemed to have room.
-const FLUSH_RETRIES_MAX: u32 = 6;
+const SPACE_INTERVAL_MAX: Duration = Duration::from_secs(3);
+/// The member is short of space once a flush has been postponed for this long. A merge may cause a shorter wait.
+const BLOCKED_AFTER: Duration = Duration::from_secs(2);
 /// The longest wait for readers of replaced tables. After it, the upkeep deletes the tables later.
 const READERS_TIMEOUT: Duration = Duration::from_millis(100);
 
@@ -63,6 +66,7 @@ impl Drop for Workers {
 
 /// Flushes the frozen buffers, oldest first, and freezes the write buffer when a requested flush is due.
 fn flush(shared: &Shared) -> Result<(), BackendError> {
+    let mut tried_tombstones = 0;
     loop {
         heap::collect_if_due();
         let due = shared.progress.state().flush_due;
@@ -72,6 +76,7 @@ fn flush(shared: &Shared) -> Result<(), BackendError> {
         }
         let oldest = shared.latest().frozen.last().cloned();
         if let Some(frozen) = oldest {
+            defragment::before_flush(shared, frozen.buffer.bytes(), &mut tried_tombstones)?;
             let delay = shared.progress.state().flush_delay();
             shared.progress.wait_for(delay, |state| state.flush_delay().is_zero());
             // `frozen` is counted only after it is published.
@@ -79,6 +84,7 @@ fn flush(shared: &Shared) -> Result<(), BackendError> {
             if !shared.progress.wait_for(Duration::MAX, is_ready) || !ingest_when_it_fits(shared, &frozen)? {
                 return Ok(());
             }
+            shared.progress.change(|state| state.is_flush_blocked = false);
             shared.measure()?;
             shared.finish_flush(&frozen);
         } else if shared.progress.state().flush_due.is_some_and(|due| due <= Instant::now()) {
@@ -87,26 +93,38 @@ fn flush(shared: &Shared) -> Result<(), BackendError> {
     }
 }
 
-/// Calls [`ingest`] once the disk has room, and again if it fills meanwhile. A failed ingestion changes no row, and the next
-/// one writes new files. fjall removes the unfinished ones at the next start.
+/// Calls [`ingest`] once the disk has room, and again if it fills meanwhile, or has no inodes or quota left.
 fn ingest_when_it_fits(shared: &Shared, frozen: &Frozen) -> Result<bool, BackendError> {
-    let (mut failures, mut is_logged) = (0, false);
+    let (mut bytes, mut pause, mut postponed) = (frozen.buffer.bytes(), SPACE_INTERVAL, None);
+    if !shared.has_room_for(bytes) {
+        // Tombstones in particular take much less space in a table than in memory.
+        let mut estimate = Estimate::new(shared.engine.format());
+        let add = |key: &[u8], value: Option<Blob>| {
+            estimate.add(key, value.as_deref().unwrap_or_default());
+            Ok(true)
+        };
+        each_row(frozen, None, add).map_err(failed)?;
+        bytes = bytes.min(estimate.bytes());
+    }
     loop {
-        if shared.has_room_for(frozen.buffer.bytes()) {
+        if shared.has_room_for(bytes) {
             let mut cursor = shared.ingestion.lock().expect("no holder panics");
             if shared.progress.state().is_stopped() {
                 return Ok(false);
             }
-            match ingest(shared, shared.engine.rows(), frozen, None).map_err(failed) {
+            match ingest(shared, shared.engine.rows(), frozen, None) {
                 Ok(true) => return cursor.update_copy(shared, frozen),
-                Err(error) if error.is_out_of_space() && failures < FLUSH_RETRIES_MAX => failures += 1,
+                Err(error) if error.is_out_of_space() => pause = SPACE_INTERVAL_MAX.min(2 * pause),
                 result => return result,
             }
         }
-        if !std::mem::replace(&mut is_logged, true) {
+        if postponed.is_none() {
             tracing::warn!("postponed a flush of the write buffer because the disk has no space left");
         }
-        if !shared.progress.wait_for(SPACE_INTERVAL * (1 << failures), |_| false) {
+        if postponed.get_or_insert_with(Instant::now).elapsed() >= BLOCKED_AFTER {
+            shared.progress.change(|state| state.is_flush_blocked = true);
+        }
+        if !shared.progress.wait_for(pause, |_| false) {
             return Ok(false);
         }
     }
@@ -114,27 +132,57 @@ fn ingest_when_it_fits(shared: &Shared, frozen: &Frozen) -> Result<bool, Backend
 
 /// Writes `frozen` to synced tables, which fjall adds to its manifest in one step. Returns `false`, without adding
 /// anything, if the generation is being closed. Rows from the key `end` on are left out.
-pub(super) fn ingest(shared: &Shared, rows: &Keyspace, frozen: &Frozen, end: Option<&[u8]>) -> fjall::Result<bool> {
-    let mut pacer = Pacer::new(&shared.progress, TableFiles::of(rows.path()));
-    let mut ingestion = rows.start_ingestion()?;
-    let tombstones = frozen.buffer.tombstone_rows(&[], end).map(Ok);
-    let end = Merge::new(frozen.buffer.writes(&[], end)).over(tombstones, |key, value| {
+///
+/// After an [out-of-space error](BackendError::is_out_of_space), the tables are unchanged. Any other error is fatal.
+pub(super) fn ingest(
+    shared: &Shared,
+    rows: &Keyspace,
+    frozen: &Frozen,
+    end: Option<&[u8]>,
+) -> Result<bool, BackendError> {
+    let (files, table) = (TableFiles::of(rows.path()), engine::next_table(rows));
+    let mut pacer = Pacer::new(&shared.progress, files.clone());
+    let mut ingestion = rows.start_ingestion().map_err(failed)?;
+    let is_own_table = engine::next_table(rows) == table + 1;
+    // Near the margin, a sweep must reach the deleted rows without first moving the tables that record their deletion.
+    let is_low = end.is_none() && !shared.has_room_for(2 * shared.usage().margin_bytes);
+    let mut last_key = is_low.then(|| pieces::key_beyond_all(rows, table));
+    let written = each_row(frozen, end, |key, value| {
+        last_key.take_if(|last| key >= last.as_slice());
         let bytes = key.len() + value.as_ref().map_or(0, |value| value.len());
-        let written = match value {
-            Some(value) => ingestion.write(key, value.0),
-            None => ingestion.write_tombstone(key),
-        };
-        if written.is_ok() && pacer.row(bytes, |_| 1).is_ok() {
-            ControlFlow::Continue(())
-        } else {
-            ControlFlow::Break(written)
+        match value {
+            Some(value) => ingestion.write(key, value.0)?,
+            None => ingestion.write_tombstone(key)?,
         }
-    })?;
-    if let ControlFlow::Break(written) = end {
-        return written.map(|()| false);
+        Ok(pacer.row(bytes, |_| 1).is_ok())
+    });
+    let finish = || {
+        last_key.map_or(Ok(()), |key| ingestion.write_tombstone(key))?;
+        ingestion.finish().map(|()| true)
+    };
+    let result = written.and_then(|is_complete| if is_complete { finish() } else { Ok(false) }).map_err(failed);
+    if result.as_ref().is_err_and(BackendError::is_out_of_space) {
+        merger::manifest_after_failure(rows)?;
+        // If a merge has begun a table at the same moment, ours is unknown, and the next start removes it.
+        if is_own_table {
+            files.discard(table);
+        }
     }
-    ingestion.finish()?;
-    Ok(true)
+    result
+}
+
+/// Visits the rows of `frozen` before the key `end` in order, while `visit` returns `true`. Returns whether it always did.
+fn each_row(
+    frozen: &Frozen,
+    end: Option<&[u8]>,
+    mut visit: impl FnMut(&[u8], Option<Blob>) -> fjall::Result<bool>,
+) -> fjall::Result<bool> {
+    let tombstones = frozen.buffer.tombstone_rows(&[], end).map(Ok);
+    let flow = Merge::new(frozen.buffer.writes(&[], end)).over(tombstones, |key, value| match visit(key, value) {
+        Ok(true) => ControlFlow::Continue(()),
+        result => ControlFlow::Break(result),
+    })?;
+    flow.break_value().unwrap_or(Ok(true))
 }
 
 /// Watches fjall, which reports nothing by itself. It requests merges until the tables stop changing, and frees
@@ -167,7 +215,6 @@ fn upkeep(shared: &Shared) -> Result<(), BackendError> {
         let usage = shared.usage();
         held.update(usage.table_bytes + usage.transient_bytes);
         if is_merging {
-            release_for_postponed_merge(shared)?;
             continue;
         }
         if latest != manifest || !has_room {
@@ -181,18 +228,6 @@ fn upkeep(shared: &Shared) -> Result<(), BackendError> {
             changed = Instant::now();
         }
     }
-}
-
-/// Deletes the tables that earlier merges have replaced, if the running merge is waiting for disk space.
-fn release_for_postponed_merge(shared: &Shared) -> Result<(), BackendError> {
-    if !shared.progress.state().is_release_wanted || shared.has_old_readers() {
-        return Ok(());
-    }
-    shared.progress.change(|state| state.is_release_wanted = false);
-    release(shared)?;
-    // The merge may have ended meanwhile.
-    shared.progress.change(|state| state.has_replaced_tables = true);
-    Ok(())
 }
 
 /// Lets fjall discard the tables and rows that have been replaced, as far as no reader needs them.

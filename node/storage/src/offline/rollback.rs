@@ -51,7 +51,7 @@ pub fn finish_rollback(data_dir: &DataDir) -> Result<(), OfflineError> {
         };
         let Some(newest) = files.pop() else { return Ok(()) };
         // The copy ends with a segment that was still being written. A cut before it would lose writes that the copy has.
-        let room = fs::metadata(&newest)?.len().min(wal::Options::default().segment_bytes.into());
+        let room = fs::metadata(&newest)?.len().min(data_dir.log_options().segment_bytes.into());
         match log.filter(|log| later.is_empty() || u64::from(log.end) < room) {
             Some(log) if log.checkpoint.start_index <= applied => break log,
             _ => later.push(newest),
@@ -74,7 +74,7 @@ pub fn finish_rollback(data_dir: &DataDir) -> Result<(), OfflineError> {
     let Checkpoint { last_index, hard_state, .. } = checkpoint;
     // The state is ahead if it was copied after the log, or if the member was running while the copy came back.
     if applied > last_index {
-        let (mut log, _) = Wal::open(data_dir.wal()?, wal::Options::default())?;
+        let (mut log, _) = Wal::open(data_dir.wal()?, data_dir.log_options())?;
         let hard_state = HardState { term: term.max(hard_state.term), ..hard_state };
         log.append(&[Record::HardState(hard_state), Record::Snapshot { index: applied, term, config, generation }])?;
         log.sync()?;

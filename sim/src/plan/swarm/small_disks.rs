@@ -48,7 +48,7 @@ impl Setup {
         // A burst grants hundreds of leases per second.
         let row_bytes_max = if self.policies.lease_bursts { MIB / 8 } else { MIB };
         SmallDisks {
-            disk_bytes: pick(&mut space_stream(self.seed, 1_001), &[(2, 160), (2, 220), (1, 400)]) * MIB,
+            disk_bytes: pick(&mut space_stream(self.seed, 1_001), &[(2, 160), (2, 190), (1, 300)]) * MIB,
             row_bytes: (WRITE_RATE / requests_per_second.max(1)).min(row_bytes_max),
             backup_pause: (self.duration / 32 / MILLI).max(100) * MILLI,
         }
@@ -65,7 +65,7 @@ impl Setup {
         let rng = &mut space_stream(self.seed, 1_002);
         for _ in 0..pick(rng, &[(1, 0), (2, 4), (4, 10)]) {
             let member = usize::try_from(rng.below(self.machines() as u64)).expect("few machines");
-            let room_max = pick(rng, &[(1, 2), (5, 40), (2, 200)]) * MIB;
+            let room_max = pick(rng, &[(1, 2), (3, 40), (4, 200)]) * MIB;
             let room = MIB / 2 + rng.below(room_max);
             let span = pick(rng, &[(1, 150), (2, 1_000), (2, 3_000), (1, 10_000)]) * MILLI;
             let at = rng.below(self.duration) / MICRO * MICRO;

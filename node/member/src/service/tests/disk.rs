@@ -5,11 +5,10 @@ use std::time::Duration;
 use std::ops::ControlFlow;
 
 use quorate_core::replica::space::Room;
-use quorate_core::rng::Rng;
 use quorate_core::rows::{DiskUsage, Rows};
 
 use super::*;
-use crate::space::{BackupLimit, Monitor, ends_transfer, is_short};
+use crate::space::{BackupLimit, Monitor, ends_transfer, margin_bytes, warning_bytes};
 
 const MIB: u64 = 1 << 20;
 
@@ -30,7 +29,13 @@ impl Rows for Disk {
 
     fn disk_usage(&self) -> DiskUsage {
         let free_bytes = Some(self.capacity - self.tables - self.kept);
-        DiskUsage { free_bytes, table_bytes: self.tables, transient_bytes: self.kept, ..DiskUsage::default() }
+        DiskUsage {
+            free_bytes,
+            margin_bytes: margin_bytes(self.capacity),
+            table_bytes: self.tables,
+            transient_bytes: self.kept,
+            ..DiskUsage::default()
+        }
     }
 
     fn kept_bytes(&self) -> u64 {
@@ -39,30 +44,14 @@ impl Rows for Disk {
 }
 
 #[test]
-fn a_merge_always_fits_and_a_stalled_backup_stays_bounded() {
-    let member = TestMember::new();
-    let (view, mut refusals, mut cancellations) = (member.store.view(), 0, 0);
-    for seed in 0..100 {
-        let mut rng = Rng::new(seed);
-        let mut disk = Disk { capacity: (200 + rng.below(4000)) * MIB, tables: 0, kept: 0 };
-        for _ in 0..500 {
-            let cost = 1 + rng.below(8 * MIB);
-            if is_short(disk.disk_usage(), cost) {
-                assert!(3 * disk.tables + 140 * MIB > disk.capacity, "seed {seed}: a false alarm with {disk:?}");
-                (disk.tables, refusals) = (rng.below(disk.tables), refusals + 1);
-            } else if rng.chance(1, 8) {
-                disk.kept += rng.below(disk.tables + 1);
-            } else {
-                disk.tables += cost;
-            }
-            if BackupLimit::new(&disk, &view).check(&&disk, &view, Duration::MAX).is_err() {
-                (disk.kept, cancellations) = (0, cancellations + 1);
-            }
-            assert!(2 * disk.tables + disk.kept < disk.capacity, "seed {seed}: no room to merge with {disk:?}");
-            assert!(disk.kept <= 257 * MIB, "seed {seed}: {disk:?}");
-        }
+fn a_backup_is_canceled_only_if_it_keeps_much_or_nears_the_margin() {
+    let view = TestMember::new().store.view();
+    for (tables, kept, continues) in
+        [(100, 256, true), (100, 258, false), (3700, 100, true), (3700, 110, false), (3980, 16, true)]
+    {
+        let disk = Disk { capacity: 4000 * MIB, tables: tables * MIB, kept: kept * MIB };
+        assert_eq!(BackupLimit::new(&disk, &view).check(&disk, &view, Duration::MAX).is_ok(), continues, "{disk:?}");
     }
-    assert!(refusals > 0 && cancellations > 0);
 }
 
 /// Regression: a merge that removed many deleted rows canceled a backup that had just begun.
@@ -88,27 +77,32 @@ fn a_transfer_that_makes_progress_may_keep_more_if_it_fits() {
 }
 
 fn usage(free: u64) -> DiskUsage {
-    Disk { capacity: (400 + free) * MIB, tables: 400 * MIB, kept: 0 }.disk_usage()
+    Disk { capacity: (4000 + free) * MIB, tables: 4000 * MIB, kept: 0 }.disk_usage()
 }
 
 #[test]
 fn a_shortage_ends_with_space_to_spare_or_after_a_while() {
     use Room::{Enough, Full, Short};
     let mut monitor = Monitor::default();
-    for (free, room) in [(628, Enough), (627, Short), (643, Short), (644, Enough), (15, Full), (31, Full), (32, Short)]
+    for (free, room) in [(128, Enough), (127, Short), (143, Short), (144, Enough), (63, Full), (79, Full), (80, Short)]
     {
         assert_eq!(monitor.classify(usage(free), 400 * MIB).room, room, "{free} MiB");
     }
-    assert_eq!(monitor.classify(usage(419), 400 * MIB).fitting_bytes, 300 * MIB);
-    assert_eq!((0..99).filter(|_| monitor.classify(usage(628), 400 * MIB).room == Short).count(), 49);
+    assert_eq!(monitor.classify(usage(44), 400 * MIB).fitting_bytes, 390 * MIB);
+    assert_eq!((0..99).filter(|_| monitor.classify(usage(128), 400 * MIB).room == Short).count(), 49);
     assert_eq!(monitor.classify(DiskUsage::default(), 400 * MIB).room, Enough);
 }
 
 #[test]
-fn a_member_is_not_short_while_it_reclaims_enough_space() {
-    for (live, is_reclaiming, checks) in [(100, true, 99), (100, false, 15), (300, true, 0)] {
-        let (mut monitor, usage) = (Monitor::default(), DiskUsage { is_reclaiming, ..usage(300) });
-        let with_room = (0..99).filter(|_| monitor.classify(usage, live * MIB).room == Room::Enough).count();
-        assert_eq!(with_room, checks, "{live} {is_reclaiming}");
-    }
+fn a_small_disk_has_a_small_margin_that_is_checked_often() {
+    let (mut monitor, usage) =
+        (Monitor::default(), Disk { capacity: 150 * MIB, tables: 125 * MIB, kept: 0 }.disk_usage());
+    assert_eq!(monitor.classify(usage, 125 * MIB).room, Room::Enough);
+    assert!(monitor.interval() < Duration::from_millis(10) && usage.free_bytes < Some(warning_bytes(usage)));
+}
+
+#[test]
+fn a_member_that_cannot_flush_is_short_whatever_the_free_space() {
+    let disk = Monitor::default().classify(DiskUsage { is_blocked: true, ..usage(9000) }, MIB);
+    assert!(disk.room == Room::Short && disk.needed_bytes > disk.free_bytes);
 }

@@ -81,12 +81,13 @@ fn a_defragmentation_needs_room_only_for_the_live_rows_and_is_refused_without_it
         backend.handle.shared().progress.change(|state| state.free_bytes = Some(free_bytes));
         backend.defragment().unwrap()()
     };
-    let free = (8 << 20) + 200_000;
-    commit(&mut backend, &mut model, &(0..100).map(|key| put(key, noise(&mut state))).collect::<Vec<_>>());
+    let free = 1_100_000;
+    commit(&mut backend, &mut model, &(0..400).map(|key| put(key, noise(&mut state))).collect::<Vec<_>>());
+    flush(&mut backend, 1);
     let refusal = defragment(&mut backend, free).unwrap_err();
     assert!(matches!(&refusal, BackendError::Failed(why) if why.contains("not enough disk space")), "{refusal}");
 
-    let removals: Vec<_> = (10..100).map(|key| RowWrite { value: None, ..put(key, Vec::new()) }).collect();
+    let removals: Vec<_> = (10..400).map(|key| RowWrite { value: None, ..put(key, Vec::new()) }).collect();
     let reader = backend.snapshot();
     commit(&mut backend, &mut model, &removals);
     defragment(&mut backend, free).expect_err("the merge would keep the reader's rows");
@@ -170,10 +171,11 @@ fn a_flush_waits_for_disk_space() {
     set_free_bytes(&backend, 0);
     commit(&mut backend, &mut model, &[put(1, vec![1])]);
     backend.flush().unwrap();
-    std::thread::sleep(Duration::from_millis(200));
+    eventually(|| backend.snapshot().disk_usage().is_blocked.then_some(()));
     assert_eq!(backend.durable().0, 0);
     set_free_bytes(&backend, 1 << 30);
     eventually(|| (backend.durable().0 == 1).then_some(()));
+    assert!(!backend.snapshot().disk_usage().is_blocked);
 }
 
 #[test]
@@ -181,15 +183,14 @@ fn a_merge_waits_for_disk_space_while_flushes_continue() {
     let folder = tempfile::tempdir().unwrap();
     let (mut backend, mut model) = (backend(folder.path(), Options::default()), MemRows::default());
     let progress = Arc::clone(&backend.handle.shared().progress);
-    set_free_bytes(&backend, 2 << 20);
+    progress.change(|state| state.disk_bytes = Some(12 << 20));
     let threshold = usize::from(engine::LEVEL_0_TABLES);
-    for applied in (1..).take(threshold + 6) {
+    for applied in (1..).take(threshold + 4) {
         commit(&mut backend, &mut model, &[put(0, vec![1]), put(applied, vec![2; 500_000]), put(99, vec![1])]);
         flush(&mut backend, applied);
     }
-    eventually(|| progress.state().is_merging.then_some(()));
-    std::thread::sleep(Duration::from_millis(500));
-    assert!(progress.state().is_merging && progress.state().level_0_runs >= threshold);
+    eventually(|| progress.state().is_merge_postponed.then_some(()));
+    assert!(progress.state().level_0_runs >= threshold);
     set_free_bytes(&backend, 1 << 30);
     eventually(|| (progress.state().level_0_runs < threshold).then_some(()));
     assert!(rows(&backend.snapshot()) == rows(&model));
@@ -244,4 +245,34 @@ fn writes_continue_during_a_defragmentation_and_during_the_merge_after_it() {
     hold_merges(&backend, false);
     eventually(|| (progress.state().backlog_runs == 0).then_some(()));
     assert_eq!(rows(&backend.snapshot()).len(), 8);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_flush_that_finds_the_disk_full_is_repeated_unless_the_manifest_has_changed() {
+    for is_replaced in [false, true] {
+        let folder = tempfile::tempdir().unwrap();
+        let mut backend = backend(folder.path(), Options::default());
+        let (shared, number) = (Arc::clone(backend.handle.shared()), manifest(&backend).number);
+        let keyspace = shared.engine.rows().path();
+        let version = |later: u64| keyspace.join(format!("v{}", number + later));
+        std::os::unix::fs::symlink("/dev/full", version(1)).unwrap();
+        if is_replaced {
+            // As after a failed sync of the directory, the disk has a newer manifest than fjall's memory.
+            fs::copy(version(0), version(2)).unwrap();
+            let mut current = fs::read(keyspace.join("current")).unwrap();
+            current[..8].copy_from_slice(&(number + 2).to_le_bytes());
+            fs::write(keyspace.join("next"), current).unwrap();
+            fs::rename(keyspace.join("next"), keyspace.join("current")).unwrap();
+        }
+        backend.commit(LogIndex(1), &[put(1, vec![1])]).unwrap();
+        shared.request_flush();
+        if is_replaced {
+            assert!(eventually(|| shared.progress.state().failure.clone()).contains("could not be synced"));
+        } else {
+            eventually(|| shared.progress.state().is_flush_blocked.then_some(()));
+            fs::remove_file(version(1)).unwrap();
+            wait_durable(&backend, 1);
+        }
+    }
 }

@@ -1,0 +1,87 @@
+//! Measures a file system as this process can use it.
+
+use std::path::Path;
+use std::sync::LazyLock;
+
+use quorate_member::space::file_bytes_max;
+use quorate_member::wal;
+
+// Linux's numbers for the types of file systems.
+const EXT4: u32 = 0xef53;
+const XFS: u32 = 0x5846_5342;
+const BTRFS: u32 = 0x9123_683e;
+const OVERLAY: u32 = 0x794c_7630;
+const TMPFS: u32 = 0x0102_1994;
+
+/// The size of a file system, and the part of it that this process may still use.
+#[derive(Clone, Copy, Debug)]
+pub struct Capacity {
+    /// The total size.
+    pub bytes: u64,
+    /// The free space, including the blocks that are reserved for this process's user.
+    pub free_bytes: u64,
+    /// The limit on the number of files, or 0 if there is none.
+    pub inodes: u64,
+    /// The number of files that can still be created, if there is a limit.
+    pub free_inodes: u64,
+}
+
+impl Capacity {
+    /// Measures the file system of `path`, unless it reports no size, as some FUSE ones do.
+    #[must_use]
+    pub fn of(path: &Path) -> Option<Self> {
+        let disk = rustix::fs::statvfs(path).ok().filter(|disk| disk.f_blocks > 0)?;
+        let mut free_blocks = disk.f_bavail;
+        // On other file systems, such as btrfs or NFS, the difference does not mean that root can write more.
+        if disk.f_bfree > free_blocks && is_root() && is_one_of(path, &[EXT4]) {
+            // ext4 keeps these blocks for itself.
+            free_blocks = free_blocks.max(disk.f_bfree.saturating_sub((disk.f_blocks / 50).min(4096)));
+        }
+        Some(Self {
+            bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
+            free_bytes: free_blocks.saturating_mul(disk.f_frsize),
+            inodes: disk.f_files,
+            free_inodes: disk.f_favail,
+        })
+    }
+}
+
+/// Whether this process runs as the machine's root, and not only as the root of a user namespace.
+fn is_root() -> bool {
+    static IS_ROOT: LazyLock<bool> = LazyLock::new(|| {
+        let maps_root = |map: String| map.lines().any(|line| line.split_whitespace().take(2).eq(["0", "0"]));
+        rustix::process::geteuid().is_root() && std::fs::read_to_string("/proc/self/uid_map").ok().is_none_or(maps_root)
+    });
+    *IS_ROOT
+}
+
+fn is_one_of(path: &Path, types: &[u32]) -> bool {
+    rustix::fs::statfs(path).is_ok_and(|disk| types.iter().any(|it| i128::from(*it) == i128::from(disk.f_type)))
+}
+
+/// Whether the file system of `path` is known to remove the name of an open file. NFS and many FUSE file systems rename
+/// the file instead, so that its directory cannot be removed.
+pub(crate) fn unlinks_open_files(path: &Path) -> bool {
+    is_one_of(path, &[EXT4, XFS, BTRFS, OVERLAY, TMPFS])
+}
+
+/// Returns the free space on the file system of `path`, if it is known.
+pub(crate) fn free_bytes(path: &Path) -> Option<u64> {
+    Capacity::of(path).map(|disk| disk.free_bytes)
+}
+
+/// Returns the size of the file system of `path`, which need not exist. An unknown size counts as unlimited.
+#[must_use]
+pub fn disk_bytes(path: &Path) -> u64 {
+    Capacity::of(nearest_existing(path)).map_or(u64::MAX, |disk| disk.bytes)
+}
+
+pub(crate) fn nearest_existing(path: &Path) -> &Path {
+    path.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."))
+}
+
+/// Returns the options for a log on a disk of `disk_bytes`.
+pub(crate) fn log_options(disk_bytes: u64) -> wal::Options {
+    let limit = u32::try_from(file_bytes_max(disk_bytes)).unwrap_or(u32::MAX);
+    wal::Options { segment_bytes: wal::Options::default().segment_bytes.min(limit) }
+}

@@ -1,0 +1,199 @@
+//! Rewrites a few tables at a time, when the disk has no room for a merge.
+//!
+//! fjall cannot merge tables of our choice, but it can drop all tables that lie within a range of keys. A *sweep* therefore
+//! takes the tables in the order of their last keys. For each piece, it ingests the rows that are still needed, and then
+//! drops the range. A new table ends with a tombstone beyond all other keys, which keeps it out of that range.
+//!
+//! Neither step changes the value of any key, so a crash may happen between them. The new tables overlap each other,
+//! which slows reads until a merge fits again.
+
+use std::iter::{self, Peekable};
+use std::time::{Duration, Instant};
+
+use fjall::{Keyspace, Slice};
+
+use super::engine::{self, Row, TableSpan};
+use super::folder::TableFiles;
+use super::pacing::Pacer;
+use super::progress::RUNS_WITH_BACKLOG_MAX;
+use super::shared::Shared;
+use super::sizes::Estimate;
+use super::workers::release;
+use super::{BackendError, merger};
+
+/// A piece reads about this many tables at most, each through its own file descriptor.
+const TABLES_MAX: usize = 16;
+/// The size of a new table is measured after this many bytes of rows.
+const UNMEASURED_BYTES_MAX: u64 = 64 << 10;
+/// The longest wait after a piece for the readers of its old tables. The member ends long reads if it needs the space.
+const READERS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The tables that a sweep rewrites, as far as they fit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Selection {
+    /// Those that shrink by at least half.
+    MostlyDeleted,
+    All,
+}
+
+/// Returns the size of a piece. It fits in the half of the margin that puts never use. It is also below the 64 MiB at which
+/// fjall divides an ingestion into several tables.
+pub(super) fn piece_bytes(shared: &Shared) -> u64 {
+    shared.usage().margin_bytes / 16 * 7
+}
+
+/// Rewrites each selected table once, unless `is_done` holds earlier or the generation stops.
+pub(super) fn sweep(shared: &Shared, selection: Selection, is_done: impl Fn() -> bool) -> Result<(), BackendError> {
+    let rows = shared.engine.rows();
+    let mut sweep = Sweep { shared, rows, selection, first_new: engine::next_table(rows), after: None };
+    while !is_done() && !shared.progress.state().is_stopped() {
+        match merger::attempt(shared, rows, |_| sweep.step())? {
+            Step::Finished => break,
+            Step::Skipped => {}
+            Step::Rewritten => {
+                shared.progress.change(|state| state.has_replaced_tables = true);
+                shared.measure()?;
+                let deadline = Instant::now() + READERS_TIMEOUT;
+                let is_waiting = || {
+                    let state = shared.progress.state();
+                    state.has_replaced_tables && !state.is_stopped() && Instant::now() < deadline
+                };
+                release(shared)?;
+                while is_waiting() {
+                    release(shared)?;
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+enum Step {
+    Rewritten,
+    Skipped,
+    Finished,
+}
+
+struct Sweep<'a> {
+    shared: &'a Shared,
+    rows: &'a Keyspace,
+    selection: Selection,
+    /// The tables from this ID on were written during the sweep.
+    first_new: u64,
+    /// The dropped ranges begin after this key, so that they contain no table that was skipped.
+    after: Option<Slice>,
+}
+
+impl Sweep<'_> {
+    /// Rewrites the next piece, or skips the next table. The caller excludes merges.
+    fn step(&mut self) -> fjall::Result<Step> {
+        // The copies would hide the newer rows of a flush.
+        let _no_flush = self.shared.ingestion.lock().expect("no holder panics");
+        let mut tables = self.candidates();
+        let Some(last_old) = tables.iter().rfind(|table| table.id < self.first_new) else { return Ok(Step::Finished) };
+        tables.truncate(tables.partition_point(|table| table.last <= last_old.last));
+        let piece = &tables[..self.piece_len(&tables)?];
+        if let Some(TableSpan { last: end, .. }) = piece.last() {
+            if !self.copy(piece)? {
+                return Ok(Step::Finished);
+            }
+            // The range contains a copy if a huge row has made fjall divide it.
+            if self.candidates().iter().filter(|table| table.last <= *end).count() == piece.len() {
+                engine::drop_within(self.rows, self.after.as_deref(), end)?;
+                return Ok(Step::Rewritten);
+            }
+        }
+        self.after = Some(tables[0].first.clone());
+        Ok(Step::Skipped)
+    }
+
+    /// Returns the tables that a range can still contain, in the order of their last keys.
+    fn candidates(&self) -> Vec<TableSpan> {
+        let mut tables = engine::spans(self.rows);
+        tables.retain(|table| self.after.as_ref().is_none_or(|after| table.first > *after));
+        tables.sort_by(|a, b| a.last.cmp(&b.last));
+        tables
+    }
+
+    /// Returns how many of the first `tables` form the next piece.
+    fn piece_len(&self, tables: &[TableSpan]) -> fjall::Result<usize> {
+        let room = self.shared.free_bytes().unwrap_or(u64::MAX) / 8 * 7;
+        let (mut len, mut bytes) = (0, 0);
+        for group in tables.chunk_by(|a, b| a.last == b.last) {
+            let kept = group.iter().map(|table| self.kept_bytes(table)).sum::<fjall::Result<u64>>()?;
+            let is_selected = self.selection == Selection::All || 2 * kept <= group.iter().map(|it| it.bytes).sum();
+            // Pieces of new tables alone would never end the sweep while clients write.
+            let advances = tables[..len].iter().any(|table| table.id < self.first_new);
+            let is_full = len >= TABLES_MAX || (advances && bytes + kept > piece_bytes(self.shared));
+            if !is_selected || is_full || bytes + kept > room || self.shared.progress.state().is_stopped() {
+                break;
+            }
+            (len, bytes) = (len + group.len(), bytes + kept);
+        }
+        Ok(len)
+    }
+
+    fn kept_bytes(&self, table: &TableSpan) -> fjall::Result<u64> {
+        let mut estimate = Estimate::new(self.shared.engine.format());
+        for row in engine::needed_rows(self.rows, table.id)? {
+            let (key, value) = row?;
+            estimate.add(&key, value.as_deref().unwrap_or_default());
+        }
+        Ok(estimate.bytes().min(table.bytes))
+    }
+
+    /// Ingests the needed rows of `tables`. Returns `false` if level 0 is full, or the generation is being closed.
+    fn copy(&self, tables: &[TableSpan]) -> fjall::Result<bool> {
+        let sources = tables.iter().map(|table| Ok(engine::needed_rows(self.rows, table.id)?.peekable()));
+        let mut rows = in_key_order(sources.collect::<fjall::Result<_>>()?).peekable();
+        let files = TableFiles::of(self.rows.path());
+        let mut pacer = Pacer::new(&self.shared.progress, files.clone());
+        // The excess allows for an inexact estimate.
+        let bytes_max = piece_bytes(self.shared) / 16 * 17;
+        while rows.peek().is_some() {
+            if engine::level_0_runs(self.rows) >= RUNS_WITH_BACKLOG_MAX {
+                return Ok(false);
+            }
+            let (first_id, mut unmeasured) = (engine::next_table(self.rows), 0);
+            let mut ingestion = self.rows.start_ingestion()?;
+            for row in &mut rows {
+                let (key, value) = row?;
+                let bytes = key.len() + value.as_ref().map_or(0, |value| value.len());
+                match value {
+                    Some(value) => ingestion.write(key, value)?,
+                    None => ingestion.write_tombstone(key)?,
+                }
+                if pacer.row(bytes, |_| 1).is_err() {
+                    return Ok(false);
+                }
+                unmeasured += bytes as u64;
+                if unmeasured >= UNMEASURED_BYTES_MAX {
+                    let written: u64 = (first_id..engine::next_table(self.rows)).map(|id| files.bytes(id)).sum();
+                    if written + std::mem::take(&mut unmeasured) > bytes_max {
+                        break;
+                    }
+                }
+            }
+            ingestion.write_tombstone(key_beyond_all(self.rows, first_id))?;
+            ingestion.finish()?;
+        }
+        Ok(true)
+    }
+}
+
+/// Returns a key that is greater than all keys in the tables, and grows with the ID of the `table` that it ends.
+pub(super) fn key_beyond_all(rows: &Keyspace, table: u64) -> Vec<u8> {
+    let usual = [&[0xff][..], &table.to_be_bytes()].concat();
+    engine::spans(rows).iter().map(|table| [&table.last[..], &[0]].concat()).fold(usual, Ord::max)
+}
+
+/// Merges sorted `sources`, which have no key in common. An error comes as early as possible.
+fn in_key_order(
+    mut sources: Vec<Peekable<impl Iterator<Item = fjall::Result<Row>>>>,
+) -> impl Iterator<Item = fjall::Result<Row>> {
+    iter::from_fn(move || {
+        let heads = sources.iter_mut().enumerate();
+        let (_, at) = heads.filter_map(|(at, rows)| Some((rows.peek()?.as_ref().ok().map(|row| &row.0), at))).min()?;
+        sources[at].next()
+    })
+}
