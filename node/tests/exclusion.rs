@@ -313,6 +313,7 @@ async fn a_process_that_ends_at_damaged_data_is_rebuilt_when_it_starts_again() {
         assert!(Instant::now() < until, "it goes on:\n{}", nodes[1].log());
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+    assert!(!nodes[1].log().contains("this is a bug"), "{}", nodes[1].log());
     assert!(nodes[1].log().contains("the backend cannot be read"), "{}", nodes[1].log());
     nodes[1].start();
     comes_back(&mut nodes, 1).await;
