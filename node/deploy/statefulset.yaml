@@ -150,5 +150,5 @@ spec:
       accessModes: [ReadWriteOnce]
       resources:
         requests:
-          # This fits about 800 MiB of data. For the default quota of 2 GiB, set 20Gi before you create the StatefulSet.
+          # This fits the default quota of 2 GiB. Allow three times the quota, plus 1 GiB.
           storage: 8Gi

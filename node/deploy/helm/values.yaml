@@ -37,7 +37,7 @@ auth:
 
 # Each member's volume. Kubernetes does not allow changing these values after the installation.
 persistence:
-  # The default is 20Gi, which fits the default quota of 2 GiB. Allow ten times --quota-backend-bytes.
+  # The default is 20Gi. Allow three times --quota-backend-bytes plus 1 GiB, which is 7Gi for the default quota.
   # If this value is empty, `helm upgrade` keeps the installed size.
   size: ""
   # The default is the cluster's default class.

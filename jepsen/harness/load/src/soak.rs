@@ -54,7 +54,7 @@ pub(crate) struct Flags {
     /// Average CPU usage of the members and the load together, in percent of one core
     #[arg(long, default_value_t = 33, value_parser = value_parser!(u64).range(1..))]
     cpu_percent: u64,
-    /// Size of each member's file system [default: 2048, or the size that the manual advises for --store-mib]
+    /// Size of each member's file system [default: the size that the manual advises for --store-mib]
     #[arg(long, value_parser = value_parser!(u64).range(64..=MIB))]
     disk_mib: Option<u64>,
     /// Memory limit of each member
@@ -75,11 +75,7 @@ impl Flags {
     fn disk_bytes(&self) -> u64 {
         /// The most that the steps add to the logical size between two compactions.
         const STEPS_MIB: u64 = 256;
-        match (self.disk_mib, self.store_mib) {
-            (Some(mib), _) => mib * MIB,
-            (None, 0) => 2048 * MIB,
-            (None, mib) => advised_disk_bytes((mib + STEPS_MIB) * MIB),
-        }
+        self.disk_mib.map_or(advised_disk_bytes((self.store_mib + STEPS_MIB) * MIB), |mib| mib * MIB)
     }
 
     fn steps(&self) -> Vec<Step> {
@@ -90,7 +86,7 @@ impl Flags {
 
 /// The sizing rule of docs/operations/cluster.md.
 fn advised_disk_bytes(logical_bytes: u64) -> u64 {
-    5 * logical_bytes + 1536 * MIB
+    3 * logical_bytes + 1024 * MIB
 }
 
 /// Runs `quorate-load soak`.
