@@ -1,11 +1,12 @@
 """The faults of the twin runs. Each one asserts that it had an effect, and leaves the original members running."""
 
+import contextlib
 import os
 import re
 import shutil
 import signal
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -126,6 +127,36 @@ def kill(twin: Twin, hosts: list[int], severity: float) -> None:
         twin.start(host)
 
 
+@contextlib.contextmanager
+def disks_filled(twin: Twin, hosts: list[int], free_mib: int) -> Iterator[None]:
+    """Another program takes all but this much of each member's small disk."""
+    files = [twin.members[host].data / "other-program" for host in hosts]
+    for file in files:
+        assert file.parent.is_mount(), "the member has no disk of its own"
+        with file.open("wb", buffering=0) as output, contextlib.suppress(OSError):
+            while (excess := shutil.disk_usage(file).free - (free_mib << 20)) > 0:
+                output.write(bytes(min(excess, 4 << 20)))
+        assert shutil.disk_usage(file).free < (free_mib + 4) << 20, "the disk was not filled"
+    yield
+    for file in files:
+        file.unlink()
+
+
+def nearly_full_disk(twin: Twin, hosts: list[int], severity: float) -> None:
+    with disks_filled(twin, hosts, int(between(100, 80, severity))):
+        time.sleep(LASTING)
+
+
+def full_disk(twin: Twin, hosts: list[int], _: float) -> None:
+    """etcd exits, and is started again once there is room. Quorate must return by itself."""
+    process, is_etcd = twin.members[hosts[0]].process, twin.server.name == "etcd"
+    with disks_filled(twin, hosts, 0):
+        time.sleep(LASTING)
+        assert process and (process.poll() if is_etcd else twin.metric(hosts[0], "quorate_disk_short")), "no effect"
+    if is_etcd:
+        twin.start(hosts[0])
+
+
 def rolling_restart(twin: Twin, hosts: list[int], severity: float) -> None:
     for host in hosts:
         twin.stop(host)
@@ -154,7 +185,7 @@ def remove_member(twin: Twin, host: int) -> None:
     twin.change_members(min(twin.members), "remove", f"{identifier:x}")
     check_member_list(twin, min(twin.members))
     member.stop(signal.SIGTERM)
-    shutil.rmtree(member.data)
+    shell(f"find {member.data} -mindepth 1 -delete")
 
 
 def replace(twin: Twin, hosts: list[int], severity: float) -> None:
@@ -187,6 +218,9 @@ FAULTS: dict[str, Callable[[Twin, list[int], float], None]] = {
     "dead-connections-all": drop_connections,
     "kill-leader": kill,
     "kill-all": kill,
+    "disk-nearly-full-all": nearly_full_disk,
+    "disk-full-follower": full_disk,
+    "disk-full-leader": full_disk,
     "rolling-restart": rolling_restart,
     "replace-follower": replace,
     "replace-leader": replace,

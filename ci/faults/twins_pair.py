@@ -49,7 +49,7 @@ def wait_for_progress(twin: Twin, timeout: float) -> list[str]:
 
 def live(server: Path, programs: Programs, setup: Setup, episodes: list[Episode]) -> Iterator[Symptoms | None]:
     """Runs one twin, which waits for the other at each `yield`. It stops early if an application stays stuck."""
-    twin = Twin(server, setup)
+    twin = Twin(server, setup, has_small_disks=any(episode.fault.startswith("disk-") for episode in episodes))
     twin.move_leader(episodes[0].leader)
     yield None
     twin.start_applications(programs.clients, programs.etcd)

@@ -15,6 +15,7 @@ ROOT = Path(__file__).resolve().parents[2]
 LINKS = ("direct", "20ms", "haproxy-tcp", "haproxy-http")
 ENDPOINTS = ("all", "one", "balancer")
 SPARE_HOSTS = 2
+SMALL_DISK_MIB = 512
 GO_ACTIVITIES = ("put", "stm", "get", "serializable get", "cache", "mutex", "election")
 HAPROXY_DEFAULTS = """
 global
@@ -39,11 +40,13 @@ class Setup:
 
 
 class Twin(Site):
-    def __init__(self, server: Path, setup: Setup) -> None:
+    def __init__(self, server: Path, setup: Setup, has_small_disks: bool = False) -> None:
         hosts = tuple(range(1, setup.size + SPARE_HOSTS + 1))
         super().__init__(server, Path(f"{server}ctl"), (IPV4,), hosts)
         self.setup, self.founders = setup, hosts[: setup.size]
         self.journal = Journal()
+        # A member that is out of room keeps its port open for the metrics, so the manual requires this check.
+        self.balancer_check = "option httpchk GET /readyz" if has_small_disks else ""
         self.helpers: dict[str, subprocess.Popen[bytes]] = {}
         # The port on which a member itself accepts its peers' connections.
         self.peer_port = PEER_PORT
@@ -54,6 +57,8 @@ class Twin(Site):
         elif setup.links != "direct":
             self.proxy_links()
         for host in self.founders:
+            if has_small_disks:
+                shell(f"mkdir m{host}; mount -t tmpfs -o size={SMALL_DISK_MIB}m,mode=700 tmpfs m{host}")
             self.start(host)
         self.wait_until_healthy()
         if setup.links == "20ms":
@@ -98,7 +103,8 @@ class Twin(Site):
     def start_applications(self, clients: Path, etcd: Path) -> None:
         if self.setup.endpoints == "balancer":
             servers = (f"server m{host} {self.endpoint(host)} check inter 1s" for host in self.founders)
-            self.start_haproxy(BRIDGE, f"bind :{CLIENT_PORT}", "balance roundrobin", "option redispatch 1", *servers)
+            options = ("balance roundrobin", "option redispatch 1", self.balancer_check)
+            self.start_haproxy(BRIDGE, f"bind :{CLIENT_PORT}", *options, *servers)
         sources = ROOT / "jepsen/clients"
         java = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-Djava.io.tmpdir=."]
         applications: dict[str, tuple[Command, tuple[str, ...]]] = {
