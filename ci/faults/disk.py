@@ -90,6 +90,10 @@ def health(member: Member, query: str = "") -> str:
         return str(error)
 
 
+def status(member: Member) -> str:
+    return quoratectl("--endpoints", member.url, "status", succeeds=None)
+
+
 def findings(member: Member) -> list[str]:
     report = json.loads(quoratectl("--endpoints", member.url, "doctor", "-w", "json", succeeds=None))
     return [finding["kind"] for finding in report["findings"]]
@@ -120,6 +124,7 @@ def leave_and_return(member: Member, other: Member) -> None:
             assert '"true"' in health(member, "exclude=NOSPACE&serializable=true")
             assert member.metric("quorate_disk_short") and not member.metric("quorate_puts_refused")
             wait("doctor names the disk", lambda: all("disk-space" in findings(it) for it in (member, other)))
+            wait("status finds the others", lambda: "degraded: 2 of 3" in status(member))
             grow(other, 15)
             put(other, "w", encode("after"))
 
@@ -158,8 +163,8 @@ def no_quorum(cluster: LocalCluster) -> None:
         for member in cluster.members:
             assert '"true"' in health(member, "exclude=NOSPACE") and member.metric("quorate_puts_refused")
             assert put(member, value=encode("small")), "a small write is refused"
-        assert findings(third)[0] == "puts-refused"
-        assert "The cluster refuses puts" in quoratectl("--endpoints", third.url, "status")
+        wait("doctor reports the effect first", lambda: findings(third)[:1] == ["puts-refused"])
+        wait("status reports the effect", lambda: "The cluster refuses puts" in status(third))
         delete_all(first)
         wait_until_well(cluster.members)
 
@@ -182,7 +187,7 @@ def no_commit(cluster: LocalCluster) -> None:
         wait("the member steps aside", lambda: is_aside(full))
         grow(other, 50)
         down.kill()
-        wait("doctor reports the effect first", lambda: findings(other)[0] == "no-commit")
+        wait("doctor reports the effect first", lambda: findings(other)[:1] == ["no-commit"])
         assert other.metric("quorate_commit_stalled")
     cluster.start(*FLAGS)
 

@@ -13,6 +13,8 @@ pub(crate) const OTHER_CLUSTER: &str = "other-cluster";
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Setup {
     pub(crate) data_dir: String,
+    /// One client URL of each member of the cluster.
+    pub(crate) client_urls: Vec<String>,
     pub(crate) has_unused_client_certificate: bool,
     has_unused_peer_certificate: bool,
     /// Whether the member's data makes it a cluster of one, although `--initial-cluster` lists others.
@@ -49,6 +51,7 @@ impl Setup {
         let mut peers: Vec<Peer> = page["peers"].as_array().into_iter().flatten().filter_map(peer).collect();
         peers.sort_by(|a, b| a.name.cmp(&b.name));
         Self {
+            client_urls: page["client_urls"].as_array().into_iter().flatten().filter_map(text).collect(),
             data_dir: text(&page["data_dir"]).unwrap_or_default(),
             has_unused_client_certificate: page["unused_client_certificate"] == true,
             has_unused_peer_certificate: page["unused_peer_certificate"] == true,

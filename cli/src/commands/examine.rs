@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, Status};
 
+use crate::cause::setup::Setup;
 use crate::cause::{Cause, DISK_SPACE, MEMORY, awaited_members, probe, why_no_reply};
 use crate::client::Client;
 use crate::commands::{Context, client_of};
@@ -129,7 +130,13 @@ pub(super) async fn examine_all(client: &Arc<Client>) -> (Examined, Records) {
         // Only a serving voter lists the members. But any member that follows etcd names the others in its report.
         let running = given.iter().filter(|(_, answer)| answer.as_ref().err().is_none_or(is_running));
         let reports = Report::fetch_all(client.config(), running.map(|(endpoint, _)| endpoint.clone())).await;
-        let urls = reports.into_values().next().map(|report| report.client_urls).unwrap_or_default();
+        let mut urls = reports.into_values().next().map(|report| report.client_urls).unwrap_or_default();
+        let full = given
+            .iter()
+            .find(|(_, answer)| answer.as_ref().is_err_and(|cause| matches!(cause.kind, DISK_SPACE | MEMORY)));
+        if let Some((endpoint, _)) = full.filter(|_| urls.is_empty()) {
+            urls = Setup::fetch(client.config(), endpoint).await.client_urls;
+        }
         given.extend(examinations.of_each(client, &urls).await.into_iter().filter(|(_, answer)| answer.is_ok()));
     }
     let (mut clusters, mut examined) = (BTreeMap::<u64, Vec<(u64, Answer)>>::new(), Examined::default());

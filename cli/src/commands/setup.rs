@@ -110,7 +110,9 @@ impl Reported {
         };
         let (setup, metrics) = tokio::join!(setup, web::get(config, endpoint, "/metrics"));
         let metric = |name: &str| metrics.as_ref().ok()?.metric(name);
-        let disk = metric("quorate_disk_free_bytes").zip(metric("quorate_disk_needed_bytes"));
+        // Release ea0107de has no margin, and leaves service as soon as it lacks the needed bytes.
+        let factor = if metric("quorate_disk_margin_bytes").is_some() { 1.0 } else { 1.25 };
+        let disk = metric("quorate_disk_free_bytes").zip(metric("quorate_disk_needed_bytes").map(|it| it * factor));
         let bytes = |name, by| metric(&format!("quorate_memory_{name}_bytes{{by=\"{by}\"}}"));
         let memory = ["index", "clients"].map(|by| bytes("held", by).zip(bytes("limit", by)));
         Self { setup, disk, memory, inodes: metric("quorate_disk_free_inodes").zip(metric("quorate_disk_inodes")) }

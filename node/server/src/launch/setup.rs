@@ -42,7 +42,10 @@ fn page(config: &MemberConfig, server: &Server<Rows>, directory: &Directory) -> 
     let client_urls = [&config.listen_client_urls[..], &config.listen_client_http_urls, &config.listen_metrics_urls];
     let is_alone = published.view.members().iter().count() == 1;
     let is_other_cluster = config.state == ClusterState::New && config.cluster != server.settings.responder.cluster;
+    let members = published.view.members();
+    let member_urls = Vec::from_iter(members.iter().filter(|_| is_open).filter_map(|it| it.client_urls.first()));
     json!({
+        "client_urls": member_urls,
         "data_dir": std::path::absolute(&config.data_dir).ok().filter(|_| is_open).map(|it| it.display().to_string()),
         "unused_client_certificate": is_unused(&config.client_tls, &client_urls),
         "unused_peer_certificate": is_unused(&config.peer_tls, &[&config.listen_peer_urls, &directory.others()]),
