@@ -25,7 +25,7 @@ fn measure(cluster: &mut Cluster, member: NodeId, room: Room, store_mib: u64) {
         ..Measurement::default()
     };
     cluster.step(member, Input::DiskMeasured(disk));
-    cluster.run(SECOND);
+    cluster.run(2 * SECOND);
 }
 
 fn elected(members: u64) -> Cluster {
@@ -64,6 +64,22 @@ fn a_short_member_steps_aside_and_returns() {
         measure(&mut cluster, short, Room::Enough, 100);
         assert_eq!(error(&mut cluster, short, Request::ReadIndex), None);
         assert_eq!(cluster.value(short, "k"), Some("v".into()));
+    }
+}
+
+#[test]
+fn a_draining_member_finishes_calls_unless_its_store_grows_fast() {
+    for (store_mib, refusal) in [(101, None), (120, Some(Error::Stopped))] {
+        let mut cluster = elected(3);
+        let short = cluster.follower();
+        for store_bytes in [100 * MIB, store_mib * MIB] {
+            let disk =
+                Measurement { room: Room::Short, needed_bytes: 100 * MIB, store_bytes, ..Measurement::default() };
+            cluster.step(short, Input::DiskMeasured(disk));
+            cluster.run(20 * MILLI);
+            assert!(cluster[short].replica.is_aside());
+        }
+        assert_eq!(error(&mut cluster, short, put("k", "v")), refusal);
     }
 }
 
@@ -110,6 +126,19 @@ fn other_small_writes_leave_room_for_the_record_of_a_compaction() {
         assert_eq!(error(&mut cluster, member, record(false)), None);
         (0..2).for_each(|_| measure(&mut cluster, member, Room::Enough, 100));
     }
+}
+
+#[test]
+fn a_new_leader_does_not_count_on_the_room_of_its_silent_predecessor() {
+    let mut cluster = elected(3);
+    let (leader, short, other) = cluster.three();
+    [short, leader].into_iter().for_each(|id| measure(&mut cluster, id, Room::Short, 100));
+    cluster.cut_off.insert(leader);
+    for _ in 0..100 {
+        cluster.run(50 * MILLI);
+        assert!(!cluster[short].replica.is_aside());
+    }
+    assert_only_deletes_work(&mut cluster, &[short, other]);
 }
 
 #[test]

@@ -133,11 +133,12 @@ pub(super) struct Space {
     unfit: Option<Unfit>,
     /// The number of snapshots that did not fit since one was installed.
     unfit_snapshots: u32,
-    /// The latest verdict and its expiry. A short member keeps an expired verdict during an election.
+    /// The latest verdict and its expiry. A member keeps an expired verdict during an election.
     verdict: Option<(SpaceVerdict, Instant)>,
     /// The latest [`ExtensionMessage::SnapshotSaving`].
     snapshot_saving: u64,
-    aside_since: Option<Instant>,
+    /// When the member stepped aside, and the size of its store then.
+    aside_since: Option<(Instant, u64)>,
     /// Whether the member has stepped aside, and the time for its clients' last calls is over.
     pub(super) is_dropping: bool,
     small_writes: SmallWrites,
@@ -375,9 +376,13 @@ impl Replica {
     fn verdict_for(&self, member: NodeId) -> SpaceVerdict {
         let Self { space, raft, .. } = self;
         let has_room = |id| if id == self.member { !space.is_short() } else { !space.has_reported(id) };
-        // A new leader keeps its predecessor's verdict until the reports have arrived.
+        // A new leader keeps its predecessor's verdict until the reports have arrived. A silent voter may be down.
+        let is_confirmed = || {
+            let heard = raft.recently_active_members();
+            self.is_leader_settled() && raft.is_active_quorum(|id| heard.contains(&id) && has_room(id))
+        };
         let lacks_room = !raft.is_active_quorum(has_room) && raft.is_active_quorum(|_| true)
-            || self.refuses_growth() && !self.is_leader_settled();
+            || space.verdict.is_some_and(|(earlier, _)| earlier.lacks_room) && !is_confirmed();
         let rank = |id| (raft.match_index(id), id);
         let commits = |id| {
             space.reports.get(&id).is_none_or(|(report, _)| *report == SpaceReport::Short && rank(id) > rank(member))
@@ -400,7 +405,7 @@ impl Replica {
         let (now, disk) = (self.now, self.space.disk);
         let silence = self.space.unanswered_since.map_or(Duration::ZERO, |since| now.since(since));
         let is_leader_silent = silence >= self.space_ttl() || self.follows_etcd();
-        if is_leader_silent || !self.space.is_short() {
+        if is_leader_silent || !self.space.is_short() && self.status.leader.is_some() {
             self.space.verdict.take_if(|(_, expiry)| now >= *expiry);
         }
 
@@ -412,15 +417,15 @@ impl Replica {
         }
 
         let space = &mut self.space;
-        space.aside_since = space.steps_aside(is_leader_silent).then(|| space.aside_since.unwrap_or(now));
+        space.aside_since =
+            space.steps_aside(is_leader_silent).then(|| space.aside_since.unwrap_or((now, disk.store_bytes)));
         // Calls may arrive until the clients have seen GOAWAY. They get a moment to finish, because their outcome would
-        // otherwise be unknown.
-        let grace = match self.waiting.len() {
-            _ if space.unfit.is_some() || space.is_dropping || space.memory.is_urgent() => Duration::ZERO,
-            0 => self.config.raft.election_timeout / 4,
-            _ => self.config.raft.election_timeout / 2,
-        };
-        space.is_dropping = space.aside_since.is_some_and(|since| now >= since + grace);
+        // otherwise be unknown. Heavy writes end that moment early, because they would use up the margin.
+        let is_over = space.unfit.is_some() || space.is_dropping || space.memory.is_urgent();
+        let grace = if is_over { Duration::ZERO } else { self.config.raft.election_timeout };
+        space.is_dropping = space.aside_since.is_some_and(|(since, store_bytes)| {
+            now >= since + grace || disk.store_bytes > store_bytes + disk.needed_bytes / 8
+        });
         if space.is_dropping {
             self.refuse_waiting(out);
             // A receiver has no deadline while the applier works for it.

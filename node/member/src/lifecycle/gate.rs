@@ -95,7 +95,12 @@ impl Gate {
     /// Whether the member refuses new connections, and tells connected clients to send no more calls.
     #[must_use]
     pub fn turns_clients_away(self) -> bool {
-        self.phase >= Phase::Draining || self.phase == Phase::Starting && self.is_aside
+        self.phase >= Phase::Draining || self.has_left()
+    }
+
+    /// Whether the member has drained its clients, and waits for room.
+    fn has_left(self) -> bool {
+        self.phase == Phase::Starting && self.is_aside
     }
 
     /// Whether the member turns clients away for good. Otherwise its ports stay open for health checks and metrics.
@@ -130,11 +135,11 @@ impl Gate {
     /// Checks whether a client's call, which has had no effect so far, may use consensus.
     ///
     /// # Errors
-    /// The member was removed. After this status, unlike [`Error::Stopped`], clients repeat even a write on another
+    /// The member was removed or has left. After this status, unlike [`Error::Stopped`], clients repeat even a write on another
     /// member.
     #[doc(hidden)]
-    pub fn check_not_removed(self) -> Result<(), Status> {
-        if self.is_removed { Err(Status::new(Code::Unavailable, UNREACHABLE)) } else { Ok(()) }
+    pub fn check_in_service(self) -> Result<(), Status> {
+        if self.is_removed || self.has_left() { Err(Status::new(Code::Unavailable, UNREACHABLE)) } else { Ok(()) }
     }
 
     /// The error that ends an open stream now, if any. After [`Error::Stopped`] clients resume on another member.
@@ -147,7 +152,7 @@ impl Gate {
         if self.is_diverged || self.phase >= ends_from {
             return Some(Error::Stopped);
         }
-        if (self.is_removed || self.phase == Phase::Starting && self.is_aside) && kind == StreamKind::Endless {
+        if (self.is_removed || self.has_left()) && kind == StreamKind::Endless {
             return Some(Error::Stopped);
         }
         let is_leaderless = self.phase != Phase::Starting && self.leadership == Leadership::Lost;
@@ -171,8 +176,8 @@ mod tests {
 
     #[test]
     fn clients_may_repeat_a_write_that_a_removed_member_refuses() {
-        assert_eq!(SERVING.check_not_removed(), Ok(()));
-        let status = Gate { is_removed: true, ..SERVING }.check_not_removed().unwrap_err();
+        assert_eq!(SERVING.check_in_service(), Ok(()));
+        let status = Gate { is_removed: true, ..SERVING }.check_in_service().unwrap_err();
         assert_eq!(Outcome::of_status(status.code, &status.message), Outcome::NotExecuted);
     }
 }

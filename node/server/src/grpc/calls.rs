@@ -171,7 +171,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             event = match step {
                 Step::Request(request) => {
                     if is_from_client && !matches!(request, Request::TryReadIndex) {
-                        self.catch_up.gate().check_not_removed()?;
+                        self.catch_up.gate().check_in_service()?;
                     }
                     timed.asks(&request);
                     record.iter_mut().for_each(|record| record.asks(&request));

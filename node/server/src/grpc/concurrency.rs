@@ -40,7 +40,7 @@ type Answer<T> = Result<Response<T>, tonic::Status>;
 
 impl<S: Rows + Send + Sync + 'static> Services<S> {
     async fn unary<R: Recipe>(&self, request: Request<R>) -> Answer<R::Reply> {
-        self.0.catch_up.gate().check_not_removed()?;
+        self.0.catch_up.gate().check_in_service()?;
         Ok(Response::new(Call::new(&self.0, request).next_reply().await?))
     }
 }

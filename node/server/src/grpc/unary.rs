@@ -128,6 +128,10 @@ impl<S: Rows + Send + Sync + 'static> Unary<S> {
         let request = request.into_inner();
         let bytes = request.len();
         metrics.received(bytes);
+        // A proxy may send calls without waiting for the handshake. Its clients must be able to repeat a write.
+        if admitted.is_err() && server.catch_up.gate().holds_connections() {
+            server.catch_up.gate().check_in_service()?;
+        }
         admitted?;
         let (is_anonymous, learner_serves_all) = (caller.is_anonymous(), server.migration.flags.learner_serves_all);
         let recorded = server.activity.is_observed().then_some(rpc);

@@ -110,7 +110,7 @@ impl Leader {
         match step.input {
             Input::Transfer { to } => {
                 let voters = step.config.voters.iter().filter(|(id, _)| to.is_none_or(|to| to == **id));
-                let voters = voters.filter(|(id, _)| step.raft.can_take_entries(**id));
+                let voters = voters.filter(|(id, _)| !step.raft.is_paused(**id) && step.raft.can_take_entries(**id));
                 let active = voters.filter_map(|(id, it)| {
                     Some((self.peers.counted((*id, *it)).filter(|it| it.is_active(step))?.matched, *id))
                 });

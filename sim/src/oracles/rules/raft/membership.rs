@@ -52,8 +52,10 @@ impl Changes {
         let (old, new, target) = (step.config, &step.after.config, &self.target);
         let stays = |id: &NodeId| !target.removed.contains(id);
         let is_member = |id: &NodeId| new.voters.contains_key(id) || new.learners.contains_key(id);
-        let usable =
-            |member| peers.counted(member).filter(|peer| peer.is_active(step) && !target.excluded.contains(&member));
+        let usable = |member: (NodeId, _)| {
+            let has_room = !step.raft.is_paused(member.0) && step.raft.can_take_entries(member.0);
+            peers.counted(member).filter(|peer| peer.is_active(step) && has_room && !target.excluded.contains(&member))
+        };
         let is_available =
             |member| usable(member).is_some() || (member == step.own() && !target.excluded.contains(&member));
         let keeps_up = |peer: &&Peer| peer.has_caught_up() && peer.matched.0 * 10 >= step.after.commit.0 * 9;
