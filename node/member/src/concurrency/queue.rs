@@ -99,8 +99,7 @@ impl QueuedKey {
     /// It then expires with its lease, as in etcd. A draining member also keeps the key, because the client retries on
     /// another member and may acquire the lock with it.
     pub(super) fn cleanup(&self, gate: Gate) -> Option<pb::TxnRequest> {
-        let is_in_service = !gate.turns_clients_away() && !gate.holds_connections();
-        (self.revision != 0 && !self.is_kept && is_in_service).then(|| remove(self.key(), self.revision))
+        (self.revision != 0 && !self.is_kept && !gate.turns_clients_away()).then(|| remove(self.key(), self.revision))
     }
 }
 
