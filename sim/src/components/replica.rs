@@ -6,6 +6,7 @@ use super::Test;
 mod compaction;
 mod health;
 mod leases;
+mod margin;
 mod members;
 mod memory;
 mod offers;
@@ -28,6 +29,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "protocol/failed-snapshot" => Plain(snapshots::fail),
     /// Automatic compaction retains the configured history, and at most one interval more.
     "protocol/compaction" => Plain(compaction::retention),
+    /// Without room, small writes get a limited part of the margin, and leave enough of it to record a compaction.
+    "protocol/small-writes" => Plain(margin::small_writes),
     /// An index stays near its limit. A small minority steps aside, a small majority raises NOSPACE, and a compaction ends both.
     "protocol/index-limit" => Plain(memory::outgrow),
     /// A member takes no snapshot whose index would not fit.
