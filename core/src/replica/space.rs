@@ -42,7 +42,7 @@ const SNAPSHOT_MARGIN_BYTES: u64 = 32 << 20;
 const SNAPSHOT_PAUSE: Duration = Duration::from_secs(5);
 const SNAPSHOT_DOUBLINGS_MAX: u32 = 6;
 
-/// A server's value of [`Measurement::small_write_bytes`].
+/// A server's highest value of [`Measurement::small_write_bytes`].
 pub const SMALL_WRITE_BYTES: u64 = 2 << 20;
 
 /// How much room a member's disk has.

@@ -54,7 +54,9 @@ pub(super) async fn monitor<S: Rows + Send + Sync + 'static>(server: Arc<Server<
             let needed_bytes = wal::Options::default().segment_bytes.into();
             (disk, directory) = (Measurement { room: Room::Full, free_bytes: 0, needed_bytes, ..disk }, &disks.log_dir);
         }
-        server.member.disk_measured(Measurement { small_write_bytes: SMALL_WRITE_BYTES, ..disk });
+        // The writes of seven members together must leave half of the margin for deletes.
+        let small_write_bytes = SMALL_WRITE_BYTES.min(usage.margin_bytes / 16);
+        server.member.disk_measured(Measurement { small_write_bytes, ..disk });
         let status = server.member.space_status();
         server.metrics.disk_free.set(status.free_bytes.try_into().unwrap_or(i64::MAX));
         server.metrics.disk_needed.set(status.needed_bytes.max(warning_bytes(usage)).try_into().unwrap_or(i64::MAX));
