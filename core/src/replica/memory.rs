@@ -52,7 +52,9 @@ pub(super) struct Memory {
     index: Option<IndexUsage>,
     is_exceeded: bool,
     /// Whether the member needs a snapshot that is too large.
-    refuses_snapshot: bool,
+    pub(super) refuses_snapshot: bool,
+    /// Whether the leader's index is about as large as this member's limit.
+    is_leader_near: bool,
     /// Whether the member takes a snapshot although it has stepped aside.
     pub(super) wants_snapshot: bool,
     /// The latest message of each other member, and its expiry.
@@ -81,9 +83,12 @@ impl Memory {
         self.refuses_snapshot || self.index.is_some_and(|it| it.bytes.saturating_sub(it.limit_bytes) > self.slack())
     }
 
-    /// Returns whether a short member can help a cluster without room, whose store is `ahead_bytes` larger than its own.
-    pub(super) fn can_follow(&self, ahead_bytes: u64) -> bool {
-        !self.refuses_snapshot && !self.wants_snapshot && ahead_bytes <= self.slack()
+    /// Returns whether a short member can help a cluster without room, given the logical sizes of its own store and
+    /// of the leader's. An index grows by at most about as much as its store.
+    pub(super) fn can_follow(&self, own_bytes: u64, leader_bytes: u64) -> bool {
+        // A leader with the same state sends no snapshot.
+        let needs_snapshot = self.refuses_snapshot || self.wants_snapshot && own_bytes != leader_bytes;
+        !needs_snapshot && (self.is_leader_near || leader_bytes.saturating_sub(own_bytes) <= self.slack())
     }
 
     /// Returns whether `member` has recently sent `message`.
@@ -160,6 +165,7 @@ impl Replica {
             ),
             _ => (false, false),
         };
+        memory.is_leader_near = memory.heard.contains_key(&to) && !fits && !overflows;
         memory.refuses_snapshot = overflows && (is_receiving || memory.refuses_snapshot);
         let continues = memory.wants_snapshot && is_receiving && !overflows;
         memory.wants_snapshot = memory.is_exceeded && may_ask && (fits || continues);

@@ -204,8 +204,8 @@ impl Space {
         let Measurement { room, store_bytes, fitting_bytes, .. } = self.disk;
         let exceeds_memory = self.memory.is_short()
             && match self.verdict {
-                Some((it, _)) => !(it.lacks_room && self.memory.can_follow(it.store_bytes.saturating_sub(store_bytes))),
-                None => is_leader_silent || self.aside_since.is_some() || !self.memory.can_follow(0),
+                Some((it, _)) => !(it.lacks_room && self.memory.can_follow(store_bytes, it.store_bytes)),
+                None => is_leader_silent || self.aside_since.is_some() || self.memory.refuses_snapshot,
             };
         match self.verdict {
             _ if self.unfit.is_some() || exceeds_memory => true,

@@ -10,7 +10,7 @@ use quorate_core::request::{RequestOp, TxnRequest};
 use quorate_core::rng::Rng;
 use quorate_member::memory::Limits;
 
-use super::steps::{ONE, SHORT_LOG, THREE};
+use super::steps::{ONE, SHORT_LOG, THREE, TWO};
 use crate::components::in_memory::fixtures::{MILLI, SECOND, command, put_request};
 use crate::components::in_memory::replica::{Cluster, RESTORES};
 use crate::components::{Outcome, below, succeeds};
@@ -106,5 +106,15 @@ pub(super) fn refuse_snapshot(rng: &mut Rng) -> Outcome {
     cluster.step(ONE, index(rng.below(64), 1_000));
     cluster.run(5 * SECOND);
     same!("the restores, and whether the member stays aside", state(&cluster), (1, false));
+
+    // Large values add little to the index, so they must not keep a member away that the quorum needs.
+    cluster.step(ONE, Input::DiskMeasured(Measurement { store_bytes: 1 << 30, ..Measurement::default() }));
+    cluster.step(ONE, index(66, 1_000));
+    cluster.step(THREE, index(65, 64));
+    for is_needed in [false, true] {
+        cluster.cut_off.extend(is_needed.then_some(TWO));
+        cluster.run(5 * SECOND);
+        same!("the restores, and whether a member at its limit is aside", state(&cluster), (1, !is_needed));
+    }
     Ok(())
 }
