@@ -11,15 +11,9 @@ impl View {
     /// Estimates the memory of the key index, the leases and the v2 data, in O(log n).
     #[must_use]
     pub fn index_bytes(&self) -> u64 {
-        let bytes = self.index.memory_bytes() + self.lease_bytes() + self.v2.memory_bytes();
+        let bytes = self.index.memory_bytes() + self.leases.memory_bytes() + self.v2.memory_bytes();
         // The allocator rounds sizes up.
         bytes + bytes / 8
-    }
-
-    /// Estimates the memory of the leases and of their lists of keys.
-    #[must_use]
-    pub fn lease_bytes(&self) -> u64 {
-        self.leases.memory_bytes()
     }
 
     /// Returns whether the lease exists.

@@ -13,6 +13,8 @@ use super::{Kind, Limits, refusal};
 use crate::budget::Client;
 use crate::status::Status;
 
+/// The memory of a lease without its keys.
+const LEASE_BYTES: u64 = 350;
 /// A client with fewer leases than this is never refused.
 const MODEST_LEASES: u64 = 64;
 /// The number of leases that a sweep checks, in addition to two for each grant since the previous sweep.
@@ -38,7 +40,9 @@ impl LeaseOwners {
         // Another program can have the same name, so a connection with few leases is refused later.
         let is_modest = self.connections.get(&handle.id()).is_none_or(|count| *count < MODEST_LEASES);
         let reserve = limits.index_bytes / if is_modest { 16 } else { 8 };
-        if view.index_bytes() + reserve < limits.index_bytes || view.lease_bytes() < limits.index_bytes / 16 {
+        if view.index_bytes() + reserve < limits.index_bytes
+            || view.lease_count() * LEASE_BYTES < limits.index_bytes / 16
+        {
             return Ok(());
         }
         let count = self.clients.get(client).copied().unwrap_or(0);
