@@ -21,6 +21,7 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::error::Error;
 use quorate_core::replica::io::Request::ReadIndex;
 use quorate_core::rows::Rows;
+use quorate_core::store::View;
 use quorate_etcd::peer::http::{version_while_following, version_without_etcd};
 use quorate_member::lifecycle::Phase;
 use quorate_member::service::maintenance::own_alarms;
@@ -252,7 +253,9 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             return Ok(());
         }
         // The anonymous read would be denied, and a denial needs a read index. Liveness must not depend on a quorum.
-        if self.snapshot().state().view.auth().is_enabled() {
+        // Nor may it wait while a large snapshot is loaded.
+        let skips_read = |view: &View| view.auth().is_enabled() || view.is_unloaded();
+        if skips_read(&self.member.published().view) {
             return check_not_diverged(&self.member.status()).map_err(|error| Unhealthy::Read(error.into()));
         }
         // Counting needs only the index, so a slow disk does not fail the check even if the key exists.

@@ -6,6 +6,7 @@ use std::any::Any;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use quorate_api::etcdserverpb::StatusRequest;
 use quorate_core::command::Command;
 use quorate_core::error::Error;
 use quorate_core::operation::Operation;
@@ -46,6 +47,8 @@ pub(super) struct Incoming {
 
 /// The properties of a call that affect how its steps run.
 struct Traits {
+    /// Whether the call waits while a snapshot is loaded.
+    needs_index: bool,
     /// The size of the request message.
     bytes: usize,
     /// See [`Server::is_heavy`].
@@ -105,7 +108,8 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         let result = async {
             let is_heavy = self.is_heavy(method, bytes);
             let record = recording.as_mut().map(|recording| &mut *recording.record);
-            let traits = Traits { bytes, is_heavy, is_from_client: format.is_some() };
+            let needs_index = method != const { method_index(StatusRequest::PATH) };
+            let traits = Traits { bytes, needs_index, is_heavy, is_from_client: format.is_some() };
             let call = self.run(caller, call, traits, &mut timed, record).await?;
             let place = if is_heavy { Place::Blocking } else { Place::Inline };
             self.reply(caller, call, place, format, charge).await
@@ -153,13 +157,15 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         &self,
         caller: &Caller,
         mut call: Box<dyn AnyCall>,
-        Traits { bytes, is_heavy, is_from_client }: Traits,
+        Traits { bytes, needs_index, is_heavy, is_from_client }: Traits,
         timed: &mut Timed<'_>,
         mut record: Option<&mut Record>,
     ) -> Result<Box<dyn AnyCall>, Status> {
         let mut event = Event::Received;
         loop {
-            self.member.loaded().await;
+            if needs_index {
+                self.member.loaded().await;
+            }
             // Each step takes a new snapshot, because an earlier one may lack the state that consensus has confirmed.
             let advance = move |server: &Self, caller: &Caller| {
                 let snapshot = server.snapshot();
