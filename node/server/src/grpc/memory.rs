@@ -48,8 +48,16 @@ impl MemoryUse {
         self.lease_owners.lock().expect("no holder panics")
     }
 
-    fn process_bytes(&self) -> u64 {
-        self.meter.anonymous_bytes().unwrap_or(0) + UNMEASURED_BYTES
+    /// Returns the memory of the process if it allocates `more_bytes`. Freed memory is no reason to close connections, so it
+    /// is returned to the system first if it could matter.
+    fn needed_bytes(&self, more_bytes: u64) -> u64 {
+        let measure = || self.meter.anonymous_bytes().unwrap_or(0) + UNMEASURED_BYTES + more_bytes;
+        let bytes = measure();
+        if bytes < self.limits.memory_bytes / 100 * 93 || !self.holdings.are_large() {
+            return bytes;
+        }
+        heap::collect_all();
+        measure()
     }
 
     /// Returns the clients that hold the most.
@@ -76,7 +84,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
     pub(crate) async fn monitor_memory(self: Arc<Self>) {
         let (memory, mut swept, mut reported) = (&self.memory, Instant::now(), None);
         loop {
-            let process_bytes = memory.process_bytes();
+            let process_bytes = memory.needed_bytes(0);
             memory.holdings.measured(self.member.now(), process_bytes);
             let index = memory.limits.index_usage(&self.member.published().view);
             if reported.replace(index) != Some(index) {
@@ -102,7 +110,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         if bytes < limits.memory_bytes / 64 {
             return;
         }
-        let needed = || self.memory.process_bytes() + bytes;
+        let needed = || self.memory.needed_bytes(bytes);
         if holdings.are_large() && holdings.measured(self.member.now(), needed()) {
             let began = Instant::now();
             while needed() > limits.memory_bytes / 8 * 7 && began.elapsed() < RELEASE_TIMEOUT {
