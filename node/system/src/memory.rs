@@ -59,7 +59,7 @@ pub struct Meter(Option<File>);
 
 impl Default for Meter {
     fn default() -> Self {
-        Self(File::open("/proc/self/statm").ok())
+        Self(File::open("/proc/self/status").ok())
     }
 }
 
@@ -67,11 +67,12 @@ impl Meter {
     /// Returns the resident memory that no file backs, or `None` if the system does not report it.
     #[must_use]
     pub fn anonymous_bytes(&self) -> Option<u64> {
-        let mut buffer = [0; 160];
+        // `statm` is shorter, but counts pages, and `rustix::param::page_size` panics in a program with file capabilities.
+        let mut buffer = [0; 8 << 10];
         let length = self.0.as_ref()?.read_at(&mut buffer, 0).ok()?;
-        let mut pages = str::from_utf8(&buffer[..length]).ok()?.split(' ').skip(1).map(str::parse::<u64>);
-        let (resident, shared) = (pages.next()?.ok()?, pages.next()?.ok()?);
-        Some(resident.saturating_sub(shared) * rustix::param::page_size() as u64)
+        let line = buffer[..length].split(|byte| *byte == b'\n').find_map(|line| line.strip_prefix(b"RssAnon:"))?;
+        let kibibytes: u64 = str::from_utf8(line).ok()?.strip_suffix("kB")?.trim().parse().ok()?;
+        Some(kibibytes << 10)
     }
 }
 
