@@ -101,8 +101,15 @@ enum Refusal {
 /// Waits at most [`ANSWER_TIMEOUT`] for `answer`. Pings cannot replace this limit, because a proxy in between, or a
 /// member that is partly stuck, still answers them.
 async fn in_time<T>(answer: impl Future<Output = Result<T, tonic::Status>>) -> Result<T, tonic::Status> {
+    within(ANSWER_TIMEOUT, answer).await
+}
+
+async fn within<T>(
+    limit: Duration,
+    answer: impl Future<Output = Result<T, tonic::Status>>,
+) -> Result<T, tonic::Status> {
     let timed_out = |_| tonic::Status::deadline_exceeded("timed out: the peer is connected, but does not answer");
-    tokio::time::timeout(ANSWER_TIMEOUT, answer).await.map_err(timed_out)?
+    tokio::time::timeout(limit, answer).await.map_err(timed_out)?
 }
 
 /// The sending end of a stream to a peer. It has a queue only while the stream is open.

@@ -25,7 +25,8 @@ use super::probe::probe;
 use super::routes::Route;
 use super::silence::{SilenceLimit, TIMED_OUT};
 use super::{
-    CLUSTER_MISMATCH, Directory, Lane, MESSAGE_BYTES_MAX, REMOVED, announced_timeout, in_time, is_duplex, mark_duplex,
+    ANSWER_TIMEOUT, CLUSTER_MISMATCH, Directory, Lane, MESSAGE_BYTES_MAX, REMOVED, announced_timeout, in_time,
+    is_duplex, mark_duplex, within,
 };
 use crate::listener::Pulse;
 
@@ -69,10 +70,18 @@ impl Dial {
         let mut logged = BTreeSet::new();
         // The indexes of the URL to dial, and of the URL of the last stream.
         let (mut next, mut proven) = (0, None);
+        let mut patience = ANSWER_TIMEOUT;
         while let Some(url) = urls.get(next) {
             self.directory.wait_until_dialled(self.to).await;
             let mut opened = None;
-            let end = self.connect(url, &mut opened).await;
+            let end = self.connect(url, patience, &mut opened).await;
+            // An HTTP/2 proxy may put the next streams on the dead connection too, until they are given up.
+            patience = if opened.is_some() && end == TIMED_OUT {
+                self.directory.connector().dial_timeout() / ATTEMPTS_MAX
+            } else {
+                patience * 3 / 2
+            }
+            .min(ANSWER_TIMEOUT);
             let has_lasted = opened.is_some_and(|at| at.elapsed() >= RETRY_MAX);
             if opened.is_some() {
                 (pause, proven) = (if has_lasted { Duration::ZERO } else { RETRY_MIN }, Some(next));
@@ -111,8 +120,9 @@ impl Dial {
         }
     }
 
-    /// Opens the stream, waits until it closes, and returns the reason. Sets `opened` when the peer's hello arrives.
-    async fn connect(&self, url: &Url, opened: &mut Option<Instant>) -> String {
+    /// Opens the stream, waits until it closes, and returns the reason. Sets `opened` when the peer's hello arrives. The
+    /// peer must answer within `patience`, plus twice the time that connecting has taken.
+    async fn connect(&self, url: &Url, patience: Duration, opened: &mut Option<Instant>) -> String {
         let Self { directory, to, lane, kind } = self;
         let (to, identity) = (*to, directory.identity());
         let pulse = Arc::<Pulse>::default();
@@ -120,6 +130,7 @@ impl Dial {
             let (url, connector, pulse) = (url.clone(), directory.connector().clone(), Arc::clone(&pulse));
             async move { open_watched_channel(&url, &connector, pulse).await }
         };
+        let began = Instant::now();
         let channel = match staggered(directory.connector().dial_timeout() / ATTEMPTS_MAX, attempt).await {
             Ok(channel) => channel,
             Err(error) => return chain(&error),
@@ -135,9 +146,10 @@ impl Dial {
         if offers_duplex {
             mark_duplex(outgoing.metadata_mut());
         }
+        let limit = patience + 2 * began.elapsed();
         let answer = match kind {
-            Kind::Urgent => in_time(client.exchange(outgoing)).await,
-            Kind::Bulk => in_time(client.snapshot(outgoing)).await,
+            Kind::Urgent => within(limit, client.exchange(outgoing)).await,
+            Kind::Bulk => within(limit, client.snapshot(outgoing)).await,
         };
         let (is_duplex, timeout, mut incoming) = match answer {
             Ok(answer) => (
