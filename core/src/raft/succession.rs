@@ -102,6 +102,13 @@ impl Raft {
             && !matches!(&message.body, Body::Append { entries, .. } if !entries.is_empty())
     }
 
+    /// Returns whether the leader of this term is alive, but is ignored because its link has stalled.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_leader_stalled(&self) -> bool {
+        self.succession.leader.and_then(|id| self.succession.streams.get(&id)).is_some_and(|streams| streams.is_stalled)
+    }
+
     /// Ranks `peer` as a successor. Operators give a member a longer election timeout to keep it from leading.
     pub(crate) fn priority(&self, peer: NodeId) -> Reverse<Duration> {
         let announced = self.succession.streams.get(&peer).and_then(|streams| streams.election_timeout);

@@ -213,6 +213,10 @@ impl Lifecycle {
         let timeout = replica.config().raft.election_timeout;
         (self.leadership, self.leadership_due) = match self.leadership {
             _ if replica.status().leader.is_some() => (Leadership::Known, Instant::FAR),
+            // A new connection soon brings such a leader back, and etcd would not have lost it.
+            Leadership::Known if replica.raft().is_leader_stalled() => {
+                (Leadership::Changing, now + LEADERLESS_TIMEOUTS_MAX * timeout)
+            }
             // A member that detects a death early may have to wait for the election timeouts of the other voters.
             Leadership::Known => {
                 (Leadership::Changing, replica.raft().leader_timeout().unwrap_or(now).max(now) + timeout)

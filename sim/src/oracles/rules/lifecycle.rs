@@ -74,6 +74,9 @@ impl Lifecycle {
         let (has_leader, timeout) = (replica.status().leader.is_some(), replica.config().raft.election_timeout);
         if std::mem::replace(&mut self.had_leader, has_leader) != has_leader {
             self.leader_lost = (!has_leader).then(|| replica.raft().leader_timeout().map_or(now, |at| at.max(now)));
+            if !has_leader && replica.raft().is_leader_stalled() {
+                self.leader_lost = Some(now + 2 * timeout);
+            }
         }
         let status = replica.status();
         if replica.follows_etcd()
