@@ -61,6 +61,7 @@ pub(crate) fn snapshot_window_bytes() -> u64 {
 
 /// How long a peer whose connection is alive may take to send its hello, or to answer a request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
+const UNANSWERED: &str = "timed out: the peer is connected, but does not answer";
 
 /// The reason given to a removed member when its stream is refused. (etcd's text)
 const REMOVED: &str = "the member has been permanently removed from the cluster";
@@ -108,7 +109,7 @@ async fn within<T>(
     limit: Duration,
     answer: impl Future<Output = Result<T, tonic::Status>>,
 ) -> Result<T, tonic::Status> {
-    let timed_out = |_| tonic::Status::deadline_exceeded("timed out: the peer is connected, but does not answer");
+    let timed_out = |_| tonic::Status::deadline_exceeded(UNANSWERED);
     tokio::time::timeout(limit, answer).await.map_err(timed_out)?
 }
 

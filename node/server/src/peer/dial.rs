@@ -25,8 +25,8 @@ use super::probe::probe;
 use super::routes::Route;
 use super::silence::{SilenceLimit, TIMED_OUT};
 use super::{
-    ANSWER_TIMEOUT, CLUSTER_MISMATCH, Directory, Lane, MESSAGE_BYTES_MAX, REMOVED, announced_timeout, in_time,
-    is_duplex, mark_duplex, within,
+    ANSWER_TIMEOUT, CLUSTER_MISMATCH, Directory, Lane, MESSAGE_BYTES_MAX, REMOVED, UNANSWERED, announced_timeout,
+    in_time, is_duplex, mark_duplex, within,
 };
 use crate::listener::Pulse;
 
@@ -75,7 +75,8 @@ impl Dial {
             self.directory.wait_until_dialled(self.to).await;
             let mut opened = None;
             let end = self.connect(url, patience, &mut opened).await;
-            // An HTTP/2 proxy may put the next streams on the dead connection too, until they are given up.
+            // An HTTP/2 proxy puts new streams on a dead connection for as long as any other stream uses it. All members
+            // therefore give their attempts up early, and then pause together.
             patience = if opened.is_some() && end == TIMED_OUT {
                 self.directory.connector().dial_timeout() / ATTEMPTS_MAX
             } else {
@@ -88,6 +89,9 @@ impl Dial {
                 logged.clear();
             } else if proven == Some(next) && suggests_death(&end) {
                 self.directory.presence().note_failure(self.to);
+            }
+            if end == UNANSWERED {
+                pause = patience.min(self.directory.connector().dial_timeout() / 2);
             }
             if !has_lasted {
                 next = (next + 1) % urls.len();
