@@ -110,8 +110,9 @@ pub const UNREADABLE: &str = "the backend cannot be read";
 
 /// The row cache has the size of the block cache divided by this number.
 const ROW_CACHE_PART: u64 = 2;
-/// Level 0 holds about this many write buffers, even if all their rows have been deleted.
-const SLACK_BUFFERS: u64 = engine::LEVEL_0_TABLES as u64 + 2;
+/// Deleted rows of this many write buffers do not justify a defragmentation. The advised disk has 1 GiB for them, for the
+/// log, and for the writes during the defragmentation.
+const SLACK_BUFFERS: u64 = 8;
 
 /// The generations in one directory, `<data-dir>/member/kv`.
 #[derive(Debug)]
