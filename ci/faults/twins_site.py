@@ -89,7 +89,7 @@ class Twin(Site):
         lines = [f"server member 127.0.0.1:{self.peer_port}", f"bind :{PEER_PORT}"]
         if self.setup.links == "haproxy-http":
             lines[0] += "" if self.server.name == "etcd" else " proto h2"
-            lines += ["mode http", "option http-no-delay"]
+            lines += ["mode http", "option http-no-delay", "http-reuse never"]
         for host in self.hosts:
             self.start_haproxy(host, *lines)
 

@@ -61,7 +61,6 @@ pub(crate) fn snapshot_window_bytes() -> u64 {
 
 /// How long a peer whose connection is alive may take to send its hello, or to answer a request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
-const UNANSWERED: &str = "timed out: the peer is connected, but does not answer";
 
 /// The reason given to a removed member when its stream is refused. (etcd's text)
 const REMOVED: &str = "the member has been permanently removed from the cluster";
@@ -102,15 +101,8 @@ enum Refusal {
 /// Waits at most [`ANSWER_TIMEOUT`] for `answer`. Pings cannot replace this limit, because a proxy in between, or a
 /// member that is partly stuck, still answers them.
 async fn in_time<T>(answer: impl Future<Output = Result<T, tonic::Status>>) -> Result<T, tonic::Status> {
-    within(ANSWER_TIMEOUT, answer).await
-}
-
-async fn within<T>(
-    limit: Duration,
-    answer: impl Future<Output = Result<T, tonic::Status>>,
-) -> Result<T, tonic::Status> {
-    let timed_out = |_| tonic::Status::deadline_exceeded(UNANSWERED);
-    tokio::time::timeout(limit, answer).await.map_err(timed_out)?
+    let timed_out = |_| tonic::Status::deadline_exceeded("timed out: the peer is connected, but does not answer");
+    tokio::time::timeout(ANSWER_TIMEOUT, answer).await.map_err(timed_out)?
 }
 
 /// The sending end of a stream to a peer. It has a queue only while the stream is open.

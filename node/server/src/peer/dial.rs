@@ -25,8 +25,7 @@ use super::probe::probe;
 use super::routes::Route;
 use super::silence::{SilenceLimit, TIMED_OUT};
 use super::{
-    ANSWER_TIMEOUT, CLUSTER_MISMATCH, Directory, Lane, MESSAGE_BYTES_MAX, REMOVED, UNANSWERED, announced_timeout,
-    in_time, is_duplex, mark_duplex, within,
+    CLUSTER_MISMATCH, Directory, Lane, MESSAGE_BYTES_MAX, REMOVED, announced_timeout, in_time, is_duplex, mark_duplex,
 };
 use crate::listener::Pulse;
 
@@ -70,28 +69,16 @@ impl Dial {
         let mut logged = BTreeSet::new();
         // The indexes of the URL to dial, and of the URL of the last stream.
         let (mut next, mut proven) = (0, None);
-        let mut patience = ANSWER_TIMEOUT;
         while let Some(url) = urls.get(next) {
             self.directory.wait_until_dialled(self.to).await;
             let mut opened = None;
-            let end = self.connect(url, patience, &mut opened).await;
-            // An HTTP/2 proxy puts new streams on a dead connection for as long as any other stream uses it. All members
-            // therefore give their attempts up early, and then pause together.
-            patience = if opened.is_some() && end == TIMED_OUT {
-                self.directory.connector().dial_timeout() / ATTEMPTS_MAX
-            } else {
-                patience * 3 / 2
-            }
-            .min(ANSWER_TIMEOUT);
+            let end = self.connect(url, &mut opened).await;
             let has_lasted = opened.is_some_and(|at| at.elapsed() >= RETRY_MAX);
             if opened.is_some() {
                 (pause, proven) = (if has_lasted { Duration::ZERO } else { RETRY_MIN }, Some(next));
                 logged.clear();
             } else if proven == Some(next) && suggests_death(&end) {
                 self.directory.presence().note_failure(self.to);
-            }
-            if end == UNANSWERED {
-                pause = patience.min(self.directory.connector().dial_timeout() / 2);
             }
             if !has_lasted {
                 next = (next + 1) % urls.len();
@@ -124,9 +111,8 @@ impl Dial {
         }
     }
 
-    /// Opens the stream, waits until it closes, and returns the reason. Sets `opened` when the peer's hello arrives. The
-    /// peer must answer within `patience`, plus twice the time that connecting has taken.
-    async fn connect(&self, url: &Url, patience: Duration, opened: &mut Option<Instant>) -> String {
+    /// Opens the stream, waits until it closes, and returns the reason. Sets `opened` when the peer's hello arrives.
+    async fn connect(&self, url: &Url, opened: &mut Option<Instant>) -> String {
         let Self { directory, to, lane, kind } = self;
         let (to, identity) = (*to, directory.identity());
         let pulse = Arc::<Pulse>::default();
@@ -134,7 +120,6 @@ impl Dial {
             let (url, connector, pulse) = (url.clone(), directory.connector().clone(), Arc::clone(&pulse));
             async move { open_watched_channel(&url, &connector, pulse).await }
         };
-        let began = Instant::now();
         let channel = match staggered(directory.connector().dial_timeout() / ATTEMPTS_MAX, attempt).await {
             Ok(channel) => channel,
             Err(error) => return chain(&error),
@@ -150,10 +135,9 @@ impl Dial {
         if offers_duplex {
             mark_duplex(outgoing.metadata_mut());
         }
-        let limit = patience + 2 * began.elapsed();
         let answer = match kind {
-            Kind::Urgent => within(limit, client.exchange(outgoing)).await,
-            Kind::Bulk => within(limit, client.snapshot(outgoing)).await,
+            Kind::Urgent => in_time(client.exchange(outgoing)).await,
+            Kind::Bulk => in_time(client.snapshot(outgoing)).await,
         };
         let (is_duplex, timeout, mut incoming) = match answer {
             Ok(answer) => (
