@@ -214,6 +214,7 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     servers.spawn(v2::run(Arc::clone(&v2)));
     servers.spawn(report_opened_streams(opened_streams, member.clone()));
     let informed = member.clone();
+    directory.follow_status(informed.status_changes());
     servers.spawn(directory.presence().clone().report(move |peer, streams| informed.streams_changed(peer, streams)));
     let peer_routes = route_peers(config, &server, &directory, stage, etcd_outputs, &mut servers);
     let client_servers = ports.serve(config, &server, &v2, &directory, &peer_routes, &mut servers);

@@ -22,6 +22,7 @@ use tonic::metadata::MetadataMap;
 use tracing::{info, warn};
 
 use super::dial::{Dial, Kind};
+use super::pace::Pace;
 use super::presence::Presence;
 use super::round_trips::RoundTrips;
 use super::routes::{Route, Routes};
@@ -61,6 +62,7 @@ pub struct Directory {
     /// Unless this is set, frames flow only from the dialling side.
     trust: OnceLock<Trust>,
     election_timeout: OnceLock<Duration>,
+    status: OnceLock<watch::Receiver<quorate_core::raft::Status>>,
     receiver: OnceLock<Receiver>,
     presence: Presence,
     /// The result of the latest attempt to dial each peer.
@@ -111,6 +113,7 @@ impl Directory {
             round_trips: Mutex::default(),
             trust: OnceLock::new(),
             election_timeout: OnceLock::new(),
+            status: OnceLock::new(),
             receiver: OnceLock::new(),
             presence: Presence::default(),
             dials: Mutex::default(),
@@ -125,6 +128,11 @@ impl Directory {
     /// Sets the election timeout that this member announces to its peers.
     pub(crate) fn set_election_timeout(&self, timeout: Duration) {
         self.election_timeout.get_or_init(|| timeout);
+    }
+
+    /// Sets the source of the leader, which decides the [`Pace`] of each link.
+    pub(crate) fn follow_status(&self, status: watch::Receiver<quorate_core::raft::Status>) {
+        self.status.get_or_init(|| status);
     }
 
     pub(super) fn announce_timeout(&self, headers: &mut MetadataMap) {
@@ -201,14 +209,18 @@ impl Directory {
     }
 
     async fn keep_choosing_routes(self: Arc<Self>, id: NodeId) {
-        let mut stall = Stall::default();
+        let (mut stall, mut pace) = (Stall::default(), Pace::default());
         loop {
             // Both members tick at the faster one's pace. Older builds do not, so their silence proves no stall.
             let own = self.connector.dial_timeout();
             let theirs = self.presence.election_timeout(id).map(Connector::peer_dial_timeout);
             tokio::time::sleep(theirs.map_or(own, |theirs| theirs.min(own)) / TICKS_PER_DIAL_TIMEOUT).await;
-            self.choose_route(id, Kind::Urgent);
-            self.choose_route(id, Kind::Bulk);
+            match self.status.get().filter(|_| theirs.is_some()) {
+                Some(status) => pace.tick([self.identity.member, id], status.borrow().leader),
+                None => pace = Pace::default(),
+            }
+            self.choose_route(id, Kind::Urgent, pace);
+            self.choose_route(id, Kind::Bulk, pace);
             let has_arrived = self.state().peers.get(&id).map(|peer| peer.routes.each_ref().map(Routes::is_receiving));
             let is_stalled = stall.tick(has_arrived.unwrap_or_default()) && theirs.is_some();
             if !self.presence.replace_stalled(id, is_stalled) && is_stalled {
@@ -219,11 +231,11 @@ impl Directory {
     }
 
     /// Runs one tick of the streams of `kind` to `id`, and reports a change.
-    fn choose_route(&self, id: NodeId, kind: Kind) {
+    fn choose_route(&self, id: NodeId, kind: Kind, pace: Pace) {
         let mut state = self.state();
         let Some(Peer { routes, urls, .. }) = state.peers.get_mut(&id) else { return };
         let routes = &mut routes[kind as usize];
-        if !routes.tick(|has_tls| self.trust().is_some_and(|trust| trust.sends_on_accepted(has_tls, urls))) {
+        if !routes.tick(pace, |has_tls| self.trust().is_some_and(|trust| trust.sends_on_accepted(has_tls, urls))) {
             return;
         }
         let is_detour = routes.detour().is_some();

@@ -1,8 +1,8 @@
 //! Chooses the stream that carries one kind of frames to a peer.
 //!
 //! A member prefers the stream that it has dialled. If that stream is closed or silent, the member takes a *detour*: it
-//! sends on a duplex stream that the peer has dialled. Both sides of a duplex stream send at least one message per *tick*,
-//! so a stream on which nothing arrives is broken, not idle.
+//! sends on a duplex stream that the peer has dialled. Both sides of a duplex stream send a message per *tick*, or at
+//! the [`Pace`] of two followers, so a stream on which nothing arrives is broken, not idle.
 //!
 //! The keep-alives also show which stream the peer uses for its frames, which
 //! [`quorate_member::peer::stall`] needs to know.
@@ -14,6 +14,7 @@ use std::sync::Arc;
 use quorate_member::peer::stall::DEAD_TICKS;
 
 use super::Lane;
+use super::pace::Pace;
 use crate::listener::Pulse;
 
 /// A stream is avoided once it has been silent for this many ticks longer than another. One more tick and two heartbeat
@@ -98,7 +99,7 @@ impl Routes {
 
     /// Keeps the streams alive, and chooses among them. `is_trusted` decides whether an accepted stream with or without TLS
     /// may be used. Returns whether the choice has changed.
-    pub(super) fn tick(&mut self, is_trusted: impl Fn(bool) -> bool) -> bool {
+    pub(super) fn tick(&mut self, pace: Pace, is_trusted: impl Fn(bool) -> bool) -> bool {
         self.dialled.iter_mut().for_each(|route| route.tick(REDIAL_TICKS));
         self.accepted.iter_mut().for_each(|route| route.tick(DEAD_TICKS));
         self.accepted.retain(|route| route.lane.is_open() && route.silent_ticks < DEAD_TICKS);
@@ -107,17 +108,20 @@ impl Routes {
         let mut usable =
             self.accepted.iter().filter(|route| route.age_ticks >= WAIT_TICKS && is_trusted(route.has_tls));
         let least_silence = usable.clone().map(|route| route.silent_ticks).min().unwrap_or(0);
-        let keeps_up = |route: &Route| route.silent_ticks < least_silence + LAG_TICKS;
+        let lag_ticks = LAG_TICKS + pace.peer_skips();
+        let keeps_up = |route: &Route| route.silent_ticks < least_silence + lag_ticks;
         let detour = match &self.dialled {
             Some(dialled) if keeps_up(dialled) => None,
             // A stream that has gone silent too is no reason to begin a detour.
-            _ if self.detour.is_none() && least_silence >= LAG_TICKS => None,
+            _ if self.detour.is_none() && least_silence >= lag_ticks => None,
             _ => usable.find(|route| keeps_up(route)).map(|route| Arc::clone(&route.lane)),
         };
         let has_changed = detour.as_ref().map(Arc::as_ptr) != self.detour.as_ref().map(Arc::as_ptr);
-        self.dialled.iter().for_each(|route| route.keep_alive(detour.is_none()));
-        for route in &self.accepted {
-            route.keep_alive(detour.as_ref().is_some_and(|lane| Arc::ptr_eq(lane, &route.lane)));
+        if pace.is_due() {
+            self.dialled.iter().for_each(|route| route.keep_alive(detour.is_none()));
+            for route in &self.accepted {
+                route.keep_alive(detour.as_ref().is_some_and(|lane| Arc::ptr_eq(lane, &route.lane)));
+            }
         }
         self.detour = detour;
         has_changed
@@ -153,7 +157,7 @@ mod tests {
         fn run(&mut self, ticks: u32, alive: &[usize]) -> usize {
             for _ in 0..ticks {
                 alive.iter().for_each(|n| self.streams[*n].1.count_read());
-                self.routes.tick(|_| self.is_trusted);
+                self.routes.tick(Pace::default(), |_| self.is_trusted);
             }
             self.routes.detour().map_or(0, |lane| self.streams.iter().position(|it| Arc::ptr_eq(&it.0, lane)).unwrap())
         }
