@@ -198,7 +198,7 @@ oracles! {
     /// A leader that serves later requests does not let an earlier request time out.
     Starvation = "starvation" in ["oracles/starvation.rs"],
     /// A member keeps neither requests that have timed out nor old versions of its rows.
-    Memory = "memory" in ["oracles/memory.rs"],
+    Memory = "memory" in ["modes/liveness/small_memory.rs", "oracles/memory.rs"],
     /// While no client writes, a member that follows the leader answers a read within an election timeout, even after
     /// a restart.
     Idle = "idle" in ["final_phase/idle_reads.rs"],
