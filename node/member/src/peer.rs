@@ -4,6 +4,8 @@
 #[doc(hidden)]
 pub mod inquiry;
 #[doc(hidden)]
+pub mod pace;
+#[doc(hidden)]
 pub mod roster;
 #[doc(hidden)]
 pub mod stall;

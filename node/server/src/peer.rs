@@ -22,7 +22,6 @@ pub(crate) mod failure;
 pub mod join;
 pub(crate) mod names;
 mod outgoing;
-mod pace;
 mod presence;
 mod probe;
 mod round_trips;

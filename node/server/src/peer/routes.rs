@@ -11,10 +11,10 @@
 
 use std::sync::Arc;
 
+use quorate_member::peer::pace::Pace;
 use quorate_member::peer::stall::DEAD_TICKS;
 
 use super::Lane;
-use super::pace::Pace;
 use crate::listener::Pulse;
 
 /// A stream is avoided once it has been silent for this many ticks longer than another. One more tick and two heartbeat

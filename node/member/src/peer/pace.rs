@@ -1,6 +1,6 @@
 //! Slows the keep-alives between two followers down.
 //!
-//! At one per [tick](super::routes) and stream, they take about 30 kbit/s per peer, which a slow link needs for entries.
+//! At one per [tick](super::stall) and stream, they take about 30 kbit/s per peer, which a slow link needs for entries.
 
 use quorate_core::NodeId;
 
@@ -11,7 +11,7 @@ const GRACE_TICKS: u32 = 3;
 
 /// The pace of the keep-alives on the link to one peer. The default is one per tick, in both directions.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Pace {
+pub struct Pace {
     skipped_ticks: u32,
     /// For this many more ticks, the peer may be sending slowly.
     lenient_ticks: u32,
@@ -19,19 +19,21 @@ pub(super) struct Pace {
 
 impl Pace {
     /// Advances by a tick of the link between `ends`. `leader` is the one that this member knows.
-    pub(super) fn tick(&mut self, ends: [NodeId; 2], leader: Option<NodeId>) {
+    pub fn tick(&mut self, ends: [NodeId; 2], leader: Option<NodeId>) {
         let has_leader = leader.is_some_and(|leader| ends.contains(&leader));
         self.skipped_ticks = if has_leader || leader.is_none() { 0 } else { (self.skipped_ticks + 1) % QUIET_TICKS };
         self.lenient_ticks = if has_leader { self.lenient_ticks.saturating_sub(1) } else { GRACE_TICKS };
     }
 
     /// Whether to send keep-alives in this tick.
-    pub(super) fn is_due(self) -> bool {
+    #[must_use]
+    pub fn is_due(self) -> bool {
         self.skipped_ticks == 0
     }
 
     /// Returns the number of ticks that the peer may skip between its keep-alives.
-    pub(super) fn peer_skips(self) -> u32 {
+    #[must_use]
+    pub fn peer_skips(self) -> u32 {
         if self.lenient_ticks > 0 { QUIET_TICKS - 1 } else { 0 }
     }
 }
