@@ -7,6 +7,10 @@
 //!
 //! Only the follower can tell a slow stream from a stuck one. It ignores the heartbeats if the entries make no progress
 //! ([`Streams::is_stalled`](super::succession::Streams::is_stalled)).
+//!
+//! A link is *overloaded* while entries delay the heartbeats by a quarter of the election timeout, which distance alone
+//! does not explain. The leader then bundles its frames. It also makes no offers, because reads and keep-alives would have
+//! to wait for the offered entries.
 
 use super::Raft;
 use super::progress::Progress;
@@ -23,6 +27,13 @@ impl Progress {
 }
 
 impl Raft {
+    /// Returns whether this member leads, and its link to `to` is overloaded.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn is_overloaded(&self, to: NodeId) -> bool {
+        self.leader.as_ref().and_then(|leader| leader.peers.get(&to)).is_some_and(Progress::is_overloaded)
+    }
+
     /// Returns whether this leader's link to `to` was congested when the latest heartbeat round started.
     pub(crate) fn is_congested(&self, to: NodeId) -> bool {
         let Some(leader) = &self.leader else { return false };

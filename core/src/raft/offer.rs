@@ -147,7 +147,7 @@ impl Raft {
         let (received, since) = progress.syncing;
         let is_stalled = progress.matched < received && self.now >= since + self.config.heartbeat;
         let is_all_sent = progress.state == ProgressState::Replicate && progress.next > self.log.last();
-        is_all_sent && !is_stalled && !progress.is_paused
+        is_all_sent && !is_stalled && !progress.is_paused && !progress.is_overloaded()
     }
 
     /// Returns an upper bound for the entries that this leader's followers have committed early. It may omit entries

@@ -60,6 +60,8 @@ pub(super) struct Progress {
     probe_bytes: u64,
     /// The latest heartbeat round that started while the link was congested (see [`super::congestion`]), or 0.
     pub(super) congested_round: u64,
+    /// Whether the latest heartbeat in `mark`, or the one before it, has waited behind entries for a long time.
+    is_queue_long: bool,
     /// A heartbeat round, and the value of `matched` when that round started. It is used to detect a rollback (see
     /// [`super::rollback`]).
     pub(super) matched_before: Option<(u64, LogIndex)>,
@@ -138,6 +140,7 @@ impl Progress {
             marked_at: now,
             probe_bytes: 0,
             congested_round: 0,
+            is_queue_long: false,
             matched_before: None,
             is_rolled_back: false,
             received: None,
@@ -299,11 +302,18 @@ impl Progress {
             ProgressState::Probe { waiting: true } => (self.next, self.probe_bytes),
             ProgressState::Probe { waiting: false } | ProgressState::Snapshot => return,
         };
+        let is_late = now >= self.marked_at + config.election_timeout / 4;
+        self.is_queue_long = bytes >= CONGESTED_BYTES_MIN && (is_late || (self.is_queue_long && self.mark.is_some()));
         if self.mark.is_none() {
             (self.mark, self.marked_at) = (Some((round, sent)), now);
         } else if bytes >= CONGESTED_BYTES_MIN && now >= self.marked_at + config.heartbeat {
             self.congested_round = round;
         }
+    }
+
+    /// Returns whether the link is [overloaded](super::congestion).
+    pub(super) fn is_overloaded(&self) -> bool {
+        self.is_queue_long && self.inflight_bytes >= CONGESTED_BYTES_MIN
     }
 
     /// Uses the follower's reply to heartbeat `round` to detect lost appends. `received` is the index up to which the

@@ -3,6 +3,7 @@
 //! The driver is synchronous and does no I/O. The server carries out the effects with threads, files and sockets. The
 //! simulator calls the same [`Driver::run_turn`] and carries them out on its models.
 
+mod bundles;
 #[doc(hidden)]
 pub mod io;
 
@@ -37,13 +38,21 @@ pub struct Driver {
     requests: Vec<(RequestId, Request)>,
     /// The number of read index requests that the start has made.
     start_reads: u64,
+    bundles: bundles::Bundles,
 }
 
 impl Driver {
     /// Creates a driver for `replica`.
     #[must_use]
     pub fn new(replica: Replica) -> Self {
-        Self { lifecycle: Lifecycle::new(&replica), replica, outputs: Vec::new(), requests: Vec::new(), start_reads: 0 }
+        Self {
+            lifecycle: Lifecycle::new(&replica),
+            replica,
+            outputs: Vec::new(),
+            requests: Vec::new(),
+            start_reads: 0,
+            bundles: bundles::Bundles::default(),
+        }
     }
 
     /// [`quorate_core::raft::Raft::reseed`]
@@ -60,7 +69,7 @@ impl Driver {
     /// The latest time at which the next turn must run.
     #[must_use]
     pub fn deadline(&self) -> Instant {
-        self.replica.deadline().min(self.lifecycle.deadline())
+        self.replica.deadline().min(self.lifecycle.deadline()).min(self.bundles.deadline())
     }
 
     /// Returns the rules for admitting clients, as of the last turn.
@@ -141,6 +150,7 @@ impl Driver {
     }
 
     fn collect_outputs(&mut self, now: Instant, effects: &mut io::Effects) {
+        let first = effects.frames.len();
         for output in self.outputs.drain(..) {
             match output {
                 Output::Respond { id, result } if id >= START_READ => {
@@ -153,5 +163,7 @@ impl Driver {
                 output => effects.add(output, &self.replica),
             }
         }
+        let (raft, wait) = (self.replica.raft(), self.replica.config().raft.heartbeat);
+        self.bundles.exchange((now, wait), &mut effects.frames, first, |to| raft.is_overloaded(to));
     }
 }

@@ -89,9 +89,12 @@ pub(super) fn congest(rng: &mut Rng) -> Outcome {
     cluster.submit(ONE, put(bytes));
     cluster.run(SECOND / 2);
     same!("the detours behind a put of {bytes} bytes", detours(&cluster, TWO), if bytes == LARGE { 2 } else { 0 });
+    let overloaded = |cluster: &Cluster| [TWO, THREE].map(|to| cluster[ONE].replica.raft().is_overloaded(to));
+    same!("the overloaded links", overloaded(&cluster), [bytes == LARGE, false]);
     same!("the detours to another follower", detours(&cluster, THREE), 0);
     cluster.cut_off.clear();
     cluster.run(SECOND);
+    same!("the overloaded links after the follower has caught up", overloaded(&cluster), [false; 2]);
     same!("the detours after the follower has caught up", detours(&cluster, TWO), 0);
     for (at, peer) in one_of(rng, &[[(TWO, ONE), (THREE, ONE)], [(ONE, TWO), (ONE, THREE)]]) {
         cluster.step(at, Input::Streams { peer, streams: Streams { is_stalled: true, ..Streams::OPEN } });
