@@ -189,3 +189,27 @@ async fn a_long_apply_delays_no_heartbeat_or_keep_alive() {
     }
     panic!("no probe was answered during an apply");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_renewals_of_a_stream_wait_together_and_are_answered_in_order() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut nodes = cluster(folder.path(), 3);
+    let (leader, _) = start(&mut nodes).await;
+    let leader = nodes.remove(leader);
+    let mut client = LeaseClient::new(leader.channel().await);
+    nodes.iter().for_each(Node::pause);
+    let requests = tokio_stream::iter((1..=300).map(|id| pb::LeaseKeepAliveRequest { id }));
+    let replies = tokio::spawn(async move { client.lease_keep_alive(requests).await.unwrap().into_inner() });
+    let is_full = |line: &str| {
+        line.starts_with("grpc_server_msg_received_total") && line.contains("LeaseKeepAlive") && line.ends_with(" 128")
+    };
+    wait_for("overlapping renewals", &leader, async || http_get(leader.client_port, "/metrics").lines().any(is_full))
+        .await;
+    nodes.iter().for_each(Node::resume);
+    let mut replies = replies.await.unwrap();
+    for id in 1..=300 {
+        let reply = replies.message().await.unwrap().unwrap();
+        assert_eq!((reply.id, reply.ttl), (id, if id == LEASE { TTL } else { 0 }));
+    }
+    assert_eq!(replies.message().await.unwrap(), None);
+}

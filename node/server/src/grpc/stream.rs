@@ -10,6 +10,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::post;
 use bytes::Bytes;
 use futures_util::future::OptionFuture;
+use futures_util::stream::{FuturesOrdered, StreamExt as _};
 use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::auth::Author;
@@ -28,7 +29,7 @@ use quorate_member::status::{Code, Status};
 use quorate_storage::parallel::Readers;
 use quorate_system::memory::Memory;
 use quorate_system::{heap, priority};
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::server::{ServerStreamingService, StreamingService};
@@ -46,6 +47,10 @@ use crate::timeouts::limit_silence;
 const REPLIES_AHEAD: usize = 4;
 /// A backup queues this many messages of 32 KiB, so that it renders the next piece of its file while one is being sent.
 const SNAPSHOT_MESSAGES_AHEAD: usize = 64;
+/// The renewals of one stream overlap, because each waits for a quorum and a client renews all its leases on one stream.
+const RENEWALS_PER_STREAM_MAX: usize = 128;
+/// Bounds the memory of the overlapping renewals of all streams. Without a permit, a stream renews one lease at a time.
+static OVERLAPS: Semaphore = Semaphore::const_new(2048);
 
 /// The stream of replies to a client.
 pub(super) type Replies<T> = ReceiverStream<Result<T, tonic::Status>>;
@@ -212,7 +217,8 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         replies: &Sender<pb::SnapshotResponse>,
         metrics: &MethodMetrics,
     ) -> Result<(), Status> {
-        self.try_read_index().await;
+        // That covers the lag after an early commit. A member that lags more gives its own state, as in etcd.
+        let _ = tokio::time::timeout(self.settings.election_timeout / 2, self.try_read_index()).await;
         let _open = GaugeGuard::new(&self.metrics.open_reads);
         let _timer = self.metrics.backend_snapshot.start_timer();
         let snapshot = self.snapshot();
@@ -273,7 +279,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         }
     }
 
-    /// Answers keep-alives in order until the client ends the stream. A stopping member ends it between two requests.
+    /// Answers keep-alives in order until the client ends the stream. A stopping member first answers those it has read.
     async fn keep_alive(
         &self,
         caller: &Caller,
@@ -282,25 +288,35 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         metrics: &MethodMetrics,
     ) -> Result<(), Status> {
         let mut stopping = pin!(self.interrupted(StreamKind::Endless, false));
+        let (mut renewals, mut end) = (FuturesOrdered::new(), None);
         loop {
-            let request = tokio::select! {
+            let permit =
+                (1..RENEWALS_PER_STREAM_MAX).contains(&renewals.len()).then(|| OVERLAPS.try_acquire().ok()).flatten();
+            tokio::select! {
                 biased;
-                request = requests.message() => request,
-                why = &mut stopping => return Err(why.into()),
-            };
-            let request = match request {
-                Ok(Some(request)) => request,
-                Ok(None) => return Ok(()),
-                Err(end) => return transport_error(&end).map_or(Ok(()), Err),
-            };
-            metrics.received(request.encoded_len());
-            let reply = self.call(caller, request).await?;
-            if reply.ttl > 0 {
-                self.metrics.leases_renewed.inc();
-            }
-            metrics.sent(reply.encoded_len());
-            if replies.send(Ok(reply)).await.is_err() {
-                return Ok(());
+                Some(reply) = renewals.next() => {
+                    let reply: pb::LeaseKeepAliveResponse = reply?;
+                    if reply.ttl > 0 {
+                        self.metrics.leases_renewed.inc();
+                    }
+                    metrics.sent(reply.encoded_len());
+                    if replies.send(Ok(reply)).await.is_err() {
+                        return Ok(());
+                    }
+                }
+                request = requests.message(), if end.is_none() && (renewals.is_empty() || permit.is_some()) => match request {
+                    Ok(Some(request)) => {
+                        metrics.received(request.encoded_len());
+                        renewals.push_back(Box::pin(async move {
+                            let _permit = permit;
+                            self.call(caller, request).await
+                        }));
+                    }
+                    Ok(None) => end = Some(Ok(())),
+                    Err(status) => end = Some(transport_error(&status).map_or(Ok(()), Err)),
+                },
+                why = &mut stopping, if end.is_none() => end = Some(Err(why.into())),
+                else => return end.unwrap_or(Ok(())),
             }
         }
     }
