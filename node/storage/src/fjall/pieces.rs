@@ -15,7 +15,7 @@ use fjall::{Keyspace, Slice};
 use super::engine::{self, Row, TableSpan};
 use super::folder::TableFiles;
 use super::pacing::Pacer;
-use super::progress::RUNS_WITH_BACKLOG_MAX;
+use super::progress::{RUNS_WITH_BACKLOG_MAX, State};
 use super::shared::Shared;
 use super::sizes::Estimate;
 use super::workers::release;
@@ -27,6 +27,9 @@ const TABLES_MAX: usize = 16;
 const UNMEASURED_BYTES_MAX: u64 = 64 << 10;
 /// The longest wait after a piece for the readers of its old tables. The member ends long reads if it needs the space.
 const READERS_TIMEOUT: Duration = Duration::from_secs(2);
+/// A piece that only combines runs takes no further table once it has delayed a flush for this long. Copying the tables
+/// takes about as long again, and clients' writes must not time out meanwhile.
+const FLUSH_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// The tables that a sweep rewrites, as far as they fit.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -62,10 +65,18 @@ pub(super) fn sweep(shared: &Shared, selection: Selection, is_done: impl Fn() ->
                 while is_waiting() {
                     release(shared)?;
                 }
+                // The lock is not fair, so the next piece could take it again.
+                let flushed = shared.progress.state().flushed;
+                shared.progress.wait_for(FLUSH_DELAY_MAX, |state| state.flushed > flushed || !yields_to_flush(state));
             }
         }
     }
     Ok(())
+}
+
+/// Whether a flush is waiting that needs nothing from the sweep.
+fn yields_to_flush(state: &State) -> bool {
+    state.frozen > state.flushed && !state.is_defragmenting && !state.is_blocked()
 }
 
 enum Step {
@@ -118,7 +129,7 @@ impl Sweep<'_> {
     /// Returns how many of the first `tables` form the next piece.
     fn piece_len(&self, tables: &[TableSpan]) -> fjall::Result<usize> {
         let room = self.shared.free_bytes().unwrap_or(u64::MAX) / 8 * 7;
-        let (mut len, mut bytes) = (0, 0);
+        let (mut len, mut bytes, began) = (0, 0, Instant::now());
         for group in tables.chunk_by(|a, b| a.last == b.last) {
             let kept = group.iter().map(|table| self.kept_bytes(table)).sum::<fjall::Result<u64>>()?;
             let is_selected = self.selection == Selection::All || 2 * kept <= group.iter().map(|it| it.bytes).sum();
@@ -129,6 +140,9 @@ impl Sweep<'_> {
                 break;
             }
             (len, bytes) = (len + group.len(), bytes + kept);
+            if advances && began.elapsed() >= FLUSH_DELAY_MAX && yields_to_flush(&self.shared.progress.state()) {
+                break;
+            }
         }
         Ok(len)
     }
