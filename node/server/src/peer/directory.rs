@@ -506,11 +506,11 @@ impl crate::runtime::Peers for Network {
         for frame in frames.drain(..) {
             batches.entry((frame.to, frame.bulk)).or_default().push(frame.bytes);
         }
-        let state = self.0.state();
+        let mut state = self.0.state();
         for ((to, bulk), mut batch) in batches {
-            let Some(peer) = state.peers.get(&to) else { continue };
+            let Some(peer) = state.peers.get_mut(&to) else { continue };
             let (dialled, kind) = if bulk { (&peer.bulk, Kind::Bulk) } else { (&peer.urgent, Kind::Urgent) };
-            let routes = &peer.routes[kind as usize];
+            let routes = &mut peer.routes[kind as usize];
             if !routes.has_duplex() {
                 // A build without duplex streams has no snapshot windows either, and would log a malformed message.
                 batch.retain(|frame| !is_snapshot_window(frame));
@@ -519,6 +519,7 @@ impl crate::runtime::Peers for Network {
                 }
             }
             let bytes = batch.iter().map(Bytes::len).sum();
+            routes.count(&batch);
             let count = batch.len() as u64;
             let lane = routes.detour().unwrap_or(dialled);
             if lane.send(batch, bytes) {

@@ -11,15 +11,25 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use quorate_member::peer::pace::Pace;
 use quorate_member::peer::stall::DEAD_TICKS;
 
 use super::Lane;
+use super::dial::Kind;
 use crate::listener::Pulse;
 
 /// A stream is avoided once it has been silent for this many ticks longer than another. One more tick and two heartbeat
 /// intervals may pass without a message, and the sum must stay below the election timeout.
 const LAG_TICKS: u32 = 3;
+/// The lag that is allowed instead if a change of streams would repeat much data. On an overloaded link, lost packets
+/// cause short silences, and repetitions would add to the load. The detour still comes before the peer sees a stall.
+const LOADED_LAG_TICKS: u32 = 9;
+/// Smaller frames, such as heartbeats, do not count as data.
+const DATA_FRAME_BYTES_MIN: usize = 100;
+/// An urgent stream is loaded with this much data, at which the leader's heartbeats also take the bulk stream. A bulk stream
+/// is loaded with any data, because all unanswered proposals would enter the log again.
+const LOADED_URGENT_BYTES: usize = 16 << 10;
 /// An accepted stream is not used during this many ticks, in which dialling usually succeeds too. A change of streams
 /// reorders frames, which makes a leader repeat entries.
 const WAIT_TICKS: u32 = 3;
@@ -77,9 +87,28 @@ pub(super) struct Routes {
     /// The streams that the peer has dialled, oldest first. All but one are usually about to time out.
     pub(super) accepted: Vec<Route>,
     detour: Option<Arc<Lane>>,
+    /// The data that was sent during this tick, and since the start of the dialled stream's last tick with an arrival.
+    data_bytes: (usize, usize),
+}
+
+/// Why frames take another stream from now on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    /// The previous stream is closed, or there was none.
+    Closed,
+    /// The previous stream is silent.
+    Silent,
+    /// The detour still works, but so does the dialled stream.
+    Recovered,
 }
 
 impl Routes {
+    /// Records frames that are about to be sent.
+    pub(super) fn count(&mut self, frames: &[Bytes]) {
+        self.data_bytes.0 +=
+            frames.iter().map(Bytes::len).filter(|bytes| *bytes >= DATA_FRAME_BYTES_MIN).sum::<usize>();
+    }
+
     /// Returns the lane to use instead of the dialled one.
     pub(super) fn detour(&self) -> Option<&Arc<Lane>> {
         self.detour.as_ref()
@@ -98,12 +127,16 @@ impl Routes {
     }
 
     /// Keeps the streams alive, and chooses among them. `is_trusted` decides whether an accepted stream with or without TLS
-    /// may be used. Returns whether the choice has changed.
-    pub(super) fn tick(&mut self, pace: Pace, is_trusted: impl Fn(bool) -> bool) -> bool {
+    /// may be used. Returns the reason if the choice has changed.
+    pub(super) fn tick(&mut self, kind: Kind, pace: Pace, is_trusted: impl Fn(bool) -> bool) -> Option<Change> {
         self.dialled.iter_mut().for_each(|route| route.tick(REDIAL_TICKS));
         self.accepted.iter_mut().for_each(|route| route.tick(DEAD_TICKS));
         self.accepted.retain(|route| route.lane.is_open() && route.silent_ticks < DEAD_TICKS);
         self.dialled.take_if(|route| !route.lane.is_open());
+        let is_silent = self.dialled.as_ref().is_some_and(|route| route.silent_ticks > 0);
+        self.data_bytes = (0, self.data_bytes.0 + if is_silent { self.data_bytes.1 } else { 0 });
+        let is_loaded =
+            self.detour.is_none() && self.data_bytes.1 > if kind == Kind::Urgent { LOADED_URGENT_BYTES } else { 0 };
 
         let mut usable =
             self.accepted.iter().filter(|route| route.age_ticks >= WAIT_TICKS && is_trusted(route.has_tls));
@@ -112,6 +145,7 @@ impl Routes {
         let keeps_up = |route: &Route| route.silent_ticks < least_silence + lag_ticks;
         let detour = match &self.dialled {
             Some(dialled) if keeps_up(dialled) => None,
+            Some(dialled) if is_loaded && dialled.silent_ticks < LOADED_LAG_TICKS => None,
             // A stream that has gone silent too is no reason to begin a detour.
             _ if self.detour.is_none() && least_silence >= lag_ticks => None,
             _ => usable.find(|route| keeps_up(route)).map(|route| Arc::clone(&route.lane)),
@@ -123,8 +157,13 @@ impl Routes {
                 route.keep_alive(detour.as_ref().is_some_and(|lane| Arc::ptr_eq(lane, &route.lane)));
             }
         }
-        self.detour = detour;
-        has_changed
+        let previous = match std::mem::replace(&mut self.detour, detour) {
+            Some(lane) => self.accepted.iter().find(|route| Arc::ptr_eq(&lane, &route.lane)),
+            None => self.dialled.as_ref(),
+        };
+        has_changed.then(|| {
+            previous.map_or(Change::Closed, |it| if it.silent_ticks > 1 { Change::Silent } else { Change::Recovered })
+        })
     }
 }
 
@@ -140,6 +179,7 @@ mod tests {
         routes: Routes,
         streams: [(Arc<Lane>, Arc<Pulse>, Outgoing); 3],
         is_trusted: bool,
+        changes: Vec<Change>,
     }
 
     impl Bench {
@@ -149,15 +189,15 @@ mod tests {
                 (Arc::clone(&lane), Arc::default(), Outgoing::open(&lane, Default::default()))
             });
             let mut all = streams.iter().map(|it| Route::new(Arc::clone(&it.0), Some(Arc::clone(&it.1)), true));
-            let routes = Routes { dialled: all.next(), accepted: all.collect(), detour: None };
-            Self { routes, streams, is_trusted: true }
+            let routes = Routes { dialled: all.next(), accepted: all.collect(), ..Routes::default() };
+            Self { routes, streams, is_trusted: true, changes: Vec::new() }
         }
 
         /// Runs `ticks` in which bytes arrive on the streams `alive`, and returns the chosen stream.
         fn run(&mut self, ticks: u32, alive: &[usize]) -> usize {
             for _ in 0..ticks {
                 alive.iter().for_each(|n| self.streams[*n].1.count_read());
-                self.routes.tick(Pace::default(), |_| self.is_trusted);
+                self.changes.extend(self.routes.tick(Kind::Urgent, Pace::default(), |_| self.is_trusted));
             }
             self.routes.detour().map_or(0, |lane| self.streams.iter().position(|it| Arc::ptr_eq(&it.0, lane)).unwrap())
         }
@@ -172,6 +212,18 @@ mod tests {
         assert_eq!(bench.run(3, &[2]), 2);
         assert_eq!(bench.run(1, &[0, 2]), 0);
         assert_eq!(bench.run(10, &[]), 0, "the peer itself is silent");
+    }
+
+    #[test]
+    fn a_stream_with_much_data_may_be_silent_for_longer() {
+        for (frame_bytes, ticks) in [(20, 3), (200, 9)] {
+            let mut bench = Bench::new();
+            bench.run(10, &[0, 1]);
+            bench.routes.count(&vec![vec![0; frame_bytes].into(); 1000]);
+            assert_eq!([bench.run(ticks - 1, &[1]), bench.run(1, &[1]), bench.run(1, &[0, 1])], [0, 1, 0]);
+            assert_eq!(bench.changes, [Change::Silent, Change::Recovered]);
+            assert_eq!(bench.run(3, &[1]), 1, "the data has arrived");
+        }
     }
 
     #[test]

@@ -9,6 +9,7 @@ use quorate_tls::Connector;
 use tracing::{info, warn};
 
 use super::{Directory, Kind, Peer, Routes, STALLED};
+use crate::peer::routes::Change;
 
 impl Directory {
     pub(super) async fn keep_choosing_routes(self: Arc<Self>, id: NodeId) {
@@ -38,14 +39,16 @@ impl Directory {
         let mut state = self.state();
         let Some(Peer { routes, urls, .. }) = state.peers.get_mut(&id) else { return };
         let routes = &mut routes[kind as usize];
-        if !routes.tick(pace, |has_tls| self.trust().is_some_and(|trust| trust.sends_on_accepted(has_tls, urls))) {
-            return;
-        }
+        let is_trusted = |has_tls| self.trust().is_some_and(|trust| trust.sends_on_accepted(has_tls, urls));
+        let Some(change) = routes.tick(kind, pace, is_trusted) else { return };
         let is_detour = routes.detour().is_some();
         if !is_detour && routes.dialled.is_none() {
             return self.note_closed(id, kind);
         }
-        self.note_opened(id, kind);
+        // This repeats all proposals. They take the bulk stream, and urgent messages have their own retries.
+        if change == Change::Closed || (change, kind) == (Change::Silent, Kind::Bulk) {
+            self.note_opened(id, kind);
+        }
         drop(state);
         let peer = format!("{:x}", id.0);
         match kind {
