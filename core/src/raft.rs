@@ -69,6 +69,23 @@ pub struct Config {
     pub feature_level_max: FeatureLevel,
 }
 
+#[cfg(test)]
+impl Config {
+    fn for_tests() -> Self {
+        Self {
+            heartbeat: Duration::from_millis(100),
+            election_timeout: Duration::from_secs(1),
+            seed: 1,
+            append_bytes_max: 1 << 20,
+            inflight_messages_max: 64,
+            inflight_bytes_max: 1 << 20,
+            catchup_entries: 1000,
+            catchup_bytes: 1 << 20,
+            feature_level_max: FeatureLevel(1),
+        }
+    }
+}
+
 /// The sender of a read index request, which was following this member when it sent the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Follower {

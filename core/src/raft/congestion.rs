@@ -8,8 +8,8 @@
 //! Only the follower can tell a slow stream from a stuck one. It ignores the heartbeats if the entries make no progress
 //! ([`Streams::is_stalled`](super::succession::Streams::is_stalled)).
 //!
-//! A link is *overloaded* while entries delay the heartbeats by a quarter of the election timeout, which distance alone
-//! does not explain. The leader then bundles its frames. It also makes no offers, because reads and keep-alives would have
+//! A link is *overloaded* while entries delay the heartbeats by a quarter of the election timeout, unless the distance
+//! explains that. The leader then bundles its frames. It also makes no offers, because reads and keep-alives would have
 //! to wait for the offered entries.
 
 use super::Raft;

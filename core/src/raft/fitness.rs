@@ -132,7 +132,6 @@ impl Raft {
 #[cfg(test)]
 mod tests {
     use alloc::vec::Vec;
-    use core::time::Duration;
 
     use super::*;
     use crate::auth::Author;
@@ -142,7 +141,7 @@ mod tests {
     use crate::operation::Proposal;
     use crate::raft::eviction::EvictedPrefix;
     use crate::raft::{Config, Input};
-    use crate::{ClusterId, FeatureLevel, Generation, Incarnation, Instant, LeaseId, Revision, Term};
+    use crate::{ClusterId, Generation, Incarnation, Instant, LeaseId, Revision, Term};
 
     /// Returns a follower with little memory that has not applied `count` committed copies of `command`.
     fn follower(command: Command, count: u64) -> Raft {
@@ -158,17 +157,7 @@ mod tests {
             entries: (1..=count).map(|it| Entry { term, index: LogIndex(it), payload: payload.clone() }).collect(),
             generation: Generation::first(incarnation),
         };
-        let config = Config {
-            heartbeat: Duration::from_millis(100),
-            election_timeout: Duration::from_secs(1),
-            seed: 1,
-            append_bytes_max: 1 << 20,
-            inflight_messages_max: 64,
-            inflight_bytes_max: 1 << 20,
-            catchup_entries: 1000,
-            catchup_bytes: 1 << 20,
-            feature_level_max: FeatureLevel(1),
-        };
+        let config = Config::for_tests();
         let mut raft = Raft::with_prefix(config, EvictedPrefix::new(&log, 1_000), log, LogIndex(0), Instant(0));
         raft.step(Instant(0), Input::Wake, &mut Vec::new());
         raft

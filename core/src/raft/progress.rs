@@ -2,6 +2,7 @@
 //! Raft thesis §10.2.1; etcd: package tracker)
 
 use alloc::collections::{BTreeSet, VecDeque};
+use core::time::Duration;
 
 use super::Config;
 use super::congestion::CONGESTED_BYTES_MIN;
@@ -62,6 +63,10 @@ pub(super) struct Progress {
     pub(super) congested_round: u64,
     /// Whether the latest heartbeat in `mark`, or the one before it, has waited behind entries for a long time.
     is_queue_long: bool,
+    /// Whether a reply has cleared `mark` since the last round started.
+    is_mark_answered: bool,
+    /// The shortest time from a round in `mark` to the first round after its reply. It reflects the follower's distance.
+    least_delay: Option<Duration>,
     /// A heartbeat round, and the value of `matched` when that round started. It is used to detect a rollback (see
     /// [`super::rollback`]).
     pub(super) matched_before: Option<(u64, LogIndex)>,
@@ -141,6 +146,8 @@ impl Progress {
             probe_bytes: 0,
             congested_round: 0,
             is_queue_long: false,
+            is_mark_answered: false,
+            least_delay: None,
             matched_before: None,
             is_rolled_back: false,
             received: None,
@@ -302,7 +309,13 @@ impl Progress {
             ProgressState::Probe { waiting: true } => (self.next, self.probe_bytes),
             ProgressState::Probe { waiting: false } | ProgressState::Snapshot => return,
         };
-        let is_late = now >= self.marked_at + config.election_timeout / 4;
+        let delay = now.since(self.marked_at);
+        if core::mem::take(&mut self.is_mark_answered) {
+            self.least_delay = Some(self.least_delay.map_or(delay, |least| least.min(delay)));
+        }
+        // The wait for a bundle and the wait for the next round can each add a heartbeat interval.
+        let explained = self.least_delay.unwrap_or_default() + 2 * config.heartbeat;
+        let is_late = delay >= explained.max(config.election_timeout / 4);
         self.is_queue_long = bytes >= CONGESTED_BYTES_MIN && (is_late || (self.is_queue_long && self.mark.is_some()));
         if self.mark.is_none() {
             (self.mark, self.marked_at) = (Some((round, sent)), now);
@@ -321,7 +334,7 @@ impl Progress {
     /// missing, `next` is moved back so that they are resent, or a paused probe is resumed.
     pub(super) fn resend_lost_appends(&mut self, round: u64, received: LogIndex) {
         let Some((_, sent)) = self.mark.filter(|(mark, _)| *mark <= round && !self.may_overtake(round)) else { return };
-        self.mark = None;
+        (self.mark, self.is_mark_answered) = (None, true);
         if let ProgressState::Probe { waiting } = &mut self.state
             && received < self.next
         {
@@ -442,6 +455,23 @@ mod tests {
 
     const START: LogIndex = LogIndex(0);
     const LAST: LogIndex = LogIndex(9);
+
+    #[test]
+    fn a_growing_delay_is_an_overload_but_a_long_distance_is_not() {
+        let config = Config::for_tests();
+        for (delays_ms, expected) in [([100, 400], true), ([400, 400], false), ([400, 700], true)] {
+            let (mut progress, mut now) = (Progress::new(Incarnation(1), LogIndex(6), Instant(0)), Instant(0));
+            progress.append_accepted(LogIndex(5), START, LAST);
+            progress.append_sent(LogIndex(6), CONGESTED_BYTES_MIN);
+            progress.round_started(1, now, &config);
+            for (round, delay) in (1..).zip(delays_ms) {
+                progress.resend_lost_appends(round, LogIndex(6));
+                now = now + Duration::from_millis(delay);
+                progress.round_started(round + 1, now, &config);
+            }
+            assert_eq!(progress.is_overloaded(), expected, "{delays_ms:?}");
+        }
+    }
 
     #[test]
     fn an_acknowledgement_that_tells_nothing_new_does_not_end_a_probe() {

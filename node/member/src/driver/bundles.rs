@@ -1,7 +1,8 @@
 //! Sends small frames in bundles on a link that cannot carry the load.
 //!
 //! A frame that travels alone costs about 150 bytes of headers and acknowledgements, and so does its reply. That can be a
-//! third of such a link's capacity. The wait for a bundle is shorter than the wait in the link's queue.
+//! third of such a link's capacity. The wait for a bundle is shorter than the wait in the link's queue,
+//! which both streams share.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
