@@ -1,8 +1,10 @@
 //! The streaming methods other than `Watch`: lease keep-alives, chunked ranges and snapshots.
 
+use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::time::Instant;
 
 use axum::Router;
 use axum::extract::Request;
@@ -262,7 +264,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
 
     /// Returns once the backup of `state` keeps too much disk space in use, even if its client reads nothing.
     async fn backup_canceled(&self, state: &Published<S>) -> Status {
-        let (rows, began) = (&state.rows, std::time::Instant::now());
+        let (rows, began) = (&state.rows, Instant::now());
         let limit = space::BackupLimit::new(rows, &state.view);
         loop {
             tokio::time::sleep(space::CHECK_INTERVAL).await;
@@ -288,14 +290,27 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         metrics: &MethodMetrics,
     ) -> Result<(), Status> {
         let mut stopping = pin!(self.interrupted(StreamKind::Endless, false));
+        let renew = move |request: pb::LeaseKeepAliveRequest| {
+            Box::pin(async move { self.call(caller, request).await.map(|reply| (reply, Instant::now())) })
+        };
         let (mut renewals, mut end) = (FuturesOrdered::new(), None);
+        let mut unanswered = VecDeque::<(pb::LeaseKeepAliveRequest, _)>::new();
         loop {
             let permit =
                 (1..RENEWALS_PER_STREAM_MAX).contains(&renewals.len()).then(|| OVERLAPS.try_acquire().ok()).flatten();
             tokio::select! {
                 biased;
                 Some(reply) = renewals.next() => {
-                    let reply: pb::LeaseKeepAliveResponse = reply?;
+                    let (reply, renewed): (pb::LeaseKeepAliveResponse, Instant) = reply?;
+                    // Clients count the TTL from the reply, so it must not age behind a slower one.
+                    if reply.ttl > 0 && renewed.elapsed() > self.settings.election_timeout / 2 {
+                        renewals = FuturesOrdered::new();
+                        for (request, _) in &unanswered {
+                            renewals.push_back(renew(*request));
+                        }
+                        continue;
+                    }
+                    unanswered.pop_front();
                     if reply.ttl > 0 {
                         self.metrics.leases_renewed.inc();
                     }
@@ -307,10 +322,8 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                 request = requests.message(), if end.is_none() && (renewals.is_empty() || permit.is_some()) => match request {
                     Ok(Some(request)) => {
                         metrics.received(request.encoded_len());
-                        renewals.push_back(Box::pin(async move {
-                            let _permit = permit;
-                            self.call(caller, request).await
-                        }));
+                        renewals.push_back(renew(request));
+                        unanswered.push_back((request, permit));
                     }
                     Ok(None) => end = Some(Ok(())),
                     Err(status) => end = Some(transport_error(&status).map_or(Ok(()), Err)),
