@@ -510,6 +510,7 @@ impl crate::runtime::Peers for Network {
         for ((to, bulk), mut batch) in batches {
             let Some(peer) = state.peers.get_mut(&to) else { continue };
             let (dialled, kind) = if bulk { (&peer.bulk, Kind::Bulk) } else { (&peer.urgent, Kind::Urgent) };
+            peer.routes[Kind::Urgent as usize].is_bypassed |= bulk;
             let routes = &mut peer.routes[kind as usize];
             if !routes.has_duplex() {
                 // A build without duplex streams has no snapshot windows either, and would log a malformed message.

@@ -27,7 +27,7 @@ const LAG_TICKS: u32 = 3;
 const LOADED_LAG_TICKS: u32 = 9;
 /// Smaller frames, such as heartbeats, do not count as data.
 const DATA_FRAME_BYTES_MIN: usize = 100;
-/// An urgent stream is loaded with this much data, at which the leader's heartbeats also take the bulk stream. A bulk stream
+/// An urgent stream is loaded with this much data, provided that the heartbeats also take the bulk stream. A bulk stream
 /// is loaded with any data, because all unanswered proposals would enter the log again.
 const LOADED_URGENT_BYTES: usize = 16 << 10;
 /// An accepted stream is not used during this many ticks, in which dialling usually succeeds too. A change of streams
@@ -89,6 +89,8 @@ pub(super) struct Routes {
     detour: Option<Arc<Lane>>,
     /// The data that was sent during this tick, and since the start of the dialled stream's last tick with an arrival.
     data_bytes: (usize, usize),
+    /// Whether frames took the bulk stream since the dialled stream's last tick with an arrival.
+    pub(super) is_bypassed: bool,
 }
 
 /// Why frames take another stream from now on.
@@ -135,8 +137,12 @@ impl Routes {
         self.dialled.take_if(|route| !route.lane.is_open());
         let is_silent = self.dialled.as_ref().is_some_and(|route| route.silent_ticks > 0);
         self.data_bytes = (0, self.data_bytes.0 + if is_silent { self.data_bytes.1 } else { 0 });
-        let is_loaded =
-            self.detour.is_none() && self.data_bytes.1 > if kind == Kind::Urgent { LOADED_URGENT_BYTES } else { 0 };
+        self.is_bypassed &= is_silent;
+        let is_loaded = match kind {
+            _ if self.detour.is_some() => false,
+            Kind::Urgent => self.is_bypassed && self.data_bytes.1 > LOADED_URGENT_BYTES,
+            Kind::Bulk => self.data_bytes.1 > 0,
+        };
 
         let mut usable =
             self.accepted.iter().filter(|route| route.age_ticks >= WAIT_TICKS && is_trusted(route.has_tls));
@@ -216,10 +222,11 @@ mod tests {
 
     #[test]
     fn a_stream_with_much_data_may_be_silent_for_longer() {
-        for (frame_bytes, ticks) in [(20, 3), (200, 9)] {
+        for (frame_bytes, is_bypassed, ticks) in [(20, true, 3), (200, false, 3), (200, true, 9)] {
             let mut bench = Bench::new();
             bench.run(10, &[0, 1]);
             bench.routes.count(&vec![vec![0; frame_bytes].into(); 1000]);
+            bench.routes.is_bypassed = is_bypassed;
             assert_eq!([bench.run(ticks - 1, &[1]), bench.run(1, &[1]), bench.run(1, &[0, 1])], [0, 1, 0]);
             assert_eq!(bench.changes, [Change::Silent, Change::Recovered]);
             assert_eq!(bench.run(3, &[1]), 1, "the data has arrived");
