@@ -185,7 +185,11 @@ pub async fn run(name: &str, args: Vec<Word>, mut vars: BTreeMap<String, String>
     }
     let Err(Failed { failure, advice }) = try_run(program, args, vars).await else { return 0 };
     if let Some(message) = failure.message {
-        eprintln!("{} {}", Colour::Red.on_stderr("Error:"), escape::on_stderr(&message));
+        eprintln!(
+            "{} {}",
+            Colour::Red.on_stderr("Error:"),
+            escape::on_stderr(&quorate_system::secrets::redact(&message))
+        );
     }
     match advice.as_deref().map(escape::lines) {
         Some(advice) if terminal::is_read_on(&std::io::stderr()) => {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_system::dns::{Offer, offers};
+use quorate_system::secrets::shown_value;
 use quorate_tls::{Connector, Files, TlsError, TlsVersion, Trust};
 use tokio::runtime::Handle;
 
@@ -56,7 +57,11 @@ pub fn environment(args: &mut Args, of_group: &[Flag], vars: &BTreeMap<String, S
         let flag = GLOBAL_FLAGS.iter().chain(of_group).find(|flag| variable_of(flag) == *variable);
         let Some(flag) = flag else {
             if !OTHER_VARIABLES.contains(&variable.as_str()) {
-                log("warn", "unrecognized environment variable", &format!("{variable}={value}"));
+                log(
+                    "warn",
+                    "unrecognized environment variable",
+                    &format!("{variable}={}", shown_value(variable, value)),
+                );
             }
             continue;
         };
@@ -72,7 +77,11 @@ pub fn environment(args: &mut Args, of_group: &[Flag], vars: &BTreeMap<String, S
         // A file with Windows line ends leaves a carriage return after each value.
         let value = if matches!(flag.kind, Kind::String | Kind::Strings) { value } else { value.trim() };
         if args.set(flag, value.to_owned()).is_err() {
-            log("warn", "malformed environment variable is ignored", &format!("{variable}={value}"));
+            log(
+                "warn",
+                "malformed environment variable is ignored",
+                &format!("{variable}={}", shown_value(variable, value)),
+            );
             if flag.kind == Kind::Bool {
                 args.set(flag, "false".to_owned()).expect("it is a value of switches");
             }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use object_store::aws::AwsCredential;
+use quorate_system::secrets::shown_path;
 
 use crate::encryption::Recipients;
 
@@ -71,7 +72,7 @@ impl CredentialsFile {
     pub(crate) fn read(&self) -> Result<AwsCredential, String> {
         let bytes = quorate_system::bounded::read(&self.path, 1).map_err(|error| error.to_string());
         let keys = bytes.and_then(|bytes| parse(&bytes, self.profile.as_deref()));
-        keys.map_err(|error| format!("--archive-credentials-file {}: {error}", self.path.display()))
+        keys.map_err(|error| format!("--archive-credentials-file {}: {error}", shown_path(&self.path)))
     }
 }
 

@@ -17,5 +17,7 @@ pub mod memory;
 #[doc(hidden)]
 pub mod net;
 pub mod priority;
+#[doc(hidden)]
+pub mod secrets;
 pub mod service_manager;
 pub mod signals;
