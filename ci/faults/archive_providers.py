@@ -109,6 +109,9 @@ WORKING = [
         "AWS_DEFAULT_REGION=a AWS_REGION=b AWS_ENDPOINT_URL=http://localhost:1 AWS_ENDPOINT_URL_S3=http://s3.test:PORT",
     ),
     Case("the URL overrides variables", region("c"), f"{PLAIN}&region=c", "AWS_REGION=b AWS_ENDPOINT_URL=bad"),
+    Case("AWS_REGION of another service", region("us-east-1"), PLAIN, "AWS_REGION=eu-west-1"),
+    Case("missing AWS_CA_BUNDLE", accept, SECURE, f"AWS_CA_BUNDLE=/missing SSL_CERT_FILE={TMP}/tls.crt"),
+    Case("unrelated AWS_CA_BUNDLE", accept, SECURE, f"AWS_CA_BUNDLE={TMP}/other.crt SSL_CERT_FILE={TMP}/tls.crt"),
     Case("private CA", accept, SECURE, f"AWS_CA_BUNDLE={TMP}/tls.crt"),
 ]
 FAILING = [
@@ -222,8 +225,9 @@ def main() -> None:
     if os.getpid() != 1:
         sys.exit("run this test only through ci/faults/archive.sh, which isolates and stops the servers")
     request = "req -x509 -newkey rsa:2048 -nodes -subj /CN=s3.test -addext subjectAltName=DNS:s3.test"
-    files = ["-keyout", "tls.key", "-out", "tls.crt"]
-    subprocess.run(["openssl", *request.split(), *files], cwd=TMP, check=True, capture_output=True)
+    for name in ("tls", "other"):
+        files = ["-keyout", f"{name}.key", "-out", f"{name}.crt"]
+        subprocess.run(["openssl", *request.split(), *files], cwd=TMP, check=True, capture_output=True)
     word = " ".join(sys.argv[1:])
     cases = [case for case in WORKING + FAILING if word in case.name]
     tests = [

@@ -1,14 +1,14 @@
 //! Carries out the archiver's actions, with compression and encryption, on either kind of storage.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use futures_util::future::BoxFuture;
-use quorate_member::archive::{Action, Reply};
+use quorate_member::archive::{Action, Reply, ciphertext_of, holds_data};
 
 use crate::credentials::Access;
 use crate::directory::Directory;
-use crate::encryption::Keys;
+use crate::encryption::{Keys, Recipients};
 use crate::fault::Fault;
 use crate::frame;
 use crate::location::{Location, Place};
@@ -23,6 +23,8 @@ pub struct Bucket {
     keys: Arc<Keys>,
     threads: Threads,
     uploaded_bytes: Arc<AtomicU64>,
+    /// Whether an object with data was read that is not encrypted.
+    pub(crate) has_plaintext: Arc<AtomicBool>,
 }
 
 #[derive(Clone, Debug)]
@@ -49,7 +51,20 @@ impl Bucket {
             Place::Directory(root) => Storage::Directory(Arc::new(Directory::new(root))),
             Place::S3(address) => Storage::S3(Arc::new(S3::open(&address, access, &threads).map_err(OpenError)?)),
         };
-        Ok(Self { storage, keys: Arc::new(keys), threads, uploaded_bytes: Arc::default() })
+        Ok(Self {
+            storage,
+            keys: Arc::new(keys),
+            threads,
+            uploaded_bytes: Arc::default(),
+            has_plaintext: Arc::default(),
+        })
+    }
+
+    /// Returns a clone that encrypts for these public keys instead. If one of them is invalid, its puts fail.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn encrypting_for(&self, recipients: &[String]) -> Self {
+        Self { keys: Arc::new(Keys::public(Recipients(recipients.to_vec()))), ..self.clone() }
     }
 
     /// Makes a missing directory an error, instead of an archive that is still empty.
@@ -93,8 +108,11 @@ impl Bucket {
             };
             self.uploaded_bytes.fetch_add(sent_bytes, Ordering::Relaxed);
             let Reply::Object(Some(stored)) = reply else { return Ok(reply) };
+            let has_plaintext = Arc::clone(&self.has_plaintext);
             let decode = move || {
                 let object = frame::decompress(&stored).unwrap_or_default();
+                let is_plain = holds_data(&name) && !object.is_empty() && ciphertext_of(&name, &object).is_none();
+                has_plaintext.fetch_or(is_plain, Ordering::Relaxed);
                 Ok(keys.decrypt(&name, &object).unwrap_or(object))
             };
             Ok(Reply::Object(Some(self.threads.run(decode).await?)))

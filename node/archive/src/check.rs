@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use crate::bucket::{Bucket, OpenError, Storage};
 use crate::credentials::Access;
 use crate::encryption::{Keys, Recipients};
-use crate::fault::Fault;
+use crate::fault::{Fault, REGION_CODES};
 use crate::location::{Location, Place};
 use crate::threads::Threads;
 
@@ -76,7 +76,7 @@ impl Check {
     /// Returns the endpoint and the region that the URL and the environment select, unless the archive is a directory.
     #[must_use]
     pub fn server(&self) -> Option<&str> {
-        if let Storage::S3(s3) = &self.bucket.storage { Some(&s3.server) } else { None }
+        if let Storage::S3(s3) = &self.bucket.storage { Some(s3.server()) } else { None }
     }
 
     /// Runs the steps. Call [`Check::finish`] afterwards, even if you cancel this future.
@@ -220,12 +220,19 @@ impl Check {
 /// Returns `None` if there are no keys to check.
 fn check_keys(access: &Access) -> Result<Option<Step>, String> {
     let keys = Keys::load(&access.recipients, access.identity_file.as_deref())?;
-    let stored = keys.encrypt("probe", Bytes::from("probe")).map_err(|error| error.to_string())?;
+    let recipients = access.recipients.keys();
+    let is_tested = |recipient: &String| {
+        let stored = Keys::public(Recipients(vec![recipient.clone()])).encrypt("probe", Bytes::from("probe"));
+        stored.is_ok_and(|stored| keys.decrypt("probe", &stored).is_some())
+    };
     let (problem, advice, is_warning) = match (access.recipients.fingerprint(), &access.identity_file) {
         (None, None) => return Ok(None),
         (Some(_), None) => ("no private key was tested", "add --archive-identity-file", true),
         (None, Some(_)) => ("the private key was not tested", "add the members' --archive-recipients", true),
-        _ if keys.decrypt("probe", &stored).is_some() => return Ok(Some(Step { name: "decrypt", ..Step::default() })),
+        _ if recipients.iter().all(is_tested) => return Ok(Some(Step { name: "decrypt", ..Step::default() })),
+        _ if recipients.iter().any(is_tested) => {
+            ("the private keys of some recipients were not tested", "repeat the check with each private key", true)
+        }
         _ => ("no private key matches a recipient", "compare the recipients with `age-keygen -y FILE`", false),
     };
     Ok(Some(Step { name: "decrypt", problem: Some((problem.to_owned(), advice)), is_warning }))
@@ -238,11 +245,7 @@ fn advice_for(code: &str) -> Option<&'static str> {
         "InvalidAccessKeyId" | "SignatureDoesNotMatch" | "InvalidToken" | "ExpiredToken" => {
             "check the credentials, and that they belong to this endpoint"
         }
-        "PermanentRedirect"
-        | "AuthorizationHeaderMalformed"
-        | "IllegalLocationConstraintException"
-        | "InvalidRegion"
-        | "InvalidRegionName" => "add the bucket's region to the URL, as region=NAME",
+        _ if REGION_CODES.contains(&code) => "add the bucket's region to the URL, as region=NAME",
         "RequestTimeTooSkewed" => "correct this machine's clock",
         "InvalidObjectState" => "use a storage class whose objects can be read at once",
         "NotImplemented" | "InvalidArgument" | "InvalidRequest" | "InvalidDigest" => {

@@ -1,6 +1,7 @@
 //! Reads an archive for a command, with read-ahead and retries.
 
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -46,6 +47,13 @@ impl Download {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.map_err(|error| OpenError(format!("cannot start a thread: {error}")))?;
         Ok(Self { bucket, runtime, retries: FIRST_RETRIES, started: VecDeque::new(), waiting: Vec::new().into_iter() })
+    }
+
+    /// Returns whether any base or segment that was read so far is stored without encryption.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_read_plaintext(&self) -> bool {
+        self.bucket.has_plaintext.load(Ordering::Relaxed)
     }
 
     fn start(&self, action: Action) -> JoinHandle<Reply> {

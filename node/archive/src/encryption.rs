@@ -1,5 +1,6 @@
 //! Encrypts objects in the age format, so that members need only public keys. No error quotes a key.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, Read as _, Write as _};
 use std::path::Path;
@@ -19,7 +20,7 @@ type Identity = Box<dyn age::Identity + Send + Sync>;
 /// A set of public keys, which is parsed from a comma-separated list. If it is empty, nothing is encrypted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Recipients(Vec<String>);
+pub struct Recipients(pub(crate) Vec<String>);
 
 impl Recipients {
     /// Returns a short name for the set, with which members' settings can be compared, or `None` if it is empty.
@@ -27,6 +28,22 @@ impl Recipients {
     pub fn fingerprint(&self) -> Option<String> {
         let digest = Md5::digest(self.0.join(","));
         (!self.0.is_empty()).then(|| format!("{:08x}", u32::from_be_bytes(std::array::from_fn(|it| digest[it]))))
+    }
+
+    /// Returns the keys, sorted and in lower case.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn keys(&self) -> &[String] {
+        &self.0
+    }
+
+    /// Returns the valid public keys that appear anywhere in `text`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn find_in(text: &str) -> Self {
+        let words = text.split(|c: char| !c.is_ascii_alphanumeric()).map(str::to_lowercase);
+        let keys = BTreeSet::from_iter(words.filter(|word| word.starts_with("age1") && recipient(word).is_some()));
+        Self(keys.into_iter().collect())
     }
 
     fn encryptor(&self) -> Result<Encryptor, String> {
@@ -51,7 +68,13 @@ impl FromStr for Recipients {
         if text.to_uppercase().contains(PRIVATE_PREFIX) {
             return Err("this is a private key: pass its public key, which `age-keygen -y FILE` prints".into());
         }
-        let mut recipients = Self(text.split(',').flat_map(str::split_whitespace).map(str::to_lowercase).collect());
+        let mut recipients = Self(
+            text.trim_start_matches('\u{feff}')
+                .split(',')
+                .flat_map(str::split_whitespace)
+                .map(str::to_lowercase)
+                .collect(),
+        );
         if !text.is_empty() {
             recipients.encryptor()?;
         }
@@ -95,6 +118,10 @@ impl Keys {
         Ok(Self { recipients: recipients.clone(), identities: identity_file.map_or(Ok(Vec::new()), read_identities)? })
     }
 
+    pub(crate) fn public(recipients: Recipients) -> Self {
+        Self { recipients, identities: Vec::new() }
+    }
+
     /// Returns the object to store. It is compressed first, because ciphertext does not compress.
     pub(crate) fn encrypt(&self, name: &str, object: Bytes) -> io::Result<Bytes> {
         if self.recipients.0.is_empty() || !holds_data(name) {
@@ -123,7 +150,8 @@ fn read_identities(path: &Path) -> Result<Vec<Identity>, String> {
     }
     let bytes = quorate_system::bounded::read(path, 1).map_err(|error| error.to_string());
     let identities = bytes.and_then(|bytes| parse_identities(&bytes));
-    identities.map_err(|error| format!("--archive-identity-file {}: {error}", path.display()))
+    identities
+        .map_err(|error| format!("--archive-identity-file {}: {error}", quorate_system::secrets::shown_path(path)))
 }
 
 /// Finds the private keys in a text. A key has a prefix and a checksum, so the text around it can be ignored.

@@ -1,5 +1,14 @@
 //! The error of one request to the storage.
 
+/// The codes with which providers refuse a request for the wrong region.
+pub(crate) const REGION_CODES: [&str; 5] = [
+    "AuthorizationHeaderMalformed",
+    "IllegalLocationConstraintException",
+    "InvalidRegion",
+    "InvalidRegionName",
+    "PermanentRedirect",
+];
+
 /// Why a request has failed.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{text}")]

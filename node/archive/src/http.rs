@@ -2,6 +2,7 @@
 //! Quorate's other connections.
 
 use std::error::Error;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -25,13 +26,17 @@ use crate::frame::OBJECT_BYTES_MAX;
 const IDLE_MAX: Duration = Duration::from_secs(10);
 /// A download fails if it makes no progress for this long. The caller limits the duration of the whole request.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// That time doubles after each such failure, because a versioned bucket can need minutes to skip its delete markers.
+const SILENCE_DOUBLINGS_MAX: u32 = 5;
 const SILENT: &str = "the server has stopped answering";
 const MESSAGE_CHARS_MAX: usize = 300;
 
 /// An HTTP client. Clones share their idle connections.
 #[derive(Clone, Debug)]
 pub(crate) struct Transport {
-    connector: Connector,
+    /// One connector for each set of trusted certificate authorities, or the reason why that set is unusable.
+    connectors: Vec<Result<Connector, String>>,
+    silence_doublings: Arc<AtomicU32>,
     idle: Arc<Mutex<Vec<(Instant, Connection)>>>,
 }
 
@@ -62,8 +67,9 @@ fn refusal(response: &Parts, body: &str) -> Fault {
 }
 
 impl Transport {
-    pub(crate) fn new(connector: Connector) -> Self {
-        Self { connector: connector.for_http1(), idle: Arc::default() }
+    pub(crate) fn new(connectors: Vec<Result<Connector, String>>) -> Self {
+        let connectors = connectors.into_iter().map(|connector| connector.map(Connector::for_http1)).collect();
+        Self { connectors, silence_doublings: Arc::default(), idle: Arc::default() }
     }
 
     fn take_idle(&self, origin: &str) -> Option<Connection> {
@@ -74,10 +80,21 @@ impl Transport {
     }
 
     async fn open(&self, origin: String) -> Result<Connection, Box<dyn Error + Send + Sync>> {
-        let connecting = self.connector.clone().call(origin.parse()?);
-        let stream = connecting.await.map_err(|error| format!("cannot connect to {origin}: {error}"))?;
-        let (sender, connection) = http1::handshake(stream).await?;
-        Ok(Connection { origin, sender, _task: JoinSet::from_iter([connection]) })
+        let mut errors = Vec::new();
+        for connector in self.connectors.iter().flatten() {
+            let connecting = connector.clone().call(origin.parse()?);
+            match connecting.await.map_err(|error| error.to_string()) {
+                Ok(stream) => {
+                    let (sender, connection) = http1::handshake(stream).await?;
+                    return Ok(Connection { origin, sender, _task: JoinSet::from_iter([connection]) });
+                }
+                Err(error) if error.contains("certificate") => errors.push(error),
+                Err(error) => return Err(format!("cannot connect to {origin}: {error}").into()),
+            }
+        }
+        errors.truncate(1);
+        errors.extend(self.connectors.iter().filter_map(|connector| connector.as_ref().err().cloned()));
+        Err(format!("cannot connect to {origin}: {}", errors.join("; ")).into())
     }
 
     async fn exchange(&self, mut request: HttpRequest) -> Result<HttpResponse, Box<dyn Error + Send + Sync>> {
@@ -94,11 +111,17 @@ impl Transport {
             Some(connection) => connection,
             None => self.open(origin).await?,
         };
-        let wait = if request.body().content_length() == 0 { SILENCE_MAX } else { Duration::MAX };
-        let response = timeout(wait, connection.sender.send_request(request)).await.map_err(|_| SILENT)??;
+        let doublings = self.silence_doublings.load(Ordering::Relaxed);
+        let silence = SILENCE_MAX * (1 << doublings);
+        let give_up = |_| {
+            self.silence_doublings.fetch_max(SILENCE_DOUBLINGS_MAX.min(doublings + 1), Ordering::Relaxed);
+            SILENT
+        };
+        let wait = if request.body().content_length() == 0 { silence } else { Duration::MAX };
+        let response = timeout(wait, connection.sender.send_request(request)).await.map_err(give_up)??;
         let (parts, mut body) = response.map(|body| Limited::new(body, OBJECT_BYTES_MAX)).into_parts();
         let mut bytes = Vec::new();
-        while let Some(frame) = timeout(SILENCE_MAX, body.frame()).await.map_err(|_| SILENT)? {
+        while let Some(frame) = timeout(silence, body.frame()).await.map_err(give_up)? {
             bytes.extend_from_slice(&frame?.into_data().unwrap_or_default());
         }
         if !parts.status.is_success() {

@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
@@ -17,7 +18,7 @@ use quorate_member::archive::{Action, Reply};
 use quorate_tls::{Connector, Files, TlsVersion, Trust};
 
 use crate::credentials::{Access, CredentialSource, CredentialsFile, tidy};
-use crate::fault::Fault;
+use crate::fault::{Fault, REGION_CODES};
 use crate::http::Transport;
 use crate::location::{Checksum, S3Address};
 use crate::threads::Threads;
@@ -36,18 +37,29 @@ const ROLE_VARIABLES: [(&str, AmazonS3ConfigKey); 7] = [
 
 #[derive(Debug)]
 pub(crate) struct S3 {
+    /// The configured region, and then the default one if a variable has overridden it. That variable may be meant for
+    /// another service.
+    regions: Vec<Region>,
+    /// The position of the region that has worked last.
+    chosen: AtomicUsize,
+}
+
+/// A client that signs its requests for one region.
+#[derive(Debug)]
+struct Region {
     client: AmazonS3,
     /// The settings of `client`, with its cache of credentials.
     builder: AmazonS3Builder,
     address: S3Address,
     /// The endpoint and the region, for people.
-    pub(crate) server: String,
+    server: String,
     threads: Threads,
 }
 
 impl S3 {
     pub(crate) fn open(address: &S3Address, access: &Access, threads: &Threads) -> Result<Self, String> {
-        let (endpoint, region) = address.server(&variable)?;
+        let default = address.server(&|name| variable(name).filter(|_| !name.ends_with("_REGION")))?;
+        let preferred = address.server(&variable).ok().filter(|server| *server != default);
         let fixed = |keys| AmazonS3Builder::new().with_credentials(Arc::new(StaticCredentialProvider::new(keys)));
         let mut builder = match access.choose(&variable)? {
             CredentialSource::Keys(keys) => fixed(keys),
@@ -65,23 +77,66 @@ impl S3 {
         if address.checksum == Checksum::Sha256 {
             builder = builder.with_checksum_algorithm(object_store::aws::Checksum::SHA256);
         }
-        let url = endpoint.as_str().trim_end_matches('/');
-        let builder = builder
-            .with_endpoint(url)
+        builder = builder
             .with_virtual_hosted_style_request(address.is_virtual)
             .with_bucket_name(&address.bucket)
-            .with_region(&region)
             .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
             // Not every S3-compatible server has the call that deletes several objects.
             .with_disable_bulk_delete(true)
-            .with_http_connector(Transport::new(connector(endpoint.scheme() == "http", access)?));
-        let client = builder.clone().build().map_err(|error| error.to_string())?;
-        let builder = builder.with_credentials(Arc::clone(client.credentials()));
-        let server = format!("{url}, region {region}");
-        Ok(Self { client, builder, address: address.clone(), server, threads: threads.clone() })
+            .with_http_connector(Transport::new(connectors(default.0.scheme() == "http", access)?));
+        let mut regions = Vec::new();
+        for (endpoint, region) in preferred.into_iter().chain([default]) {
+            let url = endpoint.as_str().trim_end_matches('/');
+            builder = builder.with_endpoint(url).with_region(&region);
+            let client = builder.clone().build().map_err(|error| error.to_string())?;
+            builder = builder.with_credentials(Arc::clone(client.credentials()));
+            let server = format!("{url}, region {region}");
+            regions.push(Region {
+                client,
+                builder: builder.clone(),
+                address: address.clone(),
+                server,
+                threads: threads.clone(),
+            });
+        }
+        Ok(Self { regions, chosen: AtomicUsize::new(0) })
+    }
+
+    fn region(&self) -> &Region {
+        &self.regions[self.chosen.load(Ordering::Relaxed)]
+    }
+
+    /// Returns the endpoint and the region in use, for people.
+    pub(crate) fn server(&self) -> &str {
+        &self.region().server
     }
 
     pub(crate) async fn run(&self, action: &Action) -> Result<Reply, Fault> {
+        // Some providers check the region only as a part of the signature.
+        let is_misdirected =
+            |it: &Fault| REGION_CODES.contains(&it.code.as_str()) || it.code == "SignatureDoesNotMatch";
+        let chosen = self.chosen.load(Ordering::Relaxed);
+        let (result, other) = (self.regions[chosen].run(action).await, (chosen + 1) % self.regions.len());
+        if other != chosen
+            && result.as_ref().is_err_and(is_misdirected)
+            && let Ok(reply) = self.regions[other].run(action).await
+        {
+            self.chosen.store(other, Ordering::Relaxed);
+            return Ok(reply);
+        }
+        result
+    }
+
+    /// Returns whether the server lists earlier names although it is asked to start `after` a name.
+    pub(crate) async fn ignores_offset(&self, directory: &str, after: &str) -> bool {
+        let region = self.region();
+        let first = region.client.list_with_offset(Some(&region.path(directory)), &region.path(after)).try_next().await;
+        matches!(first, Ok(Some(object)) if object.location < region.path(after))
+    }
+}
+
+impl Region {
+    async fn run(&self, action: &Action) -> Result<Reply, Fault> {
         let path = self.path(action.name());
         let (verb, result) = match action {
             Action::Put(_, frame) => (
@@ -123,12 +178,6 @@ impl S3 {
         self.builder.clone().with_client_options(options).build().map_err(|error| error.to_string())
     }
 
-    /// Returns whether the server lists earlier names although it is asked to start `after` a name.
-    pub(crate) async fn ignores_offset(&self, directory: &str, after: &str) -> bool {
-        let first = self.client.list_with_offset(Some(&self.path(directory)), &self.path(after)).try_next().await;
-        matches!(first, Ok(Some(object)) if object.location < self.path(after))
-    }
-
     fn path(&self, name: &str) -> Path {
         let name = Path::parse(name).unwrap_or_else(|_| name.into());
         Path::from_iter(self.address.prefix.parts().chain(name.parts()))
@@ -158,19 +207,30 @@ fn variable(name: &str) -> Option<String> {
 }
 
 /// Loads certificate authorities only if they may be needed, because a small container has none.
-fn connector(is_plain: bool, access: &Access) -> Result<Connector, String> {
-    if is_plain && access.ca_file.is_none() && !access.uses_instance_role {
-        return Ok(Connector::plain());
+/// `AWS_CA_BUNDLE` only adds to the system's, because it may be meant for another service.
+fn connectors(is_plain: bool, access: &Access) -> Result<Vec<Result<Connector, String>>, String> {
+    let trusting = |trusted_ca| {
+        Connector::new(
+            &Files { cert: None, key: None, trusted_ca },
+            Trust::Verified,
+            TlsVersion::Tls12,
+            TlsVersion::Tls13,
+        )
+    };
+    let connectors = if access.ca_file.is_some() {
+        vec![trusting(access.ca_file.clone()).map_err(|error| format!("--archive-ca-file: {error}"))]
+    } else if is_plain && !access.uses_instance_role {
+        vec![Ok(Connector::plain())]
+    } else {
+        let load = |path: String| trusting(Some(path.into())).map_err(|error| format!("AWS_CA_BUNDLE: {error}"));
+        let system =
+            trusting(None).map_err(|error| format!("{error}; install CA certificates, or pass --archive-ca-file"));
+        variable("AWS_CA_BUNDLE").map(load).into_iter().chain([system]).collect()
+    };
+    match &connectors[..] {
+        [Err(error)] | [Err(error), Err(_)] => Err(quorate_system::secrets::redact(error)),
+        _ => Ok(connectors),
     }
-    let trusted_ca = access.ca_file.clone().or_else(|| variable("AWS_CA_BUNDLE").map(Into::into));
-    let files = Files { cert: None, key: None, trusted_ca };
-    Connector::new(&files, Trust::Verified, TlsVersion::Tls12, TlsVersion::Tls13).map_err(|error| {
-        match access.ca_file {
-            Some(_) => format!("--archive-ca-file: {error}"),
-            None if files.trusted_ca.is_some() => format!("AWS_CA_BUNDLE: {error}"),
-            None => format!("{error}; install CA certificates, or pass --archive-ca-file"),
-        }
-    })
 }
 
 /// The status 404 does not show that an object is missing, because a missing bucket or a wrong endpoint returns it too.

@@ -279,7 +279,7 @@ pub(crate) const GROUPS: &[Group] = &[
             "Request temporary keys for the role of the EKS pod, ECS task or EC2 instance."),
         served("archive-ca-file", Text, "",
             "A PEM file with the certificate authorities of the S3 server. By default, those in `AWS_CA_BUNDLE` are \
-             trusted, or else the system's."),
+             trusted, and also the system's."),
     ]),
     group("Logging", "", &[
         served("log-level", Text, "info",
