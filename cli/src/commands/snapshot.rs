@@ -126,6 +126,7 @@ pub(super) async fn restore(context: &Context) -> Result<()> {
 /// Tells the operator that the disk is too small to run the restored member.
 pub(super) fn warn_of_shortage(shortage: &Shortage) {
     eprintln!("Warning: {shortage} before you start the member on this disk, or it will not accept writes.");
+    eprintln!("The tables are compressed to save space, so release 1f126044 and earlier ones cannot start on them.");
 }
 
 /// Reads the restored cluster from the flags. As in etcd, a host name in this member's peer URLs matches its IP address.

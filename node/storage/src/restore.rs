@@ -138,12 +138,15 @@ pub fn restore_with(
     }
     let mut checked = Ok(());
     let made = EtcdFile::open(file).map_err(RestoreError::from).and_then(|file| {
-        match Room::at(target, options.wal_dir.as_deref()).shortage_for_file(&file)? {
+        let shortage = Room::at(target, options.wal_dir.as_deref()).shortage_for_file(&file)?;
+        // The server may be an earlier release, which reads only format 1. A later one converts the tables by itself.
+        let compresses = shortage.is_some();
+        match shortage {
             Some(shortage) if shortage.prevents_writing() => return Err(RestoreError::Io(shortage.into())),
             Some(shortage) => warn(&shortage),
             None => {}
         }
-        make(&file, options, &part, &mut |written, total| {
+        make(&file, options, &part, compresses, &mut |written, total| {
             if let Some(check) = check.take_if(|check| check.is_finished()) {
                 checked = check.finish();
             }
@@ -194,6 +197,7 @@ fn make(
     file: &EtcdFile<DiskFile>,
     options: &Restore,
     path: &Path,
+    compresses: bool,
     progress: &mut dyn FnMut(u64, u64) -> ControlFlow<()>,
 ) -> Result<Imported, RestoreError> {
     let mut data_dir = DataDir::open(path)?;
@@ -203,7 +207,9 @@ fn make(
     let mut plan = file.import(RESTORED_LOG_START.0, RESTORED_LOG_START.1)?;
     plan.bump = options.bump;
     let mut filling = FjallBackends::new(&data_dir.kv(), Options::default())?.fill(UNNAMED)?;
-    filling.compress()?;
+    if compresses {
+        filling.compress()?;
+    }
     let (mut written, mut next_report) = (0, 0);
     let imported = import_with_v2(file, &plan, None, &file.v2()?, &mut |key, value| {
         written += (key.len() + value.len()) as u64;
