@@ -114,6 +114,10 @@ fn a_command_that_fails_or_is_repeated_changes_no_file() {
         (":", "create pki --client root m=m", None),
         (":", "create pki --client alice bob", Some("could be a user or a member")),
         (":", "create pki m --client=alice, bob@example.com", Some("could be a user or a member")),
+        (":", "create pki --client alice bob.smith", Some("could be a user or a member")),
+        (":", "create pki --client alice john.q.public", Some("could be a user or a member")),
+        (":", "create pki --client alice team1.reader", Some("could be a user or a member")),
+        (":", "create pki --client a.example.com b.example.com", Some("could be a user or a member")),
         (":", "create pki n=10.0.0.1 bob", Some("could be a user or a member")),
         (":", "create pki root --replace", Some("could be a user or a member")),
         ("rm pki/ca/ca.key", "create pki m --replace", Some("ca.key is missing")),
@@ -275,4 +279,13 @@ fn etcd_and_etcdctl_accept_the_files() {
     shell.ok(&format!("quoratectl cert renew pki --ca --ca-days 5000 --days 3; {ctl} put a c"));
     shell.fails(&format!("{} get a", ctl.replace("clients/root", "clients/app")), "permission denied");
     shell.fails(&format!("quoratectl {flags} doctor -w json"), "has a peer certificate that expires");
+}
+
+#[test]
+fn a_host_with_a_domain_is_a_member_wherever_it_stands() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut command = quorate_launcher::programs::command(env!("CARGO_BIN_EXE_quoratectl"));
+    command.args("cert create pki e1=10.0.0.1 e2.example.com --client root e3.lan".split(' '));
+    assert!(command.current_dir(&folder).output().unwrap().status.success());
+    assert!(["e2.example.com", "e3.lan"].iter().all(|name| folder.path().join("pki/members").join(name).exists()));
 }

@@ -81,10 +81,13 @@ pub(crate) fn run(context: &Context) -> Result<(), Failure> {
 fn check_bare_names(args: &Args, directory: &Path) -> Result<(), NameError> {
     for (index, argument) in args.positional().iter().enumerate().skip(1) {
         let follows_a_list = args.follows(index, "client") || args.positional()[index - 1].contains('=');
+        // Programs that act as clients are often named after their hosts.
+        let follows_hosts =
+            args.follows(index, "client") && args.strings("client").iter().any(|it| names::is_qualified(it));
         for name in names::bare(argument) {
             let has = |kind: &str, file: &str| directory.join(kind).join(name).join(file).exists();
             let is_only_a_client = has("clients", "client.crt") && !has("members", "peer.crt");
-            if follows_a_list || is_only_a_client {
+            if (follows_a_list && !names::is_qualified(name)) || follows_hosts || is_only_a_client {
                 return Err(NameError::Ambiguous(name.to_owned()));
             }
         }

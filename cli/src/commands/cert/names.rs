@@ -57,6 +57,19 @@ pub(super) fn bare(argument: &str) -> impl Iterator<Item = &str> {
     unnamed.filter(move |item| name(item).is_ok() && !host(item).is_ok_and(is_machine))
 }
 
+/// Returns whether `name` is a host name with a domain, unlike `bob`, `bob.q.smith`, `team1.reader` or `bob@example.com`.
+pub(super) fn is_qualified(name: &str) -> bool {
+    const DOMAINS: [&str; 9] = ["com", "internal", "io", "lan", "local", "localdomain", "net", "org", "test"];
+    let Some((first, domain)) = name.split_once('.') else { return false };
+    let is_numbered = first.ends_with(|c: char| c.is_ascii_digit());
+    let has_domain = match domain.rsplit_once('.') {
+        // The domain of a country has two letters, but so do some surnames.
+        Some((middle, last)) => is_numbered || DOMAINS.contains(&last) || (last.len() == 2 && middle.len() > 1),
+        None => DOMAINS.contains(&domain),
+    };
+    !name.contains('@') && host(name).is_ok() && has_domain
+}
+
 /// Checks the name of a member or a user, which also names a directory.
 pub(super) fn name(text: &str) -> Result<String, NameError> {
     let name = text.trim();
