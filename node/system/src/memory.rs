@@ -52,6 +52,13 @@ pub fn limit_bytes() -> Option<u64> {
     limit_in(&|path| std::fs::read_to_string(path).ok())
 }
 
+/// Returns the memory above which the process is killed. Unlike [`limit_bytes`], it ignores `memory.high`.
+#[doc(hidden)]
+#[must_use]
+pub fn hard_limit_bytes() -> Option<u64> {
+    limit_in(&|path| std::fs::read_to_string(path).ok().filter(|_| !path.ends_with("memory.high")))
+}
+
 /// Measures the memory of this process. It keeps its file open, because a leak may use up the file descriptors.
 #[doc(hidden)]
 #[derive(Debug)]

@@ -1,6 +1,7 @@
 //! The value of `--memory-budget-bytes`.
 
 use quorate_etcd::config_error::ConfigError;
+use quorate_system::memory::{hard_limit_bytes, limit_bytes};
 
 use super::flags::Flags;
 
@@ -27,10 +28,12 @@ impl MemoryBudget {
         Err(ConfigError::invalid(format!("--memory-budget-bytes={bytes} must be 0 or at least {BYTES_MIN}")))
     }
 
-    /// Returns the configured size, or else a quarter of the memory that the process may use.
+    /// Returns the configured size, or else a quarter of the memory that the process may use. A process
+    /// survives a moment above `memory.high`, so the default can reach half of that limit.
     #[must_use]
     pub fn bytes(self) -> u64 {
-        let default = || quorate_system::memory::limit_bytes().map_or(BYTES_FALLBACK, |bytes| bytes / 4);
+        let default =
+            || limit_bytes().zip(hard_limit_bytes()).map_or(BYTES_FALLBACK, |(soft, hard)| (soft / 2).min(hard / 4));
         self.0.unwrap_or_else(default).max(BYTES_MIN)
     }
 }
