@@ -4,18 +4,23 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use quorate_system::signals::Signals;
-use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::flag::register_usize;
 use signal_hook::low_level::emulate_default_handler;
-use tokio::signal::unix::SignalKind;
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::failure::{Failure, Result};
 
 static IS_HANDLED: AtomicBool = AtomicBool::new(false);
+static IS_HANGUP_HANDLED: AtomicBool = AtomicBool::new(false);
 
 /// Whether the command has installed one of this module's handlers for `signal`.
 pub(crate) fn is_handled_by_command(signal: i32) -> bool {
-    matches!(signal, SIGINT | SIGTERM) && IS_HANDLED.load(Ordering::Relaxed)
+    match signal {
+        SIGINT | SIGTERM => IS_HANDLED.load(Ordering::Relaxed),
+        SIGHUP => IS_HANGUP_HANDLED.load(Ordering::Relaxed),
+        _ => false,
+    }
 }
 
 /// Installs handlers for SIGINT and SIGTERM, and returns a future that completes when either signal arrives.
@@ -26,6 +31,22 @@ pub fn interrupted() -> Result<impl Future<Output = SignalKind>> {
     let mut signals = Signals::new().map_err(|error| Failure::error(error.to_string()))?;
     IS_HANDLED.store(true, Ordering::Relaxed);
     Ok(async move { signals.next().await })
+}
+
+/// Works like [`interrupted`], but also completes after a hangup, unless the process ignores that as under `nohup`.
+pub(crate) fn ended() -> Result<impl Future<Output = SignalKind>> {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    let is_handled = ignored.is_some_and(|mask| mask & (1 << (SIGHUP - 1)) == 0);
+    let hangups = is_handled.then(|| signal(SignalKind::hangup())).transpose();
+    let (hangups, interrupted) = (hangups.map_err(|error| Failure::error(error.to_string()))?, interrupted()?);
+    IS_HANGUP_HANDLED.store(is_handled, Ordering::Relaxed);
+    Ok(async move {
+        tokio::select! {
+            signal = interrupted => signal,
+            Some(()) = async move { hangups?.recv().await } => SignalKind::hangup(),
+        }
+    })
 }
 
 /// Records SIGINT and SIGTERM instead of exiting, for synchronous code that polls for them.

@@ -261,6 +261,12 @@ fn mistakes_are_explained() {
 
 #[test]
 fn an_interrupted_export_leaves_nothing_behind() {
+    [Signal::TERM, Signal::HUP].into_iter().for_each(interrupt_export);
+}
+
+fn interrupt_export(signal: Signal) {
+    // A child inherits an ignored hangup, as under `nohup`, but not a handler.
+    signal_hook::flag::register_conditional_default(Signal::HUP.as_raw(), std::sync::Arc::new(true.into())).unwrap();
     // The export cannot finish, because its stdout is full.
     let (golden, (_reader, mut full)) = (Golden::new(), UnixStream::pair().unwrap());
     full.set_nonblocking(true).unwrap();
@@ -273,8 +279,8 @@ fn an_interrupted_export_leaves_nothing_behind() {
         std::thread::sleep(Duration::from_millis(10));
     }
     assert_eq!(entries(golden.0.path()).len(), 4);
-    kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
-    assert_eq!(child.wait().unwrap().signal(), Some(Signal::TERM.as_raw()));
+    kill_process(Pid::from_child(&child), signal).unwrap();
+    assert_eq!(child.wait().unwrap().signal(), Some(signal.as_raw()));
     golden.assert_clean();
 }
 

@@ -1,4 +1,4 @@
-//! The temporary directory in which a state is rebuilt. It is removed after SIGINT and SIGTERM too.
+//! The temporary directory in which a state is rebuilt. It is removed after a signal or a hangup too.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -10,7 +10,7 @@ use quorate_system::memory::Memory;
 use super::failure;
 use crate::failure::{Failure, Result};
 use crate::go;
-use crate::signals::{end_by, interrupted};
+use crate::signals::{end_by, ended};
 
 /// A replay reads few rows, and an export reads each row once, so a larger cache would not help.
 const CACHE_BYTES: u64 = 8 << 20;
@@ -26,7 +26,7 @@ pub(crate) struct Workspace {
 impl Workspace {
     /// Creates the directory in `parent`, or else among the temporary files.
     pub(crate) fn new(parent: Option<&Path>) -> Result<Self> {
-        let signal = interrupted()?;
+        let signal = ended()?;
         let scratch = match parent {
             Some(parent) => Scratch::inside(parent)
                 .map_err(|error| format!("cannot write to {}: {}", parent.display(), go::system_error(&error))),
