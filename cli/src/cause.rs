@@ -143,7 +143,7 @@ pub async fn probe(config: &Config, endpoint: &str) -> Result<(), Cause> {
     };
     if problem == Some(Problem::NoTls) {
         let setup = Setup::fetch(&for_inquiry(config), &without_tls(endpoint)).await;
-        if let Some(cause) = setup.unused_certificates().next().filter(|_| setup.has_unused_client_certificate) {
+        if let Some(cause) = setup.unused_client_certificate() {
             return Err(cause);
         }
     }

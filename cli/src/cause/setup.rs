@@ -16,7 +16,7 @@ pub(crate) struct Setup {
     /// One client URL of each member of the cluster.
     pub(crate) client_urls: Vec<String>,
     pub(crate) has_unused_client_certificate: bool,
-    has_unused_peer_certificate: bool,
+    pub(crate) has_unused_peer_certificate: bool,
     /// Whether the member's data makes it a cluster of one, although `--initial-cluster` lists others.
     pub(crate) ignores_initial_cluster: bool,
     pub(crate) peers: Vec<Peer>,
@@ -60,20 +60,15 @@ impl Setup {
         }
     }
 
-    /// Describes the certificate flags that have no effect.
-    pub(crate) fn unused_certificates(&self) -> impl Iterator<Item = Cause> {
-        let client = Cause::new(
-            "tls",
-            "does not use TLS for clients: it has --cert-file, but no https:// URL",
-            "use https:// in the server's --listen-client-urls and --advertise-client-urls",
-        );
-        let peer = Cause::new(
-            "tls",
-            "does not use TLS for peers: it has --peer-cert-file, but no https:// URL",
-            "use https:// in the server's --listen-peer-urls, and change its peer URL with member update",
-        );
-        let client = self.has_unused_client_certificate.then_some(client);
-        client.into_iter().chain(self.has_unused_peer_certificate.then_some(peer))
+    /// Describes a `--cert-file` that has no effect.
+    pub(crate) fn unused_client_certificate(&self) -> Option<Cause> {
+        self.has_unused_client_certificate.then(|| {
+            Cause::new(
+                "tls",
+                "does not use TLS for clients: it has --cert-file, but no https:// URL",
+                "use https:// in the server's --listen-client-urls and --advertise-client-urls",
+            )
+        })
     }
 
     /// Adds the failed peer connections to the `cause` of a member that has no leader. If one of them shows a mistake,

@@ -72,7 +72,7 @@ impl Setups {
         for (cluster, member) in members(examined) {
             let (Some(reported), Ok(answer)) = (self.0.get(&(cluster.id, member.id)), &member.answer) else { continue };
             let suffix = if examined.clusters.len() > 1 { format!(" of {:x}", cluster.id) } else { String::new() };
-            let causes = broken_links(cluster, &reported.setup).chain(reported.setup.unused_certificates());
+            let causes = broken_links(cluster, &reported.setup).chain(reported.setup.unused_client_certificate());
             for Cause { kind, problem, advice } in causes
                 .chain(reported.low_margin(answer))
                 .chain(reported.few_inodes())
@@ -84,17 +84,25 @@ impl Setups {
         found
     }
 
-    /// Names the members whose data overrides their flags. That is intended after `--force-new-cluster` or a restore.
+    /// Names the members with flags that have no effect. That can be intended, for example after a restore.
     pub(super) fn notes(&self, examined: &Examined) -> Vec<String> {
-        let note = |(cluster, member): (&Cluster, &Member)| {
-            self.0.get(&(cluster.id, member.id))?.setup.ignores_initial_cluster.then(|| {
-                let name = member.label();
-                format!(
+        let mut notes = Vec::new();
+        for (cluster, member) in members(examined) {
+            let Some(Reported { setup, .. }) = self.0.get(&(cluster.id, member.id)) else { continue };
+            let name = member.label();
+            if setup.ignores_initial_cluster {
+                notes.push(format!(
                     "{name} has existing data of its own cluster, so it ignores the other members in --initial-cluster."
-                )
-            })
-        };
-        members(examined).filter_map(note).collect()
+                ));
+            }
+            if setup.has_unused_peer_certificate {
+                notes.push(format!(
+                    "{name} does not use TLS for peers: it has --peer-cert-file, but no https:// URL. To enable TLS, use \
+                     https:// in its --listen-peer-urls, and change its peer URL with member update."
+                ));
+            }
+        }
+        notes
     }
 }
 
