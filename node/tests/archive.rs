@@ -10,6 +10,8 @@ use quorate_member::archive::{Source as _, read_timelines};
 use crate::auth::{secured, token, with};
 use crate::process::{Node, cluster, http_get, run, wait_for};
 
+const PUBLIC_KEY: &str = "age1w3yumte47nv0vhgwrtuxm4gcj5qttpq5z7axl92mwrrky2prfg7q7ju6r6";
+
 fn started(archive: &Path) -> Node {
     let mut node = cluster(archive.parent().unwrap(), 1).remove(0);
     node.add_flags(&["--bcrypt-cost=4", "--archive", archive.to_str().unwrap()]);
@@ -111,6 +113,10 @@ fn bad_flags_fail_before_the_data_directory_is_created() {
         ("--archive-base-interval=0", "--archive-base-interval must be"),
         ("--archive-interval=99ms", "--archive-interval must be at least 100ms"),
         ("--archive-recipients=AGE-SECRET-KEY-1hidden", "this is a private key"),
+        ("--initial-cluster-token=AGE-SECRET-KEY-1hidden", "contains a private key"),
+        ("AGE-SECRET-KEY-1hidden", "is not a valid flag"),
+        ("--archive-credentials-file=hidden/secret", "--archive-credentials-file <redacted>: "),
+        (&*format!("--archive-ca-file=--archive-recipients={PUBLIC_KEY}"), "would not be encrypted"),
         ("--archive-credentials-file=/dev/null", "/dev/null: it is empty"),
         ("--archive-ca-file=/dev/null", "cannot use the archive"),
     ] {

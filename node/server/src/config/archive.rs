@@ -1,9 +1,10 @@
 //! The values of the `--archive` flags.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_archive::Access;
+use quorate_archive::{Access, Recipients};
 use quorate_etcd::config_error::ConfigError;
 use quorate_member::archive::Config;
 
@@ -40,6 +41,13 @@ pub(super) fn options(flags: &Flags, warnings: &mut Vec<String>) -> Result<Optio
     if config.retention.is_some_and(|retention| retention < DURATION_MIN) {
         return Err(ConfigError::invalid("--archive-retention must be 0 or at least 1s, for example 7d"));
     }
+    if config.retention.is_some_and(|retention| retention < config.base_interval) {
+        warnings.push(format!(
+            "--archive-retention={} is shorter than --archive-base-interval, so only about two bases are kept; m means \
+             minutes, and six months are 180d",
+            flags.text("archive-retention")
+        ));
+    }
 
     let path = |name| Some(flags.text(name)).filter(|path| !path.is_empty()).map(PathBuf::from);
     let mut access = Access::default();
@@ -49,4 +57,32 @@ pub(super) fn options(flags: &Flags, warnings: &mut Vec<String>) -> Result<Optio
     let recipients = flags.text("archive-recipients").parse();
     access.recipients = recipients.map_err(|error| ConfigError::invalid(format!("--archive-recipients: {error}")))?;
     Ok(Some(Options { location, access, config }))
+}
+
+/// Looks for public keys that the operator has written somewhere without effect. For example, `--config-file` overrides
+/// the command line, and a flag without a value takes the next flag as its value. Returns a warning, if there is one.
+///
+/// # Errors
+/// There is such a key, and the archive would not be encrypted at all.
+pub(super) fn check_recipients(
+    options: &Options,
+    args: &[String],
+    env: &BTreeMap<String, String>,
+    flags: &Flags,
+) -> Result<Option<String>, ConfigError> {
+    let variables =
+        env.iter().filter(|(name, _)| name.starts_with("ETCD_")).map(|(name, value)| format!("{name}={value}"));
+    let text = Vec::from_iter(variables.chain([args.join(" "), flags.file_text.clone()])).join(" ");
+    let used = options.access.recipients.keys();
+    let Some(key) = Recipients::find_in(&text).keys().iter().find(|key| !used.contains(key)).cloned() else {
+        let is_blank = used.is_empty() && text.to_lowercase().replace('_', "-").contains("archive-recipients");
+        return Ok(is_blank.then(|| "--archive-recipients is empty, so this member asks for no encryption".to_owned()));
+    };
+    let advice = if flags.is_file {
+        "list all keys under one archive-recipients in the configuration file, which overrides flags and variables"
+    } else {
+        "pass it in --archive-recipients or ETCD_ARCHIVE_RECIPIENTS, and check that the preceding flag has a value"
+    };
+    let problem = format!("the archive would not be encrypted for the public key {key:.20}...: {advice}");
+    if used.is_empty() { Err(ConfigError::invalid(problem)) } else { Ok(Some(problem)) }
 }

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use quorate_etcd::config_error::ConfigError;
+use quorate_system::secrets::{has_private_key, redact};
 
 use super::from_flags::{BCRYPT_COST, REQUEST_BYTES_MAX};
-use super::{DefaultHost, HoldsMember, MemberConfig, file, flags, legacy, tls};
+use super::{DefaultHost, HoldsMember, MemberConfig, archive, file, flags, legacy, tls};
 
 /// The action that the command line requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +27,16 @@ impl CommandLine {
     /// Some errors in the bootstrap flags do not matter to a member that already has data, so the caller supplies
     /// `holds_member`. `default_host` is called only if a `0.0.0.0` listener needs an address to advertise.
     pub(crate) fn parse_with(
+        args: &[String],
+        env: &BTreeMap<String, String>,
+        holds_member: HoldsMember,
+        default_host: DefaultHost,
+    ) -> Result<Self, ConfigError> {
+        Self::combine(args, env, holds_member, default_host)
+            .map_err(|error| ConfigError { message: redact(&error.message), ..error })
+    }
+
+    fn combine(
         args: &[String],
         env: &BTreeMap<String, String>,
         holds_member: HoldsMember,
@@ -69,6 +80,13 @@ impl CommandLine {
                 "--enable-console needs the JSON gateway: remove --enable-grpc-gateway=false",
             ));
         }
+        // Most values are logged, or are sent to clients.
+        if let Some(flag) = flags.given().find(|flag| has_private_key(flags.text(flag.name))) {
+            return Err(ConfigError::invalid(format!("--{} contains a private key, which no flag takes", flag.name)));
+        }
+        if let Some(options) = &config.archive {
+            warnings.extend(archive::check_recipients(options, args, env, &flags)?);
+        }
         config.budget.check()?;
         config.memory_limit.check()?;
         config.config_file = config_file;
@@ -92,7 +110,7 @@ impl CommandLine {
             warnings.push("the member has the default name \"default\": set --name to a unique name".to_owned());
         }
         warnings.extend(tls::warnings(&config, &flags));
-        config.warnings.extend(warnings);
+        config.warnings.extend(warnings.iter().map(|warning| redact(warning)));
         Ok(Self::Serve(Box::new(config)))
     }
 }

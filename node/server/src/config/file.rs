@@ -8,6 +8,7 @@ use std::path::Path;
 
 use quorate_etcd::config_error::ConfigError;
 use quorate_system::bounded;
+use quorate_system::secrets::shown_value;
 
 use super::definition::Kind;
 use super::flags::{Flags, ValueError};
@@ -102,11 +103,15 @@ fn from_bytes(bytes: &[u8]) -> Result<(Flags, Vec<String>), FileError> {
     let warnings = warnings.into_iter().map(|warning| format!("config file: {warning}")).collect();
     let mut reader = Reader { flags: Flags::default(), warnings };
     reader.flags.is_file = true;
+    // Removing the zeros decodes the ASCII characters of UTF-16.
+    let text = String::from_utf8_lossy(bytes).replace('\0', "");
+    reader.flags.file_text =
+        Vec::from_iter(text.split(['\r', '\n']).filter_map(|line| line.split('#').next())).join("\n");
     match root {
         Node::Null => {}
         Node::Map(entries) => reader.read("", &entries)?,
         Node::List(_) => return Err(FileError::RootIsList),
-        Node::Scalar(text) => return Err(FileError::RootIsText(text.chars().take(40).collect())),
+        Node::Scalar(text) => return Err(FileError::RootIsText(shown_value("", &text).chars().take(40).collect())),
     }
     Ok((reader.flags, reader.warnings))
 }
@@ -147,10 +152,14 @@ impl Reader {
                     }
                 }
                 None if WITHOUT_EFFECT.contains(&key.as_str()) => {}
-                None => self.warnings.push(match SECTIONS.iter().find(|(_, name)| *name == key) {
-                    Some((path, _)) => format!("config file: ignoring misplaced key {key} (use {path}): {value}"),
-                    None => format!("config file: ignoring unknown key {key}: {value}"),
-                }),
+                None => {
+                    let value = value.to_string();
+                    let value = shown_value(&key, &value);
+                    self.warnings.push(match SECTIONS.iter().find(|(_, name)| *name == key) {
+                        Some((path, _)) => format!("config file: ignoring misplaced key {key} (use {path}): {value}"),
+                        None => format!("config file: ignoring unknown key {key}: {value}"),
+                    });
+                }
             }
         }
         Ok(())

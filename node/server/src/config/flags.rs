@@ -9,6 +9,7 @@ use quorate_etcd::config_error::ConfigError;
 use quorate_etcd::go::{self, DurationError, NumberError};
 use quorate_etcd::initial_cluster::{parse_url, parts};
 use quorate_member::url::Url;
+use quorate_system::secrets::shown_value;
 
 use super::definition::{Flag, Kind, Support};
 use super::gates::{self, GateError};
@@ -66,6 +67,8 @@ pub(super) struct Flags {
     lists: BTreeMap<&'static str, Vec<String>>,
     /// Whether the values come from a configuration file.
     pub(super) is_file: bool,
+    /// The text of that file without its comments, including the keys that were ignored.
+    pub(super) file_text: String,
 }
 
 impl Flags {
@@ -120,7 +123,9 @@ impl Flags {
         // Trim the value, because files written on Windows leave a carriage return. A password keeps its spaces.
         let value = if name == "discovery-password" { value.trim_end_matches(['\r', '\n']) } else { value.trim() };
         check(flag, value)?;
-        self.given.insert(flag.name, value.to_owned());
+        // `age` takes one flag for each recipient, so a repeated flag must not drop the earlier keys.
+        let earlier = self.given.get(name).filter(|earlier| name == "archive-recipients" && !earlier.is_empty());
+        self.given.insert(flag.name, earlier.map_or_else(|| value.to_owned(), |earlier| format!("{earlier},{value}")));
         self.lists.remove(name);
         Ok(())
     }
@@ -155,7 +160,8 @@ impl Flags {
             let name = variable["ETCD_".len()..].to_lowercase().replace('_', "-");
             let Some(flag) = find(&name).filter(|_| name != "version") else {
                 if !KNOWN.contains(&variable.as_str()) {
-                    warnings.push(format!("unrecognized environment variable {variable}={value}"));
+                    warnings
+                        .push(format!("unrecognized environment variable {variable}={}", shown_value(variable, value)));
                 }
                 continue;
             };
