@@ -160,6 +160,9 @@ extern crate std;
 mod macros;
 
 #[cfg(not(feature = "mutants"))]
+#[doc(hidden)]
+pub mod archive;
+#[cfg(not(feature = "mutants"))]
 pub mod auth;
 pub mod blob;
 pub mod command;

@@ -13,7 +13,7 @@ use crate::auth::Author;
 use crate::blob::Source;
 use crate::command::{Command, Origin, Outcome};
 use crate::error::Error;
-use crate::{BootId, FeatureLevel, LogIndex, v2};
+use crate::{BootId, FeatureLevel, LogIndex, archive, v2};
 
 /// A change to the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,6 +23,9 @@ pub enum Operation {
     V3(Command),
     /// Changes the data of the v2 API.
     V2(Box<v2::Command>),
+    /// Changes the settings of the continuous backup. Its result is [`Outcome::Done`].
+    #[doc(hidden)]
+    Archive(Box<archive::Command>),
 }
 
 impl Operation {
@@ -33,6 +36,7 @@ impl Operation {
         match self {
             Self::V3(_) => FeatureLevel(0),
             Self::V2(_) => v2::LEVEL,
+            Self::Archive(_) => archive::LEVEL,
         }
     }
 
@@ -54,6 +58,12 @@ impl From<Command> for Operation {
 impl From<v2::Command> for Operation {
     fn from(command: v2::Command) -> Self {
         Self::V2(Box::new(command))
+    }
+}
+
+impl From<archive::Command> for Operation {
+    fn from(command: archive::Command) -> Self {
+        Self::Archive(Box::new(command))
     }
 }
 

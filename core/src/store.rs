@@ -24,6 +24,7 @@
 mod alarm;
 mod allowance;
 mod apply;
+mod archive;
 mod auth;
 mod best;
 mod compact;
@@ -209,6 +210,7 @@ pub struct View {
     logical_bytes: u64,
     feature_level: FeatureLevel,
     v2: Arc<crate::v2::State>,
+    archive: Arc<crate::archive::State>,
     state_hash: StateHash,
     /// See [`Store::unload`].
     is_unloaded: bool,
@@ -289,6 +291,7 @@ impl Store {
             logical_bytes: 0,
             feature_level: FeatureLevel(0),
             v2: Arc::default(),
+            archive: Arc::default(),
             state_hash: StateHash::NotStarted,
             is_unloaded: false,
         };

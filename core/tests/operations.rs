@@ -10,7 +10,7 @@ use quorate_core::operation::{Operation, OperationResult, Proposal, Provenance};
 use quorate_core::replica::{Output, Replica, Request, Response, io};
 use quorate_core::rows::MemRows;
 use quorate_core::store::{ReplyLimits, StateHash, Store};
-use quorate_core::{Blob, BootId, Incarnation, Instant, LeaseId, LogIndex, NodeId, RequestId, Term, v2};
+use quorate_core::{Blob, BootId, Incarnation, Instant, LeaseId, LogIndex, NodeId, RequestId, Term, archive, v2};
 
 use crate::support::{Cluster, MILLI, RESTORES, config, put_request, recovered};
 
@@ -37,7 +37,12 @@ fn store() -> Store {
 #[test]
 fn proposals_keep_their_bytes() {
     let revoke = || Operation::V3(Command::LeaseRevoke(LeaseId(1)));
+    let flags = archive::Policy { recipients: vec!["k".into()], retention: Some(std::time::Duration::from_secs(9)) };
     for (provenance, operation, expected) in [
+        (OWN, archive::Command::Declare(NodeId(4), flags).into(), "01 010203 0f 00 04 01016b 010900 00"),
+        (OWN, archive::Command::SetTimeline(Term(5), Some(6)).into(), "01 010203 0f 01 05 0106 00"),
+        (OWN, archive::Command::EndEncryption.into(), "01 010203 0f 02 00"),
+        (OWN, archive::Command::StartEncryption(NodeId(4)).into(), "01 010203 0f 03 04 00"),
         (OWN, revoke(), "01 010203 0502 00"),
         (OWN, TICK.into(), "01 010203 00 00 06 01010005060e 00 000000 00"),
         (Provenance::Converted(LogIndex(9)), revoke(), "01 000009 0502 00"),

@@ -9,6 +9,7 @@ use quorate_api::etcdserverpb::kv_client::KvClient;
 use quorate_api::etcdserverpb::lease_client::LeaseClient;
 use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
+use quorate_api::quorate::archive::v1::{ArchivePolicyRequest, EndEncryptionRequest};
 use quorate_api::quorate::upgrade::v1::{FinalizeRequest, LevelsRequest};
 use quorate_api::quorate::usage::v1::UsageRequest;
 use quorate_api::v3electionpb::election_client::ElectionClient;
@@ -248,6 +249,8 @@ fn table() -> Vec<Row> {
         row(pb::StatusRequest {}, ANY_USER),
         row(LevelsRequest {}, ANY_USER),
         row(FinalizeRequest { level: 1 }, ROOT),
+        row(ArchivePolicyRequest {}, ANY_USER),
+        row(EndEncryptionRequest {}, ROOT),
         row(UsageRequest::default(), ROOT),
         row(UsageRequest { prefix: "b".into(), ..Default::default() }, READ),
         row(pb::MoveLeaderRequest { target_id: 1 }, [ANONYMOUS, INVALID, DENIED, DENIED, DENIED, BAD_TRANSFEREE]),

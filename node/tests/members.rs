@@ -223,8 +223,13 @@ async fn a_learner_serves_few_calls_and_votes_once_it_is_promoted() {
     assert_eq!(refused(linearizable.map(|it| it.map(drop))), unsupported);
     assert_eq!(refused(put(&learner, "x").await.map(tonic::Response::new)), unsupported);
     // It says so to everything else, and before anything else; but it lives, as far as its own probes go.
-    let answered =
-        [pb::StatusRequest::PATH, Rpc::Levels.path(), Rpc::Sample.path(), "/etcdserverpb.Maintenance/Snapshot"];
+    let answered = [
+        pb::StatusRequest::PATH,
+        Rpc::Levels.path(),
+        Rpc::ArchivePolicy.path(),
+        Rpc::Sample.path(),
+        "/etcdserverpb.Maintenance/Snapshot",
+    ];
     for path in Rpc::ALL.iter().map(|rpc| rpc.path()).filter(|path| !path.starts_with("/grpc.reflection.")) {
         let answer = empty(&learner, path).await;
         if answered.contains(&path) {

@@ -9,7 +9,10 @@ use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
 use quorate_api::etcdserverpb::*;
 use quorate_api::quorate::archive::v1::archive_client::ArchiveClient;
-use quorate_api::quorate::archive::v1::{JobRequest, JobResponse};
+use quorate_api::quorate::archive::v1::policy_client::PolicyClient;
+use quorate_api::quorate::archive::v1::{
+    ArchivePolicyRequest, ArchivePolicyResponse, EndEncryptionRequest, EndEncryptionResponse, JobRequest, JobResponse,
+};
 use quorate_api::quorate::traffic::v1::traffic_client::TrafficClient;
 use quorate_api::quorate::traffic::v1::{SampleRequest, SampleResponse};
 use quorate_api::quorate::upgrade::v1::upgrade_client::UpgradeClient;
@@ -146,15 +149,25 @@ calls! {
     /// Returns the space that the keys below a prefix use.
     #[doc(hidden)]
     usage(UsageRequest) -> UsageResponse = UsageClient;
+    /// Returns the archive's replicated settings.
+    #[doc(hidden)]
+    archive_policy(ArchivePolicyRequest) -> ArchivePolicyResponse = PolicyClient;
+    /// Stops encrypting the archive.
+    #[doc(hidden)]
+    end_encryption(EndEncryptionRequest) -> EndEncryptionResponse = PolicyClient;
 }
 
 impl Client {
     /// Has the leader do `job` on its archive, and waits for the result.
     pub(crate) async fn archive_job(&self, job: Job) -> Result<JobResponse, Status> {
-        let time = if let Job::Expire(time) = job { time.0 } else { 0 };
+        let time = if let Job::Expire(time) | Job::Preview(time) = job { time.0 } else { 0 };
         self.call(Kind::Write, JobRequest { time }, |attempt, request| async move {
             let mut client = ArchiveClient::new(attempt);
-            if job == Job::Base { client.archive_base(request).await } else { client.archive_expire(request).await }
+            match job {
+                Job::Base => client.archive_base(request).await,
+                Job::Expire(_) => client.archive_expire(request).await,
+                _ => client.archive_preview(request).await,
+            }
         })
         .await
     }

@@ -13,15 +13,18 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use bytes::Bytes;
+use quorate_api::quorate::archive::v1::ArchivePolicyRequest;
 use quorate_archive::{Access, Download, Location};
 use quorate_member::archive::{Fork, Id, ReadError, Source, Timeline, ciphertext_of, read_timelines};
 
 pub(super) use self::check::{CHECK_FLAGS, check};
 pub(super) use self::export::{EXPORT_FLAGS, doubts, export};
 pub(super) use self::inspect::{INSPECT_FLAGS, VERIFY_FLAGS, list, overview, verify};
-pub(super) use self::jobs::{base, expire};
+pub(super) use self::jobs::{EXPIRE_FLAGS, base, end_encryption, expire};
 pub(super) use self::moment::parse as parse_time;
 pub(super) use self::workspace::Workspace;
+use crate::client::Client;
+use crate::commands::client_of;
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::progress::Progress;
@@ -43,6 +46,8 @@ pub(super) struct Archive {
     download: Download,
     timeline: Option<Id>,
     writer: Option<Id>,
+    /// The timeline that the running cluster names as its own.
+    own: Option<Id>,
     has_keys: bool,
     /// The intact objects that could not be decrypted.
     locked: BTreeSet<String>,
@@ -59,7 +64,18 @@ impl Archive {
         let (timeline, writer) = (id(args, TIMELINE.name)?, id(args, WRITER.name)?);
         let (has_keys, locked) = (access.identity_file.is_some(), BTreeSet::new());
         let download = Download::open(&location, &access).map_err(|error| Failure::error(error.to_string()))?;
-        Ok(Self { location, download, timeline, writer, has_keys, locked, progress: None, read: 0, expected: 0 })
+        Ok(Self {
+            location,
+            download,
+            timeline,
+            writer,
+            own: None,
+            has_keys,
+            locked,
+            progress: None,
+            read: 0,
+            expected: 0,
+        })
     }
 
     /// Lists all timelines. The one with the most recent state is the last.
@@ -91,6 +107,9 @@ impl Archive {
 
     fn choose(&self, all: &[Timeline]) -> Result<Timeline> {
         let selected = self.select(all)?;
+        if let Some(own) = selected.iter().find(|it| Some(it.id()) == self.own && is_restorable(it)) {
+            return Ok(own.clone());
+        }
         let mut restorable =
             selected.iter().filter(|timeline| is_restorable(timeline) || timeline.listing_error().is_some());
         let problem = match (restorable.next(), restorable.next()) {
@@ -152,11 +171,24 @@ impl Source for Archive {
 pub(super) struct LazyArchive<'a> {
     args: &'a Args,
     opened: Option<Archive>,
+    own: Option<Id>,
 }
 
 impl<'a> LazyArchive<'a> {
-    pub(super) fn new(args: &'a Args) -> Self {
-        Self { args, opened: None }
+    /// Asks the cluster for its timeline. Older versions and etcd cannot answer, so the user may have to choose one.
+    pub(super) async fn new(args: &'a Args, client: &Client) -> Self {
+        let mut own = None;
+        if args.is_given("archive")
+            && let Ok(client) = client_of(client.config().clone())
+        {
+            own = client
+                .silent()
+                .archive_policy(ArchivePolicyRequest {})
+                .await
+                .ok()
+                .and_then(|it| it.timeline.parse().ok());
+        }
+        Self { args, opened: None, own }
     }
 
     pub(super) fn is_given(&self) -> bool {
@@ -165,7 +197,7 @@ impl<'a> LazyArchive<'a> {
 
     pub(super) fn open(&mut self) -> Result<&mut Archive> {
         let archive = self.opened.take().map_or_else(|| Archive::open(self.args.string("archive"), self.args), Ok)?;
-        Ok(self.opened.insert(archive))
+        Ok(self.opened.insert(Archive { own: self.own, ..archive }))
     }
 }
 

@@ -62,7 +62,7 @@ pub(super) async fn history(context: &Context) -> Result<()> {
         try_write_stdout(change_line(context, change).as_bytes())
     };
     let span = if args.is_given(ARCHIVE.name) || period.has_times() {
-        let archive = &mut archive::LazyArchive::new(args);
+        let archive = &mut archive::LazyArchive::new(args, &history.client).await;
         let span = period.resolve(archive, &history, true).await?;
         Span { base: block_in_place(|| archived::list(archive, &history, &period, span, &mut print))?, ..span }
     } else {
@@ -118,6 +118,7 @@ pub(super) async fn diff(context: &Context) -> Result<()> {
 /// Returns the keys that the arguments name. `plain` applies unless a flag chooses another filter. Patterns need a flag,
 /// because a key may contain a `*`.
 pub(super) fn select(args: &Args, plain: Filter, usage: &str) -> Result<Keys> {
+    period::check_stray_words(args)?;
     match (args.words(), args.bool(PATTERN.name), args.is_given(NAMESPACE.name)) {
         (_, true, true) => Err(Failure::bad_args("give either --pattern or --kubernetes-namespace, not both")),
         (words, true, _) => Keys::patterns(words),

@@ -11,10 +11,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use crate::client::{Client, Config};
-use crate::commands::examine::{Records, catch_up, examine_all, quick_client, reports};
+use crate::commands::examine::{Records, catch_up, examine_all, reports};
 use crate::commands::setup::Setups;
 use crate::commands::upgrade::pending;
-use crate::commands::{Context, usage};
+use crate::commands::{Context, client_of, usage};
 use crate::doctor::{Cluster, Finding, Trouble, diagnose};
 use crate::download::check_file;
 use crate::failure::{Failure, Result};
@@ -42,7 +42,7 @@ pub(super) async fn doctor(context: &Context) -> Result<()> {
         let value = context.args.string("max-backup-age");
         context.misuse(&format!("invalid argument {value:?} for \"--max-backup-age\" flag: {error}"))
     })?;
-    let client = quick_client(context)?;
+    let client = Arc::new(client_of(context.config()?)?.silent());
     let progress = Progress::endless("checking the members");
     let (mut examined, records) = examine_all(&client).await;
     // These checks run together, so that members which hang now cost only one more timeout.
@@ -52,7 +52,7 @@ pub(super) async fn doctor(context: &Context) -> Result<()> {
         join_all(examined.clusters.iter().map(|cluster| notes(&client, cluster, &records, &context.program.name))),
         Setups::fetch(client.config(), &examined),
         certificates::findings(client.config(), &examined, &records),
-        archive::check(client.config(), &examined),
+        archive::check(&client, &examined),
     );
     examined.clusters = caught_up;
     setups.refine(&mut examined, &records);

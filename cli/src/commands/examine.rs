@@ -15,7 +15,6 @@ use tonic::{Code, Status};
 use crate::cause::setup::Setup;
 use crate::cause::{Cause, DISK_SPACE, MEMORY, awaited_members, probe, why_no_reply};
 use crate::client::Client;
-use crate::commands::{Context, client_of};
 use crate::doctor::{Answer, Cluster, Examined, Member, quantile};
 use crate::failure::{Failure, Result};
 use crate::migration::report::{DIVERGED, HALTED, Report, STALEMATE};
@@ -25,8 +24,6 @@ use crate::{expiry, web};
 const ASKED: usize = 3;
 /// How long a member may take to apply the entries that other members had already committed.
 const CATCH_UP: Duration = Duration::from_secs(2);
-/// The default timeout of each call of `doctor`. It makes two rounds of calls, and should finish in 5 s.
-const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the given endpoints may take before the other members are examined at the same time.
 const HEAD_START: Duration = Duration::from_millis(200);
 /// The [`Cause::kind`] of a learner that has refused a login.
@@ -108,15 +105,6 @@ impl Examinations {
         };
         Ok(select_ok(member.client_ur_ls.iter().map(|url| self.of(client, url).map(check))).await?.0)
     }
-}
-
-/// Returns the client of `doctor`, whose calls time out early unless `--command-timeout` is given.
-pub(super) fn quick_client(context: &Context) -> Result<Arc<Client>> {
-    let mut config = context.config()?;
-    if !context.args.is_given("command-timeout") {
-        config.command_timeout = Some(CALL_TIMEOUT);
-    }
-    Ok(Arc::new(client_of(config)?.silent()))
 }
 
 /// Examines the given endpoints, and the remaining members of their clusters.

@@ -214,8 +214,13 @@ pub(crate) static TABLE: &[Command] = &[
         .completes(&[File])
         .formats(&[Json, Simple])
         .of(OWN),
+    command(Cluster, "archive end-encryption", |c| archive::end_encryption(c).boxed())
+        .about("Stops encrypting the archive, once no voter has --archive-recipients")
+        .formats(&[Json, Simple])
+        .of(OWN),
     command(Cluster, "archive expire", |c| archive::expire(c).boxed())
         .about("Makes the leader delete the archive's expired objects now")
+        .flags(archive::EXPIRE_FLAGS)
         .formats(&[Json, Simple])
         .of(OWN),
     command(Cluster, "archive export", |c| ready(block_in_place(|| archive::export(c))).boxed())

@@ -65,7 +65,7 @@ pub(super) async fn undo(context: &Context) -> Result<()> {
     let history = History::new(context.client()?, keys.clone());
     let (cluster, no_delete) = (history.head().await?.cluster_id, args.bool("no-delete"));
     let load = |path| file::load(path, |saved| objection(args, cluster, &keys, period.revisions, saved));
-    let archive = &mut LazyArchive::new(args);
+    let archive = &mut LazyArchive::new(args, &history.client).await;
     let (scope, saved) = match path.map(load).transpose()?.flatten() {
         Some((scope, plan)) => (scope, Some(plan)),
         None => {

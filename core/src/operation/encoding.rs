@@ -17,7 +17,7 @@ use crate::blob::Source;
 use crate::command::{Command, Origin};
 use crate::entry::{Entry, Payload};
 use crate::format::codec;
-use crate::{Blob, LeaseId, v2};
+use crate::{Blob, LeaseId, archive, v2};
 
 const PUT: u8 = 0;
 const LEASE_GRANT: u8 = 4;
@@ -27,6 +27,7 @@ const CLEAR_ALARM: u8 = 11;
 const AUTH: u8 = 13;
 const MEMBERS: u8 = 14;
 const LAST_V3: u8 = MEMBERS;
+const ARCHIVE: u8 = 15;
 
 impl Encode for Operation {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
@@ -37,6 +38,7 @@ impl Encode for Operation {
                 let (lease, flags) = (None::<LeaseId>, [false; 3]);
                 (PUT, key, value, lease, flags).encode(encoder)
             }
+            Self::Archive(command) => (ARCHIVE, command).encode(encoder),
         }
     }
 }
@@ -46,6 +48,7 @@ impl Decode<Source> for Operation {
         let tag = decoder.reader().peek_read(1).ok_or(DecodeError::UnexpectedEnd { additional: 1 })?[0];
         match tag {
             PUT..=LAST_V3 => Command::decode(decoder).map(from_stored),
+            ARCHIVE => <(u8, archive::Command)>::decode(decoder).map(|(_, command)| command.into()),
             _ => Err(DecodeError::Other("unknown operation")),
         }
     }
@@ -101,11 +104,11 @@ pub(crate) fn is_inspected_before_apply(entry: &Entry) -> bool {
 }
 
 /// Returns the origin of an encoded proposal. Returns `None` if it went through etcd, or if a member has proposed it to
-/// report its own name, feature level or health, because no client waits for that result. It reads only the first bytes of
+/// report its own name, flags, feature level or health, because no client waits for that result. It reads only the first bytes of
 /// other proposals.
 pub(crate) fn clients_origin(proposal: &Blob) -> Option<Origin> {
     let (Provenance::Quorate(origin), tag) = codec::decode_prefix::<(Provenance, u8)>(proposal)? else { return None };
-    let is_report = (PUBLISH..=CLEAR_ALARM).contains(&tag)
+    let is_report = matches!(tag, PUBLISH..=CLEAR_ALARM | ARCHIVE)
         && codec::decode::<Proposal>(proposal.0.clone()).is_ok_and(|it| it.author == Author::Member);
     (!is_report).then_some(origin)
 }

@@ -78,6 +78,7 @@ pub(super) enum Effect {
     Auth,
     MemberRemoved,
     V2,
+    Archive,
 }
 
 impl StateHasher {

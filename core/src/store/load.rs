@@ -97,6 +97,9 @@ fn load_rows(
         let target: String = decode("the downgrade's target", &row)?;
         store.view.downgrade = Some(Arc::from(target));
     }
+    if let Some(row) = rows.get(&rows::archive()) {
+        store.view.archive = Arc::new(decode("the archive's settings", &row)?);
+    }
     each(rows, Kind::Windows, |key, row| {
         let (member, boot) = rows::parse_window(key).ok_or(Damage::RowKey("a deduplication window"))?;
         store.dedup.restore(member, boot, decode("a deduplication window", &row)?);

@@ -4,7 +4,7 @@ use super::alarm::{Impact, v3_impact};
 use super::apply::Builder;
 use super::{LeaseChange, Need};
 use crate::auth::Author;
-use crate::command::Command;
+use crate::command::{Command, Outcome};
 use crate::error::Error;
 use crate::operation::{Operation, OperationResult, Provenance};
 use crate::{LogIndex, v2};
@@ -17,6 +17,7 @@ impl Operation {
             Self::V3(command) => Need::Command(command),
             // The v2 API has its own users. As in etcd, the member that receives a request checks their permissions.
             Self::V2(_) => Need::Nothing,
+            Self::Archive(_) => Need::Root,
         }
     }
 
@@ -33,6 +34,7 @@ impl Operation {
                 changes: matches!(**command, v2::Command::Write(_) | v2::Command::Tick(_)),
                 grows: command.cost() > 0,
             },
+            Self::Archive(_) => Impact { changes: false, grows: false },
         }
     }
 }
@@ -67,6 +69,10 @@ impl Builder<'_> {
         match operation {
             Operation::V3(command) => self.v3_command(command, index).map(OperationResult::V3),
             Operation::V2(command) => Ok(OperationResult::V2(self.v2_command(&command).into())),
+            Operation::Archive(command) => {
+                self.archive_command(&command);
+                Ok(OperationResult::V3(Outcome::Done))
+            }
         }
     }
 }

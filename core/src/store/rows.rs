@@ -15,6 +15,7 @@
 //! | `0b` | the target version of the downgrade in progress |
 //! | `0c` `01` member ID | the same ID: the member was removed, and its ID is never reused |
 //! | `0c` `02` | the revision of the [bump mark](super::View::bump_mark) |
+//! | `0c` `03` | the [settings of the continuous backup](crate::archive::State) |
 //! | `0d`, `0e` | the data of the [v2 API](crate::v2) |
 //! | `10` main sub | a [`Record`]: a put or delete of one key, without the value |
 //! | `20` key main sub | the value of a put, if its key fits in a row key |
@@ -54,6 +55,8 @@ const LONG_VALUE: u8 = 0x21;
 const REMOVED: u8 = 0x01;
 /// The second byte of the bump mark's row key, after [`CLUSTER`].
 const BUMP_MARK: u8 = 0x02;
+/// The second byte of the row key of the archive's settings, after [`CLUSTER`].
+const ARCHIVE: u8 = 0x03;
 
 /// The global values of the state after the last applied batch.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -265,6 +268,10 @@ pub(super) fn alarm(alarm: Alarm) -> Blob {
 
 pub(super) fn downgrade() -> Blob {
     Blob(Bytes::from_static(&[DOWNGRADE]))
+}
+
+pub(super) fn archive() -> Blob {
+    Blob(Bytes::from_static(&[CLUSTER, ARCHIVE]))
 }
 
 pub(super) fn bump_mark() -> Blob {
@@ -528,6 +535,7 @@ mod tests {
                 "0a 03 0000000000000001 0000000000000009",
             ),
             (downgrade(), "0b"),
+            (archive(), "0c 03"),
             (record(Revision(258), 3), "10 0000000000000102 00000003"),
             (value(b"a\0b", Revision(258), 3), "20 61 00ff 62 0000 0000000000000102 00000003"),
             (value(&vec![b'x'; 65_521], Revision(258), 3), "21 0000000000000102 00000003"),

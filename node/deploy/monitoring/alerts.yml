@@ -193,3 +193,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The archive of {{ $labels.job }} has a new gap, so some revisions cannot be restored"
+      - alert: QuorateArchiveForked
+        expr: max by (job) (0 < quorate_archive_fork_age_seconds <= 3600)
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive of {{ $labels.job }} has changes that the cluster has not made, or has lost"

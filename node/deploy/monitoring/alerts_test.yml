@@ -554,3 +554,21 @@ tests:
       - eval_time: 65m
         alertname: QuorateArchiveGap
         exp_alerts: []
+
+  # QuorateArchiveForked: a has found a fork, and b has not.
+  - interval: 1m
+    input_series:
+      - series: 'quorate_archive_fork_age_seconds{job="quorate",instance="a"}'
+        values: '5+60x70'
+      - series: 'quorate_archive_fork_age_seconds{job="quorate-healthy",instance="b"}'
+        values: '0x70'
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorateArchiveForked
+        exp_alerts:
+          - exp_labels: {job: quorate, severity: warning}
+            exp_annotations:
+              summary: "The archive of quorate has changes that the cluster has not made, or has lost"
+      - eval_time: 65m
+        alertname: QuorateArchiveForked
+        exp_alerts: []

@@ -350,6 +350,12 @@ impl Args {
         self.places.iter().any(|&(flag, at)| flag == name && at == index)
     }
 
+    /// Returns the flag whose value directly precedes the positional argument at `index`.
+    #[doc(hidden)]
+    pub fn flag_before(&self, index: usize) -> Option<&str> {
+        self.places.iter().rfind(|(_, at)| *at == index && self.dash != Some(index)).map(|(flag, _)| *flag)
+    }
+
     /// Returns the positional arguments as unmodified bytes. Use this for keys and values.
     pub fn words(&self) -> &[Word] {
         &self.positional

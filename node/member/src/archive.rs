@@ -14,6 +14,9 @@ mod lane;
 mod listing;
 mod merge;
 mod object;
+mod oldest;
+mod precedent;
+mod proposer;
 mod reader;
 mod replay;
 mod search;
@@ -30,11 +33,13 @@ use std::time::Duration;
 pub use archiver::{Archiver, Order, Report};
 pub use backlog::Backlog;
 pub use catalog::{Range, Target, Timeline};
+pub use expiry::Preview;
 pub(crate) use head::forced_boot;
 pub use lane::{Action, Reply, Request, Ticket, timeout_for};
 pub use object::{Id, Point, WallTime, ciphertext_of, holds_data, wrap_ciphertext};
 pub use reader::{
-    Fork, Problem, ReadError, Source, forks, read_timelines, restore, restore_observed, state_at, verify,
+    Fork, Problem, ReadError, Source, forks, is_dated_by_follower, read_timelines, restore, restore_observed, state_at,
+    verify,
 };
 pub use replay::{Observer, Restored};
 pub use writer::{Job, Task};
@@ -58,7 +63,7 @@ pub struct Config {
     pub base_pause: Duration,
     /// The time between two checks that the newest state is still restorable.
     pub check_interval: Duration,
-    /// How long each state stays restorable. With `None`, nothing is deleted or merged.
+    /// How long each state stays restorable. With `None`, nothing is deleted or merged. The cluster's policy can extend it.
     pub retention: Option<Duration>,
     /// How long a new leader waits for its predecessor's last upload. It must exceed the time that a deposed leader needs
     /// to step down.

@@ -251,18 +251,18 @@ pub fn start<S: Storage>(
 }
 
 /// Starts a member as [`start`] does, but with a [memory limit](quorate_core::raft::eviction) for its log. The caller must
-/// carry out the driver's [reads of the log](crate::driver::io::Effects::log_reads). If the member `is_archived`, each
-/// forced start begins a new timeline.
+/// carry out the driver's [reads of the log](crate::driver::io::Effects::log_reads). With `leaves_timeline`, a forced
+/// start begins a new timeline in the archive even if it changes nothing else.
 #[doc(hidden)]
 pub fn start_within<S: Storage>(
     storage: &mut S,
     options: StartOptions,
     log_memory_bytes: u64,
-    is_archived: bool,
+    leaves_timeline: bool,
     report: &mut dyn FnMut(StartEvent),
 ) -> Result<Started<S::Disk, S::Backends>, BootError> {
     let has_asked = options.boot.active_configs.is_some();
-    recover(storage, options, log_memory_bytes, is_archived, report).map_err(|error| match error {
+    recover(storage, options, log_memory_bytes, leaves_timeline, report).map_err(|error| match error {
         error if error.may_be_restored() && !has_asked => BootError::AskOthers(Box::new(error)),
         error => error,
     })
@@ -272,7 +272,7 @@ fn recover<S: Storage>(
     storage: &mut S,
     options: StartOptions,
     log_memory_bytes: u64,
-    is_archived: bool,
+    leaves_timeline: bool,
     report: &mut dyn FnMut(StartEvent),
 ) -> Result<Started<S::Disk, S::Backends>, BootError> {
     let mut options = options;
@@ -347,7 +347,8 @@ fn recover<S: Storage>(
         // These commands need their own boot ID, because the replica also numbers its proposals from 1. The spare
         // incarnation is random at every start, and unused because the log already exists.
         let boot_id = crate::archive::forced_boot(BootId(boot.incarnation.0));
-        let others = go_on_alone(&mut opened, &applier.members(), applier.applied(), own, boot_id, is_archived)?;
+        let others =
+            go_on_alone(&mut opened, &applier.published().view, applier.applied(), own, boot_id, leaves_timeline)?;
         report(StartEvent::Forced(others));
     }
     let OpenedLog { wal, recovered, result } = opened;

@@ -18,6 +18,7 @@
 
 #[cfg(not(feature = "mutants"))]
 pub mod applier;
+#[cfg(not(feature = "mutants"))]
 #[doc(hidden)]
 pub mod archive;
 pub mod backend;

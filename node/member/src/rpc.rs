@@ -5,6 +5,7 @@
 mod row;
 
 use quorate_api::etcdserverpb as pb;
+use quorate_api::quorate::archive::v1 as archive;
 use quorate_api::quorate::upgrade::v1 as upgrade;
 use quorate_api::quorate::usage::v1 as usage;
 
@@ -142,6 +143,9 @@ rpcs! {
 
     ArchiveBase = "/quorate.archive.v1.Archive/ArchiveBase" => WRITE.unmeasured(),
     ArchiveExpire = "/quorate.archive.v1.Archive/ArchiveExpire" => WRITE.unmeasured(),
+    ArchivePreview = "/quorate.archive.v1.Archive/ArchivePreview" => READ.unmeasured(),
+    ArchivePolicy(archive::ArchivePolicyRequest) => READ,
+    EndEncryption(archive::EndEncryptionRequest) => WRITE,
 }
 
 impl Rpc {

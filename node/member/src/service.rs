@@ -5,6 +5,7 @@
 //! [`Method::finish`] builds the reply. [`call`] drives a method from request to reply, and [`authenticate`] drives
 //! `Authenticate`. Streams are in [`watch`] and [`kv`].
 
+mod archive;
 pub mod auth;
 pub mod authenticate;
 pub mod authorization;

@@ -7,8 +7,13 @@ mod orders;
 use std::io;
 use std::time::{Duration, Instant, SystemTime};
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use quorate_archive::{Access, Bucket, Location};
+use quorate_core::NodeId;
+use quorate_core::auth::Author;
 use quorate_core::raft::Role;
+use quorate_core::replica;
 use quorate_member::archive::{self, Backlog, Config, Reply, Request, Ticket, WallTime};
 use quorate_storage::fjall::FjallSnapshot;
 use quorate_system::memory::Memory;
@@ -44,7 +49,7 @@ pub(crate) struct Prepared {
     pub(crate) orders: Orders,
     open_orders: OpenOrders,
     options: Options,
-    archiver: Archiver,
+    seed: u64,
     bucket: Bucket,
 }
 
@@ -71,25 +76,26 @@ impl Prepared {
         config.object_bytes = memory.scale(config.object_bytes);
         let began = Instant::now();
         let backlog = Backlog::new(memory.scale(Backlog::BYTES_MAX), move || (wall_time(), began.elapsed()));
-        let archiver = Archiver::new(config, backlog.clone(), getrandom::u64().map_err(io::Error::other)?);
+        let seed = getrandom::u64().map_err(io::Error::other)?;
         let (orders, open_orders) = orders::queue();
-        Ok(Self { backlog, orders, open_orders, options: options.clone(), archiver, bucket })
+        Ok(Self { backlog, orders, open_orders, options: Options { config, ..options.clone() }, seed, bucket })
     }
 
     /// Starts the thread.
     ///
     /// # Panics
     /// If the system cannot start a thread or a runtime.
-    pub(crate) fn start(self, member: Member<FjallSnapshot>, metrics: &Metrics) -> Archiving {
+    pub(crate) fn start(self, id: NodeId, member: Member<FjallSnapshot>, metrics: &Metrics) -> Archiving {
         let Options { location, access, config } = &self.options;
-        let metrics = ArchiveMetrics::register(metrics, config.segment_interval, &access.recipients);
-        let monitor = Monitor::new(location, metrics);
+        let metrics = ArchiveMetrics::register(metrics, config, &access.recipients);
+        let archiver = Archiver::new(id, *config, access.recipients.keys().to_vec(), self.backlog.clone(), self.seed);
+        let monitor = Monitor::new(location, archiver.policy(), metrics);
         let (sender, mut stage) = watch::channel(Stage::Running);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.expect("the system starts a runtime");
         let body = move || {
             quorate_system::priority::give_way_to_clients();
-            runtime.block_on(self.run(member, monitor, &mut stage));
+            runtime.block_on(self.run(archiver, member, monitor, &mut stage));
             runtime.shutdown_background();
             // Closing the channel reports that the rows have been released.
             drop(stage);
@@ -98,9 +104,15 @@ impl Prepared {
         Archiving(sender)
     }
 
-    async fn run(self, member: Member<FjallSnapshot>, mut monitor: Monitor, stage: &mut watch::Receiver<Stage>) {
-        let Self { mut archiver, mut open_orders, bucket, .. } = self;
-        let (mut running, mut replies) = (JoinSet::new(), Vec::new());
+    async fn run(
+        self,
+        mut archiver: Archiver,
+        member: Member<FjallSnapshot>,
+        mut monitor: Monitor,
+        stage: &mut watch::Receiver<Stage>,
+    ) {
+        let Self { mut open_orders, bucket, .. } = self;
+        let (mut running, mut replies, mut proposals) = (JoinSet::new(), Vec::new(), FuturesUnordered::new());
         loop {
             // The stage is read before the state, so that the last turn has the final state. It is read again afterwards,
             // so that the archiver learns of a stop before it sees the leadership transfer.
@@ -112,9 +124,13 @@ impl Prepared {
                 Stage::Abandoned => return,
             }
             for request in archiver.run_turn(member.now(), &status, &state, std::mem::take(&mut replies)) {
-                running.spawn(carry_out(bucket.clone(), request));
+                running.spawn(carry_out(bucket.encrypting_for(&archiver.policy().recipients), request));
             }
             drop(state);
+            if let Some(command) = archiver.take_proposal() {
+                proposals.push(member.submit(replica::io::Request::CommandBy(Author::Member, command.into())));
+            }
+            monitor.observe_policy(archiver.policy());
             monitor.observe(archiver.report(), bucket.uploaded_bytes());
             open_orders.advance(member.now(), status.raft.role == Role::Leader, &mut archiver);
             if has_stopped && archiver.has_finished() {
@@ -125,6 +141,7 @@ impl Prepared {
                     let finished = std::iter::successors(Some(first), |_| running.try_join_next());
                     replies.extend(finished.flatten().inspect(|(_, reply)| monitor.count(reply)));
                 }
+                Some(_) = proposals.next() => {}
                 changed = stage.changed() => if changed.is_err() {
                     return;
                 },

@@ -185,7 +185,7 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     let parts = Parts { replica, wal, applier, peers: directory.network(), observer, epoch };
     let member = Member::start_following(parts, following);
     let archive_orders = archiver.as_ref().map(|archiver| archiver.orders.clone());
-    let archiving = archiver.map(|archiver| archiver.start(member.clone(), &metrics));
+    let archiving = archiver.map(|archiver| archiver.start(id, member.clone(), &metrics));
     let server = Arc::new_cyclic(|this| Server {
         this: this.clone(),
         resources,

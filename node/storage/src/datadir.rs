@@ -17,7 +17,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -272,6 +272,31 @@ impl DataDir {
     #[must_use]
     pub fn kv(&self) -> PathBuf {
         self.member.join("kv")
+    }
+
+    /// Returns whether the previous start had `--force-new-cluster`, and the directory has not been copied since.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn was_forced_here(&self) -> bool {
+        fs::read_to_string(self.member.join("forced")).is_ok_and(|mark| self.place().is_ok_and(|place| place == mark))
+    }
+
+    /// Records whether this start has `--force-new-cluster`.
+    ///
+    /// # Errors
+    /// The mark cannot be written, or there is none to remove.
+    #[doc(hidden)]
+    pub fn mark_forced(&self, is_forced: bool) -> io::Result<()> {
+        let mark = self.member.join("forced");
+        if is_forced { fs::write(mark, self.place()?) } else { fs::remove_file(mark) }
+    }
+
+    /// Returns a text that differs for a copy of this directory, unless the whole machine was cloned.
+    fn place(&self) -> io::Result<String> {
+        let (metadata, path) = (self.member.metadata()?, self.member.canonicalize()?);
+        let created = metadata.created().ok().and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
+        let machine = fs::read_to_string("/etc/machine-id").unwrap_or_default();
+        Ok(format!("{} {} {} {machine}", path.display(), metadata.ino(), created.unwrap_or_default().as_nanos()))
     }
 
     /// Moves all applied state aside and returns its new path, or `None` if there is no state.

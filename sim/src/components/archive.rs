@@ -16,6 +16,7 @@ use crate::plan::workload::caller::one_of;
 
 mod cluster;
 mod oracle;
+pub(super) mod policy;
 pub(super) mod scenes;
 
 const MINUTE: Nanos = 60 * SECOND;

@@ -12,7 +12,7 @@ use quorate_core::{Incarnation, LogIndex, NodeId, Term, watch};
 use quorate_member::applier::{Config, Slices};
 
 use super::Body::{CoveredBy, OnStore, Plain};
-use super::archive::scenes;
+use super::archive::{policy, scenes};
 use super::{Test, below};
 
 mod admission;
@@ -70,6 +70,24 @@ pub(super) const TESTS: &[Test] = tests! {
     "member/archive-orders" => Plain(scenes::order_with_wrong_clock),
     /// A timeline that cannot be listed does not block the others.
     "member/archive-listing" => Plain(scenes::unlistable_timeline),
+    /// A leader that finds later states than its own reports a fork, and deletes nothing.
+    "member/archive-overtaken" => Plain(scenes::quiet_original),
+    /// A time is in doubt exactly if a follower has dated the next change.
+    "member/archive-lag" => Plain(scenes::lagging_successor),
+    /// A slow or unreadable head neither stops the archive nor ends its timeline.
+    "member/archive-heads" => Plain(scenes::slow_head),
+    /// A dry run deletes nothing, and predicts the expiry.
+    "member/archive-previews" => Plain(scenes::previewed_expiry),
+    /// The keys change only if all voters agree, and the encryption ends only by a command.
+    "member/archive-keys" => Plain(policy::keys),
+    /// When an upgrade is finalized, the timeline keeps the keys of its writer.
+    "member/archive-finalization" => Plain(policy::finalization),
+    /// A restored leader without keys uploads no plaintext beside an encrypted timeline while a voter is missing.
+    "member/archive-late-member" => Plain(policy::late_member),
+    /// A shorter retention applies once all voters have it.
+    "member/archive-retention" => Plain(policy::retention),
+    /// A cluster keeps its timeline through a crash loop, and after the loss of its head.
+    "member/archive-timeline" => Plain(policy::timeline),
     /// The driver does not spin while it waits for its peers.
     "member/deadlines" => Plain(startup::deadlines),
     /// Learners and diverged members refuse the right calls, and oversized or overlapping requests are refused.

@@ -29,6 +29,8 @@ pub(crate) enum Condition {
     Slow(Nanos),
     /// Each listing of a timeline takes this long.
     SlowToList(Nanos),
+    /// Each request for the heads takes this long.
+    SlowHeads(Nanos),
     /// Deletions are refused.
     Locked,
     /// Deletions are refused for the objects that start at this index or later.
@@ -120,6 +122,7 @@ impl Bucket {
             (Condition::WriteOnce, _) if is_put => (0, Fate::FailsAfterEffect),
             (Condition::Slow(delay), _) => (delay, Fate::Succeeds),
             (Condition::SlowToList(delay), _) if lists_timeline => (delay, Fate::Succeeds),
+            (Condition::SlowHeads(delay), _) if action.name().starts_with("heads") => (delay, Fate::Succeeds),
             (Condition::Flaky, 1 | 2) => (0, Fate::FailsAfterEffect),
             (Condition::Flaky, 3) => (0, Fate::LosesReply),
             (Condition::Inconsistent, 0) => (rng.below(12 * SECOND), Fate::Succeeds),

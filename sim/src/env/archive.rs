@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use quorate_core::archive::Policy;
 use quorate_core::rng::Rng;
 use quorate_core::{BootId, Instant};
 use quorate_member::applier::Published;
@@ -60,13 +61,15 @@ impl Archive {
 /// The archiver's thread in one process.
 pub(crate) struct ArchiverThread {
     pub(crate) archiver: SimArchiver,
+    /// The flags with which the process has started.
+    pub(crate) flags: Policy,
     pub(crate) backlog: Backlog,
     /// The machine's epoch when the process started.
     pub(crate) epoch: u64,
     clocks: Clocks,
     /// The highest reading of the wall clock.
     pub(crate) wall_clock_max: WallTime,
-    /// When the archiver last asked for the list of heads.
+    /// When the archiver last looked for its timeline.
     pub(crate) listed_heads_at: Nanos,
     /// The member's last state, if the rest of the process has stopped.
     pub(crate) stopped: Option<Stopped>,
@@ -110,6 +113,10 @@ pub(crate) struct StorageRequest {
     pub(crate) listed_heads_at: Nanos,
     /// The processes that the sender's store remembers. Its heads name the last one as their witness.
     pub(crate) boots: Vec<BootId>,
+    /// The sender's state names the cluster's timeline.
+    pub(crate) knows_timeline: bool,
+    /// The retention that the sender must respect.
+    pub(crate) retention: Option<Duration>,
     /// The sender's state has diverged, but the sender has not detected that yet.
     pub(crate) is_diverged: bool,
 }
@@ -141,8 +148,12 @@ impl Env {
         let Some(archive) = &mut self.archive else { return process };
         let (machine, clocks) = (&mut self.machines[member], Clocks::default());
         let (backlog, epoch) = (clocks.backlog(archive.settings.backlog_bytes), machine.epoch);
+        let (id, flags) = (process.replica().raft().identity().member, archive.settings.flags(member));
+        let mut config = archive.settings.config;
+        config.retention = flags.retention;
         machine.archiver = Some(Box::new(ArchiverThread {
-            archiver: Archiver::new(archive.settings.config, backlog.clone(), archive.rng.next_u64()),
+            archiver: Archiver::new(id, config, flags.recipients.clone(), backlog.clone(), archive.rng.next_u64()),
+            flags,
             backlog: backlog.clone(),
             epoch,
             clocks,

@@ -1,5 +1,7 @@
 //! Runs each member's archiver as `node/server/src/archive.rs` does, and carries out its requests in the bucket.
 
+use quorate_core::auth::Author;
+use quorate_core::replica;
 use quorate_core::store::recent_boots;
 use quorate_member::archive::{Action, Reply, Request, Ticket};
 
@@ -49,12 +51,18 @@ pub(crate) fn run_turn(
     let requests = thread.archiver.run_turn(local, &status, state, Vec::from_iter(reply.map(|reply| *reply)));
     let report = thread.archiver.report();
     check_turn(member, &status, &requests, report)?;
-    oracles.archive.iter_mut().for_each(|oracle| oracle.observe_report(&mut env.situations, before.as_ref(), report));
+    let oracle = oracles.archive.as_mut().expect("the run has an archive");
+    oracle.observe_report(&mut env.situations, before.as_ref(), report);
+    let owed =
+        oracle.policy.owed(&archive.settings, &thread.flags, (oracle.histories.len(), state.applied), &state.view);
+    owed.check_puts(member, thread.archiver.policy(), &requests)?;
+    let is_searching = report.is_some_and(|report| report.timeline.is_none());
 
     for Request { ticket, action, .. } in requests {
         let (verb, name) = describe(&action);
         env.trace.event(now, Kind::Output, member, 0, name.as_bytes(), || format!("archive: {verb} {name}"));
-        if matches!(&action, Action::List(directory) if directory == "heads") {
+        let knows_timeline = state.view.archive().timeline.is_some();
+        if matches!(action, Action::List(_)) || (is_searching && knows_timeline && matches!(action, Action::Get(_))) {
             thread.listed_heads_at = now;
         }
         archive.requests.push(action.clone());
@@ -68,12 +76,17 @@ pub(crate) fn run_turn(
             wall_clock_max: thread.wall_clock_max,
             listed_heads_at: thread.listed_heads_at,
             boots: recent_boots(&state.rows),
+            knows_timeline,
+            retention: owed.retention,
             is_diverged,
         };
         env.events.push(now + delay, queue::ARCHIVE, Event::StorageRequest(Box::new(request)));
     }
     if thread.stopped.as_ref().is_some_and(|stopped| thread.archiver.has_finished() || local >= stopped.deadline) {
         machine.archiver = None;
+    } else if let Some(command) = thread.archiver.take_proposal() {
+        let request = replica::io::Request::CommandBy(Author::Member, command.into());
+        env.with_process(now, member, |process| _ = process.submit(request));
     }
     Ok(())
 }

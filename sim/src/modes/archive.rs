@@ -142,9 +142,10 @@ impl Ending<'_> {
     }
 
     /// Restarts all members so that their backlogs lose no entry, and returns the timeline once it is current. A backlog
-    /// would otherwise overflow, or be emptied by a snapshot.
+    /// would otherwise overflow, or be emptied by a snapshot. The members also get the same flags.
     fn restart_with_ample_backlogs(&mut self) -> Checked<Timeline> {
         self.archive().settings.backlog_bytes = AMPLE_BYTES;
+        self.archive().settings.careless = None;
         Arc::make_mut(&mut self.env().setup).knobs.catchup_entries = 1_000;
         self.kill_all();
         self.settle()

@@ -14,6 +14,7 @@ use quorate_member::service::MemberStatus;
 
 use self::audit::Audit;
 use self::history::History;
+use self::policy::PolicyOracle;
 use super::reference::Reference;
 use super::{Oracle, Oracles, Verdict, Violation};
 use crate::devices::bucket::Objects;
@@ -26,6 +27,7 @@ use crate::plan::swarm::{Setup, Stream};
 
 pub(crate) mod audit;
 pub(crate) mod history;
+mod policy;
 
 /// The time within which the archive must catch up on a healthy storage. It covers listings that have got no reply,
 /// whose timeout starts at a minute and doubles.
@@ -95,6 +97,7 @@ pub(crate) struct ArchiveOracle {
     expired: BTreeMap<Id, LogIndex>,
     /// The index that the archive must reach after the faults, and the deadline for that.
     awaited: Option<(LogIndex, Nanos)>,
+    pub(crate) policy: PolicyOracle,
     rng: Rng,
 }
 
@@ -108,6 +111,7 @@ impl ArchiveOracle {
             gaps: 0,
             expired: BTreeMap::new(),
             awaited: None,
+            policy: PolicyOracle::default(),
             rng: setup.stream(Stream::Check, STREAM),
         }
     }
@@ -155,11 +159,12 @@ impl ArchiveOracle {
         if history.timelines.insert(timeline) {
             // Two leaders that both found the bucket empty may each start a timeline.
             let had_head = history.has_head_since.is_some_and(|since| since < request.listed_heads_at);
-            let must_continue = had_head && history.witness.is_some_and(|boot| request.boots.contains(&boot));
+            let has_witness = history.witness.is_some_and(|boot| request.boots.contains(&boot));
+            let must_continue = had_head && (has_witness || request.knows_timeline);
             require!(!must_continue || !is_consistent, "member {} leaves its timeline for {timeline}", request.member);
         }
         let Action::Put(_, object) = &request.action else {
-            return self.check_deletion(archive, timeline, name, request.wall_clock_max);
+            return self.check_deletion(archive, timeline, name, request);
         };
         if name.starts_with("heads/") {
             history.has_head_since = history.has_head_since.or(request.boots.last().map(|_| now));
@@ -178,9 +183,9 @@ impl ArchiveOracle {
     }
 
     /// After the deletion of `name`, two bases must remain, and so must the newest state and all states that follow the
-    /// last expired one. `time` is the latest time that the deleting member's clock has shown.
-    fn check_deletion(&mut self, archive: &mut Archive, timeline: Id, name: &str, time: WallTime) -> Checked {
-        let Some(retention) = archive.settings.config.retention else {
+    /// last expired one, according to the latest time that the deleting member's clock has shown.
+    fn check_deletion(&mut self, archive: &mut Archive, timeline: Id, name: &str, request: &StorageRequest) -> Checked {
+        let (Some(retention), time) = (request.retention, request.wall_clock_max) else {
             return Err(format!("{name} is deleted, although nothing expires").into());
         };
         let objects = &mut archive.bucket.objects;

@@ -337,6 +337,8 @@ impl Reference {
                             let is_on = |kind| self.alarms.iter().any(|alarm| alarm.kind == kind);
                             self.v2.execute(now, &command, (is_on(AlarmKind::Corrupt), is_on(AlarmKind::NoSpace)))?
                         }
+                        // The archive's oracle checks the effects.
+                        Operation::Archive(_) => Ok(Outcome::Done),
                         other => return Err(Oracle::Reference.violation(format!("the model lacks {other:?}"))),
                     };
                     self.results.insert(origin, (entry.index, result));

@@ -12,7 +12,7 @@ use crate::progress::Progress;
 use crate::signals::{end_by, interrupted};
 
 pub(crate) const CHECK_FLAGS: &[Flag] = &[CA_FILE, CREDENTIALS_FILE, IDENTITY_FILE, INSTANCE_ROLE, RECIPIENTS];
-const RECIPIENTS: Flag = Flag::string("archive-recipients", "", "the members' public keys, to test the private key");
+const RECIPIENTS: Flag = Flag::strings("archive-recipients", "", "the members' public keys, to test the private key");
 
 /// `archive check`.
 pub(crate) async fn check(context: &Context) -> Result<()> {

@@ -6,7 +6,7 @@ use std::path::Path;
 use quorate_core::Revision;
 use quorate_core::rows::Rows;
 use quorate_etcd::snapshot::{Export, RaftPosition};
-use quorate_member::archive::{Point, ReadError, Restored, Target, Timeline, restore};
+use quorate_member::archive::{Point, ReadError, Restored, Target, Timeline, is_dated_by_follower, restore};
 use quorate_member::backend::Backend as _;
 use quorate_storage::fjall::FjallBackend;
 use quorate_storage::offline::write_snapshot;
@@ -65,10 +65,14 @@ pub(crate) fn export(context: &Context) -> Result<()> {
         }
         _ => explain(error, &timeline),
     })?;
+    let doubts = doubts(&timeline, target, restored.point, &mut archive)?;
     drop(archive);
     write_to(file, &workspace.path().join("snapshot"), &|out| write(&restored, out))?;
 
-    for doubt in doubts(&timeline, target, restored.point) {
+    if let Target::Time(time) = target {
+        eprintln!("--time is {time}, when the cluster was at revision {}.", restored.point.revision);
+    }
+    for doubt in doubts {
         eprintln!("Warning: {doubt}.");
     }
     if let Some(problem) = restored.bypassed.first() {
@@ -92,12 +96,20 @@ pub(crate) fn export(context: &Context) -> Result<()> {
 }
 
 /// Returns the reasons why `point` may not be the state that the user means by `target`.
-pub(crate) fn doubts(timeline: &Timeline, target: Target, point: Point) -> Vec<String> {
+pub(crate) fn doubts(timeline: &Timeline, target: Target, point: Point, archive: &mut Archive) -> Result<Vec<String>> {
     let (mut doubts, is_time) = (Vec::new(), matches!(target, Target::Time(_)));
     if is_time && timeline.changes_writer_at(point) {
         doubts.push(format!(
             "the leader changed or restarted after revision {}. After a crash, the next revisions have the time of the \
              restart, although they may be older. To include them, use a later time or --revision",
+            point.revision
+        ));
+    } else if let Target::Time(time) = target
+        && is_dated_by_follower(timeline, time, archive).map_err(failure)?
+    {
+        doubts.push(format!(
+            "the changes after revision {} have the times at which a follower applied them, because their leader did not \
+             upload them. They may be older than {time}. To include them, use a later time or --revision",
             point.revision
         ));
     }
@@ -119,7 +131,7 @@ pub(crate) fn doubts(timeline: &Timeline, target: Target, point: Point) -> Vec<S
                 .push(format!("{earlier} overlap {last} in time, so one of them may come from a copy of the cluster"));
         }
     }
-    doubts
+    Ok(doubts)
 }
 
 fn target(args: &Args) -> Result<Target> {

@@ -50,6 +50,13 @@ pub(crate) fn verify(context: &Context) -> Result<()> {
         report.0.push(findings);
     }
     let missing_key = source.missing_key();
+    let mut caveats = String::new();
+    if source.timeline.or(source.writer).is_some() {
+        caveats += "\nOnly the selected history was checked.";
+    }
+    if source.has_keys && source.download.has_read_plaintext() {
+        caveats += "\nWarning: some objects are not encrypted, so their values can be read without a private key.";
+    }
     drop((source, workspace));
     if let Some(advice) = missing_key {
         // Without the key, intact objects would be reported as gaps.
@@ -60,14 +67,14 @@ pub(crate) fn verify(context: &Context) -> Result<()> {
     let problems = Vec::from_iter(report.problems());
     let (lines, known_gaps) = (problems.join("\n  "), report.0.iter().map(|it| it.known_gaps.len()).sum::<usize>());
     if problems.is_empty() {
-        eprintln!("The archive is intact.");
+        eprintln!("The archive is intact.{caveats}");
     } else if problems.len() != known_gaps {
-        return Err(Failure::error(format!("the archive is damaged or incomplete:\n  {lines}")));
+        return Err(Failure::error(format!("the archive is damaged or incomplete:\n  {lines}{caveats}")));
     } else if context.args.bool(ALLOW_GAPS.name) {
-        eprintln!("The archive is intact, apart from known gaps:\n  {lines}");
+        eprintln!("The archive is intact, apart from known gaps:\n  {lines}{caveats}");
     } else {
         let advice = "No object is damaged. To accept such gaps, pass --allow-known-gaps.";
-        return Err(Failure::error(format!("the archive is incomplete:\n  {lines}\n{advice}")));
+        return Err(Failure::error(format!("the archive is incomplete:\n  {lines}\n{advice}{caveats}")));
     }
     Ok(())
 }

@@ -119,6 +119,10 @@ fn list_part(
         }
     };
     let result = replay_checked(history, &mut UntilError { archive, error: &error }, timeline, span, &mut observe);
+    if matches!(result, Ok(false)) {
+        let (id, last) = (timeline.id(), span.last);
+        eprintln!("Warning: timeline {id} was not compared with this cluster, which has compacted revision {last}.");
+    }
     // A closed pipe ends the process, so it is reported only after the temporary store has been removed.
     error.get().map_or(result.map(drop), |error| Err(stdout_failure(error)))
 }

@@ -123,7 +123,10 @@ impl Moment {
             let point = match (state_at(&timeline, time, archive), first, last) {
                 (Ok(point), ..) => point,
                 (Err(ReadError::Unrestorable { .. }), Some(first), None) => {
-                    eprintln!("Warning: ignoring --{flag}, because the archive only starts at {}.", first.time);
+                    eprintln!(
+                        "Warning: ignoring --{flag}, because the archive only starts at {}, after {time}.",
+                        first.time
+                    );
                     return Ok(1);
                 }
                 (Err(ReadError::Unrestorable { .. }), _, Some(last)) if timeline.lost_end().is_none() => {
@@ -144,12 +147,38 @@ impl Moment {
                 }
                 (Err(error), ..) => return Err(failure(error)),
             };
-            for doubt in doubts(&timeline, Target::Time(time), point) {
+            for doubt in doubts(&timeline, Target::Time(time), point, archive)? {
                 eprintln!("Warning: --{flag}: {}.", reword(&doubt));
             }
+            eprintln!("--{flag} is {time}, when the cluster was at revision {}.", point.revision);
             return Ok(point.revision.0);
         }
     }
+}
+
+/// Refuses an argument that may be the rest of a time without quotation marks, such as its zone.
+pub(super) fn check_stray_words(args: &Args) -> Result<()> {
+    for (index, word) in args.positional().iter().enumerate() {
+        let Some(flag @ ("since" | "until")) = args.flag_before(index) else { continue };
+        let joined = format!("{} {word}", args.string(flag));
+        let is_clearly_keys = word.contains('*')
+            || word.ends_with('/')
+            || word.split_once('/').is_some_and(|(first, _)| !starts_zone_or_date(first));
+        if !is_clearly_keys && (args.words().len() > 1 || parse_time(&joined, OffsetDateTime::now_utc()).is_ok()) {
+            return Err(Failure::bad_args(format!(
+                "{word:?} follows the value of --{flag}. Put the whole time in quotation marks, as in --{flag} \
+                 {joined:?}, or put the keys before the flag"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether `word` can precede a slash in a time, as in `Europe/Berlin` or `3/4`.
+fn starts_zone_or_date(word: &str) -> bool {
+    const AREAS: &str = "africa america antarctica arctic asia atlantic australia brazil canada chile etc europe indian \
+                         mexico pacific us";
+    word.starts_with(|c: char| !c.is_lowercase()) || AREAS.split(' ').any(|area| area == word)
 }
 
 /// Adapts advice that names the flag of `archive export`.

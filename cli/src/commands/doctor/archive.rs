@@ -1,10 +1,14 @@
-//! Checks the continuous backup through the members' metrics, so it needs no access to the storage.
+//! Checks the continuous backup through the members' metrics and the cluster's policy, so it needs no access to the storage.
+
+mod policy;
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate_member::archive::WallTime;
 
-use crate::client::Config;
+use self::policy::Policy;
+use crate::client::{Client, Config};
 use crate::doctor::{Cluster, Examined, Finding};
 use crate::{go, web};
 
@@ -14,7 +18,7 @@ const AGE_MAX: Duration = Duration::from_secs(60);
 const DELAY_MAX: Duration = Duration::from_secs(30);
 /// A task may fail for this long, because the leader retries.
 const FAILING_MAX: Duration = Duration::from_secs(20);
-/// A gap cannot be repaired, so it is a finding only for this time. The alert `QuorateArchiveGap` lasts as long.
+/// A gap or a fork cannot be repaired, so it is a finding only for this time. Its alert lasts as long.
 const GAP_AGE_MAX: Duration = Duration::from_secs(3_600);
 /// The label of each task in the metrics, its description, and the advice if it fails.
 const TASKS: [(&str, &str, &str); 6] = [
@@ -72,24 +76,32 @@ impl Seen {
 
     /// Returns the fingerprint of the member's public keys, if it encrypts.
     fn recipients(&self) -> Option<&str> {
-        let (_, rest) = self.metrics.text.split_once("quorate_archive_recipients{fingerprint=\"")?;
-        rest.split('"').next().filter(|fingerprint| *fingerprint != "none")
+        self.label("recipients", "fingerprint").filter(|fingerprint| *fingerprint != "none")
+    }
+
+    fn label(&self, metric: &str, name: &str) -> Option<&str> {
+        self.metrics.text.split_once(&format!("quorate_archive_{metric}{{{name}=\""))?.1.split('"').next()
     }
 }
 
 /// Returns the findings and the notes about each cluster in which some member has `--archive`.
-pub(super) async fn check(config: &Config, examined: &Examined) -> (Vec<Finding>, Vec<String>) {
+pub(super) async fn check(client: &Client, examined: &Examined) -> (Vec<Finding>, Vec<String>) {
     let (mut findings, mut notes) = (Vec::new(), Vec::new());
     for cluster in &examined.clusters {
         let suffix = if examined.clusters.len() > 1 { format!(" of {:x}", cluster.id) } else { String::new() };
-        let (members, unchecked) = read_members(config, cluster, &suffix).await;
+        let (members, unchecked) = read_members(client.config(), cluster, &suffix).await;
+        notes.extend(members.iter().filter_map(note).chain(members.iter().filter_map(timeline_note)).chain(unchecked));
         findings.extend(diagnose(&members));
-        notes.extend(members.iter().filter_map(note).chain(unchecked));
+        if members.iter().any(|member| member.part != Part::Disabled) {
+            let policy = Policy::fetch(client, cluster).await;
+            findings.extend(policy.findings(cluster, &members, &suffix));
+            notes.push(policy.note(&members));
+        }
     }
     (findings, notes)
 }
 
-/// Returns the members whose metrics were read, and a note for each Quorate member whose metrics have timed out.
+/// Returns the members whose metrics were read, and a note for each Quorate member whose metrics are unavailable.
 async fn read_members(config: &Config, cluster: &Cluster, suffix: &str) -> (Vec<Seen>, Vec<String>) {
     // A busy member needs longer for its metrics than for a call.
     let mut config = config.clone();
@@ -104,6 +116,11 @@ async fn read_members(config: &Config, cluster: &Cluster, suffix: &str) -> (Vec<
             Err(web::FetchError::TimedOut) if answer.quorate.is_some() => {
                 unchecked.push(format!("The metrics of {name} have timed out, so any archive was not checked."));
             }
+            Err(_) if answer.quorate.is_some() => {
+                unchecked.push(format!(
+                    "The metrics of {name} are unavailable, so its clock, its disk and any archive were not checked."
+                ));
+            }
             Err(_) => {}
         }
     }
@@ -115,7 +132,7 @@ fn diagnose(members: &[Seen]) -> Vec<Finding> {
         return Vec::new();
     }
     let findings = members.iter().flat_map(|member| {
-        let others = [lag(member), gap(member), encryption(member, members)].into_iter().flatten();
+        let others = [lag(member), gap(member), fork(member)].into_iter().flatten();
         let problems = others.map(|(problem, advice)| (problem, advice.to_owned())).chain(failures(member));
         problems.map(|(problem, advice)| Finding { subject: member.name.clone(), kind: "archive", problem, advice })
     });
@@ -156,15 +173,18 @@ fn gap(member: &Seen) -> Option<(String, &'static str)> {
     Some((problem, "run \"archive verify\", and look for an outage or a lifecycle rule"))
 }
 
-/// Compares the member's public keys with those of a member that encrypts, preferably the leader.
-fn encryption(member: &Seen, members: &[Seen]) -> Option<(String, &'static str)> {
-    let model = members.iter().filter(|it| it.recipients().is_some()).min_by_key(|it| !it.is_leader)?;
-    let problem = match member.recipients() {
-        own if own == model.recipients() || member.part == Part::Disabled => return None,
-        Some(_) => format!("encrypts the archive for other keys than {}", model.name),
-        None => format!("does not encrypt the archive, unlike {}", model.name),
+fn fork(member: &Seen) -> Option<(String, &'static str)> {
+    let age = Some(member.duration("fork_age_seconds")).filter(|age| !age.is_zero() && *age <= GAP_AGE_MAX)?;
+    let problem = format!("found a fork in the archive {} ago, and started a new timeline", go::format_duration(age));
+    Some((problem, "give any copy of this cluster another --archive; otherwise check for lost writes"))
+}
+
+fn timeline_note(member: &Seen) -> Option<String> {
+    let oldest = match member.duration("oldest_timestamp_seconds").as_secs() {
+        0 => "not known yet".to_owned(),
+        seconds => WallTime(seconds.saturating_mul(1_000)).to_string(),
     };
-    Some((problem, "give all members the same --archive-recipients, and then run \"archive base\""))
+    Some(format!("The timeline is {}. Its oldest restorable time is {oldest}.", member.label("timeline", "id")?))
 }
 
 fn note(Seen { name, part, .. }: &Seen) -> Option<String> {
@@ -191,7 +211,11 @@ mod tests {
             let metrics = web::Page { text: format!("quorate_archive_{metric}"), date: None };
             Seen { name: name.to_owned(), is_leader: name == "a", part, metrics }
         });
-        diagnose(&members).into_iter().map(|finding| format!("{} {}", finding.subject, finding.problem)).collect()
+        diagnose(&members)
+            .into_iter()
+            .chain(policy::compare_flags(&members))
+            .map(|finding| format!("{} {}", finding.subject, finding.problem))
+            .collect()
     }
 
     #[test]
@@ -212,6 +236,7 @@ mod tests {
             (0, "", "gap_age_seconds 5", "b found a gap in the archive 5s ago, so some revisions are lost"),
             (0, one.as_str(), one.as_str(), ""),
             (0, none.as_str(), "", ""),
+            (0, "retention_seconds 60", "retention_seconds 6", "b has another --archive-retention than a"),
             (0, one.as_str(), other.as_str(), "b encrypts the archive for other keys than a"),
             (0, none.as_str(), one.as_str(), "a does not encrypt the archive, unlike b"),
         ] {

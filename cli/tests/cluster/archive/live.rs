@@ -65,6 +65,7 @@ async fn jobs_need_the_root_role_and_are_audited() {
     }
     expect(&server, "archive base --user=alice:secret", 1, "permission denied");
     tokio::time::sleep(Duration::from_secs(2)).await;
+    expect(&server, "archive expire --dry-run --user=root:secret", 0, "Would delete ");
     expect(&server, "archive expire --user=root:secret", 0, "Deleted ");
     expect(&server, &format!("archive export {path}/archive {path}/old.db --revision=1"), 1, "cannot restore");
     server.stop().await;
@@ -80,4 +81,46 @@ async fn a_job_is_refused_without_an_archive() {
     let server = Server::start(folder.path()).await;
     expect(&server, "archive base", 1, "runs without --archive");
     expect(&server, "archive expire /mnt/archive", 128, "takes no URL");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_command_ends_the_encryption() {
+    let folder = tempfile::tempdir().unwrap();
+    let (path, keys) = (folder.path().display(), [(); 2].map(|()| age::pq::Identity::generate()));
+    fs::write(folder.path().join("key"), keys[0].to_string().expose_secret()).unwrap();
+    let [first, second] = keys.map(|key| format!("--archive-recipients={}", key.to_public()));
+    let (flags, export) =
+        ([format!("--archive={path}/archive"), first, second], format!("archive export {path}/archive {path}/out.db"));
+    let mut server = Server::start_with(folder.path(), "unix", &flags).await;
+    expect(&server, "archive base", 0, "Stored");
+    expect(&server, "archive end-encryption", 1, "first restart default without --archive-recipients");
+    server.stop().await;
+
+    let mut server = Server::start_with(folder.path(), "unix", &flags[..1]).await;
+    expect(&server, "put key value", 0, "OK");
+    expect(&server, "archive base", 0, "revision 2 ");
+    expect(&server, &export, 1, "encrypted: pass its private key");
+    assert!(expect(&server, "doctor", 1, "the archive stays encrypted").contains("Its retention is 7d."));
+    expect(&server, "archive end-encryption", 0, "not encrypted");
+    expect(&server, "archive base", 0, "Stored");
+    server.stop().await;
+    expect(&server, &export, 0, "revision 2 ");
+    expect(&server, &format!("archive verify {path}/archive --archive-identity-file={path}/key"), 0, "not encrypted");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leftover_force_flag_continues_the_timeline_unless_the_data_is_a_copy() {
+    let (folder, mut timelines) = (tempfile::tempdir().unwrap(), Vec::new());
+    for (is_forced, script) in [(false, ":"), (true, ":"), (true, ":"), (true, "mv data old && cp -a old data")] {
+        assert!(std::process::Command::new("sh").args(["-c", script]).current_dir(&folder).status().unwrap().success());
+        let archive = format!("--archive={}/archive", folder.path().display());
+        let mut server =
+            Server::start_with(folder.path(), "unix", &[archive, format!("--force-new-cluster={is_forced}")]).await;
+        timelines.push(expect(&server, "archive base", 0, "in timeline "));
+        server.stop().await;
+    }
+    assert!(
+        timelines[0] != timelines[1] && timelines[1] == timelines[2] && timelines[2] != timelines[3],
+        "{timelines:?}"
+    );
 }

@@ -100,7 +100,7 @@ async fn the_timeline_of_another_cluster_is_refused() {
                 first = newest;
             }
             2 => {
-                shell.fails(&undo, 1, &format!("--timeline ID\n  timeline {first}: revisions 1 to 4"));
+                assert!(shell.ok(undo.trim_end_matches(" --apply")).contains("1 to restore"));
                 shell.fails(&format!("{undo} --timeline={first}"), 1, "the key b differs at revision 4");
                 // The cluster has this period itself, but its times come from the wrong timeline.
                 let dated = format!("undo a/ --since={} --until=now --archive={url} --timeline={first}", mark());
@@ -109,7 +109,10 @@ async fn the_timeline_of_another_cluster_is_refused() {
                 }
                 assert_eq!(shell.ok(&format!("{undo} --timeline={newest}; get a/1")), "a/1\n2\n");
             }
-            _ => shell.fails(&format!("{undo} --timeline={first}"), 1, "no member in common"),
+            _ => {
+                shell.fails(&undo, 1, &format!("--timeline ID\n  timeline {first}: revisions 1 to 4"));
+                shell.fails(&format!("{undo} --timeline={first}"), 1, "no member in common");
+            }
         }
         server.stop().await;
         std::fs::remove_dir_all(directory.path().join("data")).unwrap();

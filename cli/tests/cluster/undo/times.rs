@@ -42,6 +42,11 @@ fn times_work_in_an_idle_cluster_and_are_resolved_once() {
         shell.fails(&format!("{other} --since=-1d --until=now"), 1, "restorable:");
         shell.fails(&format!("{other} --revisions=4.. --until=9000000000"), 128, "in the future");
         shell.fails(&format!("{other} --revisions=..2 --since={since}"), 1, "must precede the end");
+        for zone in ["EST", "Europe/Berlin", "us/eastern"] {
+            shell.fails(&format!("{other} --pattern --since 14:05 {zone} --until=now"), 128, "in quotation marks");
+        }
+        let (_, _, notes) = shell.run(&format!("{other} --pattern --since={since} b/c --until=now"));
+        assert!(notes.contains("Z, when the cluster was at revision 3."), "{notes}");
 
         assert_eq!(shell.ok(&format!("put a/2 later; {undo} --apply; get a/ --prefix")), "a/1\nold\na/2\nlater\n");
     });

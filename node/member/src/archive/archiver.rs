@@ -2,15 +2,18 @@
 
 use std::time::Duration;
 
+use quorate_core::archive::{Command, LEVEL, Policy};
 use quorate_core::raft::Role;
 use quorate_core::rng::Rng;
 use quorate_core::rows::Rows;
-use quorate_core::{Instant, Term};
+use quorate_core::{FeatureLevel, Instant, NodeId, Term};
 
 use super::Config;
 use super::backlog::Backlog;
+use super::expiry::Preview;
 use super::lane::{Outbox, Reply, Request, Ticket, Trouble};
 use super::object::{Id, Point};
+use super::proposer::Proposer;
 use super::search::Search;
 use super::turn::Turn;
 use super::writer::{Job, Task, Writer};
@@ -25,6 +28,11 @@ const ORDER_PATIENCE: Duration = Duration::from_secs(15);
 /// Two leaders need no lock, because both upload only committed entries, under different names.
 pub struct Archiver<S> {
     config: Config,
+    member: NodeId,
+    flags: Policy,
+    /// The settings in effect. They are this member's own until the cluster has a policy.
+    policy: Policy,
+    proposer: Proposer,
     backlog: Backlog,
     rng: Rng,
     duty: Option<Duty<S>>,
@@ -74,6 +82,12 @@ pub struct Report {
     pub base: Option<Point>,
     /// The number of objects that this leader has deleted on this timeline.
     pub deleted: u64,
+    /// The oldest restorable state, if it is known.
+    pub oldest: Option<Point>,
+    /// The timeline that this leader has left, because it holds states that this cluster has not had.
+    pub forked: Option<Id>,
+    /// The result of the latest [`Job::Preview`].
+    pub preview: Preview,
 }
 
 impl<S: Rows + Clone> Archiver<S> {
@@ -82,10 +96,23 @@ impl<S: Rows + Clone> Archiver<S> {
     /// How long a stopping member waits for [`Archiver::has_finished`].
     pub const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-    /// Creates an archiver. `seed` must be random, because it names timelines.
+    /// Creates the archiver of `member`, whose flags have these sorted `recipients`. `seed` must be random, because it
+    /// names timelines.
     #[must_use]
-    pub fn new(config: Config, backlog: Backlog, seed: u64) -> Self {
-        Self { config, backlog, rng: Rng::new(seed), duty: None, is_stopping: false, report: None }
+    pub fn new(member: NodeId, config: Config, recipients: Vec<String>, backlog: Backlog, seed: u64) -> Self {
+        let policy = Policy { recipients, retention: config.retention };
+        Self {
+            config,
+            member,
+            flags: policy.clone(),
+            policy,
+            proposer: Proposer::default(),
+            backlog,
+            rng: Rng::new(seed),
+            duty: None,
+            is_stopping: false,
+            report: None,
+        }
     }
 
     /// Processes `replies`, and returns new requests. Call it after each reply, and every [`Archiver::TICK`]. It may read
@@ -98,6 +125,14 @@ impl<S: Rows + Clone> Archiver<S> {
         replies: Vec<(Ticket, Reply)>,
     ) -> Vec<Request> {
         let term = status.raft.term;
+        // The declaration counts before it is applied. Otherwise a member that was restarted with new flags would use the
+        // old ones for a moment.
+        let (recorded, level) = (state.view.archive(), state.view.feature_level());
+        let declaration = Command::Declare(self.member, self.flags.clone());
+        let declared = (level >= LEVEL).then(|| recorded.after(&declaration, state.view.members()));
+        if let Some(policy) = declared.as_ref().and_then(|it| it.policy.as_ref()) {
+            self.adopt(&policy.at_least(&self.flags));
+        }
         let leads = status.raft.role == Role::Leader && self.backlog.has_reached(term, state.applied);
         // A member that has lost its quorum has no successor to upload its last entries.
         let finishes = self.is_stopping || (status.raft.leader.is_none() && !self.has_finished());
@@ -114,10 +149,47 @@ impl<S: Rows + Clone> Archiver<S> {
             }),
         };
         let outbox = Outbox { now, rng: &mut self.rng, replies, requests: Vec::new() };
-        let mut turn =
-            Turn { config: &self.config, backlog: &self.backlog, state, leads, is_stopping: self.is_stopping, outbox };
-        self.report = self.duty.as_mut().map(|duty| duty.advance(&mut turn));
+        let (config, backlog, led) = (&self.config, &self.backlog, self.duty.as_ref().map_or(term, |duty| duty.term));
+        let mut turn = Turn { config, backlog, state, term: led, leads, is_stopping: self.is_stopping, outbox };
+        // A new or restored cluster is about to leave level 0.
+        let awaits_flags =
+            declared.as_ref().map_or(level == FeatureLevel(0), |it| !it.is_established && it.timeline.is_none());
+        let has_keys = !self.policy.recipients.is_empty();
+        self.report = self.duty.as_mut().map(|duty| duty.advance(awaits_flags, has_keys, &mut turn));
+
+        let timeline = self.report.as_ref().and_then(|report| report.timeline).filter(|_| leads);
+        // The leader declares first, so that the timeline keeps the keys of its writer.
+        let may_propose = (leads || recorded.policy.is_some()) && status.raft.leader.is_some() && !status.is_diverged;
+        let is_plain = recorded.policy.as_ref().is_some_and(|policy| policy.recipients.is_empty());
+        let command = match declared.filter(|_| may_propose) {
+            Some(declared) if declared != *recorded => Some(declaration),
+            Some(_) if leads && has_keys && is_plain => Some(Command::StartEncryption(self.member)),
+            Some(_) if timeline != turn.timeline() => timeline.map(|id| Command::SetTimeline(term, Some(id.0))),
+            _ => None,
+        };
+        self.proposer.advance(now, command.map(|command| (command, term)));
         turn.outbox.requests
+    }
+
+    fn adopt(&mut self, policy: &Policy) {
+        if *policy == self.policy {
+            return;
+        }
+        if let Some(writer) = self.duty.as_mut().and_then(|duty| duty.writer.as_mut()) {
+            writer.change_policy(policy.recipients != self.policy.recipients);
+        }
+        (self.policy, self.config.retention) = (policy.clone(), policy.retention);
+    }
+
+    /// Returns the settings of the latest turn. The caller must encrypt that turn's puts for these recipients.
+    #[must_use]
+    pub fn policy(&self) -> &Policy {
+        &self.policy
+    }
+
+    /// Returns a command to submit in the member's own name. Call it after each turn. The result is not needed.
+    pub fn take_proposal(&mut self) -> Option<Command> {
+        self.proposer.ready.take()
     }
 
     /// Returns the result of the latest turn, if this member archives.
@@ -138,7 +210,7 @@ impl<S: Rows + Clone> Archiver<S> {
     /// This member cannot do the job, for the given reason.
     pub fn order(&mut self, now: Instant, job: Job) -> Result<Order, String> {
         let duty = self.duty.as_mut().ok_or("this member does not write the archive")?;
-        if matches!(job, Job::Expire(_)) && self.config.retention.is_none() {
+        if matches!(job, Job::Expire(_) | Job::Preview(_)) && self.config.retention.is_none() {
             return Err("nothing expires, because --archive-retention is 0".into());
         }
         let reason = duty.search.trouble().reason().unwrap_or("try again in a few seconds");
@@ -152,10 +224,17 @@ impl<S: Rows + Clone> Archiver<S> {
     pub fn outcome(&self, now: Instant, order: Order) -> Option<Result<(), String>> {
         let writer = self.duty.as_ref().and_then(|duty| duty.writer.as_ref());
         let Some(writer) = writer.filter(|writer| writer.id == order.writer) else {
-            return Some(Err("the leader or its timeline has changed: try again".into()));
+            return Some(Err(match writer.and_then(|writer| writer.forked) {
+                Some(left) => format!("timeline {left} has forked, so the cluster has started another one: try again"),
+                None => "the leader or its timeline has changed: try again".into(),
+            }));
         };
         if writer.finished(order.job) >= order.number {
-            let task = if order.job == Job::Base { Task::Base } else { Task::Deletion };
+            let task = match order.job {
+                Job::Base => Task::Base,
+                Job::Expire(_) => Task::Deletion,
+                Job::Preview(_) => return Some(Ok(())),
+            };
             return Some(writer.trouble(task).reason().map_or(Ok(()), |reason| Err(reason.into())));
         }
         let is_lasting = |it: &&Trouble| it.duration(now).min(Some(now.since(order.since))) >= Some(ORDER_PATIENCE);
@@ -175,12 +254,17 @@ impl<S: Rows + Clone> Archiver<S> {
 }
 
 impl<S: Rows + Clone> Duty<S> {
-    fn advance(&mut self, turn: &mut Turn<'_, S>) -> Report {
+    fn advance(&mut self, awaits_flags: bool, has_keys: bool, turn: &mut Turn<'_, S>) -> Report {
+        // Another voter may be about to declare keys that this member lacks. A voter without an archive never declares.
+        let age = turn.now().since(self.since);
+        if awaits_flags && self.writer.is_none() && age < turn.config.handover {
+            return Report { age, ..Report::default() };
+        }
         // A storage that looks empty and refuses writes may be a mount point, on which the old timeline has yet to appear.
         if let Some(writer) = self.writer.take_if(|it| !it.head.is_founded && it.head.lane.is_failing()) {
             self.search.retry(writer.timeline, writer.trouble(Task::Head).reason().unwrap_or_default(), turn);
         }
-        self.writer = self.writer.take().or_else(|| self.search.advance(turn));
+        self.writer = self.writer.take().or_else(|| self.search.advance(awaits_flags && !has_keys, turn));
         self.writer.iter_mut().for_each(|writer| writer.advance(turn));
         let (now, age) = (turn.now(), self.age(turn));
         let report = |troubles: &[(Task, &Trouble)]| Report {
@@ -192,10 +276,22 @@ impl<S: Rows + Clone> Duty<S> {
         let Some(writer) = self.writer.as_ref().filter(|writer| writer.head.is_founded) else {
             return report(&[(Task::Listing, self.search.trouble())]);
         };
-        let Writer { timeline, restorable, gaps, base, .. } = *writer;
+        let Writer { timeline, restorable, gaps, base, forked, .. } = *writer;
+        let (oldest, preview) = (writer.oldest.point, writer.rehearsal.preview);
         let (is_current, deleted) = (writer.is_current(turn), writer.sweeper.deleted);
         let troubles = Task::ALL.map(|task| (task, writer.trouble(task)));
-        Report { timeline: Some(timeline), restorable, is_current, gaps, base, deleted, ..report(&troubles) }
+        Report {
+            timeline: Some(timeline),
+            restorable,
+            is_current,
+            gaps,
+            base,
+            deleted,
+            oldest,
+            forked,
+            preview,
+            ..report(&troubles)
+        }
     }
 
     /// See [`Report::age`]. It grows with the monotonic clock, so that a step of the wall clock hides no outage.

@@ -11,7 +11,7 @@ use quorate_core::store::Store;
 use quorate_core::store::io::Applied;
 use quorate_core::{Blob, LogIndex, Revision, Term};
 
-use super::object::{Batch, CLOCK_TOLERANCE, Point, WallTime};
+use super::object::{Batch, CLOCK_TOLERANCE, Point, WallTime, follower_mark};
 use crate::applier::io::Recorder;
 
 /// For this time after it has loaded its state, a member may be applying entries that are much older.
@@ -52,6 +52,8 @@ struct Queue {
 struct Recorded {
     end: Point,
     entries: Blob,
+    /// The term of the entries, unless they have several.
+    term: Option<Term>,
     /// The monotonic time of `end`.
     moment: Duration,
     /// The entry before the batch, and the clocks when it was applied.
@@ -149,12 +151,18 @@ impl Backlog {
 
     /// Returns the start and the batches of a segment that continues `point`. It has about `bytes`, and ends no later than
     /// `last` or the next step of the clock. Returns `None` if there is no such batch, or the first one was dropped.
-    pub(super) fn read(&self, point: Point, last: LogIndex, bytes: usize) -> Option<(Point, Vec<Batch>)> {
+    ///
+    /// Only the dates in the term `led` are those of a leader. Each other batch gets a [`follower_mark`].
+    pub(super) fn read(&self, point: Point, last: LogIndex, bytes: usize, led: Term) -> Option<(Point, Vec<Batch>)> {
         let queue = self.lock();
         let mut rest = queue.after(point.index).take_while(|batch| batch.end.index <= last);
         let first = queue.position(point.index).and(rest.next())?;
         let rest = rest.take_while(|batch| !batch.follows_step && batch.bytes.start - first.bytes.start < bytes);
-        let batches = [first].into_iter().chain(rest).map(|batch| (batch.end, batch.entries.clone()));
+        let batches = [first].into_iter().chain(rest).flat_map(|batch| {
+            [(batch.end, batch.entries.clone())]
+                .into_iter()
+                .chain((batch.term != Some(led)).then(|| follower_mark(batch.end)))
+        });
         Some((Point { time: queue.date(point, first), ..point }, batches.collect()))
     }
 }
@@ -184,7 +192,8 @@ impl Recorder for Backlog {
         queue.recorded_bytes += encoded.len() + size_of_val(&applied.hashes[..]) + size_of::<Recorded>();
         queue.hashes.extend(applied.hashes.iter().map(|(_, hash)| *hash));
         let bytes = before..queue.recorded_bytes;
-        queue.batches.push_back(Recorded { end, entries: encoded, moment, previous, follows_step, bytes });
+        let term = entries.first().map(|first| first.term).filter(|first| *first == term);
+        queue.batches.push_back(Recorded { end, entries: encoded, term, moment, previous, follows_step, bytes });
         while queue.recorded_bytes - queue.dropped_bytes > self.bytes_max {
             let oldest = queue.batches.pop_front().expect("only batches take memory");
             queue.hashes.drain(..queue.position(oldest.end.index).expect("batches follow the start"));

@@ -22,8 +22,20 @@ const SPARE_BASES: usize = 16;
 /// A date, and the moment at which it applied.
 type Reading = (WallTime, Instant);
 
+/// The objects that a pass has found expired.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Preview {
+    /// Their number.
+    pub objects: u64,
+    /// The oldest state that stays, unless no base has expired.
+    pub first: Option<Point>,
+}
+
 #[derive(Default)]
 pub(super) struct Expiry {
+    /// The result of the latest pass.
+    pub(super) preview: Preview,
     pub(super) lane: Lane,
     /// The number of the operator's orders, and of those that were carried out.
     pub(super) orders: (u64, u64),
@@ -65,6 +77,7 @@ struct Pass {
     /// The value of `kept` in the previous pass, until that base is listed.
     expected: Option<LogIndex>,
     parts: Parts,
+    found: Preview,
     stage: Stage,
     listing: Listing,
 }
@@ -96,27 +109,39 @@ impl Expiry {
         (self.bases, self.is_due) = (bases, true);
     }
 
+    /// Gives up the running pass.
+    pub(super) fn cancel(&mut self) {
+        (self.pass, self.lane) = Default::default();
+    }
+
     pub(super) fn measure(&self) -> usize {
         self.pass.as_ref().map_or(0, |pass| pass.candidates.len() + pass.parts.0.len())
     }
 
-    /// `cursor` is the state at which the writer's next segment starts.
-    pub(super) fn advance<S>(&mut self, timeline: Id, cursor: Point, sweeper: &mut Sweeper, turn: &mut Turn<'_, S>) {
+    /// `cursor` is the state at which the writer's next segment starts. Without a `sweeper`, the pass only counts.
+    /// Returns whether a pass has just ended.
+    pub(super) fn advance<S>(
+        &mut self,
+        timeline: Id,
+        cursor: Point,
+        mut sweeper: Option<&mut Sweeper>,
+        turn: &mut Turn<'_, S>,
+    ) -> bool {
         if self.pass.is_none() && std::mem::take(&mut self.is_due) {
             self.pass = turn.config.retention.and_then(|retention| self.begin(timeline, cursor, retention, turn));
             if self.pass.is_none() {
-                self.orders.1 = self.orders.0;
+                (self.orders.1, self.preview) = (self.orders.0, Preview::default());
             }
         }
-        let Some(pass) = &mut self.pass else { return };
+        let Some(pass) = &mut self.pass else { return false };
         // A page is requested only after the objects of the previous one were deleted.
-        while sweeper.has_passed(self.floor) || self.lane.is_running() {
+        while sweeper.as_ref().is_none_or(|it| it.has_passed(self.floor)) || self.lane.is_running() {
             if pass.stage == Stage::Finished {
-                (self.orders.1, self.pass) = (pass.order, None);
-                return;
+                (self.orders.1, self.preview, self.pass) = (pass.order, pass.found, None);
+                return true;
             }
-            let Some(page) = pass.listing.next(&mut self.lane, turn) else { return };
-            if page.names.into_iter().all(|name| pass.visit(name, sweeper)) && !page.is_last {
+            let Some(page) = pass.listing.next(&mut self.lane, turn) else { return false };
+            if page.names.into_iter().all(|name| pass.visit(name, sweeper.as_deref_mut())) && !page.is_last {
                 continue;
             }
             if pass.stage == Stage::FindBases {
@@ -124,13 +149,14 @@ impl Expiry {
                 self.kept = pass.kept;
             }
             pass.finish_stage(self.floor);
-            if let Stage::DeleteBases(first) = pass.stage {
+            if let (Stage::DeleteBases(first), Some(_)) = (pass.stage, &sweeper) {
                 self.floor = first;
                 if pass.candidates[0] < first {
                     self.rests_until = turn.now() + turn.config.base_interval;
                 }
             }
         }
+        false
     }
 
     fn begin<S>(&self, timeline: Id, cursor: Point, retention: Duration, turn: &Turn<'_, S>) -> Option<Pass> {
@@ -154,6 +180,7 @@ impl Expiry {
             kept: None,
             expected: self.kept,
             parts: Parts::default(),
+            found: Preview::default(),
             stage: Stage::FindBases,
             listing: Listing::bases(timeline, self.floor),
         })
@@ -162,7 +189,7 @@ impl Expiry {
 
 impl Pass {
     /// Returns whether the stage needs further names.
-    fn visit(&mut self, name: Name, sweeper: &mut Sweeper) -> bool {
+    fn visit(&mut self, name: Name, sweeper: Option<&mut Sweeper>) -> bool {
         let (start, end) = (name.start().index, name.end.index);
         let is_retained = self.expired < name.end.time && name.end.time <= self.plausible;
         match self.stage {
@@ -187,8 +214,15 @@ impl Pass {
                 self.first().is_some_and(|first| start < first)
             }
             Stage::DeleteBases(first) | Stage::DeleteLog(first) if start < first => {
-                sweeper.add((end <= first).then_some(name));
+                self.found.objects += u64::from(end <= first);
+                if let Some(sweeper) = sweeper {
+                    sweeper.add((end <= first).then_some(name));
+                }
                 true
+            }
+            Stage::DeleteBases(_) => {
+                self.found.first = Some(name.end);
+                false
             }
             _ => false,
         }

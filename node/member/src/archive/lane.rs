@@ -6,6 +6,8 @@ use bytes::Bytes;
 use quorate_core::Instant;
 use quorate_core::rng::Rng;
 
+use super::object::HEADS;
+
 /// The timeout of a request without a body.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Each byte extends the timeout by this much, which allows for a rate of 100 kB/s.
@@ -13,6 +15,8 @@ const TIME_PER_BYTE: Duration = Duration::from_micros(10);
 /// The timeout of a page doubles whenever it expires, because a file system reads a whole directory for each page.
 const PAGE_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 const PAGE_TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
+/// The most times that the timeout for a head doubles. After an outage, a new leader may wait that long for a lost reply.
+const HEAD_DOUBLINGS_MAX: u32 = 4;
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(4);
 
@@ -118,6 +122,8 @@ pub(super) struct Lane {
     until: Instant,
     backoff: Duration,
     page_timeout: Duration,
+    /// The number of requests that have timed out.
+    timeouts: u32,
     pub(super) trouble: Trouble,
 }
 
@@ -139,6 +145,9 @@ impl Lane {
     }
 
     pub(super) fn send(&mut self, action: Action, timeout: Duration, outbox: &mut Outbox<'_>) {
+        // A versioned bucket answers slowly for an object with many versions.
+        let doublings = if action.name().starts_with(HEADS) { self.timeouts.min(HEAD_DOUBLINGS_MAX) } else { 0 };
+        let timeout = timeout * (1 << doublings);
         let ticket = Ticket(outbox.rng.next_u64());
         (self.running, self.until) = (Some(ticket), outbox.now + timeout);
         outbox.requests.push(Request { ticket, action, timeout });
@@ -153,6 +162,7 @@ impl Lane {
             None if self.until <= outbox.now => Reply::Failed("the storage has not answered in time".into()),
             None => return None,
         };
+        self.timeouts = self.timeouts.saturating_add((self.until <= outbox.now).into());
         self.pause(outbox.now);
         if let Reply::Failed(reason) = &reply {
             self.backoff = (2 * self.backoff).clamp(BACKOFF_MIN, BACKOFF_MAX);

@@ -61,6 +61,11 @@ impl Merger {
         self.waiting.drain(..self.waiting.len().saturating_sub(WAITING_MAX));
     }
 
+    /// Leaves the stored segments unmerged.
+    pub(super) fn clear(&mut self) {
+        (self.open, self.waiting, self.current, self.lane) = Default::default();
+    }
+
     pub(super) fn advance<S>(&mut self, turn: &mut Turn<'_, S>) {
         if let Some((name, upload)) = &mut self.current {
             match upload.receive(&mut self.lane, &mut turn.outbox) {
@@ -75,7 +80,8 @@ impl Merger {
         }
         while self.current.is_none() && self.lane.is_free(turn.now()) {
             let Some(name) = self.waiting.pop_front() else { return self.lane.recover() };
-            let (_, batches) = turn.backlog.read(name.start(), name.end.index, usize::MAX).unwrap_or_default();
+            let (_, batches) =
+                turn.backlog.read(name.start(), name.end.index, usize::MAX, turn.term).unwrap_or_default();
             if batches.last().is_some_and(|(end, _)| *end == name.end) {
                 self.current = Some((name, Upload::new(name.to_string(), |name| encode_segment(name, &batches))));
             }

@@ -6,6 +6,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_core::entry::Entry;
 use quorate_core::format::codec;
 use quorate_core::format::crc32c::Crc32c;
 use quorate_core::{Blob, BootId, LogIndex, Revision};
@@ -233,6 +234,12 @@ impl Head {
 
 /// A batch of encoded entries, with the state after it.
 pub(super) type Batch = (Point, Blob);
+
+/// Returns the empty batch that follows a batch with this `end` if its writer has applied it as a follower. A follower
+/// may lag, so that date is only an upper bound. Earlier releases replay the mark without effect.
+pub(super) fn follower_mark(end: Point) -> Batch {
+    (end, codec::encode(&Vec::<Entry>::new()))
+}
 
 pub(super) fn encode_segment(name: &str, batches: &[Batch]) -> Bytes {
     let batches = Vec::from_iter(batches.iter().map(|(end, entries)| (end.to_stored(), entries)));

@@ -9,7 +9,9 @@ use quorate_core::format::codec;
 use quorate_core::{FeatureLevel, Generation, LogIndex, Revision};
 
 use super::catalog::{Range, Target, Timeline};
-use super::object::{Batch, Damage, HEADS, Head, Id, Name, Point, WallTime, decode_part, decode_segment};
+use super::object::{
+    Batch, Damage, HEADS, Head, Id, Name, Point, WallTime, decode_part, decode_segment, follower_mark,
+};
 use super::replay::{Observer, ReplayError, Restored};
 use super::times::{Meaning, crossings};
 use crate::backend::{BackendError, Backends, Filling as _};
@@ -176,6 +178,21 @@ pub fn restore<B: Backends>(
 /// See [`ReadError`].
 pub fn state_at(timeline: &Timeline, time: WallTime, source: &mut dyn Source) -> Result<Point, ReadError> {
     Reader::new(timeline, source).locate_time(time).map(|(point, ..)| point)
+}
+
+/// Returns whether only a follower has dated the first change after `time`. That change may then have preceded the time.
+///
+/// # Errors
+/// The source has failed.
+pub fn is_dated_by_follower(timeline: &Timeline, time: WallTime, source: &mut dyn Source) -> Result<bool, ReadError> {
+    let (mut reader, mut marks) = (Reader::new(timeline, source), Vec::new());
+    for segment in timeline.pieces.iter().filter(|piece| Target::Time(time).is_within(piece)) {
+        let result = reader.read_segment(*segment);
+        let batches = reader.tolerate_damage(result)?.unwrap_or_default();
+        let next = batches.iter().find(|(end, _)| end.time > time);
+        marks.extend(next.map(|(end, _)| batches.contains(&follower_mark(*end))));
+    }
+    Ok(!marks.is_empty() && !marks.contains(&false))
 }
 
 /// Compares the entries that several writers have uploaded, and returns the forks.

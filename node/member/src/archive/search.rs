@@ -1,4 +1,6 @@
-//! Finds the timeline that a new leader continues.
+//! Finds the timeline that a new leader continues, and its end.
+//!
+//! The replicated state names the timeline. Until it does, the leader recognizes its head by the witness.
 
 use std::time::Duration;
 
@@ -8,20 +10,23 @@ use quorate_core::rows::Rows;
 use super::head::witnesses;
 use super::lane::{Action, Lane, Reply, Trouble, timeout_for};
 use super::listing::Listing;
-use super::object::{HEADS, Head, Id};
+use super::object::{HEADS, Head, Id, Point};
+use super::precedent::Precedent;
 use super::turn::Turn;
 use super::writer::Writer;
 
 /// The heads are read about this many times while the leader waits for its predecessor.
 const ROUNDS: u32 = 6;
-/// A head that stays unreadable for this time and for [`ROUNDS`] rounds, while other reads work, is taken for another
-/// cluster's.
+/// A head that stays unreadable for this time and for [`ROUNDS`] rounds, while other reads work, counts as missing.
 const UNREADABLE_TIME: Duration = Duration::from_secs(20);
 
-/// Each *round* reads the heads of all timelines, and lists the segments that follow each head of this cluster.
+/// Each *round* reads the heads that may be this cluster's, and lists the segments that follow its own.
 pub(super) struct Search {
     /// The name for a new timeline. It stays the same, because a failed attempt may have created its head.
     fresh: Id,
+    has_tried_fresh: bool,
+    /// The head of the recorded timeline stays unreadable.
+    skips_head: bool,
     lane: Lane,
     /// Why earlier rounds have failed.
     setback: Trouble,
@@ -30,10 +35,13 @@ pub(super) struct Search {
     deadline: Option<Instant>,
     /// Since when, and for how many rounds, a head has been unreadable.
     unreadable: Option<(Instant, u32)>,
+    precedent: Option<Precedent>,
 }
 
 #[derive(Default)]
 struct Round {
+    /// The timeline in the replicated state when the round began.
+    recorded: Option<Id>,
     /// `None` until the heads have been listed.
     unread: Option<Vec<Id>>,
     has_heads: bool,
@@ -41,31 +49,66 @@ struct Round {
     own: Vec<Head>,
     /// Follows the last of those heads.
     tail: Option<Listing>,
+    /// The most recent head of another cluster.
+    foreign: Option<Head>,
     /// The last head that could not be read, and the reason.
     unreadable: Option<(Id, String)>,
 }
 
+impl Round {
+    fn follow(&mut self, head: Head) {
+        self.own.push(head);
+        self.tail = Some(Listing::log(head.timeline, head.end.index));
+    }
+
+    /// Lists a timeline from its beginning, because it has no usable head.
+    fn follow_headless(&mut self, timeline: Id) {
+        self.follow(Head { timeline, end: Point::default(), witness: None });
+    }
+}
+
 impl Search {
     pub(super) fn new(fresh: Id) -> Self {
-        let (lane, setback, round, deadline, unreadable) = Default::default();
-        Self { fresh, lane, setback, round, deadline, unreadable }
+        let (lane, setback, round, deadline, unreadable, precedent) = Default::default();
+        Self { fresh, has_tried_fresh: false, skips_head: false, lane, setback, round, deadline, unreadable, precedent }
     }
 
     pub(super) fn trouble(&self) -> &Trouble {
-        if self.setback.0.is_some() { &self.setback } else { &self.lane.trouble }
+        match &self.precedent {
+            Some(precedent) if precedent.lane.is_failing() => &precedent.lane.trouble,
+            _ if self.setback.0.is_some() => &self.setback,
+            _ => &self.lane.trouble,
+        }
     }
 
-    /// Returns the writer once the search has ended.
-    pub(super) fn advance<S: Rows + Clone>(&mut self, turn: &mut Turn<'_, S>) -> Option<Writer<S>> {
+    /// Returns the writer once the search has ended. A leader `may_lack_keys` if it has none, and another voter may have some.
+    pub(super) fn advance<S: Rows + Clone>(
+        &mut self,
+        may_lack_keys: bool,
+        turn: &mut Turn<'_, S>,
+    ) -> Option<Writer<S>> {
+        self.precedent.take_if(|_| !may_lack_keys);
         if self.round.tail.is_none() {
             self.receive(turn);
+        }
+        if let Some(recorded) = turn.timeline().filter(|_| self.round.unread.is_none() && self.lane.is_free(turn.now()))
+        {
+            let heads = [self.has_tried_fresh.then_some(self.fresh), (!self.skips_head).then_some(recorded)];
+            (self.round.recorded, self.round.unread) = (Some(recorded), Some(heads.into_iter().flatten().collect()));
+            if self.skips_head {
+                self.round.follow_headless(recorded);
+            }
         }
         self.follow_tail(turn);
         let action = match self.round.unread.as_deref() {
             _ if self.round.tail.is_some() || !self.lane.is_free(turn.now()) => return None,
             None => Action::List(HEADS.to_owned()),
             Some([.., timeline]) => Action::Get(Head::name(*timeline)),
-            Some([]) => return self.choose(turn),
+            Some([]) => {
+                let latest = self.round.own.last().or(self.round.foreign.as_ref()).filter(|_| may_lack_keys);
+                let precedent = latest.map(|head| self.precedent.get_or_insert_with(|| Precedent::new(head.timeline)));
+                return if precedent.is_none_or(|it| it.allows_plaintext(turn)) { self.choose(turn) } else { None };
+            }
         };
         self.lane.send(action, timeout_for(0), &mut turn.outbox);
         None
@@ -73,7 +116,14 @@ impl Search {
 
     /// Starts again after a pause, because the head of the new timeline `fresh` may not have been stored.
     pub(super) fn retry<S>(&mut self, fresh: Id, reason: &str, turn: &Turn<'_, S>) {
-        (self.fresh, self.deadline) = (fresh, None);
+        if Some(fresh) != turn.timeline() {
+            (self.fresh, self.has_tried_fresh) = (fresh, true);
+        }
+        self.rest(reason, turn);
+    }
+
+    fn rest<S>(&mut self, reason: &str, turn: &Turn<'_, S>) {
+        self.deadline = None;
         self.setback.note(turn.now(), reason);
         self.lane.pause(turn.now() + turn.config.handover);
     }
@@ -88,11 +138,18 @@ impl Search {
         }
         let unread = round.unread.as_mut()?;
         match (unread.pop()?, reply) {
+            (timeline, Reply::Object(object)) if Some(timeline) == round.recorded => {
+                match object.and_then(|object| Head::decode(timeline, &object).ok()) {
+                    Some(head) => round.follow(head),
+                    None => round.follow_headless(timeline),
+                }
+            }
             (timeline, Reply::Object(object)) => {
                 let head = Head::decode(timeline, &object?).ok()?;
-                if timeline == self.fresh || witnesses(&turn.state.rows).contains(&head.witness?) {
-                    round.own.push(head);
-                    round.tail = Some(Listing::log(timeline, head.end.index));
+                if timeline == self.fresh || head.witness.is_some_and(|it| witnesses(&turn.state.rows).contains(&it)) {
+                    round.follow(head);
+                } else if round.foreign.is_none_or(|other| other.end.time < head.end.time) {
+                    round.foreign = Some(head);
                 }
             }
             (timeline, Reply::Failed(reason)) => {
@@ -114,7 +171,7 @@ impl Search {
             let Some(page) = listing.next(&mut self.lane, turn) else {
                 // It is better to upload some entries twice than to wait for a storage that cannot list them.
                 let is_stalled = self.lane.trouble.duration(turn.now()) >= Some(turn.config.handover);
-                if is_stalled && turn.backlog.agrees_with(head.end) == Some(true) {
+                if is_stalled && head.end != Point::default() && turn.backlog.agrees_with(head.end) == Some(true) {
                     self.lane.pause(turn.now());
                     *tail = None;
                 }
@@ -126,7 +183,10 @@ impl Search {
     }
 
     fn choose<S: Rows + Clone>(&mut self, turn: &mut Turn<'_, S>) -> Option<Writer<S>> {
-        let (Round { own, has_heads, unreadable, .. }, now) = (std::mem::take(&mut self.round), turn.now());
+        let (Round { recorded, mut own, has_heads, unreadable, .. }, now) =
+            (std::mem::take(&mut self.round), turn.now());
+        own.retain(|head| head.end != Point::default());
+        let has_heads = has_heads || !own.is_empty();
         let continued = own.iter().filter(|head| turn.backlog.agrees_with(head.end) == Some(true));
         if let Some(head) = continued.max_by_key(|head| head.end) {
             return Some(Writer::continuing(head.timeline, head.end, turn));
@@ -135,7 +195,11 @@ impl Search {
         if let Some((timeline, reason)) = unreadable {
             self.unreadable = (timeline != self.fresh).then_some((since, rounds + 1));
             if self.unreadable.is_none() || rounds < ROUNDS || now.since(since) < UNREADABLE_TIME {
-                self.retry(self.fresh, &reason, turn);
+                self.rest(&reason, turn);
+                return None;
+            }
+            if recorded.is_some() {
+                self.skips_head = true;
                 return None;
             }
         } else if has_heads && now < *self.deadline.get_or_insert(now + turn.config.handover) {
@@ -145,13 +209,14 @@ impl Search {
         // A timeline that ends before the backlog continues after a gap. If it has states that this cluster has lost, as
         // after a rollback of all disks, then its revisions would get a second meaning.
         let latest = turn.point();
-        let is_in_past = |head: &&Head| {
+        let is_in_past = |head: &Head| {
             let is_earlier = head.end.index < latest.index && head.end.revision <= latest.revision;
             is_earlier && turn.backlog.agrees_with(head.end).is_none()
         };
-        Some(match own.iter().max_by_key(|head| head.end.time).filter(is_in_past) {
-            Some(head) => Writer::continuing(head.timeline, head.end, turn),
-            None => Writer::founding(self.fresh, turn),
+        Some(match own.iter().max_by_key(|head| head.end.time) {
+            Some(head) if is_in_past(head) => Writer::continuing(head.timeline, head.end, turn),
+            Some(head) => Writer::leaving(head.timeline, self.fresh, turn),
+            None => Writer::founding(recorded.unwrap_or(self.fresh), turn),
         })
     }
 }

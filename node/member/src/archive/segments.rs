@@ -68,7 +68,9 @@ impl Segments {
                 (_, Some([start, end])) => (Kind::Step { start }, end, Vec::new()),
                 _ => {
                     let last = cut.unwrap_or(turn.state.applied);
-                    let Some((start, batches)) = turn.backlog.read(self.cursor, last, turn.config.object_bytes) else {
+                    let Some((start, batches)) =
+                        turn.backlog.read(self.cursor, last, turn.config.object_bytes, turn.term)
+                    else {
                         return;
                     };
                     (Kind::Segment { start }, batches.last().map_or(start, |(end, _)| *end), batches)

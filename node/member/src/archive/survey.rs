@@ -54,6 +54,8 @@ pub(super) struct Findings {
     pub(super) end: Option<(Point, Point)>,
     /// A name contradicts this member's history.
     pub(super) is_forked: bool,
+    /// The latest state that this member has not reached. It comes from another member, or from a copy of this cluster.
+    pub(super) ahead: Option<Point>,
     /// The parts of incomplete bases.
     pub(super) incomplete: Vec<Name>,
     /// The segments that an intact merged one repeats.
@@ -105,7 +107,7 @@ impl Survey {
             let Some(page) = self.listing.next(lane, turn) else { return false };
             for name in page.names {
                 self.found.is_forked |= turn.backlog.agrees_with(name.end) == Some(false);
-                // Later states come from a successor, or from a copy of this cluster.
+                self.found.ahead = self.found.ahead.max(Some(name.end).filter(|end| end.index > turn.state.applied));
                 if name.is_part() && name.end.index <= turn.state.applied {
                     self.add_part(name);
                 } else if name.is_segment() {

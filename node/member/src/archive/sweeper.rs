@@ -31,6 +31,11 @@ impl Sweeper {
         self.names.extend(names.into_iter().take(room));
     }
 
+    /// Gives up all deletions.
+    pub(super) fn clear(&mut self) {
+        *self = Self { deleted: self.deleted, ..Self::default() };
+    }
+
     pub(super) fn measure(&self) -> usize {
         self.names.len()
     }

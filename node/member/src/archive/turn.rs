@@ -1,17 +1,19 @@
 //! The inputs and outputs of one turn of the archiver.
 
-use quorate_core::Instant;
+use quorate_core::{Instant, Term};
 
 use super::Config;
 use super::backlog::Backlog;
 use super::lane::Outbox;
-use super::object::Point;
+use super::object::{Id, Point};
 use crate::applier::Published;
 
 pub(super) struct Turn<'a, S> {
     pub(super) config: &'a Config,
     pub(super) backlog: &'a Backlog,
     pub(super) state: &'a Published<S>,
+    /// The term in which this member leads, or has led.
+    pub(super) term: Term,
     /// False while a former leader finishes its uploads.
     pub(super) leads: bool,
     pub(super) is_stopping: bool,
@@ -23,6 +25,11 @@ impl<S> Turn<'_, S> {
     pub(super) fn point(&self) -> Point {
         let Published { applied, view, hash, .. } = self.state;
         Point { index: *applied, revision: view.revision(), time: self.backlog.now(), hash: *hash }
+    }
+
+    /// Returns the timeline in the replicated state.
+    pub(super) fn timeline(&self) -> Option<Id> {
+        self.state.view.archive().timeline.map(Id)
     }
 
     pub(super) fn now(&self) -> Instant {

@@ -9,6 +9,7 @@ use super::head::HeadWriter;
 use super::lane::{Lane, Trouble};
 use super::merge::Merger;
 use super::object::{Id, Name, Point, WallTime};
+use super::oldest::Oldest;
 use super::segments::Segments;
 use super::survey::{Findings, Scope, Survey};
 use super::sweeper::Sweeper;
@@ -48,6 +49,8 @@ pub enum Job {
     Base,
     /// Deletes everything that has expired according to both the leader's clock and this date, which is the operator's.
     Expire(WallTime),
+    /// Counts the objects that [`Job::Expire`] would delete.
+    Preview(WallTime),
 }
 
 pub(super) struct Writer<S> {
@@ -61,6 +64,13 @@ pub(super) struct Writer<S> {
     pub(super) gaps: u64,
     pub(super) head: HeadWriter,
     pub(super) sweeper: Sweeper,
+    pub(super) oldest: Oldest,
+    /// The passes of [`Job::Preview`].
+    pub(super) rehearsal: Expiry,
+    /// The timeline that this writer has left because of a fork.
+    pub(super) forked: Option<Id>,
+    /// A later state than this member's, and the time at which a survey has found it. Nothing is deleted meanwhile.
+    overtaken: Option<(Point, Instant)>,
     segments: Segments,
     bases: Bases<S>,
     merger: Merger,
@@ -101,6 +111,11 @@ impl<S: Rows + Clone> Writer<S> {
         }
     }
 
+    /// Starts the timeline `fresh`, because `forked` has states of a copy of this cluster, or states that it has lost.
+    pub(super) fn leaving(forked: Id, fresh: Id, turn: &mut Turn<'_, S>) -> Self {
+        Self { forked: Some(forked), ..Self::founding(fresh, turn) }
+    }
+
     pub(super) fn continuing(timeline: Id, end: Point, turn: &mut Turn<'_, S>) -> Self {
         let (id, mut head) = (Id(turn.outbox.rng.next_u64()), HeadWriter::default());
         head.is_founded = true;
@@ -112,6 +127,10 @@ impl<S: Rows + Clone> Writer<S> {
             gaps: 0,
             head,
             sweeper: Sweeper::default(),
+            oldest: Oldest::default(),
+            rehearsal: Expiry::default(),
+            forked: None,
+            overtaken: None,
             segments: Segments::starting_at(end),
             bases: Bases::new((timeline, id)),
             merger: Merger::default(),
@@ -134,7 +153,8 @@ impl<S: Rows + Clone> Writer<S> {
         match task {
             Task::Changes => &self.segments.lane.trouble,
             Task::Base => self.bases.trouble(),
-            Task::Listing => &self.surveys.trouble,
+            Task::Listing if self.surveys.is_failing() => &self.surveys.trouble,
+            Task::Listing => &self.oldest.lane.trouble,
             Task::Head => &self.head.lane.trouble,
             Task::Merge if self.merger.lane.is_failing() => &self.merger.lane.trouble,
             Task::Merge => &self.merge_setback,
@@ -161,9 +181,27 @@ impl<S: Rows + Clone> Writer<S> {
                 self.want(Occasion::Expiry);
                 &mut self.expiry.orders
             }
+            Job::Preview(date) => {
+                self.rehearsal.ordered_at = date;
+                // Any other occasion would start a real expiry.
+                self.want(Occasion::Merge);
+                &mut self.rehearsal.orders
+            }
         };
         *orders += 1;
         *orders
+    }
+
+    /// Gives up the work that was planned under the previous policy.
+    pub(super) fn change_policy(&mut self, has_other_keys: bool) {
+        self.expiry.cancel();
+        self.sweeper.clear();
+        // A merge would store earlier changes for the new keys, or without encryption.
+        self.merger.clear();
+        self.want(Occasion::Expiry);
+        if has_other_keys {
+            self.order(Job::Base);
+        }
     }
 
     /// Returns the troubles that can hold `job` up.
@@ -173,15 +211,18 @@ impl<S: Rows + Clone> Writer<S> {
         match job {
             Job::Base => vec![base, self.trouble(Task::Changes), self.trouble(Task::Listing)],
             Job::Expire(_) => vec![self.trouble(Task::Deletion), self.trouble(Task::Listing)],
+            Job::Preview(_) => vec![&self.rehearsal.lane.trouble, self.trouble(Task::Listing)],
         }
     }
 
     /// Returns the number of the last order that was carried out.
     pub(super) fn finished(&self, job: Job) -> u64 {
         match job {
+            _ if self.overtaken.is_some() => 0,
             Job::Base if self.awaits(Occasion::Base) => 0,
             Job::Base => self.bases.orders.1,
             Job::Expire(_) => self.expiry.orders.1,
+            Job::Preview(_) => self.rehearsal.orders.1,
         }
     }
 
@@ -192,6 +233,7 @@ impl<S: Rows + Clone> Writer<S> {
 
     pub(super) fn advance(&mut self, turn: &mut Turn<'_, S>) {
         self.receive(turn);
+        self.check_overtaken(turn);
         self.skip_gap(turn);
         let cursor = self.segments.cursor;
         if !self.awaits(Occasion::Takeover) && !self.awaits(Occasion::Base) {
@@ -213,8 +255,11 @@ impl<S: Rows + Clone> Writer<S> {
         }
         self.merger.advance(turn);
         self.begin_survey(turn);
-        if turn.leads {
-            self.expiry.advance(self.timeline, cursor, &mut self.sweeper, turn);
+        if turn.leads && self.overtaken.is_none() {
+            let has_ended = self.expiry.advance(self.timeline, cursor, Some(&mut self.sweeper), turn);
+            self.oldest.is_due |= has_ended && self.expiry.preview.objects > 0;
+            self.oldest.advance(self.timeline, turn);
+            self.rehearsal.advance(self.timeline, cursor, None, turn);
             self.gaps += u64::from(std::mem::take(&mut self.expiry.has_found_loss));
             self.sweeper.send(turn);
         }
@@ -222,7 +267,9 @@ impl<S: Rows + Clone> Writer<S> {
 
     fn receive(&mut self, turn: &mut Turn<'_, S>) {
         if let Some((segment, bytes)) = self.segments.receive(&mut turn.outbox) {
-            self.head.check_witness(&turn.state.rows);
+            if turn.timeline().is_none() {
+                self.head.check_witness(&turn.state.rows);
+            }
             if turn.config.retention.is_some() && self.futile_merges < FUTILE_MERGES_MAX {
                 self.merger.add(segment, bytes, turn.config);
             }
@@ -233,16 +280,28 @@ impl<S: Rows + Clone> Writer<S> {
         }
         if let Some((occasion, survey)) = self.survey.take_if(|(_, survey)| survey.advance(&mut self.surveys, turn)) {
             if survey.found.is_forked {
-                // A copy of this cluster writes here too, or this cluster has lost entries that were archived.
-                *self = Self::founding(Id(turn.outbox.rng.next_u64()), turn);
+                *self = Self::leaving(self.timeline, Id(turn.outbox.rng.next_u64()), turn);
                 return;
             }
+            self.overtaken = self.overtaken.or(survey.found.ahead.map(|point| (point, turn.now())));
             self.check_chain(occasion, survey.scope.point, &survey.found, turn);
             self.tidy(occasion, survey.scope, survey.found, turn);
         }
         self.sweeper.receive(turn);
         if self.base.is_some() {
             (self.restorable, self.segments.unmarked) = (Some(self.segments.cursor), None);
+        }
+    }
+
+    /// Leaves the timeline if its later state cannot be this cluster's.
+    fn check_overtaken(&mut self, turn: &mut Turn<'_, S>) {
+        let Some((point, since)) = self.overtaken else { return };
+        if point.index <= turn.state.applied && turn.backlog.agrees_with(point) != Some(false) {
+            // A stopping predecessor has applied that entry sooner.
+            self.overtaken = None;
+        } else if turn.leads && turn.now().since(since) >= turn.config.handover {
+            // A leader with a successor would have stepped down by now.
+            *self = Self::leaving(self.timeline, Id(turn.outbox.rng.next_u64()), turn);
         }
     }
 
@@ -361,6 +420,10 @@ impl<S: Rows + Clone> Writer<S> {
         if occasion != Occasion::Merge {
             self.expiry.prepare(&found.bases, turn);
         }
+        if self.rehearsal.orders.0 > self.rehearsal.orders.1 {
+            self.rehearsal.prepare(&found.bases, turn);
+        }
+        self.oldest.is_due |= matches!(occasion, Occasion::Check | Occasion::Base);
         // The parts of a base that an earlier attempt has left unfinished may be in the way of the next one.
         let (newest, lacks_room) = (found.bases.last().map(|base| base.end.index), self.bases.lane.is_failing());
         let is_abandoned = |part: &Name| {

@@ -13,8 +13,8 @@ use quorate_core::entry::{Configuration, Entry, HardState, Identity, Payload, Re
 use quorate_core::format::codec;
 use quorate_core::operation::{Operation, Proposal, Provenance};
 use quorate_core::request::{Member, MemberChange};
-use quorate_core::store::Members;
-use quorate_core::{BootId, LogIndex, NodeId};
+use quorate_core::store::View;
+use quorate_core::{BootId, LogIndex, NodeId, archive};
 
 use super::{BootError, BootOptions, OpenedLog, last_index};
 use crate::disk::Disk;
@@ -48,26 +48,29 @@ pub(super) fn check_has_data(log: &Recovered) -> Result<(), BootError> {
 }
 
 /// Makes the owner of `opened` the only member, and returns the IDs of the other members. Does nothing if it is already
-/// the only member and its peer URLs are unchanged, unless it `is_archived`. It could then be a copy that would continue
+/// the only member and its peer URLs are unchanged, unless it `leaves_timeline`. It could then be a copy that would continue
 /// and prune the timeline of the original.
 ///
-/// `members` are the records at index `applied`. `own` is this member's record from the command line, and supplies its
+/// `view` is the state at index `applied`. `own` is this member's record from the command line, and supplies its
 /// peer URLs. `boot_id` identifies the commands and must not have been used before.
 ///
 /// # Errors
 /// The log cannot be written.
 pub(super) fn go_on_alone<D: Disk>(
     opened: &mut OpenedLog<D>,
-    members: &Members,
+    view: &View,
     applied: LogIndex,
     own: &Member,
     boot_id: BootId,
-    is_archived: bool,
+    leaves_timeline: bool,
 ) -> Result<Vec<NodeId>, BootError> {
     let Recovered { identity, hard_state, start_index, start_term, config, entries, .. } = &mut opened.recovered;
-    let id = identity.member;
+    let (id, members) = (identity.member, view.members());
     let unapplied = entries.iter().filter(|entry| entry.index > applied);
     let added = unapplied.clone().flat_map(|entry| added_members(&entry.payload)).collect::<Vec<_>>();
+    // Either shows that the cluster has the feature level for the archive's commands.
+    let may_have_timeline =
+        view.archive().timeline.is_some() || unapplied.clone().any(|it| is_about_archive(&it.payload));
     let latest = entries.iter().rev().find_map(|entry| match &entry.payload {
         Payload::Config(config) => Some(config),
         Payload::Empty | Payload::Command(_) => None,
@@ -78,7 +81,7 @@ pub(super) fn go_on_alone<D: Disk>(
     let alone = Configuration { voters: [(id, identity.incarnation)].into(), ..Configuration::default() };
     let has_moved = members.get(id).is_none_or(|record| record.peer_urls != own.peer_urls);
     let is_alone = others.is_empty() && *latest == alone && identity.recovery_state == RecoveryState::Normal;
-    if is_alone && !has_moved && !is_archived {
+    if is_alone && !has_moved && !leaves_timeline {
         return Ok(Vec::new());
     }
 
@@ -88,17 +91,15 @@ pub(super) fn go_on_alone<D: Disk>(
         .into_iter()
         .chain(removals)
         .chain([MemberChange::Update { id, peer_urls: own.peer_urls.clone() }]);
-    let commands = (1..).zip(changes).map(|(sequence, change)| {
-        let origin = Origin { member: id, incarnation: boot_id.to_field(), sequence };
-        Payload::Command(codec::encode(&Proposal::new(
-            Provenance::Quorate(origin),
-            Command::Members(change),
-            Author::Member,
-        )))
-    });
     let (last, last_term) = entries.last().map_or((*start_index, *start_term), |entry| (entry.index, entry.term));
     // Use a new term, because this log lacks any entries that the other members have written since.
     let term = hard_state.term.max(last_term).next();
+    let departure = may_have_timeline.then(|| archive::Command::SetTimeline(term, None).into());
+    let operations = changes.map(|change| Operation::V3(Command::Members(change))).chain(departure);
+    let commands = (1..).zip(operations).map(|(sequence, operation)| {
+        let origin = Origin { member: id, incarnation: boot_id.to_field(), sequence };
+        Payload::Command(codec::encode(&Proposal::new(Provenance::Quorate(origin), operation, Author::Member)))
+    });
     *hard_state = HardState { term, vote: Some(id), commit: hard_state.commit };
     *identity = Identity { recovery_state: RecoveryState::Normal, ..identity.clone() };
     let mut records = vec![Record::HardState(*hard_state), Record::Identity(identity.clone())];
@@ -110,6 +111,11 @@ pub(super) fn go_on_alone<D: Disk>(
     opened.wal.append(&records)?;
     opened.wal.sync()?;
     Ok(others.into_iter().collect())
+}
+
+fn is_about_archive(payload: &Payload) -> bool {
+    let Payload::Command(bytes) = payload else { return false };
+    matches!(codec::decode(bytes.0.clone()), Ok(Proposal { operation: Operation::Archive(_), .. }))
 }
 
 /// The members that an entry may add.

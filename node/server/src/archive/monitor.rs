@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use quorate_archive::Location;
+use quorate_core::archive::Policy;
 use quorate_member::archive::{Id, Reply, Report};
 use tracing::{info, warn};
 
@@ -15,6 +16,10 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) struct Monitor {
     archive: String,
     metrics: ArchiveMetrics,
+    /// This member's flags, and the settings that were last in effect.
+    flags: Policy,
+    policy: Policy,
+    forked: Option<Id>,
     /// The timeline and the number of gaps in the previous report.
     timeline: Option<Id>,
     gaps: u64,
@@ -26,10 +31,13 @@ pub(super) struct Monitor {
 }
 
 impl Monitor {
-    pub(super) fn new(location: &Location, metrics: ArchiveMetrics) -> Self {
+    pub(super) fn new(location: &Location, flags: &Policy, metrics: ArchiveMetrics) -> Self {
         Self {
             archive: location.to_string(),
             metrics,
+            flags: flags.clone(),
+            policy: flags.clone(),
+            forked: None,
             timeline: None,
             gaps: 0,
             unlogged_gaps: 0,
@@ -43,12 +51,40 @@ impl Monitor {
         self.metrics.failures.inc_by(matches!(reply, Reply::Failed(_)).into());
     }
 
+    /// Logs each change of the settings in effect.
+    pub(super) fn observe_policy(&mut self, policy: &Policy) {
+        if *policy == self.policy {
+            return;
+        }
+        self.policy.clone_from(policy);
+        let (recipients, retention_seconds) =
+            (policy.recipients.join(","), policy.retention.unwrap_or_default().as_secs());
+        if *policy == self.flags {
+            info!(recipients, retention_seconds, "the archive's policy now matches this member's flags");
+        } else {
+            warn!(
+                recipients,
+                retention_seconds,
+                "the archive keeps the cluster's policy, which differs from this member's flags; see `quoratectl doctor`"
+            );
+        }
+    }
+
     /// Processes the result of a turn. There is no `report` unless this member writes the archive.
     pub(super) fn observe(&mut self, report: Option<&Report>, uploaded_bytes: u64) {
         let archive = self.archive.as_str();
         let (timeline, gaps) = report.map_or((None, 0), |report| (report.timeline, report.gaps));
         if let Some(timeline) = timeline.filter(|_| timeline != self.timeline) {
             info!(archive, timeline = timeline.to_string(), "this member writes the archive");
+        }
+        if let Some(forked) = report.and_then(|report| report.forked).filter(|forked| Some(*forked) != self.forked) {
+            warn!(
+                archive,
+                timeline = forked.to_string(),
+                "the archive has forked, because a copy of this cluster writes to it or the cluster has lost archived \
+                 changes; continuing in a new timeline"
+            );
+            (self.forked, self.metrics.last_fork) = (Some(forked), Some(Instant::now()));
         }
         let new_gaps = gaps.saturating_sub(self.gaps);
         (self.timeline, self.gaps, self.unlogged_gaps) = (timeline, gaps, self.unlogged_gaps + new_gaps);

@@ -25,8 +25,8 @@ pub(super) struct OpenOrders {
     queue: mpsc::Receiver<(Job, Answer)>,
     /// The jobs that have not started, each with the time of its arrival.
     waiting: Vec<(Job, Instant, Answer)>,
-    /// The jobs that have started, each with the count of deleted objects at that time.
-    running: Vec<(Order, u64, Answer)>,
+    /// The jobs that have started, each with the count of deleted objects at that time. A preview has no count.
+    running: Vec<(Order, Option<u64>, Answer)>,
 }
 
 pub(super) fn queue() -> (Orders, OpenOrders) {
@@ -52,11 +52,15 @@ impl OpenOrders {
         }
         let (timeline, base, deleted) =
             archiver.report().map_or((None, None, 0), |it| (it.timeline, it.base, it.deleted));
+        let preview = archiver.report().map(|it| it.preview).unwrap_or_default();
         for (order, deleted_before, answer) in std::mem::take(&mut self.running) {
+            let kept = preview.first.filter(|_| deleted_before.is_none()).unwrap_or_default();
             let response = |()| JobResponse {
                 timeline: timeline.map(|id| id.to_string()).unwrap_or_default(),
                 base_revision: base.map_or(0, |base| base.revision.0),
-                deleted: deleted.saturating_sub(deleted_before),
+                deleted: deleted_before.map_or(preview.objects, |before| deleted.saturating_sub(before)),
+                kept_revision: kept.revision.0,
+                kept_time: kept.time.0,
             };
             match archiver.outcome(now, order) {
                 Some(result) => _ = answer.send(result.map(response).map_err(|why| Status::new(Code::Aborted, why))),
@@ -67,7 +71,7 @@ impl OpenOrders {
         let is_due = |arrival| !is_leader || timeline.is_some() || now.since(arrival) >= START_TIMEOUT;
         for (job, _, answer) in self.waiting.extract_if(.., |(_, arrival, _)| is_due(*arrival)) {
             match archiver.order(now, job) {
-                Ok(order) => self.running.push((order, deleted, answer)),
+                Ok(order) => self.running.push((order, (!matches!(job, Job::Preview(_))).then_some(deleted), answer)),
                 Err(why) => _ = answer.send(Err(Status::new(Code::FailedPrecondition, why))),
             }
         }

@@ -36,11 +36,20 @@ impl<S: Rows + Send + Sync + 'static> Archive for Service<S> {
     }
 
     async fn archive_expire(&self, request: Request<JobRequest>) -> Result<Response<JobResponse>, tonic::Status> {
-        let job = match request.get_ref().time {
-            0 => return Err(tonic::Status::invalid_argument("the request needs the caller's time")),
-            time => Job::Expire(WallTime(time)),
-        };
+        let job = Job::Expire(callers_time(&request)?);
         Ok(Response::new(self.0.audit_job(Rpc::ArchiveExpire, job, &Caller::from(&request)).await?))
+    }
+
+    async fn archive_preview(&self, request: Request<JobRequest>) -> Result<Response<JobResponse>, tonic::Status> {
+        let job = Job::Preview(callers_time(&request)?);
+        Ok(Response::new(self.0.audit_job(Rpc::ArchivePreview, job, &Caller::from(&request)).await?))
+    }
+}
+
+fn callers_time(request: &Request<JobRequest>) -> Result<WallTime, Status> {
+    match request.get_ref().time {
+        0 => Err(Status::new(Code::InvalidArgument, "the request needs the caller's time")),
+        time => Ok(WallTime(time)),
     }
 }
 

@@ -4,17 +4,19 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use quorate_core::archive::{LEVEL, Policy};
 use quorate_core::auth::{Author, Sessions};
 use quorate_core::command::{Command, Origin};
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::format::codec;
-use quorate_core::operation::{Proposal, Provenance};
+use quorate_core::operation::{Operation, Proposal, Provenance};
 use quorate_core::raft::Role;
+use quorate_core::request::{self, MemberChange};
 use quorate_core::rng::Rng;
 use quorate_core::rows::MemRows;
 use quorate_core::store::Store;
 use quorate_core::store::io::Applied;
-use quorate_core::{Incarnation, Instant, LogIndex, NodeId};
+use quorate_core::{FeatureLevel, Incarnation, Instant, LogIndex, NodeId};
 use quorate_member::applier::Published;
 use quorate_member::applier::io::Recorder as _;
 use quorate_member::archive::{Action, Archiver, Backlog, Config, Job, Reply, Report, Request, Ticket, WallTime};
@@ -36,6 +38,10 @@ pub(super) fn date(now: Nanos, ahead: i64) -> WallTime {
     WallTime((BEGINNING + now / MILLI).saturating_add_signed(1_000 * ahead))
 }
 
+fn id(member: usize) -> NodeId {
+    NodeId(1 + member as u64)
+}
+
 pub(super) struct Cluster {
     pub(super) config: Config,
     pub(super) now: Nanos,
@@ -44,7 +50,13 @@ pub(super) struct Cluster {
     pub(super) costs: Costs,
     /// The first time at which the storage's present condition has refused a request of the present leader.
     pub(super) refused_since: Option<Nanos>,
-    server: Standalone,
+    /// The flags of each member's next start.
+    pub(super) flags: [Policy; MEMBERS],
+    /// The keys for which each encrypted object was sent.
+    pub(super) keys: BTreeMap<String, Vec<String>>,
+    /// A follower that applies nothing, and the entries that it has missed.
+    hung: Option<(usize, Vec<(Entry, Applied)>)>,
+    pub(super) server: Standalone,
     sessions: Arc<Mutex<Sessions>>,
     members: Vec<Member>,
     /// The rows that a restarted member loads, and the entries that it replays.
@@ -74,7 +86,16 @@ struct Member {
 }
 
 impl Cluster {
+    /// Creates a cluster that may or may not have the feature level for a policy.
     pub(super) fn new(config: Config, rng: Rng) -> Self {
+        let mut cluster = Self::starting(config, rng);
+        let level = FeatureLevel(LEVEL.0 - u32::from(cluster.rng.chance(1, 3)));
+        cluster.raise_level(level);
+        cluster
+    }
+
+    /// Creates a cluster at feature level 0, as if one member had yet to start.
+    pub(super) fn starting(config: Config, rng: Rng) -> Self {
         let (now, leader, bucket, costs, refused_since, members, durable, requests) = Default::default();
         let (server, sessions) = (Standalone::new(), Arc::new(Mutex::new(Sessions::new(Duration::ZERO, LogIndex(0)))));
         let mut cluster = Self {
@@ -84,6 +105,9 @@ impl Cluster {
             bucket,
             costs,
             refused_since,
+            flags: std::array::from_fn(|_| Policy { recipients: Vec::new(), retention: config.retention }),
+            keys: BTreeMap::new(),
+            hung: None,
             server,
             sessions,
             members,
@@ -91,27 +115,52 @@ impl Cluster {
             requests,
             rng,
         };
-        cluster.members = (0..MEMBERS).map(|_| cluster.start(0)).collect();
+        cluster.members = (0..MEMBERS).map(|member| cluster.start(member, 0)).collect();
         cluster.elect(0);
+        let record = |member| request::Member {
+            id: id(member),
+            name: format!("m{member}"),
+            peer_urls: Vec::new(),
+            client_urls: Vec::new(),
+            is_learner: false,
+        };
+        cluster.propose(Command::Members(MemberChange::Bootstrap((0..MEMBERS).map(record).collect())));
         cluster
+    }
+
+    pub(super) fn raise_level(&mut self, level: FeatureLevel) {
+        self.propose(Command::RaiseFeatureLevel(level));
+    }
+
+    /// Lets a hung follower catch up, and makes `member` hang instead.
+    pub(super) fn hang(&mut self, member: Option<usize>) {
+        let Some((hung, missed)) = std::mem::replace(&mut self.hung, member.map(|it| (it, Vec::new()))) else { return };
+        let Member { clocks, backlog, ahead, .. } = &self.members[hung];
+        clocks.show(date(self.now, *ahead), self.now);
+        missed.iter().for_each(|(entry, applied)| backlog.record(std::slice::from_ref(entry), applied));
     }
 
     pub(super) fn report(&self) -> &Report {
         self.members[self.leader].archiver.report().expect("the leader archives")
     }
 
-    fn start(&mut self, ahead: i64) -> Member {
+    fn start(&mut self, member: usize, ahead: i64) -> Member {
         let clocks = Clocks::default();
         clocks.show(date(self.now, ahead), self.now);
         let backlog = clocks.backlog(16 * self.config.object_bytes);
         backlog.restart(&Store::load(ID, &self.durable.0).expect("the store has written these rows"));
         self.durable.1.iter().for_each(|(entry, applied)| backlog.record(std::slice::from_ref(entry), applied));
-        let archiver = Archiver::new(self.config, backlog.clone(), self.rng.next_u64());
+        let (mut config, flags) = (self.config, self.flags[member].clone());
+        config.retention = flags.retention;
+        let archiver = Archiver::new(id(member), config, flags.recipients, backlog.clone(), self.rng.next_u64());
         Member { archiver, backlog, clocks, ahead, boot: Incarnation(self.rng.next_u64()), knows_leader: true }
     }
 
     pub(super) fn restart(&mut self, member: usize) {
-        self.members[member] = self.start(self.members[member].ahead);
+        self.members[member] = self.start(member, self.members[member].ahead);
+        if member != self.leader {
+            self.run_turn(member, None);
+        }
     }
 
     /// Orders `job`, and waits for its outcome. Returns `None` if there is none within a minute.
@@ -147,8 +196,8 @@ impl Cluster {
         }
     }
 
-    fn propose(&mut self, command: Command) {
-        let (member, incarnation) = (NodeId(1 + self.leader as u64), self.members[self.leader].boot);
+    pub(super) fn propose(&mut self, command: impl Into<Operation>) {
+        let (member, incarnation) = (id(self.leader), self.members[self.leader].boot);
         let origin = Origin { member, incarnation, sequence: self.server.store.applied().0.next().0 };
         self.apply(Payload::Command(codec::encode(&Proposal::new(
             Provenance::Quorate(origin),
@@ -165,7 +214,11 @@ impl Cluster {
         let entry = Entry { term: status.raft.term, index: store.applied().0.next(), payload };
         let batch = store.execute(std::slice::from_ref(&entry), rows);
         rows.write(&batch.writes);
-        for member in &self.members {
+        for (number, member) in self.members.iter().enumerate() {
+            if let Some((_, missed)) = self.hung.as_mut().filter(|(hung, _)| *hung == number) {
+                missed.push((entry.clone(), batch.applied.clone()));
+                continue;
+            }
             member.clocks.show(date(self.now, member.ahead), self.now);
             member.backlog.record(std::slice::from_ref(&entry), &batch.applied);
         }
@@ -193,8 +246,10 @@ impl Cluster {
     }
 
     fn tick(&mut self) {
+        let view = self.server.store.view();
+        let awaits_flags = view.feature_level() >= LEVEL && !view.archive().is_established;
         for member in 0..MEMBERS {
-            if member == self.leader || self.members[member].archiver.report().is_some() {
+            if awaits_flags || member == self.leader || self.members[member].archiver.report().is_some() {
                 self.run_turn(member, None);
             }
         }
@@ -216,6 +271,11 @@ impl Cluster {
         member.clocks.show(date(self.now, member.ahead), self.now);
         for request in member.archiver.run_turn(Instant(self.now), status, &state, Vec::from_iter(reply)) {
             self.costs.requests += 1;
+            if let Action::Put(name, _) = &request.action
+                && !member.archiver.policy().recipients.is_empty()
+            {
+                self.keys.insert(name.clone(), member.archiver.policy().recipients.clone());
+            }
             let Some((delay, fate)) = self.bucket.accept(&request.action, &mut self.rng) else { continue };
             if leads && fate == Fate::Fails && !matches!(request.action, Action::Get(_)) {
                 self.refused_since.get_or_insert(self.now);
@@ -223,5 +283,8 @@ impl Cluster {
             self.requests.insert((self.now + delay, self.rng.next_u64()), (number, request, fate));
         }
         self.costs.names_max = self.costs.names_max.max(listed + member.archiver.measure());
+        if let Some(command) = member.archiver.take_proposal() {
+            self.propose(command);
+        }
     }
 }

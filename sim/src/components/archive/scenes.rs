@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_core::rng::Rng;
 use quorate_member::archive::{
-    Config, Job, ReadError, Target, Task, Timeline, forks, read_timelines, restore, state_at,
+    Config, Job, ReadError, Target, Task, Timeline, forks, is_dated_by_follower, read_timelines, restore, state_at,
 };
 
 use super::cluster::{Cluster, MEMBERS, date};
@@ -17,7 +17,7 @@ use crate::devices::time::{Nanos, SECOND};
 const RETENTION_DAYS: u64 = 5;
 
 /// Returns a cluster that has archived a few writes on each of `days` days.
-fn aged(days: u64, seed: u64) -> Cluster {
+pub(super) fn aged(days: u64, seed: u64) -> Cluster {
     let mut config = Config::new(Duration::from_secs(1));
     (config.retention, config.object_bytes) = (Some(Duration::from_nanos(RETENTION_DAYS * DAY)), 16 << 10);
     let mut cluster = Cluster::new(config, Rng::new(seed));
@@ -27,7 +27,7 @@ fn aged(days: u64, seed: u64) -> Cluster {
 }
 
 impl Cluster {
-    fn load(&mut self, writes: u64, pause: Nanos) {
+    pub(super) fn load(&mut self, writes: u64, pause: Nanos) {
         for _ in 0..writes {
             self.write();
             self.run_until(self.now + pause);
@@ -35,7 +35,7 @@ impl Cluster {
     }
 
     /// Returns the names that contain `text`, oldest first.
-    fn names(&self, text: &str) -> Vec<String> {
+    pub(super) fn names(&self, text: &str) -> Vec<String> {
         self.bucket.objects.0.keys().filter(|name| name.contains(text)).cloned().collect()
     }
 
@@ -45,7 +45,7 @@ impl Cluster {
         self.bucket.objects.0.remove(&names[names.len() - 1 - back]);
     }
 
-    fn timeline(&mut self) -> Timeline {
+    pub(super) fn timeline(&mut self) -> Timeline {
         read_timelines(&mut self.bucket.objects).expect("the bucket can be listed").remove(0)
     }
 
@@ -183,6 +183,7 @@ pub(crate) fn shared_timeline(rng: &mut Rng) -> Outcome {
     copy.load(2, HOUR);
     let report = copy.report();
     require!(report.is_current && report.timeline != Some(timeline.id()), "the copy stays on a fork: {report:?}");
+    require!(report.forked == Some(timeline.id()), "the fork is not reported: {report:?}");
     Ok(())
 }
 
@@ -234,5 +235,85 @@ pub(crate) fn unlistable_timeline(rng: &mut Rng) -> Outcome {
     let is_right =
         |it: &Timeline| if it.id() == hidden { it.listing_error().is_some() } else { it.ranges() == expected };
     require!(timelines.len() == 2 && timelines.iter().all(is_right), "the timelines are {timelines:?}");
+    Ok(())
+}
+
+pub(crate) fn quiet_original(rng: &mut Rng) -> Outcome {
+    let [mut original, mut copy] = [rng.next_u64(); 2].map(|seed| aged(4, seed));
+    copy.elect(1);
+    copy.load(30, 10 * SECOND);
+    original.bucket.objects = copy.bucket.objects.clone();
+    let (shared, year) = (copy.timeline().id(), 365 * 86_400);
+    original.set_clock(original.leader, year);
+    let outcome = original.order(Job::Expire(date(original.now, year)));
+    require!(matches!(&outcome, Some(Err(error)) if error.contains("forked")), "the expiry gives {outcome:?}");
+    original.run_until(original.now + MINUTE);
+    let report = original.report();
+    require!(report.forked == Some(shared) && report.is_current, "the original reports {report:?}");
+    let names = original.names("");
+    require!(copy.names("").iter().all(|name| names.contains(name)), "the other side has lost objects");
+    Ok(())
+}
+
+pub(crate) fn lagging_successor(rng: &mut Rng) -> Outcome {
+    let (mut cluster, mut moments) = (aged(0, rng.next_u64()), Vec::new());
+    let mut write = |cluster: &mut Cluster, is_inherited: bool| {
+        for _ in 0..4 {
+            cluster.load(1, 5 * SECOND);
+            moments.push((date(cluster.now - SECOND, 0), cluster.server.store.view().revision(), is_inherited));
+        }
+        cluster.load(1, 5 * SECOND);
+    };
+    write(&mut cluster, false);
+    cluster.bucket.condition = Condition::Down;
+    for hung in [None, Some(1), None] {
+        cluster.hang(hung);
+        write(&mut cluster, true);
+    }
+    cluster.elect(1);
+    cluster.restart(0);
+    cluster.bucket.condition = Condition::Healthy;
+    write(&mut cluster, false);
+    // The second round reads merged segments.
+    for pause in [MINUTE, 2 * HOUR] {
+        cluster.load(1, pause);
+        let (timeline, objects) = (cluster.timeline(), &mut cluster.bucket.objects);
+        for &(time, revision, is_inherited) in &moments {
+            let (named, is_doubted) =
+                (state_at(&timeline, time, objects)?, is_dated_by_follower(&timeline, time, objects)?);
+            require!(is_doubted == is_inherited, "revision {revision} is doubted: {is_doubted}");
+            require!(is_doubted || named.revision == revision, "the time of revision {revision} gives {named:?}");
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn slow_head(rng: &mut Rng) -> Outcome {
+    let mut cluster = aged(0, rng.next_u64());
+    let timeline = cluster.report().timeline;
+    if rng.chance(1, 3) && cluster.server.store.view().archive().timeline.is_some() {
+        cluster.bucket.objects.1 = cluster.names("heads/").into_iter().collect();
+    } else {
+        cluster.bucket.condition = Condition::SlowHeads((8 + rng.below(30)) * SECOND);
+    }
+    cluster.elect(1);
+    cluster.load(1, 10 * MINUTE);
+    let report = cluster.report();
+    require!(report.timeline == timeline && report.is_current && report.error.is_none(), "the leader has {report:?}");
+    Ok(())
+}
+
+pub(crate) fn previewed_expiry(rng: &mut Rng) -> Outcome {
+    let (mut cluster, ahead) = (aged(4, rng.next_u64()), 86_400 * rng.below(6).cast_signed());
+    cluster.set_clock(cluster.leader, ahead);
+    let (before, today) = (cluster.names(""), date(cluster.now, ahead));
+    cluster.order(Job::Preview(today)).ok_or("the preview does not end")??;
+    require!(cluster.names("") == before, "the preview has changed the archive");
+    let preview = cluster.report().preview;
+    cluster.order(Job::Expire(today)).ok_or("the expiry does not end")??;
+    let (deleted, first) = (before.len() - cluster.names("").len(), cluster.timeline().bases().next());
+    require!(deleted as u64 == preview.objects, "{deleted} objects expire after {preview:?}");
+    require!(deleted == 0 || preview.first == first, "the archive starts at {first:?} after {preview:?}");
+    require!(cluster.report().oldest == first, "the archive starts at {first:?}, unlike {:?}", cluster.report());
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_core::archive::Policy;
 use quorate_core::rng::Rng;
 use quorate_member::archive::Config;
 
@@ -25,6 +26,21 @@ pub(crate) const AMPLE_BYTES: usize = 1 << 20;
 pub(crate) struct ArchiveSetup {
     pub(crate) config: Config,
     pub(crate) backlog_bytes: usize,
+    /// The public key in the members' flags. The simulator only notes for which keys each object is sent.
+    pub(crate) key: Option<&'static str>,
+    /// A machine with other flags: the shortest retention, and this key.
+    pub(crate) careless: Option<(usize, Option<&'static str>)>,
+}
+
+impl ArchiveSetup {
+    /// Returns the flags of `machine`.
+    pub(crate) fn flags(&self, machine: usize) -> Policy {
+        let (key, retention) = match self.careless {
+            Some((careless, key)) if careless == machine => (key, Some(Duration::ZERO)),
+            _ => (self.key, self.config.retention),
+        };
+        Policy { recipients: key.into_iter().map(str::to_owned).collect(), retention }
+    }
 }
 
 /// Returns the seed with this position among those that have the archiver.
@@ -58,6 +74,8 @@ impl Setup {
         let backlog_bytes = pick(rng, &[(2, AMPLE_BYTES), (1, 2 * small_bytes)]);
         config.merged_segments = pick(rng, &[(1, config.merged_segments), (2, 3)]);
         config.page_names = pick(rng, &[(1, config.page_names), (1, 4)]);
-        ArchiveSetup { config, backlog_bytes }
+        let (key, machine) = (pick(rng, &[(1, None), (3, Some("key"))]), rng.below(self.members as u64) as usize);
+        let careless = pick(rng, &[(2, None), (2, Some((machine, None))), (1, Some((machine, Some("other"))))]);
+        ArchiveSetup { config, backlog_bytes, key, careless }
     }
 }

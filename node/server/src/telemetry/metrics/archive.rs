@@ -3,9 +3,9 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use prometheus::{Gauge, IntCounter, IntGauge, PullingGauge};
+use prometheus::{Gauge, IntCounter, IntGauge, IntGaugeVec, PullingGauge};
 use quorate_archive::Recipients;
-use quorate_member::archive::{Report, Task};
+use quorate_member::archive::{Config, Id, Report, Task};
 
 use super::{Metrics, Registrar};
 
@@ -15,6 +15,10 @@ pub(crate) struct ArchiveMetrics {
     gaps: IntCounter,
     gap_age: IntGauge,
     last_gap: Option<Instant>,
+    fork_age: IntGauge,
+    pub(crate) last_fork: Option<Instant>,
+    oldest: IntGauge,
+    timeline: (Option<Id>, IntGaugeVec),
     uploaded_bytes: IntCounter,
     is_writer: IntGauge,
     revision: IntGauge,
@@ -23,7 +27,7 @@ pub(crate) struct ArchiveMetrics {
 }
 
 impl ArchiveMetrics {
-    pub(crate) fn register(metrics: &Metrics, interval: Duration, recipients: &Recipients) -> Self {
+    pub(crate) fn register(metrics: &Metrics, config: &Config, recipients: &Recipients) -> Self {
         let new = Registrar(&metrics.registry);
         let age = Arc::new(Mutex::new(None::<(Duration, Instant)>));
         let reported = Arc::clone(&age);
@@ -36,7 +40,9 @@ impl ArchiveMetrics {
             }),
         ));
         new.add(Gauge::new("quorate_archive_interval_seconds", "The value of --archive-interval."))
-            .set(interval.as_secs_f64());
+            .set(config.segment_interval.as_secs_f64());
+        new.add(Gauge::new("quorate_archive_retention_seconds", "The value of --archive-retention."))
+            .set(config.retention.unwrap_or_default().as_secs_f64());
         let fingerprint = recipients.fingerprint().unwrap_or_else(|| "none".to_owned());
         new.info(
             "quorate_archive_recipients",
@@ -50,6 +56,10 @@ impl ArchiveMetrics {
             failing: Task::ALL.map(|task| (task, failing.with_label_values(&[task_name(task)]))),
             gap_age: new.gauge("quorate_archive_gap_age_seconds", "Time since this member counted a gap, or 0."),
             last_gap: None,
+            fork_age: new.gauge("quorate_archive_fork_age_seconds", "Time since this member found a fork, or 0."),
+            last_fork: None,
+            oldest: new.gauge("quorate_archive_oldest_timestamp_seconds", "Oldest restorable time, or 0 if unknown."),
+            timeline: (None, new.gauges("quorate_archive_timeline", "The timeline that this member writes.", &["id"])),
             failures: new.counter("quorate_archive_failures_total", "Number of failed requests to the archive."),
             gaps: new.counter("quorate_archive_gaps_total", "Number of times that changes were skipped or lost."),
             uploaded_bytes: new.counter("quorate_archive_uploaded_bytes_total", "Compressed bytes that were archived."),
@@ -66,7 +76,15 @@ impl ArchiveMetrics {
             gauge.set(failing.map_or(0, |(_, time)| time.as_secs().max(1).cast_signed()));
         }
         self.last_gap = (new_gaps > 0).then(Instant::now).or(self.last_gap);
-        self.gap_age.set(self.last_gap.map_or(0, |time| time.elapsed().as_secs().max(1).cast_signed()));
+        for (gauge, last) in [(&self.gap_age, self.last_gap), (&self.fork_age, self.last_fork)] {
+            gauge.set(last.map_or(0, |time| time.elapsed().as_secs().max(1).cast_signed()));
+        }
+        self.oldest.set(report.and_then(|it| it.oldest).map_or(0, |point| point.time.0.div_ceil(1_000).cast_signed()));
+        let timeline = report.and_then(|report| report.timeline);
+        if std::mem::replace(&mut self.timeline.0, timeline) != timeline {
+            self.timeline.1.reset();
+            timeline.iter().for_each(|id| self.timeline.1.with_label_values(&[id.to_string()]).set(1));
+        }
         self.gaps.inc_by(new_gaps);
         *self.age.lock().expect("no holder panics") = report.map(|report| (report.age, Instant::now()));
         self.uploaded_bytes.inc_by(uploaded_bytes - self.uploaded_bytes.get());

@@ -1,0 +1,28 @@
+//! Stores the [settings of the continuous backup](crate::archive).
+
+use alloc::sync::Arc;
+
+use super::apply::Builder;
+use super::hash::Effect;
+use super::{View, rows};
+use crate::archive::{Command, State};
+use crate::format::codec;
+
+impl View {
+    /// Returns the settings of the continuous backup.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn archive(&self) -> &State {
+        &self.archive
+    }
+}
+
+impl Builder<'_> {
+    pub(super) fn archive_command(&mut self, command: &Command) {
+        let view = &mut self.store.view;
+        let state = view.archive.after(command, &view.members);
+        self.writes.push(rows::write(rows::archive(), codec::encode(&state)));
+        self.hasher.effect(Effect::Archive).encoded(&state);
+        view.archive = Arc::new(state);
+    }
+}
