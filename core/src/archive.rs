@@ -10,7 +10,7 @@ use core::time::Duration;
 
 use bincode::{Decode, Encode};
 
-use crate::store::Members;
+use crate::request::Member;
 use crate::{FeatureLevel, NodeId, Term};
 
 /// The lowest feature level at which a [`Command`] may be proposed.
@@ -70,13 +70,12 @@ pub struct State {
 
 impl State {
     /// Returns the state after `command`, in a cluster with these members.
-    #[must_use]
-    pub fn after(&self, command: &Command, members: &Members) -> Self {
+    pub(crate) fn after(&self, command: &Command, members: &[&Member]) -> Self {
         let mut next = self.clone();
         match command {
             Command::Declare(member, flags) => {
                 next.declared.insert(*member, flags.clone());
-                next.declared.retain(|id, _| members.get(*id).is_some());
+                next.declared.retain(|id, _| members.iter().any(|member| member.id == *id));
                 let is_complete = next.votes(members).all(|vote| vote.is_some());
                 if is_complete || !self.is_established {
                     next.policy = next.agreed(members).or(next.policy);
@@ -100,12 +99,12 @@ impl State {
     }
 
     /// Returns each voter's declaration, if it has made one.
-    fn votes(&self, members: &Members) -> impl Iterator<Item = Option<&Policy>> {
+    fn votes(&self, members: &[&Member]) -> impl Iterator<Item = Option<&Policy>> {
         members.iter().filter(|member| !member.is_learner).map(|member| self.declared.get(&member.id))
     }
 
     /// Returns the policy that follows from the voters' declarations, if there are any.
-    fn agreed(&self, members: &Members) -> Option<Policy> {
+    fn agreed(&self, members: &[&Member]) -> Option<Policy> {
         let votes = Vec::from_iter(self.votes(members).flatten());
         let longest = votes.iter().map(|vote| vote.retention).max_by_key(|it| it.unwrap_or(Duration::MAX))?;
         let mut policy = self.policy.clone().unwrap_or_default();

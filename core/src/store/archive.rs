@@ -1,6 +1,7 @@
 //! Stores the [settings of the continuous backup](crate::archive).
 
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 
 use super::apply::Builder;
 use super::hash::Effect;
@@ -15,12 +16,19 @@ impl View {
     pub fn archive(&self) -> &State {
         &self.archive
     }
+
+    /// Returns the settings that the continuous backup would have after `command`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn archive_after(&self, command: &Command) -> State {
+        self.archive.after(command, &Vec::from_iter(self.members.iter()))
+    }
 }
 
 impl Builder<'_> {
     pub(super) fn archive_command(&mut self, command: &Command) {
         let view = &mut self.store.view;
-        let state = view.archive.after(command, &view.members);
+        let state = view.archive_after(command);
         self.writes.push(rows::write(rows::archive(), codec::encode(&state)));
         self.hasher.effect(Effect::Archive).encoded(&state);
         view.archive = Arc::new(state);

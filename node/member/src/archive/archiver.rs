@@ -129,7 +129,7 @@ impl<S: Rows + Clone> Archiver<S> {
         // old ones for a moment.
         let (recorded, level) = (state.view.archive(), state.view.feature_level());
         let declaration = Command::Declare(self.member, self.flags.clone());
-        let declared = (level >= LEVEL).then(|| recorded.after(&declaration, state.view.members()));
+        let declared = (level >= LEVEL).then(|| state.view.archive_after(&declaration));
         if let Some(policy) = declared.as_ref().and_then(|it| it.policy.as_ref()) {
             self.adopt(&policy.at_least(&self.flags));
         }
