@@ -80,8 +80,12 @@ pub(super) fn go_on_alone<D: Disk>(
     let others: BTreeSet<NodeId> = known.filter(|other| *other != id && !members.is_removed(*other)).collect();
     let alone = Configuration { voters: [(id, identity.incarnation)].into(), ..Configuration::default() };
     let has_moved = members.get(id).is_none_or(|record| record.peer_urls != own.peer_urls);
-    let is_alone = others.is_empty() && *latest == alone && identity.recovery_state == RecoveryState::Normal;
-    if is_alone && !has_moved && !leaves_timeline {
+    // The stored state can lag far behind the log, so it may not show the previous forced start yet.
+    let update = MemberChange::Update { id, peer_urls: own.peer_urls.clone() };
+    let last_change = unapplied.rev().find_map(|entry| member_change(&entry.payload));
+    let is_repeated = last_change.is_some_and(|(provenance, change)| is_forced(provenance) && change == update);
+    let is_alone = *latest == alone && identity.recovery_state == RecoveryState::Normal;
+    if is_alone && (is_repeated || (others.is_empty() && !has_moved)) && !leaves_timeline {
         return Ok(Vec::new());
     }
 
@@ -90,7 +94,7 @@ pub(super) fn go_on_alone<D: Disk>(
     let changes = [MemberChange::Bootstrap(vec![own.clone()]), MemberChange::Promote { id, strict: false }]
         .into_iter()
         .chain(removals)
-        .chain([MemberChange::Update { id, peer_urls: own.peer_urls.clone() }]);
+        .chain([update]);
     let (last, last_term) = entries.last().map_or((*start_index, *start_term), |entry| (entry.index, entry.term));
     // Use a new term, because this log lacks any entries that the other members have written since.
     let term = hard_state.term.max(last_term).next();
@@ -113,6 +117,21 @@ pub(super) fn go_on_alone<D: Disk>(
     Ok(others.into_iter().collect())
 }
 
+fn is_forced(provenance: Provenance) -> bool {
+    let Provenance::Quorate(origin) = provenance else { return false };
+    crate::archive::forced_boot(BootId(origin.incarnation.0)).to_field() == origin.incarnation
+}
+
+fn member_change(payload: &Payload) -> Option<(Provenance, MemberChange)> {
+    let Payload::Command(bytes) = payload else { return None };
+    match codec::decode(bytes.0.clone()) {
+        Ok(Proposal { operation: Operation::V3(Command::Members(change)), provenance, .. }) => {
+            Some((provenance, change))
+        }
+        _ => None,
+    }
+}
+
 fn is_about_archive(payload: &Payload) -> bool {
     let Payload::Command(bytes) = payload else { return false };
     matches!(codec::decode(bytes.0.clone()), Ok(Proposal { operation: Operation::Archive(_), .. }))
@@ -120,13 +139,9 @@ fn is_about_archive(payload: &Payload) -> bool {
 
 /// The members that an entry may add.
 fn added_members(payload: &Payload) -> Vec<NodeId> {
-    let Payload::Command(bytes) = payload else { return Vec::new() };
-    let Ok(Proposal { operation: Operation::V3(command), .. }) = codec::decode(bytes.0.clone()) else {
-        return Vec::new();
-    };
-    match command {
-        Command::Members(MemberChange::Add { member, .. }) => vec![member.id],
-        Command::Members(MemberChange::Bootstrap(members)) => members.iter().map(|member| member.id).collect(),
+    match member_change(payload) {
+        Some((_, MemberChange::Add { member, .. })) => vec![member.id],
+        Some((_, MemberChange::Bootstrap(members))) => members.iter().map(|member| member.id).collect(),
         _ => Vec::new(),
     }
 }
