@@ -165,6 +165,12 @@ impl Client {
         Self::with(config, self.warns)
     }
 
+    /// Creates a client that uses this client's connections and token, and does not log failed calls.
+    pub(crate) fn silent_twin(&self) -> Client {
+        let (dialler, pool) = (Arc::clone(&self.dialler), Arc::clone(&self.pool));
+        Client { dialler, pool, ..self.with_current_token().silent() }
+    }
+
     /// Removes the command timeout.
     pub(crate) fn without_timeout(mut self) -> Client {
         self.config.command_timeout = None;

@@ -24,7 +24,6 @@ pub(super) use self::jobs::{EXPIRE_FLAGS, base, end_encryption, expire};
 pub(super) use self::moment::parse as parse_time;
 pub(super) use self::workspace::Workspace;
 use crate::client::Client;
-use crate::commands::client_of;
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::progress::Progress;
@@ -178,15 +177,9 @@ impl<'a> LazyArchive<'a> {
     /// Asks the cluster for its timeline. Older versions and etcd cannot answer, so the user may have to choose one.
     pub(super) async fn new(args: &'a Args, client: &Client) -> Self {
         let mut own = None;
-        if args.is_given("archive")
-            && let Ok(client) = client_of(client.config().clone())
-        {
-            own = client
-                .silent()
-                .archive_policy(ArchivePolicyRequest {})
-                .await
-                .ok()
-                .and_then(|it| it.timeline.parse().ok());
+        if args.is_given("archive") {
+            let reply = client.silent_twin().archive_policy(ArchivePolicyRequest {}).await;
+            own = reply.ok().and_then(|it| it.timeline.parse().ok());
         }
         Self { args, opened: None, own }
     }

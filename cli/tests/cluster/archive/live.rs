@@ -100,7 +100,7 @@ async fn only_a_command_ends_the_encryption() {
     expect(&server, "put key value", 0, "OK");
     expect(&server, "archive base", 0, "revision 2 ");
     expect(&server, &export, 1, "encrypted: pass its private key");
-    assert!(expect(&server, "doctor", 1, "the archive stays encrypted").contains("Its retention is 7d."));
+    assert!(expect(&server, "doctor -w json", 1, "the archive stays encrypted").contains("Its retention is 7d."));
     expect(&server, "archive end-encryption", 0, "not encrypted");
     expect(&server, "archive base", 0, "Stored");
     server.stop().await;
