@@ -1,6 +1,6 @@
-"""Upgrades and rolls back three members of release 1f126044 under load. Their archive must continue without a gap.
+"""Upgrades and rolls back three members of a release under load, and then finalizes. The archive must have no gap.
 
-Usage: ci/faults/archive.sh upgrade
+Usage: ci/faults/archive.sh upgrade [RELEASE]
 """
 
 import json
@@ -52,6 +52,10 @@ def main() -> None:
         roll(cluster, load, OLD, SIGTERM, leader_first=False)
         roll(cluster, load, NEW, SIGKILL, leader_first=True)
         roll(cluster, load, OLD, SIGTERM, leader_first=True)
+        roll(cluster, load, NEW, SIGTERM, leader_first=True)
+        wait("the upgrade is finalized", lambda: quoratectl("upgrade", "finalize", succeeds=None))
+        wait("the cluster has a policy", lambda: "Its retention is 7d" in quoratectl("doctor", succeeds=None))
+        roll(cluster, load, NEW, SIGKILL, leader_first=True)
         load.stop()
 
 
