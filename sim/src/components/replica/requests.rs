@@ -89,6 +89,8 @@ pub(super) fn congest(rng: &mut Rng) -> Outcome {
     cluster.submit(ONE, put(bytes));
     cluster.run(SECOND / 2);
     same!("the detours behind a put of {bytes} bytes", detours(&cluster, TWO), if bytes == LARGE { 2 } else { 0 });
+    // An overload needs a delay of two heartbeat intervals more than the shortest one.
+    cluster.run(SECOND / 2);
     let overloaded = |cluster: &Cluster| [TWO, THREE].map(|to| cluster[ONE].replica.raft().is_overloaded(to));
     same!("the overloaded links", overloaded(&cluster), [bytes == LARGE, false]);
     same!("the detours to another follower", detours(&cluster, THREE), 0);
