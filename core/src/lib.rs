@@ -171,6 +171,8 @@ pub mod entry;
 pub mod error;
 #[cfg(not(feature = "mutants"))]
 pub mod format;
+#[doc(hidden)]
+pub mod knob;
 mod load;
 pub mod mutant;
 pub mod operation;

@@ -4,6 +4,7 @@
 use core::time::Duration;
 
 use crate::Instant;
+use crate::knob::Knob;
 
 /// A load is light while operations arrive less often than this, on average.
 const INTERVAL: Duration = Duration::from_micros(500);
@@ -21,10 +22,11 @@ pub(crate) struct Load {
 impl Load {
     pub(crate) fn add(&mut self, now: Instant, operations: usize) {
         let operations = u32::try_from(operations).unwrap_or(MEMORY);
-        self.empty_at = (self.empty_at.max(now) + INTERVAL * operations).min(now + INTERVAL * MEMORY);
+        let interval = Knob::LightLoadMicros.or(INTERVAL);
+        self.empty_at = (self.empty_at.max(now) + interval * operations).min(now + interval * MEMORY);
     }
 
     pub(crate) fn is_light(self, now: Instant) -> bool {
-        self.empty_at <= now + INTERVAL * BURST
+        self.empty_at <= now + Knob::LightLoadMicros.or(INTERVAL) * BURST
     }
 }

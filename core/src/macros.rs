@@ -1,12 +1,14 @@
 /// Records that a rare branch was taken (see `reach.rs`). With a condition, it records a hit only if the condition is
 /// true.
+#[doc(hidden)]
+#[macro_export]
 macro_rules! reach {
     ($mark:ident) => {
-        $crate::reach::hit($crate::reach::Mark::$mark)
+        $crate::reach::AnyMark::$mark.hit()
     };
     ($mark:ident if $condition:expr) => {
         if $crate::reach::COUNTED && $condition {
-            $crate::reach::hit($crate::reach::Mark::$mark);
+            $crate::reach::AnyMark::$mark.hit();
         }
     };
 }

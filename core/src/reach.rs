@@ -10,16 +10,25 @@
 /// Whether this build counts marks.
 pub const COUNTED: bool = cfg!(feature = "marks");
 
+/// Defines [`Mark`] from the released marks, and [`AnyMark`] from those and the later ones.
 macro_rules! marks {
-    ($($name:ident $text:literal,)*) => {
+    ($($name:ident $text:literal,)* ; $($later:tt)*) => {
+        mark_enum!(Mark: $($name $text,)*);
+        mark_enum!(#[doc(hidden)] AnyMark: $($name $text,)* $($later)*);
+    };
+}
+
+macro_rules! mark_enum {
+    ($(#[$attribute:meta])* $type:ident: $($name:ident $text:literal,)*) => {
         /// A rare branch that the simulator must reach.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         #[repr(u16)]
-        pub enum Mark {
+        $(#[$attribute])*
+        pub enum $type {
             $(#[doc = $text] $name,)*
         }
 
-        impl Mark {
+        impl $type {
             /// All marks.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
@@ -129,6 +138,42 @@ marks! {
     LeaderWithoutState "a leader that lost its applied state gives up leadership",
     TransferTargetNamed "a diverged or damaged leader picks its successor because another member is damaged too",
     StateRebuilt "a snapshot replaces a lost applied state",
+    ; // `Mark` is released and cannot grow, so add new marks below.
+    OfferDoubted "a leader withholds an offer because its holder may have lost entries",
+    OfferLapsed "an unused offer lapses",
+    OfferAnswersRead "an offer answers a read",
+    EvictedForFollower "a follower needs evicted entries",
+    LogReadCompacted "entries are compacted while they are read from the log",
+    FollowerPaused "a leader stops sending entries to a follower without room",
+    HeartbeatOvertakes "a heartbeat overtakes the entries on a congested link",
+    LateMemberFound "a candidate finds a restored member that has started late",
+    SpaceReportExpired "the report of a follower without room expires",
+    AsideMemberLeads "a member that has stepped aside is elected",
+    SnapshotUnfit "a snapshot does not fit on the disk",
+    SmallWriteAdmitted "a small write is admitted while no quorum has room",
+    TurnRefused "a member waits while another converts its tables",
+    HandoverRepeated "a slow leader tries to hand over again",
+    ProposalDeferred "a leader defers the proposal of a member that needs a snapshot",
+    PublicationRepeated "a member proposes its name and URLs again",
+    RequestParked "a request waits for a higher feature level",
+    WindowRewound "several snapshot chunks in flight are lost",
+    ReadBehindLargeDelete "a transaction reads a put that follows its large delete",
+    SeveralLargeDeletes "a batch has several large deletes",
+    WatcherPostponed "a watcher gets a large revision in a later pass",
+    ConversionDiscarded "a member discards the copy of its tables for lack of space",
+    DiskFull "a member uses up its reserve of disk space",
+    ReclaimPaused "a defragmentation frees too little",
+    ForcedWithUnappliedMember "a forced start finds an added member only in the log",
+    LockKeyFound "a repeated call for a lock finds its own key behind another",
+    ObserverRestarts "an observer of an election falls behind a compaction",
+    WriteRepeated "a client repeats a write that was not executed",
+    LastResortEndpoint "a client finds no current endpoint",
+    CacheFull "the proxy's cache is full",
+    StalledLeaderLost "a member gives up a leader whose link is stalled",
+    SegmentNotStored "the upload of an archive segment fails",
+    ObjectExpired "an object of the archive expires",
+    TimelineContinued "a leader continues an existing timeline of the archive",
+    SegmentsMerged "small segments of the archive are merged",
 }
 
 /// The marks that only long campaigns reach. They are reported, but `--require-marks` does not require them.
@@ -136,8 +181,8 @@ pub const RARE: &[Mark] =
     &[Mark::BootstrapWithoutAll, Mark::SnapshotReceiveTimesOut, Mark::SnapshotOvertakenWhileWritten];
 
 #[cfg(feature = "marks")]
-static COUNTS: [core::sync::atomic::AtomicU64; Mark::ALL.len()] =
-    [const { core::sync::atomic::AtomicU64::new(0) }; Mark::ALL.len()];
+static COUNTS: [core::sync::atomic::AtomicU64; AnyMark::ALL.len()] =
+    [const { core::sync::atomic::AtomicU64::new(0) }; AnyMark::ALL.len()];
 
 #[cfg(feature = "marks")]
 extern crate std;
@@ -147,9 +192,9 @@ std::thread_local! {
     static REACHED: core::cell::Cell<u128> = const { core::cell::Cell::new(0) };
 }
 
-const _: () = assert!(Mark::ALL.len() <= u128::BITS as usize, "each mark needs a bit");
+const _: () = assert!(AnyMark::ALL.len() <= u128::BITS as usize, "each mark needs a bit");
 
-/// Returns the marks that this thread has hit, as bits in the order of [`Mark::ALL`]. Always 0 without the feature `marks`.
+/// Returns the marks that this thread has hit, as bits in the order of [`AnyMark::ALL`]. Always 0 without the feature `marks`.
 #[doc(hidden)]
 #[inline]
 #[must_use]
@@ -160,25 +205,41 @@ pub fn reached_by_thread() -> u128 {
     0
 }
 
+impl AnyMark {
+    /// Returns the released form of this mark, if it has one.
+    #[must_use]
+    pub fn released(self) -> Option<Mark> {
+        Mark::ALL.get(self as usize).copied()
+    }
+
+    /// Counts one hit. Does nothing without the feature `marks`.
+    #[inline(always)]
+    pub fn hit(self) {
+        #[cfg(feature = "marks")]
+        {
+            COUNTS[self as usize].fetch_add(1, core::sync::atomic::Ordering::Relaxed);
+            REACHED.set(REACHED.get() | 1 << self as u16);
+        }
+    }
+
+    /// Returns how often this process has hit the mark. Always 0 without the feature `marks`.
+    #[must_use]
+    pub fn count(self) -> u64 {
+        #[cfg(feature = "marks")]
+        return COUNTS[self as usize].load(core::sync::atomic::Ordering::Relaxed);
+        #[cfg(not(feature = "marks"))]
+        0
+    }
+}
+
 /// Counts one hit of `mark`. Does nothing without the feature `marks`.
 #[inline(always)]
 pub fn hit(mark: Mark) {
-    #[cfg(feature = "marks")]
-    {
-        COUNTS[mark as usize].fetch_add(1, core::sync::atomic::Ordering::Relaxed);
-        REACHED.set(REACHED.get() | 1 << mark as u16);
-    }
-    let _ = mark;
+    AnyMark::ALL[mark as usize].hit();
 }
 
 /// Returns how often this process has hit `mark`. Always 0 without the feature `marks`.
 #[must_use]
 pub fn count(mark: Mark) -> u64 {
-    #[cfg(feature = "marks")]
-    return COUNTS[mark as usize].load(core::sync::atomic::Ordering::Relaxed);
-    #[cfg(not(feature = "marks"))]
-    {
-        let _ = mark;
-        0
-    }
+    AnyMark::ALL[mark as usize].count()
 }

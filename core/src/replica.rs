@@ -79,7 +79,7 @@ use keep_alive::KeepAlives;
 use leader_request::{LeaderRequests, Requester};
 use lease::Leases;
 use membership::Membership;
-use observer::{Observation, Observer};
+use observer::{Observation, ObserverSlot};
 use offer::UnsyncedWrites;
 use proposal::Proposals;
 use publication::Publication;
@@ -139,7 +139,7 @@ impl Config {
 }
 
 /// The state machine of one cluster member. See the [module documentation](self).
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Replica {
     config: Config,
     member: NodeId,
@@ -185,7 +185,7 @@ pub struct Replica {
     /// See [`Replica::fence`].
     is_fenced: bool,
     traffic: Traffic,
-    observer: Option<Box<dyn Observer>>,
+    observer: ObserverSlot,
 }
 
 impl Replica {
@@ -253,7 +253,7 @@ impl Replica {
             following: None,
             is_fenced: false,
             traffic: Traffic::default(),
-            observer: None,
+            observer: ObserverSlot::default(),
             config,
         }
     }

@@ -174,7 +174,7 @@ pub enum LoadError {
 }
 
 /// One member's copy of the replicated state. It applies committed entries and produces a [`View`] for readers.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Store {
     /// The member for whose proposals the store returns results, if any.
     member: Option<NodeId>,

@@ -38,6 +38,7 @@ pub(crate) use sorter::Sorter;
 pub(crate) use summary::Summary;
 
 use crate::Revision;
+use crate::knob::Knob;
 
 /// A value in a [`Tree`].
 pub(crate) trait Item: Clone {
@@ -376,7 +377,7 @@ impl<L: Items> Leaf<L> {
     /// Splits an overfull leaf after an insert at `at`. Ascending inserts leave full leaves behind.
     fn split(&mut self, at: usize) -> Option<Split<L>> {
         let len = self.items.len();
-        if len <= LEAF_MAX && (self.keys.bytes() <= KEY_BYTES_MAX || len < 2) {
+        if len <= Knob::TreeLeafKeys.or(LEAF_MAX) && (self.keys.bytes() <= KEY_BYTES_MAX || len < 2) {
             return None;
         }
         let middle = if at == len - 1 { at } else { self.keys.middle() };
@@ -399,7 +400,7 @@ impl<L: Items> Inner<L> {
 
     fn split(&mut self, at: usize) -> Option<Split<L>> {
         let len = self.children.len();
-        if len <= INNER_MAX && (self.keys.bytes() <= KEY_BYTES_MAX || len < 4) {
+        if len <= Knob::TreeChildren.or(INNER_MAX) && (self.keys.bytes() <= KEY_BYTES_MAX || len < 4) {
             return None;
         }
         let middle = if at == len - 1 { len - 2 } else { self.keys.middle() };
@@ -480,8 +481,8 @@ impl<L: Items> Node<L> {
 
     fn width_max(&self) -> usize {
         match self {
-            Self::Leaf(_) => LEAF_MAX,
-            Self::Inner(_) => INNER_MAX,
+            Self::Leaf(_) => Knob::TreeLeafKeys.or(LEAF_MAX),
+            Self::Inner(_) => Knob::TreeChildren.or(INNER_MAX),
         }
     }
 

@@ -15,9 +15,15 @@
 use super::Raft;
 use super::progress::Progress;
 use crate::NodeId;
+use crate::knob::Knob;
 
 /// A link counts as congested if a heartbeat is overdue while this many bytes of entries are unacknowledged.
 pub(super) const CONGESTED_BYTES_MIN: u64 = 16 << 10;
+
+/// Returns whether this many bytes in flight can explain a late heartbeat.
+pub(super) fn can_congest(bytes: u64) -> bool {
+    bytes >= Knob::CongestedBytes.or(CONGESTED_BYTES_MIN)
+}
 
 impl Progress {
     /// Returns whether the heartbeat of `round` may arrive before the entries that were sent earlier.
@@ -43,6 +49,7 @@ impl Raft {
     /// Returns whether the heartbeat of `round` to `to` should take the bulk stream.
     pub(crate) fn heartbeat_overtakes(&self, to: NodeId, round: u64) -> bool {
         let progress = self.leader.as_ref().and_then(|leader| leader.peers.get(&to));
+        reach!(HeartbeatOvertakes if progress.is_some_and(|it| it.may_overtake(round)));
         progress.is_some_and(|progress| progress.may_overtake(round))
     }
 }

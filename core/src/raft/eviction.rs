@@ -16,6 +16,7 @@ use core::time::Duration;
 use super::Raft;
 use super::log::Log;
 use crate::entry::{Entry, Recovered};
+use crate::knob::Knob;
 use crate::{Instant, LogIndex, NodeId, Term, WriteId};
 
 /// The size limit of one read, because writes to the log wait for it.
@@ -72,7 +73,8 @@ impl Eviction {
 
     /// Notes that `reader` has room for `bytes` of entries, starting with the evicted entry at `first`.
     pub(super) fn want(&mut self, reader: Reader, log: &Log, first: LogIndex, bytes: u64) {
-        let last = log.index_reaching(first, bytes.min(READ_BYTES_MAX)).min(log.evicted());
+        let last = log.index_reaching(first, bytes.min(Knob::LogReadBytes.or(READ_BYTES_MAX))).min(log.evicted());
+        reach!(EvictedForFollower if reader != Reader::Applier);
         self.wanted.push((reader, LogRead { first, last }));
     }
 }
@@ -157,6 +159,7 @@ impl Raft {
         if let Some((&reader, _)) = pending.iter().find(|(_, (other, _))| *other == read) {
             pending.remove(&reader);
         }
+        reach!(LogReadCompacted if read.first <= self.log.start());
         self.log.set_loaded(entries);
     }
 
@@ -185,9 +188,10 @@ impl Raft {
             let peers = self.leader.iter().flat_map(|leader| leader.peers.values());
             let matched = peers.filter(|it| it.is_recently_active(self.now, &self.config)).map(|it| it.matched);
             let unneeded = matched.fold(old.min(self.settled), LogIndex::min);
-            self.evict_before(unneeded, (memory_bytes / OLD_PART).max(OLD_BYTES_MIN));
+            self.evict_before(unneeded, (memory_bytes / OLD_PART).max(Knob::OldEntryBytes.or(OLD_BYTES_MIN)));
             self.log.release_spare_capacity();
-            let (interval, kept) = [(AGE_INTERVAL, self.config.catchup_entries), (CATCHUP_AGE_INTERVAL, 0)][at];
+            let (interval, kept) =
+                [(AGE_INTERVAL, self.config.catchup_entries), (Knob::CatchupAgeMicros.or(CATCHUP_AGE_INTERVAL), 0)][at];
             self.eviction.aging[at] = (now + interval, LogIndex(self.log.applied().0.saturating_sub(kept)));
         }
     }

@@ -3,6 +3,7 @@
 
 use super::Raft;
 use super::quorum::{agreed, is_quorum};
+use crate::knob::Knob;
 use crate::{LogIndex, NodeId};
 
 /// The number of election timeouts that a slow member leaves to the others. It campaigns afterwards, because the others
@@ -50,8 +51,10 @@ impl Raft {
     /// A member without a state never applies entries, and may be needed to commit its own exclusion. An etcd leader
     /// would resend the entries instead of waiting.
     pub(super) fn is_backlogged(&self) -> bool {
-        let (applied, bytes_max) =
-            (self.log.applied(), self.config.inflight_bytes_max.saturating_mul(BACKLOG_WINDOWS_MAX));
+        let (applied, bytes_max) = (
+            self.log.applied(),
+            self.config.inflight_bytes_max.saturating_mul(Knob::BacklogWindows.or(BACKLOG_WINDOWS_MAX)),
+        );
         (self.log.bytes_between(applied, self.settled) > bytes_max
             || self.settled.0 - applied.0 + PINNED_WEIGHT * self.log.pinned_count() > self.kept_entries_max())
             && !self.is_state_damaged
@@ -63,18 +66,19 @@ impl Raft {
     /// raised by `reserve_bytes`.
     pub(crate) fn is_log_full(&self, reserve_bytes: u64) -> bool {
         let waiting_bytes = self.log.bytes_between(self.settled, self.log.last()).saturating_sub(reserve_bytes);
-        let bytes_max = self.config.inflight_bytes_max.saturating_mul(BACKLOG_WINDOWS_MAX);
+        let bytes_max = self.config.inflight_bytes_max.saturating_mul(Knob::BacklogWindows.or(BACKLOG_WINDOWS_MAX));
         self.leader.is_some() && waiting_bytes > bytes_max.min(self.unsettled_bytes_max())
     }
 
     /// Returns how many bytes of commands that are not committed and durable this member's memory can hold.
     pub(crate) fn unsettled_bytes_max(&self) -> u64 {
-        self.eviction.memory_bytes.saturating_mul(UNSETTLED_FACTOR).max(UNSETTLED_BYTES_MIN)
+        self.eviction.memory_bytes.saturating_mul(UNSETTLED_FACTOR).max(Knob::UnsettledBytes.or(UNSETTLED_BYTES_MIN))
     }
 
     /// Sets whether `follower` is out of room, and whether this leader sends it only heartbeats.
     pub(crate) fn set_room(&mut self, follower: NodeId, is_out_of_room: bool, is_paused: bool) {
         if let Some(progress) = self.leader.as_mut().and_then(|leader| leader.peers.get_mut(&follower)) {
+            reach!(FollowerPaused if is_paused && !progress.is_paused);
             (progress.is_out_of_room, progress.is_paused) = (is_out_of_room, is_paused);
         }
     }

@@ -7,6 +7,7 @@ use bincode::{Decode, Encode};
 use super::progress::{Progress, ProgressState};
 use super::quorum::is_quorum;
 use super::{Follower, Raft};
+use crate::knob::Knob;
 use crate::{BootId, Incarnation, Instant, LogIndex, NodeId, Term};
 
 /// An offer lapses after at least this many heartbeat rounds.
@@ -107,10 +108,12 @@ impl Raft {
         }
         let leader = self.leader.as_mut()?;
         let holder @ &Progress { incarnation, resets, resends, .. } = leader.peers.get(&to)?;
-        let lapse_round = leader.round + (LAPSE_ROUNDS_MIN + leader.rounds.len() as u64).min(LAPSE_ROUNDS_MAX);
+        let lapse_round = leader.round
+            + (Knob::OfferLapseRounds.or(LAPSE_ROUNDS_MIN) + leader.rounds.len() as u64).min(LAPSE_ROUNDS_MAX);
         leader.offers.retain(|_, offered| offered.index > self.commit);
         let offered =
             leader.offers.entry(to).or_insert(Offered { index, lapse_round, resets, resends, has_lapsed: false });
+        reach!(OfferDoubted if offered.is_doubted(holder));
         if offered.is_doubted(holder) {
             return None;
         }
@@ -190,6 +193,7 @@ impl Raft {
 
     /// On a follower, commits the offered entries that are durable.
     pub(super) fn commit_offered(&mut self) {
+        reach!(OfferLapsed if self.early.offer.is_some_and(|it| it.index > self.commit && it.lapse_round <= self.early.round));
         let Some(offer) = self.early.offer.filter(|it| self.early.round < it.lapse_round) else { return }; // F5
         let index = offer.index.min(self.received).min(self.log.durable()); // F2, F3
         // A backlogged follower would have to acknowledge the entries, and would then get even more.

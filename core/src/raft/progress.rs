@@ -5,7 +5,7 @@ use alloc::collections::{BTreeSet, VecDeque};
 use core::time::Duration;
 
 use super::Config;
-use super::congestion::CONGESTED_BYTES_MIN;
+use super::congestion::can_congest;
 use crate::{FeatureLevel, Incarnation, Instant, LogIndex};
 
 /// How the leader sends entries to a follower. (etcd: StateProbe, StateReplicate, StateSnapshot)
@@ -316,17 +316,17 @@ impl Progress {
         // The wait for a bundle and the wait for the next round can each add a heartbeat interval.
         let explained = self.least_delay.unwrap_or_default() + 2 * config.heartbeat;
         let is_late = delay >= explained.max(config.election_timeout / 4);
-        self.is_queue_long = bytes >= CONGESTED_BYTES_MIN && (is_late || (self.is_queue_long && self.mark.is_some()));
+        self.is_queue_long = can_congest(bytes) && (is_late || (self.is_queue_long && self.mark.is_some()));
         if self.mark.is_none() {
             (self.mark, self.marked_at) = (Some((round, sent)), now);
-        } else if bytes >= CONGESTED_BYTES_MIN && now >= self.marked_at + config.heartbeat {
+        } else if can_congest(bytes) && now >= self.marked_at + config.heartbeat {
             self.congested_round = round;
         }
     }
 
     /// Returns whether the link is [overloaded](super::congestion).
     pub(super) fn is_overloaded(&self) -> bool {
-        self.is_queue_long && self.inflight_bytes >= CONGESTED_BYTES_MIN
+        self.is_queue_long && can_congest(self.inflight_bytes)
     }
 
     /// Uses the follower's reply to heartbeat `round` to detect lost appends. `received` is the index up to which the
@@ -462,7 +462,7 @@ mod tests {
         for (delays_ms, expected) in [([100, 400], true), ([400, 400], false), ([400, 700], true)] {
             let (mut progress, mut now) = (Progress::new(Incarnation(1), LogIndex(6), Instant(0)), Instant(0));
             progress.append_accepted(LogIndex(5), START, LAST);
-            progress.append_sent(LogIndex(6), CONGESTED_BYTES_MIN);
+            progress.append_sent(LogIndex(6), crate::raft::congestion::CONGESTED_BYTES_MIN);
             progress.round_started(1, now, &config);
             for (round, delay) in (1..).zip(delays_ms) {
                 progress.resend_lost_appends(round, LogIndex(6));

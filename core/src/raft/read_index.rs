@@ -14,6 +14,7 @@ use alloc::vec::Vec;
 use super::quorum::{agreed, is_quorum};
 use super::{Body, Follower, Output, Raft, Round};
 use crate::entry::RecoveryState;
+use crate::knob::Knob;
 
 /// Reads start no further round while this many rounds have unconfirmed reads.
 const ROUNDS_MAX: usize = 64;
@@ -58,7 +59,7 @@ impl Raft {
             self.confirm_reads(out); // This step may have committed the offered entries.
         }
         let Some(leader) = self.leader.as_mut().filter(|leader| !leader.reads.is_empty()) else { return };
-        let may_overlap = leader.rounds.len() < ROUNDS_MAX && leader.read_load.is_light(self.now);
+        let may_overlap = leader.rounds.len() < Knob::ReadRounds.or(ROUNDS_MAX) && leader.read_load.is_light(self.now);
         // A leader's commit index may be stale until it commits an entry of its own term. (Raft thesis §6.4, step 1)
         if (leader.rounds.is_empty() || may_overlap) && self.commit >= leader.term_start {
             leader.read_load.add(self.now, leader.peers.len());

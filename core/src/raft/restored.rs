@@ -116,6 +116,7 @@ impl Raft {
             && self.awaits(from, reply.incarnation)
             && (is_bootstrap_peer || Name::in_reply(reply) == Name::of(to))
         {
+            reach!(LateMemberFound);
             self.bootstrap.late_members.insert(from, reply.incarnation);
         }
     }

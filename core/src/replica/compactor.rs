@@ -45,7 +45,7 @@ const SAMPLES: u32 = 10;
 const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(1);
 
 /// Decides when to compact, and at which revision.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Compactor {
     mode: Option<AutoCompaction>,
     /// The revision at each tick, oldest first. Once the queue is full, the first sample is one period old.

@@ -22,7 +22,7 @@ use crate::store::{Members, StateHash};
 use crate::{Blob, ClusterId, Instant, LogIndex, NodeId, v2};
 
 /// The state of a member that has not applied the switch yet.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Following {
     derive: DeriveIncarnation,
     /// The highest sequence number that was handed out for an etcd leader.

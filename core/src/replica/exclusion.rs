@@ -68,7 +68,7 @@ const COMPARE_INTERVAL: Duration = Duration::from_millis(500);
 const ASK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The active alarms, the health of this member's state, and the leader's progress in excluding other members.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Exclusion {
     /// The active alarms in this member's applied state.
     alarms: Vec<Alarm>,

@@ -73,7 +73,7 @@ pub(super) fn check_encoded(proposal: &Blob) -> Result<(), Error> {
 }
 
 /// This member's view of the cluster's feature level.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct ClusterLevel {
     /// The level in this member's applied state.
     active: FeatureLevel,
@@ -89,7 +89,7 @@ pub(super) struct ClusterLevel {
 }
 
 /// A member's request to the leader for a level.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Wanted {
     term: Term,
     /// The first heartbeat round after the request. Earlier replies do not count, because their sender may have been

@@ -70,7 +70,7 @@ pub struct Handover {
 }
 
 /// This member's lag, and its attempts to hand over.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Pace {
     log: Lag,
     apply: Lag,
@@ -245,6 +245,7 @@ impl Replica {
         let previous = self.pace.last.filter(|_| self.pace.attempts > 0 && successors.len() > 1);
         successors.retain(|id| previous.is_none_or(|previous| previous.to != *id));
         let Some(&to) = successors.iter().cycle().nth(self.pace.attempts.saturating_sub(1)) else { return };
+        reach!(HandoverRepeated if self.pace.attempts > 0);
         self.pace.attempts += 1;
         let pause = self.config.raft.election_timeout.saturating_mul(1 << self.pace.attempts.min(DOUBLINGS_MAX));
         self.pace.next_attempt = self.now + pause;

@@ -26,13 +26,14 @@ use super::lease_expiry::Renewal;
 use super::lease_log::Intent;
 use super::{LeaderReply, LeaderRequest, Replica};
 use crate::command::Command;
+use crate::knob::Knob;
 use crate::{Instant, LeaseId, LogIndex, Ttl};
 
 /// The requesters that wait for a keep-alive response, keyed by lease.
 type Waiters = BTreeMap<LeaseId, BTreeSet<Requester>>;
 
 /// The keep-alives that this leader has not answered yet.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct KeepAlives {
     /// The lease that each keep-alive holds.
     holds: BTreeMap<Requester, LeaseId>,
@@ -172,7 +173,13 @@ impl Replica {
     fn clear_checkpoints(&mut self, out: &mut Vec<Output>) {
         while !self.keep_alives.to_clear.is_empty() && self.now >= self.keep_alives.blocked_until {
             reach!(CheckpointCleared);
-            let ids: Vec<LeaseId> = self.keep_alives.to_clear.keys().take(LEASES_PER_PROPOSAL).copied().collect();
+            let ids: Vec<LeaseId> = self
+                .keep_alives
+                .to_clear
+                .keys()
+                .take(Knob::LeasesPerProposal.or(LEASES_PER_PROPOSAL))
+                .copied()
+                .collect();
             if self.propose_here(Command::LeaseCheckpoint(ids.iter().map(|&id| (id, None)).collect()), out) {
                 let KeepAlives { to_clear, clearing, .. } = &mut self.keep_alives;
                 let renewed = ids.iter().filter_map(|id| to_clear.remove_entry(id));

@@ -14,14 +14,14 @@ const TOLERANCE_FACTOR: u32 = 4;
 const TOLERANCE_MAX: Duration = Duration::from_secs(20);
 
 /// The lag of one stage.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Lag {
     sample: Option<Sample>,
     /// The total lag of the consecutive late samples before the current one.
     earlier: Duration,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Sample {
     index: LogIndex,
     began: Instant,

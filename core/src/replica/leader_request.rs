@@ -39,7 +39,7 @@ struct Forwarded {
 }
 
 /// The client requests that this member has forwarded to the leader and not yet answered.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct LeaderRequests {
     forwarded: BTreeMap<RequestId, Forwarded>,
     /// A lower bound for the earliest retry time in `forwarded`.

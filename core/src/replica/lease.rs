@@ -9,6 +9,7 @@ use super::lease_expiry::{self, LeaseExpiry};
 use super::lease_log::{Intent, LeaseLog, intents};
 use super::{Config, LeaderReply, Replica};
 use crate::command::Command;
+use crate::knob::Knob;
 use crate::store::{LeaseChange, LeaseRecord};
 use crate::{Instant, LeaseId};
 
@@ -16,7 +17,7 @@ use crate::{Instant, LeaseId};
 pub(super) const LEASES_PER_PROPOSAL: usize = 1000;
 
 /// The lease timers, and the lease commands that they do not reflect yet.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Leases {
     pub(super) expiry: LeaseExpiry,
     /// The unapplied lease commands. It is empty unless this member is the leader.
@@ -83,7 +84,7 @@ impl Replica {
         }
         // Delay retries by one heartbeat interval, because an immediate retry would be blocked for the same reason.
         let retry = self.now + self.config.raft.heartbeat;
-        let expired = self.leases.expiry.take_expired(self.now, LEASES_PER_PROPOSAL);
+        let expired = self.leases.expiry.take_expired(self.now, Knob::LeasesPerProposal.or(LEASES_PER_PROPOSAL));
         let revoked = self.pending_revocations(&expired);
         reach!(ExpiryBehindRevocation if !revoked.is_empty());
         let (postponed, expired): (Vec<_>, Vec<_>) =
@@ -92,7 +93,8 @@ impl Replica {
         if !expired.is_empty() && !self.propose_here(Command::LeaseExpire(expired.clone()), out) {
             self.leases.expiry.retry_expired(&expired, retry);
         }
-        let checkpoints = self.leases.expiry.take_checkpoints(self.now, LEASES_PER_PROPOSAL);
+        let checkpoints =
+            self.leases.expiry.take_checkpoints(self.now, Knob::LeasesPerProposal.or(LEASES_PER_PROPOSAL));
         let revoked = self.pending_revocations(&checkpoints.iter().map(|(id, _)| *id).collect::<Vec<_>>());
         let (skipped, checkpoints): (Vec<_>, Vec<_>) =
             checkpoints.into_iter().partition(|(id, _)| revoked.contains(id));

@@ -28,7 +28,7 @@ pub(super) enum Intent {
 }
 
 /// The unapplied lease commands in the log. It is valid for one term as the leader, in which the log only grows.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct LeaseLog {
     intents: BTreeMap<(LeaseId, LogIndex), Intent>,
     /// The keys of `intents`, in log order.

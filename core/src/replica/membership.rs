@@ -28,7 +28,7 @@ use crate::{Instant, NodeId, RequestId, Term};
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The member records, and the membership changes that are in progress.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Membership {
     /// The time at which this member started.
     started: Instant,

@@ -47,7 +47,7 @@ pub enum IndexMessage {
 }
 
 /// This member's knowledge of its own index and of the others.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Memory {
     index: Option<IndexUsage>,
     is_exceeded: bool,

@@ -37,11 +37,21 @@ pub trait Observer: Debug + Send + Sync + UnwindSafe + RefUnwindSafe {
     fn observe(&mut self, now: Instant, replica: &Replica, observation: Observation<'_>);
 }
 
+/// A replica's observer. A copy of the replica has none.
+#[derive(Debug, Default)]
+pub(super) struct ObserverSlot(Option<Box<dyn Observer>>);
+
+impl Clone for ObserverSlot {
+    fn clone(&self) -> Self {
+        Self(None)
+    }
+}
+
 impl Replica {
     /// Reports all later steps to `observer`.
     #[doc(hidden)]
     pub fn set_observer(&mut self, observer: Box<dyn Observer>) {
-        self.observer = Some(observer);
+        self.observer.0 = Some(observer);
     }
 
     /// Returns when this member will propose the expiry of lease `id`, or `None` if it runs no timer for that lease.
@@ -52,9 +62,9 @@ impl Replica {
     }
 
     pub(super) fn notify(&mut self, observation: Observation<'_>) {
-        if let Some(mut observer) = self.observer.take() {
+        if let Some(mut observer) = self.observer.0.take() {
             observer.observe(self.now, self, observation);
-            self.observer = Some(observer);
+            self.observer.0 = Some(observer);
         }
     }
 }

@@ -13,11 +13,11 @@ use crate::{BootId, LogIndex, NodeId};
 
 /// The forwarded writes that this leader has not synced yet, by follower. Deferred writes are left out, because their
 /// follower is still catching up.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct UnsyncedWrites(BTreeMap<NodeId, Writes>);
 
 /// The range of the log that contains one follower's writes, and the process that sent the last of them.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Writes {
     boot_id: BootId,
     first: LogIndex,
@@ -60,6 +60,7 @@ impl Replica {
             return;
         }
         if let Some(read) = read {
+            reach!(OfferAnswersRead);
             self.reads.answered_by_offer(read, offer.index);
             self.serve_reads(out);
         }

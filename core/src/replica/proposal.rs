@@ -16,6 +16,7 @@ use crate::auth::Author;
 use crate::command::{Command, Origin, Outcome};
 use crate::error::Error;
 use crate::format::codec;
+use crate::knob::Knob;
 use crate::load::Load;
 use crate::operation::{Operation, OperationResult, Proposal, Provenance};
 use crate::request::Lease;
@@ -55,7 +56,7 @@ const FORWARD_BYTES_MAX: usize = 1 << 20;
 const STUCK_TIMEOUTS: u32 = 4;
 
 /// A queued command that has not yet been passed to the leader's Raft log or forwarded to the leader.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Held {
     command: Blob,
     meta: Meta,
@@ -78,7 +79,7 @@ impl Meta {
 }
 
 /// The proposals that clients are waiting for, and the queue of commands for the leader.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Proposals {
     member: NodeId,
     boot_id: BootId,
@@ -320,7 +321,7 @@ impl Proposals {
         let (mut commands, mut bytes) = (Vec::new(), 0);
         while let Some(next) = self.held.front().filter(|held| held.meta.hops == hops) {
             bytes += next.command.len();
-            if bytes > FORWARD_BYTES_MAX && !commands.is_empty() {
+            if bytes > Knob::ForwardBytes.or(FORWARD_BYTES_MAX) && !commands.is_empty() {
                 break;
             }
             commands.extend(self.take().map(|held| held.command));
@@ -358,7 +359,7 @@ impl Proposals {
 
 /// Returns the number of bytes by which a command of this size may exceed the memory limits.
 pub(super) fn reserve(command_bytes: usize) -> u64 {
-    if command_bytes <= SMALL_COMMAND_BYTES { SMALL_RESERVE_BYTES } else { 0 }
+    if command_bytes <= Knob::SmallCommandBytes.or(SMALL_COMMAND_BYTES) { SMALL_RESERVE_BYTES } else { 0 }
 }
 
 /// Returns the minimum lease TTL, which is 1.5 election timeouts rounded up to whole seconds, as in etcd. A lease must
@@ -394,7 +395,9 @@ impl Replica {
         if is_behind || !self.proposals.has_room(size) {
             return self.respond(id, Err(Error::TooManyRequests), out);
         }
-        if self.proposals.stuck.is_some_and(|(_, until)| self.now < until) && size > SMALL_COMMAND_BYTES {
+        if self.proposals.stuck.is_some_and(|(_, until)| self.now < until)
+            && size > Knob::SmallCommandBytes.or(SMALL_COMMAND_BYTES)
+        {
             return self.respond(id, Err(Error::TooManyRequests), out);
         }
         let (sequence, bytes) = self.proposals.encode(author, operation);
@@ -415,7 +418,11 @@ impl Replica {
     /// until it is applied. Otherwise retries would fill a slow link's queue until every proposal arrives too late.
     pub(super) fn note_stuck_forward(&mut self, id: RequestId) {
         let Some(&sequence) = self.proposals.sequences.get(&id) else { return };
-        let is_large = self.proposals.waiting.get(&sequence).is_some_and(|(_, it)| it.len() > SMALL_COMMAND_BYTES);
+        let is_large = self
+            .proposals
+            .waiting
+            .get(&sequence)
+            .is_some_and(|(_, it)| it.len() > Knob::SmallCommandBytes.or(SMALL_COMMAND_BYTES));
         if is_large && sequence <= self.proposals.last_proposed && self.remote_leader().is_some() {
             let until = self.now + self.config.request_timeout.saturating_mul(STUCK_TIMEOUTS);
             self.proposals.stuck = Some((sequence, until));
@@ -485,7 +492,8 @@ impl Replica {
         }
         if self.leads() {
             let raft = self.raft.status();
-            let is_small = self.proposals.held.len() < BATCH_COMMANDS && self.proposals.held_bytes < BATCH_BYTES;
+            let is_small = self.proposals.held.len() < Knob::BatchCommands.or(BATCH_COMMANDS)
+                && self.proposals.held_bytes < BATCH_BYTES;
             let is_heavy = !self.proposals.load_with_held(self.now).is_light(self.now);
             let collects = raft.commit < raft.last && is_small && is_heavy;
             if collects {

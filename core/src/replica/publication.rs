@@ -16,7 +16,7 @@ const RETRIES_PER_DOUBLING: u32 = 16;
 const DOUBLINGS_MAX: u32 = 4;
 
 /// Tracks whether this member's name and client URLs are published, and when to retry.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Publication {
     /// Whether the applied record has the configured name and client URLs. It is also true if there is nothing to
     /// publish.
@@ -87,6 +87,7 @@ impl Replica {
         {
             // The first proposal is often lost, because a member can hear from the leader before its own stream to the
             // leader is open.
+            reach!(PublicationRepeated if self.publication.tries > 0);
             let doublings = (self.publication.tries / RETRIES_PER_DOUBLING).min(DOUBLINGS_MAX);
             self.publication.retry_at = Some(self.now + self.config.read_retry * (1 << doublings));
             self.publication.tries = self.publication.tries.saturating_add(1);

@@ -19,6 +19,7 @@ use super::leader_request::Requester;
 use super::{Config, LeaderRequest, PeerMessage, Replica, raft};
 use crate::entry::RecoveryState;
 use crate::error::Error;
+use crate::knob::Knob;
 use crate::load::Load;
 use crate::{BootId, Instant, LogIndex, NodeId, RequestId};
 
@@ -46,7 +47,7 @@ enum Round {
 }
 
 /// The linearizable reads in progress. A read moves from `queued` to `outstanding` to `confirmed`.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Reads {
     /// The last ID that was assigned to a read index request or a confirmation round.
     last_id: u64,
@@ -138,7 +139,7 @@ impl Reads {
 
     /// Returns whether reads are queued, and there is room for another request beside the unanswered ones.
     fn wants_overlap(&self) -> bool {
-        !self.queued.is_empty() && self.earlier.len() + 1 < REQUESTS_MAX
+        !self.queued.is_empty() && self.earlier.len() + 1 < Knob::ReadRequests.or(REQUESTS_MAX)
     }
 
     /// Assigns the queued reads to a new request, and returns its ID.

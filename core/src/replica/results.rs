@@ -22,7 +22,7 @@ use crate::operation::encoding::clients_origin;
 use crate::{Blob, Instant, LogIndex, NodeId, RequestId};
 
 /// The other members that may be waiting for results, and this member's proposals that may have lost theirs.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Results {
     proposers: BTreeMap<NodeId, Proposer>,
     /// The total size of all deferred commands.
@@ -33,7 +33,7 @@ pub(super) struct Results {
     doubtful: VecDeque<(LogIndex, Provenance)>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Proposer {
     /// The time by which the member's known requests have timed out.
     until: Instant,
@@ -77,6 +77,7 @@ impl Replica {
             self.unsynced.add(origin, proposer.last);
         } else if self.results.deferred_bytes < WAITING_BYTES_MAX.min(self.raft.unsettled_bytes_max() / 2) {
             self.results.deferred_bytes += command.len() as u64;
+            reach!(ProposalDeferred);
             proposer.deferred.push_back((proposer.until, command));
         }
     }

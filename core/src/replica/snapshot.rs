@@ -48,7 +48,7 @@ fn memory_bytes(row: &(Blob, Blob)) -> u64 {
 }
 
 /// The state of an incoming snapshot transfer.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct SnapshotReceiver {
     id: SnapshotId,
     from: NodeId,

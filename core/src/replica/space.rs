@@ -24,6 +24,7 @@ use super::io::{Input, Output};
 use super::memory::{IndexMessage, Memory};
 use super::{ExtensionMessage, PeerMessage, Replica};
 use crate::entry::COMPRESSED_TABLES;
+use crate::knob::Knob;
 use crate::operation::Operation;
 use crate::raft::{Body, Message};
 use crate::{Instant, NodeId, Term};
@@ -126,7 +127,7 @@ struct Unfit {
 }
 
 /// This member's knowledge of its own disk and of the others.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Space {
     disk: Measurement,
     pub(super) memory: Memory,
@@ -213,7 +214,8 @@ impl Space {
             None => room == Room::Full && (is_leader_silent || self.aside_since.is_some()),
             Some((verdict, _)) => {
                 // Even a full disk can take deletes, because the log allocates its segments in advance.
-                let can_help = verdict.lacks_room && verdict.store_bytes <= store_bytes + CATCH_UP_BYTES_MAX;
+                let can_help = verdict.lacks_room
+                    && verdict.store_bytes <= store_bytes + Knob::CatchUpBytes.or(CATCH_UP_BYTES_MAX);
                 // A member that stayed aside would never see the deletes that end its shortage.
                 let would_fit = verdict.store_bytes < fitting_bytes;
                 !(can_help || room == Room::Short && (verdict.is_needed || would_fit))
@@ -334,6 +336,7 @@ impl Replica {
     fn note_unfit_snapshot(&mut self) {
         let space = &mut self.space;
         if space.unfit.is_none() {
+            reach!(SnapshotUnfit);
             let retry_at = self.now + SNAPSHOT_PAUSE * (1 << space.unfit_snapshots);
             let retry_bytes = space.disk.free_bytes.saturating_add(SNAPSHOT_MARGIN_BYTES);
             space.unfit = Some(Unfit { retry_at, retry_bytes });
@@ -357,9 +360,11 @@ impl Replica {
 
     /// Expires the followers' reports, and tells all members whether a quorum has room.
     fn lead_space(&mut self, out: &mut Vec<Output>) {
+        reach!(AsideMemberLeads if self.is_aside());
         (self.space.aside_since, self.space.is_dropping, self.space.unfit) = (None, false, None);
         self.space.reports.retain(|follower, (_, expiry)| {
             if self.now >= *expiry {
+                reach!(SpaceReportExpired);
                 self.raft.set_room(*follower, false, false);
             }
             self.now < *expiry

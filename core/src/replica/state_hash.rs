@@ -22,7 +22,7 @@ type History = BTreeMap<LogIndex, u64>;
 pub(super) type Hashes = Vec<(LogIndex, u64)>;
 
 /// The recent state hashes of this member and of its peers.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct StateHashes {
     /// This member's hashes for the most recently applied entries, without gaps.
     recent: VecDeque<(LogIndex, u64)>,

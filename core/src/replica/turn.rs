@@ -25,7 +25,7 @@ pub enum TurnMessage {
     Grant(u64),
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Turn {
     /// The end of this member's own turn.
     until: Instant,
@@ -72,6 +72,7 @@ impl Replica {
         let has_expired = |at: Instant| self.now >= at + self.grant_time().saturating_mul(2);
         let is_free = self.turn.granted.is_none_or(|(holder, at)| holder == member || has_expired(at));
         let is_granted = self.leads() && has_expired(self.space.leader_since) && is_free;
+        reach!(TurnRefused if self.leads() && !is_free);
         if is_granted {
             self.turn.granted = Some((member, self.now));
         }

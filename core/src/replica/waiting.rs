@@ -7,7 +7,7 @@ use crate::error::Error;
 use crate::{Instant, RequestId, Term};
 
 /// The unanswered client requests. All requests have the same timeout, so they time out in order of arrival.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct WaitingRequests {
     /// The arrival time of each waiting request.
     arrived: BTreeMap<RequestId, Instant>,

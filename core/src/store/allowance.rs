@@ -3,6 +3,8 @@
 //! The index knows the size of every key and value, so a reply is measured before its values are read. If it does not
 //! fit, the caller learns how much it needs, and can wait for that much memory or refuse the request.
 
+use crate::knob::Knob;
+
 /// The memory that a key-value pair takes while its reply is built, in addition to its key and value. It is more than
 /// the pair's framing in the encoded reply.
 pub const PAIR_BYTES: u64 = 200;
@@ -47,7 +49,7 @@ impl Allowance {
     /// rows. Such an attempt may run on a network thread.
     #[must_use]
     pub fn inline(bytes: u64) -> Self {
-        Self { steps: Some(INLINE_STEPS), ..Self::new(bytes) }
+        Self { steps: Some(Knob::InlineSteps.or(INLINE_STEPS)), ..Self::new(bytes) }
     }
 
     /// Allows any reply.

@@ -8,6 +8,7 @@ use core::ops::ControlFlow;
 use super::allowance::{Allowance, PAIR_BYTES};
 use super::range::key_value;
 use super::select::{Created, Found, Selection};
+use crate::knob::Knob;
 use crate::request::{KeyValue, SortOrder, SortTarget};
 use crate::tree::Order;
 use crate::{Blob, Revision};
@@ -124,7 +125,7 @@ impl<'a> Selection<'a> {
     /// in key order; etcd does not specify their order.
     pub(super) fn best_by_number(&self, limit: usize, allowance: &mut Allowance) -> (Vec<Found<'a>>, bool) {
         let (target, descends) = (self.request.sort_target, self.request.sort_order == SortOrder::Descend);
-        if limit > FREE_CANDIDATES && !self.has_room_for_candidates(limit, allowance) {
+        if limit > Knob::SortCandidates.or(FREE_CANDIDATES) && !self.has_room_for_candidates(limit, allowance) {
             return (Vec::new(), false);
         }
         let order = match (target, self.request.sort_order) {
@@ -202,7 +203,7 @@ impl<'a> Selection<'a> {
         self.each_candidate(limit, Order::Ascending, &created, allowance, |found, allowance| {
             group_bytes += found.bytes(true);
             group.push(found);
-            if group_bytes >= GROUP_BYTES {
+            if group_bytes >= Knob::SortGroupBytes.or(GROUP_BYTES) {
                 offer(core::mem::take(&mut group), allowance);
                 group_bytes = 0;
             }

@@ -18,7 +18,7 @@ use crate::Revision;
 use crate::format::codec;
 
 /// This member's progress in physical compaction.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Progress {
     pub(super) cursor: CompactionCursor,
     /// The highest floor for which no rows remain to be deleted.

@@ -23,6 +23,7 @@ use super::damage::Damage;
 use super::index::{Entries, Index, Meta, Newest};
 use super::revisions::Rev;
 use super::rows::{self, Record};
+use crate::knob::Knob;
 use crate::parallel::Parallel;
 use crate::request::KeyRange;
 use crate::rows::Rows;
@@ -46,7 +47,7 @@ const SPAN_RECORDS: u32 = 1 << 12;
 /// Adds a record to `spans`. `is_next` means that it directly follows the last span.
 fn extend(spans: &mut Vec<Span>, (main, sub): Place, is_next: bool) {
     match spans.last_mut() {
-        Some(last) if is_next && last.records < SPAN_RECORDS => last.records += 1,
+        Some(last) if is_next && last.records < Knob::LoadSpanRecords.or(SPAN_RECORDS) => last.records += 1,
         _ => spans.push(Span { main, sub, records: 1 }),
     }
 }
@@ -281,7 +282,7 @@ fn add_later(
 ) -> Result<(), Damage> {
     let floor = floor(store.view.floor);
     let total: usize = later.iter().map(|span| span.records as usize).sum();
-    let records_max = (total / CHUNKS_MIN).clamp(SPAN_RECORDS as usize, CHUNK_RECORDS);
+    let records_max = (total / CHUNKS_MIN).clamp(Knob::LoadSpanRecords.or(SPAN_RECORDS) as usize, CHUNK_RECORDS);
     while !later.is_empty() {
         let jobs = (0..CHUNKS_AT_ONCE).map_while(|_| take_spans(&mut later, records_max)).collect();
         for mut read in parallel.map(jobs, &|spans| read_sorted(rows, spans, records_max)) {
@@ -330,7 +331,10 @@ fn read_sorted<'a>(
                 passed = 0;
                 chunk.push(&record.key, newest(place, &record));
             });
-            let goes_on = result.is_ok() && !later.is_empty() && passed < PASSED_MAX && !is_full(&chunk, records_max);
+            let goes_on = result.is_ok()
+                && !later.is_empty()
+                && passed < Knob::LoadPassedRecords.or(PASSED_MAX)
+                && !is_full(&chunk, records_max);
             if goes_on { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
         result?;

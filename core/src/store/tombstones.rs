@@ -38,6 +38,7 @@ impl Tombstones {
     pub(super) fn new(groups: Vec<Group>) -> Option<Self> {
         let bytes = |keys: &Selection| keys.key_bytes().max(keys.leaf_bytes()) + ROW_BYTES * keys.len() as usize;
         let bytes = groups.iter().map(|group| bytes(&group.keys) as u64).sum();
+        reach!(SeveralLargeDeletes if groups.len() > 1);
         (!groups.is_empty()).then(|| Self { groups: Arc::new(groups), bytes })
     }
 

@@ -10,6 +10,7 @@ use core::ops::ControlFlow::{Break, Continue};
 use super::View;
 use super::revisions::Rev;
 use super::rows;
+use crate::knob::Knob;
 use crate::rows::Rows;
 use crate::tree::Finder;
 use crate::{Blob, Revision};
@@ -47,7 +48,7 @@ impl ValueParts {
     pub(super) fn visiting(view: &View, mut visit: impl FnMut(Rev)) -> Self {
         let (mut keys, mut costs, mut cost) = (Vec::<Vec<u8>>::new(), Vec::new(), 0);
         for (key, versions) in view.index.all() {
-            if cost >= PART_COST {
+            if cost >= Knob::ValuePartCost.or(PART_COST) {
                 let bound = key.to_blob()[..key.len().min(BOUND_BYTES_MAX)].to_vec();
                 if keys.last() != Some(&bound) {
                     keys.push(bound);

@@ -7,6 +7,7 @@ use super::allowance::Allowance;
 use super::index::Meta;
 use super::rows::{self, Record};
 use super::{Event, RevisionEvents};
+use crate::knob::Knob;
 use crate::request::KeyValue;
 use crate::rows::{Rows, map_jobs};
 use crate::{Blob, Revision};
@@ -65,10 +66,13 @@ fn missing(key: &[u8], main: Revision, sub: u32) -> ! {
 /// The backend steps over deleted rows until it merges them away, and a scan can neither count nor interrupt these
 /// steps. The estimate uses only the keys' metadata, so it also finds rows that [`Rows::deleted_between`] does not know.
 fn is_gap(before: &KeyValue, after: &KeyValue, is_queue: bool, floor: Revision) -> bool {
-    let has_lost_versions = after.create_revision < floor && after.version > DELETED_VERSIONS_MAX;
+    let has_lost_versions =
+        after.create_revision < floor && after.version > Knob::ScanDeletedVersions.or(DELETED_VERSIONS_MAX);
     // If `after` is older, it is the head of another queue, whose consumed keys may be of any age.
     let since = if before.create_revision <= after.create_revision { before.create_revision.0 } else { 0 };
-    let has_lost_keys = is_queue && after.create_revision.min(floor).0.saturating_sub(since) > DELETED_REVISIONS_MAX;
+    let has_lost_keys = is_queue
+        && after.create_revision.min(floor).0.saturating_sub(since)
+            > Knob::ScanDeletedRevisions.or(DELETED_REVISIONS_MAX);
     (has_lost_versions || has_lost_keys) && before.key != after.key
 }
 
@@ -121,7 +125,10 @@ impl<'a> Values<'a> {
 
     /// Like [`Values::fill`], but may read on several threads. `bytes` is the size of the pairs with their values.
     pub(super) fn fill_in_jobs(&self, found: &mut [(KeyValue, u32)], bytes: u64, floor: Revision) {
-        if bytes < JOBS_BYTES_MIN || found.len() < JOBS * SCAN_MIN || !found.is_sorted_by(|a, b| a.0.key <= b.0.key) {
+        if bytes < Knob::ListJobBytes.or(JOBS_BYTES_MIN)
+            || found.len() < JOBS * Knob::ScanValues.or(SCAN_MIN)
+            || !found.is_sorted_by(|a, b| a.0.key <= b.0.key)
+        {
             return self.fill(found, floor);
         }
         let (parts, Self { recent, current, .. }) = (Vec::from_iter(found.chunks(found.len().div_ceil(JOBS))), *self);
@@ -163,7 +170,7 @@ impl<'a> Values<'a> {
     /// of each. Returns the number of values read. A few values are left to point reads, which fill the cache.
     fn read_resident(&self, found: &mut [(KeyValue, u32)], wanted: &[usize]) -> usize {
         let overwritten = wanted.iter().filter(|at| found[**at].0.version > SCANNED_VERSIONS_MAX).count();
-        if wanted.len() < SCAN_MIN || 2 * overwritten <= wanted.len() {
+        if wanted.len() < Knob::ScanValues.or(SCAN_MIN) || 2 * overwritten <= wanted.len() {
             return 0;
         }
         let (mut row, mut misses) = (Vec::new(), 0);
@@ -172,7 +179,7 @@ impl<'a> Values<'a> {
             rows::value_into(&kv.key, kv.mod_revision, *sub, &mut row);
             let resident = self.rows.get_resident(&row);
             misses += usize::from(resident.is_none());
-            if misses * PASSED_MAX > read + SCAN_MIN {
+            if misses * Knob::ScanPassedRows.or(PASSED_MAX) > read + Knob::ScanValues.or(SCAN_MIN) {
                 return read;
             }
             let value = resident.or_else(|| self.rows.get_uncached(&row));
@@ -183,7 +190,7 @@ impl<'a> Values<'a> {
 
     /// Reads the values of `wanted`, which must be in key order, with scans or point reads.
     fn read(&self, found: &mut [(KeyValue, u32)], wanted: &[usize]) {
-        let read = if wanted.len() >= SCAN_MIN { self.scan(found, wanted) } else { 0 };
+        let read = if wanted.len() >= Knob::ScanValues.or(SCAN_MIN) { self.scan(found, wanted) } else { 0 };
         for at in &wanted[read..] {
             let (kv, sub) = &mut found[*at];
             kv.value = detach(self.stored_value(&kv.key, kv.mod_revision, *sub));
@@ -200,7 +207,7 @@ impl<'a> Values<'a> {
             return 0;
         }
         last.push(0);
-        if self.rows.deleted_between(&first, &last) > DELETED_MAX * (wanted.len() + SCAN_MIN) {
+        if self.rows.deleted_between(&first, &last) > DELETED_MAX * (wanted.len() + Knob::ScanValues.or(SCAN_MIN)) {
             if wanted.len() < DIVIDED_MIN {
                 return 0;
             }
@@ -213,7 +220,7 @@ impl<'a> Values<'a> {
             if *key < *next {
                 passed += 1 + value.len() / ROW_BYTES;
                 passed_bytes += key.len() + value.len();
-                return if passed > PASSED_MAX * (read + SCAN_MIN) {
+                return if passed > Knob::ScanPassedRows.or(PASSED_MAX) * (read + Knob::ScanValues.or(SCAN_MIN)) {
                     ControlFlow::Break(())
                 } else {
                     ControlFlow::Continue(())
@@ -240,6 +247,7 @@ impl<'a> Values<'a> {
         // Large deletes have no events, so a sub revision is not a position.
         let find = |events: &'a [Event]| events.get(events.binary_search_by_key(&sub, |event| event.sub).ok()?);
         if main == self.current.0 {
+            reach!(ReadBehindLargeDelete if sub as usize >= self.current.1.len());
             return find(self.current.1);
         }
         let first = self.recent.first()?.revision;

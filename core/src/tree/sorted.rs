@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 
 use super::keys::{Key, Packer};
 use super::{Child, INNER_MAX, Inner, Items, KEY_BYTES_MAX, LEAF_MAX, Leaf, Node, Summary, TreeOf, separator};
+use crate::knob::Knob;
 
 /// Entries with distinct keys in ascending order, packed into full leaves.
 #[derive(Debug)]
@@ -31,7 +32,7 @@ impl<L: Items> RunBuilder<L> {
     /// Appends an entry. `key` must be greater than the previous key.
     pub(crate) fn push(&mut self, key: Key<'_>, item: L::Item) {
         let len = self.items.len();
-        if len == LEAF_MAX || len > 0 && self.keys.bytes() + key.len() > KEY_BYTES_MAX {
+        if len == Knob::TreeLeafKeys.or(LEAF_MAX) || len > 0 && self.keys.bytes() + key.len() > KEY_BYTES_MAX {
             self.end_leaf();
         }
         self.keys.push(key);
@@ -68,7 +69,7 @@ impl<L: Items> TreeOf<L> {
             let (mut above, mut rest) = (Vec::new(), nodes.into_iter().peekable());
             while let Some((before, node)) = rest.next() {
                 let (mut keys, mut children) = (Packer::default(), vec![node]);
-                while children.len() < INNER_MAX
+                while children.len() < Knob::TreeChildren.or(INNER_MAX)
                     && let Some((key, node)) =
                         rest.next_if(|(key, _)| children.len() < 3 || keys.bytes() + key.len() <= KEY_BYTES_MAX)
                 {

@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 
 use super::{Delivered, Output, WatchHub, WatcherId, response_bytes};
 use crate::Revision;
+use crate::knob::Knob;
 
 /// The maximum number of revisions in a batch. (etcd: watchBatchMaxRevs)
 const BATCH_REVISIONS_MAX: usize = 1_000;
@@ -95,7 +96,8 @@ impl WatchHub {
 /// Returns the numbers of events and of revisions in the first batch of `events`. It has at least one revision.
 fn first_batch(events: &[Delivered], bytes_max: u64) -> (usize, usize) {
     let (mut count, mut revisions, mut bytes) = (0, 0, 0);
-    for revision in events.chunk_by(Delivered::has_revision_of).take(BATCH_REVISIONS_MAX) {
+    for revision in events.chunk_by(Delivered::has_revision_of).take(Knob::WatchBatchRevisions.or(BATCH_REVISIONS_MAX))
+    {
         bytes += response_bytes(revision);
         if count > 0 && bytes > bytes_max {
             break;

@@ -12,6 +12,7 @@ use super::index::Index;
 use super::ring::SharedEvents;
 use super::watcher::{Watcher, WatcherState};
 use super::{Delivered, Output, Previous, Response, RevisionLimits, WatchHub, WatcherId};
+use crate::knob::Knob;
 use crate::request::KeyValue;
 use crate::store::RevisionEvents;
 use crate::{Blob, JobId, Revision, StreamId, WatchId};
@@ -198,7 +199,9 @@ impl WatchHub {
     /// are blocked instead of selected.
     fn next_group(&mut self, (from, to): (Revision, Revision), next: Revision) -> Vec<WatcherId> {
         let lowest = (StreamId(0), WatchId(i64::MIN));
-        let waiting = |from: Revision| self.ready.range((from, lowest)..(to, lowest)).take(GROUP_MAX).copied();
+        let waiting = |from: Revision| {
+            self.ready.range((from, lowest)..(to, lowest)).take(Knob::WatchGroup.or(GROUP_MAX)).copied()
+        };
         let mut found: Vec<_> = waiting(next.clamp(from, to)).collect();
         if found.is_empty() {
             found = waiting(from).collect();

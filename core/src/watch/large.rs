@@ -95,6 +95,7 @@ impl State<'_> {
             if events > 1 && bytes > limits.response_bytes {
                 unserved.oversized.push((id, bytes));
             } else if total > 0 && total + bytes > limits.pass_bytes {
+                reach!(WatcherPostponed);
                 unserved.postponed.push(id);
             } else {
                 total += bytes;

@@ -5,6 +5,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use crate::knob::Knob;
 use crate::store::{Event, RevisionEvents};
 use crate::{Instant, Revision};
 
@@ -86,15 +87,15 @@ impl Ring {
     /// Drops the events from before the current interval, if that has ended.
     pub(super) fn expire(&mut self, now: Instant) {
         if now >= self.interval_end {
-            self.shrink_to(self.pushed_bytes.max(IDLE_BYTES));
+            self.shrink_to(self.pushed_bytes.max(Knob::RingIdleBytes.or(IDLE_BYTES)));
             self.revisions.shrink_to(2 * self.revisions.len());
-            (self.interval_end, self.pushed_bytes) = (now + AGE_INTERVAL, 0);
+            (self.interval_end, self.pushed_bytes) = (now + Knob::RingAgeMicros.or(AGE_INTERVAL), 0);
         }
     }
 
     /// Returns the time at which [`Ring::expire`] may have events to drop.
     pub(super) fn deadline(&self) -> Instant {
-        if self.bytes > IDLE_BYTES { self.interval_end } else { Instant::FAR }
+        if self.bytes > Knob::RingIdleBytes.or(IDLE_BYTES) { self.interval_end } else { Instant::FAR }
     }
 
     fn shrink_to(&mut self, bytes_max: u64) {

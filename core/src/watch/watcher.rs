@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use super::batch::UNBATCHED_REVISIONS;
 use super::{Create, Output, Response, WatchHub, WatcherId};
 use crate::error::Error;
+use crate::knob::Knob;
 use crate::request::KeyRange;
 use crate::store::Event;
 use crate::{Instant, Revision, StreamId, WatchId};
@@ -80,7 +81,7 @@ impl WatchHub {
             start,
             next,
             state: WatcherState::Synced,
-            unbatched: if next > self.revision { UNBATCHED_REVISIONS } else { 0 },
+            unbatched: if next > self.revision { Knob::WatchUnbatchedRevisions.or(UNBATCHED_REVISIONS) } else { 0 },
             no_put: create.no_put,
             no_delete: create.no_delete,
             prev_kv: create.prev_kv,
@@ -144,7 +145,7 @@ impl WatchHub {
         match state {
             WatcherState::Synced => {
                 assert!(next > self.revision, "watcher {id:?} is behind: {next} of {}", self.revision);
-                watcher.unbatched = UNBATCHED_REVISIONS;
+                watcher.unbatched = Knob::WatchUnbatchedRevisions.or(UNBATCHED_REVISIONS);
                 self.index.insert(&watcher.range, id);
                 self.give_up_turn(id);
                 return;

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use quorate_core::auth::Sessions;
 use quorate_core::entry::{Entry, Payload};
+use quorate_core::knob::Knob;
 use quorate_core::replica::{self, SnapshotId};
 use quorate_core::rows::Rows;
 use quorate_core::store::{self, Event, LeaseRecord, Members, RevisionEvents, SessionChange, Store, TooNew, View};
@@ -276,7 +277,7 @@ impl<B: Backends> Applier<B> {
             flushing,
             unflushed: VecDeque::new(),
             unflushed_bytes: 0,
-            unflushed_bytes_max: FLUSH_BYTES,
+            unflushed_bytes_max: Knob::FlushBytes.or(FLUSH_BYTES),
             compacting: true,
             reclaim: Reclaim::default(),
             peak_bytes: Arc::default(),

@@ -5,6 +5,8 @@
 
 use quorate_core::FeatureLevel;
 use quorate_core::entry::COMPRESSED_TABLES;
+use quorate_core::knob::Knob;
+use quorate_core::reach;
 use quorate_core::rows::{Conversion, ConversionStep, DiskUsage};
 
 use crate::space::is_tight;
@@ -41,6 +43,7 @@ impl Schedule {
         let expected_bytes = (usage.table_bytes / 4) << self.size_doublings;
         if is_tight(usage, copy.table_bytes.max(expected_bytes)) {
             if copy.step != ConversionStep::Discard && copy.copied_bytes > 0 {
+                reach!(ConversionDiscarded);
                 self.size_doublings += u32::from(copy.table_bytes > expected_bytes && self.size_doublings < 2);
                 self.rest();
             }
@@ -53,13 +56,13 @@ impl Schedule {
             self.rest();
             return (ConversionStep::Pause, false);
         }
-        let needs_turn = usage.table_bytes > SMALL_BYTES;
+        let needs_turn = usage.table_bytes > Knob::SmallTableBytes.or(SMALL_BYTES);
         let may_copy = (has_turn || !needs_turn) && !usage.is_reclaiming;
         (if may_copy { ConversionStep::Copy } else { ConversionStep::Pause }, needs_turn && !usage.is_reclaiming)
     }
 
     fn rest(&mut self) {
-        self.resting_checks = REST_CHECKS << self.rest_doublings;
+        self.resting_checks = Knob::ConversionRestChecks.or(REST_CHECKS) << self.rest_doublings;
         self.rest_doublings = REST_DOUBLINGS_MAX.min(self.rest_doublings + 1);
     }
 

@@ -29,6 +29,7 @@ use std::time::Duration;
 
 use quorate_core::error::Error;
 use quorate_core::raft::Role;
+use quorate_core::reach;
 use quorate_core::replica::Replica;
 use quorate_core::{Instant, LogIndex, RequestId, Term};
 
@@ -215,6 +216,7 @@ impl Lifecycle {
             _ if replica.status().leader.is_some() => (Leadership::Known, Instant::FAR),
             // A new connection soon brings such a leader back, and etcd would not have lost it.
             Leadership::Known if replica.raft().is_leader_stalled() => {
+                reach!(StalledLeaderLost);
                 (Leadership::Changing, now + LEADERLESS_TIMEOUTS_MAX * timeout)
             }
             // A member that detects a death early may have to wait for the election timeouts of the other voters.

@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use quorate_core::knob::Knob;
+use quorate_core::reach;
 use quorate_core::replica::space::{Measurement, Room};
 use quorate_core::rows::{DiskUsage, Rows};
 use quorate_core::store::View;
@@ -135,7 +137,8 @@ impl Monitor {
         let DiskUsage { margin_bytes, unflushed_bytes, .. } = usage;
         self.good_checks =
             if free_bytes < unflushed_bytes + margin_bytes { 0 } else { self.good_checks.saturating_add(1) };
-        let is_recovering = self.room != Room::Enough && self.good_checks < RECOVERY_CHECKS;
+        let is_recovering =
+            self.room != Room::Enough && self.good_checks < Knob::SpaceRecoveryChecks.or(RECOVERY_CHECKS);
         let recovery_bytes = margin_bytes / RECOVERY_PART;
         let needed_bytes = unflushed_bytes + margin_bytes + u64::from(is_recovering) * recovery_bytes;
         let full_bytes = unflushed_bytes + margin_bytes / 2 + u64::from(self.room == Room::Full) * recovery_bytes;
@@ -151,6 +154,7 @@ impl Monitor {
             None if free_bytes < full_bytes => Room::Full,
             None => Room::Short,
         };
+        reach!(DiskFull if self.room == Room::Full);
         let fitting =
             u128::from(stored.saturating_sub(needed_bytes.saturating_sub(free_bytes))) * u128::from(store_bytes);
         let fitting_bytes = u64::try_from(fitting / u128::from(stored.max(1))).expect("it is at most `store_bytes`");

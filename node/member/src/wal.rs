@@ -8,6 +8,7 @@ use quorate_core::entry::{Configuration, Entry, HardState, Identity, Record, Rec
 use quorate_core::format::wal::{
     Checkpoint, Damage, Layout, LogContents, Recovery, Salvage, SalvagedLog, Segment, file_name, sequence,
 };
+use quorate_core::knob::Knob;
 
 use crate::disk::Disk;
 
@@ -169,8 +170,8 @@ impl Inspected {
 /// Writes the records of the newest segment again that are not proven to be durable.
 fn rewrite_tail<D: Disk>(disk: &mut D, found: &LogContents) -> io::Result<()> {
     let name = file_name(found.sequence);
-    for offset in (found.proven..=found.end).step_by(WRITE_BYTES_MAX) {
-        let mut piece = vec![0; WRITE_BYTES_MAX.min((found.end - offset) as usize)];
+    for offset in (found.proven..=found.end).step_by(Knob::WalWriteBytes.or(WRITE_BYTES_MAX)) {
+        let mut piece = vec![0; Knob::WalWriteBytes.or(WRITE_BYTES_MAX).min((found.end - offset) as usize)];
         disk.read_at(&name, offset.into(), &mut piece)?;
         disk.write_at(&name, offset.into(), &piece)?;
     }
@@ -315,7 +316,7 @@ impl<D: Disk> Wal<D> {
         for record in records {
             let is_full =
                 !self.buffer.is_empty() && self.segment.end() / SEGMENT_EXCESS_MAX >= self.options.segment_bytes;
-            if is_full || self.buffer.len() >= WRITE_BYTES_MAX {
+            if is_full || self.buffer.len() >= Knob::WalWriteBytes.or(WRITE_BYTES_MAX) {
                 self.write(offset)?;
                 if is_full {
                     self.rotate()?;

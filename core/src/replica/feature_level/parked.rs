@@ -19,7 +19,7 @@ use crate::replica::{ExtensionMessage, Replica};
 use crate::{FeatureLevel, Instant, RequestId};
 
 /// The requests that wait for one level.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Parked {
     /// The requests in order of arrival.
     requests: VecDeque<ParkedRequest>,
@@ -31,7 +31,7 @@ pub(super) struct Parked {
     pause: Duration,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct ParkedRequest {
     id: RequestId,
     author: Author,
@@ -71,6 +71,7 @@ impl Replica {
         }
         parked.bytes += codec::encoded_len(&operation) as u64;
         (parked.ask_at, parked.pause) = (parked.ask_at.min(now + pause), pause);
+        reach!(RequestParked);
         let refuse_at = now + self.config.request_timeout / 2;
         parked.requests.push_back(ParkedRequest { id, author, operation, refuse_at });
     }

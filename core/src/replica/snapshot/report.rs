@@ -42,7 +42,7 @@ pub enum TransferStage {
 }
 
 /// Produces the reports on one transfer.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Reporter {
     peer: NodeId,
     is_outgoing: bool,

@@ -24,7 +24,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const FAILURES_MAX: u32 = 15;
 
 /// The state of a snapshot transfer to one follower.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(in crate::replica) struct SnapshotSender {
     id: SnapshotId,
     /// Chunk 0. It is `None` until the first rows have been read.
@@ -44,7 +44,7 @@ pub(in crate::replica) struct SnapshotSender {
 }
 
 /// The wait for the follower's next acknowledgement.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Wait {
     began: Instant,
     /// When the latest probe after `began` was sent.

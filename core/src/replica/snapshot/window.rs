@@ -9,6 +9,7 @@ use core::time::Duration;
 
 use super::{CHUNK_TIMEOUT, WINDOW_CHUNKS, data_bytes, memory_bytes};
 use crate::Instant;
+use crate::knob::Knob;
 use crate::replica::SnapshotChunk;
 
 /// The size of the first chunk with rows, and the size to which chunks shrink on a slow link.
@@ -21,7 +22,7 @@ const CHUNKS_MIN: u64 = 4;
 /// larger window would fill the link's queue, and delay heartbeats.
 const CHUNK_TIME: Duration = Duration::from_millis(250);
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Window {
     /// The unacknowledged chunks in order. Those in flight come first.
     chunks: VecDeque<Pending>,
@@ -32,7 +33,7 @@ pub(super) struct Window {
     round_trip: Duration,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Pending {
     chunk: SnapshotChunk,
     memory_bytes: u64,
@@ -64,7 +65,9 @@ impl Window {
 
     /// Returns the memory size at which a new chunk takes no further row.
     pub(super) fn chunk_bytes(&self) -> u64 {
-        self.offer.map_or(self.bytes, |offer| self.bytes.min(offer) / CHUNKS_MIN).max(CHUNK_BYTES_MIN)
+        self.offer
+            .map_or(self.bytes, |offer| self.bytes.min(offer) / CHUNKS_MIN)
+            .max(Knob::SnapshotChunkBytes.or(CHUNK_BYTES_MIN))
     }
 
     pub(super) fn push(&mut self, chunk: SnapshotChunk) {
@@ -106,6 +109,7 @@ impl Window {
 
     /// Treats all chunks as lost, as they are when a stream breaks, and shrinks the window to one chunk.
     pub(super) fn rewind(&mut self) {
+        reach!(WindowRewound if self.in_flight().count() > 1);
         self.chunks.iter_mut().for_each(|it| it.sent = None);
         self.bytes = 0;
     }

@@ -19,7 +19,7 @@ const BYTES_MIN: u64 = 256;
 const BYTES_PER_SECOND: u64 = 1;
 
 /// The writes that one member has admitted during the current shortage.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct SmallWrites {
     since: Option<Instant>,
     spent_bytes: u64,
@@ -39,6 +39,7 @@ impl SmallWrites {
         let earned_bytes = now.since(*self.since.get_or_insert(now)).as_secs() * BYTES_PER_SECOND;
         let fits = self.spent_bytes + cost * SHARES <= allowed_bytes + earned_bytes;
         if fits {
+            reach!(SmallWriteAdmitted);
             self.spent_bytes += cost;
         }
         fits

@@ -8,6 +8,7 @@ use core::ops::{ControlFlow, Range};
 use bytes::Bytes;
 
 use super::{Change, PIECE, PageSize, READ_JOBS, change};
+use crate::knob::Knob;
 use crate::parallel::Parallel;
 use crate::rows::Rows;
 use crate::store::View;
@@ -80,7 +81,11 @@ impl ChangeWindow {
     /// `layout` must be that of `view`.
     #[must_use]
     pub fn new(view: &View, rows: &dyn Rows, layout: &Arc<ValueParts>, from: (Revision, u32), bytes: usize) -> Self {
-        let size = PageSize { changes: CHANGES_MAX, bytes: bytes.max(1), bytes_per_change: CHANGE_BYTES };
+        let size = PageSize {
+            changes: Knob::ExportChanges.or(CHANGES_MAX),
+            bytes: bytes.max(1),
+            bytes_per_change: CHANGE_BYTES,
+        };
         let (mut records, mut changes, mut parts) = (Vec::new(), Vec::new(), layout.each::<Part>());
         let mut open_parts: Vec<usize> = (0..parts.len()).collect();
         let narrow = |number: usize| u32::try_from(number).expect("windows and their parts are limited");
@@ -89,7 +94,7 @@ impl ChangeWindow {
             let (mut at, mut value_start) = (0, 0);
             if let Some(put) = record.put {
                 let open = &mut open_parts[layout.of(&record.key)];
-                if parts[*open].value_bytes >= PART_BYTES_MAX {
+                if parts[*open].value_bytes >= Knob::ExportPartBytes.or(PART_BYTES_MAX) {
                     *open = parts.len();
                     parts.push(Part::default());
                 }

@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 
 use super::super::index::Newest;
 use super::super::rows::{leb128, take_leb128};
+use crate::knob::Knob;
 use crate::tree::{Finder, Numbers as _, common};
 
 /// The number of entries that a bucket should have.
@@ -21,7 +22,8 @@ const BLOCK_BYTES: usize = 15 << 10;
 
 /// Returns the number of keys to sample for this many entries, or 0 if one bucket is enough.
 pub(super) fn samples_for(entries: u64) -> usize {
-    let buckets = usize::try_from((entries / ENTRIES).min(BUCKETS_MAX)).expect("it is small");
+    let buckets =
+        usize::try_from((entries / Knob::LoadBucketEntries.or(ENTRIES)).min(BUCKETS_MAX)).expect("it is small");
     if buckets < 2 { 0 } else { buckets * SAMPLES_PER_BUCKET }
 }
 
@@ -72,7 +74,7 @@ impl Bounds {
     pub(super) fn add(&self, pieces: &mut [Piece], key: &[u8], entry: &Newest) {
         let bucket = self.finder.count_through(key);
         let (Piece { blocks, bytes, previous, entries }, rest) = (&mut pieces[bucket], &key[self.shared[bucket]..]);
-        if bytes.len() >= BLOCK_BYTES {
+        if bytes.len() >= Knob::LoadBlockBytes.or(BLOCK_BYTES) {
             blocks.push(core::mem::take(bytes));
         }
         let taken = common(previous, rest);

@@ -7,6 +7,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use quorate_core::Instant;
+use quorate_core::knob::Knob;
+use quorate_core::reach;
 use quorate_core::rows::DiskUsage;
 
 use crate::backend::Defragmentation;
@@ -95,7 +97,8 @@ impl Reclaim {
         self.is_check_due |= self.recheck.take_if(|at| now >= *at).is_some();
         let Some(job) = self.job.take_if(|job| Arc::strong_count(job) == 1) else { return };
         if job.get() == Some(&true) {
-            self.pause = (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
+            reach!(ReclaimPaused);
+            self.pause = (self.pause * 2).clamp(Knob::ReclaimPauseMicros.or(PAUSE_MIN), PAUSE_MAX);
             (self.resume, self.is_check_due) = (Some(now + self.pause), true);
         } else {
             (self.resume, self.pause) = (None, Duration::ZERO);

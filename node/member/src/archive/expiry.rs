@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use quorate_core::reach;
 use quorate_core::{Instant, LogIndex};
 
 use super::lane::Lane;
@@ -216,6 +217,7 @@ impl Pass {
             Stage::DeleteBases(first) | Stage::DeleteLog(first) if start < first => {
                 self.found.objects += u64::from(end <= first);
                 if let Some(sweeper) = sweeper {
+                    reach!(ObjectExpired);
                     sweeper.add((end <= first).then_some(name));
                 }
                 true

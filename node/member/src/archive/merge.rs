@@ -4,6 +4,7 @@
 
 use std::collections::VecDeque;
 
+use quorate_core::reach;
 use quorate_core::{Instant, LogIndex};
 
 use super::Config;
@@ -83,6 +84,7 @@ impl Merger {
             let (_, batches) =
                 turn.backlog.read(name.start(), name.end.index, usize::MAX, turn.term).unwrap_or_default();
             if batches.last().is_some_and(|(end, _)| *end == name.end) {
+                reach!(SegmentsMerged);
                 self.current = Some((name, Upload::new(name.to_string(), |name| encode_segment(name, &batches))));
             }
         }

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use quorate_core::Instant;
+use quorate_core::reach;
 use quorate_core::rows::Rows;
 
 use super::head::witnesses;
@@ -189,6 +190,7 @@ impl Search {
         let has_heads = has_heads || !own.is_empty();
         let continued = own.iter().filter(|head| turn.backlog.agrees_with(head.end) == Some(true));
         if let Some(head) = continued.max_by_key(|head| head.end) {
+            reach!(TimelineContinued);
             return Some(Writer::continuing(head.timeline, head.end, turn));
         }
         let (since, rounds) = self.unreadable.take().unwrap_or((now, 0));

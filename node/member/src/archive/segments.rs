@@ -1,5 +1,6 @@
 //! Uploads the backlog as segments, and marks the entries that it has to skip and the steps of the clock.
 
+use quorate_core::reach;
 use quorate_core::{Instant, LogIndex};
 
 use super::lane::{Lane, Outbox};
@@ -48,6 +49,7 @@ impl Segments {
         // An absent segment is built again, with the entries that have arrived meanwhile.
         let (name, upload) = self.current.take_if(|_| progress != Progress::Running)?;
         if progress != Progress::Stored {
+            reach!(SegmentNotStored);
             return None;
         }
         if name.is_step() {

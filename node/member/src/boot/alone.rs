@@ -12,6 +12,7 @@ use quorate_core::command::{Command, Origin};
 use quorate_core::entry::{Configuration, Entry, HardState, Identity, Payload, Record, Recovered, RecoveryState};
 use quorate_core::format::codec;
 use quorate_core::operation::{Operation, Proposal, Provenance};
+use quorate_core::reach;
 use quorate_core::request::{Member, MemberChange};
 use quorate_core::store::View;
 use quorate_core::{BootId, LogIndex, NodeId, archive};
@@ -75,6 +76,7 @@ pub(super) fn go_on_alone<D: Disk>(
         Payload::Config(config) => Some(config),
         Payload::Empty | Payload::Command(_) => None,
     });
+    reach!(ForcedWithUnappliedMember if added.iter().any(|id| members.get(*id).is_none()));
     let latest = latest.unwrap_or(config);
     let known = members.iter().map(|member| member.id).chain(added).chain(latest.members().map(|(id, _)| id));
     let others: BTreeSet<NodeId> = known.filter(|other| *other != id && !members.is_removed(*other)).collect();

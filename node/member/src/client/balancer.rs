@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use quorate_api::etcdserverpb as pb;
 use quorate_core::Instant;
+use quorate_core::reach;
 
 use super::{Call, Kind, Outcome, backoff};
 use crate::status::Code;
@@ -181,6 +182,7 @@ impl Balancer {
         let is_last_resort = searched >= call.search_time_max() || !self.endpoints.iter().any(may_be_slow);
         // After a long search, silent members have probably hung. A member without a leader can still serve some reads.
         let responds = |it: &Endpoint| it.is_connected && !it.is_down && it.failures > 0;
+        reach!(LastResortEndpoint if is_last_resort);
         self.pick(turn, |it| is_last_resort && call.kind != Kind::Write && responds(it))
             .or_else(|| self.pick(turn, |it| it.is_connected && may_be_slow(it)))
             .or_else(|| self.pick(turn, |it| it.is_connected && is_last_resort))

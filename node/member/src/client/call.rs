@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quorate_core::Instant;
 use quorate_core::error::Error;
+use quorate_core::reach;
 
 use super::backoff;
 use crate::status::Code;
@@ -95,6 +96,7 @@ impl Call {
         match (outcome, self.kind) {
             (Outcome::Rejected, _) | (Outcome::Unknown, Kind::Write) => None,
             (Outcome::NotExecuted | Outcome::Unknown, _) => {
+                reach!(WriteRepeated if self.kind == Kind::Write);
                 let pause = backoff(self.failures);
                 self.failures = self.failures.saturating_add(1);
                 Some(pause)

@@ -7,6 +7,7 @@ use quorate_api::etcdserverpb as pb;
 use quorate_api::mvccpb::event::EventType;
 use quorate_api::mvccpb::{self, KeyValue};
 use quorate_api::v3electionpb::{LeaderRequest, LeaderResponse};
+use quorate_core::reach;
 
 use super::queue::oldest;
 use super::{Event, Recipe, Request, Step, without_code};
@@ -70,6 +71,7 @@ impl Recipe for Observe {
 impl Observe {
     /// Reads the current leader, at the start or after a compaction.
     fn read_leader(&mut self) -> Step<LeaderResponse> {
+        reach!(ObserverRestarts if self.stage == Stage::Watching);
         self.stage = Stage::Reading;
         Step::Call(Request::Range(oldest(&self.name)))
     }

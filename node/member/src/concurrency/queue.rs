@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
+use quorate_core::reach;
 
 use super::{Event, Request, Step, revision_of};
 use crate::lifecycle::Gate;
@@ -81,6 +82,7 @@ impl QueuedKey {
         self.revision = existing.as_ref().map_or(revision_of(reply.header), |kv| kv.create_revision);
         self.has_old_value = existing.is_some_and(|kv| kv.value != self.value);
         self.was_first = ranges.next().flatten().is_none_or(|kv| kv.create_revision == self.revision);
+        reach!(LockKeyFound if !reply.succeeded && !self.was_first);
     }
 
     /// Reads the newest key that is older than this one. Returns `None` if this key was the first from the start.

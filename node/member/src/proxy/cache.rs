@@ -12,6 +12,8 @@ use bytes::Bytes;
 use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::Instant;
+use quorate_core::knob::Knob;
+use quorate_core::reach;
 
 use super::Token;
 use crate::rpc::{Outdated, Rpc};
@@ -220,7 +222,8 @@ impl Cache {
         if bytes > bytes_max / 16 {
             return;
         }
-        while self.entries.len() >= ENTRIES_MAX || self.bytes + bytes > bytes_max {
+        while self.entries.len() >= Knob::CachedReplies.or(ENTRIES_MAX) || self.bytes + bytes > bytes_max {
+            reach!(CacheFull);
             self.remove_older_half();
         }
         self.bytes += bytes;

@@ -4,6 +4,7 @@ use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::Revision;
 use quorate_core::auth::Author;
+use quorate_core::knob::Knob;
 use quorate_core::replica::io::Request;
 use quorate_core::request::{KeyRange, RangeRequest, RangeResult, SortOrder, SortTarget};
 use quorate_core::store::{Allowance, Need, Shortfall, View};
@@ -122,7 +123,7 @@ impl RangeStream {
         state: &ServerState<'_>,
         allowance: &mut Allowance,
     ) -> Result<Result<RangeResult, Shortfall>, Status> {
-        let bytes_max = allowance.ceiling().min(CHUNK_BYTES_MAX);
+        let bytes_max = allowance.ceiling().min(Knob::RangeStreamBytes.or(CHUNK_BYTES_MAX));
         let left = self.request.limit.saturating_sub(self.sent);
         let mut page = self.request.clone();
         loop {

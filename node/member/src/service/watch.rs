@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
+use quorate_core::knob::Knob;
 use quorate_core::request::KeyRange;
 use quorate_core::watch::{Create, Delivered, Input, Response};
 use quorate_core::{Blob, Revision, StreamId, Term, WatchId};
@@ -179,7 +180,7 @@ impl Encoder {
         let events = if response.bytes() >= self.fragment_bytes && response.fragment {
             // Each event is freed once it is encoded, and each fragment once it is sent.
             response.events.into_iter().flat_map(|event| events::encode(&[event])).collect()
-        } else if self.is_sharing && response.events.len() <= SHARED_EVENTS_MAX {
+        } else if self.is_sharing && response.events.len() <= Knob::SharedEvents.or(SHARED_EVENTS_MAX) {
             response.events.iter().map(|event| self.shared_encoding(event)).collect()
         } else {
             events::encode(&response.events)

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use quorate_core::knob::Knob;
 use quorate_core::v2::{Event, Item, Listing, NodeInfo, State};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -130,7 +131,7 @@ impl Iterator for ListingBody {
 
     fn next(&mut self) -> Option<String> {
         let mut json = String::new();
-        while json.len() < PIECE_BYTES
+        while json.len() < Knob::ListingPieceBytes.or(PIECE_BYTES)
             && let Some(item) = self.next.take()
         {
             if let Item::Leaf(node) | Item::Begin(node) = &item {

@@ -3,6 +3,7 @@
 use std::io;
 
 use quorate_core::format::wal::{SegmentBytes, file_name};
+use quorate_core::knob::Knob;
 
 use crate::disk::Disk;
 
@@ -45,7 +46,7 @@ impl<D: Disk> SegmentBytes for SegmentFile<'_, D> {
         }
         if at < self.start || at + len > self.start + self.buffer.len() {
             self.start = at;
-            self.buffer = vec![0; len.max(PIECE_BYTES).min(self.size - at)];
+            self.buffer = vec![0; len.max(Knob::WalReadBytes.or(PIECE_BYTES)).min(self.size - at)];
             self.status = self.disk.read_at(&self.name, at as u64, &mut self.buffer);
             self.status.as_ref().ok()?;
         }

@@ -9,6 +9,7 @@ use std::vec::IntoIter;
 use bytes::{Buf as _, Bytes};
 use prost::encoding::{WireType, encoded_len_varint};
 use quorate_api::mvccpb::event::EventType;
+use quorate_core::knob::Knob;
 use quorate_core::request::KeyValue;
 use quorate_core::watch::Delivered;
 use quorate_core::{Revision, Term, WatchId};
@@ -70,7 +71,7 @@ impl Envelope {
 /// Appends the next `events` of a `WatchResponse`, until they have [`PART_BYTES`]. Each event is freed once it is encoded, so
 /// a large response is in memory only once.
 pub(super) fn append_part(events: &mut Take<&mut IntoIter<Delivered>>, buffer: &mut Vec<u8>) {
-    let end = buffer.len() + PART_BYTES;
+    let end = buffer.len() + Knob::EventPartBytes.or(PART_BYTES);
     while buffer.len() < end
         && let Some(event) = events.next()
     {
