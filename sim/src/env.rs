@@ -96,6 +96,12 @@ pub(crate) struct Env {
     pub(crate) is_healed: bool,
     /// The overload drill is running, so every entry that touches several keys is huge.
     pub(crate) is_overloaded: bool,
+    /// Until this time, some entries take seconds to apply (`env/member/work.rs`).
+    pub(crate) huge_entries_until: Nanos,
+    /// Until this time, compactions delete no rows.
+    pub(crate) compactions_wait_until: Nanos,
+    /// The number of requests that the workloads have sent.
+    pub(crate) workload_requests: u64,
     /// Links are degraded until this time.
     pub(crate) links_impaired_until: Nanos,
     /// The time of the latest fault that can delay members.
@@ -130,6 +136,9 @@ impl Env {
             serves_v2: false,
             is_healed: false,
             is_overloaded: false,
+            huge_entries_until: 0,
+            compactions_wait_until: 0,
+            workload_requests: 0,
             links_impaired_until: if setup.degraded_links.is_empty() { 0 } else { setup.duration },
             last_disruption: 0,
             is_reseeded: false,

@@ -184,7 +184,7 @@ impl FinalPhase {
                     && env.setup.script.is_none()
                     && !env.is_embedded
                     && env.setup.duration < BRIEF_DURATION_MAX
-                    && env.totals.operations < BRIEF_OPERATIONS_MAX;
+                    && env.workload_requests < BRIEF_OPERATIONS_MAX;
                 let stragglers = nemesis.stragglers.take(env);
                 heal_all(env, now);
                 if let Some((stragglers, left)) = stragglers {
@@ -221,10 +221,13 @@ impl FinalPhase {
             Phase::Recovering { until } => {
                 let planned = env.setup.clients as u64 * (env.setup.duration / env.setup.think.max(MILLI));
                 let enough = if self.is_brief { 0 } else { planned * OPERATIONS_PERCENT_MIN / 100 };
-                let is_enough = env.setup.script.is_none() && env.totals.operations >= enough;
+                let is_enough = env.setup.script.is_none() && env.workload_requests >= enough;
                 if (now >= until || is_enough) && self.rolling_restart.step(env, oracles, now)? {
-                    self.phase =
-                        if self.outage.begin(env, now) { Phase::Outage { is_quiet: true } } else { Phase::Draining };
+                    self.phase = if self.outage.begin(nemesis.stragglers.outage.clone(), now) {
+                        Phase::Outage { is_quiet: true }
+                    } else {
+                        Phase::Draining
+                    };
                 }
             }
             Phase::Outage { .. } => {

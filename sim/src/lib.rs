@@ -51,8 +51,7 @@
 //   compat       released interfaces that the simulator itself does not use
 //
 // How to add:
-// - a fault: add a variant to `Fault`, and follow the steps in `plan/swarm/faults.rs`. If the fault keeps state, give
-//   it a file in `nemesis/` and a field in `Nemesis`.
+// - a fault: follow the steps in `plan/planned.rs`.
 // - a kind of client: implement `Actor` in a new file in `actors/`, and add it to `Actors`.
 // - an operation on keys: extend `Generator::operation`, and `Op` in `quorate_jepsen`, whose model predicts every field
 //   of the response. A call that the model does not know needs a `ClientRequest`, an `Rpc`, its protobuf in
@@ -127,7 +126,7 @@ pub use self::{
     env::{member, timeline},
     explain::{causality, page, shrink},
     modes::{failover, liveness, migrate, migrate as moving, report, run, trials},
-    plan::{call, schedule, script, swarm, text_file, workload},
+    plan::{call, run_plan, schedule, script, swarm, text_file, workload},
 };
 #[cfg(feature = "mutants")]
 #[doc(hidden)]

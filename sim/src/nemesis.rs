@@ -14,17 +14,19 @@ use crate::devices::time::Nanos;
 use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::event::FaultEnd;
-use crate::env::timeline::TimelineEvent;
+use crate::env::timeline::{TimedEvent, TimelineEvent};
 use crate::oracles::Oracles;
 use crate::plan::schedule::{Fault, ScheduledFault};
 use crate::plan::swarm::{Setup, Stream};
 
+pub(crate) mod black_hole;
 mod effects;
 pub(crate) mod faults;
 pub(crate) mod former_member;
 pub(crate) mod late_frames;
 mod leader_disruption;
 mod leader_isolation;
+mod planned;
 pub(crate) mod state_damage;
 pub(crate) mod storage;
 pub(crate) mod stragglers;
@@ -40,6 +42,8 @@ pub(crate) struct Nemesis {
     pub(crate) leader_isolation: LeaderIsolation,
     pub(crate) stragglers: Stragglers,
     pub(crate) transitions: Transitions,
+    /// The links across black holes, each with the end of its fault.
+    transports: Vec<(black_hole::Transport, Nanos)>,
 }
 
 impl Nemesis {
@@ -50,6 +54,7 @@ impl Nemesis {
             leader_disruption: LeaderDisruption::new(setup.stream(Stream::Schedule, 99)),
             leader_isolation: LeaderIsolation::new(setup.stream(Stream::Schedule, 98)),
             stragglers: Stragglers::default(),
+            transports: Vec::new(),
             transitions: Transitions::new(setup.stream(Stream::Schedule, 97), setup.machines()),
         }
     }
@@ -71,23 +76,24 @@ impl Nemesis {
         self.inject(env, oracles, now, scheduled.fault);
     }
 
-    /// Injects a fault, counts it, and adds it to the timeline.
-    pub(crate) fn inject(&mut self, env: &mut Env, oracles: &mut Oracles, now: Nanos, fault: Fault) {
-        env.totals.faults += 1;
-        env.recorder.note(now, || TimelineEvent::Fault {
-            text: fault.to_string(),
-            members: fault.members(),
-            until: now + fault.span(),
-        });
-        self.apply(env, oracles, now, fault);
+    /// Injects a fault, counts it, and adds it to the timeline. Returns false if the fault is skipped.
+    pub(crate) fn inject(&mut self, env: &mut Env, oracles: &mut Oracles, now: Nanos, fault: Fault) -> bool {
+        let position = env.recorder.timeline.as_ref().map_or(0, |timeline| timeline.events.len());
+        let is_applied = self.apply(env, oracles, now, fault);
+        env.totals.faults += u64::from(is_applied);
+        if let Some(timeline) = env.recorder.timeline.as_mut().filter(|_| is_applied) {
+            let event =
+                TimelineEvent::Fault { text: fault.to_string(), members: fault.members(), until: now + fault.span() };
+            timeline.events.insert(position, TimedEvent { at: now, event });
+        }
+        is_applied
     }
 
-    /// Applies a fault, unless the cluster is healed.
-    pub(crate) fn apply(&mut self, env: &mut Env, oracles: &mut Oracles, now: Nanos, fault: Fault) {
-        if env.is_healed {
-            return;
+    /// Applies a fault. Returns false if it is skipped.
+    pub(crate) fn apply(&mut self, env: &mut Env, oracles: &mut Oracles, now: Nanos, fault: Fault) -> bool {
+        if !apply_fault(env, oracles, now, fault) {
+            return false;
         }
-        apply_fault(env, oracles, now, fault);
         match fault {
             Fault::DisruptLeaders { after, span } => self.leader_disruption.begin(now, after, span),
             Fault::IsolateLeaders { after, span } => self.leader_isolation.begin(now, after, span),
@@ -95,6 +101,7 @@ impl Nemesis {
             Fault::Straggler { member, impairment } => self.stragglers.planned.push((member, impairment)),
             _ => {}
         }
+        true
     }
 
     /// Ends a fault whose duration is over.

@@ -35,6 +35,7 @@ pub mod membership;
 pub mod memory;
 mod oracle;
 pub(crate) mod panics;
+mod promises;
 pub mod proxy;
 pub(crate) mod quorum_budget;
 pub mod reads;

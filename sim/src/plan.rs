@@ -6,11 +6,15 @@
 pub(crate) mod addresses;
 pub mod call;
 pub(crate) mod migration;
+pub(crate) mod planned;
 pub(crate) mod recorded;
+pub mod run_plan;
 pub mod schedule;
 pub(crate) mod scheduler;
 pub mod script;
 pub mod swarm;
 pub mod text_file;
+mod thresholds;
 pub(crate) mod wire;
+pub(crate) mod words;
 pub mod workload;

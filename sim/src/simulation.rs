@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_core::reach::{self, Mark};
+use quorate_core::reach::{self, AnyMark};
 
 use crate::actors::Actors;
 use crate::actors::failover_clients::FailoverClients;
@@ -19,11 +19,13 @@ use crate::final_phase::FinalPhase;
 use crate::host::{Host, archive};
 use crate::migration::Migration;
 use crate::nemesis::Nemesis;
-use crate::nemesis::storage::change_storage;
+use crate::nemesis::storage::end_storage_fault;
 use crate::nemesis::upgrades::finalize;
 use crate::oracles::divergence::check_divergence_detected;
 use crate::oracles::{Oracle, Oracles, Verdict, Violation};
 use crate::plan::call::Answer;
+use crate::plan::planned::{self, Planned};
+use crate::plan::run_plan::RunPlan;
 use crate::plan::schedule::Fault;
 use crate::plan::swarm::Setup;
 use crate::plan::swarm::small_disks::space_stream;
@@ -47,12 +49,14 @@ pub(crate) struct World {
     final_phase: FinalPhase,
     /// The etcd members and the operator, if the run is a migration.
     pub(crate) migration: Option<Box<Migration>>,
+    /// The simulator's own faults, until the run begins. `None` leaves them to the seed.
+    own_faults: Option<Vec<(Nanos, Planned)>>,
     /// The buffer for [`Host::actions`].
     actions: Option<Box<Actions>>,
     /// The current simulated second, and the number of events in it so far.
     events_this_second: (Nanos, u64),
     /// The coverage marks that [`World::run`] has reached, each with the time of its first hit.
-    pub(crate) first_hits: Vec<(Mark, Nanos)>,
+    pub(crate) first_hits: Vec<(AnyMark, Nanos)>,
 }
 
 impl World {
@@ -69,12 +73,20 @@ impl World {
             actors,
             final_phase,
             migration,
+            own_faults: None,
             actions: None,
             events_this_second: (0, 0),
             first_hits: Vec::new(),
         };
         world.schedule_start();
         world
+    }
+
+    /// Sets up the simulation of `plan`. Its thresholds stay in effect on this thread, so the run needs a thread of its own.
+    pub(crate) fn planned(plan: RunPlan, recording: Recording) -> Self {
+        let extras = plan.extras();
+        extras.thresholds.iter().for_each(|(knob, value)| knob.set(*value));
+        Self { own_faults: Some(extras.faults), ..Self::new(Arc::new(plan.setup), recording) }
     }
 
     fn schedule_start(&mut self) {
@@ -128,6 +140,13 @@ impl World {
         self.actors.v2_clients = V2Clients::start(&mut self.env);
         self.actors.failover_clients.start(&mut self.env);
         archive::begin(&mut self.env, &mut self.oracles);
+        if !self.env.is_embedded {
+            let now = self.now();
+            for (at, fault) in self.own_faults.take().unwrap_or_else(|| planned::draw(&self.env.setup)) {
+                self.env.events.push(at.max(now), queue::OWN_FAULTS, Event::PlannedFault(fault));
+            }
+            self.env.events.push(now, queue::TICKS, Event::Tick);
+        }
     }
 
     fn is_over(&self) -> bool {
@@ -158,7 +177,7 @@ impl World {
     /// Records the marks in the bit set `new`.
     fn record_first_hits(&mut self, now: Nanos, new: u128) {
         if new != 0 {
-            let marks = Mark::ALL.iter().filter(|mark| new >> **mark as u16 & 1 == 1);
+            let marks = AnyMark::ALL.iter().filter(|mark| new >> **mark as u16 & 1 == 1);
             self.first_hits.extend(marks.map(|mark| (*mark, now)));
         }
     }
@@ -312,13 +331,27 @@ impl World {
             Event::StorageRequest(request) => archive::carry_out(env, oracles, now, *request)?,
             Event::StorageFault => {
                 oracles.inspect_archive(env)?;
-                change_storage(env, oracles, now);
+                end_storage_fault(env, now);
             }
 
             // Faults
             Event::ScheduledFault(number) => nemesis.run_scheduled_fault(env, oracles, now, number),
+            Event::PlannedFault(fault) => {
+                if nemesis.inject_planned(env, oracles, now, fault)?
+                    && let Some(proxy) = &mut actors.proxy
+                {
+                    proxy.suffer(env, oracles, now, fault)?;
+                }
+            }
+            Event::Tick => {
+                if env.stage.clients_are_active() {
+                    env.events.push(now + 100 * MILLI, queue::TICKS, Event::Tick);
+                }
+                nemesis.tick(env, now);
+                oracles.promises.check(env, &oracles.membership, now)?;
+            }
             Event::Finalize { member } => finalize(env, oracles, now, member),
-            Event::LaterFault(fault) => nemesis.apply(env, oracles, now, fault),
+            Event::LaterFault(fault) => _ = nemesis.apply(env, oracles, now, fault),
             Event::EndFault(end) => nemesis.end_fault(env, now, end),
             Event::DisruptLeader { leader, epoch } => {
                 nemesis.leader_disruption.disrupt(env, oracles, now, leader, epoch)

@@ -23,33 +23,35 @@ const check = (name, holds) => found.push((holds ? "ok " : "WRONG ") + name);
 const near = (a, b) => Math.abs(a - b) <= 2;
 const colors = () => {
   const pixels = pen.getImageData(0, 0, canvas.width, canvas.height).data, seen = new Set();
-  for (let at = 0; at < pixels.length; at += 4) seen.add((pixels[at] << 16 | pixels[at + 1] << 8 | pixels[at + 2]).toString(16));
-  return seen;
+  for (let at = 0; at < pixels.length; at += 4) seen.add("#" + (1 << 24 | pixels[at] << 16 | pixels[at + 1] << 8 | pixels[at + 2]).toString(16).slice(1));
+  return { has: color => { pen.fillStyle = color; return seen.has(pen.fillStyle); } };
 };
 const text = () => el("events").textContent;
 try {
   check("the title names the seed", el("title").textContent.startsWith("Seed 4:"));
-  check("the verdict is shown", el("verdict").textContent.includes("liveness: <b>nothing</b> moved") && el("verdict").className === "broken");
+  check("the verdict is shown", el("verdict").textContent.includes("<b>nothing</b> moved") && el("badge").textContent === "Failed");
+  check("the verdict names the promise and the faults", /makes progress.*At [\d.]+ m?s: /.test(el("verdict").textContent));
+  check("faults have plain labels", data.faults.some(f => f.plain) && data.faults.every(f => !f.text.includes("=")));
   check("hostile values are not executed", document.title === "Quorate simulation" && document.images.length === 0 && !document.querySelector("td b, #verdict b"));
   check("hostile keys are text", list.some(e => e.text.includes("<\/script><img src=x onerror=")));
   check("the page opens at the violation", view.from > 0 && inView(data.violation.t, data.violation.t) && text().includes("<b>nothing</b> moved"));
   el("all").click();
   const all = colors();
-  check("leaders are drawn", all.has("8fd0a1"));
-  check("followers are drawn", all.has("c9d8e8"));
-  check("members that are down are drawn", all.has("5d6773"));
-  check("the violation is drawn", all.has("b3122a"));
-  check("the curve is drawn", all.has("8a2be2"));
-  check("answers are drawn", all.has("3f7fbf"));
+  check("leaders are drawn", all.has(ROLES.Leader));
+  check("followers are drawn", all.has(ROLES.Follower));
+  check("members that are down are drawn", all.has(DOWN));
+  check("the violation is drawn", all.has(BAD));
+  check("the curve is drawn", hits.some(h => h.about.includes("6 of 6 reruns")));
+  check("answers are drawn", all.has(ACCENT));
   const fills = new Set(), fillRect = pen.fillRect;
   pen.fillRect = (...rectangle) => { fills.add(pen.fillStyle); fillRect.apply(pen, rectangle); };
   draw();
   delete pen.fillRect;
   const explained = [...document.querySelectorAll("#legend i")].map(i => { pen.fillStyle = i.style.background; return pen.fillStyle; });
-  // The background and the labelled curve need no legend.
-  const boxes = [...fills].filter(color => color !== "#ffffff" && color !== "#8a2be2");
+  // The background needs no legend.
+  const boxes = [...fills].filter(color => color !== "#ffffff");
   check("boxes are opaque and in the legend: " + boxes, boxes.every(color => color.startsWith("#") && explained.includes(color)));
-  check("faults are drawn", all.has("d9480f"));
+  check("faults are drawn", all.has(FAULT));
   check("every member has a lane", canvas.dataset.lanes === String(data.lanes.length));
   check("the whole run is in view", view.from === 0 && view.to === data.end);
   const requests = Number(canvas.dataset.requests);
@@ -73,7 +75,8 @@ try {
   check("the wheel zooms", view.to - view.from < data.end);
   el("all").click();
   const mid = data.frames[Math.floor(data.frames.length / 2)].t;
-  show(mid - 50000, mid + 50000);
+  check("messages need a zoom", canvas.dataset.messages === "0");
+  show(mid - 10000, mid + 10000);
   const messages = Number(canvas.dataset.messages);
   check("messages are drawn", messages > 0 && messages <= MESSAGES_MAX);
   el("messages").click();

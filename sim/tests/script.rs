@@ -7,6 +7,7 @@ use quorate_sim::schedule;
 use quorate_sim::script::ActionKind;
 use quorate_sim::swarm::Setup;
 use quorate_sim::time::SECOND;
+use quorate_sim::timeline::TimelineEvent::RequestSent;
 
 #[test]
 #[ignore = "slow: simulates several runs"]
@@ -16,12 +17,20 @@ fn a_recorded_script_can_be_printed_parsed_and_repeated() {
         // The actions of contenders and controllers are not recorded.
         setup.control_plane.iter_mut().for_each(|plane| plane.controllers = 0);
         setup.contest.iter_mut().for_each(|contest| contest.contenders = 0);
-        let first = run_recorded(setup.clone(), Recording { client_actions: true, ..Recording::default() });
+        let first =
+            run_recorded(setup.clone(), Recording { client_actions: true, timeline: true, ..Recording::default() });
         assert_eq!(first.hash, run(setup.clone(), false).hash, "seed {seed}: recording changes nothing");
         let client_actions = first.client_actions.expect("asked for");
         let asked =
             client_actions.iter().filter(|action| matches!(action.kind, ActionKind::Request { .. })).count() as u64;
-        assert_eq!(asked, first.totals.operations);
+        let events = first.timeline.expect("asked for").events;
+        for client in 0..setup.clients {
+            let sent = events.iter().filter(|it| matches!(it.event, RequestSent { client: by, .. } if by == client));
+            let recorded =
+                client_actions.iter().filter(|it| it.client == client && matches!(it.kind, ActionKind::Request { .. }));
+            assert_eq!(recorded.count(), sent.count());
+        }
+        assert!(asked.max(first.totals.answered) <= first.totals.operations);
         let texts: Vec<String> = client_actions.iter().map(|action| action.describe()).collect();
         let grants: Vec<&String> = texts.iter().filter(|story| story.starts_with("lease grant")).collect();
         assert!(grants.len() > 3 && grants.iter().all(|grant| grant.contains(" as ")), "{grants:?}");

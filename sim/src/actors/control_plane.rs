@@ -317,7 +317,7 @@ impl ControlPlane {
         op: Op,
     ) {
         let client = self.link_of_control_client(plane_client);
-        env.totals.operations += 1;
+        env.workload_requests += 1;
         let request = oracles.invoke(now, client, op.clone());
         let encoded = wire::encode(&op);
         let (call, member, timeout) = match plane_client {

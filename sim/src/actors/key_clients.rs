@@ -69,6 +69,14 @@ impl Actor for KeyClients {
         if client.wants_to_switch() {
             client.switch_member(&members);
         }
+        if (link as u64 ^ env.setup.seed).is_multiple_of(3) {
+            // Like etcd's Go client, this one takes its open connections in turn, even that of a paused or isolated member.
+            let mut next = (1..=env.machines.len()).map(|step| (client.caller.member + step) % env.machines.len());
+            let is_open = |at: &usize| {
+                env.machines[*at].process.as_ref().map_or(env.machines[*at].has_guest, |it| it.accepts_streams())
+            };
+            client.caller.member = next.find(is_open).unwrap_or(client.caller.member);
+        }
         let login = env.credentials.get_mut(link).and_then(Credentials::login);
         let is_login = login.is_some();
         // Only a repeated serializable range can hit the proxy's cache.
@@ -152,7 +160,7 @@ impl KeyClients {
         number: usize,
         Outgoing { request, token, timeout }: Outgoing,
     ) {
-        env.totals.operations += 1;
+        env.workload_requests += 1;
         let client = &mut self.clients[number];
         let member = client.caller.member;
         let (rpc, bytes) = encode_request(&request);

@@ -409,7 +409,7 @@ impl LockClients {
 
     fn lock_client_sends(&mut self, env: &mut Env, oracles: &mut Oracles, now: Nanos, lock_client: LockClient, op: Op) {
         let client = self.link_of_lock_client(lock_client);
-        env.totals.operations += 1;
+        env.workload_requests += 1;
         let request = oracles.invoke(now, client, op.clone());
         let (pending, encoded) = (|call| Pending { call, request: request.clone(), sent: now }, wire::encode(&op));
         let (call, member, timeout) = match lock_client {

@@ -146,7 +146,7 @@ impl Operators {
     ) {
         let number = link - self.links.start;
         let member = self.operators[number].caller.member;
-        env.totals.operations += 1;
+        env.workload_requests += 1;
         let text = if env.trace.has_log() { format!("asks {member} {request:?}") } else { String::new() };
         let encoded = encode_request(&request);
         env.trace.event(now, Kind::Client, link, encoded.0 as u64, &encoded.1, || text);

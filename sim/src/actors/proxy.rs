@@ -17,15 +17,14 @@ use self::calls::{PendingCall, break_call};
 use self::streams::{ClientStream, MemberStream, accepts_streams, broken, close_upstream};
 use super::Actor;
 use crate::devices::reseed::reseeded;
-use crate::devices::time::{MILLI, Nanos, SECOND};
-use crate::devices::trace::Kind;
+use crate::devices::time::{MILLI, Nanos};
 use crate::env::Env;
 use crate::env::event::{Event, ProxyTimer, queue};
 use crate::env::links::ClientLink;
 use crate::env::member::Subscription;
-use crate::env::timeline::TimelineEvent;
 use crate::oracles::proxy::{CacheChecker, StreamChecker};
 use crate::oracles::{Oracles, Verdict, Violation};
+use crate::plan::planned::Planned;
 use crate::plan::swarm::Stream;
 use crate::plan::swarm::proxy::ProxySetup;
 
@@ -35,7 +34,7 @@ mod streams;
 /// The number of links from the proxy to the members. Streams on different links overtake each other.
 const LINKS: usize = 4;
 
-/// The interval at which the proxy's faults are drawn and the members' leaders are polled.
+/// The interval at which the members' leaders are polled.
 const TICK: Nanos = 100 * MILLI;
 
 /// The proxy's machine, and the oracles that check the proxy.
@@ -154,17 +153,6 @@ impl Proxy {
     fn tick(&mut self, env: &mut Env, oracles: &Oracles, now: Nanos) -> Verdict {
         env.events.push(now + TICK, queue::client(self.links.start, 2), Event::Proxy(ProxyTimer::Tick));
         self.follow_leaders(env, oracles, now)?;
-        let ticks = 1_000 * SECOND / TICK;
-        if !env.stage.is_final() {
-            if self.rng.chance(self.setup.restarts, ticks) {
-                self.restart(env, now);
-            } else if self.rng.chance(self.setup.breaks, ticks) {
-                let member = usize::try_from(self.rng.below(env.machines.len() as u64)).expect("few members");
-                note_proxy_fault(env, now, format!("breaks the proxy's connection to member {member}"));
-                self.stream_checker.observe_member(now, member, false);
-                self.end_upstreams(env, oracles, now, &broken(), |stream| stream.member == member)?;
-            }
-        }
         self.repeat_reads(env, now)?;
         self.process.watches.check_deep();
         env.totals.proxy.watchers_shared += self.process.watches.savings().watchers.min(1);
@@ -192,10 +180,23 @@ impl Proxy {
         Ok(())
     }
 
-    fn restart(&mut self, env: &mut Env, now: Nanos) {
-        note_proxy_fault(env, now, "restarts the proxy".into());
+    /// Applies `fault` if it concerns the proxy.
+    pub(crate) fn suffer(&mut self, env: &mut Env, oracles: &Oracles, now: Nanos, fault: Planned) -> Verdict {
+        match fault {
+            Planned::RestartProxy { down } => self.restart(env, now, env.setup.duration.min(now + down.0)),
+            Planned::BreakProxy { member } => {
+                self.stream_checker.observe_member(now, member, false);
+                self.end_upstreams(env, oracles, now, &broken(), |stream| stream.member == member)?;
+            }
+            _ => {}
+        }
+        self.schedule_wake(env, now);
+        Ok(())
+    }
+
+    fn restart(&mut self, env: &mut Env, now: Nanos, until: Nanos) {
         env.totals.proxy.restarts += 1;
-        self.down_until = now + self.rng.below(SECOND);
+        self.down_until = until;
         let process = ProxyProcess::new(&self.setup, env.setup.knobs.fragment_bytes, self.down_until);
         let old = std::mem::replace(&mut self.process, process);
         for (client, stream) in old.clients {
@@ -215,9 +216,4 @@ impl Proxy {
             env.events.push(at, queue::client(self.links.start, 2), Event::Proxy(ProxyTimer::Wake));
         }
     }
-}
-
-fn note_proxy_fault(env: &mut Env, now: Nanos, text: String) {
-    env.trace.event(now, Kind::Fault, 0, 2, text.as_bytes(), || text.clone());
-    env.recorder.note(now, || TimelineEvent::Fault { text, members: 0, until: now });
 }

@@ -86,7 +86,7 @@ impl ServiceClients {
             self.observer.iter_mut().try_for_each(|observer| observer.receive(context, id, &answer))?;
         }
         if context.env.stage != RunStage::Quiet && context.env.setup.silent_until(now).is_none() {
-            self.contenders.iter_mut().for_each(|contender| contender.step(context));
+            self.contenders.iter_mut().try_for_each(|contender| contender.step(context))?;
             let is_over = self.contenders.iter().all(Contender::is_done);
             self.observer.iter_mut().for_each(|observer| observer.step(context, is_over));
         }

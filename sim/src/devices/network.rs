@@ -303,6 +303,15 @@ impl Network {
         self.links[from * self.members + to].quality.queue > 0
     }
 
+    /// Whether the link has no fault, and nothing waits for its bandwidth.
+    pub(crate) fn is_good(&self, now: Nanos, from: usize, to: usize) -> bool {
+        let link = &self.links[from * self.members + to];
+        link.cuts == 0
+            && link.black_hole.is_none()
+            && link.quality == self.quality
+            && self.busy_until(from, to) <= now + 20_000 * MICRO
+    }
+
     /// Whether the link is not cut.
     #[must_use]
     pub fn is_open(&self, from: usize, to: usize) -> bool {

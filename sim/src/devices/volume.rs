@@ -93,6 +93,7 @@ impl Volume {
             unflushed_bytes: tables.unflushed_bytes,
             saved_bytes: if tables.conversion.is_none() { tables.totals.live_bytes / (SAVED_PART - 1) } else { 0 },
             conversion: tables.conversion,
+            is_blocked: free(tables) == 0 && tables.unflushed_bytes >= BUFFER_BYTES,
             ..self.usage
         };
         self.usage

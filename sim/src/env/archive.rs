@@ -35,8 +35,8 @@ pub(crate) struct Archive {
     pub(crate) requests: Vec<Action>,
     /// The archivers are told that their members have diverged.
     pub(crate) feigns_divergence: bool,
-    /// Decides the storage's faults. It is separate, so that they stay the same while a run is shrunk.
-    pub(crate) faults: Rng,
+    /// The end of the storage's latest scheduled fault.
+    pub(crate) faulty_until: Nanos,
     pub(crate) rng: Rng,
 }
 
@@ -47,14 +47,14 @@ impl Archive {
             bucket: Bucket::default(),
             requests: Vec::new(),
             feigns_divergence: false,
-            faults: setup.stream(Stream::Schedule, STREAM),
+            faulty_until: 0,
             rng: setup.stream(Stream::Disk, STREAM),
         }
     }
 
     /// Replaces the random streams with those of future number `sample`.
     pub(super) fn reseed(&mut self, sample: u64) {
-        (self.faults, self.rng) = (reseeded(&self.faults, sample), reseeded(&self.rng, sample));
+        self.rng = reseeded(&self.rng, sample);
     }
 }
 

@@ -13,6 +13,7 @@ use super::member::{CallId, ResumedCall, Subscription, v2};
 use super::migration;
 use crate::devices::time::Nanos;
 use crate::plan::call::Answer;
+use crate::plan::planned::Planned;
 use crate::plan::schedule::Fault;
 use crate::plan::workload::Token;
 
@@ -70,6 +71,10 @@ pub(crate) enum Event {
     ClientAction(usize),
     /// The nemesis injects this fault of the schedule.
     ScheduledFault(usize),
+    /// The nemesis injects one of the simulator's own faults.
+    PlannedFault(Planned),
+    /// The faults and the oracles that poll take their next step.
+    Tick,
     /// A fault with a duration ends.
     EndFault(FaultEnd),
     /// The leader is disrupted. See [`Fault::DisruptLeaders`].
@@ -109,7 +114,7 @@ pub(crate) enum Event {
     ArchiverTurn { member: usize, epoch: u64, reply: Option<Box<(Ticket, Reply)>> },
     /// The archive's storage carries out a request.
     StorageRequest(Box<StorageRequest>),
-    /// The archive's storage changes its condition.
+    /// A fault of the archive's storage may have ended.
     StorageFault,
 
     /// A timer of the gRPC proxy fires.
@@ -204,6 +209,8 @@ pub(crate) mod queue {
     pub(crate) const NEMESIS: usize = 1_000;
     /// The scheduled faults have their own number, so that adding a fault does not reorder earlier events.
     pub(crate) const SCHEDULE: usize = 999;
+    pub(crate) const OWN_FAULTS: usize = 998;
+    pub(crate) const TICKS: usize = 997;
     pub(crate) const ARCHIVE: usize = 971;
     pub(crate) fn frame(from: usize, to: usize, lane: usize) -> usize {
         (lane * 8 + from) * 8 + to

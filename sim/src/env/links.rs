@@ -83,6 +83,7 @@ impl Env {
         token: Option<Token>,
         timeout: Nanos,
     ) {
+        self.totals.operations += 1;
         let (at, rpc) = (self.request_arrival(now, call.client), rpc.into());
         self.events.push(at, queue::client(call.client, 0), Event::Request { member, call, rpc, token, bytes });
         self.events.push(now + timeout, queue::client(call.client, 3), Event::RequestTimeout { call });

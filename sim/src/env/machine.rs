@@ -83,6 +83,8 @@ pub(crate) struct Machine {
     pub(crate) apply_slowdown: u64,
     /// How the process dies when its disk reaches the crash point, and how long it stays down.
     pub(crate) planned_crash: Option<(CrashKind, Nanos)>,
+    /// The memory for the index, once an outage has limited it.
+    pub(crate) index_bytes_max: Option<u64>,
     /// The current process has been leader.
     pub(crate) has_led: bool,
     /// The disks were replaced by an older image, so the member may lack entries that it acknowledged.
@@ -136,6 +138,7 @@ impl Machine {
             disk_full_until: 0,
             apply_slowdown: 1,
             planned_crash: None,
+            index_bytes_max: None,
             has_led: false,
             is_rolled_back: false,
             rng: setup.stream(Stream::Member, number),

@@ -96,6 +96,8 @@ pub struct Process {
     applier_effects: applier::io::Effects<SimSnapshot>,
     /// The applier's turn in progress, if its entries take long.
     pub(crate) long_turn: Option<LongTurn>,
+    /// The applier's turns leave out their slice of compaction.
+    pub(crate) defers_compaction: bool,
     published: Arc<applier::Published<SimSnapshot>>,
     status: MemberStatus,
     settings: Settings,
@@ -202,6 +204,11 @@ impl Process {
     #[must_use]
     pub fn can_apply(&self) -> bool {
         !self.applier_inputs.is_empty() || self.applier.has_work()
+    }
+
+    /// Whether a compaction is the applier's only work.
+    pub(crate) fn only_compacts(&self) -> bool {
+        self.applier_inputs.is_empty() && self.applier.has_work()
     }
 
     /// Whether the applier is about to load a snapshot.
@@ -446,10 +453,11 @@ impl Process {
     /// The applied state is damaged.
     pub fn apply(&mut self, now: Instant, inputs_max: usize, actions: &mut Actions) -> Result<(), OpenError> {
         let rest = self.applier_inputs.split_off(inputs_max.min(self.applier_inputs.len()));
-        let mut result = self.applier.run_turn(now, &mut self.applier_inputs, &mut self.applier_effects);
+        let run_turn = if self.defers_compaction { Applier::run_inputs } else { Applier::run_turn };
+        let mut result = run_turn(&mut self.applier, now, &mut self.applier_inputs, &mut self.applier_effects);
         // A turn ends early when it frees the index for a snapshot. The server holds its calls until the next turn.
         while result.is_ok() && !self.applier_inputs.is_empty() {
-            result = self.applier.run_turn(now, &mut self.applier_inputs, &mut self.applier_effects);
+            result = run_turn(&mut self.applier, now, &mut self.applier_inputs, &mut self.applier_effects);
         }
         self.applier_inputs.extend(rest);
         result?;

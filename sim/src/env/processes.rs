@@ -70,6 +70,9 @@ impl Env {
         }
         let apply = if let Some(turn) = process.long_turn {
             Some(turn.until.max(now + 1))
+        } else if process.only_compacts() && now < self.compactions_wait_until {
+            let due = machine.clock.when(process.applier_deadline()).unwrap_or(Nanos::MAX);
+            Some(due.min(self.compactions_wait_until).max(now + MICRO))
         } else if process.can_apply() {
             let loading = if process.is_to_restore() { latencies.restore } else { 0 };
             let at = now + 1 + loading + machine.apply_slowdown * long_tail(&mut machine.rng, latencies.apply);
@@ -90,9 +93,10 @@ impl Env {
     /// turn takes time and its end has been scheduled.
     pub(crate) fn advance_applier(&mut self, now: Nanos, member: usize) -> Option<usize> {
         let (seed, inputs_max) = (self.setup.seed, self.setup.knobs.apply_inputs_max);
-        let has_huge_entries = !self.is_healed && !self.is_embedded && self.setup.has_huge_entries();
+        let has_huge_entries = now < self.huge_entries_until;
         let delay = self.machines[member].apply_delay;
         let process = self.machines[member].process.as_mut()?;
+        process.defers_compaction = now < self.compactions_wait_until;
         if let Some(turn) = process.long_turn.take() {
             return Some(turn.inputs);
         }
@@ -124,6 +128,13 @@ impl Env {
         if let Some(process) = &mut self.machines[member].process {
             act(process);
             self.schedule_turns(now, member);
+        }
+    }
+
+    /// Reports the size of the index to a member whose memory is limited.
+    pub(crate) fn measure_index(&mut self, now: Nanos, member: usize) {
+        if let Some(limit) = self.machines[member].index_bytes_max {
+            self.with_process(now, member, |process| process.measure_index(limit));
         }
     }
 

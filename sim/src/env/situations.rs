@@ -95,6 +95,7 @@ situations! {
 
     FollowerFromDisk "a leader reads entries from its disk for a follower",
     ApplierFromDisk "a member reads entries from its disk to apply them",
+    PromiseDuringFault "a healthy majority must serve while another member is faulty",
 }
 
 /// The situations that a run has reached so far.

@@ -11,6 +11,7 @@ use crate::env::timeline::seconds;
 use crate::explain::shrink::signature;
 use crate::modes::report::Report;
 use crate::modes::run::cpu_seconds;
+use crate::plan::run_plan::RunPlan;
 use crate::plan::scheduler::Scheduler;
 use crate::plan::swarm::Setup;
 
@@ -48,14 +49,14 @@ impl Point {
 /// no violation. The points are densest where the curve is steepest. `tell` is called whenever a point has new samples.
 #[must_use]
 pub fn curve(setup: &Setup, report: &Report, cpu_seconds_max: f64, tell: &mut dyn FnMut(&Point)) -> Option<Vec<Point>> {
-    curve_on(Scheduler::Queue, setup, report, cpu_seconds_max, tell)
+    curve_on(Scheduler::Queue, &setup.clone().into(), report, cpu_seconds_max, tell)
 }
 
 /// Computes [`curve`] for a run on `scheduler`.
 #[must_use]
 pub fn curve_on(
     scheduler: Scheduler,
-    setup: &Setup,
+    setup: &RunPlan,
     report: &Report,
     cpu_seconds_max: f64,
     tell: &mut dyn FnMut(&Point),
@@ -68,7 +69,7 @@ pub fn curve_on(
         let wanted = point.samples + SAMPLES;
         while point.samples < wanted && (point.samples == 0 || !is_over()) {
             runs += 1;
-            let future = scheduler.run(Setup { future: Some((point.at, runs)), ..setup.clone() }, false).violation;
+            let future = scheduler.run(setup.changed(|it| it.future = Some((point.at, runs))), false).violation;
             point.samples += 1;
             let same = future.is_some_and(|(other, _)| signature(&other) == signature(violation));
             point.failures += u64::from(same);

@@ -11,11 +11,21 @@ use crate::devices::time::{MICRO, Nanos};
 use crate::env::timeline::{TimedEvent, Timeline, TimelineEvent};
 use crate::explain::causality::Point;
 use crate::modes::report::Report;
+use crate::oracles::Oracle;
+use crate::plan::planned::Planned;
+use crate::plan::run_plan::RunPlan;
 use crate::plan::scheduler::Scheduler;
 use crate::plan::swarm::Setup;
 
 /// The template.
 const TEMPLATE: &str = include_str!("page/page.html");
+/// The console's style sheets and logo, each with the text in the template that it replaces. The files are links, because
+/// a package cannot include files from outside its directory.
+const CONSOLE: [(&str, &str); 3] = [
+    ("/*THEME*/", include_str!("page/theme.css")),
+    ("/*CONTROLS*/", include_str!("page/controls.css")),
+    ("<!--LOGO-->", include_str!("page/logo.svg")),
+];
 /// The text in the template that the run's data replaces.
 const PLACEHOLDER: &str = "/*DATA*/";
 /// The maximum number of messages on the page. The latest messages are kept.
@@ -24,12 +34,12 @@ const FRAMES_MAX: usize = 40_000;
 /// Renders the page for a run. Pass an empty `curve` unless [`crate::explain::causality`] has computed one.
 #[must_use]
 pub fn page(setup: &Setup, report: &Report, timeline: &Timeline, curve: &[Point]) -> String {
-    page_on(Scheduler::Queue, setup, report, timeline, curve)
+    page_on(Scheduler::Queue, &setup.clone().into(), report, timeline, curve)
 }
 
 /// Renders [`page`] for a run on `scheduler`.
 #[must_use]
-pub fn page_on(scheduler: Scheduler, setup: &Setup, report: &Report, timeline: &Timeline, curve: &[Point]) -> String {
+pub fn page_on(scheduler: Scheduler, setup: &RunPlan, report: &Report, timeline: &Timeline, curve: &[Point]) -> String {
     page_with_log(scheduler, setup, report, timeline, curve, &[])
 }
 
@@ -44,7 +54,7 @@ pub(crate) struct LogLine {
 /// Renders the page for a run, with an application's log next to the faults.
 pub(crate) fn page_with_log(
     scheduler: Scheduler,
-    setup: &Setup,
+    setup: &RunPlan,
     report: &Report,
     timeline: &Timeline,
     curve: &[Point],
@@ -53,8 +63,9 @@ pub(crate) fn page_with_log(
     let mut data = data(scheduler, setup, report, timeline, curve);
     data["log"] = log.iter().map(|line| json!({"t": micros(line.at), "who": line.source, "text": line.text})).collect();
     data["end"] = json!(data["end"].as_u64().max(log.last().map(|line| micros(line.at))));
+    let page = CONSOLE.iter().fold(TEMPLATE.to_owned(), |page, (place, text)| page.replacen(place, text, 1));
     // In a script element, only `<` could end the element or begin a comment.
-    TEMPLATE.replacen(PLACEHOLDER, &data.to_string().replace('<', "\\u003c"), 1)
+    page.replacen(PLACEHOLDER, &data.to_string().replace('<', "\\u003c"), 1)
 }
 
 /// A request and, once it has ended, when and how.
@@ -70,7 +81,7 @@ fn micros(at: Nanos) -> u64 {
     at / MICRO
 }
 
-fn data(scheduler: Scheduler, setup: &Setup, report: &Report, timeline: &Timeline, curve: &[Point]) -> Value {
+fn data(scheduler: Scheduler, setup: &RunPlan, report: &Report, timeline: &Timeline, curve: &[Point]) -> Value {
     let (mut faults, mut members, mut watches, mut frames) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     let mut requests: Vec<Request> = Vec::new();
     let mut pending: BTreeMap<(usize, u64), usize> = BTreeMap::new();
@@ -81,7 +92,10 @@ fn data(scheduler: Scheduler, setup: &Setup, report: &Report, timeline: &Timelin
         end = end.max(*at);
         match event {
             TimelineEvent::Fault { text, members, until } => {
-                faults.push(json!({"t": t, "text": text, "members": members, "until": micros(*until)}));
+                let fault = Planned::parse(&format!("0us {text}")).ok().map(|(_, fault)| fault.explain());
+                // Healing ends the faults of the schedule.
+                let until = micros(if *at < setup.duration { setup.duration.min(*until) } else { *until });
+                faults.push(json!({"t": t, "source": text, "plain": fault, "members": members, "until": until}));
             }
             TimelineEvent::Started { member, text } => {
                 members.push(json!({"t": t, "k": "started", "m": member, "text": text}));
@@ -120,13 +134,13 @@ fn data(scheduler: Scheduler, setup: &Setup, report: &Report, timeline: &Timelin
             "t": micros(*at), "client": client, "member": member, "text": text, "end": end, "outcome": outcome,
         })
     };
-    let violation = report
-        .violation
-        .as_ref()
-        .map(|(violation, at)| json!({"t": micros(*at), "oracle": violation.oracle, "text": violation.text}));
+    let violation = report.violation.as_ref().map(|(it, at)| {
+json!({"t": micros(*at), "oracle": it.oracle, "text": it.text, "promise": it.kind().map(Oracle::promise)})
+});
     json!({
         "title": format!("Seed {}: {} members, {} clients, scheduler {scheduler}", setup.seed, setup.members, setup.clients),
-        "settings": setup.file(),
+        "settings": setup.to_text_on(Some(scheduler)),
+        "totals": BTreeMap::from_iter(report.totals.labelled()),
         "lanes": (0..setup.machines()).map(|member| format!("member {member}")).collect::<Vec<_>>(),
         "end": micros(end).max(1),
         "violation": violation,

@@ -6,6 +6,8 @@
 //!
 //! Except under that slow leader, only failover clients are active, because the others can saturate a slow machine.
 
+use std::collections::BTreeMap;
+
 use quorate_core::replica::Handover;
 use quorate_core::rng::Rng;
 
@@ -16,11 +18,11 @@ use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::env::Env;
 use crate::env::situations::Situation;
 use crate::nemesis::faults::heal_all;
-use crate::nemesis::stragglers::{HUNG, break_lastingly, make_slow};
+use crate::nemesis::stragglers::afflict;
 use crate::oracles::{Oracle, Oracles, Verdict, Violation};
+use crate::plan::planned::Ailment;
 use crate::plan::schedule::Fault;
 use crate::plan::swarm::{Setup, Stream};
-use crate::plan::workload::caller::one_of;
 
 /// The outage is skipped if the members have not caught up after this time. The later steps require that they do.
 const SETTLING_MAX: Nanos = 20 * SECOND;
@@ -58,6 +60,7 @@ enum Step {
 pub(crate) struct Outage {
     rng: Rng,
     step: Step,
+    planned: BTreeMap<usize, Ailment>,
     /// The faults so far.
     pub(crate) faults: Vec<Fault>,
     /// The member that led when the faults began, with its latest attempt to hand over before that.
@@ -71,6 +74,7 @@ impl Outage {
         Self {
             rng: setup.stream(Stream::Schedule, 96),
             step: Step::Over,
+            planned: BTreeMap::new(),
             faults: Vec::new(),
             first_leader: None,
             due: 0,
@@ -82,9 +86,10 @@ impl Outage {
     }
 
     /// Begins the outage if the run has one, and returns whether it does.
-    pub(super) fn begin(&mut self, env: &Env, now: Nanos) -> bool {
+    pub(super) fn begin(&mut self, planned: BTreeMap<usize, Ailment>, now: Nanos) -> bool {
         self.step = Step::Settling { until: now + SETTLING_MAX };
-        env.setup.has_outage() && !env.is_embedded
+        self.planned = planned;
+        !self.planned.is_empty()
     }
 
     /// Whether all clients except the failover clients pause.
@@ -123,19 +128,14 @@ impl Outage {
         Ok(matches!(self.step, Step::Over) && !probe.is_probing())
     }
 
-    /// Gives the largest possible minority its faults.
+    /// Injects the planned faults, but into no more than a minority.
     fn strike(&mut self, env: &mut Env, oracles: &mut Oracles, now: Nanos) {
-        let (members, leader, rng) = (env.setup.members, env.leader(), &mut self.rng);
-        let has_clients = env.setup.requires_failover();
-        let first = leader.filter(|_| !has_clients || rng.chance(1, 2)).unwrap_or_else(|| one_of(rng, &env.members()));
-        for member in (first..first + (members - 1) / 2).map(|member| member % members) {
-            if (member == first && !has_clients) || rng.chance(1, 4) {
-                // A member that is slow without hanging answers some probes, so failover clients would still use it.
-                let delays: &[Nanos] = if has_clients { &[HUNG] } else { &[6 * SECOND, HUNG] };
-                self.faults.push(make_slow(env, rng, now, member, delays));
-            } else {
-                self.faults.extend(break_lastingly(env, rng, now, member));
-            }
+        let (members, leader, has_clients) = (env.setup.members, env.leader(), env.setup.requires_failover());
+        for (place, &ailment) in self.planned.iter().take((members - 1) / 2) {
+            // A member that is slow without hanging answers some probes, so failover clients would still use it.
+            let hangs = has_clients && matches!(ailment, Ailment::SlowSyncs | Ailment::SlowApplier);
+            let member = (leader.unwrap_or(0) + place) % members;
+            self.faults.push(afflict(env, now, member, if hangs { Ailment::Hung } else { ailment }));
         }
         self.first_leader = leader.map(|leader| (leader, last_handover(env, leader)));
         oracles.failover.observe_minority_fault(now);

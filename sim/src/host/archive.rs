@@ -18,7 +18,7 @@ pub(crate) fn begin(env: &mut Env, oracles: &mut Oracles) {
     let Some(settings) = env.setup.archive() else { return };
     env.archive = Some(Box::new(Archive::new(&env.setup, settings)));
     oracles.archive = Some(ArchiveOracle::new(&env.setup));
-    env.events.push(0, queue::ARCHIVE, Event::StorageFault);
+    env.events.push(env.setup.duration.max(env.events.now()), queue::ARCHIVE, Event::StorageFault);
 }
 
 /// Runs a turn of the archiver that started in `epoch`. A turn without a reply is a tick, which schedules the next tick.

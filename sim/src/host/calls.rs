@@ -96,7 +96,8 @@ impl Host<'_> {
     }
 
     /// Checks a member's answer and sends it. If the member's state is diverged or lost, the client sees a broken
-    /// connection instead. `built_in` is the term in which the answer was built, unless that happened just now.
+    /// connection instead of an answer from that state. `built_in` is the term in which the answer was built, unless that
+    /// happened just now.
     pub(crate) fn answer(
         &mut self,
         now: Nanos,
@@ -109,7 +110,8 @@ impl Host<'_> {
         self.finish_in_flight(now, member, call, &answer)?;
         if self.env.is_diverged(member) || self.env.is_state_lost(member) {
             check_answer_allowed(self.env, now, member, answer.is_ok())?;
-            self.env.send_answer(now, call, Err(CallError::Broken));
+            let stopped = answer.err().filter(|status| *status == Error::Stopped.into());
+            self.env.send_answer(now, call, Err(stopped.map_or(CallError::Broken, CallError::Status)));
             return Ok(());
         }
         if let (Ok(bytes), Some(process)) = (&answer, &self.env.machines[member].process) {

@@ -36,7 +36,14 @@ impl Host<'_> {
             Admission::Wait if !self.skips_gate(*rpc, bytes) => {
                 self.env.machines[*member].connections.held.push((now, event));
             }
-            Admission::Refuse(_) => self.env.send_answer(now, *call, Err(CallError::Refused)),
+            Admission::Refuse(error) => self.env.send_answer(now, *call, Err(CallError::Status(error.into()))),
+            Admission::Serve
+                if matches!(rpc, Rpc::Put | Rpc::DeleteRange | Rpc::LeaseGrant | Rpc::LeaseRevoke)
+                    && gate.check_in_service().is_err() =>
+            {
+                let refusal = gate.check_in_service().map(|()| Bytes::new());
+                self.env.send_answer(now, *call, refusal.map_err(CallError::Status));
+            }
             Admission::Serve | Admission::Wait => {
                 let in_flight = InFlight { arrived: now, rpc: *rpc, token: token.clone() };
                 self.env.machines[*member].connections.in_flight.insert((call.client, call.call), in_flight);
@@ -78,6 +85,7 @@ impl Host<'_> {
             return Ok(()); // The client does not get this answer.
         }
         let (id, applied) = (process.own_record().id, process.published().applied);
+        self.oracles.promises.check_answer(self.env, member, (rpc, arrived), answer.as_ref().err())?;
         match (answer, token) {
             (Ok(reply), _) => {
                 if rpc == Rpc::Authenticate {

@@ -107,7 +107,7 @@ impl Scene<'_> {
             self.note(|| format!("mutes member {id}"));
             self.faults.over_at = self.faults.over_at.max(now + SPAN_MAX);
             let cuts = self.cuts(SPAN_MAX, |from, _| from == id);
-            return cuts.into_iter().for_each(|fault| apply_fault(self.env, self.oracles, now, fault));
+            return cuts.into_iter().for_each(|fault| _ = apply_fault(self.env, self.oracles, now, fault));
         }
         let Faults { rng, left_for_switch, .. } = self.faults;
         if *left_for_switch > 0 && rng.chance(1, 2) {

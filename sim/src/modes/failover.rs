@@ -1,8 +1,6 @@
 //! Runs the seeds of the main run in which the clients of `actors/failover_clients.rs` must keep working while a
 //! minority of the members has the lasting faults of `final_phase/outage.rs`.
 
-use std::sync::Arc;
-
 pub use crate::actors::failover_clients::{Counts, Flaw};
 use crate::modes::report::Recording;
 use crate::oracles::Violation;
@@ -32,7 +30,7 @@ pub fn main_seed(seed: u64) -> u64 {
 pub fn run(seed: u64, flaw: Option<Flaw>) -> Result<Counts, (Violation, Vec<Fault>)> {
     let setup = Setup::generate(main_seed(seed), Choices::default());
     on_own_thread(move || {
-        let mut world = World::new(Arc::new(setup), Recording::default());
+        let mut world = World::planned(setup.into(), Recording::default());
         world.failover_clients().flaw = flaw;
         match catch_panic(|| world.run()) {
             Ok(()) => Ok(world.failover_clients().counts),

@@ -4,6 +4,7 @@ use crate::devices::time::Nanos;
 pub use crate::migration::{Count, Counts};
 use crate::modes::report::{self, Recording};
 use crate::oracles::Violation;
+use crate::plan::run_plan::RunPlan;
 use crate::plan::scheduler::Scheduler;
 use crate::plan::swarm::Setup;
 
@@ -29,7 +30,7 @@ pub fn run(seed: u64, has_log: bool) -> Report {
 
 /// Runs a setup from [`Setup::draw_migration`], which a schedule file may have changed.
 #[must_use]
-pub fn run_setup(setup: Setup, has_log: bool) -> (report::Report, Counts) {
+pub fn run_setup(setup: impl Into<RunPlan>, has_log: bool) -> (report::Report, Counts) {
     let (report, _, counts, _) =
         Scheduler::Queue.run_counted(setup, Recording { log: has_log, ..Recording::default() });
     (report, counts)

@@ -2,9 +2,7 @@
 //!
 //! The released functions of this module use [`Scheduler::Queue`]. The methods of [`Scheduler`] offer both schedulers.
 
-use std::sync::Arc;
-
-use quorate_core::reach::Mark;
+use quorate_core::reach::AnyMark;
 
 use crate::devices::time::Nanos;
 pub use crate::env::situations::Situation;
@@ -13,6 +11,7 @@ use crate::modes::report::{Recording, Report};
 use crate::modes::{archive, disasters};
 use crate::oracles::Verdict;
 use crate::oracles::panics::{catch_panic, on_own_thread};
+use crate::plan::run_plan::RunPlan;
 use crate::plan::scheduler::Scheduler;
 use crate::plan::swarm::Setup;
 use crate::simulation::World;
@@ -39,17 +38,7 @@ pub fn run_recorded(setup: Setup, recording: Recording) -> Report {
 }
 
 /// The coverage marks that a run has reached, each with the simulated time of its first hit.
-pub type FirstHits = Vec<(Mark, Nanos)>;
-
-/// Runs `setup`, and also returns its marks. There are none in a build without the `marks` feature.
-///
-/// # Panics
-/// Panics if a thread cannot be started.
-#[must_use]
-pub fn run_with_marks(setup: Setup) -> (Report, FirstHits) {
-    let (report, first_hits, _) = run_with_situations(setup);
-    (report, first_hits)
-}
+pub type FirstHits = Vec<(AnyMark, Nanos)>;
 
 /// Runs `setup`, and also returns its marks and the situations that it has reached.
 ///
@@ -65,27 +54,32 @@ pub fn run_with_situations(setup: Setup) -> (Report, FirstHits, Vec<Situation>) 
 impl Scheduler {
     /// Runs `setup`. If `log` is true, the report includes one line per event.
     #[must_use]
-    pub fn run(self, setup: Setup, log: bool) -> Report {
+    pub fn run(self, setup: impl Into<RunPlan>, log: bool) -> Report {
         self.run_recorded(setup, Recording { log, ..Recording::default() })
     }
 
     /// Runs `setup` and records what is requested.
     #[must_use]
-    pub fn run_recorded(self, setup: Setup, recording: Recording) -> Report {
+    pub fn run_recorded(self, setup: impl Into<RunPlan>, recording: Recording) -> Report {
         self.run_counted(setup, recording).0
     }
 
     /// Runs `setup`, and also returns its marks and the situations that it has reached.
     #[must_use]
-    pub fn run_with_situations(self, setup: Setup) -> (Report, FirstHits, Vec<Situation>) {
+    pub fn run_with_situations(self, setup: impl Into<RunPlan>) -> (Report, FirstHits, Vec<Situation>) {
         let (report, first_hits, _, situations) = self.run_counted(setup, Recording::default());
         (report, first_hits, situations)
     }
 
     /// Runs `setup`, and also returns its marks, the counts of a migration, and the situations that it has reached.
-    pub(crate) fn run_counted(self, setup: Setup, recording: Recording) -> (Report, FirstHits, Counts, Vec<Situation>) {
+    pub(crate) fn run_counted(
+        self,
+        setup: impl Into<RunPlan>,
+        recording: Recording,
+    ) -> (Report, FirstHits, Counts, Vec<Situation>) {
+        let setup = setup.into();
         assert!(self == Self::Queue || !setup.is_migration(), "a migration runs only on the queue");
-        on_own_thread(move || simulate(self, World::new(Arc::new(setup), recording)))
+        on_own_thread(move || simulate(self, World::planned(setup, recording)))
     }
 }
 

@@ -15,10 +15,11 @@ use crate::oracles::Oracles;
 use crate::oracles::quorum_budget::{may_lose_disk, may_start_over};
 use crate::plan::schedule::Fault;
 
-/// Applies a fault to the machines or the network. A fault that the cluster could not survive is skipped.
-pub(crate) fn apply_fault(env: &mut Env, oracles: &mut Oracles, now: Nanos, fault: Fault) {
+/// Applies a fault to the machines or the network. Returns false if it is skipped, because the cluster could not survive
+/// it, or because it finds nothing to act on.
+pub(crate) fn apply_fault(env: &mut Env, oracles: &mut Oracles, now: Nanos, fault: Fault) -> bool {
     if env.is_healed {
-        return;
+        return false;
     }
     observe_fault(env, now, fault);
     feign_death(env, now, fault);
@@ -36,8 +37,21 @@ pub(crate) fn apply_fault(env: &mut Env, oracles: &mut Oracles, now: Nanos, faul
         env.events.push(now + span, queue::NEMESIS, Event::EndFault(end));
     };
     match fault {
+        Fault::Kill { member, .. }
+        | Fault::Power { member, .. }
+        | Fault::Wipe { member, .. }
+        | Fault::LogBitRot { member, .. }
+        | Fault::Transfer { member }
+            if env.machines[member].id.is_none() =>
+        {
+            return false;
+        }
+        Fault::Pause { member, .. } if env.machines[member].paused || !env.machines[member].is_running() => {
+            return false;
+        }
+        Fault::Transfer { .. } if env.leader().is_none() => return false,
         Fault::Kill { member, down } => env.kill(now, member, down, CrashKind::Process),
-        Fault::Upgrade { member, level, down } => install(env, oracles, now, member, FeatureLevel(level), down),
+        Fault::Upgrade { member, level, down } => return install(env, oracles, now, member, FeatureLevel(level), down),
         Fault::Power { member, down } => env.kill(now, member, down, CrashKind::Power),
         Fault::Wipe { member, down } if may_lose_disk(env, &oracles.membership, member) => {
             destroy_log(env, oracles, now, member, down, CrashKind::DiskLost)
@@ -47,10 +61,10 @@ pub(crate) fn apply_fault(env: &mut Env, oracles: &mut Oracles, now: Nanos, faul
         {
             destroy_log(env, oracles, now, member, down, CrashKind::LogBitRot);
         }
-        Fault::Wipe { .. } | Fault::LogBitRot { .. } => {}
-        Fault::Divergence { member } => diverge(env, oracles, member),
-        Fault::StateBitRot { member } => rot_state(env, oracles, now, member),
-        Fault::LoseState { member, down } => lose_state(env, oracles, now, member, down),
+        Fault::Wipe { .. } | Fault::LogBitRot { .. } => return false,
+        Fault::Divergence { member } => return diverge(env, oracles, member),
+        Fault::StateBitRot { member } => return rot_state(env, oracles, now, member),
+        Fault::LoseState { member, down } => return lose_state(env, oracles, now, member, down),
         Fault::Blackout { down } => env.blackout(now, down),
         Fault::Pause { member, span } => env.pause(now, member, span),
         Fault::Partition { side, span } => {
@@ -125,6 +139,7 @@ pub(crate) fn apply_fault(env: &mut Env, oracles: &mut Oracles, now: Nanos, faul
             }
         }
     }
+    true
 }
 
 /// Makes the leader look dead to the members that `fault` separates from it. A cut of one of its links deceives all members,
@@ -172,6 +187,8 @@ pub(crate) fn heal_all(env: &mut Env, now: Nanos) {
         env.cut_stop_short(now, member);
         env.restore_speed(now, member);
         env.resume(now, member);
+        env.machines[member].index_bytes_max.iter_mut().for_each(|limit| *limit = u64::MAX);
+        env.measure_index(now, member);
         let machine = &mut env.machines[member];
         machine.disk.heal();
         machine.backends.set_room(None);

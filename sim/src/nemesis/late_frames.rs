@@ -1,8 +1,8 @@
 //! Delivers old frames, or delivers them again, just when they appear to be current. A network may delay and duplicate
 //! any frame, but random delays rarely hit these moments:
 //!
-//! - Replies to a member's previous process arrive after the next process has sent its first request. Each process
-//!   numbers its requests from the start.
+//! - Replies to a member's previous process arrive after the next process has sent a request with their ID. Each
+//!   process numbers its requests from the start.
 //! - Votes for a former candidate arrive when it campaigns again.
 //! - Acknowledgements to a former leader arrive when it leads again.
 //! - A forwarded proposal arrives again after hundreds of later proposals.
@@ -20,7 +20,7 @@ use crate::env::event::{Event, queue};
 use crate::env::frames::Summary;
 
 /// This many of the first replies to a process are kept.
-const REPLIES_MAX: usize = 4;
+const REPLIES_MAX: usize = 200;
 
 /// This many of the latest appends to a member are kept, which is more than a leader has in flight.
 const APPENDS_MAX: usize = 300;
@@ -90,8 +90,9 @@ impl LateFrames {
 /// Frames to the processes of one machine.
 #[derive(Default)]
 struct KeptFrames {
-    replies: Vec<Event>,
-    former_replies: Vec<Event>,
+    /// The replies, by whether they carry a read index and by the ID of their request.
+    replies: BTreeMap<(bool, u64), Event>,
+    former_replies: BTreeMap<(bool, u64), Event>,
     /// The latest vote from each machine.
     votes: BTreeMap<usize, Event>,
     /// The latest acknowledgement from each machine.
@@ -104,17 +105,17 @@ struct KeptFrames {
 impl KeptFrames {
     /// A process starts.
     fn start(&mut self) {
-        if !self.replies.is_empty() {
-            self.former_replies = std::mem::take(&mut self.replies);
-        }
+        self.former_replies.append(&mut self.replies);
     }
 
     /// The machine `from` sends `frame` to the process. Returns an old frame that arrives now.
     fn keep(&mut self, from: usize, summary: &Summary, frame: impl FnOnce() -> Event) -> Option<Event> {
         use PeerMessage::{LeaderReply, Raft, ReadIndexReply};
         match summary {
-            Summary::Short(ReadIndexReply { .. } | LeaderReply { .. }) if self.replies.len() < REPLIES_MAX => {
-                self.replies.push(frame());
+            Summary::Short(reply @ (ReadIndexReply { read: id, .. } | LeaderReply { request_id: id, .. }))
+                if self.replies.len() < REPLIES_MAX =>
+            {
+                self.replies.insert((matches!(reply, ReadIndexReply { .. }), *id), frame());
             }
             Summary::Short(Raft(Message { body: Body::VoteReply { granted: true, .. }, .. })) => {
                 self.votes.insert(from, frame());
@@ -139,12 +140,14 @@ impl KeptFrames {
         None
     }
 
-    /// Returns the frames that arrive when the process sends the frame `summary`.
-    fn after_sending(&mut self, summary: &Summary) -> Vec<Event> {
+    /// Returns the frame that arrives when the process sends the frame `summary`.
+    fn after_sending(&mut self, summary: &Summary) -> Option<Event> {
         use PeerMessage::{FollowersReadIndex, LeaderRequest, ReadIndex};
-        let is_request =
-            matches!(summary, Summary::Short(ReadIndex { .. } | FollowersReadIndex { .. } | LeaderRequest { .. }));
-        if is_request { std::mem::take(&mut self.former_replies) } else { Vec::new() }
+        self.former_replies.remove(&match *summary {
+            Summary::Short(ReadIndex { read, .. } | FollowersReadIndex { read, .. }) => (true, read),
+            Summary::Short(LeaderRequest { request_id, .. }) => (false, request_id),
+            _ => return None,
+        })
     }
 
     /// Returns the frames that arrive when the process has become candidate.

@@ -68,7 +68,7 @@ impl LeaderDisruption {
         for (wait, fault) in faults {
             env.recorder.record_fault(now + wait, fault);
             match wait {
-                0 => apply_fault(env, oracles, now, fault),
+                0 => _ = apply_fault(env, oracles, now, fault),
                 _ => env.events.push(now + wait, queue::NEMESIS, Event::LaterFault(fault)),
             }
         }

@@ -31,8 +31,8 @@ use crate::oracles::quorum_budget::{may_lose_disk, quorum_survives_disk_loss};
 
 /// Makes `member` apply a different value than the next committed put has, if a majority of the voters is sure to
 /// stay correct.
-pub(crate) fn diverge(env: &mut Env, oracles: &Oracles, member: usize) {
-    let Some(process) = &env.machines[member].process else { return };
+pub(crate) fn diverge(env: &mut Env, oracles: &Oracles, member: usize) -> bool {
+    let Some(process) = &env.machines[member].process else { return false };
     let (status, id) = (process.status(), env.machines[member].id);
     let voters = &status.config.voters;
     let is_following_voter = id.is_some_and(|id| voters.contains_key(&id)) && status.role == Role::Follower;
@@ -51,7 +51,9 @@ pub(crate) fn diverge(env: &mut Env, oracles: &Oracles, member: usize) {
         let process = env.machines[member].process.as_mut().expect("checked above");
         process.tamper();
         env.machines[member].damage.may_be_excluded = true;
+        return true;
     }
+    false
 }
 
 /// Makes a scrub of `member` report bit rot in its stored state. The state in memory stays correct.
@@ -59,7 +61,7 @@ pub(crate) fn diverge(env: &mut Env, oracles: &Oracles, member: usize) {
 /// The cluster must rebuild the member, or remove it. With a fixed membership, two members may have bit rot at once if all
 /// members are `Normal`. While the membership changes, a state rots only where the whole disk could be lost. The
 /// `refusal` trial covers a cluster that is or becomes too small for a rebuild.
-pub(crate) fn rot_state(env: &mut Env, oracles: &Oracles, now: Nanos, member: usize) {
+pub(crate) fn rot_state(env: &mut Env, oracles: &Oracles, now: Nanos, member: usize) -> bool {
     let others_suffice = if env.setup.churn.is_some() {
         // A removal waits for a member without a log, but not for one with bit rot. It could leave too few voters.
         let membership = &oracles.membership;
@@ -71,26 +73,28 @@ pub(crate) fn rot_state(env: &mut Env, oracles: &Oracles, now: Nanos, member: us
         env.machines.len() >= 3 && env.machines.iter().all(remembers) && found < 2
     };
     if !others_suffice || !env.may_damage_states() {
-        return;
+        return false;
     }
     let machine = &mut env.machines[member];
-    let Some(process) = &machine.process else { return };
+    let Some(process) = &machine.process else { return false };
     if machine.damage.has_bit_rot || process.status().recovery_state != RecoveryState::Normal {
-        return;
+        return false;
     }
     (machine.damage.has_bit_rot, machine.damage.may_be_excluded) = (true, true);
     env.totals.states_with_bit_rot += 1;
     env.begin_scrubs(now, member);
+    true
 }
 
 /// Kills the member's process and destroys its applied state, if the other members can restore it.
-pub(crate) fn lose_state(env: &mut Env, oracles: &Oracles, now: Nanos, member: usize, down: Nanos) {
-    let Some(start) = may_lose_state(env, oracles, member) else { return };
+pub(crate) fn lose_state(env: &mut Env, oracles: &Oracles, now: Nanos, member: usize, down: Nanos) -> bool {
+    let Some(start) = may_lose_state(env, oracles, member) else { return false };
     let machine = &mut env.machines[member];
     machine.backends.corrupt();
     (machine.damage.lost_log_start, machine.damage.may_be_excluded) = (Some(start), true);
     env.totals.states_lost += 1;
     env.kill(now, member, down, CrashKind::Process);
+    true
 }
 
 /// Returns the start of the member's log if its state may be lost.

@@ -1,44 +1,39 @@
-//! The faults of the archive's storage. They come from the seed, and do not appear in the schedule.
+//! The faults of the archive's storage.
 
-use crate::devices::bucket::Condition::{Down, Flaky, Full, Healthy, Hung, Inconsistent, Locked, Slow, WriteOnce};
-use crate::devices::time::{MILLI, Nanos, SECOND};
-use crate::devices::trace::Kind;
+use crate::devices::bucket::Condition;
+use crate::devices::time::{Nanos, SECOND};
 use crate::env::Env;
 use crate::env::event::{Event, queue};
-use crate::env::timeline::TimelineEvent;
 use crate::oracles::Oracles;
-use crate::plan::swarm::pick;
+use crate::plan::planned::Storage;
 
-/// Gives the storage its next condition, which lasts for a few seconds. After the fault phase, it stays healthy.
-pub(crate) fn change_storage(env: &mut Env, oracles: &mut Oracles, now: Nanos) {
+/// Gives the storage a condition until the time `until`, or until its next fault.
+pub(super) fn impair_storage(env: &mut Env, oracles: &mut Oracles, condition: Storage, until: Nanos) {
     let (Some(archive), Some(oracle)) = (&mut env.archive, &mut oracles.archive) else { return };
-    let (bucket, rng) = (&mut archive.bucket, &mut archive.faults);
-    if now >= env.setup.duration {
-        bucket.condition = Healthy;
-        return;
-    }
-    let conditions = [
-        (8, Healthy),
-        (2, Down),
-        (2, Hung),
-        (2, Slow(SECOND)),
-        (2, Locked),
-        (4, Flaky),
-        (1, Inconsistent),
-        (1, Full),
-        (1, WriteOnce),
-    ];
-    bucket.condition = pick(rng, &conditions);
-    let until = env.setup.duration.min(now + 500 * MILLI + rng.below(5 * SECOND));
-    let (loses_object, position) = (rng.chance(1, 20), rng.next_u64() % bucket.objects.0.len().max(1) as u64);
-    let lost = bucket.objects.0.keys().zip(0..).find(|(_, at)| loses_object && *at == position).map(|it| it.0.clone());
-    oracle.is_consistent &= bucket.condition != Inconsistent && lost.is_none();
-    let mut text = format!("makes the archive's storage {:?}", bucket.condition);
-    if let Some(name) = lost {
-        bucket.objects.0.remove(&name);
-        text += &format!(", and removes {name}");
-    }
-    env.trace.event(now, Kind::Fault, 0, until, &[], || text.clone());
-    env.recorder.note(now, || TimelineEvent::Fault { text, members: 0, until });
+    archive.bucket.condition = match condition {
+        Storage::Down => Condition::Down,
+        Storage::Hung => Condition::Hung,
+        Storage::Slow => Condition::Slow(SECOND),
+        Storage::Locked => Condition::Locked,
+        Storage::Flaky => Condition::Flaky,
+        Storage::Inconsistent => Condition::Inconsistent,
+        Storage::Full => Condition::Full,
+        Storage::WriteOnce => Condition::WriteOnce,
+    };
+    oracle.is_consistent &= condition != Storage::Inconsistent;
+    archive.faulty_until = until;
     env.events.push(until, queue::ARCHIVE, Event::StorageFault);
+}
+
+pub(crate) fn end_storage_fault(env: &mut Env, now: Nanos) {
+    env.archive.iter_mut().filter(|it| now >= it.faulty_until).for_each(|it| it.bucket.condition = Condition::Healthy);
+}
+
+/// Removes the object at `position`, modulo their number. Returns whether there was one.
+pub(super) fn lose_object(env: &mut Env, oracles: &mut Oracles, position: usize) -> bool {
+    let (Some(archive), Some(oracle)) = (&mut env.archive, &mut oracles.archive) else { return false };
+    let objects = &mut archive.bucket.objects.0;
+    let Some(name) = objects.keys().nth(position % objects.len().max(1)).cloned() else { return false };
+    oracle.is_consistent = false;
+    objects.remove(&name).is_some()
 }

@@ -1,6 +1,8 @@
 //! Leaves some members impaired when the others are healed. The healthy majority must make progress without them.
 //!
-//! The faults of an outage (`final_phase/outage.rs`) are drawn here too, because they also last until they are healed.
+//! The faults of an outage (`final_phase/outage.rs`) are applied here too, because they also last until they are healed.
+
+use std::collections::BTreeMap;
 
 use quorate_core::raft::UNKNOWN_INCARNATION;
 use quorate_core::rng::Rng;
@@ -11,6 +13,7 @@ use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::machine::CrashKind;
 use crate::env::timeline::TimelineEvent;
+use crate::plan::planned::Ailment;
 use crate::plan::schedule::{Fault, Impairment};
 use crate::plan::workload::caller::one_of;
 
@@ -24,6 +27,8 @@ type Impairments = Vec<(usize, Impairment)>;
 #[derive(Debug, Default)]
 pub(crate) struct Stragglers {
     pub(super) planned: Impairments,
+    /// The faults of the outage, by the place of their member after the leader.
+    pub(crate) outage: BTreeMap<usize, Ailment>,
 }
 
 impl Stragglers {
@@ -70,34 +75,40 @@ pub(crate) fn impair(env: &mut Env, now: Nanos, member: usize, impairment: Impai
     }
 }
 
-/// Stops a member or cuts it off until it is healed. Returns the faults.
-pub(crate) fn break_lastingly(env: &mut Env, rng: &mut Rng, now: Nanos, member: usize) -> Vec<Fault> {
-    match rng.below(6) {
-        0 => {
-            note_impairment(env, now, member, "paused");
-            env.pause(now, member, HUNG);
-            vec![Fault::Pause { member, span: HUNG }]
+/// Gives a member an ailment until it is healed. Returns the released fault that is most like it.
+pub(crate) fn afflict(env: &mut Env, now: Nanos, member: usize, ailment: Ailment) -> Fault {
+    env.totals.faults += 1;
+    let (machine, mut impairment) = (&mut env.machines[member], Impairment::Slow);
+    match ailment {
+        Ailment::Down => impairment = Impairment::Down,
+        Ailment::Isolated | Ailment::RestartedAlone => impairment = Impairment::Isolated,
+        Ailment::Deaf => impairment = Impairment::Deaf,
+        Ailment::Mute => impairment = Impairment::Mute,
+        Ailment::Paused => env.pause(now, member, HUNG),
+        Ailment::OutOfMemory => {
+            machine.index_bytes_max = machine.process.as_ref().map(|it| it.published().view.index_bytes() / 10 * 9);
+            // The leader must know its own index, to tell whether a snapshot would fit.
+            env.machines.iter_mut().for_each(|other| _ = other.index_bytes_max.get_or_insert(u64::MAX));
         }
-        // The member restarts without contact to the others, so it never finishes starting.
-        1 => {
-            note_impairment(env, now, member, "restarted in isolation");
-            env.for_each_crossing_link(1 << member, Network::cut);
-            env.kill(now, member, SECOND, CrashKind::Process);
-            vec![Fault::Partition { side: 1 << member, span: HUNG }, Fault::Kill { member, down: SECOND }]
-        }
-        _ => {
-            let impairment = one_of(rng, &[Impairment::Down, Impairment::Isolated, Impairment::Deaf, Impairment::Mute]);
-            impair(env, now, member, impairment);
-            vec![Fault::Straggler { member, impairment }]
-        }
+        Ailment::SlowSyncs => machine.sync_delay = 6 * SECOND,
+        Ailment::SlowApplier => machine.apply_delay = 6 * SECOND,
+        Ailment::HungSyncs => machine.sync_delay = HUNG,
+        Ailment::HungApplier => machine.apply_delay = HUNG,
+        Ailment::Hung => (machine.sync_delay, machine.apply_delay) = (HUNG, HUNG),
     }
-}
-
-/// Slows a member down by one of `delays` until it is healed. Returns the fault.
-pub(crate) fn make_slow(env: &mut Env, rng: &mut Rng, now: Nanos, member: usize, delays: &[Nanos]) -> Fault {
-    let text = slow_down(env, rng, &[member], delays);
-    note_impairment(env, now, member, &text);
-    Fault::Straggler { member, impairment: Impairment::Slow }
+    if ailment == Ailment::RestartedAlone {
+        env.for_each_crossing_link(1 << member, Network::cut);
+        env.kill(now, member, SECOND, CrashKind::Process);
+    }
+    match impairment {
+        Impairment::Slow => note_impairment(env, now, member, &ailment.to_string()),
+        _ => impair(env, now, member, impairment),
+    }
+    if ailment == Ailment::Paused {
+        Fault::Pause { member, span: HUNG }
+    } else {
+        Fault::Straggler { member, impairment }
+    }
 }
 
 /// Adds one of `delays` to every sync of `members`, or to every turn of their appliers, or to both. Returns a description.

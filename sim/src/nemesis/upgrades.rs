@@ -19,7 +19,14 @@ const STREAM: usize = 2_000;
 
 /// Restarts `member` with a build of `level`, unless the cluster may reach a level that this build does not support.
 /// Sometimes the operator then tries to finalize, however far the upgrade or the rollback has come.
-pub(super) fn install(env: &mut Env, oracles: &Oracles, now: Nanos, member: usize, level: FeatureLevel, down: Nanos) {
+pub(super) fn install(
+    env: &mut Env,
+    oracles: &Oracles,
+    now: Nanos,
+    member: usize,
+    level: FeatureLevel,
+    down: Nanos,
+) -> bool {
     let Machine { supported_level: before, advertised_level: advertised, .. } = env.machines[member];
     if level < before && oracles.level.allows_rollback_to(level) {
         // A process that stops gracefully could still confirm its level for a later request.
@@ -29,7 +36,7 @@ pub(super) fn install(env: &mut Env, oracles: &Oracles, now: Nanos, member: usiz
         env.stop_gracefully(now, member, down);
         env.machines[member].advertised_level = advertised.max(level);
     } else {
-        return;
+        return false;
     }
     env.machines[member].supported_level = level;
     env.totals.upgrades += 1;
@@ -39,6 +46,7 @@ pub(super) fn install(env: &mut Env, oracles: &Oracles, now: Nanos, member: usiz
         let delay = if rng.chance(1, 3) { 0 } else { rng.below(down + 8 * env.setup.knobs.election) };
         env.events.push(now + delay, queue::NEMESIS, Event::Finalize { member: caller::pick(rng, &members) });
     }
+    true
 }
 
 /// Whether every member will support the cluster's feature level after this machine gets a build of `level`. On request,

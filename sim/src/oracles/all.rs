@@ -18,6 +18,7 @@ use super::level::Level;
 use super::lock::Locks;
 use super::lost_state::StatelessLeader;
 use super::membership::Membership;
+use super::promises::Promises;
 use super::reads::Reads;
 use super::reference::Reference;
 use super::replication::Replication;
@@ -54,6 +55,7 @@ pub(crate) struct Oracles {
     pub(crate) level: Level,
     pub(crate) locks: Locks,
     pub(crate) membership: Membership,
+    pub(crate) promises: Promises,
     /// `None` if the membership changes during the run.
     pub(crate) reads: Option<Reads>,
     /// `None` if the run does not use the reference model.
@@ -87,6 +89,7 @@ impl Oracles {
             level: Level::new((0..setup.members).map(initial_member_id)),
             locks: Locks::default(),
             membership: Membership::new(setup.churn).with_initial_cluster((0..setup.members).map(initial_member)),
+            promises: Promises::default(),
             reads: setup.churn.is_none().then(|| Reads::new(setup.members)),
             reference: policies.uses_reference.then(|| Reference::new(policies.auto_compaction, policies.auth)),
             replication: Replication::new(knobs.heartbeat),

@@ -2,12 +2,13 @@
 //!
 //! - No member writes a compressed table before the cluster has committed the feature level.
 //! - A member with a tight disk keeps no copy.
-//! - Two members that follow the same leader never copy at the same time.
+//! - Two members that follow the same leader never copy at the same time, unless their tables are small.
 //! - In a calm cluster, a member that waits for its turn gets it unless another member is copying.
 
 use std::collections::BTreeMap;
 
 use quorate_core::entry::COMPRESSED_TABLES;
+use quorate_core::knob::Knob;
 use quorate_core::rows::{ConversionStep, DiskUsage};
 use quorate_core::{FeatureLevel, Instant, Term};
 
@@ -49,7 +50,8 @@ impl Conversions {
         let (machine, before) = (&env.machines[member], self.0.remove(&member).unwrap_or_default());
         let Some(process) = machine.process.as_ref().filter(|_| !machine.paused) else { return Ok(()) };
         let (copy, replica) = (usage.conversion.unwrap_or_default(), process.replica());
-        let copies_in = (copy.step == ConversionStep::Copy).then_some(replica.status().term);
+        let copies_in = (copy.step == ConversionStep::Copy && usage.table_bytes > Knob::SmallTableBytes.or(0))
+            .then_some(replica.status().term);
         let others = Vec::from_iter(self.0.values().filter_map(|other| other.copies_in));
         let is_idle = usage.conversion.is_some()
             && matches!(copy.step, ConversionStep::Forbidden | ConversionStep::Pause)

@@ -86,6 +86,11 @@ impl Locks {
         }
     }
 
+    /// Whether `key` is the first in the queue.
+    pub(crate) fn is_first(&self, key: &Blob) -> bool {
+        self.applied_through.is_some() && self.applied.places.values().next().is_some_and(|(first, _)| first == key)
+    }
+
     /// A contender no longer counts as a holder: it may have requested that its key is deleted.
     pub fn observe_release(&mut self, contender: usize) {
         self.holders.remove(&contender);

@@ -26,6 +26,13 @@ macro_rules! oracles {
                 }
             }
 
+            /// Returns the promise, in a few sentences.
+            pub(crate) fn promise(self) -> &'static str {
+                match self {
+                    $(Self::$variant => concat!($($promise),+).trim(),)+
+                }
+            }
+
             #[cfg(test)]
             fn files(self) -> &'static [&'static str] {
                 match self {
@@ -109,7 +116,7 @@ oracles! {
         "oracles/reference.rs",
         "oracles/reference/lifetimes.rs",
     ],
-    /// Watchers receive the events that happened. `oracles/watch.rs` lists the nine promises.
+    /// Watchers receive the events that happened.
     Watch = "watch" in [
         "actors/control_plane.rs",
         "actors/external_watches.rs",
@@ -241,6 +248,8 @@ oracles! {
     Usage = "usage" in ["api/chaos/trial.rs"],
     /// Two runs of a seed have the same trace.
     Determinism = "determinism" in ["bin/quorate-sim/results.rs"],
+    /// While faults last, a healthy majority elects a leader and serves its clients, and healthy members catch up.
+    Promises = "promises" in ["oracles/promises.rs"],
 }
 
 impl Oracle {

@@ -17,6 +17,8 @@ const ROWS_CHECKED_EVERY: u64 = 199;
 pub(crate) struct DeepChecks {
     /// For each machine, whether its process has loaded a snapshot since the last turn of its driver.
     has_restored: Vec<bool>,
+    /// For each machine, whether it has loaded a snapshot since its rows were last checked.
+    has_new_rows: Vec<bool>,
     /// For each machine, the applied index at which its rows were last checked.
     rows_checked: Vec<LogIndex>,
     /// The highest revision up to which a member has finished a physical compaction, and the number of such revisions.
@@ -27,6 +29,7 @@ impl DeepChecks {
     pub(crate) fn new(machines: usize) -> Self {
         Self {
             has_restored: vec![false; machines],
+            has_new_rows: vec![false; machines],
             rows_checked: vec![LogIndex(0); machines],
             compactions: (Revision(0), 0),
         }
@@ -37,7 +40,7 @@ impl DeepChecks {
     }
 
     pub(crate) fn observe_restore(&mut self, member: usize) {
-        self.has_restored[member] = true;
+        (self.has_restored[member], self.has_new_rows[member]) = (true, true);
     }
 
     /// Records that the member's disks were replaced by an older image.
@@ -53,6 +56,9 @@ impl DeepChecks {
     /// Returns whether the member's rows are to be checked now. That happens at most once per index, because an applier
     /// has many turns without a new entry. The first compactions of a run are checked too, and a sample of the later ones.
     pub(crate) fn are_rows_due(&mut self, member: usize, applied: LogIndex, compacted: Revision) -> bool {
+        if std::mem::take(&mut self.has_new_rows[member]) {
+            return true;
+        }
         if compacted > self.compactions.0 {
             self.compactions = (compacted, self.compactions.1 + 1);
             if self.compactions.1 < 16 || self.compactions.1.is_multiple_of(16) {

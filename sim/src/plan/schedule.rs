@@ -5,7 +5,8 @@ use crate::devices::disk::DiskOperation;
 use crate::devices::network::LinkSelector;
 use crate::devices::time::{MICRO, Nanos};
 
-mod file;
+mod explain;
+pub(crate) mod file;
 
 pub use file::{FILE_BYTES_MAX, ParseError, ScheduleFile, parse};
 

@@ -428,12 +428,6 @@ impl Setup {
         stream(self.seed, Stream::Drill, 0).chance(1, 6)
     }
 
-    /// Whether some entries take seconds to apply while faults are active (`env/member/work.rs`). A quarter of the seeds
-    /// have such entries.
-    pub(crate) fn has_huge_entries(&self) -> bool {
-        !self.is_migration() && stream(self.seed, Stream::Extremes, 10).chance(1, 4)
-    }
-
     /// The stream for a purpose and the number of a member, link or client.
     #[must_use]
     pub fn stream(&self, purpose: Stream, number: usize) -> Rng {
@@ -600,13 +594,13 @@ impl Setup {
         let mut lines = vec![self.describe()];
         let drawn = if self.is_migration() { Self::draw_migration(self.seed) } else { Self::draw(self.seed) };
         lines.extend(self.differences(&drawn).iter().map(ToString::to_string));
-        lines.extend(self.timed_lines());
+        lines.extend(self.timed_lines(Vec::new()));
         lines.join("\n") + "\n"
     }
 
-    /// Returns the lines of the faults and the script, in the order of their times.
-    fn timed_lines(&self) -> impl Iterator<Item = String> {
-        let mut timed: Vec<(Nanos, String)> = self.schedule.iter().map(|it| (it.at, it.to_string())).collect();
+    /// Returns `timed` and the lines of the faults and the script, in the order of their times.
+    fn timed_lines(&self, mut timed: Vec<(Nanos, String)>) -> impl Iterator<Item = String> {
+        timed.extend(self.schedule.iter().map(|it| (it.at, it.to_string())));
         let client_actions = self.script.iter().flat_map(|script| script.iter());
         timed.extend(client_actions.map(|action| (action.at, format!("{action} # {}", action.describe()))));
         timed.sort_by_key(|(at, _)| *at);

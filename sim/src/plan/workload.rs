@@ -1,6 +1,8 @@
 //! Generates the clients' operations. Each client sends one operation at a time (a closed loop). Clients share a small
 //! set of keys, so that their operations conflict.
 
+use std::collections::BTreeSet;
+
 use quorate_core::request::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyRange, PutRequest, RangeRequest, RequestOp,
     SortOrder, SortTarget, TxnRequest,
@@ -91,6 +93,9 @@ impl Generator {
             return self.borderline(known);
         }
         let Mix { puts, ranges, deletes, txns, compactions, .. } = self.mix;
+        if self.rng.chance(txns, 600) {
+            return Op::Txn(self.bulk_txn(known));
+        }
         match swarm::pick(&mut self.rng, &[(puts, 0), (ranges, 1), (deletes, 2), (txns, 3), (compactions, 4)]) {
             0 => Op::Put(self.put(known)),
             1 => Op::Range(self.range(known)),
@@ -263,6 +268,28 @@ impl Generator {
             success: self.branch(known, nesting, reads_only),
             failure: self.branch(known, nesting, reads_only),
         }
+    }
+
+    /// Draws a transaction that deletes or fills several adjacent ranges in any order, and reads in between and at the end.
+    fn bulk_txn(&mut self, known: Known) -> TxnRequest {
+        let keys = Vec::from_iter((0..12).map(|_| self.key()).collect::<BTreeSet<_>>());
+        let mut success = Vec::new();
+        for part in keys.chunks(2 + caller::below(&mut self.rng, 4)) {
+            let range = KeyRange::Bounded { start: part[0].clone(), end: part[part.len() - 1].clone() };
+            let mut ops = match self.rng.below(5) {
+                0 => vec![RequestOp::Range(RangeRequest { serializable: false, ..self.range(known) })],
+                1 | 2 => vec![RequestOp::DeleteRange(DeleteRangeRequest { range, ..self.delete() })],
+                _ => {
+                    part.iter().map(|key| RequestOp::Put(PutRequest { key: key.clone(), ..self.put(known) })).collect()
+                }
+            };
+            if self.rng.chance(1, 2) {
+                std::mem::swap(&mut success, &mut ops);
+            }
+            success.append(&mut ops);
+        }
+        success.push(RequestOp::Range(RangeRequest::new(KeyRange::Bounded { start: "k".into(), end: "l".into() })));
+        TxnRequest { success, ..TxnRequest::default() }
     }
 
     /// Draws one branch of a transaction. It rarely writes after a delete or a nested transaction, because the store

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
+use quorate_core::error::Error;
 use quorate_core::request::{KeyRange, PutRequest, RangeRequest};
 use quorate_core::{Instant, LeaseId, Revision};
 use quorate_jepsen::history::Op;
@@ -64,6 +65,8 @@ struct Job {
 
 enum Ended {
     Replied(Bytes),
+    /// A quota, an alarm or the disks forbid the call.
+    Forbidden,
     Failed,
 }
 
@@ -119,7 +122,23 @@ impl Job {
         endpoints.end_attempt(now, attempt, answer.is_err());
         let outcome = match answer {
             Ok(reply) => return Some(Ended::Replied(reply)),
-            Err(CallError::Status(status)) => Outcome::of_status(status.code, &status.message),
+            Err(CallError::Status(status))
+                if context.env.setup.policies.restricts_clients()
+                    && [Error::NoSpace.into(), Error::Corrupt.into()].contains(&status) =>
+            {
+                return Some(Ended::Forbidden);
+            }
+            Err(CallError::Status(status)) => {
+                let outcome = Outcome::of_status(status.code, &status.message);
+                // A second effect is too rare to wait for, so check its cause.
+                let may_have_run =
+                    [Error::Stopped, Error::Timeout, Error::TimeoutLeaderFailed, Error::TimeoutConnectionLost];
+                assert!(
+                    outcome != Outcome::NotExecuted || !may_have_run.map(Into::into).contains(&status),
+                    "a write would be repeated after {status:?}"
+                );
+                outcome
+            }
             Err(CallError::Refused) => Outcome::NotExecuted,
             Err(CallError::Broken) => Outcome::Unknown,
         };
@@ -213,7 +232,8 @@ impl Client {
                     return Ok(None);
                 }
             }
-            Ended::Failed => {
+            Ended::Forbidden if self.is_finishing => return Ok(None),
+            Ended::Forbidden | Ended::Failed => {
                 context.oracles.failover.check_failed_call(self.endpoints.number, job.kind, job.began.0)?;
                 if let (Work::Renew(_), Some((_, lease))) = (job.work, &mut self.lease) {
                     lease.failed(now);

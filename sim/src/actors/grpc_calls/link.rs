@@ -65,7 +65,7 @@ impl Link {
             Some(Op::Range(range)) => range.revision = range.revision.filter(|revision| revision.0 > 0),
             _ => {}
         }
-        env.totals.operations += 1;
+        env.workload_requests += 1;
         self.last += 1;
         let recorded = op.map(|op| oracles.invoke(now, self.number, op));
         self.requests.insert(self.last, Pending { call, rpc, sent: now, recorded });

@@ -15,6 +15,7 @@ use crate::devices::time::{MILLI, Nanos};
 use crate::oracles::{Oracle, Verdict, Violation};
 use crate::plan::call::{Answer, CallError};
 use crate::plan::wire::message;
+use crate::plan::workload::caller::one_of;
 use crate::plan::workload::contender::{LossEvidence, key_of};
 
 /// The TTL of a lease in seconds, which is short so that some leases expire in the queue.
@@ -61,27 +62,46 @@ pub(super) struct Contender {
     /// The time of the next keep-alive, unless the client lets its lease expire.
     renew_at: Option<Nanos>,
     call: Option<OpenCall>,
+    /// Since when the open call has been entitled to the lock.
+    first_since: Option<Nanos>,
+    /// The value of its next campaign.
+    value: &'static str,
 }
 
 impl Contender {
     pub(super) fn new(number: usize, is_election: bool) -> Self {
-        Self { number, is_election, stage: Stage::Grant, lease: LeaseId(0), renew_at: None, call: None }
+        Self {
+            number,
+            is_election,
+            stage: Stage::Grant,
+            lease: LeaseId(0),
+            renew_at: None,
+            call: None,
+            first_since: None,
+            value: "runs",
+        }
     }
 
     pub(super) fn is_done(&self) -> bool {
         self.stage == Stage::Done
     }
 
-    pub(super) fn step(&mut self, context: &mut Context<'_>) {
+    pub(super) fn step(&mut self, context: &mut Context<'_>) -> Verdict {
         if self.renew_at.is_some_and(|at| at <= context.now) {
             self.renew_at = Some(context.now + RENEWAL_INTERVAL);
             context.call(self.number, Rpc::LeaseKeepAlive, &pb::LeaseKeepAliveRequest { id: self.lease.0 });
         }
         let is_final = context.env.stage.is_final();
+        let is_first =
+            self.call.is_some() && self.stage == Stage::Acquire && context.oracles.locks.is_first(&key_of(self.lease));
+        self.first_since = is_first.then(|| self.first_since.unwrap_or(context.now));
+        if let Some((call, since)) = self.call.zip(self.first_since) {
+            context.oracles.promises.check_waiter(context.env, context.now, call.member, since)?;
+        }
         match self.call {
             Some(call) if context.now > call.deadline => {
-                // After the faults, the client keeps waiting, so that a lost wake-up shows.
-                let waits = is_final && self.stage == Stage::Acquire;
+                // After the faults, or as the first in the queue, the client keeps waiting, so that a lost wake-up shows.
+                let waits = is_first || (is_final && self.stage == Stage::Acquire);
                 if !waits || !context.oracles.members_to_ask(context.env).contains(&call.member) {
                     context.cancel(call);
                 }
@@ -91,6 +111,7 @@ impl Contender {
             None if self.stage == Stage::Grant && context.rng.chance(7, 8) => {}
             None => self.call = self.send(context),
         }
+        Ok(())
     }
 
     fn send(&mut self, context: &mut Context<'_>) -> Option<OpenCall> {
@@ -103,7 +124,7 @@ impl Contender {
         Some(match self.stage {
             Stage::Grant => context.call(client, Rpc::LeaseGrant, &pb::LeaseGrantRequest { ttl: TTL, id: 0 }),
             Stage::Acquire if self.is_election => {
-                context.call(client, Rpc::Campaign, &CampaignRequest { name: name(), lease, value: "runs".into() })
+                context.call(client, Rpc::Campaign, &CampaignRequest { name: name(), lease, value: self.value.into() })
             }
             Stage::Acquire => context.call(client, Rpc::Lock, &LockRequest { name: name(), lease }),
             Stage::ReadKey { at } => context.call(client, Rpc::Range, &read(at)),
@@ -129,6 +150,11 @@ impl Contender {
         let Some(call) = self.call.take_if(|call| call.id == id) else { return Ok(()) };
         let is_stopping = context.env.machines[call.member].connections.stop.is_some();
         self.stage = match (self.stage, answer) {
+            // The reply is lost, so the client repeats its call and finds its own key.
+            (Stage::Acquire, Ok(_)) if context.rng.chance(1, 4) => {
+                self.value = one_of(context.rng, &["runs", "runs again"]);
+                Stage::Acquire
+            }
             (_, Ok(reply)) => self.succeeded(context, reply.clone())?,
             (Stage::Grant | Stage::Revoke, Err(_)) => Stage::Grant,
             // A member that has died or is stopping leaves the key alone, so the client keeps its place.

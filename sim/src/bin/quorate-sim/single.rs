@@ -9,8 +9,9 @@ use anyhow::Context as _;
 use quorate_sim::causality::{Point, curve_on, plot};
 use quorate_sim::page::page_on;
 use quorate_sim::report::{Recording, Report};
+use quorate_sim::run_plan::RunPlan;
 use quorate_sim::shrink::{Shrunk, shrink_on};
-use quorate_sim::swarm::{Choices, Setup};
+use quorate_sim::swarm::Choices;
 use quorate_sim::time::{MILLI, SECOND};
 use quorate_sim::{Scheduler, schedule, text_file, timeline};
 
@@ -26,7 +27,7 @@ pub(crate) fn run(arguments: &Arguments, seed: u64, out: &mut impl Write) -> any
     let replay = Replay::new(arguments);
     let (mut setup, scheduler) = match &arguments.schedule {
         Some(path) => read_schedule(arguments.shape.scheduler, seed, replay.choices(), path)?,
-        None => (replay.generate(seed), replay.scheduler),
+        None => (RunPlan::from(replay.generate(seed)).complete(), replay.scheduler),
     };
     let replay = Replay { scheduler, ..replay };
     if arguments.print_schedule {
@@ -60,11 +61,11 @@ pub(crate) fn run(arguments: &Arguments, seed: u64, out: &mut impl Write) -> any
     results.finish(passed)?;
 
     if let Some(path) = &arguments.shrink
-        && let Some(shrunk) = shrink_and_print(scheduler, &setup, &report, path, arguments.shrink_cpu, out)?
+        && let Some((shrunk, small)) = shrink_and_print(scheduler, &setup, &report, path, arguments.shrink_cpu, out)?
     {
         writeln!(out, "again: {}", Replay { schedule: Some(path), ..replay }.seed_command(shrunk.setup.seed))?;
         report.violation = Some(shrunk.violation);
-        setup = shrunk.setup;
+        setup = small;
     }
     let points = if arguments.causality {
         print_causality(scheduler, &setup, &report, arguments.causality_cpu, out)?
@@ -79,7 +80,7 @@ pub(crate) fn run(arguments: &Arguments, seed: u64, out: &mut impl Write) -> any
 }
 
 /// Runs `setup` again to record its timeline, and writes the HTML report. `points` is the causality curve, if any.
-pub(crate) fn write_page(scheduler: Scheduler, setup: &Setup, points: &[Point], path: &Path) -> anyhow::Result<()> {
+pub(crate) fn write_page(scheduler: Scheduler, setup: &RunPlan, points: &[Point], path: &Path) -> anyhow::Result<()> {
     let report =
         scheduler.run_recorded(setup.clone(), Recording { timeline: true, frames: true, ..Recording::default() });
     let timeline = report.timeline.as_ref().context("the run recorded no timeline")?;
@@ -93,10 +94,10 @@ pub(crate) fn read_schedule(
     seed: u64,
     choices: Choices,
     path: &Path,
-) -> anyhow::Result<(Setup, Scheduler)> {
+) -> anyhow::Result<(RunPlan, Scheduler)> {
     let text = File::open(path).and_then(|file| text_file::read(file, schedule::FILE_BYTES_MAX));
     let text = text.with_context(|| format!("reading {}", path.display()))?;
-    let setup = Setup::from_text_on(chosen, seed, choices, &text).map_err(anyhow::Error::msg);
+    let setup = RunPlan::from_text_on(chosen, seed, choices, &text).map_err(anyhow::Error::msg);
     let (setup, scheduler) = setup.with_context(|| format!("in {}", path.display()))?;
     let warn = |text: &str| eprintln!("quorate-sim: warning: {}: {text}", path.display());
     if let Some(line) = setup.contradicted_comments(&text).first() {
@@ -105,14 +106,14 @@ pub(crate) fn read_schedule(
     if choices.duration.is_some_and(|duration| duration != setup.duration) {
         warn("`set duration` overrides --duration");
     }
-    Ok((setup, scheduler))
+    Ok((setup.complete(), scheduler))
 }
 
 /// Runs `setup`, and prints its statistics. With `--log`, prints its events first.
 fn run_and_print(
     arguments: &Arguments,
     scheduler: Scheduler,
-    setup: &Setup,
+    setup: &RunPlan,
     detail: Detail,
     out: &mut impl Write,
 ) -> io::Result<(Report, Duration)> {
@@ -145,30 +146,31 @@ fn run_and_print(
 /// Returns `None` if the run did not fail.
 pub(crate) fn shrink_and_print(
     scheduler: Scheduler,
-    setup: &Setup,
+    setup: &RunPlan,
     report: &Report,
     path: &Path,
     cpu_seconds_max: f64,
     out: &mut impl Write,
-) -> anyhow::Result<Option<Shrunk>> {
-    let write = |shrunk: &Shrunk| {
-        let Shrunk { setup, violation: (violation, at), .. } = shrunk;
+) -> anyhow::Result<Option<(Shrunk, RunPlan)>> {
+    let write = |shrunk: &Shrunk, setup: &RunPlan| {
+        let Shrunk { violation: (violation, at), .. } = shrunk;
         let text = violation.to_string().replace('\n', "\n# ");
         fs::write(path, format!("{}# breaks after {} ms: {text}\n", setup.to_text_on(Some(scheduler)), at / MILLI))
     };
-    let mut report_progress = |shrunk: &Shrunk| {
-        let Shrunk { setup, runs, cpu_seconds, .. } = shrunk;
-        let (events, seconds) = (shrunk.events(), setup.duration / SECOND);
+    let mut report_progress = |shrunk: &Shrunk, setup: &RunPlan| {
+        let Shrunk { runs, cpu_seconds, .. } = shrunk;
+        let (events, seconds) = (setup.events(), setup.duration / SECOND);
         eprintln!("{events} events in {seconds} s, after {runs} runs and {cpu_seconds:.1} CPU s");
         // Save the best result so far in case the search is interrupted. The final write reports any error.
-        let _ = write(shrunk);
+        let _ = write(shrunk, setup);
     };
-    let Some(shrunk) = shrink_on(scheduler, setup.clone(), report, cpu_seconds_max, &mut report_progress) else {
+    let Some((shrunk, small)) = shrink_on(scheduler, setup.clone(), report, cpu_seconds_max, &mut report_progress)
+    else {
         writeln!(out, "nothing to shrink: every promise was kept")?;
         return Ok(None);
     };
-    write(&shrunk).with_context(|| format!("writing {}", path.display()))?;
-    let Shrunk { setup: small, violation: (violation, at), events_before, runs, cpu_seconds } = &shrunk;
+    write(&shrunk, &small).with_context(|| format!("writing {}", path.display()))?;
+    let Shrunk { violation: (violation, at), events_before, runs, cpu_seconds, .. } = &shrunk;
     let timeline = scheduler
         .run_recorded(small.clone(), Recording { timeline: true, ..Recording::default() })
         .timeline
@@ -177,15 +179,15 @@ pub(crate) fn shrink_and_print(
         writeln!(out, "{line}")?;
     }
     writeln!(out, "{:>12}  BROKEN     {violation}", timeline::seconds(*at))?;
-    let events = shrunk.events();
+    let events = small.events();
     writeln!(out, "{events_before} events came down to {events}, in {runs} runs and {cpu_seconds:.1} CPU s")?;
-    Ok(Some(shrunk))
+    Ok(Some((shrunk, small)))
 }
 
 /// Plots how the probability of the failure grows during the run, and returns the points of the plot.
 fn print_causality(
     scheduler: Scheduler,
-    setup: &Setup,
+    setup: &RunPlan,
     report: &Report,
     cpu_seconds_max: f64,
     out: &mut impl Write,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_core::entry::FEATURE_LEVEL;
+use quorate_core::knob::Knob;
 use quorate_core::parallel::Parallel;
 use quorate_core::request::{KeyRange, KeyValue, RangeRequest};
 use quorate_core::rng::Rng;
@@ -214,7 +215,9 @@ fn check_windows(view: &View, rows: &(dyn Rows + Sync), mut expected: &[Change],
                 break;
             }
         }
-        check_portion("window", &changes, next.is_some(), |changes| bytes(changes, WINDOW_BYTES) >= memory)?;
+        check_portion("window", &changes, next.is_some(), |changes| {
+            bytes(changes, WINDOW_BYTES) >= memory || changes.len() >= Knob::ExportChanges.or(usize::MAX)
+        })?;
     }
     Ok(())
 }

@@ -178,6 +178,7 @@ impl Process {
             applier: applier.unloading_above(0).limiting_revisions(revision_limits(&mut rng.split(0x1A26E))),
             applier_inputs: VecDeque::new(),
             long_turn: None,
+            defers_compaction: false,
             applier_effects: applier::io::Effects::collecting_changes(),
             status,
             settings,

@@ -3,18 +3,21 @@
 //! No member may then serve anything but the acknowledged data. A member that refuses to start must leave its data
 //! unchanged, and the cluster must recover once an operator has put the missing parts back.
 
+use quorate_api::etcdserverpb as pb;
 use quorate_core::LogIndex;
 use quorate_core::entry::{Recovered, RecoveryState};
 use quorate_core::rng::Rng;
 use quorate_member::boot::{BootError, BootResult, Conflict};
+use quorate_member::rpc::Rpc;
 use quorate_member::wal;
 
-use super::cluster::{Disks, TIMEOUT, TrialCluster};
+use super::cluster::{Disks, Stall, TIMEOUT, TrialCluster};
 use super::damage::Damage;
 use super::{Outcome, below};
 use crate::components::member::log_model::last_index;
 use crate::devices::time::{Nanos, SECOND};
 use crate::host::start::StartOptions;
+use crate::plan::addresses::peer_url;
 use crate::plan::workload::caller::one_of;
 
 /// How long a cluster that need not recover is observed. It is enough for a bootstrap and an election.
@@ -72,8 +75,15 @@ pub(super) fn prepare(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcome<(Vec
     cluster.write(1 + rng.below(6))?;
     if rng.chance(1, 4) {
         cluster.add_member(true)?; // It never starts.
+    } else if rng.chance(1, 3) {
+        cluster.steps.push("a learner is added, but no member applies that".into());
+        cluster.run_for(2 * cluster.knobs.heartbeat)?;
+        cluster.nodes.iter_mut().for_each(|node| node.stall = Stall::Always);
+        let request = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(members, 2380)], is_learner: true };
+        cluster.begin_call(cluster.leader()?, Rpc::MemberAdd, &request);
     }
     cluster.stop_all()?;
+    cluster.nodes.iter_mut().for_each(|node| node.stall = Stall::Never);
     Ok((old, lagging))
 }
 

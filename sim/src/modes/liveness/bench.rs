@@ -13,11 +13,11 @@ use quorate_jepsen::history::{Op, Response};
 use quorate_member::applier::Slices;
 use quorate_member::lifecycle::Phase;
 
-use super::black_hole::Transport;
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::devices::trace::Kind;
 use crate::env::member::Process;
 use crate::modes::report::Recording;
+use crate::nemesis::black_hole::Transport;
 use crate::oracles::{Oracle, Verdict, Violation};
 use crate::plan::call::Answer;
 use crate::plan::script::RequestKind;

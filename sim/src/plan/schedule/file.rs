@@ -195,7 +195,18 @@ impl FromStr for Setting {
 }
 
 /// Displays a span in whole microseconds, the resolution of schedule files.
-struct Span(Nanos);
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Span(pub(crate) Nanos);
+
+impl FromStr for Span {
+    type Err = ParseError;
+
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        parse_span(text).and_then(|span| {
+            (span <= SPAN_MAX).then_some(Self(span)).ok_or(ParseError("it is longer than a day".into()))
+        })
+    }
+}
 
 impl fmt::Display for Span {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -304,9 +315,43 @@ impl fmt::Display for ParseError {
 impl std::error::Error for ParseError {}
 
 /// The `name=number` pairs after a fault's name.
-struct Fields<'a>(Vec<(&'a str, &'a str)>);
+pub(crate) struct Fields<'a>(Vec<(&'a str, &'a str)>);
 
-impl Fields<'_> {
+impl<'a> Fields<'a> {
+    /// Splits a line into the time, the name and the fields of a fault.
+    pub(crate) fn split(line: &'a str) -> Result<(Nanos, &'a str, Self), ParseError> {
+        let mut words = line.split_whitespace();
+        let at = parse_span(words.next().unwrap_or_default())?;
+        let name =
+            words.next().map(current_name).ok_or_else(|| ParseError("expected a fault after the time".into()))?;
+        let fields = words.map(|word| match word.split_once('=') {
+            Some((key, value)) => Ok((current_name(key), value)),
+            None => Err(ParseError(format!("expected name=value, found {word}"))),
+        });
+        let fields = Fields(fields.collect::<Result<_, _>>()?);
+        if fields.0.len() > FIELDS_MAX {
+            return Err(ParseError(format!("{name} has more than {FIELDS_MAX} fields")));
+        }
+        for (n, (key, _)) in fields.0.iter().enumerate() {
+            if fields.0[..n].iter().any(|(other, _)| other == key) {
+                return Err(ParseError(format!("{key}= is given twice")));
+            }
+        }
+        Ok((at, name, fields))
+    }
+
+    /// Rejects a field that `fault` does not have, and therefore does not print.
+    pub(crate) fn check_known(&self, name: &str, fault: &dyn fmt::Display) -> Result<(), ParseError> {
+        let printed = fault.to_string();
+        let unknown = self.0.iter().find(|(key, _)| !printed.contains(&format!(" {key}=")));
+        unknown.map_or(Ok(()), |(key, _)| Err(ParseError(format!("{name} has no {key}="))))
+    }
+
+    pub(crate) fn value<T: FromStr<Err: fmt::Display>>(&self, name: &str) -> Result<T, ParseError> {
+        let text = self.get::<String>(name)?;
+        text.parse().map_err(|error| ParseError(format!("{name}={text}: {error}")))
+    }
+
     fn get<T: FromStr>(&self, name: &str) -> Result<T, ParseError> {
         let (_, text) =
             self.0.iter().find(|(key, _)| *key == name).ok_or_else(|| ParseError(format!("missing field {name}=")))?;
@@ -347,23 +392,7 @@ impl FromStr for ScheduledFault {
     type Err = ParseError;
 
     fn from_str(line: &str) -> Result<Self, ParseError> {
-        let mut words = line.split_whitespace();
-        let at = parse_span(words.next().unwrap_or_default())?;
-        let name =
-            words.next().map(current_name).ok_or_else(|| ParseError("expected a fault after the time".into()))?;
-        let fields = words.map(|word| match word.split_once('=') {
-            Some((key, value)) => Ok((current_name(key), value)),
-            None => Err(ParseError(format!("expected name=value, found {word}"))),
-        });
-        let fields = Fields(fields.collect::<Result<_, _>>()?);
-        if fields.0.len() > FIELDS_MAX {
-            return Err(ParseError(format!("{name} has more than {FIELDS_MAX} fields")));
-        }
-        for (n, (key, _)) in fields.0.iter().enumerate() {
-            if fields.0[..n].iter().any(|(other, _)| other == key) {
-                return Err(ParseError(format!("{key}= is given twice")));
-            }
-        }
+        let (at, name, fields) = Fields::split(line)?;
         let fault = match name {
             "kill" => Fault::Kill { member: fields.get("member")?, down: fields.span("down")? },
             "upgrade" => Fault::Upgrade {
@@ -427,14 +456,7 @@ impl FromStr for ScheduledFault {
             "straggler" => Fault::Straggler { member: fields.get("member")?, impairment: fields.impairment()? },
             other => return Err(ParseError(format!("unknown fault {other}"))),
         };
-        let fault = Self { at, fault };
-        // A field that the fault does not have is missing when it is printed.
-        let printed = fault.to_string();
-        let unknown = fields.0.iter().find(|(key, _)| !printed.contains(&format!(" {key}=")));
-        match unknown {
-            Some((key, _)) => Err(ParseError(format!("{name} has no {key}="))),
-            None => Ok(fault),
-        }
+        fields.check_known(name, &fault).map(|()| Self { at, fault })
     }
 }
 

@@ -27,8 +27,8 @@ impl Setup {
         is_drawn && self.classes.straggler && has_headroom && self.allows_failover_clients()
     }
 
-    /// Failover clients neither log in nor free space, so runs with users or a quota have none.
+    /// Failover clients do not log in, so runs with users have none.
     fn allows_failover_clients(&self) -> bool {
-        !self.policies.restricts_clients() && !self.is_migration()
+        !self.policies.auth && !self.is_migration()
     }
 }

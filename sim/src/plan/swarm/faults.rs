@@ -1,10 +1,6 @@
 //! Generates the fault schedule: single faults of each class, and patterns of several faults.
 //!
-//! To add a fault:
-//! 1. Add a variant to [`Fault`], and its syntax to `schedule/file.rs`.
-//! 2. Implement its effect in `nemesis/faults.rs`.
-//! 3. Add a switch to [`Classes`](super::Classes), draw it in `swarm/draw.rs`, and name it in `swarm/choices.rs`.
-//! 4. Add a line to [`draw_schedule`], with a stream number that has never been used.
+//! These are the released faults. `plan/planned.rs` has the others, and explains how to add one.
 
 use quorate_core::entry::COMPRESSED_TABLES;
 use quorate_core::rng::Rng;

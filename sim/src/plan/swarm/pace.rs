@@ -4,7 +4,7 @@
 //! wake-up or a missing retry, because the next request repairs it. Most seeds therefore get a *short* run.
 
 use super::faults::draw_schedule;
-use super::{Choices, Setup, Stream, pick, small_disks, stream};
+use super::{Choices, Classes, Setup, Stream, pick, small_disks, stream};
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::plan::schedule::{Fault, ScheduledFault};
 
@@ -13,6 +13,11 @@ const STREAM: usize = 4_800;
 
 /// One seed in this many keeps the full length and load, because some bugs need a large store or a long log.
 const STEADY_ONE_IN: u64 = 40;
+
+/// A short run that keeps a fault gets no new ones after this time.
+const CALM_FROM: Nanos = 6 * SECOND;
+/// The duration of a short run that keeps a fault.
+const LASTING_DURATION: Nanos = 18 * SECOND;
 
 impl Setup {
     /// Generates the run that `quorate-sim` performs for `seed`.
@@ -26,7 +31,10 @@ impl Setup {
         let is_steady = choices.duration.is_some() || stream(seed, Stream::Setup, STREAM).chance(1, STEADY_ONE_IN);
         let mut setup = if is_steady { steady } else { steady.shortened() };
         if choices.has_small_disks && choices.faults.is_none_or(|faults| faults.disk_full) {
-            setup.schedule_disk_pressure();
+            setup.schedule_disk_pressure(choices.faults.unwrap_or_else(Classes::all));
+        }
+        if !is_steady && setup.keeps_fault() {
+            setup.keep_fault();
         }
         if choices.faults.is_some_and(|faults| !faults.clock) {
             // Seeds with v2 clients draw these faults without their class.
@@ -61,10 +69,49 @@ impl Setup {
         // Heartbeats would dominate the cost with a shorter timeout, and a longer one leaves time for few elections.
         knobs.election = knobs.election.clamp(300 * MILLI, SECOND);
         knobs.heartbeat = knobs.election / pick(rng, &[(3, 5), (1, 10)]);
+
         self.duration = pick(rng, &[(2, 6), (2, 10), (1, 16)]) * SECOND;
+        if self.keeps_fault() {
+            // The bounds of the promises grow with the election timeout, and must fit into the run.
+            let election = self.knobs.election.min(500 * MILLI);
+            (self.duration, self.knobs.election, self.knobs.heartbeat) = (CALM_FROM, election, election / 5);
+        }
         self.late_start = self.late_start.map(|delay| delay / 60 * (self.duration / SECOND) / MICRO * MICRO);
         self.schedule = self.compressed_schedule(pick(rng, &[(1, 1), (2, 2), (2, 4)]));
         self
+    }
+
+    /// Whether a short run keeps a fault. That is useful only if the other members can form a healthy majority.
+    fn keeps_fault(&self) -> bool {
+        let one_in = if self.small_disks().is_some() { 2 } else { 4 };
+        self.members >= 3
+            && self.degraded_links.is_empty()
+            && stream(self.seed, Stream::Setup, STREAM + 5).chance(1, one_in)
+    }
+
+    /// Returns the time after which the members get no new faults.
+    pub(crate) fn calm_from(&self) -> Nanos {
+        if self.keeps_fault() && self.duration == LASTING_DURATION { CALM_FROM } else { self.duration }
+    }
+
+    /// Prolongs the run. The latest fault of one member lasts until the new end, and all others stop at the former end. The
+    /// `promises` oracle then applies for long enough, whatever the run's workload is.
+    fn keep_fault(&mut self) {
+        let calm = self.duration;
+        (self.duration, self.think) = (LASTING_DURATION, 2 * self.think);
+        self.churn.iter_mut().for_each(|churn| churn.pause *= 2);
+        self.contest.iter_mut().for_each(|contest| contest.pause *= 2);
+        let kept = self.schedule.iter().rposition(|it| match it.fault {
+            Fault::DiskFull { .. } => true,
+            Fault::LossyLinks { .. } => false,
+            Fault::Cut { from, to, .. } => from.max(to) < self.members,
+            fault => fault.members().is_power_of_two() && fault.members() < 1 << self.members && fault.span() > 0,
+        });
+        for (position, ScheduledFault { at, fault }) in self.schedule.iter_mut().enumerate() {
+            *fault = fault.map_spans(|span| {
+                if kept == Some(position) { self.duration - *at } else { span.min(calm.saturating_sub(*at)) }
+            });
+        }
     }
 
     /// Draws the faults of a run that is `factor` times as long, and compresses them into this run.

@@ -156,6 +156,16 @@ impl Setup {
     /// Returns [`Setup::to_text`] with a line that names `scheduler`.
     #[must_use]
     pub fn to_text_on(&self, scheduler: Option<Scheduler>) -> String {
+        self.to_text_with(scheduler, Vec::new(), Vec::new())
+    }
+
+    /// Returns [`Setup::to_text_on`] with further `settings`, and further `timed` lines.
+    pub(crate) fn to_text_with(
+        &self,
+        scheduler: Option<Scheduler>,
+        settings: Vec<String>,
+        timed: Vec<(Nanos, String)>,
+    ) -> String {
         let mut lines = vec![self.describe()];
         lines.push("# Comments have no effect. To change the run, edit the lines below.".into());
         lines.extend(scheduler.map(|scheduler| format!("set {SCHEDULER}={scheduler}")));
@@ -183,7 +193,7 @@ impl Setup {
         }));
         lines.extend(self.clone().fields().iter().map(|(name, field, _)| format!("set {name}={}", field.text())));
         lines.extend(self.future.map(|(at, sample)| format!("set {FUTURE}={sample}@{}", format_span(at))));
-        lines.extend(self.timed_lines());
+        lines.extend(settings.into_iter().chain(self.timed_lines(timed)));
         lines.join("\n") + "\n"
     }
 

@@ -2,7 +2,7 @@
 
 use quorate_core::rng::Rng;
 
-use super::{Setup, pick};
+use super::{Classes, Setup, pick};
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::devices::volume::MIB;
 use crate::plan::schedule::{Fault, ScheduledFault};
@@ -56,20 +56,37 @@ impl Setup {
 
     /// Returns the capacity of the disk of `machine`, if the run has small disks.
     pub(crate) fn disk_bytes(&self, machine: usize) -> Option<u64> {
-        let factor = pick(&mut space_stream(self.seed, 1_100 + machine), &[(2, 1), (1, 2), (1, 16)]);
+        // In half of the runs, most initial members have ample disks.
+        let is_rich = machine < self.members && space_stream(self.seed, 1_003).chance(1, 2);
+        let factor =
+            pick(&mut space_stream(self.seed, 1_100 + machine), &[(2, 1), (1, 2), (if is_rich { 20 } else { 1 }, 16)]);
         self.small_disks().map(|disks| disks.disk_bytes * factor)
     }
 
-    /// Adds the faults in which another program takes most of a disk's free space for a while.
-    pub(super) fn schedule_disk_pressure(&mut self) {
+    /// Adds the faults in which another program takes most of a disk's free space for a while. Half of them coincide
+    /// with another fault of that member, from the `allowed` classes.
+    pub(super) fn schedule_disk_pressure(&mut self, allowed: Classes) {
         let rng = &mut space_stream(self.seed, 1_002);
         for _ in 0..pick(rng, &[(1, 0), (2, 4), (4, 10)]) {
             let member = usize::try_from(rng.below(self.machines() as u64)).expect("few machines");
             let room_max = pick(rng, &[(1, 2), (3, 40), (4, 200)]) * MIB;
             let room = MIB / 2 + rng.below(room_max);
             let span = pick(rng, &[(1, 150), (2, 1_000), (2, 3_000), (1, 10_000)]) * MILLI;
-            let at = rng.below(self.duration) / MICRO * MICRO;
+            let at = rng.below(self.duration).min(rng.below(self.duration)) / MICRO * MICRO;
             self.schedule.push(ScheduledFault { at, fault: Fault::DiskFull { member, room, span } });
+            let (soon, has_peers) = ((1 + rng.below(800)) * MILLI, self.machines() > 1);
+            let companions = [
+                (allowed.kill, Fault::Kill { member, down: soon }),
+                (allowed.partition && has_peers, Fault::Partition { side: 1 << member, span: 2 * soon }),
+                (allowed.transfer && has_peers, Fault::Transfer { member }),
+            ];
+            let ((is_allowed, fault), at) = (
+                pick(rng, &companions.map(|it| (1, it))),
+                at + pick(rng, &[(1, soon), (1, span.saturating_sub(soon))]),
+            );
+            if rng.chance(1, 2) && is_allowed && at < self.duration {
+                self.schedule.push(ScheduledFault { at, fault });
+            }
         }
         self.schedule.sort_by_key(|fault| fault.at);
     }

@@ -9,8 +9,9 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use quorate_core::reach::Mark;
+use quorate_core::reach::AnyMark;
 use quorate_core::rng::Rng;
+use quorate_sim::run_plan::RunPlan;
 use quorate_sim::swarm::Setup;
 use quorate_sim::text_file;
 use quorate_sim::time::{Nanos, format_span, parse_span};
@@ -28,7 +29,7 @@ const SEEDS_PER_VARIANT: u64 = 5;
 pub(super) fn keep_and_vary(ledger: &Ledger, batch: &Batch<'_>, outcome: &Outcome) -> anyhow::Result<Vec<Setup>> {
     let directory = ledger.directory.join("kept");
     let mut rare = Vec::new();
-    for mark in Mark::ALL {
+    for mark in AnyMark::ALL {
         let (path, reached) = (directory.join(mark.name()), outcome.marks.get(mark));
         if let Some((_, (seed, at))) = reached {
             let written = fs::create_dir_all(&directory)
@@ -74,7 +75,8 @@ pub(super) fn check(
     let Some((setup, report, violation)) = failure.into_inner().expect("no holder panics") else { return Ok(true) };
     writeln!(out, "seed {} FAILED: {violation}\nThis run was a variant of the seed.", setup.seed)?;
     let path = ledger.page_path(setup.seed).with_extension("schedule");
-    fs::write(&path, setup.to_text_on(Some(scheduler))).with_context(|| format!("writing {}", path.display()))?;
+    let text = RunPlan::from(setup.clone()).complete().to_text_on(Some(scheduler));
+    fs::write(&path, text).with_context(|| format!("writing {}", path.display()))?;
     let replay = Replay { scheduler, schedule: Some(&path), ..Replay::default() };
     results.add(&replay, &report, Duration::ZERO, false);
     ledger.report_failure(setup, &replay, out)?;
@@ -95,8 +97,8 @@ mod tests {
             let seeds = Seeds { from, to: from + 10 };
             let batch = Batch::new(seeds, Replay::default(), 1);
             let mut outcome = Outcome::default();
-            outcome.marks.insert(Mark::AppendRefused, (9, (from, 5)));
-            outcome.marks.extend(rare.map(|hit| (Mark::TornTail, (1, hit))));
+            outcome.marks.insert(AnyMark::AppendRefused, (9, (from, 5)));
+            outcome.marks.extend(rare.map(|hit| (AnyMark::TornTail, (1, hit))));
             let variants = keep_and_vary(&ledger, &batch, &outcome).unwrap();
             variants.iter().map(|setup| (setup.seed, setup.future.unwrap())).collect::<Vec<_>>()
         };

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use quorate_core::entry::{Record, RecoveryState};
+use quorate_core::knob::Knob;
 use quorate_core::raft::eviction::Reader;
 use quorate_core::raft::{Body, Input, Output, Raft, Role};
 use quorate_core::{LogIndex, NodeId, Term, WriteId};
@@ -72,7 +73,8 @@ impl Durability {
 
     /// Returns whether the applier is so far behind that the member may withhold acknowledgements.
     pub(super) fn is_backlogged(&self, step: &Step<'_>) -> bool {
-        self.backlog_bytes + step.raft.unemitted_bytes() > step.settings.inflight_bytes_max.saturating_mul(64)
+        self.backlog_bytes + step.raft.unemitted_bytes()
+            > step.settings.inflight_bytes_max.saturating_mul(Knob::BacklogWindows.or(64))
     }
 
     /// Requires a message. An acknowledgement may wait for all writes so far, and other messages only for the vote.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_core::command::Command;
+use quorate_core::knob::Knob;
 use quorate_core::replica::io::{Input, Output, Request, Response};
 use quorate_core::replica::{LeaderReply, LeaderRequest, PeerMessage, Replica};
 use quorate_core::store::{LeaseChange, LeaseRecord};
@@ -130,7 +131,8 @@ impl Leases {
                 self.leases.entry(*id).and_modify(|lease| lease.revocation = step.before.last.next());
             }
             Command::LeaseExpire(ids) => {
-                (self.next_check, self.has_full_expiry) = (Instant(0), ids.len() >= EXPIRIES_MAX);
+                (self.next_check, self.has_full_expiry) =
+                    (Instant(0), ids.len() >= Knob::LeasesPerProposal.or(EXPIRIES_MAX));
                 for id in ids {
                     let lease = self.leases.get_mut(id).filter(|it| self.is_timing && !it.is_expiring);
                     let lease = lease

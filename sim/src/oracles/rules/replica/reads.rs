@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorate_core::knob::Knob;
 use quorate_core::replica::io::{Input, Output, Request};
 use quorate_core::replica::{ExtensionMessage, PeerMessage, Replica};
 use quorate_core::{Instant, LogIndex, RequestId};
@@ -144,7 +145,7 @@ impl Reads {
             return Ok(());
         }
         let (_, sent) = self.in_flight.ok_or("a follower requests a read index at once")?;
-        let may_wait = step.now < sent + BATCH_TIME || self.unanswered.len() >= REQUESTS_MAX;
+        let may_wait = step.now < sent + BATCH_TIME || self.unanswered.len() >= Knob::ReadRequests.or(REQUESTS_MAX);
         require(
             may_wait || !self.reads.values().any(|read| matches!(read, Read::Queued)),
             "a read does not wait for a request that is older than 5 ms",

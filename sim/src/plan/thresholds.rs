@@ -1,0 +1,38 @@
+//! Draws the product's thresholds, so that small runs cross them in both directions. See [`quorate_core::knob`].
+
+use std::ops::RangeInclusive;
+
+use quorate_core::knob::Knob;
+
+use super::swarm::{Setup, named_stream, pick};
+
+/// Returns the values that a run may give to `knob`. They lie around the sizes that a short run reaches.
+pub(super) fn range(knob: Knob) -> RangeInclusive<u32> {
+    use Knob::*;
+    match knob {
+        OfferLapseRounds | ReadRounds | BatchCommands | LeasesPerProposal | WatchGroup | SharedEvents => 1..=3,
+        ScanValues | ScanPassedRows | ScanDeletedVersions | SortCandidates | LoadPassedRecords => 1..=4,
+        ScanDeletedRevisions | InlineSteps | WatchBatchRevisions | WatchUnbatchedRevisions => 1..=16,
+        ReadRequests | CachedReplies | ConversionRestChecks | SpaceRecoveryChecks => 2..=10,
+        TreeLeafKeys | TreeChildren => 4..=6,
+        LoadBucketEntries | LoadSpanRecords | ExportChanges | ValuePartCost | BacklogWindows => 4..=64,
+        ForwardBytes | ListJobBytes | ListingPieceBytes | EventPartBytes | SortGroupBytes => 1..=1_000,
+        LoadBlockBytes | ExportPartBytes | WalWriteBytes | WalReadBytes | SmallCommandBytes => 100..=2_000,
+        LogReadBytes | OldEntryBytes | RingIdleBytes | CongestedBytes | FlushBytes => 200..=4_000,
+        SnapshotChunkBytes | RangeStreamBytes | UnsettledBytes | CatchUpBytes => 2_000..=20_000,
+        LightLoadMicros => 5_000..=200_000,
+        CatchupAgeMicros | RingAgeMicros | ReclaimPauseMicros => 500_000..=4_000_000,
+        SmallTableBytes => 19 << 20..=48 << 20,
+    }
+}
+
+/// Draws the thresholds that differ from the server's. A run moves none, a quarter or three quarters of them.
+pub(super) fn draw(setup: &Setup) -> Vec<(Knob, u32)> {
+    let quarters = pick(&mut named_stream(setup.seed, "thresholds"), &[(1, 0), (2, 1), (2, 3)]);
+    let draw = |&knob: &Knob| {
+        let (rng, (low, high)) = (&mut named_stream(setup.seed, &format!("{knob:?}")), range(knob).into_inner());
+        let value = low + ((rng.below(u64::from(high - low + 1)) as u32) >> rng.below(3));
+        (rng.chance(quarters, 4) && !setup.is_migration()).then_some((knob, value))
+    };
+    Knob::ALL.iter().filter_map(draw).collect()
+}
