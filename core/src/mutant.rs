@@ -14,7 +14,8 @@
 //! | W | watches |
 //! | H | state hashes |
 //! | K | leases |
-//! | L | keys that locks rely on |
+//! | L | locks, and the keys that they rely on |
+//! | C | clients and proxies |
 //! | U | users |
 //! | Q | quotas, alarms and automatic compaction |
 //! | F | feature levels |
@@ -126,6 +127,7 @@ pub fn is_on(mutant: Mutant) -> bool {
 #[cfg(feature = "mutants")]
 #[must_use]
 #[doc(hidden)]
+#[inline]
 pub fn is_on_any(mutant: AnyMutant) -> bool {
     [&PLANTED, &PLANTED_IN_CHECKER].iter().any(|switch| switch.load(Ordering::Relaxed) == mutant as u16)
 }

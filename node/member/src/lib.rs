@@ -24,11 +24,15 @@ pub mod archive;
 pub mod backend;
 #[cfg(not(feature = "mutants"))]
 pub mod boot;
+#[cfg(not(feature = "mutants"))]
 pub mod budget;
+#[cfg(not(feature = "mutants"))]
 #[doc(hidden)]
 pub mod client;
 mod compat;
+#[cfg(not(feature = "mutants"))]
 mod compression;
+#[cfg(not(feature = "mutants"))]
 #[doc(hidden)]
 pub mod concurrency;
 pub mod disk;
@@ -41,11 +45,13 @@ pub mod log_writer;
 #[doc(hidden)]
 pub mod memory;
 pub mod peer;
+#[cfg(not(feature = "mutants"))]
 pub mod proxy;
 #[cfg(not(feature = "mutants"))]
 pub mod quorum_info;
 #[doc(hidden)]
 pub mod rpc;
+#[cfg(not(feature = "mutants"))]
 #[doc(hidden)]
 pub mod scrub;
 #[cfg(not(feature = "mutants"))]
@@ -54,6 +60,7 @@ pub mod service;
 #[doc(hidden)]
 pub mod space;
 pub mod status;
+#[cfg(not(feature = "mutants"))]
 #[doc(hidden)]
 pub mod survivor;
 pub mod url;

@@ -94,11 +94,6 @@ pub const ABSENT: &[(&str, &str)] = &[
          core/src/replica/lease_expiry.rs::the_longest_ttl_does_not_overflow",
     ),
     (
-        "K09",
-        "a new variant would break the released enum of mutants: node/member/src/concurrency/lock.rs::Lock has the \
-         check, and node/tests/single.rs::locks_and_elections_queue_up fails without it",
-    ),
-    (
         "K10",
         "the only time in core is a monotonic core/src/time.rs::Instant: core is no_std and has no clock (ci/check.sh). The \
          sim/src/devices/clock.rs::WallClock of each simulated machine is wrong and jumps",
