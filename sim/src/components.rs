@@ -46,6 +46,7 @@ macro_rules! tests {
 
 pub(crate) mod archive;
 mod budget;
+pub mod explore;
 mod in_memory;
 pub(crate) mod member;
 mod proxy;

@@ -122,6 +122,7 @@ pub mod wire {
 #[doc(hidden)]
 pub use self::{
     compat::world,
+    components::explore,
     devices::{backend, clock, disk, network, time, trace},
     env::{member, timeline},
     explain::{causality, page, shrink},

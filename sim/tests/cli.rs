@@ -44,6 +44,35 @@ fn a_migration_replays_its_schedule_and_writes_a_report() {
 }
 
 #[test]
+fn a_schedule_of_an_earlier_release_gains_no_new_faults_or_thresholds() {
+    let path = file("earlier", "1s kill member=0 down=1s");
+    let has_new_lines = |more: &[&str]| {
+        let print = |seed: u64| run(&[&["--seed", &seed.to_string(), "--print-schedule"], more].concat()).stdout;
+        let text = String::from_utf8((0..20).flat_map(print).collect()).unwrap();
+        ["set threshold.", " black-hole ", " huge-entries "].map(|word| text.contains(word))
+    };
+    assert_eq!(has_new_lines(&[]), [true; 3]);
+    assert_eq!(has_new_lines(&["--schedule", path.to_str().unwrap()]), [false, false, true]);
+    fs::remove_file(path).unwrap();
+}
+
+#[test]
+fn a_failed_exploration_prints_a_scenario_that_replays() {
+    // The cluster cannot recover if a deviation wipes a second disk.
+    let path = file("scenario", "scenario loss voters=3\nexplore\nend, wipe 1");
+    let arguments = ["explore", "--scenario", path.to_str().unwrap(), "-k", "1"];
+    let found = String::from_utf8(run(&arguments).stdout).unwrap();
+    let (verdict, scenario) = found.split_once("\n\n").expect(&found);
+    assert!(verdict.contains("loss FAILED at k=1"), "{found}");
+    file("scenario", scenario);
+    let again = String::from_utf8(run(&arguments[..3]).stdout).unwrap();
+    assert!(again.contains("do not serve") && found.ends_with(&again.replace("k=0", "k=1")), "{again}");
+    file("scenario", "scenario loss voters=3\nput 9");
+    refused(&arguments, "line 2 is not valid");
+    fs::remove_file(path).unwrap();
+}
+
+#[test]
 fn a_schedule_with_unknown_or_contradictory_entries_is_refused() {
     let entries = [
         ("5us fry member=1", "line 1: unknown fault fry"),
@@ -55,6 +84,9 @@ fn a_schedule_with_unknown_or_contradictory_entries_is_refused() {
         ("5us slow-disk member=0 factor=0 span=1us", "the factor must not be 0"),
         ("set scheduler=tokio", "line 1: set scheduler=tokio: expected madsim or queue"),
         ("set mode=migration\nset scheduler=madsim", "a migration runs only on"),
+        ("5us bucket condition=wet span=1s", "line 1: condition=wet: expected one of down"),
+        ("5us black-hole member=9 span=1s", "this run lacks the member"),
+        ("set threshold.TreeLeafKeys=0", "expected 4 to 6"),
         ("set luck=7", "unknown setting luck"),
         ("99000000000us blackout down=1us", "after the end"),
         ("5us ask client=0 member=0 patience=1us Put=ff", "line 1: ff is not a valid Put request"),

@@ -95,7 +95,8 @@ impl<M: Machine> Member<M> {
     }
 }
 
-fn store(log: &mut Recovered, record: Record) {
+/// Adds a record to the durable log.
+pub(crate) fn store(log: &mut Recovered, record: Record) {
     let start = log.start_index.0;
     let entries_up_to = |index: u64| usize::try_from(index - start).expect("the log fits in memory");
     match record {

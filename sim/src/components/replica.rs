@@ -1,6 +1,6 @@
 //! The tests of the replica, which create races and delays that whole runs rarely reach.
 
-use super::Body::{CoveredBy, Plain};
+use super::Body::{CoveredBy, Plain, Seed};
 use super::Test;
 
 mod compaction;
@@ -17,6 +17,8 @@ mod switch;
 mod waits;
 
 pub(super) const TESTS: &[Test] = tests! {
+    /// Clients see no anomaly in a sample of the runs of `quorate-sim explore -k 1`.
+    "protocol/small-runs" => Seed(super::explore::trial),
     /// A member refuses writes beyond the configured limits on its applier's lag and on its queue.
     "protocol/queue" => Plain(requests::queue),
     /// A follower relays commands to its leader, but neither back to their sender nor in circles.

@@ -248,6 +248,8 @@ oracles! {
     Usage = "usage" in ["api/chaos/trial.rs"],
     /// Two runs of a seed have the same trace.
     Determinism = "determinism" in ["bin/quorate-sim/results.rs"],
+    /// In every small run, clients see one linearizable history, and all members serve soon after the last fault.
+    SmallRuns = "small-runs" in ["components/explore.rs"],
     /// While faults last, a healthy majority elects a leader and serves its clients, and healthy members catch up.
     Promises = "promises" in ["oracles/promises.rs"],
 }

@@ -180,6 +180,39 @@ pub(crate) enum Command {
     /// Each seed keeps a majority healthy and gives the other members lasting faults, or slows down all members, or
     /// transfers data over slow links. These seeds are unrelated to those of the other commands.
     Liveness(SeedArguments),
+    /// Run a small cluster through every schedule that has few deviations
+    ///
+    /// A deviation is one fault or one unusual order, such as a late message, a held sync or a crash. A failure prints a
+    /// scenario that repeats it.
+    Explore(ExploreArguments),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ExploreArguments {
+    /// The scenarios to start from. The default is all
+    pub(crate) names: Vec<String>,
+    /// The most deviations in a run, up to 3. The default is 1, or 0 with `--scenario`. From 2 on, scenarios with more than
+    /// three voters get one less
+    #[arg(long, short = 'k', value_name = "K", value_parser = clap::value_parser!(u8).range(..=3))]
+    pub(crate) deviations: Option<u8>,
+    /// Read the scenarios from this file of up to 1 MiB
+    #[arg(long, value_name = "FILE")]
+    pub(crate) scenario: Option<PathBuf>,
+    /// Use this many threads
+    #[arg(long, default_value_t = 1)]
+    pub(crate) jobs: usize,
+    /// Stop soon after this many minutes
+    #[arg(long, value_name = "M", value_parser = minutes)]
+    pub(crate) minutes: Option<Duration>,
+    /// Begin with the scenario at this position, modulo their number
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    pub(crate) from: usize,
+    /// Print every event of each scenario's own run
+    #[arg(long)]
+    pub(crate) log: bool,
+    /// Enable this mutant (a deliberately planted bug), for example R115. Needs a build with `--features mutants`
+    #[arg(long, value_name = "NAME")]
+    pub(crate) mutant: Option<String>,
 }
 
 #[derive(Debug, Args)]

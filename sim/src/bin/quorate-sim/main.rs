@@ -6,6 +6,7 @@
 mod arguments;
 mod campaign;
 mod determinism;
+mod explore;
 mod failover;
 mod limits;
 mod liveness;
@@ -64,6 +65,7 @@ fn run(arguments: &Arguments, out: &mut impl Write) -> anyhow::Result<bool> {
     }
     match (&arguments.command, arguments.seed, arguments.seeds) {
         (Some(Command::Campaign(arguments)), ..) => campaign::run(arguments, out),
+        (Some(Command::Explore(arguments)), ..) => explore::run(arguments, out),
         (Some(Command::Failover(arguments)), ..) => failover::run(arguments, out),
         (Some(Command::CampaignPiece(arguments)), ..) => campaign::piece::run(arguments, out),
         (Some(Command::Liveness(arguments)), ..) => liveness::run(arguments, out),

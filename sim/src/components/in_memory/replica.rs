@@ -38,6 +38,7 @@ pub(crate) fn body(output: &Output) -> Option<&Body> {
 }
 
 /// A replica with its applied state.
+#[derive(Clone)]
 pub(crate) struct Process {
     pub(crate) replica: Replica,
     /// The settings of the member's next start.
@@ -54,10 +55,11 @@ pub(crate) struct Process {
     requests: BTreeMap<RequestId, Option<Result<Response, Error>>>,
     outgoing: BTreeMap<SnapshotId, Snapshot>,
     /// The rows of the snapshot that is being received.
-    incoming: MemRows,
+    pub(crate) incoming: MemRows,
 }
 
 /// The applied state at some index.
+#[derive(Clone)]
 struct Snapshot {
     applied: (LogIndex, Term),
     unread: VecDeque<(Blob, Blob)>,
@@ -72,6 +74,24 @@ fn boot(config: &Config, log: &Recovered, log_memory_bytes: u64, store: &Store, 
 }
 
 impl Process {
+    /// Starts a member from its durable log and the rows of its state.
+    pub(crate) fn start(config: Config, log: &Recovered, rows: MemRows, now: Instant) -> Self {
+        let store = Store::load(log.identity.member, &rows).expect("the rows are those of a store");
+        let (replica, (requests, outgoing, incoming)) = (boot(&config, log, u64::MAX, &store, now), Default::default());
+        Self {
+            replica,
+            config,
+            log_memory_bytes: u64::MAX,
+            store,
+            rows,
+            hash_error: 0,
+            may_differ: false,
+            requests,
+            outgoing,
+            incoming,
+        }
+    }
+
     fn id(&self) -> NodeId {
         self.replica.raft().identity().member
     }
@@ -186,23 +206,7 @@ impl Cluster {
 
     /// Starts a member with an empty store.
     pub(crate) fn start_replica(&mut self, config: Config, log: Recovered) {
-        let (rows, incoming) = (MemRows::default(), MemRows::default());
-        let store = Store::load(log.identity.member, &rows).expect("no rows are an empty store");
-        let (replica, requests, outgoing) =
-            (boot(&config, &log, u64::MAX, &store, self.now), BTreeMap::new(), BTreeMap::new());
-        let process = Process {
-            replica,
-            config,
-            log_memory_bytes: u64::MAX,
-            store,
-            rows,
-            hash_error: 0,
-            may_differ: false,
-            requests,
-            outgoing,
-            incoming,
-        };
-        self.add(process, log);
+        self.add(Process::start(config, &log, MemRows::default(), self.now), log);
     }
 
     /// Lets the test damage the states of the running members.
