@@ -1,10 +1,12 @@
 //! `quorate dev`: its start, its data directory, and what it leaves behind.
 
+mod aim;
 mod chaos;
 mod command;
 mod control;
 mod parent;
 mod playground;
+mod reports;
 mod tls;
 
 use std::fs;

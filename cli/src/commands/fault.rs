@@ -11,6 +11,7 @@ use crate::print::{Format, write_stdout};
 use crate::{escape, web};
 
 pub(super) const FLAGS: &[Flag] = &[
+    Flag::string("delay", "100ms", "latency to add in each direction"),
     Flag::string("duration", "", "end the fault after this time, such as 30s"),
     Flag::string("lease", "", "hexadecimal ID of the lease for lease-expiry"),
     Flag::string("member", "leader", "member to kill, partition or pause, such as m1"),
@@ -22,9 +23,12 @@ pub(super) const ACTIONS: &[&str] = &["start", "stop", "wait"];
 /// The names that completion offers. The server decides which names are valid.
 pub(super) const NAMES: &[&str] = &[
     "all",
+    "client-pause",
     "compaction",
     "hang",
     "kill",
+    "late-write",
+    "latency",
     "leader-change",
     "lease-expiry",
     "lost-reply",
@@ -51,7 +55,7 @@ pub(super) async fn fault(context: &Context) -> Result<()> {
         }
     };
     context.check_format()?;
-    let given = ["duration", "lease", "member", "timeout"].into_iter().filter(|flag| args.is_given(flag));
+    let given = ["delay", "duration", "lease", "member", "timeout"].into_iter().filter(|flag| args.is_given(flag));
     let query: Vec<String> = given.map(|flag| format!("{flag}={}", encode(args.string(flag)))).collect();
     let path = format!("/playground/faults/{name}/{action}?{}", query.join("&"));
     let url = match args.string("url") {

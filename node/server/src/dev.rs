@@ -58,8 +58,8 @@ enum DevError {
     Action(#[from] client::CommandError),
     #[error("cannot create a temporary directory in {}: {error}", .parent.display())]
     Scratch { parent: PathBuf, error: io::Error },
-    #[error("cannot write the timeline to {}: {error}", .path.display())]
-    Timeline { path: PathBuf, error: io::Error },
+    #[error("cannot write the {name} to {}: {error}", .path.display())]
+    Report { name: &'static str, path: PathBuf, error: io::Error },
     #[error("the cluster did not start: {0}")]
     MemberExited(String),
     #[error("the cluster did not start: {0} is not ready after {START_TIMEOUT:?}")]
@@ -133,7 +133,7 @@ fn print(text: &str) {
 /// members and the cleanup process deletes the files.
 async fn serve(options: &Options) -> Result<SignalKind, DevError> {
     let (mut signals, mut child_exits) = listen_for_signals()?;
-    let started = start(options, Arc::new(Mutex::new(Timeline::new(0))), print)?;
+    let started = start(options, Arc::new(Mutex::new(Timeline::new(0, false))), print)?;
     let cluster = &started.cluster;
     tokio::select! {
         ready = until_ready(cluster, started.is_new, print) => ready?,

@@ -26,6 +26,7 @@ use futures_util::{StreamExt as _, stream};
 use http_body_util::BodyExt as _;
 use prost_reflect::MethodDescriptor;
 use quorate_member::budget::Charge;
+use quorate_member::rpc::Rpc;
 use quorate_member::status::{Code, Status};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -41,6 +42,11 @@ use crate::telemetry::metrics::refusals::Limit;
 
 /// How many times larger than the protobuf message its JSON form may be, to allow for base64, escapes and field names.
 const JSON_FACTOR_MAX: usize = 4;
+
+/// Converts the first JSON value in `text` to the protobuf request of `rpc`. Returns `None` if it is malformed.
+pub(crate) fn to_protobuf(rpc: Rpc, text: &[u8]) -> Option<Bytes> {
+    json::decode(&METHODS.get(rpc.row().json_paths.first()?)?.input(), text).ok()
+}
 
 /// Returns routes that forward JSON requests to the `grpc` router, which accepts messages of up to `message_bytes_max`.
 pub(crate) fn routes(grpc: Router, message_bytes_max: usize, resources: Resources) -> Router {

@@ -9,12 +9,12 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::parent::{Dev, VALUE, eventually, put, put_body, read, request, send};
 
 /// Starts a cluster with one kind of fault. The command only sleeps, and the test acts as its client.
-fn start(fault: &str, members: &str) -> (Dev, u16) {
+pub(super) fn start(fault: &str, members: &str) -> (Dev, u16) {
     start_with(&format!("--faults {fault} --members {members}"))
 }
 
 /// Starts a cluster with `flags`. Its command passes when it receives SIGUSR2.
-fn start_with(flags: &str) -> (Dev, u16) {
+pub(super) fn start_with(flags: &str) -> (Dev, u16) {
     let script = "trap 'exit 0' USR2; echo shell $$ url $QUORATE_DEV_URL first ${ETCD_ENDPOINTS%%,*}; sleep 300 & wait";
     let flags: Vec<&str> = flags.split(' ').chain(["--chaos", "--seed", "1", "--", "sh", "-c", script]).collect();
     let mut dev = Dev::spawn(&flags, &[]);
@@ -24,7 +24,7 @@ fn start_with(flags: &str) -> (Dev, u16) {
     (dev, port)
 }
 
-fn post(port: u16, method: &str, body: &str) -> String {
+pub(super) fn post(port: u16, method: &str, body: &str) -> String {
     request(port, &format!("POST /v3/{method}"), "", body).1
 }
 
@@ -107,17 +107,32 @@ fn only_a_fault_that_a_client_feels_meets_the_requirement() {
 }
 
 #[test]
+fn each_named_fault_must_have_had_its_effect() {
+    for (faults, code) in [("latency,lease-expiry", 123), ("latency", 0)] {
+        let (mut dev, port) = start_with(&format!("--faults {faults} --members 1 --require-faults"));
+        dev.fault("latency/start?delay=100ms");
+        let began = Instant::now();
+        post(port, "lease/grant", r#"{"ID":7,"TTL":600}"#);
+        assert!(began.elapsed() >= Duration::from_millis(200));
+        dev.fault("lease-expiry/start?lease=7");
+        kill_process(Pid::from_raw(dev.field("shell").parse().unwrap()).unwrap(), Signal::USR2).unwrap();
+        assert_eq!(dev.wait().code(), Some(code));
+        assert!(dev.output().contains("lease-expiry had no effect: "));
+    }
+}
+
+#[test]
 #[ignore = "slow: waits for several faults"]
 fn faults_that_wait_for_a_lease_or_a_write_do_not_hold_up_the_others() {
     let (dev, port) = start_with("--faults lease-expiry,lost-reply,pause --members 1 --longest-fault 10ms");
     dev.fault("random/stop");
     assert!(post(port, "lease/grant", r#"{"ID":7,"TTL":60}"#).contains("TTL"));
     dev.fault("random/start");
-    dev.until_printed("Stalled the renewals of lease 0000000000000007");
     let pauses = dev.output().matches("Paused").count();
     eventually("other faults follow", || dev.output().matches("Paused").count() >= pauses + 3);
-    assert!(!dev.output().contains("The lease"));
+    assert!(!dev.output().contains("lease-expiry"), "a lease that no client renews keeps its TTL");
     assert_eq!(post(port, "lease/grant", r#"{"ID":8,"TTL":60}"#), "", "lost-reply is still waiting");
+    eventually("lease 8 is lost", || !post(port, "lease/keepalive", r#"{"ID":8}"#).contains("TTL"));
     dev.until_printed("Stalled the renewals of lease 0000000000000008");
 }
 

@@ -162,7 +162,7 @@ fn temporary_directory(folder: &TempDir) -> PathBuf {
     folder.path().join("t".repeat(120))
 }
 
-fn status_field(pid: u32, name: &str) -> Option<String> {
+pub(super) fn status_field(pid: u32, name: &str) -> Option<String> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     status.lines().find_map(|line| Some(line.strip_prefix(name)?.trim().to_owned()))
 }

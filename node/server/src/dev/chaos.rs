@@ -2,26 +2,42 @@
 //!
 //! A seed and a [`Plan`] determine a schedule, and the [`Injector`] carries it out, along with the faults that a test
 //! requests. Clients reach the members through a [`Relay`], which delays bytes or closes connections but never changes
-//! any data. Every reply that a client sees therefore comes from an ordinary member.
+//! a reply. Every reply that a client sees therefore comes from an ordinary member.
 
 mod admin;
 mod control;
 mod faults;
 mod hits;
 mod injector;
+mod processes;
 mod relay;
+mod request;
 mod schedule;
 mod tap;
 mod timeline;
+mod totals;
+mod traffic;
 
 use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
 
 pub(super) use self::control::ControlError;
+pub(super) use self::hits::counted;
 pub(super) use self::injector::Injector;
 pub(super) use self::relay::Relay;
-pub(super) use self::schedule::{Fault, Plan};
-pub(super) use self::timeline::Timeline;
+pub(super) use self::schedule::{Fault, Plan, Turn};
+pub(super) use self::timeline::{Failure, Shrunk, Timeline, escape};
+pub(super) use self::totals::Totals;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("no holder panics")
+}
+
+/// Waits until `holds` is true. The caller limits the wait.
+async fn poll(holds: impl Fn() -> bool) {
+    while !holds() {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }

@@ -2,10 +2,15 @@
 //!
 //! Stdout belongs to the command, so all messages go to stderr.
 
+mod output;
+mod results;
+mod seeds;
+mod shrink;
+
 use std::convert::Infallible;
 use std::future::pending;
-use std::path::Path;
-use std::process::ExitCode;
+use std::path::PathBuf;
+use std::process::{ExitCode, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -13,13 +18,14 @@ use quorate_system::signals::end_by;
 use tokio::signal::unix::{Signal, SignalKind};
 use tokio::time::sleep;
 
-use super::chaos::{Injector, Timeline, lock};
+use self::output::Recorder;
+use super::chaos::{Failure, Fault, Injector, Timeline, lock};
 use super::cluster::Cluster;
 use super::options::{Chaos, Fixture, Options, URL_VARIABLE};
 use super::signals::Signals;
 use super::supervisor::Supervisor;
 use super::tls::Tls;
-use super::{DevError, Inherited, Started, block_on, listen_for_signals, note, start, until_ready};
+use super::{DevError, Inherited, Printer, Started, block_on, listen_for_signals, note, start, until_ready};
 
 /// The exit code if the command has passed, but `--require-faults` is not met.
 const UNTESTED: u8 = 123;
@@ -36,7 +42,18 @@ enum End {
     Exited(u8),
     Untested,
     TimedOut,
+    /// The time for shrinking ran out.
+    Abandoned,
     Interrupted(SignalKind),
+}
+
+/// The things that all runs of the command share.
+struct Runner<'a> {
+    options: &'a Options,
+    fixture: &'a Fixture,
+    inherited: &'a Inherited,
+    /// The user's working directory.
+    directory: PathBuf,
 }
 
 /// Runs the command, and returns the exit code of `quorate dev`.
@@ -44,7 +61,7 @@ pub(super) fn run(options: &Options, fixture: &Fixture, inherited: &Inherited) -
     match run_seeds(options, fixture, inherited) {
         Ok(End::Exited(status)) => status.into(),
         Ok(End::Untested) => UNTESTED.into(),
-        Ok(End::TimedOut) => TIMED_OUT.into(),
+        Ok(End::TimedOut | End::Abandoned) => TIMED_OUT.into(),
         // `end_by` reports success in the first process of a container, but an interrupted test has not passed.
         Ok(End::Interrupted(signal)) if std::process::id() == 1 => (128 + signal.as_raw_value() as u8).into(),
         Ok(End::Interrupted(signal)) => end_by(signal),
@@ -60,73 +77,56 @@ pub(super) fn fail(error: DevError) -> ExitCode {
 
 /// Runs the command once without chaos, or else for each seed until a run fails.
 fn run_seeds(options: &Options, fixture: &Fixture, inherited: &Inherited) -> Result<End, DevError> {
-    let no_directory = |error| DevError::Io("use the working directory", error);
-    let directory = std::env::current_dir().map_err(no_directory)?;
-    let new_timeline = |seed| Arc::new(Mutex::new(Timeline::new(seed)));
-    let run = |timeline: &Arc<Mutex<Timeline>>| block_on(run_once(options, fixture, inherited, &directory, timeline));
-    let Some(chaos) = &fixture.chaos else { return run(&new_timeline(0)) };
-    let seeds = match &chaos.seeds {
-        Some(seeds) => seeds.clone(),
-        None => {
-            let seed = getrandom::u32().map_err(|error| DevError::Io("choose a seed", error.into()))?.into();
-            seed..=seed
-        }
-    };
-    for seed in seeds.clone() {
-        let timeline = new_timeline(seed);
-        // Refuse a bad path before the run, and replace the timeline of an earlier run.
-        save(&lock(&timeline), fixture, chaos)?;
-        let end = run(&timeline)?;
-        let timeline = lock(&timeline);
-        // The cluster has changed the working directory.
-        std::env::set_current_dir(&directory).map_err(no_directory)?;
-        if let Err(error) = save(&timeline, fixture, chaos) {
-            note(&format!("Warning: {error}"));
-        }
-        if end != End::Exited(0) {
-            if timeline.has_faults() {
-                note(&format!("To repeat these faults, use --chaos --seed {seed}{}.", chaos.schedule_flags));
-            }
-            chaos.timeline.iter().for_each(|path| note(&format!("The timeline is in {}.", path.display())));
-            return Ok(end);
-        }
+    let runner = Runner { options, fixture, inherited, directory: std::env::current_dir().map_err(no_directory)? };
+    match &fixture.chaos {
+        Some(chaos) => seeds::run(&runner, chaos),
+        None => block_on(run_once(&runner, options, &Arc::new(Mutex::new(Timeline::new(0, false))), Duration::MAX)),
     }
-    if seeds.start() != seeds.end() {
-        note(&format!("All {} seeds passed.", seeds.end() - seeds.start() + 1));
-    }
-    Ok(End::Exited(0))
 }
 
-fn save(timeline: &Timeline, fixture: &Fixture, chaos: &Chaos) -> Result<(), DevError> {
-    let Some(path) = &chaos.timeline else { return Ok(()) };
-    let page = timeline.html(&fixture.command.join(" "));
-    std::fs::write(path, page).map_err(|error| DevError::Timeline { path: path.clone(), error })
+fn no_directory(error: std::io::Error) -> DevError {
+    DevError::Io("use the working directory", error)
 }
 
-/// Starts a cluster, and runs the command in `directory`.
+impl Runner<'_> {
+    /// Runs the command once, and returns to the user's working directory, which the cluster changes.
+    fn run(&self, options: &Options, timeline: &Arc<Mutex<Timeline>>, limit: Duration) -> Result<End, DevError> {
+        let end = block_on(run_once(self, options, timeline, limit));
+        std::env::set_current_dir(&self.directory).map_err(no_directory)?;
+        end
+    }
+}
+
+/// Starts a cluster with `options`, and runs the command. The run is abandoned after `limit`.
 async fn run_once(
+    runner: &Runner<'_>,
     options: &Options,
-    fixture: &Fixture,
-    inherited: &Inherited,
-    directory: &Path,
     timeline: &Arc<Mutex<Timeline>>,
+    limit: Duration,
 ) -> Result<End, DevError> {
+    let Runner { fixture, inherited, directory, .. } = runner;
+    let (print, out_of_time) = (lock(timeline).printer(), sleep(limit));
     let (mut signals, child_exits) = listen_for_signals()?;
-    let Started { cluster, injector, tls, console_port, is_new } = start(options, Arc::clone(timeline), note)?;
+    let Started { cluster, injector, tls, console_port, is_new } = start(options, Arc::clone(timeline), print)?;
     tokio::select! {
         biased;
         signal = signals.next() => return Ok(End::Interrupted(signal)),
         ready = until_ready(&cluster, is_new, note) => ready?,
     }
     let (endpoints, url) = (cluster.endpoints(), format!("http://127.0.0.1:{console_port}"));
-    note(&format!("Endpoints {endpoints}, console {url}/console/"));
+    print(&format!("Endpoints {endpoints}, console {url}/console/"));
     if fixture.chaos.is_some() {
         lock(timeline).start();
     }
     let mut variables =
         vec![("ETCDCTL_ENDPOINTS", endpoints.clone()), ("ETCD_ENDPOINTS", endpoints), (URL_VARIABLE, url)];
     variables.extend(tls.iter().flat_map(Tls::variables));
-    let command = Supervisor::start(cluster.program(), &fixture.command, directory, variables, inherited);
+    let mut recorder = Recorder::default();
+    let output = match fixture.chaos.as_ref().is_some_and(Chaos::records_output) {
+        true => recorder.start(timeline).map_err(|error| DevError::Io("record the command's output", error))?,
+        false => [Stdio::inherit(), Stdio::inherit()],
+    };
+    let command = Supervisor::start(cluster.program(), &fixture.command, directory, variables, inherited, output);
     let mut command = command.map_err(|error| DevError::Io("start the command", error))?;
 
     let faults = async {
@@ -138,38 +138,62 @@ async fn run_once(
         signal = signals.next() => End::Interrupted(signal),
         status = command.wait() => End::Exited(status.map_err(|error| DevError::Io("wait for the command", error))?),
         () = sleep(fixture.timeout), if !fixture.timeout.is_zero() => End::TimedOut,
+        () = out_of_time => End::Abandoned,
         never = report_exits(&cluster, child_exits) => match never {},
         never = faults => match never {},
     };
     match end {
         End::Exited(_) | End::Untested => {}
         End::TimedOut => {
-            note(&format!("Stopping the command, because it is still running after {:?}.", fixture.timeout));
+            print(&format!("Stopping the command, because it is still running after {:?}.", fixture.timeout));
             stop(command, SignalKind::terminate(), &cluster, &injector, &mut signals).await;
         }
+        End::Abandoned => stop(command, SignalKind::terminate(), &cluster, &injector, &mut signals).await,
         End::Interrupted(signal) => stop(command, signal, &cluster, &injector, &mut signals).await,
     }
     let (Some(chaos), Some(plan)) = (&fixture.chaos, &options.plan) else { return Ok(end) };
-    let mut timeline = lock(timeline);
-    let is_untested = end == End::Exited(0) && timeline.felt() == 0;
-    let end = if is_untested && chaos.requires_faults { End::Untested } else { end };
-    let verdict = match end {
-        End::Exited(0) => "passed".to_owned(),
-        End::Exited(status) => format!("FAILED with status {status}"),
-        End::Untested => "FAILED --require-faults".to_owned(),
-        End::TimedOut => "FAILED with a timeout".to_owned(),
-        End::Interrupted(_) => "was interrupted".to_owned(),
+    lock(timeline).close(injector.has_had_clients());
+    let end = tokio::select! {
+        biased;
+        () = recorder.drain() => end,
+        () = sleep(GRACE_PERIOD), if matches!(end, End::Interrupted(_)) => end,
+        signal = signals.next() => End::Interrupted(signal),
     };
-    timeline.finish(&verdict, &plan.faults);
+    let mut timeline = lock(timeline);
+    let planned = plan.kinds(timeline.seed(), cluster.members().len());
+    Ok(conclude(end, chaos, &planned, &mut timeline, print))
+}
+
+/// Applies `--require-faults` to one run, and records its result.
+fn conclude(end: End, chaos: &Chaos, planned: &[Fault], timeline: &mut Timeline, print: Printer) -> End {
+    let is_untested = end == End::Exited(0) && !timeline.has_hits();
+    let end = if is_untested && chaos.requires_faults { End::Untested } else { end };
+    let reason = match (timeline.is_connected, timeline.has_faults()) {
+        (false, _) => "the command never connected. It must use the addresses in ETCD_ENDPOINTS.",
+        (true, false) => "no fault was injected. Run the command for longer, or choose other --faults.",
+        (true, true) => "no fault hit a client. Keep the clients busy for longer, or choose other --faults.",
+    };
+    let failed =
+        |verdict: &str, oracle, message: &str| (verdict.to_owned(), Some(Failure::new(oracle, message.to_owned())));
+    let (verdict, failure) = match end {
+        End::Exited(0) => ("passed".to_owned(), None),
+        End::Exited(status) => failed(
+            &format!("FAILED with status {status}"),
+            "command",
+            &format!("The command exited with status {status}."),
+        ),
+        End::Untested => {
+            failed("FAILED --require-faults", "coverage", &format!("Nothing was tested, because {reason}"))
+        }
+        End::TimedOut | End::Abandoned => failed("FAILED with a timeout", "timeout", "The command exceeded --timeout."),
+        End::Interrupted(_) => failed("was interrupted", "interrupted", "A signal has stopped the run."),
+    };
+    timeline.failure = failure;
+    timeline.finish(&verdict, planned);
     if is_untested {
-        let reason = match (injector.has_had_clients(), timeline.has_faults()) {
-            (false, _) => "the command never connected. It must use the addresses in ETCD_ENDPOINTS.",
-            (true, false) => "no fault was injected. Run the command for longer, or choose other --faults.",
-            (true, true) => "no fault hit a client. Keep the clients busy for longer, or choose other --faults.",
-        };
-        note(&format!("{}: {reason}", if chaos.requires_faults { "Error" } else { "Warning" }));
+        print(&format!("{}: {reason}", if chaos.requires_faults { "Error" } else { "Warning" }));
     }
-    Ok(end)
+    end
 }
 
 /// Reports each member that exits by itself.

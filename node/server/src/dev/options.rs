@@ -64,10 +64,22 @@ pub(crate) const FLAGS: &[Flag] = &[
         "Let random faults last up to this long. Outages then last at least 75% of it."),
     Flag::uint("overlap", "1",
         "The number of random faults at the same time, from 1 to 8."),
+    Flag::bool("no-revoke",
+        "Make lease-expiry wait for the TTL of every lease, instead of revoking some of them early."),
     Flag::bool("require-faults",
-        "Exit with code 123 if the command passes, but no fault has hit a client."),
+        "Exit with code 123 if the command passes, but no fault has hit a client, or one named in --faults had no effect."),
     Flag::string("timeline", "",
-        "Write the timeline of the last run to this HTML file."),
+        "Write the faults, the output and the result of the last run to this HTML file."),
+    Flag::strings("steps", "",
+        "Run only these steps of the seed's schedule, such as 3@4.2s,9@12s. --shrink prints them."),
+    Flag::bool("shrink",
+        "Rerun a failed seed with fewer faults, and print the smallest command that still fails."),
+    Flag::duration("shrink-for", "10m",
+        "The time limit of --shrink."),
+    Flag::string("json", "",
+        "Write the result of each seed to this JSON file."),
+    Flag::string("junit", "",
+        "Write a JUnit XML report to this file, with one test for each seed."),
 ];
 
 const HELP: Flag = Flag::bool("help", "Show this help.").or('h');
@@ -77,7 +89,7 @@ const HELP: Flag = Flag::bool("help", "Show this help.").or('h');
 pub(super) enum Invocation {
     Start(Options),
     /// Start a cluster for the duration of a command.
-    Run(Options, Fixture),
+    Run(Options, Box<Fixture>),
     /// Send a POST request for `path` to a running `quorate dev`.
     Command {
         console_port: u16,
@@ -87,7 +99,7 @@ pub(super) enum Invocation {
 }
 
 /// The settings of a cluster. A port of 0 means any free port.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Options {
     /// The number of members, if `--members` was given.
     pub(super) members: Option<usize>,
@@ -155,6 +167,14 @@ pub(super) enum UsageError {
     SeedAndSeeds,
     #[error("--seeds starts a new cluster for each seed, so it cannot use --data-dir")]
     SeedsAndDataDir,
+    #[error("--shrink starts a new cluster for each run, so it cannot use --data-dir")]
+    ShrinkAndDataDir,
+    #[error("--{0} needs --{1}")]
+    NeedsFlag(&'static str, &'static str),
+    #[error("--steps needs ascending numbers from 1 to {max}, each with an optional time, as in 3@4.2s,9", max = fixture::STEP_MAX)]
+    Steps,
+    #[error("--timeline, --json and --junit need different files")]
+    SameFile,
     #[error("unknown fault {0:?}: the faults are {all}", all = Fault::names())]
     UnknownFault(String),
     #[error("the fault {0} needs at least 3 members")]
@@ -213,7 +233,7 @@ impl Invocation {
         }
         let options = Options::from_flags(&args)?;
         if let Some(fixture) = Fixture::from_flags(&args, &options)? {
-            return Ok(Self::Run(options, fixture));
+            return Ok(Self::Run(options, Box::new(fixture)));
         }
         let Some((action, targets)) = args.positional().split_first() else { return Ok(Self::Start(options)) };
         let is_name = |name: &str| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric());
@@ -370,6 +390,12 @@ mod tests {
             ("--chaos --seeds 0..0 -- true", &UsageError::Seeds.to_string()),
             ("--chaos --seeds 0..2 --data-dir d -- true", &UsageError::SeedsAndDataDir.to_string()),
             ("--chaos --members 1 --faults partition -- true", "the fault partition needs at least 3 members"),
+            ("--chaos --shrink --data-dir d -- true", &UsageError::ShrinkAndDataDir.to_string()),
+            ("--chaos --shrink-for 1m -- true", "--shrink-for needs --shrink"),
+            ("--chaos --steps 3 -- true", "--steps needs --seed"),
+            ("--chaos --seed 1 --steps 3,2 -- true", &UsageError::Steps.to_string()),
+            ("--chaos --seed 1 --steps 3@soon -- true", &UsageError::Steps.to_string()),
+            ("--chaos --json a --junit ./a -- true", &UsageError::SameFile.to_string()),
             ("--require-faults -- true", "--require-faults needs --chaos"),
             ("--chaos --overlap 0 -- true", "--overlap must be between 1 and 8"),
             ("--chaos --longest-fault 0s -- true", "--longest-fault must be positive"),

@@ -7,7 +7,7 @@
 use std::io;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _, parent_id};
 use std::path::Path;
-use std::process::{Child, Command, ExitCode};
+use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal::{SIGINT, SIGTERM, SIGUSR1};
@@ -44,6 +44,7 @@ impl Supervisor {
         directory: &Path,
         variables: Vec<(&str, String)>,
         inherited: &Inherited,
+        [stdout, stderr]: [Stdio; 2],
     ) -> io::Result<Self> {
         let child_exits = child_exits()?;
         let child = inherited::command(program)
@@ -51,6 +52,8 @@ impl Supervisor {
             .args(command)
             .current_dir(directory)
             .envs(variables)
+            .stdout(stdout)
+            .stderr(stderr)
             .spawn()?;
         Ok(Self { child, child_exits })
     }
@@ -151,7 +154,7 @@ fn check_proc() -> io::Result<()> {
 fn kill_descendants() -> io::Result<()> {
     const TIMEOUT: Duration = Duration::from_secs(30);
     const POLL_INTERVAL: Duration = Duration::from_millis(10);
-    let (began, own_id) = (Instant::now(), process::getpid().as_raw_nonzero().get());
+    let began = Instant::now();
     while began.elapsed() < TIMEOUT {
         match process::wait(WaitOptions::NOHANG) {
             Ok(Some(_)) => continue,
@@ -159,18 +162,32 @@ fn kill_descendants() -> io::Result<()> {
             Err(rustix::io::Errno::CHILD) => return Ok(()),
             Err(error) => return Err(error.into()),
         }
-        check_proc()?;
-        for name in std::fs::read_dir("/proc")?.filter_map(|entry| entry.ok()?.file_name().into_string().ok()) {
-            if let Some(pid) = name.parse().ok().and_then(Pid::from_raw)
-                && stat_field(&name, STAT_PARENT) == Some(own_id)
-            {
-                // This fails for another user's process, which the timeout then reports.
-                let _ = process::kill_process(pid, Signal::KILL);
-            }
+        for (pid, _) in parents()?.into_iter().filter(|(_, parent)| *parent == process::getpid()) {
+            // This fails for another user's process, which the timeout then reports.
+            let _ = process::kill_process(pid, Signal::KILL);
         }
         std::thread::sleep(POLL_INTERVAL);
     }
     Err(io::Error::other(format!("some are still running after {TIMEOUT:?}")))
+}
+
+/// Returns the descendants of this process.
+pub(super) fn descendants() -> io::Result<Vec<Pid>> {
+    let (mut others, mut found, mut next) = (parents()?, vec![process::getpid()], 0);
+    while let Some(&ancestor) = found.get(next) {
+        found.extend(others.extract_if(.., |(_, parent)| *parent == ancestor).map(|(pid, _)| pid));
+        next += 1;
+    }
+    Ok(found.split_off(1))
+}
+
+/// Returns each process with its parent.
+fn parents() -> io::Result<Vec<(Pid, Pid)>> {
+    check_proc()?;
+    let names = std::fs::read_dir("/proc")?.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+    let pair =
+        |name: String| Some((Pid::from_raw(name.parse().ok()?)?, Pid::from_raw(stat_field(&name, STAT_PARENT)?)?));
+    Ok(names.filter_map(pair).collect())
 }
 
 /// Returns a numeric field of `/proc/PROCESS/stat`.

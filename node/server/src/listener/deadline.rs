@@ -34,6 +34,11 @@ pub(crate) fn timeout(headers: &HeaderMap) -> Option<Duration> {
     if !headers.get(header::CONTENT_TYPE)?.as_bytes().starts_with(b"application/grpc") {
         return None;
     }
+    parse(text)
+}
+
+/// Parses the value of a `grpc-timeout` header.
+pub(crate) fn parse(text: &str) -> Option<Duration> {
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     // gRPC allows eight digits.
     if digits.is_empty() || digits.len() > 8 || !digits.bytes().all(|digit| digit.is_ascii_digit()) {

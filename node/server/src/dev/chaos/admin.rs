@@ -1,19 +1,24 @@
 //! The API calls that faults need. They go straight to a member's JSON gateway, so the relay does not affect them.
 
 use std::io;
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
+use super::poll;
+use super::request::Lock;
 use crate::dev::client;
+use crate::dev::cluster::Cluster;
 
 /// The key that is written and deleted to advance the revision.
 const SCRATCH_KEY: &str = "quorate-dev-chaos";
 
 /// A client of one member.
-pub(super) struct Admin {
-    port: u16,
+pub(super) struct Admin<'a> {
+    cluster: &'a Cluster,
+    member: usize,
     token: Option<String>,
 }
 
@@ -26,10 +31,24 @@ pub(super) struct Lease {
     pub(super) has_keys: bool,
 }
 
-impl Admin {
-    /// Returns a client of the member on `port`. If the command has enabled authentication, logs in as `ETCDCTL_USER`.
-    pub(super) async fn connect(port: u16) -> io::Result<Self> {
-        let mut admin = Self { port, token: None };
+impl Lease {
+    pub(super) fn ttl(self) -> Duration {
+        Duration::from_secs(self.granted_ttl.unsigned_abs())
+    }
+}
+
+/// The current holder of a lock.
+pub(super) struct Holder {
+    pub(super) lock: Lock,
+    pub(super) lease: Lease,
+    /// The revision at which the holder has created its key.
+    pub(super) revision: i64,
+}
+
+impl<'a> Admin<'a> {
+    /// Returns a client of the member with this index. If the command has enabled authentication, logs in as `ETCDCTL_USER`.
+    pub(super) async fn connect(cluster: &'a Cluster, member: usize) -> io::Result<Self> {
+        let mut admin = Self { cluster, member, token: None };
         match admin.revision().await {
             Err(error) if error.to_string().contains("user name is empty") => {}
             result => return result.map(|_| admin),
@@ -79,6 +98,21 @@ impl Admin {
         Ok((granted_ttl > 0).then_some(Lease { id, granted_ttl, remaining_ttl, has_keys: !reply["keys"][0].is_null() }))
     }
 
+    /// Returns the holder of `lock`, or `None` if it is free.
+    pub(super) async fn holder(&self, lock: Lock) -> io::Result<Option<Holder>> {
+        let (key, end) = match &lock {
+            Lock::Key(key) => (key, Vec::new()),
+            // The prefix ends with '/', and '0' is the next byte.
+            Lock::Queue(prefix) => (prefix, [&prefix[..prefix.len() - 1], b"0"].concat()),
+        };
+        let (key, end) = (STANDARD.encode(key), STANDARD.encode(end));
+        let range =
+            json!({ "key": key, "range_end": end, "sort_target": "CREATE", "sort_order": "ASCEND", "limit": 1 });
+        let reply = self.call("kv/range", range).await?;
+        let [id, revision] = ["lease", "create_revision"].map(|field| integer(&reply["kvs"][0][field]));
+        Ok(if id == 0 { None } else { self.lease(id).await?.map(|lease| Holder { lock, lease, revision }) })
+    }
+
     pub(super) async fn revoke(&self, id: i64) -> io::Result<()> {
         self.call("lease/revoke", json!({ "ID": id.to_string() })).await.map(drop)
     }
@@ -90,7 +124,14 @@ impl Admin {
     }
 
     async fn call(&self, method: &str, request: Value) -> io::Result<Value> {
-        client::call(self.port, method, self.token.as_deref(), &request).await
+        let member = &self.cluster.members()[self.member];
+        tokio::select! {
+            reply = client::call(member.port(), method, self.token.as_deref(), &request) => reply,
+            // Clients may be waiting for this fault, so it must not wait for the end of another one.
+            () = poll(|| !self.cluster.is_responsive(self.member)) => {
+                Err(io::Error::other(format!("another fault has hit {}", member.name())))
+            }
+        }
     }
 }
 

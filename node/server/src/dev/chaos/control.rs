@@ -85,6 +85,8 @@ impl Injector {
                 ("timeout", _) => limit = duration?,
                 ("duration", Some(step)) if step.fault != Fault::LeaderChange => step.duration = duration?,
                 ("duration", _) => return Err(misplaced("a single fault other than leader-change")),
+                ("delay", Some(step)) if step.fault == Fault::Latency => step.delay = duration?,
+                ("delay", _) => return Err(misplaced("latency")),
                 ("member", Some(step)) if matches!(step.fault, Fault::Kill | Fault::Partition | Fault::Pause) => {
                     let member = (value != "leader").then(|| self.cluster.find(value));
                     step.member = member.transpose().map_err(|error| Invalid(error.to_string()))?;
@@ -95,7 +97,9 @@ impl Injector {
                 }
                 ("lease", _) => return Err(misplaced("lease-expiry")),
                 _ => {
-                    return Err(Invalid(format!("unknown parameter {name:?}: use duration, lease, member or timeout")));
+                    return Err(Invalid(format!(
+                        "unknown parameter {name:?}: use delay, duration, lease, member or timeout"
+                    )));
                 }
             }
         }

@@ -1,27 +1,27 @@
 //! Carries out one fault. Other faults may run at the same time.
 
+mod clients;
+mod lease;
+
 use std::io;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::admin::{Admin, Lease};
-use super::hits::{Counter, counted};
+use self::lease::TTL_MAX;
+use super::admin::Admin;
 use super::injector::{Handle, Injector};
-use super::lock;
-use super::relay::{Applied, Effect, LEASES_MAX, Relay, Stall};
+use super::relay::{Applied, Effect, Held, OpenCall, Relay};
+use super::request::{Intent, Request};
 use super::schedule::{Fault, Step};
+use super::traffic::AIM_TIMEOUT;
+use super::{POLL_INTERVAL, lock, poll};
 use crate::dev::client;
 use crate::dev::cluster::{Action, ActionError, Cluster};
 use crate::dev::process::member_name;
 
 /// How long the cluster has to become healthy after a fault, or to remove a lease after its TTL.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The longest TTL, in seconds, that `lease-expiry` chooses. It is the default of a session in etcd's Go client.
-const TTL_MAX: i64 = 60;
-/// The time after a lease's TTL that the leader has to expire it.
-const EXPIRY_MARGIN: Duration = Duration::from_secs(3);
 
 /// Why a fault was skipped or cut short.
 #[derive(Debug, thiserror::Error)]
@@ -30,9 +30,11 @@ pub(super) enum FaultError {
     Stopped,
     #[error("no client is connected")]
     NoConnection,
+    #[error("no process of the command is connected and running")]
+    NoProcess,
     #[error("no client is watching")]
     NoWatcher,
-    #[error("there is no lease with a TTL of at most {TTL_MAX}s")]
+    #[error("there is no lease with a TTL of at most {TTL_MAX:?}")]
     NoLease,
     #[error("the renewals of all leases are stalled already")]
     NoOtherLease,
@@ -67,6 +69,9 @@ impl<'a> Injection<'a> {
     pub(super) async fn run(&self) -> Result<(), FaultError> {
         match self.step.fault {
             Fault::LostReply => self.lose_reply().await,
+            Fault::LateWrite => self.delay_write().await,
+            Fault::Latency => self.add_latency().await,
+            Fault::ClientPause => self.pause_client().await,
             Fault::Hang => self.hang().await,
             Fault::Partition | Fault::QuorumLoss => self.disturb(Action::Partition, Action::Heal).await,
             Fault::LeaderChange => self.change_leader().await,
@@ -75,27 +80,6 @@ impl<'a> Injection<'a> {
             Fault::Kill | Fault::Outage => self.disturb(Action::Kill, Action::Restart).await,
             Fault::Pause => self.disturb(Action::Pause, Action::Resume).await,
         }
-    }
-
-    async fn lose_reply(&self) -> Result<(), FaultError> {
-        let trap = self.relay.lose_reply(&self.handle.hits);
-        self.handle
-            .progress
-            .send_modify(|it| it.started = Some("The reply to the next write will be lost.".to_owned()));
-        let lost = self.handle.unless_stopped(trap).await?.map_err(io::Error::other)?;
-        self.record(&format!("Dropped {}'s reply to a committed {:?}.", member_name(lost.member), lost.rpc));
-        self.last().await;
-        self.record("Closed that connection.");
-        Ok(())
-    }
-
-    async fn hang(&self) -> Result<(), FaultError> {
-        let stall = Stall::UpTo(self.relay.newest_connection().ok_or(FaultError::NoConnection)?);
-        let _stalled = self.apply(Effect::Stall(stall));
-        self.record(&format!("Stalled {}.", self.connections(stall)));
-        self.last().await;
-        self.record("Delivered the delayed data.");
-        Ok(())
     }
 
     /// Applies `action` to one member or to all, and later undoes it.
@@ -121,8 +105,15 @@ impl<'a> Injection<'a> {
                     effects.retain(|(index, _)| !self.cluster.is_responsive(*index));
                 }
             };
+            // A watch on a member without a leader is silent. Its client needs time to notice, or to show that it never will.
+            let (began, mut watches) = (Instant::now(), self.watches());
+            watches.retain(|watch| members.contains(&watch.member));
+            let lasted = async {
+                self.last().await;
+                self.outlast(&watches, began, "A client is still watching on that member.").await;
+            };
             tokio::select! {
-                () = self.last() => {}
+                () = lasted => {}
                 () = undone => {}
                 () = election => {}
             }
@@ -153,7 +144,12 @@ impl<'a> Injection<'a> {
                 .collect();
             return if all.is_empty() { Err(ActionError::Stopped(member_name(0)).into()) } else { Ok((all, false)) };
         }
-        let (index, is_leader) = match self.step.member {
+        // A watcher may still be reconnecting after the previous fault.
+        let has_watched = self.relay.traffic().has_within(Duration::MAX, |it| matches!(it.intent, Intent::Watch(_)));
+        if self.handle.is_random && self.step.fault == Fault::Partition && has_watched {
+            let _ = timeout(AIM_TIMEOUT, poll(|| !self.watches().is_empty())).await;
+        }
+        let (index, is_leader) = match self.aim_at_member() {
             None => (self.cluster.leader().await?, true),
             Some(index) => (index, self.cluster.is_responsive(index) && client::is_leader(members[index].port()).await),
         };
@@ -161,6 +157,28 @@ impl<'a> Injection<'a> {
             true => Ok((vec![index], is_leader)),
             false => Err(ActionError::Stopped(member_name(index)).into()),
         }
+    }
+
+    /// Returns the step's member, unless the fault is random and clients would feel it only on other members.
+    fn aim_at_member(&self) -> Option<usize> {
+        let mut exposed: Vec<usize> = self.watches().iter().map(|watch| watch.member).collect();
+        if self.step.fault == Fault::Partition {
+            exposed.extend(self.relay.traffic().members(|it| it.intent == Intent::SerializableRead));
+        }
+        if exposed.is_empty() && self.step.member.is_some() {
+            exposed = self.relay.traffic().members(|_| true);
+            exposed.extend(self.relay.open_calls(|_| true).iter().map(|call| call.member));
+        }
+        exposed.sort_unstable();
+        exposed.dedup();
+        let is_settled = !self.handle.is_random || self.step.member.is_some_and(|it| exposed.contains(&it));
+        self.step.choose(&exposed).copied().filter(|_| !is_settled).or(self.step.member)
+    }
+
+    /// Returns the open watches if this fault is a partition, which aims at them. Waiting for a lock does not count.
+    fn watches(&self) -> Vec<OpenCall> {
+        let (is_partition, traffic) = (self.step.fault == Fault::Partition, self.relay.traffic());
+        self.relay.open_calls(|it| is_partition && matches!(&it.intent, Intent::Watch(key) if !traffic.is_lock(key)))
     }
 
     /// Gives up this fault's hold on `members`, and returns those on which `action` must now be undone.
@@ -185,105 +203,41 @@ impl<'a> Injection<'a> {
         let others: Vec<usize> =
             (0..self.cluster.members().len()).filter(|it| *it != leader && self.cluster.is_responsive(*it)).collect();
         let successor = member_name(*self.step.choose(&others).ok_or(FaultError::NoSuccessor)?);
+        // A handover takes milliseconds, so it would rarely meet a call by chance.
+        let call = self.aim(Request::is_prompt).await?;
         let _election = self.apply(Effect::Election);
+        drop(call);
         admin.move_leader(&successor).await?;
         self.record(&format!("Moved the leadership from {} to {successor}.", member_name(leader)));
         Ok(())
     }
 
-    /// Keeps the renewals of one lease from arriving, until the lease is gone. Other connections are not affected, so
-    /// another client can take over a lock while its holder still runs.
-    async fn expire_lease(&self) -> Result<(), FaultError> {
-        let lease = self.handle.unless_stopped(self.choose_lease()).await??;
-        let stall = Stall::Renewing(lease.id);
-        let _stalled = self.apply(Effect::Stall(stall));
-        self.record(&format!("Stalled the renewals of lease {:016x} (TTL {}s).", lease.id, lease.granted_ttl));
-        self.record(self.handle.unless_stopped(self.until_gone(lease)).await??);
-        self.last().await;
-        self.record(&format!("Delivered the delayed data of {}.", self.connections(stall)));
-        Ok(())
+    /// Holds the next selected request, if this fault is random and such a request comes soon.
+    async fn aim(&self, is_selected: impl Fn(&Request) -> bool + Send + 'static) -> Result<Option<Held>, FaultError> {
+        if !self.handle.is_random {
+            return Ok(None);
+        }
+        Ok(self.handle.unless_stopped(timeout(AIM_TIMEOUT, self.relay.catch(is_selected))).await?.ok())
     }
 
-    /// Chooses a lease that can expire soon. It prefers leases that clients renew, and among those, leases with keys.
-    async fn choose_lease(&self) -> Result<Lease, FaultError> {
-        let (_, admin) = self.leader().await?;
-        if let Some(id) = self.step.lease {
-            return admin.lease(id).await?.ok_or(FaultError::UnknownLease(id));
-        }
-        let (all, mut error) = (admin.lease_ids().await?, FaultError::NoLease);
-        let renewed: Vec<i64> = self.relay.renewed_leases().into_iter().filter(|id| all.contains(id)).collect();
-        for ids in [renewed, all] {
-            let mut leases = Vec::new();
-            for &id in ids.iter().step_by(ids.len() / (LEASES_MAX + 1) + 1) {
-                match self.relay.has(Stall::Renewing(id)) {
-                    true => error = FaultError::NoOtherLease,
-                    false => leases.extend(admin.lease(id).await?.filter(|lease| lease.granted_ttl <= TTL_MAX)),
-                }
-            }
-            if leases.iter().any(|lease| lease.has_keys) {
-                leases.retain(|lease| lease.has_keys);
-            }
-            if let Some(lease) = self.step.choose(&leases) {
-                return Ok(*lease);
-            }
-        }
-        Err(error)
+    /// Waits for `target` until the fault is stopped. If it never comes, the summary gives `reason`.
+    async fn await_target<T>(&self, reason: &str, target: impl Future<Output = T>) -> Result<T, FaultError> {
+        self.explain(reason);
+        self.handle.unless_stopped(target).await
     }
 
-    /// Waits until `lease` is gone, and returns the event for the timeline.
-    ///
-    /// Each election extends all leases, so the other faults could keep this one alive forever. It is therefore revoked
-    /// once no renewal has arrived for its whole TTL. A client cannot tell that from an expiry.
-    async fn until_gone(&self, mut lease: Lease) -> Result<&'static str, FaultError> {
-        let (began, due) = (Instant::now(), Duration::from_secs(lease.granted_ttl.unsigned_abs()) + EXPIRY_MARGIN);
-        while began.elapsed() < due + RECOVERY_TIMEOUT {
-            // Another fault can make any of these calls fail.
-            if let Ok((_, admin)) = self.leader().await {
-                while let Ok(current) = admin.lease(lease.id).await {
-                    match current {
-                        None if lease.remaining_ttl <= 1 => return Ok("The lease has expired."),
-                        None => return Ok("The lease is gone."),
-                        Some(current) if began.elapsed() < due => lease = current,
-                        Some(_) if self.handle.is_random && !self.handle.is_felt() => {
-                            return Err(FaultError::LeaseAlive);
-                        }
-                        Some(_) => match admin.revoke(lease.id).await {
-                            Ok(()) => return Ok("Revoked the lease, because it has outlived its TTL."),
-                            Err(_) => break,
-                        },
-                    }
-                    sleep(POLL_INTERVAL).await;
-                }
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-        Err(FaultError::LeaseAlive)
+    /// Records why this fault has had no effect so far.
+    fn explain(&self, reason: &str) {
+        lock(&self.injector.timeline).explain(self.step.fault, reason);
     }
 
-    /// Lets the watchers fall behind, compacts the revisions that they have missed, and makes them reconnect.
-    async fn compact(&self) -> Result<(), FaultError> {
-        let (_, admin) = self.handle.unless_stopped(self.leader()).await??;
-        if self.relay.count(Stall::Watching) == 0 {
-            return Err(FaultError::NoWatcher);
+    /// Prolongs a random fault until the clients have given up `calls`. Records `text` if its limit comes first.
+    async fn outlast(&self, calls: &[OpenCall], began: Instant, text: &str) {
+        let given_up = poll(|| !self.relay.open_calls(|_| true).iter().any(|call| calls.contains(call)));
+        let left = self.step.limit.saturating_sub(began.elapsed());
+        if !left.is_zero() && matches!(self.handle.unless_stopped(timeout(left, given_up)).await, Ok(Err(_))) {
+            self.record(text);
         }
-        let _watchers = self.apply(Effect::Stall(Stall::Watching));
-        let seen = admin.revision().await?;
-        self.record(&format!("Stalled {} with a watch.", self.connections(Stall::Watching)));
-        self.last().await;
-        let (_, admin) = self.leader().await?;
-        // Stalling the other clients as well keeps them from reading the key that advances the revision.
-        let _all = self.relay.apply(Effect::Stall(Stall::All), &Counter::default());
-        let mut revision = admin.revision().await?;
-        // A watcher resumes at `seen + 1` at most, which fails only if a later revision is compacted.
-        if revision <= seen + 1 {
-            revision = admin.advance_revision().await?;
-        }
-        admin.compact(revision).await?;
-        // After a probe, a member has applied the compaction. One attempt is enough, because all clients are waiting.
-        find_unhealthy(self.cluster).await;
-        self.relay.close(Stall::Watching, &self.handle.hits);
-        self.record(&format!("Compacted at revision {revision}, and closed the watchers' connections."));
-        Ok(())
     }
 
     /// Waits for the fault's duration, or until the fault is stopped.
@@ -299,21 +253,24 @@ impl<'a> Injection<'a> {
     fn record(&self, text: &str) {
         let mut timeline = lock(&self.injector.timeline);
         self.handle.progress.send_modify(|progress| {
-            let span = *progress.span.get_or_insert_with(|| timeline.begin(self.step.fault, &self.handle.hits));
+            let span = *progress.span.get_or_insert_with(|| timeline.begin(self.step, &self.handle.hits));
             timeline.add(span, text);
             progress.started.get_or_insert_with(|| text.to_owned());
         });
     }
 
     /// Returns the index of the leader, and a client of it.
-    async fn leader(&self) -> Result<(usize, Admin), FaultError> {
+    async fn leader(&self) -> Result<(usize, Admin<'a>), FaultError> {
         let index = self.cluster.leader().await?;
-        Ok((index, Admin::connect(self.cluster.members()[index].port()).await?))
+        Ok((index, Admin::connect(self.cluster, index).await?))
     }
 
-    /// Returns the number of connections that `stall` selects, with its noun.
-    fn connections(&self, stall: Stall) -> String {
-        counted(self.relay.count(stall), "connection")
+    /// Returns a client of a member that no fault affects.
+    async fn admin(&self) -> Result<Admin<'a>, FaultError> {
+        match (0..self.cluster.members().len()).find(|index| self.cluster.is_responsive(*index)) {
+            Some(index) => Ok(Admin::connect(self.cluster, index).await?),
+            None => Ok(self.leader().await?.1),
+        }
     }
 }
 

@@ -13,15 +13,26 @@ pub(super) struct Hits {
     pub(super) streams: usize,
     /// The attempts to connect to a killed or paused member. A gRPC client sends no call until such an attempt succeeds.
     pub(super) dials: usize,
+    /// Whether the fault has had its effect, if the numbers do not tell. For example, a lease can survive a held renewal.
+    pub(super) has_had_effect: Option<bool>,
 }
 
 impl Hits {
     pub(super) fn is_felt(self) -> bool {
-        self != Self::default()
+        self.has_had_effect.unwrap_or(self.has_any())
+    }
+
+    pub(super) fn has_any(self) -> bool {
+        self.calls + self.streams + self.dials > 0
     }
 
     pub(super) fn plus(self, other: Self) -> Self {
-        Self { calls: self.calls + other.calls, streams: self.streams + other.streams, dials: self.dials + other.dials }
+        Self {
+            calls: self.calls + other.calls,
+            streams: self.streams + other.streams,
+            dials: self.dials + other.dials,
+            has_had_effect: None,
+        }
     }
 }
 
@@ -33,6 +44,6 @@ impl fmt::Display for Hits {
 }
 
 /// Returns `count` with the singular or plural of `noun`.
-pub(super) fn counted(count: usize, noun: &str) -> String {
+pub(in crate::dev) fn counted(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

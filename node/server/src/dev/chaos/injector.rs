@@ -5,20 +5,23 @@ use std::time::Duration;
 
 use futures_util::future::select_all;
 use tokio::sync::{Semaphore, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::faults::{FaultError, Injection};
 use super::hits::Counter;
-use super::lock;
-use super::relay::Relay;
+use super::relay::{Relay, Stall};
+use super::request::{Intent, Request};
 use super::schedule::{Fault, Plan, Step};
 use super::timeline::Timeline;
+use super::{lock, poll};
 use crate::dev::cluster::{Action, Cluster};
 use crate::task;
 
 /// How long the schedule waits for a fault to begin, and for it to end after its duration. A fault that needs longer,
 /// for example because it waits for a write or a lease, continues beside the following faults.
 const WAIT_MAX: Duration = Duration::from_secs(2);
+/// How long the schedule waits for `lease-expiry` to begin. Other faults would keep a lock's holder from working.
+const LEASE_WAIT_MAX: Duration = Duration::from_secs(6);
 
 /// Injects faults into one cluster, and records them.
 pub(in crate::dev) struct Injector {
@@ -60,6 +63,10 @@ pub(super) struct Progress {
     pub(super) started: Option<String>,
     /// The fault's position in the timeline, once it has an event.
     pub(super) span: Option<usize>,
+    /// The lease whose renewals the fault stalls.
+    pub(super) lease: Option<i64>,
+    /// Whether the schedule has waited for the fault since it began.
+    has_had_turn: bool,
     pub(super) is_stopping: bool,
     pub(super) result: Option<Result<(), Arc<FaultError>>>,
 }
@@ -140,16 +147,42 @@ impl Injector {
     }
 
     async fn follow(self: &Arc<Self>, plan: &Plan) {
-        let (seed, mut turns) = (lock(&self.timeline).seed(), Vec::new());
-        for step in plan.steps(seed, self.cluster.members().len()) {
+        let (seed, began, mut turns) = (lock(&self.timeline).seed(), Instant::now(), Vec::new());
+        for mut step in plan.steps(seed, self.cluster.members().len()) {
             if turns.len() == plan.overlap {
                 turns = select_all(turns).await.2;
             }
-            sleep(step.gap).await;
-            let _ = self.random.subscribe().wait_for(|random| *random == Random::Running).await;
-            if self.select(|other| other.step.fault == step.fault && other.blocks_its_kind()).len() < plan.overlap {
-                turns.push(task::spawn(self.start(step, true).until_turn_ends()));
+            sleep_until((Instant::now() + step.gap).max(began + step.turn.at)).await;
+            // A fault that has found its target late takes its turn now, because the next fault could mask its effect.
+            for late in self.select(|fault| plan.overlap == 1 && fault.needs_turn()) {
+                late.until_turn_ends().await;
+                sleep(step.gap).await;
             }
+            let _ = self.random.subscribe().wait_for(|random| *random == Random::Running).await;
+            // Faults that wait for a target must not pile up.
+            if self.select(|it| it.step.fault == step.fault && it.is_random && it.is_active()).len() < plan.overlap {
+                step.turn.at = began.elapsed();
+                let fault = self.start(step, true);
+                // An application that is still starting has not shown its targets yet.
+                let has_started = || self.expects_target(step.fault) || self.expects_target(Fault::LateWrite);
+                let _ = timeout_at(began + WAIT_MAX, poll(has_started)).await;
+                if self.expects_target(step.fault) {
+                    turns.push(task::spawn(fault.until_turn_ends()));
+                }
+            }
+        }
+        // After the last of `--steps`, `--faults-for` must still be able to end it.
+        std::future::pending().await
+    }
+
+    /// Returns whether the traffic suggests that `fault` can begin soon. Otherwise the schedule does not wait for it.
+    fn expects_target(&self, fault: Fault) -> bool {
+        let traffic = self.relay.traffic();
+        match fault {
+            Fault::LostReply | Fault::LateWrite => traffic.has(Request::is_write),
+            Fault::LeaseExpiry => traffic.has(|it| matches!(it.intent, Intent::Renew(_) | Intent::Claim(..))),
+            Fault::Compaction => self.relay.count(Stall::Watching) > 0,
+            _ => true,
         }
     }
 }
@@ -178,18 +211,21 @@ impl Handle {
         }
     }
 
-    /// Returns whether the schedule skips further faults of this kind, so that waiting faults do not pile up. A lease that
-    /// no client renews must not protect the other leases.
-    fn blocks_its_kind(&self) -> bool {
-        let has_idle_lease =
-            self.step.fault == Fault::LeaseExpiry && self.progress.borrow().span.is_some() && !self.is_felt();
-        self.is_random && self.is_active() && !has_idle_lease
+    fn needs_turn(&self) -> bool {
+        let progress = self.progress.borrow();
+        self.is_random && progress.span.is_some() && progress.result.is_none() && !progress.has_had_turn
     }
 
     /// Waits until the schedule may continue.
     async fn until_turn_ends(self: Arc<Self>) {
-        if timeout(WAIT_MAX, self.until(|progress| progress.span.is_some())).await.is_ok() {
-            let _ = timeout(self.step.duration + WAIT_MAX, self.until(|_| false)).await;
+        let wait = if self.step.fault == Fault::LeaseExpiry { LEASE_WAIT_MAX } else { WAIT_MAX };
+        if timeout(wait, self.until(|progress| progress.span.is_some())).await.is_ok() {
+            self.progress.send_modify(|progress| progress.has_had_turn = true);
+            let Step { fault, duration, limit, .. } = self.step;
+            let is_prolonged =
+                matches!(fault, Fault::Hang | Fault::Partition | Fault::ClientPause | Fault::LeaseExpiry);
+            let duration = if is_prolonged { duration.max(limit) } else { duration };
+            let _ = timeout(duration + WAIT_MAX, self.until(|_| false)).await;
         }
     }
 }

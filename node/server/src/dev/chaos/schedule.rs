@@ -6,10 +6,14 @@ use std::time::Duration;
 use quorate_core::rng::Rng;
 
 /// The time between two faults, in milliseconds.
-const GAP_MS: Range<u64> = 100..700;
+const GAP_MS: Range<u64> = 100..400;
+/// The least time between the first connection and the first fault, in which the relay learns what the clients do.
+const FIRST_GAP: Duration = Duration::from_millis(400);
+/// How long a fault that waits for a client to give up may last.
+const PROLONGED_MAX: Duration = Duration::from_secs(10);
 
 /// A kind of fault.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::dev) enum Fault {
     LostReply,
     Hang,
@@ -19,12 +23,15 @@ pub(in crate::dev) enum Fault {
     Compaction,
     Kill,
     Pause,
+    LateWrite,
+    Latency,
+    ClientPause,
     Outage,
     QuorumLoss,
 }
 
 impl Fault {
-    pub(in crate::dev) const ALL: [Self; 10] = [
+    pub(in crate::dev) const ALL: [Self; 13] = [
         Self::LostReply,
         Self::Hang,
         Self::Partition,
@@ -33,6 +40,9 @@ impl Fault {
         Self::Compaction,
         Self::Kill,
         Self::Pause,
+        Self::LateWrite,
+        Self::Latency,
+        Self::ClientPause,
         Self::Outage,
         Self::QuorumLoss,
     ];
@@ -64,6 +74,9 @@ impl Fault {
             Self::Pause => "pause",
             Self::Outage => "outage",
             Self::QuorumLoss => "quorum-loss",
+            Self::LateWrite => "late-write",
+            Self::Latency => "latency",
+            Self::ClientPause => "client-pause",
         }
     }
 
@@ -74,10 +87,13 @@ impl Fault {
             Self::Hang => "The open client connections stall. New connections work.",
             Self::Partition => "A member is cut off from the others. Clients can still reach it.",
             Self::LeaderChange => "The leader hands over to another member.",
-            Self::LeaseExpiry => "The connections that renew a lease stall until it has expired.",
+            Self::LeaseExpiry => "A client loses its lease, preferably while it writes under a lock.",
             Self::Compaction => "The history is compacted while the watchers are disconnected.",
             Self::Kill => "A member is killed, and later restarted.",
             Self::Pause => "A member is frozen, and later resumed.",
+            Self::LateWrite => "A write is delayed, so that another one can overtake it.",
+            Self::Latency => "All data between the clients and the members arrives later.",
+            Self::ClientPause => "A process of the command is frozen, and later resumed.",
             Self::Outage => "All members are killed, and later restarted. Not a default.",
             Self::QuorumLoss => "All members are cut off from each other. Not a default.",
         }
@@ -95,12 +111,17 @@ impl Fault {
 
     /// Returns whether this fault acts on the clients' connections, and not on members.
     pub(super) fn needs_relay(self) -> bool {
-        matches!(self, Self::LostReply | Self::Hang | Self::LeaseExpiry | Self::Compaction)
+        self.awaits_target() || matches!(self, Self::Hang | Self::Latency | Self::ClientPause)
+    }
+
+    /// Returns whether this fault waits until a client does a certain thing, such as a write.
+    pub(super) fn awaits_target(self) -> bool {
+        matches!(self, Self::LostReply | Self::LateWrite | Self::LeaseExpiry | Self::Compaction)
     }
 
     /// Returns whether this fault is a single event, and not a state that can last for any time.
     fn is_event(self) -> bool {
-        matches!(self, Self::LostReply | Self::LeaderChange | Self::LeaseExpiry | Self::Compaction)
+        self.awaits_target() || self == Self::LeaderChange
     }
 
     fn draw_duration(self, rng: &mut Rng) -> Duration {
@@ -111,6 +132,8 @@ impl Fault {
             // Many clients have a timeout of five seconds.
             Self::LostReply | Self::Hang if rng.chance(1, 4) => draw_ms(rng, 5500..7000),
             Self::LostReply | Self::Hang | Self::Kill | Self::Pause => draw_ms(rng, 500..2500),
+            Self::LateWrite => draw_ms(rng, 2000..3000),
+            Self::Latency | Self::ClientPause => draw_ms(rng, 700..1500),
             // This is long enough for an election.
             Self::Partition => draw_ms(rng, 1500..4000),
             Self::LeaseExpiry | Self::Compaction => draw_ms(rng, 300..1000),
@@ -131,19 +154,48 @@ pub(in crate::dev) struct Plan {
     pub(in crate::dev) longest: Option<Duration>,
     /// The number of faults that the schedule runs at the same time.
     pub(in crate::dev) overlap: usize,
+    /// Whether `lease-expiry` may revoke a lease before its TTL is over.
+    pub(in crate::dev) may_revoke: bool,
+    /// The only steps to run, in ascending order, if `--steps` was given.
+    pub(in crate::dev) only: Option<Vec<Turn>>,
+}
+
+/// The place of a step in a run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::dev) struct Turn {
+    /// The position in the schedule, from 1. It is 0 for a fault that a test has requested.
+    pub(in crate::dev) number: u32,
+    /// The time since the random faults began.
+    pub(in crate::dev) at: Duration,
 }
 
 impl Plan {
+    /// Returns the kinds of faults that `seed` can have with `size` members.
+    pub(in crate::dev) fn kinds(&self, seed: u64, size: usize) -> Vec<Fault> {
+        match self.only {
+            Some(_) => self.steps(seed, size).map(|step| step.fault).collect(),
+            None => self.faults.iter().copied().filter(|fault| fault.applies_to(size)).collect(),
+        }
+    }
+
     /// Returns the steps of `seed` for `size` members.
     pub(super) fn steps(&self, seed: u64, size: usize) -> impl Iterator<Item = Step> {
         // With a separate generator, `longest` changes only the durations.
         let mut rng = Rng::new(!seed);
-        schedule(seed, &self.faults, size).map(move |step| {
+        let steps = schedule(seed, &self.faults, size).map(move |step| {
             let Some(longest) = self.longest else { return step };
-            let is_long = step.fault.is_outage() || (!step.fault.is_event() && rng.chance(1, 4));
+            // A long pause of the command would only trigger the timeouts of its own tests.
+            let may_be_long = !step.fault.is_event() && step.fault != Fault::ClientPause;
+            let is_long = step.fault.is_outage() || (may_be_long && rng.chance(1, 4));
             let duration =
                 if is_long { longest * (75 + rng.below(26) as u32) / 100 } else { step.duration.min(longest) };
-            Step { duration, ..step }
+            Step { duration, limit: step.limit.min(longest), ..step }
+        });
+        let count = self.only.as_ref().map_or(usize::MAX, |only| only.last().map_or(0, |it| it.number as usize));
+        steps.take(count).filter_map(|step| {
+            let Some(only) = &self.only else { return Some(step) };
+            let turn = *only.iter().find(|turn| turn.number == step.turn.number)?;
+            Some(Step { turn, gap: Duration::ZERO, ..step })
         })
     }
 }
@@ -151,11 +203,19 @@ impl Plan {
 /// One fault of a schedule, or one that a test has requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::dev) struct Step {
+    /// Before the step starts, its time is the earliest allowed one.
+    pub(super) turn: Turn,
     /// The time between the end of the previous fault and this one.
     pub(super) gap: Duration,
     pub(super) fault: Fault,
     /// How long the fault lasts. For a lease, this time begins when it has expired.
     pub(super) duration: Duration,
+    /// How long the fault may last if it waits for the clients to react.
+    pub(super) limit: Duration,
+    /// The latency to add in each direction.
+    pub(super) delay: Duration,
+    /// Whether `lease-expiry` prefers the work under a lock to a renewal.
+    pub(super) prefers_lock: bool,
     /// The index of the member to partition, kill or pause, or `None` for the current leader.
     pub(super) member: Option<usize>,
     /// The lease to expire, if a test has named it.
@@ -167,8 +227,24 @@ pub(in crate::dev) struct Step {
 impl Step {
     /// Returns the step for a test's request without parameters. A lasting fault continues until the test stops it.
     pub(super) fn requested(fault: Fault) -> Self {
-        let duration = if fault.is_event() { Duration::ZERO } else { Duration::MAX };
-        Self { gap: Duration::ZERO, fault, duration, member: None, lease: None, choice: 0 }
+        let duration = match fault {
+            // The test may be unable to stop these, because it is frozen or waits for its write.
+            Fault::ClientPause | Fault::LateWrite => Duration::from_secs(3),
+            _ if fault.is_event() => Duration::ZERO,
+            _ => Duration::MAX,
+        };
+        Self {
+            turn: Turn::default(),
+            gap: Duration::ZERO,
+            fault,
+            duration,
+            limit: Duration::ZERO,
+            delay: Duration::from_millis(100),
+            prefers_lock: false,
+            member: None,
+            lease: None,
+            choice: 0,
+        }
     }
 
     /// Returns this step's choice among `candidates`, or `None` if there are none.
@@ -179,18 +255,27 @@ impl Step {
 
 /// Returns the schedule of `seed` for `size` members. It is endless, unless none of `faults` applies to that size.
 ///
-/// The schedule consists of rounds that have each fault once, so that a short run sees as many kinds as possible.
+/// The schedule consists of rounds that have each fault once, so that a short run sees as many kinds as possible. Each
+/// round opens with the faults that wait for a target, because their targets may be rare.
 fn schedule(seed: u64, faults: &[Fault], size: usize) -> impl Iterator<Item = Step> {
-    let (mut rng, mut round) = (Rng::new(seed), Vec::new());
-    std::iter::from_fn(move || {
-        if round.is_empty() {
-            round.extend(Fault::ALL.into_iter().filter(|fault| faults.contains(fault) && fault.applies_to(size)));
+    let (mut rng, mut opening, mut rest, mut round) = (Rng::new(seed), Vec::new(), Vec::<Fault>::new(), 0);
+    (1..).map_while(move |number| {
+        if opening.is_empty() && rest.is_empty() {
+            let kinds = Fault::ALL.into_iter().filter(|fault| faults.contains(fault) && fault.applies_to(size));
+            (opening, rest) = kinds.partition(|fault| fault.awaits_target());
+            round += 1;
         }
-        let fault = (!round.is_empty()).then(|| round.remove(rng.below(round.len() as u64) as usize))?;
+        let left = if opening.is_empty() { &mut rest } else { &mut opening };
+        let fault = (!left.is_empty()).then(|| left.remove(rng.below(left.len() as u64) as usize))?;
+        let duration = fault.draw_duration(&mut rng);
         Some(Step {
+            turn: Turn { number, at: FIRST_GAP },
             gap: draw_ms(&mut rng, GAP_MS),
             fault,
-            duration: fault.draw_duration(&mut rng),
+            duration,
+            limit: PROLONGED_MAX,
+            delay: draw_ms(&mut rng, 20..250),
+            prefers_lock: round == 1 || rng.chance(1, 2),
             member: rng.chance(2, 3).then(|| rng.below(size as u64) as usize),
             lease: None,
             choice: rng.below(1 << 16) as usize,
@@ -217,8 +302,8 @@ mod tests {
     #[test]
     fn every_round_has_every_fault() {
         for seed in 0..50 {
-            let faults: Vec<Fault> = schedule(seed, &Fault::ALL, 3).take(30).map(|step| step.fault).collect();
-            assert!(faults.chunks(10).all(|round| Fault::ALL.iter().all(|fault| round.contains(fault))), "{faults:?}");
+            let faults: Vec<Fault> = schedule(seed, &Fault::ALL, 3).take(39).map(|step| step.fault).collect();
+            assert!(faults.chunks(13).all(|round| Fault::ALL.iter().all(|fault| round.contains(fault))), "{faults:?}");
         }
     }
 
@@ -231,6 +316,8 @@ mod tests {
                 period: None,
                 longest: Some(longest),
                 overlap: 1,
+                may_revoke: true,
+                only: None,
             };
             let (long, short): (Vec<Step>, _) =
                 plan.steps(3, 3).take(300).partition(|it| it.duration >= longest * 3 / 4);

@@ -1,173 +1,257 @@
 //! The record of one run. Events are printed as they happen, so that they appear in order with the command's output.
 
+mod page;
+
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use serde_json::{Value, json};
 use time::OffsetDateTime;
 
-use super::hits::{Counter, Hits, counted};
+pub(in crate::dev) use self::page::escape;
+use super::hits::{Counter, counted};
 use super::lock;
-use super::schedule::Fault;
-use crate::dev::note;
+use super::schedule::{Fault, Step, Turn};
+use super::totals::Totals;
+use crate::dev::{Printer, note};
 
-const STYLE: &str = "\
-:root { color-scheme: light dark; font: 15px/1.5 system-ui, sans-serif }
-body { max-width: 80rem; margin: 2rem auto; padding: 0 1rem }
-table { width: 100%; border-collapse: collapse; font-variant-numeric: tabular-nums }
-tbody { border-top: 1px solid #8885 }
-th, td { padding: .2rem .6rem; text-align: left }
-.track { width: 35% }
-.bar { height: 1rem; min-width: 3px; border-radius: 2px; background: #d9622b }";
+/// The number of lines that are kept from the start of the command's output, and from its end.
+const FIRST_LINES: usize = 2000;
+const LAST_LINES: usize = 8000;
+/// The number of lines of output that a failure quotes.
+const EXCERPT_LINES: usize = 20;
 
-/// The faults and the result of one seed.
+/// The faults, the output and the result of one seed. Times count from the start of the command.
 pub(in crate::dev) struct Timeline {
     seed: u64,
+    is_quiet: bool,
     started: (Instant, OffsetDateTime),
     spans: Vec<Span>,
-    /// The faults that were skipped, with each distinct reason.
-    skipped: Vec<(Fault, String)>,
-    /// The hits of each kind of fault in a finished run.
-    table: String,
+    /// The events outside the spans, with the name of their fault.
+    notices: Vec<(Duration, &'static str, String)>,
+    output: VecDeque<(Duration, String)>,
+    /// The number of lines that are missing after the [`FIRST_LINES`].
+    omitted_lines: usize,
+    /// Only the reasons are filled in until the run has finished.
+    totals: Totals,
     /// The duration and the summary of a finished run.
     result: Option<(Duration, String)>,
+    /// Whether the command has ever connected.
+    pub(in crate::dev) is_connected: bool,
+    pub(in crate::dev) failure: Option<Failure>,
 }
 
-/// One injected fault. Times count from the start of the command.
+/// One injected fault.
 struct Span {
-    fault: Fault,
+    step: Step,
     /// The fault's events. There is at least one.
     events: Vec<(Duration, String)>,
     ended: Option<Duration>,
     hits: Counter,
 }
 
+/// Why a run has not passed.
+#[derive(Clone)]
+pub(in crate::dev) struct Failure {
+    /// The check that has failed, named as in the results of `quorate-sim`.
+    pub(in crate::dev) oracle: &'static str,
+    pub(in crate::dev) message: String,
+    pub(in crate::dev) shrunk: Option<Shrunk>,
+}
+
+/// The result of `--shrink`.
+#[derive(Clone, serde::Serialize)]
+pub(in crate::dev) struct Shrunk {
+    pub(in crate::dev) command: String,
+    pub(in crate::dev) faults: Vec<&'static str>,
+    pub(in crate::dev) runs: usize,
+    pub(in crate::dev) failures: usize,
+}
+
+impl Failure {
+    pub(in crate::dev) fn new(oracle: &'static str, message: String) -> Self {
+        Self { oracle, message, shrunk: None }
+    }
+}
+
+impl Shrunk {
+    pub(in crate::dev) fn summary(&self) -> String {
+        let faults = match self.faults.len() {
+            0 => "Without any random fault".to_owned(),
+            count => format!("With {} ({})", counted(count, "fault"), self.faults.join(", ")),
+        };
+        format!("{faults}, the command failed in {} of {}:", self.failures, counted(self.runs, "run"))
+    }
+}
+
 impl Timeline {
-    pub(in crate::dev) fn new(seed: u64) -> Self {
-        let started = (Instant::now(), OffsetDateTime::now_utc());
-        Self { seed, started, spans: Vec::new(), skipped: Vec::new(), table: String::new(), result: None }
+    /// Returns an empty timeline. A quiet run prints neither its events nor the command's output.
+    pub(in crate::dev) fn new(seed: u64, is_quiet: bool) -> Self {
+        Self {
+            seed,
+            is_quiet,
+            started: (Instant::now(), OffsetDateTime::now_utc()),
+            spans: Vec::new(),
+            notices: Vec::new(),
+            output: VecDeque::new(),
+            omitted_lines: 0,
+            totals: Totals::default(),
+            result: None,
+            is_connected: false,
+            failure: None,
+        }
     }
 
     pub(in crate::dev) fn seed(&self) -> u64 {
         self.seed
     }
 
+    pub(in crate::dev) fn is_quiet(&self) -> bool {
+        self.is_quiet
+    }
+
+    pub(in crate::dev) fn printer(&self) -> Printer {
+        if self.is_quiet { |_| {} } else { note }
+    }
+
+    pub(in crate::dev) fn totals(&self) -> &Totals {
+        &self.totals
+    }
+
     pub(in crate::dev) fn has_faults(&self) -> bool {
         !self.spans.is_empty()
     }
 
-    /// Returns the number of faults that a client could feel.
-    pub(in crate::dev) fn felt(&self) -> usize {
-        self.spans.iter().filter(|span| lock(&span.hits).is_felt()).count()
+    /// Returns whether any fault has reached a client, even without its full effect.
+    pub(in crate::dev) fn has_hits(&self) -> bool {
+        self.spans.iter().map(|span| *lock(&span.hits)).any(|hits| hits.has_any() || hits.is_felt())
+    }
+
+    /// Returns the random faults that were injected, in the order of the schedule.
+    pub(in crate::dev) fn steps(&self) -> Vec<(Turn, Fault)> {
+        let mut steps: Vec<_> = self.spans.iter().map(|span| (span.step.turn, span.step.fault)).collect();
+        steps.retain(|(turn, _)| turn.number > 0);
+        steps.sort();
+        steps
     }
 
     /// Records that the command starts now.
     pub(in crate::dev) fn start(&mut self) {
         self.started = (Instant::now(), OffsetDateTime::now_utc());
-        note(&format!("Running seed {}.", self.seed));
+        self.printer()(&format!("Running seed {}.", self.seed));
     }
 
     /// Adds a span for a fault, and returns its position. The caller must add its first event.
-    pub(super) fn begin(&mut self, fault: Fault, hits: &Counter) -> usize {
-        self.spans.push(Span { fault, events: Vec::new(), ended: None, hits: Counter::clone(hits) });
+    pub(super) fn begin(&mut self, step: Step, hits: &Counter) -> usize {
+        let is_incomplete = lock(hits).has_had_effect == Some(false);
+        self.explain(
+            step.fault,
+            if is_incomplete { "the command exited before it was complete" } else { "it hit no call or stream" },
+        );
+        self.spans.push(Span { step, events: Vec::new(), ended: None, hits: Counter::clone(hits) });
         self.spans.len() - 1
     }
 
     /// Records an event of a fault.
     pub(super) fn add(&mut self, span: usize, text: &str) {
-        let (now, span) = (self.started.0.elapsed(), &mut self.spans[span]);
-        print(now, span.fault.name(), text);
-        span.events.push((now, text.to_owned()));
+        let now = self.print(self.spans[span].step.fault.name(), text);
+        self.spans[span].events.push((now, text.to_owned()));
     }
 
     /// Records that a fault is over, with the reason if it was cut short.
     pub(super) fn end(&mut self, span: usize, reason: Option<String>) {
         if let Some(reason) = reason {
             self.add(span, &format!("Gave up: {reason}."));
+            self.explain(self.spans[span].step.fault, &reason);
         }
         self.spans[span].ended = Some(self.started.0.elapsed());
     }
 
     /// Records that `fault` could not begin. A skip is not reported again for the same reason.
     pub(super) fn skip(&mut self, fault: Fault, reason: &str) {
-        let skip = (fault, format!("Skipped: {reason}."));
-        if !self.skipped.contains(&skip) {
-            print(self.started.0.elapsed(), fault.name(), &skip.1);
-            self.skipped.push(skip);
+        self.explain(fault, reason);
+        let text = format!("Skipped: {reason}.");
+        if !self.notices.iter().any(|(_, name, other)| *name == fault.name() && *other == text) {
+            self.notices.push((self.print(fault.name(), &text), fault.name(), text));
         }
     }
 
-    /// Prints that the random faults start or stop.
-    pub(super) fn announce(&self, text: &str) {
-        print(self.started.0.elapsed(), "random", text);
+    /// Sets the reason that the summary gives if no fault of this kind is felt.
+    pub(super) fn explain(&mut self, fault: Fault, reason: &str) {
+        self.totals.row(fault).reason = Some(reason.to_owned());
     }
 
-    /// Records the end of the command. `verdict` continues a sentence that begins with the seed. The table has a row for
+    /// Records that the random faults start or stop.
+    pub(super) fn announce(&mut self, text: &str) {
+        self.notices.push((self.print("random", text), "random", text.to_owned()));
+    }
+
+    /// Records a line of the command's output.
+    pub(in crate::dev) fn add_output(&mut self, line: String) {
+        if self.output.len() == FIRST_LINES + LAST_LINES {
+            self.output.remove(FIRST_LINES);
+            self.omitted_lines += 1;
+        }
+        self.output.push_back((self.started.0.elapsed(), line));
+    }
+
+    /// Fixes the hits, because the command has exited. Faults continue while the rest of its output is passed on.
+    pub(in crate::dev) fn close(&mut self, is_connected: bool) {
+        self.is_connected = is_connected;
+        for span in &mut self.spans {
+            let hits = *lock(&span.hits);
+            span.hits = Counter::new(hits.into());
+        }
+    }
+
+    /// Records the result. `verdict` continues a sentence that begins with the seed. The totals have a row for
     /// each `planned` fault, even if it never happened.
     pub(in crate::dev) fn finish(&mut self, verdict: &str, planned: &[Fault]) {
-        if self.has_faults() {
-            self.table = self.tabulate(planned);
-            self.table.lines().for_each(note);
+        planned.iter().for_each(|fault| _ = self.totals.row(*fault));
+        for span in &self.spans {
+            let (row, hits) = (self.totals.row(span.step.fault), *lock(&span.hits));
+            row.injected += 1;
+            row.felt += usize::from(hits.is_felt());
+            row.hits = row.hits.plus(hits);
         }
-        let (now, faults) = (self.started.0.elapsed(), counted(self.felt(), "fault"));
+        if self.has_faults() {
+            self.totals.table().lines().for_each(self.printer());
+        }
+        let (now, faults) = (self.started.0.elapsed(), counted(self.totals.felt(), "fault"));
         let summary = format!("Seed {} {verdict} after {:.1}s and {faults}.", self.seed, now.as_secs_f64());
-        note(&summary);
+        self.printer()(&summary);
         self.result = Some((now, summary));
     }
 
-    fn tabulate(&self, planned: &[Fault]) -> String {
-        let mut table = "Fault          Injected  Felt   Calls  Streams  Dials\n".to_owned();
-        for fault in Fault::ALL {
-            let hits: Vec<Hits> = self.spans.iter().filter(|it| it.fault == fault).map(|it| *lock(&it.hits)).collect();
-            let (name, injected, felt) = (fault.name(), hits.len(), hits.iter().filter(|it| it.is_felt()).count());
-            let Hits { calls, streams, dials } = hits.into_iter().fold(Hits::default(), Hits::plus);
-            if injected > 0 || planned.contains(&fault) {
-                table += &format!("{name:<14} {injected:8} {felt:5} {calls:7} {streams:8} {dials:6}\n");
-            }
-        }
-        table
-    }
-
-    /// Returns a self-contained web page about this run of `command`.
-    pub(in crate::dev) fn html(&self, command: &str) -> String {
-        let unfinished = (self.started.0.elapsed(), format!("Seed {} has not finished.", self.seed));
-        let (total, summary) = self.result.as_ref().unwrap_or(&unfinished);
-        let rows: String = self.spans.iter().map(|span| self.rows(span, *total)).collect();
-        let skipped = self.skipped.iter().map(|(fault, text)| format!("<p><b>{}</b> {}\n", fault.name(), escape(text)));
-        format!(
-            "<!DOCTYPE html>\n<html lang=en>\n<meta charset=utf-8>\n<title>{summary}</title>\n<style>\n{STYLE}\n</style>\n\
-             <h1>{summary}</h1>\n<p><code>{}</code>\n<pre>{}</pre>\n<table>\n\
-             <thead><tr><th>Fault<th class=track>Position in the run<th>Time<th>UTC<th>Event\n{rows}</table>\n{}",
-            escape(command),
-            self.table,
-            skipped.collect::<String>()
-        )
-    }
-
-    /// Returns the table rows of `span`, in a run that took `total`.
-    fn rows(&self, span: &Span, total: Duration) -> String {
-        let [left, right] =
-            [span.events[0].0, span.ended.unwrap_or(total)].map(|at| 100.0 * at.div_duration_f64(total));
-        let events = span.events.iter().map(|(at, text)| {
-            let (hour, minute, second, milli) = (self.started.1 + *at).to_hms_milli();
-            format!(
-                "<td>{:.3}s<td>{hour:02}:{minute:02}:{second:02}.{milli:03}<td>{}\n",
-                at.as_secs_f64(),
-                escape(text)
-            )
+    /// Returns this run's entry in `--json`. `command` repeats the run.
+    pub(in crate::dev) fn json(&self, command: &str) -> Value {
+        let fault = |span: &Span| {
+            let events: Value =
+                span.events.iter().map(|(at, text)| json!({ "seconds": at.as_secs_f64(), "text": text })).collect();
+            let step = Some(span.step.turn.number).filter(|number| *number > 0);
+            json!({ "name": span.step.fault.name(), "step": step, "felt": lock(&span.hits).is_felt(), "events": events })
+        };
+        let failure = self.failure.as_ref().map(|Failure { oracle, message, shrunk }| {
+            json!({ "oracle": oracle, "message": message, "output": self.excerpt(), "command": command, "shrunk": shrunk })
         });
-        let (name, count, width) = (span.fault.name(), span.events.len(), right - left);
-        let hits = *lock(&span.hits);
-        format!(
-            "<tbody><tr><th rowspan={count}>{name}<td rowspan={count}>\
-             <div class=bar style=\"margin-left: {left:.1}%; width: {width:.1}%\"></div><small>Hit {hits}</small>{}",
-            events.collect::<Vec<_>>().join("<tr>")
-        )
+        let faults: Value = self.spans.iter().map(fault).collect();
+        json!({ "seed": self.seed, "wall_seconds": self.duration().as_secs_f64(), "faults": faults, "failure": failure })
     }
-}
 
-fn print(at: Duration, name: &str, text: &str) {
-    note(&format!("{:7.3}s {name:<13} {text}", at.as_secs_f64()));
-}
+    fn duration(&self) -> Duration {
+        self.result.as_ref().map_or_else(|| self.started.0.elapsed(), |(duration, _)| *duration)
+    }
 
-fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;")
+    /// Returns the last lines of the command's output.
+    fn excerpt(&self) -> String {
+        let lines = self.output.iter().skip(self.output.len().saturating_sub(EXCERPT_LINES));
+        lines.map(|(_, line)| line.as_str()).collect::<Vec<_>>().join("\n")
+    }
+
+    /// Prints an event, and returns its time.
+    fn print(&self, name: &str, text: &str) -> Duration {
+        let now = self.started.0.elapsed();
+        self.printer()(&format!("{:7.3}s {name:<13} {text}", now.as_secs_f64()));
+        now
+    }
 }

@@ -4,16 +4,20 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate_etcd::go::try_parse_duration;
 use quorate_etcd::pflag::Args;
 
-use super::{Options, UsageError};
-use crate::dev::chaos::{Fault, Plan};
+use super::{FLAGS, Options, UsageError};
+use crate::dev::chaos::{Fault, Plan, Turn};
 use crate::dev::cluster::Action;
 
 /// The flags that need `--chaos`, apart from [`PLAN_FLAGS`].
-const RUN_FLAGS: [&str; 4] = ["seed", "seeds", "timeline", "require-faults"];
+const RUN_FLAGS: [&str; 8] = ["seed", "seeds", "timeline", "json", "junit", "shrink", "shrink-for", "require-faults"];
 /// The flags that shape the schedule of a seed.
-const PLAN_FLAGS: [&str; 5] = ["faults", "faults-after", "faults-for", "longest-fault", "overlap"];
+const PLAN_FLAGS: [&str; 7] =
+    ["faults", "faults-after", "faults-for", "longest-fault", "overlap", "steps", "no-revoke"];
+/// The highest number in `--steps`. A run reaches it after several days.
+pub(super) const STEP_MAX: u32 = 1_000_000;
 
 /// A command to run against the cluster.
 #[derive(Debug, PartialEq, Eq)]
@@ -33,7 +37,17 @@ pub(in crate::dev) struct Chaos {
     /// The given flags on which the schedule depends, each after a space.
     pub(in crate::dev) schedule_flags: String,
     pub(in crate::dev) requires_faults: bool,
+    /// The kinds that `--faults` lists by name.
+    pub(in crate::dev) named: Vec<Fault>,
+    /// The time limit of `--shrink`, if that flag was given.
+    pub(in crate::dev) shrink: Option<Duration>,
     pub(in crate::dev) timeline: Option<PathBuf>,
+    pub(in crate::dev) json: Option<PathBuf>,
+    pub(in crate::dev) junit: Option<PathBuf>,
+    /// The given flags that a repetition needs, with their values.
+    kept_flags: Vec<(&'static str, String)>,
+    /// The command, quoted for a shell.
+    command: String,
 }
 
 impl Fixture {
@@ -72,13 +86,86 @@ impl Chaos {
             (false, false) => None,
         };
         let given = PLAN_FLAGS.into_iter().chain(["members"]).filter(|flag| args.is_given(flag));
-        let schedule_flags = given.map(|flag| format!(" --{flag} {}", args.strings(flag).join(","))).collect();
-        let requires_faults = args.bool("require-faults");
-        match args.is_given("timeline").then(|| args.string("timeline")) {
-            Some("") => Err(UsageError::EmptyPath("timeline")),
-            timeline => Ok(Self { seeds, schedule_flags, requires_faults, timeline: timeline.map(PathBuf::from) }),
+        let schedule_flags = given
+            .map(|flag| match flag {
+                "no-revoke" => format!(" --{flag}={}", args.bool(flag)),
+                _ => format!(" --{flag} {}", args.strings(flag).join(",")),
+            })
+            .collect();
+        for (flag, needed) in [("steps", "seed"), ("shrink-for", "shrink")] {
+            if args.is_given(flag) && !args.is_given(needed) {
+                return Err(UsageError::NeedsFlag(flag, needed));
+            }
         }
+        let shrink = match args.bool("shrink").then(|| args.duration("shrink-for")) {
+            Some(Duration::ZERO) => return Err(UsageError::NotPositive("shrink-for")),
+            Some(_) if options.data_dir.is_some() => return Err(UsageError::ShrinkAndDataDir),
+            limit => limit,
+        };
+        let path = |flag| match args.is_given(flag).then(|| args.string(flag)) {
+            Some("") => Err(UsageError::EmptyPath(flag)),
+            path => Ok(path.map(PathBuf::from)),
+        };
+        let (timeline, json, junit) = (path("timeline")?, path("json")?, path("junit")?);
+        let files: Vec<PathBuf> =
+            [&timeline, &json, &junit].into_iter().flatten().flat_map(std::path::absolute).collect();
+        if (1..files.len()).any(|index| files[..index].contains(&files[index])) {
+            return Err(UsageError::SameFile);
+        }
+        let kept = FLAGS
+            .iter()
+            .map(|flag| flag.name)
+            .filter(|it| args.is_given(it) && *it != "chaos" && !RUN_FLAGS.contains(it));
+        Ok(Self {
+            seeds,
+            schedule_flags,
+            requires_faults: args.bool("require-faults"),
+            named: args.strings("faults").iter().filter_map(|name| Fault::named(name)).collect(),
+            shrink,
+            timeline,
+            json,
+            junit,
+            kept_flags: kept.map(|flag| (flag, args.string(flag).to_owned())).collect(),
+            command: args.positional().iter().map(|word| quote(word)).collect::<Vec<_>>().join(" "),
+        })
     }
+
+    /// Returns whether the command's output passes through this process.
+    pub(in crate::dev) fn records_output(&self) -> bool {
+        self.shrink.is_some() || [&self.timeline, &self.json, &self.junit].iter().any(|path| path.is_some())
+    }
+
+    /// Returns the shell command that repeats `seed`, with `only` these steps if they are given.
+    pub(in crate::dev) fn command_line(&self, seed: u64, only: Option<&[Turn]>) -> String {
+        let mut flags = self.kept_flags.clone();
+        if let Some(only) = only {
+            let steps: Vec<String> =
+                only.iter().map(|it| format!("{}@{:.2}s", it.number, it.at.as_secs_f64())).collect();
+            let added = if only.is_empty() { ("faults", "none".to_owned()) } else { ("steps", steps.join(",")) };
+            flags.retain(|(name, _)| !["steps", added.0].contains(name));
+            flags.push(added);
+        }
+        let flags: Vec<String> = flags.iter().map(|(name, value)| format!(" --{name}={}", quote(value))).collect();
+        let requirement = if self.requires_faults && only.is_none() { " --require-faults" } else { "" };
+        format!("quorate dev --chaos --seed={seed}{requirement}{} -- {}", flags.concat(), self.command)
+    }
+}
+
+/// Quotes `word` for a shell, if it needs that.
+fn quote(word: &str) -> String {
+    let is_plain = !word.is_empty() && word.chars().all(|it| it.is_ascii_alphanumeric() || "-_./:,=@+".contains(it));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
+/// Parses the items of `--steps`, which have the form `NUMBER` or `NUMBER@TIME`.
+fn parse_steps(items: &[String]) -> Option<Vec<Turn>> {
+    let parse = |item: &String| {
+        let (number, at) = item.split_once('@').unwrap_or((item, "0s"));
+        let number = number.parse().ok().filter(|number| (1..=STEP_MAX).contains(number))?;
+        Some(Turn { number, at: try_parse_duration(at).ok().filter(|_| !at.starts_with('-'))? })
+    };
+    let turns: Vec<Turn> = items.iter().map(parse).collect::<Option<_>>()?;
+    (!turns.is_empty() && turns.is_sorted_by(|a, b| a.number < b.number)).then_some(turns)
 }
 
 /// Returns the settings of the random faults for a cluster of `size` members.
@@ -103,7 +190,17 @@ pub(super) fn plan(args: &Args, size: usize) -> Result<Plan, UsageError> {
     };
     let overlap @ 1..=8 = args.uint("overlap") else { return Err(UsageError::Overlap) };
     let (period, longest) = (positive("faults-for")?, positive("longest-fault")?);
-    Ok(Plan { faults, after: duration(args, "faults-after")?, period, longest, overlap: overlap as usize })
+    let only =
+        args.is_given("steps").then(|| parse_steps(&args.strings("steps")).ok_or(UsageError::Steps)).transpose()?;
+    Ok(Plan {
+        faults,
+        only,
+        after: duration(args, "faults-after")?,
+        period,
+        longest,
+        overlap: overlap as usize,
+        may_revoke: !args.bool("no-revoke"),
+    })
 }
 
 fn duration(args: &Args, flag: &'static str) -> Result<Duration, UsageError> {

@@ -151,23 +151,27 @@ impl Fields {
         Some(rewritten.map_or(Cow::Borrowed(block), Cow::Owned))
     }
 
-    /// Returns the `:path` in `block`. An observer of a connection calls this for each block, instead of [`Fields::filter`].
-    pub(crate) fn path(&mut self, mut block: &[u8]) -> Option<String> {
-        let mut path = None;
+    /// Returns the `:path` and the `grpc-timeout` in `block`. An observer of a connection calls this for each
+    /// block, instead of [`Fields::filter`].
+    pub(crate) fn observe(&mut self, mut block: &[u8]) -> Option<(String, Option<String>)> {
+        let (mut path, mut timeout) = (None, None);
         while !block.is_empty() {
             let mut literal = Vec::new();
             self.read_field(&mut block, Some(&mut literal))?;
             let mut rest = &literal[..];
-            let is_path = match rest.split_off_first() {
-                Some(0) => *Text::read(&mut rest)?.decode()? == *b":path",
+            let field = match rest.split_off_first() {
+                Some(0) => match &*Text::read(&mut rest)?.decode()? {
+                    b":path" => &mut path,
+                    b"grpc-timeout" => &mut timeout,
+                    _ => continue,
+                },
                 // The static table has this name twice.
-                index => matches!(index, Some(4 | 5)),
+                Some(4 | 5) => &mut path,
+                _ => continue,
             };
-            if is_path {
-                path = String::from_utf8(Text::read(&mut rest)?.decode()?.into_owned()).ok();
-            }
+            *field = String::from_utf8(Text::read(&mut rest)?.decode()?.into_owned()).ok();
         }
-        path
+        Some((path?, timeout))
     }
 
     /// Reads one field, and appends it to `output` unless it must be removed. Returns whether it must be removed.

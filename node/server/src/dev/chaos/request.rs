@@ -1,0 +1,166 @@
+//! What a client's request is for, as far as faults need to know.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message;
+use quorate_api::etcdserverpb::compare::TargetUnion::{CreateRevision, ModRevision, Version};
+use quorate_api::etcdserverpb::request_op::Request as Operation;
+use quorate_api::etcdserverpb::watch_request::RequestUnion;
+use quorate_api::etcdserverpb::{
+    DeleteRangeRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest, TxnRequest, WatchRequest,
+};
+use quorate_api::v3electionpb::CampaignRequest;
+use quorate_api::v3lockpb::LockRequest;
+use quorate_member::rpc::{Rpc, Shape};
+
+/// A call, or one renewal in a stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Request {
+    pub(super) rpc: Rpc,
+    /// The call's `grpc-timeout`.
+    pub(super) timeout: Option<Duration>,
+    pub(super) intent: Intent,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Intent {
+    /// Renews the lease with this ID. `None` is an unknown ID.
+    Renew(Option<i64>),
+    /// Tries to acquire the lock with this lease.
+    Claim(Lock, i64),
+    /// Changes this key, and possibly others. The key is empty if it is unknown.
+    Write(Bytes),
+    /// Opens a stream whose first watch has this key. The key is empty if it is unknown.
+    Watch(Bytes),
+    SerializableRead,
+    Other,
+}
+
+/// A lock or an election.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Lock {
+    /// The client that has created this key is the holder, as in python-etcd3.
+    Key(Bytes),
+    /// Each client creates a key with this prefix, and the oldest key is the holder's, as in etcd's Go client.
+    Queue(Bytes),
+}
+
+/// The method and the fixed parts of the key. Requests from the same line of an application usually share both.
+pub(super) type Pattern = (Rpc, Bytes);
+
+impl Request {
+    pub(super) fn is_write(&self) -> bool {
+        matches!(self.intent, Intent::Write(_))
+    }
+
+    /// Returns whether a healthy cluster answers this call at once.
+    pub(super) fn is_prompt(&self) -> bool {
+        self.rpc.row().shape == Shape::Unary && !matches!(self.rpc, Rpc::Lock | Rpc::Campaign)
+    }
+
+    pub(super) fn pattern(&self) -> Pattern {
+        let Intent::Write(key) = &self.intent else { return (self.rpc, Bytes::new()) };
+        // A segment with a digit is probably an ID or a counter.
+        let segments =
+            key.split_inclusive(|byte| b"/-_.:".contains(byte)).filter(|it| !it.iter().any(u8::is_ascii_digit));
+        (self.rpc, segments.flatten().copied().collect())
+    }
+
+    /// Returns the method, with the key of a write.
+    pub(super) fn describe(&self) -> String {
+        match &self.intent {
+            Intent::Write(key) if !key.is_empty() => format!("{:?} of {}", self.rpc, quoted(key)),
+            _ => format!("{:?}", self.rpc),
+        }
+    }
+}
+
+impl Intent {
+    /// Returns the intent of a request. `message` is `None` if it is compressed, or has arrived in several parts.
+    pub(super) fn of(rpc: Rpc, message: Option<&[u8]>) -> Self {
+        message.and_then(|message| Self::decode(rpc, message)).unwrap_or(match rpc {
+            Rpc::LeaseKeepAlive => Self::Renew(None),
+            Rpc::Watch => Self::Watch(Bytes::new()),
+            Rpc::Put | Rpc::DeleteRange | Rpc::Txn => Self::Write(Bytes::new()),
+            _ => Self::Other,
+        })
+    }
+
+    fn decode(rpc: Rpc, message: &[u8]) -> Option<Self> {
+        let queue = |name: &[u8], lease| Self::Claim(Lock::Queue([name, b"/"].concat().into()), lease);
+        Some(match rpc {
+            Rpc::LeaseKeepAlive => Self::Renew(Some(LeaseKeepAliveRequest::decode(message).ok()?.id)),
+            Rpc::Range if RangeRequest::decode(message).ok()?.serializable => Self::SerializableRead,
+            Rpc::Watch => match WatchRequest::decode(message).ok()?.request_union? {
+                RequestUnion::CreateRequest(create) => Self::Watch(create.key),
+                _ => return None,
+            },
+            Rpc::Put => Self::Write(PutRequest::decode(message).ok()?.key),
+            Rpc::DeleteRange => Self::Write(DeleteRangeRequest::decode(message).ok()?.key),
+            Rpc::Txn => Self::of_txn(&TxnRequest::decode(message).ok()?).unwrap_or(Self::Other),
+            Rpc::Lock => LockRequest::decode(message).map(|it| queue(&it.name, it.lease)).ok()?,
+            Rpc::Campaign => CampaignRequest::decode(message).map(|it| queue(&it.name, it.lease)).ok()?,
+            _ => Self::Other,
+        })
+    }
+
+    /// Returns the intent of the first write in `txn`. A claim puts a key with a lease, provided that the key is absent.
+    fn of_txn(txn: &TxnRequest) -> Option<Self> {
+        let checks_absence = |key: &Bytes| {
+            let mut compares = txn.compare.iter().filter(|compare| compare.key == *key);
+            compares.any(|it| matches!(it.target_union, None | Some(Version(0) | CreateRevision(0) | ModRevision(0))))
+        };
+        txn.success.iter().chain(&txn.failure).find_map(|operation| match operation.request.as_ref()? {
+            Operation::RequestPut(put) if put.lease != 0 && checks_absence(&put.key) => {
+                Some(Self::Claim(Lock::of(&put.key, put.lease), put.lease))
+            }
+            Operation::RequestPut(put) => Some(Self::Write(put.key.clone())),
+            Operation::RequestDeleteRange(delete) => Some(Self::Write(delete.key.clone())),
+            Operation::RequestTxn(nested) => Self::of_txn(nested),
+            Operation::RequestRange(_) => None,
+        })
+    }
+}
+
+impl Lock {
+    /// Returns the lock that `key` claims. The keys of a queue end with the ID of their lease.
+    fn of(key: &Bytes, lease: i64) -> Self {
+        let ids = [format!("/{lease:x}"), format!("/{lease:016x}"), format!("/{lease}")];
+        match ids.iter().find_map(|id| key.strip_suffix(id.as_bytes())) {
+            Some(name) => Self::Queue(key.slice(..=name.len())),
+            None => Self::Key(key.clone()),
+        }
+    }
+
+    pub(super) fn covers(&self, key: &[u8]) -> bool {
+        match self {
+            Self::Key(own) => own[..] == *key,
+            Self::Queue(prefix) => key.starts_with(prefix),
+        }
+    }
+
+    pub(super) fn describe(&self) -> String {
+        let (Self::Key(name) | Self::Queue(name)) = self;
+        format!("the lock {}", quoted(name))
+    }
+}
+
+/// Returns the start of `key` in quotes, with control characters escaped.
+fn quoted(key: &[u8]) -> String {
+    let (start, rest) = key.split_at(key.len().min(80));
+    format!("{:?}{}", String::from_utf8_lossy(start), if rest.is_empty() { "" } else { "..." })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pattern_ignores_only_the_segments_with_digits() {
+        let pattern =
+            |key: &'static str| Request { rpc: Rpc::Put, timeout: None, intent: Intent::Write(key.into()) }.pattern();
+        assert_eq!(pattern("/v1/orders/17/state"), pattern("/v1/orders/a3f/state"));
+        assert_ne!(pattern("/v1/orders"), pattern("/v1/heartbeat"));
+    }
+}
