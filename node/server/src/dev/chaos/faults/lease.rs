@@ -33,6 +33,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(3);
 /// The least time between two inspections of the locks, which grows during a search so that clients are not slowed down.
 const INSPECTION_INTERVAL: Duration = Duration::from_millis(20);
+/// A renewal that has queued for this long is let through. Otherwise slow inspections could build an endless backlog.
+const QUEUED_MAX: Duration = Duration::from_millis(200);
 /// How long a held write waits for the lock's next holder to write.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time that a held write must have left after the TTL, so that the lease can expire and the next holder can write.
@@ -160,7 +162,7 @@ impl Injection<'_> {
             let insists = has_locks && has_renewals && waited < PREFERENCE_TIMEOUT;
             let wants_work =
                 has_locks && (needs_work || self.step.prefers_lock || !insists) && Instant::now() >= next_inspection;
-            let is_wanted = if is_renewal { !needs_work } else { wants_work };
+            let is_wanted = if is_renewal { !needs_work && held.arrived.elapsed() < QUEUED_MAX } else { wants_work };
             if !is_wanted {
                 continue;
             }

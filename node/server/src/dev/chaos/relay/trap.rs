@@ -33,7 +33,7 @@ pub(in crate::dev::chaos) struct Held {
     pub(in crate::dev::chaos) request: Request,
     connection: Arc<Connection>,
     stream: u32,
-    arrived: Instant,
+    pub(in crate::dev::chaos) arrived: Instant,
     holds: Arc<AtomicUsize>,
 }
 
