@@ -2,7 +2,8 @@
 """Runs the manual's examples and the CLI's tests of earlier releases with today's quoratectl.
 
 Each runs with today's server, and with the release's own. Every failure must be listed in differences.toml, and every
-listed difference must occur. QUORATE_BIN and QUORATECTL_BIN name today's programs.
+listed difference must occur. Tests with #[ignore] do not run.
+QUORATE_BIN and QUORATECTL_BIN name today's programs.
 """
 
 import argparse
@@ -70,6 +71,12 @@ def build_tests(source: Path, arguments: list[str]) -> None:
     subprocess.run([*command, *arguments], cwd=ROOT, env=os.environ | variables, check=True)
 
 
+def accept_any_version(source: Path) -> None:
+    """Replaces the server's version in a release's examples with a wildcard."""
+    for page in source.glob("docs/**/*.md"):
+        page.write_text(re.sub(r'"quorate":"[0-9.]+"', '"quorate":"..."', page.read_text()))
+
+
 def failures_of(command: list[str], source: Path, pattern: str) -> Failures:
     """Runs a suite. `pattern` matches the name and the output of each failure."""
     variables = os.environ | {"TMPDIR": str(source), "RUST_BACKTRACE": "0"}
@@ -117,6 +124,7 @@ def main() -> int:
             tar = subprocess.check_output(["git", "archive", release], cwd=ROOT)
             subprocess.run(["tar", "--extract"], input=tar, cwd=source, check=True)
             (source / "bin").mkdir()
+            accept_any_version(source)
             build_tests(source, arguments)
             servers = {"current": Path(os.environ["QUORATE_BIN"]), "released": options.servers / f"quorate-{release}"}
             for kind, server in servers.items():
