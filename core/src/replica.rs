@@ -9,7 +9,6 @@
 //! An *incarnation* is one lifetime of a member's disk. A member gets a new incarnation when it loses or discards its
 //! data. A [`BootId`] identifies one run of the member's process.
 
-use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
