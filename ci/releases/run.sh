@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks that everything that worked with the last two releases still works. See check.py.
+# Checks that everything that worked with the last two releases still works. See compatibility.py.
 #   ci/releases/run.sh [RELEASE...]
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
@@ -9,4 +9,4 @@ releases=("$@")
 [ $# -gt 0 ] || mapfile -t releases < <(grep -m 2 -oP '^## .*?\K\b[0-9a-f]{7,40}\b' CHANGELOG.md)
 need quorate quoratectl quorate-jepsen quorate-sim etcd-3.7 go-smoke python-etcd3 curl ip jq openssl namespaces \
   "${releases[@]/#/release-}"
-PATH=${JEPSEN_BIN%/*}:${SIM_BIN%/*}:$etcds/3.7:$PATH ci/releases/check.py "$target/releases" "${releases[@]}"
+PATH=${JEPSEN_BIN%/*}:${SIM_BIN%/*}:$etcds/3.7:$PATH ci/releases/compatibility.py "$target/releases" "${releases[@]}"
