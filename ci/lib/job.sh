@@ -20,7 +20,7 @@ tests() {
 
 # ignored_for PATTERN: prints the flags that exclude each test whose reason for #[ignore] contains the pattern.
 ignored_for() {
-  grep -rhE -A 3 --include '*.rs' --exclude-dir target "#\[ignore = \".*($1)" cli core jepsen node sim |
+  grep -rhE -A 3 --include '*.rs' --exclude-dir target "#\[.*ignore = \".*($1)" cli core jepsen node sim |
     sed -nE 's/^ *(async )?fn (\w+).*/--skip=\2/p'
 }
 
