@@ -105,6 +105,8 @@ struct Link {
     last: [Nanos; 2],
     /// Per lane: when there is bandwidth again.
     free: [Nanos; 2],
+    /// When the last message arrives that was sent during a degradation. That can be long after its end.
+    degraded_until: Nanos,
     /// The bytes of all messages that were not lost.
     accepted_bytes: u64,
     black_hole: Option<BlackHole>,
@@ -155,6 +157,7 @@ impl Network {
             cuts: 0,
             last: [0; 2],
             free: [0; 2],
+            degraded_until: 0,
             accepted_bytes: 0,
             black_hole: None,
         };
@@ -183,7 +186,7 @@ impl Network {
 
     /// Sends `bytes` bytes at `now`.
     pub fn send(&mut self, now: Nanos, from: usize, to: usize, lane: Lane, bytes: usize) -> Deliveries {
-        let madsim_delay = self.madsim_delay;
+        let (madsim_delay, usual) = (self.madsim_delay, self.quality);
         let link = self.link(from, to);
         let quality = link.quality;
         // Each message takes the same number of draws, so a cut does not change what happens to later messages.
@@ -221,7 +224,11 @@ impl Network {
             link.last[lane] = arrival;
             arrival
         };
-        Deliveries { first: Some(arrival), second: twice.then_some(arrival + 1 + again) }
+        let second = twice.then_some(arrival + 1 + again);
+        if quality != usual {
+            link.degraded_until = link.degraded_until.max(second.unwrap_or(arrival));
+        }
+        Deliveries { first: Some(arrival), second }
     }
 
     /// Returns the link's black hole, to set or change it.
@@ -303,12 +310,13 @@ impl Network {
         self.links[from * self.members + to].quality.queue > 0
     }
 
-    /// Whether the link has no fault, and nothing waits for its bandwidth.
+    /// Whether the link has no fault, carries no message that a fault has delayed, and has bandwidth.
     pub(crate) fn is_good(&self, now: Nanos, from: usize, to: usize) -> bool {
         let link = &self.links[from * self.members + to];
         link.cuts == 0
             && link.black_hole.is_none()
             && link.quality == self.quality
+            && link.degraded_until < now
             && self.busy_until(from, to) <= now + 20_000 * MICRO
     }
 
