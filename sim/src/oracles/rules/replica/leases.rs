@@ -16,7 +16,7 @@ use crate::oracles::rules::{Check, require};
 /// The pause before an expiry that the store has refused is proposed again.
 const REFUSED_RETRY: Duration = Duration::from_secs(5);
 
-/// The most leases that expire in one proposal. If more are due, the leader continues in its next step.
+/// The most timers that a leader handles in one step. If more are due, it continues in its next step.
 const EXPIRIES_MAX: usize = 1_000;
 
 #[derive(Debug, Default)]
@@ -25,6 +25,8 @@ struct Lease {
     checkpoint: Option<Ttl>,
     /// The lease must not expire before this time.
     earliest: Instant,
+    /// The leader's timer at the latest check.
+    timer: Option<Instant>,
     /// Whether this leader has appended the lease's expiry.
     is_expiring: bool,
     /// The first index of the last proposal in which this leader has appended a revocation of the lease.
@@ -47,8 +49,6 @@ pub(super) struct Leases {
     revoked: Vec<LeaseId>,
     /// The earliest timer when all timers were last checked, or zero if this step must check them.
     next_check: Instant,
-    /// Whether the current step has proposed as many expiries as fit into one proposal.
-    has_full_expiry: bool,
 }
 
 fn span(ttl: Ttl) -> Duration {
@@ -131,8 +131,7 @@ impl Leases {
                 self.leases.entry(*id).and_modify(|lease| lease.revocation = step.before.last.next());
             }
             Command::LeaseExpire(ids) => {
-                (self.next_check, self.has_full_expiry) =
-                    (Instant(0), ids.len() >= Knob::LeasesPerProposal.or(EXPIRIES_MAX));
+                self.next_check = Instant(0);
                 for id in ids {
                     let lease = self.leases.get_mut(id).filter(|it| self.is_timing && !it.is_expiring);
                     let lease = lease
@@ -165,9 +164,12 @@ impl Leases {
             return Ok(());
         }
         self.next_check = Instant::FAR;
-        let continues_at_once = std::mem::take(&mut self.has_full_expiry) && step.deadline <= now;
-        for (id, lease) in &self.leases {
+        let mut handled = 0;
+        for (id, lease) in &mut self.leases {
             let timer = replica.lease_timer(*id);
+            // The leader has proposed this expiry, or has postponed it.
+            handled += usize::from(lease.timer.is_some_and(|it| it <= now) && lease.timer != timer);
+            lease.timer = timer;
             require(
                 timer.is_some() == (self.is_timing && !lease.is_expiring),
                 "a lease has a timer from the leader's first applied entry until its expiry is appended",
@@ -175,12 +177,12 @@ impl Leases {
             let Some(timer) = timer else { continue };
             let latest = now + (span(lease.ttl) + replica.config().raft.election_timeout).max(REFUSED_RETRY);
             require((lease.earliest..=latest).contains(&timer), "a lease's timer runs for its TTL")?;
-            if !continues_at_once {
-                step.require_by(timer, "a leader proposes an expiry when the timer ends")?;
-            }
             self.next_check = self.next_check.min(timer);
         }
-        Ok(())
+        if handled >= Knob::LeasesPerProposal.or(EXPIRIES_MAX) && step.deadline <= now {
+            return Ok(());
+        }
+        step.require_by(self.next_check, "a leader proposes an expiry when the timer ends")
     }
 
     fn check_renewals(&mut self, step: &Step<'_>) -> Check {
