@@ -466,6 +466,7 @@ impl Process {
         actions.changes.append(effects.changes.as_mut().expect("asked for at the start"));
         actions.history.append(&mut effects.history);
         if let Some(job) = effects.defragment.take() {
+            self.space.has_defragmented = true;
             job().map_err(OpenError::Backend)?;
         }
         self.send_watch_replies(actions);

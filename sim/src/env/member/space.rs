@@ -22,6 +22,7 @@ use crate::devices::time::Nanos;
 pub(crate) struct SpaceTasks {
     monitor: Monitor,
     pub(crate) backups: Vec<Backup>,
+    pub(crate) has_defragmented: bool,
 }
 
 /// A backup, and the client that reads it at a constant rate.
