@@ -26,6 +26,10 @@ pub(super) fn from_survivor(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcom
     let survivors = cluster.nodes.iter().map(|node| summarize(&node.disks)).collect::<Outcome<Vec<_>>>()?;
     let member = choose(&survivors)?;
     require!(Some(member) == (0..).find(|it| Some(*it) != lagging), "member {member} is chosen among {survivors:?}");
+    if let Some(first) = lagging {
+        let order = [&survivors[first..], &survivors[..first]].concat();
+        require!(choose(&order)? == 1, "the order decides the choice among {order:?}");
+    }
     let Survivor { name, keys, .. } = &survivors[member];
     let is_described = name.starts_with(&format!("m{member}")) && *keys == cluster.acknowledged.len() as u64;
     require!(is_described, "member {member} is described as {name} with {keys} keys");
