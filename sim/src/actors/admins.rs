@@ -117,7 +117,7 @@ impl Actor for Admins {
         if admin.chance(1, 3) {
             admin.switch_member(&members);
         }
-        let at = now + admin.think_time(pause);
+        let at = env.setup.next_change_at(now + admin.think_time(pause));
         env.events.push(at, queue::client(link, 2), Event::ClientStep { link, timer: 0 });
         env.requested_removals[number] = self.admins[number].removing;
         Ok(())

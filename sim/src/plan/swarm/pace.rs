@@ -83,10 +83,18 @@ impl Setup {
 
     /// Whether a short run keeps a fault. That is useful only if the other members can form a healthy majority.
     fn keeps_fault(&self) -> bool {
-        let one_in = if self.small_disks().is_some() { 2 } else { 4 };
-        self.members >= 3
-            && self.degraded_links.is_empty()
-            && stream(self.seed, Stream::Setup, STREAM + 5).chance(1, one_in)
+        let is_drawn = match self.small_disks() {
+            Some(_) => self.has_ample_majority(),
+            None => stream(self.seed, Stream::Setup, STREAM + 5).chance(1, 4),
+        };
+        is_drawn && self.members >= 3 && self.degraded_links.is_empty()
+    }
+
+    /// Returns the time of an administrator's next request, which is due `at`. In half of the runs that keep a fault, the
+    /// membership stays as it is too, even if a learner still waits for its promotion.
+    pub(crate) fn next_change_at(&self, at: Nanos) -> Nanos {
+        let rests = at > self.calm_from() && stream(self.seed, Stream::Setup, STREAM + 6).chance(1, 2);
+        if rests { at.max(self.duration) } else { at }
     }
 
     /// Returns the time after which the members get no new faults.

@@ -54,10 +54,14 @@ impl Setup {
         }
     }
 
+    /// Whether most initial members have ample disks, as in half of the runs with small disks.
+    pub(super) fn has_ample_majority(&self) -> bool {
+        space_stream(self.seed, 1_003).chance(1, 2)
+    }
+
     /// Returns the capacity of the disk of `machine`, if the run has small disks.
     pub(crate) fn disk_bytes(&self, machine: usize) -> Option<u64> {
-        // In half of the runs, most initial members have ample disks.
-        let is_rich = machine < self.members && space_stream(self.seed, 1_003).chance(1, 2);
+        let is_rich = machine < self.members && self.has_ample_majority();
         let factor =
             pick(&mut space_stream(self.seed, 1_100 + machine), &[(2, 1), (1, 2), (if is_rich { 20 } else { 1 }, 16)]);
         self.small_disks().map(|disks| disks.disk_bytes * factor)
