@@ -301,6 +301,9 @@ impl<'a> Run<'a> {
         let (mut config, random) = (config(at as u64), Incarnation(self.ids.next_u64() >> 1));
         (config.boot_id, config.initial_members) = (random, (1..=self.voters as u64).map(record).collect());
         (config.raft.heartbeat, config.raft.append_bytes_max, config.raft.catchup_entries) = (SECOND / 4, 1, 1);
+        if earlier.is_some() {
+            config.raft.inflight_bytes_max = 1; // A few unapplied entries are then a backlog.
+        }
         let (log, flushed) = match earlier {
             // The log has switched to a snapshot that the applier has not loaded.
             Some(it) if it.log.start_index > it.flushed.0 => {
