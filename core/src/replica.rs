@@ -354,6 +354,7 @@ impl Replica {
                     self.request(id, request, out);
                 }
             }
+            io::Input::Abandoned(id) => self.abandon(id, out),
             io::Input::Persisted { write } => {
                 self.consensus(raft::Input::Persisted { write }, out);
                 self.offer_synced_writes(out);

@@ -223,3 +223,19 @@ fn a_timeout_does_not_blame_a_leader_that_has_returned() {
     assert_eq!(cluster[leader].replica.status().term, term);
     assert_eq!(cluster.answer(call), Some(&Err(quorate_core::error::Error::TimeoutConnectionLost)));
 }
+
+#[test]
+fn a_cancelled_write_is_not_submitted_to_the_next_leader() {
+    for wait in [Duration::ZERO, 2 * SECOND] {
+        let (mut cluster, leader, followers) = connected(3, 0);
+        cluster.members.remove(&leader);
+        let absent = cluster.members.remove(&followers[1]).unwrap();
+        cluster.run(wait);
+        let calls = cluster.ask_all(followers[0], vec![put("cancelled", "v"), put("awaited", "v")]);
+        cluster.step(followers[0], Input::Abandoned(calls[0]));
+        cluster.members.insert(followers[1], absent);
+        cluster.run(3 * SECOND);
+        assert!(cluster.has_succeeded(calls[1]));
+        assert_eq!(cluster.value(followers[0], "cancelled"), None);
+    }
+}

@@ -315,3 +315,18 @@ async fn a_restarted_proxy_keeps_the_leader_and_a_killed_leader_is_replaced_with
     let resumed = tokio::time::timeout(Duration::from_secs(9), put(&nodes[followers[0]], "k2")).await;
     resumed.expect("the followers wait for their election timeout").unwrap();
 }
+
+/// etcd does not apply such a write. It could overwrite the client's next one, or take a lock that nobody releases.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_that_is_cancelled_during_an_outage_is_not_applied_afterwards() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut nodes = started(&folder);
+    let survivor = (leader(&nodes, 0).await + 1) % 3;
+    let others = [(survivor + 1) % 3, (survivor + 2) % 3];
+    others.iter().for_each(|other| nodes[*other].kill());
+    tokio::time::timeout(Duration::from_millis(500), put(&nodes[survivor], "k1")).await.unwrap_err();
+    others.iter().for_each(|other| nodes[*other].start());
+    others.iter().for_each(|other| nodes[*other].wait_ready(2));
+    put(&nodes[survivor], "k2").await.unwrap();
+    assert_eq!(count(&nodes[survivor]).await, 1);
+}

@@ -306,7 +306,10 @@ impl World {
                 });
                 self.end_request(now, call, Some(answer))?;
             }
-            Event::RequestTimeout { call } => self.end_request(now, call, None)?,
+            Event::RequestTimeout { call } => {
+                self.host().cancel_call(now, call);
+                self.end_request(now, call, None)?;
+            }
             Event::WatchMessage { subscription, bytes, cost } => {
                 let actor = actors.on_link(env.link_of_watcher(subscription.client));
                 actor.stream_message(env, oracles, now, subscription, bytes, cost)?;

@@ -146,6 +146,7 @@ mutants! {
     TimeOutWithNewest "R181" "a request times out only at the deadline of the newest request",
     ResendOneChunk "R182" "only the newest of the lost chunks is sent again",
     AcceptReplyOfFormerBoot "R183" "the leader's reply to a former process answers a new request with the same ID",
+    ResubmitCancelled "R190" "a write is submitted to the next leader although its client has cancelled it",
     SingleVoterSkipsSync "P01" "a single voter commits entries before they are durable",
     SkipMostSyncs "P02" "most syncs of the log are skipped",
     EndLogAtDamage "P03" "a damaged record in the middle of the log is treated as the end of the log",

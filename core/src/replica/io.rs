@@ -173,6 +173,10 @@ pub enum Input {
     /// The disk had no space for the chunk of an [`Output::WriteSnapshot`].
     #[doc(hidden)]
     SnapshotOutOfSpace,
+    /// The client of this command has cancelled its call. The command is not submitted to another leader, but may still
+    /// take effect. The request is answered as usual.
+    #[doc(hidden)]
+    Abandoned(RequestId),
     /// A timer is due, because `now` has reached [`Replica::deadline`].
     Wake,
 }

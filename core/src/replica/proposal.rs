@@ -4,6 +4,9 @@
 //! A client's proposal is resubmitted to every new leader until its result is known or the request times out, because
 //! the previous leader may have lost it. This is safe because the store applies each sequence number of a process at
 //! most once.
+//!
+//! The resubmissions end when the client cancels its call. Otherwise the write could take effect seconds later, and
+//! overwrite the client's next write or take a lock that nobody releases. etcd never applies such a write.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -93,6 +96,9 @@ pub(super) struct Proposals {
     waiting: BTreeMap<u64, (RequestId, Blob)>,
     /// The sequence number of each request in `waiting`.
     sequences: BTreeMap<RequestId, u64>,
+    /// The proposals in `waiting` whose clients have cancelled. They count against the limits until they are applied or
+    /// time out, because they may still be on their way to the leader.
+    abandoned: BTreeSet<u64>,
     /// The total size of the commands in `waiting`.
     waiting_bytes: u64,
     /// The queue of commands for the leader, in order. Commands stay queued between steps if Raft rejected a proposal,
@@ -134,6 +140,7 @@ impl Proposals {
             ttl_min: ttl_min(config.raft.election_timeout),
             waiting: BTreeMap::new(),
             sequences: BTreeMap::new(),
+            abandoned: BTreeSet::new(),
             waiting_bytes: 0,
             held: VecDeque::new(),
             held_bytes: 0,
@@ -205,6 +212,7 @@ impl Proposals {
         let (id, command) = self.waiting.remove(&applied)?;
         self.waiting_bytes -= command.len() as u64;
         self.sequences.remove(&id);
+        self.abandoned.remove(&applied);
         Some(id)
     }
 
@@ -216,6 +224,7 @@ impl Proposals {
     /// Stops submitting the proposal of request `id`, because the request has timed out or was aborted.
     pub(super) fn forget(&mut self, id: RequestId) {
         let Some(sequence) = self.sequences.remove(&id) else { return };
+        self.abandoned.remove(&sequence);
         if let Some((_, command)) = self.waiting.remove(&sequence) {
             self.waiting_bytes -= command.len() as u64;
         }
@@ -263,9 +272,11 @@ impl Proposals {
         if leader.is_some() {
             reach!(ProposalRetried if !self.waiting.is_empty());
             for (&sequence, (_, command)) in &self.waiting {
-                self.held.push_back(Held { command: command.clone(), meta: Meta::own(sequence) });
+                if !self.abandoned.contains(&sequence) {
+                    self.held_bytes += command.len() as u64;
+                    self.held.push_back(Held { command: command.clone(), meta: Meta::own(sequence) });
+                }
             }
-            self.held_bytes = self.waiting_bytes;
         }
     }
 
@@ -411,6 +422,19 @@ impl Replica {
         // known.
         if self.status.leader.is_some() {
             self.proposals.hold(bytes, Meta::own(sequence));
+        }
+    }
+
+    /// Handles [`Input::Abandoned`](super::io::Input::Abandoned). A command that has no proposal yet, such as a membership
+    /// change that waits for the leader's report, never gets one.
+    pub(super) fn abandon(&mut self, id: RequestId, out: &mut Vec<Output>) {
+        match self.proposals.sequences.get(&id) {
+            Some(&sequence) => _ = self.proposals.abandoned.insert(sequence),
+            None if self.waiting.contains(id) => {
+                self.respond(id, Err(Error::Timeout), out);
+                self.forget(id);
+            }
+            None => {}
         }
     }
 

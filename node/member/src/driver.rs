@@ -99,8 +99,11 @@ impl Driver {
     /// All records of a turn need one write and one sync. All requests of a turn form one proposal and one read round.
     #[doc(hidden)]
     pub fn run_turn(&mut self, now: Instant, events: &mut Vec<io::Event>, effects: &mut io::Effects) {
+        let mut abandoned = Vec::new();
         for event in events.drain(..) {
             match event {
+                // The replica must get the request first, which may have arrived in this turn.
+                io::Event::Input(input @ Input::Abandoned(_)) => abandoned.push(input),
                 io::Event::Request(id, request) => self.requests.push((id, request)),
                 io::Event::Input(input) => self.replica.handle(now, input, &mut self.outputs),
                 // A stored value shares the memory of its entry, so the entry must not keep a whole frame alive.
@@ -125,6 +128,7 @@ impl Driver {
             let requests = std::mem::take(&mut self.requests);
             self.replica.handle(now, Input::Requests(requests), &mut self.outputs);
         }
+        abandoned.into_iter().for_each(|input| self.replica.handle(now, input, &mut self.outputs));
         if now >= self.replica.deadline() {
             self.replica.handle(now, Input::Wake, &mut self.outputs);
         }

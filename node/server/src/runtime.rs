@@ -31,7 +31,7 @@ use quorate_core::format::codec;
 use quorate_core::replica::io::{Request, Response};
 use quorate_core::replica::{self, Replica};
 use quorate_core::store::Members;
-use quorate_core::{Instant, NodeId, Revision, StreamId, raft, watch};
+use quorate_core::{Instant, NodeId, RequestId, Revision, StreamId, raft, watch};
 use quorate_etcd::adapter;
 use quorate_member::applier::{self, Applier, HistoryRead, Published};
 use quorate_member::backend::{Backend, BackendError, Backends};
@@ -152,6 +152,7 @@ struct Shared<S> {
     is_excluded: tokio::sync::watch::Receiver<bool>,
     gate: tokio::sync::watch::Receiver<Gate>,
     next_stream: AtomicU64,
+    next_request: AtomicU64,
     threads: Mutex<Vec<JoinHandle<()>>>,
     observer: Arc<dyn Observer>,
 }
@@ -250,6 +251,7 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
             is_excluded,
             gate,
             next_stream: AtomicU64::new(1),
+            next_request: AtomicU64::new(1),
             threads: Mutex::new(Vec::new()),
             observer,
         });
@@ -282,12 +284,29 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
     /// unknown.
     #[doc(hidden)]
     pub async fn submit(&self, request: Request) -> Result<Response, Error> {
+        self.submit_as(self.next_request(), request).await
+    }
+
+    /// Returns the ID for one call of [`Member::submit_as`].
+    pub(crate) fn next_request(&self) -> RequestId {
+        RequestId(self.shared.next_request.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// Reports that the client of the command `id` has cancelled its call.
+    pub(crate) fn abandon(&self, id: RequestId) {
+        // An urgent item could overtake the command.
+        self.shared.driver.add_deferrable(DriverItem::Event(Event::Input(replica::io::Input::Abandoned(id))), 0);
+        self.shared.driver.flush();
+    }
+
+    /// Works as [`Member::submit`], with an ID that the caller can [abandon](Member::abandon).
+    pub(crate) async fn submit_as(&self, id: RequestId, request: Request) -> Result<Response, Error> {
         let (answer, answered) = oneshot::channel();
         if let Request::Command(command) | Request::CommandBy(_, command) = &request {
             let bytes = COMMAND_OVERHEAD_BYTES + codec::encoded_len(command);
-            self.shared.driver.add_deferrable(DriverItem::Request(request, answer), bytes);
+            self.shared.driver.add_deferrable(DriverItem::Request(id, request, answer), bytes);
         } else {
-            self.shared.driver.add(DriverItem::Request(request, answer));
+            self.shared.driver.add(DriverItem::Request(id, request, answer));
         }
         if has_neighbours() {
             // Calls that arrived together share one turn, and therefore one proposal or read index.

@@ -1,7 +1,7 @@
 //! The process of one simulated member: the server's own driver, log writer and applier, with queues between them in
 //! place of threads. The simulation decides when each of them takes a turn.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::sync::{Arc, OnceLock};
 
@@ -103,6 +103,8 @@ pub struct Process {
     settings: Settings,
     encoder: Encoder,
     calls: BTreeMap<RequestId, ActiveCall>,
+    /// The unanswered requests of calls that are commands.
+    commands: BTreeSet<RequestId>,
     compaction_waiters: CompactionWaiters,
     /// The unanswered requests of [`Process::transfer`], each with its target.
     transfers: BTreeMap<RequestId, NodeId>,
@@ -394,6 +396,7 @@ impl Process {
         actions: &mut Actions,
     ) {
         self.responses += 1;
+        self.commands.remove(&id);
         if let Some(call) = self.calls.remove(&id) {
             actions.resumed_calls.push(ResumedCall::answered(call, id, answer));
         } else if let Some(call) = self.v2.asked.remove(&id) {

@@ -67,6 +67,18 @@ impl Host<'_> {
         is_linearizable && is_drawn && !self.env.is_healed && !self.env.is_embedded
     }
 
+    /// Tells the member that the client of `call` has timed out. Half of the clients vanish without that notice.
+    pub(crate) fn cancel_call(&mut self, now: Nanos, call: CallId) {
+        for member in (0..self.env.machines.len()).filter(|_| call.call.is_multiple_of(2)) {
+            let machine = &mut self.env.machines[member];
+            if machine.process.as_mut().is_some_and(|process| process.cancel(call)) {
+                machine.connections.in_flight.remove(&(call.client, call.call));
+                self.report_clients_gone(member);
+                self.env.schedule_turns(now, member);
+            }
+        }
+    }
+
     /// Removes a call from those in flight, and checks its answer.
     pub(crate) fn finish_in_flight(
         &mut self,

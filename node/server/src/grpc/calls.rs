@@ -339,11 +339,12 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             }
         };
         let is_v2 = matches!(&request, Request::Command(Operation::V2(_)));
-        let member = self.member.clone();
-        let answer = RunToEnd::new(async move {
+        let (member, id) = (self.member.clone(), self.member.next_request());
+        let submitted = async move {
             let _charge = charge;
-            member.submit(request).await
-        });
+            member.submit_as(id, request).await
+        };
+        let answer = RunToEnd::new(submitted, || self.member.abandon(id));
         let answer = answer.await.map_err(|error| match error {
             Error::FeatureLevelTooLow if is_v2 && self.migration.follows_etcd() => {
                 Status::new(Code::FailedPrecondition, crate::migration::NO_V2_WRITES)

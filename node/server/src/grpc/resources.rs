@@ -144,33 +144,37 @@ impl Prepaid {
     }
 }
 
-/// A future that continues in a task of its own if it is dropped early.
+/// A future that calls `on_cancel` and continues in a task of its own if it is dropped early.
 ///
 /// A proposal stays in consensus when its client cancels the call, so it must stay charged. Otherwise a client could
 /// exceed its share by using short deadlines.
-pub(super) struct RunToEnd<T: Send + 'static>(Option<Pin<Box<dyn Future<Output = T> + Send>>>);
+pub(super) struct RunToEnd<T: Send + 'static, C: Fn()> {
+    future: Option<Pin<Box<dyn Future<Output = T> + Send>>>,
+    on_cancel: C,
+}
 
-impl<T: Send + 'static> RunToEnd<T> {
-    pub(super) fn new(future: impl Future<Output = T> + Send + 'static) -> Self {
-        Self(Some(Box::pin(future)))
+impl<T: Send + 'static, C: Fn()> RunToEnd<T, C> {
+    pub(super) fn new(future: impl Future<Output = T> + Send + 'static, on_cancel: C) -> Self {
+        Self { future: Some(Box::pin(future)), on_cancel }
     }
 }
 
-impl<T: Send + 'static> Future for RunToEnd<T> {
+impl<T: Send + 'static, C: Fn() + Unpin> Future for RunToEnd<T, C> {
     type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
-        let output = std::task::ready!(self.0.as_mut().expect("it has not finished").as_mut().poll(context));
-        self.0 = None;
+        let output = std::task::ready!(self.future.as_mut().expect("it has not finished").as_mut().poll(context));
+        self.future = None;
         Poll::Ready(output)
     }
 }
 
-impl<T: Send + 'static> Drop for RunToEnd<T> {
+impl<T: Send + 'static, C: Fn()> Drop for RunToEnd<T, C> {
     fn drop(&mut self) {
-        if let Some(future) = self.0.take()
+        if let Some(future) = self.future.take()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
+            (self.on_cancel)();
             runtime.spawn(future);
         }
     }

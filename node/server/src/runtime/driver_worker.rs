@@ -43,7 +43,6 @@ pub(super) struct DriverWorker {
     status: StatusSenders,
     /// The requests that are not answered yet.
     answers: HashMap<RequestId, Answer>,
-    last_request: RequestId,
     /// When the next turn is due at the latest.
     due: Instant,
     events: Vec<Event>,
@@ -75,10 +74,9 @@ impl Worker for DriverWorker {
                     }
                     continue;
                 }
-                DriverItem::Request(request, answer) => {
-                    self.last_request = self.last_request.next();
-                    self.answers.insert(self.last_request, answer);
-                    Event::Request(self.last_request, request)
+                DriverItem::Request(id, request, answer) => {
+                    self.answers.insert(id, answer);
+                    Event::Request(id, request)
                 }
             };
             if let Event::Input(replica::io::Input::Persisted { write }) = &event
@@ -148,7 +146,6 @@ impl DriverWorker {
             applier,
             status,
             answers: HashMap::new(),
-            last_request: RequestId(0),
             events: Vec::new(),
             effects: Effects::default(),
             writing: None,

@@ -2,11 +2,11 @@
 
 use std::time::Instant;
 
-use quorate_core::WriteId;
 use quorate_core::entry::Record;
 use quorate_core::error::Error;
 use quorate_core::raft::eviction::LogRead;
 use quorate_core::replica::io::{Request, Response};
+use quorate_core::{RequestId, WriteId};
 use quorate_etcd::adapter;
 use quorate_member::applier;
 use quorate_member::driver::io::Event;
@@ -47,7 +47,7 @@ pub(super) type Answer = oneshot::Sender<Result<Response, Error>>;
 pub(super) enum DriverItem {
     Event(Event),
     /// A client's request, and the channel for its response.
-    Request(Request, Answer),
+    Request(RequestId, Request, Answer),
     /// An input for the adapter. It is boxed to keep the other items small.
     Etcd(Box<adapter::io::Input>),
 }

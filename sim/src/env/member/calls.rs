@@ -223,8 +223,19 @@ impl Process {
     }
 
     fn wait(&mut self, call: ActiveCall, request: Request) {
+        let is_command = matches!(request, Request::Command(_) | Request::CommandBy(..));
         let id = self.submit(request);
+        self.commands.extend(is_command.then_some(id));
         self.calls.insert(id, call);
+    }
+
+    /// Ends `call` without an answer if it waits for a command. Returns whether it did.
+    pub(crate) fn cancel(&mut self, call: CallId) -> bool {
+        let is_of_call = |id: &&RequestId| self.calls.get(id).is_some_and(|it| it.id == call);
+        let Some(&id) = self.commands.iter().find(is_of_call) else { return false };
+        self.calls.remove(&id);
+        self.events.push(quorate_member::driver::io::Event::Input(replica::io::Input::Abandoned(id)));
+        true
     }
 
     /// The owner of `token`.

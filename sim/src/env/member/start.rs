@@ -1,6 +1,6 @@
 //! Builds a member's process from its disks and the settings of the run.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::time::Duration;
 
@@ -184,6 +184,7 @@ impl Process {
             settings,
             encoder: Encoder::new(responder, knobs.fragment_bytes),
             calls: BTreeMap::new(),
+            commands: BTreeSet::new(),
             compaction_waiters: CompactionWaiters::default(),
             transfers: BTreeMap::new(),
             requests: 0,

@@ -17,7 +17,7 @@ const BATCH_TIME: Duration = Duration::from_millis(5);
 
 #[derive(Debug, Default)]
 pub(super) struct Proposals {
-    /// The unanswered writes.
+    /// The unanswered writes that their clients have not cancelled.
     waiting: BTreeSet<RequestId>,
     /// The writes that the member has not passed to the current leader's Raft instance, or sent to that leader.
     unsent: BTreeSet<RequestId>,
@@ -25,6 +25,8 @@ pub(super) struct Proposals {
     skipped: BTreeSet<RequestId>,
     /// The writes of this step that arrived while too many committed entries were not applied.
     excess: Vec<RequestId>,
+    /// Whether a client has cancelled its write in this step.
+    has_cancellation: bool,
     /// Whether this step has proposed to the member's own Raft instance.
     has_proposed: bool,
     /// Whether the member's own Raft instance has rejected a batch in this step.
@@ -48,6 +50,7 @@ pub(super) fn is_write(command: &Command) -> bool {
 
 impl Proposals {
     pub(super) fn observe(&mut self, replica: &Replica, input: &Input) {
+        self.has_cancellation = matches!(input, Input::Abandoned(id) if self.waiting.remove(id));
         match input {
             Input::Requests(requests) => {
                 let lag = replica.raft().status().commit.0.saturating_sub(replica.applied_index().0);
@@ -149,16 +152,17 @@ impl Proposals {
                 _ => {}
             }
         }
-        // A reconnection queues its writes before the next step, which may still answer some of them.
+        // A reconnection queues its writes before the next step, which may still answer or cancel some of them.
         let uncertain = if step.is_leader_new {
-            step.outputs.iter().filter(|it| matches!(it, Output::Respond { .. })).count() + self.skipped.len()
+            let answered = step.outputs.iter().filter(|it| matches!(it, Output::Respond { .. })).count();
+            answered + self.skipped.len() + usize::from(self.has_cancellation)
         } else {
             0
         };
         let unsent = std::mem::take(&mut self.unsent).len();
         require(
             (unsent..=unsent + uncertain).contains(&writes),
-            "a follower sends each waiting write to each leader once, without delay",
+            "a follower sends each awaited write to each leader once, without delay, and no cancelled one",
         )?;
         if let Some((from, hops)) = received.filter(|_| !step.is_leader_new) {
             require(
