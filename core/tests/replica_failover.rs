@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_core::format::codec;
 use quorate_core::raft::succession::Streams;
+use quorate_core::replica::PeerMessage;
 use quorate_core::replica::io::{Input, Request};
 use quorate_core::rng::Rng;
-use quorate_core::{Instant, NodeId};
+use quorate_core::{Instant, LeaseId, NodeId};
 
 use crate::support::*;
 
@@ -238,4 +240,18 @@ fn a_cancelled_write_is_not_submitted_to_the_next_leader() {
         assert!(cluster.has_succeeded(calls[1]));
         assert_eq!(cluster.value(followers[0], "cancelled"), None);
     }
+}
+
+#[test]
+fn only_the_frames_of_leader_requests_count_as_those_for_leases() {
+    let (mut cluster, _, followers) = connected(3, 0);
+    cluster.ask_all(followers[0], vec![put("key", ""), Request::ReadIndex, Request::KeepAlive(LeaseId(1))]);
+    let mut found = 0;
+    cluster.deliver_unless(|_, message| {
+        let expected = matches!(message, PeerMessage::LeaderRequest { .. } | PeerMessage::LeaderReply { .. });
+        assert_eq!(PeerMessage::is_for_leases(&codec::encode(message)), expected, "{message:?}");
+        found += u32::from(expected);
+        false
+    });
+    assert_eq!(found, 2);
 }

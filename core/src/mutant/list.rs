@@ -147,6 +147,7 @@ mutants! {
     ResendOneChunk "R182" "only the newest of the lost chunks is sent again",
     AcceptReplyOfFormerBoot "R183" "the leader's reply to a former process answers a new request with the same ID",
     ResubmitCancelled "R190" "a write is submitted to the next leader although its client has cancelled it",
+    RenewOnlyWithLeader "R191" "a member that ignores its leader's stalled link renews no lease",
     SingleVoterSkipsSync "P01" "a single voter commits entries before they are durable",
     SkipMostSyncs "P02" "most syncs of the log are skipped",
     EndLogAtDamage "P03" "a damaged record in the middle of the log is treated as the end of the log",

@@ -109,6 +109,11 @@ impl Raft {
         self.succession.leader.and_then(|id| self.succession.streams.get(&id)).is_some_and(|streams| streams.is_stalled)
     }
 
+    /// Returns the peers that are ignored because their links have stalled.
+    pub(crate) fn stalled_peers(&self) -> impl Iterator<Item = NodeId> {
+        self.succession.streams.iter().filter(|(_, streams)| streams.is_stalled).map(|(id, _)| *id)
+    }
+
     /// Ranks `peer` as a successor. Operators give a member a longer election timeout to keep it from leading.
     pub(crate) fn priority(&self, peer: NodeId) -> Reverse<Duration> {
         let announced = self.succession.streams.get(&peer).and_then(|streams| streams.election_timeout);

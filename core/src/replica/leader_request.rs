@@ -96,9 +96,15 @@ impl Replica {
     }
 
     fn send_leader_request(&mut self, id: RequestId, request: LeaderRequest, out: &mut Vec<Output>) {
-        if let Some(to) = self.remote_leader() {
+        let send = |to| {
             let message = PeerMessage::LeaderRequest { request_id: id.0, boot_id: self.config.boot_id, request };
-            out.push(Output::Send { to, message });
+            Output::Send { to, message }
+        };
+        match (self.remote_leader(), request) {
+            (Some(leader), _) => out.push(send(leader)),
+            // An ignored peer may lead. A lease stands for its client, so it must not depend on this member's log.
+            (None, LeaderRequest::KeepAlive(_)) => out.extend(self.raft.stalled_peers().map(send)),
+            (None, _) => {}
         }
     }
 

@@ -109,6 +109,15 @@ impl PeerMessage {
     pub fn is_bulk(&self) -> bool {
         matches!(self, Self::Snapshot(_) | Self::Forward { .. })
     }
+
+    /// Returns whether `frame` is a [`Self::LeaderRequest`] or a [`Self::LeaderReply`]. The transport keeps these apart
+    /// from large frames, so that leases are renewed even if entries are stuck.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_for_leases(frame: &[u8]) -> bool {
+        // The first byte is the version of the encoding.
+        matches!(frame.get(1), Some(4 | 5))
+    }
 }
 
 /// A message between members that is newer than the released [`PeerMessage`]. A build that does not know it logs a

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use prometheus::{IntCounter, IntGauge};
 use quorate_core::NodeId;
-use quorate_core::replica::ExtensionMessage;
+use quorate_core::replica::{ExtensionMessage, PeerMessage};
 use quorate_core::request::Member;
 use quorate_core::store::Members;
 use quorate_member::driver::Frame;
@@ -509,15 +509,20 @@ impl crate::runtime::Peers for Network {
         let mut state = self.0.state();
         for ((to, bulk), mut batch) in batches {
             let Some(peer) = state.peers.get_mut(&to) else { continue };
+            let renewals = Vec::from_iter(batch.iter().filter(|frame| PeerMessage::is_for_leases(frame)).cloned());
+            if !renewals.is_empty() && peer.routes[Kind::Bulk as usize].send_on_spare(&renewals) {
+                peer.sent_bytes.inc_by(renewals.iter().map(Bytes::len).sum::<usize>() as u64);
+                batch.retain(|frame| !PeerMessage::is_for_leases(frame));
+            }
             let (dialled, kind) = if bulk { (&peer.bulk, Kind::Bulk) } else { (&peer.urgent, Kind::Urgent) };
             peer.routes[Kind::Urgent as usize].is_bypassed |= bulk;
             let routes = &mut peer.routes[kind as usize];
             if !routes.has_duplex() {
                 // A build without duplex streams has no snapshot windows either, and would log a malformed message.
                 batch.retain(|frame| !is_snapshot_window(frame));
-                if batch.is_empty() {
-                    continue;
-                }
+            }
+            if batch.is_empty() {
+                continue;
             }
             let bytes = batch.iter().map(Bytes::len).sum();
             routes.count(&batch);

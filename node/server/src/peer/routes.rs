@@ -4,6 +4,9 @@
 //! sends on a duplex stream that the peer has dialled. Both sides of a duplex stream send a message per *tick*, or at
 //! the [`Pace`] of two followers, so a stream on which nothing arrives is broken, not idle.
 //!
+//! Lease renewals and their replies go back on the bulk stream that the peer has dialled. No large frame takes that
+//! direction, so none can hold them up on a slow link or on a path that drops large packets.
+//!
 //! The keep-alives also show which stream the peer uses for its frames, which
 //! [`quorate_member::peer::stall`] needs to know.
 //!
@@ -15,8 +18,8 @@ use bytes::Bytes;
 use quorate_member::peer::pace::Pace;
 use quorate_member::peer::stall::DEAD_TICKS;
 
-use super::Lane;
 use super::dial::Kind;
+use super::{Lane, SPARE};
 use crate::listener::Pulse;
 
 /// A stream is avoided once it has been silent for this many ticks longer than another. One more tick and two heartbeat
@@ -87,6 +90,8 @@ pub(super) struct Routes {
     /// The streams that the peer has dialled, oldest first. All but one are usually about to time out.
     pub(super) accepted: Vec<Route>,
     detour: Option<Arc<Lane>>,
+    /// The best accepted stream while there is no detour, and whether bytes have arrived on it during the last two ticks.
+    spare: Option<(Arc<Lane>, bool)>,
     /// The data that was sent during this tick, and since the start of the dialled stream's last tick with an arrival.
     data_bytes: (usize, usize),
     /// Whether frames took the bulk stream since the dialled stream's last tick with an arrival.
@@ -114,6 +119,16 @@ impl Routes {
     /// Returns the lane to use instead of the dialled one.
     pub(super) fn detour(&self) -> Option<&Arc<Lane>> {
         self.detour.as_ref()
+    }
+
+    /// Sends small frames on an accepted stream that carries no others. Returns whether that stream is known to work. A
+    /// silent one is used too, because only its other direction may be stuck.
+    pub(super) fn send_on_spare(&self, frames: &[Bytes]) -> bool {
+        let Some((lane, is_alive)) = &self.spare else { return false };
+        // Without the mark, the peer would take these frames as proof that its entries or proposals arrive.
+        let batch = Vec::from_iter(frames.iter().cloned().chain([Bytes::from_static(SPARE)]));
+        let bytes = batch.iter().map(Bytes::len).sum();
+        lane.send(batch, bytes) && *is_alive
     }
 
     /// Returns whether the peer has agreed to a duplex stream.
@@ -146,6 +161,7 @@ impl Routes {
 
         let mut usable =
             self.accepted.iter().filter(|route| route.age_ticks >= WAIT_TICKS && is_trusted(route.has_tls));
+        let spare = usable.clone().filter(|route| route.marks_spare).min_by_key(|route| route.silent_ticks);
         let least_silence = usable.clone().map(|route| route.silent_ticks).min().unwrap_or(0);
         let lag_ticks = LAG_TICKS + pace.peer_skips();
         let keeps_up = |route: &Route| route.silent_ticks < least_silence + lag_ticks;
@@ -156,6 +172,7 @@ impl Routes {
             _ if self.detour.is_none() && least_silence >= lag_ticks => None,
             _ => usable.find(|route| keeps_up(route)).map(|route| Arc::clone(&route.lane)),
         };
+        self.spare = spare.filter(|_| detour.is_none()).map(|route| (Arc::clone(&route.lane), route.silent_ticks < 2));
         let has_changed = detour.as_ref().map(Arc::as_ptr) != self.detour.as_ref().map(Arc::as_ptr);
         if pace.is_due() {
             self.dialled.iter().for_each(|route| route.keep_alive(detour.is_none()));
@@ -175,7 +192,8 @@ impl Routes {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::FutureExt as _;
+    use futures_util::{FutureExt as _, StreamExt as _};
+    use quorate_api::quorate::peer::v1 as pb;
 
     use super::super::outgoing::Outgoing;
     use super::*;
@@ -231,6 +249,27 @@ mod tests {
             assert_eq!(bench.changes, [Change::Silent, Change::Recovered]);
             assert_eq!(bench.run(3, &[1]), 1, "the data has arrived");
         }
+    }
+
+    #[test]
+    fn small_frames_take_a_spare_stream_without_vouching_for_it() {
+        let mut bench = Bench::new();
+        let send = |bench: &Bench| bench.routes.send_on_spare(&[Bytes::from_static(b"renewal")]);
+        bench.run(3, &[0, 1, 2]);
+        assert!(!send(&bench), "an older build would not understand the mark");
+        bench.routes.accepted.iter_mut().for_each(|route| route.marks_spare = true);
+        for (ticks, alive, is_enough) in [(1, &[0, 2][..], true), (2, &[0], false)] {
+            bench.run(ticks, alive);
+            assert_eq!(send(&bench), is_enough);
+            let Some(Some(pb::Message { message: Some(pb::message::Message::Frames(sent)) })) =
+                std::iter::from_fn(|| bench.streams[2].2.next().now_or_never()).last()
+            else {
+                panic!("nothing was sent");
+            };
+            assert!(sent.frames.ends_with(&[Bytes::from_static(b"renewal"), Bytes::from_static(SPARE)]));
+        }
+        assert_eq!(bench.run(3, &[2]), 2);
+        assert!(!send(&bench), "a detour is not spare");
     }
 
     #[test]

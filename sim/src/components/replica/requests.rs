@@ -4,9 +4,9 @@ use quorate_core::error::Error;
 use quorate_core::raft::succession::Streams;
 use quorate_core::raft::{Body, Message};
 use quorate_core::replica::PeerMessage;
-use quorate_core::replica::io::{Input, Output, Request};
+use quorate_core::replica::io::{Input, Output, Request, Response};
 use quorate_core::rng::Rng;
-use quorate_core::{Incarnation, LogIndex, NodeId, Term};
+use quorate_core::{Incarnation, LeaseId, LogIndex, NodeId, Term};
 
 use super::steps::{ONE, SHORT_LOG, THREE, TWO, put};
 use crate::components::Outcome;
@@ -103,6 +103,9 @@ pub(super) fn congest(rng: &mut Rng) -> Outcome {
     }
     cluster.run(3 * SECOND);
     same!("whether a leader with stalled links is replaced", cluster.find_leader().is_some_and(|it| it != ONE), true);
+    let renewal = cluster.request(ONE, Request::KeepAlive(LeaseId(1)));
+    cluster.run(SECOND);
+    same!("a renewal through the former leader", cluster.result(renewal), Some(Ok(Response::KeptAlive(None))));
     Ok(())
 }
 

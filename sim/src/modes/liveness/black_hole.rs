@@ -1,17 +1,24 @@
 //! The scenario in which the leader's links drop large packets, as after a wrong change of its MTU.
 
-use quorate_jepsen::history::Op;
+use quorate_core::Ttl;
+use quorate_jepsen::history::{Op, Response};
 
 use super::bench::{Bench, request};
 use crate::devices::network::BlackHole;
 use crate::devices::time::{MILLI, SECOND};
 use crate::nemesis::black_hole::Transport;
-
-use crate::oracles::Verdict;
+use crate::oracles::{Oracle, Verdict};
+use crate::plan::script::RequestKind;
 use crate::plan::workload::caller::one_of;
 
-/// The other members must accept large writes again, whether entries or forwarded proposals get stuck first.
+/// The other members must accept large writes again, whether entries or forwarded proposals get stuck first. The
+/// former leader must still renew its clients' leases, as in etcd.
 pub(super) fn around_leader(bench: &mut Bench) -> Verdict {
+    let Response::LeaseGrant(lease, _) =
+        bench.perform("a lease grant", |_| Op::LeaseGrant { id: None, ttl: Ttl(60) })?
+    else {
+        unreachable!("the reply was decoded as that of a grant");
+    };
     let leader = bench.leader()?;
     bench.healthy.retain(|member| *member != leader);
     let (outgoing, incoming) = one_of(&mut bench.rng, &[(true, true), (true, false), (false, true)]);
@@ -34,6 +41,14 @@ pub(super) fn around_leader(bench: &mut Bench) -> Verdict {
         let puts = puts.collect();
         Ok(it.call_all(puts)?.iter().all(Option::is_some).then_some(()))
     })?;
+    for _ in 0..10 {
+        // A client with a TTL of 5 s renews after a third of it.
+        let deadline = bench.now + 3 * SECOND;
+        if bench.call(leader, RequestKind::KeepAlive(lease.id))?.is_none() || bench.now > deadline {
+            return Err(Oracle::Liveness.violation(format!("member {leader} has not renewed a lease within 3 s")));
+        }
+        bench.sleep(700 * MILLI)?;
+    }
     // The transports must report the end of their stalls, because they do not run during the final checks.
     for Transport { from, to, .. } in &bench.transports {
         *bench.world.env.network.black_hole(*from, *to) =
