@@ -213,33 +213,65 @@ pub(super) fn spans(rows: &Keyspace) -> Vec<TableSpan> {
     }))
 }
 
-/// Reads the rows of a live table that no newer table replaces, without the tombstones that hide no value. Undocumented,
-/// and needed because a read does not report which table has answered it.
-pub(super) fn needed_rows(rows: &Keyspace, id: u64) -> fjall::Result<impl Iterator<Item = fjall::Result<Row>>> {
+/// Which rows of a table were needed at the time of a [`survey`].
+pub(super) struct Survey {
+    table: u64,
+    is_needed: Vec<bool>,
+    /// The IDs of all tables at that time.
+    compared: Vec<u64>,
+}
+
+/// Visits the rows of a live table that no newer table replaces, without the tombstones that hide no value. That takes a
+/// lookup per row and table. Undocumented, and needed because a read does not report which table has answered it.
+pub(super) fn survey(rows: &Keyspace, id: u64, mut visit: impl FnMut(&[u8], &[u8])) -> fjall::Result<Survey> {
     // This is the order in which a read searches the tables.
     let tables = Vec::from_iter(rows.tree.current_version().iter_tables().cloned());
     let at = tables.iter().position(|table| table.id() == id).expect("the caller excludes merges");
-    let (scan, mut previous) = (tables[at].scan()?, None);
-    let mut if_needed = move |(key, value): Row| -> fjall::Result<Option<Row>> {
-        // A table may have several versions of a key, of which the first is the newest.
-        if previous.replace(key.clone()).is_some_and(|previous| previous == key) {
-            return Ok(None);
-        }
-        let (hash, searched) = (xxh3_64(&key), if value.is_some() { &tables[..at] } else { &tables[..] });
+    let needs = |key: &[u8], is_tombstone: bool| -> fjall::Result<bool> {
+        let (hash, searched) = (xxh3_64(key), if is_tombstone { &tables[..] } else { &tables[..at] });
         for (other, table) in searched.iter().enumerate() {
             if other != at
-                && table.metadata.key_range.contains_key(&key)
-                && let Some(found) = table.get(&key, SeqNo::MAX, hash)?
+                && table.metadata.key_range.contains_key(key)
+                && let Some(found) = table.get(key, SeqNo::MAX, hash)?
                 && (other < at || !found.key.is_tombstone())
             {
-                return Ok((other > at).then_some((key, None)));
+                return Ok(other > at);
             }
         }
-        Ok(value.is_some().then_some((key, value)))
+        Ok(!is_tombstone)
     };
-    Ok(scan.filter_map(move |row| {
+    let (mut is_needed, mut previous) = (Vec::new(), None);
+    for row in tables[at].scan()? {
+        let row = row?;
+        let key = &row.key.user_key;
+        // A table may have several versions of a key, of which the first is the newest.
+        let is_newest = previous.replace(key.clone()).is_none_or(|previous| previous != *key);
+        is_needed.push(is_newest && needs(key, row.key.is_tombstone())?);
+        if is_needed.last() == Some(&true) {
+            visit(key, &row.value);
+        }
+    }
+    Ok(Survey { table: id, is_needed, compared: tables.iter().map(|table| table.id()).collect() })
+}
+
+/// Reads the rows that `survey` has found, except those that a flush has replaced since. Undocumented, like [`survey`].
+pub(super) fn needed_rows(rows: &Keyspace, survey: Survey) -> fjall::Result<impl Iterator<Item = fjall::Result<Row>>> {
+    let version = rows.tree.current_version();
+    let flushed = Vec::from_iter(version.iter_tables().filter(|it| !survey.compared.contains(&it.id())).cloned());
+    let table = version.iter_tables().find(|it| it.id() == survey.table).expect("the caller excludes merges");
+    let if_current = move |(key, value): Row| -> fjall::Result<Option<Row>> {
+        let hash = xxh3_64(&key);
+        for table in flushed.iter().filter(|table| table.metadata.key_range.contains_key(&key)) {
+            if table.get(&key, SeqNo::MAX, hash)?.is_some() {
+                return Ok(None);
+            }
+        }
+        Ok(Some((key, value)))
+    };
+    let needed = table.scan()?.zip(survey.is_needed).filter(|(row, is_needed)| *is_needed || row.is_err());
+    Ok(needed.filter_map(move |(row, _)| {
         let row = row.map(|row| (row.key.user_key.clone(), (!row.key.is_tombstone()).then_some(row.value)));
-        row.map_err(fjall::Error::from).and_then(&mut if_needed).transpose()
+        row.map_err(fjall::Error::from).and_then(&if_current).transpose()
     }))
 }
 

@@ -4,6 +4,8 @@
 //! takes the tables in the order of their last keys. For each piece, it ingests the rows that are still needed, and then
 //! drops the range. A new table ends with a tombstone beyond all other keys, which keeps it out of that range.
 //!
+//! Finding the needed rows can take many seconds, so flushes continue during that *survey*. They wait only for the copy.
+//!
 //! Neither step changes the value of any key, so a crash may happen between them. The new tables overlap each other,
 //! which slows reads until a merge fits again.
 
@@ -12,10 +14,10 @@ use std::time::{Duration, Instant};
 
 use fjall::{Keyspace, Slice};
 
-use super::engine::{self, Row, TableSpan};
+use super::engine::{self, Row, Survey, TableSpan};
 use super::folder::TableFiles;
 use super::pacing::Pacer;
-use super::progress::{RUNS_WITH_BACKLOG_MAX, State};
+use super::progress::RUNS_WITH_BACKLOG_MAX;
 use super::shared::Shared;
 use super::sizes::Estimate;
 use super::workers::release;
@@ -27,9 +29,6 @@ const TABLES_MAX: usize = 16;
 const UNMEASURED_BYTES_MAX: u64 = 64 << 10;
 /// The longest wait after a piece for the readers of its old tables. The member ends long reads if it needs the space.
 const READERS_TIMEOUT: Duration = Duration::from_secs(2);
-/// A piece that only combines runs takes no further table once it has delayed a flush for this long. Copying the tables
-/// takes about as long again, and clients' writes must not time out meanwhile.
-const FLUSH_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// The tables that a sweep rewrites, as far as they fit.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -65,18 +64,10 @@ pub(super) fn sweep(shared: &Shared, selection: Selection, is_done: impl Fn() ->
                 while is_waiting() {
                     release(shared)?;
                 }
-                // The lock is not fair, so the next piece could take it again.
-                let flushed = shared.progress.state().flushed;
-                shared.progress.wait_for(FLUSH_DELAY_MAX, |state| state.flushed > flushed || !yields_to_flush(state));
             }
         }
     }
     Ok(())
-}
-
-/// Whether a flush is waiting that needs nothing from the sweep.
-fn yields_to_flush(state: &State) -> bool {
-    state.frozen > state.flushed && !state.is_defragmenting && !state.is_blocked()
 }
 
 enum Step {
@@ -98,23 +89,34 @@ struct Sweep<'a> {
 impl Sweep<'_> {
     /// Rewrites the next piece, or skips the next table. The caller excludes merges.
     fn step(&mut self) -> fjall::Result<Step> {
+        let no_flush = || self.shared.ingestion.lock().expect("no holder panics");
+        // From now on, flushes keep their tables out of the piece's range.
+        let mut tables = {
+            let _no_flush = no_flush();
+            self.shared.progress.change(|state| state.is_surveying = true);
+            self.candidates()
+        };
+        let last_old = tables.iter().rfind(|table| table.id < self.first_new).map(|table| table.last.clone());
+        tables.retain(|table| Some(&table.last) <= last_old.as_ref());
+        let piece = self.survey_piece(&tables);
+        #[cfg(test)]
+        self.shared.progress.wait_for(Duration::MAX, |state| !state.are_merges_held);
         // The copies would hide the newer rows of a flush.
-        let _no_flush = self.shared.ingestion.lock().expect("no holder panics");
-        let mut tables = self.candidates();
-        let Some(last_old) = tables.iter().rfind(|table| table.id < self.first_new) else { return Ok(Step::Finished) };
-        tables.truncate(tables.partition_point(|table| table.last <= last_old.last));
-        let piece = &tables[..self.piece_len(&tables)?];
-        if let Some(TableSpan { last: end, .. }) = piece.last() {
+        let _no_flush = no_flush();
+        self.shared.progress.change(|state| state.is_surveying = false);
+        let (piece, Some(first)) = (piece?, tables.first()) else { return Ok(Step::Finished) };
+        let len = piece.len();
+        if let Some(TableSpan { last: end, .. }) = tables[..len].last() {
             if !self.copy(piece)? {
                 return Ok(Step::Finished);
             }
-            // The range contains a copy if a huge row has made fjall divide it.
-            if self.candidates().iter().filter(|table| table.last <= *end).count() == piece.len() {
+            // The range contains a new table if a huge row has made fjall divide it.
+            if self.candidates().iter().filter(|table| table.last <= *end).count() == len {
                 engine::drop_within(self.rows, self.after.as_deref(), end)?;
                 return Ok(Step::Rewritten);
             }
         }
-        self.after = Some(tables[0].first.clone());
+        self.after = Some(first.first.clone());
         Ok(Step::Skipped)
     }
 
@@ -126,39 +128,33 @@ impl Sweep<'_> {
         tables
     }
 
-    /// Returns how many of the first `tables` form the next piece.
-    fn piece_len(&self, tables: &[TableSpan]) -> fjall::Result<usize> {
+    /// Surveys those of the first `tables` that form the next piece.
+    fn survey_piece(&self, tables: &[TableSpan]) -> fjall::Result<Vec<Survey>> {
         let room = self.shared.free_bytes().unwrap_or(u64::MAX) / 8 * 7;
-        let (mut len, mut bytes, began) = (0, 0, Instant::now());
+        let (mut piece, mut bytes) = (Vec::new(), 0);
         for group in tables.chunk_by(|a, b| a.last == b.last) {
-            let kept = group.iter().map(|table| self.kept_bytes(table)).sum::<fjall::Result<u64>>()?;
+            let (mut surveys, mut kept) = (Vec::new(), 0);
+            for table in group {
+                let mut estimate = Estimate::new(self.shared.engine.format());
+                surveys.push(engine::survey(self.rows, table.id, |key, value| estimate.add(key, value))?);
+                kept += estimate.bytes().min(table.bytes);
+            }
             let is_selected = self.selection == Selection::All || 2 * kept <= group.iter().map(|it| it.bytes).sum();
             // Pieces of new tables alone would never end the sweep while clients write.
-            let advances = tables[..len].iter().any(|table| table.id < self.first_new);
-            let is_full = len >= TABLES_MAX || (advances && bytes + kept > piece_bytes(self.shared));
+            let advances = tables[..piece.len()].iter().any(|table| table.id < self.first_new);
+            let is_full = piece.len() >= TABLES_MAX || (advances && bytes + kept > piece_bytes(self.shared));
             if !is_selected || is_full || bytes + kept > room || self.shared.progress.state().is_stopped() {
                 break;
             }
-            (len, bytes) = (len + group.len(), bytes + kept);
-            if advances && began.elapsed() >= FLUSH_DELAY_MAX && yields_to_flush(&self.shared.progress.state()) {
-                break;
-            }
+            piece.append(&mut surveys);
+            bytes += kept;
         }
-        Ok(len)
+        Ok(piece)
     }
 
-    fn kept_bytes(&self, table: &TableSpan) -> fjall::Result<u64> {
-        let mut estimate = Estimate::new(self.shared.engine.format());
-        for row in engine::needed_rows(self.rows, table.id)? {
-            let (key, value) = row?;
-            estimate.add(&key, value.as_deref().unwrap_or_default());
-        }
-        Ok(estimate.bytes().min(table.bytes))
-    }
-
-    /// Ingests the needed rows of `tables`. Returns `false` if level 0 is full, or the generation is being closed.
-    fn copy(&self, tables: &[TableSpan]) -> fjall::Result<bool> {
-        let sources = tables.iter().map(|table| Ok(engine::needed_rows(self.rows, table.id)?.peekable()));
+    /// Ingests the needed rows of `piece`. Returns `false` if level 0 is full, or the generation is being closed.
+    fn copy(&self, piece: Vec<Survey>) -> fjall::Result<bool> {
+        let sources = piece.into_iter().map(|survey| Ok(engine::needed_rows(self.rows, survey)?.peekable()));
         let mut rows = in_key_order(sources.collect::<fjall::Result<_>>()?).peekable();
         let files = TableFiles::of(self.rows.path());
         let mut pacer = Pacer::new(&self.shared.progress, files.clone());

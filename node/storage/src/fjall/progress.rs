@@ -44,6 +44,8 @@ pub(super) struct State {
     pub(super) is_merge_wanted: bool,
     pub(super) is_merging: bool,
     pub(super) is_defragmenting: bool,
+    /// Whether a [sweep](super::pieces) is choosing the rows of a piece.
+    pub(super) is_surveying: bool,
     /// The keyspace that a conversion is emptying, and which must not be merged.
     pub(super) unwanted: Option<super::format::Format>,
     /// Whether the disk lacks the room for large write buffers and for slow merges.
@@ -108,8 +110,8 @@ impl State {
         self.level_0_runs < self.runs_max()
     }
 
-    /// Returns the pause before a flush, which grows as level 0 fills during a merge. Clients that write faster than the merge
-    /// then meet many short delays, instead of one that lasts until its end.
+    /// Returns the pause before a flush, which grows as level 0 fills during a merge. Clients that write faster than a merge
+    /// or a sweep then meet many short delays, instead of one that lasts until its end.
     pub(super) fn flush_delay(&self) -> Duration {
         const DELAY_PER_RUN: Duration = Duration::from_millis(25);
         const DELAY_MAX: Duration = Duration::from_secs(1);
@@ -117,6 +119,9 @@ impl State {
         #[cfg(test)]
         if self.are_merges_held {
             return Duration::ZERO;
+        }
+        if self.is_surveying {
+            return DELAY_MAX;
         }
         let runs = SLOWED_RUNS.saturating_sub(self.runs_max().saturating_sub(self.level_0_runs));
         let delay = DELAY_PER_RUN * u32::try_from(runs).expect("it is small");

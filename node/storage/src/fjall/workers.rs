@@ -145,8 +145,9 @@ pub(super) fn ingest(
     let mut ingestion = rows.start_ingestion().map_err(failed)?;
     let is_own_table = engine::next_table(rows) == table + 1;
     // Near the margin, a sweep must reach the deleted rows without first moving the tables that record their deletion.
-    let is_low = end.is_none() && !shared.has_room_for(2 * shared.usage().margin_bytes);
-    let mut last_key = is_low.then(|| pieces::key_beyond_all(rows, table));
+    let is_low = !shared.has_room_for(2 * shared.usage().margin_bytes);
+    let avoids_sweep = end.is_none() && (is_low || shared.progress.state().is_surveying);
+    let mut last_key = avoids_sweep.then(|| pieces::key_beyond_all(rows, table));
     let written = each_row(frozen, end, |key, value| {
         last_key.take_if(|last| key >= last.as_slice());
         let bytes = key.len() + value.as_ref().map_or(0, |value| value.len());

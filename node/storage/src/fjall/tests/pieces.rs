@@ -52,6 +52,27 @@ fn a_sweep_changes_no_row_wherever_it_stops() {
 }
 
 #[test]
+fn flushes_continue_during_a_survey_and_keep_their_rows() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut live, mut model) = (backend(folder.path(), OPTIONS), MemRows::default());
+    set_disk_bytes(&live, 1024 * MIB);
+    for round in 0..2 {
+        commit_and_flush(&mut live, &mut model, &Vec::from_iter((round..10).map(|key| put(key, vec![1]))));
+    }
+    let (shared, old_tables) = (Arc::clone(live.handle.shared()), Vec::from_iter(manifest(&live).tables()));
+    hold_merges(&live, true);
+    std::thread::scope(|scope| {
+        scope.spawn(|| sweep(&shared, Selection::All, || false).unwrap());
+        eventually(|| shared.progress.state().is_surveying.then_some(()));
+        commit_and_flush(&mut live, &mut model, &[delete(0), put(1, vec![2]), delete(2)]);
+        hold_merges(&live, false);
+    });
+    assert!(manifest(&live).tables().all(|id| !old_tables.contains(&id)), "the piece was not rewritten");
+    drop((live, shared));
+    assert!(rows(&backend(folder.path(), OPTIONS).snapshot()) == rows(&model));
+}
+
+#[test]
 fn a_full_disk_gets_the_space_of_deleted_rows_back() {
     // In the second case, a merge of all tables never fits.
     for deleted_of_five in [3, 1] {
