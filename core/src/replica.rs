@@ -677,6 +677,9 @@ impl Replica {
             self.leases.demote();
             self.results.demote();
             self.decline_keep_alives(out);
+            for (requester, request) in self.reads.take_leader_requests() {
+                self.decline(requester, request, out);
+            }
             self.stop_excluding();
             self.stop_sending_snapshots(out);
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_core::format::codec;
 use quorate_core::raft::succession::Streams;
 use quorate_core::replica::PeerMessage;
-use quorate_core::replica::io::{Input, Request};
+use quorate_core::replica::io::{Input, Output, Request};
 use quorate_core::rng::Rng;
 use quorate_core::{Instant, LeaseId, NodeId};
 
@@ -254,4 +254,19 @@ fn only_the_frames_of_leader_requests_count_as_those_for_leases() {
         false
     });
     assert_eq!(found, 2);
+}
+
+#[test]
+fn a_deposed_leader_passes_its_renewals_on_without_a_read_index() {
+    let (mut cluster, leader, _) = connected(3, 0);
+    cluster.cut_off.insert(leader);
+    let renewal = cluster.ask(leader, Request::KeepAlive(LeaseId(1)));
+    cluster.run(3 * SECOND);
+    cluster.cut_off.clear();
+    cluster[leader].loses = |output| {
+        let Output::Send { message, .. } = output else { return false };
+        matches!(message, PeerMessage::ReadIndex { .. } | PeerMessage::FollowersReadIndex { .. })
+    };
+    cluster.run(SECOND);
+    assert!(cluster.has_succeeded(renewal));
 }

@@ -83,6 +83,17 @@ impl Reads {
         self.queued.push(Waiter::Leader(requester, request));
     }
 
+    /// Removes the queued requests that only a leader can answer. A former leader passes them on without a read index.
+    pub(super) fn take_leader_requests(&mut self) -> Vec<(Requester, LeaderRequest)> {
+        let mut requests = Vec::new();
+        self.queued.retain(|waiter| {
+            let Waiter::Leader(requester, request) = waiter else { return true };
+            requests.push((*requester, *request));
+            false
+        });
+        requests
+    }
+
     /// Returns the number of reads in memory, including those whose clients have stopped waiting.
     pub(super) fn len(&self) -> usize {
         let outstanding = self.outstanding.as_ref().map_or(0, |(_, _, waiters)| waiters.len());
