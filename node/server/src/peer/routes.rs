@@ -36,8 +36,9 @@ const LOADED_URGENT_BYTES: usize = 16 << 10;
 /// An accepted stream is not used during this many ticks, in which dialling usually succeeds too. A change of streams
 /// reorders frames, which makes a leader repeat entries.
 const WAIT_TICKS: u32 = 3;
-/// A dialled connection is replaced after this many ticks of silence. etcd notices a dead one after 3.3 to 5 s.
-const REDIAL_TICKS: u32 = 25;
+/// A dialled connection is replaced after this many ticks of silence. If a firewall has forgotten all connections, the
+/// cluster then recovers within 3 s, before a client gives up a lease of 5 s. etcd notices a dead one after 3.3 to 5 s.
+const REDIAL_TICKS: u32 = 18;
 
 /// A stream whose hellos have been exchanged.
 #[derive(Debug)]
@@ -275,7 +276,7 @@ mod tests {
     #[test]
     fn a_silent_dialled_stream_is_closed() {
         let mut bench = Bench::new();
-        for (ticks, is_dead) in [(24, false), (1, true)] {
+        for (ticks, is_dead) in [(17, false), (1, true)] {
             bench.run(ticks, &[1]);
             assert_eq!(bench.streams[0].1.is_dead(), is_dead);
         }
