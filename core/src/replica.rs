@@ -791,6 +791,7 @@ impl Replica {
             self.forget(id);
             out.push(refusal(id, if is_transfer { Error::TimeoutLeaderTransfer } else { error }));
         }
+        core::mem::take(&mut self.proposals.dropped).into_iter().for_each(|id| self.abandon(id, out));
         self.proposals.drop_timed_out();
         self.expire_tries(out);
         self.retry_reads();

@@ -174,7 +174,7 @@ pub enum Input {
     #[doc(hidden)]
     SnapshotOutOfSpace,
     /// The client of this command has cancelled its call. The command is not submitted to another leader, but may still
-    /// take effect. The request is answered as usual.
+    /// take effect. The request is still answered, with a timeout if the command is dropped.
     #[doc(hidden)]
     Abandoned(RequestId),
     /// A timer is due, because `now` has reached [`Replica::deadline`].

@@ -96,9 +96,11 @@ pub(super) struct Proposals {
     waiting: BTreeMap<u64, (RequestId, Blob)>,
     /// The sequence number of each request in `waiting`.
     sequences: BTreeMap<RequestId, u64>,
-    /// The proposals in `waiting` whose clients have cancelled. They count against the limits until they are applied or
-    /// time out, because they may still be on their way to the leader.
-    abandoned: BTreeSet<u64>,
+    /// The requests in `waiting` whose clients have cancelled. They count against the limits while they may be on their
+    /// way to the leader.
+    abandoned: BTreeSet<RequestId>,
+    /// The abandoned requests that were not resubmitted, until they are answered.
+    pub(super) dropped: Vec<RequestId>,
     /// The total size of the commands in `waiting`.
     waiting_bytes: u64,
     /// The queue of commands for the leader, in order. Commands stay queued between steps if Raft rejected a proposal,
@@ -141,6 +143,7 @@ impl Proposals {
             waiting: BTreeMap::new(),
             sequences: BTreeMap::new(),
             abandoned: BTreeSet::new(),
+            dropped: Vec::new(),
             waiting_bytes: 0,
             held: VecDeque::new(),
             held_bytes: 0,
@@ -212,7 +215,7 @@ impl Proposals {
         let (id, command) = self.waiting.remove(&applied)?;
         self.waiting_bytes -= command.len() as u64;
         self.sequences.remove(&id);
-        self.abandoned.remove(&applied);
+        self.abandoned.remove(&id);
         Some(id)
     }
 
@@ -224,7 +227,7 @@ impl Proposals {
     /// Stops submitting the proposal of request `id`, because the request has timed out or was aborted.
     pub(super) fn forget(&mut self, id: RequestId) {
         let Some(sequence) = self.sequences.remove(&id) else { return };
-        self.abandoned.remove(&sequence);
+        self.abandoned.remove(&id);
         if let Some((_, command)) = self.waiting.remove(&sequence) {
             self.waiting_bytes -= command.len() as u64;
         }
@@ -269,14 +272,16 @@ impl Proposals {
         self.last_proposed = 0;
         self.held.clear();
         self.held_bytes = 0;
+        for id in core::mem::take(&mut self.abandoned) {
+            self.forget(id);
+            self.dropped.push(id);
+        }
         if leader.is_some() {
             reach!(ProposalRetried if !self.waiting.is_empty());
             for (&sequence, (_, command)) in &self.waiting {
-                if !self.abandoned.contains(&sequence) {
-                    self.held_bytes += command.len() as u64;
-                    self.held.push_back(Held { command: command.clone(), meta: Meta::own(sequence) });
-                }
+                self.held.push_back(Held { command: command.clone(), meta: Meta::own(sequence) });
             }
+            self.held_bytes = self.waiting_bytes;
         }
     }
 
@@ -428,13 +433,11 @@ impl Replica {
     /// Handles [`Input::Abandoned`](super::io::Input::Abandoned). A command that has no proposal yet, such as a membership
     /// change that waits for the leader's report, never gets one.
     pub(super) fn abandon(&mut self, id: RequestId, out: &mut Vec<Output>) {
-        match self.proposals.sequences.get(&id) {
-            Some(&sequence) => _ = self.proposals.abandoned.insert(sequence),
-            None if self.waiting.contains(id) => {
-                self.respond(id, Err(Error::Timeout), out);
-                self.forget(id);
-            }
-            None => {}
+        if self.status.leader.is_some() && self.proposals.sequences.contains_key(&id) {
+            self.proposals.abandoned.insert(id);
+        } else if self.waiting.contains(id) {
+            self.respond(id, Err(Error::Timeout), out);
+            self.forget(id);
         }
     }
 
