@@ -4,8 +4,8 @@
 //! sends on a duplex stream that the peer has dialled. Both sides of a duplex stream send a message per *tick*, or at
 //! the [`Pace`] of two followers, so a stream on which nothing arrives is broken, not idle.
 //!
-//! Lease renewals and their replies go back on the bulk stream that the peer has dialled. No large frame takes that
-//! direction, so none can hold them up on a slow link or on a path that drops large packets.
+//! Lease renewals and their replies go back on the bulk stream that the peer has dialled. No entry or proposal takes
+//! that direction, so none can hold them up on a slow link or on a path that drops large packets.
 //!
 //! The keep-alives also show which stream the peer uses for its frames, which
 //! [`quorate_member::peer::stall`] needs to know.
@@ -91,7 +91,8 @@ pub(super) struct Routes {
     /// The streams that the peer has dialled, oldest first. All but one are usually about to time out.
     pub(super) accepted: Vec<Route>,
     detour: Option<Arc<Lane>>,
-    /// The best accepted stream while there is no detour, and whether bytes have arrived on it during the last two ticks.
+    /// The best accepted stream while there is no detour, and whether the peer uses it. The peer stops doing so
+    /// if nothing comes back.
     spare: Option<(Arc<Lane>, bool)>,
     /// The data that was sent during this tick, and since the start of the dialled stream's last tick with an arrival.
     data_bytes: (usize, usize),
@@ -173,7 +174,7 @@ impl Routes {
             _ if self.detour.is_none() && least_silence >= lag_ticks => None,
             _ => usable.find(|route| keeps_up(route)).map(|route| Arc::clone(&route.lane)),
         };
-        self.spare = spare.filter(|_| detour.is_none()).map(|route| (Arc::clone(&route.lane), route.silent_ticks < 2));
+        self.spare = spare.filter(|_| detour.is_none()).map(|route| (Arc::clone(&route.lane), route.is_receiving));
         let has_changed = detour.as_ref().map(Arc::as_ptr) != self.detour.as_ref().map(Arc::as_ptr);
         if pace.is_due() {
             self.dialled.iter().for_each(|route| route.keep_alive(detour.is_none()));
@@ -269,6 +270,9 @@ mod tests {
             };
             assert!(sent.frames.ends_with(&[Bytes::from_static(b"renewal"), Bytes::from_static(SPARE)]));
         }
+        bench.streams[2].1.note_spare();
+        bench.run(1, &[0, 2]);
+        assert!(!send(&bench), "the peer avoids a stream whose way back is stuck");
         assert_eq!(bench.run(3, &[2]), 2);
         assert!(!send(&bench), "a detour is not spare");
     }
