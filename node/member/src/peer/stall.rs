@@ -9,6 +9,11 @@
 pub const TICKS_PER_DIAL_TIMEOUT: u32 = 14;
 /// An accepted connection is closed after this many ticks of silence.
 pub const DEAD_TICKS: u32 = 35;
+/// A dialled connection is replaced after this many ticks of silence. etcd notices a dead one after 3.3 to 5 s.
+const REDIAL_TICKS: u32 = 25;
+/// Replaces [`REDIAL_TICKS`] while the whole link is down, so that there is no stall to hide. After a firewall has forgotten
+/// all connections, the cluster then usually recovers before a client gives up a lease of 5 s.
+const OUTAGE_REDIAL_TICKS: u32 = 18;
 /// A link is stalled after this many ticks in which only one kind has arrived. That allows for three retransmissions, and
 /// leaves time for an election before a new connection makes the link look healthy again.
 const STALL_TICKS: u32 = 12;
@@ -33,11 +38,29 @@ impl Stall {
         }
         self.missed_ticks.iter().any(|missed| *missed >= STALL_TICKS)
     }
+
+    /// Returns the ticks of silence after which a dialled connection is replaced.
+    #[must_use]
+    pub fn redial_ticks(self) -> u32 {
+        if self.silent_ticks >= OUTAGE_TICKS { OUTAGE_REDIAL_TICKS } else { REDIAL_TICKS }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_stall_lasts_for_an_election_before_a_redial_ends_it() {
+        let (mut stalled, mut down) = (Stall::default(), Stall::default());
+        for _ in 0..STALL_TICKS {
+            stalled.tick([true, false]);
+            down.tick([false; 2]);
+        }
+        // An election timeout is half of a dial timeout.
+        assert!(stalled.redial_ticks() > STALL_TICKS + TICKS_PER_DIAL_TIMEOUT * 3 / 4);
+        assert!(down.redial_ticks() < stalled.redial_ticks());
+    }
 
     #[test]
     fn only_the_lasting_absence_of_one_kind_is_a_stall() {

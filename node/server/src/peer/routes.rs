@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_member::peer::pace::Pace;
-use quorate_member::peer::stall::DEAD_TICKS;
+use quorate_member::peer::stall::{DEAD_TICKS, Stall};
 
 use super::dial::Kind;
 use super::{Lane, SPARE};
@@ -36,9 +36,6 @@ const LOADED_URGENT_BYTES: usize = 16 << 10;
 /// An accepted stream is not used during this many ticks, in which dialling usually succeeds too. A change of streams
 /// reorders frames, which makes a leader repeat entries.
 const WAIT_TICKS: u32 = 3;
-/// A dialled connection is replaced after this many ticks of silence. If a firewall has forgotten all connections, the
-/// cluster then recovers within 3 s, before a client gives up a lease of 5 s. etcd notices a dead one after 3.3 to 5 s.
-const REDIAL_TICKS: u32 = 18;
 
 /// A stream whose hellos have been exchanged.
 #[derive(Debug)]
@@ -147,8 +144,13 @@ impl Routes {
 
     /// Keeps the streams alive, and chooses among them. `is_trusted` decides whether an accepted stream with or without TLS
     /// may be used. Returns the reason if the choice has changed.
-    pub(super) fn tick(&mut self, kind: Kind, pace: Pace, is_trusted: impl Fn(bool) -> bool) -> Option<Change> {
-        self.dialled.iter_mut().for_each(|route| route.tick(REDIAL_TICKS));
+    pub(super) fn tick(
+        &mut self,
+        kind: Kind,
+        (pace, stall): (Pace, Stall),
+        is_trusted: impl Fn(bool) -> bool,
+    ) -> Option<Change> {
+        self.dialled.iter_mut().for_each(|route| route.tick(stall.redial_ticks()));
         self.accepted.iter_mut().for_each(|route| route.tick(DEAD_TICKS));
         self.accepted.retain(|route| route.lane.is_open() && route.silent_ticks < DEAD_TICKS);
         self.dialled.take_if(|route| !route.lane.is_open());
@@ -223,7 +225,7 @@ mod tests {
         fn run(&mut self, ticks: u32, alive: &[usize]) -> usize {
             for _ in 0..ticks {
                 alive.iter().for_each(|n| self.streams[*n].1.count_read());
-                self.changes.extend(self.routes.tick(Kind::Urgent, Pace::default(), |_| self.is_trusted));
+                self.changes.extend(self.routes.tick(Kind::Urgent, Default::default(), |_| self.is_trusted));
             }
             self.routes.detour().map_or(0, |lane| self.streams.iter().position(|it| Arc::ptr_eq(&it.0, lane)).unwrap())
         }
@@ -280,7 +282,7 @@ mod tests {
     #[test]
     fn a_silent_dialled_stream_is_closed() {
         let mut bench = Bench::new();
-        for (ticks, is_dead) in [(17, false), (1, true)] {
+        for (ticks, is_dead) in [(24, false), (1, true)] {
             bench.run(ticks, &[1]);
             assert_eq!(bench.streams[0].1.is_dead(), is_dead);
         }

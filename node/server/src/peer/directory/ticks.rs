@@ -23,8 +23,8 @@ impl Directory {
                 Some(status) => pace.tick([self.identity.member, id], status.borrow().leader),
                 None => pace = Pace::default(),
             }
-            self.choose_route(id, Kind::Urgent, pace);
-            self.choose_route(id, Kind::Bulk, pace);
+            self.choose_route(id, Kind::Urgent, (pace, stall));
+            self.choose_route(id, Kind::Bulk, (pace, stall));
             let has_arrived = self.state().peers.get(&id).map(|peer| peer.routes.each_ref().map(Routes::is_receiving));
             let is_stalled = stall.tick(has_arrived.unwrap_or_default()) && theirs.is_some();
             if !self.presence.replace_stalled(id, is_stalled) && is_stalled {
@@ -35,12 +35,12 @@ impl Directory {
     }
 
     /// Runs one tick of the streams of `kind` to `id`, and reports a change.
-    fn choose_route(&self, id: NodeId, kind: Kind, pace: Pace) {
+    fn choose_route(&self, id: NodeId, kind: Kind, link: (Pace, Stall)) {
         let mut state = self.state();
         let Some(Peer { routes, urls, .. }) = state.peers.get_mut(&id) else { return };
         let routes = &mut routes[kind as usize];
         let is_trusted = |has_tls| self.trust().is_some_and(|trust| trust.sends_on_accepted(has_tls, urls));
-        let Some(change) = routes.tick(kind, pace, is_trusted) else { return };
+        let Some(change) = routes.tick(kind, link, is_trusted) else { return };
         let is_detour = routes.detour().is_some();
         if !is_detour && routes.dialled.is_none() {
             return self.note_closed(id, kind);
