@@ -76,6 +76,13 @@ enum Step {
     Finished,
 }
 
+/// Tables with the same last key, which a range can only drop together.
+struct Group {
+    surveys: Vec<Survey>,
+    /// The size of the needed rows of this group and the earlier ones in the piece.
+    total_bytes: u64,
+}
+
 struct Sweep<'a> {
     shared: &'a Shared,
     rows: &'a Keyspace,
@@ -104,7 +111,12 @@ impl Sweep<'_> {
         // The copies would hide the newer rows of a flush.
         let _no_flush = no_flush();
         self.shared.progress.change(|state| state.is_surveying = false);
-        let (piece, Some(first)) = (piece?, tables.first()) else { return Ok(Step::Finished) };
+        let (groups, Some(first)) = (piece?, tables.first()) else { return Ok(Step::Finished) };
+        // Flushes may have taken a part of the room.
+        let room = self.room();
+        let piece = Vec::from_iter(
+            groups.into_iter().take_while(|group| group.total_bytes <= room).flat_map(|group| group.surveys),
+        );
         let len = piece.len();
         if let Some(TableSpan { last: end, .. }) = tables[..len].last() {
             if !self.copy(piece)? {
@@ -128,10 +140,14 @@ impl Sweep<'_> {
         tables
     }
 
+    /// Returns the disk space that a piece may take.
+    fn room(&self) -> u64 {
+        self.shared.free_bytes().unwrap_or(u64::MAX) / 8 * 7
+    }
+
     /// Surveys those of the first `tables` that form the next piece.
-    fn survey_piece(&self, tables: &[TableSpan]) -> fjall::Result<Vec<Survey>> {
-        let room = self.shared.free_bytes().unwrap_or(u64::MAX) / 8 * 7;
-        let (mut piece, mut bytes) = (Vec::new(), 0);
+    fn survey_piece(&self, tables: &[TableSpan]) -> fjall::Result<Vec<Group>> {
+        let (mut piece, mut len, mut bytes, room) = (Vec::new(), 0, 0, self.room());
         for group in tables.chunk_by(|a, b| a.last == b.last) {
             let (mut surveys, mut kept) = (Vec::new(), 0);
             for table in group {
@@ -141,13 +157,13 @@ impl Sweep<'_> {
             }
             let is_selected = self.selection == Selection::All || 2 * kept <= group.iter().map(|it| it.bytes).sum();
             // Pieces of new tables alone would never end the sweep while clients write.
-            let advances = tables[..piece.len()].iter().any(|table| table.id < self.first_new);
-            let is_full = piece.len() >= TABLES_MAX || (advances && bytes + kept > piece_bytes(self.shared));
+            let advances = tables[..len].iter().any(|table| table.id < self.first_new);
+            let is_full = len >= TABLES_MAX || (advances && bytes + kept > piece_bytes(self.shared));
             if !is_selected || is_full || bytes + kept > room || self.shared.progress.state().is_stopped() {
                 break;
             }
-            piece.append(&mut surveys);
-            bytes += kept;
+            (len, bytes) = (len + group.len(), bytes + kept);
+            piece.push(Group { surveys, total_bytes: bytes });
         }
         Ok(piece)
     }
