@@ -13,6 +13,7 @@ use quorate_core::format::codec;
 use quorate_core::operation::{Operation, Proposal};
 use quorate_core::replica::{self, Replica};
 use quorate_core::rng::Rng;
+use quorate_core::rows::Rows as _;
 use quorate_core::store::{ReplyLimits, Store};
 use quorate_core::{BootId, Instant, LogIndex, NodeId, RequestId, StreamId, raft, watch};
 use quorate_member::applier::{self, Applier, OpenError};
@@ -461,6 +462,9 @@ impl Process {
         }
         self.applier_inputs.extend(rest);
         result?;
+        if self.applier_effects.compacted.is_some() && !self.is_state_lost() {
+            self.space.usage_at_compaction = self.published().rows.disk_usage();
+        }
         self.deliver_applier_outputs(actions);
         let effects = &mut self.applier_effects;
         actions.changes.append(effects.changes.as_mut().expect("asked for at the start"));

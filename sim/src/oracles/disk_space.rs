@@ -4,7 +4,7 @@
 //! - A leader, which needs no room for a snapshot, is not short before it reaches its margin, however large its database is.
 //! - While a quorum has ample disks, a member with a tight disk hands over. With a full disk, it takes no entries.
 //! - A member that has stepped aside returns if it is elected, because nobody else can serve then.
-//! - A member with a tight disk defragments without a request.
+//! - A member that finishes a compaction on a tight disk has defragmented by then, without a request.
 //! - If the disks of a majority are tight but not full, a quorum still takes entries, so that deletes commit.
 //! - A backup is canceled if it makes the disk tight, and never within the limits that the manual gives.
 //! - A finished backup restores the state with which it began.
@@ -38,8 +38,6 @@ const MARGIN_BYTES: u64 = 128 * MIB;
 const TOLERANCE_BYTES: u64 = 32 * MIB;
 /// The time in which a member must react to its own disk.
 const REACTION_TIME: Nanos = 2 * SECOND;
-/// An idle applier must notice a tight disk within this many measurements.
-const IDLE_CHECKS_MAX: u32 = 30;
 
 /// How much room a disk has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,8 +81,6 @@ struct Disk {
     last_usable: Nanos,
     /// When the disk was last near its margin.
     last_low: Nanos,
-    /// The number of measurements with this room at which the applier had nothing to do.
-    idle_checks: u32,
 }
 
 /// The history of the machines' disks.
@@ -136,12 +132,12 @@ impl DiskSpace {
         let lacks_quorum = 2 * self.voters.iter().filter(is_aside).count() >= self.voters.len();
         let leader = env.leader().and_then(|leader| env.raft_of(leader));
         let is_counted_on = leader.is_some_and(|raft| raft.is_paused(id) && raft.can_take_entries(id));
+        let compacted = process.space.usage_at_compaction;
+        let needs_space = compacted.table_bytes > 0 && Room::of(compacted, 0) == Room::Tight;
         let broken = match disk.room {
             _ if is_counted_on => "takes no entries, but its leader's decisions count on it",
             _ if status.is_aside && process.status().role == Role::Leader => "leads, but stays aside",
-            Room::Tight if disk.idle_checks > IDLE_CHECKS_MAX && !process.space.has_defragmented => {
-                "has never tried to free space"
-            }
+            _ if needs_space && !process.space.has_defragmented => "has never tried to free space",
             Room::Ample if is_known && (status.is_short || status.is_aside) => "does not return with an ample disk",
             Room::Tight if is_known && !status.is_short => "ignores a tight disk",
             Room::Other if status.is_short && env.leader() == Some(member) && now > disk.last_low + REACTION_TIME => {
@@ -189,12 +185,11 @@ impl DiskSpace {
 
     fn observe_disk(&mut self, env: &Env, now: Nanos, member: usize, usage: DiskUsage) -> Disk {
         let (machine, room, free_bytes) = (&env.machines[member], Room::of(usage, 0), usage.free_bytes.unwrap_or(0));
-        let epoch = machine.epoch;
-        let new = Disk { room, since: now, epoch, last_full: now, last_usable: now, last_low: now, idle_checks: 0 };
+        let new = Disk { room, since: now, epoch: machine.epoch, last_full: now, last_usable: now, last_low: now };
         let disk = self.disks.entry(member).or_insert(new);
         let is_running = !machine.paused
             && machine.process.as_ref().is_some_and(|it| it.long_turn.is_none() && !it.replica().is_diverged());
-        if disk.room != room || disk.epoch != epoch || !is_running {
+        if disk.room != room || disk.epoch != machine.epoch || !is_running {
             *disk = new;
         }
         if free_bytes < database_bytes(usage) / 2 + usage.unflushed_bytes + MARGIN_BYTES / 2 + TOLERANCE_BYTES {
@@ -206,8 +201,6 @@ impl DiskSpace {
         if free_bytes + usage.transient_bytes > TOLERANCE_BYTES / 4 {
             disk.last_usable = now;
         }
-        let is_idle = machine.process.as_ref().is_some_and(|it| !it.can_apply());
-        disk.idle_checks += u32::from(is_idle && (machine.apply_slowdown, machine.apply_delay) == (1, 0));
         self.was_any_short |= room != Room::Ample;
         *disk
     }

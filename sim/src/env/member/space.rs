@@ -7,6 +7,7 @@ use quorate_core::auth::Author;
 use quorate_core::error::Error;
 use quorate_core::replica::io::Input;
 use quorate_core::replica::space::Measurement;
+use quorate_core::rows::DiskUsage;
 use quorate_etcd::snapshot::stream::SnapshotStream;
 use quorate_member::applier::Published;
 use quorate_member::driver::io::Event;
@@ -22,6 +23,8 @@ use crate::devices::time::Nanos;
 pub(crate) struct SpaceTasks {
     monitor: Monitor,
     pub(crate) backups: Vec<Backup>,
+    /// The usage with which the latest compaction has finished.
+    pub(crate) usage_at_compaction: DiskUsage,
     pub(crate) has_defragmented: bool,
 }
 
