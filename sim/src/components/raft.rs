@@ -1,4 +1,4 @@
-//! The tests of Raft. Each one plays the peers of one member, and predicts its reaction to each message.
+//! The tests of Raft's bootstrap and of unknown peers. Each one plays the peers of one member, and predicts its reactions.
 
 use quorate_core::rng::Rng;
 
@@ -6,37 +6,10 @@ use crate::components::Body::{CoveredBy, Plain};
 use crate::components::{Outcome, Test};
 
 mod bootstrap;
-mod elections;
-mod follower;
-mod leader;
-mod log;
-mod members;
 mod solo;
 mod strangers;
 
 pub(super) const TESTS: &[Test] = tests! {
-    /// Successive leaders send arbitrary parts of their logs, and snapshots, to a follower whose applier lags.
-    "raft/follower" => Plain(|rng| repeat(3, follower::follow, rng)),
-    /// A member campaigns in a random configuration, which may be joint or uncommitted, or name another of its disks.
-    "raft/campaign" => Plain(|rng| repeat(20, elections::campaign, rng)),
-    /// A voter waits for its leader, and helps no candidate that lacks entries that it has or had.
-    "raft/vote" => Plain(|rng| repeat(20, elections::vote, rng)),
-    /// The leader keeps its window full, and resends an entry only if a reply shows that it was lost.
-    "raft/window" => Plain(|rng| repeat(3, leader::window, rng)),
-    /// One snapshot transfer runs at a time, and the leader keeps entries only while the receiver needs them.
-    "raft/snapshot" => Plain(|rng| repeat(6, leader::snapshot, rng)),
-    /// The first reply that can prove a rollback restarts the follower's replication.
-    "raft/rollback" => Plain(|rng| repeat(6, leader::rollback, rng)),
-    /// Several disks of one member reply in any order, and the leader ignores those that are proven to be older.
-    "raft/incarnations" => Plain(|rng| repeat(4, members::incarnations, rng)),
-    /// A member counts as active for exactly one election timeout after its answer to a heartbeat.
-    "raft/activity" => Plain(|rng| repeat(3, members::activity, rng)),
-    /// A learner is promoted if it has 90% of the entries, unless there is any other obstacle.
-    "raft/promotion" => Plain(|rng| repeat(10, members::promote, rng)),
-    /// A removal waits for a quorum of the remaining voters.
-    "raft/removal" => Plain(|rng| repeat(2, members::remove, rng)),
-    /// The log keeps the configured entries, and all entries whose effects are not durable.
-    "raft/compaction" => Plain(|rng| repeat(4, log::compact, rng)),
     /// A member asks a leader with an unknown disk for its own name, and then follows it, ignores it or stops.
     "raft/unknown-leader" => Plain(|rng| repeat(40, strangers::unknown_leader, rng)),
     /// A candidate counts and names a restored member that starts late, once that member has shown that it belongs.
@@ -50,6 +23,17 @@ pub(super) const TESTS: &[Test] = tests! {
     "raft/backoff" => CoveredBy("core/tests/replica_lag.rs"),
     "raft/full-log" => CoveredBy("core/tests/replica_lag.rs"),
     "raft/restored-cluster" => CoveredBy("core/tests/raft_bootstrap/restores.rs"),
+    "raft/follower" => CoveredBy("protocol/small-runs"),
+    "raft/campaign" => CoveredBy("protocol/small-runs"),
+    "raft/vote" => CoveredBy("protocol/small-runs"),
+    "raft/window" => CoveredBy("protocol/small-runs"),
+    "raft/snapshot" => CoveredBy("protocol/small-runs"),
+    "raft/incarnations" => CoveredBy("protocol/small-runs"),
+    "raft/promotion" => CoveredBy("protocol/small-runs"),
+    "raft/removal" => CoveredBy("protocol/small-runs"),
+    "raft/rollback" => CoveredBy("core/tests/raft_scenarios.rs"),
+    "raft/activity" => CoveredBy("core/tests/raft_scenarios.rs"),
+    "raft/compaction" => CoveredBy("core/tests/raft_scenarios.rs"),
 };
 
 fn repeat(times: u32, trial: fn(&mut Rng) -> Outcome, rng: &mut Rng) -> Outcome {

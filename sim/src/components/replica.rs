@@ -21,6 +21,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "protocol/small-runs" => Seed(super::explore::trial),
     /// A member refuses writes beyond the configured limits on its applier's lag and on its queue.
     "protocol/queue" => Plain(requests::queue),
+    /// A follower whose applier hangs stops taking entries, and catches up afterwards.
+    "protocol/backlog" => Plain(requests::backlog),
     /// A follower relays commands to its leader, but neither back to their sender nor in circles.
     "protocol/forwarding" => Plain(requests::relay),
     /// A large put that has timed out on its way to the leader blocks other large puts, but never forever.
@@ -51,17 +53,13 @@ pub(super) const TESTS: &[Test] = tests! {
     "protocol/following" => Plain(|rng| (0..30).try_for_each(|_| switch::start(rng))),
     /// A put goes to etcd at most once, and to the new leader after the switch.
     "protocol/switch" => Plain(switch::switch),
-    /// Read index requests arrive in any order, and each confirms exactly the reads that began before it was sent.
-    "protocol/read-order" => Plain(waits::reads),
     /// Under a light load, each put and each read takes one round trip, whichever calls are in flight.
     "protocol/round-trip" => Plain(offers::round_trip),
     /// A burst of puts or reads is batched.
     "protocol/burst" => Plain(offers::burst),
-    /// Reads see a put that only a follower knows to be committed, whatever happens to that follower.
-    "protocol/early-commit" => Plain(offers::freshness),
     /// Reads work while syncs hang, also after the holder of an offer has died.
     "protocol/hung-syncs" => Plain(offers::hung_syncs),
-    /// A leader withholds offers, and a follower ignores them, unless all their conditions hold.
+    /// A leader makes offers only if all builds can decode them, and two members are a quorum.
     "protocol/offer" => Plain(offers::conditions),
     /// Wherever reads wait, fewer than half of those in memory have timed out.
     "protocol/abandoned-reads" => Plain(waits::abandoned_reads),
@@ -71,8 +69,6 @@ pub(super) const TESTS: &[Test] = tests! {
     "protocol/try-read-index" => Plain(waits::tries),
     /// A request for the leader is retried until its timeout, and a new leader gets it at once.
     "protocol/leader-request" => Plain(waits::leader_requests),
-    /// Puts wait during a transfer, until the new leader is known or a retry succeeds.
-    "protocol/transfer" => Plain(waits::transfer),
     /// Changes are checked against current records, also on a member that lags.
     "protocol/member-change" => Plain(members::change),
     /// An upgraded cluster raises its level on demand, if all members answer within an election timeout and the same
@@ -100,4 +96,7 @@ pub(super) const TESTS: &[Test] = tests! {
     "protocol/defective-leader" => CoveredBy("core/tests/replica_exclusion.rs"),
     "protocol/corrupt" => CoveredBy("core/tests/replica_exclusion.rs"),
     "protocol/publication" => CoveredBy("core/tests/replica.rs"),
+    "protocol/read-order" => CoveredBy("protocol/small-runs"),
+    "protocol/early-commit" => CoveredBy("protocol/small-runs"),
+    "protocol/transfer" => CoveredBy("protocol/small-runs"),
 };

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_core::entry::{Configuration, Entry, FEATURE_LEVEL, HardState, Payload, Recovered, RecoveryState};
 use quorate_core::raft::{Body, Config, Input, Message, Output, Raft, Role};
 use quorate_core::rng::Rng;
-use quorate_core::{Blob, Incarnation, Instant, LogIndex, NodeId, Term};
+use quorate_core::{Incarnation, Instant, LogIndex, NodeId, Term};
 
 use crate::components::in_memory::fixtures::{config, recovered};
 use crate::components::in_memory::raft::COMMITS;
@@ -16,17 +16,8 @@ use crate::components::in_memory::{Cluster, Member};
 pub(super) const TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of heartbeats per election timeout.
 pub(super) const BEATS: u32 = 5;
-/// The size with which each command of these tests counts against Raft's limits.
-pub(super) const ENTRY_BYTES: u64 = 64;
-const COMMAND: &str = "a command of thirty-two letters.";
-/// The highest term or index that a member accepts.
-pub(super) const PLAUSIBLE_MAX: u64 = u64::MAX / 4;
 /// The digest of a backup whose placeholder every [`disk`] fits.
 pub(super) const BACKUP: u64 = 256;
-
-pub(super) fn between(rng: &mut Rng, low: u64, high: u64) -> u64 {
-    low + rng.below(high - low + 1)
-}
 
 pub(super) fn settings(rng: &mut Rng) -> Config {
     Config { heartbeat: TIMEOUT / BEATS, election_timeout: TIMEOUT, ..config(rng.next_u64() >> 1).raft }
@@ -50,7 +41,7 @@ pub(super) fn voters(members: impl IntoIterator<Item = usize>) -> Configuration 
 }
 
 pub(super) fn entry(index: u64, term: u64) -> Entry {
-    Entry { term: Term(term), index: LogIndex(index), payload: Payload::Command(COMMAND.into()) }
+    Entry { term: Term(term), index: LogIndex(index), payload: Payload::Command("a command".into()) }
 }
 
 /// Returns a log of term 1 that is committed and compacted up to `start`.
@@ -67,14 +58,6 @@ pub(super) fn log(config: Configuration, start: u64, last: u64) -> Recovered {
 
 pub(super) fn append((index, term): (u64, u64), entries: Vec<Entry>, commit: u64) -> Body {
     Body::Append { prev_index: LogIndex(index), prev_term: Term(term), entries, commit: LogIndex(commit) }
-}
-
-pub(super) fn accepted(index: u64) -> Body {
-    Body::Accepted { matched: LogIndex(index) }
-}
-
-pub(super) fn refused(prev: u64, (index, term): (u64, u64)) -> Body {
-    Body::Refused { prev_index: LogIndex(prev), hint_index: LogIndex(index), hint_term: Term(term) }
 }
 
 pub(super) fn heartbeat(commit: u64) -> Body {
@@ -105,19 +88,6 @@ impl Solo {
         solo.cluster.start_raft(settings, log, applied);
         solo.loses = COMMITS;
         solo.step(Input::Wake);
-        solo
-    }
-
-    /// Returns the leader of term 2. All voters have answered its first heartbeat, and have its first entry, at index 3.
-    pub(super) fn lead(settings: Config, config: Configuration) -> Self {
-        let (others, mut solo) = (1..config.voters.len(), Self::start(settings, log(config, 2, 2)));
-        solo.wake();
-        let pre_vote = Body::PreVoteReply { campaign: Term(2), granted: true };
-        for body in [pre_vote, Body::VoteReply { to: disk(0), granted: true }, answer(1, 3, 3)] {
-            others.clone().for_each(|from| solo.hear(from, body.clone()));
-        }
-        assert_eq!((solo.role(), solo.last()), (Role::Leader, 3), "the result of a unanimous election");
-        solo.out.clear();
         solo
     }
 
@@ -153,30 +123,6 @@ impl Solo {
         self.receive(from, message(from, self.status().term.0, body));
     }
 
-    /// Lets a follower that has all entries answer the latest heartbeat.
-    pub(super) fn confirm(&mut self, from: usize) {
-        self.hear(from, answer(self.round(), self.last(), self.last()));
-    }
-
-    /// Lets this many heartbeats pass, which only one follower answers.
-    pub(super) fn beat(&mut self, count: u32, follower: usize) {
-        for _ in 0..count {
-            self.wake();
-            self.confirm(follower);
-        }
-    }
-
-    pub(super) fn propose(&mut self, count: u64) {
-        self.step(Input::Propose { commands: (0..count).map(|_| Blob::from(COMMAND)).collect() });
-    }
-
-    /// Applies all committed entries, and returns the index up to which the log is then compacted.
-    pub(super) fn apply(&mut self) -> u64 {
-        let index = self.status().commit;
-        self.step(Input::Applied { index, durable: index });
-        self.log_start().0
-    }
-
     /// Takes all outputs, and returns the messages to one member.
     pub(super) fn sent(&mut self, member: usize) -> Vec<Body> {
         let body = |output| match output {
@@ -197,11 +143,6 @@ impl Solo {
 
     pub(super) fn last(&self) -> u64 {
         self.status().last.0
-    }
-
-    /// Returns the number of a leader's latest heartbeat round.
-    pub(super) fn round(&self) -> u64 {
-        self.next_heartbeat_round() - 1
     }
 }
 

@@ -19,6 +19,20 @@ const MIB: usize = 1 << 20;
 /// The size of a value that counts as large.
 const LARGE: usize = 20_000;
 
+/// A follower whose applier hangs stops taking entries, and catches up afterwards.
+pub(super) fn backlog(rng: &mut Rng) -> Outcome {
+    let mut cluster = Cluster::elect(3, SECOND, rng, |_, it| it.raft.inflight_bytes_max = 100);
+    cluster[TWO].holds = APPLIES;
+    (0..60).for_each(|_| _ = cluster.submit(ONE, put(1_000)));
+    cluster.run(SECOND);
+    let last = cluster.status(ONE).last;
+    require!(cluster.status(TWO).last.0 + 30 < last.0, "the follower takes most of 60 entries that it cannot apply");
+    cluster.resume(TWO);
+    cluster.run(SECOND);
+    same!("the follower's log after the backlog", cluster.status(TWO).last, last);
+    Ok(())
+}
+
 /// A member refuses writes beyond the configured limits on its applier's lag and on its queue.
 pub(super) fn queue(rng: &mut Rng) -> Outcome {
     let (lag_max, held_max) = (rng.below(4), one_of(rng, &[1, 2, 10]));

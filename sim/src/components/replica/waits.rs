@@ -2,49 +2,22 @@
 
 use std::time::Duration;
 
+use quorate_core::LeaseId;
 use quorate_core::error::Error;
 use quorate_core::replica::PeerMessage;
 use quorate_core::replica::io::{Output, Request, Response};
 use quorate_core::rng::Rng;
-use quorate_core::{FeatureLevel, LeaseId};
 
 use super::steps::{NANO, ONE, THREE, TWO, put};
 use crate::components::in_memory::fixtures::{MILLI, SECOND, command};
-use crate::components::in_memory::replica::{APPLIES, Cluster, Filter, NOTHING, TRANSFERS};
+use crate::components::in_memory::replica::{APPLIES, Cluster, Filter, NOTHING};
 use crate::components::{Outcome, below};
 use crate::plan::workload::caller::one_of;
 
-const PLAIN_READS: Filter = |it| matches!(it, Output::Send { message: PeerMessage::ReadIndex { .. }, .. });
-const READS: Filter =
-    |it| PLAIN_READS(it) || matches!(it, Output::Send { message: PeerMessage::FollowersReadIndex { .. }, .. });
+const READS: Filter = |it| {
+    matches!(it, Output::Send { message: PeerMessage::ReadIndex { .. } | PeerMessage::FollowersReadIndex { .. }, .. })
+};
 const LEADER_REQUESTS: Filter = |it| matches!(it, Output::Send { message: PeerMessage::LeaderRequest { .. }, .. });
-
-/// Read index requests arrive in any order. Each one confirms exactly the reads that began before it was sent.
-pub(super) fn reads(rng: &mut Rng) -> Outcome {
-    let level = one_of(rng, &[2, 3, 4]);
-    let mut cluster = Cluster::elect(3, SECOND, rng, |_, it| it.raft.feature_level_max = FeatureLevel(level));
-    cluster[TWO].holds = READS;
-    let (mut reads, mut in_flight, mut confirmed) = (Vec::new(), Vec::new(), 0);
-    for _ in 0..30 {
-        match rng.below(5) {
-            0 if !in_flight.is_empty() => {
-                let (request, covered) = in_flight.swap_remove(below(rng, in_flight.len()));
-                cluster[TWO].held.push(request);
-                cluster.release(TWO);
-                confirmed = usize::max(confirmed, covered);
-            }
-            1 | 2 => cluster.run(SECOND / 5),
-            _ => reads.push(cluster.request(TWO, Request::ReadIndex)),
-        }
-        require!(cluster[TWO].held.iter().all(|it| PLAIN_READS(it) == (level < 3)), "wrong request at level {level}");
-        in_flight.extend(cluster[TWO].held.drain(..).map(|it| (it, reads.len())));
-        for (number, read) in reads.iter().enumerate() {
-            same!("read {number}", cluster.result(*read), (number < confirmed).then_some(Ok(Response::Readable)));
-        }
-        same!("the reads in memory", cluster[TWO].replica.memory_for_clients().1, reads.len() - confirmed);
-    }
-    Ok(())
-}
 
 /// Wherever reads wait, fewer than half of those in memory have timed out.
 pub(super) fn abandoned_reads(rng: &mut Rng) -> Outcome {
@@ -147,39 +120,5 @@ pub(super) fn leader_requests(rng: &mut Rng) -> Outcome {
     let request = lose_request(&mut cluster);
     cluster.appoint(one_of(rng, &[TWO, THREE]))?;
     same!("a request after a change of the leader", cluster.result(request), Some(Ok(Response::TimeToLive(None))));
-    Ok(())
-}
-
-/// Puts wait during a transfer, until the new leader is known or a retry succeeds. A put that times out there is dropped.
-pub(super) fn transfer(rng: &mut Rng) -> Outcome {
-    let timeout = SECOND / 2;
-    let mut cluster = Cluster::elect(3, SECOND, rng, |_, it| it.request_timeout = timeout);
-    cluster[ONE].holds = TRANSFERS;
-    let [transfer, second] = [TWO, THREE].map(|to| cluster.request(ONE, Request::Transfer(to)));
-    same!("a second transfer", cluster.result(second), Some(Err(Error::TimeoutLeaderTransfer)));
-    let (start, succeeds, mut puts) = (cluster.now, rng.chance(1, 2), Vec::new());
-    for _ in 0..if succeeds { 1 + rng.below(8) } else { 8 } {
-        cluster.run(Duration::from_millis(90 + rng.below(30)));
-        puts.push((cluster.now, cluster.request(ONE, command(put(1)))));
-    }
-    if succeeds {
-        cluster.resume(ONE);
-    } else {
-        // The fifth retry of the first put is the first one after the transfer has failed.
-        cluster.run((puts[0].0 + SECOND).since(cluster.now) - NANO);
-        same!("the revision before the retry", cluster[ONE].store.view().revision().0, 1);
-        cluster.run(NANO);
-    }
-    let result =
-        if cluster.now < start + timeout { Ok(Response::Transferred) } else { Err(Error::TimeoutLeaderTransfer) };
-    same!("the transfer", cluster.result(transfer), Some(result));
-    let mut revision = 1;
-    for (arrived, request) in puts {
-        let is_in_time = cluster.now < arrived + timeout;
-        same!("a put during a transfer succeeds", cluster.result(request).map(|it| it.is_ok()), Some(is_in_time));
-        revision += i64::from(is_in_time);
-    }
-    same!("the revision after a transfer", cluster[ONE].store.view().revision().0, revision);
-    same!("the memory after a transfer", cluster[ONE].replica.memory_for_clients(), (0, 0));
     Ok(())
 }
