@@ -1,0 +1,25 @@
+//! Turns stored values into text, and compares such texts. `quoratectl` and the web console share this code, which is
+//! not part of Quorate's stable API.
+//!
+//! Any client may have written a value. The work on it is therefore limited by the constants in `tree.rs`, and the
+//! text has no control characters except for newlines and tabs.
+
+mod cbor;
+mod decode;
+mod diff;
+mod json;
+mod protobuf;
+mod schema;
+mod text;
+mod tree;
+mod wire;
+mod yaml;
+
+#[doc(hidden)]
+pub use decode::{Decoded, Format, ManagedFields, decode, is_binary_object};
+#[doc(hidden)]
+pub use diff::{Line, diff};
+#[doc(hidden)]
+pub use text::is_control;
+#[doc(hidden)]
+pub use tree::VALUE_BYTES_MAX;
