@@ -36,6 +36,8 @@ pub use catalog::{Range, Target, Timeline};
 pub use expiry::Preview;
 pub(crate) use head::forced_boot;
 pub use lane::{Action, Reply, Request, Ticket, timeout_for};
+#[doc(hidden)]
+pub use object::dated_states;
 pub use object::{Id, Point, WallTime, ciphertext_of, holds_data, wrap_ciphertext};
 pub use reader::{
     Fork, Problem, ReadError, Source, forks, is_dated_by_follower, read_timelines, restore, restore_observed, state_at,

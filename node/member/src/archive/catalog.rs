@@ -228,6 +228,13 @@ impl Timeline {
         self.ways.get(&last.link()).map(|(piece, _)| *piece)
     }
 
+    /// Returns the name of a segment that creates `revision`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn segment_with(&self, revision: Revision) -> Option<String> {
+        self.creators(revision).first().map(Name::to_string)
+    }
+
     /// Returns the segments that create `revision`. Two leaders may both have uploaded it.
     pub(super) fn creators(&self, revision: Revision) -> Vec<Name> {
         self.pieces

@@ -251,6 +251,15 @@ pub(super) fn decode_segment(name: &str, object: &Bytes) -> Result<Vec<Batch>, D
     Ok(batches.into_iter().map(|(end, entries)| (Point::from_stored(end), entries)).collect())
 }
 
+/// Returns the state before a segment, and the state after each of its batches. Returns `None` for any other object, and
+/// for a damaged one.
+#[doc(hidden)]
+#[must_use]
+pub fn dated_states(name: &str, object: &Bytes) -> Option<Vec<Point>> {
+    let start = Name::parse(name).filter(Name::is_segment)?.start();
+    Some([start].into_iter().chain(decode_segment(name, object).ok()?.into_iter().map(|(end, _)| end)).collect())
+}
+
 pub(super) fn encode_part(name: &str, rows: &[(Blob, Blob)]) -> Bytes {
     seal(name, |bytes| codec::encode_into(&rows, bytes))
 }
