@@ -7,6 +7,7 @@
 #        ci/console/run.sh screenshots DIR  save each page in light mode, in dark mode and at phone width
 # Variables: QUORATE           the server to test (default: build target/debug/quorate)
 #            CONSOLE_KEYS      the number of keys for the paging test (default: 5000)
+#            CONSOLE_SCREENSHOTS  a directory in which the tests of decoded values save screenshots
 #            CONSOLE_SOURCE=1  load the page from the source directory, so that a change needs no new build
 # The script installs its npm packages under target/. Linting needs Node.js 18.18 or newer, which Debian 12 has.
 # The browser tests need Node.js 20 or newer, and Chromium.
@@ -19,7 +20,7 @@ page=node/server/src/console/page
 tools=$target/console
 
 need console-tools
-export CONSOLE_PAGE=$PWD/$page
+export CONSOLE_PAGE=$PWD/$page CONSOLE_SAMPLES=$PWD/node/values/tests/samples
 
 pretty() { prettier --print-width 120 --single-quote --log-level warn "$@" "$page"/*.{js,css,html} ci/console/*.js; }
 
@@ -45,7 +46,7 @@ in_browser() {
 
 browser_tests() {
   local file status=0
-  for file in keys cluster playground; do
+  for file in keys values cluster playground; do
     in_browser --test-reporter=spec --test-name-pattern="${1:-.}" "$tools/$file.test.js" || status=1
   done
   return "$status"

@@ -7,7 +7,6 @@ import { escapeControls, escapeKey, fromText, parseKey, prefixRange, preview } f
 import { hexId, integer } from './page/format.js';
 import { addRates, noHistograms, parseMetrics, quantile, total } from './page/metrics.js';
 import { summarize } from './page/summary.js';
-import { indentJson } from './page/value-view.js';
 
 test('every key has a visible text that converts back to it', () => {
   assert.equal(escapeKey(fromText('a b/ü/日本')), 'a b/ü/日本');
@@ -38,11 +37,6 @@ test('a preview that is cut inside a character is still text', () => {
 test('64-bit numbers keep all digits', () => {
   assert.equal(hexId('18446744073709551615'), 'ffffffffffffffff');
   assert.equal(integer('9007199254740993'), '9,007,199,254,740,993');
-  assert.equal(
-    indentJson('{"a,\\"":[9007199254740993, {}]}'),
-    '{\n  "a,\\"": [\n    9007199254740993,\n    {}\n  ]\n}',
-  );
-  assert.equal(indentJson('{"a"'), undefined);
 });
 
 test('rates and percentiles come from the growth of the buckets, and a restart yields none', () => {

@@ -3,6 +3,7 @@
 //! The page calls the JSON gateway and `/metrics` with the user's own login, so this module serves no cluster data
 //! apart from the members' client URLs. The page's source is in `console/page`, and `ci/console.sh` tests it.
 
+mod decode;
 mod files;
 mod guard;
 #[cfg(test)]
@@ -40,7 +41,7 @@ impl Site {
 
     /// Adds the page to `router`, and puts all routes behind the guard.
     fn serve(self: &Arc<Self>, router: Router) -> Router {
-        guard::protect(router.merge(files::routes(self)), self)
+        guard::protect(router.merge(files::routes(self)).merge(decode::routes()), self)
     }
 }
 

@@ -28,6 +28,8 @@ pub(super) const FILES: &[(&str, &str)] = embed![
     "chart.js",
     "cluster-view.js",
     "controls.css",
+    "decode.js",
+    "deletions.js",
     "dialog.js",
     "dom.js",
     "format.js",

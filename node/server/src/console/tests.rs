@@ -103,3 +103,27 @@ async fn a_member_accepts_only_the_pages_of_its_cluster_and_listed_sites() {
     let (_, headers, _) = send(&listed, "POST /action", "a.example:2379", Some("https://b.example")).await;
     assert_eq!(headers["access-control-allow-origin"], "https://b.example");
 }
+
+#[tokio::test]
+async fn values_are_decoded_and_compared_within_limits() {
+    let decode = async |body: String| {
+        let request = Request::post("/console/decode").header("host", "localhost:1").body(Body::from(body)).unwrap();
+        let (head, body) = member(&[], &[]).call(request).await.unwrap().into_parts();
+        let body = body.collect().await.unwrap().to_bytes();
+        (head.status.as_u16(), serde_json::from_slice::<serde_json::Value>(&body).unwrap_or_default())
+    };
+    // These values are `[1]` and `[2]`.
+    assert_eq!(decode(r#"{"value":"WzFd"}"#.into()).await.1["text"], "[\n  1\n]");
+    let (_, reply) = decode(r#"{"value":"WzJd","before":"WzFd"}"#.into()).await;
+    assert_eq!(reply["diff"].to_string(), r#"[[" ","["],["-","  1"],["+","  2"],[" ","]"]]"#);
+    assert_eq!(reply["is_cut"], false);
+
+    let (_, reply) = decode(format!(r#"{{"value":"{}"}}"#, "5pel".repeat(90_000))).await;
+    assert!(reply["is_cut"] == true && reply["text"] == "日".repeat((256 << 10) / 3));
+    assert_eq!(decode(r#"{"value":"?"}"#.into()).await.0, 400);
+    assert_eq!(decode(" ".repeat(13 << 20)).await.0, 413);
+    assert_eq!(
+        send(&member(&[], &[]), "POST /console/decode", "localhost:1", Some("http://other.example")).await.0,
+        403
+    );
+}

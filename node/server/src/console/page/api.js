@@ -79,12 +79,13 @@ export async function request(url, options) {
  * Sends `body` to a path under `/v3/` of a member, and returns the response without reading it.
  * @param {string} base
  * @param {string} path
- * @param {object} body
+ * @param {object | object[]} body The request, or the requests of a stream.
  * @param {AbortSignal} signal
  */
 export function post(base, path, body, signal) {
   const headers = session.login ? { authorization: session.login.token } : undefined;
-  return request(`${base}/v3/${path}`, { method: 'POST', headers, body: JSON.stringify(body), signal });
+  const messages = [body].flat().map((message) => JSON.stringify(message));
+  return request(`${base}/v3/${path}`, { method: 'POST', headers, body: messages.join('\n'), signal });
 }
 
 /**

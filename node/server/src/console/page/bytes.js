@@ -110,6 +110,8 @@ export function preview(base64 = '') {
   const size = (base64.length / 4) * 3 - (base64.endsWith('==') ? 2 : Number(base64.endsWith('=')));
   const start = atob(base64.slice(0, 160));
   const isCut = start.length < size;
+  if (start.startsWith('k8s:enc:')) return { size, text: 'encrypted by Kubernetes' };
+  if (start.startsWith('k8s\0')) return { size, text: 'Kubernetes object' };
   // The cut may have split a character.
   const text = toText(isCut ? start.replace(/[\xc2-\xf4][\x80-\xbf]{0,3}$/, '') : start);
   if (text !== undefined) return { size, text: text.replace(/\s+/g, ' ') + (isCut ? '…' : '') };

@@ -8,7 +8,7 @@ import { hexId, integer, size } from './format.js';
 import { deleteKey, editKey } from './key-dialogs.js';
 import { KeyHistory, readKey } from './key-history.js';
 import { createValueView } from './value-view.js';
-import { button, empty, icon, notice, toast } from './widgets.js';
+import { badge, button, empty, icon, notice, toast } from './widgets.js';
 
 /** @import {Child} from './dom.js' */
 /** @import {Bytes, KeyValue, Replies} from './types.js' */
@@ -28,7 +28,7 @@ export function keyDetail(key, page, signal) {
   let problem = '';
   /** Runs the updates of this panel one after another. */
   let queue = Promise.resolve();
-  const [history, value] = [new KeyHistory(key, signal), createValueView()];
+  const [history, value] = [new KeyHistory(key, signal), createValueView(signal)];
   const [actions, facts, versions] = [h('div', { class: 'actions' }), h('div'), h('div')];
 
   /** @param {() => Promise<unknown>} task */
@@ -46,7 +46,7 @@ export function keyDetail(key, page, signal) {
       current = (await readKey(key, { signal })) ?? null;
       render();
     }
-    if (current && BigInt(current.mod_revision) !== history.versions.at(0)?.revision) await history.update(current);
+    await history.update(current);
     // This call needs the leader, so its failure must not hide the key.
     const options = { signal, timeout: 1500 };
     lease = current?.lease
@@ -90,6 +90,10 @@ export function keyDetail(key, page, signal) {
   /** @param {KeyValue | undefined} shown */
   function versionList(shown) {
     const items = history.versions.map((it) => {
+      if (!it.version) {
+        const revision = h('span', { class: 'muted' }, `rev ${integer(it.revision)}`);
+        return h('li', { class: 'deletion' }, badge({ label: 'Deleted', tone: 'bad' }), revision);
+      }
       const label = [
         h('strong', {}, `v${it.version}`),
         h('code', {}, it.text),
@@ -102,10 +106,11 @@ export function keyDetail(key, page, signal) {
         button(label, () => showVersion(it.revision), { 'aria-current': isShown && 'true' }),
       );
     });
-    const note = history.isCompacted
-      ? 'Older versions have been compacted.'
-      : !history.hasOlder && 'There are no older versions.';
-    const more = button('Show older', () => run(() => history.loadOlder()), { unavailable: !history.hasOlder });
+    const notes = { compacted: 'Older versions have been compacted.', first: 'No older version was found.' };
+    const note = history.end && notes[history.end];
+    // The search for a missing key's deletion gives up on a slow member, so it can be repeated.
+    const unavailable = !!history.end && items.length > 0;
+    const more = button('Show older', () => run(() => history.loadOlder()), { unavailable });
     return [
       h('h3', {}, 'History'),
       h('ul', { class: 'rows versions' }, items),
@@ -132,8 +137,8 @@ export function keyDetail(key, page, signal) {
       shown ? factList(shown) : !problem && empty(current === null ? 'This key does not exist' : 'Loading…'),
     );
     value.element.hidden = !shown;
-    if (shown) value.show(shown.value);
-    patch(versions, history.versions.length > 0 && versionList(shown));
+    if (shown) value.show(shown);
+    patch(versions, (history.versions.length > 0 || !!history.end) && versionList(shown));
   }
 
   render();

@@ -1,10 +1,13 @@
 // Reads the versions of a key. The API has no call for that, so each version is read at the revision before the next.
+// Only a deletion must be searched for.
 
 import { ApiError, Code, call } from './api.js';
 import { preview } from './bytes.js';
+import { findDeletion } from './deletions.js';
 
 /** @import {Bytes, KeyValue} from './types.js' */
-/** @typedef {{revision: bigint, version: bigint, size: number, text: string}} Version */
+/** @typedef {{revision: bigint, version: bigint, size: number, text: string}} Version A deletion has version 0. */
+/** @typedef {'compacted' | 'first' | undefined} End Why no older version was found. */
 
 const VERSIONS_PER_LOAD = 8;
 
@@ -18,12 +21,12 @@ export async function readKey(key, { revision = 0n, keysOnly = false, signal } =
   return (await call('kv/range', range, { signal })).kvs?.[0];
 }
 
-/** The consecutive versions of a key, back from the current one. */
+/** The consecutive versions and deletions of a key, back from its current state. */
 export class KeyHistory {
   /** @type {Version[]} The newest version is first. */
   versions = [];
-  /** Whether the version before the last of `versions` has been compacted. */
-  isCompacted = false;
+  /** @type {End} */
+  end;
 
   /**
    * @param {Bytes} key
@@ -34,51 +37,69 @@ export class KeyHistory {
     this.signal = signal;
   }
 
-  /** Whether {@link loadOlder} may find more versions. */
-  get hasOlder() {
-    return !this.isCompacted && (this.versions.at(-1)?.version ?? 1n) > 1n;
-  }
-
   /**
    * Adds the versions up to `current`. If the key has changed too often to close the gap, the known ones are dropped.
-   * @param {KeyValue} current
+   * @param {KeyValue | null} current Null if the key does not exist.
    */
   async update(current) {
     const known = this.versions;
-    const { versions, isCompacted } = await this.#walk([describe(current)], known.at(0));
-    const isJoined = versions.at(-1) === known.at(0);
-    if (!isJoined) this.isCompacted = isCompacted;
+    const newest = known.at(0);
+    if (current ? BigInt(current.mod_revision) === newest?.revision : newest ? !newest.version : this.end) return;
+    // A search replays the key's history, so it waits for "Show older" unless there is a gap or nothing to show.
+    const from = newest?.revision ?? (current ? undefined : 1n);
+    const { versions, end } = await this.#walk(current ? [describe(current)] : [], newest, from);
+    // The search has not seen the deletion yet, so the next update repeats it.
+    if (newest && !versions.length) return;
+    const isJoined = newest && versions.at(-1) === newest;
+    if (!isJoined) this.end = end;
     this.versions = isJoined ? [...versions, ...known.slice(1)] : versions;
     if (this.versions.length > Math.max(known.length, 4 * VERSIONS_PER_LOAD)) {
       this.versions.length = Math.max(known.length, 4 * VERSIONS_PER_LOAD);
-      this.isCompacted = false;
+      this.end = undefined;
     }
   }
 
   async loadOlder() {
-    Object.assign(this, await this.#walk([...this.versions], undefined));
+    Object.assign(this, await this.#walk([...this.versions], undefined, 1n));
   }
 
   /**
    * Appends older versions to `versions`. It stops once it has appended `known`.
    * @param {Version[]} versions
    * @param {Version | undefined} known
+   * @param {bigint | undefined} from The oldest revision to search for a deletion. Without it, there is no search.
+   * @returns {Promise<{versions: Version[], end: End}>}
    */
-  async #walk(versions, known) {
+  async #walk(versions, known, from) {
     for (let count = 0; count < VERSIONS_PER_LOAD; count++) {
-      const { revision, version } = versions[versions.length - 1];
-      if (version === 1n) break;
-      try {
-        const kv = await readKey(this.key, { revision: revision - 1n, signal: this.signal });
-        if (!kv) break;
-        if (BigInt(kv.mod_revision) === known?.revision) return { versions: [...versions, known], isCompacted: false };
-        versions.push(describe(kv));
-      } catch (error) {
-        if (ApiError.from(error).code === Code.outOfRange) return { versions, isCompacted: true };
-        throw error;
-      }
+      const older = await this.#before(versions.at(-1), from);
+      if (typeof older !== 'object') return { versions, end: older };
+      if (older.revision === known?.revision) return { versions: [...versions, known], end: undefined };
+      versions.push(older);
     }
-    return { versions, isCompacted: false };
+    return { versions, end: undefined };
+  }
+
+  /**
+   * Returns the change before `next`, or the last change of a missing key.
+   * @param {Version | undefined} next
+   * @param {bigint | undefined} from
+   * @returns {Promise<Version | End>}
+   */
+  async #before(next, from) {
+    if (!next || next.version === 1n) {
+      if (from === undefined) return undefined;
+      const { revision, isCompacted } = await findDeletion(this.key, { from, created: next?.revision }, this.signal);
+      if (revision) return { revision, version: 0n, size: 0, text: '' };
+      return isCompacted ? 'compacted' : 'first';
+    }
+    try {
+      const kv = await readKey(this.key, { revision: next.revision - 1n, signal: this.signal });
+      return kv ? describe(kv) : 'first';
+    } catch (error) {
+      if (ApiError.from(error).code === Code.outOfRange) return 'compacted';
+      throw error;
+    }
   }
 }
 

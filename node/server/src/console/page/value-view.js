@@ -1,42 +1,87 @@
-// Shows a value as text, as indented JSON, as a hex dump or in base64.
+// Shows a value decoded, as text, as a hex dump, in base64, or as a line diff from its previous version.
 
+import { ApiError, Code } from './api.js';
 import { hexDump, toArray, toText } from './bytes.js';
+import { decode } from './decode.js';
 import { h, patch } from './dom.js';
 import { size } from './format.js';
-import { button, choice } from './widgets.js';
+import { readKey } from './key-history.js';
+import { button, choice, toggle } from './widgets.js';
 
-/** @import {Bytes} from './types.js' */
-/** @typedef {'JSON' | 'Text' | 'Hex' | 'Base64'} Mode */
+/** @import {Decoded} from './decode.js' */
+/** @import {Bytes, KeyValue} from './types.js' */
+/** @typedef {'YAML' | 'JSON' | 'Text' | 'Hex' | 'Base64' | 'Diff'} Mode */
 
 /** Longer values are cut, because laying out megabytes of text blocks the page. */
 const TEXT_LENGTH_MAX = 64 * 1024;
 const HEX_BYTES_MAX = 8 * 1024;
+const TONES = { '-': 'bad', '+': 'good', '@': 'info', ' ': undefined };
 
-export function createValueView() {
-  const element = h('div', { class: 'value' });
+/** @param {AbortSignal} signal */
+export function createValueView(signal) {
+  const [body, managed] = [h('div', { class: 'value' }), h('div', { class: 'managed', hidden: true })];
   /** @type {Mode | undefined} The mode that the user has selected. */
   let preferred;
-  /** @type {string | undefined} */
+  let showsManagedFields = false;
+  /** @type {KeyValue | undefined} */
   let shown;
+  let loading = new AbortController();
 
-  /** @param {string} base64 */
-  function render(base64) {
-    const bytes = atob(base64);
+  /** Decodes the shown version. The previous content stays until the reply arrives, so that the page does not flicker. */
+  async function load() {
+    const kv = shown;
+    if (!kv) return;
+    loading.abort();
+    loading = new AbortController();
+    const closed = AbortSignal.any([signal, loading.signal]);
+    const question = { value: kv.value ?? '', managed_fields: showsManagedFields };
+    /** @type {Parameters<typeof render>[1]} */
+    const result = {};
+    try {
+      result.decoded = await decode(question, closed);
+      if (preferred === 'Diff' && hasPrevious(kv)) {
+        const before = await readKey(atob(kv.key), { revision: BigInt(kv.mod_revision) - 1n, signal: closed });
+        result.compared = await decode({ ...question, before: before?.value ?? '' }, closed);
+      }
+    } catch (thrown) {
+      const { code, message } = ApiError.from(thrown);
+      result.problem =
+        code === Code.outOfRange
+          ? 'The previous version has been compacted.'
+          : `The value cannot be ${result.decoded ? 'compared' : 'decoded'}: ${message}.`;
+    }
+    if (!closed.aborted) render(kv, result);
+  }
+
+  /**
+   * @param {KeyValue} kv
+   * @param {{decoded?: Decoded, compared?: Decoded, problem?: string}} result
+   */
+  function render(kv, result) {
+    const { decoded, compared, problem } = result;
+    const bytes = atob(kv.value ?? '');
     const text = toText(bytes);
-    const json = text && text.length <= TEXT_LENGTH_MAX ? indentJson(text) : undefined;
+    const structured = decoded?.format === 'yaml' ? 'YAML' : decoded?.format === 'json' && 'JSON';
     const modes = /** @type {Mode[]} */ (
-      [json && 'JSON', text !== undefined && 'Text', 'Hex', 'Base64'].filter(Boolean)
+      [structured, text !== undefined && 'Text', 'Hex', 'Base64', hasPrevious(kv) && 'Diff'].filter(Boolean)
     );
     const mode = preferred && modes.includes(preferred) ? preferred : modes[0];
-    const dump = () => hexDump(bytes.slice(0, HEX_BYTES_MAX), matchMedia('(width < 640px)').matches ? 8 : 16);
-    const content = { JSON: json, Text: text, Base64: base64, Hex: mode === 'Hex' ? dump() : '' }[mode] ?? '';
-    const isCut = mode === 'Hex' ? bytes.length > HEX_BYTES_MAX : content.length > TEXT_LENGTH_MAX;
+    const { content, isCut } =
+      mode === 'Diff'
+        ? { content: diffLines(compared), isCut: compared?.is_cut }
+        : mode === structured
+          ? { content: decoded?.text, isCut: decoded?.is_cut }
+          : undecoded(mode, bytes, text ?? '');
     const select = (/** @type {Mode} */ selected) => {
       preferred = selected;
-      render(base64);
+      if (selected === 'Diff' || problem) void load();
+      else render(kv, result);
     };
+    const note = problem ?? (decoded?.format === 'note' && decoded.text?.split('\n')[0].replace('# ', ''));
+    managed.hidden = !decoded?.has_managed_fields || (mode !== 'YAML' && mode !== 'Diff');
     patch(
-      element,
+      body,
+      h('p', { class: 'title', hidden: !decoded?.title }, decoded?.title ?? ''),
       h(
         'div',
         { class: 'toolbar' },
@@ -44,44 +89,57 @@ export function createValueView() {
         h('span', { class: 'muted' }, size(bytes.length), text === undefined && ', binary'),
         button('Download', () => download(bytes)),
       ),
+      h('p', { class: 'note', hidden: !note }, note),
       h(
         'pre',
         { class: mode.toLowerCase(), tabindex: 0, role: 'group', 'aria-label': 'Value' },
-        content.slice(0, TEXT_LENGTH_MAX) || h('span', { class: 'muted' }, 'The value is empty.'),
+        content || h('span', { class: 'muted' }, 'The value is empty.'),
       ),
       isCut && h('p', { class: 'muted' }, 'Only the start is shown. Download the value to see all of it.'),
     );
   }
 
+  managed.append(
+    toggle('Show managed fields', false, (isOn) => {
+      showsManagedFields = isOn;
+      void load();
+    }),
+  );
   return {
-    element,
-    /** @param {string} base64 */
-    show(base64 = '') {
-      if (base64 !== shown) render((shown = base64));
+    element: h('div', {}, body, managed),
+    /** @param {KeyValue} kv */
+    show(kv) {
+      if (kv.mod_revision === shown?.mod_revision) return;
+      shown = kv;
+      void load();
     },
   };
 }
 
+/** @param {KeyValue} kv */
+function hasPrevious(kv) {
+  return BigInt(kv.version ?? 1) > 1n;
+}
+
 /**
- * Indents a JSON object or array, or returns `undefined` for other text. It works on the tokens, because parsing and
- * printing would round large numbers and drop duplicate names.
+ * @param {Mode} mode
+ * @param {Bytes} bytes
  * @param {string} text
  */
-export function indentJson(text) {
-  try {
-    if (!/^\s*[[{]/.test(text) || !JSON.parse(text)) return undefined;
-  } catch {
-    return undefined;
+function undecoded(mode, bytes, text) {
+  if (mode === 'Hex') {
+    const content = hexDump(bytes.slice(0, HEX_BYTES_MAX), matchMedia('(width < 640px)').matches ? 8 : 16);
+    return { content, isCut: bytes.length > HEX_BYTES_MAX };
   }
-  let depth = 0;
-  const newline = () => `\n${'  '.repeat(Math.min(depth, 32))}`;
-  return text.replace(/"(?:[^"\\]|\\.)*"|\{\s*\}|\[\s*\]|[{}[\],:]|\s+/gs, (token) => {
-    if (token === '{' || token === '[') depth++;
-    if (token === '}' || token === ']') depth--;
-    if (['{', '[', ','].includes(token)) return token + newline();
-    if (['}', ']'].includes(token)) return newline() + token;
-    return token === ':' ? ': ' : token.trim();
-  });
+  const whole = mode === 'Text' ? text : btoa(bytes);
+  return { content: whole.slice(0, TEXT_LENGTH_MAX), isCut: whole.length > TEXT_LENGTH_MAX };
+}
+
+/** @param {Decoded | undefined} compared */
+function diffLines(compared) {
+  const lines = compared?.diff?.map(([mark, text]) => h('span', { class: TONES[mark] }, `${mark}${text}\n`));
+  if (lines?.length) return lines;
+  return h('span', { class: 'muted' }, lines ? 'No line differs from the previous version.' : 'There is no diff.');
 }
 
 /** @param {Bytes} bytes */

@@ -95,7 +95,7 @@ export function watch(prefix, listener, signal) {
  * @param {Response} response
  * @returns {AsyncGenerator<string | undefined, void, void>}
  */
-async function* lines(response) {
+export async function* lines(response) {
   const [reader, decoder] = [response.body?.getReader(), new TextDecoder()];
   let [partial, windowStart, windowBytes] = ['', performance.now(), 0];
   for (;;) {
