@@ -3,12 +3,9 @@
 
 use std::fmt::Write as _;
 
-use crate::terminal::is_read_on;
+pub(crate) use quorate_values::is_control;
 
-/// Whether `c` controls a terminal, breaks the line or changes the direction of the text.
-pub(crate) fn is_control(c: char) -> bool {
-    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-}
+use crate::terminal::is_read_on;
 
 /// `name` with control characters, and bytes that are not UTF-8, written as escapes such as `\n` and `\x1b`.
 pub(crate) fn name(name: impl AsRef<[u8]>) -> String {

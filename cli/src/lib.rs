@@ -20,6 +20,7 @@ mod global;
 mod history;
 pub mod json;
 mod key_range;
+mod levels;
 pub mod logging;
 mod migration;
 mod peer_urls;

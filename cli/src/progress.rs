@@ -55,6 +55,11 @@ impl Progress {
         self.0.set_message(message);
     }
 
+    /// Hides the bar while `print` writes to the same terminal.
+    pub(crate) fn suspend<T>(&self, print: impl FnOnce() -> T) -> T {
+        self.0.suspend(print)
+    }
+
     /// Prints a permanent line to stderr, even if stderr is not a terminal.
     pub fn note(&self, line: &str) {
         let line = crate::escape::on_stderr(line);

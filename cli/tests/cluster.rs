@@ -6,6 +6,7 @@ mod cert;
 mod check;
 mod command;
 mod completion;
+mod data;
 mod doctor;
 mod input;
 mod learner;

@@ -22,9 +22,8 @@ const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(2);
 const OTHER_NAMES: &[(&str, &str)] = &[
     ("cat", "get"),
     ("delete", "del"),
-    ("keys", "get --prefix --keys-only \"\""),
-    ("list", "get --prefix --keys-only \"\""),
-    ("ls", "get --prefix --keys-only \"\""),
+    ("keys", "ls"),
+    ("list", "ls"),
     ("read", "get"),
     ("remove", "del"),
     ("rm", "del"),
@@ -275,7 +274,7 @@ mod tests {
         let meant = |typed| meant(&Program::named("quoratectl"), typed).unwrap_or_default();
         assert_eq!(meant("delete"), "Did you mean: del; role delete; user delete");
         assert_eq!(meant("health"), "Did you mean: endpoint health");
-        assert!(meant("status").contains("endpoint status") && meant("ls").contains("get --prefix"));
+        assert!(meant("status").contains("endpoint status") && meant("keys") == "Did you mean: ls");
         assert!(meant("list").contains("member list"));
         assert_eq!(meant("nonsense"), "");
     }

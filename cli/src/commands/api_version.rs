@@ -29,7 +29,9 @@ pub(super) fn route(program: &Program, raw: &[Word], vars: &BTreeMap<String, Str
     if raw.first().is_some_and(|word| word.starts_with(b"__complete")) {
         return Route::V3;
     }
-    let v3 = lookup(program, raw.to_vec()).ok();
+    // `ls` was a v2 command first, and scripts would misread the output of v3's.
+    let is_ls = |found: &Found| matches!(found, Found::Command(command) if command.name == "ls");
+    let v3 = lookup(program, raw.to_vec()).ok().filter(|(found, _)| !is_ls(found));
     let works_in_v3 = v3.as_ref().is_some_and(|(found, rest)| {
         let args = Args::parse(found.flags().iter().chain(program.global_flags()).chain([&HELP_FLAG]), rest);
         args.is_ok_and(|args| match found {
@@ -99,7 +101,8 @@ mod tests {
 
     #[test]
     fn the_example_of_every_v3_command_can_still_run_as_v3() {
-        for command in Program::named("quoratectl").commands().filter(|command| command.name != "help") {
+        for command in Program::named("quoratectl").commands().filter(|command| !["help", "ls"].contains(&command.name))
+        {
             check(command.example, |route| matches!(route, Route::V3 | Route::V2 { works_in_v3: true, .. }));
         }
     }

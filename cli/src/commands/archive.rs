@@ -123,7 +123,7 @@ impl Archive {
     }
 
     /// Returns the advice for the user if an object could not be decrypted.
-    fn missing_key(&self) -> Option<&'static str> {
+    pub(super) fn missing_key(&self) -> Option<&'static str> {
         self.locked.first().map(|_| match self.has_keys {
             true => "the archive is encrypted, and needs a private key that is not in --archive-identity-file",
             false => "the archive is encrypted: pass its private key with --archive-identity-file",

@@ -1,18 +1,24 @@
 //! `history` lists each change, and `diff` lists the net effect of a range of revisions. Both print as they read.
 
 pub(super) mod archived;
+mod clock;
 mod period;
 
 use quorate_api::mvccpb::KeyValue;
+use quorate_member::archive::WallTime;
 use tokio::task::block_in_place;
 
+use self::archived::Print;
+use self::clock::Clock;
 pub(super) use self::period::Period;
+use crate::commands::values::{DECODE_CHANGES, Decoder, MANAGED_FIELDS};
 use crate::commands::{Context, archive};
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::history::{Change, Difference, Differences, Filter, History, Keys, Replay, Revisions, Scan, Span};
 use crate::json::Object;
 use crate::print::{Format, kv_json, shown, stdout_failure, try_write_stdout, write_stdout};
+use crate::terminal::is_read_on;
 use crate::{escape, go};
 
 pub(super) const ARCHIVE: Flag =
@@ -32,19 +38,22 @@ pub(super) const HISTORY_FLAGS: &[Flag] = &[
     ARCHIVE,
     archive::CA_FILE,
     archive::CREDENTIALS_FILE,
+    DECODE_CHANGES,
     archive::IDENTITY_FILE,
     archive::INSTANCE_ROLE,
     KEYS_ONLY,
+    MANAGED_FIELDS,
     NAMESPACE,
     PATTERN,
     Flag::bool("prefix", "show all keys with this prefix"),
     REVISIONS,
     SINCE,
     archive::TIMELINE,
+    Flag::bool("times", "show the time of each change that is in --archive (the default on a terminal)"),
     UNTIL,
     archive::WRITER,
 ];
-pub(super) const DIFF_FLAGS: &[Flag] = &[KEYS_ONLY, NAMESPACE, PATTERN, REVISIONS];
+pub(super) const DIFF_FLAGS: &[Flag] = &[DECODE_CHANGES, KEYS_ONLY, MANAGED_FIELDS, NAMESPACE, PATTERN, REVISIONS];
 
 /// `history`.
 pub(super) async fn history(context: &Context) -> Result<()> {
@@ -56,15 +65,18 @@ pub(super) async fn history(context: &Context) -> Result<()> {
     let keys = select(args, filter, "history takes one key, or one prefix with --prefix")?;
     context.check_format()?;
     let period = Period::parse(args)?;
+    let (decoder, is_dated) = (Decoder::new(context)?, is_dated(context)?);
+    let prev_kv = decoder.is_active() && !args.bool(KEYS_ONLY.name);
     let (history, mut is_empty) = (History::new(context.client()?, keys), true);
-    let mut print = |change: &Change| {
+    let mut print = |change: &Change, time: Option<WallTime>| {
         is_empty = false;
-        try_write_stdout(change_line(context, change).as_bytes())
+        try_write_stdout(change_line(context, decoder, change, is_dated.then_some(time)).as_bytes())
     };
+    let archive = &mut archive::LazyArchive::new(args, &history.client).await;
     let span = if args.is_given(ARCHIVE.name) || period.has_times() {
-        let archive = &mut archive::LazyArchive::new(args, &history.client).await;
         let span = period.resolve(archive, &history, true).await?;
-        Span { base: block_in_place(|| archived::list(archive, &history, &period, span, &mut print))?, ..span }
+        let list = || archived::list(archive, &history, &period, span, &mut Print { change: &mut print, prev_kv });
+        Span { base: block_in_place(list)?, ..span }
     } else {
         let span = retained(&history, period.revisions).await?;
         // A compaction keeps the version that was current, but a watch does not deliver it.
@@ -72,15 +84,21 @@ pub(super) async fn history(context: &Context) -> Result<()> {
             && history.keys.filter == Filter::Exact
             && let Some(kv) = Scan::new(&history, span.base).next().await?
         {
-            let kept = Change { key: kv.key.clone(), revision: kv.mod_revision, after: Some(kv) };
-            print(&kept).map_err(|error| stdout_failure(&error))?;
+            let kept = Change { key: kv.key.clone(), revision: kv.mod_revision, before: None, after: Some(kv) };
+            print(&kept, None).map_err(|error| stdout_failure(&error))?;
         }
         span
     };
-    let mut replay = Replay::start(&history, span.base).await?;
+    let (mut replay, mut clock) = (Replay::start_with(&history, span.base, prev_kv).await?, Clock::default());
+    let needs_times = is_dated && span.base < span.last;
+    let timeline = needs_times.then(|| block_in_place(|| archive.open()?.only_timeline())).transpose()?;
     while let Some(changes) = replay.until(span.last).await? {
         for change in changes.iter().filter(|change| change.revision <= span.last) {
-            print(change).map_err(|error| stdout_failure(&error))?;
+            let time = match &timeline {
+                Some(timeline) => block_in_place(|| clock.look_up(archive.open()?, timeline, change.revision))?,
+                None => None,
+            };
+            print(change, time).map_err(|error| stdout_failure(&error))?;
         }
     }
     if is_empty {
@@ -89,16 +107,27 @@ pub(super) async fn history(context: &Context) -> Result<()> {
     Ok(())
 }
 
+/// Whether `history` shows times.
+fn is_dated(context: &Context) -> Result<bool> {
+    let (args, has_archive) = (&context.args, context.args.is_given(ARCHIVE.name));
+    if args.bool("times") && !has_archive {
+        return Err(Failure::bad_args("only the archive knows the time of a revision. Add --archive URL"));
+    }
+    let is_default = has_archive && context.printer.format == Format::Simple && is_read_on(&std::io::stdout());
+    Ok(if args.is_given("times") { args.bool("times") } else { is_default })
+}
+
 /// `diff`.
 pub(super) async fn diff(context: &Context) -> Result<()> {
     let keys = select(&context.args, Filter::All, "diff takes one prefix")?;
     context.check_format()?;
     let revisions = Revisions::parse(context.args.string("revisions"))?;
+    let decoder = Decoder::new(context)?;
     let history = History::new(context.client()?, keys);
     let span = retained(&history, revisions).await?;
     let (mut differences, mut is_empty) = (Differences::new(&history, span), true);
     while let Some(difference) = differences.next().await? {
-        write_stdout(difference_line(context, &difference).as_bytes())?;
+        write_stdout(difference_line(context, decoder, &difference).as_bytes())?;
         is_empty = false;
     }
     if is_empty {
@@ -138,31 +167,62 @@ async fn retained(history: &History, revisions: Revisions) -> Result<Span> {
     Ok(span)
 }
 
-fn change_line(context: &Context, Change { key, revision, after }: &Change) -> String {
-    let change = match after {
+/// `time` is `None` if times are not shown, and `Some(None)` if the archive lacks this one.
+fn change_line(context: &Context, decoder: Decoder, change: &Change, time: Option<Option<WallTime>>) -> String {
+    let Change { key, revision, before, after } = change;
+    let word = match after {
         None => "deleted",
         Some(kv) if kv.version == 1 => "created",
         Some(_) => "changed",
     };
-    line(context, Some(*revision), change, key, [None, after.as_ref()])
+    let (object, mut start) = (Object::new().raw("revision", revision), format!("{revision}  "));
+    let object = object.string("time", &time.flatten().map(|time| time.to_string()).unwrap_or_default());
+    if let Some(time) = time {
+        // A time with milliseconds has 24 characters.
+        start += &format!("{:24}  ", time.map_or("-".to_owned(), |time| time.to_string()));
+    }
+    match diff_lines(context, decoder, [before.as_ref(), after.as_ref()]) {
+        Some(diff) => {
+            let note = if before.is_none() && word != "created" { "  (the previous value is compacted)\n" } else { "" };
+            line(context, (object, start), word, key, [None; 2]) + note + &diff
+        }
+        None => line(context, (object, start), word, key, [None, after.as_ref()]),
+    }
 }
 
-fn difference_line(context: &Context, Difference { key, before, after }: &Difference) -> String {
+fn difference_line(context: &Context, decoder: Decoder, Difference { key, before, after }: &Difference) -> String {
     let change = match (before, after) {
         (_, None) => "deleted",
         (None, _) => "created",
         _ => "changed",
     };
-    line(context, None, change, key, [before.as_ref(), after.as_ref()])
+    let states = [before.as_ref(), after.as_ref()];
+    match diff_lines(context, decoder, states) {
+        Some(diff) => line(context, Default::default(), change, key, [None; 2]) + &diff,
+        None => line(context, Default::default(), change, key, states),
+    }
+}
+
+/// Returns the line diff between two states of a key, if their values are decoded.
+fn diff_lines(context: &Context, decoder: Decoder, states: [Option<&KeyValue>; 2]) -> Option<String> {
+    let is_decoded = !context.args.bool(KEYS_ONLY.name) && states.iter().flatten().any(|kv| decoder.applies_to(kv));
+    is_decoded.then(|| decoder.diff(states[0], states[1]))
 }
 
 /// Formats a key with its `states` before and after a change. The text is always escaped, so that it takes one line.
-fn line(context: &Context, revision: Option<i64>, change: &str, key: &[u8], states: [Option<&KeyValue>; 2]) -> String {
+/// `start` has the first fields of the line, as JSON and as text.
+fn line(
+    context: &Context,
+    start: (Object, String),
+    change: &str,
+    key: &[u8],
+    states: [Option<&KeyValue>; 2],
+) -> String {
     let states = if context.args.bool("keys-only") { [None; 2] } else { states };
     let style = context.printer.style;
     let line = if context.printer.format == Format::Json {
         let [before, after] = states.map(|state| state.map(kv_json));
-        let object = Object::new().some("revision", revision).string("change", change).bytes("key", key);
+        let object = start.0.string("change", change).bytes("key", key);
         object.some("before", before).some("after", after).build()
     } else {
         let describe = |kv: &KeyValue| {
@@ -171,8 +231,7 @@ fn line(context: &Context, revision: Option<i64>, change: &str, key: &[u8], stat
         };
         let values: Vec<String> = states.into_iter().flatten().map(describe).collect();
         let values = if values.is_empty() { String::new() } else { format!("  {}", values.join(" -> ")) };
-        let revision = revision.map(|revision| format!("{revision}  ")).unwrap_or_default();
-        format!("{revision}{change}  {}{values}", escape::name(shown(key, style)))
+        format!("{}{change}  {}{values}", start.1, escape::name(shown(key, style)))
     };
     line + "\n"
 }

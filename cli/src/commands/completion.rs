@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_api::etcdserverpb::{
-    AuthRoleListRequest, AuthUserGetRequest, AuthUserListRequest, LeaseLeasesRequest, MemberListRequest, RangeRequest,
+    AuthRoleListRequest, AuthUserGetRequest, AuthUserListRequest, LeaseLeasesRequest, MemberListRequest,
 };
 
 use crate::client::Client;
@@ -19,7 +19,7 @@ use crate::escape;
 use crate::failure::Result;
 use crate::flags::{Args, Flag, Kind, Word};
 use crate::global;
-use crate::key_range::prefix_range;
+use crate::levels::{Listing, Row};
 use crate::print::write_stdout;
 
 /// Each shell's name, startup file and script. A comment in the script shows how to load it.
@@ -60,6 +60,8 @@ pub(super) fn completion(context: &Context) -> Result<()> {
 enum Values {
     /// These values, each with a description that may be empty.
     Of(Vec<(String, String)>),
+    /// These keys and prefixes. The shell must not add a space after a prefix.
+    Keys(Vec<(String, String)>),
     /// The name of a file.
     File,
     /// The name of a directory.
@@ -82,7 +84,8 @@ pub(super) async fn complete(
     let (last, before) = words.split_last().map_or((&[][..], words), |(last, before)| (last.as_slice(), before));
     let last = String::from_utf8_lossy(last);
     let (values, directive) = match values(program, before, &last, vars).await {
-        Values::Of(values) => (values, 4),
+        Values::Keys(keys) if keys.iter().any(|(key, _)| key.ends_with('/')) => (keys, 6),
+        Values::Of(values) | Values::Keys(values) => (values, 4),
         Values::File => (Vec::new(), 0),
         Values::Folder => (Vec::new(), 16),
     };
@@ -149,7 +152,9 @@ async fn values(program: &Program, before: &[Word], last: &str, vars: &BTreeMap<
     };
     let (tool, first) = (program.tool, args.positional().first().cloned().unwrap_or_default());
     match argument {
-        Some(Argument::Key) => Values::Of(ask(tool, args, vars, |it| keys(it, last)).await),
+        // Reading a snapshot would take too long, and the cluster may have other keys.
+        Some(Argument::Key) if args.is_given("snapshot") => Values::Of(Vec::new()),
+        Some(Argument::Key) => Values::Keys(ask(tool, args, vars, |it| keys(it, last)).await),
         Some(Argument::Lease) => Values::Of(ask(tool, args, vars, leases).await),
         Some(Argument::Member) => Values::Of(ask(tool, args, vars, members).await),
         Some(Argument::User) => Values::Of(ask(tool, args, vars, users).await),
@@ -187,7 +192,8 @@ fn values_of(flag: &Flag) -> Values {
         "sort-by" => Values::plain(["CREATE", "KEY", "MODIFY", "VALUE", "VERSION"]),
         "load" => Values::plain(["s", "m", "l", "xl"]),
         "target-version" => Values::plain(["3.5", "3.6", "3.7"]),
-        "cacert" | "cert" | "key" | "snapshot" | "plan" => Values::File,
+        "leases" => Values::plain(["drop", "grant", "keep"]),
+        "cacert" | "cert" | "key" | "snapshot" | "plan" | "output" => Values::File,
         "archive" | "archive-ca-file" | "archive-credentials-file" | "archive-identity-file" => Values::File,
         "data-dir" | "wal-dir" => Values::Folder,
         _ if flag.kind == Kind::Bool => Values::plain(["true", "false"]),
@@ -214,14 +220,22 @@ async fn ask<F: Future<Output = Option<Vec<(String, String)>>>>(
     tokio::time::timeout(TIMEOUT, answer).await.ok().flatten().unwrap_or_default()
 }
 
+/// Returns the next level below `prefix`. A group with a single key is completed to that key.
 async fn keys(client: Client, prefix: &str) -> Option<Vec<(String, String)>> {
-    const KEYS_MAX: i64 = 50;
-    let (key, range_end) = prefix_range(prefix.as_bytes());
-    let range =
-        RangeRequest { key, range_end, limit: KEYS_MAX, serializable: true, keys_only: true, ..Default::default() };
-    let found = client.range(range).await.ok()?.kvs;
-    let keys = found.into_iter().filter_map(|kv| String::from_utf8(kv.key.to_vec()).ok());
-    Some(keys.map(|key| (key, String::new())).collect())
+    const ROWS_MAX: usize = 200;
+    // The rows that have arrived by then are better than none.
+    let deadline = tokio::time::Instant::now() + Duration::from_millis(800);
+    let (mut listing, mut rows) = (Listing::new(&client, prefix.as_bytes(), 0, true), Vec::new());
+    while rows.len() < ROWS_MAX
+        && let Ok(Ok(Some(page))) = tokio::time::timeout_at(deadline, listing.next()).await
+    {
+        rows.extend(page);
+    }
+    let candidate = |row: &Row| match row.keys {
+        1 => Some((str::from_utf8(&row.first).ok()?.to_owned(), String::new())),
+        keys => Some((str::from_utf8(row.name()).ok()?.to_owned(), format!("{keys} keys"))),
+    };
+    Some(rows.iter().take(ROWS_MAX).filter_map(candidate).collect())
 }
 
 async fn members(client: Client) -> Option<Vec<(String, String)>> {

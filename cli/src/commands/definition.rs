@@ -54,6 +54,15 @@ pub(super) const fn command(section: Section, name: &'static str, handler: Handl
     }
 }
 
+/// Returns the flags of both lists, which must have `N` flags together.
+pub(super) const fn joined<const N: usize>(first: &[Flag], second: &[Flag]) -> [Flag; N] {
+    let mut flags = [first[0]; N];
+    let (start, end) = flags.split_at_mut(first.len());
+    start.copy_from_slice(first);
+    end.copy_from_slice(second);
+    flags
+}
+
 impl Command {
     pub(super) const fn about(self, about: &'static str) -> Self {
         Self { about, ..self }

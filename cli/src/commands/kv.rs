@@ -7,6 +7,9 @@ use quorate_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 
 use crate::commands::Context;
+use crate::commands::definition::joined;
+use crate::commands::snapshot_keys::{self, SKIP_HASH_CHECK, SNAPSHOT, Snapshot};
+use crate::commands::values::{DECODE, Decoder, MANAGED_FIELDS};
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::go;
@@ -39,6 +42,10 @@ pub(super) const GET_FLAGS: &[Flag] = &[
     Flag::string("sort-by", "", "sort target: CREATE, KEY, MODIFY, VALUE or VERSION"),
     Flag::bool("stream", "stream the result in chunks, which uses less memory on the server"),
 ];
+
+/// The flags of `get` outside a transaction.
+pub(super) const GET_COMMAND_FLAGS: &[Flag] =
+    &joined::<{ GET_FLAGS.len() + 4 }>(GET_FLAGS, &[DECODE, MANAGED_FIELDS, SKIP_HASH_CHECK, SNAPSHOT]);
 
 pub(super) const DEL_FLAGS: &[Flag] = &[
     Flag::bool("from-key", "delete all keys greater than or equal to the given key"),
@@ -107,11 +114,15 @@ pub(super) async fn get(context: &Context) -> Result<()> {
         return Err(Failure::bad_args("print-value-only is only for `--write-out=simple`"));
     }
     printer = Printer { style: crate::print::Style { value_only, ..printer.style }, ..printer };
-    let client = context.client()?;
-    let response = match args.bool("stream") {
-        true => client.range_in_pieces(request).await?,
-        false => client.range(request).await?,
+    let decoder = Decoder::new(context)?;
+    let mut response = if snapshot_keys::is_wanted(args)? {
+        Snapshot::range(args, &request)?
+    } else if args.bool("stream") {
+        context.client()?.range_in_pieces(request).await?
+    } else {
+        context.client()?.range(request).await?
     };
+    decoder.replace(&mut response.kvs, value_only);
     printer.show(&response)
 }
 

@@ -16,6 +16,7 @@ use self::report::Report;
 use self::run::Run;
 use crate::commands::archive::LazyArchive;
 use crate::commands::changes::{self, Period};
+use crate::commands::values::{self, Decoder};
 use crate::commands::{Context, archive};
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
@@ -28,6 +29,7 @@ pub(super) const FLAGS: &[Flag] = &[
     changes::ARCHIVE,
     archive::CA_FILE,
     archive::CREDENTIALS_FILE,
+    values::DECODE_CHANGES,
     archive::IDENTITY_FILE,
     archive::INSTANCE_ROLE,
     changes::NAMESPACE,
@@ -40,6 +42,7 @@ pub(super) const FLAGS: &[Flag] = &[
         "file that keeps the old values across a compaction; read if it exists, otherwise created",
     ),
     Flag::string("revisions", "", "revisions to undo: A, A..B (inclusive), A.. with --until, or ..B with --since"),
+    values::MANAGED_FIELDS,
     changes::SINCE,
     archive::TIMELINE,
     changes::UNTIL,
@@ -61,6 +64,8 @@ pub(super) async fn undo(context: &Context) -> Result<()> {
         return Err(Failure::bad_args("name the plan's file with --plan FILE"));
     }
     context.check_format()?;
+    // A plan can have thousands of objects, so even a terminal shows them only on request.
+    let decoder = Some(Decoder::new(context)?).filter(|_| args.bool(values::DECODE_CHANGES.name));
 
     let history = History::new(context.client()?, keys.clone());
     let (cluster, no_delete) = (history.head().await?.cluster_id, args.bool("no-delete"));
@@ -89,6 +94,10 @@ pub(super) async fn undo(context: &Context) -> Result<()> {
         file::save(path, &scope, &run.plan)?;
     }
     run.check_leases().await?;
+    let diffs = match decoder {
+        Some(decoder) => report::diffs(&history, &run.plan, decoder).await?,
+        None => Default::default(),
+    };
     drop(progress);
 
     let is_namespace = matches!(scope.keys.filter, Filter::Namespace(_));
@@ -110,7 +119,7 @@ pub(super) async fn undo(context: &Context) -> Result<()> {
     if is_applied {
         run.apply(max_keys).await.map_err(|failure| incomplete(failure, path.is_some() || args.is_given("archive")))?;
     }
-    context.printer.show(&Report { plan: &run.plan, max_keys, is_applied })?;
+    context.printer.show(&Report { plan: &run.plan, diffs, max_keys, is_applied })?;
     if let Some(hint) = hint {
         eprintln!("{hint}");
     }

@@ -12,6 +12,8 @@ use tokio::sync::mpsc;
 
 use crate::child::{exit_text, start_text};
 use crate::commands::Context;
+use crate::commands::definition::joined;
+use crate::commands::values::{DECODE, Decoder, MANAGED_FIELDS};
 use crate::escape::report;
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
@@ -21,13 +23,16 @@ use crate::script::{self, INPUT_MAX, Script};
 use crate::watcher::Watcher;
 use crate::{go, words};
 
-pub(super) const FLAGS: &[Flag] = &[
+/// The flags of one watch.
+const FLAGS: &[Flag] = &[
     Flag::bool("interactive", "read watch commands from stdin").or('i'),
     Flag::bool("prefix", "watch all keys with the given prefix"),
     Flag::bool("prev-kv", "show the previous key-value pair with each event"),
     Flag::bool("progress-notify", "request periodic progress notifications from the server"),
     Flag::int("rev", "0", "revision to start at (0 watches only new changes)"),
 ];
+
+pub(super) const COMMAND_FLAGS: &[Flag] = &joined::<{ FLAGS.len() + 2 }>(FLAGS, &[DECODE, MANAGED_FIELDS]);
 
 const PREFIX_WITH_END: &str = "`range_end` and `--prefix` are mutually exclusive";
 
@@ -45,6 +50,7 @@ pub(super) async fn watch(context: &Context) -> Result<()> {
         true => None,
         false => Some(wanted(&context.args, &context.vars)?),
     };
+    let decoder = Decoder::new(context)?;
     let (watcher, mut responses) = Watcher::start(Arc::new(context.client()?));
     let mut execs = Vec::new();
     if let Some(wanted) = wanted {
@@ -61,7 +67,7 @@ pub(super) async fn watch(context: &Context) -> Result<()> {
             response = responses.recv() => match response {
                 Some((number, response)) => {
                     let canceled = response.canceled;
-                    show(context, response, &execs[number]).await?;
+                    show(context, decoder, response, &execs[number]).await?;
                     if canceled && !interactive {
                         return Err(Failure::interrupted("watch is canceled by the server"));
                     }
@@ -170,7 +176,7 @@ fn wanted(args: &Args, vars: &BTreeMap<String, String>) -> Result<Wanted> {
     Ok(Wanted { request, exec })
 }
 
-async fn show(context: &Context, response: WatchResponse, exec: &[OsString]) -> Result<()> {
+async fn show(context: &Context, decoder: Decoder, response: WatchResponse, exec: &[OsString]) -> Result<()> {
     if response.canceled {
         let reason = match (response.cancel_reason.as_str(), response.compact_revision) {
             ("", 0) => "etcdserver: mvcc: required revision is a future revision",
@@ -186,10 +192,14 @@ async fn show(context: &Context, response: WatchResponse, exec: &[OsString]) -> 
     if quiet && response.compact_revision == 0 && revision != 0 {
         write_stdout(format!("progress notify: {revision}\n").as_bytes())?;
     }
-    let response = WatchEvents(response);
+    // The user's command gets the original values.
+    let events = if exec.is_empty() { Vec::new() } else { response.events.clone() };
+    let mut response = WatchEvents(response);
+    decoder
+        .replace(response.0.events.iter_mut().flat_map(|event| event.kv.iter_mut().chain(&mut event.prev_kv)), false);
     context.printer.show(&response)?;
     if let Some((program, args)) = exec.split_first() {
-        for event in &response.0.events {
+        for event in &events {
             run(program, args, exec, revision, event).await?;
         }
     }

@@ -20,6 +20,8 @@ use crate::watcher::{Watcher, is_compacted};
 pub(crate) struct Change {
     pub(crate) key: Bytes,
     pub(crate) revision: i64,
+    /// The key's previous state, if it was requested and has not been compacted.
+    pub(crate) before: Option<KeyValue>,
     /// The key's new state, or `None` for a deletion.
     pub(crate) after: Option<KeyValue>,
 }
@@ -37,6 +39,11 @@ pub(crate) struct Replay<'a> {
 impl<'a> Replay<'a> {
     /// Starts with the first change after the revision `position`.
     pub(crate) async fn start(history: &'a History, position: i64) -> Result<Self> {
+        Self::start_with(history, position, false).await
+    }
+
+    /// Starts after the revision `position`. With `prev_kv`, each change has the key's previous state.
+    pub(crate) async fn start_with(history: &'a History, position: i64, prev_kv: bool) -> Result<Self> {
         let trusts_progress = match history.client.status(StatusRequest {}).await {
             Ok(status) => has_ordered_progress(&status.version),
             // The old versions report their status to every user.
@@ -48,7 +55,8 @@ impl<'a> Replay<'a> {
             false => (Bytes::from_static(b"\0"), Bytes::from_static(b"\0")),
         };
         let (watcher, responses) = Watcher::start_persistent(history.client.clone());
-        watcher.create(WatchCreateRequest { key, range_end, start_revision: position + 1, ..Default::default() }).await;
+        let start_revision = position + 1;
+        watcher.create(WatchCreateRequest { key, range_end, start_revision, prev_kv, ..Default::default() }).await;
         Ok(Self { history, watcher, responses, trusts_progress, position })
     }
 
@@ -103,7 +111,8 @@ impl<'a> Replay<'a> {
             }
             self.position = kv.mod_revision;
             if self.history.keys.contains(&kv.key) {
-                changes.push(Change { key: kv.key.clone(), revision: kv.mod_revision, after: is_put.then_some(kv) });
+                let (key, revision) = (kv.key.clone(), kv.mod_revision);
+                changes.push(Change { key, revision, before: event.prev_kv, after: is_put.then_some(kv) });
             }
         }
         Ok(changes)

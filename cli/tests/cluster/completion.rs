@@ -135,7 +135,7 @@ async fn complete_quoted_keys(shell: &str) {
     let folder = tempfile::tempdir().unwrap();
     let server = Server::start(folder.path()).await;
     symlink(env!("CARGO_BIN_EXE_quoratectl"), folder.path().join("quoratectl")).unwrap();
-    for key in ["back\\slash", "col:on", "my key", "plain/one"] {
+    for key in ["back\\slash", "col:on", "my key", "plain/one", "two/1", "two/2"] {
         assert_eq!(run(&server.endpoint, &["put", key, "1"]).0, Some(0));
     }
     let cases = [
@@ -147,6 +147,8 @@ async fn complete_quoted_keys(shell: &str) {
         ("quoratectl get \"back", "quoratectl get \"back\\\\slash\""),
         ("quoratectl get col:", "quoratectl get col:on"),
         ("q get pl", "q get plain/one"),
+        // No space follows a prefix.
+        ("quoratectl get tw\t2", "quoratectl get two/2"),
     ];
     let found = press_tab(shell, &server.endpoint, folder.path(), &cases.map(|(line, _)| line));
     assert_eq!(found, cases.map(|(_, expected)| expected));

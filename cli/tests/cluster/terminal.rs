@@ -96,7 +96,7 @@ async fn people_are_told_how_to_get_on() {
         (&server.endpoint, &["get", "a", "--rev=1"], "Omit --rev to read"),
         (&server.endpoint, &["lease", "grant", "60s"], "a number of seconds: 60."),
         (&server.endpoint, &["get", "--prefx", "a"], "Did you mean --prefix?"),
-        (&server.endpoint, &["ls"], "Did you mean: get --prefix"),
+        (&server.endpoint, &["keys"], "Did you mean: ls"),
         (&server.endpoint, &["delete", "a"], "Did you mean: del"),
         (&server.endpoint, &["--hexx", "get", "a"], "Did you mean --hex?"),
         (&server.endpoint, &["health"], "endpoint health"),

@@ -17,15 +17,15 @@ use super::server::Server;
 
 /// Runs command lines on an endpoint. Spaces separate their words.
 #[derive(Clone, Copy)]
-struct Shell<'a>(&'a str);
+pub(super) struct Shell<'a>(pub(super) &'a str);
 
 impl Shell<'_> {
-    fn run(self, line: &str) -> (Option<i32>, String, String) {
+    pub(super) fn run(self, line: &str) -> (Option<i32>, String, String) {
         run(self.0, &line.split(' ').chain(["--command-timeout=60s"]).collect::<Vec<_>>())
     }
 
     /// Runs commands that are separated by `; ` and must succeed. Returns the stdout of the last one.
-    fn ok(self, lines: &str) -> String {
+    pub(super) fn ok(self, lines: &str) -> String {
         lines.split("; ").fold(String::new(), |_, line| {
             let (code, output, error) = self.run(line);
             assert_eq!(code, Some(0), "{line}: {error}");
@@ -33,18 +33,18 @@ impl Shell<'_> {
         })
     }
 
-    fn fails(self, line: &str, code: i32, text: &str) {
+    pub(super) fn fails(self, line: &str, code: i32, text: &str) {
         let (found, _, error) = self.run(line);
         assert!(found == Some(code) && error.contains(text), "{line}: {found:?} {error}");
     }
 
-    fn grant(self) -> String {
+    pub(super) fn grant(self) -> String {
         self.ok("lease grant 600").split(' ').nth(1).unwrap().to_owned()
     }
 }
 
 /// Runs `scenario` on a new member with these flags.
-fn on_quorate(scenario: fn(Shell), flags: &[&str]) {
+pub(super) fn on_quorate(scenario: fn(Shell), flags: &[&str]) {
     let (directory, runtime) = (tempfile::tempdir().unwrap(), tokio::runtime::Runtime::new().unwrap());
     let flags: Vec<String> = flags.iter().map(ToString::to_string).collect();
     let mut server = runtime.block_on(Server::start_with(directory.path(), "unix", &flags));
@@ -53,7 +53,7 @@ fn on_quorate(scenario: fn(Shell), flags: &[&str]) {
 }
 
 /// Runs `scenario` on a new member of the etcd in `QUORATE_ETCD`.
-fn on_etcd(scenario: fn(Shell), flags: &[&str]) {
+pub(super) fn on_etcd(scenario: fn(Shell), flags: &[&str]) {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::new(directory.path(), 1).unwrap();
     let mut command = programs::command(programs::etcd("etcd"));
@@ -78,6 +78,7 @@ macro_rules! on_both {
         }
     };
 }
+pub(super) use on_both;
 
 on_both! {
     changes_are_listed [];

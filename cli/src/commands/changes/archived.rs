@@ -1,7 +1,7 @@
 //! Replays the archive of a running cluster, for `history` and `undo`.
 
-use std::cell::OnceCell;
-use std::collections::VecDeque;
+use std::cell::{OnceCell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::time::{Duration, Instant};
 
@@ -12,11 +12,12 @@ use quorate_core::request::{KeyRange, RangeRequest};
 use quorate_core::rows::Rows;
 use quorate_core::store::{Event, RevisionEvents, View};
 use quorate_core::{Blob, NodeId, Revision};
-use quorate_member::archive::{Observer, Source, Target, Timeline, restore_observed};
+use quorate_member::archive::{Observer, Source, Target, Timeline, WallTime, restore_observed};
 use quorate_member::backend::Backend as _;
 use quorate_member::wire::response::key_value;
 use tokio::runtime::Handle;
 
+use super::clock::Clock;
 use super::period::Period;
 use crate::commands::archive::{Archive, LazyArchive, Workspace, failure};
 use crate::escape;
@@ -32,7 +33,12 @@ const FIRST_PAUSE: Duration = Duration::from_millis(500);
 /// This many of the latest changed keys are compared too, because a deleted prefix looks the same in every cluster.
 const RECENT_KEYS: usize = 32;
 
-type Print<'a> = dyn FnMut(&Change) -> io::Result<()> + 'a;
+/// The receiver of the listed changes.
+pub(super) struct Print<'a> {
+    pub(super) change: &'a mut dyn FnMut(&Change, Option<WallTime>) -> io::Result<()>,
+    /// Whether each change needs the key's previous state.
+    pub(super) prev_kv: bool,
+}
 
 /// The wait for the cluster's latest changes to reach the archive.
 pub(crate) struct Lag {
@@ -102,23 +108,32 @@ fn list_part(
     print: &mut Print<'_>,
 ) -> Result<()> {
     let (mut printed, error, has_bar) = (span.base, OnceCell::new(), is_read_on(&io::stderr()));
-    let mut observe = |_: &View, _: &dyn Rows, revisions: Vec<RevisionEvents>| {
+    let clock = RefCell::new(Clock::default());
+    let mut observe = |view: &View, rows: &dyn Rows, revisions: Vec<RevisionEvents>| {
         // After damage, the replay repeats revisions.
         let known = printed;
-        for event in revisions.into_iter().flat_map(|revision| revision.events) {
-            if event.kv.mod_revision.0 > known && history.keys.contains(&event.kv.key) && error.get().is_none() {
-                printed = event.kv.mod_revision.0;
+        // The states of the keys that have changed since `view`.
+        let mut newer = BTreeMap::new();
+        let events = revisions.into_iter().flat_map(|revision| revision.events);
+        for mut change in events.filter(|event| history.keys.contains(&event.kv.key)).map(copy) {
+            if print.prev_kv {
+                let replaced = newer.insert(change.key.clone(), change.after.clone());
+                change.before = replaced.unwrap_or_else(|| get(view, rows, &change.key));
+            }
+            if change.revision > known && error.get().is_none() {
+                printed = change.revision;
                 if has_bar {
                     // Erase the progress bar. Its next tick draws it below the new line.
                     eprint!("\r\x1b[2K");
                 }
-                if let Err(failed) = print(&copy(event)) {
+                if let Err(failed) = (print.change)(&change, clock.borrow().time_of(change.revision)) {
                     error.get_or_init(|| failed);
                 }
             }
         }
     };
-    let result = replay_checked(history, &mut UntilError { archive, error: &error }, timeline, span, &mut observe);
+    let mut source = UntilError { archive, error: &error, clock: &clock };
+    let result = replay_checked(history, &mut source, timeline, span, &mut observe);
     if matches!(result, Ok(false)) {
         let (id, last) = (timeline.id(), span.last);
         eprintln!("Warning: timeline {id} was not compared with this cluster, which has compacted revision {last}.");
@@ -131,6 +146,8 @@ fn list_part(
 struct UntilError<'a> {
     archive: &'a mut Archive,
     error: &'a OnceCell<io::Error>,
+    /// Receives each segment just before the replay applies it.
+    clock: &'a RefCell<Clock>,
 }
 
 impl Source for UntilError<'_> {
@@ -139,7 +156,8 @@ impl Source for UntilError<'_> {
     }
 
     fn get(&mut self, name: &str) -> std::result::Result<Option<Bytes>, String> {
-        self.error.get().map_or_else(|| self.archive.get(name), |error| Err(error.to_string()))
+        let object = self.error.get().map_or_else(|| self.archive.get(name), |error| Err(error.to_string()))?;
+        Ok(object.inspect(|object| self.clock.borrow_mut().learn(name, object)))
     }
 
     fn expect(&mut self, names: Vec<String>) {
@@ -181,7 +199,7 @@ pub(crate) fn replay_checked(
 
 pub(crate) fn copy(event: Event) -> Change {
     let kv = detached(key_value(event.kv));
-    Change { key: kv.key.clone(), revision: kv.mod_revision, after: (!event.deleted).then_some(kv) }
+    Change { key: kv.key.clone(), revision: kv.mod_revision, before: None, after: (!event.deleted).then_some(kv) }
 }
 
 /// Copies the key and the value, which would otherwise keep their whole segment in memory.

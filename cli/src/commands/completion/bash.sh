@@ -58,6 +58,8 @@ _FUNCTION() {
     esac
     COMPREPLY+=("$line")
   done
+  # A prefix is not the end of a key.
+  [[ $directive == 6 ]] && compopt -o nospace 2>/dev/null
   if [[ ${#COMPREPLY[@]} -eq 0 ]]; then
     case $directive in
       0) compopt -o default 2>/dev/null ;;

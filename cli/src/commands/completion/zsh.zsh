@@ -14,7 +14,10 @@ _FUNCTION() {
     [[ $line == *$'\t'* ]] && value+=":${line#*$'\t'}"
     values+=("$value")
   done
-  if (( ${#values} )); then
+  if (( ${#values} )) && [[ $directive == 6 ]]; then
+    # A prefix is not the end of a key.
+    _describe value values -S ''
+  elif (( ${#values} )); then
     _describe value values
   elif [[ $directive == 0 ]]; then
     _files

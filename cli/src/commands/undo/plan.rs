@@ -5,11 +5,9 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use quorate_api::mvccpb::KeyValue;
 
+use crate::commands::guarded::{TXN_BYTES, is_kubernetes_object};
 use crate::failure::Result;
 use crate::history::{Change, Difference, Differences, History, Keys, Scan, Span, is_same};
-
-/// The size limit for the keys and values in one transaction. etcd accepts requests of up to 1.5 MiB by default.
-const TXN_BYTES: usize = 1 << 20;
 
 /// The cluster, keys and revisions that a plan is for.
 pub(super) struct Scope {
@@ -96,10 +94,10 @@ impl Plan {
         self.steps.iter().filter(|step| step.state == State::Pending)
     }
 
-    /// Whether a key has Kubernetes' default prefix, or a value has its protobuf or encrypted format.
     pub(super) fn has_kubernetes_objects(&self) -> bool {
-        let is_object = |old: &KeyValue| old.value.starts_with(b"k8s\0") || old.value.starts_with(b"k8s:enc:");
-        self.steps.iter().any(|step| step.key.starts_with(b"/registry/") || step.old.as_ref().is_some_and(is_object))
+        self.steps
+            .iter()
+            .any(|step| is_kubernetes_object(&step.key, step.old.as_ref().map_or(&[], |old| &old.value[..])))
     }
 
     /// Returns the position of the step for `key`.

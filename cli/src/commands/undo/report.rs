@@ -1,12 +1,22 @@
-//! Prints a plan, or the result of applying it. Neither contains values.
+//! Prints a plan, or the result of applying it. Neither contains values, unless the user asks for diffs.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate_api::etcdserverpb::RangeRequest;
 
 use super::plan::{Plan, State, Step};
+use crate::commands::values::Decoder;
 use crate::escape;
+use crate::failure::Result;
+use crate::history::History;
 use crate::json::{Object, list};
 use crate::print::{Show, Style, Text, shown};
 
 pub(super) struct Report<'a> {
     pub(super) plan: &'a Plan,
+    /// The lines to print below each key that is written.
+    pub(super) diffs: BTreeMap<Bytes, String>,
     pub(super) max_keys: usize,
     pub(super) is_applied: bool,
 }
@@ -48,6 +58,17 @@ impl Action {
     }
 }
 
+/// Compares the current value of each pending key with the value that the undo writes.
+pub(super) async fn diffs(history: &History, plan: &Plan, decoder: Decoder) -> Result<BTreeMap<Bytes, String>> {
+    let mut diffs = BTreeMap::new();
+    for step in plan.pending() {
+        let request = RangeRequest { key: step.key.clone(), ..Default::default() };
+        let current = if step.guard == 0 { None } else { history.client.range(request).await?.kvs.pop() };
+        diffs.insert(step.key.clone(), decoder.diff(current.as_ref(), step.old.as_ref()));
+    }
+    Ok(diffs)
+}
+
 /// Why `step` is skipped, or an empty string if it is not.
 fn reason(step: &Step) -> String {
     match step.state {
@@ -78,6 +99,8 @@ impl Show for Report<'_> {
             for step in steps().filter(|_| action != Action::None) {
                 let reason = if action == Action::Skip { format!("  ({})", reason(step)) } else { String::new() };
                 out.line(format!("{word:8}  {}{reason}", escape::name(shown(&step.key, style))));
+                let diff = self.diffs.get(&step.key).filter(|_| action != Action::Skip);
+                diff.into_iter().flat_map(|diff| diff.lines()).for_each(|line| out.verbatim(line));
             }
         }
         out.line(format!("{}: {}.", if self.is_applied { "Done" } else { "Plan" }, totals.join(", ")));

@@ -7,24 +7,17 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use quorate_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use quorate_api::etcdserverpb::request_op::Request;
-use quorate_api::etcdserverpb::{
-    Compare, DeleteRangeRequest, LeaseTimeToLiveRequest, PutRequest, RequestOp, TxnRequest,
-};
-use quorate_api::mvccpb::KeyValue;
+use quorate_api::etcdserverpb::{LeaseTimeToLiveRequest, TxnRequest};
 use quorate_member::client::backoff;
-use tonic::{Code, Status};
+use tonic::Code;
 
 use super::plan::{Plan, State, Step};
 use crate::client::may_pass;
+use crate::commands::guarded::{RETRIES_MAX, guarded, is_too_large};
 use crate::escape;
 use crate::failure::{Failure, Result, status_text};
 use crate::history::{History, Replay};
 use crate::progress::Progress;
-
-/// The maximum number of consecutive retries of a write.
-const RETRIES_MAX: u32 = 8;
 
 pub(super) struct Run<'a> {
     history: &'a History,
@@ -167,30 +160,4 @@ impl<'a> Run<'a> {
         self.plan.end_leases(&ended);
         Ok(())
     }
-}
-
-/// Returns the comparison that `key` has this `mod_revision`, and the operation that gives it `state`.
-fn guarded(key: &Bytes, mod_revision: i64, state: Option<&KeyValue>) -> (Compare, RequestOp) {
-    let compare = Compare {
-        result: CompareResult::Equal.into(),
-        target: CompareTarget::Mod.into(),
-        key: key.clone(),
-        range_end: Bytes::new(),
-        target_union: Some(TargetUnion::ModRevision(mod_revision)),
-    };
-    let key = key.clone();
-    let request = match state {
-        Some(kv) => {
-            Request::RequestPut(PutRequest { key, value: kv.value.clone(), lease: kv.lease, ..Default::default() })
-        }
-        None => Request::RequestDeleteRange(DeleteRangeRequest { key, ..Default::default() }),
-    };
-    (compare, RequestOp { request: Some(request) })
-}
-
-/// Whether the server or this client has refused a transaction because of its size.
-fn is_too_large(status: &Status) -> bool {
-    ["too many operations", "request is too large", "message larger than max"]
-        .iter()
-        .any(|it| status.message().contains(it))
 }

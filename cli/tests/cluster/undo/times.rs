@@ -5,6 +5,8 @@ use std::thread::sleep;
 use std::time::{Duration, UNIX_EPOCH};
 
 use age::secrecy::ExposeSecret as _;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 use super::archived::timeline;
 use super::{Server, Shell};
@@ -74,4 +76,23 @@ async fn a_time_works_with_a_lagging_archive_and_a_key_from_a_pipe() {
     let output = quoratectl(shell.0, &words).arg("--command-timeout=60s").stdin(reader).output().unwrap();
     assert!(String::from_utf8_lossy(&output.stdout).contains("Plan: 2 to restore."), "{output:?}");
     server.stop().await;
+}
+
+#[test]
+fn history_has_times_and_diffs_before_and_after_a_compaction() {
+    with_archive(|shell, url| {
+        let marks = ["put a one", "put a two", "del a", "archive base"].map(|line| (mark(), shell.ok(line)).0);
+        // A time makes the command wait until the archive has the latest change.
+        shell.ok(&format!("history a --archive={url} --until={}", mark()));
+        let history = format!("history a --archive={url} --times --decode");
+        let live = shell.ok(&history);
+        let changes = Vec::from_iter(live.lines().filter(|line| !line.starts_with(' ')));
+        assert_eq!(changes.len(), 3, "{live}");
+        for (line, bounds) in changes.iter().zip(marks.windows(2)) {
+            let time = OffsetDateTime::parse(line.split_whitespace().nth(1).unwrap(), &Rfc3339).unwrap();
+            assert!((bounds[0]..=bounds[1]).contains(&(time.unix_timestamp_nanos() as u128 / 1_000_000)), "{live}");
+        }
+        assert!(live.contains("  changed  a\n  -one\n  +two\n"), "{live}");
+        assert_eq!(shell.ok(&format!("put b 1; compaction 5; {history}")), live);
+    });
 }

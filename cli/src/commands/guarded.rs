@@ -1,0 +1,44 @@
+//! Writes that require their key to be unchanged, for `undo` and `import`.
+
+use bytes::Bytes;
+use quorate_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use quorate_api::etcdserverpb::request_op::Request;
+use quorate_api::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp};
+use quorate_api::mvccpb::KeyValue;
+use tonic::Status;
+
+/// The maximum number of consecutive retries of a write.
+pub(super) const RETRIES_MAX: u32 = 8;
+/// The size limit for the keys and values in one transaction. etcd accepts requests of up to 1.5 MiB by default.
+pub(super) const TXN_BYTES: usize = 1 << 20;
+
+/// Returns the comparison that `key` has this `mod_revision`, and the operation that gives it `state`.
+pub(super) fn guarded(key: &Bytes, mod_revision: i64, state: Option<&KeyValue>) -> (Compare, RequestOp) {
+    let compare = Compare {
+        result: CompareResult::Equal.into(),
+        target: CompareTarget::Mod.into(),
+        key: key.clone(),
+        range_end: Bytes::new(),
+        target_union: Some(TargetUnion::ModRevision(mod_revision)),
+    };
+    let key = key.clone();
+    let request = match state {
+        Some(kv) => {
+            Request::RequestPut(PutRequest { key, value: kv.value.clone(), lease: kv.lease, ..Default::default() })
+        }
+        None => Request::RequestDeleteRange(DeleteRangeRequest { key, ..Default::default() }),
+    };
+    (compare, RequestOp { request: Some(request) })
+}
+
+/// Whether the server or this client has refused a transaction because of its size.
+pub(super) fn is_too_large(status: &Status) -> bool {
+    ["too many operations", "request is too large", "message larger than max"]
+        .iter()
+        .any(|it| status.message().contains(it))
+}
+
+/// Whether the key has Kubernetes' default prefix, or the value has one of its binary formats.
+pub(super) fn is_kubernetes_object(key: &[u8], value: &[u8]) -> bool {
+    key.starts_with(b"/registry/") || quorate_values::is_binary_object(value)
+}

@@ -1,0 +1,237 @@
+//! `import`, which checks a whole file and then writes its keys.
+//!
+//! The command stores no progress. It compares each key with the cluster, and writes it only if the key is still
+//! unchanged. A second run therefore continues where the first one stopped.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io;
+
+use quorate_api::etcdserverpb::request_op::Request;
+use quorate_api::etcdserverpb::response_op::Response;
+use quorate_api::etcdserverpb::{RequestOp, TxnRequest};
+use quorate_api::mvccpb::KeyValue;
+use quorate_member::client::backoff;
+use tokio::task::block_in_place;
+use tonic::{Code, Status};
+
+use super::Entry;
+use super::leases::{Leases, Policy};
+use super::read::{self, Contents, Selection};
+use super::report::{Action, Report, Step};
+use crate::client::{Client, may_pass};
+use crate::commands::guarded::{RETRIES_MAX, TXN_BYTES, guarded, is_too_large};
+use crate::commands::{Context, values};
+use crate::failure::{Failure, Result, status_text};
+use crate::flags::{Args, Flag};
+use crate::history::is_same;
+use crate::print::write_stdout;
+use crate::progress::Progress;
+use crate::{escape, go, session};
+
+pub(crate) const FLAGS: &[Flag] = &[
+    Flag::string("dest-prefix", "", "prefix that replaces --prefix, or else the prefix that was exported"),
+    Flag::bool("dry-run", "show the changes as line diffs, and write nothing"),
+    Flag::bool("keys-only", "omit the diffs from a dry run"),
+    Flag::string("leases", "keep", "for a key with a lease: keep (skip it if the lease is missing), grant or drop"),
+    Flag::uint("max-txn-ops", "128", "maximum number of keys per transaction; Kubernetes objects default to 1"),
+    Flag::bool("overwrite", "replace keys that exist with another value or lease"),
+    Flag::string("prefix", "", "import only the file's keys with this prefix"),
+    values::MANAGED_FIELDS,
+];
+
+/// `import`.
+pub(crate) async fn import(context: &Context) -> Result<()> {
+    let args = &context.args;
+    let path = context.only_argument("import takes one file, or - for stdin")?;
+    context.check_format()?;
+    let (policy, is_dry_run) = (Policy::parse(args.string("leases"))?, args.bool("dry-run"));
+    let Ok(max_keys @ 1..) = usize::try_from(args.uint("max-txn-ops")) else {
+        return Err(Failure::bad_args("--max-txn-ops must be at least 1"));
+    };
+    let (prefix, destination) = (prefix_flag(args, "prefix")?, prefix_flag(args, "dest-prefix")?);
+    // Some calls are expected to fail, such as transactions that are too large.
+    let client = context.client()?.silent();
+    let selection = Selection { prefix, destination, request_bytes_max: client.config().max_request_bytes };
+    let Contents { spool, largest, has_kubernetes_objects, is_partial } = block_in_place(|| check(path, &selection))?;
+    if is_partial {
+        eprintln!("Warning: the file has only a part of its range, because \"get\" had --limit.");
+    }
+    if let Some(largest) = largest.filter(|_| !is_dry_run) {
+        probe(&client, largest).await?;
+    }
+
+    // A Kubernetes client that resumes a watch would miss the other objects of a shared revision.
+    let is_single = has_kubernetes_objects && !is_dry_run && !args.is_given("max-txn-ops");
+    let mut import = Import {
+        client,
+        leases: Leases::new(policy, is_dry_run),
+        report: Report::new(context, is_dry_run),
+        overwrites: args.bool("overwrite"),
+        is_dry_run,
+    };
+    let progress = Progress::counting(spool.count, "keys");
+    let entries = spool.into_entries().map_err(|error| spool_failure(&error))?;
+    let result = import.run(entries, if is_single { 1 } else { max_keys }, &progress).await;
+    drop(progress);
+    result.map_err(|failure| {
+        let advice =
+            if is_dry_run { "" } else { "\nThe import is incomplete. Run the same command again to continue." };
+        Failure { message: failure.message.map(|message| message + advice), ..failure }
+    })?;
+    write_stdout(import.report.summary(policy).as_bytes())
+}
+
+/// Returns the value of a flag for a prefix, if it is given.
+fn prefix_flag<'a>(args: &'a Args, name: &str) -> Result<Option<&'a str>> {
+    let value = Some(args.string(name)).filter(|_| args.is_given(name));
+    // Otherwise `--dest-prefix --dry-run` would write keys.
+    if value.and_then(|it| it.strip_prefix("--")).is_some_and(|it| FLAGS.iter().any(|flag| flag.name == it)) {
+        return Err(Failure::bad_args(format!("--{name} needs a prefix, such as --{name} app/")));
+    }
+    Ok(value)
+}
+
+/// Reads the whole file.
+fn check(path: &str, selection: &Selection<'_>) -> Result<Contents> {
+    let result = if path == "-" {
+        read::read(io::stdin().lock(), selection, &Progress::endless("checking the input"))
+    } else {
+        File::open(path).map_err(|error| go::system_error(&error)).and_then(|file| {
+            let progress = Progress::bytes();
+            progress.set_total(file.metadata().map_or(0, |metadata| metadata.len()));
+            progress.say("checking the file");
+            read::read(file, selection, &progress)
+        })
+    };
+    let name = if path == "-" { "stdin" } else { path };
+    result.map_err(|reason| Failure::invalid_input(format!("cannot import {name}: {reason}. Nothing was written.")))
+}
+
+/// Sends the largest put with a comparison that always fails. The server checks its size without writing it.
+async fn probe(client: &Client, Entry { key, value, .. }: Entry) -> Result<()> {
+    let (compare, put) = guarded(&key, i64::MAX, Some(&KeyValue { value, ..Default::default() }));
+    match client.txn(TxnRequest { compare: vec![compare], success: vec![put], failure: Vec::new() }).await {
+        Err(status) if is_too_large(&status) => Err(Failure::error(format!(
+            "the key {} is too large for the server's --max-request-bytes. Nothing was written.",
+            escape::name(&key)
+        ))),
+        // The import retries, and reports any error that persists.
+        _ => Ok(()),
+    }
+}
+
+fn spool_failure(error: &io::Error) -> Failure {
+    Failure::error(format!("cannot use the temporary file: {}. Set TMPDIR to move it", go::system_error(error)))
+}
+
+struct Import<'a> {
+    client: Client,
+    leases: Leases,
+    report: Report<'a>,
+    overwrites: bool,
+    is_dry_run: bool,
+}
+
+impl Import<'_> {
+    async fn run(
+        &mut self,
+        mut entries: impl Iterator<Item = io::Result<Entry>>,
+        mut max_keys: usize,
+        progress: &Progress,
+    ) -> Result<()> {
+        let (mut queue, mut done, mut failures, mut limit) = (VecDeque::new(), 0, 0, max_keys);
+        loop {
+            let count = fill(&mut queue, &mut entries, limit).map_err(|error| spool_failure(&error))?;
+            let batch = &queue.make_contiguous()[..count];
+            let Some(first) = batch.first() else { return Ok(()) };
+            match self.attempt(batch).await {
+                Ok(Some(steps)) => {
+                    let lines = batch.iter().zip(&steps).map(|(entry, step)| self.report.add(entry, step));
+                    let lines = String::from_iter(lines);
+                    if !lines.is_empty() {
+                        progress.suspend(|| write_stdout(lines.as_bytes()))?;
+                    }
+                    queue.drain(..count);
+                    (done, failures, limit) = (done + count as u64, 0, max_keys);
+                    progress.set(done);
+                }
+                // A smaller transaction is less likely to meet another client's write.
+                Ok(None) if count > 1 => limit = count / 2,
+                Err(status) if count > 1 && is_too_large(&status) => (max_keys, limit) = (count / 2, count / 2),
+                Ok(None) if failures == RETRIES_MAX => {
+                    return Err(Failure::error(format!("another client keeps changing {}", escape::name(&first.key))));
+                }
+                Err(status) if failures == RETRIES_MAX || !(may_pass(&status) || status.code() == Code::NotFound) => {
+                    let text = format!("{} (at the key {})", status_text(&status), escape::name(&first.key));
+                    return Err(Failure { message: Some(text), ..status.into() });
+                }
+                // If only the reply was lost, the keys now count as unchanged.
+                _ => {
+                    self.leases.forget();
+                    tokio::time::sleep(backoff(failures)).await;
+                    failures += 1;
+                }
+            }
+        }
+    }
+
+    /// Compares `batch` with the cluster, and writes it. Returns `None` if a key has changed in between.
+    async fn attempt(&mut self, batch: &[Entry]) -> std::result::Result<Option<Vec<Step>>, Status> {
+        let read = |entry: &Entry| RequestOp { request: Some(Request::RequestRange(session::read(&entry.key))) };
+        let found = self.client.txn(TxnRequest { success: batch.iter().map(read).collect(), ..Default::default() });
+        let mut steps = Vec::new();
+        let mut responses = found.await?.responses.into_iter();
+        for entry in batch {
+            let Some(Response::ResponseRange(mut range)) = responses.next().and_then(|it| it.response) else {
+                return Err(Status::internal("the server has not answered every read of a transaction"));
+            };
+            steps.push(self.decide(entry, range.kvs.pop()).await?);
+        }
+        let writes = steps.iter().filter(|step| step.action.writes() && !self.is_dry_run);
+        let guard = |step: &Step| step.current.as_ref().map_or(0, |kv| kv.mod_revision);
+        let (compare, success): (Vec<_>, _) =
+            writes.map(|step| guarded(&step.wanted.key, guard(step), Some(&step.wanted))).unzip();
+        let is_written = compare.is_empty()
+            || self.client.txn(TxnRequest { compare, success, failure: Vec::new() }).await?.succeeded;
+        Ok(is_written.then_some(steps))
+    }
+
+    async fn decide(&mut self, entry: &Entry, current: Option<KeyValue>) -> std::result::Result<Step, Status> {
+        let (key, value) = (entry.key.clone(), entry.value.clone());
+        let wanted = KeyValue { key, value, lease: self.leases.of(entry), ..Default::default() };
+        let action = if is_same(current.as_ref(), Some(&wanted)) {
+            Action::None
+        } else if current.is_some() && !self.overwrites {
+            Action::SkipExisting
+        } else if !self.leases.provide(&self.client, entry).await? {
+            Action::SkipEndedLease
+        } else if current.is_some() {
+            Action::Overwrite
+        } else {
+            Action::Create
+        };
+        Ok(Step { action, current, wanted })
+    }
+}
+
+/// Moves entries to `queue` as needed, and returns how many of its first entries fit in one transaction.
+fn fill(
+    queue: &mut VecDeque<Entry>,
+    entries: &mut impl Iterator<Item = io::Result<Entry>>,
+    max_keys: usize,
+) -> io::Result<usize> {
+    let mut bytes = 0;
+    for count in 0..max_keys {
+        if queue.len() == count {
+            queue.extend(entries.next().transpose()?);
+        }
+        let Some(entry) = queue.get(count) else { return Ok(count) };
+        // The key is in both the comparison and the write.
+        bytes += 2 * entry.key.len() + entry.value.len();
+        if bytes > TXN_BYTES && count > 0 {
+            return Ok(count);
+        }
+    }
+    Ok(max_keys)
+}
