@@ -75,7 +75,9 @@ def read_package(directory: Path) -> Iterator[tuple[str, str, list[Field]]]:
             # A list in a map is wrapped in a message that has no Go struct.
             name, options, is_pointer = names.get((message, int(number)), ("", [], False))
             is_scalar = BUILT_IN.get(full) in ("bool", "bytes", "int", "string")
-            omits_zero = not shape and not is_pointer and ("omitzero" in options or is_scalar and "omitempty" in options)
+            omits_zero = (
+                not shape and not is_pointer and ("omitzero" in options or is_scalar and "omitempty" in options)
+            )
             fields.append(Field(int(number), name + "?" * omits_zero, shape, full))
         yield f"{package}.{message}", f"{version}.{message}", fields
 

@@ -79,7 +79,7 @@ def start_members(members: Sequence[Server], program: str) -> None:
         member.run(program)
 
 
-def start_api_server(members: Sequence[Server]) -> subprocess.Popen[bytes]:
+def start_api_server(members: Sequence[Server], *more_flags: str) -> subprocess.Popen[bytes]:
     for member in members:
         member.wait_healthy()
     Path("tokens").write_text("admin,admin,admin,system:masters\n")
@@ -90,7 +90,7 @@ def start_api_server(members: Sequence[Server]) -> subprocess.Popen[bytes]:
         --tls-cert-file=tls.crt --tls-private-key-file=tls.key --token-auth-file=tokens --authorization-mode=RBAC
         --service-cluster-ip-range=10.96.0.0/24 --service-account-issuer=https://127.0.0.1
         --service-account-key-file=tls.crt --service-account-signing-key-file=tls.key --v=3"""
-    process = spawn(["kube-apiserver", *flags.split()], Path("kube-apiserver.log"))
+    process = spawn(["kube-apiserver", *flags.split(), *more_flags], Path("kube-apiserver.log"))
     wait("the API server is ready", lambda: get(API_PORT, "/readyz"))
     return process
 
