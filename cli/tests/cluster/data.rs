@@ -60,7 +60,7 @@ fn kubernetes_objects_are_decoded_and_compared(shell: Shell) {
     assert!(shell.ok(&format!("get {WEB} --print-value-only")).starts_with("k8s\0"));
     shell.fails(&format!("get {WEB} --decode -w json"), 128, "--write-out=simple");
     let mut watch = Going::start(shell.0, &["watch", WEB, "--rev=2", "--decode"]);
-    assert_eq!(Vec::from_iter(watch.lines.by_ref().take(3).flatten()), ["PUT", WEB, "apiVersion: apps/v1"]);
+    assert_eq!(Vec::from_iter(watch.lines.by_ref().take(3).map(Result::unwrap)), ["PUT", WEB, "apiVersion: apps/v1"]);
 
     let scaled = "   spec:\n  -  replicas: 3\n  +  replicas: 5\n";
     for line in ["history /registry/ --prefix --revisions=3 --decode", "diff /registry/ --revisions=3 --decode"] {

@@ -211,7 +211,7 @@ fn an_export_has_one_revision_while_the_keys_change() {
         let mut export = Going::start(shell.0, &["export", "a/", "--command-timeout=60s"]);
         export.lines.next().unwrap().unwrap();
         shell.ok("del a/ --prefix");
-        assert_eq!(export.lines.by_ref().flatten().last().unwrap(), "{\"keys\":1100}");
+        assert_eq!(export.lines.by_ref().map(Result::unwrap).last().unwrap(), "{\"keys\":1100}");
     };
     on_quorate(scenario, &[]);
 }
