@@ -85,6 +85,8 @@ forbid quorate-etcd 'tonic|tokio|fjall|rustix'
 forbid quorate-storage 'tonic|hyper|rustls'
 # The archive shares the server's HTTP client and cryptography. `cargo update idna_adapter --precise 1.0.0` removes ICU.
 forbid quorate-archive 'reqwest|ring|openssl-sys|icu_normalizer|fjall'
+# The checks of `doctor` make no calls and open no store, and the server's build waits for them.
+forbid quorate-doctor 'fjall|quorate-client|quorate-storage'
 # The client does not compile the server.
 forbid quorate-cli 'quorate-node|quorate-server'
 forbid quorate-node 'tonic|tokio|fjall|rustix|clap' --no-default-features

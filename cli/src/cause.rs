@@ -1,103 +1,25 @@
 //! Diagnoses why an endpoint cannot be used, and suggests a fix.
 
-mod problem;
+mod classify;
 pub(crate) mod setup;
-mod text;
 mod waiting;
 
 use std::convert::Infallible;
-use std::fmt;
 use std::time::Duration;
 
+pub use quorate_doctor::Cause;
+use quorate_doctor::cause::Problem;
+pub(crate) use quorate_doctor::cause::{DISK_SPACE, MEMORY};
 use quorate_tls::{Connector, Files, TlsVersion, Trust};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tonic::Status;
 
-use self::problem::Problem;
-use self::setup::Setup;
+pub(crate) use self::classify::of_failed_call;
 use self::waiting::{INQUIRY_TIMEOUT, for_inquiry, why_no_handshake, why_out_of_service, without_tls};
 pub(crate) use self::waiting::{awaited_members, why_no_reply};
 use crate::client::Config;
 use crate::connection::{Channel, ConnectError, Pings};
 use crate::terminal;
-
-/// The beginning of a member's description of its lack of disk space.
-pub(crate) const SHORT_OF_DISK: &str = "short of disk space";
-/// The beginning of a member's description of an index that is too large.
-pub(crate) const SHORT_OF_MEMORY: &str = "short of memory";
-/// The [`Cause::kind`] of a member that is near a limit of its memory, or has reached it.
-pub(crate) const MEMORY: &str = "memory";
-/// The advice for an index that is too large.
-pub(crate) const SHRINK_INDEX: &str = "compact the history, delete keys or leases, or give the member more memory";
-/// The [`Cause::kind`] of a member that lacks disk space.
-pub(crate) const DISK_SPACE: &str = "disk-space";
-
-/// The diagnosis of an endpoint that cannot be used.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Cause {
-    /// The machine-readable category, such as `unreachable`, `starting`, `certificate`, `tls` or `access`.
-    pub kind: &'static str,
-    /// The problem, phrased to follow the endpoint's name, such as "refuses connections".
-    pub problem: String,
-    /// The suggested fix.
-    pub advice: String,
-}
-
-impl fmt::Display for Cause {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.problem, self.advice)
-    }
-}
-
-impl Cause {
-    fn new(kind: &'static str, problem: impl Into<String>, advice: impl Into<String>) -> Self {
-        Self { kind, problem: problem.into(), advice: advice.into() }
-    }
-
-    /// Diagnoses a failed call.
-    pub(crate) fn of_status(status: &Status) -> Self {
-        let quoted = || {
-            let problem = format!("fails calls: {}", status.message());
-            Self::new("unreachable", problem, "look for the reason in the server's log")
-        };
-        Problem::of_status(status).map_or_else(quoted, Self::from)
-    }
-
-    /// Diagnoses an entry of `errors` in a member's status.
-    pub(crate) fn of_own_error(error: &str) -> Self {
-        match error.starts_with(SHORT_OF_DISK) {
-            true => Problem::ShortOfDisk(error.to_owned()).into(),
-            false if error.starts_with(SHORT_OF_MEMORY) => Self::new(MEMORY, format!("is {error}"), SHRINK_INDEX),
-            false => Self::new("error", format!("reports: {error}"), "look for the reason in the member's log"),
-        }
-    }
-
-    /// Diagnoses an entry of `errors` in a member's status that describes the whole cluster.
-    pub(crate) fn of_cluster_error(error: &str) -> Option<Self> {
-        Problem::of_writes(error).map(Self::from)
-    }
-
-    /// Whether nothing listens at the address.
-    pub(crate) fn is_refusal(&self) -> bool {
-        [Problem::ConnectionRefused, Problem::MissingSocket].map(Self::from).contains(self)
-    }
-
-    /// Whether the address certainly does not lead to a client port.
-    pub(crate) fn is_wrong_address(&self) -> bool {
-        self.is_refusal() || [Problem::UnresolvedHost, Problem::NotClientPort].map(Self::from).contains(self)
-    }
-
-    /// Diagnoses a server's error message. Returns `None` if the message is not recognised.
-    pub(crate) fn of_reply(message: &str) -> Option<Self> {
-        Problem::of_reply(message).map(Self::from)
-    }
-
-    /// The generic diagnosis, which quotes `detail`.
-    pub(crate) fn unknown(detail: &str) -> Self {
-        Self::new("unreachable", format!("does not respond: {detail}"), "check the address and the server's log")
-    }
-}
 
 /// Checks whether a connection to `endpoint` can be established.
 ///
@@ -139,10 +61,10 @@ pub async fn probe(config: &Config, endpoint: &str) -> Result<(), Cause> {
         // TLS servers react to plain text in different ways, so only an attempt with TLS can identify them.
         Some(if config.is_secure { Problem::PlainScheme } else { Problem::TlsRequired })
     } else {
-        Problem::of_connection(&error)
+        classify::of_connection(&error)
     };
     if problem == Some(Problem::NoTls) {
-        let setup = Setup::fetch(&for_inquiry(config), &without_tls(endpoint)).await;
+        let setup = setup::fetch(&for_inquiry(config), &without_tls(endpoint)).await;
         if let Some(cause) = setup.unused_client_certificate() {
             return Err(cause);
         }

@@ -14,7 +14,6 @@ pub mod connection;
 pub mod doctor;
 pub mod download;
 mod escape;
-mod expiry;
 pub mod failure;
 mod global;
 mod history;
@@ -37,6 +36,7 @@ pub mod watcher;
 pub mod web;
 pub mod words;
 
+use quorate_doctor::expiry;
 pub use quorate_etcd::{go, pflag as flags};
 
 // The released path of `logging`.

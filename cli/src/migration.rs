@@ -3,6 +3,7 @@
 pub(crate) mod plan;
 pub(crate) mod report;
 
+pub(crate) use quorate_doctor::migration::Program;
 use quorate_etcd::peer::Version;
 use quorate_storage::room::Shortage;
 use tonic::Status;
@@ -57,15 +58,6 @@ pub(crate) enum Disk {
     Unchecked,
     Sufficient,
     Short(Shortage),
-}
-
-/// The program that a member runs.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Program {
-    Etcd(Version),
-    /// Quorate, with its version if that is known.
-    Quorate(Option<String>),
-    Unknown,
 }
 
 /// The result of hashing the key-value history on each voter that responds.

@@ -9,8 +9,7 @@ use tokio::time::timeout;
 use tonic::Status;
 use tower_service::Service as _;
 
-use super::setup::Setup;
-use super::{Cause, Problem, SHORT_OF_DISK, SHORT_OF_MEMORY};
+use super::{Cause, Problem, of_failed_call, setup};
 use crate::client::Config;
 use crate::web;
 
@@ -41,12 +40,13 @@ pub(super) async fn why_no_handshake(config: &Config, endpoint: &str) -> Cause {
         accepts,
         web::get(config, endpoint, "/livez"),
         health(config, endpoint),
-        Setup::fetch(config, endpoint)
+        setup::fetch(config, endpoint)
     );
     match health {
-        Some(problem @ Problem::AwaitingMembers(_)) => setup.explain(problem.into()),
-        Some(problem @ (Problem::OutOfService(_) | Problem::NoCommit)) => problem.into(),
-        _ if alive.is_ok() => setup.explain(Problem::Starting.into()),
+        Some(problem @ (Problem::AwaitingMembers(_) | Problem::OutOfService(_) | Problem::NoCommit)) => {
+            setup.explain(problem)
+        }
+        _ if alive.is_ok() => setup.explain(Problem::Starting),
         _ if accepts => Problem::Hung.into(),
         _ => Problem::TimedOut.into(),
     }
@@ -55,10 +55,9 @@ pub(super) async fn why_no_handshake(config: &Config, endpoint: &str) -> Cause {
 /// Diagnoses an endpoint that has completed the handshake, and then let a call time out with `status`.
 pub(crate) async fn why_no_reply(config: &Config, endpoint: &str, status: &Status) -> Cause {
     let config = &for_inquiry(config);
-    match tokio::join!(health(config, endpoint), Setup::fetch(config, endpoint)) {
-        (Some(problem @ (Problem::OutOfService(_) | Problem::NoCommit)), _) => problem.into(),
-        (Some(problem), setup) => setup.explain(problem.into()),
-        (None, _) if status.source().is_some() => Cause::of_status(status),
+    match tokio::join!(health(config, endpoint), setup::fetch(config, endpoint)) {
+        (Some(problem), setup) => setup.explain(problem),
+        (None, _) if status.source().is_some() => of_failed_call(status),
         (None, _) if config.user.is_some() => Problem::LoginTimedOut.into(),
         (None, _) => Problem::Hung.into(),
     }
@@ -79,16 +78,5 @@ pub(super) async fn why_out_of_service(config: &Config, endpoint: &str) -> Optio
 async fn health(config: &Config, endpoint: &str) -> Option<Problem> {
     let path = "/health?exclude=NOSPACE";
     let page = web::get_with_status(config, endpoint, path, StatusCode::SERVICE_UNAVAILABLE).await.ok()?;
-    let page: serde_json::Value = serde_json::from_str(&page.text).ok()?;
-    let reason = page["reason"].as_str()?;
-    if let Some(at) = reason.find(SHORT_OF_DISK).or_else(|| reason.find(SHORT_OF_MEMORY)) {
-        return Some(Problem::OutOfService(reason[at..].to_owned()));
-    }
-    if Problem::of_writes(reason) == Some(Problem::NoCommit) {
-        return Some(Problem::NoCommit);
-    }
-    match reason.split_once("waiting for initial members to start: ") {
-        Some((_, names)) => Some(Problem::AwaitingMembers(names.to_owned())),
-        None => reason.contains("RAFT NO LEADER").then_some(Problem::NoLeader),
-    }
+    Problem::of_health(&page.text)
 }

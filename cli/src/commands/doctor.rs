@@ -9,22 +9,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate_doctor::checkup::{Checkup, Outcome};
 
 use crate::client::{Client, Config};
 use crate::commands::examine::{Records, catch_up, examine_all, reports};
-use crate::commands::setup::Setups;
+use crate::commands::setup::fetch_setups;
 use crate::commands::upgrade::pending;
 use crate::commands::{Context, client_of, usage};
-use crate::doctor::{Cluster, Finding, Trouble, diagnose};
+use crate::doctor::{Cluster, Finding, Trouble};
 use crate::download::check_file;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
-use crate::go;
 use crate::json::{self, Object};
 use crate::migration::report::{Comparison, Phase, Report};
 use crate::print::{Show, Style, Text};
 use crate::progress::Progress;
 use crate::table::Table;
+use crate::{expiry, go};
 
 pub(super) const FLAGS: &[Flag] = &[
     Flag::string(
@@ -47,16 +48,15 @@ pub(super) async fn doctor(context: &Context) -> Result<()> {
     let (mut examined, records) = examine_all(&client).await;
     // These checks run together, so that members which hang now cost only one more timeout.
     let mut caught_up = examined.clusters.clone();
-    let (_, notes, setups, expiring, (unarchived, archive_notes)) = tokio::join!(
+    let (_, notes, setups, certificates, archives) = tokio::join!(
         join_all(caught_up.iter_mut().map(|cluster| catch_up(&client, cluster))),
         join_all(examined.clusters.iter().map(|cluster| notes(&client, cluster, &records, &context.program.name))),
-        Setups::fetch(client.config(), &examined),
-        certificates::findings(client.config(), &examined, &records),
-        archive::check(&client, &examined),
+        fetch_setups(client.config(), &examined),
+        certificates::collect(client.config(), &examined, &records),
+        archive::collect(&client, &examined),
     );
     examined.clusters = caught_up;
-    setups.refine(&mut examined, &records);
-    let notes = [notes.concat(), archive_notes, setups.notes(&examined), plain_notes(client.config())].concat();
+    let own_certificates = client.config().connector.certificates().await.to_vec();
     let folder = context.args.string("backups");
     if !folder.is_empty() {
         progress.say("verifying the latest backup");
@@ -64,8 +64,10 @@ pub(super) async fn doctor(context: &Context) -> Result<()> {
     }
     drop(progress);
     let members = examined.clusters.iter().map(|cluster| cluster.members.len()).sum();
-    let findings = [diagnose(&examined), setups.findings(&examined), expiring, unarchived].concat();
-    let report = Diagnosis { members, findings, notes };
+    let checkup = Checkup { examined, records, setups, certificates, own_certificates, archives, now: expiry::now() };
+    let Outcome { findings, notes: of_checks } = checkup.run();
+    let report =
+        Diagnosis { members, findings, notes: [notes.concat(), of_checks, plain_notes(client.config())].concat() };
     context.printer.show(&report)?;
     if report.findings.is_empty() { Ok(()) } else { Err(Failure::silent(1)) }
 }

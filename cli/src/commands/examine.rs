@@ -8,16 +8,16 @@ use std::time::{Duration, SystemTime};
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared, join_all, select_ok};
 use quorate_api::etcdserverpb::{self as pb, MemberListRequest, StatusRequest};
+pub(super) use quorate_doctor::cluster::Records;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, Status};
 
-use crate::cause::setup::Setup;
-use crate::cause::{Cause, DISK_SPACE, MEMORY, awaited_members, probe, why_no_reply};
+use crate::cause::{Cause, DISK_SPACE, MEMORY, awaited_members, of_failed_call, probe, setup, why_no_reply};
 use crate::client::Client;
-use crate::doctor::{Answer, Cluster, Examined, Member, quantile};
+use crate::doctor::{Answer, Cluster, Examined, Member};
 use crate::failure::{Failure, Result};
-use crate::migration::report::{DIVERGED, HALTED, Report, STALEMATE};
+use crate::migration::report::{DIVERGED, HALTED, Report, STALEMATE, fetch_report, fetch_reports};
 use crate::{expiry, web};
 
 /// The number of status calls that measure a member's response time.
@@ -28,9 +28,6 @@ const CATCH_UP: Duration = Duration::from_secs(2);
 const HEAD_START: Duration = Duration::from_millis(200);
 /// The [`Cause::kind`] of a learner that has refused a login.
 const LEARNER: &str = "learner";
-
-/// The record of each member, by cluster ID and member ID.
-pub(super) type Records = BTreeMap<(u64, u64), pb::Member>;
 
 /// The member ID and the state of an endpoint.
 type Examination = std::result::Result<(u64, Answer), Cause>;
@@ -82,8 +79,7 @@ impl Examinations {
     ) -> std::result::Result<Answer, Cause> {
         let silent = |problem: String, advice: &str| Cause { kind: "silent", problem, advice: advice.to_owned() };
         if member.client_ur_ls.is_empty() {
-            let advice = "start the member; if it is running, its log shows what it is waiting for";
-            return Err(silent("has not published any client URLs".to_owned(), advice));
+            return Err(Cause::of_missing_urls());
         }
         let check = |examination: Examination| {
             let (id, answer) = examination?;
@@ -117,13 +113,13 @@ pub(super) async fn examine_all(client: &Arc<Client>) -> (Examined, Records) {
     if !given.iter().any(|(_, answer)| answer.as_ref().is_ok_and(|(_, answer)| !answer.status.is_learner)) {
         // Only a serving voter lists the members. But any member that follows etcd names the others in its report.
         let running = given.iter().filter(|(_, answer)| answer.as_ref().err().is_none_or(is_running));
-        let reports = Report::fetch_all(client.config(), running.map(|(endpoint, _)| endpoint.clone())).await;
+        let reports = fetch_reports(client.config(), running.map(|(endpoint, _)| endpoint.clone())).await;
         let mut urls = reports.into_values().next().map(|report| report.client_urls).unwrap_or_default();
         let full = given
             .iter()
             .find(|(_, answer)| answer.as_ref().is_err_and(|cause| matches!(cause.kind, DISK_SPACE | MEMORY)));
         if let Some((endpoint, _)) = full.filter(|_| urls.is_empty()) {
-            urls = Setup::fetch(client.config(), endpoint).await.client_urls;
+            urls = setup::fetch(client.config(), endpoint).await.client_urls;
         }
         given.extend(examinations.of_each(client, &urls).await.into_iter().filter(|(_, answer)| answer.is_ok()));
     }
@@ -170,7 +166,7 @@ pub(super) async fn reports(client: &Client, cluster: &Cluster, records: &Record
         Err(cause) if is_running(cause) => records.get(&(cluster.id, member.id))?.client_ur_ls.first().cloned(),
         Err(_) => None,
     };
-    Report::fetch_all(client.config(), cluster.members.iter().filter_map(url)).await
+    fetch_reports(client.config(), cluster.members.iter().filter_map(url)).await
 }
 
 fn cluster_of(answer: &Answer) -> u64 {
@@ -244,7 +240,7 @@ fn refused(status: &Status) -> Cause {
             problem: "is a learner, which refuses logins and does not list the members".to_owned(),
             advice: "add the endpoint of a voter".to_owned(),
         },
-        false => Cause::of_status(status),
+        false => of_failed_call(status),
     }
 }
 
@@ -252,7 +248,7 @@ fn refused(status: &Status) -> Cause {
 async fn examine(client: &Client, endpoint: &str) -> Examination {
     // Probe first, because a call would retry until its timeout.
     // A member that halts while it starts fails the probe, but serves its report.
-    let report = timeout(client.config().dial_timeout, Report::fetch(client.config(), endpoint));
+    let report = timeout(client.config().dial_timeout, fetch_report(client.config(), endpoint));
     let (probed, report) = tokio::join!(probe(client.config(), endpoint), report);
     if let Some(cause) = report.ok().flatten().and_then(|report| report.refusal()) {
         return Err(cause);
@@ -284,20 +280,16 @@ async fn examine(client: &Client, endpoint: &str) -> Examination {
     let ((metrics, received), version) = tokio::join!(metrics, web::get(one.config(), endpoint, "/version"));
     if let Ok(page) = metrics {
         answer.clock = page.date.map(|date| (seconds_from(received, date), seconds_from(asked, date) + 1.0));
-        answer.sync_seconds = quantile(&page.text, "etcd_disk_wal_fsync_duration_seconds", 0.99);
-        if answer.status.db_size_quota == 0 {
-            answer.status.db_size_quota = page.metric("etcd_server_quota_backend_bytes").unwrap_or(0.0) as i64;
-        }
+        answer.read_metrics(&page);
     }
     if let Ok(page) = version {
-        let version = page.text.split_once("\"quorate\":\"").and_then(|(_, rest)| rest.split('"').next());
-        answer.quorate = version.map(str::to_owned);
+        answer.read_version(&page.text);
     }
     if let Ok((uri, connector)) = one.config().target(endpoint)
         && let limit = one.config().command_timeout.unwrap_or(one.config().dial_timeout)
         && let Ok(Ok(Some(not_after))) = timeout(limit, connector.certificate_expiry(uri)).await
     {
-        answer.certificate_days = Some((not_after - expiry::now()).div_euclid(expiry::DAY));
+        answer.certificate_days = Some(expiry::days_left(not_after, expiry::now()));
     }
     Ok((answer.status.header.as_ref().map_or(0, |header| header.member_id), answer))
 }

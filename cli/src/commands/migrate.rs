@@ -25,7 +25,7 @@ use crate::doctor::{self, Cluster};
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::migration::plan::{Plan, Step, needs_hashes, next_step};
-use crate::migration::report::Report;
+use crate::migration::report::{Report, fetch_reports};
 use crate::migration::{Disk, Facts, Hashes, Member, Program};
 use crate::progress::Progress;
 use crate::web;
@@ -99,10 +99,10 @@ async fn members(
     http_endpoints: &BTreeMap<u64, String>,
 ) -> (Vec<Member>, Option<Version>) {
     let mut reports = reports(client, cluster, records).await;
-    reports.extend(Report::fetch_all(client.config(), http_endpoints.values().cloned()).await);
+    reports.extend(fetch_reports(client.config(), http_endpoints.values().cloned()).await);
     if cluster.members.iter().any(|member| member.name.is_empty()) {
         // A member that halts while it joins never publishes its URLs.
-        reports.extend(Report::fetch_all(client.config(), client.config().endpoints.clone()).await);
+        reports.extend(fetch_reports(client.config(), client.config().endpoints.clone()).await);
     }
     let latest = cluster.answers().map(|answer| answer.status.raft_index).max().unwrap_or(0);
     let (mut members, mut cluster_version) = (Vec::new(), None);

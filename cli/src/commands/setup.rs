@@ -1,216 +1,36 @@
-//! Compares the members' own reports with the view from this client, for `doctor` and `status`.
+//! Fetches the members' own reports, for `doctor` and `status`.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate_doctor::reports::{Reported, Setups, broken_links, members};
 
-use crate::cause::setup::{Peer, Setup};
-use crate::cause::{Cause, MEMORY, SHRINK_INDEX};
+use crate::cause::setup;
 use crate::client::Config;
-use crate::commands::examine::Records;
-use crate::doctor::{Answer, Cluster, Examined, Finding, Member, disk_shortage, memory_shortage};
-use crate::go::format_size;
+use crate::doctor::{Cluster, Examined};
 use crate::web;
 
 /// A member dials a peer that has just started within this time.
 const REDIAL: Duration = Duration::from_millis(600);
-/// Free inodes are low below this number and below a tenth of all, as in the alert `QuorateInodesLow`.
-const INODES_MIN: f64 = 1000.0;
-/// Memory is low from this share of a limit, as in the alert `QuorateMemoryNearLimit`.
-const MEMORY_SHARE_MAX: f64 = 0.8;
 
-/// The reports of the Quorate members that respond, by cluster ID and member ID.
-pub(super) struct Setups(BTreeMap<(u64, u64), Reported>);
-
-struct Reported {
-    setup: Setup,
-    /// The free and the advised bytes on the member's disk.
-    disk: Option<(f64, f64)>,
-    /// The numbers of free inodes and of all inodes. Both are 0 if there is no limit.
-    inodes: Option<(f64, f64)>,
-    /// The held and the allowed bytes of memory, of the index and of the clients.
-    memory: [Option<(f64, f64)>; 2],
+/// Fetches the reports of the Quorate members that respond.
+pub(super) async fn fetch_setups(config: &Config, examined: &Examined) -> Setups {
+    let fetches = members(examined).filter_map(|(cluster, member)| {
+        let answer = member.answer.as_ref().ok().filter(|answer| answer.quorate.is_some())?;
+        Some(async move { ((cluster.id, member.id), fetch(config, cluster, &answer.endpoint).await) })
+    });
+    Setups(join_all(fetches).await.into_iter().collect())
 }
 
-impl Setups {
-    pub(super) async fn fetch(config: &Config, examined: &Examined) -> Self {
-        let fetches = members(examined).filter_map(|(cluster, member)| {
-            let answer = member.answer.as_ref().ok().filter(|answer| answer.quorate.is_some())?;
-            Some(async move { ((cluster.id, member.id), Reported::fetch(config, cluster, &answer.endpoint).await) })
-        });
-        Self(join_all(fetches).await.into_iter().collect())
-    }
-
-    /// Corrects the diagnosis of each unreachable member about which its peers know more.
-    pub(super) fn refine(&self, examined: &mut Examined, records: &Records) {
-        for cluster in &mut examined.clusters {
-            let reports = self.0.range((cluster.id, 0)..=(cluster.id, u64::MAX));
-            for member in &mut cluster.members {
-                let Err(cause @ Cause { kind: "unreachable" | "silent", .. }) = &mut member.answer else { continue };
-                let seen = reports.clone().flat_map(|(_, it)| &it.setup.peers).filter(|peer| peer.id == member.id);
-                let urls =
-                    records.get(&(cluster.id, member.id)).map(|it| it.client_ur_ls.join(", ")).unwrap_or_default();
-                // The connection to a hung member stays open for some seconds, so it proves nothing after a timeout.
-                if cause.is_wrong_address() && seen.clone().any(|peer| peer.failure.is_none()) {
-                    cause.kind = "silent";
-                    cause.problem = format!("is connected to its peers, but its client URL {urls} {}", cause.problem);
-                    "unless the member is stopping, correct its --advertise-client-urls or --listen-client-urls"
-                        .clone_into(&mut cause.advice);
-                } else if urls.is_empty()
-                    && let Some(mistake) = seen.filter(|peer| !peer.may_be_down()).find_map(Peer::cause)
-                {
-                    *cause = Cause { problem: format!("has not joined: the cluster {}", mistake.problem), ..mistake };
-                }
-            }
+async fn fetch(config: &Config, cluster: &Cluster, endpoint: &str) -> Reported {
+    let setup = async {
+        let setup = setup::fetch(config, endpoint).await;
+        if broken_links(cluster, &setup).next().is_none() {
+            return setup;
         }
-    }
-
-    /// Returns the problems that the members report about themselves.
-    pub(super) fn findings(&self, examined: &Examined) -> Vec<Finding> {
-        let mut found = Vec::new();
-        for (cluster, member) in members(examined) {
-            let (Some(reported), Ok(answer)) = (self.0.get(&(cluster.id, member.id)), &member.answer) else { continue };
-            let suffix = if examined.clusters.len() > 1 { format!(" of {:x}", cluster.id) } else { String::new() };
-            let causes = broken_links(cluster, &reported.setup).chain(reported.setup.unused_client_certificate());
-            for Cause { kind, problem, advice } in causes
-                .chain(reported.low_margin(answer))
-                .chain(reported.few_inodes())
-                .chain(reported.low_memory(answer))
-            {
-                found.push(Finding { subject: member.label() + &suffix, kind, problem, advice });
-            }
-        }
-        found
-    }
-
-    /// Names the members with flags that have no effect. That can be intended, for example after a restore.
-    pub(super) fn notes(&self, examined: &Examined) -> Vec<String> {
-        let mut notes = Vec::new();
-        for (cluster, member) in members(examined) {
-            let Some(Reported { setup, .. }) = self.0.get(&(cluster.id, member.id)) else { continue };
-            let name = member.label();
-            if setup.ignores_initial_cluster {
-                notes.push(format!(
-                    "{name} has existing data of its own cluster, so it ignores the other members in --initial-cluster."
-                ));
-            }
-            if setup.has_unused_peer_certificate {
-                notes.push(format!(
-                    "{name} does not use TLS for peers: it has --peer-cert-file, but no https:// URL. To enable TLS, use \
-                     https:// in its --listen-peer-urls, and change its peer URL with member update."
-                ));
-            }
-        }
-        notes
-    }
-}
-
-impl Reported {
-    async fn fetch(config: &Config, cluster: &Cluster, endpoint: &str) -> Self {
-        let setup = async {
-            let setup = Setup::fetch(config, endpoint).await;
-            if broken_links(cluster, &setup).next().is_none() {
-                return setup;
-            }
-            tokio::time::sleep(REDIAL).await;
-            Setup::fetch(config, endpoint).await
-        };
-        let (setup, metrics) = tokio::join!(setup, web::get(config, endpoint, "/metrics"));
-        let metric = |name: &str| metrics.as_ref().ok()?.metric(name);
-        // Release ea0107de has no margin, and leaves service as soon as it lacks the needed bytes.
-        let factor = if metric("quorate_disk_margin_bytes").is_some() { 1.0 } else { 1.25 };
-        let disk = metric("quorate_disk_free_bytes").zip(metric("quorate_disk_needed_bytes").map(|it| it * factor));
-        let bytes = |name, by| metric(&format!("quorate_memory_{name}_bytes{{by=\"{by}\"}}"));
-        let memory = ["index", "clients"].map(|by| bytes("held", by).zip(bytes("limit", by)));
-        Self { setup, disk, memory, inodes: metric("quorate_disk_free_inodes").zip(metric("quorate_disk_inodes")) }
-    }
-
-    fn directory(&self) -> &str {
-        if self.setup.data_dir.is_empty() { "its data directory" } else { &self.setup.data_dir }
-    }
-
-    fn low_margin(&self, answer: &Answer) -> Option<Cause> {
-        let (free, advised) = self.disk.filter(|_| disk_shortage(&answer.status).is_none())?;
-        let size = |bytes: f64| format_size((bytes as i64).unsigned_abs());
-        (free < advised).then(|| Cause {
-            kind: "disk-margin",
-            problem: format!(
-                "is running out of disk space: the disk of {} has {} free, and should have {}",
-                self.directory(),
-                size(free),
-                size(advised)
-            ),
-            advice: format!("free at least {} on that disk, or enlarge it", size(advised - free)),
-        })
-    }
-
-    fn low_memory(&self, answer: &Answer) -> impl Iterator<Item = Cause> {
-        let [index, clients] = self.memory;
-        let uses = [
-            (
-                index.filter(|_| memory_shortage(&answer.status).is_none()),
-                "its keys, revisions and leases",
-                SHRINK_INDEX,
-            ),
-            (clients, "connections, streams and watchers", "run top to find the client that holds them, or add memory"),
-        ];
-        uses.into_iter().filter_map(|(bytes, what, advice)| {
-            let (held, limit) = bytes.filter(|(held, limit)| *held > limit * MEMORY_SHARE_MAX)?;
-            let [held, limit] = [held, limit].map(|bytes| format_size((bytes as i64).unsigned_abs()));
-            let problem = format!("is running out of memory: {what} take {held}, and the limit is {limit}");
-            Some(Cause { kind: MEMORY, problem, advice: advice.to_owned() })
-        })
-    }
-
-    fn few_inodes(&self) -> Option<Cause> {
-        self.inodes.filter(|(free, all)| *free < INODES_MIN.min(all / 10.0)).map(|(free, _)| Cause {
-            kind: "disk-margin",
-            problem: format!("is running out of inodes: the disk of {} has {free} left", self.directory()),
-            advice: "delete other programs' files on that disk, or enlarge it".to_owned(),
-        })
-    }
-}
-
-fn members(examined: &Examined) -> impl Iterator<Item = (&Cluster, &Member)> {
-    examined.clusters.iter().flat_map(|cluster| cluster.members.iter().map(move |member| (cluster, member)))
-}
-
-/// Describes the failed connections to members that are running. Any other member has a finding of its own.
-fn broken_links(cluster: &Cluster, setup: &Setup) -> impl Iterator<Item = Cause> {
-    let is_running = |member: &&Member| member.answer.as_ref().err().is_none_or(|cause| cause.kind == "starting");
-    cluster.members.iter().filter(is_running).filter_map(|member| {
-        let mut peer = setup.peers.iter().find(|peer| peer.id == member.id)?.clone();
-        peer.name = member.label();
-        peer.cause()
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn memory_is_reported_before_its_limit() {
-        let memory = [Some((80e6, 100e6)), Some((41e6, 50e6))];
-        let reported = Reported { setup: Setup::default(), disk: None, inodes: None, memory };
-        assert_eq!(
-            Vec::from_iter(reported.low_memory(&Answer::default()).map(|it| it.problem)),
-            ["is running out of memory: connections, streams and watchers take 41 MB, and the limit is 50 MB"]
-        );
-    }
-
-    #[test]
-    fn a_low_margin_is_reported_until_the_member_is_short() {
-        let mut answer = Answer::default();
-        let advice = |free, answer: &Answer| {
-            Reported { setup: Setup::default(), disk: Some((free, 250e6)), inodes: None, memory: [None; 2] }
-                .low_margin(answer)
-                .map(|it| it.advice)
-        };
-        assert_eq!(advice(250e6, &answer), None);
-        assert_eq!(advice(220e6, &answer).unwrap(), "free at least 30 MB on that disk, or enlarge it");
-        answer.status.errors.push("short of disk space".to_owned());
-        assert_eq!(advice(100e6, &answer), None);
-    }
+        tokio::time::sleep(REDIAL).await;
+        setup::fetch(config, endpoint).await
+    };
+    let (setup, metrics) = tokio::join!(setup, web::get(config, endpoint, "/metrics"));
+    Reported::new(setup, metrics.ok().as_ref())
 }

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 
 use crate::cause::Cause;
 use crate::commands::examine::{Records, catch_up, examine_all};
-use crate::commands::setup::Setups;
+use crate::commands::setup::fetch_setups;
 use crate::commands::upgrade::{Build, Converting, Levels, Step};
 use crate::commands::{Context, client_of};
 use crate::doctor::{Answer, Cluster, Examined, Member, own_errors};
@@ -34,7 +34,7 @@ pub(super) async fn status(context: &Context) -> Result<()> {
     let upgrades = join_all(examined.clusters.iter().map(|cluster| Levels::fetch(&client, cluster)));
     let mut caught_up = examined.clusters.clone();
     let catching_up = join_all(caught_up.iter_mut().map(|cluster| catch_up(&client, cluster)));
-    let (upgrades, setups, _) = tokio::join!(upgrades, Setups::fetch(client.config(), &examined), catching_up);
+    let (upgrades, setups, _) = tokio::join!(upgrades, fetch_setups(client.config(), &examined), catching_up);
     examined.clusters = caught_up;
     setups.refine(&mut examined, &records);
     let mut overview = Overview::new(&examined, &records, &context.program.name);

@@ -1,176 +1,27 @@
-//! A Quorate member's own view of a migration from etcd, from `GET /migration` on its client port.
+//! Fetches a Quorate member's own view of a migration from etcd, from `GET /migration` on its client port.
 
 use std::collections::BTreeMap;
 
-use quorate_etcd::adapter::Stalemate;
-use quorate_etcd::peer::{Obstacle, Version};
-use serde_json::Value;
+pub(crate) use quorate_doctor::migration::{Comparison, DIVERGED, HALTED, Phase, Report, STALEMATE};
 use tokio::task::JoinSet;
 
-use super::Program;
-use crate::cause::Cause;
 use crate::client::Config;
 use crate::web;
 
-/// The [`Cause::kind`] of a member that has stopped following etcd.
-pub(crate) const HALTED: &str = "halted";
-/// The [`Cause::kind`] of a member whose state differs from etcd's.
-pub(crate) const DIVERGED: &str = "diverged";
-/// The [`Cause::kind`] of a member whose log keeps etcd from electing a leader.
-pub(crate) const STALEMATE: &str = "stalemate";
-
-/// The parsed page.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Report {
-    pub(crate) member: u64,
-    pub(crate) phase: Phase,
-    pub(crate) forbids_unplanned_switch: bool,
-    pub(crate) comparison: Comparison,
-    /// Why the member has stopped following etcd, if it has.
-    pub(crate) halted: Option<String>,
-    /// Why the member's log keeps etcd from electing a leader, if it does.
-    pub(crate) stalemate: Option<String>,
-    /// The members at whose peer URLs this member has no connection.
-    pub(crate) no_connection_to: Vec<u64>,
-    /// The etcd members that have no connection at this member's peer URLs.
-    pub(crate) no_connection_from: Vec<u64>,
-    /// The program that the member saw last on each other member.
-    pub(crate) programs: BTreeMap<u64, Program>,
-    /// The client URLs of the other members.
-    pub(crate) client_urls: Vec<String>,
+/// Fetches the report of the member at `endpoint`. etcd has none.
+pub(crate) async fn fetch_report(config: &Config, endpoint: &str) -> Option<Report> {
+    Report::parse(&web::get(config, endpoint, "/migration").await.ok()?.text)
 }
 
-/// Where a member's log comes from.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Phase {
-    /// The member follows etcd's log.
-    #[default]
-    Following,
-    /// The cluster has migrated from etcd, or has never run etcd.
-    Switched,
-}
-
-/// The result of the member's last comparison with etcd's state.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Comparison {
-    #[default]
-    Unknown,
-    /// The histories are equal up to this revision.
-    Equal(i64),
-    /// The states differ, as the text describes.
-    Different(String),
-}
-
-impl Report {
-    /// Fetches the report of the member at `endpoint`. etcd has none.
-    pub(crate) async fn fetch(config: &Config, endpoint: &str) -> Option<Self> {
-        Self::parse(&web::get(config, endpoint, "/migration").await.ok()?.text)
+/// Fetches the reports at `endpoints` concurrently, and returns them by member ID.
+pub(crate) async fn fetch_reports(
+    config: &Config,
+    endpoints: impl IntoIterator<Item = String>,
+) -> BTreeMap<u64, Report> {
+    let mut fetches = JoinSet::new();
+    for endpoint in endpoints {
+        let config = config.clone();
+        fetches.spawn(async move { fetch_report(&config, &endpoint).await });
     }
-
-    /// Fetches the reports at `endpoints` concurrently, and returns them by member ID.
-    pub(crate) async fn fetch_all(config: &Config, endpoints: impl IntoIterator<Item = String>) -> BTreeMap<u64, Self> {
-        let mut fetches = JoinSet::new();
-        for endpoint in endpoints {
-            let config = config.clone();
-            fetches.spawn(async move { Self::fetch(&config, &endpoint).await });
-        }
-        fetches.join_all().await.into_iter().flatten().map(|report| (report.member, report)).collect()
-    }
-
-    fn parse(text: &str) -> Option<Self> {
-        let page: Value = serde_json::from_str(text).ok()?;
-        let id = |hex: &str| u64::from_str_radix(hex, 16).ok();
-        let comparison = &page["comparison"];
-        let peers = || page["peers"].as_object().into_iter().flatten();
-        let urls = peers().filter_map(|(_, peer)| peer["client_urls"].as_array()).flatten();
-        let marked = |field: &str| peers().filter(|(_, it)| it[field] == true).filter_map(|(hex, _)| id(hex)).collect();
-        Some(Self {
-            member: id(page["member"].as_str()?)?,
-            phase: match page["phase"].as_str()? {
-                "following" => Phase::Following,
-                "switched" | "native" => Phase::Switched,
-                _ => return None,
-            },
-            forbids_unplanned_switch: page["forbids_unplanned_switch"] == true,
-            comparison: match comparison["result"].as_str() {
-                Some("equal") => Comparison::Equal(comparison["revision"].as_i64()?),
-                Some("different") => Comparison::Different(comparison["detail"].as_str().unwrap_or("").to_owned()),
-                _ => Comparison::Unknown,
-            },
-            halted: page["halted"].as_str().map(str::to_owned),
-            stalemate: page["stalemate"].as_str().map(str::to_owned),
-            no_connection_to: marked("no_connection_to"),
-            no_connection_from: marked("no_connection_from"),
-            programs: peers().filter_map(|(hex, peer)| Some((id(hex)?, program(peer)?))).collect(),
-            client_urls: urls.filter_map(|url| url.as_str().map(str::to_owned)).collect(),
-        })
-    }
-
-    /// Returns the stalemate that the member reports, with the way out.
-    fn stalemate(&self) -> Option<Cause> {
-        let problem =
-            format!("is in a stalemate with etcd, so no leader can be elected ({})", self.stalemate.as_ref()?);
-        Some(Cause { kind: STALEMATE, problem, advice: Stalemate::WAY_OUT.to_owned() })
-    }
-
-    /// Returns why the member cannot serve clients, if it has halted, its state differs from etcd's, or it is in a stalemate.
-    pub(crate) fn refusal(&self) -> Option<Cause> {
-        let (kind, problem) = match (self.phase, &self.halted, &self.comparison) {
-            (Phase::Following, Some(why), _) => (HALTED, format!("has stopped following etcd ({why})")),
-            (Phase::Following, None, Comparison::Different(how)) => {
-                (DIVERGED, format!("has a different state than etcd ({how})"))
-            }
-            _ => return self.stalemate(),
-        };
-        let advice = match self.halted == Some(Obstacle::V2Data.to_string()) {
-            true => "start quorate on the other members to finish the move, or go back as migrate status shows",
-            false => "keep its log and data directory for a bug report, and go back as migrate status shows",
-        };
-        Some(Cause { kind, problem, advice: advice.to_owned() })
-    }
-}
-
-fn program(peer: &Value) -> Option<Program> {
-    let version = peer["version"].as_str();
-    match peer["program"].as_str()? {
-        "etcd" => Version::parse(version?).map(Program::Etcd),
-        "quorate" => Some(Program::Quorate(version.map(str::to_owned))),
-        _ => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const PAGE: &str = r#"{"phase":"following","member":"a1","cluster_version":"3.6.0","forbids_unplanned_switch":true,
-        "comparison":{"result":"equal","revision":7,"detail":null},"halted":null,
-        "peers":{"b":{"program":"etcd","version":"3.6.18","client_urls":["http://b:2379"]},
-                 "c":{"program":"quorate","version":null},"d":{"program":null,"version":null}}}"#;
-
-    #[test]
-    fn the_page_is_parsed() {
-        let expected = Report {
-            member: 0xa1,
-            forbids_unplanned_switch: true,
-            comparison: Comparison::Equal(7),
-            programs: [(0xb, Program::Etcd(Version::new(3, 6, 18))), (0xc, Program::Quorate(None))].into(),
-            client_urls: vec!["http://b:2379".to_owned()],
-            ..Report::default()
-        };
-        assert_eq!(Report::parse(PAGE), Some(expected));
-        for other in ["", "[]", "{}", "404 page not found", &PAGE.replace("following", "later")] {
-            assert_eq!(Report::parse(other), None, "{other}");
-        }
-    }
-
-    #[test]
-    fn a_member_refuses_clients_only_until_the_switch() {
-        let kind = |page: &str| Report::parse(page).unwrap().refusal().map(|cause| cause.kind);
-        let different = PAGE.replace("equal", "different");
-        assert_eq!(kind(PAGE), None);
-        assert_eq!(kind(&different), Some(DIVERGED));
-        assert_eq!(kind(&PAGE.replace(r#""halted":null"#, r#""halted":"v2 keys""#)), Some(HALTED));
-        assert_eq!(kind(&different.replace("following", "switched")), None);
-    }
+    fetches.join_all().await.into_iter().flatten().map(|report| (report.member, report)).collect()
 }

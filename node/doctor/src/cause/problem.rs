@@ -1,17 +1,10 @@
 //! The known reasons why an endpoint cannot be used, how errors map to them, and the advice for each.
 
-use std::error::Error;
-use std::io;
-
-use quorate_tls::{Alert, HandshakeError, Refusal, UnresolvedHost};
-use tonic::{Code, Status};
-
-use super::{Cause, DISK_SPACE};
-use crate::connection::{AddressError, ConnectError, NOT_HTTP2};
+use super::{Cause, DISK_SPACE, SHORT_OF_DISK, SHORT_OF_MEMORY};
 
 /// A known reason why an endpoint cannot be used. The strings are details that appear in the message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Problem {
+pub enum Problem {
     ConnectionRefused,
     UnresolvedHost,
     MissingSocket,
@@ -59,31 +52,8 @@ const REPLIES: &[(&[&str], Problem)] = &[
 ];
 
 impl Problem {
-    /// Classifies a failed connection.
-    pub(super) fn of_connection(error: &ConnectError) -> Option<Self> {
-        match error {
-            ConnectError::Address(AddressError::MissingPort(_)) => Some(Self::MissingPort),
-            ConnectError::Address(_) => Some(Self::InvalidAddress),
-            ConnectError::TimedOut => Some(Self::TimedOut),
-            ConnectError::Dial { error, .. } => Self::of_io(error),
-            ConnectError::Preface { reason, .. } if reason == NOT_HTTP2 => Some(Self::NotClientPort),
-            ConnectError::Preface { .. } => Self::of_alert(error.alert()?),
-        }
-    }
-
-    /// Classifies a failed call. For a call that timed out, the error of its latest attempt takes precedence.
-    pub(super) fn of_status(status: &Status) -> Option<Self> {
-        let of_source = status.source().and_then(|source| match source.downcast_ref::<ConnectError>() {
-            Some(error) => Self::of_connection(error),
-            None => Self::of_status(source.downcast_ref()?),
-        });
-        of_source
-            .or_else(|| Self::of_reply(status.message()))
-            .or_else(|| (status.code() == Code::DeadlineExceeded).then_some(Self::TimedOut))
-    }
-
     /// Classifies the message of a gRPC status.
-    pub(super) fn of_reply(message: &str) -> Option<Self> {
+    pub fn of_reply(message: &str) -> Option<Self> {
         Self::find(REPLIES, message)
     }
 
@@ -98,36 +68,19 @@ impl Problem {
         row.map(|(_, problem)| problem.clone())
     }
 
-    fn of_io(error: &io::Error) -> Option<Self> {
-        match (HandshakeError::of(error), error.kind()) {
-            (Some(HandshakeError::Refused(refusal)), _) => Some(Self::of_refusal(&refusal)),
-            (Some(HandshakeError::Alert(alert)), _) => Self::of_alert(alert),
-            (Some(HandshakeError::NotTls(_)), _) => Some(Self::NoTls),
-            (_, io::ErrorKind::ConnectionRefused) => Some(Self::ConnectionRefused),
-            (_, io::ErrorKind::NotFound) if error.raw_os_error().is_some() => Some(Self::MissingSocket),
-            (_, io::ErrorKind::TimedOut) => Some(Self::TimedOut),
-            _ => error.get_ref()?.is::<UnresolvedHost>().then_some(Self::UnresolvedHost),
+    /// Classifies the text of a failed `/health`, if the reason is the lack of a leader, of commits or of room.
+    pub fn of_health(text: &str) -> Option<Self> {
+        let page: serde_json::Value = serde_json::from_str(text).ok()?;
+        let reason = page["reason"].as_str()?;
+        if let Some(at) = reason.find(SHORT_OF_DISK).or_else(|| reason.find(SHORT_OF_MEMORY)) {
+            return Some(Self::OutOfService(reason[at..].to_owned()));
         }
-    }
-
-    /// Classifies this client's rejection of the server's certificate.
-    fn of_refusal(refusal: &Refusal) -> Self {
-        match refusal {
-            Refusal::Expired(time) => Self::CertificateExpired(time.to_string()),
-            Refusal::NotYetValid(time) => Self::CertificateNotYetValid(time.to_string()),
-            Refusal::OtherName { names, host } => Self::CertificateForOtherHost(format!("{names}, not {host}")),
-            Refusal::UnknownAuthority { .. } => Self::UntrustedCa,
-            other => Self::CertificateInvalid(other.to_string()),
+        if Self::of_writes(reason) == Some(Self::NoCommit) {
+            return Some(Self::NoCommit);
         }
-    }
-
-    /// Classifies the server's rejection of this client's certificate.
-    fn of_alert(alert: Alert) -> Option<Self> {
-        match alert {
-            Alert::CertificateRequired => Some(Self::ClientCertificateRequired),
-            Alert::CertificateExpired => Some(Self::ClientCertificateExpired),
-            Alert::BadCertificate | Alert::UnknownCA => Some(Self::ClientCertificateRejected),
-            _ => None,
+        match reason.split_once("waiting for initial members to start: ") {
+            Some((_, names)) => Some(Self::AwaitingMembers(names.to_owned())),
+            None => reason.contains("RAFT NO LEADER").then_some(Self::NoLeader),
         }
     }
 }
@@ -243,45 +196,5 @@ impl From<Problem> for Cause {
             Problem::PermissionDenied => access("denies permission to this user", "retry with --user root"),
             Problem::InvalidToken => access("rejects the auth token", "pass a new token with --auth-jwt-token"),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use quorate_tls::Timestamp;
-
-    use super::*;
-
-    fn dial(error: impl Into<io::Error>) -> ConnectError {
-        ConnectError::Dial { address: "a:1".to_owned(), error: error.into() }
-    }
-
-    #[test]
-    fn connection_errors_are_classified_by_type() {
-        let tls = |error| dial(io::Error::other(error));
-        let tls_error = Some(HandshakeError::Alert(Alert::CertificateRequired));
-        for (error, expected) in [
-            (dial(io::ErrorKind::ConnectionRefused), Some(Problem::ConnectionRefused)),
-            (dial(io::Error::other("connection refused")), None),
-            (AddressError::MissingPort("a".to_owned()).into(), Some(Problem::MissingPort)),
-            (tls(HandshakeError::NotTls(String::new())), Some(Problem::NoTls)),
-            (
-                tls(HandshakeError::Refused(Refusal::Expired(Timestamp(0)))),
-                Some(Problem::CertificateExpired("1970-01-01T00:00:00Z".to_owned())),
-            ),
-            (ConnectError::Preface { reason: String::new(), tls_error }, Some(Problem::ClientCertificateRequired)),
-        ] {
-            assert_eq!(Problem::of_connection(&error), expected, "{error}");
-        }
-    }
-
-    #[test]
-    fn a_timeout_is_explained_by_the_latest_attempt() {
-        let mut status = Status::deadline_exceeded("");
-        assert_eq!(Problem::of_status(&status), Some(Problem::TimedOut));
-        status.set_source(Arc::new(dial(io::ErrorKind::ConnectionRefused)));
-        assert_eq!(Problem::of_status(&status), Some(Problem::ConnectionRefused));
     }
 }

@@ -3,19 +3,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_api::quorate::archive::v1::{ArchivePolicyRequest, Settings};
-use tonic::Code;
+use quorate_api::quorate::archive::v1::{ArchivePolicyResponse, Settings};
+use quorate_etcd::go;
 
 use super::{Part, Seen};
-use crate::client::Client;
-use crate::doctor::{Cluster, Finding};
-use crate::go;
+use crate::{Cluster, Finding};
 
 const DAY_MS: u64 = 86_400_000;
 /// An X25519 key has this length. A post-quantum key has about 2,000 characters.
 const KEY_CHARS_MAX: usize = 62;
 
-pub(super) enum Policy {
+pub enum Policy {
     /// The settings in effect, and each member's flags.
     Replicated(Settings, BTreeMap<u64, Settings>),
     /// The cluster's feature level is too low, so each leader follows its own flags.
@@ -24,19 +22,13 @@ pub(super) enum Policy {
     Unknown(String),
 }
 
-impl Policy {
-    pub(super) async fn fetch(client: &Client, cluster: &Cluster) -> Self {
-        let voters = cluster.answers().filter(|answer| !answer.status.is_learner);
-        let Some(latest) = voters.max_by_key(|answer| answer.status.raft_applied_index) else {
-            return Self::Unknown("no voter responds".to_owned());
-        };
-        match client.at(&latest.endpoint).silent().archive_policy(ArchivePolicyRequest {}).await {
-            Ok(reply) => reply.policy.map_or(Self::OfLeader, |policy| Self::Replicated(policy, reply.declared)),
-            Err(status) if status.code() == Code::Unimplemented => Self::OfLeader,
-            Err(status) => Self::Unknown(status.message().to_owned()),
-        }
+impl From<ArchivePolicyResponse> for Policy {
+    fn from(reply: ArchivePolicyResponse) -> Self {
+        reply.policy.map_or(Self::OfLeader, |policy| Self::Replicated(policy, reply.declared))
     }
+}
 
+impl Policy {
     pub(super) fn note(&self, members: &[Seen]) -> String {
         match self {
             Self::Replicated(policy, _) if policy.retention_ms == 0 => {

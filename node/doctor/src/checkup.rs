@@ -1,0 +1,41 @@
+//! Runs all checks on the collected state.
+
+use quorate_tls::pki::InUse;
+
+use crate::archive::Archive;
+use crate::certificates::{self, Observed};
+use crate::cluster::{Examined, Finding, Records, diagnose};
+use crate::reports::Setups;
+
+/// Everything that the checks need. A new field makes the compiler name each caller that must collect it.
+pub struct Checkup {
+    pub examined: Examined,
+    pub records: Records,
+    pub setups: Setups,
+    pub certificates: Vec<Observed>,
+    /// The certificates with which the caller connects.
+    pub own_certificates: Vec<InUse>,
+    pub archives: Vec<Archive>,
+    /// The current Unix time.
+    pub now: i64,
+}
+
+/// The result of a [`Checkup`].
+pub struct Outcome {
+    pub findings: Vec<Finding>,
+    /// Facts that need no action.
+    pub notes: Vec<String>,
+}
+
+impl Checkup {
+    pub fn run(self) -> Outcome {
+        let Self { mut examined, records, setups, certificates, own_certificates, archives, now } = self;
+        setups.refine(&mut examined, &records);
+        let mut findings = diagnose(&examined);
+        findings.extend(setups.findings(&examined));
+        findings.extend(certificates::check(&certificates, &own_certificates, now));
+        findings.extend(archives.iter().flat_map(Archive::findings));
+        let notes = archives.iter().flat_map(Archive::notes).chain(setups.notes(&examined)).collect();
+        Outcome { findings, notes }
+    }
+}

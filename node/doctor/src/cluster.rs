@@ -1,0 +1,550 @@
+//! The collected state of a cluster, and the checks of its members' status.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorate_api::etcdserverpb::{self as pb, StatusResponse};
+
+use crate::Page;
+use crate::cause::{Cause, SHORT_OF_DISK, SHORT_OF_MEMORY};
+use crate::expiry::WARNING_DAYS;
+
+/// The largest tolerated clock difference between members. etcd warns at the same difference.
+const CLOCK_DIFFERENCE: Duration = Duration::from_secs(1);
+/// How much slower than the fastest member a member may respond.
+const SLOW_ANSWER: Duration = Duration::from_millis(100);
+/// The largest tolerated p99 latency of WAL fsyncs. It equals the default heartbeat interval.
+const SLOW_SYNC_SECONDS: f64 = 0.1;
+/// A member that has used this percentage of its quota is short of space.
+const QUOTA_PERCENT: i64 = 80;
+
+/// The record of each member, by cluster ID and member ID.
+pub type Records = BTreeMap<(u64, u64), pb::Member>;
+
+/// The state collected from the given endpoints.
+#[derive(Clone, Debug, Default)]
+pub struct Examined {
+    /// The clusters that the endpoints belong to. More than one indicates a mistake in the list of endpoints.
+    pub clusters: Vec<Cluster>,
+    /// Unusable endpoints that do not belong to a known member.
+    pub unreachable: Vec<(String, Cause)>,
+    /// The problem with the backups, if they were checked and have one.
+    pub backups: Option<Trouble>,
+}
+
+/// The state collected from one cluster.
+#[derive(Clone, Debug, Default)]
+pub struct Cluster {
+    /// The ID.
+    pub id: u64,
+    /// The endpoints through which it was found.
+    pub endpoints: Vec<String>,
+    /// The members in the cluster's member list.
+    pub members: Vec<Member>,
+    /// The member ID and name of each active alarm.
+    pub alarms: Vec<(u64, String)>,
+}
+
+/// A problem and its suggested fix.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Trouble {
+    /// A description of the problem.
+    pub problem: String,
+    /// The suggested fix.
+    pub advice: String,
+}
+
+/// The state collected from one member.
+#[derive(Clone, Debug)]
+pub struct Member {
+    /// The ID.
+    pub id: u64,
+    /// The name, which is empty if the member has never started.
+    pub name: String,
+    /// Whether the member is a non-voting learner.
+    pub is_learner: bool,
+    /// The member's state, or the reason why the member could not be queried.
+    pub answer: Result<Answer, Cause>,
+}
+
+/// The state that a member reported, and measurements of its responses.
+#[derive(Clone, Debug, Default)]
+pub struct Answer {
+    /// The endpoint that was queried.
+    pub endpoint: String,
+    /// The response to the Status call.
+    pub status: StatusResponse,
+    /// Whether the member has applied the entries that other members had committed.
+    pub has_caught_up: bool,
+    /// The fastest of several response times.
+    pub took: Duration,
+    /// Lower and upper bounds on how far the member's clock is ahead of the local clock, in seconds.
+    pub clock: Option<(f64, f64)>,
+    /// The p99 latency of WAL fsyncs since the member started, in seconds.
+    pub sync_seconds: Option<f64>,
+    /// The Quorate version, or `None` for etcd.
+    pub quorate: Option<String>,
+    /// The number of days until the member's certificate expires.
+    pub certificate_days: Option<i64>,
+}
+
+/// A problem that needs an operator's attention.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Finding {
+    /// The affected member or endpoint, or `cluster`, `endpoints` or `backups`.
+    pub subject: String,
+    /// The machine-readable category, such as `no-leader`.
+    pub kind: &'static str,
+    /// A description of the problem.
+    pub problem: String,
+    /// The suggested fix.
+    pub advice: String,
+}
+
+impl Finding {
+    fn new(subject: &str, kind: &'static str, problem: &str, advice: &str) -> Self {
+        Self { subject: subject.to_owned(), kind, problem: problem.to_owned(), advice: advice.to_owned() }
+    }
+}
+
+impl Examined {
+    /// Returns the text that follows a member's name, so that members of several clusters can be told apart.
+    pub(crate) fn suffix(&self, cluster: &Cluster) -> String {
+        if self.clusters.len() > 1 { format!(" of {:x}", cluster.id) } else { String::new() }
+    }
+}
+
+impl Answer {
+    /// Takes the disk's latency from `/metrics`, and the quota if the status lacks it.
+    #[doc(hidden)]
+    pub fn read_metrics(&mut self, page: &Page) {
+        self.sync_seconds = quantile(&page.text, "etcd_disk_wal_fsync_duration_seconds", 0.99);
+        if self.status.db_size_quota == 0 {
+            self.status.db_size_quota = page.metric("etcd_server_quota_backend_bytes").unwrap_or(0.0) as i64;
+        }
+    }
+
+    /// Takes Quorate's version from the text of `/version`.
+    #[doc(hidden)]
+    pub fn read_version(&mut self, text: &str) {
+        let version = text.split_once("\"quorate\":\"").and_then(|(_, rest)| rest.split('"').next());
+        self.quorate = version.map(str::to_owned);
+    }
+}
+
+impl Cluster {
+    /// The states of the members that responded.
+    #[doc(hidden)]
+    pub fn answers(&self) -> impl Iterator<Item = &Answer> + Clone {
+        self.members.iter().filter_map(|member| member.answer.as_ref().ok())
+    }
+
+    /// The leader's ID, which is 0 if there is none, and the term. Returns `None` if no member responded.
+    #[doc(hidden)]
+    pub fn leader(&self) -> Option<(u64, u64)> {
+        // A member that is cut off may still report the leader of an earlier term.
+        let latest = self.answers().map(|answer| &answer.status).max_by_key(|it| (it.leader != 0, it.raft_term))?;
+        Some((latest.leader, latest.raft_term))
+    }
+
+    /// The most serious reason why writes fail although there is a leader and no alarm.
+    #[doc(hidden)]
+    pub fn write_failure(&self) -> Option<Cause> {
+        // Only the leader knows that nothing commits, and it reports that first.
+        let mut statuses = Vec::from_iter(self.answers().map(|answer| &answer.status));
+        statuses.sort_by_key(|status| status.header.as_ref().is_none_or(|header| header.member_id != status.leader));
+        statuses.into_iter().flat_map(|status| &status.errors).find_map(|error| Cause::of_cluster_error(error))
+    }
+
+    /// Whether the NOSPACE alarm is active, or a member is close to its quota.
+    #[doc(hidden)]
+    pub fn is_short_of_space(&self) -> bool {
+        self.alarms_in_status().contains("NOSPACE")
+            || self.answers().filter_map(quota_percent).any(|percent| percent >= QUOTA_PERCENT)
+    }
+
+    /// The names of the alarms that the members report in their status.
+    #[doc(hidden)]
+    pub fn alarms_in_status(&self) -> BTreeSet<String> {
+        self.reported_alarms().into_iter().map(|(_, name)| name).collect()
+    }
+
+    /// The member ID and name of each alarm in the most recent status. Unlike the Alarm call, this needs no leader.
+    #[doc(hidden)]
+    pub fn reported_alarms(&self) -> Vec<(u64, String)> {
+        let latest = self.answers().max_by_key(|answer| answer.status.raft_applied_index);
+        let alarm = |error: &String| {
+            let (member, name) = error.split_once("alarm:")?;
+            Some((member.trim_start_matches("memberID:").trim().parse().unwrap_or(0), name.trim().to_owned()))
+        };
+        latest.into_iter().flat_map(|answer| &answer.status.errors).filter_map(alarm).collect()
+    }
+}
+
+/// The member's own description of its lack of disk space, which names the directory and the missing bytes.
+#[doc(hidden)]
+pub fn disk_shortage(status: &StatusResponse) -> Option<&String> {
+    status.errors.iter().find(|error| error.starts_with(SHORT_OF_DISK))
+}
+
+/// Returns the member's description of an index that is too large for its memory.
+#[doc(hidden)]
+pub fn memory_shortage(status: &StatusResponse) -> Option<&String> {
+    status.errors.iter().find(|error| error.starts_with(SHORT_OF_MEMORY))
+}
+
+/// Describes the errors in a member's status, apart from alarms, a missing leader and [`Cluster::write_failure`].
+#[doc(hidden)]
+pub fn own_errors(status: &StatusResponse) -> impl Iterator<Item = Cause> {
+    let errors = status.errors.iter().filter(|error| !error.contains("alarm:") && *error != "etcdserver: no leader");
+    errors.filter(|error| Cause::of_cluster_error(error).is_none()).map(|error| Cause::of_own_error(error))
+}
+
+impl Member {
+    /// Whether the member was added, and nothing shows that it has been started.
+    #[doc(hidden)]
+    pub fn is_unstarted(&self) -> bool {
+        self.name.is_empty() && matches!(self.answer, Err(Cause { kind: "unreachable" | "silent", .. }))
+    }
+
+    /// The member's name, or its ID if it has no name yet.
+    #[doc(hidden)]
+    pub fn label(&self) -> String {
+        if self.name.is_empty() { format!("{:x}", self.id) } else { self.name.clone() }
+    }
+}
+
+/// Lists the commands that free space, in the order in which they must run. Each deletion creates a revision, and the
+/// deleted data takes up space until that revision is compacted.
+pub fn free_space(revision: Option<i64>) -> String {
+    let (revision, rest) = match revision {
+        Some(revision) => (revision.to_string(), " (add 1 for each del)"),
+        None => ("REVISION".to_owned(), " (the latest revision)"),
+    };
+    format!("del unneeded keys, compaction {revision}{rest}, defrag, alarm disarm")
+}
+
+/// Runs all checks. Within a cluster, the most serious findings come first.
+pub fn diagnose(examined: &Examined) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for (endpoint, Cause { kind, problem, advice }) in &examined.unreachable {
+        found.push(Finding::new(endpoint, kind, problem, advice));
+    }
+    let clusters = &examined.clusters;
+    if clusters.len() > 1 {
+        let list = clusters.iter().map(|cluster| format!("{:x} ({})", cluster.id, cluster.endpoints.join(", ")));
+        let problem = format!("belong to {} clusters: {}", clusters.len(), list.collect::<Vec<_>>().join(", "));
+        let advice = "pass only the endpoints of one cluster. If they should form one, keep one cluster, and add the other \
+                      machines to it with member add and new data directories";
+        found.push(Finding::new("endpoints", "clusters", &problem, advice));
+    }
+    for cluster in clusters {
+        let mut of_cluster = diagnose_cluster(cluster);
+        of_cluster.iter_mut().for_each(|finding| finding.subject += &examined.suffix(cluster));
+        found.extend(of_cluster);
+    }
+    if let Some(Trouble { problem, advice }) = &examined.backups {
+        found.push(Finding::new("backups", "backup", problem, advice));
+    }
+    found
+}
+
+fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
+    let mut found = Vec::new();
+    let mut add = |subject: &str, kind, problem: String, advice: &str| {
+        found.push(Finding::new(subject, kind, &problem, advice));
+    };
+    if let Some(Cause { kind, problem, advice }) = cluster.write_failure() {
+        add("cluster", kind, problem, &advice);
+    }
+    let mut answers: Vec<(String, &Answer)> = Vec::new();
+    for member in &cluster.members {
+        match &member.answer {
+            Ok(answer) => answers.push((member.label(), answer)),
+            Err(_) if member.is_unstarted() => {
+                add(
+                    &member.label(),
+                    "unstarted",
+                    "was added but has never started".into(),
+                    "start the member, or remove it",
+                );
+            }
+            Err(cause @ Cause { kind: "unreachable", problem, advice }) => {
+                let restart = "check the member's log to see why it exited, then start it";
+                add(&member.label(), "silent", problem.clone(), if cause.is_refusal() { restart } else { advice });
+            }
+            Err(Cause { kind, problem, advice }) => add(&member.label(), kind, problem.clone(), advice),
+        }
+    }
+    let voters = cluster.members.iter().filter(|member| !member.is_learner).count();
+    let has_majority = answers.iter().filter(|(_, answer)| !answer.status.is_learner).count() > voters / 2;
+    for (member, answer) in &answers {
+        for Cause { kind, problem, advice } in own_errors(&answer.status) {
+            add(member, kind, problem, &advice);
+        }
+        if answer.status.leader == 0 {
+            let advice = match has_majority {
+                true => "a majority is running, so check the peer URLs and the network between the members",
+                false => "start a majority of the members, and check the network between them",
+            };
+            add(member, "no-leader", "has no leader, so it cannot accept writes".into(), advice);
+        }
+    }
+    let revisions = answers.iter().filter_map(|(_, answer)| Some(answer.status.header.as_ref()?.revision));
+    let revision = revisions.max().filter(|revision| *revision > 0);
+    for (id, alarm) in &cluster.alarms {
+        let member = cluster.members.iter().find(|member| member.id == *id);
+        let subject = member.map_or_else(|| "cluster".to_owned(), Member::label);
+        let advice = match alarm.as_str() {
+            // Earlier releases also raise the alarm for a full disk.
+            "NOSPACE" if cluster.answers().any(|it| memory_shortage(&it.status).is_some()) => free_space(revision),
+            "NOSPACE" if cluster.answers().filter_map(quota_percent).max().is_some_and(|it| it < QUOTA_PERCENT) => {
+                format!(
+                    "the store is below its quota, so check the free space on the member's disk, and run alarm disarm. If the \
+                 alarm returns: {}",
+                    free_space(revision)
+                )
+            }
+            "NOSPACE" => free_space(revision),
+            _ => "stop writing, run endpoint hashkv --cluster, and replace the member whose hash differs".to_owned(),
+        };
+        add(&subject, "alarm", format!("the {alarm} alarm is active"), &advice);
+    }
+    let fastest = answers.iter().map(|(_, answer)| answer.took).min().unwrap_or_default();
+    for (member, answer) in &answers {
+        // A missing leader or a full disk has its own finding, and explains the lag.
+        if !answer.has_caught_up && answer.status.leader != 0 && disk_shortage(&answer.status).is_none() {
+            let index = answer.status.raft_applied_index;
+            let problem = format!("lags behind the other members: its applied index is {index}");
+            add(member, "lagging", problem, "check the member's disk, CPU and network");
+        }
+        if answer.took > fastest.saturating_add(SLOW_ANSWER) {
+            let (took, fastest) = (answer.took.as_millis(), fastest.as_millis());
+            let problem = format!("responds in {took} ms, while the fastest member responds in {fastest} ms");
+            add(member, "slow-member", problem, "check the member's CPU and network");
+        }
+        if let Some(seconds) = answer.sync_seconds.filter(|seconds| *seconds > SLOW_SYNC_SECONDS) {
+            let problem = format!("has a slow disk: the p99 latency of WAL fsyncs is about {seconds} s");
+            add(member, "slow-disk", problem, "move the data directory to a faster, dedicated disk");
+        }
+        if let Some(percent) = quota_percent(answer).filter(|percent| *percent >= QUOTA_PERCENT) {
+            let problem = format!("has used {percent}% of its storage quota");
+            let advice = format!("raise --quota-backend-bytes, or free space: {}", free_space(revision));
+            add(member, "quota", problem, advice.trim_end_matches(", alarm disarm"));
+        }
+        match answer.certificate_days {
+            Some(days) if days < 0 => {
+                add(member, "certificate", "has an expired certificate".into(), "renew the certificate");
+            }
+            Some(days) if days < WARNING_DAYS => {
+                add(
+                    member,
+                    "certificate",
+                    format!("has a certificate that expires in {days} days"),
+                    "renew the certificate",
+                );
+            }
+            _ => {}
+        }
+    }
+    if let Some((ahead, behind, seconds)) = clock_difference(&answers) {
+        let problem = format!("has a clock that is at least {seconds:.0} s ahead of {behind}'s");
+        add(ahead, "clock", problem, "synchronize both clocks with NTP");
+    }
+    // During a migration from etcd, only members that run the same program are compared.
+    for is_quorate in [true, false] {
+        let alike = cluster.answers().filter(|answer| answer.quorate.is_some() == is_quorate);
+        let versions = Vec::from_iter(alike.map(version).collect::<BTreeSet<_>>());
+        if versions.len() > 1 {
+            let problem = format!("has members with different versions: {}", versions.join(", "));
+            add("cluster", "versions", problem, "finish the upgrade");
+        }
+    }
+    if voters > 0 && voters.is_multiple_of(2) {
+        let failures = match (voters - 1) / 2 {
+            0 => "no failures".to_owned(),
+            1 => "one failure".to_owned(),
+            more => format!("{more} failures"),
+        };
+        let problem = format!("has {voters} voters and tolerates {failures}, the same as with {}", voters - 1);
+        add("cluster", "even-voters", problem, "add or remove a member to get an odd number of voters");
+    }
+    found
+}
+
+/// The percentage of its quota that a member has used. etcd's quota limits the file size, and Quorate's limits the
+/// bytes in use.
+fn quota_percent(answer: &Answer) -> Option<i64> {
+    let StatusResponse { db_size, db_size_in_use, db_size_quota, .. } = answer.status;
+    let used = if answer.quorate.is_some() { db_size_in_use } else { db_size };
+    (db_size_quota > 0).then(|| i64::try_from(i128::from(used) * 100 / i128::from(db_size_quota)).unwrap_or(i64::MAX))
+}
+
+fn version(answer: &Answer) -> String {
+    match &answer.quorate {
+        Some(version) => format!("Quorate {version}"),
+        None => format!("etcd {}", answer.status.version),
+    }
+}
+
+/// Returns the member that is furthest ahead, the member that is furthest behind, and their minimum difference in
+/// seconds. Returns `None` unless the difference certainly exceeds [`CLOCK_DIFFERENCE`].
+fn clock_difference<'a>(answers: &'a [(String, &Answer)]) -> Option<(&'a str, &'a str, f64)> {
+    let clocks = || answers.iter().filter_map(|(member, answer)| Some((member.as_str(), answer.clock?)));
+    let (ahead, (at_least, _)) = clocks().max_by(|(_, a), (_, b)| a.0.total_cmp(&b.0))?;
+    let (behind, (_, at_most)) = clocks().min_by(|(_, a), (_, b)| a.1.total_cmp(&b.1))?;
+    let difference = at_least - at_most;
+    (difference > CLOCK_DIFFERENCE.as_secs_f64()).then_some((ahead, behind, difference))
+}
+
+/// Estimates the quantile `part` of a Prometheus histogram as the upper bound of the bucket that contains it. Returns
+/// `None` if the histogram is missing or empty.
+pub fn quantile(metrics: &str, histogram: &str, part: f64) -> Option<f64> {
+    let prefix = format!("{histogram}_bucket{{le=\"");
+    let buckets: Vec<(f64, f64)> = metrics
+        .lines()
+        .filter_map(|line| {
+            let (limit, count) = line.strip_prefix(&prefix)?.split_once("\"} ")?;
+            let limit = if limit == "+Inf" { f64::INFINITY } else { limit.parse().ok()? };
+            Some((limit, count.trim().parse().ok()?))
+        })
+        .collect();
+    let total = buckets.last()?.1;
+    let found = buckets.iter().position(|(_, count)| total > 0.0 && *count >= total * part)?;
+    // For the `+Inf` bucket, use the last finite bound.
+    Some(if buckets[found].0.is_finite() { buckets[found].0 } else { buckets.get(found.checked_sub(1)?)?.0 })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn member(id: u64) -> Member {
+        let status = StatusResponse { leader: 1, version: "3.7.1".into(), ..Default::default() };
+        let answer = Answer { status, has_caught_up: true, ..Default::default() };
+        Member { id, name: format!("m{id}"), is_learner: false, answer: Ok(answer) }
+    }
+
+    fn cluster() -> Cluster {
+        Cluster { members: vec![member(1), member(2), member(3)], ..Default::default() }
+    }
+
+    fn diagnose(cluster: &Cluster) -> Vec<Finding> {
+        super::diagnose(&Examined { clusters: vec![cluster.clone()], ..Default::default() })
+    }
+
+    /// Who has which problem after `change` to the second of three healthy members.
+    fn after(change: impl FnOnce(&mut Answer)) -> Vec<(String, &'static str)> {
+        let mut cluster = cluster();
+        change(cluster.members[1].answer.as_mut().unwrap());
+        diagnose(&cluster).into_iter().map(|finding| (finding.subject, finding.kind)).collect()
+    }
+
+    #[test]
+    fn a_healthy_cluster_needs_nothing() {
+        assert_eq!(diagnose(&cluster()), []);
+    }
+
+    #[test]
+    fn each_problem_of_a_member_is_named() {
+        let of_m2 = |kind| vec![("m2".to_owned(), kind)];
+        assert_eq!(after(|it| it.status.leader = 0), of_m2("no-leader"));
+        let short =
+            |it: &mut Answer| (it.has_caught_up, it.status.errors) = (false, vec!["short of disk space".into()]);
+        assert_eq!(after(short), of_m2("disk-space"));
+        assert_eq!(after(|it| it.status.errors = vec!["a new error".into()]), of_m2("error"));
+        assert_eq!(after(|it| it.has_caught_up = false), of_m2("lagging"));
+        assert_eq!(after(|it| it.took = Duration::from_millis(101)), of_m2("slow-member"));
+        assert_eq!(after(|it| it.sync_seconds = Some(0.256)), of_m2("slow-disk"));
+        assert_eq!(after(|it| it.certificate_days = Some(29)), of_m2("certificate"));
+        assert_eq!(after(|it| it.certificate_days = Some(30)), []);
+        let full = |it: &mut Answer| (it.status.db_size, it.status.db_size_quota) = (80, 100);
+        assert_eq!(after(full), of_m2("quota"));
+        assert_eq!(after(|it| it.status.version = "3.6.0".into()), [("cluster".to_owned(), "versions")]);
+        assert_eq!(
+            after(|it| it.quorate = Some("0.1.0".into())),
+            [],
+            "a migration from etcd is not an unfinished upgrade"
+        );
+    }
+
+    #[test]
+    fn the_quota_of_quorate_limits_what_is_in_use() {
+        let mut of_quorate = Answer { quorate: Some("0.1.0".into()), ..Default::default() };
+        of_quorate.status =
+            StatusResponse { db_size: 99, db_size_in_use: 10, db_size_quota: 100, ..Default::default() };
+        assert_eq!(quota_percent(&of_quorate), Some(10));
+        assert_eq!(quota_percent(&Answer { quorate: None, ..of_quorate }), Some(99));
+    }
+
+    #[test]
+    fn clocks_differ_only_if_the_uncertainty_of_both_is_less() {
+        let mut cluster = cluster();
+        let mut set = |clocks: [(f64, f64); 2]| {
+            for (member, clock) in cluster.members.iter_mut().zip(clocks) {
+                member.answer.as_mut().unwrap().clock = Some(clock);
+            }
+            diagnose(&cluster).first().map(|finding| (finding.subject.clone(), finding.problem.clone()))
+        };
+        assert_eq!(set([(-0.5, 0.5), (0.4, 1.4)]), None);
+        assert_eq!(set([(-0.5, 0.5), (1.4, 2.4)]), None);
+        let problem = "has a clock that is at least 3 s ahead of m1's".to_owned();
+        assert_eq!(set([(-0.5, 0.5), (3.5, 4.5)]), Some(("m2".to_owned(), problem)));
+    }
+
+    #[test]
+    fn members_that_do_not_answer_and_even_numbers_of_voters_are_named() {
+        let mut cluster = cluster();
+        cluster.members[1].answer = Err(Cause::of("connection refused"));
+        cluster.members.push(Member { id: 4, name: String::new(), answer: Err(Cause::of("no URL")), ..member(4) });
+        cluster.alarms.push((1, "NOSPACE".into()));
+        let found: Vec<_> = diagnose(&cluster).into_iter().map(|finding| (finding.subject, finding.kind)).collect();
+        let expected = [("m2", "silent"), ("4", "unstarted"), ("m1", "alarm"), ("cluster", "even-voters")];
+        assert_eq!(found, expected.map(|(subject, kind)| (subject.to_owned(), kind)));
+    }
+
+    #[test]
+    fn nobody_is_told_to_start_a_member_that_is_starting() {
+        let mut cluster = cluster();
+        let cause = Cause { kind: "starting", problem: "is starting".into(), advice: "wait".into() };
+        cluster.members[1].answer = Err(cause);
+        assert_eq!(diagnose(&cluster), [Finding::new("m2", "starting", "is starting", "wait")]);
+    }
+
+    #[test]
+    fn a_member_whose_certificate_has_expired_is_not_called_silent() {
+        let mut cluster = cluster();
+        cluster.members[1].answer =
+            Err(Cause::of("x509: certificate has expired or is not yet valid: valid until then"));
+        let found = &diagnose(&cluster)[0];
+        assert_eq!(
+            (found.subject.as_str(), found.kind, found.advice.as_str()),
+            ("m2", "certificate", "renew the certificate")
+        );
+    }
+
+    #[test]
+    fn clusters_that_were_mixed_up_are_told_apart_and_each_is_judged() {
+        let mut clusters = vec![Cluster { id: 0xa, ..cluster() }, Cluster { id: 0xb, ..cluster() }];
+        clusters[1].alarms.push((1, "NOSPACE".into()));
+        let found = super::diagnose(&Examined { clusters, ..Default::default() });
+        let found: Vec<_> = found.iter().map(|finding| (finding.subject.as_str(), finding.kind)).collect();
+        assert_eq!(found, [("endpoints", "clusters"), ("m1 of b", "alarm")]);
+    }
+
+    #[test]
+    fn space_is_freed_by_deleting_first() {
+        assert!(free_space(Some(7)).starts_with("del unneeded keys, compaction 7 "));
+        assert!(free_space(None).contains("compaction REVISION"));
+    }
+
+    #[test]
+    fn quantiles_are_the_limits_of_buckets() {
+        let metrics = "h_bucket{le=\"0.1\"} 90\nh_bucket{le=\"0.2\"} 98\nh_bucket{le=\"+Inf\"} 100\nh_count 100\n";
+        assert_eq!(quantile(metrics, "h", 0.9), Some(0.1));
+        assert_eq!(quantile(metrics, "h", 0.95), Some(0.2));
+        assert_eq!(quantile(metrics, "h", 0.99), Some(0.2));
+        assert_eq!(quantile("h_bucket{le=\"+Inf\"} 0\n", "h", 0.99), None);
+        assert_eq!(quantile("", "h", 0.99), None);
+    }
+}

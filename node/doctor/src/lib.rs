@@ -1,0 +1,28 @@
+//! Finds the problems of a cluster, and suggests a fix for each. `quoratectl doctor` and the web console share these
+//! checks. The package does no I/O: each of them collects the members' replies in its own way, and fills a `Checkup`.
+//!
+//! The server passes on data that a browser has sent, so no input may cause a panic.
+
+#[doc(hidden)]
+pub mod archive;
+#[doc(hidden)]
+pub mod cause;
+#[doc(hidden)]
+pub mod certificates;
+#[doc(hidden)]
+pub mod checkup;
+#[doc(hidden)]
+pub mod cluster;
+#[doc(hidden)]
+pub mod expiry;
+#[doc(hidden)]
+pub mod migration;
+mod page;
+#[doc(hidden)]
+pub mod reports;
+#[doc(hidden)]
+pub mod setup;
+
+pub use self::cause::Cause;
+pub use self::cluster::{Answer, Cluster, Examined, Finding, Member, Trouble, diagnose, free_space, quantile};
+pub use self::page::Page;
