@@ -90,8 +90,8 @@ async fn speaks_tls(config: &Config, endpoint: &str) -> bool {
     };
     let secure = Config { connector, is_secure: true, ..config.clone() };
     match connect(&secure, &endpoint).await {
-        Ok(()) => true,
-        // The server may require a client certificate.
+        // A server that requires a client certificate closes the connection after the handshake, and its alert may be lost.
+        Ok(()) | Err(ConnectError::Preface { .. }) => true,
         Err(error) => error.alert().is_some(),
     }
 }
