@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use quorate_launcher::{Cluster, programs};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 
 use super::command::Going;
 use super::server::Server;
@@ -259,6 +260,35 @@ async fn doctor_reports_each_certificate_of_a_running_member_until_it_is_renewed
     findings(&["presents an intermediate CA"]);
     shell.ok("quoratectl cert renew pki --ca --within-days 30");
     findings(&[]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_and_clients_send_their_intermediate_ca() {
+    let shell = Shell::after("mkdir -p pki/ca");
+    let ca = |name: &str| {
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.distinguished_name.push(DnType::CommonName, name);
+        (params, KeyPair::generate().unwrap())
+    };
+    let ((root, root_key), (middle, key)) = (ca("root"), ca("intermediate"));
+    let root_pem = root.self_signed(&root_key).unwrap().pem();
+    let middle_pem = middle.signed_by(&key, &Issuer::new(root, root_key)).unwrap().pem();
+    for (file, text) in
+        [("pki/ca/ca.crt", middle_pem + &root_pem), ("pki/ca/ca.key", key.serialize_pem()), ("root.crt", root_pem)]
+    {
+        std::fs::write(shell.path(file), text).unwrap();
+    }
+    let create = "quoratectl cert create pki m=localhost --client root";
+    // Earlier releases wrote only the first certificate.
+    shell.ok(&format!("{create}; sed -i '/END CERTIFICATE/q' pki/clients/root/client.crt"));
+    assert_eq!(shell.ok(create).matches("Added the intermediate CA").count(), 1);
+    shell.ok("quoratectl cert renew pki");
+    // Both sides trust only the root.
+    let flags =
+        [shell.member_flags("m"), vec![format!("--trusted-ca-file={}", shell.path("root.crt").display())]].concat();
+    let server = Server::start_with(shell.0.path(), "unixs", &flags).await;
+    shell.ok(&format!("quoratectl --endpoints {} {AS_ROOT} --cacert root.crt put a b", server.endpoint));
 }
 
 #[test]

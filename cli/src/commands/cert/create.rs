@@ -124,6 +124,12 @@ impl Ca {
         self.authority.cert().chain(&self.trusted, now)
     }
 
+    /// Returns the CAs between a certificate and the root as PEM. They follow the certificate in its file, because the
+    /// other side of a connection may know only the root.
+    fn intermediates(&self, now: i64) -> String {
+        self.chain(now).into_iter().filter(|ca| !ca.is_root()).map(Cert::to_pem).collect()
+    }
+
     /// Returns the [`LOOPBACK`] hosts that this CA may sign, and warns about the others.
     fn loopback_hosts(&self, now: i64) -> BTreeSet<String> {
         let chain = self.chain(now);
@@ -166,7 +172,7 @@ impl Creation<'_> {
                 }
                 let (authority, key) = Authority::generate(name, self.validity.until(self.validity.ca_end))?;
                 files::create_directory(&home, Access::Owner)?;
-                self.add(&cert, authority.cert(), &key)?;
+                self.add(&cert, authority.cert(), "", &key)?;
                 Ok(Ca { trusted: vec![authority.cert().clone()], authority, file_name })
             }
         }
@@ -188,17 +194,19 @@ impl Creation<'_> {
         name: &str,
         hosts: &BTreeSet<String>,
     ) -> Result<(), CertError> {
+        let intermediates = ca.intermediates(self.validity.now);
         if !self.replaces
             && let Some(cert) = self.existing(path, ca, profile, hosts)?
         {
             self.report += &format!("Kept {}, valid until {}\n", path.display(), Timestamp(cert.not_after));
+            self.complete_chain(path, &intermediates)?;
         } else {
             let validity = self.validity.within(ca.authority.cert(), self.validity.leaf_end)?;
             let (cert, key) = ca.authority.issue(profile, name, &Vec::from_iter(hosts.clone()), validity)?;
             let verdict = cert.verify(Some(profile), &ca.trusted, self.validity.now);
             verdict.map_err(|why| CertError::Rejected(path.to_owned(), why.into()))?;
             files::create_directory(path.parent().expect("the path is in a directory"), Access::Everyone)?;
-            self.add(path, &cert, &key)?;
+            self.add(path, &cert, &intermediates, &key)?;
         }
         let trusted = path.with_file_name(ca.file_name);
         let pem: String = ca.trusted.iter().map(Cert::to_pem).collect();
@@ -242,10 +250,20 @@ impl Creation<'_> {
         Err(CertError::Exists(path.to_owned(), conflict))
     }
 
-    fn add(&mut self, path: &Path, cert: &Cert, key: &str) -> Result<(), CertError> {
+    /// Appends `intermediates` to a file that has only its own certificate, as earlier releases wrote it.
+    fn complete_chain(&mut self, path: &Path, intermediates: &str) -> Result<(), CertError> {
+        let CertFile { text, certs, .. } = CertFile::read(path)?;
+        if certs.len() > 1 || intermediates.is_empty() {
+            return Ok(());
+        }
+        self.report += &format!("Added the intermediate CA to {}\n", path.display());
+        self.batch.add(path, &[text.trim_ascii_end(), b"\n", intermediates.as_bytes()].concat(), Access::Everyone)
+    }
+
+    fn add(&mut self, path: &Path, cert: &Cert, intermediates: &str, key: &str) -> Result<(), CertError> {
         self.report += &format!("Created {}, {}\n", path.display(), self.validity.describe(cert));
         self.batch.add(&path.with_extension("key"), key.as_bytes(), Access::Owner)?;
-        self.batch.add(path, cert.to_pem().as_bytes(), Access::Everyone)
+        self.batch.add(path, (cert.to_pem() + intermediates).as_bytes(), Access::Everyone)
     }
 }
 
