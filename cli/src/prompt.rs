@@ -4,7 +4,8 @@ use std::io::{self, IsTerminal as _, Read as _};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rustix::termios::{
-    LocalModes, OptionalActions, QueueSelector, SpecialCodeIndex, Termios, tcdrain, tcflush, tcgetattr, tcsetattr,
+    LocalModes, OptionalActions, QueueSelector, SpecialCodeIndex, Termios, tcdrain, tcflush, tcgetattr, tcgetpgrp,
+    tcsetattr,
 };
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -93,20 +94,26 @@ fn hidden_line(prompt: &str) -> Result<Result<String>> {
     }
 }
 
-/// The terminal settings to restore, while a prompt is open.
-fn saved_settings() -> MutexGuard<'static, Option<Termios>> {
+/// The terminal settings to restore, while a prompt is open or `top` reads keys.
+pub(crate) fn saved_settings() -> MutexGuard<'static, Option<Termios>> {
     static SETTINGS: Mutex<Option<Termios>> = Mutex::new(None);
     SETTINGS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Whether this process may use the terminal at stdin. The kernel stops a background job that tries.
+pub(crate) fn is_in_foreground() -> bool {
+    // The call fails for a terminal that does not control this process, and such a terminal never stops it.
+    tcgetpgrp(io::stdin()).ok().is_none_or(|group| group == rustix::process::getpgrp())
+}
+
 /// Installs a handler that restores the terminal before a signal terminates the process. The handler outlives
 /// the prompt, because removing it would not bring the default action back.
-fn restore_when_killed() -> io::Result<()> {
+pub(crate) fn restore_when_killed() -> io::Result<()> {
     let mut signals = Signals::new([SIGHUP, SIGINT, SIGQUIT, SIGTERM])?;
     std::thread::spawn(move || {
         for signal in signals.forever() {
             let saved = saved_settings();
-            if let Some(visible) = &*saved {
+            if let Some(visible) = saved.as_ref().filter(|_| is_in_foreground()) {
                 // The shell would otherwise read and show the typed part of the password.
                 let _ = tcflush(io::stdin(), QueueSelector::IFlush);
                 let _ = tcsetattr(io::stdin(), OptionalActions::Now, visible);

@@ -2,6 +2,7 @@
 
 mod frame;
 mod holders;
+mod keyboard;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +12,7 @@ use quorate_api::quorate::traffic::v1::{SampleRequest, SampleResponse};
 use tonic::Code;
 
 use self::frame::{COLUMNS, Frame};
+use self::keyboard::Keyboard;
 use crate::client::Client;
 use crate::commands::examine::{client_for_learners, examine_all, only_cluster};
 use crate::commands::{Context, client_of};
@@ -21,7 +23,7 @@ use crate::progress::Progress;
 use crate::terminal::is_read_on;
 
 pub(super) const FLAGS: &[Flag] = &[
-    Flag::uint("count", "0", "number of samples to show (0 continues until interrupted)"),
+    Flag::uint("count", "0", "number of samples to show (0 continues until q is pressed or it is interrupted)"),
     Flag::uint("depth", "2", "number of path components after the prefix by which keys are grouped"),
     Flag::duration("interval", "2s", "duration of each sample, from 100ms to 1m"),
     Flag::uint("limit", "8", "number of clients and of prefixes to show (0 shows all)"),
@@ -52,25 +54,37 @@ pub(super) async fn top(context: &Context) -> Result<()> {
     let is_text = context.printer.format == Format::Simple;
     let redraws = is_text && args.uint("count") == 0 && is_read_on(&std::io::stdout());
 
-    let mut progress = Some(Progress::endless("counting calls"));
-    let (mut sources, unreachable) = find_sources(context).await?;
-    for number in 0..or_all("count") {
-        let (mut samples, mut missing) = (Vec::new(), unreachable.clone());
-        for result in join_all(sources.iter_mut().map(|source| source.sample(&request))).await {
-            match result {
-                Ok(sample) => samples.push(sample),
-                Err(problem) => missing.push(problem),
+    // This may ask for a password, so it precedes the use of the keyboard.
+    let client = Arc::new(client_of(context.config()?)?.silent());
+    let keyboard = redraws.then(Keyboard::open).flatten();
+    let footer: &[u8] = if keyboard.is_some() { b"\nPress q to quit.\n" } else { b"" };
+    let show = async {
+        let mut progress = Some(Progress::endless("counting calls"));
+        let (mut sources, unreachable) = find_sources(&client).await?;
+        for number in 0..or_all("count") {
+            let (mut samples, mut missing) = (Vec::new(), unreachable.clone());
+            for result in join_all(sources.iter_mut().map(|source| source.sample(&request))).await {
+                match result {
+                    Ok(sample) => samples.push(sample),
+                    Err(problem) => missing.push(problem),
+                }
             }
+            drop(progress.take());
+            if samples.is_empty() {
+                return Err(Failure::error(format!("no member reports its traffic: {}", missing.join("; "))));
+            }
+            let text = context.printer.render(&Frame::new(&samples, missing, sort, or_all("limit")))?;
+            let separator: &[u8] = if is_text && number > 0 { b"\n" } else { b"" };
+            write_stdout(&[if redraws { CLEAR_SCREEN } else { separator }, &text, footer].concat())?;
         }
-        drop(progress.take());
-        if samples.is_empty() {
-            return Err(Failure::error(format!("no member reports its traffic: {}", missing.join("; "))));
-        }
-        let text = context.printer.render(&Frame::new(&samples, missing, sort, or_all("limit")))?;
-        let separator: &[u8] = if is_text && number > 0 { b"\n" } else { b"" };
-        write_stdout(&[if redraws { CLEAR_SCREEN } else { separator }, &text].concat())?;
+        Ok(())
+    };
+    let Some(keyboard) = &keyboard else { return show.await };
+    tokio::select! {
+        biased;
+        () = keyboard.quit() => Ok(()),
+        ended = show => ended,
     }
-    Ok(())
 }
 
 fn request(context: &Context) -> Result<SampleRequest> {
@@ -90,14 +104,13 @@ fn request(context: &Context) -> Result<SampleRequest> {
 }
 
 /// Returns the members that respond, and the problem of each other member.
-async fn find_sources(context: &Context) -> Result<(Vec<Source>, Vec<String>)> {
-    let client = Arc::new(client_of(context.config()?)?.silent());
-    let cluster = only_cluster(examine_all(&client).await.0)?;
-    let for_learners = client_for_learners(&client, &cluster).await;
+async fn find_sources(client: &Arc<Client>) -> Result<(Vec<Source>, Vec<String>)> {
+    let cluster = only_cluster(examine_all(client).await.0)?;
+    let for_learners = client_for_learners(client, &cluster).await;
     let grace = client.config().command_timeout.unwrap_or(client.config().dial_timeout);
     let (mut sources, mut unreachable) = (Vec::new(), Vec::new());
     for member in &cluster.members {
-        let (name, client) = (member.label(), if member.is_learner { &for_learners } else { &client });
+        let (name, client) = (member.label(), if member.is_learner { &for_learners } else { client });
         match &member.answer {
             Ok(answer) => {
                 let client = client.at(&answer.endpoint).without_timeout();

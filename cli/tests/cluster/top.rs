@@ -2,7 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use super::command::{Going, run};
+use rustix::process::Signal;
+
+use super::command::{Going, OnTerminal, quoratectl, run};
 use super::server::Server;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -55,4 +57,22 @@ async fn top_needs_root_and_names_writers_and_watchers() {
         seen += &top.lines.next().unwrap().unwrap();
     }
     assert!(!seen.contains("/other"), "{seen}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn q_or_a_signal_ends_top_and_restores_the_terminal() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(folder.path()).await;
+    for signal in [None, Some(Signal::INT), Some(Signal::TERM)] {
+        let mut terminal = OnTerminal::start(quoratectl(&server.endpoint, &["top", "--interval=200ms"]));
+        terminal.wait_for("Press q to quit.");
+        assert!(!terminal.shows_what_is_typed());
+        match signal {
+            None => terminal.type_in("xq"),
+            Some(signal) => terminal.end(signal),
+        }
+        assert_eq!(terminal.input_left_for_the_shell(), "");
+        assert!(terminal.shows_what_is_typed(), "{signal:?}");
+        assert_eq!(terminal.finish().0, signal.map_or(0, |it| -it.as_raw()));
+    }
 }
