@@ -24,8 +24,9 @@ use crate::json::{self, Object};
 use crate::migration::report::{Comparison, Phase, Report};
 use crate::print::{Show, Style, Text};
 use crate::progress::Progress;
-use crate::table::Table;
-use crate::{expiry, go};
+use crate::table::{Table, wrap};
+use crate::terminal::{Colour, is_read_on};
+use crate::{escape, expiry, go};
 
 pub(super) const FLAGS: &[Flag] = &[
     Flag::string(
@@ -35,6 +36,9 @@ pub(super) const FLAGS: &[Flag] = &[
     ),
     Flag::string("max-backup-age", "24h", "maximum age of the latest backup in --backups, such as 36h or 7d"),
 ];
+
+/// The width of the output on a terminal.
+const COLUMNS: usize = 80;
 
 /// `doctor`.
 pub(super) async fn doctor(context: &Context) -> Result<()> {
@@ -164,10 +168,43 @@ struct Diagnosis {
     notes: Vec<String>,
 }
 
+impl Diagnosis {
+    fn all_clear(&self) -> String {
+        format!("Nothing to act on. Members: {}.", self.members)
+    }
+
+    /// Returns each problem with its advice below it, and then the notes.
+    fn for_terminal(&self) -> Vec<String> {
+        let mut paragraphs = Vec::from_iter(self.findings.is_empty().then(|| vec![self.all_clear()]));
+        for Finding { subject, problem, advice, .. } in &self.findings {
+            let problem = fit("", &format!("{subject}: {problem}")).into_iter().map(|line| Colour::Red.on_stdout(line));
+            paragraphs.push(problem.chain(fit("  Advice: ", advice)).collect());
+        }
+        if !self.notes.is_empty() {
+            paragraphs.push(self.notes.iter().flat_map(|note| fit("", note)).collect());
+        }
+        paragraphs.join(&String::new())
+    }
+}
+
+/// Escapes `text`, and wraps it to the right of `label`. A word that is too long is split, because it may be a path.
+fn fit(label: &str, text: &str) -> Vec<String> {
+    let (indent, mut lines) = (label.len(), Vec::new());
+    for line in wrap(&escape::name(text), COLUMNS - indent) {
+        for part in Vec::from_iter(line.chars()).chunks(COLUMNS - indent) {
+            lines.push(format!("{:indent$}{}", if lines.is_empty() { label } else { "" }, String::from_iter(part)));
+        }
+    }
+    lines
+}
+
 impl Show for Diagnosis {
     fn simple(&self, style: Style, out: &mut Text) {
+        if is_read_on(&std::io::stdout()) {
+            return self.for_terminal().iter().for_each(|line| out.verbatim(line));
+        }
         match self.findings.len() {
-            0 => out.line(format!("Nothing to act on. Members: {}.", self.members)),
+            0 => out.line(self.all_clear()),
             _ => out.verbatim(self.table(style).unwrap_or_default().trim_end()),
         }
         self.notes.iter().for_each(|note| out.line(note));
@@ -199,6 +236,14 @@ impl Show for Diagnosis {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn long_words_and_control_characters_fit_the_terminal() {
+        let lines = fit("  Advice: ", &format!("check \x1b[2J {} now", "é".repeat(100)));
+        let indent = " ".repeat(10);
+        let rest = ["é".repeat(70), "é".repeat(30), "now".to_owned()].map(|line| format!("{indent}{line}"));
+        assert_eq!((lines[0].as_str(), &lines[1..]), ("  Advice: check \\x1b[2J", &rest[..]));
+    }
 
     #[test]
     fn ages_may_be_days() {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;
 
-use super::command::run;
+use super::command::{OnTerminal, quoratectl, run};
 use super::server::Server;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -29,6 +29,11 @@ async fn a_missing_backup_is_named_and_a_good_one_is_not() {
     assert!(doctor().1.contains("the latest backup, x.db, is invalid: the checksum does not match"));
     let table = run(&server.endpoint, &["doctor", "--backups", path]).1;
     assert!(table.lines().all(|line| line.chars().count() < 160), "{table}");
+    let mut plain = quoratectl(&server.endpoint, &["doctor", "--backups", path]);
+    plain.env("NO_COLOR", "1").env("TERM", "dumb");
+    let (_, seen) = OnTerminal::start(plain).finish();
+    assert!(seen.lines().all(|line| line.chars().count() <= 80) && !seen.contains('│'), "{seen}");
+    assert!(seen.contains("backups: the latest backup") && seen.contains("\n  Advice: run snapshot save"), "{seen}");
     let (code, _, error) = run(&server.endpoint, &["doctor", "--max-backup-age", "soon"]);
     assert_eq!((code, error.contains("--max-backup-age")), (Some(1), true), "{error}");
 }
