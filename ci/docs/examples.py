@@ -42,6 +42,7 @@ from pathlib import Path
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 PAGES = ["README.md", "docs/getting-started.md", "docs/guides/*.md", "docs/operations/*.md"]
+PAGES += ["docs/reference/configuration.md"]
 SHELL_LANGUAGES = {"sh", "bash", "shell", "console"}
 NAMESPACE = ["unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
 # Addresses that examples use without naming them in full: the default ones, and those of local clusters.
@@ -194,11 +195,12 @@ def require_free_ports(steps: list[Step]) -> None:
                 raise ExampleError(f"cannot use {host}:{port}: {error.strerror}") from error
 
 
-def environment(binaries: list[Path]) -> dict[str, str]:
-    """Returns the examples' environment. It has no variable that could send a command to another server."""
+def environment(binaries: list[Path], configuration: Path) -> dict[str, str]:
+    """Returns the examples' environment. It has no variable or context that could send a command to another server."""
     kept = {name: value for name, value in os.environ.items() if not re.match(r"(?i)etcd|grpc|.*_proxy$", name)}
     path = os.pathsep.join([*(str(directory.absolute()) for directory in binaries), os.environ["PATH"]])
-    return kept | {"PATH": path, "REPOSITORY": str(REPOSITORY), "GOPROXY": "off", "CGO_ENABLED": "0"}
+    contexts = {"QUORATECTL_CONFIG_DIR": str(configuration), "QUORATECTL_CONTEXT": ""}
+    return kept | {"PATH": path, "REPOSITORY": str(REPOSITORY), "GOPROXY": "off", "CGO_ENABLED": "0"} | contexts
 
 
 def stop_group(shell: subprocess.Popen[bytes]) -> None:
@@ -223,7 +225,7 @@ def started(steps: list[Step], binaries: list[Path], isolated: bool) -> Iterator
         shell = subprocess.Popen(
             [*(NAMESPACE if isolated else []), "bash", str(results / "page.sh")],
             cwd=results / "work",
-            env=environment(binaries),
+            env=environment(binaries, results / "configuration"),
             stdin=subprocess.DEVNULL,
             start_new_session=True,
         )

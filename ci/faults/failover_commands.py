@@ -150,6 +150,7 @@ OFFLINE = {
     "archive verify",
     "cert",
     "completion",
+    "context",
     "fault",
     "hashkv",
     "help",

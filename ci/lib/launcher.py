@@ -13,6 +13,8 @@ from polling import TIMEOUT
 
 # The caller's variables, without those that would configure a server or send its requests to a proxy.
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not re.match("ETCD|.*_PROXY$", name.upper())}
+# This path is not a directory, so quoratectl finds none of the caller's contexts.
+ENVIRONMENT |= {"QUORATECTL_CONFIG_DIR": os.devnull, "QUORATECTL_CONTEXT": ""}
 Command = Sequence[str | Path]
 
 _reserved: list[socket.socket] = []

@@ -9,6 +9,7 @@ mod cert;
 mod changes;
 mod check;
 mod completion;
+mod contexts;
 mod definition;
 mod doctor;
 mod endpoint;
@@ -23,8 +24,10 @@ mod lease;
 mod lock;
 mod maintenance;
 mod member;
+mod member_name;
 mod migrate;
 mod mirror;
+mod move_leader;
 mod offline;
 mod program;
 #[cfg(test)]
@@ -35,6 +38,7 @@ mod snapshot;
 mod status;
 mod survivor;
 pub(crate) mod table;
+mod target;
 mod top;
 mod txn;
 mod undo;
@@ -60,6 +64,7 @@ use crate::terminal::{self, Colour};
 use crate::{escape, global, v2};
 use api_version::Route;
 use find::{Found, find};
+use target::Target;
 
 /// The inputs of a running command.
 #[derive(Debug)]
@@ -73,6 +78,7 @@ pub struct Context {
     /// Prints responses in the format that `--write-out` selects.
     pub printer: Printer,
     command: &'static Command,
+    target: Target,
 }
 
 impl Context {
@@ -92,8 +98,12 @@ impl Context {
         authenticated(self.config()?)
     }
 
-    /// The connection settings from the global flags.
+    /// The connection settings from the global flags, their variables and the named context.
     fn config(&self) -> Result<Config> {
+        self.target.check()?;
+        if self.command.is_destructive {
+            self.target.announce(&self.args);
+        }
         global::config(self.program.tool, &self.args)
     }
 
@@ -226,15 +236,18 @@ async fn try_run(program: Program, raw: Vec<Word>, vars: BTreeMap<String, String
     };
     find::check_text_arguments(command, args.words())?;
     let mut style = Style { hex: false, value_only: false };
+    let mut target = Target::default();
     if program.tool != Tool::Etcdutl {
-        environment(&mut args, table::group(command.first_word()).map_or(&[], |group| group.flags), &vars)?;
+        target = Target::choose(program.tool, Some(command), &mut args, &vars)
+            .map_err(|failure| Failed { failure, advice: advice::of_conflict(&vars) })?;
         if args.bool("debug") {
             crate::logging::enable_debug();
         }
         style.hex = args.bool("hex");
     }
-    let printer = Printer { format: Format::parse(args.string("write-out"))?, style };
-    let context = Context { program, command, args, vars, printer };
+    let format = Format::parse(args.string("write-out"));
+    let format = format.map_err(|failure| Failed { failure, advice: advice::of_format(command) })?;
+    let context = Context { program, command, args, vars, printer: Printer { format, style }, target };
     let Err(failure) = (command.handler)(&context).await else { return Ok(()) };
     let advice = match &failure.message {
         Some(message) => advice::of_failure(&context, message).await,

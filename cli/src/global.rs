@@ -10,11 +10,14 @@ use quorate_tls::{Connector, Files, TlsError, TlsVersion, Trust};
 use tokio::runtime::Handle;
 
 use crate::client::Config;
+use crate::contexts::{password, selection};
+use crate::escape::report;
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag, Kind};
 use crate::json::Object;
 use crate::program::Tool;
 use crate::prompt;
+use crate::terminal::is_read_on;
 
 /// The flags that every command accepts.
 pub const GLOBAL_FLAGS: &[Flag] = &[
@@ -41,6 +44,16 @@ pub const GLOBAL_FLAGS: &[Flag] = &[
     Flag::string("write-out", "simple", "output format: fields, json, protobuf, simple or table").or('w'),
 ];
 
+/// The flags that every command of quoratectl accepts: etcdctl's, and `--context`.
+pub(crate) const QUORATECTL_FLAGS: &[Flag] = &{
+    let (mut flags, mut at) = ([selection::FLAG; GLOBAL_FLAGS.len() + 1], 0);
+    while at < GLOBAL_FLAGS.len() {
+        flags[at] = GLOBAL_FLAGS[at];
+        at += 1;
+    }
+    flags
+};
+
 /// `--help`, which every command accepts.
 pub(crate) const HELP_FLAG: Flag = Flag::bool("help", "show this help").or('h');
 
@@ -65,6 +78,12 @@ pub fn environment(args: &mut Args, of_group: &[Flag], vars: &BTreeMap<String, S
             }
             continue;
         };
+        if args.is_given(flag.name) && is_read_on(&std::io::stderr()) {
+            let name = flag.name;
+            return Err(Failure::error(format!(
+                "both --{name} and {variable} are set: omit the flag, or unset the variable"
+            )));
+        }
         if args.is_given(flag.name) {
             let text = "conflicting environment variable is shadowed by corresponding command-line flag \
                         (either unset environment variable or disable flag))";
@@ -96,6 +115,10 @@ pub(crate) fn variable_of(flag: &Flag) -> String {
 }
 
 fn log(level: &str, text: &str, variable: &str) {
+    if is_read_on(&std::io::stderr()) {
+        report!("Warning: {text}: {variable}");
+        return;
+    }
     let object = Object::new().string("level", level).string("ts", &crate::logging::timestamp());
     eprintln!("{}", object.string("msg", text).string("environment-variable", variable).build());
 }
@@ -227,6 +250,9 @@ fn user(args: &Args) -> Result<Option<(String, String)>> {
         _ if user.is_empty() => return Ok(None),
         _ if !password.is_empty() => (user, password.to_owned()),
         Some((name, password)) => (name, password.to_owned()),
+        None if args.is_given(password::COMMAND.name) => {
+            (user, password::from_command(args.string(password::COMMAND.name))?)
+        }
         None => (user, prompt::password("Password: ")?),
     };
     Ok(Some((name.to_owned(), password)).filter(|(name, password)| !name.is_empty() && !password.is_empty()))

@@ -11,6 +11,7 @@ pub mod client;
 pub mod commands;
 mod compat;
 pub mod connection;
+mod contexts;
 pub mod doctor;
 pub mod download;
 mod escape;
@@ -38,6 +39,9 @@ pub mod words;
 
 use quorate_doctor::expiry;
 pub use quorate_etcd::{go, pflag as flags};
+
+#[doc(hidden)]
+pub use self::contexts::VARIABLES as CONTEXT_VARIABLES;
 
 // The released path of `logging`.
 #[doc(hidden)]

@@ -14,13 +14,16 @@ fn main() -> ExitCode {
     let program = args.next().unwrap_or_default().to_string_lossy().into_owned();
     let name = program.rsplit('/').next().filter(|name| !name.is_empty()).unwrap_or("quoratectl").to_owned();
     let args = args.map(OsStringExt::into_vec).collect();
-    let vars = match argv::variables(std::env::vars_os(), "ETCDCTL_") {
+    let mut vars = match argv::variables(std::env::vars_os(), "ETCDCTL_") {
         Ok(vars) => vars,
         Err(error) => {
             eprintln!("Error: {error}");
             return ExitCode::from(BAD_ARGS);
         }
     };
+    vars.extend(
+        quorate_cli::CONTEXT_VARIABLES.iter().filter_map(|&name| Some((name.to_owned(), std::env::var(name).ok()?))),
+    );
     let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {

@@ -1,15 +1,18 @@
 //! Hints that follow an error message. They are shown only on a terminal, except for the suggestion of a flag.
 
+use std::collections::BTreeMap;
 use std::io::stderr;
 use std::time::Duration;
 
-use quorate_api::etcdserverpb::{StatusRequest, StatusResponse};
+use quorate_api::etcdserverpb::{MemberListRequest, StatusRequest, StatusResponse};
 use quorate_system::argv::closest;
 use tokio::time::timeout;
 
 use crate::cause::{Cause, probe_all};
 use crate::client::{Client, Config};
-use crate::commands::{Context, Program};
+use crate::commands::definition::Argument;
+use crate::commands::{Command, Context, Program};
+use crate::contexts::selection::endpoint_variable;
 use crate::doctor::{disk_shortage, free_space, memory_shortage};
 use crate::flags::{Flag, Word};
 use crate::global;
@@ -136,6 +139,18 @@ fn in_seconds(text: &str) -> String {
     crate::go::parse_duration(text).map_or_else(|_| String::new(), |time| format!(": {}", time.as_secs()))
 }
 
+/// Lists the output formats of `command`.
+pub(super) fn of_format(command: &Command) -> Option<String> {
+    let names = Vec::from_iter(command.formats.iter().map(|format| format.name())).join(", ");
+    is_read_on(&stderr()).then(|| format!("For {}, --write-out takes one of: {names}.", command.name))
+}
+
+/// Suggests contexts after a flag has conflicted with the variables of a cluster.
+pub(super) fn of_conflict(vars: &BTreeMap<String, String>) -> Option<String> {
+    let text = "To switch between clusters, save each with \"context set NAME\", and pass --context NAME.";
+    endpoint_variable(vars).filter(|_| is_read_on(&stderr())).map(|_| text.to_owned())
+}
+
 /// Returns a hint for a command that failed with the message `error`.
 pub(super) async fn of_failure(context: &Context, error: &str) -> Option<String> {
     if !is_read_on(&stderr()) {
@@ -167,7 +182,14 @@ pub(super) async fn of_failure(context: &Context, error: &str) -> Option<String>
             None => format!("Run \"{} status\" to see the latest revision.", context.program.name),
         });
     }
-    if let Some(advice) = known(context, error) {
+    if context.command.arguments.contains(&Argument::Member)
+        && (error.contains("strconv.ParseUint")
+            || error.contains("member not found")
+            || error.contains("bad leader transferee"))
+    {
+        return member_names(context).await;
+    }
+    if let Some(advice) = context.target.hint(error).or_else(|| known(context, error)) {
         return Some(advice);
     }
     let is_late = error.contains("context deadline exceeded");
@@ -191,7 +213,7 @@ pub(super) async fn of_failure(context: &Context, error: &str) -> Option<String>
             Some(format!("The endpoints accept connections, but the request timed out. Run \"{name} doctor\"."))
         }
         true => None,
-        false => Some(lines.join("\n      ")),
+        false => Some(Vec::from_iter(lines.into_iter().chain(context.target.explain())).join("\n      ")),
     }
 }
 
@@ -238,6 +260,20 @@ fn known(context: &Context, error: &str) -> Option<String> {
         _ if has("but missing from --initial-") => {
             "Set --initial-advertise-peer-urls to the URL that --initial-cluster has for the member in --name.".to_owned()
         }
+        _ if has("etcdserver: unhealthy cluster") && context.command.first_word() == "member" => format!(
+            "Too few voters are known to be connected for this change. That is normal for some seconds after a start or an \
+             election, so try again. If it persists, run \"{} doctor\".",
+            context.program.name
+        ),
+        _ if has("not enough started members") => {
+            "The change would leave no quorum of started members. First start or remove the members that \"member list\" shows \
+             as unstarted."
+                .to_owned()
+        }
+        _ if has("invalid permission type") => {
+            "The type is read, write or readwrite, and precedes the key: role grant-permission ROLE read KEY.".to_owned()
+        }
+        _ if has("not supported as output format") => return of_format(context.command),
         _ if has("bad TTL (") => {
             format!("The TTL must be a number of seconds{}.", in_seconds(args.positional().first()?))
         }
@@ -247,6 +283,7 @@ fn known(context: &Context, error: &str) -> Option<String> {
 
 /// The connection settings, or `None` if they are invalid or would require a password prompt.
 fn config(context: &Context, as_user: bool) -> Option<Config> {
+    context.target.check().ok()?;
     let mut args = context.args.clone();
     if !as_user {
         let user = context.program.global_flags().iter().find(|flag| flag.name == "user")?;
@@ -258,6 +295,23 @@ fn config(context: &Context, as_user: bool) -> Option<Config> {
         return None;
     }
     global::config(context.program.tool, &args).ok()
+}
+
+/// Lists the members by name, for an argument that names none of them.
+async fn member_names(context: &Context) -> Option<String> {
+    let listed = async {
+        let client = Client::create(config(context, true)?).ok()?.silent();
+        timeout(DIAGNOSIS_TIMEOUT, client.member_list(MemberListRequest { linearizable: false })).await.ok()?.ok()
+    };
+    let Some(list) = listed.await else {
+        return Some("Run \"member list\" for the members' names and IDs.".to_owned());
+    };
+    let names = list.members.iter().map(|member| match (member.name.as_str(), member.is_learner) {
+        ("", _) => format!("{:x} (not started, so it has no name yet)", member.id),
+        (name, true) => format!("{name} (a learner)"),
+        (name, false) => name.to_owned(),
+    });
+    Some(format!("The members are {}.", Vec::from_iter(names).join(", ")))
 }
 
 /// The status of one member, or `None` if the cluster does not respond in time.

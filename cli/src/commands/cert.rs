@@ -1,5 +1,6 @@
 //! `cert create`, `cert renew` and `cert inspect`. They work on files and do not contact a server.
 
+mod context;
 pub(super) mod create;
 mod files;
 pub(super) mod inspect;

@@ -14,7 +14,9 @@ use quorate_api::etcdserverpb::{
 use crate::client::Client;
 use crate::commands::definition::{ALL_FORMATS, Argument};
 use crate::commands::find::{Found, find};
-use crate::commands::{Context, Program, Tool, environment, help};
+use crate::commands::target::Target;
+use crate::commands::{Context, Program, Tool, help};
+use crate::contexts::store::Store;
 use crate::escape;
 use crate::failure::Result;
 use crate::flags::{Args, Flag, Kind, Word};
@@ -125,6 +127,7 @@ async fn values(program: &Program, before: &[Word], last: &str, vars: &BTreeMap<
                 return Values::Of(ask(program.tool, args, vars, leases).await);
             }
             Some(flag) if flag.name == "write-out" => return formats(&found),
+            Some(flag) if flag.name == "context" => return contexts(vars),
             Some(flag) => return values_of(flag),
             None => {}
         }
@@ -151,11 +154,12 @@ async fn values(program: &Program, before: &[Word], last: &str, vars: &BTreeMap<
     match argument {
         Some(Argument::Key) => Values::Of(ask(tool, args, vars, |it| keys(it, last)).await),
         Some(Argument::Lease) => Values::Of(ask(tool, args, vars, leases).await),
-        Some(Argument::Member) => Values::Of(ask(tool, args, vars, members).await),
+        Some(Argument::Member) => Values::Of(ask(tool, args, vars, |it| members(it, tool)).await),
         Some(Argument::User) => Values::Of(ask(tool, args, vars, users).await),
         Some(Argument::Role) => Values::Of(ask(tool, args, vars, roles).await),
         Some(Argument::GrantedRole) => Values::Of(ask(tool, args, vars, |it| roles_of(it, first)).await),
         Some(Argument::File | Argument::Files) => Values::File,
+        Some(Argument::ContextName) => contexts(vars),
         Some(Argument::Shell) => Values::plain(SCRIPTS.map(|(shell, ..)| shell)),
         Some(Argument::Subcommand) => Values::plain(program.subcommands(command.name).map(|(name, _)| name)),
         Some(Argument::Topic) => Values::Of(first_words(program)),
@@ -168,6 +172,10 @@ async fn values(program: &Program, before: &[Word], last: &str, vars: &BTreeMap<
 fn formats(found: &Found) -> Values {
     let formats = if let Found::Command(command) = found { command.formats } else { ALL_FORMATS };
     Values::plain(formats.iter().map(|format| format.name()))
+}
+
+fn contexts(vars: &BTreeMap<String, String>) -> Values {
+    Values::Of(plain(Store::find(vars).and_then(|store| store.names()).unwrap_or_default()))
 }
 
 fn first_words(program: &Program) -> Vec<(String, String)> {
@@ -204,7 +212,7 @@ async fn ask<F: Future<Output = Option<Vec<(String, String)>>>>(
 ) -> Vec<(String, String)> {
     const TIMEOUT: Duration = Duration::from_secs(1);
     let answer = async {
-        environment(&mut args, &[], vars).ok()?;
+        Target::choose(tool, None, &mut args, vars).ok()?.check().ok()?;
         let user = args.string("user");
         if !user.is_empty() && !user.contains(':') && args.string("password").is_empty() {
             return None; // Completion must not prompt for the password.
@@ -224,9 +232,11 @@ async fn keys(client: Client, prefix: &str) -> Option<Vec<(String, String)>> {
     Some(keys.map(|key| (key, String::new())).collect())
 }
 
-async fn members(client: Client) -> Option<Vec<(String, String)>> {
+async fn members(client: Client, tool: Tool) -> Option<Vec<(String, String)>> {
     let list = client.member_list(MemberListRequest { linearizable: false }).await.ok()?;
-    Some(list.members.into_iter().map(|member| (format!("{:x}", member.id), member.name)).collect())
+    let ids = list.members.into_iter().map(|member| (format!("{:x}", member.id), member.name));
+    let names = ids.clone().filter(|(_, name)| tool == Tool::Quoratectl && !name.is_empty());
+    Some(names.map(|(id, name)| (name, id)).chain(ids).collect())
 }
 
 async fn leases(client: Client) -> Option<Vec<(String, String)>> {

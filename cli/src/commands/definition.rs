@@ -34,6 +34,8 @@ pub struct Command {
     pub(super) bytes_from: Option<usize>,
     /// The values that completion offers for `--write-out`.
     pub(super) formats: &'static [Format],
+    /// Whether the command can lose data, access or availability. It then names its context on a terminal.
+    pub(super) is_destructive: bool,
 }
 
 /// Defines a command of etcdctl and quoratectl that has no flags or arguments, and supports every format except `table`.
@@ -51,6 +53,7 @@ pub(super) const fn command(section: Section, name: &'static str, handler: Handl
         arguments: &[],
         bytes_from: None,
         formats: &[Fields, Json, Protobuf, Simple],
+        is_destructive: false,
     }
 }
 
@@ -77,6 +80,10 @@ impl Command {
 
     pub(super) const fn formats(self, formats: &'static [Format]) -> Self {
         Self { formats, ..self }
+    }
+
+    pub(super) const fn destructive(self) -> Self {
+        Self { is_destructive: true, ..self }
     }
 
     pub(super) const fn of(self, tools: &'static [Tool]) -> Self {
@@ -111,6 +118,8 @@ pub(super) enum Argument {
     /// A program and its arguments, after `--`. It must be the last argument.
     Exec,
     Shell,
+    /// The name of a saved context.
+    ContextName,
     /// The second word of a command whose first word is this command.
     Subcommand,
     /// The first word of any command.

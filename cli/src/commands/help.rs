@@ -2,7 +2,7 @@
 
 use crate::commands::definition::{Group, Section};
 use crate::commands::find::Found;
-use crate::commands::{Command, Context, GLOBAL_FLAGS, Program, Tool, table};
+use crate::commands::{Command, Context, Program, Tool, table};
 use crate::failure::Result;
 use crate::flags::{Flag, help_lines};
 use crate::global::HELP_FLAG;
@@ -133,9 +133,10 @@ pub(super) fn of(context: &Context) -> Result<()> {
 }
 
 /// `options`.
-pub(super) fn options() -> Result<()> {
+pub(super) fn options(program: &Program) -> Result<()> {
     write_stdout(
-        format!("The following options can be passed to any command:\n\n{}", help_lines(GLOBAL_FLAGS)).as_bytes(),
+        format!("The following options can be passed to any command:\n\n{}", help_lines(program.global_flags()))
+            .as_bytes(),
     )
 }
 

@@ -1,17 +1,14 @@
-//! Maintenance: `compaction`, `alarm`, `downgrade` and `move-leader`.
+//! Maintenance: `compaction`, `alarm` and `downgrade`.
 
 use quorate_api::etcdserverpb::alarm_request::AlarmAction;
 use quorate_api::etcdserverpb::downgrade_request::DowngradeAction;
-use quorate_api::etcdserverpb::{
-    AlarmRequest, AlarmResponse, CompactionRequest, DowngradeRequest, MoveLeaderRequest, StatusRequest,
-};
-use tokio::task::JoinSet;
+use quorate_api::etcdserverpb::{AlarmRequest, AlarmResponse, CompactionRequest, DowngradeRequest};
 
 use crate::commands::Context;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::go;
-use crate::print::{Downgraded, LeaderMoved, write_stdout};
+use crate::print::{Downgraded, write_stdout};
 
 pub(super) const COMPACTION_FLAGS: &[Flag] =
     &[Flag::bool("physical", "wait until the compacted revisions are removed from storage")];
@@ -63,30 +60,4 @@ pub(super) async fn downgrade(context: &Context, action: DowngradeAction) -> Res
     let request = DowngradeRequest { action: action.into(), version };
     let response = context.client()?.downgrade(request).await?;
     context.printer.show(&Downgraded { action, response })
-}
-
-/// `move-leader`: asks the leader, which must be among the endpoints.
-pub(super) async fn move_leader(context: &Context) -> Result<()> {
-    let target = context.only_argument("move-leader command needs 1 argument")?;
-    let target_id = go::parse_uint(target, 16).map_err(Failure::bad_args)?;
-    let client = context.client()?;
-    let endpoints = &client.config().endpoints;
-    let (mut statuses, mut failure) = (JoinSet::new(), None);
-    for endpoint in endpoints {
-        let one = client.at(endpoint);
-        statuses.spawn(async move { one.status(StatusRequest {}).await.map(|status| (status, one)) });
-    }
-    while let Some(found) = statuses.join_next().await {
-        match found.map_err(|error| Failure::error(error.to_string()))? {
-            Ok((status, one)) if status.header.is_some_and(|header| header.member_id == status.leader) => {
-                statuses.abort_all();
-                let response = one.move_leader(MoveLeaderRequest { target_id }).await?;
-                return context.printer.show(&LeaderMoved { from: status.leader, to: target_id, response });
-            }
-            Ok(_) => {}
-            // This matters only if no other endpoint is the leader.
-            Err(status) => failure = Some(status.into()),
-        }
-    }
-    Err(failure.unwrap_or_else(|| Failure::bad_args(format!("no leader endpoint given at [{}]", endpoints.join(" ")))))
 }

@@ -8,12 +8,14 @@ use quorate_api::etcdserverpb::{
 use quorate_storage::room::{Room, new_member_bytes};
 
 use crate::client::Client;
-use crate::commands::{Context, Tool};
+use crate::commands::{Context, Tool, member_name};
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::go;
 use crate::peer_urls::parse_peer_urls;
 use crate::print::{MemberAdded, MemberPromoted, MemberRemoved, MemberUpdated};
+
+const NO_MEMBER: &str = "member ID is not provided";
 
 const PEER_URLS: Flag = Flag {
     name: "peer-urls",
@@ -93,23 +95,28 @@ async fn store_bytes(client: &Client) -> Result<u64> {
 
 /// `member remove`.
 pub(super) async fn remove(context: &Context) -> Result<()> {
-    let id = member_id(context)?;
-    let response = context.client()?.member_remove(MemberRemoveRequest { id }).await?;
+    let (client, id) = member(context).await?;
+    let response = client.member_remove(MemberRemoveRequest { id }).await?;
     context.printer.show(&MemberRemoved { id, response })
 }
 
 /// `member update`.
 pub(super) async fn update(context: &Context) -> Result<()> {
-    let id = member_id(context)?;
+    // As in etcdctl, a malformed ID is reported first. A name is looked up only if the flags are valid.
+    let text = context.only_argument(NO_MEMBER)?;
+    if context.program.tool != Tool::Quoratectl {
+        go::parse_uint(text, 16).map_err(bad_id)?;
+    }
     let peer_ur_ls = peer_urls(context)?;
-    let response = context.client()?.member_update(MemberUpdateRequest { id, peer_ur_ls }).await?;
+    let (client, id) = member(context).await?;
+    let response = client.member_update(MemberUpdateRequest { id, peer_ur_ls }).await?;
     context.printer.show(&MemberUpdated { id, response })
 }
 
 /// `member promote`.
 pub(super) async fn promote(context: &Context) -> Result<()> {
-    let id = member_id(context)?;
-    let response = context.client()?.member_promote(MemberPromoteRequest { id }).await?;
+    let (client, id) = member(context).await?;
+    let response = client.member_promote(MemberPromoteRequest { id }).await?;
     context.printer.show(&MemberPromoted { id, response })
 }
 
@@ -122,7 +129,11 @@ fn peer_urls(context: &Context) -> Result<Vec<String>> {
     parse_peer_urls(given)
 }
 
-fn member_id(context: &Context) -> Result<u64> {
-    let text = context.only_argument("member ID is not provided")?;
-    go::parse_uint(text, 16).map_err(|why| Failure::bad_args(format!("bad member ID arg ({why}), expecting ID in Hex")))
+/// Creates the client, and returns it with the ID of the member in the only argument.
+async fn member(context: &Context) -> Result<(Client, u64)> {
+    member_name::resolve(context, context.only_argument(NO_MEMBER)?, bad_id).await
+}
+
+fn bad_id(why: String) -> Failure {
+    Failure::bad_args(format!("bad member ID arg ({why}), expecting ID in Hex"))
 }

@@ -72,7 +72,8 @@ impl Program {
     #[must_use]
     pub fn global_flags(&self) -> &'static [Flag] {
         match self.tool {
-            Tool::Etcdctl | Tool::Quoratectl => GLOBAL_FLAGS,
+            Tool::Etcdctl => GLOBAL_FLAGS,
+            Tool::Quoratectl => crate::global::QUORATECTL_FLAGS,
             Tool::Etcdutl => super::offline::GLOBAL_FLAGS,
         }
     }

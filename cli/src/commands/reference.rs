@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use crate::commands::find::Found;
-use crate::commands::{Command, GLOBAL_FLAGS, Program, Section, help};
+use crate::commands::{Command, Program, Section, help};
 use crate::flags::{Flag, help_lines};
 
 const PAGE: &str = "../docs/reference/quoratectl-commands.md";
@@ -20,9 +20,10 @@ fn page() -> String {
          flags in `cli/src/commands/`, and run `{REGENERATE}`.\n\n\
          ## Global flags\n\n\
          These flags apply to all commands. You can also set each one with an environment variable, such as\n\
-         `ETCDCTL_DIAL_TIMEOUT` for `--dial-timeout`. Setting both a flag and its variable is an error.\n\n\
+         `ETCDCTL_DIAL_TIMEOUT` for `--dial-timeout`. Setting both a flag and its variable is an error. The variable\n\
+         for `--context` is [`QUORATECTL_CONTEXT`](quoratectl.md#contexts).\n\n\
          ```text\n{}```\n",
-        help_lines(GLOBAL_FLAGS)
+        help_lines(program.global_flags())
     );
     for section in Section::ALL {
         page += &format!("\n## {}\n", section.title());
@@ -60,7 +61,7 @@ fn help_lists_every_flag_that_a_command_accepts() {
             let text = help::text(&program, &Found::Command(command));
             let refers_to_options = text.contains(&format!("\"{} options\"", program.name));
             for flag in command.flags.iter().chain(program.global_flags()) {
-                let is_listed = lists(&text, flag) || refers_to_options && GLOBAL_FLAGS.contains(flag);
+                let is_listed = lists(&text, flag) || refers_to_options && program.global_flags().contains(flag);
                 assert!(is_listed, "{} {} --help omits --{}", program.name, command.name, flag.name);
             }
         }

@@ -27,6 +27,7 @@ pub(crate) static TABLE: &[Command] = &[
         .completes(&[Key, Key])
         .bytes_from(0),
     command(Keys, "put", |c| kv::put(c).boxed())
+        .destructive()
         .about("Writes a key, reading the value from stdin if it is omitted")
         .usage("[options] <key> <value>")
         .example("put app/color green")
@@ -34,6 +35,7 @@ pub(crate) static TABLE: &[Command] = &[
         .completes(&[Key])
         .bytes_from(0),
     command(Keys, "del", |c| kv::del(c).boxed())
+        .destructive()
         .about("Deletes a key or a range of keys")
         .usage("[options] <key> [range_end]")
         .example("del --prefix app/")
@@ -41,18 +43,21 @@ pub(crate) static TABLE: &[Command] = &[
         .completes(&[Key, Key])
         .bytes_from(0),
     command(Keys, "txn", |c| txn::txn(c).boxed())
+        .destructive()
         .about("Runs a transaction read from stdin")
         .usage("[options]")
         .example("txn --interactive")
         .flags(txn::FLAGS),
     command(Keys, "compaction", |c| maintenance::compaction(c).boxed())
+        .destructive()
         .about("Discards the history before a revision")
         .usage("[options] <revision>")
         .example("compaction 1000")
         .flags(maintenance::COMPACTION_FLAGS),
-    command(Cluster, "alarm disarm", |c| maintenance::disarm(c).boxed()).about("Clears all alarms"),
+    command(Cluster, "alarm disarm", |c| maintenance::disarm(c).boxed()).destructive().about("Clears all alarms"),
     command(Cluster, "alarm list", |c| maintenance::alarms(c).boxed()).about("Lists active alarms"),
     command(Cluster, "defrag", |c| offline::defrag_anywhere(c).boxed())
+        .destructive()
         .about("Defragments members to release unused disk space")
         .example("defrag --cluster")
         .flags(offline::DEFRAG_ANYWHERE_FLAGS),
@@ -79,10 +84,11 @@ pub(crate) static TABLE: &[Command] = &[
         .example("endpoint status --cluster -w table")
         .flags(endpoint::CLUSTER_FLAGS)
         .formats(&[Fields, Json, Simple, Table]),
-    command(Cluster, "move-leader", |c| maintenance::move_leader(c).boxed())
+    command(Cluster, "move-leader", |c| move_leader::move_leader(c).boxed())
+        .destructive()
         .about("Transfers leadership to another member")
-        .usage("<transferee-member-id>")
-        .example("move-leader 8211f1d0f64f3269")
+        .usage("<member name or ID>")
+        .example("move-leader m2")
         .completes(&[Member])
         .formats(&[Json, Protobuf, Simple]),
     command(Keys, "watch", |c| watch::watch(c).boxed())
@@ -111,6 +117,7 @@ pub(crate) static TABLE: &[Command] = &[
         .bytes_from(0)
         .of(OWN),
     command(Keys, "undo", |c| undo::undo(c).boxed())
+        .destructive()
         .about("Reverses the changes that a range of revisions made to a prefix")
         .usage("<prefix> --revisions <A..B> [options]")
         .example("undo app/ --revisions 120..135 --apply")
@@ -134,6 +141,7 @@ pub(crate) static TABLE: &[Command] = &[
         .completes(&[Lease]),
     command(Keys, "lease list", |c| lease::list(c).boxed()).about("Lists all leases"),
     command(Keys, "lease revoke", |c| lease::revoke(c).boxed())
+        .destructive()
         .about("Revokes a lease and deletes its keys")
         .usage("<leaseID>")
         .example("lease revoke 32695410dcc0ca06")
@@ -145,6 +153,7 @@ pub(crate) static TABLE: &[Command] = &[
         .flags(lease::TIME_TO_LIVE_FLAGS)
         .completes(&[Lease]),
     command(Cluster, "member add", |c| member::add(c).boxed())
+        .destructive()
         .about("Adds a member")
         .usage("<memberName> [options]")
         .example("member add m4 --peer-urls=http://10.0.0.4:2380")
@@ -156,21 +165,24 @@ pub(crate) static TABLE: &[Command] = &[
         .flags(member::LIST_FLAGS)
         .formats(ALL_FORMATS),
     command(Cluster, "member promote", |c| member::promote(c).boxed())
+        .destructive()
         .about("Promotes a learner to a voting member")
-        .usage("<memberID>")
-        .example("member promote 8211f1d0f64f3269")
+        .usage("<member name or ID>")
+        .example("member promote m4")
         .completes(&[Member])
         .formats(&[Json, Protobuf, Simple]),
     command(Cluster, "member remove", |c| member::remove(c).boxed())
+        .destructive()
         .about("Removes a member")
-        .usage("<memberID>")
+        .usage("<member name or ID>")
         .example("member remove 8211f1d0f64f3269")
         .completes(&[Member])
         .formats(&[Json, Protobuf, Simple]),
     command(Cluster, "member update", |c| member::update(c).boxed())
+        .destructive()
         .about("Changes a member's peer URLs")
-        .usage("<memberID> [options]")
-        .example("member update 8211f1d0f64f3269 --peer-urls=http://10.0.0.4:2380")
+        .usage("<member name or ID> [options]")
+        .example("member update m4 --peer-urls=http://10.0.0.4:2380")
         .flags(member::UPDATE_FLAGS)
         .completes(&[Member])
         .formats(&[Json, Protobuf, Simple]),
@@ -215,10 +227,12 @@ pub(crate) static TABLE: &[Command] = &[
         .formats(&[Json, Simple])
         .of(OWN),
     command(Cluster, "archive end-encryption", |c| archive::end_encryption(c).boxed())
+        .destructive()
         .about("Stops encrypting the archive, once no voter has --archive-recipients")
         .formats(&[Json, Simple])
         .of(OWN),
     command(Cluster, "archive expire", |c| archive::expire(c).boxed())
+        .destructive()
         .about("Makes the leader delete the archive's expired objects now")
         .flags(archive::EXPIRE_FLAGS)
         .formats(&[Json, Simple])
@@ -292,6 +306,7 @@ pub(crate) static TABLE: &[Command] = &[
         .formats(&[Json, Simple])
         .of(OWN),
     command(Cluster, "upgrade finalize", |c| upgrade::finalize(c).boxed())
+        .destructive()
         .about("Enables the features of the new version, which prevents a rollback")
         .formats(&[Json, Simple])
         .of(OWN),
@@ -314,9 +329,10 @@ pub(crate) static TABLE: &[Command] = &[
         .flags(lock::ELECT_FLAGS)
         .bytes_from(0),
     command(Authentication, "auth disable", |c| auth::disable(c).boxed())
+        .destructive()
         .about("Disables authentication")
         .example("--user root auth disable"),
-    command(Authentication, "auth enable", |c| auth::enable(c).boxed()).about("Enables authentication"),
+    command(Authentication, "auth enable", |c| auth::enable(c).boxed()).destructive().about("Enables authentication"),
     command(Authentication, "auth status", |c| auth::status(c).boxed())
         .about("Shows whether authentication is enabled")
         .formats(&[Json, Protobuf, Simple]),
@@ -326,6 +342,7 @@ pub(crate) static TABLE: &[Command] = &[
         .example("user add ann")
         .flags(user::ADD_FLAGS),
     command(Authentication, "user delete", |c| user::delete(c).boxed())
+        .destructive()
         .about("Deletes a user")
         .usage("<user name>")
         .example("user delete ann")
@@ -346,12 +363,14 @@ pub(crate) static TABLE: &[Command] = &[
         .about("Lists all users")
         .formats(&[Json, Protobuf, Simple]),
     command(Authentication, "user passwd", |c| user::passwd(c).boxed())
+        .destructive()
         .about("Changes a user's password")
         .usage("<user name> [options]")
         .example("user passwd ann")
         .flags(user::PASSWD_FLAGS)
         .completes(&[User]),
     command(Authentication, "user revoke-role", |c| user::revoke_role(c).boxed())
+        .destructive()
         .about("Revokes a role from a user")
         .usage("<user name> <role name>")
         .example("user revoke-role ann reader")
@@ -361,6 +380,7 @@ pub(crate) static TABLE: &[Command] = &[
         .usage("<role name>")
         .example("role add reader"),
     command(Authentication, "role delete", |c| role::delete(c).boxed())
+        .destructive()
         .about("Deletes a role")
         .usage("<role name>")
         .example("role delete reader")
@@ -379,6 +399,7 @@ pub(crate) static TABLE: &[Command] = &[
         .bytes_from(1),
     command(Authentication, "role list", |c| role::list(c).boxed()).about("Lists all roles"),
     command(Authentication, "role revoke-permission", |c| role::revoke_permission(c).boxed())
+        .destructive()
         .about("Revokes a permission from a role")
         .usage("<role name> <key> [endkey]")
         .example("role revoke-permission --prefix reader app/")
@@ -426,11 +447,13 @@ pub(crate) static TABLE: &[Command] = &[
         .bytes_from(0)
         .of(OWN),
     command(Utility, "check datascale", |c| check::datascale(c).boxed())
+        .destructive()
         .about("Measures a server's memory usage for a given number of keys")
         .usage("[options]")
         .example("check datascale --load m")
         .flags(check::DATASCALE_FLAGS),
     command(Utility, "check perf", |c| check::perf(c).boxed())
+        .destructive()
         .about("Checks the cluster's write throughput and latency for 60 seconds")
         .usage("[options]")
         .example("check perf --load m")
@@ -441,10 +464,44 @@ pub(crate) static TABLE: &[Command] = &[
         .example("completion bash")
         .completes(&[Shell])
         .of(ALL),
+    command(Utility, "context delete", |c| ready(contexts::delete(c)).boxed())
+        .about("Deletes a context")
+        .usage("<name>")
+        .example("context delete staging")
+        .completes(&[ContextName])
+        .formats(&[Simple])
+        .of(OWN),
+    command(Utility, "context list", |c| ready(contexts::list(c)).boxed())
+        .about("Lists the contexts, and marks the current one")
+        .formats(&[Json, Simple])
+        .of(OWN),
+    command(Utility, "context set", |c| ready(contexts::set(c)).boxed())
+        .about("Saves global flags such as --endpoints, --cacert and --user in a context")
+        .usage("<name> [options]")
+        .example("context set prod --endpoints https://10.0.0.1:2379 --cacert ca.crt --user ann")
+        .flags(contexts::SET_FLAGS)
+        .completes(&[ContextName])
+        .formats(&[Simple])
+        .of(OWN),
+    command(Utility, "context show", |c| ready(contexts::show(c)).boxed())
+        .about("Shows the settings of a context, by default of the current one")
+        .usage("[name]")
+        .completes(&[ContextName])
+        .formats(&[Json, Simple])
+        .of(OWN),
+    command(Utility, "context use", |c| ready(contexts::switch(c)).boxed())
+        .about("Makes a context the current one")
+        .usage("<name> | --none")
+        .example("context use prod")
+        .flags(contexts::USE_FLAGS)
+        .completes(&[ContextName])
+        .formats(&[Simple])
+        .of(OWN),
     command(Cluster, "downgrade cancel", |c| maintenance::downgrade(c, Cancel).boxed())
         .about("Cancels a cluster downgrade")
         .formats(&[Json, Protobuf, Simple]),
     command(Cluster, "downgrade enable", |c| maintenance::downgrade(c, Enable).boxed())
+        .destructive()
         .about("Starts a cluster downgrade")
         .usage("<TARGET_VERSION>")
         .example("downgrade enable 3.6")
@@ -487,7 +544,7 @@ pub(crate) static TABLE: &[Command] = &[
         .completes(&[OneOf(fault::ACTIONS), OneOf(fault::NAMES)])
         .formats(&[Json, Simple])
         .of(OWN),
-    command(Utility, "options", |_| ready(help::options()).boxed()).about("Lists the global flags"),
+    command(Utility, "options", |c| ready(help::options(&c.program)).boxed()).about("Lists the global flags"),
     command(Utility, "help", |c| ready(help::of(c)).boxed())
         .about("Shows help for a command")
         .usage("[command]")
@@ -503,6 +560,7 @@ const GROUPS: &[Group] = &[
     Group { name: "auth", about: "Enables and disables authentication", flags: &[] },
     Group { name: "cert", about: "Creates, renews and inspects TLS certificates", flags: &[] },
     Group { name: "check", about: "Runs load tests against the cluster", flags: &[] },
+    Group { name: "context", about: "Saves and switches between the connection settings of clusters", flags: &[] },
     Group { name: "downgrade", about: "Manages cluster downgrades", flags: &[] },
     Group { name: "endpoint", about: "Queries each endpoint individually", flags: endpoint::CLUSTER_FLAGS },
     Group { name: "kubernetes", about: "Runs a cluster for the Helm chart", flags: &[] },

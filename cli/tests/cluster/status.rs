@@ -10,12 +10,12 @@ use quorate_server::launch::{Running, launch_member};
 
 use super::command::run;
 
-fn endpoint(directory: &Path, number: usize) -> String {
+pub(super) fn endpoint(directory: &Path, number: usize) -> String {
     format!("unix://{}/m{number}.sock", directory.display())
 }
 
 /// Starts the member with this number, from 1 to 3, without waiting until it is ready.
-async fn start(directory: &Path, number: usize) -> Running {
+pub(super) async fn start(directory: &Path, number: usize) -> Running {
     let members = [1, 2, 3].map(|n| {
         let (name, peer_url) = (format!("m{n}"), format!("unix://{}/peer{n}.sock", directory.display()));
         Member::new(&name, directory.join(&name), endpoint(directory, n), peer_url)

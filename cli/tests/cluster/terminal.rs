@@ -1,9 +1,12 @@
 //! Tests the behaviour that differs on a terminal.
 
+use std::time::{Duration, Instant};
+
 use rustix::process::Signal;
 
 use super::command::{OnTerminal, quoratectl, run};
 use super::server::Server;
+use super::status::{endpoint, start};
 
 #[test]
 fn an_interrupted_password_is_discarded_and_leaves_a_visible_terminal() {
@@ -116,4 +119,31 @@ fn a_value_that_is_read_from_the_terminal_is_asked_for() {
     terminal.wait_for("Type the value");
     terminal.end(Signal::TERM);
     terminal.finish();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn invalid_choices_and_a_refused_new_member_get_hints() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(folder.path()).await;
+    let check = |endpoint: &str, line: &str, expected: &str| {
+        let (code, seen) = OnTerminal::start(quoratectl(endpoint, &Vec::from_iter(line.split(' ')))).finish();
+        assert!(code != 0 && seen.contains("Hint:") && seen.contains(expected), "{line}: {seen}");
+    };
+    check(&server.endpoint, "role grant-permission r rw k", "read, write or readwrite");
+    check(&server.endpoint, "member list -w yaml", "one of: fields, json, protobuf, simple, table.");
+    check(&server.endpoint, "get k -w table", "one of: fields, json, protobuf, simple.");
+
+    // The leader refuses a new member while it does not hear from the others, as it does in a cluster's first seconds.
+    let members = [start(folder.path(), 1).await, start(folder.path(), 2).await, start(folder.path(), 3).await];
+    futures_util::future::join_all(members.iter().map(|member| member.ready())).await;
+    let [m1, m2, m3] = members;
+    m3.stop(Duration::from_secs(1)).await;
+    let (first, deadline) = (endpoint(folder.path(), 1), Instant::now() + Duration::from_secs(60));
+    // The URL is taken, so the call never adds a member.
+    let add = format!("member add m4 --peer-urls=unix://{}/peer2.sock", folder.path().display());
+    while !OnTerminal::start(quoratectl(&first, &Vec::from_iter(add.split(' ')))).finish().1.contains("so try again") {
+        assert!(Instant::now() < deadline, "member add gets no hint");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    tokio::join!(m1.stop(Duration::ZERO), m2.stop(Duration::ZERO));
 }

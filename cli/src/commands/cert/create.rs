@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use quorate_tls::Timestamp;
 use quorate_tls::pki::{Authority, Cert, Profile, Rejection};
 
+use super::context::{self, Planned};
 use super::files::{self, Access, Batch, CertFile};
 use super::names::{self, NameError};
 use super::{CA_DAYS, CertError, DAYS, Validity};
@@ -20,6 +21,7 @@ pub(crate) const FLAGS: &[Flag] = &[
     Flag::strings("client", "", "user names to create client certificates for"),
     DAYS,
     Flag::bool("replace", "issue new keys and certificates for the given members and clients (never for a CA)"),
+    context::FLAG,
 ];
 
 /// A member's certificates also cover these hosts if the CA permits them, so that commands work on its own machine.
@@ -40,6 +42,7 @@ pub(crate) fn run(context: &Context) -> Result<(), Failure> {
     let clients = clients.iter().map(|name| names::name(name)).collect::<Result<BTreeSet<_>, _>>().map_err(invalid)?;
     let (validity, replaces) = (Validity::from_flags(context)?, context.args.bool("replace"));
     let now = validity.now;
+    let planned = Planned::new(context, directory, &members, &clients)?;
 
     files::create_directory(directory, Access::Everyone)?;
     let _lock = files::lock(directory)?;
@@ -73,7 +76,8 @@ pub(crate) fn run(context: &Context) -> Result<(), Failure> {
         creation.leaf(&path, &client_ca, Profile::Client, name, &BTreeSet::new())?;
     }
     creation.batch.commit()?;
-    write_stdout(creation.report.as_bytes())
+    write_stdout(creation.report.as_bytes())?;
+    planned.map_or(Ok(()), |planned| planned.save(context))
 }
 
 /// Refuses a member without `NAME=` if the command line or `directory` suggests that a user was meant. A member's

@@ -1,0 +1,66 @@
+//! Finds the member that an argument names, by its ID or by its name.
+
+use quorate_api::etcdserverpb::{Member, MemberListRequest};
+use tonic::Code;
+
+use crate::client::Client;
+use crate::commands::{Context, Tool};
+use crate::failure::{Failure, Result};
+use crate::go;
+
+/// The number of digits of most IDs. Such an argument is not looked up.
+const ID_DIGITS: usize = 16;
+
+/// Creates the client, and returns it with the ID of the member `text`. If `text` is neither a name nor a hexadecimal
+/// number, `invalid` makes the error from Go's message. etcdctl accepts only IDs.
+pub(super) async fn resolve(context: &Context, text: &str, invalid: fn(String) -> Failure) -> Result<(Client, u64)> {
+    let number = go::parse_uint(text, 16).map_err(invalid);
+    if context.program.tool != Tool::Quoratectl || text.is_empty() || text.len() == ID_DIGITS && number.is_ok() {
+        let id = number?;
+        return Ok((context.client()?, id));
+    }
+    // A name such as `e1` is also a number.
+    let client = context.client()?;
+    let members = match client.silent_twin().member_list(MemberListRequest { linearizable: false }).await {
+        Ok(list) => list.members,
+        Err(status) if number.is_ok() && status.code() != Code::DeadlineExceeded => Vec::new(),
+        Err(status) => return Err(status.into()),
+    };
+    Ok((client, choose(&members, text, number)?))
+}
+
+/// A member's ID takes precedence over another member's name, so that a command which has worked keeps its meaning.
+fn choose(members: &[Member], text: &str, number: Result<u64>) -> Result<u64> {
+    if members.iter().any(|member| number == Ok(member.id)) {
+        return number;
+    }
+    match &Vec::from_iter(members.iter().filter(|member| member.name == text))[..] {
+        [] => number,
+        [member] => Ok(member.id),
+        several => {
+            let ids = Vec::from_iter(several.iter().map(|member| format!("{:x}", member.id))).join(", ");
+            Err(Failure::bad_args(format!(
+                "{} members have the name {text:?}: use one of the IDs {ids}",
+                several.len()
+            )))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_id_precedes_a_name_and_a_shared_name_is_refused() {
+        let members = [(0xe1, "e2"), (7, "e1"), (8, "twin"), (9, "twin"), (10, "")].map(|(id, name)| Member {
+            id,
+            name: name.to_owned(),
+            ..Member::default()
+        });
+        let id = |text| choose(&members, text, go::parse_uint(text, 16).map_err(Failure::bad_args));
+        assert_eq!([id("e1"), id("e2"), id("a"), id("ff")], [Ok(0xe1), Ok(0xe1), Ok(10), Ok(0xff)]);
+        assert!(id("twin").unwrap_err().message.unwrap().ends_with("one of the IDs 8, 9"));
+        assert_eq!(id("nobody").unwrap_err().code, 128);
+    }
+}

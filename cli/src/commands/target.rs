@@ -1,0 +1,99 @@
+//! Chooses the cluster that a command connects to, from flags, variables and contexts, and tells a person about it.
+
+use std::collections::BTreeMap;
+use std::sync::Once;
+
+use crate::commands::{Command, Tool, table};
+use crate::contexts::selection::{self, Selection};
+use crate::escape;
+use crate::failure::Result;
+use crate::flags::Args;
+use crate::global::environment;
+use crate::terminal::{Colour, is_read_on};
+
+/// The origin of a command's connection settings.
+#[derive(Debug)]
+pub(super) struct Target {
+    /// An invalid context fails only the commands that connect.
+    selection: Result<Selection>,
+    announced: Once,
+}
+
+impl Default for Target {
+    fn default() -> Self {
+        Self { selection: Ok(Selection::None), announced: Once::new() }
+    }
+}
+
+impl Target {
+    /// Adds the settings from variables and from the context to the `args` of `command`, or of a completion.
+    pub(super) fn choose(
+        tool: Tool,
+        command: Option<&Command>,
+        args: &mut Args,
+        vars: &BTreeMap<String, String>,
+    ) -> Result<Self> {
+        let of_group = command.and_then(|it| table::group(it.first_word())).map_or(&[][..], |group| group.flags);
+        if tool != Tool::Quoratectl {
+            return environment(args, of_group, vars).map(|()| Self::default());
+        }
+        // The flags of these commands describe a context, which the shell's present cluster must not leak into.
+        if command.is_some_and(|it| it.first_word() == "context") || args.is_given("save-context") {
+            return environment(args, of_group, &selection::without_connection(vars)).map(|()| Self::default());
+        }
+        let applicable = selection::applicable(args, vars);
+        environment(args, of_group, &applicable)?;
+        Ok(Self { selection: selection::apply(args, vars), ..Self::default() })
+    }
+
+    /// Fails if the chosen context cannot be used.
+    pub(super) fn check(&self) -> Result<()> {
+        self.selection.clone().map(drop)
+    }
+
+    /// Names the context on a terminal, before a destructive command connects.
+    pub(super) fn announce(&self, args: &Args) {
+        let place = match (args.string("discovery-srv"), &args.strings("endpoints")[..]) {
+            ("", [first, more @ ..]) if !more.is_empty() => format!("{first} and {} more", more.len()),
+            ("", endpoints) => endpoints.concat(),
+            (domain, _) => domain.to_owned(),
+        };
+        let text = match &self.selection {
+            Ok(Selection::Used(name)) => format!("{name} ({place})"),
+            Ok(Selection::Bypassed(name)) => format!("none ({place} is used instead of {name})"),
+            Ok(Selection::None) | Err(_) => return,
+        };
+        if is_read_on(&std::io::stderr()) {
+            self.announced.call_once(|| eprintln!("{} {}", Colour::Cyan.on_stderr("Context:"), escape::name(text)));
+        }
+    }
+
+    /// Returns a sentence about the context, for the hint after a failed connection.
+    pub(super) fn explain(&self) -> Option<String> {
+        match self.selection.as_ref().ok()? {
+            Selection::None => None,
+            Selection::Used(name) => Some(format!("The context is {name}. Change it with \"context set {name}\".")),
+            Selection::Bypassed(name) => Some(format!(
+                "The context {name} was not used, because it lacks these endpoints. To use it, add --context {name}."
+            )),
+        }
+    }
+
+    /// Returns a hint if the chosen context cannot be used and `error` reports that.
+    pub(super) fn hint(&self, error: &str) -> Option<String> {
+        self.selection.as_ref().err().filter(|failure| failure.message.as_deref() == Some(error))?;
+        Some("Run \"context list\" to check the contexts, or pass --context \"\" to use none.".to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_command_has_a_flag_that_hides_the_context() {
+        for command in table::TABLE {
+            assert!(command.flags.iter().all(|flag| flag.name != selection::FLAG.name), "{}", command.name);
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! Tests named contexts. Each test has a home directory of its own.
+
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use quorate_launcher::programs;
+
+use super::command::OnTerminal;
+use super::server::Server;
+
+/// A user's home and working directory.
+struct Home(tempfile::TempDir);
+
+impl Home {
+    fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
+    }
+
+    /// Returns quoratectl with the words of `line`. Leading words such as `NAME=value` are variables, and `+` is a space.
+    fn command(&self, line: &str) -> Command {
+        let mut command = programs::command(env!("CARGO_BIN_EXE_quoratectl"));
+        command.env("HOME", self.0.path()).env("NO_COLOR", "1").current_dir(&self.0).stdin(Stdio::null());
+        for word in line.split(' ').map(|word| word.replace('+', " ")) {
+            match word.split_once('=').filter(|_| word.starts_with(char::is_uppercase)) {
+                Some((name, value)) => command.env(name, value),
+                None => command.arg(word),
+            };
+        }
+        command
+    }
+
+    /// Returns stdout and stderr, after checking the exit code.
+    fn run(&self, line: &str, code: i32) -> String {
+        let output = self.command(line).output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert_eq!(output.status.code(), Some(code), "{line}: {text}");
+        text
+    }
+
+    fn check(&self, line: &str, code: i32, expected: &str) {
+        let text = self.run(line, code);
+        assert!(text.contains(expected), "{line}: {text}");
+    }
+
+    fn on_terminal(&self, line: &str) -> String {
+        OnTerminal::start(self.command(line)).finish().1
+    }
+
+    fn file(&self, name: &str) -> PathBuf {
+        self.0.path().join(format!(".config/quorate/contexts/{name}.toml"))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_reach_the_cluster_of_the_chosen_context() {
+    let (home, folders) = (Home::new(), [Home::new(), Home::new()]);
+    let (one, two) = tokio::join!(Server::start(folders[0].0.path()), Server::start(folders[1].0.path()));
+    let variable = format!("ETCDCTL_ENDPOINTS={}", two.endpoint);
+    home.run(&format!("{variable} context set one --endpoints {}", one.endpoint), 0);
+    home.run(&format!("{variable} context set two --from-env"), 0);
+    assert_eq!(home.run("--context one put k first", 0) + &home.run("put k second --context=two", 0), "OK\nOK\n");
+    home.check(&format!("{variable} context use one"), 0, "unset ETCDCTL_ENDPOINTS");
+    for (prefix, expected) in [
+        ("--hex=false".to_owned(), "first"),
+        ("QUORATECTL_CONTEXT=two".to_owned(), "second"),
+        ("QUORATECTL_CONTEXT=two --context one".to_owned(), "first"),
+        (format!("--endpoints {}", two.endpoint), "second"),
+        (variable.clone(), "second"),
+        (format!("{variable} --context one"), "first"),
+    ] {
+        assert_eq!(home.run(&format!("{prefix} get k"), 0), format!("k\n{expected}\n"), "{prefix}");
+    }
+    home.check("context list", 0, &format!("* one   -     {}\n  two ", one.endpoint));
+    home.check("context list -w json", 0, r#"{"contexts":[{"name":"one","current":true,"#);
+    for (line, expected) in [("get ", "k\n"), ("context use t", "two\n"), ("get --context ", "one\ntwo\n")] {
+        assert_eq!(home.run(&format!("__complete {line}"), 0), format!("{expected}:4\n"));
+    }
+
+    assert_eq!(home.on_terminal("del other"), format!("Context: one ({})\r\n0\r\n", one.endpoint));
+    assert!(home.on_terminal(&format!("{variable} del other")).contains("is used instead of one"));
+    assert_eq!(home.on_terminal("get k"), "k\r\nfirst\r\n");
+    let conflict = format!("{variable} --endpoints a:1 get k");
+    assert!(home.on_terminal(&conflict).starts_with("Error: both --endpoints and ETCDCTL_ENDPOINTS are set"));
+    home.check(&conflict, 1, r#"{"level":"fatal","#);
+
+    // etcdctl would fail here if it looked for the context.
+    let etcdctl = |line: &str| home.command(line).arg0("etcdctl").output().unwrap();
+    let debug = etcdctl("QUORATECTL_CONTEXT=missing --debug --user=a:b --cert= get k").stderr;
+    assert!(String::from_utf8_lossy(&debug).contains("ETCDCTL_ENDPOINTS=[127.0.0.1:2379]"));
+    assert!(etcdctl("get k --context one").stderr.starts_with(b"Error: unknown flag: --context"));
+
+    home.check("context delete one", 0, "No context is current now");
+    home.check("context show", 1, "no context is current");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_password_is_saved_only_on_request() {
+    let home = Home::new();
+    let server = Server::start(home.0.path()).await;
+    home.check(&format!("context set c --endpoints {} --user root:secret", server.endpoint), 0, "was not saved");
+    for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        home.run(&format!("--context c --user= {line}"), 0);
+    }
+    home.run("context use c", 0);
+    let is_saved = || std::fs::read_to_string(home.file("c")).unwrap().contains("secret");
+    assert!(!is_saved());
+    let mut terminal = OnTerminal::start(home.command("put k v"));
+    terminal.wait_for("Password: ");
+    terminal.type_in("secret\n");
+    assert_eq!(terminal.finish().0, 0);
+    home.run("ETCDCTL_PASSWORD=secret get k", 0);
+
+    home.run("context set c --store-password --password secret", 0);
+    assert!(is_saved() && !(home.run("context show", 0) + &home.run("context list -w json", 0)).contains("secret"));
+    assert_eq!(home.file("c").metadata().unwrap().permissions().mode() & 0o077, 0);
+    assert_eq!(home.run("get k", 0), "k\nv\n");
+
+    std::fs::write(home.0.path().join("vault"), "secret\r\nnotes\n").unwrap();
+    home.run("context set c --password-command cat+vault", 0);
+    assert!(!is_saved());
+    assert_eq!(home.run("get k", 0), "k\nv\n");
+    for (command, expected) in [("exit+3", "exit status 3"), ("true", "printed no password"), ("yes", "longer than")] {
+        home.run(&format!("context set c --password-command {command}"), 0);
+        home.check("get k", 1, expected);
+    }
+    home.run("context set c --user ann", 0);
+    assert!(!home.run("context show", 0).contains("password"));
+}
+
+#[test]
+fn mistakes_are_refused_and_change_nothing() {
+    let home = Home::new();
+    home.check("context list", 0, "There are no contexts");
+    home.run("context set good --endpoints unix://none", 0);
+    let before = std::fs::read(home.file("good")).unwrap();
+    for (line, expected) in [
+        ("context set ../up --endpoints a:1", "invalid context name"),
+        ("context set new", "nothing to save"),
+        ("context set new --user ann", "needs endpoints"),
+        ("context set good --endpoints localhost", "not a valid endpoint"),
+        ("context set good --cacert missing.crt", "missing.crt: no such file"),
+        ("context set good --unset endpoints", "needs endpoints"),
+        ("context set good --unset endpoint", "did you mean endpoints?"),
+        ("context set good --store-password", "needs --user"),
+        ("context set good --auth-jwt-token t", "tokens expire"),
+        ("context use goo", "the contexts are good"),
+        ("context use", "a name or --none"),
+        ("context delete goo", "no context named"),
+        ("--context goo del k", "no context named"),
+        ("cert create pki m --save-context new", "exactly one --client"),
+        ("cert create pki --client a --save-context new", "needs --endpoints"),
+    ] {
+        home.check(line, 128, expected);
+    }
+    home.check("cert create pki m=a.test --client a --save-context good", 1, "exists with other settings");
+    assert!(!home.file("new").exists() && !home.0.path().join("pki").exists());
+    assert_eq!(std::fs::read(home.file("good")).unwrap(), before);
+
+    // A damaged context stops only the commands that need it.
+    home.run("context use good", 0);
+    std::fs::write(home.file("good"), "\nendpoint = 'unix://none'").unwrap();
+    home.check("del k", 128, "good.toml: line 2: unknown setting");
+    home.check("context list", 1, "good.toml: line 2");
+    home.run("version", 0);
+    home.check("--endpoints unix://none --command-timeout 1ms get k", 1, "deadline exceeded");
+    home.run("context delete good", 0);
+}
+
+#[test]
+fn concurrent_changes_all_reach_a_linked_file() {
+    let home = Home::new();
+    home.run("context set c --endpoints a:1", 0);
+    let linked = home.0.path().join("dotfile");
+    std::fs::rename(home.file("c"), &linked).unwrap();
+    symlink(&linked, home.file("c")).unwrap();
+    let keys = ["dial-timeout", "command-timeout", "keepalive-time", "keepalive-timeout"];
+    let start = |key| home.command(&format!("context set c --{key} 7s")).stdout(Stdio::null()).spawn().unwrap();
+    assert!(keys.map(start).iter_mut().all(|child| child.wait().unwrap().success()));
+    assert_eq!(std::fs::read_to_string(linked).unwrap().matches("\"7s\"").count(), keys.len());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cert_create_saves_a_context_that_connects() {
+    let home = Home::new();
+    let endpoint = format!("unixs://{}/client.sock", home.0.path().display());
+    let create = format!("cert create pki m=localhost --client root --save-context tls --endpoints {endpoint}");
+    home.check(&create, 0, "Created the context tls");
+    home.check(&create, 0, "Kept the context tls");
+    let flags = [("cert", "server.crt"), ("key", "server.key"), ("trusted-ca", "ca.crt")];
+    let flags = flags.map(|(flag, file)| format!("--{flag}-file={}/pki/members/m/{file}", home.0.path().display()));
+    let _server = Server::start_with(home.0.path(), "unixs", &flags).await;
+    assert_eq!(home.command("--context tls put k v").current_dir("/").output().unwrap().stdout, b"OK\n");
+
+    // The alert with which the member asks for a certificate is often lost, so one try would prove little.
+    for _ in 0..20 {
+        home.check(&format!("status --endpoints {}", endpoint.replace("unixs:", "unix:")), 1, "TLS");
+    }
+
+    home.run("cert create pki a=localhost,a.test b=fd00::1 c=*.test --client root --save-context hosts", 0);
+    home.check("context show hosts", 0, r#"endpoints = ["https://a.test:2379", "https://[fd00::1]:2379"]"#);
+}
