@@ -123,6 +123,28 @@ fn a_failed_start_names_its_cause() {
 }
 
 #[test]
+fn warnings_precede_a_refused_configuration_and_a_hint_follows_it() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let misplaced = "config file: ignoring misplaced key cert-file";
+    for (mistake, error, hint) in [
+        ("listen-client-urls: https://127.0.0.1:1\nadvertise-client-urls: https://127.0.0.1:1", "must be provided", ""),
+        ("quota-backend-bytes: 8GB", "invalid value", "write 8000000000"),
+    ] {
+        std::fs::write(&file, format!("cert-file: a.crt\n{mistake}\n")).unwrap();
+        let command = || {
+            let mut command = server();
+            command.arg("--config-file").arg(file.path());
+            command
+        };
+        let logged = String::from_utf8(command().output().unwrap().stderr).unwrap();
+        for text in [logged, on_terminal(command(), if hint.is_empty() { error } else { hint })] {
+            let (first, rest) = text.split_once('\n').unwrap();
+            assert!(first.contains(misplaced) && rest.contains(error) && rest.contains(hint), "{text}");
+        }
+    }
+}
+
+#[test]
 fn scripts_keep_the_messages_that_they_search_for() {
     let directory = tempfile::tempdir().unwrap();
     let node = alone(directory.path());

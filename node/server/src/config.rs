@@ -32,6 +32,7 @@ use quorate_member::url::Url;
 use quorate_member::wire::Limits;
 
 pub use self::command_line::CommandLine;
+pub(crate) use self::definition::Kind;
 pub use self::help::{FLAGS_TEXT, USAGE_TEXT};
 pub use self::memory_budget::MemoryBudget;
 use self::memory_limit::MemoryLimit;

@@ -5,6 +5,7 @@ mod failure;
 mod next_step;
 #[cfg(test)]
 mod reference;
+mod units;
 mod usage;
 
 use std::process::ExitCode;
@@ -51,7 +52,8 @@ pub fn main() -> ExitCode {
     if let Some(code) = dev::run(&args, &inherited).or_else(|| proxy::run(&args)) {
         return code;
     }
-    match CommandLine::parse(&args, &env) {
+    let mut warnings = Vec::new();
+    match CommandLine::parse_noting(&args, &env, &mut warnings) {
         Ok(CommandLine::Serve(config)) => serve(&config),
         Ok(CommandLine::Version) => {
             let (os, arch) = (std::env::consts::OS, go_arch());
@@ -67,7 +69,7 @@ pub fn main() -> ExitCode {
             eprintln!("{}", usage::text());
             ExitCode::SUCCESS
         }
-        Err(error) => usage::refuse(&error, usage::has_log_format(&args, &env)),
+        Err(error) => usage::refuse(&error, &warnings, usage::has_log_format(&args, &env)),
     }
 }
 
@@ -93,7 +95,7 @@ enum End {
 
 fn serve(config: &MemberConfig) -> ExitCode {
     if let Err(error) = logging::start_in_background(config.log_level, config.log_format, &config.log_outputs) {
-        return usage::refuse(&ConfigError::invalid(error.to_string()), config.log_format.is_some());
+        return usage::refuse(&ConfigError::invalid(error.to_string()), &config.warnings, config.log_format.is_some());
     }
     // Abort on any panic. That causes an outage, but continuing after a failed assertion could lose data.
     std::panic::set_hook(Box::new(|panic| {
@@ -136,7 +138,7 @@ fn serve(config: &MemberConfig) -> ExitCode {
     let runtime = match quorate_system::heap::collecting_runtime(&mut runtime) {
         Ok(runtime) => runtime,
         Err(error) => {
-            Failure::new("cannot start threads", &error).log(&config.log_outputs);
+            Failure::new("cannot start threads", &error).log(config);
             logging::flush();
             return ExitCode::FAILURE;
         }
@@ -180,7 +182,7 @@ async fn run(config: &MemberConfig) -> End {
     let mut signals = match Signals::new() {
         Ok(signals) => signals,
         Err(error) => {
-            Failure::new("cannot install signal handlers", &error).log(&config.log_outputs);
+            Failure::new("cannot install signal handlers", &error).log(config);
             return End::Code(ExitCode::FAILURE);
         }
     };
@@ -198,7 +200,7 @@ async fn run(config: &MemberConfig) -> End {
                 ended
             }
             Err(error) => {
-                Failure::of_launch(config, &error).log(&config.log_outputs);
+                Failure::of_launch(config, &error).log(config);
                 Some(End::Code(ExitCode::FAILURE))
             }
         };

@@ -252,7 +252,7 @@ mod tests {
     /// Parses `line` for a member that has data.
     fn parse(line: &str) -> MemberConfig {
         let args: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        match CommandLine::parse_with(&args, &BTreeMap::new(), |_, _| true, || None) {
+        match CommandLine::parse_with(&args, &BTreeMap::new(), |_, _| true, || None, &mut Vec::new()) {
             Ok(CommandLine::Serve(config)) => *config,
             other => panic!("{line}: {other:?}"),
         }

@@ -26,13 +26,16 @@ impl CommandLine {
     ///
     /// Some errors in the bootstrap flags do not matter to a member that already has data, so the caller supplies
     /// `holds_member`. `default_host` is called only if a `0.0.0.0` listener needs an address to advertise.
+    ///
+    /// After an error, `warnings` has the warnings up to that point, which may explain it.
     pub(crate) fn parse_with(
         args: &[String],
         env: &BTreeMap<String, String>,
         holds_member: HoldsMember,
         default_host: DefaultHost,
+        warnings: &mut Vec<String>,
     ) -> Result<Self, ConfigError> {
-        Self::combine(args, env, holds_member, default_host)
+        Self::combine(args, env, holds_member, default_host, warnings)
             .map_err(|error| ConfigError { message: redact(&error.message), ..error })
     }
 
@@ -41,6 +44,7 @@ impl CommandLine {
         env: &BTreeMap<String, String>,
         holds_member: HoldsMember,
         default_host: DefaultHost,
+        warnings: &mut Vec<String>,
     ) -> Result<Self, ConfigError> {
         let mut flags = flags::Flags::default();
         match flags.parse_args(args)? {
@@ -53,17 +57,13 @@ impl CommandLine {
             path => path,
         };
         let config_file = Some(PathBuf::from(file)).filter(|path| path != Path::new(""));
-        let mut warnings = match &config_file {
-            Some(path) => {
-                let (in_file, warnings) = file::read(path)?;
-                flags = in_file;
-                warnings
-            }
+        match &config_file {
+            Some(path) => flags = file::read(path, warnings)?,
             None => {
                 legacy::check_command_line(&flags)?;
-                flags.parse_env(env)?
+                flags.parse_env(env, warnings)?;
             }
-        };
+        }
         warnings.extend(flags.without_effect());
         let config = legacy::apply(&mut flags).and_then(|deprecation| {
             warnings.extend(deprecation);

@@ -85,22 +85,22 @@ enum FileError {
     InvalidValue { key: String, value: String, reason: ValueError },
 }
 
-/// Reads the flags in the file at `path`, and returns them with any warnings.
+/// Reads the flags in the file at `path`, and adds any `warnings`, even if it then fails.
 ///
 /// # Errors
 /// The file is unreadable or invalid. The message names the file, and the line or the key.
-pub(super) fn read(path: &Path) -> Result<(Flags, Vec<String>), ConfigError> {
+pub(super) fn read(path: &Path, warnings: &mut Vec<String>) -> Result<Flags, ConfigError> {
     let name = path.display();
     let bytes = bounded::read(path, MEBIBYTES_MAX).map_err(|error| match error.kind() {
         std::io::ErrorKind::NotFound => ConfigError::invalid(format!("open {name}: no such file or directory")),
         _ => ConfigError::invalid(format!("read {name}: {error}")),
     })?;
-    from_bytes(&bytes).map_err(|why| ConfigError::invalid(format!("{name}: {why}")))
+    from_bytes(&bytes, warnings).map_err(|why| ConfigError::invalid(format!("{name}: {why}")))
 }
 
-fn from_bytes(bytes: &[u8]) -> Result<(Flags, Vec<String>), FileError> {
-    let (root, warnings) = parse(bytes)?;
-    let warnings = warnings.into_iter().map(|warning| format!("config file: {warning}")).collect();
+fn from_bytes(bytes: &[u8], warnings: &mut Vec<String>) -> Result<Flags, FileError> {
+    let (root, of_syntax) = parse(bytes)?;
+    warnings.extend(of_syntax.into_iter().map(|warning| format!("config file: {warning}")));
     let mut reader = Reader { flags: Flags::default(), warnings };
     reader.flags.is_file = true;
     // Removing the zeros decodes the ASCII characters of UTF-16.
@@ -113,15 +113,15 @@ fn from_bytes(bytes: &[u8]) -> Result<(Flags, Vec<String>), FileError> {
         Node::List(_) => return Err(FileError::RootIsList),
         Node::Scalar(text) => return Err(FileError::RootIsText(shown_value("", &text).chars().take(40).collect())),
     }
-    Ok((reader.flags, reader.warnings))
+    Ok(reader.flags)
 }
 
-struct Reader {
+struct Reader<'a> {
     flags: Flags,
-    warnings: Vec<String>,
+    warnings: &'a mut Vec<String>,
 }
 
-impl Reader {
+impl Reader<'_> {
     /// Reads the keys of one section. `section` is its path with a trailing dot, or empty for the top level.
     fn read(&mut self, section: &str, entries: &BTreeMap<String, Node>) -> Result<(), FileError> {
         for (key, value) in entries {
@@ -219,11 +219,12 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> (Flags, Vec<String>) {
-        from_bytes(text.as_bytes()).unwrap()
+        let mut warnings = Vec::new();
+        (from_bytes(text.as_bytes(), &mut warnings).unwrap(), warnings)
     }
 
     fn refusal(text: &str) -> String {
-        from_bytes(text.as_bytes()).expect_err("the file must be refused").to_string()
+        from_bytes(text.as_bytes(), &mut Vec::new()).expect_err("the file must be refused").to_string()
     }
 
     #[test]

@@ -152,10 +152,13 @@ impl Flags {
         Ok(if self.bool("version") { Action::Version } else { Action::Serve })
     }
 
-    /// Sets flags from `ETCD_*` variables, and returns warnings about unknown variables. (etcd: SetFlagsFromEnv)
-    pub(super) fn parse_env(&mut self, env: &BTreeMap<String, String>) -> Result<Vec<String>, ConfigError> {
+    /// Sets flags from `ETCD_*` variables, and adds `warnings` about unknown variables. (etcd: SetFlagsFromEnv)
+    pub(super) fn parse_env(
+        &mut self,
+        env: &BTreeMap<String, String>,
+        warnings: &mut Vec<String>,
+    ) -> Result<(), ConfigError> {
         const KNOWN: [&str; 3] = ["ETCD_UNSUPPORTED_ARCH", "ETCD_VERIFY", "ETCD_VERSION"];
-        let mut warnings = Vec::new();
         for (variable, value) in env.range("ETCD_".to_owned()..).take_while(|(name, _)| name.starts_with("ETCD_")) {
             let name = variable["ETCD_".len()..].to_lowercase().replace('_', "-");
             let Some(flag) = find(&name).filter(|_| name != "version") else {
@@ -180,7 +183,7 @@ impl Flags {
                 return Err(ConfigError::invalid(format!("invalid value {value:?} for {variable}: {why}")));
             }
         }
-        Ok(warnings)
+        Ok(())
     }
 
     /// Returns warnings about the flags that were set but have no effect.

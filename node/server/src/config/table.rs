@@ -12,7 +12,7 @@ use super::definition::{
 };
 
 /// Returns the flag with this name, which has no leading dashes.
-pub(super) fn find(name: &str) -> Option<&'static Flag> {
+pub(crate) fn find(name: &str) -> Option<&'static Flag> {
     GROUPS.iter().flat_map(|group| group.flags).find(|flag| flag.name == name)
 }
 

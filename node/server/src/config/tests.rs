@@ -7,7 +7,7 @@ use crate::http::BrowserAccess;
 fn invoke(args: &[&str], env: &[(&str, &str)]) -> Result<CommandLine, ConfigError> {
     let args: Vec<String> = args.iter().map(|&arg| arg.to_owned()).collect();
     let env = env.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect();
-    CommandLine::parse_with(&args, &env, |_, _| false, || None)
+    CommandLine::parse_with(&args, &env, |_, _| false, || None, &mut Vec::new())
 }
 
 fn config(args: &[&str]) -> MemberConfig {
@@ -111,7 +111,13 @@ fn this_machines_address_is_advertised_for_all() {
     .map(str::to_owned);
     let lookups: [DefaultHost; 2] = [|| Some(Ipv4Addr::new(192, 0, 2, 7)), || None];
     for default_host in lookups {
-        let invocation = CommandLine::parse_with(&args, &std::collections::BTreeMap::new(), |_, _| false, default_host);
+        let invocation = CommandLine::parse_with(
+            &args,
+            &std::collections::BTreeMap::new(),
+            |_, _| false,
+            default_host,
+            &mut Vec::new(),
+        );
         let Ok(CommandLine::Serve(config)) = invocation else { panic!("refused") };
         let (peer, client) = match default_host() {
             Some(host) => (format!("http://{host}:7"), format!("http://{host}:8")),

@@ -23,7 +23,16 @@ impl CommandLine {
     /// # Errors
     /// A [`ConfigError`] with etcd's text and exit code.
     pub fn parse(args: &[String], env: &BTreeMap<String, String>) -> Result<Self, ConfigError> {
-        Self::parse_with(args, env, holds_member, default_host)
+        Self::parse_noting(args, env, &mut Vec::new())
+    }
+
+    /// Works like [`parse`](Self::parse). After an error, `warnings` has the warnings that may explain it.
+    pub(crate) fn parse_noting(
+        args: &[String],
+        env: &BTreeMap<String, String>,
+        warnings: &mut Vec<String>,
+    ) -> Result<Self, ConfigError> {
+        Self::parse_with(args, env, holds_member, default_host, warnings)
     }
 }
 

@@ -82,15 +82,17 @@ impl Failure {
         }
     }
 
-    /// Logs the failure. If the log goes to other `outputs`, a person at the terminal also gets it there.
-    pub(super) fn log(&self, outputs: &[LogOutput]) {
+    /// Logs the failure. If the log goes to other outputs, a person at the terminal also gets it there, after the
+    /// warnings about the configuration.
+    pub(super) fn log(&self, config: &MemberConfig) {
         // Scripts that run the program as `etcd` may search for etcd's message.
         let (message, cause) =
             if is_called_etcd() { (self.etcd_message, Some(self.cause)) } else { (self.cause, None) };
         let advice = self.advice.clone().into_iter().chain(unit::advice(&self.error)).reduce(|a, b| format!("{a} {b}"));
         error!(is_fatal = true, cause, error = self.error, advice = advice.as_deref(), "{message}");
         service_manager::set_status(&format!("{}: {}", self.cause, self.error));
-        if is_read_by_person() && !outputs.contains(&LogOutput::Stderr) {
+        if is_read_by_person() && !config.log_outputs.contains(&LogOutput::Stderr) {
+            config.warnings.iter().for_each(|warning| eprintln!("Warning: {}", escape(warning)));
             eprintln!("Error: {}\n  {}", self.cause, escape(&self.error));
             self.advice.iter().for_each(|advice| eprintln!("  Hint: {}", escape(advice)));
         }

@@ -5,8 +5,10 @@ use std::process::ExitCode;
 
 use quorate_etcd::config_error::ConfigError;
 use quorate_system::argv::closest;
+use quorate_system::secrets::redact;
 use tracing::{Level, warn};
 
+use super::units;
 use crate::config::{USAGE_TEXT, table};
 use crate::telemetry::logging::{self, LogFormat};
 use crate::terminal::{escape, is_called_etcd, is_read_by_person};
@@ -46,11 +48,15 @@ pub(super) fn has_log_format(args: &[String], env: &BTreeMap<String, String>) ->
     args.iter().any(|arg| arg.trim_start_matches('-').starts_with("log-format")) || env.contains_key("ETCD_LOG_FORMAT")
 }
 
-/// Reports on stderr why the configuration is refused, and returns the exit code.
-pub(super) fn refuse(error: &ConfigError, has_log_format: bool) -> ExitCode {
+/// Reports on stderr why the configuration is refused, and returns the exit code. The `warnings` come first, because a
+/// misspelled key often causes the error.
+pub(super) fn refuse(error: &ConfigError, warnings: &[String], has_log_format: bool) -> ExitCode {
     let ConfigError { message, exit_code } = error;
-    let hint = hint(message).filter(|_| !is_called_etcd());
+    let warnings = warnings.iter().map(|warning| redact(warning));
+    let of_value = units::hint(message).filter(|_| !is_called_etcd());
+    let hint = hint(message).filter(|_| !is_called_etcd()).or_else(|| of_value.clone());
     if is_read_by_person() && !has_log_format {
+        warnings.for_each(|warning| eprintln!("Warning: {}", escape(&warning)));
         eprintln!("Error: {}", escape(message));
         eprintln!("{}", hint.as_deref().unwrap_or("Run \"quorate help\" for the commands and flags."));
     } else if *exit_code == EXIT_USAGE {
@@ -58,7 +64,8 @@ pub(super) fn refuse(error: &ConfigError, has_log_format: bool) -> ExitCode {
         hint.iter().for_each(|hint| eprintln!("{hint}"));
     } else {
         logging::start_on_stderr_as(Level::INFO, Some(LogFormat::Json));
-        warn!(error = message, advice = unit::advice(message).as_deref(), "failed to verify flags");
+        warnings.for_each(|warning| warn!("{warning}"));
+        warn!(error = message, advice = unit::advice(message).or(of_value).as_deref(), "failed to verify flags");
     }
     ExitCode::from(*exit_code)
 }

@@ -1,0 +1,87 @@
+//! Explains a number that has a unit although its flag takes none, or the reverse.
+
+use quorate_etcd::go::try_parse_duration;
+
+use crate::config::Kind;
+use crate::config::table::find;
+
+/// Suggests a correction if `message` is about an invalid number or duration in a flag, a variable or the file.
+pub(super) fn hint(message: &str) -> Option<String> {
+    let (before, rest) = message.split_once("invalid value \"")?;
+    let (value, after) = rest.split_once('"')?;
+    let name = match after.strip_prefix(" for flag -").or_else(|| after.strip_prefix(" for ETCD_")) {
+        Some(named) => named.split(':').next()?,
+        None => before.strip_suffix(": ")?.rsplit(' ').next()?,
+    };
+    let flag = find(&name.to_lowercase().replace('_', "-"))?;
+    let name = flag.name;
+    if matches!(flag.kind, Kind::Duration | Kind::Days) {
+        return value.parse::<u32>().ok().map(|_| format!("Add a unit to {name}, for example {value}s."));
+    }
+    if !matches!(flag.kind, Kind::Int | Kind::Uint | Kind::Uint32) || value.parse::<i128>().is_ok() {
+        return None;
+    }
+    let (about, duration) = (flag.description().concat(), try_parse_duration(&value.replace(' ', "")).ok());
+    let (unit, example) = match name {
+        _ if name.ends_with("-megabytes") => ("megabytes", None),
+        _ if name.ends_with("-bytes") => ("bytes", in_bytes(value)),
+        _ if about.contains("milliseconds") => ("milliseconds", duration.map(|it| it.as_millis().to_string())),
+        _ if about.contains("number of seconds") => ("seconds", duration.map(|it| it.as_secs().to_string())),
+        _ => return Some(format!("{name} takes a whole number without a unit.")),
+    };
+    let example = example.map(|number| format!(" For {value}, write {number}.")).unwrap_or_default();
+    Some(format!("{name} takes a whole number of {unit} without a unit.{example}"))
+}
+
+/// Converts a size such as `8GB` or `1.5 Mi`. People use `GB` for both meanings, so that gets both numbers.
+fn in_bytes(text: &str) -> Option<String> {
+    let (number, unit) = text.split_at(text.find(|c: char| c.is_ascii_alphabetic())?);
+    let (number, unit) = (number.trim().parse::<f64>().ok().filter(|it| *it >= 0.0)?, unit.to_ascii_uppercase());
+    let (letter, rest) = unit.split_at(1);
+    let power = i32::try_from("KMGT".find(letter)?).ok()? + 1;
+    let [decimal, binary] = [1000_f64, 1024.0].map(|base| number * base.powi(power));
+    match rest {
+        "I" | "IB" => Some(format!("{binary:.0}")),
+        "" | "B" => Some(format!("{decimal:.0}, or {binary:.0} for {number} {letter}iB")),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::CommandLine;
+
+    /// Returns the hints for a value on the command line, in a variable and in the file.
+    fn hints(name: &str, value: &str) -> [Option<String>; 3] {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, format!("{name}: {value}\n")).unwrap();
+        let variable = (format!("ETCD_{}", name.to_uppercase().replace('-', "_")), value.to_owned());
+        [
+            CommandLine::parse(&[format!("--{name}={value}")], &[].into()),
+            CommandLine::parse(&[], &[variable].into()),
+            CommandLine::parse(&[format!("--config-file={}", file.path().display())], &[].into()),
+        ]
+        .map(|parsed| hint(&parsed.err()?.message))
+    }
+
+    #[test]
+    fn a_number_with_a_unit_is_converted() {
+        for (name, value, expected) in [
+            ("quota-backend-bytes", "8GB", "bytes without a unit. For 8GB, write 8000000000, or 8589934592 for 8 GiB."),
+            ("max-request-bytes", "1.5 Mi", "For 1.5 Mi, write 1572864."),
+            ("quota-backend-bytes", "much", "a whole number of bytes without a unit."),
+            ("election-timeout", "1s", "milliseconds without a unit. For 1s, write 1000."),
+            ("heartbeat-interval", "50ms", "For 50ms, write 50."),
+            ("auth-token-ttl", "5m", "seconds without a unit. For 5m, write 300."),
+            ("snapshot-count", "10k", "snapshot-count takes a whole number without a unit."),
+        ] {
+            for hint in hints(name, value) {
+                assert!(hint.as_ref().is_some_and(|hint| hint.ends_with(expected)), "{name} {value}: {hint:?}");
+            }
+        }
+        let expected = "Add a unit to grpc-keepalive-timeout, for example 5s.";
+        assert_eq!(hints("grpc-keepalive-timeout", "5")[0].as_deref(), Some(expected));
+        assert_eq!(hints("pre-vote", "1s"), [None, None, None]);
+    }
+}
