@@ -6,6 +6,7 @@
 #        ci/console/run.sh test [PATTERN]   run the tests in headless Chromium, or those whose name matches PATTERN
 #        ci/console/run.sh screenshots DIR  save each page in light mode, in dark mode and at phone width
 # Variables: QUORATE           the server to test (default: build target/debug/quorate)
+#            QUORATECTL        the client whose findings the page must show (default: build target/debug/quoratectl)
 #            CONSOLE_KEYS      the number of keys for the paging test (default: 5000)
 #            CONSOLE_SOURCE=1  load the page from the source directory, so that a change needs no new build
 # The script installs its npm packages under target/. Linting needs Node.js 18.18 or newer, which Debian 12 has.
@@ -40,12 +41,13 @@ lint() {
 in_browser() {
   need chromium
   [ -n "${QUORATE:-}" ] || QUORATE_BUILD=dev need quorate
-  QUORATE=${QUORATE:-$QUORATE_BIN} CHROMIUM=$(command -v chromium) node "$@"
+  [ -n "${QUORATECTL:-}" ] || QUORATE_BUILD=dev need quoratectl
+  QUORATE=${QUORATE:-$QUORATE_BIN} QUORATECTL=${QUORATECTL:-$QUORATECTL_BIN} CHROMIUM=$(command -v chromium) node "$@"
 }
 
 browser_tests() {
   local file status=0
-  for file in keys cluster playground; do
+  for file in keys cluster findings leases playground; do
     in_browser --test-reporter=spec --test-name-pattern="${1:-.}" "$tools/$file.test.js" || status=1
   done
   return "$status"

@@ -31,6 +31,10 @@ for (const name of ['feature-flags', 'leader', 'log-level', 'motd', 'schema-vers
 for (const replicas of [2, 3, 5]) {
   await member.put('/app/config', JSON.stringify({ replicas, region: 'eu-west', tls: true }), { lease });
 }
+await member.call('auth/role/add', { name: 'app' });
+await member.call('auth/role/grant', { name: 'app', perm: { key: btoa('/app/'), range_end: btoa('/app0') } });
+await member.call('auth/user/add', { name: 'ann', options: { no_password: true } });
+await member.call('auth/user/grant', { user: 'ann', role: 'app' });
 
 await visit(
   browser,
@@ -50,6 +54,7 @@ await visit(
     await sleep(16_000);
     await save(page, 'playground');
     await page.getByRole('link', { name: 'Cluster' }).click();
+    await see(page, '.findings', 'Advice');
     await save(page, 'cluster');
     await fetch(`${dev.origin}/playground/recover`, { method: 'POST' });
     await see(page, '#health', 'Healthy');
@@ -60,6 +65,14 @@ await visit(
     await member.call('kv/deleterange', { key: btoa('/app/motd') });
     await see(page, '.changes', 'motd');
     await save(page, 'keys');
+    await page.goto(`${dev.console}#/leases?id=${BigInt(lease).toString(16)}`);
+    await see(page, '.detail', /s left.*Attached/);
+    await save(page, 'leases');
+    await page.getByRole('link', { name: 'Users' }).click();
+    await see(page, '.names', 'the prefix');
+    await save(page, 'users');
+    await page.goto(`${dev.console}#/keys?prefix=/app/&key=/app/config`);
+    await see(page, '.facts', 'Version');
     await press(page, 'Edit');
     await save(page, 'edit');
   },

@@ -1,8 +1,9 @@
 //! The web console: a page that is embedded in the binary, and the checks that keep other web sites away from it.
 //!
 //! The page calls the JSON gateway and `/metrics` with the user's own login, so this module serves no cluster data
-//! apart from the members' client URLs. The page's source is in `console/page`, and `ci/console.sh` tests it.
+//! apart from the members' client URLs and, after a login, the archive's policy. The page's source is in `console/page`, and `ci/console.sh` tests it.
 
+mod doctor;
 mod files;
 mod guard;
 #[cfg(test)]
@@ -14,13 +15,20 @@ use axum::Router;
 use axum::extract::Request;
 use axum::middleware::map_response;
 use axum::response::Response;
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, ready};
 use quorate_core::rows::Rows;
+use quorate_doctor::archive::Policy;
 use quorate_member::service::cluster::members;
+use quorate_member::status::Status;
 use quorate_member::url::{Address, Url};
 
-use crate::grpc::Server;
+use crate::grpc::{Caller, Server};
 use crate::http::BrowserAccess;
 use crate::listener::{Routes, fallback, not_found};
+
+/// The future of [`doctor::policy`].
+type PolicyRead = BoxFuture<'static, Result<Policy, Status>>;
 
 /// Describes the server that serves the console.
 struct Site {
@@ -30,6 +38,8 @@ struct Site {
     client_urls: Box<dyn Fn() -> Vec<String> + Send + Sync>,
     /// The additional origins and host names that the operator allows. Here, `*` matches nothing.
     access: BrowserAccess,
+    /// Reads the archive's policy as the given user.
+    policy: Box<dyn Fn(Caller) -> PolicyRead + Send + Sync>,
 }
 
 impl Site {
@@ -40,7 +50,7 @@ impl Site {
 
     /// Adds the page to `router`, and puts all routes behind the guard.
     fn serve(self: &Arc<Self>, router: Router) -> Router {
-        guard::protect(router.merge(files::routes(self)), self)
+        guard::protect(router.merge(files::routes(self)).merge(doctor::route(self)), self)
     }
 }
 
@@ -50,9 +60,14 @@ pub(crate) fn member_routes<S: Rows + Send + Sync + 'static>(
     server: &Arc<Server<S>>,
     access: &BrowserAccess,
 ) -> Routes {
-    let server = Arc::clone(server);
+    let (server, reader) = (Arc::clone(server), Arc::clone(server));
+    let policy = Box::new(move |caller| {
+        let server = Arc::clone(&reader);
+        async move { doctor::policy(&server, &caller).await }.boxed()
+    });
     let client_urls = move || members(&server.snapshot().state()).into_iter().flat_map(|it| it.client_urls).collect();
-    let site = Arc::new(Site { has_playground: false, client_urls: Box::new(client_urls), access: access.clone() });
+    let site =
+        Arc::new(Site { has_playground: false, client_urls: Box::new(client_urls), access: access.clone(), policy });
     Routes { http2: site.serve(routes.http2), http1: site.serve(routes.http1) }
 }
 
@@ -60,10 +75,16 @@ pub(crate) fn member_routes<S: Rows + Send + Sync + 'static>(
 /// the resulting routes, provided that only POST requests change anything.
 pub(crate) fn playground_router(routes: Router) -> Router {
     let access = BrowserAccess { origins: Vec::new(), hosts: Vec::new() };
-    let site = Arc::new(Site { has_playground: true, client_urls: Box::new(Vec::new), access });
+    let site =
+        Arc::new(Site { has_playground: true, client_urls: Box::new(Vec::new), access, policy: Box::new(no_policy) });
     let to_page = async |request: Request| fallback::redirect_to(request.method(), files::PREFIX);
     let restrict = async |response: Response| files::restrict(response, &[]);
     site.serve(routes.route("/", fallback::get(to_page)).fallback(not_found)).layer(map_response(restrict))
+}
+
+/// The parent of `quorate dev` is not a member, so it cannot read the policy.
+fn no_policy(_: Caller) -> PolicyRead {
+    ready(Ok(Policy::Unknown("the console of quorate dev cannot read them".to_owned()))).boxed()
 }
 
 /// Returns the origin of `url` as browsers write it, or `None` if a content security policy cannot name it. That

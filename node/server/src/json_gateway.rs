@@ -48,6 +48,11 @@ pub(crate) fn to_protobuf(rpc: Rpc, text: &[u8]) -> Option<Bytes> {
     json::decode(&METHODS.get(rpc.row().json_paths.first()?)?.input(), text).ok()
 }
 
+/// Parses the JSON form of a reply of `rpc`. Returns `None` if it is malformed.
+pub(crate) fn parse_reply<M: prost::Message + Default>(rpc: Rpc, text: &[u8]) -> Option<M> {
+    M::decode(json::decode(&METHODS.get(rpc.row().json_paths.first()?)?.output(), text).ok()?).ok()
+}
+
 /// Returns routes that forward JSON requests to the `grpc` router, which accepts messages of up to `message_bytes_max`.
 pub(crate) fn routes(grpc: Router, message_bytes_max: usize, resources: Resources) -> Router {
     let gateway = Arc::new(Gateway { grpc, message_bytes_max, resources });
@@ -253,7 +258,7 @@ const HEADERS: [(&str, &str); 2] =
     [("content-type", "application/json"), ("grpc-metadata-content-type", "application/grpc")];
 
 /// The response to a failed call.
-fn error_response(status: &Status) -> Response {
+pub(crate) fn error_response(status: &Status) -> Response {
     (http_status(status.code), [("content-type", "application/json")], json::error(status)).into_response()
 }
 

@@ -56,6 +56,8 @@ async fn check(State(site): State<Arc<Site>>, request: Request, next: Next) -> R
     headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     headers
         .insert(header::ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static("accept, content-type, authorization"));
+    // The page compares the members' clocks.
+    headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("date"));
     headers.insert(header::ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static("600"));
     headers.append(header::VARY, HeaderValue::from_static("origin"));
     response

@@ -14,7 +14,13 @@ fn member(origins: &[&str], hosts: &[&str]) -> Router {
     let texts = |texts: &[&str]| texts.iter().map(|&text| text.to_owned()).collect::<Vec<_>>();
     let urls = texts(&["http://A.example:2379", "https://b.example:443", "http://127.0.0.1:22379", "unix://socket"]);
     let access = BrowserAccess { origins: texts(origins), hosts: texts(hosts) };
-    Arc::new(Site { has_playground: false, client_urls: Box::new(move || urls.clone()), access }).serve(api())
+    Arc::new(Site {
+        has_playground: false,
+        client_urls: Box::new(move || urls.clone()),
+        access,
+        policy: Box::new(no_policy),
+    })
+    .serve(api())
 }
 
 /// Sends a request such as `GET /console/`, and returns the status, the headers and the body.
@@ -102,4 +108,23 @@ async fn a_member_accepts_only_the_pages_of_its_cluster_and_listed_sites() {
     assert_eq!(send(&default, "GET /console/", "any.example:1", None).await.0, 421);
     let (_, headers, _) = send(&listed, "POST /action", "a.example:2379", Some("https://b.example")).await;
     assert_eq!(headers["access-control-allow-origin"], "https://b.example");
+}
+
+#[tokio::test]
+async fn the_checks_refuse_other_sites_and_malformed_requests() {
+    let router = member(&["*"], &["*"]);
+    assert_eq!(send(&router, "POST /console/doctor", "localhost:1", Some("https://other.example")).await.0, 403);
+    assert_eq!(send(&router, "POST /console/doctor", "other.example:1", None).await.0, 421);
+    let visit = r#"{"id":"1","name":"","client_urls":[],"is_learner":false}"#;
+    for (body, expected) in [
+        (format!("[{visit}]"), "was added but has never started"),
+        (format!("[{visit},{visit}]"), "with different IDs"),
+        ("[]".to_owned(), "expected 1 to 64 members"),
+        ("[{}]".to_owned(), "missing field"),
+        (" ".repeat(2 << 20), "larger than 1 MiB"),
+    ] {
+        let request = Request::post("/console/doctor").header("host", "localhost:1").body(Body::from(body)).unwrap();
+        let text = router.clone().call(request).await.unwrap().into_body().collect().await.unwrap().to_bytes();
+        assert!(String::from_utf8_lossy(&text).contains(expected), "{text:?}");
+    }
 }

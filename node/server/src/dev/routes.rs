@@ -19,13 +19,14 @@ use super::{Printer, client};
 
 /// Returns the routes that act on `cluster`, and report each action with `print`.
 pub(super) fn router(cluster: &Arc<Cluster>, injector: &Arc<Injector>, print: Printer) -> Router {
-    Router::new()
+    let pages = ["health", "metrics", "migration", "setup", "version"].into_iter();
+    pages
+        .fold(Router::new(), |router, page| router.route(&format!("/members/{{name}}/{page}"), get(relay)))
         .route("/playground", get(state))
         .route("/playground/recover", post(recover))
         .route("/playground/members/{name}/{action}", post(act))
         .route("/playground/faults/{name}/{action}", post(control))
         .route("/members/{name}/v3/{*path}", post(relay))
-        .route("/members/{name}/metrics", get(relay))
         .layer(Extension(print))
         .layer(Extension(Arc::clone(injector)))
         .with_state(Arc::clone(cluster))
@@ -105,8 +106,12 @@ async fn complete(
 /// Forwards `/members/NAME/PATH` to `/PATH` on that member. The response is streamed, because a watch never ends.
 async fn relay(State(cluster): State<Arc<Cluster>>, request: Request) -> Response {
     let (head, body) = request.into_parts();
-    let path = head.uri.path().strip_prefix("/members/").expect("both routes have this prefix");
-    let (name, path) = path.split_at(path.find('/').expect("both routes continue after the name"));
+    let path = head
+        .uri
+        .path_and_query()
+        .and_then(|it| it.as_str().strip_prefix("/members/"))
+        .expect("all routes have this prefix");
+    let (name, path) = path.split_at(path.find('/').expect("all routes continue after the name"));
     let member = match cluster.find(name) {
         Ok(index) => &cluster.members()[index],
         Err(error) => return error.into_response(),

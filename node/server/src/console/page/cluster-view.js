@@ -1,7 +1,8 @@
-// The Cluster page: health, alarms, members, charts and the largest prefixes.
+// The Cluster page: health, alarms, findings, members, charts and the largest prefixes.
 
 import { createChart } from './chart.js';
 import { h, patch } from './dom.js';
+import { findingsCard } from './findings-card.js';
 import { hexId, integer, latency, plural, rate, size } from './format.js';
 import { quantile, total } from './metrics.js';
 import { usageCard } from './usage-card.js';
@@ -16,7 +17,7 @@ const ALARM_ADVICE = {
   NOSPACE:
     'The store has reached its quota and refuses puts. The largest prefixes are listed below. ' +
     'Compact the history, then run "quoratectl alarm disarm".',
-  CORRUPT: 'The state of a member is damaged or has diverged. Run "quoratectl doctor" for advice.',
+  CORRUPT: 'The state of a member is damaged or has diverged. The findings below have advice.',
 };
 
 /**
@@ -70,7 +71,8 @@ export function clusterView(monitor, signal) {
     { class: 'charts' },
     charts.map((chart) => chart.element),
   );
-  return { element: h('div', { class: 'stack' }, heading, overview, members, chartRow, usageCard(monitor, signal)) };
+  const cards = [findingsCard(monitor, signal), members, chartRow, usageCard(monitor, signal)];
+  return { element: h('div', { class: 'stack' }, heading, overview, cards) };
 }
 
 /**

@@ -1,4 +1,4 @@
-// The login form, which replaces the Cluster and Keys pages while the cluster needs a login.
+// The login form, which replaces every page except the playground while the cluster needs a login.
 
 import { ApiError, call } from './api.js';
 import { h, patch } from './dom.js';

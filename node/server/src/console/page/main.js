@@ -4,10 +4,12 @@ import { ApiError, request } from './api.js';
 import { clusterView } from './cluster-view.js';
 import { byId, h, patch } from './dom.js';
 import { keysView } from './keys-view.js';
+import { leasesView } from './leases-view.js';
 import { loginView } from './login-view.js';
 import { Monitor } from './monitor.js';
 import { playgroundView } from './playground-view.js';
 import { session } from './session.js';
+import { usersView } from './users-view.js';
 import { badge, button, icon, notice } from './widgets.js';
 
 /** @import {Config, View} from './types.js' */
@@ -16,6 +18,8 @@ const THEME_KEY = 'quorate.theme';
 const PAGES = /** @type {const} */ ([
   { name: 'cluster', title: 'Cluster', symbol: 'cluster', create: clusterView },
   { name: 'keys', title: 'Keys', symbol: 'key', create: keysView },
+  { name: 'leases', title: 'Leases', symbol: 'clock', create: leasesView },
+  { name: 'users', title: 'Users', symbol: 'user', create: usersView },
   { name: 'playground', title: 'Playground', symbol: 'playground', create: playgroundView },
 ]);
 

@@ -41,6 +41,11 @@ export class Monitor extends EventTarget {
     this.config = config;
   }
 
+  /** The members, with the URLs at which the page may call them. */
+  get targets() {
+    return this.#targets;
+  }
+
   /** Starts polling. Resolves after the first round, when the home member is known. */
   async start() {
     const interval = this.config.playground ? 400 : 1000;

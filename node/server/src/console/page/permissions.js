@@ -24,12 +24,20 @@ export async function readPermissions(signal) {
  */
 export function describePermissions(permissions, prefix) {
   if (!permissions.length) return [h('p', {}, 'Your roles do not allow you to read any keys.')];
-  const items = permissions.slice(0, 50).map(({ key = '', range_end = '' }) => {
-    const [start, end] = [atob(key), atob(range_end)];
-    const name = h('code', {}, escapeKey(start));
-    if (!end) return h('li', {}, 'the key ', h('a', { href: keysLink(prefix, start) }, name));
-    if (end === prefixRange(start).end) return h('li', {}, 'the prefix ', h('a', { href: keysLink(start) }, name));
-    return h('li', {}, 'the keys from ', name, end !== '\0' && [' up to ', h('code', {}, escapeKey(end))]);
-  });
+  const items = permissions.slice(0, 50).map((permission) => h('li', {}, describeRange(permission, prefix)));
   return [h('p', {}, 'Your roles allow you to read:'), h('ul', {}, items)];
+}
+
+/**
+ * Describes the keys that a permission covers, as in "the prefix /app/".
+ * @param {Permission} permission
+ * @param {Bytes} prefix The prefix to list beside a single key.
+ */
+export function describeRange({ key = '', range_end = '' }, prefix) {
+  const [start, end] = [atob(key), atob(range_end)];
+  const name = h('code', {}, escapeKey(start));
+  if (!end) return ['the key ', h('a', { href: keysLink(prefix, start) }, name)];
+  if (start <= '\0' && end === '\0') return [h('a', { href: keysLink('') }, 'all keys')];
+  if (end === prefixRange(start).end) return ['the prefix ', h('a', { href: keysLink(start) }, name)];
+  return ['the keys from ', name, ...(end === '\0' ? [] : [' up to ', h('code', {}, escapeKey(end))])];
 }
