@@ -66,7 +66,7 @@ export async function press(page, name) {
 
 /** Submits the login form. */
 export async function logIn(page, user, password) {
-  await page.getByLabel('User').fill(user);
+  await page.getByLabel('User', { exact: true }).fill(user);
   await page.getByLabel('Password').fill(password);
   await press(page, 'Log in');
 }

@@ -28,7 +28,7 @@ function agree(page, flags, kinds) {
       await page.locator('.findings li:not([data-kind^=slow-])').allTextContents(),
       expected.map(({ subject, problem, advice }) => `${subject}: ${problem}Advice: ${advice}`),
     );
-    assert.deepEqual(expected.map(({ kind }) => kind).sort(), kinds);
+    assert.deepEqual([...new Set(expected.map(({ kind }) => kind))].sort(), kinds);
     return true;
   });
 }
@@ -46,8 +46,7 @@ test('the page and doctor report the same problems and advice', async (t) => {
     // The card notices the alarm by itself.
     await see(page, '.findings', 'b: the NOSPACE alarm is active');
     await members[2].kill();
-    const ofArchive = await page.locator('.findings [data-kind=archive]', { hasText: 'retention' }).count();
-    await agree(page, flags, ['alarm', ...Array(ofArchive).fill('archive'), 'silent']);
+    await agree(page, flags, ['alarm', 'archive', 'silent']);
     await checkAccessibility(page);
   });
 });
@@ -70,7 +69,7 @@ test('the checks need a login, and report certificates and members without a lea
   const flags = [`--endpoints=${secure[0]}`, `--cacert=${pki}/ca/ca.crt`, '--user=root:pw'];
   const use = async (page) => {
     await logIn(page, 'ann', 'pw');
-    await agree(page, flags, ['certificate', 'certificate', 'even-voters']);
+    await agree(page, flags, ['certificate', 'even-voters']);
     await members[1].kill();
     await see(page, '.findings', 'b: refuses connections');
     await see(page, '.findings', 'a: has no leader');

@@ -4,7 +4,6 @@
 //! machine. `file` defines its format, `store` finds and writes it, and `selection` applies it to a command.
 
 pub(crate) mod file;
-pub(crate) mod password;
 pub(crate) mod selection;
 pub(crate) mod store;
 

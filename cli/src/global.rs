@@ -10,14 +10,13 @@ use quorate_tls::{Connector, Files, TlsError, TlsVersion, Trust};
 use tokio::runtime::Handle;
 
 use crate::client::Config;
-use crate::contexts::{password, selection};
 use crate::escape::report;
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag, Kind};
 use crate::json::Object;
 use crate::program::Tool;
-use crate::prompt;
 use crate::terminal::is_read_on;
+use crate::{password_command, prompt};
 
 /// The flags that every command accepts.
 pub const GLOBAL_FLAGS: &[Flag] = &[
@@ -44,9 +43,13 @@ pub const GLOBAL_FLAGS: &[Flag] = &[
     Flag::string("write-out", "simple", "output format: fields, json, protobuf, simple or table").or('w'),
 ];
 
+/// The global flag that names a context. etcd's tools do not have it.
+pub(crate) const CONTEXT_FLAG: Flag =
+    Flag::string("context", "", "saved connection settings to use instead of the current context (\"\" uses none)");
+
 /// The flags that every command of quoratectl accepts: etcdctl's, and `--context`.
 pub(crate) const QUORATECTL_FLAGS: &[Flag] = &{
-    let (mut flags, mut at) = ([selection::FLAG; GLOBAL_FLAGS.len() + 1], 0);
+    let (mut flags, mut at) = ([CONTEXT_FLAG; GLOBAL_FLAGS.len() + 1], 0);
     while at < GLOBAL_FLAGS.len() {
         flags[at] = GLOBAL_FLAGS[at];
         at += 1;
@@ -250,8 +253,8 @@ fn user(args: &Args) -> Result<Option<(String, String)>> {
         _ if user.is_empty() => return Ok(None),
         _ if !password.is_empty() => (user, password.to_owned()),
         Some((name, password)) => (name, password.to_owned()),
-        None if args.is_given(password::COMMAND.name) => {
-            (user, password::from_command(args.string(password::COMMAND.name))?)
+        None if args.is_given(password_command::FLAG.name) => {
+            (user, password_command::password(args.string(password_command::FLAG.name))?)
         }
         None => (user, prompt::password("Password: ")?),
     };

@@ -22,6 +22,7 @@ pub mod json;
 mod key_range;
 pub mod logging;
 mod migration;
+mod password_command;
 mod peer_urls;
 pub mod print;
 mod program;

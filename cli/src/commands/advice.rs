@@ -303,9 +303,10 @@ async fn member_names(context: &Context) -> Option<String> {
         let client = Client::create(config(context, true)?).ok()?.silent();
         timeout(DIAGNOSIS_TIMEOUT, client.member_list(MemberListRequest { linearizable: false })).await.ok()?.ok()
     };
-    let Some(list) = listed.await else {
+    let Some(mut list) = listed.await else {
         return Some("Run \"member list\" for the members' names and IDs.".to_owned());
     };
+    list.members.sort_by(|a, b| a.name.cmp(&b.name));
     let names = list.members.iter().map(|member| match (member.name.as_str(), member.is_learner) {
         ("", _) => format!("{:x} (not started, so it has no name yet)", member.id),
         (name, true) => format!("{name} (a learner)"),
@@ -327,7 +328,7 @@ mod tests {
     #[test]
     fn other_names_of_commands_are_understood() {
         let meant = |typed| meant(&Program::named("quoratectl"), typed).unwrap_or_default();
-        assert_eq!(meant("delete"), "Did you mean: del; role delete; user delete");
+        assert_eq!(meant("delete"), "Did you mean: del; context delete; role delete; user delete");
         assert_eq!(meant("health"), "Did you mean: endpoint health");
         assert!(meant("status").contains("endpoint status") && meant("ls").contains("get --prefix"));
         assert!(meant("list").contains("member list"));

@@ -5,17 +5,17 @@ use std::path::Path;
 use crate::commands::Context;
 use crate::contexts::file::{self, Settings};
 use crate::contexts::store::{Store, absolute};
-use crate::contexts::{ContextError, password, selection};
+use crate::contexts::{ContextError, selection};
 use crate::escape::{self, report};
 use crate::failure::{Failure, Result};
 use crate::flags::{Flag, Kind};
 use crate::json::{self, Object};
 use crate::print::{Show, Style, Text, write_stdout};
-use crate::{global, go, prompt};
+use crate::{global, go, password_command, prompt};
 
 pub(super) const SET_FLAGS: &[Flag] = &[
     Flag::bool("from-env", "also save the connection settings in ETCDCTL_* variables"),
-    password::COMMAND,
+    password_command::FLAG,
     Flag::bool("store-password", "save the password in plain text (prompts if none is given)"),
     Flag::strings("unset", "", "settings to remove, such as cert,key"),
 ];
@@ -105,7 +105,7 @@ fn settle_password(context: &Context, old: &Settings, changes: &mut Settings) ->
         given = given.or(Some(password.to_owned()).filter(is_set));
     }
     let (stores, has_command) =
-        (context.args.bool("store-password"), changes.get(password::COMMAND.name).is_some_and(is_set));
+        (context.args.bool("store-password"), changes.get(password_command::FLAG.name).is_some_and(is_set));
     if stores && has_command {
         return Err(Failure::bad_args("choose either --store-password or --password-command"));
     }
@@ -114,7 +114,7 @@ fn settle_password(context: &Context, old: &Settings, changes: &mut Settings) ->
         changes.insert("password", String::new());
     }
     if is_other_user || stores {
-        changes.entry(password::COMMAND.name).or_default();
+        changes.entry(password_command::FLAG.name).or_default();
     }
     if !stores {
         return Ok(given.is_some() && !has_command);

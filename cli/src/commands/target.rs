@@ -93,7 +93,7 @@ mod tests {
     #[test]
     fn no_command_has_a_flag_that_hides_the_context() {
         for command in table::TABLE {
-            assert!(command.flags.iter().all(|flag| flag.name != selection::FLAG.name), "{}", command.name);
+            assert!(command.flags.iter().all(|flag| flag.name != crate::global::CONTEXT_FLAG.name), "{}", command.name);
         }
     }
 }

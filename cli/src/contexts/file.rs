@@ -6,11 +6,10 @@ use std::ops::Range;
 use quorate_system::argv::closest;
 use toml::de::{DeTable, DeValue};
 
-use super::password;
 use crate::client::address;
 use crate::flags::{Args, Flag, Kind};
 use crate::global::GLOBAL_FLAGS;
-use crate::go;
+use crate::{go, password_command};
 
 /// The global flags that a context cannot set. A token expires, and the others do not describe a connection.
 const NOT_STORED: [&str; 4] = ["auth-jwt-token", "debug", "hex", "write-out"];
@@ -22,7 +21,7 @@ pub(crate) type Settings = BTreeMap<&'static str, String>;
 
 /// The flags that a context can set.
 pub(crate) fn flags() -> impl Iterator<Item = &'static Flag> {
-    GLOBAL_FLAGS.iter().filter(|flag| !NOT_STORED.contains(&flag.name)).chain([&password::COMMAND])
+    GLOBAL_FLAGS.iter().filter(|flag| !NOT_STORED.contains(&flag.name)).chain([&password_command::FLAG])
 }
 
 /// Returns the flag that the setting `key` stands for.
@@ -48,6 +47,8 @@ pub(crate) enum Problem {
     Encoding,
     #[error("{0}; write each setting as in TOML, such as endpoints = [\"https://10.0.0.1:2379\"]")]
     Syntax(String),
+    #[error("the line has a non-breaking space: replace it with an ordinary one")]
+    NonBreakingSpace,
     #[error("unknown setting {key:?}{}", similar.map(|it| format!(": did you mean {it}?")).unwrap_or_default())]
     Unknown { key: String, similar: Option<&'static str> },
     #[error("{0} must be {1}")]
@@ -90,7 +91,10 @@ fn at(text: impl AsRef<[u8]>, offset: usize, problem: Problem) -> FileError {
 
 fn table(text: &str) -> Result<DeTable<'_>, FileError> {
     let syntax = |error: toml::de::Error| {
-        at(text, error.span().map_or(0, |span| span.start), Problem::Syntax(error.message().to_owned()))
+        let found = at(text, error.span().map_or(0, |span| span.start), Problem::Syntax(error.message().to_owned()));
+        // Text from a web page has such spaces, and the user cannot see them.
+        let line = found.line.and_then(|line| text.lines().nth(line - 1)).unwrap_or_default();
+        if line.contains('\u{a0}') { FileError { problem: Problem::NonBreakingSpace, ..found } } else { found }
     };
     Ok(DeTable::parse(text).map_err(syntax)?.into_inner())
 }
@@ -145,13 +149,13 @@ fn read(flag: &Flag, value: &DeValue<'_>) -> Result<String, Problem> {
 
 fn check(settings: &Settings) -> Result<(), Problem> {
     const NEEDS: [(&str, &str); 4] =
-        [("cert", "key"), ("key", "cert"), ("password", "user"), (password::COMMAND.name, "user")];
+        [("cert", "key"), ("key", "cert"), ("password", "user"), (password_command::FLAG.name, "user")];
     let has = |key: &str| settings.contains_key(key);
     // Otherwise an emptied file would send the commands for a named cluster to the local machine.
     if !has("endpoints") && !has("discovery-srv") {
         return Err(Problem::NoEndpoints);
     }
-    if has("password") && has(password::COMMAND.name) {
+    if has("password") && has(password_command::FLAG.name) {
         return Err(Problem::TwoPasswords);
     }
     let missing = NEEDS.into_iter().find(|(key, needed)| has(key) && !has(needed));
@@ -229,6 +233,7 @@ mod tests {
             (b"password = ['secret']", "line 2: password must be a string"),
             (b"endpoints = ['b:2']", "line 2: duplicate key"),
             (b"user = 'zo\xeb'", "line 2: the text is not UTF-8"),
+            (b"user =\xc2\xa0'ann'", "line 2: the line has a non-breaking space"),
             (b"[prod]", "line 2: unknown setting \"prod\""),
             (b"cert = 'a'", "cert is set, but key is not"),
             (b"password = 'secret'", "password is set, but user is not"),

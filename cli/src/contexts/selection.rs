@@ -2,17 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use super::ContextError;
 use super::file::{self, Settings};
 use super::store::Store;
-use super::{ContextError, password};
 use crate::client::address;
 use crate::failure::Result;
-use crate::flags::{Args, Flag};
-use crate::global::variable_of;
+use crate::flags::Args;
+use crate::global::{CONTEXT_FLAG, variable_of};
+use crate::password_command;
 
-/// The global flag that names a context. etcd's tools do not have it.
-pub(crate) const FLAG: Flag =
-    Flag::string("context", "", "saved connection settings to use instead of the current context (\"\" uses none)");
 /// The variable that names the current context for one shell.
 pub(crate) const VARIABLE: &str = "QUORATECTL_CONTEXT";
 
@@ -39,8 +37,9 @@ pub(crate) fn endpoint_variable(vars: &BTreeMap<String, String>) -> Option<&'sta
 /// If the variables choose a cluster, `--context` replaces them all. Otherwise `--context staging del k` could delete
 /// the key in the cluster that the shell was set up for.
 pub(crate) fn applicable(args: &Args, vars: &BTreeMap<String, String>) -> BTreeMap<String, String> {
-    let is_replaced =
-        args.is_given(FLAG.name) && !args.string(FLAG.name).is_empty() && endpoint_variable(vars).is_some();
+    let is_replaced = args.is_given(CONTEXT_FLAG.name)
+        && !args.string(CONTEXT_FLAG.name).is_empty()
+        && endpoint_variable(vars).is_some();
     if is_replaced { without_connection(vars) } else { vars.clone() }
 }
 
@@ -58,8 +57,8 @@ pub(crate) fn chosen(
     args: &Args,
     vars: &BTreeMap<String, String>,
 ) -> std::result::Result<Option<String>, ContextError> {
-    if args.is_given(FLAG.name) {
-        return Ok(Some(args.string(FLAG.name).to_owned()).filter(|name| !name.is_empty()));
+    if args.is_given(CONTEXT_FLAG.name) {
+        return Ok(Some(args.string(CONTEXT_FLAG.name).to_owned()).filter(|name| !name.is_empty()));
     }
     match vars.get(VARIABLE).map(|name| name.trim()).filter(|name| !name.is_empty()) {
         Some(name) => Ok(Some(name.to_owned())),
@@ -70,7 +69,7 @@ pub(crate) fn chosen(
 /// Sets the flags that `args` lacks from the chosen context. The variables must have been applied to `args`.
 pub(crate) fn apply(args: &mut Args, vars: &BTreeMap<String, String>) -> Result<Selection> {
     // A script that names its cluster must not get another cluster's TLS settings, or send it that cluster's password.
-    let is_optional = !args.is_given(FLAG.name) && names_cluster(args);
+    let is_optional = !args.is_given(CONTEXT_FLAG.name) && names_cluster(args);
     let name = match chosen(args, vars) {
         Ok(Some(name)) => name,
         Err(error) if !is_optional => return Err(error.into()),
@@ -111,7 +110,7 @@ fn fill(args: &mut Args, settings: &Settings) {
         let is_overridden = match flag.name {
             "endpoints" | "discovery-srv" => has_cluster,
             "user" => has_token,
-            name if name == "password" || name == password::COMMAND.name => has_token || is_other_user,
+            name if name == "password" || name == password_command::FLAG.name => has_token || is_other_user,
             _ => false,
         };
         if let Some(value) = settings.get(flag.name).filter(|_| !is_overridden && !args.is_given(flag.name)) {

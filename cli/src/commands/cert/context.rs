@@ -10,6 +10,7 @@ use crate::contexts::file::Settings;
 use crate::contexts::store::{Store, absolute};
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
+use crate::global::CONTEXT_FLAG;
 use crate::print::write_stdout;
 
 pub(super) const FLAG: Flag = Flag::string(
@@ -35,6 +36,9 @@ impl<'a> Planned<'a> {
     ) -> Result<Option<Self>> {
         let args = &context.args;
         if !args.is_given(FLAG.name) {
+            if args.is_given(CONTEXT_FLAG.name) {
+                eprintln!("Warning: --context has no effect here. To save a context, use --save-context.");
+            }
             return Ok(None);
         }
         let Some(client) = clients.first().filter(|_| clients.len() == 1) else {

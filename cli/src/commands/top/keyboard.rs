@@ -17,7 +17,7 @@ pub(super) struct Keyboard(());
 impl Keyboard {
     /// Returns `None` if stdin is not a terminal.
     pub(super) fn open() -> Option<Self> {
-        (is_read_on(&stdin()) && restore_when_killed().is_ok()).then(|| Self(()))
+        if is_read_on(&stdin()) && restore_when_killed().is_ok() { Some(Self(())) } else { None }
     }
 
     /// Returns when the user presses `q`.

@@ -12,13 +12,13 @@ use crate::flags::Flag;
 use crate::{child, go};
 
 /// The setting with the command. Only `context set` takes it as a flag.
-pub(crate) const COMMAND: Flag = Flag::string("password-command", "", "shell command that prints the user's password");
+pub(crate) const FLAG: Flag = Flag::string("password-command", "", "shell command that prints the user's password");
 /// This is long, because a password manager may ask the user to unlock it.
 const TIMEOUT: Duration = Duration::from_secs(120);
 const OUTPUT_BYTES_MAX: u64 = 64 << 10;
 
 /// Runs `command` in a shell, and returns the first line of its output.
-pub(crate) fn from_command(command: &str) -> Result<String> {
+pub(crate) fn password(command: &str) -> Result<String> {
     // Block here, because commands create their client synchronously.
     let limited = tokio::time::timeout(TIMEOUT, run(command));
     let result = tokio::task::block_in_place(|| Handle::current().block_on(limited));
