@@ -100,7 +100,8 @@ fn the_console_reaches_a_member_through_the_parent() {
     assert_eq!(request(dev.console, "POST /members/m1/v3/kv/put", &origin, &put_body("key1")).0, 200);
     assert!(lines.any(|line| line.contains(VALUE)));
     assert!(request(dev.console, "GET /members/m1/metrics", "", "").1.contains("etcd_server_has_leader 1"));
-    for other in ["GET /members/m1/health", "GET /members/m2/metrics"] {
+    assert_eq!(request(dev.console, "GET /members/m1/health?exclude=NOSPACE", "", "").0, 200);
+    for other in ["GET /members/m1/readyz", "GET /members/m2/metrics"] {
         assert_eq!(request(dev.console, other, "", "").0, 404, "{other}");
     }
 }
