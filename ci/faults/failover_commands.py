@@ -153,6 +153,7 @@ OFFLINE = {
     "archive verify",
     "cert",
     "completion",
+    "context",
     "fault",
     "hashkv",
     "help",

@@ -87,6 +87,8 @@ forbid quorate-storage 'tonic|hyper|rustls'
 forbid quorate-archive 'reqwest|ring|openssl-sys|icu_normalizer|fjall'
 # Decoding does no I/O, and both the server and the client wait for it to compile.
 forbid quorate-values 'tokio|tonic|prost|zerocopy|quorate-core|quorate-api'
+# The checks of `doctor` make no calls and open no store, and the server's build waits for them.
+forbid quorate-doctor 'fjall|quorate-client|quorate-storage'
 # The client does not compile the server.
 forbid quorate-cli 'quorate-node|quorate-server'
 forbid quorate-node 'tonic|tokio|fjall|rustix|clap' --no-default-features

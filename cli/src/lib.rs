@@ -11,10 +11,10 @@ pub mod client;
 pub mod commands;
 mod compat;
 pub mod connection;
+mod contexts;
 pub mod doctor;
 pub mod download;
 mod escape;
-mod expiry;
 pub mod failure;
 mod global;
 mod history;
@@ -23,6 +23,7 @@ mod key_range;
 mod levels;
 pub mod logging;
 mod migration;
+mod password_command;
 mod peer_urls;
 pub mod print;
 mod program;
@@ -38,7 +39,11 @@ pub mod watcher;
 pub mod web;
 pub mod words;
 
+use quorate_doctor::expiry;
 pub use quorate_etcd::{go, pflag as flags};
+
+#[doc(hidden)]
+pub use self::contexts::VARIABLES as CONTEXT_VARIABLES;
 
 // The released path of `logging`.
 #[doc(hidden)]
