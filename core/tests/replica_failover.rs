@@ -238,7 +238,7 @@ fn a_cancelled_write_is_not_submitted_to_the_next_leader() {
         cluster.members.insert(followers[1], absent);
         cluster.run(3 * SECOND);
         assert_eq!(cluster[followers[0]].replica.memory_for_clients(), (0, 0));
-        assert!(cluster.result(calls[0]).is_some_and(|result| result.is_err()), "its budget is still charged");
+        assert!(cluster.answer(calls[0]).is_some_and(Result::is_err), "its budget is still charged");
         assert!(cluster.has_succeeded(calls[1]));
         assert_eq!(cluster.value(followers[0], "cancelled"), None);
     }
