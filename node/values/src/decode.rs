@@ -1,7 +1,7 @@
 //! Recognizes the format of a value, and returns its text.
 
 use crate::text::{escape, hex_dump, label};
-use crate::tree::{Budget, Node, Result, VALUE_BYTES_MAX};
+use crate::tree::{Budget, Error, Node, TEXT_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::{cbor, json, protobuf, yaml};
 
 /// The start of a value that Kubernetes has encrypted. `PROVIDER:VERSION:NAME:` follows.
@@ -44,11 +44,15 @@ pub struct Decoded {
     pub title: Option<String>,
     /// Whether the object has `metadata.managedFields`, even if `text` omits it.
     pub has_managed_fields: bool,
+    /// Whether [`decode_start`] has omitted the end of `text`.
+    pub is_cut: bool,
 }
 
 impl Decoded {
-    fn plain(format: Format, text: String) -> Self {
-        Self { format, text, title: None, has_managed_fields: false }
+    /// Escapes `text`, and keeps at most `bytes_max` of the result.
+    fn new(format: Format, text: &str, bytes_max: usize) -> Self {
+        let (text, is_cut) = escape(text, bytes_max);
+        Self { format, text, title: None, has_managed_fields: false, is_cut }
     }
 }
 
@@ -60,33 +64,55 @@ pub fn is_binary_object(value: &[u8]) -> bool {
 /// Returns the most readable text for `value`. A value that is damaged or exceeds a limit is shown as text or in
 /// hexadecimal.
 pub fn decode(value: &[u8], managed_fields: ManagedFields) -> Decoded {
-    let undecoded = |reason: &dyn std::fmt::Display| {
-        Decoded::plain(Format::Note, format!("# The value is not decoded, because {reason}.\n{}", hex_dump(value)))
-    };
+    let mut decoded = decode_start(value, managed_fields, TEXT_BYTES_MAX);
+    // JSON may still fit without indentation.
+    if decoded.is_cut
+        && !is_binary_object(value)
+        && let Ok(text) = str::from_utf8(value)
+    {
+        decoded = Decoded::new(Format::Text, text, TEXT_BYTES_MAX);
+    }
+    if decoded.is_cut { undecoded(value, &Error::TooLong, TEXT_BYTES_MAX) } else { decoded }
+}
+
+/// Returns at most the first `bytes_max` of the text for `value`, without producing the rest.
+pub fn decode_start(value: &[u8], managed_fields: ManagedFields, bytes_max: usize) -> Decoded {
     if let Some(rest) = value.strip_prefix(ENCRYPTED) {
-        return Decoded::plain(Format::Note, encrypted(rest));
+        return Decoded::new(Format::Note, &encrypted(rest), bytes_max);
     } else if value.len() > VALUE_BYTES_MAX {
-        return undecoded(&format_args!("it is larger than {} MiB", VALUE_BYTES_MAX >> 20));
+        return undecoded(value, &format_args!("it is larger than {} MiB", VALUE_BYTES_MAX >> 20), bytes_max);
     }
     let budget = &mut Budget::default();
     let tree = match (value.strip_prefix(protobuf::MAGIC), str::from_utf8(value)) {
         (Some(envelope), _) => protobuf::parse(envelope, budget),
         _ if value.starts_with(cbor::MAGIC) => cbor::parse(value, budget, 0),
-        (_, Ok(text)) if !text.contains('\0') => return of_text(text, managed_fields),
-        _ => return Decoded::plain(Format::Hex, hex_dump(value)),
+        (_, Ok(text)) if !text.contains('\0') => return of_text(text, managed_fields, bytes_max),
+        _ => return Decoded::new(Format::Hex, &hex_dump(value), bytes_max),
     };
-    tree.and_then(|tree| of_tree(tree, managed_fields)).unwrap_or_else(|error| undecoded(&error))
+    match tree {
+        Ok(tree) => of_tree(tree, managed_fields, bytes_max),
+        Err(error) => undecoded(value, &error, bytes_max),
+    }
 }
 
-fn of_text(text: &str, managed_fields: ManagedFields) -> Decoded {
-    let tree = json::parse(text.as_bytes(), &mut Budget::default(), 0).ok().filter(|tree| title(tree).is_some());
-    tree.and_then(|tree| of_tree(tree, managed_fields).ok()).unwrap_or_else(|| match json::indent(text) {
-        Ok(json) => Decoded::plain(Format::Json, escape(&json)),
-        Err(_) => Decoded::plain(Format::Text, escape(text)),
-    })
+fn undecoded(value: &[u8], reason: &dyn std::fmt::Display, bytes_max: usize) -> Decoded {
+    let text = format!("# The value is not decoded, because {reason}.\n{}", hex_dump(value));
+    Decoded::new(Format::Note, &text, bytes_max)
 }
 
-fn of_tree(mut tree: Node, managed_fields: ManagedFields) -> Result<Decoded> {
+fn of_text(text: &str, managed_fields: ManagedFields, bytes_max: usize) -> Decoded {
+    if let Ok(tree) = json::parse(text.as_bytes(), &mut Budget::default(), 0)
+        && title(&tree).is_some()
+    {
+        return of_tree(tree, managed_fields, bytes_max);
+    }
+    match json::indent(text, bytes_max) {
+        Ok(json) => Decoded::new(Format::Json, &json, bytes_max),
+        Err(_) => Decoded::new(Format::Text, text, bytes_max),
+    }
+}
+
+fn of_tree(mut tree: Node, managed_fields: ManagedFields, bytes_max: usize) -> Decoded {
     let (title, mut has_managed_fields) = (title(&tree), false);
     if let (Some(_), Node::Map(entries)) = (&title, &mut tree) {
         let first = ["apiVersion", "kind", "metadata"];
@@ -96,13 +122,11 @@ fn of_tree(mut tree: Node, managed_fields: ManagedFields) -> Result<Decoded> {
             metadata.retain(|(name, _)| name != "managedFields" || managed_fields == ManagedFields::Show);
         }
     }
-    let mut text = yaml::write(&tree)?;
+    let mut text = yaml::write(&tree, bytes_max);
     if has_managed_fields && managed_fields == ManagedFields::Omit {
-        text += "# metadata.managedFields is not shown.";
-    } else if text.ends_with('\n') {
-        text.pop();
+        text += "\n# metadata.managedFields is not shown.";
     }
-    Ok(Decoded { format: Format::Yaml, text, title, has_managed_fields })
+    Decoded { title, has_managed_fields, ..Decoded::new(Format::Yaml, &text, bytes_max) }
 }
 
 /// Returns the kind and the name, if `tree` is a Kubernetes object.

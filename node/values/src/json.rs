@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::de::{self, DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
-use crate::tree::{Budget, DEPTH_MAX, Error, Node, Result, TEXT_BYTES_MAX};
+use crate::tree::{Budget, DEPTH_MAX, Error, Node, Result};
 
 /// Reads a document that is `depth` levels below the root of its value. Fields keep their order.
 pub(crate) fn parse(bytes: &[u8], budget: &mut Budget, depth: usize) -> Result<Node> {
@@ -14,7 +14,8 @@ pub(crate) fn parse(bytes: &[u8], budget: &mut Budget, depth: usize) -> Result<N
 }
 
 /// Indents an object or an array. It copies the tokens, because printing a parsed tree would round large numbers.
-pub(crate) fn indent(text: &str) -> Result<String> {
+/// It stops once the result exceeds `bytes_max`.
+pub(crate) fn indent(text: &str, bytes_max: usize) -> Result<String> {
     if !text.trim_start().starts_with(['{', '[']) || serde_json::from_str::<IgnoredAny>(text).is_err() {
         return Err(Error::Malformed);
     }
@@ -38,8 +39,8 @@ pub(crate) fn indent(text: &str) -> Result<String> {
         }
         if depth > DEPTH_MAX {
             return Err(Error::TooDeep);
-        } else if out.len() > TEXT_BYTES_MAX {
-            return Err(Error::TooLong);
+        } else if out.len() > bytes_max {
+            break;
         }
     }
     Ok(out)

@@ -16,7 +16,7 @@ mod wire;
 mod yaml;
 
 #[doc(hidden)]
-pub use decode::{Decoded, Format, ManagedFields, decode, is_binary_object};
+pub use decode::{Decoded, Format, ManagedFields, decode, decode_start, is_binary_object};
 #[doc(hidden)]
 pub use diff::{Line, diff};
 #[doc(hidden)]

@@ -1,5 +1,7 @@
 //! Makes text and binary data safe to show.
 
+use std::fmt::Write as _;
+
 /// A hex dump ends after this many bytes.
 const DUMP_BYTES_MAX: usize = 64 << 10;
 const DUMP_WIDTH: usize = 16;
@@ -10,22 +12,30 @@ pub fn is_control(c: char) -> bool {
 }
 
 /// Escapes control characters other than newlines and tabs, in a form that strings of both JSON and YAML accept.
-pub(crate) fn escape(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
+/// Stops before the result exceeds `bytes_max`, and also returns whether it has stopped early.
+pub(crate) fn escape(text: &str, bytes_max: usize) -> (String, bool) {
+    let mut escaped = String::with_capacity(text.len().min(bytes_max));
     for c in text.chars() {
+        let length = escaped.len();
         match c {
             '\r' => escaped.push_str("\\r"),
-            _ if is_control(c) && !matches!(c, '\n' | '\t') => escaped.push_str(&format!("\\u{:04x}", u32::from(c))),
+            _ if is_control(c) && !matches!(c, '\n' | '\t') => {
+                write!(escaped, "\\u{:04x}", u32::from(c)).expect("a string accepts any text");
+            }
             _ => escaped.push(c),
         }
+        if escaped.len() > bytes_max {
+            escaped.truncate(length);
+            return (escaped, true);
+        }
     }
-    escaped
+    (escaped, false)
 }
 
 /// Returns the start of a name from a value, escaped so that it fits in one line.
 pub(crate) fn label(name: &str) -> String {
     const CHARS_MAX: usize = 256;
-    escape(&String::from_iter(name.chars().take(CHARS_MAX))).replace('\n', "\\n")
+    escape(&String::from_iter(name.chars().take(CHARS_MAX)), usize::MAX).0.replace('\n', "\\n")
 }
 
 /// Returns lines with an offset, the bytes in hexadecimal, and the printable ones as text.

@@ -4,7 +4,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 
 /// Larger values are not decoded. Kubernetes accepts objects of up to 3 MiB.
 pub const VALUE_BYTES_MAX: usize = 4 << 20;
-/// The size limit of indented JSON and YAML.
+/// The size limit of a decoded text, including its escapes.
 pub(crate) const TEXT_BYTES_MAX: usize = 8 << 20;
 /// The most levels of nesting.
 pub(crate) const DEPTH_MAX: usize = 100;

@@ -4,21 +4,24 @@ use std::io;
 
 use libyaml_safer::{Emitter, Encoding, Event, MappingStyle, ScalarStyle, SequenceStyle};
 
-use crate::text::{escape, is_control};
-use crate::tree::{Error, Node, Result, TEXT_BYTES_MAX};
+use crate::text::is_control;
+use crate::tree::Node;
 
 /// The plain words that YAML 1.1 or 1.2 does not read as strings, in lower case.
 const KEYWORDS: &[&str] = &[
     "", "~", "<<", "=", "null", "true", "false", "y", "n", "yes", "no", "on", "off", ".inf", "+.inf", "-.inf", ".nan",
 ];
 
-/// Returns a document that ends with a newline.
-pub(crate) fn write(node: &Node) -> Result<String> {
-    let mut out = Limited(Vec::new());
-    // The events are valid, so only the output can fail.
-    document(&mut out, node).map_err(|_| Error::TooLong)?;
-    // The remaining control characters are in double quotes, where their escapes have the same meaning.
-    Ok(escape(&String::from_utf8_lossy(&out.0)))
+/// Returns a document without its final newline. It stops once the result exceeds `bytes_max`.
+///
+/// Any remaining control characters are in double quotes, so the caller can escape them without changing the meaning.
+pub(crate) fn write(node: &Node, bytes_max: usize) -> String {
+    let mut out = Limited { bytes: Vec::new(), bytes_max: bytes_max.saturating_add(1) };
+    // The events are valid, so an error means that the output has reached its limit.
+    if document(&mut out, node).is_ok() && out.bytes.ends_with(b"\n") {
+        out.bytes.pop();
+    }
+    String::from_utf8_lossy(&out.bytes).into_owned()
 }
 
 fn document(out: &mut Limited, node: &Node) -> libyaml_safer::Result<()> {
@@ -90,15 +93,18 @@ fn may_change_type(text: &str) -> bool {
     is_numeric || KEYWORDS.iter().any(|word| word.eq_ignore_ascii_case(text))
 }
 
-/// A buffer that refuses to exceed [`TEXT_BYTES_MAX`].
-struct Limited(Vec<u8>);
+/// A buffer that refuses further writes once it exceeds `bytes_max`.
+struct Limited {
+    bytes: Vec<u8>,
+    bytes_max: usize,
+}
 
 impl io::Write for Limited {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.0.len() + bytes.len() > TEXT_BYTES_MAX {
+        if self.bytes.len() > self.bytes_max {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
-        self.0.write(bytes)
+        self.bytes.write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -1,7 +1,7 @@
 //! Tests the decoder and the diff. A kube-apiserver 1.34.3 wrote the samples, during `ci/apps/values.sh --samples`.
 
 use proptest::prelude::*;
-use quorate_values::{Decoded, Format, ManagedFields, VALUE_BYTES_MAX, decode, diff, is_control};
+use quorate_values::{Decoded, Format, ManagedFields, VALUE_BYTES_MAX, decode, decode_start, diff, is_control};
 
 fn sample(name: &str) -> Vec<u8> {
     std::fs::read(format!("{}/tests/samples/{name}", env!("CARGO_MANIFEST_DIR"))).unwrap()
@@ -119,6 +119,8 @@ fn values_beyond_a_limit_are_not_decoded() {
         (cbor(&Vec::from_iter(indented)), "would exceed 8 MiB"),
         (cbor(b"\x5b\x7f\xff\xff\xff\xff\xff\xff\xff"), "damaged"),
         (sample("pod.pb")[..200].to_vec(), "damaged"),
+        (vec![0x1b; 2 << 20], "would exceed 8 MiB"),
+        ([&b"[\""[..], &vec![0x7f; 2 << 20], b"\"]"].concat(), "would exceed 8 MiB"),
         (vec![b'a'; VALUE_BYTES_MAX + 1], "larger than 4 MiB"),
     ] {
         let decoded = decode(&value, ManagedFields::Omit);
@@ -127,6 +129,19 @@ fn values_beyond_a_limit_are_not_decoded() {
     }
     let deep = "[".repeat(100_000) + &"]".repeat(100_000);
     assert_eq!(text(deep.as_bytes()), deep);
+}
+
+#[test]
+fn the_start_of_a_text_has_at_most_the_given_size() {
+    let long_yaml = object("v1", "Pod", &field(1, &field(1, "é\u{202e}".repeat(9000).as_bytes())));
+    for value in [sample("pod.pb"), long_yaml, b"[1,[2],3]".to_vec(), "é\x1b日".into(), vec![0; 40]] {
+        let whole = text(&value);
+        for limit in [0, 1, 7, whole.len() / 2, whole.len() - 1, whole.len()] {
+            let start = decode_start(&value, ManagedFields::Omit, limit);
+            assert!(whole.starts_with(&start.text) && (limit.saturating_sub(5)..=limit).contains(&start.text.len()));
+            assert_eq!(start.is_cut, limit < whole.len(), "{limit} of {whole:.40}");
+        }
+    }
 }
 
 #[test]
@@ -141,12 +156,27 @@ fn a_diff_has_context_and_positions() {
 
 proptest! {
     #[test]
-    fn a_damaged_object_is_still_safe_to_show(
-        name in prop::sample::select(&["deployment.pb", "pod.pb", "cart.json", "cart.cbor"][..]),
-        changes in prop::collection::vec(any::<(prop::sample::Index, u8)>(), 1..4),
+    fn a_damaged_object_is_safe_to_show_and_to_compare(
+        name in prop::sample::select(&["deployment.pb", "pod.pb", "cart.json", "cart.cbor", "secret.aescbc"][..]),
+        changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>(), 0..8), 1..5),
+        limit in 0..4000_usize,
     ) {
         let mut value = sample(name);
-        changes.iter().for_each(|(at, byte)| *at.get_mut(&mut value) = *byte);
-        prop_assert!(is_safe(&decode(&value, ManagedFields::Show)));
+        let before = decode(&value, ManagedFields::Show);
+        for (at, byte, kind) in changes {
+            let at = at.index(value.len());
+            match kind {
+                0 => value.insert(at, byte),
+                1 => value.truncate(at + 1),
+                2 => value.extend_from_within(at..),
+                3 => value[at] ^= 1 << (byte % 8),
+                _ => value[at] = byte,
+            }
+        }
+        let (after, start) = (decode(&value, ManagedFields::Show), decode_start(&value, ManagedFields::Show, limit));
+        prop_assert!(is_safe(&after) && start.text.len() <= limit && after.text.starts_with(&start.text));
+        for text in [&after.text, &start.text] {
+            prop_assert_eq!(diff(Some(&before.text), Some(text)).is_empty(), before.text == *text);
+        }
     }
 }
