@@ -63,8 +63,10 @@ test('the checks need a login, and report certificates and members without a lea
   t.after(stop);
   await enableAuth(members[0], ['ann']);
   for (const headers of [{}, { authorization: 'wrong.1' }]) {
-    const response = await fetch(`${members[0].console}doctor`, { method: 'POST', headers, body: '[]' });
-    assert.match(await response.text(), /user name is empty|invalid auth token/);
+    for (const route of ['doctor', 'decode']) {
+      const response = await fetch(members[0].console + route, { method: 'POST', headers, body: '[]' });
+      assert.match(await response.text(), /user name is empty|invalid auth token/);
+    }
   }
   const flags = [`--endpoints=${secure[0]}`, `--cacert=${pki}/ca/ca.crt`, '--user=root:pw'];
   const use = async (page) => {

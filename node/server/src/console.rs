@@ -1,8 +1,10 @@
 //! The web console: a page that is embedded in the binary, and the checks that keep other web sites away from it.
 //!
 //! The page calls the JSON gateway and `/metrics` with the user's own login, so this module serves no cluster data
-//! apart from the members' client URLs and, after a login, the archive's policy. The page's source is in `console/page`, and `ci/console.sh` tests it.
+//! apart from the members' client URLs and, after a login, the archive's policy. The page's source is in
+//! `console/page`, and `ci/console/run.sh` tests it.
 
+mod compute;
 mod decode;
 mod doctor;
 mod files;
@@ -39,7 +41,7 @@ struct Site {
     client_urls: Box<dyn Fn() -> Vec<String> + Send + Sync>,
     /// The additional origins and host names that the operator allows. Here, `*` matches nothing.
     access: BrowserAccess,
-    /// Reads the archive's policy as the given user.
+    /// Reads the archive's policy as the given user. It fails if that user must log in first.
     policy: Box<dyn Fn(Caller) -> PolicyRead + Send + Sync>,
 }
 
@@ -51,7 +53,7 @@ impl Site {
 
     /// Adds the page to `router`, and puts all routes behind the guard.
     fn serve(self: &Arc<Self>, router: Router) -> Router {
-        guard::protect(router.merge(files::routes(self)).merge(decode::routes()).merge(doctor::route(self)), self)
+        guard::protect(router.merge(files::routes(self)).merge(decode::route(self)).merge(doctor::route(self)), self)
     }
 }
 

@@ -127,11 +127,25 @@ async fn values_are_decoded_and_compared_within_limits() {
     let (_, reply) = decode(format!(r#"{{"value":"{}"}}"#, "5pel".repeat(90_000))).await;
     assert!(reply["is_cut"] == true && reply["text"] == "日".repeat((256 << 10) / 3));
     assert_eq!(decode(r#"{"value":"?"}"#.into()).await.0, 400);
-    assert_eq!(decode(" ".repeat(13 << 20)).await.0, 413);
+    assert_eq!(decode(" ".repeat(13 << 20)).await.0, 400);
     assert_eq!(
         send(&member(&[], &[]), "POST /console/decode", "localhost:1", Some("http://other.example")).await.0,
         403
     );
+}
+
+#[tokio::test]
+async fn stalled_uploads_do_not_delay_other_requests() {
+    let post =
+        |path, body: Body| member(&[], &[]).call(Request::post(path).header("host", "localhost:1").body(body).unwrap());
+    let stalled = || Body::from_stream(futures_util::stream::pending::<std::io::Result<Vec<u8>>>());
+    let paths = ["/console/decode", "/console/doctor"].repeat(2);
+    let uploads = futures_util::future::select_all(paths.into_iter().map(|path| Box::pin(post(path, stalled()))));
+    tokio::select! {
+        biased;
+        _ = uploads => panic!("the request has waited for a stalled upload"),
+        response = post("/console/decode", Body::from(r#"{"value":""}"#)) => assert_eq!(response.unwrap().status(), 200),
+    }
 }
 
 #[tokio::test]

@@ -22,6 +22,8 @@ use crate::json_gateway::parse_reply;
 const MEMBERS_MAX: usize = 64;
 const NAME_CHARS_MAX: usize = 100;
 const ERRORS_MAX: usize = 32;
+/// The maximum number of findings, and of notes, in a reply.
+const FINDINGS_MAX: usize = 200;
 
 /// The [`Cause::kind`] of a member that may be healthy, but that the browser cannot read.
 const UNCHECKED: &str = "unchecked";
@@ -79,7 +81,13 @@ impl Survey {
     /// Runs the checks at the Unix time `now`. The result has the `findings` and `notes` of `doctor -w json`, and
     /// `unchecked` with the members that the browser could not read.
     pub(super) fn check(self, policy: Policy, now: i64) -> Value {
-        let Outcome { findings, notes } = self.checkup(policy, now).run();
+        let Outcome { mut findings, mut notes } = self.checkup(policy, now).run();
+        let omitted = findings.len().saturating_sub(FINDINGS_MAX) + notes.len().saturating_sub(FINDINGS_MAX);
+        findings.truncate(FINDINGS_MAX);
+        notes.truncate(FINDINGS_MAX);
+        if omitted > 0 {
+            notes.push(format!("The list is incomplete. Run \"quoratectl doctor\" to see {omitted} more."));
+        }
         let [unchecked, findings] = [true, false].map(|is_unchecked| {
             let selected = findings.iter().filter(|it| (it.kind == UNCHECKED) == is_unchecked);
             Value::from_iter(selected.map(
@@ -242,6 +250,19 @@ mod tests {
             });
             assert_eq!(summary(&result), expected);
         }
+    }
+
+    #[test]
+    fn the_number_of_findings_is_limited() {
+        let errors = Vec::from_iter((0..ERRORS_MAX).map(|number| format!("error {number}")));
+        let status = json!({ "leader": "1", "errors": errors }).to_string();
+        let visits = Value::from_iter((1..=MEMBERS_MAX).map(|id| {
+            json!({ "id": id.to_string(), "name": format!("m{id}"), "client_urls": ["http://a:1"], "is_learner": false,
+                "status": status })
+        }));
+        let result = Survey::parse(visits.to_string().as_bytes()).unwrap().check(Policy::OfLeader, NOW);
+        assert_eq!(result["findings"].as_array().unwrap().len(), FINDINGS_MAX);
+        assert!(result["notes"].to_string().contains("The list is incomplete"));
     }
 
     #[test]

@@ -1,10 +1,11 @@
 // Asks the server to decode and compare values, so that the page shows the same text as `quoratectl --decode`.
 
 import { ApiError, ROOT, request } from './api.js';
+import { session } from './session.js';
 
 /**
  * @typedef {object} Decoded
- * @property {'yaml' | 'json' | 'note' | 'plain'} format A note tells why the value cannot be read.
+ * @property {'yaml' | 'json' | 'note' | 'plain'} format A note explains why the value cannot be read.
  * @property {string | null} title The kind and the name of a Kubernetes object.
  * @property {boolean} has_managed_fields
  * @property {string} [text] The decoded value, unless it was compared.
@@ -16,16 +17,17 @@ const TIMEOUT_MS = 10_000;
 
 /**
  * Decodes `value`, or compares it with `before`. Both are in base64.
- * @param {{value: string, before?: string, managed_fields: boolean}} question
+ * @param {{value: string, before?: string, managed_fields: boolean}} body
  * @param {AbortSignal} closed
  * @returns {Promise<Decoded>}
  */
-export async function decode(question, closed) {
+export async function decode(body, closed) {
   const signal = AbortSignal.any([closed, AbortSignal.timeout(TIMEOUT_MS)]);
   try {
     const response = await request(`${ROOT}/console/decode`, {
       method: 'POST',
-      body: JSON.stringify(question),
+      headers: session.login ? { authorization: session.login.token } : undefined,
+      body: JSON.stringify(body),
       signal,
     });
     return await response.json();
