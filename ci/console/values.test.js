@@ -5,8 +5,8 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, test } from 'node:test';
 
-import { checkAccessibility, launch, press, see, visit } from './browser.js';
-import { base64, startCluster } from './servers.js';
+import { checkAccessibility, launch, logIn, press, see, visit } from './browser.js';
+import { base64, enableAuth, startCluster } from './servers.js';
 
 const [browser, cluster] = await Promise.all([launch(), startCluster(['solo'], () => ['--unsafe-no-fsync'])]);
 const [member] = cluster.members;
@@ -80,6 +80,31 @@ test('a value stays readable if the server cannot decode it', async () => {
   });
 });
 
+test('a new version is shown before the server has decoded it', async () => {
+  await member.put('slow', '{"a":1}');
+  await open('slow', async (page) => {
+    await see(page, '.value pre', '"a": 1');
+    await page.route('**/console/decode', () => {});
+    await member.put('slow', '{"b":2}');
+    await see(page, '.versions', 'v2');
+    assert.equal(await page.locator('.value pre').textContent(), '{"b":2}');
+  });
+});
+
+test('a search for older versions can be repeated after a timeout', async () => {
+  await member.put('quiet', 'old');
+  await remove('quiet');
+  await member.put('quiet', 'new');
+  await open('quiet', async (page) => {
+    await see(page, '.versions', 'new');
+    await page.route('**/v3/watch', () => {}, { times: 1 });
+    await press(page, 'Show older');
+    await page.getByText('before the search timed out').waitFor({ timeout: 30_000 });
+    await press(page, 'Show older');
+    await see(page, '.versions', 'old');
+  });
+});
+
 test('the history continues across deletions, back to the compaction', async () => {
   await member.put('phoenix', 'lost');
   const { header } = await member.put('phoenix', 'one');
@@ -107,5 +132,15 @@ test('the history continues across deletions, back to the compaction', async () 
     await see(page, '.detail', 'This key does not exist');
     await page.locator('.versions button', { hasText: 'five' }).click();
     await see(page, '.value pre', 'five');
+  });
+});
+
+// This test is last, because it enables authentication.
+test('a value is decoded after a login', async () => {
+  await member.put('private', '{"a":1}');
+  await enableAuth(member, []);
+  await open('private', async (page) => {
+    await logIn(page, 'root', 'pw');
+    await see(page, '.value pre', '"a": 1');
   });
 });

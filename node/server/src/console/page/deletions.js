@@ -5,10 +5,15 @@ import { lines } from './watch.js';
 
 /** @import {Bytes} from './types.js' */
 /** @import {Message} from './watch.js' */
-/** @typedef {{revision?: bigint, isCompacted: boolean}} Found `isCompacted` tells that older changes are unknown. */
+/**
+ * @typedef {object} Found
+ * @property {bigint} [revision] The revision of the deletion.
+ * @property {boolean} isCompacted Whether older changes are unknown.
+ * @property {boolean} [isTimedOut] Whether the search has stopped without a sign that it was complete.
+ */
 
 const TIMEOUT_MS = 10_000;
-/** A watch without a known last event counts as complete after this long without a message. */
+/** A watch without a known last event is stopped after this long without a message. */
 const QUIET_MS = 1500;
 
 /**
@@ -22,11 +27,11 @@ export async function findDeletion(key, { from, created }, signal) {
   const deadline = AbortSignal.any([signal, home.switched.signal, AbortSignal.timeout(TIMEOUT_MS)]);
   let [start, hasPuts] = [from, created !== undefined];
   while (created === undefined || start < created) {
-    const { revision, compacted, isTooLarge } = await replay(key, { start, created, hasPuts }, deadline);
+    const { revision, compacted, isTooLarge, isTimedOut } = await replay(key, { start, created, hasPuts }, deadline);
     if (compacted && compacted > start) start = compacted;
     else if (isTooLarge && hasPuts) hasPuts = false;
     else if (compacted || isTooLarge) throw new ApiError(Code.unknown, 'its history cannot be replayed');
-    else return { revision, isCompacted: start > from };
+    else return { revision, isCompacted: start > from, isTimedOut };
   }
   return { isCompacted: true };
 }
@@ -37,7 +42,7 @@ export async function findDeletion(key, { from, created }, signal) {
  * @param {Bytes} key
  * @param {{start: bigint, created?: bigint, hasPuts: boolean}} options
  * @param {AbortSignal} deadline
- * @returns {Promise<{revision?: bigint, compacted?: bigint, isTooLarge?: boolean}>}
+ * @returns {Promise<{revision?: bigint, compacted?: bigint, isTooLarge?: boolean, isTimedOut?: boolean}>}
  */
 async function replay(key, { start, created, hasPuts }, deadline) {
   const done = new AbortController();
@@ -64,7 +69,8 @@ async function replay(key, { start, created, hasPuts }, deadline) {
     }
     throw new ApiError(Code.unavailable, 'the watch has ended');
   } catch (error) {
-    if (done.signal.aborted) return { revision };
+    if (done.signal.aborted) return { revision, isTimedOut: true };
+    if (deadline.reason?.name === 'TimeoutError') return { isTimedOut: true };
     throw error;
   } finally {
     clearTimeout(timer);

@@ -106,10 +106,13 @@ export function keyDetail(key, page, signal) {
         button(label, () => showVersion(it.revision), { 'aria-current': isShown && 'true' }),
       );
     });
-    const notes = { compacted: 'Older versions have been compacted.', first: 'No older version was found.' };
+    const notes = {
+      compacted: 'Older versions have been compacted.',
+      first: 'No older version was found.',
+      timeout: 'No older version was found before the search timed out.',
+    };
     const note = history.end && notes[history.end];
-    // The search for a missing key's deletion gives up on a slow member, so it can be repeated.
-    const unavailable = !!history.end && items.length > 0;
+    const unavailable = !!history.end && history.end !== 'timeout';
     const more = button('Show older', () => run(() => history.loadOlder()), { unavailable });
     return [
       h('h3', {}, 'History'),

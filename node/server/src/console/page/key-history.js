@@ -7,7 +7,7 @@ import { findDeletion } from './deletions.js';
 
 /** @import {Bytes, KeyValue} from './types.js' */
 /** @typedef {{revision: bigint, version: bigint, size: number, text: string}} Version A deletion has version 0. */
-/** @typedef {'compacted' | 'first' | undefined} End Why no older version was found. */
+/** @typedef {'compacted' | 'first' | 'timeout' | undefined} End Why no older version was found. */
 
 const VERSIONS_PER_LOAD = 8;
 
@@ -89,8 +89,10 @@ export class KeyHistory {
   async #before(next, from) {
     if (!next || next.version === 1n) {
       if (from === undefined) return undefined;
-      const { revision, isCompacted } = await findDeletion(this.key, { from, created: next?.revision }, this.signal);
+      const span = { from, created: next?.revision };
+      const { revision, isCompacted, isTimedOut } = await findDeletion(this.key, span, this.signal);
       if (revision) return { revision, version: 0n, size: 0, text: '' };
+      if (isTimedOut) return 'timeout';
       return isCompacted ? 'compacted' : 'first';
     }
     try {

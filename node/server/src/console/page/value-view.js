@@ -27,21 +27,21 @@ export function createValueView(signal) {
   let shown;
   let loading = new AbortController();
 
-  /** Decodes the shown version. The previous content stays until the reply arrives, so that the page does not flicker. */
+  /** Decodes the shown version, and renders it when the reply arrives. */
   async function load() {
     const kv = shown;
     if (!kv) return;
     loading.abort();
     loading = new AbortController();
     const closed = AbortSignal.any([signal, loading.signal]);
-    const question = { value: kv.value ?? '', managed_fields: showsManagedFields };
+    const request = { value: kv.value ?? '', managed_fields: showsManagedFields };
     /** @type {Parameters<typeof render>[1]} */
     const result = {};
     try {
-      result.decoded = await decode(question, closed);
+      result.decoded = await decode(request, closed);
       if (preferred === 'Diff' && hasPrevious(kv)) {
         const before = await readKey(atob(kv.key), { revision: BigInt(kv.mod_revision) - 1n, signal: closed });
-        result.compared = await decode({ ...question, before: before?.value ?? '' }, closed);
+        result.compared = await decode({ ...request, before: before?.value ?? '' }, closed);
       }
     } catch (thrown) {
       const { code, message } = ApiError.from(thrown);
@@ -68,7 +68,7 @@ export function createValueView(signal) {
     const mode = preferred && modes.includes(preferred) ? preferred : modes[0];
     const { content, isCut } =
       mode === 'Diff'
-        ? { content: diffLines(compared), isCut: compared?.is_cut }
+        ? { content: diffLines(compared, problem), isCut: compared?.is_cut }
         : mode === structured
           ? { content: decoded?.text, isCut: decoded?.is_cut }
           : undecoded(mode, bytes, text ?? '');
@@ -111,6 +111,8 @@ export function createValueView(signal) {
     show(kv) {
       if (kv.mod_revision === shown?.mod_revision) return;
       shown = kv;
+      // The reply may be slow, and the previous value must not appear under the new revision.
+      render(kv, {});
       void load();
     },
   };
@@ -135,11 +137,16 @@ function undecoded(mode, bytes, text) {
   return { content: whole.slice(0, TEXT_LENGTH_MAX), isCut: whole.length > TEXT_LENGTH_MAX };
 }
 
-/** @param {Decoded | undefined} compared */
-function diffLines(compared) {
+/**
+ * @param {Decoded | undefined} compared
+ * @param {string | undefined} problem
+ */
+function diffLines(compared, problem) {
   const lines = compared?.diff?.map(([mark, text]) => h('span', { class: TONES[mark] }, `${mark}${text}\n`));
   if (lines?.length) return lines;
-  return h('span', { class: 'muted' }, lines ? 'No line differs from the previous version.' : 'There is no diff.');
+  if (!lines) return h('span', { class: 'muted' }, problem ? 'There is no diff.' : 'Comparing…');
+  const scope = compared?.is_cut ? ' in the first 1 MiB' : '';
+  return h('span', { class: 'muted' }, `No line${scope} differs from the previous version.`);
 }
 
 /** @param {Bytes} bytes */
