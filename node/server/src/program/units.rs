@@ -1,5 +1,7 @@
 //! Explains a number that has a unit although its flag takes none, or the reverse.
 
+use std::time::Duration;
+
 use quorate_etcd::go::try_parse_duration;
 
 use crate::config::Kind;
@@ -22,27 +24,37 @@ pub(super) fn hint(message: &str) -> Option<String> {
         return None;
     }
     let (about, duration) = (flag.description().concat(), try_parse_duration(&value.replace(' ', "")).ok());
+    let in_units = |unit: Duration| exact(duration?.as_nanos(), unit.as_nanos()).map(|number| number.to_string());
     let (unit, example) = match name {
         _ if name.ends_with("-megabytes") => ("megabytes", None),
         _ if name.ends_with("-bytes") => ("bytes", in_bytes(value)),
-        _ if about.contains("milliseconds") => ("milliseconds", duration.map(|it| it.as_millis().to_string())),
-        _ if about.contains("number of seconds") => ("seconds", duration.map(|it| it.as_secs().to_string())),
+        _ if about.contains("milliseconds") => ("milliseconds", in_units(Duration::from_millis(1))),
+        _ if about.contains("number of seconds") => ("seconds", in_units(Duration::from_secs(1))),
         _ => return Some(format!("{name} takes a whole number without a unit.")),
     };
     let example = example.map(|number| format!(" For {value}, write {number}.")).unwrap_or_default();
     Some(format!("{name} takes a whole number of {unit} without a unit.{example}"))
 }
 
+/// Returns the quotient if it is a positive whole number. A rounded example would suggest another setting.
+fn exact(dividend: u128, divisor: u128) -> Option<u128> {
+    (dividend > 0 && dividend.is_multiple_of(divisor)).then(|| dividend / divisor)
+}
+
 /// Converts a size such as `8GB` or `1.5 Mi`. People use `GB` for both meanings, so that gets both numbers.
 fn in_bytes(text: &str) -> Option<String> {
     let (number, unit) = text.split_at(text.find(|c: char| c.is_ascii_alphabetic())?);
-    let (number, unit) = (number.trim().parse::<f64>().ok().filter(|it| *it >= 0.0)?, unit.to_ascii_uppercase());
+    let (number, unit) = (number.trim(), unit.to_ascii_uppercase());
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let digits = u128::from([whole, fraction].concat().parse::<u64>().ok()?);
+    let scale = 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
     let (letter, rest) = unit.split_at(1);
-    let power = i32::try_from("KMGT".find(letter)?).ok()? + 1;
-    let [decimal, binary] = [1000_f64, 1024.0].map(|base| number * base.powi(power));
-    match rest {
-        "I" | "IB" => Some(format!("{binary:.0}")),
-        "" | "B" => Some(format!("{decimal:.0}, or {binary:.0} for {number} {letter}iB")),
+    let power = u32::try_from("KMGT".find(letter)?).ok()? + 1;
+    let [decimal, binary] = [1000_u128, 1024].map(|base| exact(digits * base.pow(power), scale));
+    match (rest, binary) {
+        ("I" | "IB", Some(binary)) => Some(binary.to_string()),
+        ("" | "B", Some(binary)) => Some(format!("{}, or {binary} for {number} {letter}iB", decimal?)),
+        ("" | "B", None) => Some(decimal?.to_string()),
         _ => None,
     }
 }
@@ -74,6 +86,10 @@ mod tests {
             ("election-timeout", "1s", "milliseconds without a unit. For 1s, write 1000."),
             ("heartbeat-interval", "50ms", "For 50ms, write 50."),
             ("auth-token-ttl", "5m", "seconds without a unit. For 5m, write 300."),
+            ("heartbeat-interval", "100us", "milliseconds without a unit."),
+            ("auth-token-ttl", "1500ms", "seconds without a unit."),
+            ("quota-backend-bytes", "1.1GB", "For 1.1GB, write 1100000000."),
+            ("quota-backend-bytes", "0GB", "bytes without a unit."),
             ("snapshot-count", "10k", "snapshot-count takes a whole number without a unit."),
         ] {
             for hint in hints(name, value) {
