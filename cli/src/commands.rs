@@ -63,7 +63,7 @@ use tokio::runtime::Handle;
 
 use crate::client::{Client, Config};
 use crate::failure::{Failure, Result};
-use crate::flags::{Args, Word};
+use crate::flags::{Args, Flag, Kind, Word};
 use crate::print::{Format, Printer, Style, write_stdout};
 use crate::terminal::{self, Colour};
 use crate::{escape, global, v2};
@@ -120,6 +120,16 @@ impl Context {
         let mut config = self.config()?;
         config.command_timeout = config.command_timeout.filter(|_| self.args.is_given("command-timeout"));
         authenticated(config)
+    }
+
+    /// Returns how a suggested command starts. It repeats `--context`, because it would otherwise reach another cluster.
+    fn invocation(&self) -> String {
+        let (program, flag) = (&self.program.name, global::CONTEXT_FLAG.name);
+        match self.args.is_given(flag).then(|| self.args.string(flag)) {
+            None => program.clone(),
+            Some("") => format!("{program} --{flag} ''"),
+            Some(name) => format!("{program} --{flag} {name}"),
+        }
     }
 
     /// Prints `error` and the command's usage, and returns the failure to exit with.
@@ -240,11 +250,15 @@ async fn try_run(program: Program, raw: Vec<Word>, vars: BTreeMap<String, String
         _ => return Ok(write_stdout(help::text(&program, &found).as_bytes())?),
     };
     find::check_text_arguments(command, args.words())?;
+    if command.has_strict_values {
+        check_values(&Vec::from_iter(flags()), &rest)?;
+    }
     let mut style = Style { hex: false, value_only: false };
     let mut target = Target::default();
     if program.tool != Tool::Etcdutl {
+        let advice = advice::of_conflict(&args, &vars);
         target = Target::choose(program.tool, Some(command), &mut args, &vars)
-            .map_err(|failure| Failed { failure, advice: advice::of_conflict(&vars) })?;
+            .map_err(|failure| Failed { failure, advice })?;
         if args.bool("debug") {
             crate::logging::enable_debug();
         }
@@ -259,4 +273,23 @@ async fn try_run(program: Program, raw: Vec<Word>, vars: BTreeMap<String, String
         None => None,
     };
     Err(Failed { failure, advice })
+}
+
+/// Refuses a separate value that starts with `--`. Otherwise `--dest-prefix $EMPTY --dry-run` would write keys.
+fn check_values(flags: &[&Flag], words: &[Word]) -> Result<()> {
+    let mut words = words.iter().map(|word| String::from_utf8_lossy(word));
+    while let Some(word) = words.next().filter(|word| word != "--") {
+        let is_named = |flag: &Flag| {
+            word.strip_prefix("--") == Some(flag.name) || flag.short.is_some_and(|short| word == format!("-{short}"))
+        };
+        if let Some(flag) = flags.iter().find(|flag| flag.kind != Kind::Bool && is_named(flag))
+            && words.next().is_some_and(|value| value.starts_with("--"))
+        {
+            return Err(Failure::bad_args(format!(
+                "{word} needs a value, but a flag follows it. If the value starts with \"--\", write --{}=VALUE",
+                flag.name
+            )));
+        }
+    }
+    Ok(())
 }

@@ -12,9 +12,10 @@ use crate::cause::{Cause, probe_all};
 use crate::client::{Client, Config};
 use crate::commands::definition::Argument;
 use crate::commands::{Command, Context, Program};
-use crate::contexts::selection::endpoint_variable;
+use crate::contexts::file;
+use crate::contexts::selection::{applicable, endpoint_variable};
 use crate::doctor::{disk_shortage, free_space, memory_shortage};
-use crate::flags::{Flag, Word};
+use crate::flags::{Args, Flag, Word};
 use crate::global;
 use crate::terminal::{self, is_read_on};
 
@@ -144,10 +145,12 @@ pub(super) fn of_format(command: &Command) -> Option<String> {
     is_read_on(&stderr()).then(|| format!("For {}, --write-out takes one of: {names}.", command.name))
 }
 
-/// Suggests contexts after a flag has conflicted with the variables of a cluster.
-pub(super) fn of_conflict(vars: &BTreeMap<String, String>) -> Option<String> {
+/// Suggests contexts if a connection flag in `args` conflicts with the variables of a cluster.
+pub(super) fn of_conflict(args: &Args, vars: &BTreeMap<String, String>) -> Option<String> {
     let text = "To switch between clusters, save each with \"context set NAME\", and pass --context NAME.";
-    endpoint_variable(vars).filter(|_| is_read_on(&stderr())).map(|_| text.to_owned())
+    let vars = applicable(args, vars);
+    let conflicts = file::flags().any(|flag| args.is_given(flag.name) && vars.contains_key(&global::variable_of(flag)));
+    (conflicts && endpoint_variable(&vars).is_some() && is_read_on(&stderr())).then(|| text.to_owned())
 }
 
 /// Returns a hint for a command that failed with the message `error`.
@@ -157,7 +160,7 @@ pub(super) async fn of_failure(context: &Context, error: &str) -> Option<String>
     }
     if error.contains("database space exceeded") {
         let status = member_status(context).await.unwrap_or_default();
-        let name = &context.program.name;
+        let name = context.invocation();
         if let Some(shortage) = memory_shortage(&status) {
             let steps = free_space(status.header.as_ref().map(|header| header.revision));
             return Some(format!("The member is {shortage}. Add memory, or run these commands in order: {steps}."));
@@ -171,17 +174,18 @@ pub(super) async fn of_failure(context: &Context, error: &str) -> Option<String>
         let revision = status.header.map(|header| header.revision);
         return Some(format!(
             "The storage quota is exhausted. To free space, run these commands in order: {}. To see which \
-             keys use the space, run \"quoratectl usage\".",
+             keys use the space, run \"{name} usage\".",
             free_space(revision)
         ));
     }
     if error.contains("required revision is a future revision") {
         return Some(match member_status(context).await.and_then(|status| status.header) {
             Some(header) => format!("The latest revision is {}. Use that revision or an earlier one.", header.revision),
-            None => format!("Run \"{} status\" to see the latest revision.", context.program.name),
+            None => format!("Run \"{} status\" to see the latest revision.", context.invocation()),
         });
     }
     if context.command.arguments.contains(&Argument::Member)
+        && !error.contains("the members cannot be listed")
         && (error.contains("strconv.ParseUint")
             || error.contains("member not found")
             || error.contains("bad leader transferee"))
@@ -208,7 +212,7 @@ pub(super) async fn of_failure(context: &Context, error: &str) -> Option<String>
     let lines: Vec<String> = causes.iter().map(|(endpoint, cause)| format!("{endpoint} {cause}.")).collect();
     match lines.is_empty() {
         true if is_late => {
-            let name = &context.program.name;
+            let name = context.invocation();
             Some(format!("The endpoints accept connections, but the request timed out. Run \"{name} doctor\"."))
         }
         true => None,
@@ -245,7 +249,12 @@ fn known(context: &Context, error: &str) -> Option<String> {
         _ if has("etcdserver: user name is empty") => {
             "Authentication is enabled. Log in with --user NAME.".to_owned()
         }
-        _ if has("etcdserver: authentication failed") => "Check --user and --password.".to_owned(),
+        _ if has("etcdserver: authentication failed") => match context.target.used() {
+            Some(name) => format!(
+                "Check the user and the password of the context {name}. To change them, run \"context set {name}\"."
+            ),
+            None => "Check --user and --password.".to_owned(),
+        },
         _ if has("etcdserver: permission denied") => {
             "To see a user's permissions, run \"user get NAME --detail\" as root.".to_owned()
         }
@@ -262,7 +271,7 @@ fn known(context: &Context, error: &str) -> Option<String> {
         _ if has("etcdserver: unhealthy cluster") && context.command.first_word() == "member" => format!(
             "Too few voters are known to be connected for this change. That is normal for some seconds after a start or an \
              election, so try again. If it persists, run \"{} doctor\".",
-            context.program.name
+            context.invocation()
         ),
         _ if has("not enough started members") => {
             "The change would leave no quorum of started members. First start or remove the members that \"member list\" shows \

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use crate::client::address;
 use crate::commands::Context;
 use crate::contexts::file::{self, Settings};
 use crate::contexts::store::{Store, absolute};
@@ -32,11 +33,15 @@ pub(super) fn set(context: &Context) -> Result<()> {
     let old = store.load(name).unwrap_or_default();
     let mut changes = given_settings(context)?;
     let omits_password = settle_password(context, &old, &mut changes)?;
+    let removed = remove_stale_password(&old, &mut changes);
     if changes.is_empty() {
         return Err(Failure::bad_args("nothing to save: pass connection flags such as --endpoints, or --from-env"));
     }
     let is_new = store.update(name, &changes)?;
     say(&format!("{} the context {name} in {}.", if is_new { "Created" } else { "Updated" }, path.display()))?;
+    for line in removed {
+        report!("{line}");
+    }
     if omits_password {
         report!(
             "The password was not saved, so commands ask for it. To change that, see --password-command and --store-password."
@@ -93,7 +98,7 @@ fn existing_file(flag: &Flag, path: &str) -> Result<String> {
     Err(Failure::bad_args(format!("--{} {}: {why}", flag.name, quorate_system::secrets::shown_path(path.as_ref()))))
 }
 
-/// Leaves a password in `changes` only with `--store-password`, and removes a saved password that no longer applies.
+/// Leaves a password in `changes` only with `--store-password`, and removes a saved password that a new one replaces.
 /// Returns whether a given password is omitted.
 fn settle_password(context: &Context, old: &Settings, changes: &mut Settings) -> Result<bool> {
     let is_set = |value: &String| !value.is_empty();
@@ -109,11 +114,10 @@ fn settle_password(context: &Context, old: &Settings, changes: &mut Settings) ->
     if stores && has_command {
         return Err(Failure::bad_args("choose either --store-password or --password-command"));
     }
-    let is_other_user = changes.get("user").is_some_and(|user| old.get("user") != Some(user));
-    if is_other_user || has_command || given.is_some() {
+    if has_command || given.is_some() {
         changes.insert("password", String::new());
     }
-    if is_other_user || stores {
+    if stores {
         changes.entry(password_command::FLAG.name).or_default();
     }
     if !stores {
@@ -127,6 +131,44 @@ fn settle_password(context: &Context, old: &Settings, changes: &mut Settings) ->
     }
     changes.insert("password", password);
     Ok(false)
+}
+
+/// Removes the saved password or its command if the user or the cluster changes. Returns a line about each removal.
+fn remove_stale_password(old: &Settings, changes: &mut Settings) -> Vec<String> {
+    let is_other_user = changes.get("user").is_some_and(|user| old.get("user") != Some(user));
+    let reason = if is_other_user {
+        "the user has changed"
+    } else if is_other_cluster(old, changes) {
+        "none of the old endpoints remains"
+    } else {
+        return Vec::new();
+    };
+    let mut lines = Vec::new();
+    for key in ["password", password_command::FLAG.name] {
+        if old.contains_key(key) && !changes.contains_key(key) {
+            lines.push(format!("Removed the saved {key}, because {reason}."));
+        }
+        // A damaged file may have a password although `old` is empty.
+        if old.contains_key(key) || is_other_user {
+            changes.entry(key).or_default();
+        }
+    }
+    lines
+}
+
+/// Whether `changes` leave the context with none of its `old` endpoints.
+fn is_other_cluster(old: &Settings, changes: &Settings) -> bool {
+    let mut new = old.clone();
+    new.extend(changes.clone());
+    let [old, new] = [old, &new].map(|settings| {
+        let setting = |key: &str| settings.get(key).map_or("", String::as_str);
+        let addresses = setting("endpoints").split(',').filter_map(|endpoint| address(endpoint, false).ok());
+        match setting("discovery-srv") {
+            "" => Vec::from_iter(addresses.map(|(url, socket)| (url.authority().map(ToString::to_string), socket))),
+            domain => vec![(Some(domain.to_owned()), None)],
+        }
+    });
+    !new.iter().any(|place| old.contains(place))
 }
 
 /// `context use`.
@@ -195,7 +237,12 @@ pub(super) fn show(context: &Context) -> Result<()> {
         ([], None) => return Err(Failure::error("no context is current: name one, or run \"context use\"")),
         _ => return Err(Failure::bad_args("context show expects at most one name")),
     };
-    context.printer.show(&Entry::load(&Store::find(&context.vars)?, name, current.as_deref())?)
+    let entry = Entry::load(&Store::find(&context.vars)?, name, current.as_deref())?;
+    context.printer.show(&entry)?;
+    if entry.is_current {
+        warn_of_variables(context);
+    }
+    Ok(())
 }
 
 fn say(line: &str) -> Result<()> {

@@ -36,6 +36,8 @@ pub struct Command {
     pub(super) formats: &'static [Format],
     /// Whether the command can lose data, access or availability. It then names its context on a terminal.
     pub(super) is_destructive: bool,
+    /// Whether the command refuses `--flag --other`, which pflag reads as one flag with the value `--other`.
+    pub(super) has_strict_values: bool,
 }
 
 /// Defines a command of etcdctl and quoratectl that has no flags or arguments, and supports every format except `table`.
@@ -54,6 +56,7 @@ pub(super) const fn command(section: Section, name: &'static str, handler: Handl
         bytes_from: None,
         formats: &[Fields, Json, Protobuf, Simple],
         is_destructive: false,
+        has_strict_values: false,
     }
 }
 
@@ -93,6 +96,10 @@ impl Command {
 
     pub(super) const fn destructive(self) -> Self {
         Self { is_destructive: true, ..self }
+    }
+
+    pub(super) const fn strict_values(self) -> Self {
+        Self { has_strict_values: true, ..self }
     }
 
     pub(super) const fn of(self, tools: &'static [Tool]) -> Self {

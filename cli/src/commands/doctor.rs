@@ -50,11 +50,12 @@ pub(super) async fn doctor(context: &Context) -> Result<()> {
     let client = Arc::new(client_of(context.config()?)?.silent());
     let progress = Progress::endless("checking the members");
     let (mut examined, records) = examine_all(&client).await;
+    let program = context.invocation();
     // These checks run together, so that members which hang now cost only one more timeout.
     let mut caught_up = examined.clusters.clone();
     let (_, notes, setups, certificates, archives) = tokio::join!(
         join_all(caught_up.iter_mut().map(|cluster| catch_up(&client, cluster))),
-        join_all(examined.clusters.iter().map(|cluster| notes(&client, cluster, &records, &context.program.name))),
+        join_all(examined.clusters.iter().map(|cluster| notes(&client, cluster, &records, &program))),
         fetch_setups(client.config(), &examined),
         certificates::collect(client.config(), &examined, &records),
         archive::collect(&client, &examined),

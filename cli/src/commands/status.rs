@@ -37,7 +37,8 @@ pub(super) async fn status(context: &Context) -> Result<()> {
     let (upgrades, setups, _) = tokio::join!(upgrades, fetch_setups(client.config(), &examined), catching_up);
     examined.clusters = caught_up;
     setups.refine(&mut examined, &records);
-    let mut overview = Overview::new(&examined, &records, &context.program.name);
+    let program = context.invocation();
+    let mut overview = Overview::new(&examined, &records, &program);
     for ((summary, levels), cluster) in overview.clusters.iter_mut().zip(upgrades).zip(&examined.clusters) {
         summary.upgrade = levels.pending();
         for (row, member) in summary.rows.iter_mut().zip(&cluster.members) {

@@ -112,15 +112,18 @@ pub(crate) static TABLE: &[Command] = &[
         .usage("<prefix> [options]")
         .example("export app/ --output app.jsonl")
         .flags(transfer::export::FLAGS)
+        .strict_values()
         .completes(&[Key])
         .formats(&[Json, Simple])
         .bytes_from(0)
         .of(OWN),
     command(Keys, "import", |c| transfer::import::import(c).boxed())
+        .destructive()
         .about("Writes the keys from the output of export or of get -w json (- for stdin)")
         .usage("<filename> [options]")
         .example("import app.jsonl --dest-prefix staging/ --dry-run")
         .flags(transfer::import::FLAGS)
+        .strict_values()
         .completes(&[File])
         .formats(&[Json, Simple])
         .of(OWN),
@@ -551,6 +554,7 @@ pub(crate) static TABLE: &[Command] = &[
         .completes(&[Text, File])
         .of(OWN),
     command(Cluster, "kubernetes scale", |c| kubernetes::scale(c).boxed())
+        .destructive()
         .about("Adds or removes the members and pods of the Helm chart's StatefulSet")
         .usage("<statefulset> [options]")
         .example("kubernetes scale quorate --domain quorate-members.default.svc --replicas 5")

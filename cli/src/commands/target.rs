@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Once;
 
 use crate::commands::{Command, Tool, table};
+use crate::contexts::file::has_user;
 use crate::contexts::selection::{self, Selection};
 use crate::escape;
 use crate::failure::Result;
@@ -37,7 +38,7 @@ impl Target {
         if tool != Tool::Quoratectl {
             return environment(args, of_group, vars).map(|()| Self::default());
         }
-        // The flags of these commands describe a context, which the shell's present cluster must not leak into.
+        // The flags of these commands describe a context, so the shell's connection variables are ignored.
         if command.is_some_and(|it| it.first_word() == "context") || args.is_given("save-context") {
             return environment(args, of_group, &selection::without_connection(vars)).map(|()| Self::default());
         }
@@ -51,9 +52,24 @@ impl Target {
         self.selection.clone().map(drop)
     }
 
+    /// Returns the name of the context that the command uses.
+    pub(super) fn used(&self) -> Option<&str> {
+        if let Ok(Selection::Used(name)) = &self.selection { Some(name) } else { None }
+    }
+
+    /// Whether a context is chosen, but the command has other endpoints.
+    pub(super) fn is_bypassed(&self) -> bool {
+        matches!(self.selection, Ok(Selection::Bypassed(_)))
+    }
+
     /// Names the context on a terminal, before a destructive command connects.
     pub(super) fn announce(&self, args: &Args) {
-        let place = match (args.string("discovery-srv"), &args.strings("endpoints")[..]) {
+        let redact = |endpoint: String| match endpoint.rsplit_once('@') {
+            Some((_, host)) if has_user(&endpoint) => format!("<redacted>@{host}"),
+            _ => endpoint,
+        };
+        let endpoints = Vec::from_iter(args.strings("endpoints").into_iter().map(redact));
+        let place = match (args.string("discovery-srv"), &endpoints[..]) {
             ("", [first, more @ ..]) if !more.is_empty() => format!("{first} and {} more", more.len()),
             ("", endpoints) => endpoints.concat(),
             (domain, _) => domain.to_owned(),
@@ -74,7 +90,8 @@ impl Target {
             Selection::None => None,
             Selection::Used(name) => Some(format!("The context is {name}. Change it with \"context set {name}\".")),
             Selection::Bypassed(name) => Some(format!(
-                "The context {name} was not used, because it lacks these endpoints. To use it, add --context {name}."
+                "The context {name} was not used, because these endpoints are not among its own. To use it, add \
+                 --context {name}."
             )),
         }
     }

@@ -83,7 +83,7 @@ async fn of_cluster(context: &Context, request: UsageRequest) -> Result<UsageRes
             Err(_) => {}
         }
     }
-    let name = &context.program.name;
+    let name = context.invocation();
     Err(Failure::error(format!(
         "the server cannot report its usage, because it runs etcd or an older version of Quorate: run \
          \"{name} snapshot save FILE\", and then \"{name} usage --snapshot FILE\""

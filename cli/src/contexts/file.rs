@@ -55,6 +55,8 @@ pub(crate) enum Problem {
     Type(&'static str, &'static str),
     #[error("{0:?} is not a valid endpoint: write it as HOST:PORT, http://HOST:PORT or https://HOST:PORT")]
     Endpoint(String),
+    #[error("an endpoint must not contain a user or a password: use the setting user instead")]
+    UserInEndpoint,
     #[error("user must be only a name, without a password")]
     PasswordInUser,
     #[error("a context needs endpoints or discovery-srv")]
@@ -137,6 +139,9 @@ fn read(flag: &Flag, value: &DeValue<'_>) -> Result<String, Problem> {
     match flag.name {
         "endpoints" => {
             let endpoints = args.strings(flag.name);
+            if endpoints.iter().any(|endpoint| has_user(endpoint)) {
+                return Err(Problem::UserInEndpoint);
+            }
             match endpoints.iter().find(|endpoint| address(endpoint, false).is_err()) {
                 Some(endpoint) => Err(Problem::Endpoint(endpoint.clone())),
                 None => Ok(endpoints.join(",")),
@@ -145,6 +150,11 @@ fn read(flag: &Flag, value: &DeValue<'_>) -> Result<String, Problem> {
         "user" if args.string(flag.name).contains(':') => Err(Problem::PasswordInUser),
         name => Ok(args.string(name).to_owned()),
     }
+}
+
+/// Whether `endpoint` has the form `USER:PASSWORD@HOST`. The path of a socket may also contain `@`.
+pub(crate) fn has_user(endpoint: &str) -> bool {
+    endpoint.contains('@') && !matches!(address(endpoint, false), Ok((_, Some(_))))
 }
 
 fn check(settings: &Settings) -> Result<(), Problem> {

@@ -6,7 +6,7 @@ use super::ContextError;
 use super::file::{self, Settings};
 use super::store::Store;
 use crate::client::address;
-use crate::failure::Result;
+use crate::failure::{Failure, Result};
 use crate::flags::Args;
 use crate::global::{CONTEXT_FLAG, variable_of};
 use crate::password_command;
@@ -60,10 +60,15 @@ pub(crate) fn chosen(
     if args.is_given(CONTEXT_FLAG.name) {
         return Ok(Some(args.string(CONTEXT_FLAG.name).to_owned()).filter(|name| !name.is_empty()));
     }
-    match vars.get(VARIABLE).map(|name| name.trim()).filter(|name| !name.is_empty()) {
+    match of_shell(vars) {
         Some(name) => Ok(Some(name.to_owned())),
         None => Store::find(vars).map_or(Ok(None), |store| store.current()),
     }
+}
+
+/// Returns the name in [`VARIABLE`].
+fn of_shell(vars: &BTreeMap<String, String>) -> Option<&str> {
+    vars.get(VARIABLE).map(|name| name.trim()).filter(|name| !name.is_empty())
 }
 
 /// Sets the flags that `args` lacks from the chosen context. The variables must have been applied to `args`.
@@ -77,6 +82,13 @@ pub(crate) fn apply(args: &mut Args, vars: &BTreeMap<String, String>) -> Result<
     };
     let loaded = Store::find(vars).and_then(|store| store.load(&name));
     if is_optional && !loaded.as_ref().is_ok_and(|settings| is_same_cluster(args, settings)) {
+        // Either variable may be left over from earlier work, so neither can take precedence.
+        if let Some(other) = endpoint_variable(vars).filter(|_| of_shell(vars).is_some()) {
+            loaded?;
+            return Err(Failure::bad_args(format!(
+                "{VARIABLE} selects the context {name}, but {other} names other endpoints: unset one of the variables"
+            )));
+        }
         return Ok(Selection::Bypassed(name));
     }
     fill(args, &loaded?);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::client::Config;
+use crate::contexts::selection;
 use crate::failure::{Failure, Result};
 use crate::flags::Args;
 use crate::global::{GLOBAL_FLAGS, config, variable_of};
@@ -42,6 +43,14 @@ pub(super) fn read(tool: Tool, flags: &Args, vars: &BTreeMap<String, String>, wo
         let flag = super::global::GLOBAL_FLAGS.iter().find(|flag| flag.name == name)?;
         Some(flags.string(name)).filter(|value| !value.is_empty()).or_else(|| variable(&variable_of(flag)))
     };
+    if tool == Tool::Quoratectl
+        && ["discovery-srv", "endpoints", "endpoint", "peers"].into_iter().find_map(setting).is_none()
+        && let Ok(Some(name)) = selection::chosen(&Args::default(), vars)
+    {
+        return Err(Failure::bad_args(format!(
+            "Error: the commands of ETCDCTL_API=2 cannot use the context {name}: pass --endpoints, or unset ETCDCTL_API"
+        )));
+    }
     let default_endpoints = V3_TLS_VARIABLES.iter().all(|name| variable(name).is_none()).then_some(DEFAULT_ENDPOINTS);
     let mut v3 = Args::parse(GLOBAL_FLAGS, &[""; 0]).map_err(Failure::error)?;
     for flag in GLOBAL_FLAGS {

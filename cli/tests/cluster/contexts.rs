@@ -84,6 +84,17 @@ async fn commands_reach_the_cluster_of_the_chosen_context() {
     let conflict = format!("{variable} --endpoints a:1 get k");
     assert!(home.on_terminal(&conflict).starts_with("Error: both --endpoints and ETCDCTL_ENDPOINTS are set"));
     home.check(&conflict, 1, r#"{"level":"fatal","#);
+    assert!(home.on_terminal(&conflict).contains("To switch between clusters"));
+    assert!(!home.on_terminal(&format!("{variable} ETCDCTL_HEX=true --hex get k")).contains("Hint"));
+    home.check(&format!("{variable} context show"), 0, "unset ETCDCTL_ENDPOINTS");
+    home.check(&format!("{variable} QUORATECTL_CONTEXT=two get k"), 0, "second");
+    home.check(&format!("{variable} QUORATECTL_CONTEXT=one get k"), 128, "unset one of the variables");
+    home.check(&format!("{variable} QUORATECTL_CONTEXT=gone get k"), 128, "no context named");
+    // Even without the refusal, the missing file would stop the command before it connects.
+    home.check("ETCDCTL_API=2 ETCDCTL_CA_FILE=missing ls", 128, "cannot use the context one");
+    let printed = format!("quoratectl --context two --endpoints {} snapshot save", two.endpoint);
+    let plan = home.command("--context two migrate status -w json").output().unwrap().stdout;
+    assert!(String::from_utf8_lossy(&plan).contains(&printed), "{}", String::from_utf8_lossy(&plan));
 
     // etcdctl would fail here if it looked for the context.
     let etcdctl = |line: &str| home.command(line).arg0("etcdctl").output().unwrap();
@@ -125,8 +136,15 @@ async fn a_password_is_saved_only_on_request() {
         home.run(&format!("context set c --password-command {command}"), 0);
         home.check("get k", 1, expected);
     }
-    home.run("context set c --user ann", 0);
+    home.check("context set c --user ann", 0, "Removed the saved password-command, because the user has changed.");
     assert!(!home.run("context show", 0).contains("password"));
+
+    home.run("context set c --store-password --password secret", 0);
+    assert!(home.on_terminal("get k").contains("the password of the context c"));
+    home.run(&format!("context set c --endpoints unix://other,{}", server.endpoint), 0);
+    assert!(is_saved());
+    home.check("context set c --endpoints unix://third", 0, "Removed the saved password, because none of the old");
+    assert!(!is_saved());
 }
 
 #[test]
@@ -140,6 +158,8 @@ fn mistakes_are_refused_and_change_nothing() {
         ("context set new", "nothing to save"),
         ("context set new --user ann", "needs endpoints"),
         ("context set good --endpoints localhost", "not a valid endpoint"),
+        ("context set good --endpoints https://ann:secret@a:1", "must not contain a user or a password"),
+        ("cert create pki --client a --save-context new --endpoints http://a:1", "needs endpoints with TLS"),
         ("context set good --cacert missing.crt", "missing.crt: no such file"),
         ("context set good --unset endpoints", "needs endpoints"),
         ("context set good --unset endpoint", "did you mean endpoints?"),
@@ -157,6 +177,11 @@ fn mistakes_are_refused_and_change_nothing() {
     home.check("cert create pki m=a.test --client a --save-context good", 1, "exists with other settings");
     assert!(!home.file("new").exists() && !home.0.path().join("pki").exists());
     assert_eq!(std::fs::read(home.file("good")).unwrap(), before);
+
+    assert!(!home.run("context set good --endpoints ann:secret@a", 128).contains("secret"));
+    // The empty --cert stops the command before it connects.
+    let seen = home.on_terminal("--context good --endpoints https://ann:secret@127.0.0.1:1 --cert= del k");
+    assert!(seen.starts_with("Context: good (<redacted>@127.0.0.1:1)"), "{seen}");
 
     // A damaged context stops only the commands that need it.
     home.run("context use good", 0);

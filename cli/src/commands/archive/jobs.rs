@@ -74,7 +74,7 @@ async fn order(context: &Context, job: Job) -> Result<JobResponse> {
     let _progress = Progress::endless("waiting for the leader");
     let cluster = only_cluster(examine_all(&client).await.0)?;
     let leader = cluster.leader().and_then(|(id, _)| cluster.members.iter().find(|member| member.id == id));
-    let no_leader = || format!("cannot find the cluster's leader: run \"{} doctor\"", context.program.name);
+    let no_leader = || format!("cannot find the cluster's leader: run \"{} doctor\"", context.invocation());
     let leader = leader.ok_or_else(|| Failure::error(no_leader()))?;
     let failure = |problem: &str| Failure::error(format!("the leader {} {problem}", leader.label()));
     let answer = leader.answer.as_ref().map_err(|cause| failure(&cause.problem))?;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::names::Member;
+use crate::client::address;
 use crate::commands::{Context, contexts};
 use crate::contexts::ContextError;
 use crate::contexts::file::Settings;
@@ -51,6 +52,9 @@ impl<'a> Planned<'a> {
         };
         if endpoints.is_empty() {
             return Err(Failure::bad_args("--save-context needs --endpoints, or members to take the hosts from"));
+        }
+        if endpoints.iter().any(|it| address(it, true).is_ok_and(|(url, _)| url.scheme_str() == Some("http"))) {
+            return Err(Failure::bad_args("--save-context needs endpoints with TLS, such as https://HOST:2379"));
         }
         let mut settings = Settings::from([("endpoints", endpoints.join(","))]);
         for (key, file) in [("cacert", "ca.crt"), ("cert", "client.crt"), ("key", "client.key")] {

@@ -6,7 +6,9 @@ use quorate_storage::room::new_member_bytes;
 use crate::commands::Context;
 use crate::commands::GLOBAL_FLAGS;
 use crate::commands::member::NOTED_STORE_BYTES_MIN;
-use crate::global::variable_of;
+use crate::contexts::selection::endpoint_variable;
+use crate::contexts::store::Store;
+use crate::global::{CONTEXT_FLAG, variable_of};
 use crate::migration::plan::{Plan, Stage, Step, WayBack};
 use crate::migration::{Disk, Facts, Member};
 
@@ -24,28 +26,42 @@ pub(super) enum Part {
 pub(super) struct Shell {
     /// The program's name, followed by the connection flags.
     program: String,
+    has_context: bool,
 }
 
 impl Shell {
     pub(super) fn new(context: &Context) -> Self {
         let mut program = quote(&context.program.name);
+        let name = context.target.used();
+        if name.is_some() || context.target.is_bypassed() || context.args.is_given(CONTEXT_FLAG.name) {
+            program += &format!(" --context {}", quote(name.unwrap_or_default()));
+        }
+        let saved = name.and_then(|name| Store::find(&context.vars).ok()?.load(name).ok()).unwrap_or_default();
+        let ignores_variables = name.is_some() && endpoint_variable(&context.vars).is_some();
         for flag in GLOBAL_FLAGS.iter().filter(|flag| CONNECTION_FLAGS.contains(&flag.name)) {
             // It is an error to pass a flag whose variable is set.
-            if context.args.is_given(flag.name) && !context.vars.contains_key(&variable_of(flag)) {
+            let has_variable = !ignores_variables && context.vars.contains_key(&variable_of(flag));
+            let is_saved = saved.get(flag.name).is_some_and(|value| value == context.args.string(flag.name));
+            if context.args.is_given(flag.name) && !has_variable && !is_saved {
                 let value = context.args.string(flag.name);
                 let value = if flag.name == "user" { value.split(':').next().unwrap_or_default() } else { value };
                 program += &format!(" --{}={}", flag.name, quote(value));
             }
         }
-        Self { program }
+        Self { program, has_context: name.is_some() }
     }
 
-    /// Returns a command for the leader. It sets the variable, because `--endpoints` would conflict with an exported one.
+    /// Returns a command for the leader. Without a context it sets the variable, because `--endpoints` would conflict
+    /// with an exported one.
     fn command(&self, facts: &Facts, words: &str) -> Part {
         let usable = facts.voters().filter(|member| member.lag.is_ok());
         let member = usable.min_by_key(|member| facts.leader != Some(member.id));
-        let variable = member.map(|member| format!("ETCDCTL_ENDPOINTS={} ", quote(&member.endpoint)));
-        Part::Command(format!("{}{} {words}", variable.unwrap_or_default(), self.program))
+        let program = &self.program;
+        Part::Command(match member.map(|member| quote(&member.endpoint)) {
+            Some(endpoint) if self.has_context => format!("{program} --endpoints {endpoint} {words}"),
+            Some(endpoint) => format!("ETCDCTL_ENDPOINTS={endpoint} {program} {words}"),
+            None => format!("{program} {words}"),
+        })
     }
 }
 
