@@ -24,7 +24,7 @@ use crate::{atomic_file, go};
 pub(crate) const FLAGS: &[Flag] = &[
     Flag::bool("exact", "export only the key that equals the argument"),
     changes::NAMESPACE,
-    Flag::string("output", "-", "new file to write, which appears only when it is complete (- means stdout)").or('o'),
+    Flag::string("output", "-", "file to create, which must not exist yet (- means stdout)").or('o'),
     changes::PATTERN,
     snapshot_keys::REV,
     snapshot_keys::SKIP_HASH_CHECK,
@@ -80,7 +80,12 @@ pub(crate) fn export(context: &Context) -> Result<()> {
     };
     eprintln!("Exported {} at revision {}.", keys(count), export.revision);
     if leased > 0 {
-        eprintln!("{} with a lease will be imported only while it exists, unless import has --leases.", keys(leased));
+        eprintln!(
+            "{} {} a lease. import skips a key whose lease no longer exists, unless you add --leases=grant or \
+             --leases=drop.",
+            keys(leased),
+            if leased == 1 { "has" } else { "have" }
+        );
     }
     if count == 0 {
         let hint = export.keys.hint().filter(|_| export.keys.filter != Filter::Exact).map(|hint| format!(" {hint}"));

@@ -9,7 +9,7 @@ use std::io;
 
 use quorate_api::etcdserverpb::request_op::Request;
 use quorate_api::etcdserverpb::response_op::Response;
-use quorate_api::etcdserverpb::{RequestOp, TxnRequest};
+use quorate_api::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
 use quorate_api::mvccpb::KeyValue;
 use quorate_member::client::backoff;
 use tokio::task::block_in_place;
@@ -23,14 +23,14 @@ use crate::client::{Client, may_pass};
 use crate::commands::guarded::{RETRIES_MAX, TXN_BYTES, guarded, is_too_large};
 use crate::commands::{Context, values};
 use crate::failure::{Failure, Result, status_text};
-use crate::flags::{Args, Flag};
+use crate::flags::Flag;
 use crate::history::is_same;
 use crate::print::write_stdout;
 use crate::progress::Progress;
 use crate::{escape, go, session};
 
 pub(crate) const FLAGS: &[Flag] = &[
-    Flag::string("dest-prefix", "", "prefix that replaces --prefix, or else the prefix that was exported"),
+    Flag::string("dest-prefix", "", "new prefix for the keys, in place of the exported prefix or of --prefix"),
     Flag::bool("dry-run", "show the changes as line diffs, and write nothing"),
     Flag::bool("keys-only", "omit the diffs from a dry run"),
     Flag::string("leases", "keep", "for a key with a lease: keep (skip it if the lease is missing), grant or drop"),
@@ -49,14 +49,18 @@ pub(crate) async fn import(context: &Context) -> Result<()> {
     let Ok(max_keys @ 1..) = usize::try_from(args.uint("max-txn-ops")) else {
         return Err(Failure::bad_args("--max-txn-ops must be at least 1"));
     };
-    let (prefix, destination) = (prefix_flag(args, "prefix")?, prefix_flag(args, "dest-prefix")?);
-    // Some calls are expected to fail, such as transactions that are too large.
-    let client = context.client()?.silent();
+    let [prefix, destination] = ["prefix", "dest-prefix"].map(|name| args.is_given(name).then(|| args.string(name)));
+    let client = context.client()?;
     let selection = Selection { prefix, destination, request_bytes_max: client.config().max_request_bytes };
     let Contents { spool, largest, has_kubernetes_objects, is_partial } = block_in_place(|| check(path, &selection))?;
     if is_partial {
         eprintln!("Warning: the file has only a part of its range, because \"get\" had --limit.");
     }
+    if let Some(largest) = &largest {
+        check_connection(&client, &largest.key).await?;
+    }
+    // From here on, some calls are expected to fail, such as transactions that are too large.
+    let client = client.silent();
     if let Some(largest) = largest.filter(|_| !is_dry_run) {
         probe(&client, largest).await?;
     }
@@ -69,27 +73,32 @@ pub(crate) async fn import(context: &Context) -> Result<()> {
         report: Report::new(context, is_dry_run),
         overwrites: args.bool("overwrite"),
         is_dry_run,
+        has_sent_write: false,
     };
     let progress = Progress::counting(spool.count, "keys");
     let entries = spool.into_entries().map_err(|error| spool_failure(&error))?;
     let result = import.run(entries, if is_single { 1 } else { max_keys }, &progress).await;
     drop(progress);
     result.map_err(|failure| {
-        let advice =
-            if is_dry_run { "" } else { "\nThe import is incomplete. Run the same command again to continue." };
+        let advice = "\nThe import is incomplete. Fix the cause, then run the same command again to continue.";
+        let advice = if import.has_sent_write { advice } else { "" };
         Failure { message: failure.message.map(|message| message + advice), ..failure }
     })?;
     write_stdout(import.report.summary(policy).as_bytes())
 }
 
-/// Returns the value of a flag for a prefix, if it is given.
-fn prefix_flag<'a>(args: &'a Args, name: &str) -> Result<Option<&'a str>> {
-    let value = Some(args.string(name)).filter(|_| args.is_given(name));
-    // Otherwise `--dest-prefix --dry-run` would write keys.
-    if value.and_then(|it| it.strip_prefix("--")).is_some_and(|it| FLAGS.iter().any(|flag| flag.name == it)) {
-        return Err(Failure::bad_args(format!("--{name} needs a prefix, such as --{name} app/")));
+/// Reads `key` as `get` would, so that an unreachable cluster is reported without the retries of the import.
+async fn check_connection(client: &Client, key: &[u8]) -> Result<()> {
+    match client.range(RangeRequest { key: key.to_vec().into(), count_only: true, ..Default::default() }).await {
+        Ok(_) => Ok(()),
+        Err(status) if may_pass(&status) => Err(status.into()),
+        Err(status) => Err(failure_at(key, status)),
     }
-    Ok(value)
+}
+
+fn failure_at(key: &[u8], status: Status) -> Failure {
+    let text = format!("{} (at the key {})", status_text(&status), escape::name(key));
+    Failure { message: Some(text), ..status.into() }
 }
 
 /// Reads the whole file.
@@ -131,6 +140,7 @@ struct Import<'a> {
     report: Report<'a>,
     overwrites: bool,
     is_dry_run: bool,
+    has_sent_write: bool,
 }
 
 impl Import<'_> {
@@ -163,8 +173,7 @@ impl Import<'_> {
                     return Err(Failure::error(format!("another client keeps changing {}", escape::name(&first.key))));
                 }
                 Err(status) if failures == RETRIES_MAX || !(may_pass(&status) || status.code() == Code::NotFound) => {
-                    let text = format!("{} (at the key {})", status_text(&status), escape::name(&first.key));
-                    return Err(Failure { message: Some(text), ..status.into() });
+                    return Err(failure_at(&first.key, status));
                 }
                 // If only the reply was lost, the keys now count as unchanged.
                 _ => {
@@ -192,6 +201,7 @@ impl Import<'_> {
         let guard = |step: &Step| step.current.as_ref().map_or(0, |kv| kv.mod_revision);
         let (compare, success): (Vec<_>, _) =
             writes.map(|step| guarded(&step.wanted.key, guard(step), Some(&step.wanted))).unzip();
+        self.has_sent_write |= !compare.is_empty();
         let is_written = compare.is_empty()
             || self.client.txn(TxnRequest { compare, success, failure: Vec::new() }).await?.succeeded;
         Ok(is_written.then_some(steps))

@@ -23,7 +23,9 @@ use crate::{escape, go};
 
 /// The room for the comparison and the framing in a transaction with one put.
 const TXN_OVERHEAD_BYTES: usize = 64;
-const FOREIGN: &str = "expected the first line of an export, or the output of \"get -w json\",";
+const FOREIGN: &str = "expected the first line of an export, or the output of \"get -w json\"";
+/// The longest TTL that a server grants, in seconds.
+const TTL_MAX: u64 = 9_000_000_000;
 
 type Result<T> = std::result::Result<T, String>;
 
@@ -127,9 +129,9 @@ pub(super) fn read(source: impl Read, selection: &Selection<'_>, progress: &Prog
     while let Err(more) = json.end() {
         let result = if more.is_io() { Err(more) } else { de::Deserializer::deserialize_map(&mut json, &mut parser) };
         result.map_err(|error| match error {
-            _ if error.is_eof() => format!("it is incomplete, because it ends inside line {}", error.line()),
-            _ if is_empty && error.is_syntax() && error.column() <= 1 => format!("{FOREIGN} at line {}", error.line()),
-            _ => error.to_string(),
+            _ if error.is_eof() => format!("line {}: the file ends too early, so it is incomplete", error.line()),
+            _ if is_empty && error.is_syntax() && error.column() <= 1 => format!("line {}: {FOREIGN}", error.line()),
+            _ => with_line(&error),
         })?;
         is_empty = false;
     }
@@ -143,6 +145,16 @@ pub(super) fn read(source: impl Read, selection: &Selection<'_>, progress: &Prog
     }
 }
 
+/// Returns the message of `error` with its line first. serde_json puts the position last.
+fn with_line(error: &serde_json::Error) -> String {
+    let (text, line, column) = (error.to_string(), error.line(), error.column());
+    match text.strip_suffix(&format!(" at line {line} column {column}")) {
+        Some(problem) if error.is_syntax() => format!("line {line}: {problem} in column {column}"),
+        Some(problem) => format!("line {line}: {problem}"),
+        None => text,
+    }
+}
+
 impl Selection<'_> {
     /// Returns the most bytes per entry. An escape has six characters, which take two bytes each in UTF-16.
     fn allowance(&self) -> u64 {
@@ -151,7 +163,7 @@ impl Selection<'_> {
 }
 
 impl Parser<'_> {
-    /// Handles an object at the top level of the file. `has_kvs` tells that its `kvs` have been read already.
+    /// Handles an object at the top level of the file. `has_kvs` is true if its `kvs` have been read already.
     fn object(&mut self, mut fields: Map<String, Value>, has_kvs: bool) -> Result<()> {
         let Some(open) = &mut self.open else {
             return match fields.remove("format") {
@@ -185,11 +197,15 @@ impl Parser<'_> {
         let lease = line.lease.map_or(Ok(0), |id| {
             u64::from_str_radix(&id, 16).map_err(|_| format!("the lease {id:?} is not a hexadecimal ID"))
         })?;
+        let ttl = line.ttl.unwrap_or(0);
+        if ttl > TTL_MAX {
+            return Err(format!("the TTL {ttl} exceeds the maximum of {TTL_MAX} seconds"));
+        }
         let entry = Entry {
             key: either("key", line.key, line.key_base64)?,
             value: either("value", line.value, line.value_base64)?,
             lease: lease.cast_signed(),
-            ttl: line.ttl.unwrap_or(0).try_into().map_err(|_| "the TTL is too large")?,
+            ttl: ttl.cast_signed(),
         };
         self.add(entry, Some(&prefix))
     }
@@ -203,7 +219,7 @@ impl Parser<'_> {
         }
         if let Some(destination) = destination {
             let old = prefix.map(str::as_bytes).or(exported);
-            let old = old.ok_or("--dest-prefix needs --prefix, because the output of get names no prefix,")?;
+            let old = old.ok_or("--dest-prefix needs --prefix, because the output of get names no prefix")?;
             let outside = || format!("the key {} does not have the prefix {}", quote(&entry.key), quote(old));
             entry.key = [destination.as_bytes(), entry.key.strip_prefix(old).ok_or_else(outside)?].concat().into();
         }
@@ -274,7 +290,10 @@ impl<'de> Visitor<'de> for Pairs<'_, '_> {
             added.map_err(de::Error::custom)?;
         }
         if has_keys && !has_values {
-            return Err(de::Error::custom("no key has a value, as after \"get --keys-only\". Use \"export\" instead"));
+            return Err(de::Error::custom(
+                "no key has a value. Either \"get\" ran with --keys-only, or all values are empty. Create the file \
+                 with \"export\" instead",
+            ));
         }
         Ok(())
     }

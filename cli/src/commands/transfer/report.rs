@@ -56,11 +56,13 @@ pub(super) struct Report<'a> {
     leased: u64,
     /// The number of keys that are skipped because of their lease.
     ended: u64,
+    /// Whether the file has the TTL of a missing lease, which `--leases=grant` needs.
+    can_grant: bool,
 }
 
 impl<'a> Report<'a> {
     pub(super) fn new(context: &'a Context, is_dry_run: bool) -> Self {
-        Self { context, is_dry_run, totals: [0; 4], leased: 0, ended: 0 }
+        Self { context, is_dry_run, totals: [0; 4], leased: 0, ended: 0, can_grant: false }
     }
 
     /// Counts a step, and returns its lines. A real run lists only the keys that it overwrites or skips.
@@ -68,6 +70,7 @@ impl<'a> Report<'a> {
         self.totals[action.total()] += 1;
         self.leased += u64::from(action.writes() && entry.lease != 0);
         self.ended += u64::from(*action == Action::SkipEndedLease);
+        self.can_grant |= *action == Action::SkipEndedLease && entry.ttl > 0;
         let ((name, past), printer) = (TOTALS[action.total()], self.context.printer);
         let reason = match action {
             Action::SkipExisting if current.as_ref().is_some_and(|kv| kv.value == wanted.value) => {
@@ -108,8 +111,10 @@ impl<'a> Report<'a> {
         let mut lines = vec![format!("{}: {}.", if self.is_dry_run { "Plan" } else { "Done" }, totals.join(", "))];
         if self.leased > 0 {
             let fate = match policy {
-                Policy::Keep => "The lease stays attached, and its end deletes the key.",
-                Policy::Grant => "A missing lease is granted with its full TTL, and its end deletes the key.",
+                Policy::Keep => "Each key is deleted when its lease expires.",
+                Policy::Grant => {
+                    "A missing lease is granted with its full TTL. Each key is deleted when its lease expires."
+                }
                 Policy::Drop => "The lease is dropped, so the key never expires.",
             };
             lines.push(format!("{} had a lease. {fate}", keys(self.leased)));
@@ -117,7 +122,8 @@ impl<'a> Report<'a> {
         if self.ended > 0 {
             let remedy = match policy {
                 Policy::Grant => "the file has no TTL for it, add --leases=drop",
-                _ => "you want the key anyway, add --leases=grant or --leases=drop",
+                _ if self.can_grant => "you want the key anyway, add --leases=grant or --leases=drop",
+                _ => "you want the key anyway, add --leases=drop",
             };
             lines.push(format!("A key whose lease does not exist is skipped. If {remedy}."));
         }

@@ -78,19 +78,25 @@ pub(super) fn existing_keys_are_replaced_only_on_request(shell: Shell) {
 
     let objects = shell.ok(&format!("{import} --dest-prefix=/registry/; history /registry/ --prefix --keys-only"));
     assert_eq!(objects, "6  created  /registry/1\n7  created  /registry/2\n8  created  /registry/3\n");
-    shell.fails(&format!("{import} --dest-prefix --dry-run"), 128, "needs a prefix");
+    for flags in ["--dest-prefix --dry-run", "--dest-prefix --dry-run=true", "--password --dry-run"] {
+        shell.fails(&format!("{import} {flags}"), 128, "needs a value");
+    }
+    shell.fails("export a/ -o --exact", 128, "-o needs a value");
+    assert!(shell.ok(&format!("{import} --dest-prefix=--x/ --dry-run")).starts_with("create     --x/1\n"));
     shell.fails(&format!("{import} --leases=renew"), 128, "keep, grant or drop");
 }
 
 pub(super) fn leases_are_kept_granted_or_dropped(shell: Shell) {
     let lease = shell.grant();
     let (_file, import) = import_of(shell.ok(&format!("put a/lock held --lease={lease}; export a/")));
+    let (_get_file, without_ttls) = import_of(shell.ok("get a/lock -w json"));
     let attached = || shell.ok(&format!("lease timetolive {lease} --keys"));
-    assert!(shell.ok(&format!("del a/lock; {import}")).contains("1 key had a lease. The lease stays attached"));
+    assert!(shell.ok(&format!("del a/lock; {import}")).contains("1 key had a lease. Each key is deleted when"));
     assert!(attached().contains("[a/lock]"));
 
     let skipped = shell.ok(&format!("lease revoke {lease}; {import}"));
     assert!(skipped.contains(&format!("a/lock  (lease {lease} does not exist)\nDone: 1 skipped.")), "{skipped}");
+    assert!(skipped.contains("add --leases=grant") && shell.ok(&without_ttls).ends_with("add --leases=drop.\n"));
     shell.ok(&format!("{import} --leases=grant --dry-run"));
     assert!(attached().contains("expired"));
     assert_eq!(shell.ok(&format!("{import} --leases=grant; {import} --leases=grant")), "Done: 1 unchanged.\n");
@@ -104,7 +110,7 @@ pub(super) fn leases_are_kept_granted_or_dropped(shell: Shell) {
 pub(super) fn imports_fit_the_limits_and_the_permissions(shell: Shell) {
     let (_file, import) = import_of(FILE.replace("held-back", &"x".repeat(30_000)));
     shell.fails(&import, 1, "a/2 is too large for the server");
-    shell.fails(&format!("{import} --max-request-bytes=1000"), 3, "or more at line 3");
+    shell.fails(&format!("{import} --max-request-bytes=1000"), 3, "line 3: the key \"a/2\" needs --max-request-bytes");
     assert_eq!(shell.ok("ls"), "");
 
     shell.ok("user add root:pw; user grant-role root root; user add u:pw; role add r; user grant-role u r");
@@ -144,24 +150,37 @@ fn a_damaged_file_is_refused_before_any_call() {
     for (content, expected) in [
         (Vec::new(), "it is empty"),
         (b"a/1\nvalue\n".to_vec(), "expected the first line of an export"),
-        (FILE.as_bytes()[..100].to_vec(), "it ends inside line 3"),
+        (FILE.as_bytes()[..100].to_vec(), "line 3: the file ends too early"),
         (edit("{\"keys\":3}\n", ""), "it ends after 3 keys"),
-        (edit("\"keys\":3", "\"keys\":4"), "correct the number at line 5"),
-        (edit("export 1", "export 2"), "\"quoratectl export 2\" at line 1"),
-        (edit("a/3", "a/1"), "\"a/1\" appears for the second time at line 4"),
-        (edit("a/2", ""), "a key is empty at line 3"),
-        (edit("dGhy", "d?hy"), "not valid base64 at line 4"),
-        (edit(",\"value\":\"held-back\"", ""), "\"value_base64\" at line 3"),
-        (edit("\"held-back\"", "“held-back”"), "at line 3"),
-        (edit("\"held-back\"", "5"), "expected a string at line 3"),
+        (edit("\"keys\":3", "\"keys\":4"), "line 5: found 3 keys instead of 4"),
+        (edit("export 1", "export 2"), "line 1: expected the format"),
+        (edit("a/3", "a/1"), "line 4: the key \"a/1\" appears for the second time. Nothing"),
+        (edit("a/2", ""), "line 3: a key is empty"),
+        (edit("dGhy", "d?hy"), "line 4: a value is not valid base64"),
+        (edit(",\"value\":\"held-back\"", ""), "line 3: expected either \"value\""),
+        (edit("\"held-back\"", "“held-back”"), "line 3: "),
+        (edit("\"held-back\"", "5"), "line 3: invalid type"),
         (edit("value_base64", "valeu"), "unknown field `valeu`"),
-        (windows_1252, "at line 2"),
-        (br#"{"header":{},"kvs":[{"key":"YQ=="}],"count":1}"#.to_vec(), "--keys-only"),
+        (windows_1252, "line 2: "),
+        (br#"{"header":{},"kvs":[{"key":"YQ=="}],"count":1}"#.to_vec(), "--keys-only, or all values are empty"),
+        (edit("\"a/2\"", "\"a/2\",\"lease\":\"1\",\"ttl\":9000000001"), "line 3: the TTL 9000000001 exceeds"),
     ] {
         let (_file, import) = import_of(content);
         Shell("unix://none").fails(&import, 3, expected);
     }
     Shell("unix://none").fails("import /no/such/file", 3, "no such file");
+}
+
+#[test]
+fn an_unreachable_cluster_is_reported_as_by_get() {
+    let (_file, import) = import_of(FILE);
+    for line in ["get a", &import, &format!("{import} --dry-run")] {
+        let words = Vec::from_iter(line.split(' ').chain(["--command-timeout=500ms"]));
+        let output = quoratectl("unix://none", &words).output().unwrap();
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(1), "{line}: {error}");
+        assert!(error.contains("unix://none") && error.ends_with("Error: context deadline exceeded\n"), "{error}");
+    }
 }
 
 /// Imports one key at a time, through a relay that holds back the write of the second key.
