@@ -20,11 +20,19 @@ pub(super) async fn resolve(context: &Context, text: &str, invalid: fn(String) -
         return Ok((context.client()?, id));
     }
     // A name such as `e1` is also a number.
-    let client = context.client()?;
+    let not_listed = |failure: Failure| match (&number, &failure.message) {
+        // Scripts rely on the exit code for an invalid ID.
+        (Err(Failure { code, message: Some(text) }), Some(cause)) => Failure {
+            code: *code,
+            message: Some(format!("{text}; the members cannot be listed to look it up as a name: {cause}")),
+        },
+        _ => failure,
+    };
+    let client = context.client().map_err(not_listed)?;
     let members = match client.silent_twin().member_list(MemberListRequest { linearizable: false }).await {
         Ok(list) => list.members,
         Err(status) if number.is_ok() && status.code() != Code::DeadlineExceeded => Vec::new(),
-        Err(status) => return Err(status.into()),
+        Err(status) => return Err(not_listed(status.into())),
     };
     Ok((client, choose(&members, text, number)?))
 }

@@ -50,3 +50,11 @@ async fn member_commands_take_names_and_list_them_after_a_mistake() {
         assert!(seen.contains("The members are default."), "{seen}");
     }
 }
+
+#[test]
+fn an_invalid_id_keeps_its_exit_code_if_the_members_cannot_be_listed() {
+    for line in ["member remove zz", "move-leader zz", "member promote zz --user=a:b --dial-timeout=200ms"] {
+        let (code, _, error) = run("unix://none", &Vec::from_iter(line.split(' ').chain(["--command-timeout=200ms"])));
+        assert!(code == Some(128) && error.contains("invalid syntax") && error.contains("cannot be listed"), "{error}");
+    }
+}
