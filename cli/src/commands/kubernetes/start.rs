@@ -75,7 +75,7 @@ pub(in crate::commands) async fn start(context: &Context) -> Result<()> {
     };
     let mut server = Command::new(program);
     // The server has no use for the root password.
-    for variable in context.vars.keys() {
+    for variable in context.vars.keys().filter(|name| name.starts_with("ETCDCTL_")) {
         server.env_remove(variable);
     }
     let error = server.args(server_flags).args(flags).arg("--data-dir").arg(&starter.data_dir).exec();
