@@ -52,12 +52,13 @@ pub(super) async fn top(context: &Context) -> Result<()> {
     let or_all = |flag| usize::try_from(args.uint(flag)).ok().filter(|number| *number > 0).unwrap_or(usize::MAX);
     context.check_format()?;
     let is_text = context.printer.format == Format::Simple;
-    let redraws = is_text && args.uint("count") == 0 && is_read_on(&std::io::stdout());
+    let is_interactive = is_text && is_read_on(&std::io::stdout());
+    let redraws = is_interactive && args.uint("count") == 0;
 
     // This may ask for a password, so it precedes the use of the keyboard.
     let client = Arc::new(client_of(context.config()?)?.silent());
-    let keyboard = redraws.then(Keyboard::open).flatten();
-    let footer: &[u8] = if keyboard.is_some() { b"\nPress q to quit.\n" } else { b"" };
+    let keyboard = is_interactive.then(Keyboard::open).flatten();
+    let footer: &[u8] = if redraws && keyboard.is_some() { b"\nPress q to quit.\n" } else { b"" };
     let show = async {
         let mut progress = Some(Progress::endless("counting calls"));
         let (mut sources, unreachable) = find_sources(&client).await?;

@@ -75,4 +75,12 @@ async fn q_or_a_signal_ends_top_and_restores_the_terminal() {
         assert!(terminal.shows_what_is_typed(), "{signal:?}");
         assert_eq!(terminal.finish().0, signal.map_or(0, |it| -it.as_raw()));
     }
+    let mut terminal = OnTerminal::start(quoratectl(&server.endpoint, &["top", "--interval=200ms", "--count=300"]));
+    let started = Instant::now();
+    while terminal.shows_what_is_typed() {
+        assert!(started.elapsed() < Duration::from_secs(30), "top does not read the keyboard");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    terminal.type_in("q");
+    assert!(terminal.finish().0 == 0 && started.elapsed() < Duration::from_secs(60));
 }
