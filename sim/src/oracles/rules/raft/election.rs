@@ -333,8 +333,11 @@ impl Election {
                 "a member soon replaces a candidate whose log has become outdated since its pre-vote",
             )
         } else if let Some(allowed) = moved.filter(|_| grant != Grant::PreVote) {
+            // A pre-vote that has begun early continues when the leader resigns.
+            let is_pre_vote = step.received().is_some_and(|(_, it)| matches!(it.body, Body::PreVote { .. }));
+            let has_role = after.role == Role::Follower || (is_pre_vote && after.role == before.role);
             require(
-                allowed.contains(&step.raft.deadline()) && after.role == Role::Follower,
+                allowed.contains(&step.raft.deadline()) && has_role,
                 "a member campaigns soon after its leader is lost, and not before",
             )
         } else if grant == Grant::PreVote {
