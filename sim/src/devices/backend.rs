@@ -390,7 +390,8 @@ impl Backends for SimBackends {
         let mut store = lock(&self.0);
         store.generations.insert(generation, rows.clone());
         store.digest.number(generation.0);
-        Ok(SimFilling { rows, last: None, room: store.volume.as_ref().map_or(u64::MAX, Volume::snapshot_room) })
+        let room = store.volume.as_ref().map_or(u64::MAX, Volume::snapshot_room);
+        Ok(SimFilling { rows, last: None, room, store: self.0.clone() })
     }
 
     fn retain(&mut self, generation: Generation) -> Result<(), BackendError> {
@@ -466,8 +467,9 @@ impl Backend for SimBackend {
 /// A generation while a snapshot's rows come in.
 #[derive(Debug)]
 pub struct SimFilling {
-    /// The disk space that the rows can take.
+    /// The disk space that the rows can take, unless more is freed meanwhile.
     room: u64,
+    store: Arc<Mutex<Store>>,
     rows: Shared,
     last: Option<Blob>,
 }
@@ -483,6 +485,7 @@ impl Filling for SimFilling {
         let key = Blob::copy(key);
         assert!(self.last.as_ref().is_none_or(|last| *last < key), "rows of a snapshot come in ascending order");
         self.last = Some(key.clone());
+        self.room = self.room.max(lock(&self.store).volume.as_ref().map_or(0, Volume::snapshot_room));
         let state = &mut *lock(&self.rows);
         state.rows.insert(key, vec![(0, Some(Blob::copy(value)))]);
         state.tables.iter_mut().for_each(Tables::load_row);
