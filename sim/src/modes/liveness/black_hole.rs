@@ -54,5 +54,11 @@ pub(super) fn around_leader(bench: &mut Bench) -> Verdict {
         *bench.world.env.network.black_hole(*from, *to) =
             Some(BlackHole { bytes_max: usize::MAX, is_stuck: [false; 2] });
     }
-    bench.sleep(SECOND)
+    bench.sleep(SECOND)?;
+    // The final checks would not wait for such a long TTL.
+    bench.retry("a lease revocation", 30 * SECOND, |it| {
+        let member = it.served_member();
+        it.call(member, request(Op::LeaseRevoke(lease.id)))?;
+        Ok(it.process(member).published().view.lease(lease.id).is_none().then_some(()))
+    })
 }
