@@ -44,7 +44,9 @@ impl Oracles {
             }
             Summary::Short(PeerMessage::Raft(ref message)) => {
                 let raft = process.replica().raft();
-                if !process.has_input() && machine.next_sync.is_none() && !self.membership.is_removed(sender) {
+                // On an overloaded link, the earlier replies may still wait in a bundle.
+                let is_idle = !process.has_input() && machine.next_sync.is_none() && !raft.is_overloaded(sender);
+                if is_idle && !self.membership.is_removed(sender) {
                     self.terms.check_message(to, raft.status(), sender, message)?;
                 }
                 if raft.status().role == Role::Leader {
