@@ -239,7 +239,8 @@ impl<S: Rows + Clone> Writer<S> {
         if !self.awaits(Occasion::Takeover) && !self.awaits(Occasion::Base) {
             self.bases.consider(self.base, cursor, turn);
         }
-        let moves_head = self.head.advance(self.timeline, cursor, turn);
+        // A successor marks gaps from the head on, so the head must not pass a gap whose mark is not stored.
+        let moves_head = self.head.advance(self.timeline, self.segments.gap.unwrap_or(cursor), turn);
         if self.bases.point().is_some_and(|base| base.index == cursor.index) {
             self.merger.cut();
             self.segments.extend_gap();
