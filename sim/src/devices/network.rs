@@ -320,6 +320,11 @@ impl Network {
             && self.busy_until(from, to) <= now + 20_000 * MICRO
     }
 
+    /// Whether the link drops large packets. Its receiver may then ignore the sender's heartbeats.
+    pub(crate) fn has_black_hole(&self, from: usize, to: usize) -> bool {
+        self.links[from * self.members + to].black_hole.is_some()
+    }
+
     /// Whether the link is not cut.
     #[must_use]
     pub fn is_open(&self, from: usize, to: usize) -> bool {
