@@ -32,7 +32,9 @@ impl Transport {
 
     fn report(&self, env: &mut Env, now: Nanos, streams: Streams) {
         let sender = &env.machines[self.from];
-        if let Some(peer) = sender.id.filter(|_| sender.is_running()) {
+        // A stall must end even if the sender is down, because nothing else would report that.
+        if let Some(peer) = sender.id.filter(|_| sender.is_running() || !env.network.has_black_hole(self.from, self.to))
+        {
             let event = Event::Streams { member: self.to, epoch: env.machines[self.to].epoch, peer, streams };
             env.events.push(now, queue::NEMESIS, event);
         }
