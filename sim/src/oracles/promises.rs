@@ -53,6 +53,8 @@ pub(crate) struct Promises {
     reign_since: Nanos,
     /// The number of faults at the latest check.
     faults: u64,
+    /// The number of stragglers at the latest check. One may come and go between two checks.
+    stragglers: u64,
     /// Since when these machines, with this sum of their epochs, have been able to elect the missing leader.
     leaderless: Option<(Vec<usize>, u64, Nanos)>,
     /// The time for a member to react, and to work off a backlog as long as the whole log.
@@ -66,7 +68,8 @@ impl Promises {
         let is_member = |member: usize| env.machines[member].id.is_some_and(|id| !membership.is_removed(id));
         let well =
             Vec::from_iter((0..env.machines.len()).filter(|it| applies && is_member(*it) && is_well(env, now, *it)));
-        let earlier = std::mem::take(&mut self.served);
+        let is_continuous = std::mem::replace(&mut self.stragglers, env.totals.stragglers) == env.totals.stragglers;
+        let earlier = std::mem::take(&mut self.served).map(|served| served.filter(|_| is_continuous));
         let is_same_reign = self.is_reigning(env);
         self.reign_since = if is_same_reign { self.reign_since } else { now };
         self.check_election(env, membership, now, &well)?;
