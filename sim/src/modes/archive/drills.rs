@@ -330,11 +330,13 @@ fn full_disk(ending: &mut Ending<'_>, _: &Timeline) -> Checked {
     disk.set_usage(DiskUsage::default(), 1 << 30);
     ending.archive().bucket.condition = Condition::Slow(2 * STEP);
     ending.run_with_load(8 * SECOND)?;
+    // A base with a single part has released its state before the upload begins.
+    let is_long = |name: &str| name.contains("/base/") && !name.ends_with("-000000-last");
     let part = |action: &Action| if let Action::Put(name, _) = action { Some(name.clone()) } else { None };
-    let sent = Vec::from_iter(ending.archive().requests.iter().filter_map(part).filter(|name| name.contains("/base/")));
+    let sent = Vec::from_iter(ending.archive().requests.iter().filter_map(part).filter(|name| is_long(name)));
     let is_read_back =
         ending.archive().requests.iter().any(|action| matches!(action, Action::Get(name) if sent.contains(name)));
-    require!(!is_read_back && puts(ending, "/base/").len() <= 2, "a base continues");
+    require!(!is_read_back && sent.len() <= 2, "a base continues");
     disk.set_usage(DiskUsage::default(), 0);
     Ok(())
 }
