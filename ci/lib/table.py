@@ -21,6 +21,7 @@ class Job:
     size: dict[str, str | int] = field(default_factory=dict)
     background: bool = False
     together: bool = False
+    description: str = ""
 
     def __post_init__(self) -> None:
         rules = {
@@ -29,6 +30,7 @@ class Job:
             f"tier must be {' or '.join(TIERS)}": self.tier in TIERS,
             "minutes must be a positive number": isinstance(self.minutes, int | float) and self.minutes > 0,
             "command must be a string": isinstance(self.command, str),
+            "description must be a string": isinstance(self.description, str),
             "needs must be a list of names": isinstance(self.needs, list)
             and all(isinstance(need, str) for need in self.needs),
             "size must have the keys full and reduced": isinstance(self.size, dict)

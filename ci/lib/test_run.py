@@ -122,6 +122,18 @@ class Runner(unittest.TestCase):
         matrix = json.loads(self.expect(0, rows, "--json"))
         self.assertEqual(matrix, [{"name": "a", "root": True}, {"name": "b", "root": False}])
 
+    def test_the_list_describes_jobs_on_a_terminal_or_on_request(self) -> None:
+        rows = row("a", "true", 'needs = ["root"]\ndescription = "Does nothing."')
+        line = "a                          merge      2 min  root\n"
+        self.assertEqual(self.expect(0, rows, "--list"), line)
+        self.assertEqual(self.expect(0, rows, "--list", "--verbose"), line + "    Does nothing.\n")
+        reader, writer = os.openpty()
+        with os.fdopen(reader) as screen:
+            with os.fdopen(writer, "w") as terminal:
+                command = [str(REPOSITORY / "ci/run"), "--table=jobs.toml", "--list"]
+                subprocess.run(command, cwd=self.out, stdout=terminal, check=True)
+            self.assertEqual([screen.readline(), screen.readline()], [line, "    Does nothing.\n"])
+
     def test_a_program_is_built_once_unless_it_is_prebuilt(self) -> None:
         rows = "".join(row(name, "$QUORATE_BIN", 'needs = ["quorate"]') for name in "ab")
         self.write_program("cargo", "echo building; install -D /bin/true $OUT/debug/quorate")
@@ -140,6 +152,7 @@ class Runner(unittest.TestCase):
             (row("a", "true", tier="weekly"), "a", "job a: tier must be"),
             (row("a", "true", "need = []"), "a", "'need'"),
             (row("a", "true", "size = { full = 1 }"), "a", "size must have"),
+            (row("a", "true", "description = 1"), "a", "description must be"),
             (row("a", "true") * 2, "a", "line 6"),
         ):
             self.assertIn(message, self.expect(2, rows, argument))
@@ -148,6 +161,7 @@ class Runner(unittest.TestCase):
     def test_the_real_table_and_the_released_names_lead_to_scripts(self) -> None:
         for job in table.load(REPOSITORY / "ci/jobs.toml"):
             subprocess.run(["bash", "-n", "-c", job.command], check=True)
+            self.assertRegex(job.description, r"^[A-Z].*\.$", f"{job.name} needs a sentence as its description")
             self.assertEqual(bool(job.size), "$size" in job.command, job.name)
             for path in re.findall(r"\bci/[\w/.-]+", job.command):
                 self.assertTrue((REPOSITORY / path).exists(), path)
