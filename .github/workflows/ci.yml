@@ -20,7 +20,7 @@ jobs:
             ~/.cache/go-build
             ~/go/pkg/mod
             target
-          key: target-${{ runner.os }}-${{ hashFiles('Cargo.lock', 'ci/etcd/*/go.sum') }}
+          key: target-${{ runner.os }}-${{ hashFiles('Cargo.lock', 'ci/etcd/*/go.sum', '.github/actions/setup/action.yml') }}
       - uses: ./.github/actions/setup
       - run: .ci/run
       - name: Run the jobs that need root

@@ -20,6 +20,7 @@ jobs:
       jobs: ${{ steps.table.outputs.jobs }}
     steps:
       - uses: actions/checkout@v4
+      - uses: ./.github/actions/setup
       - id: table
         run: |
           jobs=$(ci/run --json --tier release nightly)
@@ -69,6 +70,7 @@ jobs:
         shard: [0, 1, 2, 3, 4, 5, 6, 7]
     steps:
       - uses: actions/checkout@v4
+      - uses: ./.github/actions/setup
       # An interrupted shard resumes where it stopped, because the ledger records the finished seeds of each commit.
       - uses: actions/cache/restore@v4
         with:

@@ -37,8 +37,6 @@ jobs:
           go-version: stable
           cache: false
       # The profile is published too, because the release cannot be reproduced without it.
-      # The version of Rust is that of the Dockerfile, so that the profile also fits the image.
-      - run: rustup default 1.95 && rustup component add llvm-tools
       - run: ci/deploy/train.sh "$PROFILE_FILE" && install -D -m 644 -t target/dist "$PROFILE_FILE"
       - run: QUORATE_PROFILE=$PROFILE_FILE QUORATE_PACKAGES="deb rpm" node/deploy/release.sh target/dist
       - run: sudo env QUORATE_CI=1 ci/deploy/packages.sh target/dist

@@ -1,8 +1,17 @@
 name: setup
-description: Prepares a runner for ci/run.
+description: Prepares a runner for Cargo and ci/run.
 runs:
   using: composite
   steps:
+    # A newer Clippy could fail on unchanged code. Keep the version equal to that in node/deploy/Dockerfile, because a
+    # release's profile must also fit the image. Commands under sudo get this version if they keep PATH and HOME.
+    - name: Select the version of Rust
+      shell: bash
+      env:
+        VERSION: "1.95"
+      run: |
+        rustup toolchain install "$VERSION" --no-self-update --profile minimal --component clippy,rustfmt,llvm-tools
+        rustup default "$VERSION"
     - uses: mamba-org/setup-micromamba@v2
     - name: Allow user namespaces, which Ubuntu restricts
       shell: bash
