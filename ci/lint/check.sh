@@ -89,6 +89,8 @@ forbid quorate-archive 'reqwest|ring|openssl-sys|icu_normalizer|fjall'
 forbid quorate-values 'tokio|tonic|prost|zerocopy|quorate-core|quorate-api'
 # The checks of `doctor` make no calls and open no store, and the server's build waits for them.
 forbid quorate-doctor 'fjall|quorate-client|quorate-storage'
+# The server has one cryptography library and one HTTP client, and no part of the simulator.
+forbid quorate-node 'ring|openssl-sys|reqwest|madsim|quorate-sim'
 # The client does not compile the server.
 forbid quorate-cli 'quorate-node|quorate-server'
 forbid quorate-node 'tonic|tokio|fjall|rustix|clap' --no-default-features
@@ -96,16 +98,25 @@ forbid quorate-jepsen 'tonic|tokio|fjall|madsim|fuser|quorate-launcher' --no-def
 # The launcher runs any server with etcd's flags, and the tests of several packages wait for it to compile.
 forbid quorate-launcher 'tonic|hyper|quorate-core|quorate-api'
 # The backend uses fjall's API, not the libraries that fjall is built from.
-for manifest in Cargo.toml fuzz/Cargo.toml; do
-  direct=$(cargo tree --locked --manifest-path "$manifest" --workspace --all-features -e normal,build,dev --depth 1 --prefix none --format '{p}')
-  if grep -E '^(lsm-tree|sfa) ' <<<"$direct"; then
-    echo "no package in $manifest may depend directly on lsm-tree or sfa"
-    exit 1
-  fi
-done
+if git grep -nE '\b(lsm_tree|sfa)::|(use|crate) (lsm_tree|sfa)\b' -- '*.rs'; then
+  echo "no package may use lsm-tree or sfa directly"
+  exit 1
+fi
 grep -q '#!\[no_std\]' core/src/lib.rs || { echo "core/src/lib.rs must contain #![no_std]"; exit 1; }
 
+step "one build"
+# packages EDGES: prints each package with its features, for the whole workspace.
+packages() { cargo tree --locked --workspace -e "$1" --prefix none --format '{p} {f}' | sed 's/ (\*)$//' | sort -u; }
+if comm -23 <(packages normal,no-proc-macro) <(packages normal,dev,no-proc-macro) | grep .; then
+  echo "the tests enable further features of these packages, so they would compile the programs a second time"
+  exit 1
+fi
+
 if ! $is_quick; then
+  step "generated code"
+  cargo test --locked -p quorate-api --features generate --test generated
+  cargo clippy --locked -p quorate-api --features generate --test generated -- -D warnings
+
   step "lints with mutants"
   # The program quorate-jepsen has no mutants, so it is not linted again.
   cargo clippy -p quorate-sim -p quorate-jepsen --no-default-features --features marks,mutants --all-targets --locked -- -D warnings

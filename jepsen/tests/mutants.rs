@@ -3,8 +3,6 @@
 //! This binary also contains the tests of the other files. It runs itself once per mutant, and passes the mutant's name
 //! in an environment variable. The tests then run in name order, and the first test enables the mutant.
 
-#![cfg(feature = "mutants")]
-
 mod auth;
 mod recorded;
 mod store;

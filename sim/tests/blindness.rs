@@ -1,8 +1,6 @@
 //! A mutant in an oracle makes the oracle miss a bug that it otherwise detects, and that no other oracle detects.
 //! The `rules` oracle is switched off, because it detects the causes of most of these bugs.
 
-#![cfg(feature = "mutants")]
-
 use std::sync::Mutex;
 
 use quorate_core::mutant::{AnyMutant, Mutant, plant, plant_any, plant_in_checker};

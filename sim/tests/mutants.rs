@@ -1,8 +1,6 @@
 //! Enables a mutant, checks that it is detected, and disables it. A mutant affects the whole process, so no other test
 //! may run at the same time.
 
-#![cfg(feature = "mutants")]
-
 use quorate_core::mutant::{self, Mutant};
 use quorate_sim::mutants::{Effort, Ledger, matrix};
 

@@ -1,7 +1,5 @@
 //! A failing run is shrunk to a few events, and replaying their file violates the same invariant.
 
-#![cfg(feature = "mutants")]
-
 use std::fs;
 use std::process::Command;
 

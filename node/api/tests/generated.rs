@@ -1,5 +1,5 @@
 //! Checks that the code in `src/generated` matches the .proto files. After you change them, regenerate it with
-//! `QUORATE_GENERATE=1 cargo test -p quorate-api`.
+//! `QUORATE_GENERATE=1 cargo test -p quorate-api --features generate`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
