@@ -68,6 +68,13 @@ need() {
         PATH=$bin:$PATH
         [ -x "$bin/llvm-cov" ] || from_conda "llvm-tools=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')"
         ;;
+      oldest-rust)
+        # Cargo reads a rust-version such as 1.90 as 1.90.0.
+        local version
+        version=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
+        [[ $version == *.*.* ]] || version+=.0
+        from_conda "rust==$version"
+        ;;
       arm64-compilers)
         from_debian aarch64-linux-gnu-gcc gcc-aarch64-linux-gnu
         [ -f /usr/aarch64-linux-gnu/lib/libc.a ] || from_debian /usr/aarch64-linux-gnu/lib/libc.a libc6-dev-arm64-cross
