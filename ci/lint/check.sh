@@ -105,12 +105,7 @@ fi
 grep -q '#!\[no_std\]' core/src/lib.rs || { echo "core/src/lib.rs must contain #![no_std]"; exit 1; }
 
 step "one build"
-# packages EDGES: prints each package with its features, for the whole workspace.
-packages() { cargo tree --locked --workspace -e "$1" --prefix none --format '{p} {f}' | sed 's/ (\*)$//' | sort -u; }
-if comm -23 <(packages normal,no-proc-macro) <(packages normal,dev,no-proc-macro) | grep .; then
-  echo "the tests enable further features of these packages, so they would compile the programs a second time"
-  exit 1
-fi
+ci/lint/one-build.py
 
 if ! $is_quick; then
   step "generated code"

@@ -1,4 +1,4 @@
-//! Benchmarks the checkers: `cargo run --release -p quorate-jepsen --example speed`.
+//! Benchmarks the checkers: `cargo run --release --example speed`.
 //!
 //! Pass a number to check a history of that many operations incrementally, as it grows.
 

@@ -1,5 +1,5 @@
 //! Tests a small service against a simulated Quorate cluster. Two clerks sell the same seats while members are killed
-//! and isolated. Run it with `cargo run --release -p quorate-sim --example ticket_office`.
+//! and isolated. Run it with `cargo run --release --example ticket_office`.
 //!
 //! A careful clerk sells a seat with a transaction that fails if the seat is taken. A careless clerk reads the seat and
 //! then writes it in a second request. The simulation finds a seat that careless clerks sell twice.

@@ -8,7 +8,7 @@ use quorate_sim::trials::{Trial, catalogue, names, run_alone};
 
 const SEEDS: u64 = 3;
 const PAGE: &str = "docs/internals/trials.md";
-const REGENERATE: &str = "UPDATE=1 cargo test -p quorate-sim the_catalogue";
+const REGENERATE: &str = "UPDATE=1 cargo test --workspace the_catalogue";
 
 fn run_group(group: &str) {
     for trial in catalogue().filter(|trial| trial.group == group && trial.covered_by.is_none()) {

@@ -8,7 +8,7 @@ use crate::commands::{Command, Program, Section, help};
 use crate::flags::{Flag, help_lines};
 
 const PAGE: &str = "../docs/reference/quoratectl-commands.md";
-const REGENERATE: &str = "UPDATE=1 cargo test -p quorate-cli --lib reference";
+const REGENERATE: &str = "UPDATE=1 cargo test --workspace --lib reference";
 
 fn page() -> String {
     let program = Program::named("quoratectl");

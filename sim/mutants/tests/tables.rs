@@ -54,7 +54,7 @@ fn the_generated_list_is_current() {
         fs::write(&path, &list).unwrap();
     }
     let is_current = fs::read_to_string(&path).unwrap() == list;
-    assert!(is_current, "{LIST_PATH} is out of date: run `UPDATE=1 cargo test -p quorate-mutants`");
+    assert!(is_current, "{LIST_PATH} is out of date: run `UPDATE=1 cargo test --workspace --test tables`");
 }
 
 #[test]

@@ -5,7 +5,7 @@ use crate::proxy::flag_tables::{GATEWAY, GRPC_PROXY, Group};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/server-flags.md");
 
-const UPDATE_COMMAND: &str = "UPDATE=1 cargo test -p quorate-server --lib reference";
+const UPDATE_COMMAND: &str = "UPDATE=1 cargo test --workspace --lib reference";
 
 const INTRODUCTION: &str = "\
 # Server flags

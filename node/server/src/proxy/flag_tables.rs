@@ -1,7 +1,7 @@
 //! The tables of the proxies' flags.
 //!
 //! The parser, `--help` and `docs/reference/server-flags.md` are all derived from these tables. After a change,
-//! regenerate the page: `UPDATE=1 cargo test -p quorate-server --lib reference`.
+//! regenerate the page: `UPDATE=1 cargo test --workspace --lib reference`.
 //!
 //! In descriptions, put values and paths in backticks, but not flags.
 

@@ -8,7 +8,7 @@ use clap::{Arg, Command, CommandFactory as _};
 use crate::arguments::Arguments;
 
 const PAGE: &str = "docs/reference/quorate-sim.md";
-const REGENERATE: &str = "UPDATE=1 cargo test -p quorate-sim --bin quorate-sim reference";
+const REGENERATE: &str = "UPDATE=1 cargo test --workspace --bin quorate-sim reference";
 
 fn page() -> String {
     let mut program = Arguments::command();
