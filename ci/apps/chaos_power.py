@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures how often the default faults of `quorate dev --chaos` find common bugs in runs of 30 s.
 
-Prints the table of docs/guides/chaos.md. It fails if a bug is found in less than 80% of the runs, if a corrected
+docs/guides/chaos.md sums up its table. It fails if a bug is found in less than 80% of the runs, if a corrected
 application ever fails, or if a bug shows without faults. `ci/run chaos-power` provides the programs.
 """
 

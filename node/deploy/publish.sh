@@ -17,7 +17,7 @@ repository=$1 architectures=(amd64 arm64)
 for tool in docker helm; do command -v $tool >/dev/null || fail "$tool is not installed"; done
 for arch in "${architectures[@]}"; do
   [ "$(docker image inspect --format '{{.Architecture}}' "quorate:$arch")" = "$arch" ] ||
-    fail "quorate:$arch must be a local image for $arch; see docs/install.md"
+    fail "quorate:$arch must be a local image for $arch; see ci/README.md"
 done
 
 tmp=$(mktemp -d)
