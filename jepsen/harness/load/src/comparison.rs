@@ -36,10 +36,13 @@ impl Binaries {
     }
 }
 
-/// Returns the indexes of `count` servers in their order for one run. Each run starts with another server, so that none
-/// always finds the warmer machine.
-pub(crate) fn turns(count: usize, run: u32) -> impl Iterator<Item = usize> {
-    (0..count).map(move |turn| (turn + run as usize) % count)
+/// Returns the run, the server's index and the server for each measurement. Each run starts with another server, so that
+/// none always finds the warmer machine.
+pub(crate) fn turns(servers: &[Server], runs: u32) -> impl Iterator<Item = (u32, usize, &Server)> {
+    (0..runs).flat_map(move |run| {
+        let indexes = (0..servers.len()).map(move |turn| (turn + run as usize) % servers.len());
+        indexes.map(move |index| (run, index, &servers[index]))
+    })
 }
 
 /// Formats a Markdown table.

@@ -73,13 +73,10 @@ pub(crate) async fn neighbours(flags: &Flags) -> Result<(), Failure> {
         let mut rows = Vec::new();
         for &neighbour in &flags.rows {
             let mut outcomes = vec![Outcome::default(); servers.len()];
-            for run in 0..flags.runs {
-                for index in turns(servers.len(), run) {
-                    let server = &servers[index];
-                    let outcome = measure(flags, server, members, neighbour).await?;
-                    eprintln!("run {}, {}", run + 1, row(flags, neighbour, server, &outcome).join(" | "));
-                    outcomes[index].add(&outcome);
-                }
+            for (run, index, server) in turns(&servers, flags.runs) {
+                let outcome = measure(flags, server, members, neighbour).await?;
+                eprintln!("run {}, {}", run + 1, row(flags, neighbour, server, &outcome).join(" | "));
+                outcomes[index].add(&outcome);
             }
             let etcd = servers[0].is_etcd.then_some(&outcomes[0]);
             for (server, outcome) in servers.iter().zip(&outcomes) {

@@ -132,20 +132,16 @@ pub(crate) async fn production(flags: &Flags) -> Result<(), Failure> {
     let workloads = Workload::value_variants().iter().filter(|workload| flags.rows.contains(workload));
     for &members in &flags.setup.members {
         let mut samples = Samples::new();
-        for run in 0..flags.runs {
-            for index in turns(servers.len(), run) {
-                let server = &servers[index];
-                let dir = flags.setup.dir.join(format!("production-{members}-{run}-{index}"));
-                let _data = Data(Some(dir.clone()));
-                let certificates = Certificates::issue(&dir)?;
-                let cluster =
-                    Cluster::start_with_tls(&flags.setup, &server.binary, members, &dir, &certificates).await?;
-                for &workload in workloads.clone() {
-                    let sample = measure(flags, &cluster, &certificates, workload).await;
-                    let sample = sample.map_err(|e| Failure::error(format!("{}: {e}", flags.go_client.display())))?;
-                    eprintln!("run {}, {}, {}: {}", run + 1, server.name, workload.title(), sample.cells().join(" | "));
-                    samples.entry((workload, index)).or_default().push(sample);
-                }
+        for (run, index, server) in turns(&servers, flags.runs) {
+            let dir = flags.setup.dir.join(format!("production-{members}-{run}-{index}"));
+            let _data = Data(Some(dir.clone()));
+            let certificates = Certificates::issue(&dir)?;
+            let cluster = Cluster::start_with_tls(&flags.setup, &server.binary, members, &dir, &certificates).await?;
+            for &workload in workloads.clone() {
+                let sample = measure(flags, &cluster, &certificates, workload).await;
+                let sample = sample.map_err(|e| Failure::error(format!("{}: {e}", flags.go_client.display())))?;
+                eprintln!("run {}, {}, {}: {}", run + 1, server.name, workload.title(), sample.cells().join(" | "));
+                samples.entry((workload, index)).or_default().push(sample);
             }
         }
         println!("\nMembers: {members}. Runs: {} of {} s.\n", flags.runs, flags.seconds);

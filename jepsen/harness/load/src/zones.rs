@@ -91,17 +91,14 @@ pub(crate) async fn zones(flags: &Flags) -> Result<(), Failure> {
     let (servers, round_trip) = (flags.binaries.servers(), Duration::from_millis((*rtt_ms).into()));
     for &members in &setup.members {
         let mut samples = Samples::new();
-        for run in 0..*runs {
-            for index in turns(servers.len(), run) {
-                let dir = setup.dir.join(format!("zones-{members}-{run}-{index}"));
-                let (server, _data) = (&servers[index], Data(Some(dir.clone())));
-                let mut cluster = Cluster::start_in_zones(setup, &server.binary, members, &dir, round_trip).await?;
-                for &row in rows {
-                    let times =
-                        LocalSet::new().run_until(measure(flags, &mut cluster, row, Rng::new(run.into()))).await?;
-                    eprintln!("run {}, {}, {}: {}", run + 1, server.name, row.title(), cells(&times).join(" | "));
-                    samples.entry((row, index)).or_default().extend(times);
-                }
+        for (run, index, server) in turns(&servers, *runs) {
+            let dir = setup.dir.join(format!("zones-{members}-{run}-{index}"));
+            let _data = Data(Some(dir.clone()));
+            let mut cluster = Cluster::start_in_zones(setup, &server.binary, members, &dir, round_trip).await?;
+            for &row in rows {
+                let times = LocalSet::new().run_until(measure(flags, &mut cluster, row, Rng::new(run.into()))).await?;
+                eprintln!("run {}, {}, {}: {}", run + 1, server.name, row.title(), cells(&times).join(" | "));
+                samples.entry((row, index)).or_default().extend(times);
             }
         }
         println!("\nMembers: {members}. Round trip: {rtt_ms} ms. Calls per second: {rate}. Runs: {runs}.\n");
