@@ -107,7 +107,7 @@ pub(super) fn run(command: &mut Command) -> io::Result<()> {
     Err(io::Error::other(format!("{} failed: {reason}", command.get_program().to_string_lossy())))
 }
 
-/// A cgroup with a memory limit. It is a child of this process's cgroup, whose limits therefore still apply.
+/// A cgroup with a memory limit. It is as close to this process's cgroup as possible, so that outer limits still apply.
 #[derive(Debug)]
 pub(super) struct MemoryGroup {
     path: PathBuf,
@@ -123,19 +123,18 @@ impl MemoryGroup {
         if disk.is_tmpfs {
             return Err(io::Error::other("files on tmpfs would count as memory"));
         }
+        let root = Path::new("/sys/fs/cgroup");
         let groups = fs::read_to_string("/proc/self/cgroup")?;
         let own = |marker| groups.lines().find_map(|line| Some(line.split_once::<&str>(marker)?.1));
-        let (root, parent, limit, swap) = match (own(":memory:/"), own("0::/")) {
-            (Some(v1), _) => ("/sys/fs/cgroup/memory", v1, "memory.limit_in_bytes", "memory.swappiness"),
-            (None, Some(v2)) => ("/sys/fs/cgroup", v2, "memory.max", "memory.swap.max"),
+        let (parent, limit, swap) = match (own(":memory:/"), own("0::/")) {
+            (Some(v1), _) => (root.join("memory").join(v1), "memory.limit_in_bytes", "memory.swappiness"),
+            (None, Some(v2)) => (delegating_ancestor(root, v2)?, "memory.max", "memory.swap.max"),
             (None, None) => return Err(io::Error::other("there is no memory controller")),
         };
-        let path = Path::new(root).join(parent).join(format!("quorate-soak-{}-{member}", process::id()));
-        fs::create_dir(&path)?;
+        let path = parent.join(format!("quorate-soak-{}-{member}", process::id()));
+        fs::create_dir(&path)
+            .map_err(|error| io::Error::other(format!("cannot create {}: {error}", path.display())))?;
         let group = Self { limit_file: path.join(limit), path, limit_bytes: bytes, provoked_kills: Cell::new(0) };
-        if !group.limit_file.exists() {
-            return Err(io::Error::other("this cgroup does not delegate its memory controller"));
-        }
         fs::write(&group.limit_file, bytes.to_string())?;
         if group.path.join(swap).exists() {
             fs::write(group.path.join(swap), "0")?;
@@ -186,5 +185,36 @@ impl MemoryGroup {
 impl Drop for MemoryGroup {
     fn drop(&mut self) {
         let _ = fs::remove_dir(&self.path);
+    }
+}
+
+/// Returns the nearest cgroup v2, from `own` up to `root`, whose children get the memory controller. That is usually
+/// systemd's slice, because only the root cgroup may both contain processes and delegate this controller.
+fn delegating_ancestor(root: &Path, own: &str) -> io::Result<PathBuf> {
+    let delegates = |group: &PathBuf| {
+        let controllers = fs::read_to_string(group.join("cgroup.subtree_control")).unwrap_or_default();
+        controllers.split_whitespace().any(|name| name == "memory")
+    };
+    let found = Path::new(own).ancestors().map(|group| root.join(group)).find(delegates);
+    found.ok_or_else(|| io::Error::other("no cgroup above this process has `memory` in its cgroup.subtree_control"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_nearest_cgroup_that_delegates_memory_is_the_parent() {
+        let (root, own) = (tempfile::tempdir().unwrap(), "system.slice/runner.service");
+        let root = root.path();
+        fs::create_dir_all(root.join(own)).unwrap();
+        let enable = |group, names| fs::write(root.join(group).join("cgroup.subtree_control"), names).unwrap();
+        enable(own, "pids\n");
+        assert!(delegating_ancestor(root, own).is_err());
+        for group in ["", "system.slice"] {
+            enable(group, "cpu memory pids\n");
+            assert_eq!(delegating_ancestor(root, own).unwrap(), root.join(group));
+        }
+        assert_eq!(delegating_ancestor(root, "").unwrap(), root);
     }
 }
