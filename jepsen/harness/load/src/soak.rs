@@ -60,6 +60,9 @@ pub(crate) struct Flags {
     /// Memory limit of each member
     #[arg(long, default_value_t = 256, value_parser = value_parser!(u64).range(128..=MIB))]
     memory_mib: u64,
+    /// Fail if no cgroup can enforce the memory limit, instead of measuring the members' memory. Needs root
+    #[arg(long)]
+    require_cgroup: bool,
     /// Size of the values that are written first, and stay in the store
     #[arg(long, default_value_t = 0, value_parser = value_parser!(u64).range(..=MIB))]
     store_mib: u64,
@@ -125,10 +128,13 @@ async fn run(flags: &Flags, members: usize, dir: &Path) -> Result<(), Failure> {
     let disks: Result<Vec<_>, _> = (0..members).map(|m| Disk::mount(dir.join(format!("m{m}")), disk_bytes)).collect();
     let disks = disks.map_err(|error| Failure::error(format!("cannot mount a file system: {error}")))?;
     let groups = disks.iter().enumerate().map(|(member, disk)| MemoryGroup::create(member, memory_bytes, disk));
-    let groups = groups.collect::<Result<Vec<_>, _>>().unwrap_or_else(|error| {
+    let groups = groups.collect::<Result<Vec<_>, _>>().or_else(|error| {
+        if flags.require_cgroup {
+            return Err(Failure::error(format!("cannot enforce the memory limit: {error}")));
+        }
         println!("The memory limit is measured, because it cannot be enforced: {error}");
-        Vec::new()
-    });
+        Ok(Vec::new())
+    })?;
     // The quota exceeds the disk, so the member itself must notice that space is running out.
     let quota = (2 * disk_bytes).to_string();
     let more = [("quota-backend-bytes", quota.as_str()), ("log-level", "info")];
