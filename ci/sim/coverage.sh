@@ -2,10 +2,14 @@
 # Checks that the simulator runs every line of the simulated code, except in the functions that
 # ci/sim/coverage/uncovered.txt lists. It runs seeds of all modes and of the component tests until that is true, so a
 # change that makes other seeds reach a line changes only the script's duration.
-#   ci/sim/coverage.sh [A..B]
-#     A..B   the seeds to try, B excluded (default: 0..4000)
+#   ci/sim/coverage.sh [--default] [A..B]
+#     --default  run only default seeds, and check each branch and line of core and node/member against
+#                ci/sim/coverage/beyond-seeds.txt. Prints the share that the first 1,000 seeds take. With fewer seeds,
+#                unlisted code is only reported.
+#     A..B       the seeds to try, B excluded (default: 0..4000)
 #   JOBS: seeds that run at once (default: one per core)
-# The sources, with the count of each line, are written to target/sim-coverage/lines.txt.
+# The sources, with the count of each line and branch, are written to target/sim-coverage/lines.txt, or with --default to
+# target/sim-coverage/default/lines.txt.
 # Exit code 0: all uncovered code is listed; 1: it is not, the list is wrong, or a seed failed; 2: usage; 3: cannot measure.
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
@@ -24,10 +28,23 @@ simulated=(
 # These modules keep the released Rust API for other programs. The server and the simulator use the current types.
 released='/src/(.*/)?compat(\.rs$|/)'
 list=ci/sim/coverage/uncovered.txt
-root=$(pwd -P) out=$target/sim-coverage
-sim=$out/release/quorate-sim
+root=$(pwd -P) build=$target/sim-coverage
+sim=$build/release/quorate-sim
 # The number of seeds that one process runs.
 piece=10
+# The limit for undecided histories is the campaign's job.
+default_mode="--scheduler queue --undecided-max $piece --seeds"
+
+# `sample` is the number of seeds that run before the first check.
+if [ "${1:-}" = --default ]; then
+  shift
+  simulated=(core/src node/member/src) modes=("$default_mode")
+  out=$build/default sample=1000 report=decisions.awk lists=("$list" ci/sim/coverage/beyond-seeds.txt)
+else
+  # Some lines need the full load.
+  modes=({"","--duration 20 "}"$default_mode" {migration,liveness}" --seeds" failover "trial components,archive")
+  out=$build sample=0 report=report.awk lists=("$list")
+fi
 
 stop() {
   echo "ci/sim/coverage.sh: $2" >&2
@@ -49,16 +66,14 @@ check_list() {
   done < <(sed '1s/^\xef\xbb\xbf//; s/\r$//' "$list")
 }
 
-# run_seeds FROM TO: runs these seeds in each mode and component test. The counters are not atomic, so each process
+# run_seeds FROM TO: runs these seeds in each of the `modes`. The counters are not atomic, so each process
 # has one thread.
 run_seeds() {
   local first range
   # shellcheck disable=SC2016
   for ((first = $1; first < $2; first += piece)); do
     range=$first..$((first + piece < $2 ? first + piece : $2))
-    # Some lines need the full load. The limit for undecided histories is the campaign's job.
-    printf "%s $range\n" {"","--duration 20 "}"--scheduler queue --undecided-max $piece --seeds" {migration,liveness}" --seeds" \
-      failover "trial components,archive"
+    printf "%s $range\n" "${modes[@]}"
   done | LLVM_PROFILE_FILE=$out/runs/%m.profraw xargs -P "$jobs" -L 1 \
     sh -c 'output=$("$0" "$@" 2>&1) || { echo "$output"; exit 255; }' "$sim"
 }
@@ -67,12 +82,13 @@ run_seeds() {
 measure() {
   local arguments=(-instr-profile "$out/profile" -ignore-filename-regex "$released" "$sim" "${simulated[@]/#/$root/}")
   llvm-profdata merge -sparse "$out"/runs/*.profraw -o "$out/profile" &&
-    llvm-cov show -show-instantiations=false "${arguments[@]}" >"$out/lines.txt" &&
+    llvm-cov show -show-instantiations=false -show-branches=count "${arguments[@]}" >"$out/lines.txt" &&
     llvm-cov export -format=lcov -skip-functions "${arguments[@]}" |
     awk -v root="$root" -f ci/sim/coverage/functions.awk >"$out/functions.txt" || return
   for path in "${simulated[@]}"; do
     grep -q "^${path}[ /]" "$out/functions.txt" || stop 3 "the profile has no line of $path"
   done
+  awk '$6 { found = 1 } END { exit !found }' "$out/functions.txt" || stop 3 "the profile has no branches"
 }
 
 seeds=${1:-0..4000} jobs=${JOBS:-$(nproc)}
@@ -86,17 +102,20 @@ check_list
 on_missing=3
 need llvm-tools
 RUSTC_WORKSPACE_WRAPPER=$root/ci/sim/coverage/rustc.sh \
-  cargo build --release --locked -p quorate-sim --features marks --target-dir "$out" || stop 3 "the simulator cannot be built"
+  cargo build --release --locked -p quorate-sim --features marks --target-dir "$build" || stop 3 "the simulator cannot be built"
 
 rm -rf "$out/runs"
 for ((next = from; next < to; next = end)); do
-  end=$((next + piece * jobs < to ? next + piece * jobs : to))
+  step=$((next < from + sample ? sample : piece * jobs))
+  end=$((next + step < to ? next + step : to))
   run_seeds "$next" "$end" || stop 1 "a seed failed"
   measure || stop 3 "the profile cannot be read"
-  if awk -v seeds="$from..$end" -f ci/sim/coverage/report.awk "$list" "$out/functions.txt" >"$out/report.txt"; then
+  if awk -v seeds="$from..$end" -f "ci/sim/coverage/$report" "${lists[@]}" "$out/functions.txt" >"$out/report.txt" ||
+    (($? == 1 && end < from + sample)); then
     exec cat "$out/report.txt"
   fi
+  ((end != from + sample)) || tail -n 1 "$out/report.txt"
   echo "seeds $from..$end: $(grep -c '^not listed' "$out/report.txt") functions are neither covered nor listed"
 done
 cat "$out/report.txt"
-stop 1 "make the simulator reach that code, or correct $list; see $out/lines.txt"
+stop 1 "make the simulator reach that code, or correct ${lists[-1]}; see $out/lines.txt"

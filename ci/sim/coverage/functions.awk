@@ -1,5 +1,6 @@
-# Reads an lcov report. Prints "FILE FUNCTION LINES UNCOVERED FIRST" for each function of the source files that it names:
-# the number of its lines, how many of them never ran, and the first of those. A method is named TYPE::METHOD.
+# Reads an lcov report. Prints "FILE FUNCTION LINES UNCOVERED FIRST BRANCHES UNTAKEN FIRST" for each function of the source
+# files that it names: the number of its lines, how many of them never ran, and the first of those, and then the same for its
+# branches. Each condition has two branches. A method is named TYPE::METHOD.
 #
 # It finds functions by their indentation, so the sources must be formatted by rustfmt. Panics and assertions do not count,
 # because a correct run never reaches them. Derived implementations and lines that only close a block do not count either.
@@ -10,7 +11,7 @@ function is_exempt(text) {
 
 function report(path,    name, number, text, indent, type, current, current_indent, exempt_indent, count, i, order) {
   name = substr(path, length(root) + 2)
-  split("", lines); split("", missed); split("", first)
+  split("", lines); split("", missed); split("", first); split("", branches); split("", untaken); split("", first_untaken)
   current = ""; exempt_indent = -1
   while ((getline text < path) > 0) {
     number++
@@ -34,13 +35,20 @@ function report(path,    name, number, text, indent, type, current, current_inde
       if (!(current in lines)) order[++count] = current
       lines[current]++
       if (runs[number] == 0 && !missed[current]++) first[current] = number
+      if (untaken_at[number] && !untaken[current]) first_untaken[current] = number
+      branches[current] += branches_at[number]; untaken[current] += untaken_at[number]
     }
     if (indent == current_indent && text ~ /}$/) current = ""
   }
   close(path)
-  for (i = 1; i <= count; i++) print name, order[i], lines[order[i]], missed[order[i]] + 0, first[order[i]] + 0
+  for (i = 1; i <= count; i++) {
+    current = order[i]
+    printf "%s %s %d %d %d ", name, current, lines[current], missed[current], first[current]
+    printf "%d %d %d\n", branches[current], untaken[current], first_untaken[current]
+  }
 }
 
-/^SF:/ { file = substr($0, 4); split("", runs) }
+/^SF:/ { file = substr($0, 4); split("", runs); split("", branches_at); split("", untaken_at) }
 /^DA:/ { split(substr($0, 4), fields, ","); runs[fields[1]] = fields[2] + 0 }
+/^BRDA:/ { split(substr($0, 6), fields, ","); branches_at[fields[1]]++; untaken_at[fields[1]] += fields[4] + 0 == 0 }
 /^end_of_record/ { report(file) }
