@@ -14,13 +14,11 @@ import urllib.request
 
 import yaml
 
-SERVER, TMP = sys.argv[1:]
+SERVER, ETCD, TMP = sys.argv[1:]
 CTL = os.path.join(os.path.dirname(SERVER), "quoratectl")
 CERTS = os.path.join(TMP, "certs")
 UNIT_CERTIFICATES = {"server.": "tls.", "peer.": "tls.", "peer-ca.": "ca.", "ca.": "ca."}
 PATIENCE = 60
-# The limit for the resident memory of a lightly loaded member.
-IDLE_BYTES_MAX = 30_000_000
 
 
 def wait(what, condition):
@@ -34,13 +32,13 @@ def wait(what, condition):
 
 
 class Member:
-    """A process started with `command`, whose first word is replaced by the server's path."""
+    """A process started with `command`, whose first word is replaced by `server`."""
 
-    def __init__(self, name, command, env, paths):
+    def __init__(self, server, name, command, env, paths):
         self.log = os.path.join(TMP, f"{name}.log")
         self.replace = lambda text: self.replaced(text, paths)
         self.env = {variable: self.replace(value) for variable, value in env.items()}
-        command = [SERVER, *map(self.replace, command[1:])]
+        command = [server, *map(self.replace, command[1:])]
         self.process = subprocess.Popen(command, env=self.env, stderr=open(self.log, "w"), cwd=TMP)
 
     @staticmethod
@@ -58,9 +56,10 @@ class Member:
             raise SystemExit(f"FAILED: {self.process.args} ended with {self.process.returncode}:\n{self.text()}")
         return "ready to serve client requests" in self.text()
 
-    def resident_bytes(self):
+    def anonymous_bytes(self):
+        """Returns the resident memory without mapped files, whose share depends on the state of the page cache."""
         with open(f"/proc/{self.process.pid}/status") as status:
-            return next(int(line.split()[1]) * 1024 for line in status if line.startswith("VmRSS:"))
+            return next(int(line.split()[1]) * 1024 for line in status if line.startswith("RssAnon:"))
 
 
 def ctl(endpoint, *args):
@@ -83,8 +82,8 @@ def serves(what, members, endpoints):
     print(f"ok: {what}, {len(members)} members", flush=True)
 
 
-def stays_small(members, endpoints):
-    """Checks that the members use little memory after some requests and metrics scrapes."""
+def idle_memory(members, endpoints):
+    """Returns each member's anonymous memory in bytes, after some requests and metrics scrapes."""
     tls = ssl.create_default_context(cafile=f"{CERTS}/ca.crt")
     tls.load_cert_chain(f"{CERTS}/tls.crt", f"{CERTS}/tls.key")
     for n in range(100):
@@ -93,9 +92,16 @@ def stays_small(members, endpoints):
         ctl(endpoint, "get", f"key-{n}")
         with urllib.request.urlopen(f"{endpoint}/metrics", context=tls) as metrics:
             metrics.read()
-    resident = [member.resident_bytes() for member in members]
-    assert max(resident) < IDLE_BYTES_MAX, f"members with little to do have {resident} bytes of resident memory"
-    print(f"ok: at most {max(resident) / 1e6:.1f} MB of resident memory", flush=True)
+    return [member.anonymous_bytes() for member in members]
+
+
+def compare_memory(ours, etcds):
+    """Checks that every member of Quorate uses less memory than any member of etcd."""
+    sizes = [", ".join(f"{size / 1e6:.1f}" for size in cluster) for cluster in (ours, etcds)]
+    result = f"idle members have {sizes[0]} MB of anonymous memory, and etcd's have {sizes[1]} MB"
+    if max(ours) >= min(etcds):
+        raise SystemExit(f"FAILED: Quorate must use less memory than etcd, but its {result}")
+    print(f"ok: {result}")
 
 
 def stop(members):
@@ -110,8 +116,11 @@ def read(file):
         return text.read()
 
 
-def unit():
-    """Tests the systemd unit with its example configuration. A member must notify systemd when it is ready."""
+def unit(title, server):
+    """Tests the systemd unit with its example configuration. A member must notify systemd when it is ready.
+
+    Returns the idle memory of each member.
+    """
     parser = configparser.ConfigParser(strict=False, interpolation=None)
     parser.optionxform = str
     parser.read_string(read("quorate.service"))
@@ -120,7 +129,7 @@ def unit():
     lines = [line.split("=", 1) for line in read("quorate.conf").splitlines() if line and not line.startswith("#")]
     members, sockets = [], []
     for n, name in enumerate("abc", start=1):
-        env = {"ETCD_DATA_DIR": f"{TMP}/unit-{name}", **dict(lines)}
+        env = {"ETCD_DATA_DIR": f"{TMP}/{title}-{name}", **dict(lines)}
         for variable in env:
             if variable != "ETCD_INITIAL_CLUSTER":
                 env[variable] = env[variable].replace("10.0.0.1", f"10.0.0.{n}")
@@ -128,18 +137,19 @@ def unit():
         if n > 1:  # In this test, the members share a loopback address.
             env["ETCD_LISTEN_CLIENT_URLS"] = env["ETCD_LISTEN_CLIENT_URLS"].split(",")[0]
         ready = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
-        ready.bind(f"{TMP}/notify-{name}")
+        ready.bind(f"{TMP}/notify-{title}-{name}")
         ready.settimeout(PATIENCE)
         sockets.append(ready)
-        env["NOTIFY_SOCKET"] = f"{TMP}/notify-{name}"
+        env["NOTIFY_SOCKET"] = f"{TMP}/notify-{title}-{name}"
         paths = {f"/etc/quorate/{old}": f"{CERTS}/{new}" for old, new in UNIT_CERTIFICATES.items()}
-        members.append(Member(f"unit-{name}", shlex.split(service["ExecStart"]), env, paths))
-    serves("systemd unit", members, [f"https://10.0.0.{n}:2379" for n in (1, 2, 3)])
+        members.append(Member(server, f"{title}-{name}", shlex.split(service["ExecStart"]), env, paths))
+    serves(f"systemd unit with {title}", members, [f"https://10.0.0.{n}:2379" for n in (1, 2, 3)])
     for ready in sockets:
         while b"READY=1" not in ready.recv(4096):
             pass
-    stays_small(members, [f"https://10.0.0.{n}:2379" for n in (1, 2, 3)])
+    memory = idle_memory(members, [f"https://10.0.0.{n}:2379" for n in (1, 2, 3)])
     stop(members)
+    return memory
 
 
 def pods():
@@ -156,5 +166,5 @@ def pods():
 
 
 pods()
-unit()
-print("2 passed, 0 failed")
+compare_memory(unit("Quorate", SERVER), unit("etcd", ETCD))
+print("3 passed, 0 failed")

@@ -17,6 +17,7 @@ if [ "${1:-}" = --dynamic ]; then
   programs=$tmp
   install --strip "$QUORATE_BIN" "$QUORATECTL_BIN" "$SIM_BIN" "$programs"
 else
+  need etcd-3.7 # The last test needs it, so fail before the long builds.
   ci/deploy/train.sh "$tmp/quorate.profdata"
   export QUORATE_PROFILE=$tmp/quorate.profdata
 fi
