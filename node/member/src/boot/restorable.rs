@@ -22,22 +22,36 @@ pub fn is_sound_quorum(active_configs: &[Vec<NodeId>], sound: &[NodeId]) -> bool
     active_configs.iter().all(|voters| 2 * voters.iter().filter(|id| sound.contains(id)).count() > voters.len())
 }
 
-fn can_config_restore(config: &Configuration, member: NodeId) -> bool {
-    let can_restore = |voters: &BTreeMap<NodeId, Incarnation>| can_restore(voters.keys(), member);
-    can_restore(&config.voters) && (config.outgoing.is_empty() || can_restore(&config.outgoing))
+/// Whether each of a log's `configs`, which may all be active, can restore `member`. They are given last first. All must,
+/// because the committed one has to commit the entry that readmits the member, however far its own log has got.
+///
+/// A log records its commit index late, so it may still show the voters from before the cluster grew. Those no longer
+/// count if all voter sets that another member reports have a newer voter. That member cannot be behind them instead,
+/// because a removed voter never returns.
+fn can_configs_restore<'a>(
+    boot: &BootOptions,
+    configs: impl Iterator<Item = &'a Configuration>,
+    member: NodeId,
+) -> bool {
+    let mut configs = configs.peekable();
+    let Some(&last) = configs.peek() else { return false };
+    let reported = boot.active_configs.as_ref().filter(|_| boot.is_restorable(member) == Some(true));
+    let allows = |voters: &BTreeMap<NodeId, Incarnation>| {
+        let is_newer = |id: &NodeId| last.voters.contains_key(id) && !voters.contains_key(id);
+        can_restore(voters.keys(), member) || reported.is_some_and(|sets| sets.iter().all(|it| it.iter().any(is_newer)))
+    };
+    configs.all(|config| allows(&config.voters) && (config.outgoing.is_empty() || allows(&config.outgoing)))
 }
 
-/// Whether the log shows that the other members can restore this member. This must hold for every configuration that
-/// may be active, because the committed configuration has to commit the entry that readmits the member, however far the
-/// member's own log has got.
-fn is_restorable(recovered: &Recovered) -> bool {
-    active_configs(recovered).all(|config| can_config_restore(config, recovered.identity.member))
+/// Whether the log shows that the other members can restore this member.
+fn is_restorable(boot: &BootOptions, recovered: &Recovered) -> bool {
+    can_configs_restore(boot, active_configs(recovered), recovered.identity.member)
 }
 
 /// Whether a member may discard its log. Both the log and any member that was asked must confirm that it can be
 /// restored. A member that joined a cluster must ask, because its log may end before it became a voter.
 pub(super) fn can_discard(boot: &BootOptions, recovered: &Recovered) -> bool {
-    is_restorable(recovered) && boot.is_restorable(recovered.identity.member).unwrap_or(!boot.joins)
+    is_restorable(boot, recovered) && boot.is_restorable(recovered.identity.member).unwrap_or(!boot.joins)
 }
 
 /// Whether a member may discard a damaged log. The unreadable part may contain any configuration, so another member
@@ -45,8 +59,8 @@ pub(super) fn can_discard(boot: &BootOptions, recovered: &Recovered) -> bool {
 pub(super) fn can_discard_damaged(boot: &BootOptions, log: Option<&SalvagedLog>) -> bool {
     let member = log.map_or(boot.member, |log| log.identity.member);
     match log.and_then(SalvagedLog::active_configs) {
-        Some(mut configs) => {
-            configs.all(|config| can_config_restore(config, member))
+        Some(configs) => {
+            can_configs_restore(boot, Vec::from_iter(configs).into_iter().rev(), member)
                 && boot.is_restorable(member).unwrap_or(!boot.joins)
         }
         None => boot.is_restorable(member).unwrap_or(false),
@@ -78,7 +92,7 @@ pub(super) enum RecoveryPlan {
 pub(super) fn plan(boot: &BootOptions, recovered: &Recovered, applied: LogIndex) -> Result<RecoveryPlan, Damage> {
     let Err(missing) = check_applied(recovered, applied) else { return Ok(RecoveryPlan::Continue) };
     let is_log_sound = applied < recovered.start_index;
-    if is_log_sound && is_relied_on(recovered) && is_restorable(recovered) {
+    if is_log_sound && is_relied_on(recovered) && is_restorable(boot, recovered) {
         return Ok(RecoveryPlan::KeepLog(missing));
     }
     // A log that has lost its end may lack later configurations, so the answer of the other members overrides it.

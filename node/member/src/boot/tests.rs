@@ -98,6 +98,14 @@ fn a_third_voter_counts_once_its_configuration_is_committed() {
     for (commit, restorable) in [(0, false), (1, false), (2, true)] {
         recovered.hard_state.commit = LogIndex(commit);
         assert_eq!(can_discard(&boot, &recovered), restorable, "committed up to {commit}");
+        let asked = |sizes: &[u64]| {
+            let sets = sizes.iter().map(|size| (1..=*size).map(NodeId).collect());
+            can_discard(&BootOptions { active_configs: Some(sets.collect()), ..boot.clone() }, &recovered)
+        };
+        assert!(asked(&[3]) && asked(&[5]), "another member knows that the third voter is committed");
+        assert!(!asked(&[3, 2]));
+        let earlier = Some(vec![vec![NodeId(1), NodeId(2), NodeId(9)]]);
+        assert_eq!(can_discard(&BootOptions { active_configs: earlier, ..boot.clone() }, &recovered), restorable);
     }
 }
 

@@ -213,7 +213,12 @@ impl Case {
         let (start, last, applied) = (log.start_index, last_index(log), LogIndex(self.usable().len() as u64));
         let agree = |sets: &[Vec<NodeId>]| !is_forced && !sets.is_empty() && sets.iter().all(|it| can_restore(it));
         let others_agree = boot.active_configs.as_deref().is_some_and(agree);
-        let log_agrees = agree(&voter_sets(&configs_since(log, log.hard_state.commit)));
+        let mut sets = voter_sets(&configs_since(log, log.hard_state.commit));
+        // A set of voters has ended if the others know only sets with a voter that the log adds after it.
+        let latest = &configs_since(log, last)[0].voters;
+        let is_after = |set: &[NodeId], it: &[NodeId]| it.iter().any(|id| latest.contains_key(id) && !set.contains(id));
+        sets.retain(|set| !others_agree || !boot.active_configs.iter().flatten().all(|it| is_after(set, it)));
+        let log_agrees = agree(&sets);
         let (state, has_peers) = (log.identity.recovery_state, log.config.members().any(|(id, _)| id != OWN));
         let decision = match self.fault {
             Some(Fault::NoLog) if applied.0 > 0 && !others_agree => Decision::Conflict(Conflict::LogMissing),
