@@ -1,4 +1,4 @@
-//! `rules`: each step of a member follows the protocol. `docs/internals/rules.md` lists the rules.
+//! `rules`: each step of a member follows the protocol. `docs/internals/rules.md` says which file has which rules.
 //!
 //! A broken rule often harms clients only after a rare coincidence, or only delays them. This oracle needs neither,
 //! because it compares the outputs of each step with the member's earlier inputs and outputs. All times are on the
