@@ -28,7 +28,8 @@ knobs! {
     LoadPassedRecords SortCandidates SortGroupBytes ExportChanges ExportPartBytes WatchBatchRevisions
     WatchUnbatchedRevisions WatchGroup RingAgeMicros RingIdleBytes WalWriteBytes WalReadBytes FlushBytes
     ReclaimPauseMicros SmallTableBytes ConversionRestChecks SpaceRecoveryChecks ListingPieceBytes RangeStreamBytes
-    EventPartBytes SharedEvents CachedReplies
+    EventPartBytes SharedEvents CachedReplies LogRunBytes KeptEntries AnnouncedSnapshotBytes LoadChunkRecords
+    ConversionStalledChecks
 }
 
 #[cfg(feature = "knobs")]

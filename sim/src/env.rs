@@ -106,6 +106,8 @@ pub(crate) struct Env {
     pub(crate) links_impaired_until: Nanos,
     /// The time of the latest fault that can delay members.
     pub(crate) last_disruption: Nanos,
+    /// The number of faults that may not affect the availability of any member.
+    pub(crate) harmless_faults: u64,
     /// The random streams have been replaced. See [`crate::devices::reseed`].
     pub(crate) is_reseeded: bool,
 }
@@ -141,6 +143,7 @@ impl Env {
             workload_requests: 0,
             links_impaired_until: if setup.degraded_links.is_empty() { 0 } else { setup.duration },
             last_disruption: 0,
+            harmless_faults: 0,
             is_reseeded: false,
             setup,
         }

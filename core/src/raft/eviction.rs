@@ -174,7 +174,7 @@ impl Raft {
     /// Returns the limit on the number of entries that are kept for a slow follower or applier. It is needed because an
     /// evicted entry still takes eight bytes.
     pub(super) fn kept_entries_max(&self) -> u64 {
-        (self.eviction.memory_bytes / 8).max(KEPT_ENTRIES_MIN)
+        (self.eviction.memory_bytes / 8).max(Knob::KeptEntries.or(KEPT_ENTRIES_MIN))
     }
 
     /// Drops the entries that were read for this step, and evicts those beyond the limit. The last settled entry stays,

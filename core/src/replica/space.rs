@@ -322,7 +322,7 @@ impl Replica {
 
     /// Tells a follower the size of a large snapshot, so that it need not fill its disk to find that it has no room.
     pub(super) fn announce_snapshot(&self, to: NodeId, out: &mut Vec<Output>) {
-        if self.space.disk.store_bytes > SNAPSHOT_MARGIN_BYTES {
+        if self.space.disk.store_bytes > Knob::AnnouncedSnapshotBytes.or(SNAPSHOT_MARGIN_BYTES) {
             self.send_verdict(to, out);
         }
     }

@@ -371,7 +371,7 @@ impl RecordLoader {
             self.last = (main, sub);
         }
         self.chunk.push(&record.key, newest((main, sub), record));
-        if is_full(&self.chunk, CHUNK_RECORDS) { self.flush(store) } else { Ok(()) }
+        if is_full(&self.chunk, Knob::LoadChunkRecords.or(CHUNK_RECORDS)) { self.flush(store) } else { Ok(()) }
     }
 
     /// Moves the added records to the index, in key order.

@@ -208,7 +208,7 @@ impl<'a> Values<'a> {
         }
         last.push(0);
         if self.rows.deleted_between(&first, &last) > DELETED_MAX * (wanted.len() + Knob::ScanValues.or(SCAN_MIN)) {
-            if wanted.len() < DIVIDED_MIN {
+            if wanted.len() < Knob::ScanValues.or(DIVIDED_MIN).max(2) {
                 return 0;
             }
             wanted.chunks(wanted.len().div_ceil(2)).for_each(|half| self.read(found, half));

@@ -70,7 +70,7 @@ impl Schedule {
         let is_stuck = copy.step == ConversionStep::Copy && copy.copied_bytes == self.copied_bytes;
         (self.copied_bytes, self.stalled_checks) =
             (copy.copied_bytes, if is_stuck { self.stalled_checks + 1 } else { 0 });
-        self.stalled_checks > STALLED_CHECKS_MAX
+        self.stalled_checks > Knob::ConversionStalledChecks.or(STALLED_CHECKS_MAX)
     }
 }
 

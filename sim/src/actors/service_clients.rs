@@ -30,7 +30,7 @@ const FIRST_CLIENT: usize = 100;
 /// On a healed and recovered cluster, the lock passes on within this time.
 const TURN_TIME_MAX: Nanos = 60 * SECOND;
 
-/// The clients of the services. A third of the runs with contenders have them.
+/// The clients of the services. Two thirds of the runs with contenders have them.
 pub(crate) struct ServiceClients {
     rng: Rng,
     contenders: Vec<Contender>,
@@ -59,7 +59,7 @@ struct OpenCall {
 
 impl ServiceClients {
     pub(super) fn new(env: &Env) -> Self {
-        let is_drawn = stream(env.setup.seed, Stream::Contender, 1_001).chance(1, 3);
+        let is_drawn = stream(env.setup.seed, Stream::Contender, 1_001).chance(2, 3);
         // The model etcd has neither service, so a waiting client would get no turn after the way back.
         let is_drawn = is_drawn && !(env.setup.is_migration() && Plan::draw(env.setup.seed).goes_back);
         let contest = env.setup.contest.filter(|contest| is_drawn && contest.contenders > 0);

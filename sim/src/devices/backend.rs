@@ -171,6 +171,11 @@ impl SimBackends {
         lock(&self.0).volume.iter_mut().for_each(|volume| volume.set_room(room));
     }
 
+    /// Stops or resumes the progress of the tables' compressed copy.
+    pub(crate) fn stall_copy(&self, is_stalled: bool) {
+        lock(&self.0).volume.iter_mut().for_each(|volume| volume.is_copy_stalled = is_stalled);
+    }
+
     /// Gives a small disk more space than any run needs.
     pub(crate) fn enlarge(&self) {
         lock(&self.0).volume.iter_mut().for_each(Volume::enlarge);
@@ -572,6 +577,11 @@ impl Rows for SimSnapshot {
                 return;
             }
         }
+    }
+
+    /// No reply may depend on this estimate, so it is often far too high.
+    fn deleted_between(&self, from: &[u8], _: &[u8]) -> usize {
+        if (self.batch + from.len() as u64).is_multiple_of(4) { 1 << 20 } else { 0 }
     }
 
     fn disk_usage(&self) -> DiskUsage {

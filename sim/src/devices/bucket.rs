@@ -39,6 +39,8 @@ pub(crate) enum Condition {
     Unreadable(&'static str),
     /// There is no room for the parts of a base.
     Full,
+    /// No object but a head can be stored.
+    HeadsOnly,
     /// Each put takes effect and fails, and no object can be replaced.
     WriteOnce,
     /// Listings are empty, and other requests fail.
@@ -118,6 +120,7 @@ impl Bucket {
                 (0, Fate::Fails)
             }
             (Condition::Full, _) if is_put && action.name().contains("/base/") => (0, Fate::Fails),
+            (Condition::HeadsOnly, _) if is_put && !action.name().starts_with("heads") => (0, Fate::Fails),
             (Condition::WriteOnce, _) if is_put && self.objects.0.contains_key(action.name()) => (0, Fate::Fails),
             (Condition::WriteOnce, _) if is_put => (0, Fate::FailsAfterEffect),
             (Condition::Slow(delay), _) => (delay, Fate::Succeeds),

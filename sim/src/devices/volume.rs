@@ -40,6 +40,7 @@ pub(super) struct Volume {
     pub(super) row_bytes: u64,
     /// The space that the other program uses.
     foreign_bytes: u64,
+    pub(super) is_copy_stalled: bool,
     /// The result of the latest measurement.
     pub(super) usage: DiskUsage,
 }
@@ -51,7 +52,7 @@ impl Volume {
             margin_bytes: margin_bytes(FILE_SYSTEM_BYTES),
             ..DiskUsage::default()
         };
-        Self { capacity, row_bytes, foreign_bytes: 0, usage }
+        Self { capacity, row_bytes, foreign_bytes: 0, is_copy_stalled: false, usage }
     }
 
     /// Lets the other program take all free space but `room` bytes. With `None`, it frees all its space.
@@ -85,7 +86,7 @@ impl Volume {
         if tables.unmerged_bytes >= MERGE_INTERVAL_BYTES {
             tables.merge(rows, free(tables));
         }
-        tables.convert(free(tables));
+        tables.convert(if self.is_copy_stalled { 0 } else { free(tables) });
         self.usage = DiskUsage {
             free_bytes: Some(free(tables)),
             table_bytes: tables.totals.live_bytes,

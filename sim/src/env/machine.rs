@@ -85,6 +85,8 @@ pub(crate) struct Machine {
     pub(crate) planned_crash: Option<(CrashKind, Nanos)>,
     /// The memory for the index, once an outage has limited it.
     pub(crate) index_bytes_max: Option<u64>,
+    /// Until this time, the compressed copy of the tables makes no progress.
+    pub(crate) copy_stalled_until: Nanos,
     /// The current process has been leader.
     pub(crate) has_led: bool,
     /// The disks were replaced by an older image, so the member may lack entries that it acknowledged.
@@ -139,6 +141,7 @@ impl Machine {
             apply_slowdown: 1,
             planned_crash: None,
             index_bytes_max: None,
+            copy_stalled_until: 0,
             has_led: false,
             is_rolled_back: false,
             rng: setup.stream(Stream::Member, number),

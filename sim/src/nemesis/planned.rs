@@ -41,6 +41,7 @@ impl Nemesis {
             Planned::RestartProxy { down } => _ = lasts(down),
             Planned::HugeEntries { span } => env.huge_entries_until = lasts(span),
             Planned::SlowCompaction { span } => env.compactions_wait_until = lasts(span),
+            Planned::StallCopy { member, span } => env.machines[member].copy_stalled_until = lasts(span),
             Planned::BlackHole { member, .. } if self.transports.iter().any(|(it, _)| it.from == member) => {
                 return Ok(false);
             }
@@ -58,6 +59,7 @@ impl Nemesis {
             }
         }
         env.totals.faults += 1;
+        env.harmless_faults += u64::from(!matches!(fault, Planned::HugeEntries { .. } | Planned::BlackHole { .. }));
         env.trace.event(now, Kind::Fault, 0, until, &[], || fault.to_string());
         env.recorder.note(now, || TimelineEvent::Fault { text: fault.to_string(), members, until });
         Ok(true)

@@ -19,6 +19,8 @@ pub(super) fn impair_storage(env: &mut Env, oracles: &mut Oracles, condition: St
         Storage::Inconsistent => Condition::Inconsistent,
         Storage::Full => Condition::Full,
         Storage::WriteOnce => Condition::WriteOnce,
+        Storage::Unreadable => Condition::Unreadable("/"),
+        Storage::HeadsOnly => Condition::HeadsOnly,
     };
     oracle.is_consistent &= condition != Storage::Inconsistent;
     archive.faulty_until = until;

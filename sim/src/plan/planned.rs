@@ -69,6 +69,7 @@ planned! {
     HugeEntries "huge-entries" { span: Span } => "Some entries take seconds to apply",
     BlackHole "black-hole" { member: usize, span: Span } => "The links from member {member} drop large packets",
     SlowCompaction "slow-compaction" { span: Span } => "Compactions delete no rows",
+    StallCopy "stall-copy" { member: usize, span: Span } => "Member {member} cannot copy its tables",
     // `place` counts the members from the one that leads when the outage begins.
     Outage "outage" { place: usize, ailment: Ailment } => "An outage is planned: {ailment}",
 }
@@ -76,7 +77,7 @@ planned! {
 words! {
     /// A condition of the archive's storage. See [`crate::devices::bucket::Condition`].
     Storage: Down "down", Hung "hung", Slow "slow", Locked "locked", Flaky "flaky", Inconsistent "inconsistent",
-    Full "full", WriteOnce "write-once"
+    Full "full", WriteOnce "write-once", Unreadable "unreadable", HeadsOnly "heads-only"
 }
 
 words! {
@@ -110,6 +111,7 @@ impl Planned {
             Self::BreakProxy { member } => setup.proxy().is_some() && member < setup.machines(),
             _ if setup.is_migration() => false,
             Self::BlackHole { member, .. } => member < setup.machines(),
+            Self::StallCopy { member, .. } => member < setup.machines() && setup.small_disks().is_some(),
             Self::Outage { place, .. } => {
                 place < setup.members && setup.churn.is_none() && !setup.policies.restricts_clients()
             }
@@ -133,9 +135,9 @@ pub(crate) fn draw(setup: &Setup) -> Vec<(Nanos, Planned)> {
     let span = |rng: &mut Rng| Span((500 + rng.below(5_000)) * MILLI);
     let (restarts, breaks) = setup.proxy().map_or((0, 0), |proxy| (proxy.restarts, proxy.breaks));
     add(0, 300, &|rng| {
-        use Storage::{Down, Flaky, Full, Hung, Inconsistent, Locked, Slow, WriteOnce};
-        let weights =
-            [(2, Down), (2, Hung), (2, Slow), (2, Locked), (4, Flaky), (1, Inconsistent), (1, Full), (1, WriteOnce)];
+        use Storage::{Down, Flaky, Full, HeadsOnly, Hung, Inconsistent, Locked, Slow, Unreadable, WriteOnce};
+        let rare = one_of(rng, &[Inconsistent, Full, WriteOnce, Unreadable, HeadsOnly]);
+        let weights = [(2, Down), (2, Hung), (2, Slow), (2, Locked), (4, Flaky), (6, rare)];
         Planned::Bucket { condition: pick(rng, &weights), span: span(rng) }
     });
     add(1, 30, &|rng| Planned::LoseObject { position: below(rng, 1_000) });
@@ -146,6 +148,8 @@ pub(crate) fn draw(setup: &Setup) -> Vec<(Nanos, Planned)> {
         span: span(rng),
     });
     add(5, 300 * u64::from(classes.slow_disk), &|rng| Planned::SlowCompaction { span: span(rng) });
+    let stall = |rng: &mut Rng| Planned::StallCopy { member: below(rng, setup.machines()), span: span(rng) };
+    add(6, 1_000 * u64::from(classes.slow_disk), &stall);
     if stream(setup.seed, Stream::Extremes, 10).chance(1, 4) {
         faults.push((0, Planned::HugeEntries { span: Span(setup.calm_from()) }));
     }

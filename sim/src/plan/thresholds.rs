@@ -13,15 +13,20 @@ pub(super) fn range(knob: Knob) -> RangeInclusive<u32> {
         OfferLapseRounds | ReadRounds | BatchCommands | LeasesPerProposal | WatchGroup | SharedEvents => 1..=3,
         ScanValues | ScanPassedRows | ScanDeletedVersions | SortCandidates | LoadPassedRecords => 1..=4,
         ScanDeletedRevisions | InlineSteps | WatchBatchRevisions | WatchUnbatchedRevisions => 1..=16,
-        ReadRequests | CachedReplies | ConversionRestChecks | SpaceRecoveryChecks => 2..=10,
+        ReadRequests | CachedReplies | ConversionRestChecks | SpaceRecoveryChecks | ConversionStalledChecks => 2..=10,
         TreeLeafKeys | TreeChildren => 4..=6,
-        LoadBucketEntries | LoadSpanRecords | ExportChanges | ValuePartCost | BacklogWindows => 4..=64,
+        LoadBucketEntries | LoadSpanRecords | ExportChanges | ValuePartCost | BacklogWindows | LoadChunkRecords => {
+            4..=64
+        }
         ForwardBytes | ListJobBytes | ListingPieceBytes | EventPartBytes | SortGroupBytes => 1..=1_000,
-        LoadBlockBytes | ExportPartBytes | WalWriteBytes | WalReadBytes | SmallCommandBytes => 100..=2_000,
-        LogReadBytes | OldEntryBytes | RingIdleBytes | CongestedBytes | FlushBytes => 200..=4_000,
+        LoadBlockBytes | ExportPartBytes | WalWriteBytes | WalReadBytes | SmallCommandBytes | KeptEntries => {
+            100..=2_000
+        }
+        LogReadBytes | OldEntryBytes | RingIdleBytes | CongestedBytes | FlushBytes | LogRunBytes => 200..=4_000,
         SnapshotChunkBytes | RangeStreamBytes | UnsettledBytes | CatchUpBytes => 2_000..=20_000,
         LightLoadMicros => 5_000..=200_000,
         CatchupAgeMicros | RingAgeMicros | ReclaimPauseMicros => 500_000..=4_000_000,
+        AnnouncedSnapshotBytes => 1..=1 << 20,
         SmallTableBytes => 19 << 20..=48 << 20,
     }
 }

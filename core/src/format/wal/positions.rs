@@ -8,6 +8,7 @@ use super::{Damage, offset};
 use crate::LogIndex;
 use crate::entry::{Entry, Record};
 use crate::format::codec;
+use crate::knob::Knob;
 
 /// A run ends after this many bytes or [`RUN_ENTRIES_MAX`] entries, because a read starts at the beginning of a run.
 const RUN_BYTES_MAX: u32 = 256 << 10;
@@ -79,7 +80,7 @@ impl Runs {
     fn add(&mut self, index: LogIndex, at: Position) {
         if let Some(run) = self.0.back_mut()
             && (run.last.next(), run.start.sequence) == (index, at.sequence)
-            && at.offset - run.start.offset < RUN_BYTES_MAX
+            && at.offset - run.start.offset < Knob::LogRunBytes.or(RUN_BYTES_MAX)
             && index.0 - run.first.0 < RUN_ENTRIES_MAX
         {
             run.last = index;

@@ -155,7 +155,11 @@ impl ChangeWindow {
         let (first, mut cost) = (self.values.len(), 0);
         let end = (first..self.parts.len()).try_for_each(|part| {
             cost += self.parts[part].lookup_cost.min(self.scan_cost(part));
-            if cost < STEP_COST { ControlFlow::Continue(()) } else { ControlFlow::Break(part + 1) }
+            if cost < Knob::ValuePartCost.or(STEP_COST) {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(part + 1)
+            }
         });
         first..end.break_value().unwrap_or(self.parts.len())
     }

@@ -130,10 +130,10 @@ impl Bucket {
     /// for example if keys were created in ascending order.
     pub(super) fn divide(mut self) -> Vec<Self> {
         let entries: u64 = self.pieces.iter().map(|piece| piece.entries).sum();
-        if entries <= ENTRIES_MAX {
+        if entries <= Knob::LoadBucketEntries.or(ENTRIES_MAX / 2) * 2 {
             return vec![self];
         }
-        let (mut samples, mut seen, step) = (Vec::new(), 0_u64, entries / samples_for(entries) as u64);
+        let (mut samples, mut seen, step) = (Vec::new(), 0_u64, (entries / samples_for(entries) as u64).max(1));
         for piece in &self.pieces {
             visit_blocks(piece.blocks.iter().chain([&piece.bytes]), &mut |key, _| {
                 if seen.is_multiple_of(step) {

@@ -48,6 +48,10 @@ enum Stage {
     ReadReleased {
         place: i64,
     },
+    /// Proclaims after the release, which must fail.
+    ProclaimLate {
+        place: i64,
+    },
     Revoke,
     Done,
 }
@@ -129,7 +133,7 @@ impl Contender {
             Stage::Acquire => context.call(client, Rpc::Lock, &LockRequest { name: name(), lease }),
             Stage::ReadKey { at } => context.call(client, Rpc::Range, &read(at)),
             Stage::ReadLeader { .. } => context.call(client, Rpc::Leader, &LeaderRequest { name: name() }),
-            Stage::Proclaim { place } => {
+            Stage::Proclaim { place } | Stage::ProclaimLate { place } => {
                 context.call(client, Rpc::Proclaim, &ProclaimRequest { leader: leader(place), value: "leads".into() })
             }
             Stage::Release { place } if self.is_election => {
@@ -157,6 +161,7 @@ impl Contender {
             }
             (_, Ok(reply)) => self.succeeded(context, reply.clone())?,
             (Stage::Grant | Stage::Revoke, Err(_)) => Stage::Grant,
+            (Stage::ProclaimLate { .. }, Err(_)) => Stage::Revoke,
             // A member that has died or is stopping leaves the key alone, so the client keeps its place.
             (Stage::Acquire, Err(CallError::Refused | CallError::Broken)) => Stage::Acquire,
             (Stage::Acquire, Err(CallError::Status(status))) if is_stopping && *status == Error::Stopped.into() => {
@@ -202,6 +207,8 @@ impl Contender {
             Stage::ReadReleased { place } if place_in(reply) == Some(place) => {
                 return fail("outlives its release".into());
             }
+            Stage::ReadReleased { place } if self.is_election => Stage::ProclaimLate { place },
+            Stage::ProclaimLate { .. } => return fail("is proclaimed after its release".into()),
             Stage::ReadReleased { .. } => Stage::Revoke,
             Stage::Revoke | Stage::Done => Stage::Grant,
         })

@@ -143,9 +143,9 @@ pub(crate) fn damage_after_gap(rng: &mut Rng) -> Outcome {
     cluster.bucket.condition = Condition::Down;
     cluster.load(2_500, SECOND);
     // The first attempts at a base fail, so it is later than the gap's mark.
-    cluster.bucket.condition = Condition::Full;
     for _ in 0..2 {
-        cluster.load(rng.below(4), 10 * MINUTE);
+        cluster.bucket.condition = if rng.chance(1, 2) { Condition::Full } else { Condition::HeadsOnly };
+        cluster.load(rng.below(8), 10 * MINUTE);
         cluster.elect(below(rng, MEMBERS));
     }
     cluster.bucket.condition = Condition::Healthy;

@@ -78,6 +78,7 @@ pub(crate) fn restore_and_use(view: &View, rows: &(dyn Rows + Sync), model: &Mod
     member.store.view().alarms().try_for_each(|alarm| member.prepare(Command::ClearAlarm(alarm)))?;
     use_keys(&mut member, rng, 20)?;
     compact(&mut member, rng)?;
+    super::usage::check_usage(&mut member, rng)?;
     check_history(&member.store.view(), &member.rows, &member.model).map(drop)
 }
 

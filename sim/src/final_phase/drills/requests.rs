@@ -150,6 +150,8 @@ fn login_calls() -> impl Iterator<Item = RequestKind> {
         change(AuthCommand::UserGrantRole { name: ROOT.into(), role: ROOT.into() }),
         change(AuthCommand::Enable),
         background(BackgroundTask::Login { name: ROOT.into(), password: ROOT_PASSWORD.into() }),
+        background(BackgroundTask::UserGet(ROOT.into())),
+        background(BackgroundTask::Leases),
         change(AuthCommand::Disable),
     ]
     .into_iter()
@@ -167,6 +169,7 @@ fn unusual_calls() -> Vec<Required> {
     let no_alarm = pb::AlarmRequest { action: pb::alarm_request::AlarmAction::Activate.into(), ..Default::default() };
     vec![
         served(Rpc::Hash, &pb::HashRequest {}),
+        served(Rpc::LeaseTimeToLive, &pb::LeaseTimeToLiveRequest { id: LEASE.0, keys: false }),
         served(Rpc::Txn, &compares),
         served(Rpc::Txn, &unknown_compare),
         served(Rpc::Alarm, &no_alarm),

@@ -303,7 +303,7 @@ fn write_once_bucket(ending: &mut Ending<'_>, _: &Timeline) -> Checked {
 /// The leader takes a base on request, even without changes. It refuses to expire objects without a retention.
 fn orders(ending: &mut Ending<'_>, _: &Timeline) -> Checked {
     let (leader, before) = (ending.leader()?, ending.report()?);
-    for job in [Job::Base, Job::Expire(WallTime(u64::MAX))] {
+    for job in [Job::Base, Job::Preview(WallTime(u64::MAX)), Job::Expire(WallTime(u64::MAX))] {
         let is_possible = job == Job::Base || ending.archive().settings.config.retention.is_some();
         let machine = &mut ending.world.env.machines[leader];
         let order =

@@ -16,6 +16,8 @@ pub(super) enum Damage {
     /// Only the stamp of the log is left.
     LogAndStateMissing,
     OldLog,
+    /// The stamp is as old as the log, so only the applied state shows that entries are missing.
+    OldLogAndStamp,
     Segment(SegmentDamage),
     NewerFormat,
     StateMissing,
@@ -38,14 +40,14 @@ impl Damage {
 
     /// Damages `disks`, of which `old` is an earlier copy.
     pub(super) fn apply(self, disks: &mut Disks, old: &Disks, rng: &mut Rng) {
-        let stamp = disks.state.inventory().stamp;
+        let stamp = if self == Self::OldLogAndStamp { &old.state } else { &disks.state }.inventory().stamp;
         match self {
             Self::Wiped | Self::LogAndStateMissing => {
                 disks.log = SimDisk::untracked();
                 disks.state.wipe();
             }
             Self::LogMissing => disks.log = SimDisk::untracked(),
-            Self::OldLog => disks.log = old.log.copy(),
+            Self::OldLog | Self::OldLogAndStamp => disks.log = old.log.copy(),
             Self::Segment(damage) => drop(damage.apply(&disks.log, rng)),
             Self::NewerFormat => {
                 disks.log.edit_at_rest(&segments(&disks.log).pop().expect("it has run"), |mut bytes| {

@@ -27,7 +27,14 @@ pub(super) fn run(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcome {
     let (old, _) = prepare(cluster, rng)?;
     let (members, minority) = (old.len(), (old.len() - 1) / 2);
     let intact: Vec<Disks> = cluster.nodes.iter().map(|node| node.disks.copy()).collect();
-    let damages = draw_damages(cluster, rng);
+    let mut damages = draw_damages(cluster, rng);
+    for (member, damage) in damages.iter_mut().enumerate().filter(|(_, it)| **it == Some(Damage::OldLog)) {
+        let is_state_newer =
+            intact[member].state.durable() > Some(last_index(&wal::read(&mut old[member].log.copy())?));
+        if is_state_newer && rng.chance(1, 2) {
+            *damage = Some(Damage::OldLogAndStamp);
+        }
+    }
     cluster.steps.push(format!("all stop, and are damaged: {damages:?}"));
     for (member, damage) in damages.iter().enumerate() {
         let log = wal::read(&mut intact[member].log.clone())?;
@@ -121,7 +128,7 @@ fn check_first_start(cluster: &mut TrialCluster, member: usize, damage: Option<D
         Some(Damage::LogMissing | Damage::LogAndStateMissing) => {
             asks && refusal.as_ref().and_then(BootError::conflict) == Some(&Conflict::LogMissing)
         }
-        Some(Damage::OldLog | Damage::Segment(_)) => asks || has_state == Some(true),
+        Some(Damage::OldLog | Damage::OldLogAndStamp | Damage::Segment(_)) => asks || has_state == Some(true),
         Some(Damage::NewerFormat) => refusal.as_ref().is_some_and(|error| !error.may_be_restored()),
         Some(_) if can_replay => has_state == Some(true),
         Some(Damage::OldState) => has_state == Some(true) || handles_lost_state,

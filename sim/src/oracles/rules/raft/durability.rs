@@ -73,8 +73,11 @@ impl Durability {
 
     /// Returns whether the applier is so far behind that the member may withhold acknowledgements.
     pub(super) fn is_backlogged(&self, step: &Step<'_>) -> bool {
-        self.backlog_bytes + step.raft.unemitted_bytes()
-            > step.settings.inflight_bytes_max.saturating_mul(Knob::BacklogWindows.or(64))
+        // Each unapplied entry may be about a lease, which counts 33 times.
+        let entries = self.backlog.len() as u64 + step.after.last.0.saturating_sub(self.emitted.0);
+        33 * entries > Knob::KeptEntries.or(1_000_000).max(step.raft.log_memory_bytes() / 8)
+            || self.backlog_bytes + step.raft.unemitted_bytes()
+                > step.settings.inflight_bytes_max.saturating_mul(Knob::BacklogWindows.or(64))
     }
 
     /// Requires a message. An acknowledgement may wait for all writes so far, and other messages only for the vote.
