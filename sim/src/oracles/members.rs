@@ -58,7 +58,8 @@ impl Oracles {
                     let is_reading = machine.next_sync.is_some() && raft.oldest_read_for_follower().is_some();
                     let is_ready =
                         !is_sending && !is_reading && !process.can_apply() && !machine.damage.is_unreliable();
-                    self.replication.check_message(now, (to, raft, is_ready), sender, message)?;
+                    // A leader ignores the replies across a stalled link, as if the link were cut.
+                    self.replication.check_message(now, (to, raft, is_ready && is_linked), sender, message)?;
                 }
             }
             Summary::Short(PeerMessage::SnapshotAck { snapshot, sequence: u64::MAX, .. }) => {
