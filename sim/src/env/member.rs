@@ -217,7 +217,12 @@ impl Process {
     /// Whether the applier is about to load a snapshot.
     #[must_use]
     pub fn is_to_restore(&self) -> bool {
-        self.applier_inputs.iter().any(|input| matches!(input, applier::Input::Restore { .. }))
+        self.restores_within(usize::MAX)
+    }
+
+    /// Whether one of the applier's next `inputs` loads a snapshot.
+    pub(crate) fn restores_within(&self, inputs: usize) -> bool {
+        self.applier_inputs.iter().take(inputs).any(|input| matches!(input, applier::Input::Restore { .. }))
     }
 
     /// When the applier's next turn is due at the latest.

@@ -74,7 +74,8 @@ impl Env {
             let due = machine.clock.when(process.applier_deadline()).unwrap_or(Nanos::MAX);
             Some(due.min(self.compactions_wait_until).max(now + MICRO))
         } else if process.can_apply() {
-            let loading = if process.is_to_restore() { latencies.restore } else { 0 };
+            let loading =
+                if process.restores_within(self.setup.knobs.apply_inputs_max) { latencies.restore } else { 0 };
             let at = now + 1 + loading + machine.apply_slowdown * long_tail(&mut machine.rng, latencies.apply);
             self.situations.note_effect(now, machine.apply_slowdown > 1, Situation::SlowApply);
             let waits = machine.backends.stall(now < machine.syncs_stalled_until);
