@@ -66,6 +66,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "member/archive-jobs" => Plain(scenes::ordered_base),
     /// Damage hides neither a fork nor the end of one of its sides.
     "member/archive-forks" => Plain(scenes::damaged_fork),
+    /// Copies whose entries differ only in their proposers are no fork.
+    "member/archive-same-effects" => Plain(scenes::copies_with_same_effects),
     /// `archive expire` deletes nothing early if only one of the two clocks is ahead.
     "member/archive-orders" => Plain(scenes::order_with_wrong_clock),
     /// A timeline that cannot be listed does not block the others.

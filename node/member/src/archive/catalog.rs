@@ -266,16 +266,30 @@ impl Timeline {
 
     /// Returns the last object of the longest history that includes `piece`.
     pub(super) fn tip_of(&self, piece: Name) -> Name {
-        let (mut links, mut writers, mut tip) =
-            (BTreeSet::from([piece.end.link()]), BTreeSet::from([piece.writer]), piece);
-        for next in self.names.iter().filter(|next| !next.is_gap() && next.end.index > piece.end.index) {
-            if writers.contains(&next.writer) || links.contains(&next.start().link()) {
+        self.successors(piece).filter(|it| !it.is_gap() && it.end.index > piece.end.index).last().unwrap_or(piece)
+    }
+
+    /// Whether one writer has both segments in its past. The state hash covers the effects of all earlier entries, so their
+    /// entries then differ at most in details such as their proposers. [`Self::branch`] could not separate them.
+    pub(super) fn is_one_history(&self, segments: [Name; 2]) -> bool {
+        let [one, other] = segments.map(|segment| BTreeSet::from_iter(self.successors(segment).map(|it| it.writer)));
+        !one.is_disjoint(&other)
+    }
+
+    /// Returns the objects that end in the same state as `piece`, or in one that follows from it, oldest first.
+    fn successors(&self, piece: Name) -> impl Iterator<Item = Name> {
+        let (mut links, mut writers) = (BTreeSet::from([piece.end.link()]), BTreeSet::from([piece.writer]));
+        self.names.iter().copied().filter(move |next| next.end.index >= piece.end.index).filter(move |next| {
+            // The state before a gap may belong to the other side of a fork.
+            let follows = writers.contains(&next.writer)
+                || links.contains(&next.end.link())
+                || !next.is_gap() && links.contains(&next.start().link());
+            if follows {
                 links.insert(next.end.link());
                 writers.insert(next.writer);
-                tip = *next;
             }
-        }
-        tip
+            follows
+        })
     }
 }
 

@@ -421,7 +421,9 @@ impl<'a> Reader<'a> {
             let entries = self.read_entries(one)?.zip(self.read_entries(other)?).unwrap_or_default();
             let differs = |entry: &Entry| entries.1.get(&entry.index).is_some_and(|other| other != entry);
             let index = entries.0.into_values().find(differs).map(|entry| entry.index);
-            if let Some(index) = index.or((one.end.index == other.end.index).then_some(one.end.index)) {
+            if let Some(index) = index.or((one.end.index == other.end.index).then_some(one.end.index))
+                && !self.listed.is_one_history(pair)
+            {
                 let mut tips = pair.map(|piece| self.listed.tip_of(piece)).map(|tip| (tip.writer, tip.end));
                 tips.sort();
                 forks.insert(writers, Fork { index, tips });
@@ -464,15 +466,16 @@ impl<'a> Reader<'a> {
         Ok(restored)
     }
 
-    /// Checks that the segments which create `revision` are copies of the same log.
+    /// Checks that the segments which create `revision` belong to the same history.
     fn check_unambiguous(&mut self, revision: Revision) -> Result<(), ReadError> {
-        let mut first: Option<(Id, BTreeMap<LogIndex, Entry>)> = None;
+        let mut first: Option<(Name, BTreeMap<LogIndex, Entry>)> = None;
         for segment in self.timeline.creators(revision) {
             let Some(entries) = self.read_entries(segment)? else { continue };
-            let (writer, known) = first.get_or_insert_with(|| (segment.writer, entries.clone()));
+            let (earlier, known) = first.get_or_insert_with(|| (segment, entries.clone()));
             let mut shared = entries.iter().filter_map(|(index, entry)| Some(known.get(index)? == entry)).peekable();
-            if shared.peek().is_none() || shared.any(|is_equal| !is_equal) {
-                return Err(ReadError::Fork { revision, writers: [*writer, segment.writer] });
+            let differs = shared.peek().is_none() || shared.any(|is_equal| !is_equal);
+            if differs && !self.listed.is_one_history([*earlier, segment]) {
+                return Err(ReadError::Fork { revision, writers: [earlier.writer, segment.writer] });
             }
         }
         Ok(())

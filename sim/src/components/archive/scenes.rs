@@ -200,6 +200,24 @@ pub(crate) fn damaged_fork(rng: &mut Rng) -> Outcome {
     Ok(())
 }
 
+pub(crate) fn copies_with_same_effects(rng: &mut Rng) -> Outcome {
+    let seed = rng.next_u64();
+    let [original, mut copy] = [(1, SECOND / 10), (2, 10 * SECOND)].map(|(leader, pause)| {
+        let mut cluster = aged(0, seed);
+        cluster.elect(leader);
+        cluster.load(6, pause);
+        cluster.load(2, MINUTE);
+        cluster
+    });
+    copy.bucket.objects.0.extend(original.bucket.objects.0);
+    let timeline = copy.timeline();
+    for target in [Target::Latest, Target::Revision(timeline.ranges()[0].last.revision)] {
+        let error = restore(&timeline, target, &mut copy.bucket.objects, &mut SimBackends::new(Rng::new(0), 1)).err();
+        require!(error.is_none(), "{target} gives {error:?}");
+    }
+    Ok(())
+}
+
 pub(crate) fn order_with_wrong_clock(rng: &mut Rng) -> Outcome {
     let (mut cluster, year) = (aged(4, rng.next_u64()), 365 * 86_400);
     let oldest = cluster.names("/base/").remove(0);
