@@ -154,9 +154,9 @@ build_program() {
   local profile=${QUORATE_BUILD:-release} settings=() targets=(--bin "$1")
   case $profile/$1 in
     quick/quorate) profile=release ;;
-    # Without the tests, Cargo would enable other features of the dependencies, and compile them again.
-    unoptimised/*) profile=dev targets=(--workspace --bins --test '*') ;;
-    quick/* | tests/*) profile=dev settings=(--config .cargo/optimised.toml) targets=(--workspace --bins --test '*') ;;
+    # ci/lint/one-build.py checks that these two reuse the build of the tests.
+    unoptimised/*) profile=dev ;;
+    quick/* | tests/*) profile=dev settings=(--config .cargo/optimised.toml) ;;
   esac
   [ $# -eq 1 ] || targets=(--package "$1" --features "$2")
   cargo build --locked --profile "$profile" "${settings[@]}" "${targets[@]}" >&2 && echo "$target/${profile/#dev/debug}/$1"

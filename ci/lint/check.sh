@@ -53,6 +53,13 @@ for file in $(git ls-files '*/tests/*.rs' | grep -E '/tests/[^/]*\.rs$'); do
     exit 1
   }
 done
+# The job `ignored-tests` selects the test programs by the name `all`.
+for file in $(git grep -lE '#\[(.*, )?ignore\b' -- '*/tests/*.rs' ':!*/src/*' ':!jepsen/clients' ':!ci'); do
+  grep -qsx 'name = "all"' "${file%/tests/*}/Cargo.toml" || {
+    echo "$file has an ignored test, so its test program must be named \"all\""
+    exit 1
+  }
+done
 
 step "links and paths in the manual"
 ci/docs/links.py

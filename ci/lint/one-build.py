@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Fails if `cargo test --workspace` would compile anything again that `cargo run --bin PROGRAM` has compiled.
+"""Fails if `cargo run --bin PROGRAM` or a build in CI cannot reuse the build of `cargo test --workspace`.
 
 That happens if a test's dependency enables a feature of a program's dependency.
 """
@@ -9,6 +9,13 @@ import json
 import os
 import subprocess
 import sys
+
+PROGRAMS = "quorate", "quoratectl", "quorate-jepsen", "quorate-load", "quorate-sim"
+COMMANDS = [
+    *(f"build --profile dev --bin {program}" for program in PROGRAMS),  # `cargo run` and ci/lib/needs.sh
+    "build --workspace --test all",  # ci/releases/compatibility.py
+    "test --workspace --test all",  # the job `ignored-tests`
+]
 
 
 def units(*command: str) -> dict[int, str]:
@@ -33,11 +40,13 @@ def units(*command: str) -> dict[int, str]:
 
 
 def main() -> None:
-    tests = units("test", "--workspace")
-    for program in "quorate", "quoratectl", "quorate-sim":
-        again = {name for key, name in units("build", "--bin", program).items() if key not in tests}
-        if again:
-            sys.exit(f"the tests compile {len(again)} crates of {program} again: {' '.join(sorted(again))}")
+    # These are the builds `unoptimised` and `tests` of ci/lib/needs.sh.
+    for settings in [], ["--config", ".cargo/optimised.toml"]:
+        tests = units("test", "--workspace", *settings)
+        for command in COMMANDS:
+            if again := {name for key, name in units(*command.split(), *settings).items() if key not in tests}:
+                line = " ".join(["cargo", command, *settings])
+                sys.exit(f"`{line}` compiles {len(again)} crates of the tests again: {' '.join(sorted(again))}")
 
 
 if __name__ == "__main__":

@@ -42,7 +42,7 @@ def libraries() -> list[str]:
     node = next(it for it in metadata["resolve"]["nodes"] if it["id"] == cli)
     names = {it["pkg"]: it["name"] for it in node["deps"]} | {cli: "quorate_cli"}
     # This selection reuses the libraries that `cargo test` has built.
-    output = cargo("build", "--workspace", "--bins", "--test=*", "--message-format=json-render-diagnostics")
+    output = cargo("build", "--workspace", "--test=all", "--message-format=json-render-diagnostics")
     messages = [json.loads(line) for line in output.splitlines()]
     files = {
         names[it["package_id"]]: file
