@@ -23,10 +23,8 @@ for target in $targets; do
     echo "== $target, $seconds s"
     if ! "$built/$target" -max_total_time="$seconds" -timeout=10 -rss_limit_mb=2048 -max_len=65536 \
         -print_final_stats=1 -artifact_prefix="artifacts/$target/" "scratch/$target" "corpus/$target"; then
-        package=quorate-core
-        case $target in snapshot | etcd) package=quorate-node ;;
-            etcd_peer) package=quorate-etcd ;;
-            certificate) package=quorate-tls ;; esac
+        tests="all fuzz_corpus::$target"
+        [ "$target" != etcd_peer ] || tests=fuzz_corpus
         # shellcheck disable=SC2012 # libFuzzer names its files after hashes, so they are safe to parse.
         failing=$(ls -t "artifacts/$target" | head -n 1)
         if [ -z "$failing" ]; then
@@ -34,7 +32,7 @@ for target in $targets; do
             exit 1
         fi
         echo "FAILED. To reproduce: cp fuzz/artifacts/$target/$failing fuzz/corpus/$target/ &&" \
-            "cargo test -p $package --test fuzz_corpus $target"
+            "cargo test --workspace --test $tests"
         exit 1
     fi
 done

@@ -18,6 +18,7 @@ mod dev;
 mod discovery;
 mod etcd_flags;
 mod exclusion;
+mod fuzz_corpus;
 mod gateway;
 mod honest;
 mod hostile;
