@@ -40,6 +40,7 @@ mod etcd;
 mod exclusion;
 mod feature_level;
 mod handover;
+mod index_size;
 mod keep_alive;
 mod lag;
 mod leader_request;

@@ -10,8 +10,7 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use bincode::{Decode, Encode};
-
+pub use super::index_size::{IndexMessage, IndexUsage};
 use super::io::Output;
 use super::{ExtensionMessage, Replica};
 use crate::command::Command;
@@ -21,30 +20,6 @@ use crate::{Instant, NodeId};
 /// The size of a smaller index is not announced with a snapshot. It fits on any member, and earlier releases log a
 /// warning for the message.
 const ANNOUNCED_BYTES_MIN: u64 = 4 << 20;
-
-/// A measurement of this member's index.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct IndexUsage {
-    /// The memory that the index takes.
-    pub bytes: u64,
-    /// The memory that the index may take.
-    pub limit_bytes: u64,
-    /// Whether the index is about to shrink.
-    pub is_compacting: bool,
-}
-
-/// A message about the size of the sender's index.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum IndexMessage {
-    /// The follower's index, or that of a snapshot, is too large.
-    TooLarge,
-    /// The follower's index is too large, but is being compacted.
-    Shrinking,
-    /// The follower's index is too large, but the leader's would fit.
-    WantSnapshot,
-    /// The size of the leader's index.
-    Size(u64),
-}
 
 /// This member's knowledge of its own index and of the others.
 #[derive(Clone, Debug, Default)]

@@ -156,7 +156,7 @@ pub enum ExtensionMessage {
     Turn(super::turn::TurnMessage),
     /// Reports the size of the sender's index.
     #[doc(hidden)]
-    Index(super::memory::IndexMessage),
+    Index(super::index_size::IndexMessage),
 }
 
 impl ExtensionMessage {
