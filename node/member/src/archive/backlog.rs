@@ -69,6 +69,11 @@ impl Queue {
         self.batches.range(self.batches.partition_point(|batch| batch.end.index <= index)..)
     }
 
+    /// Returns the batch with the entry after `index`, unless that entry was dropped or is not recorded yet.
+    fn next_batch(&self, index: LogIndex) -> Option<&Recorded> {
+        self.position(index).and(self.after(index).next())
+    }
+
     fn position(&self, index: LogIndex) -> Option<usize> {
         usize::try_from(index.0.checked_sub(self.start.0)?).ok()
     }
@@ -127,7 +132,7 @@ impl Backlog {
     /// Returns the age of the first entry after `index`, and the size of all of them, if the backlog has them.
     pub(super) fn pending(&self, index: LogIndex) -> Option<(Duration, usize)> {
         let queue = self.lock();
-        let first = queue.position(index).and(queue.after(index).next())?;
+        let first = queue.next_batch(index)?;
         Some(((self.clock)().1.saturating_sub(first.moment), queue.recorded_bytes - first.bytes.start))
     }
 
@@ -142,7 +147,7 @@ impl Backlog {
     /// [`Kind::Step`](super::object::Kind::Step). The dates alone hide such a step, because a pause makes up for it.
     pub(super) fn step_after(&self, point: Point) -> Option<[Point; 2]> {
         let queue = self.lock();
-        let first = queue.position(point.index).and(queue.after(point.index).next())?;
+        let first = queue.next_batch(point.index)?;
         let (index, (_, moment)) = first.previous;
         let pause = if index == point.index { first.moment.saturating_sub(moment) } else { Duration::ZERO };
         let dates = [point.time.plus(pause), first.end.time.minus(pause).unwrap_or_default()];
