@@ -68,6 +68,7 @@ mod scrub;
 mod shared;
 mod shrink;
 mod sizes;
+mod steps;
 mod stored;
 #[cfg(test)]
 mod tests;

@@ -20,9 +20,9 @@ use super::format::Format;
 use super::pacing::Pacer;
 use super::progress::State;
 use super::shared::Shared;
+use super::steps::{self, ingest, release};
 use super::view::Frozen;
-use super::workers::{ingest, release};
-use super::{BackendError, engine, merger};
+use super::{BackendError, engine};
 use crate::file_disk::sync_dir;
 use crate::format_file;
 
@@ -209,7 +209,7 @@ fn free_tables(
 ) -> Result<bool, BackendError> {
     let rows = shared.engine.keyspace(format).expect("a conversion has opened both");
     shared.progress.change(|state| state.unwanted = Some(format));
-    while let Err(error) = merger::attempt(shared, rows, empty) {
+    while let Err(error) = steps::attempt(shared, rows, empty) {
         if !error.is_out_of_space() {
             return Err(error);
         }

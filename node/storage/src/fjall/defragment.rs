@@ -10,8 +10,8 @@ use super::pacing::{Pacer, spared_bytes};
 use super::pieces::{self, Selection};
 use super::shared::Shared;
 use super::sizes::Estimate;
-use super::workers::release;
-use super::{BackendError, engine, merger};
+use super::steps::{self, release};
+use super::{BackendError, engine};
 
 /// Pieces make reads slower. They are used only to free at least these parts of the free space and of the tables.
 const FREE_SPACE_PART: u64 = 4;
@@ -39,7 +39,7 @@ pub(super) fn before_flush(shared: &Shared, bytes: u64, tried: &mut u64) -> Resu
         *tried = 0;
     } else if tombstones() > *tried + *tried / 4 {
         // Commits may be waiting, and later tombstones make the remaining tables cheaper to rewrite.
-        merger::lacked_space(tables(shared, bytes + shared.usage().margin_bytes))?;
+        steps::lacked_space(tables(shared, bytes + shared.usage().margin_bytes))?;
         *tried = tombstones();
     }
     Ok(())
@@ -104,7 +104,7 @@ fn merge_all(shared: &Shared) -> Result<(), BackendError> {
     if shared.progress.state().is_stopped() {
         return Ok(());
     }
-    let attempt = || merger::attempt(shared, shared.engine.rows(), |rows| shared.engine.merge_all(rows));
+    let attempt = || steps::attempt(shared, shared.engine.rows(), |rows| shared.engine.merge_all(rows));
     let (format, result) = (shared.engine.format(), attempt());
     // The end of a conversion cancels the merge, or makes it useless.
     let is_repeated =

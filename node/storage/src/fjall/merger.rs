@@ -3,19 +3,13 @@
 //! fjall's own worker makes the database unusable after any failed write. No check of the free space can prevent that,
 //! because another program can fill the disk at any moment.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use fjall::Keyspace;
-
-use super::damage::failed;
-use super::folder::TableFiles;
 use super::format::Format;
 use super::pieces::{self, Selection};
-use super::scrub::Manifest;
 use super::shared::Shared;
-use super::workers::release;
-use super::{BackendError, defragment, engine, pacing};
+use super::steps::{attempt, lacked_space, release};
+use super::{BackendError, defragment};
 
 /// The pause after a merge that ran out of space. It doubles with each further one.
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
@@ -52,11 +46,6 @@ pub(super) fn run(shared: &Shared) -> Result<(), BackendError> {
             return Ok(());
         }
     }
-}
-
-/// Returns whether `result` is a lack of disk space. Other errors are passed on.
-pub(super) fn lacked_space(result: Result<(), BackendError>) -> Result<bool, BackendError> {
-    result.map(|()| false).or_else(|error| if error.is_out_of_space() { Ok(true) } else { Err(error) })
 }
 
 /// Frees disk space or runs of level 0, if flushes need them. The applier cannot ask for that while it waits for a flush.
@@ -96,44 +85,4 @@ fn merge_each(shared: &Shared) -> Result<(), BackendError> {
         })?;
     }
     Ok(())
-}
-
-/// Runs `merge` as the only merge. After an [out-of-space error](BackendError::is_out_of_space), the rows are unchanged
-/// and the merge's unfinished files are deleted. Any other error is fatal.
-pub(super) fn attempt<T>(
-    shared: &Shared,
-    rows: &Keyspace,
-    merge: impl FnOnce(&Keyspace) -> fjall::Result<T>,
-) -> Result<T, BackendError> {
-    let _only = shared.merge.lock().expect("no holder panics");
-    let first_table = engine::next_table(rows);
-    let result = merge(rows).map_err(failed);
-    if result.as_ref().is_err_and(BackendError::is_out_of_space) {
-        pacing::resume_logging();
-        delete_unlisted(shared, rows, first_table)?;
-    }
-    result
-}
-
-/// Deletes the tables from the ID `first` on that are not in the manifest. Older ones may belong to a snapshot.
-fn delete_unlisted(shared: &Shared, rows: &Keyspace, first: u64) -> Result<(), BackendError> {
-    // The tables of a running flush are not in the manifest yet.
-    let _no_flush = shared.ingestion.lock().expect("no holder panics");
-    let manifest = manifest_after_failure(rows)?;
-    let (files, listed) = (TableFiles::of(rows.path()), manifest.tables().collect::<BTreeSet<u64>>());
-    // An empty file may belong to `Engine::note_closed_snapshots`.
-    for &id in files.list().range(first..).filter(|id| !listed.contains(id) && files.bytes(**id) > 0) {
-        files.discard(id);
-    }
-    Ok(())
-}
-
-/// Reads the manifest after a failed flush or merge. Fails if only the last sync has failed, so that the disk has a manifest
-/// that fjall does not know. A second attempt would overwrite that manifest in place, which a crash could interrupt.
-pub(super) fn manifest_after_failure(rows: &Keyspace) -> Result<Manifest, BackendError> {
-    let manifest = Manifest::read(rows.path())?;
-    if manifest.number > engine::manifest_number(rows) {
-        return Err(BackendError::Failed("backend: a new manifest could not be synced".to_owned()));
-    }
-    Ok(manifest)
 }

@@ -14,14 +14,14 @@ use std::time::{Duration, Instant};
 
 use fjall::{Keyspace, Slice};
 
+use super::BackendError;
 use super::engine::{self, Row, Survey, TableSpan};
 use super::folder::TableFiles;
 use super::pacing::Pacer;
 use super::progress::RUNS_WITH_BACKLOG_MAX;
 use super::shared::Shared;
 use super::sizes::Estimate;
-use super::workers::release;
-use super::{BackendError, merger};
+use super::steps::{self, key_beyond_all, release};
 
 /// A piece reads about this many tables at most, each through its own file descriptor.
 const TABLES_MAX: usize = 16;
@@ -49,7 +49,7 @@ pub(super) fn sweep(shared: &Shared, selection: Selection, is_done: impl Fn() ->
     let rows = shared.engine.rows();
     let mut sweep = Sweep { shared, rows, selection, first_new: engine::next_table(rows), after: None };
     while !is_done() && !shared.progress.state().is_stopped() {
-        match merger::attempt(shared, rows, |_| sweep.step())? {
+        match steps::attempt(shared, rows, |_| sweep.step())? {
             Step::Finished => break,
             Step::Skipped => {}
             Step::Rewritten => {
@@ -205,12 +205,6 @@ impl Sweep<'_> {
         }
         Ok(true)
     }
-}
-
-/// Returns a key that is greater than all keys in the tables, and grows with the ID of the `table` that it ends.
-pub(super) fn key_beyond_all(rows: &Keyspace, table: u64) -> Vec<u8> {
-    let usual = [&[0xff][..], &table.to_be_bytes()].concat();
-    engine::spans(rows).iter().map(|table| [&table.last[..], &[0]].concat()).fold(usual, Ord::max)
 }
 
 /// Merges sorted `sources`, which have no key in common. An error comes as early as possible.

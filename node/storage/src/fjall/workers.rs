@@ -1,24 +1,21 @@
 //! The background work of an open generation: flushes, and the upkeep that follows fjall's merges.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use fjall::Keyspace;
 use quorate_core::Blob;
 use quorate_system::heap;
 
 use super::damage::failed;
-use super::folder::{HeldTables, TableFiles};
-use super::merge::Merge;
-use super::pacing::Pacer;
+use super::folder::HeldTables;
 use super::progress::State;
 use super::shared::Shared;
 use super::shrink::Shrinker;
 use super::sizes::Estimate;
+use super::steps::{each_row, ingest, release};
 use super::view::Frozen;
-use super::{BackendError, compress, defragment, deleted, engine, merger, pieces};
+use super::{BackendError, compress, defragment, deleted, merger};
 
 /// The interval of the upkeep while the tables are changing, and while they are not.
 const BUSY_INTERVAL: Duration = Duration::from_millis(20);
@@ -28,8 +25,6 @@ const SPACE_INTERVAL: Duration = Duration::from_millis(100);
 const SPACE_INTERVAL_MAX: Duration = Duration::from_secs(3);
 /// The member is short of space once a flush has been postponed for this long. A merge may cause a shorter wait.
 const BLOCKED_AFTER: Duration = Duration::from_secs(2);
-/// The longest wait for readers of replaced tables. After it, the upkeep deletes the tables later.
-const READERS_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The threads of an open generation. Dropping this value stops them, and interrupts a long merge.
 pub(super) struct Workers {
@@ -130,62 +125,6 @@ fn ingest_when_it_fits(shared: &Shared, frozen: &Frozen) -> Result<bool, Backend
     }
 }
 
-/// Writes `frozen` to synced tables, which fjall adds to its manifest in one step. Returns `false`, without adding
-/// anything, if the generation is being closed. Rows from the key `end` on are left out.
-///
-/// After an [out-of-space error](BackendError::is_out_of_space), the tables are unchanged. Any other error is fatal.
-pub(super) fn ingest(
-    shared: &Shared,
-    rows: &Keyspace,
-    frozen: &Frozen,
-    end: Option<&[u8]>,
-) -> Result<bool, BackendError> {
-    let (files, table) = (TableFiles::of(rows.path()), engine::next_table(rows));
-    let mut pacer = Pacer::new(&shared.progress, files.clone());
-    let mut ingestion = rows.start_ingestion().map_err(failed)?;
-    let is_own_table = engine::next_table(rows) == table + 1;
-    // Near the margin, a sweep must reach the deleted rows without first moving the tables that record their deletion.
-    let is_low = !shared.has_room_for(2 * shared.usage().margin_bytes);
-    let avoids_sweep = end.is_none() && (is_low || shared.progress.state().is_surveying);
-    let mut last_key = avoids_sweep.then(|| pieces::key_beyond_all(rows, table));
-    let written = each_row(frozen, end, |key, value| {
-        last_key.take_if(|last| key >= last.as_slice());
-        let bytes = key.len() + value.as_ref().map_or(0, |value| value.len());
-        match value {
-            Some(value) => ingestion.write(key, value.0)?,
-            None => ingestion.write_tombstone(key)?,
-        }
-        Ok(pacer.row(bytes, |_| 1).is_ok())
-    });
-    let finish = || {
-        last_key.map_or(Ok(()), |key| ingestion.write_tombstone(key))?;
-        ingestion.finish().map(|()| true)
-    };
-    let result = written.and_then(|is_complete| if is_complete { finish() } else { Ok(false) }).map_err(failed);
-    if result.as_ref().is_err_and(BackendError::is_out_of_space) {
-        merger::manifest_after_failure(rows)?;
-        // If a merge has begun a table at the same moment, ours is unknown, and the next start removes it.
-        if is_own_table {
-            files.discard(table);
-        }
-    }
-    result
-}
-
-/// Visits the rows of `frozen` before the key `end` in order, while `visit` returns `true`. Returns whether it always did.
-fn each_row(
-    frozen: &Frozen,
-    end: Option<&[u8]>,
-    mut visit: impl FnMut(&[u8], Option<Blob>) -> fjall::Result<bool>,
-) -> fjall::Result<bool> {
-    let tombstones = frozen.buffer.tombstone_rows(&[], end).map(Ok);
-    let flow = Merge::new(frozen.buffer.writes(&[], end)).over(tombstones, |key, value| match visit(key, value) {
-        Ok(true) => ControlFlow::Continue(()),
-        result => ControlFlow::Break(result),
-    })?;
-    flow.break_value().unwrap_or(Ok(true))
-}
-
 /// Watches fjall, which reports nothing by itself. It requests merges until the tables stop changing, and frees
 /// the space of replaced tables and the memory of idle buffers.
 fn upkeep(shared: &Shared) -> Result<(), BackendError> {
@@ -229,16 +168,4 @@ fn upkeep(shared: &Shared) -> Result<(), BackendError> {
             changed = Instant::now();
         }
     }
-}
-
-/// Lets fjall discard the tables and rows that have been replaced, as far as no reader needs them.
-pub(super) fn release(shared: &Shared) -> Result<(), BackendError> {
-    shared.engine.advance();
-    shared.renew_snapshot();
-    let deadline = Instant::now() + READERS_TIMEOUT;
-    while shared.has_old_readers() && Instant::now() < deadline && shared.progress.wait_for(BUSY_INTERVAL, |_| false) {}
-    if !shared.has_old_readers() {
-        shared.progress.change(|state| state.has_replaced_tables = false);
-    }
-    shared.engine.delete_replaced_tables()
 }
