@@ -3,9 +3,16 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use quorate_storage::file_disk::sync_dir;
+
+/// Returns the temporary file for `path`. As for etcdctl's snapshots, it has the suffix `.part`.
+pub fn part_of(path: &Path) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(".part");
+    PathBuf::from(name)
+}
 
 /// Lets `write` fill the new file `part`, which only its owner can read. Then syncs the file, and renames it to `path`.
 pub(crate) fn create(path: &Path, part: &Path, write: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {

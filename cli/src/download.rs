@@ -20,6 +20,7 @@ use crate::cause::tell_why_waiting;
 use crate::client::Client;
 use crate::progress::Progress;
 
+pub use crate::atomic_file::part_of;
 pub use crate::compat::{Care, download, stream, verify};
 
 /// A locked temporary file, which is deleted on drop.
@@ -55,13 +56,6 @@ impl Drop for Part {
         // This fails harmlessly if the file has been renamed.
         let _ = std::fs::remove_file(&self.path);
     }
-}
-
-/// The temporary file for a snapshot at `path`. As in etcdctl, it has the suffix `.part`.
-pub fn part_of(path: &Path) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(".part");
-    PathBuf::from(name)
 }
 
 /// The slowest acceptable download: each `bytes` must arrive within `window`.

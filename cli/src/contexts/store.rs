@@ -12,7 +12,6 @@ use quorate_system::bounded;
 use super::ContextError;
 use super::file::{self, Settings};
 use crate::atomic_file;
-use crate::download::part_of;
 
 /// The variable that names the directory.
 pub(super) const VARIABLE: &str = "QUORATECTL_CONFIG_DIR";
@@ -194,7 +193,7 @@ fn write(path: &Path, text: &str) -> Result<()> {
     if target.metadata().is_ok_and(|found| !found.is_file()) {
         return Err(failed("write", path)(io::Error::other("not a regular file")));
     }
-    let part = part_of(&target);
+    let part = atomic_file::part_of(&target);
     let _ = fs::remove_file(&part); // A killed process may have left it.
     atomic_file::create(&target, &part, |file| file.write_all(text.as_bytes())).map_err(failed("write", path))
 }

@@ -10,7 +10,7 @@ use quorate_tls::TlsError;
 use quorate_tls::pki::{self, Cert, Key};
 
 use super::CertError;
-use crate::download::part_of;
+use crate::atomic_file::part_of;
 
 /// Who may read a new file or directory. The umask applies as well.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
