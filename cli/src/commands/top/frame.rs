@@ -27,7 +27,7 @@ pub(super) const COLUMNS: [Column; 5] = [
 ];
 
 /// With these widths, a line has 80 columns.
-pub(super) const NAME_WIDTH: usize = 35;
+const NAME_WIDTH: usize = 35;
 const NUMBER_WIDTH: usize = 8;
 
 /// The rate per second of each of [`COLUMNS`].
@@ -142,8 +142,8 @@ impl Frame {
         let [calls, _, _, received, sent] = self.total.cells();
         let heading = format!("Per second on {members}: {calls} calls, {received} received, {sent} sent.");
         let problems = sentences(self.missing.iter().map(|problem| format!("{problem}.")).collect());
-        [vec![heading], problems, self.clients.lines("CLIENT"), self.prefixes.lines("PREFIX"), self.holders.lines()]
-            .concat()
+        let holders = self.holders.lines(NAME_WIDTH);
+        [vec![heading], problems, self.clients.lines("CLIENT"), self.prefixes.lines("PREFIX"), holders].concat()
     }
 }
 

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use quorate_api::quorate::traffic::v1::SampleResponse;
 
-use super::frame::NAME_WIDTH;
 use crate::commands::status::shorten;
 use crate::escape;
 use crate::json::{self, Object};
@@ -32,14 +31,14 @@ impl Holders {
     }
 
     /// Returns no lines if all members are too old to report their holders.
-    pub(super) fn lines(&self) -> Vec<String> {
+    pub(super) fn lines(&self, name_width: usize) -> Vec<String> {
         if self.0.is_empty() {
             return Vec::new();
         }
         let line = |name: &str, [connections, streams, watchers, leases]: [String; COLUMNS.len()]| {
             format!(
-                "{:<NAME_WIDTH$} {connections:>17} {streams:>8} {watchers:>8} {leases:>8}",
-                shorten(name, NAME_WIDTH)
+                "{:<name_width$} {connections:>17} {streams:>8} {watchers:>8} {leases:>8}",
+                shorten(name, name_width)
             )
         };
         let rows = self.0.iter().map(|(name, counts)| line(name, counts.map(|count| count.to_string())));
