@@ -18,10 +18,9 @@ use tonic::{Request, Response, Status, Streaming};
 use tower::ServiceExt as _;
 use tracing::warn;
 
-use super::dial::Kind;
 use super::outgoing::Outgoing;
 use super::presence::Side;
-use super::routes::Route;
+use super::routes::{Kind, Route};
 use super::{Directory, HelloError, Lane, MESSAGE_BYTES_MAX, Refusal, announced_timeout, etcd, is_duplex, mark_duplex};
 use crate::grpc::Server;
 use crate::http;

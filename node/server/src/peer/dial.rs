@@ -22,7 +22,7 @@ use super::failure::suggests_death;
 use super::outgoing::Outgoing;
 use super::presence::Side;
 use super::probe::probe;
-use super::routes::Route;
+use super::routes::{Kind, Route};
 use super::silence::{SilenceLimit, TIMED_OUT};
 use super::{
     CLUSTER_MISMATCH, Directory, Lane, MESSAGE_BYTES_MAX, REMOVED, announced_timeout, in_time, is_duplex, mark_duplex,
@@ -43,15 +43,6 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 const PING_TIMEOUT: Duration = Duration::from_secs(120);
 /// An established connection may be silent for at least this long. (etcd: `--raft-read-timeout`)
 const SILENCE_MIN: Duration = Duration::from_secs(5);
-
-/// Which of a peer's two streams.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
-    /// All messages that are not bulk data.
-    Urgent,
-    /// Snapshots and forwarded proposals.
-    Bulk,
-}
 
 /// Keeps one stream to one peer open.
 pub(super) struct Dial {

@@ -22,10 +22,10 @@ use tokio::task::AbortHandle;
 use tonic::metadata::MetadataMap;
 use tracing::{info, warn};
 
-use super::dial::{Dial, Kind};
+use super::dial::Dial;
 use super::presence::Presence;
 use super::round_trips::RoundTrips;
-use super::routes::{Route, Routes};
+use super::routes::{Kind, Route, Routes};
 use super::{ELECTION_TIMEOUT, Identity, Lane, REMOVED, Refusal, SPARE, Trust};
 use crate::listener::Pulse;
 use crate::telemetry::metrics::{Metrics, observe};

@@ -18,7 +18,6 @@ use bytes::Bytes;
 use quorate_member::peer::pace::Pace;
 use quorate_member::peer::stall::{DEAD_TICKS, Stall};
 
-use super::dial::Kind;
 use super::{Lane, SPARE};
 use crate::listener::Pulse;
 
@@ -36,6 +35,15 @@ const LOADED_URGENT_BYTES: usize = 16 << 10;
 /// An accepted stream is not used during this many ticks, in which dialling usually succeeds too. A change of streams
 /// reorders frames, which makes a leader repeat entries.
 const WAIT_TICKS: u32 = 3;
+
+/// Which of a peer's two streams.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// All messages that are not bulk data.
+    Urgent,
+    /// Snapshots and forwarded proposals.
+    Bulk,
+}
 
 /// A stream whose hellos have been exchanged.
 #[derive(Debug)]
