@@ -12,9 +12,10 @@ import sys
 
 PROGRAMS = "quorate", "quoratectl", "quorate-jepsen", "quorate-load", "quorate-sim"
 COMMANDS = [
-    *(f"build --profile dev --bin {program}" for program in PROGRAMS),  # `cargo run` and ci/lib/needs.sh
-    "build --workspace --test all",  # ci/releases/compatibility.py
-    "test --workspace --test all",  # the job `ignored-tests`
+    # The form of `cargo run` and ci/lib/needs.sh. The choice of programs does not affect features, so one call covers all.
+    "build --profile dev --bin " + " --bin ".join(PROGRAMS),
+    # The selection of ci/releases/compatibility.py and the job `ignored-tests`.
+    "build --workspace --test all",
 ]
 
 
