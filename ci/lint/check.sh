@@ -60,6 +60,7 @@ for file in $(git grep -lE '#\[(.*, )?ignore\b' -- '*/tests/*.rs' ':!*/src/*' ':
     exit 1
   }
 done
+ci/lint/disabled-tests.py
 
 step "links and paths in the manual"
 ci/docs/links.py
