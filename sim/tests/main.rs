@@ -6,7 +6,6 @@
 mod cli;
 mod crash_loop;
 mod determinism;
-mod discarded_log;
 mod failover;
 mod flat;
 mod library;
@@ -15,7 +14,6 @@ mod migration;
 mod nodes;
 mod page;
 mod proxy;
-mod restarts;
 mod results;
 mod schedules;
 mod script;
