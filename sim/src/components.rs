@@ -47,7 +47,7 @@ macro_rules! tests {
 pub(crate) mod archive;
 mod budget;
 pub mod explore;
-mod in_memory;
+pub(crate) mod in_memory;
 pub(crate) mod member;
 mod proxy;
 mod raft;

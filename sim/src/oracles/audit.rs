@@ -354,12 +354,12 @@ mod tests {
     use quorate_core::command::{Command, Envelope, Origin};
     use quorate_core::entry::{Entry, Payload};
     use quorate_core::format::codec;
-    use quorate_core::request::PutRequest;
     use quorate_core::{Incarnation, NodeId, Term};
     use quorate_jepsen::auth::Monitor;
     use quorate_jepsen::history::OpId;
 
     use super::*;
+    use crate::oracles::fixtures::put_request;
 
     const TOKEN: &str = "s.4";
 
@@ -391,14 +391,7 @@ mod tests {
 
     /// Root's put arrives at member 0, whose state is the one after `applied`.
     fn arrives(audit: &mut Audit, call: u64, applied: u64, time: Instant) {
-        let put = PutRequest {
-            key: "a".into(),
-            value: "1".into(),
-            lease: None,
-            prev_kv: false,
-            ignore_value: false,
-            ignore_lease: false,
-        };
+        let put = put_request("a", "1");
         audit.observe_request(0, 0, call, &ClientRequest::Op(OpId(0), Op::Put(put)), Some(&Token::from(TOKEN)));
         audit.observe_arrival(
             0,

@@ -119,11 +119,10 @@ fn brief(object: Option<&&KeyValue>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate_api::mvccpb;
-    use quorate_core::request::{DeleteRangeRequest, PutRequest};
-    use quorate_jepsen::model::Change;
+    use quorate_core::request::DeleteRangeRequest;
 
     use super::*;
+    use crate::oracles::fixtures::{event, put_request};
 
     fn prefix() -> KeyRange {
         KeyRange::Bounded { start: "o/".into(), end: "o0".into() }
@@ -133,14 +132,7 @@ mod tests {
     fn store() -> Kv {
         let mut kv = Kv::default();
         for (key, value) in [("o/a", "1"), ("o/b", "1"), ("x", "1"), ("o/a", "2")] {
-            kv.put(&PutRequest {
-                key: key.into(),
-                value: value.into(),
-                lease: None,
-                prev_kv: false,
-                ignore_value: false,
-                ignore_lease: false,
-            });
+            kv.put(&put_request(key, value));
         }
         kv.delete_range(&DeleteRangeRequest { range: KeyRange::Key("o/b".into()), prev_kv: false });
         kv
@@ -150,23 +142,6 @@ mod tests {
         let mut objects = Vec::new();
         kv.visit(&prefix(), Revision(at), |kv| objects.push(kv.clone()));
         objects
-    }
-
-    /// The event of a revision.
-    fn event(kv: &Kv, at: i64) -> mvccpb::Event {
-        let (kv, r#type) = match &kv.changes(Revision(at))[0] {
-            Change::Put { kv, .. } => (kv.clone(), 0),
-            Change::Delete { prev, .. } => (KeyValue { mod_revision: Revision(at), ..prev.clone() }, 1),
-        };
-        let kv = mvccpb::KeyValue {
-            key: kv.key.0.clone(),
-            create_revision: kv.create_revision.0,
-            mod_revision: kv.mod_revision.0,
-            version: kv.version,
-            value: kv.value.0.clone(),
-            lease: 0,
-        };
-        mvccpb::Event { r#type, kv: Some(kv), prev_kv: None }
     }
 
     /// A cache after a list at revision 3 and the events of these revisions.

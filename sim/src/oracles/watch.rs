@@ -122,41 +122,19 @@ fn brief(notification: &Notification) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::request::{KeyRange, PutRequest};
-    use quorate_jepsen::model::{Change, Kv};
+    use quorate_core::request::KeyRange;
+    use quorate_jepsen::model::Kv;
 
     use super::*;
+    use crate::oracles::fixtures::{event, put_request};
     use crate::plan::workload::watcher::WatchOptions;
 
     fn store() -> Kv {
         let mut kv = Kv::default();
         for value in ["1", "2", "3"] {
-            kv.put(&PutRequest {
-                key: "a".into(),
-                value: value.into(),
-                lease: None,
-                prev_kv: false,
-                ignore_value: false,
-                ignore_lease: false,
-            });
+            kv.put(&put_request("a", value));
         }
         kv
-    }
-
-    fn event(kv: &Kv, revision: i64) -> mvccpb::Event {
-        let Change::Put { kv, .. } = &kv.changes(Revision(revision))[0] else { unreachable!("only puts here") };
-        mvccpb::Event {
-            r#type: 0,
-            kv: Some(mvccpb::KeyValue {
-                key: kv.key.0.clone(),
-                create_revision: kv.create_revision.0,
-                mod_revision: kv.mod_revision.0,
-                version: kv.version,
-                value: kv.value.0.clone(),
-                lease: 0,
-            }),
-            prev_kv: None,
-        }
     }
 
     fn verdict(revisions: &[i64], last: Option<Revision>) -> Verdict {

@@ -336,6 +336,7 @@ mod tests {
     use quorate_core::request::{Lease, PutRequest};
 
     use super::*;
+    use crate::oracles::fixtures::put_request;
 
     const ID: LeaseId = LeaseId(5_000);
     const CALL: CallId = CallId { client: 3, call: 7 };
@@ -425,15 +426,7 @@ mod tests {
     fn the_keys_must_be_those_at_the_revision_of_the_response() {
         let mut kv = Kv::default();
         for (key, lease) in [("a", Some(ID)), ("b", Some(ID)), ("a", None)] {
-            let put = PutRequest {
-                key: key.into(),
-                value: "1".into(),
-                lease,
-                prev_kv: false,
-                ignore_value: false,
-                ignore_lease: false,
-            };
-            kv.put(&put);
+            kv.put(&PutRequest { lease, ..put_request(key, "1") });
         }
         let verdict = |keys: &[&str]| {
             let mut leases = granted();
