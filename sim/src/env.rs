@@ -149,6 +149,11 @@ impl Env {
         }
     }
 
+    /// Returns the number of faults so far that may affect the availability of a member.
+    pub(crate) fn harmful_faults(&self) -> u64 {
+        self.totals.faults - self.harmless_faults
+    }
+
     /// Replaces the random streams of the machines, the links and the logins with those of future number `sample`.
     pub(crate) fn reseed(&mut self, sample: u64) {
         self.is_reseeded = true;

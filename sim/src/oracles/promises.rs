@@ -73,7 +73,7 @@ impl Promises {
         let is_same_reign = self.is_reigning(env);
         self.reign_since = if is_same_reign { self.reign_since } else { now };
         self.check_election(env, membership, now, &well)?;
-        self.faults = env.totals.faults - env.harmless_faults;
+        self.faults = env.harmful_faults();
         let Some((leader, raft)) = env.leader().and_then(|it| Some((it, env.raft_of(it)?))) else { return Ok(()) };
         let (status, near) =
             (raft.status(), Vec::from_iter(well.into_iter().filter(|it| are_linked(env, now, leader, *it))));
@@ -154,7 +154,7 @@ impl Promises {
         };
         let is_led = env.leader().is_some_and(is_heard)
             && now > self.reign_since + REIGN_TIMEOUTS_MIN * env.setup.knobs.election;
-        let is_excused = is_led || !can_elect || self.faults != env.totals.faults - env.harmless_faults;
+        let is_excused = is_led || !can_elect || self.faults != env.harmful_faults();
         self.leaderless.take_if(|earlier| is_excused || (&earlier.0, earlier.1) != (&group, epochs));
         let (group, _, since) = self.leaderless.get_or_insert((group, epochs, now));
         if now > *since + ELECTION_TIMEOUTS_MAX * env.setup.knobs.election {
@@ -172,8 +172,7 @@ impl Promises {
         (rpc, arrived): (Rpc, Nanos),
         error: Option<&Status>,
     ) -> Verdict {
-        let is_current =
-            error.is_some() && self.faults == env.totals.faults - env.harmless_faults && self.is_reigning(env);
+        let is_current = error.is_some() && self.faults == env.harmful_faults() && self.is_reigning(env);
         let (Some(served), Some(process)) = (&mut self.served[member], &env.machines[member].process) else {
             return Ok(());
         };
