@@ -171,11 +171,6 @@ impl SimBackends {
         lock(&self.0).volume.iter_mut().for_each(|volume| volume.set_room(room));
     }
 
-    /// Stops or resumes the progress of the tables' compressed copy.
-    pub(crate) fn stall_copy(&self, is_stalled: bool) {
-        lock(&self.0).volume.iter_mut().for_each(|volume| volume.is_copy_stalled = is_stalled);
-    }
-
     /// Gives a small disk more space than any run needs.
     pub(crate) fn enlarge(&self) {
         lock(&self.0).volume.iter_mut().for_each(Volume::enlarge);
@@ -187,7 +182,7 @@ impl SimBackends {
     }
 
     /// Does the background work on a small disk, and updates the usage that all its generations report.
-    pub(crate) fn measure(&self) -> DiskUsage {
+    pub(crate) fn measure(&self, can_copy: bool) -> DiskUsage {
         let store = &mut *lock(&self.0);
         let Some(volume) = &mut store.volume else { return DiskUsage::default() };
         store.removed.retain(|generation| generation.strong_count() > 0);
@@ -200,8 +195,8 @@ impl SimBackends {
             Some((it.tables.as_mut().filter(|tables| tables.is_open)?, rows))
         });
         let usage = match open {
-            Some((tables, rows)) => volume.measure(tables, rows, bytes - tables.bytes()),
-            None => volume.measure(&mut Tables::default(), 0, bytes),
+            Some((tables, rows)) => volume.measure(tables, rows, bytes - tables.bytes(), can_copy),
+            None => volume.measure(&mut Tables::default(), 0, bytes, can_copy),
         };
         all.iter_mut().for_each(|generation| generation.usage = usage);
         usage

@@ -40,7 +40,6 @@ pub(super) struct Volume {
     pub(super) row_bytes: u64,
     /// The space that the other program uses.
     foreign_bytes: u64,
-    pub(super) is_copy_stalled: bool,
     /// The result of the latest measurement.
     pub(super) usage: DiskUsage,
 }
@@ -52,7 +51,7 @@ impl Volume {
             margin_bytes: margin_bytes(FILE_SYSTEM_BYTES),
             ..DiskUsage::default()
         };
-        Self { capacity, row_bytes, foreign_bytes: 0, is_copy_stalled: false, usage }
+        Self { capacity, row_bytes, foreign_bytes: 0, usage }
     }
 
     /// Lets the other program take all free space but `room` bytes. With `None`, it frees all its space.
@@ -76,8 +75,8 @@ impl Volume {
     }
 
     /// Flushes and merges the `tables` of the open generation, which has this many `rows`, and measures the disk. The other
-    /// generations use `other_bytes`.
-    pub(super) fn measure(&mut self, tables: &mut Tables, rows: usize, other_bytes: u64) -> DiskUsage {
+    /// generations use `other_bytes`. The compressed copy of the tables makes progress only if `can_copy` is true.
+    pub(super) fn measure(&mut self, tables: &mut Tables, rows: usize, other_bytes: u64, can_copy: bool) -> DiskUsage {
         let room = self.capacity.saturating_sub(self.foreign_bytes + other_bytes);
         let free = |tables: &Tables| room.saturating_sub(tables.bytes());
         if tables.unflushed_bytes >= BUFFER_BYTES {
@@ -86,7 +85,7 @@ impl Volume {
         if tables.unmerged_bytes >= MERGE_INTERVAL_BYTES {
             tables.merge(rows, free(tables));
         }
-        tables.convert(if self.is_copy_stalled { 0 } else { free(tables) });
+        tables.convert(if can_copy { free(tables) } else { 0 });
         self.usage = DiskUsage {
             free_bytes: Some(free(tables)),
             table_bytes: tables.totals.live_bytes,

@@ -24,8 +24,7 @@ impl Host<'_> {
         if self.env.is_healed {
             machine.backends.enlarge(); // A small disk is a fault, which takes its member out of service.
         }
-        machine.backends.stall_copy(now < machine.copy_stalled_until);
-        let usage = machine.backends.measure();
+        let usage = machine.backends.measure(now >= machine.copy_stalled_until);
         let free_bytes = usage.free_bytes.unwrap_or(0);
         self.env.trace.event(now, Kind::Disk, member, free_bytes, &[], || format!("{usage:?}"));
         self.oracles.disk_space.check(self.env, now, member, usage)?;
