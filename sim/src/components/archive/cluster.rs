@@ -1,6 +1,7 @@
 //! The members of a long archiving test. Each applies every entry at the same moment, but has its own wall clock.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -13,10 +14,10 @@ use quorate_core::operation::{Operation, Proposal, Provenance};
 use quorate_core::raft::Role;
 use quorate_core::request::{self, MemberChange};
 use quorate_core::rng::Rng;
-use quorate_core::rows::MemRows;
+use quorate_core::rows::{MemRows, Rows};
 use quorate_core::store::Store;
 use quorate_core::store::io::Applied;
-use quorate_core::{FeatureLevel, Incarnation, Instant, LogIndex, NodeId};
+use quorate_core::{Blob, FeatureLevel, Incarnation, Instant, LogIndex, NodeId};
 use quorate_member::applier::Published;
 use quorate_member::applier::io::Recorder as _;
 use quorate_member::archive::{Action, Archiver, Backlog, Config, Job, Reply, Report, Request, Ticket, WallTime};
@@ -54,6 +55,8 @@ pub(super) struct Cluster {
     pub(super) flags: [Policy; MEMBERS],
     /// The keys for which each encrypted object was sent.
     pub(super) keys: BTreeMap<String, Vec<String>>,
+    /// The old data that each new base keeps on the disk.
+    pub(super) kept_bytes: u64,
     /// A follower that applies nothing, and the entries that it has missed.
     hung: Option<(usize, Vec<(Entry, Applied)>)>,
     pub(super) server: Standalone,
@@ -75,8 +78,28 @@ pub(super) struct Costs {
     pub(super) names_max: usize,
 }
 
+#[derive(Clone)]
+struct Snapshot {
+    rows: MemRows,
+    kept_bytes: u64,
+}
+
+impl Rows for Snapshot {
+    fn get(&self, key: &[u8]) -> Option<Blob> {
+        self.rows.get(key)
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], Blob) -> ControlFlow<()>) {
+        self.rows.scan(from, to, visit);
+    }
+
+    fn kept_bytes(&self) -> u64 {
+        self.kept_bytes
+    }
+}
+
 struct Member {
-    archiver: Archiver<MemRows>,
+    archiver: Archiver<Snapshot>,
     backlog: Backlog,
     clocks: Clocks,
     ahead: i64,
@@ -107,6 +130,7 @@ impl Cluster {
             refused_since,
             flags: std::array::from_fn(|_| Policy { recipients: Vec::new(), retention: config.retention }),
             keys: BTreeMap::new(),
+            kept_bytes: 0,
             hung: None,
             server,
             sessions,
@@ -262,7 +286,7 @@ impl Cluster {
         status.raft.leader = (leads || member.knows_leader).then_some(ID);
         let state = Published {
             view: store.view(),
-            rows: rows.clone(),
+            rows: Snapshot { rows: rows.clone(), kept_bytes: self.kept_bytes },
             applied: store.applied().0,
             hash: store.hash(),
             sessions,

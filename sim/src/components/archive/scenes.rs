@@ -240,6 +240,9 @@ pub(crate) fn ordered_base(rng: &mut Rng) -> Outcome {
         let is_right = outcome.is_ok() == is_stored && is_stored == (condition == Condition::Healthy);
         require!(is_right, "{condition:?} gives {outcome:?} and {:?}", cluster.names("/base/"));
     }
+    cluster.kept_bytes = 1 << 30;
+    cluster.load(1, MINUTE);
+    require!(cluster.order(Job::Base) != Some(Ok(())), "a base continues although it keeps too much old data");
     Ok(())
 }
 

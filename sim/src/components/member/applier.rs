@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::ControlFlow;
 
-use quorate_core::auth::Author;
+use quorate_core::auth::{Author, SessionChange};
 use quorate_core::command::Command;
 use quorate_core::entry::Payload;
 use quorate_core::operation::Operation;
@@ -175,6 +175,8 @@ pub(super) fn transfer(rng: &mut Rng) -> Outcome {
         source.turn([read(2), Input::DropSnapshot(snapshot(2))])?.driver.is_empty(),
         "a dropped transfer continues"
     );
+    let login = SessionChange::Opened { index: target.applier.applied(), secret: "s".into(), user: "u".into() };
+    target.applier.published().sessions.lock().expect("no holder panics").apply(target.now, &[login]);
     let restore = || Input::Restore { index: source.applier.applied(), generation: Generation(2) };
     if rng.chance(1, 2) {
         target.applier = target.applier.unloading_above(0);
@@ -187,6 +189,8 @@ pub(super) fn transfer(rng: &mut Rng) -> Outcome {
     let effects = target.turn([read(3), restore()])?;
     require!(matches!(effects.driver[..], [Report::Restored { .. }]), "a restore reports {:?}", effects.driver);
     same!("the restored hash", target.applier.published().hash, source.applier.published().hash);
+    let sessions = target.applier.published().sessions.lock().expect("no holder panics").len();
+    same!("the sessions after a restore", sessions, 0);
     same!("the generations after a restore", target.disk.inventory().generations, [Generation(2)]);
     same!("the events from a snapshot", effects.watch.iter().map(|(_, it)| it.events.len()).sum::<usize>(), 1);
     let mut notifications = 0;

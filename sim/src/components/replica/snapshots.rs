@@ -1,7 +1,7 @@
 //! Snapshot transfers over broken links.
 
 use quorate_core::replica::io::Output;
-use quorate_core::replica::{PeerMessage, SnapshotChunk};
+use quorate_core::replica::{PeerMessage, SnapshotChunk, SnapshotId};
 use quorate_core::rng::Rng;
 
 use super::steps::{NANO, ONE, SHORT_LOG, THREE};
@@ -12,6 +12,7 @@ use crate::plan::workload::caller::one_of;
 
 /// Selects all chunks except the first one, which has no rows and also serves as a probe.
 const ROWS: Filter = |it| chunk(it).is_some_and(|it| it.sequence > 0);
+const WRITES: Filter = |it| matches!(it, Output::WriteSnapshot { .. });
 const SENDER_ENDS: Filter = |it| matches!(it, Output::DropSnapshot { .. });
 const RECEIVER_ABANDONS: Filter = |it| matches!(it, Output::AbandonSnapshot { .. });
 
@@ -88,10 +89,14 @@ pub(super) fn resend(rng: &mut Rng) -> Outcome {
     cluster.cut_off.clear();
     cluster[ONE].journal.clear();
     cluster[THREE].holds = RESTORES;
-    cluster.receive(THREE, ONE, PeerMessage::Snapshot(sent));
+    cluster.receive(THREE, ONE, PeerMessage::Snapshot(sent.clone()));
     same!("the restores after the last chunk", cluster[THREE].held.len(), 1);
     cluster.run(SECOND);
     same!("the chunks with rows during the restore", cluster[ONE].count(ROWS), 0);
+    let (snapshot, writes) = (SnapshotId { number: u64::MAX, ..sent.snapshot }, cluster[THREE].count(WRITES));
+    let next = SnapshotChunk { snapshot, sequence: 0, index: sent.index.next(), rows: Vec::new(), last: false, ..sent };
+    cluster.receive(THREE, ONE, PeerMessage::Snapshot(next));
+    require!(cluster[THREE].count(WRITES) == writes, "another snapshot is stored during the restore");
     cluster.resume(THREE);
     same!("the released snapshots", cluster[ONE].count(SENDER_ENDS), 1);
     same!("the restored state", cluster[THREE].store.hash(), cluster[ONE].store.hash());

@@ -3,7 +3,8 @@
 use quorate_core::auth::AuthCommand;
 use quorate_core::command::Command;
 use quorate_core::request::{
-    DeleteRangeRequest, KeyRange, Lease, PutRequest, RangeRequest, RequestOp, SortOrder, SortTarget, TxnRequest,
+    Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyRange, Lease, PutRequest, RangeRequest, RequestOp,
+    SortOrder, SortTarget, TxnRequest,
 };
 use quorate_core::rng::Rng;
 use quorate_core::rows::Rows;
@@ -33,6 +34,7 @@ const SIZES: [(u64, u64); 5] = [(300, 40), (160, 450), (25, 1_200), (8, 8_500), 
 pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
     let keys = pick(rng, &SIZES);
     fill(&mut member, rng, keys)?;
+    check_range_compares(&mut member)?;
     if rng.chance(1, 2) {
         compact(&mut member, rng)?;
     }
@@ -58,6 +60,16 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
     }
     check_history(&member.store.view(), &member.rows, &member.model)?;
     check_replaced_at_floor(&mut member)
+}
+
+/// Checks a compare that holds for all keys but the one that was written last, and one that holds for all keys.
+fn check_range_compares(member: &mut Standalone) -> Outcome {
+    let latest = member.model.revision();
+    for target in [latest, latest.next()].map(CompareTarget::Mod) {
+        let compare = vec![Compare { range: KeyRange::From("k".into()), result: CompareResult::Less, target }];
+        check_op(member, &Namespace::default(), &Op::Txn(TxnRequest { compare, ..TxnRequest::default() }))?;
+    }
+    Ok(())
 }
 
 /// An export omits a change that the compacted revision itself has replaced, even while its row exists.
