@@ -50,7 +50,7 @@ pub(crate) use calls::hash_password;
 use calls::{ActiveCall, CompactionWaiters};
 pub use calls::{CallProgress, ResumedCall};
 pub use start::Start;
-pub(crate) use start::{SimStorage, initial_member};
+pub(crate) use start::{Flags, SimStorage, initial_member};
 pub use watches::WatchDecision;
 use watches::{Outbox, WatchRequests};
 pub(crate) use work::LongTurn;

@@ -15,7 +15,7 @@ use crate::devices::time::{MILLI, Nanos};
 use crate::devices::trace::Kind;
 use crate::env::event::{Event, queue};
 use crate::env::machine::{CrashKind, Machine};
-use crate::env::member::{BrokenRule, Process, Start};
+use crate::env::member::{BrokenRule, Flags, Process, Start};
 use crate::env::timeline::TimelineEvent;
 use crate::nemesis::faults::destroy_log;
 use crate::oracles::lost_state::check_started_state;
@@ -86,7 +86,7 @@ impl Host<'_> {
             let machine = &self.env.machines[member];
             match Process::start_with(
                 &start,
-                (false, false),
+                Flags::default(),
                 (&machine.disk, &machine.backends),
                 &mut rng.clone(),
                 machine.following.as_ref(),

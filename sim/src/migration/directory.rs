@@ -16,7 +16,7 @@ use super::etcd;
 use crate::devices::backend::SimBackends;
 use crate::devices::disk::SimDisk;
 use crate::env::Env;
-use crate::env::member::{BrokenRule, Process, Start, following};
+use crate::env::member::{BrokenRule, Flags, Process, Start, following};
 use crate::plan::addresses::CLUSTER;
 use crate::plan::migration::{Plan, TTL_MIN, place};
 use crate::plan::swarm::Stream;
@@ -109,7 +109,7 @@ pub(super) fn start_guest(
     let rng = &mut setup.stream(Stream::Process, place(id)).split(now);
     Process::start_with(
         &start,
-        (options.is_some_and(|it| it.is_forced), false),
+        Flags { forces_new_cluster: options.is_some_and(|it| it.is_forced), is_archived: false },
         (disk, backends),
         rng,
         options,

@@ -94,20 +94,27 @@ impl Storage for SimStorage<'_> {
     }
 }
 
+/// Whether a member starts with `--force-new-cluster` and with `--archive`.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Flags {
+    pub(crate) forces_new_cluster: bool,
+    pub(crate) is_archived: bool,
+}
+
 impl Process {
     /// Starts a member from the contents of its disks.
     ///
     /// # Errors
     /// The disks cannot be used.
     pub fn start(start: &Start<'_>, disk: &SimDisk, backends: &SimBackends, rng: &mut Rng) -> Result<Self, BootError> {
-        Self::start_with(start, (false, false), (disk, backends), rng, None, |_, _| BrokenRule::default())
+        Self::start_with(start, Flags::default(), (disk, backends), rng, None, |_, _| BrokenRule::default())
     }
 
     /// Does the work of [`Process::start`], with `--force-new-cluster` or the options of a migration if they are given.
     /// `observe` receives the replica and its leases before the first step.
     pub(crate) fn start_with(
         start: &Start<'_>,
-        (forces_new_cluster, is_archived): (bool, bool),
+        Flags { forces_new_cluster, is_archived }: Flags,
         (disk, backends): (&SimDisk, &SimBackends),
         rng: &mut Rng,
         following: Option<&following::Options>,

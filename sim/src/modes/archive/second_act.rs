@@ -15,7 +15,7 @@ use crate::devices::bucket::{Condition, UNREADABLE_HEAD};
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::env::Env;
 use crate::env::event::{Event, queue};
-use crate::env::member::{Actions, BrokenRule, Committed, Process, Start};
+use crate::env::member::{Actions, BrokenRule, Committed, Flags, Process, Start};
 use crate::host::archive::{carry_out, run_turn};
 use crate::modes::disasters::{backup, rebuild};
 use crate::oracles::Oracles;
@@ -169,7 +169,8 @@ impl Ending<'_> {
             now: machine.clock.read(now),
         };
         let disks = (&machine.disk, &machine.backends);
-        let started = Process::start_with(&start, (is_forced, true), disks, &mut self.rng, None, BrokenRule::attach);
+        let flags = Flags { forces_new_cluster: is_forced, is_archived: true };
+        let started = Process::start_with(&start, flags, disks, &mut self.rng, None, BrokenRule::attach);
         let mut process = started.map_err(|error| format!("member {member} does not start: {error:?}"))?;
         for other in env.machines.iter_mut().filter_map(|machine| machine.process.as_mut()) {
             other.accept_stream(&process);

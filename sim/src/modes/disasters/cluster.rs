@@ -18,7 +18,7 @@ use super::{Outcome, below};
 use crate::devices::backend::SimBackends;
 use crate::devices::disk::SimDisk;
 use crate::devices::time::{MILLI, Nanos, SECOND};
-use crate::env::member::{Actions, BrokenRule, CallId, CallProgress, Process, Start};
+use crate::env::member::{Actions, BrokenRule, CallId, CallProgress, Flags, Process, Start};
 use crate::host::start::{StartOptions, ask_members};
 use crate::plan::addresses::{initial_member_id, peer_url};
 use crate::plan::swarm::policies::Policies;
@@ -197,7 +197,7 @@ impl TrialCluster {
         let Disks { log, state } = &node.disks;
         let mut process = Process::start_with(
             &start,
-            (self.forces_new_cluster, false),
+            Flags { forces_new_cluster: self.forces_new_cluster, is_archived: false },
             (log, state),
             &mut self.rng,
             None,
