@@ -6,6 +6,7 @@
 mod cli;
 mod crash_loop;
 mod determinism;
+mod discarded_log;
 mod failover;
 mod flat;
 mod library;

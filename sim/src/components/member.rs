@@ -90,6 +90,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "member/archive-retention" => Plain(policy::retention),
     /// A cluster keeps its timeline through a crash loop, and after the loss of its head.
     "member/archive-timeline" => Plain(policy::timeline),
+    /// The driver does not spin while it waits for its peers.
+    "member/deadlines" => Plain(startup::deadlines),
     /// Learners and diverged members refuse the right calls, and oversized or overlapping requests are refused.
     "exercise/admission" => OnStore(admission::exercise),
     /// Logins and writes are retried while users change, and a session lasts for one TTL after its last use.
@@ -102,7 +104,6 @@ pub(super) const TESTS: &[Test] = tests! {
     "member/records" => CoveredBy("core/tests/wal_golden.rs"),
     "member/segments" => CoveredBy("log"),
     "member/stamp" => CoveredBy("disaster"),
-    "member/deadlines" => CoveredBy("sim/tests/seeds.rs"),
 };
 
 /// The ID of the member under test.

@@ -45,6 +45,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "protocol/snapshot-window" => Plain(snapshots::window),
     /// Keep-alives race with expiries, checkpoints, a slow applier and changes of the leader.
     "protocol/keep-alive" => Plain(leases::run),
+    /// Defective members are excluded one at a time, once each, and only while the others form a quorum.
+    "protocol/exclusion" => Plain(health::exclude),
     /// A snapshot repairs each defect that the leader has not heard of, and no exclusion follows.
     "protocol/repair" => Plain(health::repair),
     /// A member follows etcd unless its data rules that out.
@@ -59,8 +61,16 @@ pub(super) const TESTS: &[Test] = tests! {
     "protocol/hung-syncs" => Plain(offers::hung_syncs),
     /// A leader makes offers only if all builds can decode them, and two members are a quorum.
     "protocol/offer" => Plain(offers::conditions),
+    /// Wherever reads wait, fewer than half of those in memory have timed out.
+    "protocol/abandoned-reads" => Plain(waits::abandoned_reads),
+    /// Requests wait for a hung applier until their timeout.
+    "protocol/timeout" => Plain(waits::timeouts),
     /// A try for a read index waits for acknowledged writes, but not without a leader or beyond an election timeout.
     "protocol/try-read-index" => Plain(waits::tries),
+    /// A request for the leader is retried until its timeout, and a new leader gets it at once.
+    "protocol/leader-request" => Plain(waits::leader_requests),
+    /// Changes are checked against current records, also on a member that lags.
+    "protocol/member-change" => Plain(members::change),
     /// An upgraded cluster raises its level on demand, if all members answer within an election timeout and the same
     /// term.
     "protocol/upgrade" => Plain(members::upgrade),
@@ -89,9 +99,4 @@ pub(super) const TESTS: &[Test] = tests! {
     "protocol/read-order" => CoveredBy("protocol/small-runs"),
     "protocol/early-commit" => CoveredBy("protocol/small-runs"),
     "protocol/transfer" => CoveredBy("protocol/small-runs"),
-    "protocol/exclusion" => CoveredBy("core/tests/replica_exclusion.rs"),
-    "protocol/member-change" => CoveredBy("core/tests/replica_members.rs"),
-    "protocol/timeout" => CoveredBy("sim/tests/seeds.rs"),
-    "protocol/leader-request" => CoveredBy("sim/tests/seeds.rs"),
-    "protocol/abandoned-reads" => CoveredBy("core/tests/replica_proposals.rs"),
 };

@@ -226,7 +226,6 @@ impl Cluster {
     }
 
     /// Restarts a member on an empty disk, with an empty journal.
-    #[allow(dead_code, reason = "only the tests of `core` call it")]
     pub(crate) fn rebuild(&mut self, at: NodeId, incarnation: Incarnation) {
         let voters = self.members.keys().map(|id| (*id, Incarnation(0))).collect();
         let member = &mut self[at];

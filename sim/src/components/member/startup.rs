@@ -1,4 +1,4 @@
-//! The sessions of a member that has just started.
+//! The sessions and the timers of a member that has just started.
 
 use quorate_core::auth::{AuthCommand, Author, Sessions};
 use quorate_core::command::Command;
@@ -6,6 +6,7 @@ use quorate_core::entry::Entry;
 use quorate_core::rng::Rng;
 use quorate_core::{Instant, LogIndex, Term};
 use quorate_member::applier::Input;
+use quorate_member::driver::Driver;
 
 use super::boot::Case;
 use super::proposal;
@@ -37,6 +38,20 @@ pub(super) fn sessions(rng: &mut Rng) -> Outcome {
         let user =
             published.sessions.lock().expect("no holder panics").user(Instant(0), &Sessions::token("secret", index));
         same!("the user of login {index}, with new entries from {replaced}", user, (index.0 >= replaced).then(root));
+    }
+    Ok(())
+}
+
+/// A driver that wakes exactly at its deadlines must not spin while it waits for peers, with or without a state.
+pub(super) fn deadlines(rng: &mut Rng) -> Outcome {
+    let (mut case, start) = (Case::new(rng), rng.below(2));
+    (case.log.start_index, case.log.start_term) = (LogIndex(start), Term(start));
+    let (mut driver, mut now) = (Driver::new(case.start(&mut drop)??.replica), Instant(0));
+    for _ in 0..50 {
+        (0..2).for_each(|_| driver.run_turn(now, &mut Vec::new(), &mut Default::default()));
+        require!(driver.deadline() > now, "the driver spins at {now:?}");
+        require!(driver.gate().holds_connections(), "a member without peers has {:?}", driver.gate());
+        now = driver.deadline();
     }
     Ok(())
 }

@@ -1,18 +1,22 @@
-//! The repair of members whose state has diverged, is damaged or is lost.
+//! The exclusion and repair of members whose state has diverged, is damaged or is lost.
 
-use quorate_core::NodeId;
 use quorate_core::command::Command;
 use quorate_core::error::Error;
 use quorate_core::raft::Body;
 use quorate_core::replica::io::{Input, Output, Request};
+use quorate_core::request::{Alarm, AlarmKind, MemberChange};
 use quorate_core::rng::Rng;
+use quorate_core::{Incarnation, Instant, NodeId, RequestId};
 
 use self::Defect::{Damaged, Diverged, Fenced, Lost};
 use super::steps::{ONE, SHORT_LOG, THREE, put};
 use crate::components::Outcome;
 use crate::components::in_memory::fixtures::{SECOND, command};
-use crate::components::in_memory::replica::{Cluster, FORWARDS, HASHES, NOTHING, body};
+use crate::components::in_memory::replica::{APPLIES, Cluster, FORWARDS, HASHES, NOTHING, body};
 use crate::plan::workload::caller::one_of;
+
+/// An alarm that has nothing to do with the defects.
+const NO_SPACE: Alarm = Alarm { kind: AlarmKind::NoSpace, member: NodeId(9) };
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Defect {
@@ -33,6 +37,70 @@ fn inflict(cluster: &mut Cluster, member: NodeId, defect: Defect) {
     }
 }
 
+/// Returns the alarms that were raised, including repetitions, but not [`NO_SPACE`].
+fn raised(cluster: &Cluster) -> Vec<Alarm> {
+    let alarms = cluster.commands(ONE).filter_map(|it| if let Command::RaiseAlarm(it) = it { Some(it) } else { None });
+    alarms.filter(|it| *it != NO_SPACE).collect()
+}
+
+/// Defective members are excluded one at a time, once each, and only while the others form a quorum.
+pub(super) fn exclude(rng: &mut Rng) -> Outcome {
+    let (size, defect) = (one_of(rng, &[3, 5]), one_of(rng, &[Diverged, Damaged, Lost]));
+    let mut cluster = Cluster::elect(size, SECOND, rng, |_, _| {});
+    if rng.chance(1, 2) {
+        cluster.submit(ONE, Command::RaiseAlarm(NO_SPACE));
+    }
+    let (minority, lacks_quorum) = (2..=size / 2 + 1, rng.chance(1, 2));
+    if lacks_quorum {
+        cluster.cut_off.extend((minority.end() + 1..=size).map(NodeId));
+    }
+    let mut waiting_puts = Vec::new();
+    for member in minority.map(NodeId) {
+        inflict(&mut cluster, member, defect);
+        cluster[member].loses = FORWARDS;
+        waiting_puts.push((Alarm::excluding(member, Incarnation(member.0)), cluster.request(member, command(put(1)))));
+    }
+    cluster.submit(ONE, put(1));
+    if lacks_quorum {
+        cluster.run(SECOND / 2);
+        same!("the alarms without a quorum of intact members", raised(&cluster), []);
+        cluster.cut_off.clear();
+    }
+
+    cluster[ONE].holds = one_of(rng, &[NOTHING, APPLIES]);
+    for round in 0..waiting_puts.len() {
+        cluster.wait_for("an exclusion", |cluster| raised(cluster).len() > round)?;
+        cluster.run(6 * SECOND / 5);
+        cluster.resume(ONE);
+        let alarms = raised(&cluster);
+        same!("the number of exclusions for {defect:?}", alarms.len(), round + 1);
+        let &(alarm, put) =
+            waiting_puts.iter().find(|it| it.0 == alarms[round]).ok_or("an intact member is excluded")?;
+        serves_nobody(&mut cluster, alarm.member, put, defect)?;
+        if round == 0 && defect != Lost && size == 5 && rng.chance(1, 2) {
+            cluster.submit(ONE, Command::Members(MemberChange::Remove { id: alarm.member, strict: false }));
+        } else {
+            cluster[alarm.member].loses = NOTHING;
+            cluster.rebuild(alarm.member, Incarnation(100 + alarm.member.0));
+        }
+        cluster.wait_for("the end of an exclusion", |it| it[ONE].store.view().alarms().all(|it| it != alarm))?;
+    }
+    cluster.run(SECOND);
+    same!("the number of exclusions after the repair", raised(&cluster).len(), waiting_puts.len());
+    Ok(())
+}
+
+/// An excluded member refuses all requests. It also stops, unless it has no state in which it could see the alarm.
+fn serves_nobody(cluster: &mut Cluster, member: NodeId, waiting_put: RequestId, defect: Defect) -> Outcome {
+    same!("a waiting put on an excluded member", cluster.outcome(waiting_put), Some(Err(Error::Stopped)));
+    same!("a new put on an excluded member", cluster.submit(member, put(1)), Some(Error::Stopped));
+    let member = &cluster[member];
+    same!("the memory of an excluded member", member.replica.memory_for_clients(), (0, 0));
+    let has_stopped = member.count(|it| *it == Output::Excluded) == 1 && member.replica.deadline() == Instant::FAR;
+    same!("the member stops by itself if {defect:?}", has_stopped, defect != Lost);
+    Ok(())
+}
+
 /// A snapshot repairs each defect that the leader has not heard of, and no exclusion follows.
 pub(super) fn repair(rng: &mut Rng) -> Outcome {
     let mut cluster = Cluster::elect(3, SECOND, rng, |_, it| it.raft.catchup_bytes = SHORT_LOG);
@@ -50,8 +118,7 @@ pub(super) fn repair(rng: &mut Rng) -> Outcome {
         }
         let repairs = cluster[THREE].count(|it| *it == Output::Repaired);
         same!("the reported repairs of {defect:?}", repairs, usize::from(matches!(defect, Diverged | Lost)));
-        let alarm = cluster.commands(ONE).find(|it| matches!(it, Command::RaiseAlarm(_)));
-        same!("an alarm after the repair of {defect:?}", alarm, None);
+        same!("the alarms after the repair of {defect:?}", raised(&cluster), []);
     }
     Ok(())
 }

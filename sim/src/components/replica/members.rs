@@ -3,17 +3,66 @@
 use quorate_core::command::Command;
 use quorate_core::error::Error;
 use quorate_core::raft::Body;
-use quorate_core::replica::ExtensionMessage;
 use quorate_core::replica::io::{Input, Output, Request};
-use quorate_core::request::MemberChange;
+use quorate_core::replica::{ExtensionMessage, PeerMessage};
+use quorate_core::request::{Member, MemberChange};
 use quorate_core::rng::Rng;
 use quorate_core::{FeatureLevel, Instant, NodeId, v2};
 
 use super::steps::{NANO, ONE, THREE, TWO, any_member, put, v2_command};
 use crate::components::Outcome;
 use crate::components::in_memory::fixtures::{MILLI, SECOND, command, record};
-use crate::components::in_memory::replica::{APPENDS, Cluster, HEARTBEATS, NOTHING, body};
+use crate::components::in_memory::replica::{APPENDS, APPLIES, Cluster, HEARTBEATS, NOTHING, body};
 use crate::plan::workload::caller::one_of;
+
+const LEARNER: NodeId = NodeId(4);
+
+/// Changes are checked against current records, also on a member that lags. The initial records are proposed only once.
+pub(super) fn change(rng: &mut Rng) -> Outcome {
+    let (have_all_started, strict) = (rng.chance(1, 2), rng.chance(1, 2));
+    let mut cluster = Cluster::elect(3, SECOND, rng, |member, it| {
+        it.initial_members = (1..=4).map(|it| Member { name: String::new(), ..record(it) }).collect();
+        it.publish = (have_all_started || member == ONE).then(|| record(member.0));
+    });
+    let member = Member { is_learner: true, ..record(LEARNER.0) };
+    let removal = if strict && !have_all_started { Err(Error::NotEnoughStarted) } else { Ok(()) };
+    for (change, expected) in [
+        (MemberChange::Promote { id: LEARNER, strict }, Err(Error::MemberNotFound)),
+        (MemberChange::Add { member, learners_max: 1, strict }, Ok(())),
+        (MemberChange::Promote { id: LEARNER, strict }, Err(Error::LearnerNotReady)),
+        (MemberChange::Remove { id: LEARNER, strict }, Ok(())),
+        (MemberChange::Remove { id: THREE, strict }, removal),
+    ] {
+        cluster.appoint(any_member(rng, 2))?;
+        let lagging = any_member(rng, 2);
+        cluster[lagging].holds = APPLIES;
+        cluster.submit(ONE, put(1));
+        let request = cluster.request(lagging, command(Command::Members(change.clone())));
+        let waits = cluster.answer(request).is_none();
+        same!("{change:?} waits for the applier", waits, expected != Err(Error::NotEnoughStarted));
+        cluster.resume(lagging);
+        same!("the result of {change:?}", cluster.outcome(request), Some(expected));
+    }
+    let bootstraps = cluster.commands(ONE).filter(|it| matches!(it, Command::Members(MemberChange::Bootstrap(_))));
+    same!("the proposals of initial records", bootstraps.count(), 1);
+    same!("the reports of a removal", cluster[ONE].count(|it| *it == Output::MemberRemoved(LEARNER)), 1);
+    hear_from_removed_learner(&mut cluster)
+}
+
+/// A removed member is told of its removal, but its own notice gets no reply.
+fn hear_from_removed_learner(cluster: &mut Cluster) -> Outcome {
+    let notice = Output::Send { to: LEARNER, message: PeerMessage::Removed };
+    for (message, reaction) in [
+        (PeerMessage::Forward { commands: Vec::new(), hops: 0 }, Some(notice)),
+        (PeerMessage::Removed, Some(Output::Removed)),
+        (PeerMessage::Removed, None),
+    ] {
+        cluster[ONE].journal.clear();
+        cluster.receive(ONE, LEARNER, message);
+        same!("the reaction to a removed member", cluster[ONE].journal.pop().map(|it| it.1), reaction);
+    }
+    Ok(())
+}
 
 /// A strict change needs a reachable majority of the new voters. Nobody else counts in a member's first five seconds.
 pub(super) fn strict_change(rng: &mut Rng) -> Outcome {
