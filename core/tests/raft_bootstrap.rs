@@ -250,6 +250,38 @@ fn a_new_cluster_begins_with_a_majority_only_if_it_is_told_to() {
     }
 }
 
+/// Returns the disk of one of five members, which has begun with the `majority`.
+fn begun_with(id: u64, majority: [u64; 3]) -> Recovered {
+    let mut disk = new_disk(id, id << 40, &[1, 2, 3, 4, 5], RecoveryState::Normal, false);
+    disk.config.voters.extend(majority.map(|id| (NodeId(id), Incarnation(id << 40))));
+    (disk.hard_state.term, disk.hard_state.commit) = (Term(0), LogIndex(0));
+    disk
+}
+
+#[test]
+fn a_cluster_begins_although_two_members_began_with_different_majorities() {
+    let mut world = World::default();
+    world.start(begun_with(1, [1, 2, 3]));
+    world.start(begun_with(2, [1, 2, 4]));
+    for id in 3..=4 {
+        world.start(new_disk(id, id << 40, &[1, 2, 3, 4, 5], RecoveryState::Bootstrapping, false));
+        world[NodeId(id)].begin_with_majority();
+    }
+    world.run(20_000 * MILLI);
+    assert_eq!([1, 2, 3, 4].map(|id| world.recovery_state(id)), [RecoveryState::Normal; 4]);
+    assert!((1..=4).all(|id| world.raft(id).status().commit > LogIndex(0)));
+}
+
+#[test]
+fn members_that_may_have_missed_an_election_give_no_majority_to_an_unknown_disk() {
+    let mut world = World::default();
+    (1..=2).for_each(|id| world.start(begun_with(id, [1, 2, 3])));
+    world.start(new_disk(4, 4 << 40, &[1, 2, 3, 4, 5], RecoveryState::Bootstrapping, false));
+    world[NodeId(4)].begin_with_majority();
+    world.run(20_000 * MILLI);
+    assert_eq!(world.recovery_state(4), RecoveryState::Bootstrapping);
+}
+
 #[test]
 fn a_cluster_begins_although_a_member_crashed_between_its_configuration_and_its_state() {
     let mut world = World::default();

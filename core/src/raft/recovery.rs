@@ -58,6 +58,11 @@
 //! may be silent. With three members of which one has never started, a single lost disk is enough: the two empty
 //! members begin a new cluster, and the data on the third is abandoned.
 //!
+//! Members can begin with different majorities. If each made the members outside its own Recovering, fewer than a
+//! majority might become Normal, and no leader could ever readmit the others. So a member does not answer them while its
+//! term is 0, which is as safe as a lost message. A higher term follows a successful pre-vote, so a majority is Normal by
+//! then. It must not agree either, because it may have missed an election, and the asker may have lost its disk since.
+//!
 //! **How long members remember.** A member knows the incarnations of its bootstrap as long as its log starts at index
 //! 0, or at [`RESTORED_LOG_START`]. Two kinds of log start at the latter position. One is the log of a restored
 //! cluster, in which no member created the entry at that position. The other is a log that was compacted up to its very
@@ -154,7 +159,7 @@ use super::quorum::is_quorum;
 use super::restored::placeholder_of;
 use super::{Body, Input, Message, Output, Raft};
 use crate::entry::{Configuration, Identity, Payload, RESTORED_LOG_START, Record, RecoveryState};
-use crate::{Incarnation, Instant, LogIndex, NodeId, WriteId};
+use crate::{Incarnation, Instant, LogIndex, NodeId, Term, WriteId};
 
 /// The minimum time for which a single initial member listens for peers before it bootstraps a cluster. Members of an
 /// existing cluster try to reach it several times within this period.
@@ -332,6 +337,9 @@ impl Raft {
                 self.bootstrap.answers.remove(&from);
                 self.bootstrap.deadline = self.now;
             }
+        }
+        if self.term == Term(0) && self.bootstrap_peers.get(&from) == Some(&super::UNKNOWN_INCARNATION) {
+            return; // Another member's majority may need the sender.
         }
         let is_bootstrap_peer = self.bootstrap_peers.get(&from) == Some(&incarnation)
             || (self.has_only_restored_state() && self.awaits(from, incarnation));

@@ -103,7 +103,12 @@ pub(super) fn check_recovery(step: &Step<'_>, durability: &Durability) -> Check 
     match step.received().map(|(from, message)| (from, message.incarnation, &message.body)) {
         Some((from, asker, Body::BootstrapQuery)) if state == written => {
             let is_answer = |body: &Body| matches!(*body, Body::BootstrapReply { to, recovery_state, .. } if (to, recovery_state) == (asker, state));
-            require(step.sent_to(from).any(is_answer), "a bootstrap query is answered with the recovery state")?;
+            let is_early = (state, step.after.term.0) == (RecoveryState::Normal, 0)
+                && step.config.voters.get(&from) == Some(&UNKNOWN_INCARNATION);
+            require(
+                step.sent_to(from).any(is_answer) != is_early,
+                "a bootstrap query is answered, unless an unnamed member asks before the first election",
+            )?;
         }
         Some((
             from,
