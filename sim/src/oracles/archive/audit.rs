@@ -48,6 +48,19 @@ pub(crate) fn revision_in(range: &Range, rng: &mut Rng) -> Revision {
     Revision(low + rng.below(high.abs_diff(low) + 1).cast_signed())
 }
 
+/// Whether both names are segments of one writer, and `merged` includes the entries of `name`.
+fn is_merged_into(name: &str, merged: &str) -> bool {
+    // A segment's name has its start, its end and its writer. The indexes have a fixed width.
+    let [own, other] = [name, merged].map(|it| Vec::from_iter(it.split('-').filter_map(|part| part.split('.').next())));
+    let ([start, end, writer], [first, last, merger]) = (&own[..], &other[..]) else { return false };
+    name.contains("/log/")
+        && merged.contains("/log/")
+        && own != other
+        && writer == merger
+        && first <= start
+        && end <= last
+}
+
 impl Audit<'_> {
     /// Whether this build can restore the timeline, and the timeline holds only states of the reference model.
     pub(crate) fn is_checked(&mut self, timeline: Id) -> bool {
@@ -222,7 +235,8 @@ impl Audit<'_> {
         Ok(())
     }
 
-    /// Damage to an object that is still listed must have the same effect as its absence from the listing.
+    /// Damage to an object that is still listed must have the same effect as its absence from the listing. But a segment
+    /// that disappears after the listing must be read from its merged copy.
     fn check_damage(&mut self, timeline: &Timeline) -> Checked {
         let prefix = timeline.id().to_string();
         let names = Vec::from_iter(self.objects.0.keys().filter(|it| it.starts_with(&prefix)).cloned());
@@ -231,7 +245,7 @@ impl Audit<'_> {
         }
         let (name, other) = one_of(self.rng, &Vec::from_iter(names.iter().zip(names.iter().cycle().skip(1))));
         let mut bytes = self.objects.0.remove(name).ok_or("it was listed")?.to_vec();
-        let ranges = list(&mut self.objects, timeline.id())?.ranges();
+        let mut ranges = list(&mut self.objects, timeline.id())?.ranges();
         let at = usize::try_from(self.rng.below(bytes.len() as u64)).expect("it is less than a length");
         bytes[at] ^= 1 << self.rng.below(8);
         let damaged = match self.rng.below(5) {
@@ -241,6 +255,9 @@ impl Audit<'_> {
             2 => Some(Bytes::from(bytes).slice(..at)),
             _ => Some(bytes.into()),
         };
+        if damaged.is_none() && names.iter().any(|merged| is_merged_into(name, merged)) {
+            ranges = timeline.ranges();
+        }
         // The loss of the oldest objects looks like their expiry.
         let may_pass = ranges == timeline.ranges()
             || (damaged.is_none() && ranges.first().map(|it| it.first) > timeline.ranges().first().map(|it| it.first));
