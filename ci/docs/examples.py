@@ -26,6 +26,7 @@ Commands can use $REPOSITORY, the root of the repository.
 
 import argparse
 import contextlib
+import math
 import os
 import re
 import shlex
@@ -286,7 +287,9 @@ def main() -> int:
     pages = arguments.page or [page for pattern in PAGES for page in sorted(REPOSITORY.glob(pattern))]
     isolated = not arguments.no_namespace and can_isolate()
     deadline = time.monotonic() + arguments.timeout
-    groups = [pages] if isolated else [[page] for page in pages]
+    # On a few cores, all pages at once would exceed the time limits of their commands.
+    rounds = math.ceil(6 / len(os.sched_getaffinity(0))) if isolated else len(pages)
+    groups = [pages[first::rounds] for first in range(rounds)]
     failures = sum(run_together(group, arguments.binaries, isolated, deadline) for group in groups)
     return 1 if failures else 0
 
