@@ -10,7 +10,6 @@ compare the types in signatures.
 
 import argparse
 import gc
-import os
 import re
 import subprocess
 import sys
@@ -62,18 +61,6 @@ def record(released: set[Fact], api: Api) -> set[Fact]:
     return set(map(api.translate, released)) | {fact for fact, is_visible in api.facts.items() if is_visible}
 
 
-def share_clippys_build() -> None:
-    """Sets the variables that `cargo clippy -- -D warnings` sets in ci/lint/check.sh.
-
-    rustdoc needs each library checked first. Cargo keeps the results of rustc and Clippy apart, so it would do that twice.
-    """
-    sysroot = subprocess.check_output(["rustc", "--print", "sysroot"], text=True).strip()
-    driver = Path(sysroot, "bin/clippy-driver").resolve()
-    if driver.exists():
-        os.environ["RUSTC_WORKSPACE_WRAPPER"] = str(driver)
-        os.environ["CLIPPY_ARGS"] = "-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__"
-
-
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     choice = parser.add_mutually_exclusive_group()
@@ -82,8 +69,6 @@ def main() -> int:
     arguments = parser.parse_args()
     gc.disable()  # Collections take most of the time while the JSON is loaded, and free nothing.
     try:
-        if arguments.quick:
-            share_clippys_build()
         released = listing.parse(RELEASED.read_text(encoding="utf-8-sig"))
         api = Api(document(RELEASED.parents[2], BUILDS[:1] if arguments.quick else BUILDS))
     except (OSError, ValueError, subprocess.CalledProcessError) as error:
