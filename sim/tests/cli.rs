@@ -31,6 +31,7 @@ pub(crate) fn file(name: &str, text: &str) -> PathBuf {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: simulates several runs")]
 fn a_migration_replays_its_schedule_and_writes_a_report() {
     let schedule = String::from_utf8(run(&["migration", "--seed", "0", "--print-schedule"]).stdout).unwrap();
     let paths = [file("migration", &schedule), file("migration.html", ""), file("wipe", "1s wipe member=0 down=1s")];

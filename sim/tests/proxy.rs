@@ -6,6 +6,7 @@ use quorate_sim::swarm::Setup;
 use quorate_sim::time::SECOND;
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: simulates several runs")]
 fn a_run_with_a_proxy_is_deterministic() {
     let setup = (0..).map(|seed| Setup::draw_with(seed, Some(10 * SECOND))).find(|setup| setup.proxy().is_some());
     let hash = || run(setup.clone().unwrap(), false).hash;
