@@ -1,4 +1,4 @@
-# Runs the merge tier of ci/jobs.toml.
+# Runs the merge tier of ci/jobs.toml, and the slow tests of the server and the CLI.
 name: ci
 on:
   push:
@@ -28,3 +28,11 @@ jobs:
         run: |
           ci/run --json merge | jq --raw-output '.[] | select(.root).name' |
             xargs sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" ci/run faults-short
+
+  server-tests:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/setup
+      - run: ci/run server-tests
