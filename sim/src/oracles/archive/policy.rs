@@ -20,6 +20,8 @@ pub(crate) struct PolicyOracle {
     declared: BTreeMap<NodeId, LogIndex>,
     /// An index at which the common key was in effect.
     encrypted: Option<LogIndex>,
+    /// The highest index at which no voter had declared the common flags. Earlier states promise nothing beyond it.
+    unopposed: LogIndex,
     /// The cluster has had a single voter, whose flags may then have become the policy.
     had_sole_voter: bool,
 }
@@ -54,9 +56,11 @@ impl PolicyOracle {
         if self.had_sole_voter || !voters().any(|it| self.declared.get(&it.id).is_some_and(|index| *index <= applied)) {
             // No other voter can object to this member's flags.
             self.encrypted.take_if(|index| *index <= applied);
+            self.unopposed = self.unopposed.max(applied);
             return Owed { is_encrypted: !flags.recipients.is_empty(), recipients: None, retention: flags.retention };
         }
-        if settings.key.is_some() && state.policy.as_ref().is_some_and(|it| it.recipients == common.recipients) {
+        let has_common_keys = state.policy.as_ref().is_some_and(|it| it.recipients == common.recipients);
+        if settings.key.is_some() && has_common_keys && applied > self.unopposed {
             self.encrypted.get_or_insert(applied);
         }
         Owed {
