@@ -71,6 +71,10 @@ pub(crate) fn impair(env: &mut Env, now: Nanos, member: usize, impairment: Impai
         }
         Impairment::Deaf => _ = env.network.degrade(incoming, total_loss),
         Impairment::Mute => _ = env.network.degrade(outgoing, total_loss),
+        // A leader reads one window of evicted entries per sync. A window of a few entries must still outpace the clients.
+        Impairment::Slow if env.setup.knobs.append_bytes_max == 1 && env.setup.knobs.inflight_messages_max <= 4 => {
+            env.machines[member].sync_slowdown *= 20;
+        }
         Impairment::Slow => env.machines[member].sync_slowdown *= 500,
     }
 }
