@@ -135,8 +135,9 @@ fn data(scheduler: Scheduler, setup: &RunPlan, report: &Report, timeline: &Timel
         })
     };
     let violation = report.violation.as_ref().map(|(it, at)| {
-json!({"t": micros(*at), "oracle": it.oracle, "text": it.text, "promise": it.kind().map(Oracle::promise)})
-});
+        let promise = it.kind().map(Oracle::promise);
+        json!({"t": micros(*at), "oracle": it.oracle, "text": it.text, "promise": promise})
+    });
     json!({
         "title": format!("Seed {}: {} members, {} clients, scheduler {scheduler}", setup.seed, setup.members, setup.clients),
         "settings": setup.to_text_on(Some(scheduler)),
