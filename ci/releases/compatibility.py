@@ -77,6 +77,12 @@ def accept_any_version(source: Path) -> None:
         page.write_text(re.sub(r'"quorate":"[0-9.]+"', '"quorate":"..."', page.read_text()))
 
 
+def run_pages_in_rounds(source: Path) -> None:
+    """Keeps a release's script from starting all pages at once, which times out on a few cores."""
+    script = source / "ci/docs/examples.py"
+    script.write_text(script.read_text().replace("groups = [pages] if", "groups = [pages[n::3] for n in range(3)] if"))
+
+
 def failures_of(command: list[str], source: Path, pattern: str) -> Failures:
     """Runs a suite. `pattern` matches the name and the output of each failure."""
     variables = os.environ | {"TMPDIR": str(source), "RUST_BACKTRACE": "0"}
@@ -125,6 +131,7 @@ def main() -> int:
             subprocess.run(["tar", "--extract"], input=tar, cwd=source, check=True)
             (source / "bin").mkdir()
             accept_any_version(source)
+            run_pages_in_rounds(source)
             build_tests(source, arguments)
             servers = {"current": Path(os.environ["QUORATE_BIN"]), "released": options.servers / f"quorate-{release}"}
             for kind, server in servers.items():
