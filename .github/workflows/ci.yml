@@ -34,5 +34,13 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
+      - uses: actions/cache/restore@v4
+        with:
+          path: |
+            ~/.cargo/registry
+            ~/.cache/go-build
+            ~/go/pkg/mod
+            target
+          key: target-${{ runner.os }}-${{ hashFiles('Cargo.lock', 'ci/etcd/*/go.sum', '.github/actions/setup/action.yml') }}
       - uses: ./.github/actions/setup
       - run: ci/run server-tests
