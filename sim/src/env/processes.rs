@@ -103,8 +103,10 @@ impl Env {
         }
         // All members agree on which entries are huge, but they work at different speeds.
         let is_drawn = |index: LogIndex| stream(seed, Stream::Extremes, 11).split(index.0).chance(1, HUGE_ONE_IN);
-        let (inputs, time) =
-            process.next_work(inputs_max, |index| self.is_overloaded || (has_huge_entries && is_drawn(index)));
+        // The overload drill limits its own requests, but hundreds of the workload's leases may expire meanwhile.
+        let (inputs, time) = process.next_work(inputs_max, |index, is_expiry| {
+            (self.is_overloaded && !is_expiry) || (has_huge_entries && is_drawn(index))
+        });
         if time + delay < LONG_TURN_MIN {
             return Some(inputs_max);
         }

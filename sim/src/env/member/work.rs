@@ -4,7 +4,7 @@
 //! [`HUGE_SCALE`] times, so that deleting 25 keys takes as long as deleting 10 million.
 
 use quorate_core::command::Command;
-use quorate_core::entry::{Entry, Payload};
+use quorate_core::entry::Payload;
 use quorate_core::format::codec;
 use quorate_core::operation::{Operation, Proposal};
 use quorate_core::request::{KeyRange, RangeRequest, RequestOp, TxnRequest};
@@ -37,33 +37,33 @@ pub(crate) struct LongTurn {
 
 impl Process {
     /// Returns the number of inputs that the applier's next turn takes, and the time that their entries need.
-    /// `may_be_huge` selects entries by their index.
-    pub(crate) fn next_work(&self, inputs_max: usize, may_be_huge: impl Fn(LogIndex) -> bool) -> (usize, Nanos) {
+    /// `may_be_huge` gets each entry's index, and whether it expires leases.
+    pub(crate) fn next_work(&self, inputs_max: usize, may_be_huge: impl Fn(LogIndex, bool) -> bool) -> (usize, Nanos) {
         let mut time = 0;
         for input in self.applier_inputs.iter().take(inputs_max) {
             let applier::Input::Apply(entries) = input else { continue };
             for entry in entries {
-                let plain = self.time_of(entry);
-                let scale = if plain >= HUGE_TIME_MIN && may_be_huge(entry.index) { HUGE_SCALE } else { 1 };
+                let Payload::Command(bytes) = &entry.payload else { continue };
+                let Ok(Proposal { operation, .. }) = codec::decode(bytes.0.clone()) else { continue };
+                let plain = self.keys_of(&operation) * KEY_TIME + bytes.len() as u64;
+                let is_expiry = matches!(operation, Operation::V3(Command::LeaseExpire(_)));
+                let scale = if plain >= HUGE_TIME_MIN && may_be_huge(entry.index, is_expiry) { HUGE_SCALE } else { 1 };
                 time += (plain * scale).min(ENTRY_TIME_MAX);
             }
         }
         (inputs_max.min(self.applier_inputs.len()), time)
     }
 
-    /// Estimates the time for `entry` from the published state, which lacks the earlier entries of the same turn.
-    fn time_of(&self, entry: &Entry) -> Nanos {
-        let Payload::Command(bytes) = &entry.payload else { return 0 };
-        let Ok(Proposal { operation, .. }) = codec::decode(bytes.0.clone()) else { return 0 };
-        let keys = match &operation {
+    /// Estimates the keys of `operation` from the published state, which lacks the earlier entries of the same turn.
+    fn keys_of(&self, operation: &Operation) -> u64 {
+        match operation {
             Operation::V3(Command::Put(_)) | Operation::V2(_) => 1,
             Operation::V3(Command::DeleteRange(delete)) => self.keys_in(&delete.range),
             Operation::V3(Command::Txn(txn)) => self.keys_of_txn(txn),
             Operation::V3(Command::LeaseRevoke(id)) => self.keys_of_lease(*id),
             Operation::V3(Command::LeaseExpire(ids)) => ids.iter().map(|id| self.keys_of_lease(*id)).sum(),
             _ => 0,
-        };
-        keys * KEY_TIME + bytes.len() as u64
+        }
     }
 
     /// Counts the keys of the compares and of the larger branch.
