@@ -46,6 +46,7 @@ pub(crate) fn diverge(env: &mut Env, oracles: &Oracles, member: usize) -> bool {
         && is_normal
         && voters.len() >= 3
         && env.may_damage_states()
+        && !is_shrinking(oracles)
         && may_lose_disk(env, &oracles.membership, member)
     {
         let process = env.machines[member].process.as_mut().expect("checked above");
@@ -56,6 +57,12 @@ pub(crate) fn diverge(env: &mut Env, oracles: &Oracles, member: usize) -> bool {
     false
 }
 
+/// Whether a removed member still votes. Its removal waits for a member without a log, but not for one with a damaged state,
+/// so it could leave too few voters for a rebuild.
+fn is_shrinking(Oracles { membership, .. }: &Oracles) -> bool {
+    membership.active_configs().any(|it| it.voters.keys().any(|id| membership.is_removed(*id)))
+}
+
 /// Makes a scrub of `member` report bit rot in its stored state. The state in memory stays correct.
 ///
 /// The cluster must rebuild the member, or remove it. With a fixed membership, two members may have bit rot at once if all
@@ -63,10 +70,7 @@ pub(crate) fn diverge(env: &mut Env, oracles: &Oracles, member: usize) -> bool {
 /// `refusal` trial covers a cluster that is or becomes too small for a rebuild.
 pub(crate) fn rot_state(env: &mut Env, oracles: &Oracles, now: Nanos, member: usize) -> bool {
     let others_suffice = if env.setup.churn.is_some() {
-        // A removal waits for a member without a log, but not for one with bit rot. It could leave too few voters.
-        let membership = &oracles.membership;
-        let is_shrinking = membership.active_configs().any(|it| it.voters.keys().any(|id| membership.is_removed(*id)));
-        !is_shrinking && quorum_survives_disk_loss(env, membership, member)
+        !is_shrinking(oracles) && quorum_survives_disk_loss(env, &oracles.membership, member)
     } else {
         let remembers = |it: &Machine| it.is_normal && (!it.damage.may_be_excluded || it.damage.has_bit_rot);
         let found = env.machines.iter().filter(|machine| machine.damage.has_bit_rot).count();
@@ -101,7 +105,7 @@ pub(crate) fn lose_state(env: &mut Env, oracles: &Oracles, now: Nanos, member: u
 pub(crate) fn may_lose_state(env: &Env, oracles: &Oracles, member: usize) -> Option<LogIndex> {
     let machine = &env.machines[member];
     let raft = machine.process.as_ref()?.replica().raft();
-    if !machine.is_sound() || !env.may_damage_states() {
+    if !machine.is_sound() || !env.may_damage_states() || is_shrinking(oracles) {
         return None;
     }
     if env.setup.churn.is_some() {
