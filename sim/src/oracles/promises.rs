@@ -9,6 +9,8 @@
 //! - A served member accepts clients, and answers each call on keys or leases. It refuses no write for lack of space.
 //! - A `Lock` or `Campaign` call on a served member returns once its key is the first in the queue.
 
+use std::collections::BTreeMap;
+
 use quorate_core::entry::{Configuration, RecoveryState};
 use quorate_core::error::Error;
 use quorate_core::rows::Rows;
@@ -23,7 +25,6 @@ use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::env::Env;
 use crate::env::connections::InFlight;
 use crate::env::situations::Situation;
-use crate::plan::swarm::MACHINES_MAX;
 
 /// A majority elects a leader within this many election timeouts, which allow for split votes and for slow candidates.
 const ELECTION_TIMEOUTS_MAX: u64 = 20;
@@ -47,7 +48,7 @@ struct Served {
 
 #[derive(Debug, Default)]
 pub(crate) struct Promises {
-    served: [Option<Served>; MACHINES_MAX],
+    served: BTreeMap<usize, Served>,
     /// The term and the voters of the leader.
     reign: (Term, Configuration),
     reign_since: Nanos,
@@ -69,7 +70,7 @@ impl Promises {
         let well =
             Vec::from_iter((0..env.machines.len()).filter(|it| applies && is_member(*it) && is_well(env, now, *it)));
         let is_continuous = std::mem::replace(&mut self.stragglers, env.totals.stragglers) == env.totals.stragglers;
-        let earlier = std::mem::take(&mut self.served).map(|served| served.filter(|_| is_continuous));
+        let earlier = std::mem::take(&mut self.served);
         let is_same_reign = self.is_reigning(env);
         self.reign_since = if is_same_reign { self.reign_since } else { now };
         self.check_election(env, membership, now, &well)?;
@@ -87,16 +88,12 @@ impl Promises {
         self.allowance = reaction_time(env) + 4 * latencies.restore + status.last.0 * step;
         for member in near {
             let (epoch, goal) = (env.machines[member].epoch, (status.last, now));
-            let served = earlier[member].filter(|it| it.epoch == epoch).unwrap_or(Served {
-                epoch,
-                since: now,
-                goal,
-                refusals: None,
-            });
-            self.served[member] = Some(self.check_member(env, now, member, served, goal)?);
+            let served = earlier.get(&member).copied().filter(|it| is_continuous && it.epoch == epoch);
+            let served = served.unwrap_or(Served { epoch, since: now, goal, refusals: None });
+            self.served.insert(member, self.check_member(env, now, member, served, goal)?);
         }
-        let is_due = self.served.iter().flatten().any(|it| now > it.since + self.allowance);
-        let has_fault = env.members().iter().any(|member| self.served[*member].is_none());
+        let is_due = self.served.values().any(|it| now > it.since + self.allowance);
+        let has_fault = env.members().iter().any(|member| !self.served.contains_key(member));
         env.situations.note_if(is_due && has_fault && !env.is_healed, Situation::PromiseDuringFault);
         Ok(())
     }
@@ -173,7 +170,7 @@ impl Promises {
         error: Option<&Status>,
     ) -> Verdict {
         let is_current = error.is_some() && self.faults == env.harmful_faults() && self.is_reigning(env);
-        let (Some(served), Some(process)) = (&mut self.served[member], &env.machines[member].process) else {
+        let (Some(served), Some(process)) = (self.served.get_mut(&member), &env.machines[member].process) else {
             return Ok(());
         };
         let error = error.filter(|_| is_current && arrived > served.since + reaction_time(env));
@@ -199,7 +196,9 @@ impl Promises {
             now > (since.max(it.since) + self.allowance).max(it.since + LOST_WRITE_TIME_MAX)
                 && is_promised(env, Rpc::Txn)
         };
-        self.served[member]
+        self.served
+            .get(&member)
+            .copied()
             .filter(is_late)
             .map_or(Ok(()), |it| Err(violation(member, it, "keeps the first in a queue waiting")))
     }
