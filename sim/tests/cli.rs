@@ -336,7 +336,7 @@ fn a_run_without_a_violation_has_a_page_and_no_curve() {
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     assert_eq!(output.status.code(), Some(0), "{text}");
     assert!(text.contains("nothing was decided"), "{text}");
-    assert!(fs::read_to_string(&path).expect("written").contains("No violation was found."));
+    assert!(fs::read_to_string(&path).expect("written").contains(r#""violation":null"#));
     fs::remove_file(path).expect("just written");
 }
 
