@@ -98,7 +98,9 @@ fn a_snapshot_answers_as_the_server_did(shell: Shell) {
         "a/2",
         "a/2 --rev=5",
         "a/1 a/d/2",
-        "a/d --from-key --keys-only",
+        "a/d --from-key",
+        // This range has no lease, because etcd 3.5 would return it with the key, and 3.7 would not.
+        "a/1 a/d/2 --keys-only",
         "a/ --prefix --limit=2 --order=DESCEND",
         "a/ --prefix --sort-by=VALUE",
         "a/ --prefix --sort-by=MODIFY --min-mod-rev=5 --max-create-rev=4",
