@@ -297,6 +297,26 @@ fn a_cluster_begins_although_a_member_crashed_between_its_configuration_and_its_
 }
 
 #[test]
+fn an_interrupted_bootstrap_does_not_wait_for_a_member_that_was_removed_meanwhile() {
+    let mut world = World::default();
+    for id in 1..=3 {
+        let mut disk = begun_with(id, [1, 2, 3]);
+        disk.config.voters = (1..=5).map(|id| (NodeId(id), Incarnation(id << 40))).collect();
+        world.start(disk);
+    }
+    world.run(5000 * MILLI);
+    let target = TargetMembership { removed: [NodeId(5)].into(), ..TargetMembership::default() };
+    for id in 1..=3 {
+        world.step(NodeId(id), Input::SetMembership(target.clone()));
+    }
+    world.run(1000 * MILLI);
+    assert_eq!(world.raft(1).status().config.voters.len(), 4);
+    world.start(new_disk(4, 4 << 40, &[1, 2, 3, 4, 5], RecoveryState::Bootstrapping, false));
+    world.run(5000 * MILLI);
+    assert_eq!(world.recovery_state(4), RecoveryState::Normal);
+}
+
+#[test]
 fn a_member_that_the_first_entry_does_not_name_waits_for_its_readmission() {
     let voters = |third| [(1, 11), (2, 12), (3, third)].map(|(id, it)| (NodeId(id), Incarnation(it))).into();
     let disk = |id, third| {

@@ -67,7 +67,8 @@
 //! 0, or at [`RESTORED_LOG_START`]. Two kinds of log start at the latter position. One is the log of a restored
 //! cluster, in which no member created the entry at that position. The other is a log that was compacted up to its very
 //! first entry, which is a configuration in every log. In both cases the configuration at the start of the log names
-//! the incarnations that bootstrapped.
+//! the incarnations that bootstrapped. Once one of them is removed, a member answers as if it had forgotten them all. An
+//! asker then becomes Recovering, instead of waiting forever for the removed member.
 //!
 //! **A single initial member** has nobody to ask. But other members may have joined since, and its disk may be a
 //! replacement. In that case the others are trying to reach it, so it listens for at least [`LISTEN_MIN`]. Any peer
@@ -341,7 +342,8 @@ impl Raft {
         if self.term == Term(0) && self.bootstrap_peers.get(&from) == Some(&super::UNKNOWN_INCARNATION) {
             return; // Another member's majority may need the sender.
         }
-        let is_bootstrap_peer = self.bootstrap_peers.get(&from) == Some(&incarnation)
+        let is_complete = self.bootstrap_peers.keys().all(|id| self.log.config().members().any(|it| it.0 == *id));
+        let is_bootstrap_peer = (is_complete && self.bootstrap_peers.get(&from) == Some(&incarnation))
             || (self.has_only_restored_state() && self.awaits(from, incarnation));
         let recovery_state = self.recovery_state();
         let body = Body::BootstrapReply { to: incarnation, recovery_state, is_bootstrap_peer };
