@@ -90,7 +90,10 @@ pub(crate) fn afflict(env: &mut Env, now: Nanos, member: usize, ailment: Ailment
         Ailment::Mute => impairment = Impairment::Mute,
         Ailment::Paused => env.pause(now, member, HUNG),
         Ailment::OutOfMemory => {
-            machine.index_bytes_max = machine.process.as_ref().map(|it| it.published().view.index_bytes() / 10 * 9);
+            // Near its limit, a member returns after each compaction and fails again, but failover clients expect one outage.
+            let tenths = if env.setup.requires_failover() { 0 } else { 9 };
+            let index_bytes = machine.process.as_ref().map(|it| it.published().view.index_bytes());
+            machine.index_bytes_max = index_bytes.map(|bytes| bytes / 10 * tenths);
             // The leader must know its own index, to tell whether a snapshot would fit.
             env.machines.iter_mut().for_each(|other| _ = other.index_bytes_max.get_or_insert(u64::MAX));
         }
