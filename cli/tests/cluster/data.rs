@@ -99,7 +99,7 @@ fn a_snapshot_answers_as_the_server_did(shell: Shell) {
         "a/2 --rev=5",
         "a/1 a/d/2",
         "a/d --from-key",
-        // This range has no lease, because etcd 3.5 would return it with the key, and 3.7 would not.
+        // This range excludes the leased key, because etcd 3.5 returns leases with --keys-only and 3.7 does not.
         "a/1 a/d/2 --keys-only",
         "a/ --prefix --limit=2 --order=DESCEND",
         "a/ --prefix --sort-by=VALUE",
