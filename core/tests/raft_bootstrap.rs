@@ -297,7 +297,7 @@ fn a_cluster_begins_although_a_member_crashed_between_its_configuration_and_its_
 }
 
 #[test]
-fn an_interrupted_bootstrap_does_not_wait_for_a_member_that_was_removed_meanwhile() {
+fn an_interrupted_bootstrap_stops_waiting_for_a_silent_member_if_there_is_a_leader() {
     let mut world = World::default();
     for id in 1..=3 {
         let mut disk = begun_with(id, [1, 2, 3]);
@@ -305,14 +305,10 @@ fn an_interrupted_bootstrap_does_not_wait_for_a_member_that_was_removed_meanwhil
         world.start(disk);
     }
     world.run(5000 * MILLI);
-    let target = TargetMembership { removed: [NodeId(5)].into(), ..TargetMembership::default() };
-    for id in 1..=3 {
-        world.step(NodeId(id), Input::SetMembership(target.clone()));
-    }
-    world.run(1000 * MILLI);
-    assert_eq!(world.raft(1).status().config.voters.len(), 4);
     world.start(new_disk(4, 4 << 40, &[1, 2, 3, 4, 5], RecoveryState::Bootstrapping, false));
-    world.run(5000 * MILLI);
+    world.run(3000 * MILLI);
+    assert_eq!(world.recovery_state(4), RecoveryState::Bootstrapping);
+    world.run(12_000 * MILLI);
     assert_eq!(world.recovery_state(4), RecoveryState::Normal);
 }
 

@@ -31,7 +31,8 @@
 //!   skipped, and only if a Normal member agrees or the asker was restored. Otherwise the Recovering member is the
 //!   last trace of a cluster whose other disks are missing.
 //!
-//! If no answer was of the second kind, the asker becomes Normal.
+//! If no answer was of the second kind, the asker becomes Normal. A member that has died or was removed never answers.
+//! So an empty asker becomes Recovering, which is always safe, if it still hears a leader after [`LEADER_WAIT`].
 //!
 //! **Why that is safe.** Suppose that an earlier incarnation of the asker helped to commit or to elect anything. It did
 //! so in a quorum of members. Unless a majority of disks were lost, one member of that quorum never lost its own disk.
@@ -67,8 +68,7 @@
 //! 0, or at [`RESTORED_LOG_START`]. Two kinds of log start at the latter position. One is the log of a restored
 //! cluster, in which no member created the entry at that position. The other is a log that was compacted up to its very
 //! first entry, which is a configuration in every log. In both cases the configuration at the start of the log names
-//! the incarnations that bootstrapped. Once one of them is removed, a member answers as if it had forgotten them all. An
-//! asker then becomes Recovering, instead of waiting forever for the removed member.
+//! the incarnations that bootstrapped.
 //!
 //! **A single initial member** has nobody to ask. But other members may have joined since, and its disk may be a
 //! replacement. In that case the others are trying to reach it, so it listens for at least [`LISTEN_MIN`]. Any peer
@@ -174,6 +174,8 @@ const LISTEN_DELAY_MAX: Duration = Duration::from_millis(150);
 /// The number of election timeouts that a majority of the initial members waits for the rest, when it is allowed to
 /// start without them.
 const MAJORITY_WAIT: u32 = 2;
+/// The number of election timeouts for which a member continues its bootstrap after it has first heard a leader.
+const LEADER_WAIT: u32 = 10;
 
 /// The state of a member that is finding out whether its cluster is new.
 #[derive(Clone, Debug, Default)]
@@ -189,6 +191,8 @@ pub(super) struct Bootstrap {
     needs_majority: bool,
     /// The time since which a majority has agreed that the cluster is new.
     majority_since: Option<Instant>,
+    /// When the first heartbeat arrived.
+    led_since: Option<Instant>,
     /// Whether a Normal member has agreed, so the cluster has already started.
     has_started: bool,
     /// Whether a Normal member names this restored member by its placeholder.
@@ -295,19 +299,25 @@ impl Raft {
         self.log.start() == RESTORED_LOG_START.0
     }
 
-    /// Stops the bootstrap if `input` comes from a peer that is not an initial member, because that shows that the
-    /// cluster already exists.
+    /// Stops the bootstrap if `input` comes from a peer that is not an initial member, or from a leader after
+    /// [`LEADER_WAIT`]. Both show that the cluster already exists.
     pub(super) fn note_peer_contact(&mut self, input: &Input) {
+        let mut is_left_behind = false;
         let from = match input {
             Input::PeerConnected { from } => *from,
             Input::Receive { from, message } if message.is_plausible() => match message.body {
                 Body::BootstrapQuery | Body::BootstrapReply { .. } => return,
+                Body::Heartbeat { .. } if self.recovery_state() == RecoveryState::Bootstrapping => {
+                    let since = *self.bootstrap.led_since.get_or_insert(self.now);
+                    is_left_behind = self.now >= since + self.config.election_timeout * LEADER_WAIT;
+                    *from
+                }
                 _ => *from,
             },
             _ => return,
         };
         // A new cluster consists only of its initial members, so contact from one of them proves nothing.
-        if from != self.id() && !self.log.config().voters.contains_key(&from) {
+        if from != self.id() && (is_left_behind || !self.log.config().voters.contains_key(&from)) {
             self.note_existing_cluster();
         }
     }
@@ -342,8 +352,7 @@ impl Raft {
         if self.term == Term(0) && self.bootstrap_peers.get(&from) == Some(&super::UNKNOWN_INCARNATION) {
             return; // Another member's majority may need the sender.
         }
-        let is_complete = self.bootstrap_peers.keys().all(|id| self.log.config().members().any(|it| it.0 == *id));
-        let is_bootstrap_peer = (is_complete && self.bootstrap_peers.get(&from) == Some(&incarnation))
+        let is_bootstrap_peer = self.bootstrap_peers.get(&from) == Some(&incarnation)
             || (self.has_only_restored_state() && self.awaits(from, incarnation));
         let recovery_state = self.recovery_state();
         let body = Body::BootstrapReply { to: incarnation, recovery_state, is_bootstrap_peer };
