@@ -211,6 +211,8 @@ impl Cluster {
     pub(super) fn write(&mut self) {
         let revision = self.server.store.view().revision().next();
         self.costs.writes += 1;
+        // A former leader may have a few entries left to apply, but gets the later ones from its successor.
+        self.members.iter_mut().for_each(|member| member.knows_leader |= revision.0 % 10 == 0);
         self.propose(Command::Put(put((revision.0 % KEYS).to_string(), revision.to_string())));
         if revision.0 % 50 == 0 {
             self.propose(Command::Compact { revision });
