@@ -237,11 +237,13 @@ fn required_clean_time(mut kills: Vec<(f64, &str)>) -> String {
 
 /// Runs seeds from `first` on with `mutant` planted, until a run or a component test fails, or `cpu_seconds_max` are over.
 fn attempt(scheduler: Scheduler, mutant: AnyMutant, number: u64, first: u64, cpu_seconds_max: f64) -> Try {
-    mutant::plant_any(Some(mutant));
     let began = cpu_seconds();
     let mut made = Try { mutant: mutant.id().into(), number, oracle: None, seeds: 0, seed: first, cpu_seconds: 0.0 };
     for (seed, is_whole_run) in search_order(first) {
-        made.oracle = if is_whole_run { failing_oracle(scheduler, mutant, seed) } else { failing_component_test(seed) };
+        made.oracle = killer(|is_planted| {
+            mutant::plant_any(is_planted.then_some(mutant));
+            if is_whole_run { failing_oracle(scheduler, mutant, seed) } else { failing_component_test(seed) }
+        });
         (made.seeds, made.seed, made.cpu_seconds) = (made.seeds + u64::from(is_whole_run), seed, cpu_seconds() - began);
         if made.oracle.is_some() || made.cpu_seconds >= cpu_seconds_max {
             break;
@@ -249,6 +251,11 @@ fn attempt(scheduler: Scheduler, mutant: AnyMutant, number: u64, first: u64, cpu
     }
     mutant::plant_any(None);
     made
+}
+
+/// Returns the check that fails if `run` plants the mutant. A seed that also fails without the mutant shows nothing.
+fn killer(run: impl Fn(bool) -> Option<String>) -> Option<String> {
+    run(true).filter(|_| run(false).is_none())
 }
 
 /// Returns each seed from `first` on twice: with `true` for a whole run, and later with `false` for the component tests.
@@ -334,6 +341,12 @@ mod tests {
         let steps = |seeds: std::ops::Range<u64>, is_whole_run| seeds.map(move |seed| (seed, is_whole_run));
         let expected = Vec::from_iter(steps(5..13, true).chain(steps(5..13, false)).chain(steps(13..15, true)));
         assert_eq!(Vec::from_iter(search_order(5).take(expected.len())), expected);
+    }
+
+    #[test]
+    fn a_seed_that_fails_anyway_kills_no_mutant() {
+        assert_eq!(killer(|is_planted| is_planted.then(|| "leader".into())), Some("leader".into()));
+        assert_eq!(killer(|_| Some("leader".into())), None);
     }
 
     #[test]
