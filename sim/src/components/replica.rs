@@ -35,6 +35,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "protocol/compaction" => Plain(compaction::retention),
     /// Without room, small writes get a limited part of the margin, and leave enough of it to record a compaction.
     "protocol/small-writes" => Plain(margin::small_writes),
+    /// Full disks of a learner and of a minority of the voters make no put fail.
+    "protocol/full-minority" => Plain(margin::full_minority),
     /// An index stays near its limit. A small minority steps aside, a small majority raises NOSPACE, and a compaction ends both.
     "protocol/index-limit" => Plain(memory::outgrow),
     /// A member takes no snapshot whose index would not fit.

@@ -1,14 +1,18 @@
-//! Small writes while no quorum has room.
+//! Writes while some members have no room.
 
 use quorate_core::command::Command;
+use quorate_core::entry::RecoveryState;
 use quorate_core::error::Error;
 use quorate_core::replica::io::Input;
 use quorate_core::replica::space::{Measurement, Room};
-use quorate_core::request::{Compare, CompareResult, CompareTarget, KeyRange, PutRequest, RequestOp, TxnRequest};
+use quorate_core::request::{
+    Compare, CompareResult, CompareTarget, KeyRange, Member, MemberChange, PutRequest, RequestOp, TxnRequest,
+};
 use quorate_core::rng::Rng;
+use quorate_core::{Incarnation, NodeId};
 
-use super::steps::ONE;
-use crate::components::in_memory::fixtures::{MILLI, SECOND, command, put_request};
+use super::steps::{ONE, config, put};
+use crate::components::in_memory::fixtures::{MILLI, SECOND, command, put_request, record, recovered};
 use crate::components::in_memory::replica::Cluster;
 use crate::components::{Outcome, below};
 
@@ -37,5 +41,27 @@ pub(super) fn small_writes(rng: &mut Rng) -> Outcome {
     let answers = Vec::from_iter((0..50).map(|_| perform(Command::Put(put_request("k", vec![0; below(rng, 200)])))));
     same!("the first and the last answer to small puts", (&answers[0], &answers[49]), (&accepted, &refused));
     same!("the record of a compaction", perform(guarded(put_request("compact_rev_key", "123456789"))), accepted);
+    Ok(())
+}
+
+/// A learner and the largest minority of the voters run out of room, while a client keeps writing.
+pub(super) fn full_minority(rng: &mut Rng) -> Outcome {
+    let size = 1 + 2 * rng.below(3);
+    let (mut cluster, learner) = (Cluster::elect(size, SECOND, rng, |_, _| {}), NodeId(size + 1));
+    let member = Member { is_learner: true, ..record(learner.0) };
+    cluster.submit(ONE, Command::Members(MemberChange::Add { member, learners_max: 1, strict: false }));
+    let voters = (1..=size).map(|id| (NodeId(id), Incarnation(0))).collect();
+    let log = recovered(learner, Incarnation(learner.0), voters, RecoveryState::Recovering);
+    cluster.start_replica(config(SECOND, rng), log);
+    cluster.step(learner, Input::Wake);
+    cluster.run(3 * SECOND);
+    let disk = Measurement { room: if rng.chance(1, 2) { Room::Short } else { Room::Full }, ..Measurement::default() };
+    (size / 2 + 2..=learner.0).for_each(|id| cluster.step(NodeId(id), Input::DiskMeasured(disk)));
+    for _ in 0..20 {
+        let id = cluster.ask(NodeId(1 + rng.below(size / 2 + 1)), command(put(5_000)));
+        cluster.run(500 * MILLI);
+        same!("the answer to a put while a quorum has room", cluster.outcome(id), Some(Ok(())));
+    }
+    require!(cluster[learner].replica.is_aside(), "the learner has not stepped aside");
     Ok(())
 }
