@@ -34,6 +34,8 @@ VALUE = base64.b64encode(os.urandom(MIB)).decode()
 MEDIUM = base64.b64encode(bytes(20_000)).decode()
 # With this much free space, a member has used a part of its margin.
 SHORT_MIB = 65
+# With this much, it has used more than half of its margin.
+FULL_MIB = 35
 FLAGS = ["--snapshot-count=10", "--snapshot-catchup-entries=5", "--election-timeout=2000"]
 
 
@@ -171,7 +173,7 @@ def no_quorum(cluster: LocalCluster) -> None:
 
 def one_down(cluster: LocalCluster) -> None:
     short, down, other = cluster.members
-    with filled(short, SHORT_MIB):
+    with filled(short, FULL_MIB):
         wait("the member steps aside", lambda: is_aside(short))
         grow(other, 2)
         down.kill()
@@ -217,6 +219,43 @@ def large_snapshot(cluster: LocalCluster) -> None:
         wait_until_well(cluster.members)
 
 
+def brief_shortage(cluster: LocalCluster) -> None:
+    short, _, other = cluster.members
+    with filled(short, SHORT_MIB):
+        wait("the member is short", lambda: short.metric("quorate_disk_short"))
+        for _ in range(50):
+            assert put(other) and put(short), "a short member does not serve"
+            time.sleep(0.1)
+
+
+def rebuild(cluster: LocalCluster) -> None:
+    """A member needs a snapshot that fits only in place of its store. The second time, it is killed on its way back."""
+    small, _, other = cluster.members
+    grow(other, 150)
+    for is_killed in False, True:
+        wait_until_well(cluster.members)
+        small.stop(signal.SIGTERM)
+        former = set(small.data.glob("member/kv/*"))
+        for _ in range(100):
+            wait("there is a leader", lambda: put(other))
+            time.sleep(0.05)
+        with filled(small, 130):
+            small.start([os.environ["QUORATE_BIN"]], *FLAGS, variables={})
+            wait("the member asks for a rebuild", (small.data / "member/expendable").exists, pause=0.005)
+            if is_killed:
+                small.kill()
+                small.start([os.environ["QUORATE_BIN"]], *FLAGS, variables={})
+            wait_until_well(cluster.members)
+            wait("the alarm is cleared", lambda: not other.call("maintenance/alarm", {}).get("alarms"))
+            assert not any(it.exists() for it in former) and not list(small.data.glob("member/**/*damaged*"))
+            assert_same_data(cluster)
+
+
+def assert_same_data(cluster: LocalCluster) -> None:
+    hashes = {it.call("maintenance/hashkv", {"revision": it.revision()})["hash"] for it in cluster.members}
+    assert len(hashes) == 1, "the members differ"
+
+
 def signal_during_copy(member: Member, number: int) -> None:
     """Sends a signal as soon as the member writes compressed tables. The whole conversion takes less than a second."""
     deadline = time.monotonic() + TIMEOUT
@@ -240,7 +279,7 @@ def conversion(cluster: LocalCluster) -> None:
     grow(first, 80)
     cluster.kill()
     cluster.start(*FLAGS)
-    with filled(first, SHORT_MIB):
+    with filled(first, FULL_MIB):
         wait("the member steps aside", lambda: is_aside(first))
         quoratectl("--endpoints", second.url, "upgrade", "finalize")
         wait("the others convert", lambda: all(it.metric("quorate_data_format") == 2 for it in (second, third)))
@@ -256,12 +295,12 @@ def conversion(cluster: LocalCluster) -> None:
     first.kill()
     cluster.start(*FLAGS)
     wait("the last member converts", lambda: first.metric("quorate_data_format") == 2)
-    hashes = {it.call("maintenance/hashkv", {"revision": it.revision()})["hash"] for it in cluster.members}
-    assert len(hashes) == 1, "the members differ"
+    assert_same_data(cluster)
 
 
 def main() -> None:
-    known = (full_leader, migration, no_quorum, one_down, no_commit, early_warning, large_snapshot, conversion)
+    known = [full_leader, migration, no_quorum, one_down, no_commit, early_warning, large_snapshot, conversion]
+    known += [brief_shortage, rebuild]
     steps = {step.__name__: step for step in known}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--steps", nargs="+", choices=steps, default=list(steps), help="each gets a new cluster")

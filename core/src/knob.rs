@@ -28,7 +28,7 @@ knobs! {
     LoadPassedRecords SortCandidates SortGroupBytes ExportChanges ExportPartBytes WatchBatchRevisions
     WatchUnbatchedRevisions WatchGroup RingAgeMicros RingIdleBytes WalWriteBytes WalReadBytes FlushBytes
     ReclaimPauseMicros SmallTableBytes ConversionRestChecks SpaceRecoveryChecks ListingPieceBytes RangeStreamBytes
-    EventPartBytes SharedEvents CachedReplies LogRunBytes KeptEntries AnnouncedSnapshotBytes LoadChunkRecords
+    EventPartBytes SharedEvents CachedReplies LogRunBytes KeptEntries RebuildDelayMicros LoadChunkRecords
     ConversionStalledChecks
 }
 

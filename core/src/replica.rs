@@ -40,15 +40,12 @@ mod etcd;
 mod exclusion;
 mod feature_level;
 mod handover;
-mod index_size;
 mod keep_alive;
 mod lag;
 mod leader_request;
 mod lease;
 mod lease_log;
 mod membership;
-#[doc(hidden)]
-pub mod memory;
 mod offer;
 mod peer;
 mod proposal;
@@ -345,7 +342,7 @@ impl Replica {
                 self.on_turn_message(from, message, out);
             }
             io::Input::DiskMeasured(disk) => self.disk_measured(disk, out),
-            io::Input::IndexMeasured(index) => self.space.memory.measured(index),
+            io::Input::IndexMeasured(index) => self.space.index_measured(index),
             io::Input::ReceiveExtension { from, message: ExtensionMessage::Index(message) } => {
                 self.on_index_message(from, message, out);
             }
@@ -403,7 +400,6 @@ impl Replica {
         self.flush_proposals(out);
         self.flush_reads(out);
         self.run_keep_alives(out);
-        self.run_memory(out);
         self.run_space(out);
         self.run_handover(out);
         self.check();
@@ -579,7 +575,7 @@ impl Replica {
         if self.is_diverged() {
             return out.push(refusal(id, Error::Stopped));
         }
-        if self.space.is_dropping {
+        if !self.space.state().takes_entries() {
             return out.push(refusal(id, Error::Stopped));
         }
         if self.waiting.len() >= WAITING_MAX {

@@ -25,6 +25,7 @@ mod replica_snapshot;
 mod replica_snapshot_receiver;
 mod replica_space;
 mod replica_state_lost;
+mod room_scenarios;
 mod store_auth;
 mod store_hash;
 mod store_import;

@@ -1,4 +1,4 @@
-//! Tests members that are short of disk space.
+//! Tests members that are short of disk space. `room_scenarios.rs` has their ways back.
 
 use quorate_core::NodeId;
 use quorate_core::command::Command;
@@ -13,17 +13,11 @@ use crate::support::{APPENDS, Cluster, MILLI, SECOND, command, config, put};
 
 const MIB: u64 = 1 << 20;
 
-/// Reports a disk with 200 MiB free, which has room for a store of 50 MiB, and lets the cluster react.
+/// Reports a disk with 200 MiB free, and lets the cluster react.
 fn measure(cluster: &mut Cluster, member: NodeId, room: Room, store_mib: u64) {
-    let (store_bytes, fitting_bytes) = (store_mib * MIB, 50 * MIB);
-    let disk = Measurement {
-        room,
-        free_bytes: 200 * MIB,
-        needed_bytes: 100 * MIB,
-        store_bytes,
-        fitting_bytes,
-        ..Measurement::default()
-    };
+    let store_bytes = store_mib * MIB;
+    let disk =
+        Measurement { room, free_bytes: 200 * MIB, needed_bytes: 100 * MIB, store_bytes, ..Measurement::default() };
     cluster.step(member, Input::DiskMeasured(disk));
     cluster.run(2 * SECOND);
 }
@@ -49,12 +43,12 @@ fn assert_only_deletes_work(cluster: &mut Cluster, members: &[NodeId]) {
 }
 
 #[test]
-fn a_short_member_steps_aside_and_returns() {
+fn a_full_member_steps_aside_and_returns() {
     for is_leader in [false, true] {
         let mut cluster = elected(3);
         let (leader, follower, other) = cluster.three();
         let short = if is_leader { leader } else { follower };
-        measure(&mut cluster, short, Room::Short, 100);
+        measure(&mut cluster, short, Room::Full, 100);
         assert_ne!(cluster.leader(), short);
         assert_eq!(error(&mut cluster, other, put("k", "v")), None);
         assert_eq!(error(&mut cluster, short, Request::ReadIndex), Some(Error::Stopped));
@@ -73,8 +67,7 @@ fn a_draining_member_finishes_calls_unless_its_store_grows_fast() {
         let mut cluster = elected(3);
         let short = cluster.follower();
         for store_bytes in [100 * MIB, store_mib * MIB] {
-            let disk =
-                Measurement { room: Room::Short, needed_bytes: 100 * MIB, store_bytes, ..Measurement::default() };
+            let disk = Measurement { room: Room::Full, needed_bytes: 100 * MIB, store_bytes, ..Measurement::default() };
             cluster.step(short, Input::DiskMeasured(disk));
             cluster.run(20 * MILLI);
             assert!(cluster[short].replica.is_aside());
@@ -132,7 +125,7 @@ fn other_small_writes_leave_room_for_the_record_of_a_compaction() {
 fn a_new_leader_does_not_count_on_the_room_of_its_silent_predecessor() {
     let mut cluster = elected(3);
     let (leader, short, other) = cluster.three();
-    [short, leader].into_iter().for_each(|id| measure(&mut cluster, id, Room::Short, 100));
+    [short, leader].into_iter().for_each(|id| measure(&mut cluster, id, Room::Full, 100));
     cluster.cut_off.insert(leader);
     for _ in 0..100 {
         cluster.run(50 * MILLI);
@@ -155,34 +148,6 @@ fn a_leader_knows_that_nothing_can_commit() {
 }
 
 #[test]
-fn a_member_that_is_far_behind_spends_its_margin_only_if_it_is_needed() {
-    let mut cluster = elected(3);
-    let (leader, short, other) = cluster.three();
-    measure(&mut cluster, short, Room::Short, 60);
-    assert_eq!(error(&mut cluster, leader, put("k", "v")), None);
-    measure(&mut cluster, other, Room::Short, 100);
-    assert_only_deletes_work(&mut cluster, &[leader, other]);
-    assert!(cluster[short].replica.is_aside());
-    measure(&mut cluster, other, Room::Enough, 100);
-    cluster.cut_off.insert(other);
-    cluster.run(2 * SECOND);
-    assert_only_deletes_work(&mut cluster, &[leader, short]);
-    cluster.cut_off.clear();
-    cluster.run(SECOND);
-    assert_eq!(error(&mut cluster, leader, put("k", "v")), None);
-}
-
-#[test]
-fn a_short_member_catches_up_once_the_store_has_shrunk() {
-    let mut cluster = elected(3);
-    let (leader, short, _) = cluster.three();
-    measure(&mut cluster, short, Room::Short, 100);
-    assert_eq!(error(&mut cluster, leader, put("k", "v")), None);
-    measure(&mut cluster, leader, Room::Enough, 40);
-    assert_eq!(cluster.value(short, "k"), Some("v".into()));
-}
-
-#[test]
 fn a_snapshot_is_retried_only_if_it_can_fit() {
     let mut cluster = elected(3);
     let (leader, short, _) = cluster.three();
@@ -190,7 +155,7 @@ fn a_snapshot_is_retried_only_if_it_can_fit() {
     cluster.step(short, Input::SnapshotOutOfSpace);
     cluster.run(20 * SECOND);
     let status = cluster[short].replica.space_status();
-    assert_eq!((status.is_aside, status.needed_bytes), (true, 332 * MIB));
+    assert_eq!((status.state.is_aside(), status.needed_bytes), (true, 332 * MIB));
     measure(&mut cluster, leader, Room::Enough, 100);
     assert!(!cluster[short].replica.is_aside());
 }

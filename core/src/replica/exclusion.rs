@@ -43,6 +43,11 @@
 //! and damaged. It cannot apply entries, so it never sees the alarm that excludes it. Its driver must ask the other
 //! members whether it has been excluded.
 //!
+//! # No room for a second copy
+//!
+//! A member that [wants a rebuild](Replica::wants_rebuild) sends the same reports as a damaged member, and learns of its
+//! exclusion as a member without a state does.
+//!
 //! # No majority
 //!
 //! If no majority of voters agrees on a hash, the correct state is unknown. The leader raises a CORRUPT alarm with
@@ -183,8 +188,9 @@ impl Replica {
         self.exclusion.alarms.iter().copied().chain(proposed).filter_map(Alarm::excluded).collect()
     }
 
-    pub(super) fn is_alarmed(&self, kind: AlarmKind) -> bool {
-        self.exclusion.alarms.iter().any(|alarm| alarm.kind == kind)
+    /// Lets Raft ask for this member's exclusion in its heartbeat replies, for as long as there is a reason.
+    pub(super) fn update_exclusion_request(&mut self) {
+        self.raft.set_state_damaged(self.exclusion.is_damaged || self.wants_rebuild());
     }
 
     /// Proposes the alarm that excludes an incarnation. Raft learns of the exclusion first, because the step that

@@ -169,7 +169,7 @@ pub enum Input {
     DiskMeasured(super::space::Measurement),
     /// The size of the index has changed.
     #[doc(hidden)]
-    IndexMeasured(super::index_size::IndexUsage),
+    IndexMeasured(super::space::IndexUsage),
     /// The disk had no space for the chunk of an [`Output::WriteSnapshot`].
     #[doc(hidden)]
     SnapshotOutOfSpace,

@@ -134,10 +134,10 @@ pub enum ExtensionMessage {
         /// The follower holds chunks of this total size in memory until it can store them.
         bytes: u64,
     },
-    /// Tells the leader that the sender is short of disk space, or has recovered.
+    /// Tells the leader that the sender lacks room, or has recovered.
     #[doc(hidden)]
     SpaceReport(SpaceReport),
-    /// Tells a follower whether a quorum has disk space.
+    /// Tells a follower whether a quorum has room.
     #[doc(hidden)]
     SpaceVerdict(SpaceVerdict),
     /// Lets a follower commit entries before the leader does. It needs feature level 5.
@@ -154,9 +154,9 @@ pub enum ExtensionMessage {
     /// Requests or grants the turn to convert the tables.
     #[doc(hidden)]
     Turn(super::turn::TurnMessage),
-    /// Reports the size of the sender's index.
+    /// Asks for a snapshot or for the size of the leader's index, or reports that size.
     #[doc(hidden)]
-    Index(super::index_size::IndexMessage),
+    Index(super::space::IndexMessage),
 }
 
 impl ExtensionMessage {

@@ -114,6 +114,11 @@ impl Replica {
         self.snapshot_window_bytes = bytes.max(WINDOW_BYTES_MIN);
     }
 
+    /// Returns whether some chunks of an incoming snapshot have yet to be stored.
+    pub(super) fn is_receiving_snapshot(&self) -> bool {
+        self.receiver.as_ref().is_some_and(|receiver| !receiver.is_complete)
+    }
+
     /// Returns the time at which the incoming snapshot is abandoned, unless another chunk arrives.
     pub(super) fn receiver_deadline(&self) -> Instant {
         let Some(receiver) = self.receiver.as_ref().filter(|it| !it.is_busy()) else { return Instant::FAR };

@@ -3,7 +3,7 @@
 //! | Use | Limit | Decided in |
 //! |---|---|---|
 //! | connections, streams and watchers | the memory that is measured to be free | [`Holdings`] |
-//! | the index, including the leases | the memory that full buffers leave | `quorate_core::replica::memory` |
+//! | the index, including the leases | the memory that full buffers leave | `quorate_core::replica::space` |
 //! | the leases of one client | slightly below the limit of the index | [`LeaseOwners`] |
 //!
 //! The limit of the index is fixed, because a member cannot give that memory back when its load rises.
@@ -12,7 +12,7 @@ mod accounts;
 mod holdings;
 mod leases;
 
-use quorate_core::replica::memory::IndexUsage;
+use quorate_core::replica::space::IndexUsage;
 use quorate_core::store::View;
 
 pub use self::holdings::{Hold, Holdings};

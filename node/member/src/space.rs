@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_core::knob::Knob;
 use quorate_core::reach;
-use quorate_core::replica::space::{Measurement, Room};
+use quorate_core::replica::space::{Measurement, Room, STEPS_PER_MARGIN};
 use quorate_core::rows::{DiskUsage, Rows};
 use quorate_core::store::View;
 
@@ -20,10 +20,10 @@ pub(crate) const DISK_FACTOR: u64 = 3;
 /// The margin is one part in this many of the disk, up to the limit below.
 const MARGIN_PART: u64 = 8;
 const MARGIN_BYTES_MAX: u64 = 128 << 20;
-/// A shortage ends with one part in this many of the margin to spare, or after the number of checks below, so that a member
-/// does not keep leaving and returning.
-const RECOVERY_PART: u64 = 8;
+/// A shortage ends without a step of the margin to spare once the margin has been free for this many checks.
 const RECOVERY_CHECKS: u32 = 50;
+/// The free space in which a member can begin a new log.
+const NEW_LOG_BYTES: u64 = 1 << 20;
 /// Near the margin, checks are frequent enough for clients that fill the disk at this rate, down to the interval below.
 const FILL_BYTES_PER_MILLISECOND: u64 = 1 << 20;
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(5);
@@ -38,7 +38,7 @@ const TRANSFER_FACTOR: u64 = 16;
 const BACKUP_TIME_MIN: Duration = Duration::from_secs(30);
 const BACKUP_BYTES_PER_SECOND: u64 = 10_000_000;
 
-/// Returns the *margin* of a disk: the free space below which its member is short. Small writes may use the first half. The
+/// Returns the *margin* of a disk: the free space below which its member is short. Writes may use the first half. The
 /// second half is for deletes, and for the defragmentation that frees their space.
 #[doc(hidden)]
 #[must_use]
@@ -133,15 +133,15 @@ impl Monitor {
         let kept_bytes = compressed_bytes(usage, store_bytes);
         let sizes = Measurement { store_bytes, saved_bytes: store_bytes - kept_bytes, ..Measurement::default() };
         let Some(unused_bytes) = usage.free_bytes else { return sizes };
-        let (free_bytes, stored) = (unused_bytes.saturating_add(usage.transient_bytes), stored_bytes(usage));
+        let free_bytes = unused_bytes.saturating_add(usage.transient_bytes);
         let DiskUsage { margin_bytes, unflushed_bytes, .. } = usage;
         self.good_checks =
             if free_bytes < unflushed_bytes + margin_bytes { 0 } else { self.good_checks.saturating_add(1) };
         let is_recovering =
             self.room != Room::Enough && self.good_checks < Knob::SpaceRecoveryChecks.or(RECOVERY_CHECKS);
-        let recovery_bytes = margin_bytes / RECOVERY_PART;
-        let needed_bytes = unflushed_bytes + margin_bytes + u64::from(is_recovering) * recovery_bytes;
-        let full_bytes = unflushed_bytes + margin_bytes / 2 + u64::from(self.room == Room::Full) * recovery_bytes;
+        let step_bytes = margin_bytes / STEPS_PER_MARGIN;
+        let needed_bytes = unflushed_bytes + margin_bytes + u64::from(is_recovering) * step_bytes;
+        let full_bytes = unflushed_bytes + margin_bytes / 2 + u64::from(self.room == Room::Full) * step_bytes;
         // A blocked backend does not know how much it lacks.
         let needed_bytes = if usage.is_blocked && free_bytes >= needed_bytes {
             free_bytes.saturating_add(margin_bytes)
@@ -155,10 +155,10 @@ impl Monitor {
             None => Room::Short,
         };
         reach!(DiskFull if self.room == Room::Full);
-        let fitting =
-            u128::from(stored.saturating_sub(needed_bytes.saturating_sub(free_bytes))) * u128::from(store_bytes);
-        let fitting_bytes = u64::try_from(fitting / u128::from(stored.max(1))).expect("it is at most `store_bytes`");
-        Measurement { room: self.room, free_bytes, needed_bytes, fitting_bytes, ..sizes }
+        // To replace its store, a member must finish its pending writes and begin a new log.
+        let can_write = !usage.is_blocked && unused_bytes >= unflushed_bytes + NEW_LOG_BYTES;
+        let replaceable_bytes = can_write.then(|| stored_bytes(usage));
+        Measurement { room: self.room, free_bytes, needed_bytes, replaceable_bytes, ..sizes }
     }
 }
 

@@ -59,6 +59,7 @@ mod leaderless;
 mod observer;
 mod open;
 mod ports;
+mod rebuild;
 mod recover;
 mod route;
 mod setup;
@@ -205,6 +206,8 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     });
 
     let mut background_tasks = spawn_background_tasks(config, &server, &directory, disks);
+    let rebuild = rebuild::run(member.clone(), Arc::clone(&directory), data_dir.expendable_mark());
+    background_tasks.push(task::spawn(rebuild).abort_handle());
     if let Some(incarnation) = lost_incarnation {
         let waiting = exclusion::wait(member.clone(), Arc::clone(&directory), helper_urls, incarnation);
         background_tasks.push(task::spawn(waiting).abort_handle());

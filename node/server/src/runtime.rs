@@ -374,7 +374,7 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
     }
 
     /// Reports a measurement of the index.
-    pub(crate) fn index_measured(&self, index: replica::memory::IndexUsage) {
+    pub(crate) fn index_measured(&self, index: replica::space::IndexUsage) {
         self.shared.driver.send([DriverItem::Event(Event::Input(replica::io::Input::IndexMeasured(index)))]);
     }
 

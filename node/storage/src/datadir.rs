@@ -9,6 +9,7 @@
 //! <data-dir>/member/alone-<stamp>    empty; shows a single member that an older copy has overwritten `log-stamp`
 //! <data-dir>/member/kv/<generation>/ the applied state (see crate::fjall)
 //! <data-dir>/member/kv.damaged-<n>/  an unused applied state, kept for an operator to inspect and remove
+//! <data-dir>/member/expendable/      exists if a rebuild may delete the data to make room, instead of moving it aside
 //! <data-dir>/member/removed          exists if the member was removed from its cluster, and prevents a restart
 //! <data-dir>/member/restored-cluster text: the members that a restore has created, until the state lists them
 //! <data-dir>/member/lock             an empty file, locked by the process that uses the directory and never removed
@@ -29,6 +30,8 @@ use quorate_system::memory::Memory;
 use tracing::warn;
 
 use self::choice::check_no_etcd_data;
+#[doc(hidden)]
+pub use self::expendable::ExpendableMark;
 pub(crate) use self::lock::FlockGuard;
 use self::lock::{LOCK, Lock};
 use crate::file_disk::{FileDisk, sync_dir, write_atomically};
@@ -38,6 +41,7 @@ use crate::format_file::{self, TITLE};
 
 mod alone;
 pub(crate) mod choice;
+mod expendable;
 mod inventory;
 mod lock;
 mod log_dir;
@@ -320,16 +324,14 @@ impl DataDir {
     /// # Errors
     /// The directory cannot be read or renamed.
     pub fn set_old_kv_aside(&self, generation: Generation) -> io::Result<Option<PathBuf>> {
-        if self.kv().join(generation.to_string()).exists() || !self.kv().exists() {
-            return Ok(None);
-        }
-        for entry in fs::read_dir(self.kv())? {
-            // An incomplete generation is unusable. Its name has an extension.
-            if Path::new(&entry?.file_name()).extension().is_none() {
-                return self.set_kv_aside();
-            }
-        }
-        Ok(None)
+        if self.has_old_kv(generation)? { self.set_kv_aside() } else { Ok(None) }
+    }
+
+    /// Returns whether there is an applied state, but not `generation`.
+    fn has_old_kv(&self, generation: Generation) -> io::Result<bool> {
+        let names = names(&self.kv())?;
+        // An incomplete generation is unusable. Its name has an extension.
+        Ok(!names.contains(&generation.to_string()) && names.iter().any(|name| Path::new(name).extension().is_none()))
     }
 }
 
@@ -378,6 +380,7 @@ impl Storage for &DataDir {
     }
 
     fn state(&mut self, member: NodeId, generation: Generation) -> Result<FjallBackends, BackendError> {
+        self.delete_expendable(generation).map_err(failed)?;
         if let Some(aside) = self.set_old_kv_aside(generation).map_err(failed)? {
             let aside = aside.display().to_string();
             warn!(

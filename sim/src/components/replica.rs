@@ -10,6 +10,7 @@ mod margin;
 mod members;
 mod memory;
 mod offers;
+mod rebuild;
 mod requests;
 mod snapshots;
 pub(super) mod steps;
@@ -37,8 +38,10 @@ pub(super) const TESTS: &[Test] = tests! {
     "protocol/small-writes" => Plain(margin::small_writes),
     /// Full disks of a learner and of a minority of the voters make no put fail.
     "protocol/full-minority" => Plain(margin::full_minority),
-    /// An index stays near its limit. A small minority steps aside, a small majority raises NOSPACE, and a compaction ends both.
+    /// An index stays near its limit. A small minority steps aside, a small majority refuses puts, and a compaction or more memory ends both.
     "protocol/index-limit" => Plain(memory::outgrow),
+    /// A member without room for two copies is rebuilt once, and only while the others are healthy and the store fits.
+    "protocol/rebuild" => Plain(rebuild::second_failure),
     /// A member takes no snapshot whose index would not fit.
     "protocol/large-snapshot" => Plain(memory::refuse_snapshot),
     /// A chunk is repeated only after a probe has overtaken it.

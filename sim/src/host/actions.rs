@@ -24,6 +24,7 @@ impl Host<'_> {
             migration.scene(self.env, self.oracles).observe_member(member, &mut actions)?;
         }
         let sends_diverged_state = self.perform_each_action(now, member, &mut actions)?;
+        self.observe_rebuild_request(now, member);
         let is_over = std::mem::take(&mut actions.is_excluded);
         *self.actions = Some(actions);
         if is_over {

@@ -41,7 +41,7 @@ impl Host<'_> {
         if status.is_short || status.refuses_growth {
             self.env.trace.event(now, Kind::Member, member, 0, &[], || format!("{status:?}"));
         }
-        if status.is_aside {
+        if status.state.is_aside() {
             self.env.situations.note(Situation::SteppedAside);
             self.env.last_disruption = now;
         }
@@ -49,6 +49,18 @@ impl Host<'_> {
         self.may_begin_backup(now, member)?;
         self.env.schedule_turns(now, member);
         Ok(())
+    }
+
+    /// Lets a member that has asked for a rebuild begin to poll its peers.
+    pub(super) fn observe_rebuild_request(&mut self, now: Nanos, member: usize) {
+        let machine = &mut self.env.machines[member];
+        let Some(process) = &mut machine.process else { return };
+        let wants_rebuild = process.replica().wants_rebuild();
+        if !std::mem::replace(&mut process.space.awaits_exclusion, wants_rebuild) && wants_rebuild {
+            machine.damage.may_be_excluded = true;
+            self.env.events.push(now + MILLI, queue::NEMESIS, Event::AskIfExcluded { member, epoch: machine.epoch });
+            self.env.trace.event(now, Kind::Member, member, 0, &[], || "asks for a rebuild to make room".into());
+        }
     }
 
     /// Ends the backups that the member interrupts or cancels, and lets the clients of the others read.

@@ -112,10 +112,11 @@ impl Host<'_> {
         Ok(())
     }
 
-    /// Lets a member without a state ask its peers whether they have excluded its incarnation.
+    /// Lets a member that applies no entries ask its peers whether they have excluded its incarnation.
     pub(crate) fn ask_if_excluded(&mut self, now: Nanos, member: usize, epoch: u64) -> Verdict {
         let machine = &self.env.machines[member];
-        let Some(process) = machine.process.as_ref().filter(|it| machine.epoch == epoch && it.is_state_lost()) else {
+        let Some(process) = machine.process.as_ref().filter(|it| machine.epoch == epoch && it.polls_for_exclusion())
+        else {
             return Ok(());
         };
         if !machine.paused && self.env.reached(member).any(|other| other.excludes(process)) {
@@ -139,7 +140,7 @@ impl Host<'_> {
         }
         let incarnation = process.replica().raft().identity().incarnation;
         let is_named = process.published().view.excludes((id, incarnation));
-        let is_over = is_named || (process.is_state_lost() && is_excluded_by_cluster(self.env, id, incarnation));
+        let is_over = is_named || (process.polls_for_exclusion() && is_excluded_by_cluster(self.env, id, incarnation));
         if !is_over && !self.env.machines[member].is_rolled_back {
             return Err(Oracle::Exclusion
                 .violation(format!("member {member} was told that it is excluded, but no alarm names it")));

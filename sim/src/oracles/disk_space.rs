@@ -3,6 +3,7 @@
 //! - A member with an ample disk is not short of space, so it returns by itself. A member with a tight disk is short.
 //! - A leader, which needs no room for a snapshot, is not short before it reaches its margin, however large its database is.
 //! - While a quorum has ample disks, a member with a tight disk hands over. With a full disk, it takes no entries.
+//! - A member does not begin to step aside while it has well over half of its margin.
 //! - A member that has stepped aside returns if it is elected, because nobody else can serve then.
 //! - A member that finishes a compaction on a tight disk has defragmented by then, without a request.
 //! - If the disks of a majority are tight but not full, a quorum still takes entries, so that deletes commit.
@@ -18,6 +19,7 @@ use std::error::Error;
 use bytes::Bytes;
 use quorate_core::entry::{RESTORED_LOG_START, RecoveryState};
 use quorate_core::raft::Role;
+use quorate_core::replica::space::State;
 use quorate_core::request::{KeyRange, RangeRequest};
 use quorate_core::rows::{DiskUsage, MemRows, RowWrite};
 use quorate_core::store::{Store, View, import_with_v2};
@@ -81,6 +83,8 @@ struct Disk {
     last_usable: Nanos,
     /// When the disk was last near its margin.
     last_low: Nanos,
+    /// When the disk last had less than three quarters of its margin.
+    last_near_half: Nanos,
 }
 
 /// The history of the machines' disks.
@@ -132,13 +136,19 @@ impl DiskSpace {
         let lacks_quorum = 2 * self.voters.iter().filter(is_aside).count() >= self.voters.len();
         let leader = env.leader().and_then(|leader| env.raft_of(leader));
         let is_counted_on = leader.is_some_and(|raft| raft.is_paused(id) && raft.can_take_entries(id));
+        let is_draining = matches!(status.state, State::Draining { .. });
         let compacted = process.space.usage_at_compaction;
         let needs_space = compacted.table_bytes > 0 && Room::of(compacted, 0) == Room::Tight;
         let broken = match disk.room {
             _ if is_counted_on => "takes no entries, but its leader's decisions count on it",
-            _ if status.is_aside && process.status().role == Role::Leader => "leads, but stays aside",
+            _ if status.state.is_aside() && process.status().role == Role::Leader => "leads, but stays aside",
+            _ if is_draining && !status.lacks_memory && now > disk.last_near_half + REACTION_TIME => {
+                "steps aside early"
+            }
             _ if needs_space && !process.space.has_defragmented => "has never tried to free space",
-            Room::Ample if is_known && (status.is_short || status.is_aside) => "does not return with an ample disk",
+            Room::Ample if is_known && (status.is_short || status.state.is_aside()) => {
+                "does not return with an ample disk"
+            }
             Room::Tight if is_known && !status.is_short => "ignores a tight disk",
             Room::Other if status.is_short && env.leader() == Some(member) && now > disk.last_low + REACTION_TIME => {
                 "is short although its margin is free"
@@ -149,12 +159,16 @@ impl DiskSpace {
             }
             _ if is_spared
                 && self.has_lasted(disk.last_usable, now)
-                && !status.is_aside
+                && !status.state.is_aside()
                 && env.leader() != Some(member) =>
             {
                 "takes entries with a full disk"
             }
-            _ if cluster == Room::Tight && status.is_aside && lacks_quorum && self.voters.iter().all(has_reserve) => {
+            _ if cluster == Room::Tight
+                && status.state.is_aside()
+                && lacks_quorum
+                && self.voters.iter().all(has_reserve) =>
+            {
                 "stays aside although deletes need it"
             }
             _ => return Ok(()),
@@ -185,7 +199,15 @@ impl DiskSpace {
 
     fn observe_disk(&mut self, env: &Env, now: Nanos, member: usize, usage: DiskUsage) -> Disk {
         let (machine, room, free_bytes) = (&env.machines[member], Room::of(usage, 0), usage.free_bytes.unwrap_or(0));
-        let new = Disk { room, since: now, epoch: machine.epoch, last_full: now, last_usable: now, last_low: now };
+        let new = Disk {
+            room,
+            since: now,
+            epoch: machine.epoch,
+            last_full: now,
+            last_usable: now,
+            last_low: now,
+            last_near_half: now,
+        };
         let disk = self.disks.entry(member).or_insert(new);
         let is_running = !machine.paused
             && machine.process.as_ref().is_some_and(|it| it.long_turn.is_none() && !it.replica().is_diverged());
@@ -197,6 +219,9 @@ impl DiskSpace {
         }
         if free_bytes < usage.unflushed_bytes + MARGIN_BYTES + TOLERANCE_BYTES {
             disk.last_low = now;
+        }
+        if free_bytes < usage.unflushed_bytes + MARGIN_BYTES / 2 + TOLERANCE_BYTES {
+            disk.last_near_half = now;
         }
         if free_bytes + usage.transient_bytes > TOLERANCE_BYTES / 4 {
             disk.last_usable = now;

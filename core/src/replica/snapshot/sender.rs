@@ -125,7 +125,6 @@ impl Replica {
             return;
         }
         self.announce_snapshot(to, out);
-        self.announce_index(to, out);
         self.snapshots_sent += 1;
         let id = SnapshotId { member: self.member, boot_id: self.config.boot_id, number: self.snapshots_sent };
         let mut sender = SnapshotSender::new(id, Reporter::sending(to, self.now));

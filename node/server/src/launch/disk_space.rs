@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_api::quorate::usage::v1::Entry;
-use quorate_core::replica::space::{Measurement, Room, SMALL_WRITE_BYTES, SpaceStatus};
+use quorate_core::replica::space::{Measurement, Room, SMALL_WRITE_BYTES, SpaceStatus, State};
 use quorate_core::request::AlarmKind;
 use quorate_core::rows::Rows;
 use quorate_core::store::usage::Sizes;
@@ -52,7 +52,8 @@ pub(super) async fn monitor<S: Rows + Send + Sync + 'static>(server: Arc<Server<
         };
         if disk.room != Room::Full && disks.is_log_full.load(Ordering::Relaxed) {
             let needed_bytes = wal::Options::default().segment_bytes.into();
-            (disk, directory) = (Measurement { room: Room::Full, free_bytes: 0, needed_bytes, ..disk }, &disks.log_dir);
+            disk = Measurement { room: Room::Full, free_bytes: 0, needed_bytes, replaceable_bytes: None, ..disk };
+            directory = &disks.log_dir;
         }
         // The writes of seven members together must leave half of the margin for deletes.
         let small_write_bytes = SMALL_WRITE_BYTES.min(usage.margin_bytes / 16);
@@ -103,11 +104,14 @@ fn log_changes(before: SpaceStatus, now: SpaceStatus, directory: &Path) {
         (true, false) => info!("the index fits in memory again"),
         _ => {}
     }
-    match (before.is_aside, now.is_aside) {
+    match (before.state.is_aside(), now.state.is_aside()) {
         (false, true) if !now.is_short => warn!("stepped aside for lack of memory; clients must use the other members"),
         (false, true) => warn!("stepped aside for lack of disk space; clients must use the other members"),
         (true, false) => info!("taking entries again; clients are served once the member has caught up"),
         _ => {}
+    }
+    if now.state == State::Rebuilding && before.state != State::Rebuilding {
+        warn!("asking for a rebuild, because the leader's store fits on this disk only in place of the member's own");
     }
     match (before.refuses_growth, now.refuses_growth) {
         (false, true) => {

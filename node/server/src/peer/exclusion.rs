@@ -31,22 +31,9 @@ pub async fn wait<S>(
     S: Rows + Send + Sync + 'static,
 {
     for round in 0_u32.. {
-        let mut urls = [directory.others(), configured.clone()].concat();
-        urls.sort();
-        urls.dedup();
-        let (mut answers, mut last_error) = (0, None);
-        for url in urls {
-            match join::is_excluded(&url, &incarnation, directory.connector()).await {
-                Ok(true) => {
-                    warn!(
-                        url = url.to_string(),
-                        "another member reports that the cluster has excluded this incarnation"
-                    );
-                    return member.exclude();
-                }
-                Ok(false) => answers += 1,
-                Err(error) => last_error = Some(format!("{url}: {error}")),
-            }
+        let Answers { is_excluded, answers, last_error } = ask(&directory, &configured, &incarnation).await;
+        if is_excluded {
+            return member.exclude();
         }
         if round.is_multiple_of(ROUNDS_PER_LOG) {
             info!(
@@ -61,4 +48,31 @@ pub async fn wait<S>(
             return;
         }
     }
+}
+
+/// The result of [`ask`].
+#[derive(Default)]
+pub(crate) struct Answers {
+    pub(crate) is_excluded: bool,
+    answers: u32,
+    last_error: Option<String>,
+}
+
+/// Asks the members in `directory` and in `configured`, once each, whether `incarnation` is excluded.
+pub(crate) async fn ask(directory: &Directory, configured: &[Url], incarnation: &pb::MemberIncarnation) -> Answers {
+    let mut urls = [&directory.others(), configured].concat();
+    urls.sort();
+    urls.dedup();
+    let mut result = Answers::default();
+    for url in urls {
+        match join::is_excluded(&url, incarnation, directory.connector()).await {
+            Ok(true) => {
+                warn!(url = url.to_string(), "another member reports that the cluster has excluded this incarnation");
+                return Answers { is_excluded: true, ..result };
+            }
+            Ok(false) => result.answers += 1,
+            Err(error) => result.last_error = Some(format!("{url}: {error}")),
+        }
+    }
+    result
 }

@@ -62,6 +62,6 @@ pub(super) fn full_minority(rng: &mut Rng) -> Outcome {
         cluster.run(500 * MILLI);
         same!("the answer to a put while a quorum has room", cluster.outcome(id), Some(Ok(())));
     }
-    require!(cluster[learner].replica.is_aside(), "the learner has not stepped aside");
+    same!("whether the learner has stepped aside", cluster[learner].replica.is_aside(), disk.room == Room::Full);
     Ok(())
 }

@@ -4,8 +4,7 @@ use quorate_core::NodeId;
 use quorate_core::command::Command;
 use quorate_core::error::Error;
 use quorate_core::replica::io::Input;
-use quorate_core::replica::memory::IndexUsage;
-use quorate_core::replica::space::Measurement;
+use quorate_core::replica::space::{IndexUsage, Measurement};
 use quorate_core::request::{RequestOp, TxnRequest};
 use quorate_core::rng::Rng;
 use quorate_member::memory::Limits;
@@ -60,7 +59,8 @@ fn rewrite() -> Command {
     Command::Txn(TxnRequest { compare: Vec::new(), success, failure: Vec::new() })
 }
 
-/// A client rewrites a few keys until the history is twice too large for some members. An operator then compacts it.
+/// A client rewrites a few keys until the history is twice too large for some members. An operator then compacts it,
+/// or adds memory.
 pub(super) fn outgrow(rng: &mut Rng) -> Outcome {
     let (size, count) = one_of(rng, &[(1, 1), (3, 1), (3, 1), (3, 2), (3, 3), (5, 2)]);
     let mut large = Vec::from_iter((1..=size).map(NodeId));
@@ -82,10 +82,11 @@ pub(super) fn outgrow(rng: &mut Rng) -> Outcome {
         site.run(30)?;
     }
     let view = site.cluster[at].store.view();
-    same!("the number of alarms", view.alarms().count(), usize::from(lacks_quorum));
-    succeeds("the compaction", site.perform(at, Command::Compact { revision: view.revision() })?)?;
-    for alarm in view.alarms() {
-        succeeds("clearing the alarm", site.perform(at, Command::ClearAlarm(alarm))?)?;
+    same!("the number of alarms", view.alarms().count(), 0);
+    if rng.chance(1, 4) {
+        site.small.clear();
+    } else {
+        succeeds("the compaction", site.perform(at, Command::Compact { revision: view.revision() })?)?;
     }
     site.run(40)?;
     (1..=size).try_for_each(|id| succeeds("a write after the compaction", site.perform(NodeId(id), rewrite())?))
@@ -109,8 +110,8 @@ pub(super) fn refuse_snapshot(rng: &mut Rng) -> Outcome {
 
     // Large values add little to the index, so they must not keep a member away that the quorum needs.
     cluster.step(ONE, Input::DiskMeasured(Measurement { store_bytes: 1 << 30, ..Measurement::default() }));
-    cluster.step(ONE, index(66, 1_000));
-    cluster.step(THREE, index(65, 64));
+    cluster.step(ONE, index(68, 1_000));
+    cluster.step(THREE, index(67, 64));
     for is_needed in [false, true] {
         cluster.cut_off.extend(is_needed.then_some(TWO));
         cluster.run(5 * SECOND);

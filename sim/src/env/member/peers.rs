@@ -36,7 +36,15 @@ impl Process {
     /// Whether it reports that the cluster has excluded the incarnation of `other`.
     #[must_use]
     pub fn excludes(&self, other: &Self) -> bool {
-        self.answer_inquiry(Some(other.peers.incarnation)).is_some_and(|answer| answer.is_excluded)
+        let replica = other.replica();
+        let asked =
+            if replica.wants_rebuild() { inquiry::own_incarnation(replica.raft()) } else { other.peers.incarnation };
+        self.answer_inquiry(Some(asked)).is_some_and(|answer| answer.is_excluded)
+    }
+
+    /// Whether it has asked for its exclusion, but cannot apply the alarm.
+    pub(crate) fn polls_for_exclusion(&self) -> bool {
+        self.is_state_lost() || self.replica().wants_rebuild()
     }
 
     /// Whether it refuses streams of `id`, because that member was removed from the cluster.

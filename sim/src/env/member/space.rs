@@ -26,6 +26,8 @@ pub(crate) struct SpaceTasks {
     /// The usage with which the latest compaction has finished.
     pub(crate) usage_at_compaction: DiskUsage,
     pub(crate) has_defragmented: bool,
+    /// Whether the process polls its peers for the exclusion that it has asked for.
+    pub(crate) awaits_exclusion: bool,
 }
 
 /// A backup, and the client that reads it at a constant rate.

@@ -88,7 +88,8 @@ fn a_shortage_ends_with_space_to_spare_or_after_a_while() {
     {
         assert_eq!(monitor.classify(usage(free), 400 * MIB).room, room, "{free} MiB");
     }
-    assert_eq!(monitor.classify(usage(44), 400 * MIB).fitting_bytes, 390 * MIB);
+    assert_eq!(monitor.classify(usage(0), 400 * MIB).replaceable_bytes, None);
+    assert_eq!(monitor.classify(usage(44), 400 * MIB).replaceable_bytes, Some(usage(44).table_bytes));
     assert_eq!((0..99).filter(|_| monitor.classify(usage(128), 400 * MIB).room == Short).count(), 49);
     assert_eq!(monitor.classify(DiskUsage::default(), 400 * MIB).room, Enough);
 }

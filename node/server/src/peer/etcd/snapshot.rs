@@ -109,7 +109,7 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
     /// Receives and installs the snapshot in `body`.
     pub(super) async fn receive_snapshot(&self, from: NodeId, body: Body) -> Result<(), TransferError> {
         // The spool file would take the space for which a member that has stepped aside is waiting.
-        if self.snapshots.is_pausing() || self.server.member.space_status().is_aside {
+        if self.snapshots.is_pausing() || self.server.member.space_status().state.is_aside() {
             return Err(TransferError::Pausing);
         }
         let (peer, began) = (format!("{:x}", from.0), Instant::now());

@@ -23,6 +23,8 @@ const HASHES_KEPT: usize = 256;
 #[derive(Debug, Default)]
 pub(super) struct Health {
     is_damaged: bool,
+    /// Whether the member wanted a rebuild at the start of this step. It asks for one as a damaged member does.
+    wants_rebuild: bool,
     /// Whether the state is lost, or the member has reported its divergence. A fence of the adapter does not count.
     is_diverged: bool,
     /// Set in a step that installs a snapshot, to whether the state had diverged.
@@ -50,6 +52,7 @@ impl Health {
     pub(super) fn observe(&mut self, replica: &Replica, input: &Input) {
         self.is_damaged |= replica.is_state_lost();
         self.is_diverged |= replica.is_state_lost();
+        self.wants_rebuild = replica.wants_rebuild();
         match input {
             Input::Damaged => self.is_damaged = true,
             Input::Restored { .. } => {
@@ -92,7 +95,8 @@ impl Health {
                 let sends = |is: fn(&Body) -> bool| {
                     step.outputs.iter().any(|it| matches!(it, raft::Output::Send { message, .. } if is(&message.body)))
                 };
-                let is_due = self.is_damaged && sends(|body| matches!(body, Body::HeartbeatReply { .. }));
+                let is_due = (self.is_damaged || self.wants_rebuild)
+                    && sends(|body| matches!(body, Body::HeartbeatReply { .. }));
                 require(
                     sends(|body| matches!(body, Body::Damaged { .. })) == is_due,
                     "heartbeat replies report damage while, and only while, it exists",

@@ -1,0 +1,130 @@
+//! A member whose disk has room for only one copy of the store.
+
+use quorate_core::entry::RecoveryState;
+use quorate_core::replica::io::{Input, Output};
+use quorate_core::replica::space::{Measurement, Room};
+use quorate_core::rng::Rng;
+use quorate_core::{Incarnation, NodeId};
+
+use super::steps::{ONE, SHORT_LOG, THREE, TWO, put};
+use crate::components::Outcome;
+use crate::components::in_memory::fixtures::{MILLI, SECOND, command};
+use crate::components::in_memory::replica::Cluster;
+use crate::plan::workload::caller::one_of;
+
+const MARGIN_MIB: u64 = 128;
+/// The size of the store until member 3 falls behind.
+const OLD_STORE_MIB: u64 = 300;
+const SMALL_DISK_MIB: u64 = 500;
+const AMPLE_DISK_MIB: u64 = 5_000;
+/// The time in which all members must have noticed a second failure, in steps of 100 ms.
+const NOTICE_STEPS: u64 = 35;
+
+/// What else goes wrong while member 3 is out of service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Trouble {
+    CutOff(NodeId),
+    Short(NodeId),
+    Restart(NodeId),
+    /// The store grows beyond the small disk.
+    Growth,
+}
+
+struct Site {
+    cluster: Cluster,
+    store_mib: u64,
+    trouble: Option<Trouble>,
+    rebuilds: u64,
+}
+
+impl Site {
+    fn measurement(&self, id: NodeId) -> Measurement {
+        let store_mib = match (id, self.rebuilds) {
+            (THREE, 0) => OLD_STORE_MIB,
+            (THREE, _) if self.cluster[id].store.view().keys() == 0 => 0,
+            _ if self.trouble == Some(Trouble::Growth) && self.rebuilds == 0 => SMALL_DISK_MIB - MARGIN_MIB + 1,
+            _ => self.store_mib,
+        };
+        let (room, free_mib) = match id {
+            THREE => (Room::Enough, SMALL_DISK_MIB - store_mib),
+            _ if self.trouble == Some(Trouble::Short(id)) => (Room::Short, MARGIN_MIB - 1),
+            _ => (Room::Enough, AMPLE_DISK_MIB),
+        };
+        Measurement {
+            room,
+            free_bytes: free_mib << 20,
+            needed_bytes: MARGIN_MIB << 20,
+            store_bytes: store_mib << 20,
+            replaceable_bytes: Some(store_mib << 20),
+            ..Measurement::default()
+        }
+    }
+
+    /// Measures the disks every 100 ms. Member 3 asks about its exclusion once per second, as its driver does.
+    fn run(&mut self, steps: u64) {
+        for step in 1..=steps {
+            for id in [ONE, TWO, THREE] {
+                self.cluster.step(id, Input::DiskMeasured(self.measurement(id)));
+            }
+            self.cluster.run(100 * MILLI);
+            let member = &self.cluster[THREE];
+            let named = (THREE, member.replica.raft().identity().incarnation);
+            let tells = |id| !self.cluster.cut_off.contains(&id) && self.cluster[id].store.view().excludes(named);
+            let is_told = step % 10 == 0 && member.replica.wants_rebuild() && (tells(ONE) || tells(TWO));
+            if is_told || member.count(|it| *it == Output::Excluded) > 0 {
+                self.rebuilds += 1;
+                self.cluster.rebuild(THREE, Incarnation(100 + self.rebuilds));
+            }
+        }
+    }
+}
+
+/// Member 3 needs a snapshot that does not fit beside its store. A second failure begins at any stage of its way back.
+pub(super) fn second_failure(rng: &mut Rng) -> Outcome {
+    let cluster = Cluster::elect(3, SECOND, rng, |_, it| it.raft.catchup_bytes = SHORT_LOG);
+    let mut site = Site { cluster, store_mib: 200 + rng.below(170), trouble: None, rebuilds: 0 };
+    site.cluster[THREE].may_differ = true;
+    site.run(1);
+    site.cluster.leave_behind(THREE, 6, 1_000);
+    site.run(10);
+    require!(site.cluster[THREE].replica.is_aside(), "the member takes a snapshot that does not fit");
+    site.run(60);
+    same!("the rebuilds after a brief shortage", site.rebuilds, 0);
+    site.run(rng.below(50));
+
+    let other = one_of(rng, &[ONE, TWO]);
+    let troubles = [
+        Trouble::CutOff(other),
+        Trouble::Short(other),
+        Trouble::Restart(other),
+        Trouble::Restart(THREE),
+        Trouble::Growth,
+    ];
+    let trouble = one_of(rng, &troubles);
+    site.trouble = Some(trouble);
+    match trouble {
+        Trouble::CutOff(id) => _ = site.cluster.cut_off.insert(id),
+        Trouble::Restart(id) => site.cluster.restart(id),
+        Trouble::Short(_) | Trouble::Growth => {}
+    }
+    let earlier = site.rebuilds;
+    site.run(NOTICE_STEPS);
+    // Only a silent failure takes time to notice.
+    let earlier = if matches!(trouble, Trouble::CutOff(_)) { site.rebuilds } else { earlier };
+    site.run(200);
+    if !matches!(trouble, Trouble::Restart(_)) {
+        require!(site.rebuilds == earlier, "the member gives up its copy despite {trouble:?}");
+    }
+
+    site.trouble = None;
+    site.cluster.cut_off.clear();
+    site.run(250);
+    same!("the rebuilds", site.rebuilds, 1);
+    same!("the member's recovery state", site.cluster.status(THREE).recovery_state, RecoveryState::Normal);
+    let id = site.cluster.ask(THREE, command(put(5_000)));
+    site.run(5);
+    same!("the answer of the rebuilt member", site.cluster.outcome(id), Some(Ok(())));
+    let [own, others] = [THREE, ONE].map(|id| site.cluster[id].store.view());
+    same!("the state and the alarms", (own.state_hash(), own.alarms().count()), (others.state_hash(), 0));
+    Ok(())
+}
