@@ -346,6 +346,10 @@ impl Replica {
             io::Input::ReceiveExtension { from, message: ExtensionMessage::Index(message) } => {
                 self.on_index_message(from, message, out);
             }
+            io::Input::LogMemoryChanged(bytes) => {
+                self.raft.limit_log_memory(bytes);
+                self.consensus(raft::Input::Wake, out);
+            }
             io::Input::SnapshotOutOfSpace => self.reject_snapshot(out),
             io::Input::Requests(requests) => {
                 for (id, request) in requests {

@@ -2,7 +2,7 @@
 
 use quorate_core::command::Command;
 use quorate_core::replica::HandoverReason;
-use quorate_core::replica::io::{Output, Request, Response};
+use quorate_core::replica::io::{Input, Output, Request, Response};
 use quorate_core::request::Lease;
 use quorate_core::{LeaseId, LogIndex, NodeId, Ttl};
 
@@ -52,6 +52,19 @@ fn a_lagging_follower_catches_up_from_the_leaders_disk() {
     assert!(has_last_write(&cluster, late));
     assert_eq!((cluster[leader].count(READS), cluster[leader].count(CHUNKS)), (1, 0));
     assert_eq!(entries_in_memory(&cluster, leader), 4);
+}
+
+#[test]
+fn a_lowered_limit_evicts_entries_that_a_follower_can_still_get() {
+    let mut cluster = cluster_within(1 << 20);
+    let (leader, late, _) = cluster.three();
+    cluster.cut_off.insert(late);
+    write(&mut cluster, leader);
+    cluster.step(leader, Input::LogMemoryChanged(4_500));
+    assert_eq!(entries_in_memory(&cluster, leader), 4);
+    cluster.cut_off.clear();
+    cluster.run(SECOND);
+    assert!(has_last_write(&cluster, late));
 }
 
 #[test]

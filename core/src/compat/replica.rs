@@ -66,7 +66,7 @@ released! {
         Wake,
     } except io::Input::EtcdFound | io::Input::ReceiveExtension { .. } | io::Input::LogRead { .. }
         | io::Input::DiskMeasured(_) | io::Input::SnapshotOutOfSpace | io::Input::Streams { .. }
-        | io::Input::IndexMeasured(_) | io::Input::Abandoned(_)
+        | io::Input::IndexMeasured(_) | io::Input::LogMemoryChanged(_) | io::Input::Abandoned(_)
 }
 
 released! {

@@ -131,6 +131,10 @@ impl Raft {
         self.eviction.memory_bytes
     }
 
+    pub(crate) fn limit_log_memory(&mut self, bytes: u64) {
+        self.eviction.memory_bytes = bytes;
+    }
+
     /// Returns the size of the settled entries that have not been passed to the applier yet.
     #[doc(hidden)]
     #[must_use]

@@ -170,6 +170,9 @@ pub enum Input {
     /// The size of the index has changed.
     #[doc(hidden)]
     IndexMeasured(super::space::IndexUsage),
+    /// The log may now keep this many bytes of committed entries in memory.
+    #[doc(hidden)]
+    LogMemoryChanged(u64),
     /// The disk had no space for the chunk of an [`Output::WriteSnapshot`].
     #[doc(hidden)]
     SnapshotOutOfSpace,

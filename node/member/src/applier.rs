@@ -211,7 +211,7 @@ pub struct Applier<B: Backends> {
     incoming: Option<(SnapshotId, B::Filling)>,
     /// The state that the log continues is lost.
     is_state_lost: bool,
-    /// See [`Applier::unloading_above`].
+    /// See [`Applier::unload_above`].
     kept_index_bytes_max: u64,
     /// See [`Applier::answering_only`].
     boot_id: Option<BootId>,
@@ -322,6 +322,10 @@ impl<B: Backends> Applier<B> {
         self
     }
 
+    pub(crate) fn limit_replies(&mut self, limits: store::ReplyLimits) {
+        self.reply_limits = Box::new(move || limits);
+    }
+
     /// Passes each applied batch to `recorder`, before it is published.
     #[doc(hidden)]
     #[must_use]
@@ -378,22 +382,18 @@ impl<B: Backends> Applier<B> {
 
     /// Flushes after `bytes` of commands instead of [`FLUSH_BYTES`]. The log keeps unflushed commands in memory.
     #[doc(hidden)]
-    #[must_use]
-    pub fn flushing_after(mut self, bytes: u64) -> Self {
+    pub fn flush_after(&mut self, bytes: u64) {
         // The log also keeps them on the disk, which may be small.
         let disk = self.published().rows.disk_usage();
         self.unflushed_bytes_max = disk.free_bytes.map_or(bytes, |_| bytes.min(disk.margin_bytes));
-        self
     }
 
     /// Frees an index of more than `bytes` before a snapshot is loaded. The turn then publishes an
     /// [unloaded](View::is_unloaded) state, and ends with [`Input::Restore`] still at the front of its inputs. The caller
     /// lets readers release the earlier states, and runs another turn.
     #[doc(hidden)]
-    #[must_use]
-    pub fn unloading_above(mut self, bytes: u64) -> Self {
+    pub fn unload_above(&mut self, bytes: u64) {
         self.kept_index_bytes_max = bytes;
-        self
     }
 
     /// Makes the watch hub reserve memory in `room` before it sends events.

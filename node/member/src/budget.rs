@@ -183,6 +183,10 @@ pub struct Budget(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     limits: Limits,
+    /// The current values of the limits that [`Budget::resize`] changes.
+    reply_bytes: AtomicU64,
+    request_bytes: AtomicU64,
+    free_bytes_max: AtomicU64,
     /// The size of the proposals in flight that have bypassed their lane.
     free_proposal_bytes: AtomicU64,
     state: Mutex<State>,
@@ -209,13 +213,45 @@ impl Budget {
     pub fn new(limits: Limits) -> Self {
         let pools = Lane::ALL.map(|lane| Pool::new(lane, limits.capacity(lane)));
         let state = State { pools, tickets: BTreeMap::new(), last_ticket: 0, decisions: Vec::new() };
-        Self(Arc::new(Shared { limits, free_proposal_bytes: AtomicU64::new(0), state: Mutex::new(state) }))
+        Self(Arc::new(Shared {
+            limits,
+            reply_bytes: limits.reply_bytes.into(),
+            request_bytes: limits.request_bytes.into(),
+            free_bytes_max: limits.free_bytes_max.into(),
+            free_proposal_bytes: AtomicU64::new(0),
+            state: Mutex::new(state),
+        }))
     }
 
-    /// Returns the limits.
+    /// Returns the limits with which the budget was created.
     #[must_use]
     pub fn limits(&self) -> &Limits {
         &self.0.limits
+    }
+
+    /// Returns the limits after the latest [`Budget::resize`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn current_limits(&self) -> Limits {
+        Limits {
+            reply_bytes: self.0.reply_bytes.load(Ordering::Relaxed),
+            request_bytes: self.0.request_bytes.load(Ordering::Relaxed),
+            free_bytes_max: self.0.free_bytes_max.load(Ordering::Relaxed),
+            ..self.0.limits
+        }
+    }
+
+    /// Adopts those of `limits` that depend on the member's memory. Existing charges stay, even if they no longer fit.
+    #[doc(hidden)]
+    pub fn resize(&self, limits: &Limits) {
+        self.with(|state| {
+            self.0.reply_bytes.store(limits.reply_bytes, Ordering::Relaxed);
+            self.0.request_bytes.store(limits.request_bytes, Ordering::Relaxed);
+            self.0.free_bytes_max.store(limits.free_bytes_max, Ordering::Relaxed);
+            for lane in Lane::ALL {
+                state.pools[lane as usize].resize(self.current_limits().capacity(lane), &mut state.decisions);
+            }
+        });
     }
 
     /// Returns the state of `lane`.
@@ -227,7 +263,7 @@ impl Budget {
     /// Charges `bytes` if that needs no wait. A charge is never larger than its lane.
     #[must_use]
     pub fn try_charge(&self, client: &Client, lane: Lane, bytes: u64) -> Option<Charge> {
-        let bytes = bytes.min(self.limits().capacity(lane));
+        let bytes = bytes.min(self.current_limits().capacity(lane));
         let is_granted = self.with(|state| state.pools[lane as usize].try_charge(client, bytes));
         is_granted.then(|| self.granted(client, lane, bytes))
     }
@@ -240,7 +276,7 @@ impl Budget {
         // The unread data of a waiting request occupies the flow-control window of its connection. If several were
         // waiting, they could fill the window, and the requests that they wait for could never arrive.
         let waiters_max = if lane == Lane::Requests { 1 } else { self.limits().waiters_max };
-        let bytes = bytes.min(self.limits().capacity(lane));
+        let bytes = bytes.min(self.current_limits().capacity(lane));
         let id = self.with(|state| {
             let pool = &mut state.pools[lane as usize];
             if pool.waiters(client) >= waiters_max {
@@ -278,7 +314,7 @@ impl Budget {
     #[must_use]
     pub fn charge_free(&self, client: &Client, bytes: u64) -> Charge {
         let bytes = bytes + REPLY_OVERHEAD_BYTES;
-        if client.free_bytes().fetch_add(bytes, Ordering::Relaxed) > self.limits().free_bytes_max {
+        if client.free_bytes().fetch_add(bytes, Ordering::Relaxed) > self.current_limits().free_bytes_max {
             client.evict();
         }
         Charge { source: Source::FreeReply(client.clone()), bytes, head: None }

@@ -6,7 +6,7 @@
 //! | the index, including the leases | the memory that full buffers leave | `quorate_core::replica::space` |
 //! | the leases of one client | slightly below the limit of the index | [`LeaseOwners`] |
 //!
-//! The limit of the index is fixed, because a member cannot give that memory back when its load rises.
+//! The limit of the index does not depend on the load, because a member cannot give that memory back when its load rises.
 
 mod accounts;
 mod holdings;
@@ -18,6 +18,9 @@ use quorate_core::store::View;
 pub use self::holdings::{Hold, Holdings};
 pub use self::leases::LeaseOwners;
 use crate::status::{Code, Status};
+
+/// The share of the memory that can be in use before anything is refused.
+const USABLE_PERCENT: u64 = 90;
 
 /// The limits that follow from a member's memory.
 #[derive(Clone, Copy, Debug)]
@@ -35,14 +38,24 @@ impl Limits {
         const FIXED_BYTES: u64 = 16 << 20;
         /// Buffers grow with the memory up to this size. Beyond it, only the row cache does.
         const AMPLE_BYTES: u64 = 2 << 30;
-        let buffers = FIXED_BYTES + memory_bytes.min(AMPLE_BYTES) / 4 + memory_bytes.saturating_sub(AMPLE_BYTES) / 32;
-        Self { memory_bytes, index_bytes: usable(memory_bytes).saturating_sub(buffers) }
+        const BUFFER_PART: u64 = 4;
+        const ROW_CACHE_PART: u64 = 32;
+        let buffer_bytes = FIXED_BYTES + memory_bytes.min(AMPLE_BYTES) / BUFFER_PART;
+        let cache_bytes = memory_bytes.saturating_sub(AMPLE_BYTES) / ROW_CACHE_PART;
+        Self { memory_bytes, index_bytes: usable(memory_bytes).saturating_sub(buffer_bytes + cache_bytes) }
     }
 
     /// Returns the size up to which an index stays readable while a snapshot is loaded.
     #[must_use]
     pub fn kept_index_bytes(self) -> u64 {
-        self.index_bytes / 8
+        const KEPT_PART: u64 = 8;
+        self.index_bytes / KEPT_PART
+    }
+
+    /// Returns whether a process that uses `bytes` has reached the level at which clients are refused.
+    #[must_use]
+    pub fn is_tight(self, bytes: u64) -> bool {
+        bytes >= usable(self.memory_bytes)
     }
 
     /// Measures the index of `view`, for the replica.
@@ -54,7 +67,11 @@ impl Limits {
 
 /// Returns the part of `memory_bytes` that can be in use before anything is refused.
 fn usable(memory_bytes: u64) -> u64 {
-    memory_bytes - memory_bytes / 10
+    percent(memory_bytes, USABLE_PERCENT)
+}
+
+fn percent(bytes: u64, percent: u64) -> u64 {
+    bytes / 100 * percent
 }
 
 /// Something that a client keeps open.

@@ -63,6 +63,7 @@ mod rebuild;
 mod recover;
 mod route;
 mod setup;
+mod sizing;
 mod status_line;
 
 pub(crate) use from_etcd::JOIN_REFUSED;
@@ -177,14 +178,13 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     let disks = disk_space::Disks::new(config, started.wal.disk_mut().wait_when_full());
     let Started { wal, applier, replica, .. } = started;
     let memory = MemoryUse::new(config.memory_limit.limits());
-    let applier = applier.unloading_above(memory.limits.kept_index_bytes());
-    let mut applier = resources.limit(applier, config.limits.message_bytes_max());
+    let mut applier = applier.limiting_watches(resources.backlogs.clone());
     if let Some(archiver) = &archiver {
         applier = applier.archiving(archiver.backlog.clone());
     }
     let migration = Arc::new(Migration::new(id, config.migration, stage));
     let parts = Parts { replica, wal, applier, peers: directory.network(), observer, epoch };
-    let member = Member::start_following(parts, following);
+    let member = Member::start_following(parts, following, Box::new(sizing::Sizing::new(config).for_applier()));
     let archive_orders = archiver.as_ref().map(|archiver| archiver.orders.clone());
     let archiving = archiver.map(|archiver| archiver.start(id, member.clone(), &metrics));
     let server = Arc::new_cyclic(|this| Server {
@@ -313,6 +313,7 @@ fn spawn_background_tasks(
         task::spawn(disk_space::explain_alarms(Arc::clone(server))),
         task::spawn(v2::warn_if_open(Arc::clone(server), config.has_v2)),
         task::spawn(Arc::clone(server).monitor_memory()),
+        task::spawn(sizing::Sizing::new(config).follow_memory(Arc::clone(server))),
         task::spawn(server.resources.evict_stalled_clients()),
     ];
     if let Some(threshold) = config.defragment_threshold_bytes {

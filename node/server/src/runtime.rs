@@ -191,11 +191,15 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         P: Peers,
         O: Observer,
     {
-        Self::start_following(parts, None)
+        Self::start_following(parts, None, Box::new(|_| {}))
     }
 
     /// Starts the threads of a member that may follow etcd.
-    pub(crate) fn start_following<D, B, P, O>(parts: Parts<D, B, P, O>, following: Option<Following>) -> Self
+    pub(crate) fn start_following<D, B, P, O>(
+        parts: Parts<D, B, P, O>,
+        following: Option<Following>,
+        resize: apply_worker::Resize<B>,
+    ) -> Self
     where
         D: Disk + Send + 'static,
         B: Backends<Backend: Backend<Snapshot = S> + Send, Filling: Send> + Send + 'static,
@@ -226,6 +230,7 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         }
         let apply_worker = ApplyWorker {
             applier,
+            resize,
             read_side: Arc::clone(&read_side),
             history: history.clone(),
             observer: Arc::clone(&observer),
@@ -371,6 +376,11 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
             };
             let _ = Box::pin(self.disk_timeout().wait("loading the snapshot", loaded())).await;
         }
+    }
+
+    /// Changes the size of the committed entries that stay in memory.
+    pub(crate) fn limit_log_memory(&self, bytes: u64) {
+        self.shared.driver.send([DriverItem::Event(Event::Input(replica::io::Input::LogMemoryChanged(bytes)))]);
     }
 
     /// Reports a measurement of the index.

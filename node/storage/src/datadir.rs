@@ -388,7 +388,7 @@ impl Storage for &DataDir {
                 "moved aside the applied state of an earlier incarnation; keep it until all members are healthy again"
             );
         }
-        Ok(FjallBackends::new(&self.kv(), Options::of(member))?.sized_for(Memory::of_process()))
+        Ok(FjallBackends::new(&self.kv(), Options::of(member))?.sized_for(Memory::at_start()))
     }
 
     fn put_state_aside(&mut self) -> Result<(), BackendError> {

@@ -1,14 +1,29 @@
 //! Finds out how much memory this process may use, and sizes its buffers and caches accordingly.
 
+use std::cell::Cell;
 use std::fs::File;
+use std::io::ErrorKind;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The memory of a process, from which the sizes of its buffers and caches are derived.
 #[doc(hidden)]
-#[derive(Clone, Copy, Debug)]
-pub struct Memory(u64);
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Memory {
+    /// See [`limit_bytes`].
+    bytes: u64,
+    /// The memory above which the process is killed. It ignores `memory.high`.
+    hard_bytes: u64,
+}
+
+/// The value of a limit that the system does not report.
+const UNKNOWN: u64 = u64::MAX;
+
+/// The fields of [`Memory::of_process`].
+static BYTES: LazyLock<AtomicU64> = LazyLock::new(|| Memory::at_start().bytes.into());
+static HARD_BYTES: LazyLock<AtomicU64> = LazyLock::new(|| Memory::at_start().hard_bytes.into());
 
 impl Memory {
     /// Buffers have their full size with this much memory.
@@ -16,23 +31,71 @@ impl Memory {
     /// Buffers do not shrink further below this much memory.
     const SCARCE_BYTES: u64 = 128 << 20;
 
-    /// Returns the [limit](limit_bytes) that this process had at the first call.
+    /// Returns the memory that this process had at the first call.
+    #[must_use]
+    pub fn at_start() -> Self {
+        static MEMORY: LazyLock<Memory> = LazyLock::new(|| Memory::read(&|path| std::fs::read_to_string(path).ok()));
+        *MEMORY
+    }
+
+    /// Returns the memory that this process had at the latest [`Memory::refresh`], or else at its start.
     #[must_use]
     pub fn of_process() -> Self {
-        static BYTES: LazyLock<Option<u64>> = LazyLock::new(limit_bytes);
-        Self(BYTES.unwrap_or(Self::AMPLE_BYTES))
+        Self { bytes: BYTES.load(Ordering::Relaxed), hard_bytes: HARD_BYTES.load(Ordering::Relaxed) }
+    }
+
+    /// Reads the limits again, and returns [`Memory::of_process`]. A failure, such as a lack of file descriptors, changes
+    /// nothing.
+    pub fn refresh() -> Self {
+        let has_failed = Cell::new(false);
+        let memory = Self::read(&|path| {
+            let text = std::fs::read_to_string(path);
+            if text.as_ref().is_err_and(|it| !matches!(it.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied)) {
+                has_failed.set(true);
+            }
+            text.ok()
+        });
+        if !has_failed.get() {
+            BYTES.store(memory.bytes, Ordering::Relaxed);
+            HARD_BYTES.store(memory.hard_bytes, Ordering::Relaxed);
+        }
+        Self::of_process()
+    }
+
+    fn read(read: &dyn Fn(&Path) -> Option<String>) -> Self {
+        let hard_bytes = limit_in(&|path| if path.ends_with("memory.high") { None } else { read(path) });
+        Self { bytes: limit_in(read).unwrap_or(UNKNOWN), hard_bytes: hard_bytes.unwrap_or(UNKNOWN) }
+    }
+
+    /// Returns the [limit](limit_bytes), if it is known.
+    #[must_use]
+    pub fn bytes(self) -> Option<u64> {
+        Some(self.bytes).filter(|bytes| *bytes != UNKNOWN)
+    }
+
+    /// Returns the memory above which the process is killed, if it is known.
+    #[must_use]
+    pub fn hard_bytes(self) -> Option<u64> {
+        Some(self.hard_bytes).filter(|bytes| *bytes != UNKNOWN)
+    }
+
+    /// Returns the size of a buffer that had `bytes` at the start. It shrinks with the memory, but never exceeds that size.
+    #[must_use]
+    pub fn shrink(self, bytes: u64) -> u64 {
+        let [now, then] = [self, Self::at_start()].map(|memory| u128::from(memory.scale(Self::AMPLE_BYTES)));
+        u64::try_from(u128::from(bytes) * now.min(then) / then).expect("it is at most `bytes`")
     }
 
     /// Returns whether there is too little memory for the allocator to keep freed memory for reuse.
     #[must_use]
     pub fn is_tight(self) -> bool {
-        self.0 < Self::AMPLE_BYTES / 2
+        self.bytes < Self::AMPLE_BYTES / 2
     }
 
     /// Returns the size of a buffer that has `full_bytes` if memory is ample.
     #[must_use]
     pub fn scale<T: Copy + TryInto<u64> + TryFrom<u128>>(self, full_bytes: T) -> T {
-        let memory = u128::from(self.0.clamp(Self::SCARCE_BYTES, Self::AMPLE_BYTES));
+        let memory = u128::from(self.bytes.clamp(Self::SCARCE_BYTES, Self::AMPLE_BYTES));
         let scale = |bytes: u64| T::try_from(u128::from(bytes) * memory / u128::from(Self::AMPLE_BYTES)).ok();
         full_bytes.try_into().ok().and_then(scale).unwrap_or(full_bytes)
     }
@@ -41,7 +104,7 @@ impl Memory {
     #[must_use]
     pub fn cache_bytes(self, full_bytes: u64) -> u64 {
         const SPARE_PART: u64 = 32;
-        self.scale(full_bytes) + self.0.saturating_sub(Self::AMPLE_BYTES) / SPARE_PART
+        self.scale(full_bytes) + self.bytes().unwrap_or(0).saturating_sub(Self::AMPLE_BYTES) / SPARE_PART
     }
 }
 
@@ -50,13 +113,6 @@ impl Memory {
 #[must_use]
 pub fn limit_bytes() -> Option<u64> {
     limit_in(&|path| std::fs::read_to_string(path).ok())
-}
-
-/// Returns the memory above which the process is killed. Unlike [`limit_bytes`], it ignores `memory.high`.
-#[doc(hidden)]
-#[must_use]
-pub fn hard_limit_bytes() -> Option<u64> {
-    limit_in(&|path| std::fs::read_to_string(path).ok().filter(|_| !path.ends_with("memory.high")))
 }
 
 /// Measures the memory of this process. It keeps its file open, because a leak may use up the file descriptors.
@@ -106,7 +162,12 @@ fn group_limit(line: &str, read: &dyn Fn(&Path) -> Option<String>) -> Option<u64
     };
     let groups = Path::new(group.trim_start_matches('/')).ancestors();
     let paths = groups.flat_map(|group| files.iter().map(move |file| Path::new(root).join(group).join(file)));
-    paths.filter_map(|path| read(&path)?.trim().parse().ok()).min()
+    // With cgroup v1, the group's statistics include the limits of the ancestors outside the container's mount.
+    let mut v1_groups = groups.filter(|_| !controllers.is_empty());
+    let statistics = v1_groups.find_map(|group| read(&Path::new(root).join(group).join("memory.stat")));
+    let inherited = statistics
+        .and_then(|text| text.lines().find_map(|line| line.strip_prefix("hierarchical_memory_limit ")?.parse().ok()));
+    paths.filter_map(|path| read(&path)?.trim().parse().ok()).chain(inherited).min()
 }
 
 #[cfg(test)]
@@ -120,7 +181,7 @@ mod tests {
 
     #[test]
     fn buffers_shrink_with_the_memory_and_only_caches_grow() {
-        let memories = [0, 256 << 20, 2 << 30, 16 << 30].map(Memory);
+        let memories = [0, 256 << 20, 2 << 30, 16 << 30].map(|bytes| Memory { bytes, hard_bytes: bytes });
         assert_eq!(memories.map(|memory| memory.scale(32_u32 << 20) >> 20), [2, 4, 32, 32]);
         assert_eq!(memories.map(|memory| memory.cache_bytes(16 << 20) >> 20), [1, 2, 16, 464]);
     }
@@ -140,5 +201,7 @@ mod tests {
         let root = "/sys/fs/cgroup/memory/memory.limit_in_bytes";
         assert_eq!(limit(&[v1, (root, "3000\n")]), Some(3000));
         assert_eq!(limit(&[v1, (root, "9223372036854771712\n")]), Some(8192));
+        let statistics = ("/sys/fs/cgroup/memory/memory.stat", "rss 1\nhierarchical_memory_limit 2000\n");
+        assert_eq!(limit(&[v1, (root, "3000\n"), statistics]), Some(2000));
     }
 }

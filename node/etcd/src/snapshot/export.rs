@@ -165,7 +165,7 @@ impl<R: Rows> Export<R> {
     where
         R: Sync,
     {
-        let share = budget.limits().capacity(Lane::LargeReplies) / WINDOWS_PER_LANE;
+        let share = budget.current_limits().capacity(Lane::LargeReplies) / WINDOWS_PER_LANE;
         let bytes = share.min(self.history_bytes).min(WINDOW_BYTES_MAX);
         let mut current = self.window.take();
         let parts = Arc::clone(self.parts.get_or_insert_with(|| Arc::new(ValueParts::new(&self.view))));

@@ -24,11 +24,9 @@ impl<S: Rows> watch::Previous for PreviousIn<'_, S> {
 impl<B: Backends> Applier<B> {
     /// Limits the memory that a large revision takes while it is applied and sent to watchers.
     #[doc(hidden)]
-    #[must_use]
-    pub fn limiting_revisions(mut self, limits: watch::RevisionLimits) -> Self {
+    pub fn limit_revisions(&mut self, limits: watch::RevisionLimits) {
         self.delete_bytes_max = limits.small_bytes;
         self.hub.limit_revisions(limits);
-        self
     }
 
     /// Moves the events of `batch`, which has just been published, to the hub.

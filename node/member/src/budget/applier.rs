@@ -10,8 +10,7 @@ impl<B: Backends> Applier<B> {
     /// Limits the replies to writes, and the commands that stay unflushed, as the server does. A request has at most
     /// `message_bytes_max` bytes, and `scale` is the function that `limits` were [scaled](Limits::scaled) with.
     #[doc(hidden)]
-    #[must_use]
-    pub fn within(self, limits: &Limits, message_bytes_max: u64, scale: impl Fn(u64) -> u64) -> Self {
+    pub fn fit_budget(&mut self, limits: &Limits, message_bytes_max: u64, scale: impl Fn(u64) -> u64) {
         /// A reply and its plain encoding are in memory at the same time.
         const COPIES: u64 = 2;
         let replies = ReplyLimits {
@@ -20,6 +19,7 @@ impl<B: Backends> Applier<B> {
             pair: message_bytes_max,
             reserve: limits.request_bytes.max(message_bytes_max),
         };
-        self.flushing_after(scale(FLUSH_BYTES)).limiting_replies(move || replies)
+        self.flush_after(scale(FLUSH_BYTES));
+        self.limit_replies(replies);
     }
 }

@@ -108,7 +108,7 @@ impl Room for Backlogs {
 
 impl State {
     fn reserve(&mut self, budget: &Budget, bytes: u64) -> bool {
-        let limits = budget.limits();
+        let limits = budget.current_limits();
         let lane = limits.reply_lane(bytes * self.expansion);
         // A revision is never split, so one that exceeds the budget is sent when it has the whole lane.
         let bytes = (bytes * self.expansion).min(limits.capacity(lane));

@@ -37,7 +37,7 @@ type Decisions = Vec<(TicketId, Decision)>;
 pub(super) struct Pool {
     lane: Lane,
     capacity: u64,
-    /// `usage.bytes <= capacity`
+    /// `usage.bytes <= capacity`, except for the charges and the waiting calls from before a resize.
     usage: Usage,
     /// The clients that hold bytes or are waiting.
     accounts: BTreeMap<Client, Account>,
@@ -82,6 +82,11 @@ impl Pool {
         Self { lane, capacity, usage, accounts, turns, blocker: None }
     }
 
+    pub(super) fn resize(&mut self, capacity: u64, decisions: &mut Decisions) {
+        self.capacity = capacity;
+        self.serve(decisions);
+    }
+
     pub(super) fn usage(&self) -> Usage {
         self.usage
     }
@@ -110,7 +115,6 @@ impl Pool {
 
     /// Adds a waiting call.
     pub(super) fn enqueue(&mut self, client: &Client, ticket: TicketId, bytes: u64, decisions: &mut Decisions) {
-        assert!(bytes <= self.capacity, "{bytes} bytes can never fit in {}", self.capacity);
         let account = self.accounts.entry(client.clone()).or_default();
         if account.waiters.is_empty() {
             self.turns.push_back(client.clone());
@@ -242,7 +246,7 @@ impl Pool {
     }
 
     fn free(&self) -> u64 {
-        self.capacity - self.usage.bytes
+        self.capacity.saturating_sub(self.usage.bytes)
     }
 
     /// Returns the number of bytes at which a client stops being eligible.
@@ -260,7 +264,8 @@ impl Pool {
             };
             let account = self.accounts.get_mut(&self.turns[turn]).expect("a waiting client has an account");
             let (&ticket, &bytes) = account.waiters.first_key_value().expect("only waiting clients have a turn");
-            if bytes > free {
+            // A call that has outgrown the lane during its wait gets the whole lane.
+            if bytes.min(self.capacity) > free {
                 let since = previous.filter(|previous| previous.ticket == ticket).and_then(|previous| previous.since);
                 self.blocker = Some(Blocker { client: self.turns[turn].clone(), ticket, since });
                 return;

@@ -74,13 +74,13 @@ impl Builder<'_> {
         mut attempt: impl FnMut(C, &mut Allowance) -> Result<Attempt<R, C>, Status>,
     ) -> Result<Progress<R, C>, Status> {
         let Self { budget, client, copies } = self;
-        let limits = budget.limits();
-        let bytes_max = limits.reply_bytes_max(copies);
         let is_free = charge.is_none() && budget.has_free_bytes(client);
         if charge.is_none() && !is_free {
-            charge = budget.try_charge(client, Lane::Replies, limits.small_bytes * copies);
+            charge = budget.try_charge(client, Lane::Replies, budget.limits().small_bytes * copies);
         }
         loop {
+            let limits = budget.current_limits();
+            let bytes_max = limits.reply_bytes_max(copies);
             let allowed = match &charge {
                 Some(charge) => charge.bytes() / copies,
                 None if is_free => limits.small_bytes,
@@ -112,7 +112,7 @@ impl Builder<'_> {
 
     /// Joins the queue for a reply of `bytes`, or for the largest reply if that is smaller.
     fn queue(self, bytes: u64) -> Result<Ticket, Status> {
-        let limits = self.budget.limits();
+        let limits = self.budget.current_limits();
         let bytes = bytes.min(limits.reply_bytes_max(self.copies)) * self.copies;
         Ok(self.budget.queue(self.client, limits.reply_lane(bytes), bytes)?)
     }
@@ -128,7 +128,7 @@ impl Builder<'_> {
             return Ok(Progress::Built(built(reply, charge)));
         }
         drop(charge);
-        let lane = budget.limits().reply_lane(bytes * copies);
+        let lane = budget.current_limits().reply_lane(bytes * copies);
         if let Some(charge) = budget.try_charge(client, lane, bytes * copies) {
             return Ok(Progress::Built(built(reply, charge)));
         }

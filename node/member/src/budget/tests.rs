@@ -265,3 +265,19 @@ fn clients_take_turns_on_the_threads() {
     let order = std::iter::from_fn(|| turns.start().inspect(|(client, cost, ())| turns.finish(client, *cost)));
     assert_eq!(order.map(|(client, ..)| client).position(|client| client == quiet), Some(2));
 }
+
+#[test]
+fn a_resized_budget_serves_the_calls_that_were_waiting() {
+    let budget = Budget::new(Limits::new(800));
+    let [a, b, c] = [1, 2, 3].map(Client::new);
+    let first = budget.try_charge(&a, Lane::LargeReplies, 700).unwrap();
+    let mut waiting = [&b, &c].map(|client| budget.queue(client, Lane::LargeReplies, 600).unwrap());
+    budget.resize(&Limits::new(1_600));
+    let second = waiting[0].decision(None).unwrap().unwrap();
+    budget.resize(&Limits::new(80));
+    drop(first);
+    assert!(waiting[1].decision(None).is_none());
+    drop(second);
+    assert_eq!(waiting[1].decision(None).unwrap().unwrap().bytes(), 600);
+    assert_eq!(budget.try_charge(&a, Lane::LargeReplies, 700).unwrap().bytes(), 70);
+}

@@ -18,9 +18,23 @@ use std::time::Duration;
 use quorate_core::Instant;
 
 use super::accounts::{Accounts, Connection, MODEST_BYTES};
-use super::{Counts, Kind, refusal, usable};
+use super::{Counts, Kind, USABLE_PERCENT, percent, refusal, usable};
 use crate::budget::Client;
 use crate::status::Status;
+
+/// With this share of the memory in use, anything new replaces a connection.
+const REPLACING_PERCENT: u64 = 93;
+/// With this share in use, the member closes connections until only `RELIEVED_PERCENT` are.
+const OVERLOADED_PERCENT: u64 = 94;
+const RELIEVED_PERCENT: u64 = 78;
+/// Within [`RELEASE_TIME`] of an overload, only further growth by this share counts as another one.
+const FURTHER_GROWTH_PERCENT: u64 = 2;
+/// Clients may always hold this share. Closing their connections would not save the member.
+const GUARANTEED_PERCENT: u64 = 6;
+/// A client is refused if it holds this share of the largest holder's memory.
+const REFUSED_HOLDER_PERCENT: u64 = 50;
+/// In an overload, a client loses connections if it holds this share of the largest holder's memory.
+const CLOSED_HOLDER_PERCENT: u64 = 25;
 
 const CONNECTION_BYTES: u64 = 40 << 10;
 const STREAM_BYTES: u64 = 20 << 10;
@@ -80,6 +94,13 @@ impl Holdings {
         Self(Arc::new(Mutex::new(state)))
     }
 
+    /// Changes the memory of the process. The next measurement acts on it.
+    pub fn resize(&self, memory_bytes: u64) {
+        let mut state = self.state();
+        state.memory_bytes = memory_bytes;
+        state.overload = None;
+    }
+
     /// Admits a connection, whose client is known by its `address` so far. It must be closed once `handle`
     /// [is evicted](Client::is_evicted).
     ///
@@ -134,17 +155,20 @@ impl Holdings {
     /// Adapts the limit to the memory that the process uses, or is about to use. Returns whether that has closed connections.
     pub fn measured(&self, now: Instant, process_bytes: u64) -> bool {
         let state = &mut *self.state();
-        let (memory, held) = (state.memory_bytes, state.accounts.bytes());
+        let memory = state.memory_bytes;
+        let held = state.accounts.bytes();
         let used_bytes = process_bytes + state.sockets * SOCKET_BYTES;
         state.now = now;
         state.overload.take_if(|it| now >= it.at + OVERLOAD_TIME);
-        if state.overload.is_some_and(|it| now < it.at + RELEASE_TIME && used_bytes <= it.used_bytes + memory / 50) {
+        let growth_bytes = percent(memory, FURTHER_GROWTH_PERCENT);
+        if state.overload.is_some_and(|it| now < it.at + RELEASE_TIME && used_bytes <= it.used_bytes + growth_bytes) {
             return false;
         }
         let room = (usable(memory) + held).saturating_sub(used_bytes);
-        let is_overloaded = held > room.max(state.floor()) + memory / 25;
+        let is_overloaded = held > room.max(state.floor()) + percent(memory, OVERLOADED_PERCENT - USABLE_PERCENT);
         if is_overloaded {
-            state.overload = Some(Overload { at: now, used_bytes, limit_bytes: room.saturating_sub(memory / 8) });
+            let limit_bytes = room.saturating_sub(percent(memory, USABLE_PERCENT - RELIEVED_PERCENT));
+            state.overload = Some(Overload { at: now, used_bytes, limit_bytes });
         }
         state.limit_bytes = state.overload.map_or(room, |it| it.limit_bytes.min(room)).max(state.floor());
         if is_overloaded {
@@ -179,14 +203,14 @@ impl Holdings {
 }
 
 impl State {
-    /// Returns the memory that clients may always hold. Closing their connections would not save the member.
+    /// Returns the memory that clients may always hold.
     fn floor(&self) -> u64 {
-        self.memory_bytes / 16
+        percent(self.memory_bytes, GUARANTEED_PERCENT)
     }
 
     /// Adds `bytes` to connection `id`. An unknown connection is the member itself, or is being closed.
     fn take(&mut self, id: u64, kind: Kind, bytes: u64) -> Result<(), Status> {
-        let reserve = self.memory_bytes / 32;
+        let reserve = percent(self.memory_bytes, REPLACING_PERCENT - USABLE_PERCENT);
         // Each newcomer makes room only for itself.
         let bytes_max = self.accounts.bytes().max(self.limit_bytes + reserve);
         while self.accounts.bytes() + bytes > self.limit_bytes
@@ -195,7 +219,9 @@ impl State {
             let account = self.accounts.client(&connection.client);
             let refuse = || refusal(&connection.client, kind, account.counts[kind as usize]);
             let largest = self.accounts.largest_first().next().map_or(0, |(_, it)| it.bytes);
-            if connection.bytes + bytes > MODEST_BYTES && account.bytes + bytes > largest / 2 {
+            if connection.bytes + bytes > MODEST_BYTES
+                && account.bytes + bytes > percent(largest, REFUSED_HOLDER_PERCENT)
+            {
                 return Err(refuse());
             }
             if self.accounts.bytes() + bytes <= bytes_max {
@@ -232,7 +258,8 @@ impl State {
             |accounts: &Accounts| accounts.largest_first().next().map(|(name, it)| (Arc::clone(name), it.bytes));
         let (first, first_bytes) = largest(&self.accounts).expect("a client holds the memory");
         while self.accounts.bytes() > self.limit_bytes
-            && largest(&self.accounts).is_some_and(|(name, bytes)| name == first || bytes > first_bytes / 4)
+            && largest(&self.accounts)
+                .is_some_and(|(name, bytes)| name == first || bytes > percent(first_bytes, CLOSED_HOLDER_PERCENT))
         {
             let victim = self.accounts.victims().next().expect("a client has a connection").handle.id();
             self.close(victim);

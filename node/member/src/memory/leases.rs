@@ -17,6 +17,12 @@ use crate::status::Status;
 const LEASE_BYTES: u64 = 350;
 /// A client with fewer leases than this is never refused.
 const MODEST_LEASES: u64 = 64;
+/// Grants are refused if less than one part in this many of the index's limit is free.
+const RESERVE_PART: u64 = 8;
+/// For a connection with few leases, only this smaller part must be free.
+const MODEST_RESERVE_PART: u64 = 16;
+/// No grant is refused while all leases take less than one part in this many of the index's limit.
+const NEGLIGIBLE_PART: u64 = 16;
 /// The number of leases that a sweep checks, in addition to two for each grant since the previous sweep.
 const SWEPT_LEASES: usize = 512;
 
@@ -39,9 +45,9 @@ impl LeaseOwners {
     pub fn admit(&self, client: &str, handle: &Client, view: &View, limits: Limits) -> Result<(), Status> {
         // Another program can have the same name, so a connection with few leases is refused later.
         let is_modest = self.connections.get(&handle.id()).is_none_or(|count| *count < MODEST_LEASES);
-        let reserve = limits.index_bytes / if is_modest { 16 } else { 8 };
+        let reserve = limits.index_bytes / if is_modest { MODEST_RESERVE_PART } else { RESERVE_PART };
         if view.index_bytes() + reserve < limits.index_bytes
-            || view.lease_count() * LEASE_BYTES < limits.index_bytes / 16
+            || view.lease_count() * LEASE_BYTES < limits.index_bytes / NEGLIGIBLE_PART
         {
             return Ok(());
         }

@@ -1,7 +1,7 @@
 //! The value of `--memory-budget-bytes`.
 
 use quorate_etcd::config_error::ConfigError;
-use quorate_system::memory::{hard_limit_bytes, limit_bytes};
+use quorate_system::memory::Memory;
 
 use super::flags::Flags;
 
@@ -32,8 +32,9 @@ impl MemoryBudget {
     /// survives a moment above `memory.high`, so the default can reach half of that limit.
     #[must_use]
     pub fn bytes(self) -> u64 {
+        let memory = Memory::of_process();
         let default =
-            || limit_bytes().zip(hard_limit_bytes()).map_or(BYTES_FALLBACK, |(soft, hard)| (soft / 2).min(hard / 4));
+            || memory.bytes().zip(memory.hard_bytes()).map_or(BYTES_FALLBACK, |(soft, hard)| (soft / 2).min(hard / 4));
         self.0.unwrap_or_else(default).max(BYTES_MIN)
     }
 }

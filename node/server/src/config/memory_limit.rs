@@ -2,6 +2,7 @@
 
 use quorate_etcd::config_error::ConfigError;
 use quorate_member::memory::Limits;
+use quorate_system::memory::Memory;
 
 use super::flags::Flags;
 
@@ -23,7 +24,7 @@ impl MemoryLimit {
 
     /// Returns the limits. Nothing is limited if the memory is unknown.
     pub(crate) fn limits(self) -> Limits {
-        let bytes = Some(self.0).filter(|bytes| *bytes > 0).or_else(quorate_system::memory::limit_bytes);
+        let bytes = Some(self.0).filter(|bytes| *bytes > 0).or(Memory::of_process().bytes());
         Limits::new(bytes.unwrap_or(u64::MAX).max(BYTES_MIN))
     }
 }

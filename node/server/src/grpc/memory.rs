@@ -13,7 +13,7 @@ use quorate_member::memory::{Hold, Holdings, Kind, LeaseOwners, Limits};
 use quorate_member::space::CHECK_INTERVAL;
 use quorate_member::status::Status;
 use quorate_system::heap;
-use quorate_system::memory::Meter;
+use quorate_system::memory::{Memory, Meter};
 
 use super::{Caller, Server};
 
@@ -23,12 +23,14 @@ const SHORT_INTERVAL: Duration = Duration::from_millis(10);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The memory that a measurement lacks: the code that runs all the time, and the kernel's tables.
 const UNMEASURED_BYTES: u64 = 4 << 20;
+/// A reply below one part in this many of the memory does not justify a measurement.
+const NEGLIGIBLE_REPLY_PART: u64 = 64;
 /// The most clients that `top` receives for their connections, and the most for their leases.
 const HOLDERS_MAX: usize = 500;
 
 /// The long-lived uses of a member's memory.
 pub(crate) struct MemoryUse {
-    pub(crate) limits: Limits,
+    limits: Mutex<Limits>,
     pub(crate) holdings: Holdings,
     lease_owners: Mutex<LeaseOwners>,
     meter: Meter,
@@ -37,11 +39,21 @@ pub(crate) struct MemoryUse {
 impl MemoryUse {
     pub(crate) fn new(limits: Limits) -> Self {
         Self {
-            limits,
+            limits: Mutex::new(limits),
             holdings: Holdings::new(limits.memory_bytes),
             lease_owners: Mutex::default(),
             meter: Meter::default(),
         }
+    }
+
+    pub(crate) fn limits(&self) -> Limits {
+        *self.limits.lock().expect("no holder panics")
+    }
+
+    /// Adopts the limits that follow from a changed amount of memory.
+    pub(crate) fn resize(&self, limits: Limits) {
+        *self.limits.lock().expect("no holder panics") = limits;
+        self.holdings.resize(limits.memory_bytes);
     }
 
     fn lease_owners(&self) -> MutexGuard<'_, LeaseOwners> {
@@ -53,7 +65,7 @@ impl MemoryUse {
     fn needed_bytes(&self, more_bytes: u64) -> u64 {
         let measure = || self.meter.anonymous_bytes().unwrap_or(0) + UNMEASURED_BYTES + more_bytes;
         let bytes = measure();
-        if bytes < self.limits.memory_bytes / 100 * 93 || !self.holdings.are_large() {
+        if !self.limits().is_tight(bytes) || !self.holdings.are_large() {
             return bytes;
         }
         heap::collect_all();
@@ -86,7 +98,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         loop {
             let process_bytes = memory.needed_bytes(0);
             memory.holdings.measured(self.member.now(), process_bytes);
-            let index = memory.limits.index_usage(&self.member.published().view);
+            let index = memory.limits().index_usage(&self.member.published().view);
             if reported.replace(index) != Some(index) {
                 self.member.index_measured(index);
             }
@@ -94,26 +106,32 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                 swept = Instant::now();
                 // The lock is taken before the view, so the view includes every recorded grant.
                 memory.lease_owners().sweep(&self.member.published().view);
-                if process_bytes > memory.limits.memory_bytes / 8 * 7 {
+                if memory.limits().is_tight(process_bytes) {
                     heap::collect();
                 }
             }
+            // The allocator's options are fixed at the start. With ample memory, it keeps freed memory for a second.
+            let is_allocator_slow = Memory::of_process().is_tight() && !Memory::at_start().is_tight();
+            if is_allocator_slow {
+                heap::collect_all();
+            }
             let is_tight = memory.holdings.are_large() || index.bytes > index.limit_bytes / 2;
-            tokio::time::sleep(if is_tight { SHORT_INTERVAL } else { CHECK_INTERVAL }).await;
+            tokio::time::sleep(if is_tight || is_allocator_slow { SHORT_INTERVAL } else { CHECK_INTERVAL }).await;
         }
     }
 
     /// Frees memory for a reply of `bytes` if clients hold it, because such a reply can be built between two measurements.
     /// This may block the thread.
     pub(super) fn make_room(&self, bytes: u64) {
-        let MemoryUse { limits, holdings, .. } = &self.memory;
-        if bytes < limits.memory_bytes / 64 {
+        let limits = self.memory.limits();
+        let holdings = &self.memory.holdings;
+        if bytes < limits.memory_bytes / NEGLIGIBLE_REPLY_PART {
             return;
         }
         let needed = || self.memory.needed_bytes(bytes);
         if holdings.are_large() && holdings.measured(self.member.now(), needed()) {
             let began = Instant::now();
-            while needed() > limits.memory_bytes / 8 * 7 && began.elapsed() < RELEASE_TIMEOUT {
+            while limits.is_tight(needed()) && began.elapsed() < RELEASE_TIMEOUT {
                 std::thread::sleep(SHORT_INTERVAL);
             }
         }
@@ -130,7 +148,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
     /// Proposes the grant of a lease, unless `caller` holds too many.
     pub(super) async fn grant(&self, caller: &Caller, request: Request, bytes: usize) -> Result<Response, Status> {
         let (name, handle) = (self.identity(caller), self.client(caller));
-        self.memory.lease_owners().admit(&name, handle, &self.member.published().view, self.memory.limits)?;
+        self.memory.lease_owners().admit(&name, handle, &self.member.published().view, self.memory.limits())?;
         let answer = self.propose(caller, request, bytes).await;
         if let Ok(Response::Outcome(OperationResult::V3(Outcome::LeaseGrant(lease, _)))) = &answer {
             self.memory.lease_owners().granted(lease.id, &name, handle);

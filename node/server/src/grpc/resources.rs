@@ -10,12 +10,9 @@ use axum::body::{Body, Bytes, HttpBody as _};
 use axum::http::Extensions;
 use futures_util::StreamExt as _;
 use quorate_core::Instant;
-use quorate_core::watch::RevisionLimits;
-use quorate_member::applier::Applier;
-use quorate_member::backend::Backends;
 use quorate_member::budget::{Backlogs, Budget, Charge, Client, Lane, Limits};
 use quorate_member::status::{Code, Status};
-use quorate_system::memory::{self, Memory};
+use quorate_system::memory::Memory;
 
 use crate::listener::new_client;
 use crate::telemetry::metrics::Metrics;
@@ -28,28 +25,20 @@ use crate::workers::Workers;
 pub(crate) struct Resources {
     pub(crate) budget: Budget,
     pub(crate) workers: Workers,
-    pub(super) backlogs: Arc<Backlogs>,
+    pub(crate) backlogs: Arc<Backlogs>,
     /// The client of calls that do not come from a connection.
     pub(crate) own_client: Client,
 }
 
-/// Returns the size in this process of a buffer that has `full_bytes` if memory is ample.
-fn scale(full_bytes: u64) -> u64 {
-    Memory::of_process().scale(full_bytes)
-}
-
 impl Resources {
     pub(crate) fn new(budget_bytes: u64) -> Self {
-        let budget = Budget::new(Limits::scaled(budget_bytes, scale));
+        let budget = Budget::new(Self::budget_limits(budget_bytes));
         Self { backlogs: Backlogs::new(budget.clone()), budget, workers: Workers::default(), own_client: new_client() }
     }
 
-    /// Limits the replies and watch events that `applier` produces, and the commands that it leaves unflushed. A request
-    /// has at most `message_bytes_max` bytes.
-    pub(crate) fn limit<B: Backends>(&self, applier: Applier<B>, message_bytes_max: u64) -> Applier<B> {
-        let revisions = RevisionLimits::for_memory(memory::limit_bytes().unwrap_or(u64::MAX));
-        let applier = applier.limiting_revisions(revisions.with_budget(self.budget.limits().reply_bytes));
-        applier.within(self.budget.limits(), message_bytes_max, scale).limiting_watches(self.backlogs.clone())
+    /// Returns the limits of a budget of `budget_bytes` in this process.
+    pub(crate) fn budget_limits(budget_bytes: u64) -> Limits {
+        Limits::scaled(budget_bytes, |full_bytes| Memory::of_process().scale(full_bytes))
     }
 
     /// Returns the client that sent the request with these extensions.
@@ -115,7 +104,7 @@ impl Resources {
         let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
         let [requests, proposals, large_proposals, replies, large_replies, parked] =
             Lane::ALL.map(|it| self.budget.usage(it));
-        metrics.budget_bytes.set(signed(self.budget.limits().reply_bytes));
+        metrics.budget_bytes.set(signed(self.budget.current_limits().reply_bytes));
         metrics.budget_used_bytes.set(signed(replies.bytes + large_replies.bytes));
         metrics.request_bytes.set(signed(requests.bytes + parked.bytes));
         for (queue, waiting) in [

@@ -379,7 +379,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
     ) -> Result<Chunk, Status> {
         let snapshot = self.snapshot();
         // A chunk shrinks to this size, so that one stream does not need the whole budget.
-        let chunk_bytes_max = self.resources.budget.limits().reply_bytes_max(format.copies()) / 4;
+        let chunk_bytes_max = self.resources.budget.current_limits().reply_bytes_max(format.copies()) / 4;
         let builder =
             Builder { client: &self.client(caller).streams(), copies: format.copies(), ..self.builder(caller, format) };
         let progress = builder.build(Place::Blocking, charge, range, |mut range, allowance| {

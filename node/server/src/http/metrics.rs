@@ -48,7 +48,7 @@ fn refresh<S: Rows + Send + Sync + 'static>(server: &Server<S>) {
     if !state.view.is_unloaded() {
         metrics.keys.set(signed(state.view.keys()));
     }
-    let index = (state.view.index_bytes(), server.memory.limits.index_bytes);
+    let index = (state.view.index_bytes(), server.memory.limits().index_bytes);
     for (holder, (held, limit)) in [("index", index), ("clients", server.memory.holdings.usage())] {
         metrics.memory_held.with_label_values(&[holder]).set(signed(held));
         metrics.memory_limit.with_label_values(&[holder]).set(signed(limit));

@@ -67,7 +67,7 @@ pub(super) async fn monitor<S: Rows + Send + Sync + 'static>(server: Arc<Server<
         server.metrics.puts_refused.set(refuses_puts.into());
         let shortage = status.is_short.then(|| describe(status, directory));
         let shortage =
-            shortage.or_else(|| status.lacks_memory.then(|| describe_memory(server.memory.limits.index_bytes)));
+            shortage.or_else(|| status.lacks_memory.then(|| describe_memory(server.memory.limits().index_bytes)));
         server.obstacles.send_replace(Obstacles { is_commit_stalled, refuses_puts, shortage });
         log_changes(std::mem::replace(&mut before, status), status, directory);
         tokio::time::sleep(monitor.interval()).await;

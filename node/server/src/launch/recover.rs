@@ -34,9 +34,6 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(4);
 /// The additional wait for a quorum if the log is damaged, because an operator cannot put the log back.
 const DAMAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The size of the committed entries that stay in memory if memory is ample. Older entries are read from the disk.
-const LOG_MEMORY_BYTES: u64 = 64 << 20;
-
 /// The IDs and peer URLs of the other members.
 pub(super) type Others = Vec<(NodeId, Vec<Url>)>;
 
@@ -57,7 +54,7 @@ pub(super) async fn recover(
     };
     let (boot, others) = configured(config, data_dir, connector).await?;
     let mut options = options(config, data_dir.log_options(), boot, is_excluded)?;
-    let log_memory_bytes = Memory::of_process().scale(LOG_MEMORY_BYTES);
+    let log_memory_bytes = Memory::of_process().scale(super::sizing::LOG_MEMORY_BYTES);
     // A forced member may be a copy, so it gets a timeline of its own. A leftover flag must not cause another one.
     let leaves_timeline = config.archive.is_some() && !data_dir.was_forced_here();
     let start = |options| {

@@ -22,7 +22,7 @@ use super::{Observer, deadline, since, spawn};
 /// The state that the applier shares with readers, watchers and callers waiting for a background job.
 pub(super) struct ReadSide<S> {
     pub(super) published: RwLock<Arc<Published<S>>>,
-    /// Whether the published state lacks its index. See [`Applier::unloading_above`].
+    /// Whether the published state lacks its index. See [`Applier::unload_above`].
     pub(super) is_unloaded: AtomicBool,
     /// See [`Applier::database_bytes`].
     pub(super) disk_bytes: AtomicU64,
@@ -59,8 +59,12 @@ impl<S> ReadSide<S> {
     }
 }
 
+/// Adapts an applier's limits to the current memory, before each turn.
+pub(crate) type Resize<B> = Box<dyn FnMut(&mut Applier<B>) + Send>;
+
 pub(super) struct ApplyWorker<B: Backends, S> {
     pub(super) applier: Applier<B>,
+    pub(super) resize: Resize<B>,
     pub(super) read_side: Arc<ReadSide<S>>,
     pub(super) history: Queue<HistoryRead<S>>,
     pub(super) observer: Arc<dyn Observer>,
@@ -131,6 +135,7 @@ where
         if self.read_side.is_unloaded.load(Ordering::Relaxed) {
             self.free_retired();
         }
+        (self.resize)(&mut self.applier);
         self.inputs.extend(items.drain(..));
         let taken = self.applier.run_inputs(since(self.epoch, now), &mut self.inputs, &mut self.effects);
         if let Err(error) = taken.and_then(|()| self.compact(now)) {

@@ -7,6 +7,7 @@
 //! A large cache takes a row at its second read, so that reading many rows once does not fill it.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
 use quorate_core::Blob;
@@ -27,7 +28,7 @@ const FIRST_READ_BYTES: usize = 32 << 20;
 pub(super) struct RowCache {
     shards: Box<[Mutex<Shard>]>,
     /// The size at which the recent entries of a shard become its older ones.
-    recent_bytes_max: usize,
+    recent_bytes_max: AtomicUsize,
 }
 
 /// Entries by the hash of their key. An older entry is evicted unless it is read before `recent` is full again, or before
@@ -56,16 +57,30 @@ struct Entry {
 impl RowCache {
     pub(super) fn new(bytes: u64) -> Self {
         const SHARDS_MAX: usize = 1 << 16;
-        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
-        let shards = (bytes / SHARD_BYTES).clamp(SHARDS_MIN, SHARDS_MAX);
-        Self { shards: (0..shards).map(|_| Mutex::default()).collect(), recent_bytes_max: bytes / shards / 2 }
+        let shards = (usize::try_from(bytes).unwrap_or(usize::MAX) / SHARD_BYTES).clamp(SHARDS_MIN, SHARDS_MAX);
+        let cache = Self { shards: (0..shards).map(|_| Mutex::default()).collect(), recent_bytes_max: 0.into() };
+        cache.resize(bytes);
+        cache
+    }
+
+    /// Changes the size, and evicts the rows that exceed it.
+    pub(super) fn resize(&self, bytes: u64) {
+        let shard_bytes = usize::try_from(bytes).unwrap_or(usize::MAX) / self.shards.len();
+        self.recent_bytes_max.store(shard_bytes / 2, Ordering::Relaxed);
+        // The first pass evicts the older entries, and the second the recent ones.
+        self.age(bytes);
+        self.age(bytes);
+    }
+
+    fn recent_bytes_max(&self) -> usize {
+        self.recent_bytes_max.load(Ordering::Relaxed)
     }
 
     /// Returns the value that `key`, whose hash is `hash`, has in fjall after this many `flushes`, if it is cached.
     pub(super) fn get(&self, key: &[u8], hash: u64, flushes: u64) -> Option<Blob> {
         let mut shard = self.shard(hash);
         if let Some(entry) = shard.older.remove(&hash) {
-            shard.insert(hash, entry, self.recent_bytes_max);
+            shard.insert(hash, entry, self.recent_bytes_max());
         }
         let entry = shard.recent.get(&hash)?;
         (*entry.key == *key && entry.flushes <= flushes).then(|| entry.value.clone())
@@ -75,17 +90,17 @@ impl RowCache {
     ///
     /// Returns a copy of `value` unless it is large, because `value` keeps its whole block in memory.
     pub(super) fn insert(&self, key: &[u8], hash: u64, flushes: u64, value: Blob) -> Blob {
-        if key.len() + value.len() > self.recent_bytes_max / 2 {
+        if key.len() + value.len() > self.recent_bytes_max() / 2 {
             return value;
         }
         let value = Blob::copy(&value);
         let mut shard = self.shard(hash);
         if shard.recent_bytes > FIRST_READ_BYTES / self.shards.len() && shard.read_once.insert(hash) {
-            shard.make_room(HASH_BYTES, self.recent_bytes_max);
+            shard.make_room(HASH_BYTES, self.recent_bytes_max());
         } else if shard.flushes == flushes {
             let entry = Entry { key: key.into(), value: value.clone(), flushes };
             shard.older.remove(&hash);
-            shard.insert(hash, entry, self.recent_bytes_max);
+            shard.insert(hash, entry, self.recent_bytes_max());
         }
         value
     }

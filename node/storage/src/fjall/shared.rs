@@ -13,6 +13,7 @@ use quorate_core::store::Tombstones;
 use quorate_member::backend::must_wait_for_flush;
 use quorate_member::space::margin_bytes;
 use quorate_system::fd_limits;
+use quorate_system::memory::Memory;
 
 use super::buffer::Buffer;
 use super::cache::RowCache;
@@ -195,13 +196,14 @@ impl Shared {
         let is_growing = writer.deleted_rows * ROWS_PER_DELETE < writer.written_rows;
         let is_large = is_growing && !self.progress.state().is_disk_tight;
         let enough = if is_large { u64::MAX } else { self.uncompressed_bytes() / u64::from(LEVEL_0_TABLES) };
-        writer.buffer.bytes() >= enough.clamp(self.buffer_bytes_max / BUFFER_PART_MIN, self.buffer_bytes_max)
+        let bytes_max = Memory::of_process().shrink(self.buffer_bytes_max);
+        writer.buffer.bytes() >= enough.clamp(bytes_max / BUFFER_PART_MIN, bytes_max)
     }
 
     /// Waits while flushes lag behind commits. It returns early if they may need the space of tables that an older state keeps,
     /// because the applier releases its states only at the end of its turn. The write buffer can thus grow to twice its size.
     pub(super) fn wait_for_flushes(&self) -> Result<(), BackendError> {
-        let may_grow = self.writer().buffer.bytes() / 2 < self.buffer_bytes_max;
+        let may_grow = self.writer().buffer.bytes() / 2 < Memory::of_process().shrink(self.buffer_bytes_max);
         self.progress.wait_for(Duration::MAX, |state| {
             let needs_space = state.is_release_urgent() && (state.is_flush_blocked || state.is_defragmenting);
             !must_wait_for_flush(state.frozen - state.flushed) || (may_grow && needs_space && self.has_old_readers())
@@ -264,7 +266,8 @@ impl Shared {
     /// Replaces the oldest frozen buffer, which fjall has ingested, with a new snapshot of fjall.
     pub(super) fn finish_flush(&self, frozen: &Frozen) {
         self.cache.invalidate(&frozen.buffer);
-        let kept_bytes = self.flushed_bytes_max.min(self.flushed_bytes_wanted.load(Ordering::Relaxed));
+        let bytes_max = Memory::of_process().shrink(self.flushed_bytes_max);
+        let kept_bytes = bytes_max.min(self.flushed_bytes_wanted.load(Ordering::Relaxed));
         self.publish(|view| view.after_flush(self.stored(view.stored.flushes + 1), kept_bytes));
         self.set_durable(frozen.applied);
         self.progress.change(|state| state.flushed += 1);

@@ -1,4 +1,4 @@
-//! Shrinks the write buffers and the row cache to the sizes that the store and its recent load justify.
+//! Shrinks the write buffers and the row cache to the sizes that the store, its recent load and the memory justify.
 
 use std::time::{Duration, Instant};
 
@@ -7,6 +7,7 @@ use quorate_system::memory::Memory;
 
 use super::engine::LEVEL_0_TABLES;
 use super::shared::Shared;
+use super::{Options, ROW_CACHE_PART};
 
 /// The interval over which the write rate is measured.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -23,11 +24,13 @@ pub(super) struct Shrinker {
     /// The time of the latest run, and the bytes that had been written by then.
     latest: (Instant, u64),
     rows_aged: Instant,
+    /// The memory for which the row cache is sized.
+    memory: Memory,
 }
 
 impl Shrinker {
     pub(super) fn new(now: Instant) -> Self {
-        Self { latest: (now, 0), rows_aged: now }
+        Self { latest: (now, 0), rows_aged: now, memory: Memory::at_start() }
     }
 
     /// Call this at least once per [`INTERVAL`].
@@ -45,7 +48,11 @@ impl Shrinker {
         let for_store = table_bytes / u64::from(LEVEL_0_TABLES);
         let least = if now < frozen + PERIOD { PAUSED_BYTES } else { IDLE_BYTES };
         shared.shrink_buffers(for_rate.max(for_store).max(least));
-        if table_bytes < Memory::of_process().scale(LARGE_STORE_BYTES) && now >= self.rows_aged + PERIOD {
+        let memory = Memory::of_process();
+        if std::mem::replace(&mut self.memory, memory) != memory {
+            shared.cache.resize(memory.cache_bytes(Options::default().cache_bytes / ROW_CACHE_PART));
+        }
+        if table_bytes < memory.scale(LARGE_STORE_BYTES) && now >= self.rows_aged + PERIOD {
             self.rows_aged = now;
             shared.cache.age(IDLE_BYTES);
         }

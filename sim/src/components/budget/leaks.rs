@@ -77,7 +77,10 @@ impl Process {
 /// One client leaks until it is refused. Then other clients arrive, and the member's own memory grows.
 pub(super) fn holdings(rng: &mut Rng) -> Outcome {
     let costs = [30, 15, 12].map(|kib| (kib + rng.below(kib)) << 10);
-    let (holdings, own_bytes) = (Holdings::new(MEMORY), rng.below(MEMORY / 3));
+    // The member may have started with another amount of memory.
+    let holdings = Holdings::new(one_of(rng, &[MEMORY / 4, MEMORY, 4 * MEMORY]));
+    holdings.resize(MEMORY);
+    let own_bytes = rng.below(MEMORY / 3);
     let mut process = Process { holdings, now: Instant(0), own_bytes, costs, open: Vec::new(), connections: 0 };
     let kind = one_of(rng, &[Kind::Connection, Kind::Stream, Kind::Watcher]);
     let mut bystanders = vec![process.visit("ip:other")?, process.visit(LEAKER)?];

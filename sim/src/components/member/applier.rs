@@ -49,7 +49,8 @@ fn read(number: u64) -> Input {
 impl Subject {
     fn new(rng: &mut Rng) -> Outcome<Self> {
         let (disk, config, flush_bytes) = (SimBackends::new(rng.split(1), 1), applier_config(rng), 15 + rng.below(120));
-        let applier = Applier::open(config.clone(), disk.clone(), Generation(1))?.flushing_after(flush_bytes);
+        let mut applier = Applier::open(config.clone(), disk.clone(), Generation(1))?;
+        applier.flush_after(flush_bytes);
         let mut subject = Self { applier, disk, config, flush_bytes, now: Instant(0), keys: BTreeSet::new() };
         subject.finish_compaction().map(|()| subject)
     }
@@ -179,7 +180,7 @@ pub(super) fn transfer(rng: &mut Rng) -> Outcome {
     target.applier.published().sessions.lock().expect("no holder panics").apply(target.now, &[login]);
     let restore = || Input::Restore { index: source.applier.applied(), generation: Generation(2) };
     if rng.chance(1, 2) {
-        target.applier = target.applier.unloading_above(0);
+        target.applier.unload_above(0);
         let (effects, old) = (target.turn([restore()])?, Standalone::new());
         let state = effects.published.ok_or("readers keep the former index")?;
         same!("the keys and reports before a restore", (state.view.keys(), effects.driver.len()), (0, 0));

@@ -23,7 +23,8 @@ pub(super) fn run(rng: &mut Rng) -> Outcome {
     let budget = rng.below(memory / 3);
     let limits = RevisionLimits::for_memory(memory).with_budget(budget);
     let disk = SimBackends::new(rng.split(1), 1);
-    let mut applier = Applier::open(applier_config(rng), disk, Generation(1))?.limiting_revisions(limits);
+    let mut applier = Applier::open(applier_config(rng), disk, Generation(1))?;
+    applier.limit_revisions(limits);
     let (mut rows, mut effects) = (MemRows::default(), io::Effects::collecting_changes());
     let (mut store, mut history, mut watchers) = (Store::load(OWN, &rows)?, Vec::new(), Vec::new());
     for stream in (0..20).map(StreamId) {

@@ -163,7 +163,8 @@ impl Process {
         let budget = Budget::new(limits);
         let backlogs = Backlogs::new(budget.clone());
         let message_bytes_max = self.settings.limits.message_bytes_max();
-        self.applier = self.applier.within(&limits, message_bytes_max, scale).limiting_watches(backlogs.clone());
+        self.applier.fit_budget(&limits, message_bytes_max, scale);
+        self.applier = self.applier.limiting_watches(backlogs.clone());
         self.budget = Some(Box::new(SimBudget {
             setup,
             budget,

@@ -151,7 +151,7 @@ impl Process {
         };
         let boot_id = options.replica.boot_id();
         let mut storage = SimStorage { disk, backends };
-        let Started { wal, applier, mut replica, result } =
+        let Started { wal, mut applier, mut replica, result } =
             boot::start_within(&mut storage, options, knobs.log_memory_bytes(), is_archived, &mut |_| {})?;
         let following = following.map(|it| it.start(&mut replica, &applier.published().view, now));
         let responder = Responder { cluster: CLUSTER, member };
@@ -165,6 +165,8 @@ impl Process {
             election_timeout: Duration::from_nanos(knobs.election),
             wall_clock: WallClock::default(),
         };
+        applier.unload_above(0);
+        applier.limit_revisions(revision_limits(&mut rng.split(0x1A26E)));
         let peers = Peers::new(replica.raft(), &applier.members(), start.voters.clone());
         let status = MemberStatus {
             raft: replica.status().clone(),
@@ -182,7 +184,7 @@ impl Process {
             log: LogWriter::new(wal),
             failed_read: None,
             published: applier.published(),
-            applier: applier.unloading_above(0).limiting_revisions(revision_limits(&mut rng.split(0x1A26E))),
+            applier,
             applier_inputs: VecDeque::new(),
             long_turn: None,
             defers_compaction: false,
