@@ -26,7 +26,8 @@ use quorate_member::service::cluster::members;
 use quorate_member::status::Status;
 use quorate_member::url::{Address, Url};
 
-use crate::grpc::{Caller, Server};
+use crate::config::MemoryBudget;
+use crate::grpc::{Caller, Resources, Server};
 use crate::http::BrowserAccess;
 use crate::listener::{Routes, fallback, not_found};
 
@@ -41,6 +42,7 @@ struct Site {
     client_urls: Box<dyn Fn() -> Vec<String> + Send + Sync>,
     /// The additional origins and host names that the operator allows. Here, `*` matches nothing.
     access: BrowserAccess,
+    resources: Resources,
     /// Reads the archive's policy as the given user. It fails if that user must log in first.
     policy: Box<dyn Fn(Caller) -> PolicyRead + Send + Sync>,
 }
@@ -63,14 +65,20 @@ pub(crate) fn member_routes<S: Rows + Send + Sync + 'static>(
     server: &Arc<Server<S>>,
     access: &BrowserAccess,
 ) -> Routes {
+    let resources = server.resources.clone();
     let (server, reader) = (Arc::clone(server), Arc::clone(server));
     let policy = Box::new(move |caller| {
         let server = Arc::clone(&reader);
         async move { doctor::policy(&server, &caller).await }.boxed()
     });
     let client_urls = move || members(&server.snapshot().state()).into_iter().flat_map(|it| it.client_urls).collect();
-    let site =
-        Arc::new(Site { has_playground: false, client_urls: Box::new(client_urls), access: access.clone(), policy });
+    let site = Arc::new(Site {
+        has_playground: false,
+        client_urls: Box::new(client_urls),
+        access: access.clone(),
+        resources,
+        policy,
+    });
     Routes { http2: site.serve(routes.http2), http1: site.serve(routes.http1) }
 }
 
@@ -78,8 +86,13 @@ pub(crate) fn member_routes<S: Rows + Send + Sync + 'static>(
 /// the resulting routes, provided that only POST requests change anything.
 pub(crate) fn playground_router(routes: Router) -> Router {
     let access = BrowserAccess { origins: Vec::new(), hosts: Vec::new() };
-    let site =
-        Arc::new(Site { has_playground: true, client_urls: Box::new(Vec::new), access, policy: Box::new(no_policy) });
+    let site = Arc::new(Site {
+        has_playground: true,
+        client_urls: Box::new(Vec::new),
+        access,
+        resources: Resources::new(MemoryBudget::default().bytes()),
+        policy: Box::new(no_policy),
+    });
     let to_page = async |request: Request| fallback::redirect_to(request.method(), files::PREFIX);
     let restrict = async |response: Response| files::restrict(response, &[]);
     site.serve(routes.route("/", fallback::get(to_page)).fallback(not_found)).layer(map_response(restrict))

@@ -15,6 +15,7 @@ mod health;
 mod measured;
 mod memory;
 mod message;
+pub(crate) mod metering;
 mod pieces;
 mod recording;
 mod reflection;
@@ -143,9 +144,10 @@ pub(crate) fn messages<C: Codec>(codec: C, bytes_max: usize, headers: &HeaderMap
 
 /// Returns a router for all gRPC methods.
 pub fn router<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>) -> Router {
-    let others = admission::admitted(other_routes(&server), &server);
-    let router = unary::routes(&server).merge(stream_metrics::measured(others, &server.metrics));
-    let router = reflection::routes(router).fallback(unknown);
+    let others = stream_metrics::measured(admission::admitted(other_routes(&server), &server), &server.metrics);
+    let reflection = metering::charge_replies(reflection::routes(Router::new()), &server.resources);
+    let others = metering::charge_requests(others.merge(reflection), &server.resources, server.message_bytes_max());
+    let router = unary::routes(&server).merge(others).fallback(unknown);
     match &server.spans {
         Some(spans) => spans.trace(router),
         None => router,
@@ -154,11 +156,13 @@ pub fn router<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>) -> Router
 
 /// Returns the routes of the streaming methods and of the lock, election, traffic, archive and health services.
 fn other_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>) -> Router {
-    let mut router = stream::routes(Router::new(), server);
-    router = watch::route(router, server);
-    router = concurrency::routes(router, server);
+    let mut router = concurrency::routes(Router::new(), server);
     router = traffic::routes(router, server);
     router = archive::routes(router, server);
+    router = metering::charge_replies(router, &server.resources);
+    // The remaining handlers charge their own replies, or send only a few bytes.
+    router = stream::routes(router, server);
+    router = watch::route(router, server);
     health::routes(router, server)
 }
 

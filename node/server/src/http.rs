@@ -95,7 +95,8 @@ pub(crate) fn plain_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<
         json(it.migration.to_json(&published.view, published.hash).to_string())
     };
     router = router.route("/migration", get(progress));
-    router = router.merge(debug::routes(server, options.debug_pages));
+    router =
+        router.merge(grpc::metering::charge_replies(debug::routes(server, options.debug_pages), &server.resources));
     if options.has_gateway {
         let gateway = json_gateway::routes(
             grpc::router(Arc::clone(server)),
@@ -129,7 +130,7 @@ pub fn metrics_router<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>) 
         let certificates = it.metrics.certificates.render().await;
         render(move || metrics::page(&it, &certificates, &headers)).await
     };
-    let mut router = Router::new().route("/metrics", any(page));
+    let mut router = grpc::metering::charge_replies(Router::new().route("/metrics", any(page)), &server.resources);
     let it = Arc::clone(server);
     router = router.route("/health", get(move |uri: Uri| async move { health(&it, &uri).await }));
     for (page, checks) in [("livez", LIVE), ("readyz", READY)] {

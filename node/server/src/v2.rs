@@ -49,7 +49,8 @@ impl<S> V2<S> {
 
 /// Returns the routes under `/v2`.
 pub(crate) fn routes<S: Rows + Send + Sync + 'static>(api: &Arc<V2<S>>) -> Router {
-    Router::new().route("/v2/{*path}", any(serve)).with_state(Arc::clone(api))
+    let routes = Router::new().route("/v2/{*path}", any(serve)).with_state(Arc::clone(api));
+    crate::grpc::metering::charge_replies(routes, &api.server.resources)
 }
 
 async fn serve<S: Rows + Send + Sync + 'static>(State(api): State<Arc<V2<S>>>, request: Request) -> Response {

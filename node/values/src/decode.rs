@@ -1,7 +1,7 @@
 //! Recognizes the format of a value, and returns its text.
 
 use crate::text::{escape, hex_dump, label};
-use crate::tree::{Budget, Error, Node, TEXT_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::tree::{Budget, Error, ITEMS_MAX, Node, TEXT_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::{cbor, json, protobuf, yaml};
 
 /// The start of a value that Kubernetes has encrypted. `PROVIDER:VERSION:NAME:` follows.
@@ -77,16 +77,21 @@ pub fn decode(value: &[u8], managed_fields: ManagedFields) -> Decoded {
 
 /// Returns at most the first `bytes_max` of the text for `value`, without producing the rest.
 pub fn decode_start(value: &[u8], managed_fields: ManagedFields, bytes_max: usize) -> Decoded {
+    decode_within(value, managed_fields, bytes_max, ITEMS_MAX)
+}
+
+/// Returns [`decode_start`], but holds at most `items_max` fields and list items in memory.
+pub fn decode_within(value: &[u8], managed_fields: ManagedFields, bytes_max: usize, items_max: usize) -> Decoded {
     if let Some(rest) = value.strip_prefix(ENCRYPTED) {
         return Decoded::new(Format::Note, &encrypted(rest), bytes_max);
     } else if value.len() > VALUE_BYTES_MAX {
         return undecoded(value, &format_args!("it is larger than {} MiB", VALUE_BYTES_MAX >> 20), bytes_max);
     }
-    let budget = &mut Budget::default();
+    let budget = &mut Budget::new(items_max);
     let tree = match (value.strip_prefix(protobuf::MAGIC), str::from_utf8(value)) {
         (Some(envelope), _) => protobuf::parse(envelope, budget),
         _ if value.starts_with(cbor::MAGIC) => cbor::parse(value, budget, 0),
-        (_, Ok(text)) if !text.contains('\0') => return of_text(text, managed_fields, bytes_max),
+        (_, Ok(text)) if !text.contains('\0') => return of_text(text, managed_fields, bytes_max, budget),
         _ => return Decoded::new(Format::Hex, &hex_dump(value), bytes_max),
     };
     match tree {
@@ -100,8 +105,8 @@ fn undecoded(value: &[u8], reason: &dyn std::fmt::Display, bytes_max: usize) -> 
     Decoded::new(Format::Note, &text, bytes_max)
 }
 
-fn of_text(text: &str, managed_fields: ManagedFields, bytes_max: usize) -> Decoded {
-    if let Ok(tree) = json::parse(text.as_bytes(), &mut Budget::default(), 0)
+fn of_text(text: &str, managed_fields: ManagedFields, bytes_max: usize, budget: &mut Budget) -> Decoded {
+    if let Ok(tree) = json::parse(text.as_bytes(), budget, 0)
         && title(&tree).is_some()
     {
         return of_tree(tree, managed_fields, bytes_max);

@@ -9,7 +9,7 @@ pub(crate) const TEXT_BYTES_MAX: usize = 8 << 20;
 /// The most levels of nesting.
 pub(crate) const DEPTH_MAX: usize = 100;
 /// The most fields and list items in one value.
-const ITEMS_MAX: usize = 200_000;
+pub const ITEMS_MAX: usize = 200_000;
 
 /// Why a value cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -18,8 +18,8 @@ pub(crate) enum Error {
     Malformed,
     #[error("it is nested more than {DEPTH_MAX} levels deep")]
     TooDeep,
-    #[error("it has more than {ITEMS_MAX} fields")]
-    TooManyItems,
+    #[error("it has more than {0} fields")]
+    TooManyItems(usize),
     #[error("its text would exceed {} MiB", TEXT_BYTES_MAX >> 20)]
     TooLong,
 }
@@ -27,19 +27,23 @@ pub(crate) enum Error {
 pub(crate) type Result<T> = std::result::Result<T, Error>;
 
 /// Counts the items of one value.
-#[derive(Default)]
 pub(crate) struct Budget {
     items: usize,
+    items_max: usize,
 }
 
 impl Budget {
+    pub(crate) fn new(items_max: usize) -> Self {
+        Self { items: 0, items_max }
+    }
+
     /// Counts an item that is `depth` levels below the root.
     pub(crate) fn spend(&mut self, depth: usize) -> Result<()> {
         self.items += 1;
         if depth > DEPTH_MAX {
             Err(Error::TooDeep)
-        } else if self.items > ITEMS_MAX {
-            Err(Error::TooManyItems)
+        } else if self.items > self.items_max {
+            Err(Error::TooManyItems(self.items_max))
         } else {
             Ok(())
         }

@@ -10,7 +10,7 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use axum::routing::post;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use quorate_values::{Format, ManagedFields, VALUE_BYTES_MAX, decode_start};
+use quorate_values::{Format, ManagedFields, VALUE_BYTES_MAX, decode_within};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -46,15 +46,17 @@ async fn serve(State(site): State<Arc<Site>>, request: Request) -> Response {
     if let Err(status) = (site.policy)(caller).await {
         return compute::respond(Err(status));
     }
-    let work = |body: &[u8]| reply(body).map_err(|reason| format!("invalid request: {reason}"));
-    compute::respond(compute::run(request.into_body(), BODY_BYTES_MAX, work).await)
+    let work = |body: &[u8], items_max| reply(body, items_max).map_err(|reason| format!("invalid request: {reason}"));
+    compute::respond(compute::run(&site.resources, request, BODY_BYTES_MAX, work).await)
 }
 
-fn reply(body: &[u8]) -> Result<Value, Box<dyn std::error::Error>> {
+fn reply(body: &[u8], items_max: usize) -> Result<Value, Box<dyn std::error::Error>> {
     let request: DecodeRequest = serde_json::from_slice(body)?;
     let managed_fields = if request.managed_fields { ManagedFields::Show } else { ManagedFields::Omit };
     let bytes_max = if request.before.is_some() { COMPARED_BYTES_MAX } else { SHOWN_BYTES_MAX };
-    let decode = |text: &str| BASE64_STANDARD.decode(text).map(|value| decode_start(&value, managed_fields, bytes_max));
+    let decode = |text: &str| {
+        BASE64_STANDARD.decode(text).map(|value| decode_within(&value, managed_fields, bytes_max, items_max))
+    };
     let (value, before) = (decode(&request.value)?, request.before.as_deref().map(decode).transpose()?);
     let format = match value.format {
         Format::Yaml => "yaml",
@@ -65,7 +67,9 @@ fn reply(body: &[u8]) -> Result<Value, Box<dyn std::error::Error>> {
     let mut reply = json!({ "format": format, "title": value.title, "has_managed_fields": value.has_managed_fields });
     let mut budget = TextBudget { bytes: SHOWN_BYTES_MAX, is_cut: value.is_cut };
     if let Some(before) = before {
-        let lines = quorate_values::diff(Some(&before.text), Some(&value.text));
+        let [old, new] = [&before.text, &value.text].map(|text| first_lines(text, items_max));
+        budget.is_cut |= old.len() < before.text.len() || new.len() < value.text.len();
+        let lines = quorate_values::diff(Some(old), Some(new));
         budget.is_cut |= before.is_cut || lines.len() > DIFF_LINES_MAX;
         let shown =
             lines.iter().take(DIFF_LINES_MAX).map_while(|line| Some(json!([line.mark, budget.fit(&line.text)?])));
@@ -75,6 +79,10 @@ fn reply(body: &[u8]) -> Result<Value, Box<dyn std::error::Error>> {
     }
     reply["is_cut"] = budget.is_cut.into();
     Ok(reply)
+}
+
+fn first_lines(text: &str, count: usize) -> &str {
+    &text[..text.split_inclusive('\n').take(count).map(str::len).sum()]
 }
 
 /// The number of bytes of text that a reply may still take.

@@ -50,6 +50,6 @@ async fn serve(State(site): State<Arc<Site>>, request: Request) -> Response {
         // The checks are most useful while this member has a problem.
         Err(status) => Policy::Unknown(status.message),
     };
-    let check = move |text: &[u8]| Survey::parse(text).map(|survey| survey.check(policy, expiry::now()));
-    compute::respond(compute::run(request.into_body(), BODY_BYTES_MAX, check).await)
+    let check = move |text: &[u8], _| Survey::parse(text).map(|survey| survey.check(policy, expiry::now()));
+    compute::respond(compute::run(&site.resources, request, BODY_BYTES_MAX, check).await)
 }

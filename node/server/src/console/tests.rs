@@ -18,6 +18,7 @@ fn member(origins: &[&str], hosts: &[&str]) -> Router {
         has_playground: false,
         client_urls: Box::new(move || urls.clone()),
         access,
+        resources: crate::grpc::Resources::new(32 << 20),
         policy: Box::new(no_policy),
     })
     .serve(api())
@@ -164,5 +165,18 @@ async fn the_checks_refuse_other_sites_and_malformed_requests() {
         let request = Request::post("/console/doctor").header("host", "localhost:1").body(Body::from(body)).unwrap();
         let text = router.clone().call(request).await.unwrap().into_body().collect().await.unwrap().to_bytes();
         assert!(String::from_utf8_lossy(&text).contains(expected), "{text:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_decoder_stays_within_the_memory_budget() {
+    use base64::prelude::{BASE64_STANDARD, Engine as _};
+    let object = |items: usize| format!(r#"{{"apiVersion":"v1","kind":"A","rows":[{}0]}}"#, "0,".repeat(items));
+    for (items, expected) in [(10, r#""format":"yaml""#), (100_000, r#""format":"json""#), (2_000_000, "memory budget")]
+    {
+        let body = format!(r#"{{"value":"{}"}}"#, BASE64_STANDARD.encode(object(items)));
+        let request = Request::post("/console/decode").header("host", "localhost:1").body(Body::from(body)).unwrap();
+        let text = member(&[], &[]).call(request).await.unwrap().into_body().collect().await.unwrap().to_bytes();
+        assert!(String::from_utf8_lossy(&text).contains(expected), "{items} items");
     }
 }

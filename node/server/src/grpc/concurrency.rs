@@ -15,6 +15,7 @@ use quorate_api::{etcdserverpb as pb, mvccpb};
 use quorate_core::error::Error;
 use quorate_core::request::KeyRange;
 use quorate_core::rows::Rows;
+use quorate_member::budget::Client;
 use quorate_member::concurrency::{self, Campaign, Event, Observe, Recipe, Step};
 use quorate_member::lifecycle::StreamKind;
 use quorate_member::rpc::Rpc;
@@ -24,7 +25,7 @@ use quorate_member::wire::response::key_value;
 use tonic::{Request, Response};
 
 use super::stream::Replies;
-use super::{Caller, Server, add_service, wants_leader};
+use super::{Caller, Resources, Server, add_service, wants_leader};
 use crate::runtime::WatchStream;
 use crate::task;
 
@@ -67,7 +68,9 @@ impl<S: Rows + Send + Sync + 'static> Election for Services<S> {
     }
 
     async fn leader(&self, request: Request<LeaderRequest>) -> Answer<LeaderResponse> {
-        self.unary(request).await
+        let caller = Caller::from(&request);
+        let reply = self.unary(request).await?.into_inner();
+        Ok(Response::new(charge_value(&self.0.resources, self.0.client(&caller), reply).await?))
     }
 
     type ObserveStream = Replies<LeaderResponse>;
@@ -76,22 +79,34 @@ impl<S: Rows + Send + Sync + 'static> Election for Services<S> {
         let wanted = wants_leader(request.metadata().as_ref());
         let mut call = Call::new(&self.0, request.map(Observe::from));
         Ok(Arc::clone(&self.0).run_stream(wanted, 1, |_, sender| async move {
-            loop {
+            // Waiting for the client first keeps a slow client from holding the memory of a further reply.
+            while let Ok(slot) = sender.reserve().await {
                 let reply = tokio::select! {
                     biased;
                     reply = call.next_reply() => reply?,
                     () = sender.closed() => return Ok(()),
                 };
-                if sender.send(Ok(reply)).await.is_err() {
-                    return Ok(());
-                }
+                slot.send(Ok(charge_value(&call.server.resources, call.server.client(&call.caller), reply).await?));
             }
+            Ok(())
         }))
     }
 
     async fn resign(&self, request: Request<ResignRequest>) -> Answer<ResignResponse> {
         self.unary(request).await
     }
+}
+
+/// Charges the leader's value until tonic encodes it, which waits for the client.
+async fn charge_value(
+    resources: &Resources,
+    client: &Client,
+    mut reply: LeaderResponse,
+) -> Result<LeaderResponse, Status> {
+    if let Some(kv) = &mut reply.kv {
+        kv.value = resources.charge_reply(&client.streams(), std::mem::take(&mut kv.value)).await?;
+    }
+    Ok(reply)
 }
 
 /// A running recipe. Dropping it runs the recipe's cleanup.

@@ -10,10 +10,11 @@ use axum::body::{Body, Bytes, HttpBody as _};
 use axum::http::Extensions;
 use futures_util::StreamExt as _;
 use quorate_core::Instant;
-use quorate_member::budget::{Backlogs, Budget, Charge, Client, Lane, Limits};
+use quorate_member::budget::{Backlogs, Budget, Charge, Client, Lane, Limits, Refused};
 use quorate_member::status::{Code, Status};
 use quorate_system::memory::Memory;
 
+use super::format::charged;
 use crate::listener::new_client;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::metrics::refusals::Limit;
@@ -57,6 +58,25 @@ impl Resources {
         };
         charge.expose(charge.bytes());
         Ok(Some(charge))
+    }
+
+    /// Waits for the memory of `data`, which is part of a reply to `client`. The result keeps its charge until it is dropped.
+    pub(crate) async fn charge_reply(&self, client: &Client, data: Bytes) -> Result<Bytes, Status> {
+        let limits = self.budget.current_limits();
+        let bytes = data.len() as u64;
+        if bytes <= limits.small_bytes {
+            return Ok(charged(data.into(), self.budget.charge_free(client, bytes)));
+        }
+        let lane = limits.reply_lane(bytes);
+        let mut charge = match self.budget.try_charge(client, lane, bytes) {
+            Some(charge) => charge,
+            None => {
+                let _parked = self.budget.try_charge(client, Lane::Parked, bytes).ok_or(Refused)?;
+                self.budget.queue(client, lane, bytes)?.await?
+            }
+        };
+        charge.expose(bytes);
+        Ok(charged(data.into(), charge))
     }
 
     /// Reads an HTTP body to its end, or until it is longer than `limit`. Once it turns out to be large, it is charged
