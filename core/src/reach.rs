@@ -148,7 +148,6 @@ marks! {
     HeartbeatOvertakes "a heartbeat overtakes the entries on a congested link",
     LateMemberFound "a candidate finds a restored member that has started late",
     SpaceReportExpired "the report of a follower without room expires",
-    RebuildForRoom "a member asks for a rebuild, because it has no room for a second copy",
     AsideMemberLeads "a member that has stepped aside is elected",
     SnapshotUnfit "a snapshot does not fit on the disk",
     SmallWriteAdmitted "a small write is admitted while no quorum has room",

@@ -15,7 +15,7 @@ use crate::{Instant, NodeId};
 /// Earlier releases log a warning for each report.
 const SILENCE_PART: u32 = 4;
 const REPORT_INTERVAL_MAX: Duration = Duration::from_secs(10);
-/// The pause after a snapshot that did not fit, and the most times that it doubles.
+/// The pause after a snapshot that did not fit. It doubles up to this many times for snapshots that had seemed to fit.
 const SNAPSHOT_PAUSE: Duration = Duration::from_secs(5);
 const SNAPSHOT_DOUBLINGS_MAX: u32 = 6;
 
@@ -26,8 +26,8 @@ pub(super) struct Follower {
     /// These sizes are forgotten together with the verdict.
     sizes: LeaderSizes,
     pub(super) refusal: Option<Refusal>,
-    /// The number of snapshots that did not fit since one was installed.
-    refusals: u32,
+    /// The number of snapshots that have filled the disk since one was installed.
+    failed_snapshots: u32,
     /// The latest report to the current leader, unless the shortage has ended.
     reported: Option<Reported>,
     /// When the next [`IndexMessage`] is due.
@@ -64,7 +64,7 @@ impl Follower {
 impl Space {
     pub(in crate::replica) fn snapshot_installed(&mut self) {
         self.follower.refusal = None;
-        self.follower.refusals = 0;
+        self.follower.failed_snapshots = 0;
     }
 
     /// Returns the free space with which the member takes the snapshot that it has refused for its disk, or else 0.
@@ -73,14 +73,13 @@ impl Space {
         refusal.map_or(0, |refusal| refusal.retry_bytes.max(self.own.snapshot_bytes(self.follower.sizes)))
     }
 
-    fn refuse_snapshot(&mut self, lacking: Resource, now: Instant) {
+    fn refuse_snapshot(&mut self, lacking: Resource, now: Instant, pause: Duration) {
         let follower = &mut self.follower;
         if follower.refusal.is_none() {
             reach!(SnapshotUnfit);
-            let retry_at = now + SNAPSHOT_PAUSE * (1 << follower.refusals);
+            let retry_at = now + pause;
             let retry_bytes = self.own.disk.free_bytes.saturating_add(RESERVE_BYTES);
             follower.refusal = Some(Refusal { lacking, retry_at, retry_bytes });
-            follower.refusals = SNAPSHOT_DOUBLINGS_MAX.min(follower.refusals + 1);
             follower.state = State::Aside { since: now };
         }
     }
@@ -94,7 +93,7 @@ impl Space {
         }
         match (self.own.lacking_for_snapshot(self.follower.sizes), &mut self.follower.refusal) {
             (Some(lacking), Some(refusal)) => refusal.lacking = lacking,
-            (Some(lacking), None) if is_receiving => self.refuse_snapshot(lacking, now),
+            (Some(lacking), None) if is_receiving => self.refuse_snapshot(lacking, now, SNAPSHOT_PAUSE),
             (None, Some(refusal)) if now >= refusal.retry_at || free_bytes >= refusal.retry_bytes => {
                 self.follower.refusal = None;
             }
@@ -132,7 +131,9 @@ impl Replica {
     /// Abandons the incoming snapshot for lack of space, and takes no other for a while.
     pub(in crate::replica) fn reject_snapshot(&mut self, out: &mut Vec<Output>) {
         self.abandon_snapshot("the disk is full", out);
-        self.space.refuse_snapshot(Resource::Disk, self.now);
+        let failures = self.space.follower.failed_snapshots;
+        self.space.follower.failed_snapshots = SNAPSHOT_DOUBLINGS_MAX.min(failures + 1);
+        self.space.refuse_snapshot(Resource::Disk, self.now, SNAPSHOT_PAUSE * (1 << failures));
     }
 
     /// Takes the next transition, and reports to the leader.

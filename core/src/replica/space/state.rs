@@ -19,7 +19,7 @@ use super::room::Resources;
 use crate::Instant;
 use crate::knob::Knob;
 
-/// A member stays aside for this long before it gives up its copy, because the shortage may be brief.
+/// A member gives up its copy only after that has been its best way for this long, because more room may be coming.
 const REBUILD_DELAY: Duration = Duration::from_secs(10);
 
 /// Whether a member has stepped aside, and how it returns. Only a full follower is in any state but the first.
@@ -37,7 +37,7 @@ pub enum State {
     },
     /// The member takes neither entries nor snapshots.
     Aside {
-        /// When this state began.
+        /// Since when a rebuild has been possible. While it is not, this is the current time.
         since: Instant,
     },
     /// The member takes no entries, and asks for a snapshot.
@@ -83,11 +83,10 @@ impl State {
             (Self::Draining { .. }, _) => Self::Aside { since: now },
             (_, Way::Snapshot) => Self::Fetching,
             (Self::Aside { since }, Way::Rebuild) if now >= since + Knob::RebuildDelayMicros.or(REBUILD_DELAY) => {
-                reach!(RebuildForRoom);
                 Self::Rebuilding
             }
-            (Self::Aside { .. }, _) | (Self::Rebuilding, Way::Rebuild) => self,
-            (Self::Fetching | Self::Rebuilding, _) => Self::Aside { since: now },
+            (Self::Aside { .. } | Self::Rebuilding, Way::Rebuild) => self,
+            (Self::Fetching, Way::Rebuild) | (_, Way::None) => Self::Aside { since: now },
         }
     }
 }

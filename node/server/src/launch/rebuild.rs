@@ -30,6 +30,7 @@ where
     let state = || member.space_status().state;
     // An earlier process may have set the mark.
     let mut may_be_marked = true;
+    let mut pause = CHECK_INTERVAL;
     loop {
         let is_serving = member.gate().borrow().phase() == Phase::Serving;
         if state() == State::Rebuilding {
@@ -41,10 +42,14 @@ where
             {
                 member.exclude();
             }
-            tokio::time::sleep(EXCLUSION_POLL_INTERVAL).await;
-        } else if is_serving && std::mem::take(&mut may_be_marked) {
-            change_mark(ExpendableMark::clear).await;
+            // An exclusion is final, so the member should act on it before the conditions for it can change.
+            pause = EXCLUSION_POLL_INTERVAL.min(pause + CHECK_INTERVAL / 2);
+        } else {
+            pause = CHECK_INTERVAL;
+            if is_serving && std::mem::take(&mut may_be_marked) {
+                change_mark(ExpendableMark::clear).await;
+            }
         }
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        tokio::time::sleep(pause).await;
     }
 }
