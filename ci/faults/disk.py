@@ -232,6 +232,8 @@ def rebuild(cluster: LocalCluster) -> None:
     """A member needs a snapshot that fits only in place of its store. The second time, it is killed on its way back."""
     small, _, other = cluster.members
     grow(other, 150)
+    evidence = small.data / "member/wal/earlier.damaged-2"
+    evidence.touch()
     for is_killed in False, True:
         wait_until_well(cluster.members)
         small.stop(signal.SIGTERM)
@@ -247,7 +249,7 @@ def rebuild(cluster: LocalCluster) -> None:
                 small.start([os.environ["QUORATE_BIN"]], *FLAGS, variables={})
             wait_until_well(cluster.members)
             wait("the alarm is cleared", lambda: not other.call("maintenance/alarm", {}).get("alarms"))
-            assert not any(it.exists() for it in former) and not list(small.data.glob("member/**/*damaged*"))
+            assert not any(it.exists() for it in former) and list(small.data.glob("member/**/*damaged*")) == [evidence]
             assert_same_data(cluster)
 
 

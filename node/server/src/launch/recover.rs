@@ -54,6 +54,9 @@ pub(super) async fn recover(
     };
     let (boot, others) = configured(config, data_dir, connector).await?;
     let mut options = options(config, data_dir.log_options(), boot, is_excluded)?;
+    if is_excluded {
+        data_dir.confirm_expendable()?;
+    }
     let log_memory_bytes = Memory::of_process().scale(super::sizing::LOG_MEMORY_BYTES);
     // A forced member may be a copy, so it gets a timeline of its own. A leftover flag must not cause another one.
     let leaves_timeline = config.archive.is_some() && !data_dir.was_forced_here();

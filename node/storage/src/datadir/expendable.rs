@@ -4,14 +4,17 @@
 //! The request is recorded on disk, because the member may restart before it learns of its exclusion. The mark is a
 //! directory, into which one rename moves the state. A later start can therefore finish an interrupted deletion.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::{fs, io};
 
 use quorate_core::Generation;
 use tracing::warn;
 
 use super::{DataDir, names};
-use crate::file_disk::sync_dir;
+use crate::file_disk::{sync_dir, write_atomically};
+
+/// The file in the mark that confirms it. It lists the log files that were moved aside earlier, which an operator may need.
+const KEPT_LOGS: &str = "kept-logs";
 
 /// The mark that a member's data may be deleted once its incarnation has ended.
 #[doc(hidden)]
@@ -45,27 +48,45 @@ impl DataDir {
         ExpendableMark(self.member.join("expendable"))
     }
 
-    /// If the mark is set and a new log continues `generation`, deletes the former state and the former log.
+    /// Lets the mark take effect, if it is set. Call this after an exclusion, and before the log is moved aside.
+    ///
+    /// # Errors
+    /// The file system failed.
+    #[doc(hidden)]
+    pub fn confirm_expendable(&self) -> io::Result<()> {
+        let ExpendableMark(mark) = self.expendable_mark();
+        if !mark.exists() {
+            return Ok(());
+        }
+        write_atomically(&mark, KEPT_LOGS, &self.logs_aside()?.join("\n"))?;
+        sync_dir(&mark)
+    }
+
+    /// If the mark is confirmed and a new log continues `generation`, deletes the former state and the former log.
     pub(super) fn delete_expendable(&self, generation: Generation) -> io::Result<()> {
         let mark = self.expendable_mark();
+        let kept = match fs::read_to_string(mark.0.join(KEPT_LOGS)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            kept => kept?,
+        };
         let doomed = mark.0.join("kv");
-        if mark.0.exists() && !doomed.exists() && self.has_old_kv(generation)? {
+        if !doomed.exists() && self.has_old_kv(generation)? {
             fs::rename(self.kv(), &doomed)?;
             sync_dir(&self.member)?;
         }
         if doomed.exists() {
             warn!("deleting the data of the earlier incarnation, to make room for the leader's snapshot");
-            delete_former_log(&self.member.join("wal"))?;
+            for name in self.logs_aside()?.iter().filter(|name| kept.lines().all(|kept| kept != *name)) {
+                fs::remove_file(self.member.join("wal").join(name))?;
+            }
+            fs::remove_dir_all(doomed)?;
             mark.clear()?;
         }
         Ok(())
     }
-}
 
-/// Deletes the log that was moved aside last. An operator may want to keep earlier ones.
-fn delete_former_log(log_dir: &Path) -> io::Result<()> {
-    let names = names(log_dir)?;
-    let number = |name: &String| name.rsplit_once(".damaged-")?.1.parse::<u64>().ok();
-    let Some(last) = names.iter().filter_map(number).max() else { return Ok(()) };
-    names.iter().filter(|name| number(name) == Some(last)).try_for_each(|name| fs::remove_file(log_dir.join(name)))
+    /// Returns the names of the log files that were moved aside.
+    fn logs_aside(&self) -> io::Result<Vec<String>> {
+        Ok(names(&self.member.join("wal"))?.into_iter().filter(|name| name.contains(".damaged-")).collect())
+    }
 }
