@@ -73,8 +73,9 @@ pub(super) async fn run(
 fn plan_memory(body_bytes: usize, available_bytes: u64) -> Result<(u64, usize), Status> {
     // An item takes at least one byte of the body.
     let items = body_bytes.min(ITEMS_MAX);
-    let fixed_bytes = BODY_COPIES * body_bytes + TEXT_BYTES_MAX.min(items * ITEM_BYTES);
-    let Some(spare_bytes) = usize::try_from(available_bytes).unwrap_or(usize::MAX).checked_sub(fixed_bytes) else {
+    let available_bytes = usize::try_from(available_bytes).unwrap_or(usize::MAX);
+    let fixed_bytes = BODY_COPIES * body_bytes + TEXT_BYTES_MAX.min(items * ITEM_BYTES).min(available_bytes / 2);
+    let Some(spare_bytes) = available_bytes.checked_sub(fixed_bytes) else {
         let text = "the request is too large for this member's memory budget; use quoratectl instead";
         return Err(Status::new(Code::ResourceExhausted, text));
     };

@@ -64,7 +64,8 @@ impl Resources {
     pub(crate) async fn charge_reply(&self, client: &Client, data: Bytes) -> Result<Bytes, Status> {
         let limits = self.budget.current_limits();
         let bytes = data.len() as u64;
-        if bytes <= limits.small_bytes {
+        // The metrics must not wait for the clients whose stall they would show.
+        if bytes <= limits.small_bytes || bytes <= limits.free_bytes && self.budget.has_free_bytes(client) {
             return Ok(charged(data.into(), self.budget.charge_free(client, bytes)));
         }
         let lane = limits.reply_lane(bytes);
