@@ -10,6 +10,7 @@
 //! | `lasting_faults.rs` | a faulty minority, and members that are all equally slow |
 //! | `black_hole.rs` | a leader whose links drop large packets |
 //! | `slow_links.rs` | transfers over links with little bandwidth |
+//! | `small_disk.rs` | a member without room for a second copy of the store |
 //! | `small_memory.rs` | a member whose index outgrows its memory |
 
 mod bench;
@@ -17,6 +18,7 @@ mod black_hole;
 mod lasting_faults;
 mod services;
 mod slow_links;
+mod small_disk;
 mod small_memory;
 
 use self::bench::Bench;
@@ -50,6 +52,7 @@ pub fn run(seed: u64, has_log: bool) -> Report {
         2 => (slow_links::large_writes, &[2, 3]),
         3 => (black_hole::around_leader, &[3, 3, 5]),
         4 => (small_memory::outgrown, &[3, 3, 5]),
+        5 => (small_disk::rebuilt, &[3, 3, 5]),
         _ => (lasting_faults::faulty_minority, &[3, 3, 3, 4, 5, 5, 7]),
     };
     on_own_thread(move || {

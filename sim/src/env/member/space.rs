@@ -67,8 +67,12 @@ impl Process {
     pub(crate) fn measure_disk(&mut self, now: Instant) {
         let has_turn = self.replica().has_turn(now);
         let disk = self.space.monitor.measure(&self.published.rows, &self.published.view, has_turn);
-        self.events
-            .push(Event::Input(Input::DiskMeasured(Measurement { small_write_bytes: SMALL_WRITE_BYTES, ..disk })));
+        self.report_disk(Measurement { small_write_bytes: SMALL_WRITE_BYTES, ..disk });
+    }
+
+    /// Passes `disk` to the driver, as if it had been measured.
+    pub(crate) fn report_disk(&mut self, disk: Measurement) {
+        self.events.push(Event::Input(Input::DiskMeasured(disk)));
     }
 
     /// Passes a measurement of the index to the driver, for a member whose index may take `index_bytes`.

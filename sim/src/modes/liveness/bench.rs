@@ -115,7 +115,7 @@ impl Bench {
     }
 
     pub(super) fn process(&self, member: usize) -> &Process {
-        self.world.env.machines[member].process.as_ref().expect("no fault of this mode stops a process")
+        self.world.env.machines[member].process.as_ref().expect("the scenario has not stopped this process")
     }
 
     /// Returns the highest term of a healthy member.
