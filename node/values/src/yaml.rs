@@ -1,5 +1,7 @@
 //! Writes a tree as YAML, in the layout of kubectl.
 
+mod lines;
+
 use std::io;
 
 use libyaml_safer::{Emitter, Encoding, Event, MappingStyle, ScalarStyle, SequenceStyle};
@@ -16,7 +18,11 @@ const KEYWORDS: &[&str] = &[
 ///
 /// Any remaining control characters are in double quotes, so the caller can escape them without changing the meaning.
 pub(crate) fn write(node: &Node, bytes_max: usize) -> String {
-    let mut out = Limited { bytes: Vec::new(), bytes_max: bytes_max.saturating_add(1) };
+    let mut out = Limited {
+        bytes: Vec::new(),
+        bytes_max: bytes_max.saturating_add(1),
+        uses_stand_ins: !lines::has_stand_in(node),
+    };
     // The events are valid, so an error means that the output has reached its limit.
     if document(&mut out, node).is_ok() && out.bytes.ends_with(b"\n") {
         out.bytes.pop();
@@ -25,34 +31,36 @@ pub(crate) fn write(node: &Node, bytes_max: usize) -> String {
 }
 
 fn document(out: &mut Limited, node: &Node) -> libyaml_safer::Result<()> {
+    let uses_stand_ins = out.uses_stand_ins;
     let mut emitter = Emitter::new();
     emitter.set_output(out);
     emitter.set_unicode(true);
     emitter.set_width(-1);
     emitter.emit(Event::stream_start(Encoding::Utf8))?;
     emitter.emit(Event::document_start(None, &[], true))?;
-    emit(&mut emitter, node)?;
+    emit(&mut emitter, node, 0, uses_stand_ins)?;
     emitter.emit(Event::document_end(true))
 }
 
-fn emit(emitter: &mut Emitter<'_>, node: &Node) -> libyaml_safer::Result<()> {
+fn emit(emitter: &mut Emitter<'_>, node: &Node, depth: usize, uses_stand_ins: bool) -> libyaml_safer::Result<()> {
     let plain = |text: &str| Event::scalar(None, None, text, true, true, ScalarStyle::Plain);
     match node {
         Node::Null => emitter.emit(plain("null")),
         Node::Bool(value) => emitter.emit(plain(&value.to_string())),
         Node::Integer(number) => emitter.emit(plain(&number.to_string())),
         Node::Float(number) => emitter.emit(plain(&float(*number))),
+        Node::Text(text) if uses_stand_ins && text.contains('\n') => emitter.emit(multiline(text, depth)),
         Node::Text(text) => emitter.emit(string(text)),
         Node::List(items) => {
             emitter.emit(Event::sequence_start(None, None, true, SequenceStyle::Block))?;
-            items.iter().try_for_each(|item| emit(emitter, item))?;
+            items.iter().try_for_each(|item| emit(emitter, item, depth + 1, uses_stand_ins))?;
             emitter.emit(Event::sequence_end())
         }
         Node::Map(entries) => {
             emitter.emit(Event::mapping_start(None, None, true, MappingStyle::Block))?;
             for (key, value) in entries {
                 emitter.emit(string(key))?;
-                emit(emitter, value)?;
+                emit(emitter, value, depth + 1, uses_stand_ins)?;
             }
             emitter.emit(Event::mapping_end())
         }
@@ -84,6 +92,13 @@ fn string(text: &str) -> Event {
     Event::scalar(None, None, text, true, true, style)
 }
 
+fn multiline(text: &str, depth: usize) -> Event {
+    match lines::for_block(text) {
+        Some(block) => Event::scalar(None, None, &block, true, true, ScalarStyle::Literal),
+        None => Event::scalar(None, None, &lines::for_quotes(text, depth), true, true, ScalarStyle::DoubleQuoted),
+    }
+}
+
 /// Whether a parser might read `text` as a number, a time, a boolean or null.
 fn may_change_type(text: &str) -> bool {
     let unsigned = text.trim_start_matches(['+', '-']).to_ascii_lowercase();
@@ -97,6 +112,7 @@ fn may_change_type(text: &str) -> bool {
 struct Limited {
     bytes: Vec<u8>,
     bytes_max: usize,
+    uses_stand_ins: bool,
 }
 
 impl io::Write for Limited {
@@ -104,7 +120,13 @@ impl io::Write for Limited {
         if self.bytes.len() > self.bytes_max {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
-        self.bytes.write(bytes)
+        if !self.uses_stand_ins {
+            return self.bytes.write(bytes);
+        }
+        // The emitter writes whole characters.
+        let restored = String::from_iter(String::from_utf8_lossy(bytes).chars().map(lines::restore));
+        self.bytes.extend_from_slice(restored.as_bytes());
+        Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {

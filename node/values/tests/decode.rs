@@ -95,7 +95,9 @@ fn control_characters_are_escaped_in_every_format() {
     assert_eq!(text("[\"\u{9b}\"]".as_bytes()), "[\n  \"\\u009b\"\n]");
     assert_eq!(text(b"\x1b\0a"), format!("0000  {:48} ..a", "1b 00 61"));
     let named = object("v1", "Pod", &field(1, &field(1, "\u{202e}\n\x1b".as_bytes())));
-    assert!(text(&named).ends_with(r#"  name: "\u202e\n\e""#) && is_safe(&decode(&named, ManagedFields::Omit)));
+    assert!(
+        text(&named).ends_with("  name: \"\\u202e\\n\\\n    \\e\"") && is_safe(&decode(&named, ManagedFields::Omit))
+    );
 }
 
 #[test]
@@ -154,7 +156,40 @@ fn a_diff_has_context_and_positions() {
     assert_eq!(unified(Some(&long), Some(&(long.clone() + "b\n"))), "@@ only the first 100000 lines are compared @@");
 }
 
+/// Returns the YAML of a custom resource whose last field is `data`.
+fn with_data(data: impl Into<serde_json::Value>) -> String {
+    text(format!(r#"{{"apiVersion":"x/v1","kind":"K","metadata":{{"name":"n"}},"data":{}}}"#, data.into()).as_bytes())
+}
+
+#[test]
+fn the_diff_of_an_embedded_file_has_only_the_changed_line() {
+    assert!(with_data("all:\n\tcc a.c \n").ends_with("data: |\n  all:\n  \tcc a.c "));
+    for file in ["first\n\told\nlast\n", "first \nold\nlast ", "first\r\n old\r\nlast", "\tfirst\nold\nlast"] {
+        let lines = diff(Some(&with_data(file)), Some(&with_data(file.replace("old", "new"))));
+        let changed = String::from_iter(lines.into_iter().filter(|line| line.mark == '+').map(|line| line.text));
+        assert!(changed.contains("new") && !changed.contains("first") && !changed.contains("last"), "{changed}");
+    }
+}
+
 proptest! {
+    #[test]
+    fn a_parser_reads_an_embedded_file_back(file in "[a\t\n \"#-]{0,12}|[a\t\n\r \\\\]{0,12}|[a\t\n\u{fdd0}]{0,6}") {
+        let yaml = with_data(serde_json::json!([{ "file": file }])) + "\n";
+        let mut input = yaml.as_bytes();
+        let mut parser = libyaml_safer::Parser::new();
+        parser.set_input_string(&mut input);
+        let scalars = parser.filter_map(|event| match event.unwrap().data {
+            libyaml_safer::EventData::Scalar { value, .. } => Some(value),
+            _ => None,
+        });
+        prop_assert_eq!(scalars.last(), Some(file));
+    }
+
+    #[test]
+    fn a_float_keeps_its_last_digit(number in prop::num::f64::NORMAL) {
+        prop_assert_eq!(with_data(number).rsplit(' ').next().unwrap().parse(), Ok(number));
+    }
+
     #[test]
     fn a_damaged_object_is_safe_to_show_and_to_compare(
         name in prop::sample::select(&["deployment.pb", "pod.pb", "cart.json", "cart.cbor", "secret.aescbc"][..]),
