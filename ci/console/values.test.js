@@ -53,6 +53,23 @@ for (const [device, viewport] of Object.entries({
     };
     await open(key, use, { viewport });
   });
+
+  test(`the format buttons keep their places when decoding ends, on a ${device}`, async () => {
+    await member.put(`steady-${device}`, sample('deployment.pb'));
+    const use = async (page) => {
+      let release;
+      const released = new Promise((resolve) => (release = resolve));
+      await page.route('**/console/decode', (route) => released.then(() => route.continue()));
+      await page.goto(`${member.console}#/keys?key=steady-${device}`);
+      const place = () =>
+        page.locator('.value button', { hasText: 'Base64' }).evaluate((it) => [it.offsetLeft, it.offsetTop]);
+      const before = await place();
+      release();
+      await see(page, '.value .title', 'Deployment shop/web');
+      assert.deepEqual(await place(), before);
+    };
+    await open('none', use, { viewport });
+  });
 }
 
 test('CBOR is decoded, an encrypted value names its provider, and no value becomes markup', async () => {

@@ -62,10 +62,11 @@ export function createValueView(signal) {
     const bytes = atob(kv.value ?? '');
     const text = toText(bytes);
     const structured = decoded?.format === 'yaml' ? 'YAML' : decoded?.format === 'json' && 'JSON';
+    // The decoded format comes last, so that no button moves when the server's reply arrives.
     const modes = /** @type {Mode[]} */ (
-      [structured, text !== undefined && 'Text', 'Hex', 'Base64', hasPrevious(kv) && 'Diff'].filter(Boolean)
+      [text !== undefined && 'Text', 'Hex', 'Base64', hasPrevious(kv) && 'Diff', structured].filter(Boolean)
     );
-    const mode = preferred && modes.includes(preferred) ? preferred : modes[0];
+    const mode = preferred && modes.includes(preferred) ? preferred : structured || modes[0];
     const { content, isCut } =
       mode === 'Diff'
         ? { content: diffLines(compared, problem), isCut: compared?.is_cut }
@@ -81,7 +82,6 @@ export function createValueView(signal) {
     managed.hidden = !decoded?.has_managed_fields || (mode !== 'YAML' && mode !== 'Diff');
     patch(
       body,
-      h('p', { class: 'title', hidden: !decoded?.title }, decoded?.title ?? ''),
       h(
         'div',
         { class: 'toolbar' },
@@ -89,6 +89,7 @@ export function createValueView(signal) {
         h('span', { class: 'muted' }, size(bytes.length), text === undefined && ', binary'),
         button('Download', () => download(bytes)),
       ),
+      h('p', { class: 'title', hidden: !decoded?.title }, decoded?.title ?? ''),
       h('p', { class: 'note', hidden: !note }, note),
       h(
         'pre',
