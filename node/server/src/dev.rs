@@ -231,15 +231,21 @@ async fn until_ready(cluster: &Cluster, is_new: bool, print: Printer) -> Result<
     Ok(())
 }
 
+/// Returns the variables in this environment that would override `ETCDCTL_ENDPOINTS`, or conflict with it.
+fn overriding_variables() -> impl Iterator<Item = &'static str> {
+    ["ETCDCTL_DISCOVERY_SRV", "QUORATECTL_CONTEXT"].into_iter().filter(|name| std::env::var_os(name).is_some())
+}
+
 /// Returns the text that announces the running cluster.
 fn banner(Started { cluster, tls, console_port, .. }: &Started, options: &Options) -> String {
     let members = cluster.members();
     let size = if members.len() == 1 { "1 member".to_owned() } else { format!("{} members", members.len()) };
     let endpoints = cluster.endpoints();
-    let mut export = match options.port {
-        options::PORT_DEFAULT => String::new(),
-        _ => format!("  export ETCDCTL_ENDPOINTS={endpoints}\n"),
-    };
+    // Even the default port is exported, because quoratectl would otherwise use its current context.
+    let mut export = format!("  export ETCDCTL_ENDPOINTS={endpoints}\n");
+    for name in overriding_variables() {
+        export += &format!("  unset {name}\n");
+    }
     for (name, path) in tls.iter().flat_map(Tls::variables) {
         export += &format!("  export {name}='{}'\n", path.replace('\'', r"'\''"));
     }

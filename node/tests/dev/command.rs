@@ -27,6 +27,14 @@ fn the_command_keeps_its_directory_stdout_and_status() {
 }
 
 #[test]
+fn no_variable_leads_the_command_to_another_cluster() {
+    let mut dev = programs::command(env!("CARGO_BIN_EXE_quorate"));
+    dev.args(["dev", "--members=1", "--", "sh", "-c", "echo \"[$QUORATECTL_CONTEXT$ETCDCTL_DISCOVERY_SRV]\""]);
+    dev.env("QUORATECTL_CONTEXT", "prod").env("ETCDCTL_DISCOVERY_SRV", "prod.invalid");
+    assert_eq!(dev.output().unwrap().stdout, b"[]\n");
+}
+
+#[test]
 fn the_command_inherits_the_users_limits_and_signal_settings() {
     let report = "grep -hE '^(Max|SigBlk|SigIgn|THP|Umask)' /proc/self/limits /proc/self/status";
     for signals in ["", "--ignore-signal=HUP,INT,TERM,USR1 --block-signal=CHLD,TERM,USR2"] {

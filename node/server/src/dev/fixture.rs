@@ -121,6 +121,8 @@ async fn run_once(
     let mut variables =
         vec![("ETCDCTL_ENDPOINTS", endpoints.clone()), ("ETCD_ENDPOINTS", endpoints), (URL_VARIABLE, url)];
     variables.extend(tls.iter().flat_map(Tls::variables));
+    // Clients ignore an empty variable.
+    variables.extend(super::overriding_variables().map(|name| (name, String::new())));
     let mut recorder = Recorder::default();
     let output = match fixture.chaos.as_ref().is_some_and(Chaos::records_output) {
         true => recorder.start(timeline).map_err(|error| DevError::Io("record the command's output", error))?,

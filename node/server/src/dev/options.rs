@@ -19,7 +19,6 @@ pub(super) const URL_VARIABLE: &str = "QUORATE_DEV_URL";
 pub(super) const MEMBERS_DEFAULT: usize = 3;
 /// The sizes that a cluster can have.
 pub(super) const SIZES: [usize; 4] = [1, 3, 5, 7];
-pub(super) const PORT_DEFAULT: u16 = 2379;
 /// The distance between the members' ports. It skips 2380 and 2381, which etcd users know as the peer and metrics ports.
 pub(super) const PORT_STEP: u16 = 10;
 /// The highest `--port` that leaves room for the largest cluster.
@@ -338,7 +337,7 @@ mod tests {
     #[test]
     fn the_console_port_follows_the_first_members_port() {
         for (line, port, console_port) in
-            [("", PORT_DEFAULT, 2378), ("--port 4000", 4000, 3999), ("--port 0", 0, 0), ("--console-port 0", 2379, 0)]
+            [("", 2379, 2378), ("--port 4000", 4000, 3999), ("--port 0", 0, 0), ("--console-port 0", 2379, 0)]
         {
             let options = Options { port, console_port, ..Options::default() };
             assert_eq!(parse(line).unwrap(), Invocation::Start(options), "{line}");

@@ -93,10 +93,7 @@ export function keyList(element, prefix, isGrouped, signal) {
     if (!page) return empty(error ? 'The keys cannot be read' : 'Loading…');
     if (trail.length > 1) return empty('No more keys');
     if (prefix) return empty('No key has this prefix');
-    return empty(
-      'The store is empty',
-      h('p', {}, 'Choose "New key", or run ', h('code', {}, 'quoratectl put greeting hello')),
-    );
+    return empty('The store is empty', h('p', {}, 'Choose "New key" to create the first key.'));
   }
 
   function render() {
