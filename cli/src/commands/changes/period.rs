@@ -1,6 +1,7 @@
 //! The changes that `--revisions`, `--since` and `--until` select. Only the archive knows the time of a revision.
 
 use quorate_member::archive::{ReadError, Target, WallTime, state_at};
+use time::format_description::well_known::Rfc3339;
 use time::{Duration, OffsetDateTime};
 use tokio::task::block_in_place;
 
@@ -161,7 +162,10 @@ pub(super) fn check_stray_words(args: &Args) -> Result<()> {
     for (index, word) in args.positional().iter().enumerate() {
         let Some(flag @ ("since" | "until")) = args.flag_before(index) else { continue };
         let joined = format!("{} {word}", args.string(flag));
-        let is_clearly_keys = word.contains('*')
+        // A time in RFC 3339 already ends with its zone.
+        let is_complete = OffsetDateTime::parse(args.string(flag), &Rfc3339).is_ok();
+        let is_clearly_keys = is_complete
+            || word.contains('*')
             || word.ends_with('/')
             || word.split_once('/').is_some_and(|(first, _)| !starts_zone_or_date(first));
         if !is_clearly_keys && (args.words().len() > 1 || parse_time(&joined, OffsetDateTime::now_utc()).is_ok()) {
@@ -178,7 +182,7 @@ pub(super) fn check_stray_words(args: &Args) -> Result<()> {
 fn starts_zone_or_date(word: &str) -> bool {
     const AREAS: &str = "africa america antarctica arctic asia atlantic australia brazil canada chile etc europe indian \
                          mexico pacific us";
-    word.starts_with(|c: char| !c.is_lowercase()) || AREAS.split(' ').any(|area| area == word)
+    word.starts_with(|c: char| !c.is_alphabetic()) || AREAS.split(' ').any(|area| area.eq_ignore_ascii_case(word))
 }
 
 /// Adapts advice that names the flag of `archive export`.

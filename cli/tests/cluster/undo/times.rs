@@ -47,6 +47,11 @@ fn times_work_in_an_idle_cluster_and_are_resolved_once() {
         for zone in ["EST", "Europe/Berlin", "us/eastern"] {
             shell.fails(&format!("{other} --pattern --since 14:05 {zone} --until=now"), 128, "in quotation marks");
         }
+        for (time, keys) in [("2020-01-01T00:00:00Z", "us/x a/1"), ("-1d", "App/x a/1")] {
+            assert!(
+                shell.ok(&format!("history --archive={url} --pattern --since={time} {keys}")).contains("deleted  a/1")
+            );
+        }
         let (_, _, notes) = shell.run(&format!("{other} --pattern --since={since} b/c --until=now"));
         assert!(notes.contains("Z, when the cluster was at revision 3."), "{notes}");
 
