@@ -68,9 +68,11 @@ pub(super) struct Snapshot {
 impl Snapshot {
     /// Reads the `key` and `range_end` of a request from the file that `args` name. The revision 0 is the newest one.
     pub(super) fn open(args: &Args, (start, end): (Bytes, Bytes), revision: i64) -> Result<Self> {
-        let (path, _progress) = (args.string(SNAPSHOT.name), Progress::endless("reading the snapshot"));
-        let file = EtcdFile::open(open_file(path, args.bool(SKIP_HASH_CHECK.name))?);
-        let file = file.map_err(|error| unreadable(path, error))?;
+        let path = args.string(SNAPSHOT.name);
+        let progress = Progress::endless("reading the snapshot");
+        let file = offline::open(path.as_ref()).map_err(|error| Failure::error(error.to_string()))?;
+        let file = EtcdFile::open(file).map_err(|error| unreadable(path, error))?;
+        verify(args, &progress)?;
         let is_selected = |key: &[u8]| match &end[..] {
             [] => *key == *start,
             end => *key >= *start && (end == [0] || key < end),
@@ -105,14 +107,14 @@ impl Snapshot {
         self.puts.keys().map(|key| &key[..])
     }
 
-    /// Reads one of the [`keys`](Self::keys). As in etcd's reads of only keys, the lease is omitted with the value.
+    /// Reads one of the [`keys`](Self::keys).
     pub(super) fn read(&self, key: &[u8], with_value: bool) -> Result<KeyValue> {
         let Put { create_revision, mod_revision, sub, version, lease } = self.puts[key];
         let value = with_value.then(|| self.file.value(Revision(mod_revision), sub)).transpose();
         // The value would otherwise keep its whole page in memory.
         let value = value.map_err(|error| unreadable(&self.path, error))?.map(|it| Bytes::copy_from_slice(&it.0));
         let (key, value) = (Bytes::copy_from_slice(key), value.unwrap_or_default());
-        Ok(KeyValue { key, create_revision, mod_revision, version, value, lease: if with_value { lease } else { 0 } })
+        Ok(KeyValue { key, create_revision, mod_revision, version, value, lease })
     }
 
     /// Answers `request` as a server does.
@@ -152,18 +154,33 @@ fn compare(target: SortTarget, a: &KeyValue, b: &KeyValue) -> Ordering {
     }
 }
 
-/// Opens a snapshot file or a data directory. A checksum is verified, because a damaged value would look like data.
-fn open_file(path: &str, skips_check: bool) -> Result<DiskFile> {
-    if !skips_check && Path::new(path).is_file() {
-        match DiskFile::open_checked(path.as_ref()) {
-            Err(FileError::Unchecked) => {}
-            Err(FileError::Checksum { .. }) => {
-                return Err(unreadable(path, "its checksum is wrong. To read it anyway, add --skip-hash-check"));
-            }
-            opened => return opened.map_err(|error| Failure::error(error.to_string())),
+/// Verifies the checksum of `--snapshot`, because a damaged value would look like data. Warns if that is not possible.
+pub(super) fn verify(args: &Args, progress: &Progress) -> Result<()> {
+    /// The size of a database without a checksum is a multiple of this.
+    const SECTOR_BYTES: u64 = 512;
+    let name = args.string(SNAPSHOT.name);
+    let path = Path::new(name);
+    let refuse = |problem: &str| Err(unreadable(name, format!("{problem}. To read it anyway, add --skip-hash-check")));
+    let omission = if path.is_dir() {
+        if !path.join("member/snap/db").is_file() || path.join("member/kv").exists() {
+            return Ok(());
         }
-    }
-    offline::open(path.as_ref()).map_err(|error| Failure::error(error.to_string()))
+        "etcd's database has no checksum. Its log is not read, so the latest writes may be missing"
+    } else if args.bool(SKIP_HASH_CHECK.name) {
+        "--skip-hash-check is set"
+    } else {
+        match DiskFile::open_checked(path) {
+            Ok(_) => return Ok(()),
+            Err(FileError::Checksum { .. }) => return refuse("its checksum is wrong"),
+            Err(FileError::Unchecked) if path.metadata().is_ok_and(|it| it.len() % SECTOR_BYTES == 0) => {
+                "it has no checksum"
+            }
+            Err(FileError::Unchecked) => return refuse("bytes were added or cut off, so its checksum cannot be found"),
+            Err(error) => return Err(Failure::error(error.to_string())),
+        }
+    };
+    progress.note(&format!("Warning: {name} was not checked for damage, because {omission}."));
+    Ok(())
 }
 
 fn unreadable(path: &str, reason: impl Display) -> Failure {

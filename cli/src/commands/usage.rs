@@ -9,8 +9,8 @@ use tokio::task::JoinSet;
 use tonic::Code;
 
 use crate::client::Client;
-use crate::commands::Context;
 use crate::commands::offline::{TIMEOUT, open};
+use crate::commands::{Context, snapshot_keys};
 use crate::doctor::Cluster;
 use crate::escape;
 use crate::failure::{Failure, Result};
@@ -23,7 +23,8 @@ use crate::progress::Progress;
 pub(super) const FLAGS: &[Flag] = &[
     Flag::uint("depth", "2", "number of levels to show below the prefix, where a slash ends a level"),
     Flag::uint("limit", "10", "maximum number of rows in each list"),
-    Flag::string("snapshot", "", "read this snapshot file of Quorate or etcd instead of contacting the cluster"),
+    snapshot_keys::SKIP_HASH_CHECK,
+    snapshot_keys::SNAPSHOT,
     TIMEOUT,
 ];
 
@@ -55,9 +56,10 @@ pub(super) async fn usage(context: &Context) -> Result<()> {
 
 fn of_file(context: &Context, request: UsageRequest) -> Result<UsageResponse> {
     let path = context.args.string("snapshot");
-    let _progress = Progress::endless("reading the snapshot");
+    let progress = Progress::endless("reading the snapshot");
     let sizes = EtcdFile::open(open(context, path)?).and_then(|file| file.sizes());
     let sizes = sizes.map_err(|error| Failure::error(format!("cannot read {path}: {error}")))?;
+    snapshot_keys::verify(&context.args, &progress)?;
     Ok(Query::new(request).expect("the flags were checked").run(&sizes))
 }
 

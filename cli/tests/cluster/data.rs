@@ -113,6 +113,7 @@ fn a_snapshot_answers_as_the_server_did(shell: Shell) {
         });
         assert_eq!(found, expected, "{line}");
     }
+    assert!(offline("get a/d/2 --keys-only -w json").1.contains("\"lease\":"));
     assert!(offline("get a/1 --rev=2").2.contains("only the revisions 3 to 8"));
     assert!(shell.run(&format!("ls {file}")).2.contains("use --snapshot FILE"));
 
@@ -121,6 +122,14 @@ fn a_snapshot_answers_as_the_server_did(shell: Shell) {
     std::fs::write(&file, &bytes).unwrap();
     assert!(offline("get a/1").2.contains("its checksum is wrong"));
     assert_eq!(offline("get a/1 --skip-hash-check").1, "a/1\nfindme\n");
+    for line in ["get a/1", "ls", "export a/", "usage"] {
+        std::fs::write(&file, [&bytes[..], b"\n"].concat()).unwrap();
+        let (code, _, error) = offline(line);
+        assert!(code == Some(1) && error.contains("bytes were added or cut off"), "{line}: {error}");
+        std::fs::write(&file, &bytes[..bytes.len() - 32]).unwrap();
+        let (code, _, error) = offline(line);
+        assert!(code == Some(0) && error.contains("because it has no checksum"), "{line}: {error}");
+    }
     for damaged in [&bytes[..9000], b"text"] {
         std::fs::write(&file, damaged).unwrap();
         let (code, output, error) = offline("export a/");
