@@ -204,9 +204,15 @@ async fn resume(
         if archive.is_given() {
             return archived::read(archive, history, scope, Some(plan)).await;
         }
-        let _progress = Progress::endless("reading the keys");
+        let progress = Progress::endless("reading the keys");
         plan.skip_to(history, head).await?;
-        if !args.bool("accept-compacted") && plan.pending().any(|step| step.guard == 0) {
+        let restores_missing_keys = plan.pending().any(|step| step.guard == 0);
+        if restores_missing_keys && args.bool("accept-compacted") {
+            progress.note(&format!(
+                "Warning: the changes after revision {checked} have been compacted, so the missing keys were not \
+                 checked for a later deletion."
+            ));
+        } else if restores_missing_keys {
             return Err(Failure::error(format!(
                 "changes after the plan was saved at revision {checked} have been compacted, so a missing key may have \
                  been created and deleted again. If the cluster has an archive, add --archive URL. To restore the \
