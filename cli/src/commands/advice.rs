@@ -105,11 +105,15 @@ fn similar_flag<'a>(flags: impl Iterator<Item = &'a Flag>, typed: &str) -> Optio
     Some(format!("Did you mean --{name}?"))
 }
 
+/// Returns the command that other tools call `typed`.
+pub(super) fn equivalent(typed: &str) -> Option<&'static str> {
+    OTHER_NAMES.iter().find(|(name, _)| *name == typed).map(|(_, command)| *command)
+}
+
 fn meant(program: &Program, typed: &str) -> Option<String> {
-    let others = OTHER_NAMES.iter().filter(|(name, _)| *name == typed).map(|(_, command)| *command);
     let second = program.commands().map(|command| command.name);
     let second = second.filter(|name| name.split_once(' ').is_some_and(|(_, second)| second == typed));
-    let found: Vec<&str> = others.chain(second).collect();
+    let found: Vec<&str> = equivalent(typed).into_iter().chain(second).collect();
     (!found.is_empty()).then(|| format!("Did you mean: {}", found.join("; ")))
 }
 

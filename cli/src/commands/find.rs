@@ -5,7 +5,7 @@ use strsim::levenshtein;
 
 use crate::commands::definition::Group;
 use crate::commands::table::{self, TABLE};
-use crate::commands::{Command, Program, Tool};
+use crate::commands::{Command, Program, Tool, advice};
 use crate::failure::{Failure, Result};
 use crate::flags::{Flag, Kind, Word};
 use crate::{global, go};
@@ -116,7 +116,10 @@ pub(super) fn unknown(program: &Program, typed: &str) -> String {
     /// The maximum edit distance of a suggestion.
     const DISTANCE_MAX: usize = 2;
     let lower = typed.to_lowercase();
-    let is_similar = |name: &&str| name.starts_with(&lower) || levenshtein(&lower, name) <= DISTANCE_MAX;
+    let is_similar = |name: &&str| match advice::equivalent(typed).filter(|_| program.tool == Tool::Quoratectl) {
+        Some(equivalent) => *name == equivalent,
+        None => name.starts_with(&lower) || levenshtein(&lower, name) <= DISTANCE_MAX,
+    };
     let similar: String = program.first_words().filter(is_similar).map(|name| format!("\t{name}\n")).collect();
     let text = format!("unknown command {typed:?} for {:?}", program.name);
     if similar.is_empty() { text } else { format!("{text}\n\nDid you mean this?\n{similar}") }
@@ -182,6 +185,7 @@ mod tests {
             unknown("Get"),
             "unknown command \"Get\" for \"etcdctl\"\n\nDid you mean this?\n\tget\n\tput\n\tdel\n"
         );
+        assert!(super::unknown(&Program::named("quoratectl"), "rm").ends_with("this?\n\tdel\n"));
         assert_eq!(unknown("nonsense"), "unknown command \"nonsense\" for \"etcdctl\"");
     }
 }

@@ -7,6 +7,7 @@ use crate::client::Client;
 use crate::commands::{Context, Tool};
 use crate::failure::{Failure, Result};
 use crate::go;
+use crate::terminal::is_read_on;
 
 /// The number of digits of most IDs. Such an argument is not looked up.
 const ID_DIGITS: usize = 16;
@@ -34,6 +35,11 @@ pub(super) async fn resolve(context: &Context, text: &str, invalid: fn(String) -
         Err(status) if number.is_ok() && status.code() != Code::DeadlineExceeded => Vec::new(),
         Err(status) => return Err(not_listed(status.into())),
     };
+    // Scripts keep etcdctl's message, which is about parsing a number.
+    let number = number.map_err(|failure| match is_read_on(&std::io::stderr()) {
+        true => Failure { message: Some(format!("member not found: no member is named {text:?}")), ..failure },
+        false => failure,
+    });
     Ok((client, choose(&members, text, number)?))
 }
 

@@ -47,7 +47,7 @@ async fn member_commands_take_names_and_list_them_after_a_mistake() {
     assert!(code == Some(128) && error.starts_with("Error: bad member ID arg"), "{error}");
     for words in [&["member", "remove", "defualt"][..], &["member", "promote", "e1"], &["move-leader", "m9"]] {
         let (_, seen) = OnTerminal::start(quoratectl(&server.endpoint, words)).finish();
-        assert!(seen.contains("The members are default."), "{seen}");
+        assert!(seen.contains("The members are default.") && !seen.contains("strconv"), "{seen}");
     }
 }
 
