@@ -39,6 +39,7 @@ mod setup;
 mod snapshot;
 mod snapshot_keys;
 mod status;
+mod stray_word;
 mod survivor;
 pub(crate) mod table;
 mod target;
@@ -244,6 +245,9 @@ async fn try_run(program: Program, raw: Vec<Word>, vars: BTreeMap<String, String
         failure: program.misuse(&error, &found),
         advice: advice::of_flag(flags(), &error),
     })?;
+    if let (Found::Group(group), Some(typed), false) = (&found, args.positional().first(), args.bool("help")) {
+        stray_word::check(&program, group, typed)?;
+    }
     let command = match found {
         Found::Command(command) if !args.bool("help") => command,
         Found::Nothing if args.is_given("version") && args.bool("version") => return Ok(help::version(&program)?),

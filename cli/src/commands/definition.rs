@@ -110,6 +110,11 @@ impl Command {
         Self { bytes_from: Some(position), ..self }
     }
 
+    /// Whether etcd's tools lack this command.
+    pub(super) fn is_own(&self) -> bool {
+        self.tools == [Tool::Quoratectl]
+    }
+
     /// Returns `lease` for `lease grant`, and `get` for `get`.
     pub(super) fn first_word(&self) -> &'static str {
         self.name.split_once(' ').map_or(self.name, |(first, _)| first)

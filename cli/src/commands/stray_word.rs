@@ -1,0 +1,43 @@
+//! Reports a word that follows a command group, but is none of its commands.
+
+use quorate_system::argv::closest;
+
+use crate::commands::definition::Group;
+use crate::commands::{Program, Tool};
+use crate::escape::report;
+use crate::failure::Result;
+
+/// Commands, and the verbs that other tools have for them.
+const OTHER_VERBS: &[(&str, &[&str])] = &[
+    ("create", &["add", "generate", "new"]),
+    ("delete", &["delete-context", "remove", "rm"]),
+    ("export", &["restore"]),
+    ("list", &["get-contexts", "ls"]),
+    ("set", &["add", "create", "edit", "save", "set-context", "update"]),
+    ("show", &["current", "current-context", "get", "info", "inspect", "view"]),
+    ("use", &["activate", "select", "switch", "use-context"]),
+];
+
+/// Fails if `group` is one of Quorate's own. In etcd's groups, scripts expect the help and the exit code 0.
+pub(super) fn check(program: &Program, group: &Group, typed: &str) -> Result<()> {
+    if program.tool != Tool::Quoratectl {
+        return Ok(());
+    }
+    let start = format!("{} {}", program.name, group.name);
+    let error = format!("unknown command {typed:?} for {start:?}");
+    let names = Vec::from_iter(program.subcommands(group.name).map(|(name, _)| name));
+    let advice = match meant(&names, &typed.to_lowercase()) {
+        Some(name) => format!("Did you mean \"{start} {name}\"?"),
+        None => format!("Its commands are: {}.", names.join(", ")),
+    };
+    if program.subcommands(group.name).all(|(_, command)| command.is_own()) {
+        return Err(program.refuse(&error, &advice));
+    }
+    report!("Warning: {error}, so nothing was done. {advice}");
+    Ok(())
+}
+
+fn meant(names: &[&'static str], typed: &str) -> Option<&'static str> {
+    let known = OTHER_VERBS.iter().find(|(name, verbs)| names.contains(name) && verbs.contains(&typed));
+    known.map(|(name, _)| *name).or_else(|| closest(typed, names.iter().copied()))
+}
