@@ -3,6 +3,7 @@
 
 mod calls;
 mod dialler;
+mod discovery;
 
 use std::fmt;
 use std::future::Future;
@@ -23,6 +24,8 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Request, Response, Status};
 
 use self::dialler::Dialler;
+pub(crate) use self::discovery::Refusal;
+use self::discovery::Scope;
 use crate::connection::{AddressError, Channel};
 use crate::failure::{Failure, NOT_AUTHENTICATED, rpc_error};
 use crate::json::Object;
@@ -124,6 +127,7 @@ impl Progress {
 /// A client for etcd's API. All calls go to the same endpoint until that endpoint fails or falls behind the others.
 pub struct Client {
     config: Config,
+    scope: Arc<Scope>,
     dialler: Arc<Dialler>,
     pool: Arc<Pool<Channel>>,
     login: Mutex<Option<Login>>,
@@ -148,11 +152,26 @@ impl Client {
     fn with(config: Config, warns: bool) -> Client {
         let dialler = Arc::new(Dialler::new(config.clone()));
         let pool = Pool::new(Mode::Sticky, config.endpoints.len(), dialler.clone());
-        Client { config, dialler, pool, login: Mutex::default(), logging_in: tokio::sync::Mutex::default(), warns }
+        let scope = Arc::new(Scope::new(config.endpoints.clone()));
+        Client {
+            config,
+            scope,
+            dialler,
+            pool,
+            login: Mutex::default(),
+            logging_in: tokio::sync::Mutex::default(),
+            warns,
+        }
     }
 
-    /// Creates a client with the same settings that uses only `endpoint`.
+    /// Creates a client with the same settings that uses only `endpoint`. Unless that is one of the given endpoints,
+    /// it must lead to a cluster that [`discover`](Self::discover) has listed.
     pub(crate) fn at(&self, endpoint: &str) -> Client {
+        Client { scope: Arc::clone(&self.scope), ..self.at_given(endpoint) }
+    }
+
+    /// Creates a client with the same settings for an endpoint that the user has chosen.
+    pub(crate) fn at_given(&self, endpoint: &str) -> Client {
         Self::with(Config { endpoints: vec![endpoint.to_owned()], ..self.config.clone() }, self.warns)
     }
 
@@ -162,7 +181,7 @@ impl Client {
         if let Some(login) = &*self.login() {
             (config.user, config.token) = (None, login.token.clone());
         }
-        Self::with(config, self.warns)
+        Client { scope: Arc::clone(&self.scope), ..Self::with(config, self.warns) }
     }
 
     /// Creates a client that uses this client's connections and token, and does not log failed calls.
@@ -172,8 +191,13 @@ impl Client {
     }
 
     /// Removes the command timeout.
-    pub(crate) fn without_timeout(mut self) -> Client {
-        self.config.command_timeout = None;
+    pub(crate) fn without_timeout(self) -> Client {
+        self.with_timeout(None)
+    }
+
+    /// Replaces the command timeout.
+    pub(crate) fn with_timeout(mut self, command_timeout: Option<Duration>) -> Client {
+        self.config.command_timeout = command_timeout;
         self
     }
 
@@ -213,6 +237,7 @@ impl Client {
         if let Some(login) = self.login().as_ref().filter(|login| login.link == link) {
             return Ok(login.token.clone());
         }
+        Box::pin(self.admit(&attempt)).await?;
         let token = self.authenticate(attempt).await?;
         *self.login() = Some(Login { link, token: token.clone() });
         Ok(token)
@@ -400,6 +425,11 @@ pub(crate) fn is_not_executed(status: &Status) -> bool {
 fn not_authenticated(mut status: Status) -> Status {
     status.metadata_mut().insert(NOT_AUTHENTICATED, tonic::metadata::MetadataValue::from_static("true"));
     status
+}
+
+/// Whether `endpoint` is reached with TLS. `is_secure` decides for an endpoint without a scheme.
+pub(crate) fn uses_tls(endpoint: &str, is_secure: bool) -> bool {
+    address(endpoint, is_secure).is_ok_and(|(url, _)| url.scheme_str() == Some("https"))
 }
 
 /// Parses `endpoint` into a URL and, for a Unix socket, its path.

@@ -49,7 +49,7 @@ impl Client {
     /// # Errors
     /// Never fails, because the new client has an endpoint.
     pub fn only(&self, endpoint: &str) -> Result<Client, String> {
-        Ok(self.at(endpoint))
+        Ok(self.at_given(endpoint))
     }
 }
 

@@ -187,7 +187,8 @@ pub(crate) fn config(tool: Tool, args: &Args) -> Result<Config> {
 }
 
 /// Looks up the endpoints in the SRV records of `domain`. With `--insecure-discovery=false`, it drops the endpoints
-/// without TLS, and falls back to `--endpoints` if none remain.
+/// without TLS, and falls back to `--endpoints` if none remain. Without that flag, it drops them only if
+/// credentials could otherwise leave TLS.
 async fn discover(args: &Args, domain: &str) -> Result<Vec<String>> {
     let (mut endpoints, mut errors) = (Vec::new(), Vec::new());
     for Offer { scheme, records, .. } in offers("etcd-client", args.string("discovery-srv-name"), domain).await {
@@ -201,7 +202,17 @@ async fn discover(args: &Args, domain: &str) -> Result<Vec<String>> {
     if endpoints.is_empty() {
         return Err(Failure::error(format!("dns lookup errors: {}", errors.join(" and "))));
     }
-    if !args.bool("insecure-discovery") {
+    let has_credentials = ["user", "auth-jwt-token"].iter().any(|flag| !args.string(flag).is_empty());
+    let has_secure_record = endpoints.iter().any(|endpoint| endpoint.starts_with("https://"));
+    let protects_credentials =
+        has_credentials && (is_secure(args) || has_secure_record) && !args.is_given("insecure-discovery");
+    if protects_credentials && !has_secure_record {
+        return Err(Failure::error(format!(
+            "the SRV records of {domain} have no endpoint with TLS. To send the credentials in plain text, add \
+             --insecure-discovery"
+        )));
+    }
+    if protects_credentials || !args.bool("insecure-discovery") {
         endpoints.retain(|endpoint| {
             let is_secure = endpoint.starts_with("https://");
             if !is_secure {
@@ -213,7 +224,14 @@ async fn discover(args: &Args, domain: &str) -> Result<Vec<String>> {
     Ok(if endpoints.is_empty() { args.strings("endpoints") } else { endpoints })
 }
 
-/// Returns the connector, and whether endpoints without a scheme use TLS. They do if any TLS flag is set.
+/// Whether endpoints without a scheme use TLS. They do if any TLS flag is set.
+pub(crate) fn is_secure(args: &Args) -> bool {
+    ["cacert", "cert", "key"].iter().any(|flag| !args.string(flag).is_empty())
+        || !args.bool("insecure-transport")
+        || args.bool("insecure-skip-tls-verify")
+}
+
+/// Returns the connector, and whether endpoints without a scheme use TLS.
 fn tls(tool: Tool, args: &Args, endpoints: &[String]) -> Result<(Connector, bool)> {
     let file = |flag: &str| Some(args.string(flag)).filter(|path| !path.is_empty()).map(PathBuf::from);
     let files = Files { cert: file("cert"), key: file("key"), trusted_ca: file("cacert") };
@@ -221,7 +239,7 @@ fn tls(tool: Tool, args: &Args, endpoints: &[String]) -> Result<(Connector, bool
         true => Trust::Anyone,
         false => Trust::Verified,
     };
-    let is_secure = files != Files::default() || !args.bool("insecure-transport") || trust == Trust::Anyone;
+    let is_secure = is_secure(args);
     if !is_secure && !endpoints.iter().any(|it| it.starts_with("https://") || it.starts_with("unixs:")) {
         return Ok((Connector::plain(), false));
     }

@@ -41,6 +41,13 @@ pub(crate) async fn get_with_status(
     page.await.unwrap_or(Err(FetchError::TimedOut))
 }
 
+/// Returns the ID that the member at `endpoint` has in its metrics.
+pub(crate) async fn member_id(config: &Config, endpoint: &str) -> Option<u64> {
+    let page = get(config, endpoint, "/metrics").await.ok()?;
+    let (_, rest) = page.text.split_once("\netcd_server_id{server_id=\"")?;
+    u64::from_str_radix(rest.split('"').next()?, 16).ok()
+}
+
 /// Sends a POST request without a body or TLS, and returns the status and the text of the response.
 pub(crate) async fn post(url: &str, path: &str, limit: Duration) -> Result<(StatusCode, String), FetchError> {
     let exchange = async {

@@ -161,9 +161,13 @@ async fn endpoints(context: &Context, client: &Client) -> Result<Vec<String>> {
     if !context.args.bool("cluster") {
         return Ok(client.config().endpoints.clone());
     }
-    let list = client.member_list(MemberListRequest { linearizable: true }).await;
-    let list = list.map_err(|s| {
+    let members = client.discover(MemberListRequest { linearizable: true }).await;
+    let members = members.map_err(|s| {
         Failure::error(format!("failed to fetch endpoints from etcd cluster member list: {}", status_text(&s)))
     })?;
-    Ok(list.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
+    let urls = Vec::from_iter(members.iter().flat_map(|member| client.urls_of(member)));
+    for skipped in members.iter().flat_map(|member| &member.client_ur_ls).filter(|url| !urls.contains(url)) {
+        report!("Warning: skipping {skipped}, because the credentials would be sent to it without TLS.");
+    }
+    Ok(urls)
 }

@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, Status};
 
 use crate::cause::{Cause, DISK_SPACE, MEMORY, awaited_members, of_failed_call, probe, setup, why_no_reply};
-use crate::client::Client;
+use crate::client::{Client, Refusal};
 use crate::doctor::{Answer, Cluster, Examined, Member};
 use crate::failure::{Failure, Result};
 use crate::migration::report::{DIVERGED, HALTED, Report, STALEMATE, fetch_report, fetch_reports};
@@ -62,7 +62,7 @@ impl Examinations {
         let ask = |endpoint| async move {
             let (own, _) = self.of(client, endpoint).await.ok()?;
             for (member, client) in list_members(client, endpoint).await.ok()?.iter().filter(|(it, _)| it.id != own) {
-                member.client_ur_ls.iter().for_each(|url| drop(self.of(client, url)));
+                client.urls_of(member).iter().for_each(|url| drop(self.of(client, url)));
             }
             Some(())
         };
@@ -85,13 +85,7 @@ impl Examinations {
             let (id, answer) = examination?;
             let url = &answer.endpoint;
             if cluster_of(&answer) != cluster {
-                return Err(silent(
-                    format!(
-                        "advertises {url}, but a member of another cluster, {:x}, responds at that URL",
-                        cluster_of(&answer)
-                    ),
-                    "correct that server's --data-dir and --initial-cluster, or the member's --advertise-client-urls",
-                ));
+                return Err(not_used(url, Refusal::OtherCluster(cluster_of(&answer))));
             }
             if id != member.id {
                 let problem = format!("advertises {url}, but member {id:x} responds at that URL");
@@ -99,7 +93,7 @@ impl Examinations {
             }
             Ok(answer)
         };
-        Ok(select_ok(member.client_ur_ls.iter().map(|url| self.of(client, url).map(check))).await?.0)
+        Ok(select_ok(client.urls_of(member).iter().map(|url| self.of(client, url).map(check))).await?.0)
     }
 }
 
@@ -114,12 +108,15 @@ pub(super) async fn examine_all(client: &Arc<Client>) -> (Examined, Records) {
         // Only a serving voter lists the members. But any member that follows etcd names the others in its report.
         let running = given.iter().filter(|(_, answer)| answer.as_ref().err().is_none_or(is_running));
         let reports = fetch_reports(client.config(), running.map(|(endpoint, _)| endpoint.clone())).await;
+        client.allow_members(reports.values().flat_map(|report| report.programs.keys().copied()));
         let mut urls = reports.into_values().next().map(|report| report.client_urls).unwrap_or_default();
         let full = given
             .iter()
             .find(|(_, answer)| answer.as_ref().is_err_and(|cause| matches!(cause.kind, DISK_SPACE | MEMORY)));
         if let Some((endpoint, _)) = full.filter(|_| urls.is_empty()) {
-            urls = setup::fetch(client.config(), endpoint).await.client_urls;
+            let setup = setup::fetch(client.config(), endpoint).await;
+            client.allow_members(setup.peers.iter().map(|peer| peer.id));
+            urls = setup.client_urls;
         }
         given.extend(examinations.of_each(client, &urls).await.into_iter().filter(|(_, answer)| answer.is_ok()));
     }
@@ -179,13 +176,13 @@ async fn list_members(
     endpoint: &str,
 ) -> std::result::Result<Vec<(pb::Member, Arc<Client>)>, Status> {
     let one = client.at(endpoint).silent();
-    let list = one.member_list(MemberListRequest { linearizable: false }).await?;
+    let members = one.discover(MemberListRequest { linearizable: false }).await?;
     let for_learners = Arc::new(one.with_current_token());
     let with_client = |member: pb::Member| {
         let client = Arc::clone(if member.is_learner { &for_learners } else { client });
         (member, client)
     };
-    Ok(list.members.into_iter().map(with_client).collect())
+    Ok(members.into_iter().map(with_client).collect())
 }
 
 /// Examines the members of cluster `id` that are not in `answers`, and removes their endpoints from `unreachable`.
@@ -232,6 +229,11 @@ fn is_same(url: &str, endpoint: &str) -> bool {
     host(url) == host(endpoint)
 }
 
+/// Diagnoses a member whose advertised `url` the client refuses to use.
+fn not_used(url: &str, refusal: Refusal) -> Cause {
+    Cause { kind: "silent", problem: format!("advertises {url}, but {refusal}"), advice: refusal.advice().to_owned() }
+}
+
 /// Diagnoses a failed call.
 fn refused(status: &Status) -> Cause {
     match status.message().ends_with("rpc not supported for learner") {
@@ -261,7 +263,8 @@ async fn examine(client: &Client, endpoint: &str) -> Examination {
         Err(status) if status.code() == Code::DeadlineExceeded && refused(&status).kind != LEARNER => {
             return Err(why_no_reply(client.config(), endpoint, &status).await);
         }
-        status => status.map_err(|status| refused(&status))?,
+        Err(status) => return Err(Refusal::of(&status).map_or_else(|| refused(&status), |it| not_used(endpoint, it))),
+        Ok(status) => status,
     };
     // Older versions answer while they wait for the initial members, and list even the running ones without client URLs.
     if answer.status.leader == 0

@@ -84,9 +84,7 @@ async fn http_endpoints(config: &Config, urls: Vec<String>) -> Result<BTreeMap<u
     let mut by_member = BTreeMap::new();
     for url in urls {
         config.target(&url).map_err(|error| Failure::bad_args(format!("--http-endpoints: {error}")))?;
-        let Ok(page) = web::get(config, &url, "/metrics").await else { continue };
-        let id = page.text.split_once("\netcd_server_id{server_id=\"").and_then(|(_, rest)| rest.split('"').next());
-        by_member.extend(id.and_then(|id| u64::from_str_radix(id, 16).ok()).map(|id| (id, url)));
+        by_member.extend(web::member_id(config, &url).await.map(|id| (id, url)));
     }
     Ok(by_member)
 }

@@ -3,7 +3,7 @@
 use quorate_api::etcdserverpb::{MemberListRequest, MoveLeaderRequest, StatusRequest, StatusResponse};
 use tokio::task::JoinSet;
 
-use crate::client::Client;
+use crate::client::{Client, Refusal};
 use crate::commands::{Context, Tool, member_name};
 use crate::failure::{Failure, Result};
 use crate::print::LeaderMoved;
@@ -47,23 +47,28 @@ async fn search_from(one: Client, follows: bool) -> Result<Option<(Client, u64)>
         return Ok(None);
     }
     let one = one.silent();
-    let members = one.member_list(MemberListRequest { linearizable: false }).await?.members;
+    let members = one.discover(MemberListRequest { linearizable: false }).await?;
     let Some(leader) = members.into_iter().find(|member| member.id == id) else { return Ok(None) };
     let mut attempts = JoinSet::new();
-    for url in &leader.client_ur_ls {
+    for url in &one.urls_of(&leader) {
         let other = one.at(url);
         attempts.spawn(async move { other.status(StatusRequest {}).await.map(|status| (identity(&status), other)) });
     }
+    let mut refusal = None;
     while let Some(attempt) = attempts.join_next().await {
-        // From this machine, an advertised URL such as localhost:2379 may lead to another server.
-        if let Ok(Ok((found, other))) = attempt
-            && found == Some((cluster, id))
-        {
-            return Ok(Some((other, id)));
+        match attempt {
+            // From this machine, an advertised URL such as localhost:2379 may lead to another member.
+            Ok(Ok((found, other))) if found == Some((cluster, id)) => return Ok(Some((other, id))),
+            Ok(Err(status)) => refusal = refusal.or(Refusal::of(&status)),
+            _ => {}
         }
     }
-    let (name, urls) = (leader.name, leader.client_ur_ls.join(","));
-    Err(Failure::bad_args(format!("the leader {name} does not respond at {urls}: add its address to --endpoints")))
+    let urls = one.urls_of(&leader).join(",");
+    let problem = match refusal {
+        Some(refusal) => format!("advertises {urls}, but {refusal}"),
+        None => format!("does not respond at {urls}"),
+    };
+    Err(Failure::bad_args(format!("the leader {} {problem}: add its address to --endpoints", leader.name)))
 }
 
 /// Returns the cluster ID and the member ID of the member that has sent `status`.

@@ -15,6 +15,7 @@ use super::http::{self, Reply, Request};
 use super::print::{items, text};
 use super::probe::Prober;
 use super::settings::Settings;
+use crate::client::address;
 
 /// The path of the members API.
 pub(super) const MEMBERS_PATH: &str = "/v2/members";
@@ -37,6 +38,8 @@ pub(super) struct Client {
     pool: Arc<Pool<String>>,
     /// The index of the endpoint that responded last.
     responder: usize,
+    /// The ID of the cluster that has listed its members.
+    cluster: Option<String>,
 }
 
 impl Client {
@@ -46,12 +49,14 @@ impl Client {
 
     fn with_endpoints(endpoints: Vec<String>, settings: Settings) -> Self {
         let pool = Pool::new(Mode::Sticky, endpoints.len(), Arc::new(Prober::new(&settings, endpoints.clone())));
-        Self { settings, endpoints, pool, responder: 0 }
+        Self { settings, endpoints, pool, responder: 0, cluster: None }
     }
 
     /// Returns all members.
     pub(super) async fn members(&mut self) -> Result<Vec<Member>, Error> {
-        let json = self.send(&Request::new(Method::GET, MEMBERS_PATH)).await?.success()?.json()?;
+        let reply = self.send(&Request::new(Method::GET, MEMBERS_PATH)).await?.success()?;
+        let json = reply.json()?;
+        self.cluster = reply.cluster;
         let urls = |field: &Value| items(field).iter().map(|url| text(url).to_owned()).collect();
         let member = |json: &Value| Member {
             id: text(&json["id"]).to_owned(),
@@ -78,7 +83,7 @@ impl Client {
         }
         // Differs from etcd, which picks a random member: start with the member that has just responded.
         advertised.sort_by_key(|url| !url.ends_with(self.endpoints[self.responder].trim_end_matches('/')));
-        *self = Self::with_endpoints(advertised, self.settings.clone());
+        *self = Self { cluster: self.cluster.take(), ..Self::with_endpoints(advertised, self.settings.clone()) };
         Ok(())
     }
 
@@ -102,6 +107,26 @@ impl Client {
             return Err(Error::TimedOut);
         }
         timeout(limit, self.fail_over(request)).await.unwrap_or(Err(Error::TimedOut))
+    }
+
+    /// Checks, without the password, that an advertised `endpoint` leads to the cluster that has advertised it.
+    async fn admit(&self, endpoint: &str) -> Result<(), EndpointError> {
+        let config = &self.settings.config;
+        let parse = |endpoint: &str| address(endpoint, config.is_secure).ok();
+        let is_given = config.endpoints.iter().any(|given| parse(given) == parse(endpoint));
+        if is_given || self.cluster.is_none() {
+            return Ok(());
+        }
+        let anonymous = Settings { credentials: None, debug: false, ..self.settings.clone() };
+        let sent = http::send(&anonymous, endpoint, &Request::new(Method::GET, MEMBERS_PATH)).await;
+        match sent.and_then(|reply| check(endpoint, reply)) {
+            Ok(reply) if reply.cluster == self.cluster => Ok(()),
+            Ok(_) => Err(Stage::Unsent
+                .error(format!("client: the advertised URL {endpoint} does not lead to this cluster: add --no-sync"))),
+            // Only the check was sent, so a write may still go to the next endpoint.
+            Err(error) if error.stage == Stage::Sent => Err(Stage::Unsent.error(error.text)),
+            Err(error) => Err(error),
+        }
     }
 
     async fn fail_over(&mut self, request: &Request) -> Result<Reply, Error> {
@@ -128,7 +153,10 @@ impl Client {
                 None => Box::pin(sleep(self.settings.total_timeout)),
             };
             let endpoint = &self.endpoints[number];
-            let sent = http::send_until(&self.settings, endpoint, request, abandoned).await;
+            let sent = match self.admit(endpoint).await {
+                Ok(()) => http::send_until(&self.settings, endpoint, request, abandoned).await,
+                Err(error) => Err(error),
+            };
             let error = match sent.and_then(|reply| check(endpoint, reply)) {
                 Ok(reply) => {
                     self.responder = number;

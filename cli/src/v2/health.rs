@@ -74,6 +74,8 @@ async fn check_member(settings: &Settings, Member { id, client_urls, .. }: &Memb
 }
 
 async fn is_healthy(settings: &Settings, url: &str) -> std::result::Result<bool, Error> {
+    // The page needs no login, and an advertised URL may lack TLS or lead to another cluster.
+    let settings = &Settings { credentials: None, ..settings.clone() };
     let request = Request::new(Method::GET, "/health");
     let reply = tokio::time::timeout(settings.total_timeout, http::send(settings, url, &request)).await;
     let json = reply.map_err(|_| Error::TimedOut)?.map_err(|error| Error::Other(error.text))?.json()?;

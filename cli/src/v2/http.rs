@@ -78,6 +78,8 @@ pub(super) struct Reply {
     pub(super) status: StatusCode,
     /// The `X-Etcd-Index` header.
     pub(super) index: Option<u64>,
+    /// The `X-Etcd-Cluster-ID` header.
+    pub(super) cluster: Option<String>,
     pub(super) body: Bytes,
 }
 
@@ -140,7 +142,8 @@ pub(super) async fn send_until(
             () = &mut abandoned, if request.is_watch => Bytes::new(),
         };
         let index = header("x-etcd-index").and_then(|index| index.parse().ok());
-        return Ok(Reply { status: head.status, index, body });
+        let cluster = header("x-etcd-cluster-id").map(str::to_owned);
+        return Ok(Reply { status: head.status, index, cluster, body });
     }
     Err(Stage::Sent.error("client: too many redirects"))
 }

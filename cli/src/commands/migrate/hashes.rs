@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use quorate_api::etcdserverpb::{HashKvRequest, HashKvResponse, ResponseHeader, StatusRequest};
 use tonic::Status;
 
-use crate::client::{Client, Config};
+use crate::client::Client;
 use crate::failure::status_text;
 use crate::migration::{HashError, Hashes, Member};
 
@@ -26,10 +26,10 @@ type Voter<'a> = (&'a Member, Arc<Client>);
 pub(super) async fn compare(client: &Client, members: &[Member], is_timeout_given: bool) -> Hashes {
     let config = client.config();
     let command_timeout = if is_timeout_given { config.command_timeout } else { Some(TIMEOUT) };
-    let voters = members.iter().filter(|member| !member.is_learner && member.lag == Ok(0)).filter_map(|member| {
-        let config = Config { endpoints: vec![member.endpoint.clone()], command_timeout, ..config.clone() };
-        Some((member, Arc::new(Client::create(config).ok()?.silent())))
-    });
+    let voters = members
+        .iter()
+        .filter(|member| !member.is_learner && member.lag == Ok(0))
+        .map(|member| (member, Arc::new(client.at(&member.endpoint).with_timeout(command_timeout).silent())));
     let voters: Vec<Voter<'_>> = voters.collect();
     let began = Instant::now();
     let mut hashes = attempt(&voters, true).await.unwrap_or_else(Hashes::Unknown);
