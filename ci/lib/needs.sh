@@ -16,7 +16,7 @@ PATH=$PATH:/usr/sbin:/sbin
 export PYTHONPATH=$PWD/ci/lib PYTHONDONTWRITEBYTECODE=1
 # The developer's current context could send a test's commands to a real cluster.
 export QUORATECTL_CONFIG_DIR=$target/no-contexts
-unset QUORATECTL_CONTEXT
+unset QUORATECTL_CONTEXT QUORATECTL_PARENT
 
 # Put this before a command to give it its own network, mounts and processes, which all end when the command exits.
 isolated=(unshare --net --mount --pid --fork --kill-child --mount-proc)

@@ -123,11 +123,11 @@ impl Context {
         authenticated(config)
     }
 
-    /// Returns how a suggested command starts. It repeats `--context`, because it would otherwise reach another cluster.
+    /// Returns how a suggested command starts. It repeats the flags without which it would use the current context.
     fn invocation(&self) -> String {
         let (program, flag) = (&self.program.name, global::CONTEXT_FLAG.name);
         match self.args.is_given(flag).then(|| self.args.string(flag)) {
-            None => program.clone(),
+            None => format!("{program}{}", self.target.selectors()),
             Some("") => format!("{program} --{flag} ''"),
             Some(name) => format!("{program} --{flag} {name}"),
         }

@@ -4,6 +4,7 @@
 //! machine. `file` defines its format, `store` finds and writes it, and `selection` applies it to a command.
 
 pub(crate) mod file;
+pub(crate) mod parent;
 pub(crate) mod selection;
 pub(crate) mod store;
 
@@ -15,7 +16,8 @@ use crate::go::system_error;
 
 /// The variables that contexts depend on, apart from `ETCDCTL_*`.
 #[doc(hidden)]
-pub const VARIABLES: [&str; 4] = [selection::VARIABLE, store::VARIABLE, "XDG_CONFIG_HOME", "HOME"];
+pub const VARIABLES: [&str; 6] =
+    [selection::VARIABLE, parent::VARIABLE, "QUORATECTL_ENDPOINTS", store::VARIABLE, "XDG_CONFIG_HOME", "HOME"];
 
 /// Why a context cannot be read or written.
 #[derive(Debug, thiserror::Error)]

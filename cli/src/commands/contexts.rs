@@ -5,6 +5,7 @@ use std::path::Path;
 use crate::client::address;
 use crate::commands::Context;
 use crate::contexts::file::{self, Settings};
+use crate::contexts::parent::{self, Parent};
 use crate::contexts::store::{Store, absolute};
 use crate::contexts::{ContextError, selection};
 use crate::escape::{self, report};
@@ -178,6 +179,13 @@ pub(super) fn switch(context: &Context) -> Result<()> {
         ([], true) => None,
         _ => return Err(Failure::bad_args("context use expects either a name or --none")),
     };
+    if Parent::find(&context.vars)?.is_some_and(|parent| parent.context() != name) {
+        return Err(Failure::error(format!(
+            "later commands would still use the cluster of the \"lock\" or \"watch\" that has started this one: pass \
+             --context to them, or unset {}",
+            parent::VARIABLE
+        )));
+    }
     Store::find(&context.vars)?.set_current(name)?;
     say(&name.map_or_else(|| "No context is current.".to_owned(), |name| format!("The current context is {name}.")))?;
     if context.vars.get(selection::VARIABLE).is_some_and(|other| !other.is_empty() && Some(other.as_str()) != name) {

@@ -46,7 +46,9 @@ pub(super) async fn lock(context: &Context) -> Result<()> {
         },
         Some((program, args)) => {
             let stdin = if context.program.tool == Tool::Etcdctl { Stdio::null() } else { Stdio::inherit() };
-            let running = tokio::process::Command::new(OsStr::from_bytes(program))
+            let running = context
+                .target
+                .child(&context.args, OsStr::from_bytes(program))
                 .args(args.iter().map(|word| OsStr::from_bytes(word)))
                 .env("ETCD_LOCK_KEY", OsStr::from_bytes(&entry.key))
                 .env("ETCD_LOCK_REV", entry.revision.to_string())

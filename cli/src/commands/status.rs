@@ -28,6 +28,7 @@ const HEADER: [&str; 6] = ["NAME", "ID", "ENDPOINT", "ROLE", "APPLIED", "IN USE"
 /// `status`. Fails unless every cluster that was found has a leader.
 pub(super) async fn status(context: &Context) -> Result<()> {
     context.no_arguments("status does not accept arguments")?;
+    context.target.announce(&context.args);
     let client = Arc::new(client_of(context.config()?)?.silent());
     let progress = Progress::endless("asking the members");
     let (mut examined, records) = examine_all(&client).await;

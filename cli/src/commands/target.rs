@@ -1,10 +1,14 @@
 //! Chooses the cluster that a command connects to, from flags, variables and contexts, and tells a person about it.
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::sync::Once;
+
+use quorate_system::secrets;
 
 use crate::commands::{Command, Tool, table};
 use crate::contexts::file::has_user;
+use crate::contexts::parent::Parent;
 use crate::contexts::selection::{self, Selection};
 use crate::escape;
 use crate::failure::Result;
@@ -17,12 +21,16 @@ use crate::terminal::{Colour, is_read_on};
 pub(super) struct Target {
     /// An invalid context fails only the commands that connect.
     selection: Result<Selection>,
+    /// The variables that `--context` has replaced.
+    ignored: Vec<String>,
+    /// The flags of the command line that select the cluster, as words for a shell.
+    selectors: String,
     announced: Once,
 }
 
 impl Default for Target {
     fn default() -> Self {
-        Self { selection: Ok(Selection::None), announced: Once::new() }
+        Self { selection: Ok(Selection::None), ignored: Vec::new(), selectors: String::new(), announced: Once::new() }
     }
 }
 
@@ -43,8 +51,12 @@ impl Target {
             return environment(args, of_group, &selection::without_connection(vars)).map(|()| Self::default());
         }
         let applicable = selection::applicable(args, vars);
+        let ignored = vars.keys().filter(|name| !applicable.contains_key(*name)).cloned().collect();
+        let given = selection::CLUSTER_FLAGS.into_iter().filter(|name| args.is_given(name));
+        let selectors =
+            given.map(|name| format!(" --{name}={}", secrets::redact(args.string(name)).replace(' ', ""))).collect();
         environment(args, of_group, &applicable)?;
-        Ok(Self { selection: selection::apply(args, vars), ..Self::default() })
+        Ok(Self { selection: selection::apply(args, vars), ignored, selectors, ..Self::default() })
     }
 
     /// Fails if the chosen context cannot be used.
@@ -62,7 +74,19 @@ impl Target {
         matches!(self.selection, Ok(Selection::Bypassed(_)))
     }
 
-    /// Names the context on a terminal, before a destructive command connects.
+    /// Returns the flags without which a suggested command would use the current context instead of this cluster.
+    pub(super) fn selectors(&self) -> &str {
+        if self.is_bypassed() { &self.selectors } else { "" }
+    }
+
+    /// Returns a command for `program`, in which quoratectl uses the cluster of this command by default.
+    pub(super) fn child(&self, args: &Args, program: &OsStr) -> tokio::process::Command {
+        let mut child = tokio::process::Command::new(program);
+        Parent::new(args, self.used()).pass_to(&mut child, &self.ignored);
+        child
+    }
+
+    /// Names the context on a terminal, before `status` or a destructive command connects.
     pub(super) fn announce(&self, args: &Args) {
         let redact = |endpoint: String| match endpoint.rsplit_once('@') {
             Some((_, host)) if has_user(&endpoint) => format!("<redacted>@{host}"),

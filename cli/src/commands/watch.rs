@@ -200,16 +200,25 @@ async fn show(context: &Context, decoder: Decoder, response: WatchResponse, exec
     context.printer.show(&response)?;
     if let Some((program, args)) = exec.split_first() {
         for event in &events {
-            run(program, args, exec, revision, event).await?;
+            run(context, program, args, exec, revision, event).await?;
         }
     }
     Ok(())
 }
 
 /// Runs the user's command for one event, and passes the event in environment variables.
-async fn run(program: &OsStr, args: &[OsString], exec: &[OsString], revision: i64, event: &Event) -> Result<()> {
+async fn run(
+    context: &Context,
+    program: &OsStr,
+    args: &[OsString],
+    exec: &[OsString],
+    revision: i64,
+    event: &Event,
+) -> Result<()> {
     let kv = event.kv.clone().unwrap_or_default();
-    let status = tokio::process::Command::new(program)
+    let status = context
+        .target
+        .child(&context.args, program)
         .args(args)
         .env("ETCD_WATCH_REVISION", revision.to_string())
         .env("ETCD_WATCH_EVENT_TYPE", go::quote(type_name(event).as_bytes()))

@@ -4,15 +4,25 @@ use std::collections::BTreeMap;
 
 use super::ContextError;
 use super::file::{self, Settings};
+use super::parent::Parent;
 use super::store::Store;
-use crate::client::address;
+use crate::client::{address, uses_tls};
 use crate::failure::{Failure, Result};
 use crate::flags::Args;
-use crate::global::{CONTEXT_FLAG, variable_of};
+use crate::global::{CONTEXT_FLAG, is_secure, variable_of};
 use crate::password_command;
 
 /// The variable that names the current context for one shell.
 pub(crate) const VARIABLE: &str = "QUORATECTL_CONTEXT";
+
+/// The global flags that select a cluster.
+pub(crate) const CLUSTER_FLAGS: [&str; 3] = ["endpoints", "discovery-srv", "discovery-srv-name"];
+
+/// The flag with which the `kubernetes` commands select their cluster. They ignore the endpoints.
+const DOMAIN_FLAG: &str = "domain";
+
+/// Variables that seem to name endpoints, but have no effect on a v3 command.
+const MISNAMED_ENDPOINTS: [&str; 3] = ["ETCDCTL_ENDPOINT", "ETCDCTL_PEERS", "QUORATECTL_ENDPOINTS"];
 
 /// The part that contexts play in a command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,7 +37,7 @@ pub(crate) enum Selection {
 
 /// Returns the name of the variable in `vars` that chooses a cluster, if there is one.
 pub(crate) fn endpoint_variable(vars: &BTreeMap<String, String>) -> Option<&'static str> {
-    ["ETCDCTL_ENDPOINTS", "ETCDCTL_DISCOVERY_SRV"]
+    ["ETCDCTL_ENDPOINTS", "ETCDCTL_DISCOVERY_SRV", "ETCDCTL_DISCOVERY_SRV_NAME"]
         .into_iter()
         .find(|name| vars.get(*name).is_some_and(|it| !it.is_empty()))
 }
@@ -52,13 +62,18 @@ pub(crate) fn without_connection(vars: &BTreeMap<String, String>) -> BTreeMap<St
     vars
 }
 
-/// Returns the name of the context that `--context`, the variable or `context use` has chosen.
+/// Returns the name of the context that `--context`, the variable, a parent command or `context use` has chosen.
 pub(crate) fn chosen(
     args: &Args,
     vars: &BTreeMap<String, String>,
 ) -> std::result::Result<Option<String>, ContextError> {
     if args.is_given(CONTEXT_FLAG.name) {
         return Ok(Some(args.string(CONTEXT_FLAG.name).to_owned()).filter(|name| !name.is_empty()));
+    }
+    if let Ok(Some(parent)) = Parent::find(vars)
+        && !names_cluster(args)
+    {
+        return Ok(parent.context().map(str::to_owned));
     }
     match of_shell(vars) {
         Some(name) => Ok(Some(name.to_owned())),
@@ -67,12 +82,20 @@ pub(crate) fn chosen(
 }
 
 /// Returns the name in [`VARIABLE`].
-fn of_shell(vars: &BTreeMap<String, String>) -> Option<&str> {
+pub(super) fn of_shell(vars: &BTreeMap<String, String>) -> Option<&str> {
     vars.get(VARIABLE).map(|name| name.trim()).filter(|name| !name.is_empty())
 }
 
 /// Sets the flags that `args` lacks from the chosen context. The variables must have been applied to `args`.
 pub(crate) fn apply(args: &mut Args, vars: &BTreeMap<String, String>) -> Result<Selection> {
+    if !args.is_given(DOMAIN_FLAG)
+        && let Some(parent) = Parent::find(vars)?
+    {
+        parent.fill(args)?;
+    }
+    if !args.is_given(CONTEXT_FLAG.name) && !names_cluster(args) {
+        check_misnamed(vars, chosen(args, vars)?.as_deref())?;
+    }
     // A script that names its cluster must not get another cluster's TLS settings, or send it that cluster's password.
     let is_optional = !args.is_given(CONTEXT_FLAG.name) && names_cluster(args);
     let name = match chosen(args, vars) {
@@ -89,43 +112,110 @@ pub(crate) fn apply(args: &mut Args, vars: &BTreeMap<String, String>) -> Result<
                 "{VARIABLE} selects the context {name}, but {other} names other endpoints: unset one of the variables"
             )));
         }
+        if !names_address(args) {
+            return Err(Failure::bad_args(format!(
+                "--discovery-srv-name does not name the cluster of the context {name}: add --discovery-srv, or \
+                 --context {name} to use its settings"
+            )));
+        }
         return Ok(Selection::Bypassed(name));
     }
-    fill(args, &loaded?);
+    let settings = loaded?;
+    fill(args, &settings);
+    if leaves_tls(args, &settings) {
+        return Err(Failure::bad_args(format!(
+            "the user of the context {name} logs in over TLS, but an endpoint has no TLS: use https://, or pass \
+             --context \"\" and --user"
+        )));
+    }
     Ok(Selection::Used(name))
 }
 
+/// Refuses a variable with which the user has tried to select a cluster other than the `chosen` context.
+fn check_misnamed(vars: &BTreeMap<String, String>, chosen: Option<&str>) -> Result<()> {
+    let value = |name: &str| vars.get(name).map(|value| value.trim()).filter(|value| !value.is_empty());
+    let refuse = |wrong: &str, right: &str| {
+        let target = chosen.map_or("the default endpoint".to_owned(), |name| format!("the context {name}"));
+        Err(Failure::bad_args(format!(
+            "{wrong} has no effect, so the command would use {target}: rename the variable to {right}, or unset it"
+        )))
+    };
+    if value("ETCDCTL_CONTEXT").is_some_and(|name| chosen != Some(name)) {
+        return refuse("ETCDCTL_CONTEXT", VARIABLE);
+    }
+    match MISNAMED_ENDPOINTS.into_iter().find(|name| value(name).is_some()) {
+        Some(wrong) if chosen.is_some() => refuse(wrong, "ETCDCTL_ENDPOINTS"),
+        _ => Ok(()),
+    }
+}
+
 fn names_cluster(args: &Args) -> bool {
-    args.is_given("endpoints") || !args.string("discovery-srv").is_empty()
+    names_address(args) || args.is_given("discovery-srv-name")
+}
+
+/// Whether `args` are enough to find a cluster.
+fn names_address(args: &Args) -> bool {
+    args.is_given("endpoints")
+        || args.is_given(DOMAIN_FLAG)
+        || args.is_given("discovery-srv") && !args.string("discovery-srv").is_empty()
+}
+
+fn setting<'a>(settings: &'a Settings, key: &str) -> &'a str {
+    settings.get(key).map_or("", String::as_str)
+}
+
+/// Whether the context reaches endpoints without a scheme over TLS, as [`is_secure`] decides for flags.
+fn has_tls_settings(settings: &Settings) -> bool {
+    let is_set = |key: &str, value: bool| crate::go::parse_bool(setting(settings, key)) == Ok(value);
+    file::PATHS.iter().any(|key| settings.contains_key(key))
+        || is_set("insecure-transport", false)
+        || is_set("insecure-skip-tls-verify", true)
 }
 
 /// Whether the cluster that `args` names is certainly the one in `settings`.
 fn is_same_cluster(args: &Args, settings: &Settings) -> bool {
-    let setting = |key: &str| settings.get(key).map_or("", String::as_str);
-    if !args.string("discovery-srv").is_empty() {
-        return args.string("discovery-srv") == setting("discovery-srv");
+    let is_equal = |key: &str| args.string(key) == setting(settings, key);
+    let is_secure = has_tls_settings(settings);
+    let own = Vec::from_iter(setting(settings, "endpoints").split(',').filter_map(|it| address(it, is_secure).ok()));
+    if args.is_given(DOMAIN_FLAG) {
+        let mut domains = own.iter().filter_map(|(url, _)| Some(url.host()?.split_once('.')?.1));
+        domains.any(|domain| domain == args.string(DOMAIN_FLAG))
+    } else if !args.string("discovery-srv").is_empty() {
+        is_equal("discovery-srv") && is_equal("discovery-srv-name")
+    } else if args.is_given("endpoints") {
+        args.strings("endpoints").iter().all(|it| address(it, is_secure).is_ok_and(|it| own.contains(&it)))
+    } else {
+        is_equal("discovery-srv-name")
     }
-    // An endpoint without a scheme uses TLS as in `global::tls`.
-    let is_set = |key: &str, value: bool| crate::go::parse_bool(setting(key)) == Ok(value);
-    let is_secure = file::PATHS.iter().any(|key| settings.contains_key(key))
-        || is_set("insecure-transport", false)
-        || is_set("insecure-skip-tls-verify", true);
-    let own = Vec::from_iter(setting("endpoints").split(',').filter_map(|it| address(it, is_secure).ok()));
-    args.strings("endpoints").iter().all(|it| address(it, is_secure).is_ok_and(|it| own.contains(&it)))
+}
+
+/// Whether the context's user would log in without TLS, although the context itself always uses TLS.
+fn leaves_tls(args: &Args, settings: &Settings) -> bool {
+    let always_uses_tls = match settings.get("endpoints") {
+        Some(own) => own.split(',').all(|endpoint| uses_tls(endpoint, has_tls_settings(settings))),
+        None => has_tls_settings(settings),
+    };
+    let is_plain = |endpoint: &String| address(endpoint, false).is_ok() && !uses_tls(endpoint, is_secure(args));
+    always_uses_tls
+        && settings.get("user").is_some_and(|user| user == args.string("user"))
+        && args.is_given("endpoints")
+        && args.strings("endpoints").iter().any(is_plain)
 }
 
 fn fill(args: &mut Args, settings: &Settings) {
-    let has_cluster = names_cluster(args);
+    let has_address = names_address(args);
     let has_token = !args.string("auth-jwt-token").is_empty();
     let is_other_user = args.is_given("user") && settings.get("user").is_none_or(|user| user != args.string("user"));
     for flag in file::flags() {
         let is_overridden = match flag.name {
-            "endpoints" | "discovery-srv" => has_cluster,
+            "endpoints" | "discovery-srv" => has_address,
             "user" => has_token,
             name if name == "password" || name == password_command::FLAG.name => has_token || is_other_user,
             _ => false,
         };
-        if let Some(value) = settings.get(flag.name).filter(|_| !is_overridden && !args.is_given(flag.name)) {
+        // An empty domain names no cluster, and would send the context's password to the default endpoint.
+        let is_missing = !args.is_given(flag.name) || flag.name == "discovery-srv";
+        if let Some(value) = settings.get(flag.name).filter(|_| !is_overridden && is_missing) {
             args.set(flag, value.clone()).expect("the value was checked when the file was parsed");
         }
     }
@@ -143,14 +233,20 @@ mod tests {
         vars.insert("HOME".to_owned(), directory.path().display().to_string());
         let store = Store::find(&vars).unwrap();
         let prod = [("endpoints", "https://a:1,b:1"), ("cacert", "/ca"), ("user", "ann"), ("password", "pw")];
-        for (name, settings) in [("prod", &prod[..]), ("dns", &[("discovery-srv", "d")])] {
+        let named = [("discovery-srv", "d"), ("discovery-srv-name", "eu"), ("user", "ann")];
+        for (name, settings) in [("prod", &prod[..]), ("dns", &[("discovery-srv", "d")]), ("eu", &named)] {
             store.update(name, &settings.iter().map(|(key, value)| (*key, (*value).to_owned())).collect()).unwrap();
         }
         store.set_current(Some("prod")).unwrap();
-        let mut args = Args::parse(QUORATECTL_FLAGS, &Vec::from_iter(line.split_whitespace())).unwrap();
+        let domain = crate::flags::Flag::string(DOMAIN_FLAG, "", "");
+        let mut args =
+            Args::parse(QUORATECTL_FLAGS.iter().chain([&domain]), &Vec::from_iter(line.split_whitespace())).unwrap();
         let applicable = applicable(&args, &vars);
         environment(&mut args, &[], &applicable).unwrap();
-        let selection = apply(&mut args, &vars).unwrap();
+        let selection = match apply(&mut args, &vars) {
+            Ok(selection) => selection,
+            Err(failure) => return failure.message.unwrap(),
+        };
         let given = file::flags().filter(|flag| args.is_given(flag.name)).map(|flag| args.string(flag.name));
         format!("{selection:?} {}", Vec::from_iter(given).join(" ")).replace('"', "")
     }
@@ -182,6 +278,32 @@ mod tests {
         assert_eq!(select("--discovery-srv d", &[]), "Bypassed(prod) d");
         assert_eq!(select("--endpoints c:1", &[(VARIABLE, "missing")]), "Bypassed(missing) c:1");
         assert_eq!(select("--context prod --endpoints c:1", &[]), "Used(prod) /ca c:1 pw ann");
+    }
+
+    #[test]
+    fn every_way_to_select_another_cluster_excludes_the_context() {
+        let eu = [(VARIABLE, "eu")];
+        assert_eq!(select("--discovery-srv d --discovery-srv-name eu", &eu), "Used(eu) d eu ann");
+        assert_eq!(select("--discovery-srv-name eu", &eu), "Used(eu) d eu ann");
+        assert_eq!(select("--discovery-srv d --discovery-srv-name us", &eu), "Bypassed(eu) d us");
+        assert_eq!(select("--discovery-srv d", &eu), "Bypassed(eu) d");
+        assert_eq!(select("--context eu --discovery-srv d", &[]), "Used(eu) d eu ann");
+        assert_eq!(select("--discovery-srv=", &eu), "Used(eu) d eu ann");
+        assert_eq!(select("--context eu", &[("ETCDCTL_DISCOVERY_SRV_NAME", "us")]), "Used(eu) d eu ann");
+        assert_eq!(select("--domain members.svc", &[]), "Bypassed(prod) ");
+        for variables in [&eu[..], &[]] {
+            assert!(select("--discovery-srv-name us", variables).contains("add --discovery-srv"));
+        }
+        for name in MISNAMED_ENDPOINTS.into_iter().chain(["ETCDCTL_CONTEXT"]) {
+            assert!(select("", &[(name, "other")]).starts_with(&format!("{name} has no effect")));
+            assert_eq!(select("--context dns", &[(name, "other")]), "Used(dns) d");
+        }
+    }
+
+    #[test]
+    fn the_user_of_a_context_with_tls_never_logs_in_without_it() {
+        assert!(select("--context prod --endpoints http://a:1", &[]).contains("has no TLS"));
+        assert_eq!(select("--context prod --endpoints http://a:1 --user bob", &[]), "Used(prod) /ca http://a:1 bob");
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::client::Config;
+use crate::contexts::parent::Parent;
 use crate::contexts::selection;
 use crate::failure::{Failure, Result};
 use crate::flags::Args;
@@ -30,6 +31,8 @@ pub(super) struct Settings {
     pub(super) total_timeout: Duration,
     /// Whether requests are logged to stderr.
     pub(super) debug: bool,
+    /// The cluster for the children of `exec-watch`.
+    pub(super) for_children: Parent,
 }
 
 /// Builds the settings. A flag takes precedence over its variable.
@@ -43,10 +46,10 @@ pub(super) fn read(tool: Tool, flags: &Args, vars: &BTreeMap<String, String>, wo
         let flag = super::global::GLOBAL_FLAGS.iter().find(|flag| flag.name == name)?;
         Some(flags.string(name)).filter(|value| !value.is_empty()).or_else(|| variable(&variable_of(flag)))
     };
-    if tool == Tool::Quoratectl
-        && ["discovery-srv", "endpoints", "endpoint", "peers"].into_iter().find_map(setting).is_none()
-        && let Ok(Some(name)) = selection::chosen(&Args::default(), vars)
-    {
+    let may_inherit = tool == Tool::Quoratectl
+        && ["discovery-srv", "endpoints", "endpoint", "peers"].into_iter().find_map(setting).is_none();
+    let parent = if may_inherit { Parent::find(vars)? } else { None };
+    if may_inherit && let Ok(Some(name)) = selection::chosen(&Args::default(), vars) {
         return Err(Failure::bad_args(format!(
             "Error: the commands of ETCDCTL_API=2 cannot use the context {name}: pass --endpoints, or unset ETCDCTL_API"
         )));
@@ -63,13 +66,14 @@ pub(super) fn read(tool: Tool, flags: &Args, vars: &BTreeMap<String, String>, wo
             "command-timeout" if works_in_v3 => inherited.map(str::trim).filter(|value| !value.is_empty()),
             "discovery-srv" => setting("discovery-srv"),
             "discovery-srv-name" => inherited,
-            "endpoints" => ["endpoints", "endpoint", "peers"].into_iter().find_map(setting).or(default_endpoints),
+            "endpoints" => ["endpoints", "endpoint", "peers"].into_iter().find_map(setting),
             "insecure-discovery" if flags.bool("insecure-discovery") => Some("true"),
             "insecure-discovery" => inherited_bool.or(Some(if works_in_v3 { "true" } else { "false" })),
             "insecure-skip-tls-verify" | "insecure-transport" => inherited_bool,
             _ => None,
         };
-        if let Some(value) = value {
+        let of_parent = parent.as_ref().and_then(|parent| parent.get(flag.name));
+        if let Some(value) = value.or(of_parent).or(default_endpoints.filter(|_| flag.name == "endpoints")) {
             v3.set(flag, value.to_owned()).map_err(Failure::error)?;
         }
     }
@@ -85,5 +89,6 @@ pub(super) fn read(tool: Tool, flags: &Args, vars: &BTreeMap<String, String>, wo
         header_timeout: Some(flags.duration("timeout")).filter(|limit| !limit.is_zero()).unwrap_or(Duration::MAX),
         total_timeout: flags.duration("total-timeout"),
         debug: flags.bool("debug"),
+        for_children: Parent::new(&v3, None),
     })
 }

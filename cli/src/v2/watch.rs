@@ -55,7 +55,9 @@ pub(super) async fn exec_watch(line: &Line, client: &mut Client) -> Result<()> {
                 report!("Ignored dir {} change", event.key());
                 continue;
             }
-            let mut child = tokio::process::Command::new(OsStr::from_bytes(&command[0]))
+            let mut child = tokio::process::Command::new(OsStr::from_bytes(&command[0]));
+            client.settings.for_children.pass_to(&mut child, &[]);
+            let mut child = child
                 .args(command[1..].iter().map(|word| OsStr::from_bytes(word)))
                 .env_remove(super::API_VARIABLE)
                 .env("ETCD_WATCH_ACTION", event.action())

@@ -62,6 +62,7 @@ async fn commands_reach_the_cluster_of_the_chosen_context() {
     home.run(&format!("{variable} context set two --from-env"), 0);
     assert_eq!(home.run("--context one put k first", 0) + &home.run("put k second --context=two", 0), "OK\nOK\n");
     home.check(&format!("{variable} context use one"), 0, "unset ETCDCTL_ENDPOINTS");
+    let program = env!("CARGO_BIN_EXE_quoratectl");
     for (prefix, expected) in [
         ("--hex=false".to_owned(), "first"),
         ("QUORATECTL_CONTEXT=two".to_owned(), "second"),
@@ -71,7 +72,19 @@ async fn commands_reach_the_cluster_of_the_chosen_context() {
         (format!("{variable} --context one"), "first"),
     ] {
         assert_eq!(home.run(&format!("{prefix} get k"), 0), format!("k\n{expected}\n"), "{prefix}");
+        home.check(&format!("{prefix} lock l -- {program} get k"), 0, expected);
+        home.check(
+            &format!("{prefix} watch k --rev=1 -- /bin/sh -c echo+child+$({program}+get+k);false"),
+            1,
+            &format!("child k {expected}"),
+        );
     }
+    for (choice, flag) in
+        [("", "--context=one"), ("QUORATECTL_CONTEXT=one", ""), ("", &format!("--endpoints={}", one.endpoint))]
+    {
+        home.check(&format!("--context two lock l -- /bin/sh -c +{choice}+{program}+{flag}+get+k"), 0, "first");
+    }
+    home.check(&format!("--context two lock l -- {program} context use one"), 1, "pass --context to them");
     home.check("context list", 0, &format!("* one   -     {}\n  two ", one.endpoint));
     home.check("context list -w json", 0, r#"{"contexts":[{"name":"one","current":true,"#);
     for (line, expected) in [("get ", "k\n"), ("context use t", "two\n"), ("get --context ", "one\ntwo\n")] {
@@ -81,6 +94,7 @@ async fn commands_reach_the_cluster_of_the_chosen_context() {
     assert_eq!(home.on_terminal("del other"), format!("Context: one ({})\r\n0\r\n", one.endpoint));
     assert!(home.on_terminal(&format!("{variable} del other")).contains("is used instead of one"));
     assert_eq!(home.on_terminal("get k"), "k\r\nfirst\r\n");
+    assert!(home.on_terminal("status").starts_with("Context: one ("));
     let conflict = format!("{variable} --endpoints a:1 get k");
     assert!(home.on_terminal(&conflict).starts_with("Error: both --endpoints and ETCDCTL_ENDPOINTS are set"));
     home.check(&conflict, 1, r#"{"level":"fatal","#);
