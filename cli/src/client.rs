@@ -4,6 +4,7 @@
 mod calls;
 mod dialler;
 mod discovery;
+mod pieces;
 
 use std::fmt;
 use std::future::Future;

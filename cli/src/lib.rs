@@ -23,6 +23,7 @@ mod key_range;
 mod levels;
 pub mod logging;
 mod migration;
+mod pages;
 mod password_command;
 mod peer_urls;
 pub mod print;

@@ -29,7 +29,7 @@ use tonic::{Code, Request, Response, Status};
 use super::{Attempt, Client, Progress, basic_authorization};
 
 /// Translates tonic's error for an oversized response into grpc-go's. Other errors are returned unchanged.
-fn too_long(status: Status) -> Status {
+pub(super) fn too_long(status: Status) -> Status {
     let text = "Error, decoded message length too large: found ";
     let sizes = status.message().strip_prefix(text).and_then(|rest| rest.split_once(" bytes, the limit is: "));
     match sizes {
@@ -207,29 +207,6 @@ impl Client {
             }
         });
         revoked.await.map(drop)
-    }
-
-    /// Reads keys as a stream of chunks, and merges the chunks into one response. (etcd: RangeStream)
-    ///
-    /// # Errors
-    /// The server rejects the request, or no endpoint responds before the timeout.
-    pub async fn range_in_pieces(&self, message: RangeRequest) -> Result<RangeResponse, Status> {
-        let receive = self.config.max_recv_bytes;
-        self.call(Kind::Read, message, |attempt, request| async move {
-            let mut client = KvClient::new(attempt).max_decoding_message_size(receive);
-            let mut pieces = client.range_stream(request).await?.into_inner();
-            let mut whole = RangeResponse::default();
-            while let Some(piece) = pieces.message().await? {
-                let piece = piece.range_response.unwrap_or_default();
-                whole.kvs.extend(piece.kvs);
-                // Only the last chunk has these fields.
-                whole.header = piece.header.or(whole.header);
-                whole.more |= piece.more;
-                whole.count = whole.count.max(piece.count);
-            }
-            Ok(Response::new(whole))
-        })
-        .await
     }
 
     /// Opens a watch stream. (etcd: Watch)

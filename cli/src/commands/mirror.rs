@@ -21,6 +21,7 @@ use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::global;
 use crate::key_range::prefix_range;
+use crate::pages::Pages;
 use crate::print::write_stdout;
 use crate::progress::Progress;
 use crate::prompt;
@@ -42,8 +43,6 @@ pub(super) const FLAGS: &[Flag] = &[
 
 /// How often etcdctl prints how many changes have been copied.
 const REPORT: Duration = Duration::from_secs(30);
-/// The number of keys per read. They must fit into one response, together with their values.
-const PAGE: i64 = 1000;
 /// The size limit for the keys and values in one transaction. etcd accepts requests of up to 1.5 MiB by default.
 const TXN_BYTES: usize = 1 << 20;
 
@@ -173,29 +172,15 @@ impl Mirror<'_> {
 
     /// Copies all keys as of one revision, which it returns.
     async fn copy_keys(&self, source: &Client) -> Result<i64> {
-        let (mut key, range_end) = prefix_range(self.prefix.as_bytes());
-        let mut revision = 0;
-        loop {
-            let request = RangeRequest {
-                key: key.clone(),
-                range_end: range_end.clone(),
-                limit: PAGE,
-                revision,
-                ..Default::default()
-            };
-            let page = read(source, || source.range(request.clone())).await?;
-            if revision == 0 {
-                revision = page.header.map_or(0, |header| header.revision);
-            }
-            let Some(last) = page.kvs.last() else { return Ok(revision) };
-            key = Bytes::from([&last.key[..], b"\0"].concat());
-            let puts = page.kvs.into_iter().map(|kv| Change { key: self.renamed(&kv.key), value: Some(kv.value) });
+        let (key, range_end) = prefix_range(self.prefix.as_bytes());
+        // The lock lets each attempt of `read` borrow the pages.
+        let pages = tokio::sync::Mutex::new(Pages::new(source, RangeRequest { key, range_end, ..Default::default() }));
+        while let Some(page) = read(source, || async { pages.lock().await.next().await }).await? {
+            let puts = page.into_iter().map(|kv| Change { key: self.renamed(&kv.key), value: Some(kv.value) });
             self.write(puts.collect()).await?;
             self.progress.say(format!("{} keys copied", self.copied()));
-            if !page.more {
-                return Ok(revision);
-            }
         }
+        Ok(pages.into_inner().revision())
     }
 
     fn copied(&self) -> u64 {

@@ -6,22 +6,15 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use quorate_api::etcdserverpb::RangeRequest;
 use quorate_api::mvccpb::KeyValue;
-use quorate_member::client::backoff;
-use tonic::Code;
 
 use super::{History, Keys, Span};
-use crate::client::Client;
 use crate::failure::Result;
-
-/// The number of keys per read, unless their values are too large for that.
-const PAGE_KEYS: i64 = 1000;
+use crate::pages::Pages;
 
 /// The keys at one revision, in key order.
 pub(crate) struct Scan<'a> {
-    client: &'a Client,
+    pages: Pages<'a>,
     filter: Option<&'a Keys>,
-    /// The request for the next page, if there is one.
-    request: Option<RangeRequest>,
     page: VecDeque<KeyValue>,
 }
 
@@ -33,8 +26,8 @@ impl<'a> Scan<'a> {
     /// Reads the whole of [`Keys::range`], including the keys that are not selected.
     pub(crate) fn unfiltered(history: &'a History, revision: i64) -> Self {
         let (key, range_end) = history.keys.range();
-        let request = RangeRequest { key, range_end, revision, limit: PAGE_KEYS, ..Default::default() };
-        Self { client: &history.client, filter: None, request: Some(request), page: VecDeque::new() }
+        let request = RangeRequest { key, range_end, revision, ..Default::default() };
+        Self { pages: Pages::new(&history.client, request), filter: None, page: VecDeque::new() }
     }
 
     pub(crate) async fn next(&mut self) -> Result<Option<KeyValue>> {
@@ -44,29 +37,11 @@ impl<'a> Scan<'a> {
 
     /// Returns the next key without consuming it.
     async fn peek(&mut self) -> Result<Option<&Bytes>> {
-        let mut failures = 0;
         while self.page.is_empty()
-            && let Some(request) = &mut self.request
+            && let Some(page) = self.pages.next().await?
         {
-            match self.client.range(request.clone()).await {
-                Ok(response) => {
-                    match response.kvs.last().filter(|_| response.more) {
-                        Some(last) => request.key = [&last.key[..], b"\0"].concat().into(),
-                        None => self.request = None,
-                    }
-                    self.page = response.kvs.into();
-                    self.page.retain(|kv| self.filter.is_none_or(|keys| keys.contains(&kv.key)));
-                }
-                Err(status)
-                    if request.limit > 1
-                        && matches!(status.code(), Code::ResourceExhausted | Code::DeadlineExceeded) =>
-                {
-                    request.limit = (request.limit / 10).max(1);
-                    tokio::time::sleep(backoff(failures)).await;
-                    failures += 1;
-                }
-                Err(status) => return Err(status.into()),
-            }
+            self.page = page.into();
+            self.page.retain(|kv| self.filter.is_none_or(|keys| keys.contains(&kv.key)));
         }
         Ok(self.page.front().map(|kv| &kv.key))
     }
