@@ -11,6 +11,7 @@ mod check;
 mod completion;
 mod contexts;
 mod definition;
+mod del_preview;
 mod doctor;
 mod endpoint;
 mod examine;

@@ -6,10 +6,10 @@ use bytes::Bytes;
 use quorate_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 
-use crate::commands::Context;
 use crate::commands::definition::joined;
 use crate::commands::snapshot_keys::{self, SKIP_HASH_CHECK, SNAPSHOT, Snapshot};
 use crate::commands::values::{DECODE, Decoder, MANAGED_FIELDS};
+use crate::commands::{Context, del_preview};
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::go;
@@ -53,6 +53,9 @@ pub(super) const DEL_FLAGS: &[Flag] = &[
     Flag::bool("prev-kv", "show the deleted key-value pairs"),
     Flag::bool("range", "delete a range of keys without the warning and the 2-second delay"),
 ];
+
+/// The flags of `del` outside a transaction.
+pub(super) const DEL_COMMAND_FLAGS: &[Flag] = &joined::<{ DEL_FLAGS.len() + 1 }>(DEL_FLAGS, &[del_preview::FLAG]);
 
 /// `put`.
 pub(super) async fn put(context: &Context) -> Result<()> {
@@ -184,6 +187,9 @@ pub(super) fn range_request(args: &Args) -> Result<RangeRequest> {
 /// `del`.
 pub(super) async fn del(context: &Context) -> Result<()> {
     let request = delete_request(&context.args)?;
+    if context.args.bool(del_preview::FLAG.name) {
+        return del_preview::show(context, request).await;
+    }
     tokio::time::sleep(warn_of_range(&context.args)).await;
     let response = context.client()?.delete_range(request).await?;
     context.printer.show(&response)

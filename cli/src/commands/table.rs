@@ -39,7 +39,7 @@ pub(crate) static TABLE: &[Command] = &[
         .about("Deletes a key or a range of keys")
         .usage("[options] <key> [range_end]")
         .example("del --prefix app/")
-        .flags(kv::DEL_FLAGS)
+        .flags(kv::DEL_COMMAND_FLAGS)
         .completes(&[Key, Key])
         .bytes_from(0),
     command(Keys, "txn", |c| txn::txn(c).boxed())
