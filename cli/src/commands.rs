@@ -67,6 +67,7 @@ use crate::client::{Client, Config};
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag, Kind, Word};
 use crate::print::{Format, Printer, Style, write_stdout};
+use crate::prompt::{self, Fallback};
 use crate::terminal::{self, Colour};
 use crate::{escape, global, v2};
 use api_version::Route;
@@ -111,7 +112,19 @@ impl Context {
         if self.command.is_destructive {
             self.target.announce(&self.args);
         }
-        global::config(self.program.tool, &self.args)
+        global::config_asking(self.program.tool, &self.args, &|| self.ask_password())
+    }
+
+    /// Asks for the user's password, without mixing the prompt or the answer with the command's data.
+    fn ask_password(&self) -> Result<String> {
+        let default = if self.command.is_own() { Fallback::Silent } else { Fallback::Stdout };
+        let fallback = (self.command.prompt)(&self.args).unwrap_or(default);
+        let is_for_person = fallback == Fallback::Terminal || terminal::is_read_on(&std::io::stdin());
+        // The prompt ends as etcdctl's does, because scripts wait for that text.
+        match self.target.used().filter(|_| is_for_person) {
+            Some(name) => prompt::ask(&format!("(context {name}) Password: "), fallback),
+            None => prompt::ask("Password: ", fallback),
+        }
     }
 
     /// Creates a client whose calls have no timeout unless `--command-timeout` is given.

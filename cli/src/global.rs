@@ -145,6 +145,11 @@ fn show(args: &Args) {
 /// # Errors
 /// The flags are invalid, a TLS file cannot be loaded, or SRV discovery fails.
 pub(crate) fn config(tool: Tool, args: &Args) -> Result<Config> {
+    config_asking(tool, args, &|| prompt::password("Password: "))
+}
+
+/// Builds the client settings as [`config`] does, and calls `ask` for a missing password.
+pub(crate) fn config_asking(tool: Tool, args: &Args, ask: &dyn Fn() -> Result<String>) -> Result<Config> {
     if args.bool("debug") {
         show(args);
     }
@@ -179,7 +184,7 @@ pub(crate) fn config(tool: Tool, args: &Args) -> Result<Config> {
         keepalive_timeout: args.duration("keepalive-timeout"),
         max_request_bytes: size("max-request-bytes", 2 << 20),
         max_recv_bytes: size("max-recv-bytes", i32::MAX as usize),
-        user: user(args)?,
+        user: user(args, ask)?,
         token: Some(args.string("auth-jwt-token").trim().to_owned()).filter(|token| !token.is_empty()),
         connector,
         is_secure,
@@ -265,7 +270,7 @@ fn tls_text(tool: Tool, error: TlsError) -> String {
 }
 
 /// Returns the user name and password, and prompts for a missing password. Returns `None` if either is empty.
-fn user(args: &Args) -> Result<Option<(String, String)>> {
+fn user(args: &Args, ask: &dyn Fn() -> Result<String>) -> Result<Option<(String, String)>> {
     let (user, password) = (args.string("user"), args.string("password"));
     let (name, password) = match user.split_once(':') {
         _ if user.is_empty() => return Ok(None),
@@ -274,7 +279,7 @@ fn user(args: &Args) -> Result<Option<(String, String)>> {
         None if args.is_given(password_command::FLAG.name) => {
             (user, password_command::password(args.string(password_command::FLAG.name))?)
         }
-        None => (user, prompt::password("Password: ")?),
+        None => (user, ask()?),
     };
     Ok(Some((name.to_owned(), password)).filter(|(name, password)| !name.is_empty() && !password.is_empty()))
 }

@@ -1,11 +1,19 @@
 //! Progress bars on stderr. They are drawn only on a terminal.
 
 use std::borrow::Cow;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use crate::terminal::is_read_on;
+
+static IS_HIDDEN: AtomicBool = AtomicBool::new(false);
+
+/// Hides all later progress bars of this process.
+pub(crate) fn hide() {
+    IS_HIDDEN.store(true, Ordering::Relaxed);
+}
 
 /// A progress bar or spinner, which is cleared on drop.
 #[derive(Debug)]
@@ -31,7 +39,7 @@ impl Progress {
     }
 
     fn new(bar: ProgressBar, template: &str) -> Self {
-        if !is_read_on(&std::io::stderr()) {
+        if IS_HIDDEN.load(Ordering::Relaxed) || !is_read_on(&std::io::stderr()) {
             bar.set_draw_target(ProgressDrawTarget::hidden());
             return Self(bar);
         }

@@ -15,8 +15,9 @@ use crate::client::Client;
 use crate::commands::Context;
 use crate::download::{is_stream, part_of, save_to_file, save_to_stream};
 use crate::failure::{Failure, Result};
-use crate::flags::Flag;
+use crate::flags::{Args, Flag};
 use crate::print::write_stdout;
+use crate::prompt::Fallback;
 use crate::signals::{end_by, interrupted};
 use crate::web;
 
@@ -82,6 +83,11 @@ async fn save_file(context: &Context) -> Result<()> {
         return Ok(());
     }
     write_stdout(text.as_bytes())
+}
+
+/// Keeps the password prompt out of a snapshot that may be written to stdout.
+pub(super) fn prompt(args: &Args) -> Option<Fallback> {
+    args.positional().iter().any(|path| is_stream(path.as_ref())).then_some(Fallback::Silent)
 }
 
 /// Warns if the member cannot confirm that it is current. That is not an error, because a snapshot is most needed when

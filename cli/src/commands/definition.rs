@@ -4,8 +4,9 @@ use futures_util::future::BoxFuture;
 
 use crate::commands::{Context, Tool};
 use crate::failure::Result;
-use crate::flags::Flag;
+use crate::flags::{Args, Flag};
 use crate::print::Format::{self, Fields, Json, Protobuf, Simple, Table};
+use crate::prompt::Fallback;
 
 pub(super) const ALL_FORMATS: &[Format] = &[Fields, Json, Protobuf, Simple, Table];
 
@@ -38,6 +39,8 @@ pub struct Command {
     pub(super) is_destructive: bool,
     /// Whether the command refuses `--flag --other`, which pflag reads as one flag with the value `--other`.
     pub(super) has_strict_values: bool,
+    /// Returns how to ask for a password, if these arguments make stdin or stdout carry a file.
+    pub(super) prompt: fn(&Args) -> Option<Fallback>,
 }
 
 /// Defines a command of etcdctl and quoratectl that has no flags or arguments, and supports every format except `table`.
@@ -57,6 +60,7 @@ pub(super) const fn command(section: Section, name: &'static str, handler: Handl
         formats: &[Fields, Json, Protobuf, Simple],
         is_destructive: false,
         has_strict_values: false,
+        prompt: |_| None,
     }
 }
 
@@ -100,6 +104,10 @@ impl Command {
 
     pub(super) const fn strict_values(self) -> Self {
         Self { has_strict_values: true, ..self }
+    }
+
+    pub(super) const fn prompt(self, prompt: fn(&Args) -> Option<Fallback>) -> Self {
+        Self { prompt, ..self }
     }
 
     pub(super) const fn of(self, tools: &'static [Tool]) -> Self {

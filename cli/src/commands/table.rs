@@ -123,6 +123,7 @@ pub(crate) static TABLE: &[Command] = &[
         .usage("<filename> [options]")
         .example("import app.jsonl --dest-prefix staging/ --dry-run")
         .flags(transfer::import::FLAGS)
+        .prompt(transfer::import::prompt)
         .strict_values()
         .completes(&[File])
         .formats(&[Json, Simple])
@@ -234,6 +235,7 @@ pub(crate) static TABLE: &[Command] = &[
         .usage("<filename> | <directory> --every <interval>")
         .example("snapshot save backup.db")
         .flags(backup::FLAGS)
+        .prompt(backup::prompt)
         .completes(&[File]),
     command(Cluster, "snapshot status", |c| ready(snapshot::status(c)).boxed())
         .about("Shows the hash, revision, key count and size of a snapshot file")

@@ -7,12 +7,15 @@ pub(super) mod export;
 pub(super) mod import;
 mod input;
 mod leases;
+mod preamble;
 mod read;
 mod report;
 mod spool;
 mod write;
 
 use bytes::Bytes;
+use prost::Message as _;
+use quorate_api::etcdserverpb::PutRequest;
 
 /// The field `format` of the header.
 const FORMAT: &str = "quoratectl export 1";
@@ -30,6 +33,14 @@ struct Entry {
     /// The TTL that the lease was granted with, or 0 if that is unknown.
     #[prost(int64, tag = "4")]
     ttl: i64,
+}
+
+impl Entry {
+    /// Returns the size of the smallest request that writes the key.
+    fn put_bytes(&self) -> usize {
+        PutRequest { key: self.key.clone(), value: self.value.clone(), lease: self.lease, ..Default::default() }
+            .encoded_len()
+    }
 }
 
 /// Returns `1 key` or `2 keys`.

@@ -91,7 +91,8 @@ async fn a_backup_can_go_into_a_pipe() {
     let server = Server::start(folder.path()).await;
     let file = folder.path().join("piped.db");
     for path in ["/dev/stdout", "/dev/fd/1"] {
-        let mut command = quoratectl(&server.endpoint, &["snapshot", "save", path]);
+        // The prompt for the password must not become a part of the snapshot.
+        let mut command = quoratectl(&server.endpoint, &["snapshot", "save", path, "--user=ann"]);
         let saved = command.output().unwrap();
         assert!(String::from_utf8(saved.stderr).unwrap().starts_with("Snapshot saved at /dev/"));
         std::fs::write(&file, saved.stdout).unwrap();

@@ -132,7 +132,7 @@ async fn a_password_is_saved_only_on_request() {
     let is_saved = || std::fs::read_to_string(home.file("c")).unwrap().contains("secret");
     assert!(!is_saved());
     let mut terminal = OnTerminal::start(home.command("put k v"));
-    terminal.wait_for("Password: ");
+    terminal.wait_for("(context c) Password: ");
     terminal.type_in("secret\n");
     assert_eq!(terminal.finish().0, 0);
     home.run("ETCDCTL_PASSWORD=secret get k", 0);

@@ -1,5 +1,6 @@
 //! Tests `ls`, `--decode` and `--snapshot`, on Quorate and on etcd.
 
+mod channels;
 mod transfer;
 
 use std::path::Path;
@@ -17,6 +18,9 @@ on_both! {
     a_snapshot_answers_as_the_server_did [];
     any_bytes_survive_an_export_and_an_import [];
     existing_keys_are_replaced_only_on_request [];
+    a_dry_run_lists_the_keys_that_del_deletes [];
+    a_scan_survives_a_jump_in_the_size_of_values [];
+    the_largest_value_that_put_accepts_can_be_imported ["--max-request-bytes=20000"];
     leases_are_kept_granted_or_dropped [];
     imports_fit_the_limits_and_the_permissions ["--max-txn-ops=2", "--max-request-bytes=20000"];
 }
@@ -49,6 +53,35 @@ fn levels_are_listed_with_their_counts(shell: Shell) {
     assert_eq!(shell.ok("del a/ --prefix; ls a/ --rev=4"), level);
     shell.fails("ls a b", 128, "at most one prefix");
     shell.fails("ls --rev=-1", 128, "negative");
+}
+
+fn a_dry_run_lists_the_keys_that_del_deletes(shell: Shell) {
+    for selection in ["a/007", "none", "a/ --prefix", "a/1 a/2 --range", "a/2 a/1 --range", "a/2 --from-key"] {
+        fill(shell, (0..300).map(|number| (format!("a/{number:03}"), "v")));
+        let plan = shell.ok(&format!("del {selection} --dry-run"));
+        let deleted = shell.ok(&format!("del {selection} --prev-kv"));
+        let keys = String::from_iter(deleted.lines().skip(1).step_by(2).map(|key| format!("delete  {key}\n")));
+        assert!(plan.starts_with(&format!("{keys}Plan: {} to delete.", deleted.lines().next().unwrap())), "{plan}");
+    }
+    let json = "{\"key\":\"YS8wMDA=\",\"action\":\"delete\",\"value\":\"dg==\"}\n{\"applied\":false,\"deleted\":1}\n";
+    assert_eq!(shell.ok("del a/000 --dry-run --prev-kv -w json"), json);
+    shell.fails("del a/000 --dry-run -w fields", 4, "--dry-run needs");
+}
+
+fn a_scan_survives_a_jump_in_the_size_of_values(shell: Shell) {
+    let pairs =
+        Vec::from_iter((0..400).map(|number| {
+            (format!("a/{number:03}"), "v".repeat(if (200..240).contains(&number) { 10_000 } else { 1 }))
+        }));
+    let lines =
+        String::from_iter(pairs.iter().map(|(key, value)| format!("{}\n", json!({ "key": key, "value": value }))));
+    fill(shell, pairs);
+    for limit in [0, 30_000, 300_000] {
+        assert!(
+            shell.ok(&format!("export a/ --max-recv-bytes={limit}")).ends_with(&format!("{lines}{{\"keys\":400}}\n"))
+        );
+    }
+    shell.fails("export a/ --max-recv-bytes=5000", 1, "larger than max");
 }
 
 fn kubernetes_objects_are_decoded_and_compared(shell: Shell) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
 
-use crate::prompt::{is_in_foreground, restore_when_killed, saved_settings};
+use crate::prompt::{Saved, is_in_foreground, restore_when_killed, saved_settings};
 use crate::terminal::is_read_on;
 
 /// The terminal is polled, because a blocking read would stop a job that is moved to the background.
@@ -22,19 +22,19 @@ impl Keyboard {
 
     /// Returns when the user presses `q`.
     pub(super) async fn quit(&self) {
-        while !is_in_foreground() || !read_keys().unwrap_or_default().to_ascii_lowercase().contains(&b'q') {
+        while !is_in_foreground(stdin()) || !read_keys().unwrap_or_default().to_ascii_lowercase().contains(&b'q') {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 /// Returns the keys that were pressed since the last call, without waiting.
-fn read_keys() -> rustix::io::Result<Vec<u8>> {
+fn read_keys() -> std::io::Result<Vec<u8>> {
     let mut saved = saved_settings();
     let mut settings = tcgetattr(stdin())?;
     // This is checked each time, because a shell resets the terminal after Ctrl-Z.
     if settings.local_modes.contains(LocalModes::ICANON) {
-        *saved = Some(settings.clone());
+        *saved = Some(Saved::new(stdin(), settings.clone())?);
         settings.local_modes.remove(LocalModes::ICANON | LocalModes::ECHO);
         settings.special_codes[SpecialCodeIndex::VMIN] = 0;
         settings.special_codes[SpecialCodeIndex::VTIME] = 0;
@@ -47,7 +47,7 @@ fn read_keys() -> rustix::io::Result<Vec<u8>> {
 
 impl Drop for Keyboard {
     fn drop(&mut self) {
-        if let Some(settings) = saved_settings().take().filter(|_| is_in_foreground()) {
+        if let Some(Saved { settings, .. }) = saved_settings().take().filter(|_| is_in_foreground(stdin())) {
             let _ = tcsetattr(stdin(), OptionalActions::Now, &settings); // This fails only if the terminal has gone.
         }
     }

@@ -1,11 +1,12 @@
 //! `export`, which writes the keys of one revision as it reads them.
 
 use std::collections::BTreeMap;
-use std::io::{self, IsTerminal as _, Write};
+use std::io::{self, Write};
 use std::path::Path;
 
 use quorate_api::etcdserverpb::{LeaseTimeToLiveRequest, RangeRequest};
 use quorate_api::mvccpb::KeyValue;
+use rustix::fs::{FileType, fstat};
 use tokio::runtime::Handle;
 
 use super::write::Writer;
@@ -17,7 +18,7 @@ use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::history::{Filter, History, Keys, Scan};
 use crate::print::stdout_failure;
-use crate::progress::Progress;
+use crate::progress::{self, Progress};
 use crate::signals::{Noted, end_by};
 use crate::{atomic_file, go};
 
@@ -49,6 +50,26 @@ impl From<io::Error> for Error {
     }
 }
 
+/// Where the data goes, which decides the messages that may accompany it.
+#[derive(PartialEq, Eq)]
+enum Destination {
+    File,
+    /// Another program, whose password prompt a progress bar would erase.
+    Stream,
+    /// A terminal, or the target of `2>&1`. Any message would become a part of the data.
+    SharedWithStderr,
+}
+
+impl Destination {
+    fn of_stdout() -> Self {
+        match (fstat(io::stdout()), fstat(io::stderr())) {
+            (Ok(out), Ok(error)) if (out.st_dev, out.st_ino) == (error.st_dev, error.st_ino) => Self::SharedWithStderr,
+            (Ok(out), _) if FileType::from_raw_mode(out.st_mode) == FileType::RegularFile => Self::File,
+            _ => Self::Stream,
+        }
+    }
+}
+
 enum Source {
     Cluster(History),
     Snapshot(Box<Snapshot>),
@@ -70,14 +91,21 @@ pub(crate) fn export(context: &Context) -> Result<()> {
     if target != STDOUT {
         check_target(target)?;
     }
+    let destination = if target == STDOUT { Destination::of_stdout() } else { Destination::File };
+    if destination != Destination::File {
+        progress::hide();
+    }
     let mut export = Export::open(context, selected)?;
     let (count, leased) = match target {
-        STDOUT => export.write(&mut io::stdout().lock(), !io::stdout().is_terminal()).map_err(|error| match error {
+        STDOUT => export.write(&mut io::stdout().lock()).map_err(|error| match error {
             Error::Read(failure) => failure,
             Error::Write(error) => stdout_failure(&error),
         })?,
         path => export.save(path)?,
     };
+    if destination == Destination::SharedWithStderr {
+        return Ok(());
+    }
     eprintln!("Exported {} at revision {}.", keys(count), export.revision);
     if leased > 0 {
         eprintln!(
@@ -121,7 +149,7 @@ impl Export {
         self.signals = Some(Noted::new()?);
         let (part, mut result) = (format!("{path}.{}.part", std::process::id()), Ok((0, 0)));
         let created = atomic_file::create(Path::new(path), Path::new(&part), |file| {
-            result = match self.write(file, true) {
+            result = match self.write(file) {
                 Ok(counts) => Ok(counts),
                 Err(Error::Read(failure)) => Err(failure),
                 Err(Error::Write(error)) => return Err(error),
@@ -137,19 +165,17 @@ impl Export {
     }
 
     /// Returns the number of written keys, and the number of those with a lease.
-    fn write(&self, out: &mut dyn Write, shows_progress: bool) -> std::result::Result<(u64, u64), Error> {
+    fn write(&self, out: &mut dyn Write) -> std::result::Result<(u64, u64), Error> {
         let (mut writer, mut done) = (Writer::new(out), 0);
         let total = self.count()?;
-        let progress = shows_progress.then(|| Progress::counting(total, "keys"));
+        let progress = Progress::counting(total, "keys");
         writer.header(&self.keys.prefix, self.revision)?;
         self.each(&mut |entry| {
             if self.signals.as_ref().and_then(Noted::signal).is_some() {
                 return Err(Error::Write(io::ErrorKind::Interrupted.into()));
             }
             done += 1;
-            if let Some(progress) = &progress {
-                progress.set(done);
-            }
+            progress.set(done);
             Ok(entry.map_or(Ok(()), |entry| writer.entry(&entry))?)
         })?;
         writer.finish()?;

@@ -5,28 +5,30 @@
 
 use std::collections::VecDeque;
 use std::fs::File;
-use std::io;
+use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 
+use prost::Message as _;
 use quorate_api::etcdserverpb::request_op::Request;
 use quorate_api::etcdserverpb::response_op::Response;
-use quorate_api::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
+use quorate_api::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use quorate_api::mvccpb::KeyValue;
 use quorate_member::client::backoff;
 use tokio::task::block_in_place;
 use tonic::{Code, Status};
 
-use super::Entry;
 use super::leases::{Leases, Policy};
 use super::read::{self, Contents, Selection};
 use super::report::{Action, Report, Step};
+use super::{Entry, preamble};
 use crate::client::{Client, may_pass};
 use crate::commands::guarded::{RETRIES_MAX, TXN_BYTES, guarded, is_too_large};
 use crate::commands::{Context, values};
 use crate::failure::{Failure, Result, status_text};
-use crate::flags::Flag;
+use crate::flags::{Args, Flag};
 use crate::history::is_same;
-use crate::print::write_stdout;
+use crate::print::{stdout_failure, try_write_stdout};
 use crate::progress::Progress;
+use crate::prompt::Fallback;
 use crate::{escape, go, session};
 
 pub(crate) const FLAGS: &[Flag] = &[
@@ -52,10 +54,9 @@ pub(crate) async fn import(context: &Context) -> Result<()> {
     let [prefix, destination] = ["prefix", "dest-prefix"].map(|name| args.is_given(name).then(|| args.string(name)));
     let client = context.client()?;
     let selection = Selection { prefix, destination, request_bytes_max: client.config().max_request_bytes };
-    let Contents { spool, largest, has_kubernetes_objects, is_partial } = block_in_place(|| check(path, &selection))?;
-    if is_partial {
-        eprintln!("Warning: the file has only a part of its range, because \"get\" had --limit.");
-    }
+    let contents = block_in_place(|| check(path, &selection))?;
+    warn_about(&contents, is_dry_run);
+    let Contents { spool, largest, has_kubernetes_objects, .. } = contents;
     if let Some(largest) = &largest {
         check_connection(&client, &largest.key).await?;
     }
@@ -84,7 +85,39 @@ pub(crate) async fn import(context: &Context) -> Result<()> {
         let advice = if import.has_sent_write { advice } else { "" };
         Failure { message: failure.message.map(|message| message + advice), ..failure }
     })?;
-    write_stdout(import.report.summary(policy).as_bytes())
+    let summary = import.report.summary(policy);
+    if !import.print(&summary)? {
+        // Stderr may be the same closed pipe.
+        let _ = io::stderr().write_all(summary.as_bytes());
+    }
+    Ok(())
+}
+
+/// Moves the password prompt to the terminal if stdin starts with the file, instead of a line with the password.
+///
+/// It waits for the input. In `export | import -`, the two commands therefore ask for their passwords in turn.
+pub(crate) fn prompt(args: &Args) -> Option<Fallback> {
+    let has_data = args.positional() == ["-"]
+        && !io::stdin().is_terminal()
+        && io::stdin().lock().fill_buf().is_ok_and(preamble::is_data);
+    has_data.then_some(Fallback::Terminal)
+}
+
+fn warn_about(contents: &Contents, is_dry_run: bool) {
+    if contents.is_partial {
+        eprintln!("Warning: the file has only a part of its range, because \"get\" had --limit.");
+    }
+    if contents.has_preamble {
+        eprintln!("Warning: ignoring the text before the first line of the export.");
+    }
+    if let Some(names) = &contents.doubtful_rename {
+        let [old, new] = names.each_ref().map(escape::name);
+        eprintln!("Warning: --dest-prefix turns {old} into {new}, because only one of the prefixes ends with a slash.");
+    }
+    if let Some(largest) = contents.largest.as_ref().filter(|entry| is_dry_run && entry.put_bytes() > TXN_BYTES) {
+        let key = escape::name(&largest.key);
+        eprintln!("Warning: a dry run does not check whether {key} fits the server's --max-request-bytes.");
+    }
 }
 
 /// Reads `key` as `get` would, so that an unreachable cluster is reported without the retries of the import.
@@ -104,7 +137,10 @@ fn failure_at(key: &[u8], status: Status) -> Failure {
 /// Reads the whole file.
 fn check(path: &str, selection: &Selection<'_>) -> Result<Contents> {
     let result = if path == "-" {
-        read::read(io::stdin().lock(), selection, &Progress::endless("checking the input"))
+        let mut stdin = io::stdin().lock();
+        // The spinner waits for the input, because it would erase the password prompt of `export`.
+        let started = stdin.fill_buf().map(|_| ()).map_err(|error| go::system_error(&error));
+        started.and_then(|()| read::read(stdin, selection, &Progress::endless("checking the input")))
     } else {
         File::open(path).map_err(|error| go::system_error(&error)).and_then(|file| {
             let progress = Progress::bytes();
@@ -117,13 +153,18 @@ fn check(path: &str, selection: &Selection<'_>) -> Result<Contents> {
     result.map_err(|reason| Failure::invalid_input(format!("cannot import {name}: {reason}. Nothing was written.")))
 }
 
-/// Sends the largest put with a comparison that always fails. The server checks its size without writing it.
-async fn probe(client: &Client, Entry { key, value, .. }: Entry) -> Result<()> {
-    let (compare, put) = guarded(&key, i64::MAX, Some(&KeyValue { value, ..Default::default() }));
-    match client.txn(TxnRequest { compare: vec![compare], success: vec![put], failure: Vec::new() }).await {
+/// Sends a transaction that is as large as the put of `entry`, and whose comparison always fails. The server checks its
+/// size without writing it.
+async fn probe(client: &Client, entry: Entry) -> Result<()> {
+    let request = |value| {
+        let (compare, put) = guarded(&entry.key, i64::MAX, Some(&KeyValue { value, ..Default::default() }));
+        TxnRequest { compare: vec![compare], success: vec![put], failure: Vec::new() }
+    };
+    let overhead = request(entry.value.clone()).encoded_len().saturating_sub(entry.put_bytes());
+    match client.txn(request(entry.value.slice(..entry.value.len().saturating_sub(overhead)))).await {
         Err(status) if is_too_large(&status) => Err(Failure::error(format!(
             "the key {} is too large for the server's --max-request-bytes. Nothing was written.",
-            escape::name(&key)
+            escape::name(&entry.key)
         ))),
         // The import retries, and reports any error that persists.
         _ => Ok(()),
@@ -160,7 +201,7 @@ impl Import<'_> {
                     let lines = batch.iter().zip(&steps).map(|(entry, step)| self.report.add(entry, step));
                     let lines = String::from_iter(lines);
                     if !lines.is_empty() {
-                        progress.suspend(|| write_stdout(lines.as_bytes()))?;
+                        progress.suspend(|| self.print(&lines))?;
                     }
                     queue.drain(..count);
                     (done, failures, limit) = (done + count as u64, 0, max_keys);
@@ -185,6 +226,16 @@ impl Import<'_> {
         }
     }
 
+    /// Writes to stdout, and returns whether it still has a reader. Without one, as after `| head`, a real run continues,
+    /// because the pipeline would report success for half an import.
+    fn print(&self, lines: &str) -> Result<bool> {
+        match try_write_stdout(lines.as_bytes()) {
+            Ok(()) => Ok(true),
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe && !self.is_dry_run => Ok(false),
+            Err(error) => Err(stdout_failure(&error)),
+        }
+    }
+
     /// Compares `batch` with the cluster, and writes it. Returns `None` if a key has changed in between.
     async fn attempt(&mut self, batch: &[Entry]) -> std::result::Result<Option<Vec<Step>>, Status> {
         let read = |entry: &Entry| RequestOp { request: Some(Request::RequestRange(session::read(&entry.key))) };
@@ -201,10 +252,28 @@ impl Import<'_> {
         let guard = |step: &Step| step.current.as_ref().map_or(0, |kv| kv.mod_revision);
         let (compare, success): (Vec<_>, _) =
             writes.map(|step| guarded(&step.wanted.key, guard(step), Some(&step.wanted))).unzip();
-        self.has_sent_write |= !compare.is_empty();
-        let is_written = compare.is_empty()
-            || self.client.txn(TxnRequest { compare, success, failure: Vec::new() }).await?.succeeded;
-        Ok(is_written.then_some(steps))
+        if compare.is_empty() {
+            return Ok(Some(steps));
+        }
+        self.has_sent_write = true;
+        match self.client.txn(TxnRequest { compare, success, failure: Vec::new() }).await {
+            Err(status) if steps.len() == 1 && is_too_large(&status) => {
+                self.put_unguarded(&steps[0].wanted).await?;
+                Ok(Some(steps))
+            }
+            response => Ok(response?.succeeded.then_some(steps)),
+        }
+    }
+
+    /// Writes a key that is so close to the request limit that no comparison fits beside it.
+    async fn put_unguarded(&self, kv: &KeyValue) -> std::result::Result<(), Status> {
+        let put = PutRequest { key: kv.key.clone(), value: kv.value.clone(), lease: kv.lease, ..Default::default() };
+        self.client.put(put).await?;
+        eprintln!(
+            "Warning: {} is too large for a transaction, so it was written without a check for a concurrent write.",
+            escape::name(&kv.key)
+        );
+        Ok(())
     }
 
     async fn decide(&mut self, entry: &Entry, current: Option<KeyValue>) -> std::result::Result<Step, Status> {

@@ -16,13 +16,11 @@ use serde_json::{Map, Value};
 
 use super::input::{self, Metered};
 use super::spool::Spool;
-use super::{Entry, FORMAT, keys};
+use super::{Entry, FORMAT, keys, preamble};
 use crate::commands::guarded::is_kubernetes_object;
 use crate::progress::Progress;
 use crate::{escape, go};
 
-/// The room for the comparison and the framing in a transaction with one put.
-const TXN_OVERHEAD_BYTES: usize = 64;
 const FOREIGN: &str = "expected the first line of an export, or the output of \"get -w json\"";
 /// The longest TTL that a server grants, in seconds.
 const TTL_MAX: u64 = 9_000_000_000;
@@ -45,6 +43,10 @@ pub(super) struct Contents {
     pub(super) has_kubernetes_objects: bool,
     /// Whether the file is the output of a `get` that `--limit` has cut short.
     pub(super) is_partial: bool,
+    /// Whether text before the header was ignored.
+    pub(super) has_preamble: bool,
+    /// The first key's old and new name, if only one of the old and the new prefix ends with a slash.
+    pub(super) doubtful_rename: Option<[Bytes; 2]>,
 }
 
 #[derive(Deserialize)]
@@ -121,8 +123,16 @@ struct Parser<'a> {
 pub(super) fn read(source: impl Read, selection: &Selection<'_>, progress: &Progress) -> Result<Contents> {
     let allowance = &Cell::new(selection.allowance());
     let text = input::utf8(Metered { source, progress, position: 0, allowance });
-    let mut json = serde_json::Deserializer::from_reader(BufReader::new(text.map_err(|it| go::system_error(&it))?));
-    let contents = Contents { spool: Spool::new(), largest: None, has_kubernetes_objects: false, is_partial: false };
+    let (text, has_preamble) = text.and_then(preamble::blank).map_err(|error| go::system_error(&error))?;
+    let mut json = serde_json::Deserializer::from_reader(BufReader::new(text));
+    let contents = Contents {
+        spool: Spool::new(),
+        largest: None,
+        has_kubernetes_objects: false,
+        is_partial: false,
+        has_preamble,
+        doubtful_rename: None,
+    };
     let mut parser =
         Parser { selection, allowance, contents, open: None, seen: HashSet::new(), hashers: Default::default() };
     let mut is_empty = true;
@@ -221,13 +231,18 @@ impl Parser<'_> {
             let old = prefix.map(str::as_bytes).or(exported);
             let old = old.ok_or("--dest-prefix needs --prefix, because the output of get names no prefix")?;
             let outside = || format!("the key {} does not have the prefix {}", quote(&entry.key), quote(old));
-            entry.key = [destination.as_bytes(), entry.key.strip_prefix(old).ok_or_else(outside)?].concat().into();
+            let renamed =
+                Bytes::from([destination.as_bytes(), entry.key.strip_prefix(old).ok_or_else(outside)?].concat());
+            if !old.is_empty() && !destination.is_empty() && old.ends_with(b"/") != destination.ends_with('/') {
+                self.contents.doubtful_rename.get_or_insert_with(|| [entry.key.clone(), renamed.clone()]);
+            }
+            entry.key = renamed;
         }
-        let size = |entry: &Entry| 2 * entry.key.len() + entry.value.len() + TXN_OVERHEAD_BYTES;
+        let size = entry.put_bytes();
         if entry.key.is_empty() {
             return Err("a key is empty".to_owned());
-        } else if size(&entry) > request_bytes_max {
-            return Err(format!("the key {} needs --max-request-bytes={} or more", quote(&entry.key), size(&entry)));
+        } else if size > request_bytes_max {
+            return Err(format!("the key {} needs --max-request-bytes={size} or more", quote(&entry.key)));
         } else if !self.seen.insert(self.hashers.each_ref().map(|hasher| hasher.hash_one(&entry.key))) {
             return Err(format!("the key {} appears for the second time", quote(&entry.key)));
         }
@@ -235,7 +250,7 @@ impl Parser<'_> {
         contents.has_kubernetes_objects |= is_kubernetes_object(&entry.key, &entry.value);
         let no_room = |error| format!("cannot write a temporary file ({}); set TMPDIR", go::system_error(&error));
         contents.spool.push(&entry).map_err(no_room)?;
-        if contents.largest.as_ref().is_none_or(|largest| size(largest) < size(&entry)) {
+        if contents.largest.as_ref().is_none_or(|largest| largest.put_bytes() < size) {
             contents.largest = Some(entry);
         }
         Ok(())

@@ -21,7 +21,7 @@ fn socket_directory(shell: Shell<'_>) -> &Path {
 }
 
 /// Returns a temporary file with `content`, and the command that imports it.
-fn import_of(content: impl AsRef<[u8]>) -> (tempfile::NamedTempFile, String) {
+pub(super) fn import_of(content: impl AsRef<[u8]>) -> (tempfile::NamedTempFile, String) {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, content).unwrap();
     let line = format!("import {}", file.path().display());
@@ -81,6 +81,7 @@ pub(super) fn existing_keys_are_replaced_only_on_request(shell: Shell) {
     for flags in ["--dest-prefix --dry-run", "--dest-prefix --dry-run=true", "--password --dry-run"] {
         shell.fails(&format!("{import} {flags}"), 128, "needs a value");
     }
+    assert!(shell.run(&format!("{import} --dest-prefix=staging --dry-run")).2.contains("turns a/1 into staging1"));
     shell.fails("export a/ -o --exact", 128, "-o needs a value");
     assert!(shell.ok(&format!("{import} --dest-prefix=--x/ --dry-run")).starts_with("create     --x/1\n"));
     shell.fails(&format!("{import} --leases=renew"), 128, "keep, grant or drop");
@@ -119,6 +120,15 @@ pub(super) fn imports_fit_the_limits_and_the_permissions(shell: Shell) {
     assert_eq!(shell.ok(&format!("{import} --user=u:pw; ls a/ --user=u:pw")).lines().count(), 3);
     assert!(shell.ok("export a/ --user=u:pw").ends_with("{\"keys\":3}\n"));
     shell.fails(&format!("{import} --user=u:pw --dest-prefix=b/"), 1, "permission denied");
+}
+
+pub(super) fn the_largest_value_that_put_accepts_can_be_imported(shell: Shell) {
+    let put = |length: usize| shell.run(&format!("put a/1 {}", "x".repeat(length))).0 == Some(0);
+    let lengths = Vec::from_iter(19_900..20_000);
+    let largest = lengths[lengths.partition_point(|length| put(*length)) - 1];
+    assert!(put(largest));
+    let (_file, import) = import_of(shell.ok("export a/"));
+    assert_eq!(shell.ok(&format!("del a/1; {import}; get a/1 --print-value-only")).trim().len(), largest);
 }
 
 #[test]
@@ -161,6 +171,8 @@ fn a_damaged_file_is_refused_before_any_call() {
         (edit("\"held-back\"", "“held-back”"), "line 3: "),
         (edit("\"held-back\"", "5"), "line 3: invalid type"),
         (edit("value_base64", "valeu"), "unknown field `valeu`"),
+        (format!("Error: timeout\n{FILE}").into_bytes(), "line 1: expected the first line"),
+        (format!("{}{FILE}", &FILE[100..]).into_bytes(), "line 1: "),
         (windows_1252, "line 2: "),
         (br#"{"header":{},"kvs":[{"key":"YQ=="}],"count":1}"#.to_vec(), "--keys-only, or all values are empty"),
         (edit("\"a/2\"", "\"a/2\",\"lease\":\"1\",\"ttl\":9000000001"), "line 3: the TTL 9000000001 exceeds"),
@@ -226,7 +238,7 @@ fn an_import_retries_a_lost_write_without_replacing_a_newer_key() {
 fn an_export_has_one_revision_while_the_keys_change() {
     let scenario = |shell: Shell| {
         fill(shell, (0..1100).map(|number| (format!("a/{number:04}"), "v".repeat(200))));
-        // The first page of 1,000 keys does not fit in the pipe, so the export waits before it reads the second.
+        // The first pages do not fit in the pipe, so the export waits before it reads the last one.
         let mut export = Going::start(shell.0, &["export", "a/", "--command-timeout=60s"]);
         export.lines.next().unwrap().unwrap();
         shell.ok("del a/ --prefix");
