@@ -17,6 +17,7 @@ mod member_names;
 mod mirror;
 mod names;
 mod relay;
+mod released;
 mod server;
 mod status;
 mod survivor;
