@@ -9,6 +9,7 @@ mod completion;
 mod contexts;
 mod data;
 mod doctor;
+mod every_command;
 mod input;
 mod learner;
 mod lock;

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::os::unix::process::CommandExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use quorate_launcher::programs;
@@ -11,15 +11,19 @@ use super::command::OnTerminal;
 use super::server::Server;
 
 /// A user's home and working directory.
-struct Home(tempfile::TempDir);
+pub(super) struct Home(tempfile::TempDir);
 
 impl Home {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self(tempfile::tempdir().unwrap())
     }
 
+    pub(super) fn path(&self) -> &Path {
+        self.0.path()
+    }
+
     /// Returns quoratectl with the words of `line`. Leading words such as `NAME=value` are variables, and `+` is a space.
-    fn command(&self, line: &str) -> Command {
+    pub(super) fn command(&self, line: &str) -> Command {
         let mut command = programs::command(env!("CARGO_BIN_EXE_quoratectl"));
         command.env("HOME", self.0.path()).env("NO_COLOR", "1").current_dir(&self.0).stdin(Stdio::null());
         for word in line.split(' ').map(|word| word.replace('+', " ")) {
@@ -32,14 +36,14 @@ impl Home {
     }
 
     /// Returns stdout and stderr, after checking the exit code.
-    fn run(&self, line: &str, code: i32) -> String {
+    pub(super) fn run(&self, line: &str, code: i32) -> String {
         let output = self.command(line).output().unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert_eq!(output.status.code(), Some(code), "{line}: {text}");
         text
     }
 
-    fn check(&self, line: &str, code: i32, expected: &str) {
+    pub(super) fn check(&self, line: &str, code: i32, expected: &str) {
         let text = self.run(line, code);
         assert!(text.contains(expected), "{line}: {text}");
     }
