@@ -8,6 +8,7 @@ mod atomic_file;
 pub mod cause;
 mod child;
 pub mod client;
+mod client_config;
 pub mod commands;
 mod compat;
 pub mod connection;

@@ -13,7 +13,7 @@ use time::format_description::BorrowedFormatItem;
 use time::macros::format_description;
 use tower_service::Service as _;
 
-use crate::client::{Config, address};
+use crate::client_config::{Config, address};
 use crate::connection::AddressError;
 use crate::go;
 
