@@ -65,15 +65,15 @@ impl<'a> Selection<'a> {
         }
         let bytes = found.iter().map(|found| found.bytes(true)).sum();
         let mut pairs = self.pairs(found, allowance);
-        if request.keys_only {
-            // etcd serves keys-only ranges from its index, which does not store leases.
-            pairs.iter_mut().for_each(|(kv, _)| kv.lease = None);
-        } else if allowance.is_inline() {
-            for (kv, sub) in &mut pairs {
-                kv.value = self.values.value_within(&kv.key, kv.mod_revision, *sub, allowance);
+        // Differs from etcd: 3.7 drops the lease from a keys-only range. Earlier versions keep it, and Vitess needs it.
+        if !request.keys_only {
+            if allowance.is_inline() {
+                for (kv, sub) in &mut pairs {
+                    kv.value = self.values.value_within(&kv.key, kv.mod_revision, *sub, allowance);
+                }
+            } else {
+                self.values.fill_in_jobs(&mut pairs, bytes, self.floor);
             }
-        } else {
-            self.values.fill_in_jobs(&mut pairs, bytes, self.floor);
         }
         (pairs.into_iter().map(|(kv, _)| kv).collect(), more)
     }

@@ -352,9 +352,6 @@ impl Model {
         if request.keys_only {
             for kv in &mut kvs {
                 kv.value = Blob::EMPTY;
-                if request.sort_target != SortTarget::Value {
-                    kv.lease = None;
-                }
             }
         }
         RangeResult { revision: Revision(now), kvs, more, count }

@@ -72,11 +72,7 @@ fn order(target: SortTarget, a: &KeyValue, b: &KeyValue) -> std::cmp::Ordering {
     }
 }
 
-/// Keys alone come from the index, which knows no leases; sorting by value has read the whole records. (etcd 3.7)
+/// A keys-only range omits only the values. (etcd 3.6)
 fn shown(request: &RangeRequest, kv: &KeyValue) -> KeyValue {
-    if !request.keys_only {
-        return kv.clone();
-    }
-    let lease = kv.lease.filter(|_| request.sort_target == SortTarget::Value);
-    KeyValue { value: Blob::EMPTY, lease, ..kv.clone() }
+    if request.keys_only { KeyValue { value: Blob::EMPTY, ..kv.clone() } } else { kv.clone() }
 }
