@@ -204,6 +204,8 @@ pub struct View {
     downgrade: Option<Arc<str>>,
     auth: Arc<Auth>,
     members: Arc<Members>,
+    /// The term of the last applied entry.
+    term: Term,
     revision: Revision,
     /// The compacted revision, or -1 before the first compaction. Never above `revision`.
     floor: Revision,
@@ -286,6 +288,7 @@ impl Store {
             alarms: Arc::default(),
             downgrade: None,
             auth: Arc::default(),
+            term: Term(0),
             revision: Revision(1),
             floor: Revision(-1),
             logical_bytes: 0,

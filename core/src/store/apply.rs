@@ -169,6 +169,7 @@ impl Builder<'_> {
             self.store.view.state_hash = hash.into();
         }
         self.store.applied = (entry.index, entry.term);
+        self.store.view.term = entry.term;
         Ok(result)
     }
 

@@ -71,6 +71,7 @@ fn load_rows(
         return Err(Damage::Totals(totals));
     }
     store.applied = (totals.index, totals.term);
+    store.view.term = totals.term;
     store.view.state_hash = totals.hash.into();
     store.view.feature_level = totals.feature_level;
     store.logical_size = totals.logical_size;

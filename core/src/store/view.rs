@@ -13,7 +13,7 @@ use super::{LeaseRecord, Members, View};
 use crate::error::Error;
 use crate::request::{RangeRequest, RangeResult, RequestOp, ResponseOp, TxnRequest, TxnResult};
 use crate::rows::Rows;
-use crate::{FeatureLevel, LeaseId, Revision};
+use crate::{FeatureLevel, LeaseId, Revision, Term};
 
 /// The memory that a key of a lease takes in a reply, in addition to the key's bytes.
 const LEASE_KEY_BYTES: u64 = 64;
@@ -23,6 +23,13 @@ impl View {
     #[must_use]
     pub fn revision(&self) -> Revision {
         self.revision
+    }
+
+    /// Returns the term of the last applied entry.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn term(&self) -> Term {
+        self.term
     }
 
     /// Returns the compacted revision, or -1 before the first compaction.

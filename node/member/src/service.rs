@@ -129,10 +129,11 @@ impl<'a> ServerState<'a> {
 }
 
 impl ServerState<'_> {
-    /// The header of a reply about `revision`.
+    /// The header of a reply about `revision`. As in etcd, it has the term of the last applied entry, by which clients
+    /// such as Patroni recognize a stale member.
     #[must_use]
     pub fn header(&self, revision: Revision) -> pb::ResponseHeader {
-        self.settings.responder.header(self.status.raft.term, revision)
+        self.settings.responder.header(self.view.term(), revision)
     }
 
     /// The header of a reply that is not about keys. It has the store's revision.

@@ -46,7 +46,7 @@ pub struct Responder {
 }
 
 impl Responder {
-    /// The header of a response at `revision`, given while the member is in `term`.
+    /// The header of a response at `revision`, from a member whose last applied entry has `term`.
     #[must_use]
     pub fn header(self, term: Term, revision: Revision) -> pb::ResponseHeader {
         pb::ResponseHeader {

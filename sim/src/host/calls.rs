@@ -96,7 +96,7 @@ impl Host<'_> {
     }
 
     /// Checks a member's answer and sends it. If the member's state is diverged or lost, the client sees a broken
-    /// connection instead of an answer from that state. `built_in` is the term in which the answer was built, unless that
+    /// connection instead of an answer from that state. `built_in` is the applied term when the answer was built, unless that
     /// happened just now.
     pub(crate) fn answer(
         &mut self,
@@ -116,7 +116,10 @@ impl Host<'_> {
         }
         if let (Ok(bytes), Some(process)) = (&answer, &self.env.machines[member].process) {
             let raft = process.replica().raft();
-            header::check(raft.identity().member, built_in.unwrap_or(raft.status().term), bytes)?;
+            let published = process.published();
+            // The log is the independent source, but a snapshot may have replaced the entry.
+            let applied_term = raft.term_at(published.applied).unwrap_or(published.view.term());
+            header::check(raft.identity().member, built_in.unwrap_or(applied_term), bytes)?;
         }
         self.oracles.check_answer(self.env, now, member, call, &answer)?;
         self.env.send_answer(now, call, answer.map_err(CallError::Status));

@@ -1,5 +1,5 @@
-//! `header`: every response header has the cluster ID, the ID of the responding member, and that member's term. Clients
-//! use these fields to detect a wrong cluster or an election.
+//! `header`: every response header has the cluster ID, the ID of the responding member, and the term of its last
+//! applied entry. Clients use these fields to detect a wrong cluster or a stale member.
 
 use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
@@ -16,7 +16,7 @@ struct AnyAnswer {
     header: Option<pb::ResponseHeader>,
 }
 
-/// Checks an answer that member `id` gives in `term`.
+/// Checks an answer of member `id`, whose last applied entry has `term`.
 ///
 /// # Errors
 /// The header is missing or has a wrong field.
@@ -27,5 +27,5 @@ pub fn check(id: NodeId, term: Term, answer: &Bytes) -> Verdict {
     if answer.is_empty() || named == Some((CLUSTER.0, id.0, term.0)) {
         return Ok(());
     }
-    Err(Oracle::Header.violation(format!("member {id} in term {term} answers with the wrong header {header:?}")))
+    Err(Oracle::Header.violation(format!("member {id} at term {term} answers with the wrong header {header:?}")))
 }

@@ -134,7 +134,7 @@ impl Reply {
     /// Returns a successful reply about keys, in a state with this v2 index.
     pub(super) fn of_keys(status: u16, body: Body, index: u64, state: &ServerState<'_>) -> Self {
         let reply = Self::typed(status, JSON, body).with("x-etcd-index", index);
-        reply.with("x-raft-index", state.status.applied).with("x-raft-term", state.status.raft.term)
+        reply.with("x-raft-index", state.status.applied).with("x-raft-term", state.view.term())
     }
 
     pub(super) fn with(mut self, name: &'static str, value: impl ToString) -> Self {

@@ -167,7 +167,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                 }
                 slot = frames.reserve(), if !batch.responses.is_empty() => {
                     let Ok(slot) = slot else { return canceled() };
-                    let (term, batch) = (self.member.status().raft.term, std::mem::take(&mut batch));
+                    let (term, batch) = (self.member.published().view.term(), std::mem::take(&mut batch));
                     let bytes = batch.bytes;
                     let frame;
                     (frame, output) = match output.format.cost(bytes) {

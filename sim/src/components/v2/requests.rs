@@ -114,7 +114,7 @@ fn check_escapes(member: &mut Standalone, rng: &mut Rng) -> Outcome {
         ("x-etcd-cluster-id", format!("{:x}", member.settings.responder.cluster.0)),
         ("x-etcd-index", index.to_string()),
         ("x-raft-index", member.status.applied.to_string()),
-        ("x-raft-term", member.status.raft.term.to_string()),
+        ("x-raft-term", member.store.applied().1.to_string()),
     ];
     headers.iter().try_for_each(|(name, value)| {
         same!("{name}", page.reply.header(name), Some(value.as_str()));

@@ -79,12 +79,12 @@ pub(super) struct Waiter {
 
 enum Pending {
     Call(Box<dyn AnyCall>),
-    /// A reply, and the term in which it was built.
+    /// A reply, and the applied term when it was built.
     Reply(Built<Bytes>, Term),
 }
 
 impl Waiter {
-    /// Returns the term in which the reply was built, if it was built before the wait.
+    /// Returns the applied term at which the reply was built, if it was built before the wait.
     pub(super) fn built_in(&self) -> Option<Term> {
         if let Pending::Reply(_, term) = self.pending { Some(term) } else { None }
     }
@@ -254,7 +254,9 @@ impl Process {
             Ok(Progress::Built(built)) => {
                 return self.budget.as_mut().expect("it was there above").send(now, client, built);
             }
-            Ok(Progress::Unpaid(Unpaid { built, ticket })) => (ticket, Pending::Reply(built, self.status().term)),
+            Ok(Progress::Unpaid(Unpaid { built, ticket })) => {
+                (ticket, Pending::Reply(built, self.published.view.term()))
+            }
             Ok(Progress::Wait((), ticket)) => (ticket, Pending::Call(call.expect("the attempt was short"))),
             Ok(Progress::WouldBlock(())) => unreachable!("this thread may block"),
             Err(status) => {

@@ -21,7 +21,7 @@ impl Process {
         self.events.drain(..).filter_map(request).collect()
     }
 
-    /// Sets the term that the headers of replies show.
+    /// Sets the term that `Status` reports.
     pub(crate) fn set_term(&mut self, term: Term) {
         self.status.raft.term = term;
     }

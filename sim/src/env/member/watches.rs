@@ -165,7 +165,7 @@ impl Process {
 
     /// Sends what waits to the clients that have read everything before.
     pub(super) fn send_watch_replies(&mut self, actions: &mut Actions) {
-        let term = self.status.raft.term;
+        let term = self.published.view.term();
         for (stream, outbox) in self.outboxes.iter_mut().filter(|(_, it)| it.unread == 0 && !it.waiting.is_empty()) {
             for response in outbox.waiting.drain(..outbox.waiting.len().min(RESPONSES_AHEAD)) {
                 outbox.unread += response.bytes();
