@@ -172,16 +172,16 @@ fn may(view: &View, text: &str) -> String {
     let (verb, rest) = rest.split_once(' ').unwrap_or((rest, ""));
     let lease = || LeaseId(rest.parse().unwrap());
     let result = match verb {
-        "nothing" => view.authorize(&author, &Need::Nothing),
-        "any-user" => view.authorize(&author, &Need::AnyUser),
-        "root" => view.authorize(&author, &Need::Root),
-        "user" => view.authorize(&author, &Need::User(rest.trim_matches('\''))),
-        "role" => view.authorize(&author, &Need::Role(rest)),
-        "read" => view.authorize(&author, &Need::Read(&range(rest))),
-        "txn" => view.authorize(&author, &Need::Txn(&txn(rest))),
-        "read-lease" => view.authorize(&author, &Need::ReadLease(lease())),
-        "write-lease" => view.authorize(&author, &Need::WriteLease(lease())),
-        "read-leases" => view.authorize(&author, &Need::ReadLeases),
+        "nothing" => view.authorize_call(&author, &Need::Nothing),
+        "any-user" => view.authorize_call(&author, &Need::AnyUser),
+        "root" => view.authorize_call(&author, &Need::Root),
+        "user" => view.authorize_call(&author, &Need::User(rest.trim_matches('\''))),
+        "role" => view.authorize_call(&author, &Need::Role(rest)),
+        "read" => view.authorize_call(&author, &Need::Read(&range(rest))),
+        "txn" => view.authorize_call(&author, &Need::Txn(&txn(rest))),
+        "read-lease" => view.authorize_call(&author, &Need::ReadLease(lease())),
+        "write-lease" => view.authorize_call(&author, &Need::WriteLease(lease())),
+        "read-leases" => view.authorize_call(&author, &Need::ReadLeases),
         _ => panic!("unknown need: {text}"),
     };
     result.map_or_else(|error| error.to_string(), |()| "yes".into())

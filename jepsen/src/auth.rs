@@ -37,7 +37,7 @@ enum Right {
 pub enum Access<'a> {
     /// Allowed to every client, even without a user.
     Open,
-    /// Allowed to every user.
+    /// Allowed to every client with a name, even if that is not a user.
     AnyUser,
     /// Allowed to root.
     Root,
@@ -76,8 +76,7 @@ impl Monitor {
         let covers = |right, range: &KeyRange| roles.is_some_and(|roles| self.covers(roles, right, range));
         let each = |right, keys: &[Blob]| keys.iter().all(|key| covers(right, &KeyRange::Key(key.clone())));
         let allowed = match access {
-            Access::Open => true,
-            Access::AnyUser => return roles.map(|_| ()).ok_or(Error::UserNotFound),
+            Access::Open | Access::AnyUser => true,
             Access::Root | Access::Role(_) | Access::User(_) if roles.is_none() && access != Access::User(name) => {
                 return Err(Error::UserNotFound);
             }
@@ -86,8 +85,8 @@ impl Monitor {
             Access::Role(role) => roles.is_some_and(|roles| roles.contains(role)),
             Access::Read(range) => covers(Right::Read, range),
             Access::Txn(txn) => roles.is_some_and(|roles| self.allows_txn(roles, txn, &|_| Vec::new())),
-            Access::WriteKeys(keys) => roles.is_some() && each(Right::Write, keys),
-            Access::ReadKeys(keys) => roles.is_some() && each(Right::Read, keys),
+            Access::WriteKeys(keys) => each(Right::Write, keys),
+            Access::ReadKeys(keys) => each(Right::Read, keys),
         };
         if allowed || is_root { Ok(()) } else { Err(Error::PermissionDenied) }
     }

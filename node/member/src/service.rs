@@ -346,7 +346,7 @@ pub fn admit(is_for_learners: bool, state: &ServerState<'_>) -> Result<(), Error
 pub fn check_snapshot<S>(author: &Author, published: &Published<S>, status: &MemberStatus) -> Result<(), Error> {
     check_not_diverged(status)?;
     check_loaded(&published.view)?;
-    published.view.authorize(author, &Need::Root)
+    published.view.authorize_call(author, &Need::Root)
 }
 
 /// Fails if this member's state has diverged, so that the client tries another member.

@@ -86,6 +86,16 @@ pub struct ConnectionInfo {
 #[derive(Clone, Debug)]
 pub struct CommonName(pub String);
 
+/// A request extension that takes the place of [`CommonName`] if the verified certificate has no such name.
+#[derive(Clone, Copy)]
+pub(crate) struct UnnamedCertificate;
+
+/// A client's verified certificate, on a listener whose certificates identify users.
+enum ClientCertificate {
+    Named(CommonName),
+    Unnamed,
+}
+
 /// The TLS settings of a listener.
 #[derive(Clone)]
 pub struct Security {
@@ -360,18 +370,21 @@ impl Connections {
         let accepted = self.gate.unless_late(Gate::closes_ports, acceptor.accept(stream.into_stream(), ip)).await;
         let accepted = accepted.transpose().inspect_err(|rejected| Limit::count_error(&rejected.reason));
         let Some(accepted) = accepted? else { return Ok(()) };
-        let name = accepted.common_name.filter(|_| self.security.has_user_certs).map(CommonName);
-        if let Some((holdings, CommonName(name))) = self.holdings.as_ref().zip(name.as_ref()) {
+        let is_identified = self.security.has_user_certs && accepted.stream.get_ref().1.peer_certificates().is_some();
+        let certificate = is_identified
+            .then(|| accepted.common_name.map(CommonName).map_or(ClientCertificate::Unnamed, ClientCertificate::Named));
+        if let (Some(holdings), Some(ClientCertificate::Named(CommonName(name)))) = (&self.holdings, &certificate) {
             holdings.identify(client, &format!("cert:{name}"));
         }
-        self.answer(Box::new(accepted.stream), ConnectionInfo { address, is_secure: true }, name, client, hold).await
+        self.answer(Box::new(accepted.stream), ConnectionInfo { address, is_secure: true }, certificate, client, hold)
+            .await
     }
 
     async fn answer(
         &self,
         stream: Stream,
         info: ConnectionInfo,
-        name: Option<CommonName>,
+        certificate: Option<ClientCertificate>,
         client: &Client,
         hold: Option<&Hold>,
     ) -> Result<(), Box<Rejected>> {
@@ -387,7 +400,7 @@ impl Connections {
             routes: self.routes.clone(),
             info,
             client: client.clone(),
-            name,
+            certificate,
             successor: successor.clone(),
             pulse: pulse.clone(),
         };
@@ -472,7 +485,7 @@ struct Connection {
     routes: Routes,
     info: ConnectionInfo,
     client: Client,
-    name: Option<CommonName>,
+    certificate: Option<ClientCertificate>,
     successor: Successor,
     pulse: Option<Arc<Pulse>>,
 }
@@ -485,8 +498,10 @@ impl hyper::service::Service<hyper::Request<hyper::body::Incoming>> for Connecti
     fn call(&self, mut request: hyper::Request<hyper::body::Incoming>) -> ResponseFuture {
         request.extensions_mut().insert(self.info);
         request.extensions_mut().insert(self.client.clone());
-        if let Some(name) = &self.name {
-            request.extensions_mut().insert(name.clone());
+        match &self.certificate {
+            Some(ClientCertificate::Named(name)) => _ = request.extensions_mut().insert(name.clone()),
+            Some(ClientCertificate::Unnamed) => _ = request.extensions_mut().insert(UnnamedCertificate),
+            None => {}
         }
         if let Some(pulse) = &self.pulse {
             request.extensions_mut().insert(pulse.sibling());

@@ -7,7 +7,7 @@
 use super::super::View;
 use super::{Auth, User, spans};
 use crate::LeaseId;
-use crate::auth::{AuthCommand, Author, ROOT};
+use crate::auth::{AuthCommand, AuthRevision, Author, ROOT};
 use crate::command::Command;
 use crate::error::Error;
 use crate::request::{DeleteRangeRequest, KeyRange, PutRequest, RequestOp, TxnRequest};
@@ -17,7 +17,7 @@ use crate::request::{DeleteRangeRequest, KeyRange, PutRequest, RequestOp, TxnReq
 pub enum Need<'a> {
     /// No permission is required.
     Nothing,
-    /// The caller must be an existing user.
+    /// The caller must be an existing user. For a call that is not a command, a trusted certificate is enough.
     AnyUser,
     /// The caller must have the `root` role.
     Root,
@@ -87,6 +87,36 @@ impl View {
         }
         let user = user.ok_or(Error::PermissionDenied)?;
         if is_root || self.allows(&UserAccess { auth, user }, keys) { Ok(()) } else { Err(Error::PermissionDenied) }
+    }
+
+    /// Checks a call on the member that has received it. Unlike [`View::authorize`], this never runs when a command is
+    /// applied, so its rules may differ between versions. An empty name stands for a certificate without a common name.
+    ///
+    /// # Errors
+    /// See [`View::authorize`].
+    #[doc(hidden)]
+    pub fn authorize_call(&self, author: &Author, need: &Need) -> Result<(), Error> {
+        match author {
+            Author::User { name, revision } if self.is_identity_enough(name, *revision, need) => Ok(()),
+            // Clients log in after this author's error.
+            Author::User { name, .. } if name.is_empty() => self.authorize(&Author::Nobody, need),
+            _ => self.authorize(author, need),
+        }
+    }
+
+    /// Whether etcd grants `need` without checking the permission for any key. The caller may then have an outdated JWT,
+    /// or a certificate that names no user.
+    fn is_identity_enough(&self, name: &str, revision: AuthRevision, need: &Need) -> bool {
+        let is_root = || self.auth.user(name).is_some_and(User::is_root);
+        let has_no_keys = |id| self.leases.first_key(id, &[]).is_none();
+        let is_enough = match need {
+            Need::AnyUser => true,
+            Need::WriteLease(id) | Need::ReadLease(id) => is_root() || has_no_keys(*id),
+            Need::ReadLeases => is_root() || self.leases.iter().all(|record| has_no_keys(record.lease.id)),
+            _ => false,
+        };
+        // Differs from etcd: the JWT of a deleted user grants nothing. A certificate always has the current revision.
+        is_enough && (revision >= self.auth.revision || self.auth.user(name).is_some())
     }
 
     /// Authorizes a command. The match has no `_` arm, so that a new command does not compile until it has a rule.

@@ -43,7 +43,7 @@ impl<F: Fn() -> Result<Author, Error>> Authorizer<'_, F> {
             // everyone.
             (Access::Command, _) => Need::Root,
         };
-        self.view.authorize(&author, &need)?;
+        self.view.authorize_call(&author, &need)?;
         Ok(author)
     }
 }

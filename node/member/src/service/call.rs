@@ -303,7 +303,7 @@ impl<M: Method> Checked<M> {
             }
         }
         if let Access::State(need) = M::access(context) {
-            state.view.authorize(&author, &need)?;
+            state.view.authorize_call(&author, &need)?;
         }
         Ok(context)
     }

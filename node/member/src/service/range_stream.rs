@@ -112,7 +112,7 @@ impl RangeStream {
         check_not_diverged(state.status)?;
         check_loaded(state.view)?;
         if self.now.is_none() {
-            state.view.authorize(author, &Need::Read(&self.request.range))?;
+            state.view.authorize_call(author, &Need::Read(&self.request.range))?;
         }
         Ok(self.read(state, allowance)?.map(|result| Some(self.message(result, state))))
     }

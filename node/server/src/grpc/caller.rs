@@ -18,7 +18,7 @@ use tonic::metadata::MetadataMap;
 use super::{Server, StateSnapshot};
 use crate::auth::v2::credentials;
 use crate::auth::{Signed, Tokens};
-use crate::listener::{CommonName, ConnectionInfo, RemoteAddress};
+use crate::listener::{CommonName, ConnectionInfo, RemoteAddress, UnnamedCertificate};
 
 /// A request extension on calls from the JSON gateway. It has the name in the client's certificate, which grants nothing.
 #[derive(Clone)]
@@ -33,6 +33,8 @@ pub struct Caller {
     common_name: Option<String>,
     /// The common name in a verified certificate that does not authenticate this call. It only labels the client.
     label: Option<String>,
+    /// Whether a verified certificate without a common name authenticates this call. That is enough for a probe.
+    has_unnamed_certificate: bool,
     is_json: bool,
     /// The client's network address.
     address: Option<RemoteAddress>,
@@ -50,12 +52,14 @@ impl Caller {
         let bearer = |value: String| value.strip_prefix("Bearer ").map_or(value.clone(), str::to_owned);
         // A gateway's certificate identifies the gateway, not the client behind it.
         let (certificate, gateway) = (extensions.get::<CommonName>(), extensions.get::<ViaGateway>());
-        let common_name = certificate.filter(|_| !metadata.contains_key("grpcgateway-accept"));
+        let is_direct = || !metadata.contains_key("grpcgateway-accept");
+        let common_name = certificate.filter(|_| is_direct());
         let label = certificate.or_else(|| gateway?.0.as_ref()).filter(|_| common_name.is_none());
         Self {
             token: text("token").or_else(|| text("authorization").map(bearer)),
             common_name: common_name.map(|name| name.0.clone()),
             label: label.map(|name| name.0.clone()),
+            has_unnamed_certificate: extensions.get::<UnnamedCertificate>().is_some() && is_direct(),
             is_json: gateway.is_some(),
             address: extensions.get::<ConnectionInfo>().map(|connection| connection.address),
             client: extensions.get().cloned(),
@@ -66,7 +70,7 @@ impl Caller {
     /// Returns a caller without credentials on the connection that `extensions` describe.
     pub(crate) fn anonymous(extensions: &Extensions) -> Self {
         let caller = Self::of(&MetadataMap::new(), extensions);
-        Self { common_name: None, label: caller.common_name, ..caller }
+        Self { common_name: None, label: caller.common_name, has_unnamed_certificate: false, ..caller }
     }
 
     /// Reads the credentials from `request`.
@@ -104,7 +108,7 @@ impl Caller {
         self.token.is_some()
     }
 
-    /// Returns whether the caller has neither a token nor a certificate.
+    /// Returns whether the caller has neither a token nor a certificate with a common name.
     pub(super) fn is_anonymous(&self) -> bool {
         self.token.is_none() && self.common_name.is_none()
     }
@@ -131,6 +135,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                 Tokens::None => return Err(Error::InvalidAuthToken),
             },
             (None, Some(name)) => name.clone(),
+            (None, None) if caller.has_unnamed_certificate => String::new(),
             (None, None) => return Ok(Author::Nobody),
         };
         Ok(Author::User { name, revision: auth.revision() })

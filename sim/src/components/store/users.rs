@@ -84,7 +84,7 @@ pub(super) fn exercise_permissions(mut member: Standalone, rng: &mut Rng) -> Out
         let (view, author) = (member.store.view(), Author::User { name: "a".into(), revision: monitor.revision() });
         same!(
             "listing leases",
-            view.authorize(&author, &Need::ReadLeases),
+            view.authorize_call(&author, &Need::ReadLeases),
             monitor.authorize(Some("a"), Access::ReadKeys(&leased))
         );
         for _ in 0..6 {
