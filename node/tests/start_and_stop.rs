@@ -156,5 +156,5 @@ async fn a_stopping_member_sends_goaway_and_finishes_the_calls_in_flight() {
     node.start();
     node.wait_ready(2);
     assert_eq!(count(&node, "k").await, 1);
-    assert_eq!(count(&node, "l/2").await, 1, "the waiter keeps its place in the queue");
+    assert_eq!(count(&node, "l/2").await, 0, "the failed call has left its key in the queue");
 }

@@ -16,7 +16,6 @@ use quorate_core::error::Error;
 pub use self::election::Campaign;
 pub use self::lock::Lock;
 pub use self::observe::Observe;
-use crate::lifecycle::Gate;
 use crate::status::{Code, Status};
 
 /// A call that a recipe makes with its client's credentials.
@@ -64,8 +63,9 @@ pub trait Recipe {
     /// Handles the result of the last step, and returns the next step or the status for the client.
     fn advance(&mut self, result: Result<Event, Status>) -> Result<Step<Self::Reply>, Status>;
 
-    /// Returns the transaction to run if the call ends now, because it failed or its client left.
-    fn cleanup(&self, _: Gate) -> Option<pb::TxnRequest> {
+    /// Returns the transaction to run if the call ends now, because it failed or its client left. It must finish
+    /// before the client gets the error. Otherwise it could delete the key with which a retry has acquired the lock.
+    fn cleanup(&self) -> Option<pb::TxnRequest> {
         None
     }
 }

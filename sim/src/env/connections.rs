@@ -1,11 +1,12 @@
 //! The state of clients' connections to one process, as the server's listeners would keep it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_member::lifecycle::Phase;
 use quorate_member::rpc::Rpc;
 
 use super::event::Event;
+use super::machine::Machine;
 use crate::devices::time::Nanos;
 use crate::plan::workload::Token;
 
@@ -20,7 +21,24 @@ pub(crate) struct Connections {
     pub(crate) held: Vec<(Nanos, Event)>,
     /// The calls that the process has accepted and not answered, by client and number.
     pub(crate) in_flight: BTreeMap<(usize, u64), InFlight>,
+    /// The running calls of the Lock and Election services, by client link and number.
+    pub(crate) recipes: BTreeSet<(usize, u64)>,
     pub(crate) stop: Option<Stop>,
+}
+
+impl Machine {
+    /// Notifies a stopping member when its last call and its last stream have ended.
+    pub(crate) fn report_clients_gone(&mut self) {
+        if let Some(process) = &mut self.process
+            && process.gate().closes_ports()
+            && self.connections.in_flight.is_empty()
+            && self.connections.recipes.is_empty()
+            && process.connections().1.is_empty()
+            && process.space.backups.is_empty()
+        {
+            process.clients_gone();
+        }
+    }
 }
 
 /// A call that a process has accepted and not yet answered.

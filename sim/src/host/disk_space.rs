@@ -77,7 +77,7 @@ impl Host<'_> {
                 format!("a backup that keeps {kept_bytes} bytes {end}")
             });
         }
-        self.report_clients_gone(member);
+        self.env.machines[member].report_clients_gone();
         Ok(())
     }
 

@@ -30,9 +30,12 @@ impl Host<'_> {
     pub(crate) fn pass_gate(&mut self, now: Nanos, event: Event) -> Option<Event> {
         let Event::Request { member, call, rpc, token, bytes } = &event else { return Some(event) };
         let Some(gate) = self.env.machines[*member].process.as_ref().map(Process::gate) else { return Some(event) };
+        // A recipe's requests begin inside the member.
+        let recipes = &self.env.machines[*member].connections.recipes;
+        let is_internal = gate.closes_ports() && recipes.iter().any(|(link, _)| *link == call.client);
         match gate.admit(false) {
             // A client that has seen GOAWAY does not send the request.
-            _ if gate.turns_clients_away() => self.env.send_answer(now, *call, Err(CallError::Refused)),
+            _ if gate.turns_clients_away() && !is_internal => self.env.send_answer(now, *call, Err(CallError::Refused)),
             Admission::Wait if !self.skips_gate(*rpc, bytes) => {
                 self.env.machines[*member].connections.held.push((now, event));
             }
@@ -73,7 +76,7 @@ impl Host<'_> {
             let machine = &mut self.env.machines[member];
             if machine.process.as_mut().is_some_and(|process| process.cancel(call)) {
                 machine.connections.in_flight.remove(&(call.client, call.call));
-                self.report_clients_gone(member);
+                self.env.machines[member].report_clients_gone();
                 self.env.schedule_turns(now, member);
             }
         }
@@ -88,7 +91,7 @@ impl Host<'_> {
         answer: &Result<Bytes, Status>,
     ) -> Verdict {
         let in_flight = self.env.machines[member].connections.in_flight.remove(&(call.client, call.call));
-        self.report_clients_gone(member);
+        self.env.machines[member].report_clients_gone();
         let (Some(InFlight { arrived, rpc, token }), Some(process)) = (in_flight, &self.env.machines[member].process)
         else {
             return Ok(());
@@ -149,7 +152,7 @@ impl Host<'_> {
         if gate.interruption(StreamKind::Endless, false).is_some() {
             self.end_streams(now, member);
         }
-        self.report_clients_gone(member);
+        self.env.machines[member].report_clients_gone();
         if phase == Phase::Stopped { self.exit(now, member, before) } else { Ok(()) }
     }
 
@@ -171,19 +174,6 @@ impl Host<'_> {
         let (_, subscriptions) = process.connections();
         subscriptions.iter().for_each(|subscription| process.unsubscribe(*subscription));
         subscriptions.into_iter().for_each(|subscription| self.env.break_stream(now, subscription));
-    }
-
-    /// Notifies a stopping member when its last call and its last stream have ended.
-    pub(super) fn report_clients_gone(&mut self, member: usize) {
-        let machine = &mut self.env.machines[member];
-        if let Some(process) = &mut machine.process
-            && process.gate().closes_ports()
-            && machine.connections.in_flight.is_empty()
-            && process.connections().1.is_empty()
-            && process.space.backups.is_empty()
-        {
-            process.clients_gone();
-        }
     }
 
     /// Checks that a stopping leader has handed over, or has waited long enough, before it turns clients away.

@@ -8,7 +8,6 @@ use quorate_api::v3electionpb::{
 
 use super::queue::{QueuedKey, created_at, grant, oldest, op, remove};
 use super::{Event, Recipe, Request, Step, without_code};
-use crate::lifecycle::Gate;
 use crate::status::{Code, Status};
 
 /// A call that waits until no older candidate is left. As in etcd, it does not check that its own key still exists.
@@ -43,8 +42,8 @@ impl Recipe for Campaign {
         Ok(step.unwrap_or(Step::Reply(CampaignResponse { header: queued.header, leader: Some(leader) })))
     }
 
-    fn cleanup(&self, gate: Gate) -> Option<pb::TxnRequest> {
-        self.0.cleanup(gate)
+    fn cleanup(&self) -> Option<pb::TxnRequest> {
+        self.0.cleanup()
     }
 }
 

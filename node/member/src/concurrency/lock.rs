@@ -5,7 +5,6 @@ use quorate_api::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResp
 
 use super::queue::QueuedKey;
 use super::{Event, Recipe, Request, Step, without_code};
-use crate::lifecycle::Gate;
 use crate::status::{Code, Status};
 
 /// A call that waits until its client holds a lock.
@@ -48,8 +47,8 @@ impl Recipe for Lock {
         Ok(Step::Reply(LockResponse { header, key: queued.key() }))
     }
 
-    fn cleanup(&self, gate: Gate) -> Option<pb::TxnRequest> {
-        self.queued.cleanup(gate)
+    fn cleanup(&self) -> Option<pb::TxnRequest> {
+        self.queued.cleanup()
     }
 }
 

@@ -6,7 +6,6 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::reach;
 
 use super::{Event, Request, Step, revision_of};
-use crate::lifecycle::Gate;
 
 /// The TTL in seconds of the lease that is granted if the client supplies none. (etcd: `concurrency.NewSession`)
 const LEASE_TTL: i64 = 60;
@@ -98,10 +97,9 @@ impl QueuedKey {
     /// Returns the transaction that takes the key out of the queue, unless the key must stay.
     ///
     /// If the outcome of creating the key is unknown, the key may have existed before, and its owner may hold the lock.
-    /// It then expires with its lease, as in etcd. A draining member also keeps the key, because the client retries on
-    /// another member and may acquire the lock with it.
-    pub(super) fn cleanup(&self, gate: Gate) -> Option<pb::TxnRequest> {
-        (self.revision != 0 && !self.is_kept && !gate.turns_clients_away()).then(|| remove(self.key(), self.revision))
+    /// It then expires with its lease, as in etcd.
+    pub(super) fn cleanup(&self) -> Option<pb::TxnRequest> {
+        (self.revision != 0 && !self.is_kept).then(|| remove(self.key(), self.revision))
     }
 }
 

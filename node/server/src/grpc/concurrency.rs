@@ -21,6 +21,7 @@ use quorate_member::rpc::Rpc;
 use quorate_member::service::watch;
 use quorate_member::status::Status;
 use quorate_member::wire::response::key_value;
+use tokio::task::JoinHandle;
 use tonic::{Request, Response};
 
 use super::stream::Replies;
@@ -41,7 +42,13 @@ type Answer<T> = Result<Response<T>, tonic::Status>;
 impl<S: Rows + Send + Sync + 'static> Services<S> {
     async fn unary<R: Recipe>(&self, request: Request<R>) -> Answer<R::Reply> {
         self.0.catch_up.gate().check_in_service()?;
-        Ok(Response::new(Call::new(&self.0, request).next_reply().await?))
+        let mut call = Call::new(&self.0, request);
+        let reply = call.next_reply().await;
+        if let Some(cleanup) = call.begin_cleanup() {
+            // The request timeout limits this wait.
+            let _ = cleanup.await;
+        }
+        Ok(Response::new(reply?))
     }
 }
 
@@ -100,11 +107,32 @@ struct Call<S: Rows + Send + Sync + 'static, R: Recipe> {
     caller: Caller,
     recipe: R,
     watcher: Option<Watcher<S>>,
+    has_begun_cleanup: bool,
 }
 
 impl<S: Rows + Send + Sync + 'static, R: Recipe> Call<S, R> {
     fn new(server: &Arc<Server<S>>, request: Request<R>) -> Self {
-        Self { server: Arc::clone(server), caller: Caller::from(&request), recipe: request.into_inner(), watcher: None }
+        Self {
+            server: Arc::clone(server),
+            caller: Caller::from(&request),
+            recipe: request.into_inner(),
+            watcher: None,
+            has_begun_cleanup: false,
+        }
+    }
+
+    /// Starts the recipe's cleanup, at most once. Its task continues if the client leaves.
+    fn begin_cleanup(&mut self) -> Option<JoinHandle<()>> {
+        if std::mem::replace(&mut self.has_begun_cleanup, true) {
+            return None;
+        }
+        let cleanup = self.recipe.cleanup()?;
+        self.server.catch_up.gate().check_in_service().ok()?;
+        let (server, caller) = (Arc::clone(&self.server), self.caller.clone());
+        Some(task::spawn(async move {
+            // If this fails, the key expires with its lease.
+            let _ = server.call(&caller, cleanup).await;
+        }))
     }
 
     /// Performs the recipe's steps until it has a reply for the client.
@@ -128,12 +156,7 @@ impl<S: Rows + Send + Sync + 'static, R: Recipe> Call<S, R> {
 
 impl<S: Rows + Send + Sync + 'static, R: Recipe> Drop for Call<S, R> {
     fn drop(&mut self) {
-        let Some(cleanup) = self.recipe.cleanup(self.server.catch_up.gate()) else { return };
-        let (server, caller) = (Arc::clone(&self.server), self.caller.clone());
-        task::spawn(async move {
-            // If this fails, the key expires with its lease.
-            let _ = server.call(&caller, cleanup).await;
-        });
+        self.begin_cleanup();
     }
 }
 

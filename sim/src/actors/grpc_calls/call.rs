@@ -53,6 +53,8 @@ pub(super) struct Call {
     watch: Option<Subscription>,
     pub(super) is_watch_broken: bool,
     recipe: Option<Box<dyn RunningRecipe>>,
+    /// The error that the client gets once the recipe's cleanup has finished.
+    failure: Option<Status>,
 }
 
 impl Call {
@@ -68,6 +70,7 @@ impl Call {
             watch: None,
             is_watch_broken: false,
             recipe: None,
+            failure: None,
         }
     }
 
@@ -95,6 +98,9 @@ impl Call {
             Err(CallError::Refused) if self.gate(context.env).is_some() => Err(Error::Stopped.into()),
             Err(CallError::Refused | CallError::Broken) => return Break(Err(CallError::Broken)),
         };
+        if let Some(status) = self.failure.take() {
+            return fail(status);
+        }
         if let Some(recipe) = &mut self.recipe {
             recipe.answered(answer);
             return Continue(());
@@ -138,10 +144,20 @@ impl Call {
     pub(super) fn proceed(&mut self, context: &mut Context<'_>, progress: Progress) -> bool {
         let Some(result) = progress.break_value().or_else(|| self.work(context).break_value()) else { return true };
         self.close_watch(context);
-        if let (Err(CallError::Status(_)), Some(recipe), Some(gate)) = (&result, &self.recipe, self.gate(context.env))
-            && let Some(cleanup) = recipe.cleanup(gate)
+        if let Err(CallError::Status(status)) = &result
+            && self.gate(context.env).is_some_and(|gate| gate.check_in_service().is_ok())
+            && let Some(cleanup) = self.recipe.take().and_then(|recipe| recipe.cleanup())
         {
             self.request(context, Rpc::Txn, cleanup.encode_to_vec().into());
+            if status.code != Code::Cancelled {
+                self.failure = Some(status.clone());
+                return true;
+            }
+        }
+        let machine = &mut context.env.machines[self.head.member];
+        if machine.connections.recipes.remove(&(context.link.number, self.id)) && machine.connections.stop.is_some() {
+            machine.report_clients_gone();
+            context.env.schedule_turns(context.now, self.head.member);
         }
         if let Err(error) = &result {
             self.note_answer(context, &Err(error.clone()));
@@ -233,7 +249,10 @@ impl Call {
                 return fail(Status::new(Code::Unimplemented, text));
             }
             rpc => match or_fail(recipes::start(rpc, message.clone()))? {
-                Some(recipe) => self.recipe = Some(recipe),
+                Some(recipe) => {
+                    self.recipe = Some(recipe);
+                    context.env.machines[self.head.member].connections.recipes.insert((context.link.number, self.id));
+                }
                 None => self.request(context, rpc, message),
             },
         }

@@ -8,7 +8,6 @@ use quorate_api::etcdserverpb as pb;
 use quorate_api::v3electionpb::{CampaignRequest, LeaderRequest, ProclaimRequest, ResignRequest};
 use quorate_api::v3lockpb::{LockRequest, UnlockRequest};
 use quorate_member::concurrency::{Campaign, Event, Lock, Observe, Recipe, Request, Step};
-use quorate_member::lifecycle::Gate;
 use quorate_member::rpc::Rpc;
 use quorate_member::status::Status;
 
@@ -37,7 +36,7 @@ pub(super) trait RunningRecipe {
     fn watched(&mut self, response: pb::WatchResponse);
 
     /// See [`Recipe::cleanup`].
-    fn cleanup(&self, gate: Gate) -> Option<pb::TxnRequest>;
+    fn cleanup(&self) -> Option<pb::TxnRequest>;
 }
 
 /// Starts the recipe for a request. Returns `None` if `rpc` belongs to another service.
@@ -111,8 +110,8 @@ impl<R: Recipe> RunningRecipe for Running<R> {
         }
     }
 
-    fn cleanup(&self, gate: Gate) -> Option<pb::TxnRequest> {
-        self.recipe.cleanup(gate)
+    fn cleanup(&self) -> Option<pb::TxnRequest> {
+        self.recipe.cleanup()
     }
 }
 

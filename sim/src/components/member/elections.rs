@@ -10,11 +10,9 @@ use quorate_core::Revision;
 use quorate_core::error::Error;
 use quorate_core::rng::Rng;
 use quorate_member::concurrency::{Campaign, Event, Lock, Observe, Recipe, Request, Step};
-use quorate_member::driver::Driver;
 use quorate_member::status::{Code, Status};
 use quorate_member::wire::{request, response};
 
-use super::boot::Case;
 use crate::components::standalone::Standalone;
 use crate::components::{Outcome, succeeds};
 use crate::plan::workload::caller::one_of;
@@ -37,7 +35,6 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
 
 /// A call must wait exactly while an older key exists, and must remove its key unless it succeeds.
 fn contend<R: Recipe>(member: &mut Standalone, rng: &mut Rng, is_lock: bool, new: fn(i64, Bytes) -> R) -> Outcome {
-    let gate = Driver::new(Case::new(&mut rng.clone()).start(&mut drop)??.replica).gate();
     let (mut queue, mut calls) = (Vec::<mvccpb::KeyValue>::new(), Vec::new());
     let call = Running::new(Observe::from(LeaderRequest { name: NAME }));
     let mut observer = Observer { call, unseen: VecDeque::new(), may_skip: true };
@@ -62,7 +59,7 @@ fn contend<R: Recipe>(member: &mut Standalone, rng: &mut Rng, is_lock: bool, new
                     change(&mut queue[at]);
                 }
                 let call = Running::new(new(asked, value.clone()));
-                same!("the cleanup of a call without a key", call.recipe.cleanup(gate), None);
+                same!("the cleanup of a call without a key", call.recipe.cleanup(), None);
                 resumed = Some((call, queue[at].create_revision));
             }
             3..6 if !calls.is_empty() => resumed = Some(calls.swap_remove(rng.below(calls.len() as u64) as usize)),
@@ -97,7 +94,7 @@ fn contend<R: Recipe>(member: &mut Standalone, rng: &mut Rng, is_lock: bool, new
             let waits = queue.iter().any(|kv| kv.create_revision < created);
             let wins = !waits && (!is_lock || queue.iter().any(|kv| kv.create_revision == created));
             same!("whether a contender succeeds", call.run(member).map(|it| it.is_ok()), (!waits).then_some(wins));
-            let cleanup = call.recipe.cleanup(gate);
+            let cleanup = call.recipe.cleanup();
             same!("whether a key outlives its call", cleanup.is_none(), wins);
             if waits && rng.chance(5, 6) {
                 calls.push((call, created));
