@@ -1,7 +1,8 @@
 //! JSON Web Tokens (JWT). Each token contains a user name and the auth revision at which it was issued. (etcd:
 //! `--auth-token jwt,...`)
 //!
-//! Any change to users or roles invalidates all older tokens, so their clients must authenticate again.
+//! Any change to users or roles ends the access of older tokens to keys, so their clients must authenticate again. As in
+//! etcd, administrative calls check only the user's current roles until the token expires.
 
 mod token;
 
@@ -201,7 +202,7 @@ fn read(options: &JwtOptions) -> Result<Keys, LoadError> {
     if is_symmetric(method) {
         // One secret both signs and verifies. etcd reads it from the private key file. An empty secret is rejected,
         // because anyone could sign tokens with it.
-        let secret = private.or(public).filter(|secret| !secret.is_empty()).ok_or(LoadError::Missing)?;
+        let secret = private.filter(|secret| !secret.is_empty()).ok_or(LoadError::Missing)?;
         return Ok(Keys { sign: Some(EncodingKey::from_secret(&secret)), verify: DecodingKey::from_secret(&secret) });
     }
     let wrong = |path: &Option<PathBuf>, error: KeyError| LoadError::Invalid {
@@ -419,6 +420,8 @@ mod tests {
     fn key_files_are_bounded_and_not_empty() {
         let error = |text: &str| Jwt::new(parse(text).unwrap()).err().unwrap();
         assert_eq!(error("sign-method=HS256,priv-key=/dev/null"), "auth: missing key data");
+        let public = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/jwt/rsa.pub.pem");
+        assert_eq!(error(&format!("sign-method=HS256,pub-key={public}")), "auth: missing key data");
         assert!(error("sign-method=HS256,priv-key=/dev/zero").contains("longer than the limit of 1048576 bytes"));
         let folder = tempfile::tempdir().unwrap();
         let nested = (0..5000).fold(Vec::new(), |inside, _| der(0x30, &inside));
