@@ -89,9 +89,32 @@ impl Connector {
     /// # Errors
     /// See [`TlsError`].
     pub fn with_options(files: &Files, trust: Trust, options: Options) -> Result<Self, TlsError> {
+        Self::checking(files, trust, options, |_, _| Ok(()))
+    }
+
+    /// Creates a connector that never presents a certificate with a common name, not even after a renewal. Members would
+    /// authenticate every client of a proxy as that user.
+    ///
+    /// # Errors
+    /// See [`TlsError`].
+    #[doc(hidden)]
+    pub fn for_proxy(files: &Files, trust: Trust) -> Result<Self, TlsError> {
+        Self::checking(files, trust, Options::versions(TlsVersion::Tls12, TlsVersion::Tls13), refuse_common_name)
+    }
+
+    /// Creates a connector that uses only the file contents that pass `check`.
+    fn checking(
+        files: &Files,
+        trust: Trust,
+        options: Options,
+        check: fn(&Files, &Contents) -> Result<(), TlsError>,
+    ) -> Result<Self, TlsError> {
         files.pair()?;
         let (paths, files) = (files.paths(options.crl.as_ref()), files.clone());
-        let config = Reloading::new(paths, move |contents| config(&files, trust, &options, contents))?;
+        let config = Reloading::new(paths, move |contents| {
+            check(&files, contents)?;
+            config(&files, trust, &options, contents)
+        })?;
         Ok(Self { tls: Some(config), ..Self::plain() })
     }
 
@@ -220,6 +243,16 @@ impl Connector {
 enum Opened {
     Plain(Stream),
     Tls(Box<TlsStream<Stream>>),
+}
+
+fn refuse_common_name(files: &Files, contents: &Contents) -> Result<(), TlsError> {
+    let name = files.identity(contents)?.and_then(|identity| crate::common_name(identity.cert.first()?));
+    match name.zip(files.cert.clone()) {
+        Some((name, path)) => {
+            Err(TlsError::Unusable { path, error: format!("cert has non empty Common Name ({name})") })
+        }
+        None => Ok(()),
+    }
 }
 
 fn config(files: &Files, trust: Trust, options: &Options, contents: &Contents) -> Result<ClientConfig, TlsError> {

@@ -170,7 +170,7 @@ fn dial(flags: &Args, endpoints: &[String]) -> Result<Dial, StartError> {
     let files = files(flags, ["cert", "key", "cacert"]);
     let skips_verify = flags.bool("insecure-skip-tls-verify");
     let refuse = |error: TlsError| StartError::new(error.to_string());
-    // Refuse a common name, because members would authenticate every client of the proxy as that user.
+    // The connector refuses a common name too, but not in etcd's exact words.
     if let Some(name) = files.common_name().map_err(refuse)? {
         let cert = flags.string("cert");
         return Err(StartError::new(format!("cert has non empty Common Name ({name}): {cert}")));
@@ -178,7 +178,7 @@ fn dial(flags: &Args, endpoints: &[String]) -> Result<Dial, StartError> {
     let is_secure = files != Files::default() || skips_verify;
     let connector = if is_secure || endpoints.iter().any(|endpoint| endpoint.starts_with("https://")) {
         let trust = if skips_verify { Trust::Anyone } else { Trust::Verified };
-        Connector::new(&files, trust, TlsVersion::Tls12, TlsVersion::Tls13).map_err(refuse)?
+        Connector::for_proxy(&files, trust).map_err(refuse)?
     } else {
         Connector::plain()
     };
