@@ -36,19 +36,22 @@ pub(super) async fn policy<S: Rows + Send + Sync + 'static>(
     server: &Server<S>,
     caller: &Caller,
 ) -> Result<Policy, Status> {
-    let reply = timeout(POLICY_TIMEOUT, server.call(caller, ArchivePolicyRequest {})).await;
-    Ok(reply.map_err(|_| Status::new(Code::DeadlineExceeded, "the member does not respond"))??.into())
+    let read = async {
+        // Authentication may still be disabled in the state of a member that has not caught up.
+        server.pass_gate(false).await?;
+        server.call(caller, ArchivePolicyRequest {}).await
+    };
+    let reply = timeout(POLICY_TIMEOUT, read).await;
+    Ok(reply
+        .map_err(|_| Status::new(Code::DeadlineExceeded, "the member cannot check your login without a quorum"))??
+        .into())
 }
 
 async fn serve(State(site): State<Arc<Site>>, request: Request) -> Response {
     let caller = compute::caller(&request);
     let policy = match (site.policy)(caller).await {
         Ok(policy) => policy,
-        Err(status) if matches!(status.code, Code::Unauthenticated | Code::InvalidArgument) => {
-            return compute::respond(Err(status));
-        }
-        // The checks are most useful while this member has a problem.
-        Err(status) => Policy::Unknown(status.message),
+        Err(status) => return compute::respond(Err(status)),
     };
     let check = move |text: &[u8]| Survey::parse(text).map(|survey| survey.check(policy, expiry::now()));
     compute::respond(compute::run(request.into_body(), BODY_BYTES_MAX, check).await)
