@@ -1,5 +1,6 @@
 //! Measures a file system as this process can use it.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::LazyLock;
 
@@ -12,6 +13,11 @@ const XFS: u32 = 0x5846_5342;
 const BTRFS: u32 = 0x9123_683e;
 const OVERLAY: u32 = 0x794c_7630;
 const TMPFS: u32 = 0x0102_1994;
+
+/// ext4 keeps this many clusters for itself, but at most 2% of the disk.
+const EXT4_RESERVED_CLUSTERS: u64 = 4096;
+/// The unit of a file's `st_blocks`.
+const SECTOR_BYTES: u64 = 512;
 
 /// The size of a file system, and the part of it that this process may still use.
 #[derive(Clone, Copy, Debug)]
@@ -34,8 +40,10 @@ impl Capacity {
         let mut free_blocks = disk.f_bavail;
         // On other file systems, such as btrfs or NFS, the difference does not mean that root can write more.
         if disk.f_bfree > free_blocks && is_root() && is_one_of(path, &[EXT4]) {
-            // ext4 keeps these blocks for itself.
-            free_blocks = free_blocks.max(disk.f_bfree.saturating_sub((disk.f_blocks / 50).min(4096)));
+            let directory = std::fs::metadata(path).ok().filter(std::fs::Metadata::is_dir);
+            let cluster = directory.map_or(1, |it| cluster_blocks(it.len(), it.blocks() * SECTOR_BYTES, disk.f_frsize));
+            let reserved = (disk.f_blocks / 50).min(EXT4_RESERVED_CLUSTERS * cluster);
+            free_blocks = free_blocks.max(disk.f_bfree.saturating_sub(reserved));
         }
         Some(Self {
             bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
@@ -44,6 +52,13 @@ impl Capacity {
             free_inodes: disk.f_favail,
         })
     }
+}
+
+/// Estimates the blocks in an ext4 cluster from the length and the allocated size of a directory, because Linux does not
+/// report that number. Only `bigalloc` makes it more than 1. It is a power of two, and a directory takes whole clusters.
+fn cluster_blocks(length: u64, allocated_bytes: u64, block_bytes: u64) -> u64 {
+    let blocks = allocated_bytes.checked_div(block_bytes).unwrap_or(0);
+    if allocated_bytes > length && blocks > 0 { 1 << blocks.trailing_zeros() } else { 1 }
 }
 
 /// Whether this process runs as the machine's root, and not only as the root of a user namespace.
@@ -84,4 +99,18 @@ pub(crate) fn nearest_existing(path: &Path) -> &Path {
 pub(crate) fn log_options(disk_bytes: u64) -> wal::Options {
     let limit = u32::try_from(file_bytes_max(disk_bytes)).unwrap_or(u32::MAX);
     wal::Options { segment_bytes: wal::Options::default().segment_bytes.min(limit) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_reveals_the_size_of_a_cluster() {
+        for (length, allocated, expected) in
+            [(4096, 4096, 1), (65_536, 65_536, 1), (60, 0, 1), (4096, 65_536, 16), (140_000, 196_608, 16)]
+        {
+            assert_eq!(cluster_blocks(length, allocated, 4096), expected, "{length} {allocated}");
+        }
+    }
 }
