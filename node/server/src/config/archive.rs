@@ -63,7 +63,7 @@ pub(super) fn options(flags: &Flags, warnings: &mut Vec<String>) -> Result<Optio
 /// the command line, and a flag without a value takes the next flag as its value. Returns a warning, if there is one.
 ///
 /// # Errors
-/// There is such a key, and the archive would not be encrypted at all.
+/// Such a key is clearly meant for the archive, and the archive would not be encrypted at all.
 pub(super) fn check_recipients(
     options: &Options,
     args: &[String],
@@ -72,9 +72,15 @@ pub(super) fn check_recipients(
 ) -> Result<Option<String>, ConfigError> {
     let variables =
         env.iter().filter(|(name, _)| name.starts_with("ETCD_")).map(|(name, value)| format!("{name}={value}"));
-    let text = Vec::from_iter(variables.chain([args.join(" "), flags.file_text.clone()])).join(" ");
+    // A variable such as ETCD_BACKUP_AGE_RECIPIENT may belong to another program, so it causes only a warning.
+    let (own, foreign): (Vec<_>, Vec<_>) =
+        variables.partition(|it| it.starts_with("ETCD_ARCH") || it.contains("--archive"));
+    let text = [own.join(" "), args.join(" "), flags.file_text.clone()].join(" ");
     let used = options.access.recipients.keys();
-    let Some(key) = Recipients::find_in(&text).keys().iter().find(|key| !used.contains(key)).cloned() else {
+    let unused_in = |text: &str| Recipients::find_in(text).keys().iter().find(|key| !used.contains(key)).cloned();
+    let misplaced = unused_in(&text);
+    let is_fatal = used.is_empty() && misplaced.is_some();
+    let Some(key) = misplaced.or_else(|| unused_in(&foreign.join(" "))) else {
         let is_blank = used.is_empty() && text.to_lowercase().replace('_', "-").contains("archive-recipients");
         return Ok(is_blank.then(|| "--archive-recipients is empty, so this member asks for no encryption".to_owned()));
     };
@@ -84,5 +90,5 @@ pub(super) fn check_recipients(
         "pass it in --archive-recipients or ETCD_ARCHIVE_RECIPIENTS, and check that the preceding flag has a value"
     };
     let problem = format!("the archive would not be encrypted for the public key {key:.20}...: {advice}");
-    if used.is_empty() { Err(ConfigError::invalid(problem)) } else { Ok(Some(problem)) }
+    if is_fatal { Err(ConfigError::invalid(problem)) } else { Ok(Some(problem)) }
 }
