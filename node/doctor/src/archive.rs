@@ -183,7 +183,7 @@ fn failures(member: &Seen) -> impl Iterator<Item = (String, String)> {
 fn gap(member: &Seen) -> Option<(String, &'static str)> {
     let age = Some(member.duration("gap_age_seconds")).filter(|age| !age.is_zero() && *age <= GAP_AGE_MAX)?;
     let problem = format!("found a gap in the archive {} ago, so some revisions are lost", go::format_duration(age));
-    Some((problem, "run \"archive verify\", and look for an outage or a lifecycle rule"))
+    Some((problem, "run \"archive verify\", and look for an outage, a lifecycle rule or a changed --archive"))
 }
 
 fn fork(member: &Seen) -> Option<(String, &'static str)> {

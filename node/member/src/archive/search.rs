@@ -218,7 +218,12 @@ impl Search {
         Some(match own.iter().max_by_key(|head| head.end.time) {
             Some(head) if is_in_past(head) => Writer::continuing(head.timeline, head.end, turn),
             Some(head) => Writer::leaving(head.timeline, self.fresh, turn),
-            None => Writer::founding(recorded.unwrap_or(self.fresh), turn),
+            None => {
+                let mut writer = Writer::founding(recorded.unwrap_or(self.fresh), turn);
+                // The cluster records a timeline only after its head is stored, so its objects have vanished from this place.
+                writer.gaps += u64::from(recorded.is_some() && !self.skips_head);
+                writer
+            }
         })
     }
 }

@@ -139,5 +139,12 @@ pub(crate) fn timeline(rng: &mut Rng) -> Outcome {
     cluster.load(1, MINUTE);
     let report = cluster.report();
     require!(report.timeline == timeline && report.is_current, "after the loss of {lost:?}, the leader has {report:?}");
+
+    let lost = one_of(rng, &["nothing", "/base/", ""]);
+    cluster.bucket.objects.0.retain(|name, _| !name.contains(lost));
+    cluster.elect(cluster.leader);
+    cluster.load(1, MINUTE);
+    let report = cluster.report();
+    require!(report.gaps == u64::from(lost != "nothing"), "a new leader that lacks {lost:?} has {report:?}");
     Ok(())
 }
