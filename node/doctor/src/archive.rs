@@ -145,7 +145,7 @@ fn diagnose(members: &[Seen]) -> Vec<Finding> {
         return Vec::new();
     }
     let findings = members.iter().flat_map(|member| {
-        let others = [lag(member), gap(member), fork(member)].into_iter().flatten();
+        let others = [lag(member), gap(member), fork(member), plaintext(member)].into_iter().flatten();
         let problems = others.map(|(problem, advice)| (problem, advice.to_owned())).chain(failures(member));
         problems.map(|(problem, advice)| Finding { subject: member.name.clone(), kind: "archive", problem, advice })
     });
@@ -190,6 +190,12 @@ fn fork(member: &Seen) -> Option<(String, &'static str)> {
     let age = Some(member.duration("fork_age_seconds")).filter(|age| !age.is_zero() && *age <= GAP_AGE_MAX)?;
     let problem = format!("found a fork in the archive {} ago, and started a new timeline", go::format_duration(age));
     Some((problem, "give any copy of this cluster another --archive; otherwise check for lost writes"))
+}
+
+fn plaintext(member: &Seen) -> Option<(String, &'static str)> {
+    let timeline = member.label("encrypted_neighbor", "id")?;
+    let problem = format!("uploads plaintext to the archive, beside the encrypted timeline {timeline}");
+    Some((problem, "restart the members with --archive-recipients; if you want plaintext, use another --archive"))
 }
 
 fn timeline_note(member: &Seen) -> Option<String> {

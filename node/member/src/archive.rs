@@ -13,6 +13,7 @@ mod head;
 mod lane;
 mod listing;
 mod merge;
+mod neighbors;
 mod object;
 mod oldest;
 mod precedent;

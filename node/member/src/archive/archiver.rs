@@ -12,6 +12,7 @@ use super::Config;
 use super::backlog::Backlog;
 use super::expiry::Preview;
 use super::lane::{Outbox, Reply, Request, Ticket, Trouble};
+use super::neighbors::Neighbors;
 use super::object::{Id, Point};
 use super::proposer::Proposer;
 use super::search::Search;
@@ -46,6 +47,8 @@ struct Duty<S> {
     since: Instant,
     search: Search,
     writer: Option<Writer<S>>,
+    /// It exists while the writer has no keys.
+    neighbors: Option<Neighbors>,
     /// The restorable state that is no longer the latest one, and the moment at which it had the given age.
     behind: Option<(Point, Instant, Duration)>,
 }
@@ -88,6 +91,8 @@ pub struct Report {
     pub forked: Option<Id>,
     /// The result of the latest [`Job::Preview`].
     pub preview: Preview,
+    /// An encrypted timeline in the same archive, if this leader uploads plaintext.
+    pub encrypted_neighbor: Option<Id>,
 }
 
 impl<S: Rows + Clone> Archiver<S> {
@@ -145,6 +150,7 @@ impl<S: Rows + Clone> Archiver<S> {
                 since: now,
                 search: Search::new(Id(self.rng.next_u64())),
                 writer: None,
+                neighbors: None,
                 behind: None,
             }),
         };
@@ -265,10 +271,12 @@ impl<S: Rows + Clone> Duty<S> {
             self.search.retry(writer.timeline, writer.trouble(Task::Head).reason().unwrap_or_default(), turn);
         }
         self.writer = self.writer.take().or_else(|| self.search.advance(awaits_flags && !has_keys, turn));
+        let encrypted_neighbor = self.check_neighbors(has_keys, turn);
         self.writer.iter_mut().for_each(|writer| writer.advance(turn));
         let (now, age) = (turn.now(), self.age(turn));
         let report = |troubles: &[(Task, &Trouble)]| Report {
             age,
+            encrypted_neighbor,
             error: troubles.iter().find_map(|(_, trouble)| trouble.reason()).map(str::to_owned),
             failing: troubles.iter().filter_map(|(task, trouble)| Some((*task, trouble.duration(now)?))).collect(),
             ..Report::default()
@@ -292,6 +300,20 @@ impl<S: Rows + Clone> Duty<S> {
             preview,
             ..report(&troubles)
         }
+    }
+
+    /// Returns [`Report::encrypted_neighbor`], and holds a new timeline back until that is known.
+    fn check_neighbors(&mut self, has_keys: bool, turn: &mut Turn<'_, S>) -> Option<Id> {
+        self.neighbors.take_if(|_| has_keys || self.writer.is_none());
+        let writer = self.writer.as_mut()?;
+        if has_keys {
+            writer.head.is_held = false;
+            return None;
+        }
+        let neighbors = self.neighbors.get_or_insert_with(|| Neighbors::new(self.search.listed.take(), turn.now()));
+        neighbors.advance(writer.timeline, turn);
+        writer.head.is_held = neighbors.is_awaited(turn.now());
+        neighbors.encrypted
     }
 
     /// See [`Report::age`]. It grows with the monotonic clock, so that a step of the wall clock hides no outage.

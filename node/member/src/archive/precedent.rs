@@ -14,6 +14,8 @@ const REFUSAL: &str = "the archive is encrypted, but this member has no --archiv
 /// Reads the last part of a timeline's newest base.
 pub(super) struct Precedent {
     pub(super) lane: Lane,
+    /// Whether the part was read, and is encrypted.
+    pub(super) is_encrypted: bool,
     listing: Option<Listing>,
     /// The last listed part, unless it was found to be unencrypted.
     part: Option<String>,
@@ -21,7 +23,12 @@ pub(super) struct Precedent {
 
 impl Precedent {
     pub(super) fn new(timeline: Id) -> Self {
-        Self { lane: Lane::default(), listing: Some(Listing::bases(timeline, LogIndex(0))), part: None }
+        Self {
+            lane: Lane::default(),
+            is_encrypted: false,
+            listing: Some(Listing::bases(timeline, LogIndex(0))),
+            part: None,
+        }
     }
 
     /// Continues the check, and returns whether the timeline is known to be unencrypted.
@@ -34,6 +41,7 @@ impl Precedent {
         let Some(part) = &self.part else { return true };
         match self.lane.receive(&mut turn.outbox) {
             Some(Reply::Object(Some(object))) if ciphertext_of(part, &object).is_some() => {
+                self.is_encrypted = true;
                 self.lane.trouble.note(turn.now(), REFUSAL);
                 self.lane.pause(turn.now() + turn.config.check_interval);
             }

@@ -37,6 +37,8 @@ pub(super) struct Search {
     /// Since when, and for how many rounds, a head has been unreadable.
     unreadable: Option<(Instant, u32)>,
     precedent: Option<Precedent>,
+    /// The timelines in the latest listing of the heads.
+    pub(super) listed: Option<Vec<Id>>,
 }
 
 #[derive(Default)]
@@ -71,7 +73,18 @@ impl Round {
 impl Search {
     pub(super) fn new(fresh: Id) -> Self {
         let (lane, setback, round, deadline, unreadable, precedent) = Default::default();
-        Self { fresh, has_tried_fresh: false, skips_head: false, lane, setback, round, deadline, unreadable, precedent }
+        Self {
+            fresh,
+            has_tried_fresh: false,
+            skips_head: false,
+            lane,
+            setback,
+            round,
+            deadline,
+            unreadable,
+            precedent,
+            listed: None,
+        }
     }
 
     pub(super) fn trouble(&self) -> &Trouble {
@@ -134,6 +147,7 @@ impl Search {
         if let Reply::Names(names) = reply {
             round.has_heads = !names.is_empty();
             round.unread = Some(names.iter().filter_map(|name| Head::timeline_of(name)).collect());
+            self.listed.clone_from(&round.unread);
             self.lane.recover();
             return None;
         }

@@ -20,6 +20,7 @@ pub(super) struct Monitor {
     flags: Policy,
     policy: Policy,
     forked: Option<Id>,
+    encrypted_neighbor: Option<Id>,
     /// The timeline and the number of gaps in the previous report.
     timeline: Option<Id>,
     gaps: u64,
@@ -38,6 +39,7 @@ impl Monitor {
             flags: flags.clone(),
             policy: flags.clone(),
             forked: None,
+            encrypted_neighbor: None,
             timeline: None,
             gaps: 0,
             unlogged_gaps: 0,
@@ -86,6 +88,15 @@ impl Monitor {
             );
             (self.forked, self.metrics.last_fork) = (Some(forked), Some(Instant::now()));
         }
+        let neighbor = report.and_then(|report| report.encrypted_neighbor);
+        if let Some(timeline) = neighbor.filter(|_| neighbor != self.encrypted_neighbor) {
+            warn!(
+                archive,
+                encrypted_timeline = timeline.to_string(),
+                "uploading plaintext beside an encrypted timeline; restart the members with --archive-recipients"
+            );
+        }
+        self.encrypted_neighbor = neighbor;
         let new_gaps = gaps.saturating_sub(self.gaps);
         (self.timeline, self.gaps, self.unlogged_gaps) = (timeline, gaps, self.unlogged_gaps + new_gaps);
         if self.unlogged_gaps > 0 && may_warn(&mut self.last_gap_warning) {

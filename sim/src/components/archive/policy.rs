@@ -95,12 +95,38 @@ pub(crate) fn late_member(rng: &mut Rng) -> Outcome {
     for (name, object) in encrypted.bucket.objects.0.iter_mut().filter(|(name, _)| holds_data(name)) {
         *object = wrap_ciphertext(name, object);
     }
+    let mut forgetful = starting([""; MEMBERS], rng);
+    forgetful.bucket.objects = encrypted.bucket.objects.clone();
+    forget_keys(&mut forgetful)?;
     plain.load(2, MINUTE);
+    require!(plain.report().encrypted_neighbor.is_none(), "a plain timeline counts as encrypted");
     require!(plain.report().is_current, "an unencrypted archive waits for the last member: {:?}", plain.report());
     encrypted.load(2, HOUR);
     let error = encrypted.report().error.as_ref();
     require!(error.is_some_and(|it| it.contains("--archive-recipients")), "a leader without keys reports {error:?}");
     finalize_with(&mut encrypted, "key")
+}
+
+/// No member of `cluster` has keys, and its bucket has an encrypted timeline. Each leader must report that timeline, from
+/// before the first upload until it is deleted.
+fn forget_keys(cluster: &mut Cluster) -> Outcome {
+    let former = cluster.timeline().id();
+    let objects = cluster.names("");
+    cluster.raise_level(LEVEL);
+    cluster.write();
+    for _ in 0..200 {
+        cluster.run_until(cluster.now + SECOND / 10);
+        let is_right = cluster.names("") == objects || cluster.report().encrypted_neighbor == Some(former);
+        require!(is_right, "plaintext is uploaded without a warning");
+    }
+    cluster.elect(0);
+    cluster.load(2, MINUTE);
+    let report = cluster.report();
+    require!(report.is_current && report.encrypted_neighbor == Some(former), "the next leader has {report:?}");
+    cluster.bucket.objects.0.retain(|name, _| !objects.contains(name));
+    cluster.load(2, MINUTE);
+    require!(cluster.report().encrypted_neighbor.is_none(), "a deleted timeline is still reported");
+    Ok(())
 }
 
 pub(crate) fn retention(rng: &mut Rng) -> Outcome {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use prometheus::{Gauge, IntCounter, IntGauge, IntGaugeVec, PullingGauge};
 use quorate_archive::Recipients;
-use quorate_member::archive::{Config, Id, Report, Task};
+use quorate_member::archive::{Config, Report, Task};
 
 use super::{Metrics, Registrar};
 
@@ -18,12 +18,30 @@ pub(crate) struct ArchiveMetrics {
     fork_age: IntGauge,
     pub(crate) last_fork: Option<Instant>,
     oldest: IntGauge,
-    timeline: (Option<Id>, IntGaugeVec),
+    timeline: Label,
+    encrypted_neighbor: Label,
     uploaded_bytes: IntCounter,
     is_writer: IntGauge,
     revision: IntGauge,
     /// The reported age, and the time of the report. A scrape adds the time since then, so a hung archiver is noticed.
     age: Arc<Mutex<Option<(Duration, Instant)>>>,
+}
+
+/// A metric that shows a text in its only label, and has no series without a text.
+struct Label {
+    gauges: IntGaugeVec,
+    value: Option<String>,
+}
+
+impl Label {
+    fn set(&mut self, value: Option<impl ToString>) {
+        let value = value.map(|it| it.to_string());
+        if value != self.value {
+            self.gauges.reset();
+            value.iter().for_each(|value| self.gauges.with_label_values(&[value]).set(1));
+            self.value = value;
+        }
+    }
 }
 
 impl ArchiveMetrics {
@@ -52,6 +70,7 @@ impl ArchiveMetrics {
         );
         let failing =
             new.gauges("quorate_archive_failing_seconds", "Time for which a task has failed, or 0.", &["task"]);
+        let label = |name, help, label| Label { gauges: new.gauges(name, help, &[label]), value: None };
         Self {
             failing: Task::ALL.map(|task| (task, failing.with_label_values(&[task_name(task)]))),
             gap_age: new.gauge("quorate_archive_gap_age_seconds", "Time since this member counted a gap, or 0."),
@@ -59,7 +78,12 @@ impl ArchiveMetrics {
             fork_age: new.gauge("quorate_archive_fork_age_seconds", "Time since this member found a fork, or 0."),
             last_fork: None,
             oldest: new.gauge("quorate_archive_oldest_timestamp_seconds", "Oldest restorable time, or 0 if unknown."),
-            timeline: (None, new.gauges("quorate_archive_timeline", "The timeline that this member writes.", &["id"])),
+            timeline: label("quorate_archive_timeline", "The timeline that this member writes.", "id"),
+            encrypted_neighbor: label(
+                "quorate_archive_encrypted_neighbor",
+                "An encrypted timeline beside which this member uploads plaintext.",
+                "id",
+            ),
             failures: new.counter("quorate_archive_failures_total", "Number of failed requests to the archive."),
             gaps: new.counter("quorate_archive_gaps_total", "Number of times that changes were skipped or lost."),
             uploaded_bytes: new.counter("quorate_archive_uploaded_bytes_total", "Compressed bytes that were archived."),
@@ -80,11 +104,8 @@ impl ArchiveMetrics {
             gauge.set(last.map_or(0, |time| time.elapsed().as_secs().max(1).cast_signed()));
         }
         self.oldest.set(report.and_then(|it| it.oldest).map_or(0, |point| point.time.0.div_ceil(1_000).cast_signed()));
-        let timeline = report.and_then(|report| report.timeline);
-        if std::mem::replace(&mut self.timeline.0, timeline) != timeline {
-            self.timeline.1.reset();
-            timeline.iter().for_each(|id| self.timeline.1.with_label_values(&[id.to_string()]).set(1));
-        }
+        self.timeline.set(report.and_then(|report| report.timeline));
+        self.encrypted_neighbor.set(report.and_then(|report| report.encrypted_neighbor));
         self.gaps.inc_by(new_gaps);
         *self.age.lock().expect("no holder panics") = report.map(|report| (report.age, Instant::now()));
         self.uploaded_bytes.inc_by(uploaded_bytes - self.uploaded_bytes.get());
