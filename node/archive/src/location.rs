@@ -9,6 +9,7 @@ use object_store::path::Path;
 use url::Url;
 
 const REGION_DEFAULT: &str = "us-east-1";
+const ENDPOINT_VARIABLES: [&str; 2] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"];
 
 /// A path, `file:///directory`, or `s3://bucket/prefix?endpoint=URL&region=NAME`. It never holds a secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,7 +57,7 @@ impl S3Address {
             (None, Some((name, text))) => region_name(&text).map_err(|error| format!("{name}: {error}"))?,
             (None, None) => REGION_DEFAULT.to_owned(),
         };
-        let mut endpoint = match (self.endpoint.clone(), first(["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"])) {
+        let mut endpoint = match (self.endpoint.clone(), first(ENDPOINT_VARIABLES)) {
             (Some(endpoint), _) => endpoint,
             (None, Some((name, text))) => {
                 endpoint_url(&text).map_err(|_| format!("{name} must look like https://HOST:PORT"))?
@@ -88,6 +89,26 @@ const HAS_SECRET: LocationError =
     LocationError("the URL must not contain credentials: pass them with --archive-credentials-file");
 
 impl Location {
+    /// Returns a name for the place, with which members' settings can be compared. It omits the options for access.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn place_name(&self, variable: &dyn Fn(&str) -> Option<String>) -> String {
+        match &self.place {
+            Place::Directory(path) => {
+                let path = std::path::absolute(path).unwrap_or_else(|_| path.clone());
+                PathBuf::from_iter(path.components()).display().to_string()
+            }
+            Place::S3(address) => {
+                let name = format!("s3://{}/{}", address.bucket, address.prefix);
+                let of_variable = || endpoint_url(&ENDPOINT_VARIABLES.into_iter().find_map(variable)?).ok();
+                match address.endpoint.clone().or_else(of_variable) {
+                    Some(endpoint) => format!("{name}?endpoint={}", endpoint.origin().ascii_serialization()),
+                    None => name,
+                }
+            }
+        }
+    }
+
     /// Returns the same location in a form that does not depend on the working directory.
     ///
     /// # Errors

@@ -243,3 +243,16 @@ async fn a_file_that_hangs_does_not_block_other_requests() {
     let reply = tokio::time::timeout(TIMEOUT, bucket.run(Action::Put("other".into(), "object".into()))).await;
     assert!(matches!(reply, Ok(Reply::Done)), "{reply:?}");
 }
+
+#[test]
+fn spellings_of_one_place_have_one_name() {
+    for (url, variable, expected) in [
+        ("/a//b/./", None, "/a/b"),
+        ("file:///a/b", None, "/a/b"),
+        ("s3://bucket/a/?region=eu-west-1", None, "s3://bucket/a"),
+        ("s3://bucket/a?endpoint=https://HOST:443/", Some("https://other"), "s3://bucket/a?endpoint=https://host"),
+        ("s3://bucket/a", Some("https://host"), "s3://bucket/a?endpoint=https://host"),
+    ] {
+        assert_eq!(url.parse::<Location>().unwrap().place_name(&|_| variable.map(str::to_owned)), expected);
+    }
+}

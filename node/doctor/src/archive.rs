@@ -76,8 +76,12 @@ impl Seen {
         self.label("recipients", "fingerprint").filter(|fingerprint| *fingerprint != "none")
     }
 
+    fn place(&self) -> Option<&str> {
+        self.label("location", "url")
+    }
+
     fn label(&self, metric: &str, name: &str) -> Option<&str> {
-        self.metrics.text.split_once(&format!("quorate_archive_{metric}{{{name}=\""))?.1.split('"').next()
+        self.metrics.text.split_once(&format!("quorate_archive_{metric}{{{name}=\""))?.1.split("\"} ").next()
     }
 }
 
@@ -145,7 +149,9 @@ fn diagnose(members: &[Seen]) -> Vec<Finding> {
         return Vec::new();
     }
     let findings = members.iter().flat_map(|member| {
-        let others = [lag(member), gap(member), fork(member), plaintext(member)].into_iter().flatten();
+        let others = [lag(member), gap(member), fork(member), plaintext(member), other_place(member, members)]
+            .into_iter()
+            .flatten();
         let problems = others.map(|(problem, advice)| (problem, advice.to_owned())).chain(failures(member));
         problems.map(|(problem, advice)| Finding { subject: member.name.clone(), kind: "archive", problem, advice })
     });
@@ -198,12 +204,23 @@ fn plaintext(member: &Seen) -> Option<(String, &'static str)> {
     Some((problem, "restart the members with --archive-recipients; if you want plaintext, use another --archive"))
 }
 
+/// Compares the member's `--archive` with the most common one. In a tie, the leader's counts.
+fn other_place(member: &Seen, members: &[Seen]) -> Option<(String, &'static str)> {
+    let sharers = |it: &Seen| members.iter().filter(|other| other.place() == it.place()).count();
+    let model = members.iter().filter(|it| it.place().is_some()).max_by_key(|it| (sharers(it), it.is_leader))?;
+    let (own, usual) = member.place().zip(model.place()).filter(|(own, usual)| own != usual)?;
+    let problem = format!("archives to {own}, but {} archives to {usual}", model.name);
+    Some((problem, "give all members the same --archive, because each place gets only the changes of its leaders"))
+}
+
 fn timeline_note(member: &Seen) -> Option<String> {
     let oldest = match member.duration("oldest_timestamp_seconds").as_secs() {
         0 => "not known yet".to_owned(),
         seconds => WallTime(seconds.saturating_mul(1_000)).to_string(),
     };
-    Some(format!("The timeline is {}. Its oldest restorable time is {oldest}.", member.label("timeline", "id")?))
+    let timeline = member.label("timeline", "id")?;
+    let place = member.place().map(|place| format!(" It is stored in {place}.")).unwrap_or_default();
+    Some(format!("The timeline is {timeline}. Its oldest restorable time is {oldest}.{place}"))
 }
 
 fn note(Seen { name, part, .. }: &Seen) -> Option<String> {
@@ -255,6 +272,9 @@ mod tests {
             (0, "", "gap_age_seconds 5", "b found a gap in the archive 5s ago, so some revisions are lost"),
             (0, one.as_str(), one.as_str(), ""),
             (0, none.as_str(), "", ""),
+            (0, r#"location{url="/x"} 1"#, r#"location{url="/x"} 1"#, ""),
+            (0, r#"location{url="/x"} 1"#, "", ""),
+            (0, r#"location{url="/x"} 1"#, r#"location{url="/y"} 1"#, "b archives to /y, but a archives to /x"),
             (0, "retention_seconds 60", "retention_seconds 6", "b has another --archive-retention than a"),
             (0, one.as_str(), other.as_str(), "b encrypts the archive for other keys than a"),
             (0, none.as_str(), one.as_str(), "a does not encrypt the archive, unlike b"),

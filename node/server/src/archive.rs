@@ -87,7 +87,7 @@ impl Prepared {
     /// If the system cannot start a thread or a runtime.
     pub(crate) fn start(self, id: NodeId, member: Member<FjallSnapshot>, metrics: &Metrics) -> Archiving {
         let Options { location, access, config } = &self.options;
-        let metrics = ArchiveMetrics::register(metrics, config, &access.recipients);
+        let metrics = ArchiveMetrics::register(metrics, location, config, &access.recipients);
         let archiver = Archiver::new(id, *config, access.recipients.keys().to_vec(), self.backlog.clone(), self.seed);
         let monitor = Monitor::new(location, archiver.policy(), metrics);
         let (sender, mut stage) = watch::channel(Stage::Running);

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use prometheus::{Gauge, IntCounter, IntGauge, IntGaugeVec, PullingGauge};
-use quorate_archive::Recipients;
+use quorate_archive::{Location, Recipients};
 use quorate_member::archive::{Config, Report, Task};
 
 use super::{Metrics, Registrar};
@@ -45,7 +45,7 @@ impl Label {
 }
 
 impl ArchiveMetrics {
-    pub(crate) fn register(metrics: &Metrics, config: &Config, recipients: &Recipients) -> Self {
+    pub(crate) fn register(metrics: &Metrics, location: &Location, config: &Config, recipients: &Recipients) -> Self {
         let new = Registrar(&metrics.registry);
         let age = Arc::new(Mutex::new(None::<(Duration, Instant)>));
         let reported = Arc::clone(&age);
@@ -68,6 +68,8 @@ impl ArchiveMetrics {
             "fingerprint",
             &fingerprint,
         );
+        let place = location.place_name(&|name| std::env::var(name).ok().filter(|value| !value.is_empty()));
+        new.info("quorate_archive_location", "The place that --archive names.", "url", &place);
         let failing =
             new.gauges("quorate_archive_failing_seconds", "Time for which a task has failed, or 0.", &["task"]);
         let label = |name, help, label| Label { gauges: new.gauges(name, help, &[label]), value: None };
