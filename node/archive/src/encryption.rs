@@ -26,8 +26,15 @@ impl Recipients {
     /// Returns a short name for the set, with which members' settings can be compared, or `None` if it is empty.
     #[must_use]
     pub fn fingerprint(&self) -> Option<String> {
-        let digest = Md5::digest(self.0.join(","));
-        (!self.0.is_empty()).then(|| format!("{:08x}", u32::from_be_bytes(std::array::from_fn(|it| digest[it]))))
+        Self::fingerprint_of(&self.0)
+    }
+
+    /// Returns the [fingerprint](Self::fingerprint) of these sorted keys.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn fingerprint_of(keys: &[String]) -> Option<String> {
+        let digest = Md5::digest(keys.join(","));
+        (!keys.is_empty()).then(|| format!("{:08x}", u32::from_be_bytes(std::array::from_fn(|it| digest[it]))))
     }
 
     /// Returns the keys, sorted and in lower case.

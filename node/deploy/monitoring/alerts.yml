@@ -198,3 +198,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The archive of {{ $labels.job }} has changes that the cluster has not made, or has lost"
+
+      # New keys take effect only once all voters have them. Only the writer has the second metric.
+      - alert: QuorateArchiveKeysPending
+        expr: |
+          count by (job) (quorate_archive_recipients unless on (job, fingerprint) quorate_archive_recipients_in_use)
+          and on (job) quorate_archive_recipients_in_use
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive of {{ $labels.job }} does not use the keys that some members were given"

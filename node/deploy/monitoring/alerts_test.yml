@@ -572,3 +572,28 @@ tests:
       - eval_time: 65m
         alertname: QuorateArchiveForked
         exp_alerts: []
+
+  # QuorateArchiveKeysPending: the writer a uses its new key after 20 minutes. The version of b lacks the second metric.
+  - interval: 1m
+    input_series:
+      - series: 'quorate_archive_recipients{job="quorate",instance="a",fingerprint="new"}'
+        values: '1x30'
+      - series: 'quorate_archive_recipients_in_use{job="quorate",instance="a",fingerprint="old"}'
+        values: '1x19 stale'
+      - series: 'quorate_archive_recipients_in_use{job="quorate",instance="a",fingerprint="new"}'
+        values: '_x20 1x10'
+      - series: 'quorate_archive_recipients{job="quorate-older",instance="b",fingerprint="new"}'
+        values: '1x30'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: QuorateArchiveKeysPending
+        exp_alerts: []
+      - eval_time: 18m
+        alertname: QuorateArchiveKeysPending
+        exp_alerts:
+          - exp_labels: {job: quorate, severity: warning}
+            exp_annotations:
+              summary: "The archive of quorate does not use the keys that some members were given"
+      - eval_time: 25m
+        alertname: QuorateArchiveKeysPending
+        exp_alerts: []

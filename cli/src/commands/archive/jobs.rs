@@ -3,12 +3,15 @@
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
-use quorate_api::quorate::archive::v1::{ArchivePolicyRequest, EndEncryptionRequest, JobResponse};
+use quorate_api::quorate::archive::v1::{
+    ArchivePolicyRequest, ArchivePolicyResponse, EndEncryptionRequest, JobResponse,
+};
 use quorate_member::archive::{Job, WallTime};
 use tonic::Code;
 
 use crate::commands::examine::{examine_all, only_cluster};
 use crate::commands::{Context, client_of};
+use crate::doctor::{Cluster, Member};
 use crate::failure::{Failure, Result, status_text};
 use crate::flags::Flag;
 use crate::json::Object;
@@ -80,16 +83,8 @@ async fn order(context: &Context, job: Job) -> Result<JobResponse> {
     let answer = leader.answer.as_ref().map_err(|cause| failure(&cause.problem))?;
 
     let one = client.at(&answer.endpoint).silent();
-    if job == Job::Base {
-        // An operator who rotates a key may discard the old one next.
-        let settings = one.archive_policy(ArchivePolicyRequest {}).await.unwrap_or_default();
-        let declared = || cluster.members.iter().filter_map(|member| settings.declared.get(&member.id));
-        if settings.policy.is_some_and(|policy| declared().any(|it| it.recipients != policy.recipients)) {
-            eprintln!("Warning: the base gets the cluster's keys, which differ from a member's flags. Run \"doctor\".");
-        }
-    }
     let one = if context.args.is_given("command-timeout") { one } else { one.without_timeout() };
-    one.archive_job(job).await.map_err(|status| match (status.code(), &answer.quorate) {
+    let response = one.archive_job(job).await.map_err(|status| match (status.code(), &answer.quorate) {
         (Code::Unimplemented, None) => failure("runs etcd, which has no archive"),
         (Code::Unimplemented, Some(_)) => failure("runs an older version of Quorate, which lacks this command"),
         (Code::FailedPrecondition | Code::Aborted, _) => failure(&format!("reports: {}", status.message())),
@@ -97,7 +92,50 @@ async fn order(context: &Context, job: Job) -> Result<JobResponse> {
             failure(&format!("has not reported a result, but may still finish: {}", status_text(&status)))
         }
         _ => status.into(),
-    })
+    })?;
+    if job == Job::Base {
+        match client.at(&answer.endpoint).silent().archive_policy(ArchivePolicyRequest {}).await {
+            Ok(settings) => check_keys(&settings, &cluster, leader.id)?,
+            // Such a version always uses the keys in its flag.
+            Err(status) if status.code() == Code::Unimplemented => {}
+            Err(status) => {
+                return Err(failure(&format!(
+                    "has stored a base, but not reported its keys: {}",
+                    status_text(&status)
+                )));
+            }
+        }
+    }
+    Ok(response)
+}
+
+/// Fails if a voter was given other keys than those in use, because an operator may discard the old key next.
+fn check_keys(settings: &ArchivePolicyResponse, cluster: &Cluster, leader: u64) -> Result<()> {
+    let Some(policy) = &settings.policy else { return Ok(()) };
+    let declared = |id| settings.declared.get(&id).map(|it| &it.recipients);
+    // A leader uses a first key before the policy has it.
+    let in_use = declared(leader).filter(|_| policy.recipients.is_empty()).unwrap_or(&policy.recipients);
+    let voters = || cluster.members.iter().filter(|member| !member.is_learner);
+    if let Some(wanted) = voters().filter_map(|it| declared(it.id)).find(|keys| !keys.is_empty() && *keys != in_use) {
+        let [given, others] = [true, false].map(|has_keys| {
+            let members = voters().filter(|it| (declared(it.id) == Some(wanted)) == has_keys);
+            Vec::from_iter(members.map(Member::label)).join(", ")
+        });
+        let advice = if others.is_empty() {
+            "The keys are just changing, so try again".to_owned()
+        } else {
+            format!(
+                "The keys change once all voters agree, so restart {others} with the same flag, or remove any lost member"
+            )
+        };
+        return Err(Failure::error(format!(
+            "the base is stored, but is not encrypted for the --archive-recipients of {given}. {advice}"
+        )));
+    }
+    if cluster.members.iter().filter_map(|it| declared(it.id)).any(|keys| keys != in_use) {
+        eprintln!("Warning: the base gets the cluster's keys, which differ from a member's flags. Run \"doctor\".");
+    }
+    Ok(())
 }
 
 struct Done {

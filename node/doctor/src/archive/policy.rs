@@ -55,8 +55,10 @@ impl Policy {
         let advice = |flag: &str, is_same: &dyn Fn(&Settings) -> bool| {
             let others =
                 cluster.members.iter().filter(|it| !it.is_learner && !declared.get(&it.id).is_some_and(is_same));
+            let is_any_down = others.clone().any(|it| it.answer.is_err());
+            let removal = if is_any_down { "; remove a member that will not return" } else { "" };
             format!(
-                "correct its {flag}, or give the same value to {}",
+                "correct its {flag}, or give the same value to {}{removal}",
                 Vec::from_iter(others.map(|it| it.label())).join(", ")
             )
         };

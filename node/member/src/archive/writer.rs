@@ -73,6 +73,8 @@ pub(super) struct Writer<S> {
     overtaken: Option<(Point, Instant)>,
     segments: Segments,
     bases: Bases<S>,
+    /// The order for the first base with the current keys. An earlier base may have parts for other keys.
+    rekey_order: u64,
     merger: Merger,
     futile_merges: usize,
     /// Why merging has paused, unless deletions are the reason.
@@ -133,6 +135,7 @@ impl<S: Rows + Clone> Writer<S> {
             overtaken: None,
             segments: Segments::starting_at(end),
             bases: Bases::new((timeline, id)),
+            rekey_order: 0,
             merger: Merger::default(),
             futile_merges: 0,
             merge_setback: Trouble::default(),
@@ -200,7 +203,7 @@ impl<S: Rows + Clone> Writer<S> {
         self.merger.clear();
         self.want(Occasion::Expiry);
         if has_other_keys {
-            self.order(Job::Base);
+            self.rekey_order = self.order(Job::Base);
         }
     }
 
@@ -219,7 +222,7 @@ impl<S: Rows + Clone> Writer<S> {
     pub(super) fn finished(&self, job: Job) -> u64 {
         match job {
             _ if self.overtaken.is_some() => 0,
-            Job::Base if self.awaits(Occasion::Base) => 0,
+            Job::Base if self.awaits(Occasion::Base) || self.bases.orders.1 < self.rekey_order => 0,
             Job::Base => self.bases.orders.1,
             Job::Expire(_) => self.expiry.orders.1,
             Job::Preview(_) => self.rehearsal.orders.1,

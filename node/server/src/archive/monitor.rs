@@ -120,7 +120,7 @@ impl Monitor {
             }
             _ => {}
         }
-        self.metrics.update(report, new_gaps, uploaded_bytes);
+        self.metrics.update(report, &self.policy.recipients, new_gaps, uploaded_bytes);
     }
 }
 

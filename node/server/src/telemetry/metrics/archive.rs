@@ -19,6 +19,7 @@ pub(crate) struct ArchiveMetrics {
     pub(crate) last_fork: Option<Instant>,
     oldest: IntGauge,
     timeline: Label,
+    recipients_in_use: Label,
     encrypted_neighbor: Label,
     uploaded_bytes: IntCounter,
     is_writer: IntGauge,
@@ -61,12 +62,11 @@ impl ArchiveMetrics {
             .set(config.segment_interval.as_secs_f64());
         new.add(Gauge::new("quorate_archive_retention_seconds", "The value of --archive-retention."))
             .set(config.retention.unwrap_or_default().as_secs_f64());
-        let fingerprint = recipients.fingerprint().unwrap_or_else(|| "none".to_owned());
         new.info(
             "quorate_archive_recipients",
             "Identifies the keys in --archive-recipients.",
             "fingerprint",
-            &fingerprint,
+            &fingerprint(recipients.keys()),
         );
         let place = location.place_name(&|name| std::env::var(name).ok().filter(|value| !value.is_empty()));
         new.info("quorate_archive_location", "The place that --archive names.", "url", &place);
@@ -80,6 +80,11 @@ impl ArchiveMetrics {
             fork_age: new.gauge("quorate_archive_fork_age_seconds", "Time since this member found a fork, or 0."),
             last_fork: None,
             oldest: new.gauge("quorate_archive_oldest_timestamp_seconds", "Oldest restorable time, or 0 if unknown."),
+            recipients_in_use: label(
+                "quorate_archive_recipients_in_use",
+                "Identifies the keys for which this member encrypts, if it is the writer.",
+                "fingerprint",
+            ),
             timeline: label("quorate_archive_timeline", "The timeline that this member writes.", "id"),
             encrypted_neighbor: label(
                 "quorate_archive_encrypted_neighbor",
@@ -95,8 +100,8 @@ impl ArchiveMetrics {
         }
     }
 
-    /// Publishes `report`. `uploaded_bytes` is the total since startup.
-    pub(crate) fn update(&mut self, report: Option<&Report>, new_gaps: u64, uploaded_bytes: u64) {
+    /// Publishes `report`, and the `keys` in use. `uploaded_bytes` is the total since startup.
+    pub(crate) fn update(&mut self, report: Option<&Report>, keys: &[String], new_gaps: u64, uploaded_bytes: u64) {
         for (task, gauge) in &self.failing {
             let failing = report.and_then(|report| report.failing.iter().find(|(failing, _)| failing == task));
             gauge.set(failing.map_or(0, |(_, time)| time.as_secs().max(1).cast_signed()));
@@ -108,12 +113,17 @@ impl ArchiveMetrics {
         self.oldest.set(report.and_then(|it| it.oldest).map_or(0, |point| point.time.0.div_ceil(1_000).cast_signed()));
         self.timeline.set(report.and_then(|report| report.timeline));
         self.encrypted_neighbor.set(report.and_then(|report| report.encrypted_neighbor));
+        self.recipients_in_use.set(report.map(|_| fingerprint(keys)));
         self.gaps.inc_by(new_gaps);
         *self.age.lock().expect("no holder panics") = report.map(|report| (report.age, Instant::now()));
         self.uploaded_bytes.inc_by(uploaded_bytes - self.uploaded_bytes.get());
         self.is_writer.set(report.is_some().into());
         self.revision.set(report.and_then(|report| report.restorable).map_or(0, |point| point.revision.0));
     }
+}
+
+fn fingerprint(keys: &[String]) -> String {
+    Recipients::fingerprint_of(keys).unwrap_or_else(|| "none".to_owned())
 }
 
 /// Returns the name of `task` in metrics and logs.
