@@ -70,9 +70,13 @@ pub(super) async fn doctor(context: &Context) -> Result<()> {
     drop(progress);
     let members = examined.clusters.iter().map(|cluster| cluster.members.len()).sum();
     let checkup = Checkup { examined, records, setups, certificates, own_certificates, archives, now: expiry::now() };
-    let Outcome { findings, notes: of_checks } = checkup.run();
-    let report =
-        Diagnosis { members, findings, notes: [notes.concat(), of_checks, plain_notes(client.config())].concat() };
+    let Outcome { findings, notes: of_checks, is_complete } = checkup.run();
+    let report = Diagnosis {
+        members,
+        findings,
+        is_complete,
+        notes: [notes.concat(), of_checks, plain_notes(client.config())].concat(),
+    };
     context.printer.show(&report)?;
     if report.findings.is_empty() { Ok(()) } else { Err(Failure::silent(1)) }
 }
@@ -165,13 +169,17 @@ fn backup_trouble(folder: &Path, max_age: Duration) -> Option<Trouble> {
 struct Diagnosis {
     members: usize,
     findings: Vec<Finding>,
+    /// Whether all checks could run.
+    is_complete: bool,
     /// Facts that need no action.
     notes: Vec<String>,
 }
 
 impl Diagnosis {
     fn all_clear(&self) -> String {
-        format!("Nothing to act on. Members: {}.", self.members)
+        let verdict =
+            if self.is_complete { "Nothing to act on" } else { "No problems found, but some checks were skipped" };
+        format!("{verdict}. Members: {}.", self.members)
     }
 
     /// Returns each problem with its advice below it, and then the notes.
@@ -221,6 +229,7 @@ impl Show for Diagnosis {
                 .build()
         });
         let object = Object::new().raw("healthy", self.findings.is_empty()).raw("members", self.members);
+        let object = if self.is_complete { object } else { object.raw("incomplete", true) };
         let notes = self.notes.iter().map(|note| json::string(note));
         Some(object.raw("findings", json::list(findings)).list("notes", notes).build())
     }

@@ -97,7 +97,7 @@ pub struct Archive {
     cluster: Cluster,
     suffix: String,
     members: Vec<Seen>,
-    /// A note for each Quorate member whose metrics are unavailable.
+    /// A note for each member whose metrics are unavailable.
     unchecked: Vec<String>,
     /// The caller sets this if the archive [is in use](Self::is_in_use).
     pub policy: Option<Policy>,
@@ -113,15 +113,14 @@ impl Archive {
         let (suffix, mut members, mut unchecked) = (examined.suffix(cluster), Vec::new(), Vec::new());
         for (member, page) in metrics {
             let (name, is_leader) = (member.label() + &suffix, cluster.leader().is_some_and(|(id, _)| id == member.id));
-            let is_quorate = member.answer.as_ref().is_ok_and(|answer| answer.quorate.is_some());
             match page {
                 Ok(metrics) => members.push(Seen { name, is_leader, part: Part::of(&metrics), metrics }),
-                Err(_) if !is_quorate => {}
                 Err(NoMetrics::TimedOut) => {
                     unchecked.push(format!("The metrics of {name} have timed out, so any archive was not checked."));
                 }
                 Err(NoMetrics::Failed) => unchecked.push(format!(
-                    "The metrics of {name} are unavailable, so its clock, its disk and any archive were not checked."
+                    "The metrics of {name} are unavailable, so its clock, its disk and any archive were not checked. \
+                     If it has --listen-client-http-urls, read /metrics there."
                 )),
             }
         }
@@ -140,7 +139,16 @@ impl Archive {
 
     pub(crate) fn notes(&self) -> Vec<String> {
         let notes = self.members.iter().filter_map(note).chain(self.members.iter().filter_map(timeline_note));
-        notes.chain(self.unchecked.clone()).chain(self.policy.iter().map(|it| it.note(&self.members))).collect()
+        notes.chain(self.policy.iter().filter_map(Policy::note)).collect()
+    }
+
+    /// Describes each check that was skipped.
+    pub(crate) fn skipped(&self) -> Vec<String> {
+        let older = self.members.iter().filter(|it| it.part != Part::Disabled && it.place().is_none());
+        let places =
+            older.map(|it| format!("The --archive of {} was not checked, because its version is older.", it.name));
+        let policy = self.policy.as_ref().and_then(|it| it.skipped(&self.members));
+        self.unchecked.iter().cloned().chain(places).chain(policy).collect()
     }
 }
 

@@ -25,6 +25,8 @@ pub struct Outcome {
     pub findings: Vec<Finding>,
     /// Facts that need no action.
     pub notes: Vec<String>,
+    /// Whether all checks could run. Otherwise the notes name the skipped ones.
+    pub is_complete: bool,
 }
 
 impl Checkup {
@@ -35,7 +37,9 @@ impl Checkup {
         findings.extend(setups.findings(&examined));
         findings.extend(certificates::check(&certificates, &own_certificates, now));
         findings.extend(archives.iter().flat_map(Archive::findings));
-        let notes = archives.iter().flat_map(Archive::notes).chain(setups.notes(&examined)).collect();
-        Outcome { findings, notes }
+        let skipped = Vec::from_iter(archives.iter().flat_map(Archive::skipped));
+        let is_complete = skipped.is_empty();
+        let notes = archives.iter().flat_map(Archive::notes).chain(skipped).chain(setups.notes(&examined)).collect();
+        Outcome { findings, notes, is_complete }
     }
 }

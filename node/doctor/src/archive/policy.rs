@@ -29,8 +29,8 @@ impl From<ArchivePolicyResponse> for Policy {
 }
 
 impl Policy {
-    pub(super) fn note(&self, members: &[Seen]) -> String {
-        match self {
+    pub(super) fn note(&self) -> Option<String> {
+        Some(match self {
             Self::Replicated(policy, _) if policy.retention_ms == 0 => {
                 format!("The archive is {}. Nothing expires.", encryption(policy))
             }
@@ -38,12 +38,21 @@ impl Policy {
                 format!("The archive is {}. Its retention is {}.", encryption(policy), duration(policy.retention_ms))
             }
             Self::OfLeader => {
-                let is_known =
-                    members.iter().all(|member| member.part == Part::Disabled || retention(member).is_some());
-                let limit = if is_known { "" } else { " The retention of older members was not checked." };
-                format!("Each leader uses its own keys and retention until the cluster has feature level 7.{limit}")
+                "Each leader uses its own keys and retention until the cluster has feature level 7.".to_owned()
             }
-            Self::Unknown(reason) => format!("The archive's keys and retention were not checked: {reason}."),
+            Self::Unknown(_) => return None,
+        })
+    }
+
+    /// Describes the settings that could not be checked, if there are any.
+    pub(super) fn skipped(&self, members: &[Seen]) -> Option<String> {
+        match self {
+            Self::Replicated(..) => None,
+            Self::OfLeader => {
+                let has_older = members.iter().any(|it| it.part != Part::Disabled && retention(it).is_none());
+                has_older.then(|| "The retention of older members was not checked.".to_owned())
+            }
+            Self::Unknown(reason) => Some(format!("The archive's keys and retention were not checked: {reason}.")),
         }
     }
 

@@ -81,7 +81,7 @@ impl Survey {
     /// Runs the checks at the Unix time `now`. The result has the `findings` and `notes` of `doctor -w json`, and
     /// `unchecked` with the members that the browser could not read.
     pub(super) fn check(self, policy: Policy, now: i64) -> Value {
-        let Outcome { mut findings, mut notes } = self.checkup(policy, now).run();
+        let Outcome { mut findings, mut notes, is_complete } = self.checkup(policy, now).run();
         let omitted = findings.len().saturating_sub(FINDINGS_MAX) + notes.len().saturating_sub(FINDINGS_MAX);
         findings.truncate(FINDINGS_MAX);
         notes.truncate(FINDINGS_MAX);
@@ -94,7 +94,7 @@ impl Survey {
                 |it| json!({ "subject": it.subject, "kind": it.kind, "problem": it.problem, "advice": it.advice }),
             ))
         });
-        json!({ "findings": findings, "unchecked": unchecked, "notes": notes })
+        json!({ "findings": findings, "unchecked": unchecked, "notes": notes, "incomplete": !is_complete })
     }
 
     fn checkup(&self, policy: Policy, now: i64) -> Checkup {

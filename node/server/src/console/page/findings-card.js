@@ -79,9 +79,10 @@ export function findingsCard(monitor, signal) {
 }
 
 /** @param {Diagnosis} diagnosis */
-function verdict({ findings, unchecked }) {
+function verdict({ findings, unchecked, incomplete }) {
   if (findings.length) return badge({ label: plural(findings.length, 'problem'), tone: 'bad' });
   if (unchecked.length) return badge({ label: `${plural(unchecked.length, 'member')} not checked`, tone: 'warn' });
+  if (incomplete) return badge({ label: 'Some checks skipped', tone: 'warn' });
   return badge({ label: 'Nothing to act on', tone: 'good' });
 }
 

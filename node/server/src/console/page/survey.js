@@ -12,7 +12,7 @@ import { session } from './session.js';
 
 /**
  * @typedef {{subject: string, kind: string, problem: string, advice: string}} Finding
- * @typedef {{findings: Finding[], unchecked: Finding[], notes: string[]}} Diagnosis
+ * @typedef {{findings: Finding[], unchecked: Finding[], notes: string[], incomplete: boolean}} Diagnosis
  */
 
 const TIMEOUT_MS = 5000;
