@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use quorate_api::quorate::archive::v1::ArchivePolicyRequest;
 use quorate_archive::{Access, Download, Location};
-use quorate_member::archive::{Fork, Id, ReadError, Source, Timeline, ciphertext_of, read_timelines};
+use quorate_member::archive::{Fork, Id, Point, ReadError, Source, Timeline, ciphertext_of, read_timelines};
 
 pub(super) use self::check::{CHECK_FLAGS, check};
 pub(super) use self::export::{EXPORT_FLAGS, doubts, export};
@@ -47,6 +47,8 @@ pub(super) struct Archive {
     writer: Option<Id>,
     /// The timeline that the running cluster names as its own.
     own: Option<Id>,
+    /// The timelines that a warning has named.
+    skipped: BTreeSet<Id>,
     has_keys: bool,
     /// The intact objects that could not be decrypted.
     locked: BTreeSet<String>,
@@ -69,6 +71,7 @@ impl Archive {
             timeline,
             writer,
             own: None,
+            skipped: BTreeSet::new(),
             has_keys,
             locked,
             progress: None,
@@ -101,10 +104,23 @@ impl Archive {
 
     /// Lists the archive, and returns the one timeline to restore from.
     pub(super) fn only_timeline(&mut self) -> Result<Timeline> {
-        self.all_timelines().and_then(|all| self.choose(&all))
+        let all = self.all_timelines()?;
+        self.choose(&all)
     }
 
-    fn choose(&self, all: &[Timeline]) -> Result<Timeline> {
+    /// Returns the one timeline to restore from. Unless the user has chosen it, a warning names each other timeline once.
+    fn choose(&mut self, all: &[Timeline]) -> Result<Timeline> {
+        let timeline = self.best(all)?;
+        let is_users_choice = self.timeline.or(self.writer).is_some();
+        for other in all.iter().filter(|other| !is_users_choice && other.id() != timeline.id()) {
+            if self.skipped.insert(other.id()) {
+                eprintln!("Warning: using timeline {}, because {}.", timeline.id(), why_skipped(other, &timeline));
+            }
+        }
+        Ok(timeline)
+    }
+
+    fn best(&self, all: &[Timeline]) -> Result<Timeline> {
         let selected = self.select(all)?;
         if let Some(own) = selected.iter().find(|it| Some(it.id()) == self.own && is_restorable(it)) {
             return Ok(own.clone());
@@ -210,6 +226,22 @@ fn settings(url: &str, args: &Args) -> Result<(Location, Access)> {
     (access.credentials_file, access.ca_file) = (path(CREDENTIALS_FILE), path(CA_FILE));
     (access.identity_file, access.uses_instance_role) = (path(IDENTITY_FILE), args.bool(INSTANCE_ROLE.name));
     Ok((location, access))
+}
+
+/// Explains why a command reads the timeline `used` instead of `other`.
+fn why_skipped(other: &Timeline, used: &Timeline) -> String {
+    let id = other.id();
+    if is_restorable(other) || other.listing_error().is_some() {
+        return format!("this cluster writes it. Timeline {id} was not searched; \"archive list\" shows its range");
+    }
+    // The dates may be wrong, so an older timeline is named too.
+    let age = if end(other).map(|it| it.time) >= end(used).map(|it| it.time) { "newer" } else { "other" };
+    format!("the {age} timeline {id} has no complete base")
+}
+
+/// Returns the newest state that was archived, whether or not it is restorable.
+fn end(timeline: &Timeline) -> Option<Point> {
+    timeline.lost_end().or_else(|| Some(timeline.ranges().last()?.last))
 }
 
 fn is_restorable(timeline: &Timeline) -> bool {

@@ -13,7 +13,7 @@ use quorate_storage::offline::write_snapshot;
 use time::OffsetDateTime;
 
 use super::{
-    Archive, CA_FILE, CREDENTIALS_FILE, IDENTITY_FILE, INSTANCE_ROLE, TIMELINE, WRITER, Workspace, failure, moment,
+    Archive, CA_FILE, CREDENTIALS_FILE, IDENTITY_FILE, INSTANCE_ROLE, TIMELINE, WRITER, Workspace, end, failure, moment,
 };
 use crate::commands::Context;
 use crate::commands::export::{STDOUT, check_target, write_to};
@@ -48,13 +48,6 @@ pub(crate) fn export(context: &Context) -> Result<()> {
     let mut archive = Archive::open(url, &context.args)?;
     let all = archive.all_timelines()?;
     let timeline = archive.choose(&all)?;
-    let is_chosen = archive.timeline.or(archive.writer).is_some();
-    for other in all.iter().filter(|other| !is_chosen && other.id() != timeline.id()) {
-        // The dates may be wrong, so an older timeline is named too.
-        let age = if end(other).map(|it| it.time) >= end(&timeline).map(|it| it.time) { "newer" } else { "other" };
-        let (used, other) = (timeline.id(), other.id());
-        eprintln!("Warning: using timeline {used}, because the {age} timeline {other} has no complete base.");
-    }
 
     let directory = Path::new(file).parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let workspace = Workspace::new((file != STDOUT).then_some(directory))?;
@@ -147,11 +140,6 @@ fn target(args: &Args) -> Result<Target> {
     }
 }
 
-/// Returns the newest state that was archived, whether or not it is restorable.
-fn end(timeline: &Timeline) -> Option<Point> {
-    timeline.lost_end().or_else(|| Some(timeline.ranges().last()?.last))
-}
-
 /// Adds the way to the newest restorable state, if the target is later.
 fn explain(error: ReadError, timeline: &Timeline) -> Failure {
     let ReadError::Unrestorable { target, ranges, .. } = &error else { return failure(error) };
@@ -163,7 +151,7 @@ fn explain(error: ReadError, timeline: &Timeline) -> Failure {
         _ => return failure(error),
     };
     Failure::error(match flag.filter(|_| end(timeline) == Some(last)) {
-        Some(flag) => format!("{error}\nThe archive has no later change. To export its newest state, omit {flag}."),
+        Some(flag) => format!("{error}\nThis timeline has no later change. To export its newest state, omit {flag}."),
         None => format!("{error}\nTo export the newest restorable state, use --revision {}.", last.revision),
     })
 }

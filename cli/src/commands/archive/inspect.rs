@@ -61,7 +61,9 @@ pub(crate) fn verify(context: &Context) -> Result<()> {
     if let Some(advice) = missing_key {
         // Without the key, intact objects would be reported as gaps.
         let heading = if damaged.is_empty() { "" } else { "\nThe archive is also damaged:" };
-        return Err(Failure::error(format!("{advice}{heading}{}", damaged.concat())));
+        let ranges = Vec::from_iter(report.ranges().map(|(id, range)| format!("\n  timeline {id}: {range}"))).concat();
+        let readable = if ranges.is_empty() { "" } else { "\nWithout that key, you can still restore:" };
+        return Err(Failure::error(format!("{advice}{readable}{ranges}{heading}{}", damaged.concat())));
     }
     context.printer.show(&report)?;
     let problems = Vec::from_iter(report.problems());

@@ -88,7 +88,11 @@ pub(super) fn list(
             position = part.last;
         } else if position < oldest {
             let end = next.map_or(oldest, |range| range.first.revision.0.min(oldest));
-            let gap = format!("revisions {} to {end} have been compacted, and are not in the archive", position + 1);
+            let id = timeline.id();
+            let gap = format!(
+                "revisions {} to {end} have been compacted, and are not in the archive's timeline {id}",
+                position + 1
+            );
             if period.revisions.first.is_some() {
                 return Err(Failure::error(gap));
             }

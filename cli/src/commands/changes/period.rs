@@ -124,7 +124,7 @@ impl Moment {
                 (Ok(point), ..) => point,
                 (Err(ReadError::Unrestorable { .. }), Some(first), None) => {
                     eprintln!(
-                        "Warning: ignoring --{flag}, because the archive only starts at {}, after {time}.",
+                        "Warning: ignoring --{flag}, because the timeline only starts at {}, after {time}.",
                         first.time
                     );
                     return Ok(1);
@@ -139,7 +139,7 @@ impl Moment {
                         continue;
                     } else {
                         return Err(Failure::error(format!(
-                            "cannot find the revision at {time}, because the archive ends at revision {} ({}) and the \
+                            "cannot find the revision at {time}, because the timeline ends at revision {} ({}) and the \
                              cluster is at revision {head}. Retry after the next upload, or use --revisions",
                             last.revision, last.time
                         )));

@@ -80,7 +80,7 @@ fn find_overlap(archive: &mut Archive, base: i64, retained: Span) -> Result<(Tim
         }
         if range != ranges.last() || timeline.lost_end().is_some() || !lag.wait() {
             return Err(Failure::error(format!(
-                "undo needs all revisions from {base} to {}, so that it overwrites no later change, but the archive \
+                "undo needs all revisions from {base} to {}, so that it overwrites no later change, but the timeline \
                  has only:{}\nIf only the latest revisions are missing, retry after the next upload.",
                 retained.base,
                 overview(slice::from_ref(&timeline))

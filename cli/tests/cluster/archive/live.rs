@@ -46,6 +46,10 @@ async fn a_base_completes_the_rotation_of_a_key() {
             0,
             &format!("revision {revision} "),
         );
+        if name == "new" {
+            let output = expect(&server, &format!("{verify} --archive-identity-file={path}/new"), 1, "still restore:");
+            assert!(output.contains(" to 3 "), "{output}");
+        }
         expect(&server, &format!("{verify} --archive-identity-file={path}/both"), 0, "is intact");
     }
 }
