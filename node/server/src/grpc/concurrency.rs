@@ -137,7 +137,7 @@ impl<S: Rows + Send + Sync + 'static, R: Recipe> Call<S, R> {
 
     /// Performs the recipe's steps until it has a reply for the client.
     async fn next_reply(&mut self) -> Result<R::Reply, Status> {
-        let Self { server, caller, recipe, watcher } = self;
+        let Self { server, caller, recipe, watcher, .. } = self;
         let mut result = Ok(Event::Ready);
         loop {
             result = match recipe.advance(result)? {
