@@ -8,7 +8,7 @@
 #   JOBS: the number of seeds that run in parallel
 #   QUORATE_BIN: the server to test (default: a release build)
 #   JEPSEN_BIN: a prebuilt quorate-jepsen (default: a release build)
-#   ETCD_BIN: the etcd to compare with (default: 3.7.5, built from its Go modules)
+#   ETCD_BIN: the etcd 3.5, 3.6 or 3.7 to compare with (default: 3.7.5, built from its Go modules)
 #   ETCD_V2_BIN: the etcd to compare the v2 API with (default: 3.5, built from its Go modules)
 # If etcd must be built and Go is missing, the test is skipped. With QUORATE_CI=1, that is a failure.
 set -euo pipefail

@@ -1,6 +1,7 @@
 //! `quorate-jepsen differential`: sends the same requests to a real etcd and to Quorate, and compares every field of
 //! every response.
 
+mod certificates;
 mod cluster;
 pub(crate) mod conversion;
 mod fields;
@@ -44,7 +45,7 @@ pub(crate) struct Flags {
     /// Cluster sizes, which the seeds use in turn
     #[arg(long, value_delimiter = ',', default_value = "1,3")]
     members: Vec<usize>,
-    /// The etcd binary
+    /// The etcd binary, of version 3.5 to 3.7
     #[arg(long, env = "QUORATE_ETCD_BIN")]
     etcd: PathBuf,
     /// The quorate binary
@@ -124,7 +125,7 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
         totals.print(v2::justified::LIST.iter().copied());
     } else {
         failed.fetch_or(!framing::check(&setup(flags)).await?, Ordering::Relaxed);
-        totals.print(justified::LIST.iter().map(|justified| (justified.name, justified.reason)));
+        totals.print(justified::of(setup(flags).etcd_minor()?).map(|justified| (justified.name, justified.reason)));
     }
     println!("{:.0} s", began.elapsed().as_secs_f64());
     Ok(!failed.load(Ordering::Relaxed))
@@ -134,10 +135,29 @@ fn setup(flags: &Flags) -> Setup {
     Setup { etcd: flags.etcd.clone(), quorate: flags.quorate.clone(), dir: flags.dir.clone(), members: 1 }
 }
 
-/// Generates and runs the script of one seed.
+/// Runs the script of one seed. On a busy machine, an election can change the terms in one cluster, so that is retried.
 async fn script(setup: &Setup, seed: u64, ops: usize, totals: &mut Totals) -> anyhow::Result<Option<Failure>> {
-    let mut session = Session::start(setup).await?;
-    let mut generator = Generator::new(seed, setup.members);
+    const ATTEMPTS: usize = 3;
+    let mut failure = None;
+    for _ in 0..ATTEMPTS {
+        let mut session = Session::start(setup).await?;
+        failure = attempt(&mut session, Generator::new(seed, setup.members), ops, totals).await;
+        let has_new_term = session.has_new_term();
+        if let Some(logs) = session.end() {
+            println!("seed {seed}: a member has exited\n{logs}");
+            anyhow::ensure!(failure.is_some(), "a member exited during seed {seed}");
+            break;
+        }
+        if failure.is_none() || !has_new_term {
+            break;
+        }
+        println!("seed {seed}: a cluster has had an election");
+    }
+    Ok(failure)
+}
+
+/// Generates and runs `ops` steps, up to the first difference.
+async fn attempt(session: &mut Session, mut generator: Generator, ops: usize, totals: &mut Totals) -> Option<Failure> {
     let mut script = Vec::with_capacity(ops);
     let mut failure = None;
     for at in 0..=ops {
@@ -157,9 +177,5 @@ async fn script(setup: &Setup, seed: u64, ops: usize, totals: &mut Totals) -> an
     for (name, uses) in &session.uses {
         *totals.uses.entry(name).or_default() += uses;
     }
-    if let Some(logs) = session.end() {
-        println!("seed {seed}: a member has exited\n{logs}");
-        anyhow::ensure!(failure.is_some(), "a member exited during seed {seed}");
-    }
-    Ok(failure)
+    failure
 }

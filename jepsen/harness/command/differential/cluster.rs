@@ -1,11 +1,12 @@
 //! A cluster of etcd or Quorate for the comparison, with a connection to each member.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::bail;
+use anyhow::{Context as _, bail};
 use quorate_api::etcdserverpb as pb;
 use quorate_launcher::relay::Relay;
 use quorate_launcher::{Member, Process, Signal, free_address};
@@ -13,6 +14,7 @@ use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::api::{Answer, Reply, Request, TIMEOUT};
+use crate::differential::certificates;
 use crate::differential::identities::Identities;
 
 /// The servers' limit on the size of a request. It is small, so that oversized requests are cheap to send.
@@ -37,6 +39,18 @@ pub(crate) struct Setup {
     pub(crate) members: usize,
 }
 
+impl Setup {
+    /// Returns etcd's minor version, such as 5 for 3.5.21.
+    pub(crate) fn etcd_minor(&self) -> anyhow::Result<u32> {
+        let failure = || format!("cannot read the version of {}", self.etcd.display());
+        let output = Command::new(&self.etcd).arg("--version").output().with_context(failure)?;
+        let text = String::from_utf8_lossy(&output.stdout);
+        text.strip_prefix("etcd Version: 3.")
+            .and_then(|rest| rest.split('.').next()?.parse().ok())
+            .with_context(failure)
+    }
+}
+
 /// The settings that only some probes need.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Options {
@@ -44,6 +58,8 @@ pub(crate) struct Options {
     pub(crate) flags: &'static [&'static str],
     /// Whether peers connect through relays, so that their links can be cut.
     pub(crate) has_relays: bool,
+    /// Whether the only member also accepts the callers in [`certificates`].
+    pub(crate) has_certificates: bool,
 }
 
 /// Running members of one implementation. Dropping it kills them and deletes their data.
@@ -53,9 +69,11 @@ pub(crate) struct Cluster {
     relays: Vec<Relay>,
     /// A connection to each member.
     pub(crate) channels: Vec<Channel>,
+    /// The connection of each caller with a certificate.
+    certified: BTreeMap<&'static str, Channel>,
     pub(crate) identities: Identities,
     /// This field is last, so that the processes are killed before their data is deleted.
-    _dir: TempDir,
+    dir: TempDir,
 }
 
 impl Cluster {
@@ -73,11 +91,22 @@ impl Cluster {
             }
             cluster.restart_relays(setup.members)?;
         }
-        cluster.launch(setup, implementation, &options.flags.iter().map(ToString::to_string).collect::<Vec<_>>())?;
+        let mut flags = Vec::from_iter(options.flags.iter().map(ToString::to_string));
+        if implementation == Implementation::Etcd && setup.etcd_minor()? <= 5 {
+            flags.iter_mut().for_each(|flag| *flag = flag.replace("--watch-progress", "--experimental-watch-progress"));
+        }
+        if options.has_certificates {
+            let (tls_flags, channels) =
+                certificates::issue(cluster.dir.path(), &cluster.servers.members[0].client_url)?;
+            flags.extend(tls_flags);
+            cluster.certified = channels;
+        }
+        cluster.launch(setup, implementation, &flags)?;
         for member in 0..setup.members {
             cluster.wait_until_serving(member).await?;
         }
         cluster.learn_member_ids().await?;
+        cluster.count_terms_from_now().await?;
         Ok(cluster)
     }
 
@@ -88,7 +117,7 @@ impl Cluster {
         let servers = quorate_launcher::Cluster::new(dir.path(), setup.members)?;
         let hosts = |member: &Member| (member.client_address().to_owned(), member.peer_address().to_owned());
         let identities = Identities::new(servers.members.iter().map(hosts).collect());
-        Ok(Cluster { servers, relays: Vec::new(), channels: Vec::new(), identities, _dir: dir })
+        Ok(Cluster { servers, relays: Vec::new(), channels: Vec::new(), certified: BTreeMap::new(), identities, dir })
     }
 
     /// Starts the members on their current data directories. `more_flags` override the usual flags.
@@ -205,7 +234,8 @@ impl Cluster {
         let earlier = if grants_lease(request) { Some(self.leases(member).await) } else { None };
         let mut localised = request.clone();
         self.identities.localise(&mut localised);
-        let mut answer = localised.send(&self.channels[member], self.identities.token(user)).await;
+        let (channel, token) = self.connection(member, user);
+        let mut answer = localised.send(channel, token).await;
         if let Some(earlier) = earlier {
             for lease in self.leases(member).await.into_iter().filter(|lease| !earlier.contains(lease)) {
                 self.identities.add_lease(lease);
@@ -213,6 +243,26 @@ impl Cluster {
         }
         self.identities.normalise(member, request, &mut answer);
         answer
+    }
+
+    /// Returns the connection and the token with which `user` calls `member`.
+    pub(crate) fn connection(&self, member: usize, user: Option<&str>) -> (&Channel, Option<&str>) {
+        match user.and_then(|user| self.certified.get(user)) {
+            Some(channel) => (channel, None),
+            None => (&self.channels[member], self.identities.token(user)),
+        }
+    }
+
+    /// Makes the leader's term the one that replies count from, after a random number of elections.
+    pub(crate) async fn count_terms_from_now(&mut self) -> anyhow::Result<()> {
+        for member in 0..self.channels.len() {
+            self.wait_until_serving(member).await?;
+        }
+        match Request::from(pb::StatusRequest {}).send(&self.channels[0], None).await {
+            Ok(Reply::Status(status)) => self.identities.first_term = Some(status.raft_term),
+            answer => bail!("the first member has no status: {answer:?}"),
+        }
+        Ok(())
     }
 
     async fn leases(&self, member: usize) -> Vec<i64> {
@@ -251,7 +301,7 @@ impl Cluster {
                 members.sort_unstable();
                 // etcd also raises its storage version some time after it has begun to serve.
                 let status = Request::Status(pb::StatusRequest {}).send(&self.channels[member], None).await;
-                let is_upgraded = matches!(&status, Ok(Reply::Status(status)) if status.storage_version == "3.7.0");
+                let is_upgraded = matches!(&status, Ok(Reply::Status(status)) if has_own_storage_version(status));
                 if is_upgraded && members.len() == self.channels.len() && members[member].1 == header.member_id {
                     self.identities.members = members.into_iter().map(|(_, id)| id).collect();
                     ready += 1;
@@ -276,6 +326,12 @@ impl Cluster {
     pub(crate) fn is_running(&mut self) -> bool {
         self.servers.is_running()
     }
+}
+
+/// Whether a server has raised its storage version to its own. etcd 3.5 has no such version.
+fn has_own_storage_version(status: &pb::StatusResponse) -> bool {
+    let minor = status.version.split('.').nth(1);
+    minor == Some("5") || status.storage_version.split('.').nth(1) == minor
 }
 
 /// Returns whether the server grants a lease for the key that this request writes.

@@ -18,8 +18,8 @@ use self::probe::{Group, Probe};
 use self::step::Step;
 use crate::differential::cluster::Setup;
 use crate::differential::op::Outcome;
-use crate::differential::report;
 use crate::differential::session::Session;
+use crate::differential::{justified, report};
 
 /// Runs all probes. Returns whether the servers agreed, and the probes reached every goal.
 pub(crate) async fn check(setup: &Setup) -> anyhow::Result<bool> {
@@ -27,7 +27,9 @@ pub(crate) async fn check(setup: &Setup) -> anyhow::Result<bool> {
     let results = futures_util::future::try_join_all(groups.iter().map(|group| run_group(setup, group))).await?;
     let Some(reached) = results.into_iter().collect::<Option<Vec<_>>>() else { return Ok(false) };
     let reached: BTreeSet<Goal> = reached.into_iter().flatten().chain(goals::sent_by(&groups)).collect();
-    let problems = goals::problems(goals::all(), &reached);
+    // An older etcd lacks some of the methods and fields.
+    let is_current = setup.etcd_minor()? >= justified::CURRENT;
+    let problems = if is_current { goals::problems(goals::all(), &reached) } else { Vec::new() };
     problems.iter().for_each(|problem| println!("FAILED: {problem}"));
     let effects = reached.iter().filter(|goal| matches!(goal, Goal::Effect(_))).count();
     println!("{effects} request fields and enum values have the same effect on both servers");

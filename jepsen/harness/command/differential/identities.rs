@@ -1,5 +1,5 @@
-//! Normalises the identities that servers choose and that differ between any two clusters: IDs, addresses, terms and
-//! tokens. Each is replaced by a value that both clusters share. Everything else is compared as it is.
+//! Normalises the identities that servers choose and that differ between any two clusters: IDs, addresses, the first
+//! term and tokens. Each is replaced by a value that both clusters share. Everything else is compared as it is.
 //!
 //! `docs/reference/differences.md` says for each of them why no client can depend on it.
 
@@ -16,9 +16,6 @@ use crate::api::{Answer, Reply, Request};
 /// their grants.
 pub(crate) const FIRST_CHOSEN_LEASE: i64 = 0x7000_0000_0000_0000;
 
-/// Stands for a correct term. No server reaches this value by itself.
-const CURRENT_TERM: u64 = u64::MAX;
-
 /// One cluster's identities.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Identities {
@@ -32,8 +29,10 @@ pub(crate) struct Identities {
     leases: BTreeMap<i64, i64>,
     /// Each user's last token.
     tokens: BTreeMap<String, String>,
-    /// The highest term in each member's replies.
-    terms: BTreeMap<usize, u64>,
+    /// The term that counts as 0, because each cluster needs a random number of terms to elect its first leader.
+    pub(crate) first_term: Option<u64>,
+    /// Whether a header has had a later term.
+    pub(crate) has_new_term: bool,
     /// When the cluster was set up, which is no later than the start of the script.
     began: Option<Instant>,
 }
@@ -174,7 +173,7 @@ impl Identities {
                 }
             }
             Reply::Hash(reply) => reply.hash = 0, // etcd hashes its database, which includes the member IDs
-            Reply::Status(status) => self.status(member, status),
+            Reply::Status(status) => self.status(status),
             Reply::Authenticate(granted) => {
                 if let Request::Authenticate(asked) = request
                     && !granted.token.is_empty()
@@ -197,29 +196,29 @@ impl Identities {
         }
     }
 
-    /// Normalises a header. The cluster gets ID 1, its members get 1, 2, 3, and every term that has not decreased
-    /// becomes [`CURRENT_TERM`].
+    /// Normalises a header. The cluster gets ID 1, and its members get 1, 2, 3.
     pub(crate) fn header(&mut self, member: usize, header: &mut pb::ResponseHeader) {
-        self.header_since(member, self.term(member), header);
+        self.header_since(member, None, header);
     }
 
-    /// Returns the highest term that `member` has reported.
-    pub(crate) fn term(&self, member: usize) -> u64 {
-        self.terms.get(&member).copied().unwrap_or(1)
+    /// Returns the distance of `term` from the first one. The conversion test restarts its members, and has no first term.
+    fn term(&self, term: u64) -> u64 {
+        self.first_term.map_or(0, |first| term.wrapping_sub(first))
     }
 
-    /// Normalises a header that `member` made after it had reported `term`.
-    pub(crate) fn header_since(&mut self, member: usize, term: u64, header: &mut pb::ResponseHeader) {
-        self.terms.insert(member, self.term(member).max(header.raft_term));
+    /// Normalises a header. For a stream, `opened_in` is the first term at the time when it was opened.
+    pub(crate) fn header_since(&mut self, member: usize, opened_in: Option<u64>, header: &mut pb::ResponseHeader) {
+        self.has_new_term |= self.first_term.is_some_and(|first| header.raft_term > first);
         if header.cluster_id == self.cluster {
             header.cluster_id = 1;
         }
         if self.members.get(member) == Some(&header.member_id) {
             header.member_id = 1 + member as u64;
         }
-        if header.raft_term >= term {
-            header.raft_term = CURRENT_TERM;
-        }
+        // A stream's message may date from any of the random elections since it was opened.
+        let is_undated =
+            opened_in.zip(self.first_term).is_some_and(|(from, to)| (from..to).contains(&header.raft_term));
+        header.raft_term = if is_undated { 0 } else { self.term(header.raft_term) };
     }
 
     fn member(&self, id: u64) -> u64 {
@@ -273,14 +272,12 @@ impl Identities {
         }
     }
 
-    fn status(&self, member: usize, status: &mut pb::StatusResponse) {
+    fn status(&self, status: &mut pb::StatusResponse) {
         status.leader = u64::from(self.members.contains(&status.leader)); // two clusters may elect different ones
         for error in &mut status.errors {
-            *error = error.replace("  ", " "); // builds of etcd differ in their spaces
+            *error = error.trim_end().replace("  ", " "); // builds of etcd differ in their spaces
         }
-        if status.raft_term == self.term(member) {
-            status.raft_term = CURRENT_TERM;
-        }
+        status.raft_term = self.term(status.raft_term);
         // Indexes and sizes differ, but must be positive.
         status.raft_index = status.raft_index.min(1);
         status.raft_applied_index = status.raft_applied_index.min(1);

@@ -1,12 +1,18 @@
 //! The intended differences from etcd, each with its reason. Everything else must be the same.
 
+mod older;
+
 use std::collections::BTreeMap;
 
 use quorate_api::etcdserverpb::{self as pb, request_op, response_op};
 use quorate_api::mvccpb::KeyValue;
 
 use crate::api::{Reply, Request};
+use crate::differential::certificates::UNNAMED;
 use crate::differential::op::{Op, Outcome};
+
+/// The minor version of the etcd that Quorate follows.
+pub(crate) const CURRENT: u32 = 7;
 
 /// How often each difference occurred, by name.
 pub(crate) type Uses = BTreeMap<&'static str, u64>;
@@ -27,10 +33,14 @@ enum How {
     Chunks(fn(&pb::RangeRequest, &mut [pb::RangeStreamResponse])),
     /// Scripts avoid what would show it, since the clusters would continue with different data.
     Avoided,
+    /// Recognizes a pair of outcomes, etcd's and ours, that leaves both clusters with the same data.
+    Pair(fn(&Op, &Outcome, &Outcome) -> bool),
+    /// Recognizes the steps that neither cluster gets.
+    Skipped(fn(&Op) -> bool),
 }
 
-/// All intended differences. Keep this list short.
-pub(crate) const LIST: &[Justified] = &[
+/// The intended differences from all versions. Keep this list short.
+const LIST: &[Justified] = &[
     Justified {
         name: "ties",
         reason: "among more than 12 keys, those with equal sort values are in no particular order in etcd; Quorate orders them by key",
@@ -64,11 +74,51 @@ pub(crate) const LIST: &[Justified] = &[
         reason: "a range stream whose chunks are not sorted by key continues after a chunk's greatest key; etcd continues after the chunk's last key, so it repeats some keys, omits others, and miscounts the keys beyond a limit (no script asks for a second chunk)",
         how: How::Chunks(uncount),
     },
+    Justified {
+        name: "unnamed-callers",
+        reason: "a certificate without a common name gets \"user name is empty\" for keys, after which clients log in; etcd answers \"permission denied\"",
+        how: How::Pair(|op, reference, ours| {
+            op.user() == Some(UNNAMED) && reference.is_error("permission denied") && ours.is_error("user name is empty")
+        }),
+    },
+    Justified {
+        name: "userless-leases",
+        reason: "granting or revoking a lease needs an existing user, as in all our releases, because each member decides that when it applies the entry; etcd accepts any trusted certificate",
+        how: How::Avoided,
+    },
 ];
 
+/// The intended differences from [`CURRENT`] alone.
+const SINCE_3_7: &[Justified] = &[
+    Justified {
+        name: "keys-only-leases",
+        reason: "a keys-only range has the leases, as up to etcd 3.6; 3.7 drops them unless it sorts by value",
+        how: How::Reply(|request, _, ours| ranges(request, ours, &mut drop_leases)),
+    },
+    Justified {
+        name: "streamed-leases",
+        reason: "a keys-only range stream has the leases too",
+        how: How::Chunks(|range, chunks| {
+            chunks.iter_mut().filter_map(|it| it.range_response.as_mut()).for_each(|it| drop_leases(range, it));
+        }),
+    },
+];
+
+/// Returns the intended differences from the etcd with this minor version.
+pub(crate) fn of(minor: u32) -> impl Iterator<Item = &'static Justified> {
+    let lists = [(minor <= 5, older::UP_TO_3_5), (minor <= 6, older::UP_TO_3_6), (minor >= 7, SINCE_3_7)];
+    lists.into_iter().filter(|(applies, _)| *applies).flat_map(|(_, list)| list).chain(LIST)
+}
+
+/// Returns whether `op` cannot be compared with this minor version of etcd, and counts it if so.
+pub(crate) fn is_skipped(minor: u32, op: &Op, uses: &mut Uses) -> bool {
+    let reason = of(minor).find(|it| matches!(it.how, How::Skipped(applies) if applies(op)));
+    reason.inspect(|it| *uses.entry(it.name).or_default() += 1).is_some()
+}
+
 /// Applies the adjustments in the list one by one until both outcomes are equal. Returns whether they are.
-pub(crate) fn outcome(op: &Op, reference: &mut Outcome, ours: &mut Outcome, uses: &mut Uses) -> bool {
-    for justified in LIST {
+pub(crate) fn outcome(minor: u32, op: &Op, reference: &mut Outcome, ours: &mut Outcome, uses: &mut Uses) -> bool {
+    for justified in of(minor) {
         let before = (reference.clone(), ours.clone());
         match (&justified.how, op, &mut *reference, &mut *ours) {
             (
@@ -88,6 +138,7 @@ pub(crate) fn outcome(op: &Op, reference: &mut Outcome, ours: &mut Outcome, uses
                 adjust(range, reference);
                 adjust(range, ours);
             }
+            (How::Pair(applies), _, reference, ours) if applies(op, reference, ours) => ours.clone_from(reference),
             _ => {}
         }
         if before != (reference.clone(), ours.clone()) {
@@ -125,6 +176,12 @@ fn txn_ranges(
             }
             _ => {}
         }
+    }
+}
+
+fn drop_leases(range: &pb::RangeRequest, reply: &mut pb::RangeResponse) {
+    if range.keys_only && range.sort_target() != pb::range_request::SortTarget::Value {
+        reply.kvs.iter_mut().for_each(|kv| kv.lease = 0);
     }
 }
 

@@ -49,11 +49,34 @@ pub(crate) enum Outcome {
 
 impl Outcome {
     pub(crate) fn is_refusal(&self) -> bool {
-        matches!(self, Self::Answer(Err(_)) | Self::KeptAlive(Err(_)) | Self::Chunks(Err(_)) | Self::First(Err(_)))
+        self.refusal().is_some()
+    }
+
+    /// Whether the step was refused with a message that ends in `text`.
+    pub(crate) fn is_error(&self, text: &str) -> bool {
+        self.refusal().is_some_and(|it| it.message.ends_with(text))
+    }
+
+    pub(crate) fn refusal(&self) -> Option<&Refusal> {
+        match self {
+            Self::Answer(Err(it)) | Self::KeptAlive(Err(it)) | Self::Chunks(Err(it)) | Self::First(Err(it)) => Some(it),
+            _ => None,
+        }
     }
 }
 
 impl Op {
+    /// Returns the caller, unless the step is anonymous or has none.
+    pub(crate) fn user(&self) -> Option<&'static str> {
+        match self {
+            Self::Call { user, .. }
+            | Self::RangeStream { user, .. }
+            | Self::KeepAlive { user, .. }
+            | Self::WatchOpen { user, .. } => *user,
+            _ => None,
+        }
+    }
+
     /// Returns the name under which the step is counted.
     pub(crate) fn name(&self) -> &'static str {
         use pb::watch_request::RequestUnion;

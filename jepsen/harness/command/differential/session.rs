@@ -44,6 +44,8 @@ struct Side {
 pub(crate) struct Session {
     reference: Side,
     ours: Side,
+    /// etcd's minor version.
+    minor: u32,
     /// Which members have applied everything that was acknowledged.
     is_current: Vec<bool>,
     /// Whether authentication was ever enabled.
@@ -76,12 +78,14 @@ impl Session {
 
     /// Starts both clusters.
     pub(crate) async fn start_with(setup: &Setup, options: Options) -> anyhow::Result<Session> {
+        let minor = setup.etcd_minor()?;
         let start = |implementation| Cluster::start(setup, implementation, options);
         let (reference, ours) = tokio::join!(start(Implementation::Etcd), start(Implementation::Quorate));
         let side = |cluster| Side { cluster, streams: Streams::default() };
         Ok(Session {
             reference: side(reference?),
             ours: side(ours?),
+            minor,
             is_current: vec![false; setup.members],
             was_auth_enabled: false,
             streams: BTreeMap::new(),
@@ -94,6 +98,9 @@ impl Session {
 
     /// Executes one step on both clusters. Returns etcd's outcome if Quorate's is the same.
     pub(crate) async fn step(&mut self, op: &Op) -> Result<Outcome, Difference> {
+        if justified::is_skipped(self.minor, op, &mut self.uses) {
+            return Ok(Outcome::Done);
+        }
         self.catch_up(op).await?;
         self.record(op);
         let timeout = (self.is_stranded && op.member().is_some()).then_some(STRANDED_TIMEOUT);
@@ -107,7 +114,7 @@ impl Session {
             self.revision = self.revision.max(reply.header().map_or(0, |header| header.revision));
             self.is_current[*member] |= !op.is_local();
         }
-        if reference != ours && !justified::outcome(op, &mut reference, &mut ours, &mut self.uses) {
+        if reference != ours && !justified::outcome(self.minor, op, &mut reference, &mut ours, &mut self.uses) {
             return Err(Difference::of(&reference, &ours));
         }
         self.settle(op).await?;
@@ -131,6 +138,11 @@ impl Session {
             _ if self.revision - self.compared_revision >= UNCOMPARED_REVISIONS_MAX => self.sync().await,
             _ => Ok(()),
         }
+    }
+
+    /// Whether either cluster has had an election since its start.
+    pub(crate) fn has_new_term(&self) -> bool {
+        [&self.reference, &self.ours].iter().any(|side| side.cluster.identities.has_new_term)
     }
 
     /// Stops both clusters. Returns the last log lines if a member was no longer running.
@@ -236,8 +248,8 @@ impl Side {
                 Outcome::Answer(answer)
             }
             Op::RangeStream { member, user, range } => {
-                let token = cluster.identities.token(*user);
-                let mut chunks = api::range_stream(&cluster.channels[*member], range.clone(), token).await;
+                let (channel, token) = cluster.connection(*member, *user);
+                let mut chunks = api::range_stream(channel, range.clone(), token).await;
                 if let Ok(chunks) = &mut chunks {
                     cluster.identities.chunks(*member, chunks);
                 }
@@ -245,8 +257,8 @@ impl Side {
             }
             Op::KeepAlive { member, user, ids } => {
                 let real: Vec<i64> = ids.iter().map(|&id| cluster.identities.real_lease(id)).collect();
-                let token = cluster.identities.token(*user);
-                let mut replies = api::keep_alive(&cluster.channels[*member], &real, token).await;
+                let (channel, token) = cluster.connection(*member, *user);
+                let mut replies = api::keep_alive(channel, &real, token).await;
                 for (reply, (id, real)) in replies.iter_mut().flatten().zip(ids.iter().zip(&real)) {
                     if let Some(header) = &mut reply.header {
                         cluster.identities.header(*member, header);
@@ -256,7 +268,7 @@ impl Side {
                 Outcome::KeptAlive(replies)
             }
             Op::WatchOpen { stream, user, member } => {
-                let (term, token) = (cluster.identities.term(*member), cluster.identities.token(*user));
+                let (term, token) = (cluster.identities.first_term, cluster.identities.token(*user));
                 streams.open(*stream, *member, term, &cluster.channels[*member], token);
                 Outcome::Done
             }

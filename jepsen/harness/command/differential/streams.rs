@@ -33,8 +33,8 @@ impl Message {
 
 struct Stream {
     member: usize,
-    /// The member's term when the stream was opened.
-    term: u64,
+    /// [`Identities::first_term`] when the stream was opened.
+    term: Option<u64>,
     send: mpsc::UnboundedSender<pb::WatchRequest>,
     /// Messages that have arrived and are not normalised yet.
     queue: Arc<Mutex<Vec<Message>>>,
@@ -50,8 +50,15 @@ pub(crate) struct Streams {
 }
 
 impl Streams {
-    /// Opens stream `number` at `member`, which is in `term`.
-    pub(crate) fn open(&mut self, number: usize, member: usize, term: u64, channel: &Channel, token: Option<&str>) {
+    /// Opens stream `number` at `member`, whose terms count from `term`.
+    pub(crate) fn open(
+        &mut self,
+        number: usize,
+        member: usize,
+        term: Option<u64>,
+        channel: &Channel,
+        token: Option<&str>,
+    ) {
         let (send, receive) = mpsc::unbounded_channel();
         let queue = Arc::new(Mutex::new(Vec::new()));
         let mut client = pb::watch_client::WatchClient::new(channel.clone()).max_decoding_message_size(usize::MAX);

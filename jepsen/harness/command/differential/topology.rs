@@ -37,7 +37,10 @@ pub(crate) async fn arrange(cluster: &mut Cluster, change: Change) -> anyhow::Re
             connect(cluster, 0).await?;
             Ok(cluster.process(LAGGING).signal(Signal::CONT)?)
         }
-        Change::Heal => connect(cluster, all).await,
+        Change::Heal => {
+            connect(cluster, all).await?;
+            cluster.count_terms_from_now().await
+        }
     }
 }
 
@@ -55,7 +58,7 @@ async fn lead_first(cluster: &mut Cluster) -> anyhow::Result<()> {
     loop {
         let status = Request::from(pb::StatusRequest {}).send(&cluster.channels[0], None).await;
         if matches!(status, Ok(Reply::Status(status)) if status.leader == target_id) {
-            return cluster.wait_until_serving(0).await;
+            return cluster.count_terms_from_now().await;
         }
         ensure!(began.elapsed() < TIMEOUT, "the first member did not become the leader");
         for channel in &cluster.channels[1..] {

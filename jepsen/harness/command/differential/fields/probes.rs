@@ -16,6 +16,7 @@ pub(super) fn all() -> Vec<Group> {
         kv::group(),
         lease::group(),
         auth::group(),
+        auth::certificates(),
         watch::options(),
         watch::catch_up(),
         watch::notifications(),

@@ -3,22 +3,64 @@
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
-use super::{delete_all, put};
+use super::{delete_all, grant, put, put_leased, read_all};
+use crate::differential::certificates::{ROOT, STRANGER, UNNAMED};
+use crate::differential::cluster::Options;
 use crate::differential::fields::probe::{Group, Probe};
 use crate::differential::fields::step::{Call, call};
 use crate::differential::generate::{HASH, HASHED_PASSWORD};
 
-pub(super) fn group() -> Group {
-    let enable = [
+fn enable() -> [Call; 3] {
+    [
         call("Auth/UserAdd", json!({"name": "root", "password": "secret"})),
         call("Auth/UserGrantRole", json!({"user": "root", "role": "root"})),
         call("Auth/AuthEnable", json!({})),
-    ];
-    let mut probes = vec![Probe::new(login("root", "secret")).given(enable)];
+    ]
+}
+
+pub(super) fn group() -> Group {
+    let mut probes = vec![Probe::new(login("root", "secret")).given(enable())];
     probes.extend(passwords());
     probes.extend(permissions());
     probes.push(Probe::new(admin("AuthDisable", json!({}))).after([call("Auth/AuthStatus", json!({}))]));
     Group::new(probes)
+}
+
+/// Callers with a trusted certificate, such as health probes, first while a lease has no key and then while it has one.
+pub(super) fn certificates() -> Group {
+    let without_fields = [
+        "Maintenance/Status",
+        "Maintenance/Alarm",
+        "Maintenance/HashKV",
+        "Maintenance/Defragment",
+        "Cluster/MemberList",
+        "Lease/LeaseLeases",
+        "Auth/AuthStatus",
+        "Auth/UserList",
+        "KV/Txn",
+    ];
+    let mut calls = Vec::from(without_fields.map(|method| call(method, json!({}))));
+    calls.extend([
+        read_all(),
+        put("b", "1"),
+        call("KV/RangeStream", json!({"key": "a"})),
+        call("Lease/LeaseTimeToLive", json!({"ID": 1})),
+        call("Lease/LeaseTimeToLive", json!({"ID": 1, "keys": true})),
+        call("Lease/LeaseKeepAlive", json!({"ID": 1})),
+        call("Maintenance/Alarm", json!({"action": "DEACTIVATE", "alarm": "NOSPACE"})),
+        call("Cluster/MemberRemove", json!({"ID": 9})),
+        call("Auth/UserGet", json!({"name": "root"})),
+    ]);
+    let by_all =
+        || [STRANGER, UNNAMED, ROOT].into_iter().flat_map(|caller| calls.iter().map(move |it| it.clone().by(caller)));
+    let probe = Probe::new(login("root", "secret").by(UNNAMED))
+        .given([grant(1)])
+        .given(enable())
+        .given([login("root", "secret")])
+        .given(by_all())
+        .given([put_leased("a", 1).by(ROOT)])
+        .given(by_all());
+    Group { options: Options { has_certificates: true, ..Options::default() }, ..Group::new(vec![probe]) }
 }
 
 fn admin(method: &str, request: Value) -> Call {

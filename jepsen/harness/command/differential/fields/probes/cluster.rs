@@ -48,16 +48,16 @@ pub(super) fn members() -> Group {
     let probe = |subject| Probe::new(subject).after([list.clone(), remove.clone()]);
     let update = call("Cluster/MemberUpdate", json!({"ID": 4, "peerURLs": ["http://peer-3", "http://client-3"]}));
     let probes = vec![
-        // Only a leader looks at the target of the second call.
+        // Only a leader looks at the target of the second call. The reads show the new term.
         Probe::new(call("Maintenance/MoveLeader", json!({"targetID": 2})))
             .before([Op::Arrange(Change::LeadFirst)])
-            .after([plain("Maintenance/MoveLeader").at(1)]),
+            .after([plain("Maintenance/MoveLeader").at(1), read_all().at(1), read_all().at(2)]),
         probe(add.clone()).given([Op::Arrange(Change::LeadFirst)]),
         probe(remove.clone()).before([add.clone()]),
         probe(call("Cluster/MemberPromote", json!({"ID": 4}))).before([add.clone()]),
         probe(update).before([add]).keeping(&["peerURLs"]),
     ];
-    let options = Options { flags: &["--strict-reconfig-check=false"], has_relays: false };
+    let options = Options { flags: &["--strict-reconfig-check=false"], ..Options::default() };
     Group { members: 3, options, attempts: 3, probes }
 }
 
@@ -89,5 +89,5 @@ pub(super) fn lagging() -> Group {
             .given([Op::Arrange(Change::Heal)])
             .given(drain()),
     );
-    Group { members: 3, options: Options { flags: &[], has_relays: true }, attempts: 3, probes }
+    Group { members: 3, options: Options { has_relays: true, ..Options::default() }, attempts: 3, probes }
 }

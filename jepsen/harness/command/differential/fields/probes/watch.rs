@@ -83,6 +83,6 @@ pub(super) fn notifications() -> Group {
         .after([create(&json!({"key": "a", "progress_notify": true, "watch_id": 50}))])
         .after([Op::WatchAwait { stream: 0, watcher: 50, notifications: 3 }])
         .after(CLOSE);
-    let options = Options { flags: &["--watch-progress-notify-interval=100ms"], has_relays: false };
+    let options = Options { flags: &["--watch-progress-notify-interval=100ms"], ..Options::default() };
     Group { options, ..Group::new(vec![probe]) }
 }
