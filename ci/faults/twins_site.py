@@ -112,6 +112,7 @@ class Twin(Site):
             "java": ([*java, "-cp", f"{clients}/jetcd:{clients}/jetcd/*", "Registry"], ("jetcd", "jetcd watch")),
             "python": ([clients / "etcd3gw/bin/python", sources / "python/agent.py"], ("etcd3gw", "etcd3gw watch")),
             "backup": ([sources / "backup.sh", etcd], ("backup",)),
+            "contenders": ([sys.executable, sources / "python/contenders.py"], ("lock service", "election service")),
         }
         for number, (name, (command, activities)) in enumerate(applications.items()):
             self.start_helper(name, [*command, *self.urls(number)])
