@@ -91,6 +91,9 @@ impl Call {
     /// Handles the answer to the request in flight.
     pub(super) fn answered(&mut self, context: &mut Context<'_>, answer: Answer) -> Progress {
         self.is_busy = false;
+        if let Some(status) = self.failure.take() {
+            return fail(status);
+        }
         let answer = match answer {
             Ok(bytes) => Ok(bytes),
             Err(CallError::Status(status)) => Err(status),
@@ -98,9 +101,6 @@ impl Call {
             Err(CallError::Refused) if self.gate(context.env).is_some() => Err(Error::Stopped.into()),
             Err(CallError::Refused | CallError::Broken) => return Break(Err(CallError::Broken)),
         };
-        if let Some(status) = self.failure.take() {
-            return fail(status);
-        }
         if let Some(recipe) = &mut self.recipe {
             recipe.answered(answer);
             return Continue(());

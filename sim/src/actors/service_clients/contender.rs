@@ -6,7 +6,6 @@ use quorate_api::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ResignRequest,
 };
 use quorate_api::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
-use quorate_core::error::Error;
 use quorate_core::{LeaseId, Revision};
 use quorate_member::rpc::Rpc;
 
@@ -151,8 +150,9 @@ impl Contender {
 
     /// Handles the answer to call `id`, if that is the contender's call.
     pub(super) fn receive(&mut self, context: &mut Context<'_>, id: u64, answer: &Answer) -> Verdict {
-        let Some(call) = self.call.take_if(|call| call.id == id) else { return Ok(()) };
-        let is_stopping = context.env.machines[call.member].connections.stop.is_some();
+        if self.call.take_if(|call| call.id == id).is_none() {
+            return Ok(());
+        }
         self.stage = match (self.stage, answer) {
             // The reply is lost, so the client repeats its call and finds its own key.
             (Stage::Acquire, Ok(_)) if context.rng.chance(1, 4) => {
@@ -162,11 +162,8 @@ impl Contender {
             (_, Ok(reply)) => self.succeeded(context, reply.clone())?,
             (Stage::Grant | Stage::Revoke, Err(_)) => Stage::Grant,
             (Stage::ProclaimLate { .. }, Err(_)) => Stage::Revoke,
-            // A member that has died or is stopping leaves the key alone, so the client keeps its place.
+            // A member that has died leaves the key alone, so the client keeps its place.
             (Stage::Acquire, Err(CallError::Refused | CallError::Broken)) => Stage::Acquire,
-            (Stage::Acquire, Err(CallError::Status(status))) if is_stopping && *status == Error::Stopped.into() => {
-                Stage::Acquire
-            }
             (_, Err(CallError::Status(status))) if LOSSES.contains(&&*status.message) => self.lost(context)?,
             (_, Err(_)) => Stage::Revoke,
         };
