@@ -84,11 +84,11 @@ pub(super) const TESTS: &[Test] = tests! {
     "member/archive-keys" => Plain(policy::keys),
     /// When an upgrade is finalized, the timeline keeps the keys of its writer.
     "member/archive-finalization" => Plain(policy::finalization),
-    /// A restored leader without keys uploads no plaintext beside an encrypted timeline while a voter is missing.
+    /// A restored leader without keys uploads no plaintext beside an encrypted timeline while a voter is missing, and warns later.
     "member/archive-late-member" => Plain(policy::late_member),
     /// A shorter retention applies once all voters have it.
     "member/archive-retention" => Plain(policy::retention),
-    /// A cluster keeps its timeline through a crash loop, and after the loss of its head.
+    /// A cluster keeps its timeline through a crash loop, and after the loss of its head. Lost bases count as a gap.
     "member/archive-timeline" => Plain(policy::timeline),
     /// The driver does not spin while it waits for its peers.
     "member/deadlines" => Plain(startup::deadlines),
