@@ -135,3 +135,12 @@ fn only_the_flags_of_the_archive_accept_days() {
         assert_eq!(code, expected, "{flag}: {error}");
     }
 }
+
+#[test]
+fn a_key_in_a_variable_prevents_the_start_only_if_it_is_meant_for_the_archive() {
+    for (name, is_valid) in [("ETCD_BACKUP_AGE_RECIPIENT", true), ("ETCD_ARCHIVE_RECIPIENT", false)] {
+        let env = [(name.to_owned(), PUBLIC_KEY.to_owned())].into();
+        let parsed = quorate_server::config::CommandLine::parse(&["--archive=/mnt/archive".to_owned()], &env);
+        assert_eq!(parsed.is_ok(), is_valid, "{name}");
+    }
+}

@@ -549,6 +549,29 @@ async fn a_stream_ends_when_its_signed_token_expires() {
     assert_eq!(outcome(renewed.message().await), (INVALID.0, INVALID.1.to_owned()));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_outdated_signed_token_renews_only_the_leases_of_root() {
+    let folder = tempfile::tempdir().unwrap();
+    let secret = folder.path().join("secret");
+    std::fs::write(&secret, "of nobody else").unwrap();
+    let mut nodes = cluster(folder.path(), 1);
+    nodes[0]
+        .add_flags(&["--bcrypt-cost=4", &format!("--auth-token=jwt,sign-method=HS256,priv-key={}", secret.display())]);
+    nodes[0].start_and_wait();
+    secured(&nodes).await;
+    let channel = nodes[0].channel().await;
+    let root = token(&nodes[0], "root").await.unwrap();
+    let writer = token(&nodes[0], "writer").await.unwrap();
+    let deleted = token(&nodes[0], "reader").await.unwrap();
+    unary(channel.clone(), &root, pb::AuthUserDeleteRequest { name: "reader".into() }).await.unwrap();
+    for (token, renews, has_status) in [(root, true, true), (writer, false, true), (deleted, false, false)] {
+        assert_eq!(unary(channel.clone(), &token, pb::LeaseKeepAliveRequest { id: 7 }).await.is_ok(), renews);
+        assert_eq!(unary(channel.clone(), &token, pb::StatusRequest {}).await.is_ok(), has_status);
+        // This is decided at apply time, so it must stay as in the released versions.
+        assert!(unary(channel.clone(), &token, pb::LeaseRevokeRequest { id: 7 }).await.is_err());
+    }
+}
+
 /// What the first calls without a token get of a member that is starting: a serializable read, and a watcher.
 async fn first_anonymous_calls(node: &Node) -> ((Code, String), Result<pb::WatchResponse, Status>) {
     node.wait_listening().await;

@@ -158,3 +158,17 @@ async fn a_stopping_member_sends_goaway_and_finishes_the_calls_in_flight() {
     assert_eq!(count(&node, "k").await, 1);
     assert_eq!(count(&node, "l/2").await, 0, "the failed call has left its key in the queue");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_starting_member_computes_nothing_for_the_console() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut node = cluster(folder.path(), 3).remove(0);
+    node.add_flags(&["--enable-console"]);
+    node.start();
+    node.wait_listening().await;
+    let request = |path| json_request(path, r#"{"value": ""}"#).replace("Host: a", "Host: localhost");
+    for stream in ["/console/decode", "/console/doctor"].map(|path| connect(&node, request(path).as_bytes())) {
+        let reply = response(stream);
+        assert!(reply.contains("cannot check your login"), "{reply}");
+    }
+}

@@ -351,6 +351,15 @@ async fn a_certificate_names_a_user() {
     let nameless = ours.sign("nameless", |params| params.distinguished_name = DistinguishedName::new());
     let error = put(&node, connector(&nameless)).await.unwrap_err();
     assert!(error.contains("etcdserver: user name is empty"), "{error}");
+
+    for (probe, refusal) in [(server, "user name not found"), (nameless, "user name is empty")] {
+        let channel = endpoint("https", node.client_port).connect_with_connector(connector(&probe)).await.unwrap();
+        pb::maintenance_client::MaintenanceClient::new(channel.clone()).status(pb::StatusRequest {}).await.unwrap();
+        // A grant is decided at apply time, so it must stay as in the released versions.
+        let grant = pb::LeaseGrantRequest { ttl: 60, id: 0 };
+        let error = pb::lease_client::LeaseClient::new(channel).lease_grant(grant).await.unwrap_err();
+        assert!(error.message().ends_with(refusal), "{error}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

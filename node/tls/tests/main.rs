@@ -2,3 +2,4 @@
 
 mod bundles;
 mod fuzz_corpus;
+mod proxy;

@@ -152,3 +152,35 @@ impl Show for Done {
         Some(self.json.clone())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use quorate_api::quorate::archive::v1::Settings;
+    use quorate_doctor::cause::Cause;
+
+    use super::*;
+
+    #[test]
+    fn a_base_fails_while_a_voter_has_other_keys() {
+        let keys =
+            |text: &str| Settings { recipients: text.split_whitespace().map(str::to_owned).collect(), retention_ms: 0 };
+        let member =
+            |id| Member { id, name: format!("m{id}"), is_learner: id == 3, answer: Err(Cause::new("silent", "", "")) };
+        let cluster =
+            Cluster { id: 1, members: (1..=3).map(member).collect(), endpoints: Vec::new(), alarms: Vec::new() };
+        // The flags are those of the leader, another voter and a learner.
+        for (policy, flags, succeeds) in [
+            ("new", ["new", "new", "old"], true),
+            ("old", ["new", "old", "new"], false),
+            ("old", ["old", "new", "old"], false),
+            ("leaked new", ["new", "leaked new", "new"], false),
+            ("", ["new", "", ""], true),
+            ("", ["", "new", ""], false),
+            ("old", ["", "", ""], true),
+        ] {
+            let declared = (1..).zip(flags.map(keys)).collect();
+            let settings = ArchivePolicyResponse { policy: Some(keys(policy)), declared, ..Default::default() };
+            assert_eq!(check_keys(&settings, &cluster, 1).is_ok(), succeeds, "{policy} {flags:?}");
+        }
+    }
+}

@@ -128,3 +128,35 @@ async fn a_leftover_force_flag_continues_the_timeline_unless_the_data_is_a_copy(
         "{timelines:?}"
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_reports_plaintext_beside_an_encrypted_timeline_and_vanished_objects() {
+    let [former, restored] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let archive = former.path().join("archive");
+    let key = age::pq::Identity::generate().to_public();
+    let flags = [format!("--archive={}", archive.display()), format!("--archive-recipients={key}")];
+    let mut server = Server::start_with(former.path(), "unix", &flags).await;
+    expect(&server, "archive base", 0, "Stored");
+    server.stop().await;
+
+    let mut server = Server::start_with(restored.path(), "unix", &flags[..1]).await;
+    expect(&server, "put key value", 0, "OK");
+    expect(&server, "archive base", 0, "Stored");
+    expect(&server, "doctor -w json", 1, "beside the encrypted timeline");
+    expect(&server, &format!("history key --since=-1d {}", flags[0]), 0, "was not searched");
+    server.stop().await;
+
+    fs::remove_dir_all(archive).unwrap();
+    server.resume().await;
+    expect(&server, "archive base", 0, "Stored");
+    assert!(!expect(&server, "doctor -w json", 1, "found a gap").contains("plaintext"));
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_admits_that_it_cannot_read_the_metrics() {
+    let folder = tempfile::tempdir().unwrap();
+    let flag = format!("--listen-client-http-urls=unix://{}/http.sock", folder.path().display());
+    let server = Server::start_with(folder.path(), "unix", &[flag]).await;
+    assert!(expect(&server, "doctor", 0, "any archive were not checked").contains("some checks were skipped"));
+}
