@@ -106,7 +106,7 @@ impl Cluster {
             cluster.wait_until_serving(member).await?;
         }
         cluster.learn_member_ids().await?;
-        cluster.count_terms_from_now().await?;
+        cluster.count_terms_from_now(setup.members).await?;
         Ok(cluster)
     }
 
@@ -253,13 +253,15 @@ impl Cluster {
         }
     }
 
-    /// Makes the leader's term the one that replies count from, after a random number of elections.
-    pub(crate) async fn count_terms_from_now(&mut self) -> anyhow::Result<()> {
-        for member in 0..self.channels.len() {
+    /// Waits until the first `count` members serve, and counts the terms in their replies from the current one.
+    pub(crate) async fn count_terms_from_now(&mut self, count: usize) -> anyhow::Result<()> {
+        for member in 0..count {
             self.wait_until_serving(member).await?;
         }
         match Request::from(pb::StatusRequest {}).send(&self.channels[0], None).await {
-            Ok(Reply::Status(status)) => self.identities.first_term = Some(status.raft_term),
+            Ok(Reply::Status(status)) => {
+                self.identities.first_terms.extend((0..count).map(|member| (member, status.raft_term)))
+            }
             answer => bail!("the first member has no status: {answer:?}"),
         }
         Ok(())

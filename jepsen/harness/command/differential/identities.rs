@@ -29,8 +29,8 @@ pub(crate) struct Identities {
     leases: BTreeMap<i64, i64>,
     /// Each user's last token.
     tokens: BTreeMap<String, String>,
-    /// The term that counts as 0, because each cluster needs a random number of terms to elect its first leader.
-    pub(crate) first_term: Option<u64>,
+    /// For each member, the term that counts as 0, because an election takes a random number of terms.
+    pub(crate) first_terms: BTreeMap<usize, u64>,
     /// Whether a header has had a later term.
     pub(crate) has_new_term: bool,
     /// When the cluster was set up, which is no later than the start of the script.
@@ -173,7 +173,7 @@ impl Identities {
                 }
             }
             Reply::Hash(reply) => reply.hash = 0, // etcd hashes its database, which includes the member IDs
-            Reply::Status(status) => self.status(status),
+            Reply::Status(status) => self.status(member, status),
             Reply::Authenticate(granted) => {
                 if let Request::Authenticate(asked) = request
                     && !granted.token.is_empty()
@@ -201,14 +201,19 @@ impl Identities {
         self.header_since(member, None, header);
     }
 
+    /// Returns the term that counts as 0 in the replies of `member`.
+    pub(crate) fn first_term(&self, member: usize) -> Option<u64> {
+        self.first_terms.get(&member).copied()
+    }
+
     /// Returns the distance of `term` from the first one. The conversion test restarts its members, and has no first term.
-    fn term(&self, term: u64) -> u64 {
-        self.first_term.map_or(0, |first| term.wrapping_sub(first))
+    fn term(&self, member: usize, term: u64) -> u64 {
+        self.first_term(member).map_or(0, |first| term.wrapping_sub(first))
     }
 
     /// Normalises a header. For a stream, `opened_in` is the first term at the time when it was opened.
     pub(crate) fn header_since(&mut self, member: usize, opened_in: Option<u64>, header: &mut pb::ResponseHeader) {
-        self.has_new_term |= self.first_term.is_some_and(|first| header.raft_term > first);
+        self.has_new_term |= self.first_term(member).is_some_and(|first| header.raft_term > first);
         if header.cluster_id == self.cluster {
             header.cluster_id = 1;
         }
@@ -217,8 +222,8 @@ impl Identities {
         }
         // A stream's message may date from any of the random elections since it was opened.
         let is_undated =
-            opened_in.zip(self.first_term).is_some_and(|(from, to)| (from..to).contains(&header.raft_term));
-        header.raft_term = if is_undated { 0 } else { self.term(header.raft_term) };
+            opened_in.zip(self.first_term(member)).is_some_and(|(from, to)| (from..to).contains(&header.raft_term));
+        header.raft_term = if is_undated { 0 } else { self.term(member, header.raft_term) };
     }
 
     fn member(&self, id: u64) -> u64 {
@@ -272,12 +277,12 @@ impl Identities {
         }
     }
 
-    fn status(&self, status: &mut pb::StatusResponse) {
+    fn status(&self, member: usize, status: &mut pb::StatusResponse) {
         status.leader = u64::from(self.members.contains(&status.leader)); // two clusters may elect different ones
         for error in &mut status.errors {
             *error = error.trim_end().replace("  ", " "); // builds of etcd differ in their spaces
         }
-        status.raft_term = self.term(status.raft_term);
+        status.raft_term = self.term(member, status.raft_term);
         // Indexes and sizes differ, but must be positive.
         status.raft_index = status.raft_index.min(1);
         status.raft_applied_index = status.raft_applied_index.min(1);

@@ -268,7 +268,7 @@ impl Side {
                 Outcome::KeptAlive(replies)
             }
             Op::WatchOpen { stream, user, member } => {
-                let (term, token) = (cluster.identities.first_term, cluster.identities.token(*user));
+                let (term, token) = (cluster.identities.first_term(*member), cluster.identities.token(*user));
                 streams.open(*stream, *member, term, &cluster.channels[*member], token);
                 Outcome::Done
             }

@@ -34,23 +34,18 @@ pub(crate) async fn arrange(cluster: &mut Cluster, change: Change) -> anyhow::Re
             connect(cluster, LAGGING).await
         }
         Change::Strand => {
-            connect(cluster, 0).await?;
+            cluster.restart_relays(0)?;
             Ok(cluster.process(LAGGING).signal(Signal::CONT)?)
         }
-        Change::Heal => {
-            connect(cluster, all).await?;
-            cluster.count_terms_from_now().await
-        }
+        Change::Heal => connect(cluster, all).await,
     }
 }
 
 /// Connects only the first `count` members, and waits until they serve.
 async fn connect(cluster: &mut Cluster, count: usize) -> anyhow::Result<()> {
     cluster.restart_relays(count)?;
-    for member in 0..count {
-        cluster.wait_until_serving(member).await?;
-    }
-    Ok(())
+    // Closing the connections may cause an election.
+    cluster.count_terms_from_now(count).await
 }
 
 async fn lead_first(cluster: &mut Cluster) -> anyhow::Result<()> {
@@ -58,7 +53,7 @@ async fn lead_first(cluster: &mut Cluster) -> anyhow::Result<()> {
     loop {
         let status = Request::from(pb::StatusRequest {}).send(&cluster.channels[0], None).await;
         if matches!(status, Ok(Reply::Status(status)) if status.leader == target_id) {
-            return cluster.count_terms_from_now().await;
+            return cluster.count_terms_from_now(cluster.channels.len()).await;
         }
         ensure!(began.elapsed() < TIMEOUT, "the first member did not become the leader");
         for channel in &cluster.channels[1..] {
