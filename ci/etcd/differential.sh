@@ -5,6 +5,7 @@
 #   ci/etcd/differential.sh 0..200 5000                      the full test, with a million operations
 #   V2_OPS: the operations per seed for the v2 API (default: 300, and 0 skips that test)
 #   FIELDS: 0 skips the probes, which compare the effect of each request field
+#   MEMBERS: the cluster sizes that the seeds use in turn (default: 1,3)
 #   JOBS: the number of seeds that run in parallel
 #   QUORATE_BIN: the server to test (default: a release build)
 #   JEPSEN_BIN: a prebuilt quorate-jepsen (default: a release build)
@@ -27,7 +28,7 @@ seeds=${1:-0..8}
 compare() {
   "$1" --version | sed -n 1p
   "$JEPSEN_BIN" differential --etcd "$@" --quorate "$QUORATE_BIN" \
-    --seeds "$seeds" --jobs "${JOBS:-$(nproc)}"
+    --seeds "$seeds" --members "${MEMBERS:-1,3}" --jobs "${JOBS:-$(nproc)}"
 }
 
 flags=(--ops "${2:-1000}")

@@ -6,7 +6,7 @@ use quorate_api::etcdserverpb::{self as pb, request_op};
 
 use super::{How, Justified};
 use crate::api::{Reply, Request};
-use crate::differential::op::Op;
+use crate::differential::op::{Op, Outcome};
 
 pub(super) const UP_TO_3_6: &[Justified] = &[
     Justified {
@@ -74,11 +74,11 @@ pub(super) const UP_TO_3_5: &[Justified] = &[
     },
     Justified {
         name: "first-error",
-        reason: "a txn with several invalid operations gets the error of the first one; 3.5 checks all puts before the ranges",
+        reason: "a txn with several mistakes can get the error of another one; 3.5 checks puts before ranges, and a put's key before its lease",
         how: How::Pair(|op, reference, ours| {
-            let is_of_put = reference.is_error("key not found") || reference.is_error("lease not found");
-            let is_of_range = ours.is_error("has been compacted") || ours.is_error("is a future revision");
-            op.name() == "Txn" && is_of_put && is_of_range
+            let errors = ["key not found", "lease not found", "has been compacted", "is a future revision"];
+            let is_invalid = |outcome: &Outcome| errors.iter().any(|text| outcome.is_error(text));
+            op.name() == "Txn" && is_invalid(reference) && is_invalid(ours)
         }),
     },
     Justified {
