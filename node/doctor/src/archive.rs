@@ -76,8 +76,12 @@ impl Seen {
         self.label("recipients", "fingerprint").filter(|fingerprint| *fingerprint != "none")
     }
 
+    fn place(&self) -> Option<&str> {
+        self.label("location", "url")
+    }
+
     fn label(&self, metric: &str, name: &str) -> Option<&str> {
-        self.metrics.text.split_once(&format!("quorate_archive_{metric}{{{name}=\""))?.1.split('"').next()
+        self.metrics.text.split_once(&format!("quorate_archive_{metric}{{{name}=\""))?.1.split("\"} ").next()
     }
 }
 
@@ -93,7 +97,7 @@ pub struct Archive {
     cluster: Cluster,
     suffix: String,
     members: Vec<Seen>,
-    /// A note for each Quorate member whose metrics are unavailable.
+    /// A note for each member whose metrics are unavailable.
     unchecked: Vec<String>,
     /// The caller sets this if the archive [is in use](Self::is_in_use).
     pub policy: Option<Policy>,
@@ -109,15 +113,14 @@ impl Archive {
         let (suffix, mut members, mut unchecked) = (examined.suffix(cluster), Vec::new(), Vec::new());
         for (member, page) in metrics {
             let (name, is_leader) = (member.label() + &suffix, cluster.leader().is_some_and(|(id, _)| id == member.id));
-            let is_quorate = member.answer.as_ref().is_ok_and(|answer| answer.quorate.is_some());
             match page {
                 Ok(metrics) => members.push(Seen { name, is_leader, part: Part::of(&metrics), metrics }),
-                Err(_) if !is_quorate => {}
                 Err(NoMetrics::TimedOut) => {
                     unchecked.push(format!("The metrics of {name} have timed out, so any archive was not checked."));
                 }
                 Err(NoMetrics::Failed) => unchecked.push(format!(
-                    "The metrics of {name} are unavailable, so its clock, its disk and any archive were not checked."
+                    "The metrics of {name} are unavailable, so its clock, its disk and any archive were not checked. \
+                     If it has --listen-client-http-urls, read /metrics there."
                 )),
             }
         }
@@ -136,7 +139,16 @@ impl Archive {
 
     pub(crate) fn notes(&self) -> Vec<String> {
         let notes = self.members.iter().filter_map(note).chain(self.members.iter().filter_map(timeline_note));
-        notes.chain(self.unchecked.clone()).chain(self.policy.iter().map(|it| it.note(&self.members))).collect()
+        notes.chain(self.policy.iter().filter_map(Policy::note)).collect()
+    }
+
+    /// Describes each check that was skipped.
+    pub(crate) fn skipped(&self) -> Vec<String> {
+        let older = self.members.iter().filter(|it| it.part != Part::Disabled && it.place().is_none());
+        let places =
+            older.map(|it| format!("The --archive of {} was not checked, because its version is older.", it.name));
+        let policy = self.policy.as_ref().and_then(|it| it.skipped(&self.members));
+        self.unchecked.iter().cloned().chain(places).chain(policy).collect()
     }
 }
 
@@ -145,7 +157,9 @@ fn diagnose(members: &[Seen]) -> Vec<Finding> {
         return Vec::new();
     }
     let findings = members.iter().flat_map(|member| {
-        let others = [lag(member), gap(member), fork(member)].into_iter().flatten();
+        let others = [lag(member), gap(member), fork(member), plaintext(member), other_place(member, members)]
+            .into_iter()
+            .flatten();
         let problems = others.map(|(problem, advice)| (problem, advice.to_owned())).chain(failures(member));
         problems.map(|(problem, advice)| Finding { subject: member.name.clone(), kind: "archive", problem, advice })
     });
@@ -183,7 +197,7 @@ fn failures(member: &Seen) -> impl Iterator<Item = (String, String)> {
 fn gap(member: &Seen) -> Option<(String, &'static str)> {
     let age = Some(member.duration("gap_age_seconds")).filter(|age| !age.is_zero() && *age <= GAP_AGE_MAX)?;
     let problem = format!("found a gap in the archive {} ago, so some revisions are lost", go::format_duration(age));
-    Some((problem, "run \"archive verify\", and look for an outage or a lifecycle rule"))
+    Some((problem, "run \"archive verify\", and look for an outage, a lifecycle rule or a changed --archive"))
 }
 
 fn fork(member: &Seen) -> Option<(String, &'static str)> {
@@ -192,12 +206,29 @@ fn fork(member: &Seen) -> Option<(String, &'static str)> {
     Some((problem, "give any copy of this cluster another --archive; otherwise check for lost writes"))
 }
 
+fn plaintext(member: &Seen) -> Option<(String, &'static str)> {
+    let timeline = member.label("encrypted_neighbor", "id")?;
+    let problem = format!("uploads plaintext to the archive, beside the encrypted timeline {timeline}");
+    Some((problem, "restart the members with --archive-recipients; if you want plaintext, use another --archive"))
+}
+
+/// Compares the member's `--archive` with the most common one. In a tie, the leader's counts.
+fn other_place(member: &Seen, members: &[Seen]) -> Option<(String, &'static str)> {
+    let sharers = |it: &Seen| members.iter().filter(|other| other.place() == it.place()).count();
+    let model = members.iter().filter(|it| it.place().is_some()).max_by_key(|it| (sharers(it), it.is_leader))?;
+    let (own, usual) = member.place().zip(model.place()).filter(|(own, usual)| own != usual)?;
+    let problem = format!("archives to {own}, but {} archives to {usual}", model.name);
+    Some((problem, "give all members the same --archive, because each place gets only the changes of its leaders"))
+}
+
 fn timeline_note(member: &Seen) -> Option<String> {
     let oldest = match member.duration("oldest_timestamp_seconds").as_secs() {
         0 => "not known yet".to_owned(),
         seconds => WallTime(seconds.saturating_mul(1_000)).to_string(),
     };
-    Some(format!("The timeline is {}. Its oldest restorable time is {oldest}.", member.label("timeline", "id")?))
+    let timeline = member.label("timeline", "id")?;
+    let place = member.place().map(|place| format!(" It is stored in {place}.")).unwrap_or_default();
+    Some(format!("The timeline is {timeline}. Its oldest restorable time is {oldest}.{place}"))
 }
 
 fn note(Seen { name, part, .. }: &Seen) -> Option<String> {
@@ -249,6 +280,9 @@ mod tests {
             (0, "", "gap_age_seconds 5", "b found a gap in the archive 5s ago, so some revisions are lost"),
             (0, one.as_str(), one.as_str(), ""),
             (0, none.as_str(), "", ""),
+            (0, r#"location{url="/x"} 1"#, r#"location{url="/x"} 1"#, ""),
+            (0, r#"location{url="/x"} 1"#, "", ""),
+            (0, r#"location{url="/x"} 1"#, r#"location{url="/y"} 1"#, "b archives to /y, but a archives to /x"),
             (0, "retention_seconds 60", "retention_seconds 6", "b has another --archive-retention than a"),
             (0, one.as_str(), other.as_str(), "b encrypts the archive for other keys than a"),
             (0, none.as_str(), one.as_str(), "a does not encrypt the archive, unlike b"),

@@ -129,10 +129,11 @@ impl<'a> ServerState<'a> {
 }
 
 impl ServerState<'_> {
-    /// The header of a reply about `revision`.
+    /// The header of a reply about `revision`. As in etcd, it has the term of the last applied entry, by which clients
+    /// such as Patroni recognize a stale member.
     #[must_use]
     pub fn header(&self, revision: Revision) -> pb::ResponseHeader {
-        self.settings.responder.header(self.status.raft.term, revision)
+        self.settings.responder.header(self.view.term(), revision)
     }
 
     /// The header of a reply that is not about keys. It has the store's revision.
@@ -345,7 +346,7 @@ pub fn admit(is_for_learners: bool, state: &ServerState<'_>) -> Result<(), Error
 pub fn check_snapshot<S>(author: &Author, published: &Published<S>, status: &MemberStatus) -> Result<(), Error> {
     check_not_diverged(status)?;
     check_loaded(&published.view)?;
-    published.view.authorize(author, &Need::Root)
+    published.view.authorize_call(author, &Need::Root)
 }
 
 /// Fails if this member's state has diverged, so that the client tries another member.

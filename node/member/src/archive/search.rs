@@ -37,6 +37,8 @@ pub(super) struct Search {
     /// Since when, and for how many rounds, a head has been unreadable.
     unreadable: Option<(Instant, u32)>,
     precedent: Option<Precedent>,
+    /// The timelines in the latest listing of the heads.
+    pub(super) listed: Option<Vec<Id>>,
 }
 
 #[derive(Default)]
@@ -71,7 +73,18 @@ impl Round {
 impl Search {
     pub(super) fn new(fresh: Id) -> Self {
         let (lane, setback, round, deadline, unreadable, precedent) = Default::default();
-        Self { fresh, has_tried_fresh: false, skips_head: false, lane, setback, round, deadline, unreadable, precedent }
+        Self {
+            fresh,
+            has_tried_fresh: false,
+            skips_head: false,
+            lane,
+            setback,
+            round,
+            deadline,
+            unreadable,
+            precedent,
+            listed: None,
+        }
     }
 
     pub(super) fn trouble(&self) -> &Trouble {
@@ -134,6 +147,7 @@ impl Search {
         if let Reply::Names(names) = reply {
             round.has_heads = !names.is_empty();
             round.unread = Some(names.iter().filter_map(|name| Head::timeline_of(name)).collect());
+            self.listed.clone_from(&round.unread);
             self.lane.recover();
             return None;
         }
@@ -218,7 +232,12 @@ impl Search {
         Some(match own.iter().max_by_key(|head| head.end.time) {
             Some(head) if is_in_past(head) => Writer::continuing(head.timeline, head.end, turn),
             Some(head) => Writer::leaving(head.timeline, self.fresh, turn),
-            None => Writer::founding(recorded.unwrap_or(self.fresh), turn),
+            None => {
+                let mut writer = Writer::founding(recorded.unwrap_or(self.fresh), turn);
+                // The cluster records a timeline only after its head is stored, so its objects have vanished from this place.
+                writer.gaps += u64::from(recorded.is_some() && !self.skips_head);
+                writer
+            }
         })
     }
 }

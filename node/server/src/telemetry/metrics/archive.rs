@@ -4,8 +4,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use prometheus::{Gauge, IntCounter, IntGauge, IntGaugeVec, PullingGauge};
-use quorate_archive::Recipients;
-use quorate_member::archive::{Config, Id, Report, Task};
+use quorate_archive::{Location, Recipients};
+use quorate_member::archive::{Config, Report, Task};
 
 use super::{Metrics, Registrar};
 
@@ -18,7 +18,9 @@ pub(crate) struct ArchiveMetrics {
     fork_age: IntGauge,
     pub(crate) last_fork: Option<Instant>,
     oldest: IntGauge,
-    timeline: (Option<Id>, IntGaugeVec),
+    timeline: Label,
+    recipients_in_use: Label,
+    encrypted_neighbor: Label,
     uploaded_bytes: IntCounter,
     is_writer: IntGauge,
     revision: IntGauge,
@@ -26,8 +28,25 @@ pub(crate) struct ArchiveMetrics {
     age: Arc<Mutex<Option<(Duration, Instant)>>>,
 }
 
+/// A metric that shows a text in its only label, and has no series without a text.
+struct Label {
+    gauges: IntGaugeVec,
+    value: Option<String>,
+}
+
+impl Label {
+    fn set(&mut self, value: Option<impl ToString>) {
+        let value = value.map(|it| it.to_string());
+        if value != self.value {
+            self.gauges.reset();
+            value.iter().for_each(|value| self.gauges.with_label_values(&[value]).set(1));
+            self.value = value;
+        }
+    }
+}
+
 impl ArchiveMetrics {
-    pub(crate) fn register(metrics: &Metrics, config: &Config, recipients: &Recipients) -> Self {
+    pub(crate) fn register(metrics: &Metrics, location: &Location, config: &Config, recipients: &Recipients) -> Self {
         let new = Registrar(&metrics.registry);
         let age = Arc::new(Mutex::new(None::<(Duration, Instant)>));
         let reported = Arc::clone(&age);
@@ -43,15 +62,17 @@ impl ArchiveMetrics {
             .set(config.segment_interval.as_secs_f64());
         new.add(Gauge::new("quorate_archive_retention_seconds", "The value of --archive-retention."))
             .set(config.retention.unwrap_or_default().as_secs_f64());
-        let fingerprint = recipients.fingerprint().unwrap_or_else(|| "none".to_owned());
         new.info(
             "quorate_archive_recipients",
             "Identifies the keys in --archive-recipients.",
             "fingerprint",
-            &fingerprint,
+            &fingerprint(recipients.keys()),
         );
+        let place = location.place_name(&|name| std::env::var(name).ok().filter(|value| !value.is_empty()));
+        new.info("quorate_archive_location", "The place that --archive names.", "url", &place);
         let failing =
             new.gauges("quorate_archive_failing_seconds", "Time for which a task has failed, or 0.", &["task"]);
+        let label = |name, help, label| Label { gauges: new.gauges(name, help, &[label]), value: None };
         Self {
             failing: Task::ALL.map(|task| (task, failing.with_label_values(&[task_name(task)]))),
             gap_age: new.gauge("quorate_archive_gap_age_seconds", "Time since this member counted a gap, or 0."),
@@ -59,7 +80,17 @@ impl ArchiveMetrics {
             fork_age: new.gauge("quorate_archive_fork_age_seconds", "Time since this member found a fork, or 0."),
             last_fork: None,
             oldest: new.gauge("quorate_archive_oldest_timestamp_seconds", "Oldest restorable time, or 0 if unknown."),
-            timeline: (None, new.gauges("quorate_archive_timeline", "The timeline that this member writes.", &["id"])),
+            recipients_in_use: label(
+                "quorate_archive_recipients_in_use",
+                "Identifies the keys for which this member encrypts, if it is the writer.",
+                "fingerprint",
+            ),
+            timeline: label("quorate_archive_timeline", "The timeline that this member writes.", "id"),
+            encrypted_neighbor: label(
+                "quorate_archive_encrypted_neighbor",
+                "An encrypted timeline beside which this member uploads plaintext.",
+                "id",
+            ),
             failures: new.counter("quorate_archive_failures_total", "Number of failed requests to the archive."),
             gaps: new.counter("quorate_archive_gaps_total", "Number of times that changes were skipped or lost."),
             uploaded_bytes: new.counter("quorate_archive_uploaded_bytes_total", "Compressed bytes that were archived."),
@@ -69,8 +100,8 @@ impl ArchiveMetrics {
         }
     }
 
-    /// Publishes `report`. `uploaded_bytes` is the total since startup.
-    pub(crate) fn update(&mut self, report: Option<&Report>, new_gaps: u64, uploaded_bytes: u64) {
+    /// Publishes `report`, and the `keys` in use. `uploaded_bytes` is the total since startup.
+    pub(crate) fn update(&mut self, report: Option<&Report>, keys: &[String], new_gaps: u64, uploaded_bytes: u64) {
         for (task, gauge) in &self.failing {
             let failing = report.and_then(|report| report.failing.iter().find(|(failing, _)| failing == task));
             gauge.set(failing.map_or(0, |(_, time)| time.as_secs().max(1).cast_signed()));
@@ -80,17 +111,19 @@ impl ArchiveMetrics {
             gauge.set(last.map_or(0, |time| time.elapsed().as_secs().max(1).cast_signed()));
         }
         self.oldest.set(report.and_then(|it| it.oldest).map_or(0, |point| point.time.0.div_ceil(1_000).cast_signed()));
-        let timeline = report.and_then(|report| report.timeline);
-        if std::mem::replace(&mut self.timeline.0, timeline) != timeline {
-            self.timeline.1.reset();
-            timeline.iter().for_each(|id| self.timeline.1.with_label_values(&[id.to_string()]).set(1));
-        }
+        self.timeline.set(report.and_then(|report| report.timeline));
+        self.encrypted_neighbor.set(report.and_then(|report| report.encrypted_neighbor));
+        self.recipients_in_use.set(report.map(|_| fingerprint(keys)));
         self.gaps.inc_by(new_gaps);
         *self.age.lock().expect("no holder panics") = report.map(|report| (report.age, Instant::now()));
         self.uploaded_bytes.inc_by(uploaded_bytes - self.uploaded_bytes.get());
         self.is_writer.set(report.is_some().into());
         self.revision.set(report.and_then(|report| report.restorable).map_or(0, |point| point.revision.0));
     }
+}
+
+fn fingerprint(keys: &[String]) -> String {
+    Recipients::fingerprint_of(keys).unwrap_or_else(|| "none".to_owned())
 }
 
 /// Returns the name of `task` in metrics and logs.
