@@ -16,11 +16,14 @@
 mod finder;
 mod items;
 mod keys;
+mod modify_many;
 mod search;
 mod selection;
 mod sorted;
 mod sorter;
+mod stamps;
 mod summary;
+mod words;
 
 use alloc::sync::Arc;
 use alloc::vec;
@@ -35,6 +38,7 @@ pub(crate) use search::Order;
 pub(crate) use selection::Selection;
 pub(crate) use sorted::{Run, RunBuilder};
 pub(crate) use sorter::Sorter;
+pub(crate) use stamps::Stamp;
 pub(crate) use summary::Summary;
 
 use crate::Revision;

@@ -263,11 +263,11 @@ impl Builder<'_> {
         let (mut rest, mut buffer) = (&events[..], Vec::new());
         for at in self.tombstones.partition_point(|group| group.main < main)..self.tombstones.len() {
             let earlier;
-            (earlier, rest) = rest.split_at(rest.partition_point(|event| event.sub < self.tombstones[at].first_sub));
+            (earlier, rest) = rest.split_at(rest.partition_point(|event| event.sub < self.tombstones[at].subs.start));
             earlier.chunks(CHANGES_PER_BUFFER).for_each(|events| self.write_changes(main, events, removable));
             let group = &mut self.tombstones[at];
-            group.removable = if group.first_sub == 0 { removable } else { 0 };
-            for key in group.keys.iter() {
+            group.removable = if group.subs.start == 0 { removable } else { 0 };
+            for key in group.keys() {
                 key.copy_into(&mut buffer);
                 self.hasher.effect(Effect::Delete).bytes(&buffer);
             }

@@ -6,7 +6,7 @@ use core::ops::ControlFlow;
 
 use super::revisions::{Older, Replaced, Rev};
 use crate::request::KeyRange;
-use crate::tree::{Item, Key, NEVER, Numbers, Order, Packed, Run, Selection, Summary, TreeOf};
+use crate::tree::{Item, Key, NEVER, Numbers, Order, Packed, Run, Selection, Stamp, Summary, TreeOf};
 use crate::{LeaseId, Revision};
 
 /// The retained revisions of every key. Cloning is O(1), and a clone is a snapshot.
@@ -82,45 +82,50 @@ impl Item for Newest {
     }
 }
 
-/// Revisions are stored as their distance from the newest revision, which is 0 or small for most keys.
+/// The numbers describe the newest put, and a tombstone is the stamp. A delete therefore widens none of the numbers.
+/// Other revisions are stored as their distance from that put, which is 0 or small for most keys.
 impl Numbers<9> for Newest {
     #[inline]
     fn to_numbers(&self) -> [u64; 9] {
-        let ([main, sub, size], [position, len]) = (self.last.to_numbers(), self.older.to_numbers());
-        let [age, second, third] = match self.detail {
+        let (put, [age, version, lease]) = match self.detail {
             Detail::Put(Meta { create, version, lease }) => {
-                [self.last.main().0.wrapping_sub(create.0), version, lease.map_or(0, |lease| lease.0)]
-                    .map(i64::cast_unsigned)
+                let meta = [self.last.main().0.wrapping_sub(create.0), version, lease.map_or(0, |lease| lease.0)];
+                (self.last, meta.map(i64::cast_unsigned))
             }
-            Detail::Delete(Some(put)) => {
-                let [put_main, sub, size] = put.to_numbers();
-                [main - put_main + 1, sub, size]
-            }
-            Detail::Delete(None) => [0; 3],
+            // No put has the revision 0.
+            Detail::Delete(put) => (put.unwrap_or_default(), [0; 3]),
         };
-        // `due` is at most `main + 1`, so 0 is free to mean "never".
-        let due = if self.due == NEVER { 0 } else { main.wrapping_add(2).wrapping_sub(self.due.0.cast_unsigned()) };
-        [main, sub, size, age, second, third, position, len, due]
+        let [main, sub, size] = put.to_numbers();
+        let [position, len] = self.older.to_numbers();
+        // Without older revisions, `due` follows from the rest of the entry.
+        let due = if len == 0 { 0 } else { main.wrapping_sub(self.due.0.cast_unsigned()) };
+        [main, sub, size, age, version, lease, position, len, due]
     }
 
     #[inline]
-    fn from_numbers([main, sub, size, age, second, third, position, len, due]: [u64; 9]) -> Self {
-        let last = Rev::from_numbers([main, sub, size]);
-        let detail = if last.is_tombstone() {
-            Detail::Delete((age > 0).then(|| Rev::from_numbers([main + 1 - age, second, third])))
-        } else {
-            Detail::Put(Meta {
-                create: Revision(main.wrapping_sub(age).cast_signed()),
-                version: second.cast_signed(),
-                lease: (third != 0).then_some(LeaseId(third.cast_signed())),
-            })
+    fn stamp(&self) -> Option<Stamp> {
+        let [main, sub, _] = self.last.to_numbers();
+        self.last.is_tombstone().then_some(Stamp { main, sub })
+    }
+
+    #[inline]
+    fn from_numbers(numbers: [u64; 9], stamp: Option<Stamp>) -> Self {
+        let [main, sub, size, age, version, lease, position, len, due_age] = numbers;
+        let put = Rev::from_numbers([main, sub, size]);
+        let (last, detail, due_without_older) = match stamp.map(Rev::from_stamp) {
+            Some(tombstone) if main == 0 => (tombstone, Detail::Delete(None), due(tombstone, None)),
+            Some(tombstone) => (tombstone, Detail::Delete(Some(put)), tombstone.main()),
+            None => {
+                let meta = Meta {
+                    create: Revision(main.wrapping_sub(age).cast_signed()),
+                    version: version.cast_signed(),
+                    lease: (lease != 0).then_some(LeaseId(lease.cast_signed())),
+                };
+                (put, Detail::Put(meta), NEVER)
+            }
         };
-        Self {
-            last,
-            detail,
-            older: Older::from_numbers([position, len]),
-            due: if due == 0 { NEVER } else { Revision(main.wrapping_add(2).wrapping_sub(due).cast_signed()) },
-        }
+        let due = if len == 0 { due_without_older } else { Revision(main.wrapping_sub(due_age).cast_signed()) };
+        Self { last, detail, older: Older::from_numbers([position, len]), due }
     }
 }
 
@@ -183,6 +188,13 @@ impl Newest {
             Detail::Delete(put) => *put = Some(last),
         }
         *self = Self { older: self.older, due: self.due.min(next.last.main()), ..next };
+    }
+
+    /// Adds `tombstone` to a live key. Returns the revision that it deletes.
+    fn delete(&mut self, tombstone: Rev, replaced: &mut Replaced) -> (Rev, Meta) {
+        let previous = self.live().expect("only a key that exists is deleted");
+        self.push(Self::new(tombstone, Meta::TOMBSTONE), tombstone.main(), replaced);
+        previous
     }
 
     /// Creates the entry for a key that has a single revision.
@@ -343,6 +355,11 @@ impl Index {
         self.keys.memory_bytes() + self.replaced.memory_bytes()
     }
 
+    /// Returns the memory of the keys and their newest revisions.
+    pub(super) fn key_memory_bytes(&self) -> u64 {
+        self.keys.memory_bytes()
+    }
+
     /// Returns the number of live keys.
     pub(super) fn len(&self) -> u64 {
         self.keys.weight(&[], None)
@@ -388,12 +405,24 @@ impl Index {
 
     /// Adds the tombstone `rev` to `key`, which must exist. Returns the revision that it deletes.
     pub(super) fn delete(&mut self, key: &[u8], rev: Rev) -> (Rev, Meta) {
-        let removed = self.keys.modify(key, |newest| {
-            let previous = newest.live().expect("only a key that exists is deleted");
-            newest.push(Newest::new(rev, Meta::TOMBSTONE), rev.main(), &mut self.replaced);
-            previous
-        });
+        let removed = self.keys.modify(key, |newest| newest.delete(rev, &mut self.replaced));
         removed.expect("only a key that exists is deleted")
+    }
+
+    /// Deletes `keys`, which must exist, with the sub revisions from `first_sub` on. Calls `deleted` with each key and its
+    /// last put.
+    pub(super) fn delete_many<'a>(
+        &mut self,
+        keys: impl Iterator<Item = Key<'a>>,
+        main: Revision,
+        first_sub: u32,
+        mut deleted: impl FnMut(&[u8], (Rev, Meta)),
+    ) {
+        let mut sub = first_sub;
+        self.keys.modify_many(keys, |key, newest| {
+            deleted(key, newest.delete(Rev::tombstone(main, sub), &mut self.replaced));
+            sub += 1;
+        });
     }
 
     /// Removes a key with all its revisions. Returns the newest revision if the key was live.
@@ -504,7 +533,7 @@ mod tests {
                 };
                 if let Some((position, len, due)) = replaced {
                     if put.is_none() && len % 2 == 0 {
-                        let put = Rev::put(Revision(due.min(main)), position, len as usize >> 2);
+                        let put = Rev::put(Revision(due.min(main).max(1)), position, len as usize >> 2);
                         entry.detail = Detail::Delete(Some(put.replaced(sub % 2 == 0)));
                     }
                     (entry.older, entry.due) =
@@ -513,6 +542,32 @@ mod tests {
                 entry
             },
         )
+    }
+
+    #[test]
+    fn a_large_delete_hardly_grows_the_index() {
+        let keys = Vec::from_iter((0..20_000).map(|number| format!("/jobs/{number:09}").into_bytes()));
+        let mut full = Index::default();
+        for (key, main) in keys.iter().zip(2..) {
+            full.put(key, Rev::put(Revision(main), 0, 1), None);
+        }
+        let main = Revision(1_000_000);
+        // A lease can own every key, or one in each leaf.
+        for step in [1, 2, 32] {
+            let mut applied = full.clone();
+            applied.delete_many(keys.iter().step_by(step).map(|key| Key::whole(key)), main, 0, |_, _| {});
+            let mut loaded = full.clone();
+            for (key, sub) in keys.iter().step_by(step).zip(0..) {
+                let tombstone = Rev::tombstone(main, sub);
+                loaded.restore(key, Newest::new(tombstone, Meta::TOMBSTONE), main);
+                assert!(applied.get(key).unwrap().iter().eq([full.live(key).unwrap().0, tombstone]));
+            }
+            for index in [applied, loaded] {
+                index.check_deep(Revision(-1));
+                let bytes = index.memory_bytes();
+                assert!(bytes < full.memory_bytes() + keys.len() as u64, "{bytes} bytes with step {step}");
+            }
+        }
     }
 
     proptest! {

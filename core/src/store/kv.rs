@@ -5,13 +5,13 @@ use core::mem;
 
 use bytes::Bytes;
 
-use super::Event;
 use super::allowance::{Allowance, PAIR_BYTES};
 use super::apply::Builder;
 use super::range::{key_value, unread};
 use super::revisions::Rev;
 use super::tombstones::Group;
 use super::txn::{Done, execute};
+use super::{Event, Store};
 use crate::Blob;
 use crate::error::Error;
 use crate::request::{
@@ -91,16 +91,14 @@ impl Builder<'_> {
     }
 
     fn delete_without_events(&mut self, selections: Vec<Selection>) {
-        let mut buffer = Vec::new();
-        self.tombstones.reserve(selections.len());
-        for keys in selections {
-            let (main, first_sub) = (self.next_revision(), self.changes);
-            for key in keys.iter() {
-                key.copy_into(&mut buffer);
-                self.add_tombstone(&buffer);
-            }
-            self.tombstones.push(Group { main, first_sub, keys, removable: 0 });
-        }
+        let group = Group::new(self.next_revision(), self.changes, selections);
+        let Store { view, logical_size, .. } = &mut *self.store;
+        view.index.delete_many(group.keys(), group.main, group.subs.start, |key, (put, meta)| {
+            logical_size.delete(key.len(), put.value_bytes());
+            view.leases.move_key(key, meta.lease, None);
+        });
+        self.changes = group.subs.end;
+        self.tombstones.push(group);
     }
 
     /// Reads a range for the reply of the current entry. Reads nothing if that reply will not be sent.
@@ -116,19 +114,11 @@ impl Builder<'_> {
 
     /// Deletes one key, which must exist.
     fn delete(&mut self, key: Blob) {
-        let (sub, previous) = self.add_tombstone(&key);
-        let kv = super::tombstone(key, self.next_revision());
-        self.current.push(Event::of(kv, true, sub, Some(previous)));
-    }
-
-    /// Deletes an existing key from the state in memory. Returns the delete's sub revision, and the put that it ends.
-    fn add_tombstone(&mut self, key: &[u8]) -> (u32, Rev) {
         let (main, sub) = (self.next_revision(), self.take_sub());
-        let (rev, meta) = self.store.view.index.delete(key, Rev::tombstone(main, sub));
-        self.store.logical_size.supersede(key.len(), rev.value_bytes());
-        self.store.logical_size.tombstone(key.len());
-        self.store.view.leases.move_key(key, meta.lease, None);
-        (sub, rev)
+        let (put, meta) = self.store.view.index.delete(&key, Rev::tombstone(main, sub));
+        self.store.logical_size.delete(key.len(), put.value_bytes());
+        self.store.view.leases.move_key(&key, meta.lease, None);
+        self.current.push(Event::of(super::tombstone(key, main), true, sub, Some(put)));
     }
 
     pub(super) fn txn(&mut self, request: &TxnRequest) -> Result<TxnResult, Error> {

@@ -63,6 +63,12 @@ impl LogicalSize {
         self.superseded + self.tombstones
     }
 
+    /// Counts the delete of a put with these key and value sizes.
+    pub(super) fn delete(&mut self, key: usize, value: u32) {
+        self.supersede(key, value);
+        self.tombstone(key);
+    }
+
     pub(super) fn tombstone(&mut self, key: usize) {
         self.written += cost(key, 0);
         self.tombstones += cost(key, 0);

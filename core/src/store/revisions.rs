@@ -11,9 +11,11 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use crate::Revision;
+use crate::tree::Stamp;
 
 /// One retained change to a key, in 16 bytes. Ordered by revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(C, packed(4))] // An `Element` then needs no padding.
 pub(super) struct Rev {
     main: i64,
     sub: u32,
@@ -73,6 +75,12 @@ impl Rev {
         Self { main: main.cast_signed(), sub: narrow(sub), size: narrow(size).rotate_right(2) }
     }
 
+    /// Returns the tombstone at `stamp`.
+    #[inline]
+    pub(super) fn from_stamp(Stamp { main, sub }: Stamp) -> Self {
+        Self::tombstone(Revision(main.cast_signed()), narrow(sub))
+    }
+
     /// Whether this [replaced](Rev::replaced) revision had a lease.
     pub(super) fn had_lease(self) -> bool {
         self.size & LEASED != 0
@@ -88,6 +96,9 @@ fn narrow(number: u64) -> u32 {
 /// The number of elements in a chunk, and of chunks in a chunk of the next level. An append copies at most one chunk
 /// per level.
 const CHUNK: usize = 32;
+/// The allocation for the elements of a chunk and its reference counts. The allocator's next size is 25% larger.
+const CHUNK_BYTES: usize = 1024;
+const _: () = assert!(CHUNK * size_of::<Element>() + 2 * size_of::<usize>() <= CHUNK_BYTES);
 /// An element gets a skip link only if its key has at least this many older revisions.
 const SHORT: u32 = 16;
 
@@ -247,7 +258,7 @@ impl Replaced {
     /// Returns the memory of the full chunks.
     pub(super) fn memory_bytes(&self) -> u64 {
         let chunks = self.rest.levels.iter().rev().fold(0, |above, level| above * CHUNK + level.len());
-        (chunks * (size_of::<Chunk>() + CHUNK * size_of::<Element>())) as u64
+        (chunks * (size_of::<Chunk>() + CHUNK_BYTES)) as u64
     }
 
     /// Returns the level whose first chunk [`Replaced::free`] would free next, if any.

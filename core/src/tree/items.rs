@@ -7,6 +7,8 @@ use core::marker::PhantomData;
 
 use super::Item;
 use super::keys::grow;
+use super::stamps::{self, Stamp, Stamps};
+use super::words::{MASKS, WORD, width, word};
 
 /// The list of a leaf's items.
 pub(crate) trait Items: Clone + Default {
@@ -75,10 +77,11 @@ impl<V: Item> Items for Vec<V> {
     }
 }
 
-/// An item that consists of `N` numbers, most of which are usually small.
+/// An item that consists of `N` numbers, most of which are usually small, and perhaps a [`Stamp`].
 pub(crate) trait Numbers<const N: usize>: Item {
     fn to_numbers(&self) -> [u64; N];
-    fn from_numbers(numbers: [u64; N]) -> Self;
+    fn stamp(&self) -> Option<Stamp>;
+    fn from_numbers(numbers: [u64; N], stamp: Option<Stamp>) -> Self;
 }
 
 /// A list that stores each of an item's numbers in as few bytes as the largest such number in the list needs. A number
@@ -86,30 +89,20 @@ pub(crate) trait Numbers<const N: usize>: Item {
 #[derive(Clone, Debug)]
 pub(crate) struct Packed<V, const N: usize> {
     /// The little-endian numbers of each item in turn. They are followed by [`WORD`] more bytes unless the list is
-    /// empty, so that every number can be accessed as a whole word.
+    /// empty, so that every number can be accessed as a whole word. The [`Stamps`] come last.
     bytes: Box<[u8]>,
     /// The size of each of an item's numbers in bytes.
     widths: [u8; N],
     /// The sum of `widths`.
     stride: u8,
     len: u8,
+    has_stamps: bool,
     item: PhantomData<V>,
 }
 
-const WORD: usize = size_of::<u64>();
-/// The largest number of each width.
-const MASKS: [u64; WORD + 1] = {
-    let (mut masks, mut width) = ([0; WORD + 1], 1);
-    while width <= WORD {
-        masks[width] = u64::MAX >> (8 * (WORD - width));
-        width += 1;
-    }
-    masks
-};
-
 impl<V, const N: usize> Default for Packed<V, N> {
     fn default() -> Self {
-        Self { bytes: Box::default(), widths: [0; N], stride: 0, len: 0, item: PhantomData }
+        Self { bytes: Box::default(), widths: [0; N], stride: 0, len: 0, has_stamps: false, item: PhantomData }
     }
 }
 
@@ -117,6 +110,24 @@ impl<V: Numbers<N>, const N: usize> Packed<V, N> {
     #[inline]
     fn offset(&self, at: usize) -> usize {
         at * usize::from(self.stride)
+    }
+
+    /// Returns the offset at which the stamps begin.
+    #[inline]
+    fn stamps_offset(&self) -> usize {
+        self.offset(self.len()) + WORD
+    }
+
+    #[inline]
+    fn stamps(&self) -> Option<Stamps<'_>> {
+        self.has_stamps.then(|| Stamps::new(&self.bytes[self.stamps_offset()..]))
+    }
+
+    fn set_stamp(&mut self, at: usize, stamp: Option<Stamp>) {
+        let old = self.stamps();
+        let encoded = stamps::encode((0..self.len()).map(|other| if other == at { stamp } else { old?.get(other) }));
+        self.bytes = [&self.bytes[..self.stamps_offset()], &encoded].concat().into();
+        self.has_stamps = !encoded.is_empty();
     }
 
     fn fits(&self, numbers: &[u64; N]) -> bool {
@@ -136,11 +147,6 @@ impl<V: Numbers<N>, const N: usize> Packed<V, N> {
     }
 }
 
-#[inline]
-fn word(bytes: &[u8], offset: usize) -> u64 {
-    u64::from_le_bytes(*bytes[offset..].first_chunk().expect("a word follows the last number"))
-}
-
 impl<V: Numbers<N>, const N: usize> Items for Packed<V, N> {
     type Item = V;
     type Ref<'a>
@@ -153,10 +159,13 @@ impl<V: Numbers<N>, const N: usize> Items for Packed<V, N> {
         for item in items {
             bits.iter_mut().zip(item.to_numbers()).for_each(|(bits, number)| *bits |= number);
         }
-        let widths = bits.map(|bits| (u64::BITS - bits.leading_zeros()).div_ceil(8).to_le_bytes()[0]);
+        let widths = bits.map(width);
         let (stride, len) = (widths.iter().sum(), u8::try_from(items.len()).expect("a leaf has few items"));
-        let bytes = alloc::vec![0; items.len() * usize::from(stride) + WORD].into();
-        let mut packed = Self { bytes, widths, stride, len, item: PhantomData };
+        let stamps = stamps::encode(items.iter().map(V::stamp));
+        let stamps_offset = items.len() * usize::from(stride) + WORD;
+        let mut bytes = alloc::vec![0; stamps_offset + stamps.len()].into_boxed_slice();
+        bytes[stamps_offset..].copy_from_slice(&stamps);
+        let mut packed = Self { bytes, widths, stride, len, has_stamps: !stamps.is_empty(), item: PhantomData };
         items.iter().enumerate().for_each(|(at, item)| packed.write(at, item.to_numbers()));
         packed
     }
@@ -177,15 +186,19 @@ impl<V: Numbers<N>, const N: usize> Items for Packed<V, N> {
             *number = word(&self.bytes, offset) & MASKS[usize::from(width)];
             offset += usize::from(width);
         }
-        V::from_numbers(numbers)
+        V::from_numbers(numbers, self.stamps().and_then(|stamps| stamps.get(at)))
     }
 
     fn modify<R>(&mut self, at: usize, change: impl FnOnce(&mut V) -> R) -> R {
         let mut item = self.at(at);
+        let old_stamp = item.stamp();
         let result = change(&mut item);
         let numbers = item.to_numbers();
         if self.fits(&numbers) {
             self.write(at, numbers);
+            if item.stamp() != old_stamp {
+                self.set_stamp(at, item.stamp());
+            }
         } else {
             let mut items = self.unpack();
             items[at] = item;
@@ -201,6 +214,12 @@ impl<V: Numbers<N>, const N: usize> Items for Packed<V, N> {
             self.bytes = [before, &[0; 256][..usize::from(self.stride)], after].concat().into();
             self.len += 1;
             self.write(at, numbers);
+            if self.has_stamps {
+                stamps::insert_position(&mut self.bytes, at);
+            }
+            if item.stamp().is_some() {
+                self.set_stamp(at, item.stamp());
+            }
         } else {
             let mut items = self.unpack();
             items.insert(at, item);
@@ -210,7 +229,11 @@ impl<V: Numbers<N>, const N: usize> Items for Packed<V, N> {
 
     fn remove(&mut self, at: usize) -> V {
         let item = self.at(at);
-        self.bytes = [&self.bytes[..self.offset(at)], &self.bytes[self.offset(at + 1)..]].concat().into();
+        let others = (0..self.len()).filter(|other| *other != at);
+        let stamps = self.stamps().map_or_else(Vec::new, |old| stamps::encode(others.map(|other| old.get(other))));
+        let after = &self.bytes[self.offset(at + 1)..self.stamps_offset()];
+        self.bytes = [&self.bytes[..self.offset(at)], after, &stamps].concat().into();
+        self.has_stamps = !stamps.is_empty();
         self.len -= 1;
         item
     }

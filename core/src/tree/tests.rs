@@ -13,6 +13,7 @@ use crate::Blob;
 enum Op {
     Insert(Vec<u8>, u8),
     Modify(Vec<u8>, u8),
+    ModifyMany { from: Vec<u8>, step: usize },
     Remove(Vec<u8>),
     RemoveAll(Vec<u8>),
     Keep,
@@ -39,9 +40,20 @@ impl Numbers<3> for u8 {
         [u64::from(*self % 16), wide, u64::from(*self / 16)]
     }
 
-    fn from_numbers(numbers: [u64; 3]) -> Self {
+    /// Neighbours often form a run, and the numbers have several widths.
+    fn stamp(&self) -> Option<Stamp> {
+        let (main, first_sub) = match *self {
+            0..100 => return None,
+            100..200 => (7, 255),
+            200.. => (u64::MAX >> (*self - 200), 0),
+        };
+        Some(Stamp { main, sub: first_sub + u64::from(*self % 3) })
+    }
+
+    fn from_numbers(numbers: [u64; 3], stamp: Option<Stamp>) -> Self {
         let item = Self::try_from(numbers[2] * 16 + numbers[0]).unwrap();
         assert_eq!(item.to_numbers(), numbers);
+        assert_eq!(item.stamp(), stamp);
         item
     }
 }
@@ -64,6 +76,7 @@ fn any_op() -> impl Strategy<Value = Op> {
     prop_oneof![
         12 => (any_key(), any::<u8>()).prop_map(|(key, item)| Op::Insert(key, item)),
         3 => (any_key(), any::<u8>()).prop_map(|(key, item)| Op::Modify(key, item)),
+        1 => (any_key(), 1_usize..4).prop_map(|(from, step)| Op::ModifyMany { from, step }),
         6 => any_key().prop_map(Op::Remove),
         1 => vec(any::<u8>(), 0..2).prop_map(Op::RemoveAll),
         2 => Just(Op::Keep),
@@ -91,6 +104,12 @@ fn check<L: Items<Item = u8>>(ops: Vec<Op>, from: &[u8], to: &[u8]) -> Result<()
                 tree.modify(&key, |old| core::mem::replace(old, item)),
                 map.get_mut(&key).map(|old| core::mem::replace(old, item))
             ),
+            Op::ModifyMany { from, step } => {
+                let keys = Vec::from_iter(map.range(from..).step_by(step).take(50).map(|(key, _)| key.clone()));
+                let mut items = 100..;
+                map.extend(keys.iter().cloned().zip(items.clone()));
+                tree.modify_many(keys.iter().map(|key| Key::whole(key)), |_, item| *item = items.next().unwrap());
+            }
             Op::Remove(key) => prop_assert_eq!(tree.remove(&key), map.remove(&key)),
             Op::RemoveAll(from) => {
                 let keys: Vec<_> = map.range(from.clone()..).map(|(key, _)| key.clone()).take(200).collect();

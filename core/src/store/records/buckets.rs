@@ -8,12 +8,12 @@ use alloc::vec::Vec;
 use super::super::index::Newest;
 use super::super::rows::{leb128, take_leb128};
 use crate::knob::Knob;
-use crate::tree::{Finder, Numbers as _, common};
+use crate::tree::{Finder, Numbers as _, Stamp, common};
 
 /// The number of entries that a bucket should have.
 const ENTRIES: u64 = 4096;
 /// A bucket with more entries is divided again, because its entries take several times more memory while they are sorted.
-const ENTRIES_MAX: u64 = 8 * ENTRIES;
+pub(super) const ENTRIES_MAX: u64 = 8 * ENTRIES;
 /// The number of buckets that are filled at once is limited, because the end of each should stay in the cache.
 const BUCKETS_MAX: u64 = 1024;
 const SAMPLES_PER_BUCKET: usize = 8;
@@ -36,7 +36,8 @@ pub(super) struct Bounds {
 }
 
 /// The entries that one job has added to a bucket, with their keys without the bucket's prefix. Each consists of the number
-/// of bytes taken from the previous key, the length of the rest of the key, those bytes, and the entry's numbers.
+/// of bytes taken from the previous key, the length of the rest of the key, those bytes, the entry's numbers, and
+/// its stamp. The stamp's main revision is stored plus 1, and 0 means that there is no stamp.
 #[derive(Clone, Default)]
 pub(super) struct Piece {
     /// The full blocks.
@@ -87,6 +88,13 @@ impl Bounds {
         for number in entry.to_numbers() {
             leb128(number, bytes);
         }
+        match entry.stamp() {
+            Some(Stamp { main, sub }) => {
+                leb128(main + 1, bytes);
+                leb128(sub, bytes);
+            }
+            None => leb128(0, bytes),
+        }
         *entries += 1;
     }
 
@@ -115,7 +123,9 @@ fn visit_blocks(blocks: impl Iterator<Item = impl AsRef<[u8]>>, visit: &mut impl
             key.truncate(length(&mut bytes));
             let len = length(&mut bytes);
             key.extend_from_slice(bytes.split_off(..len).expect("a block holds whole entries"));
-            visit(&key, Newest::from_numbers(core::array::from_fn(|_| number(&mut bytes))));
+            let numbers = core::array::from_fn(|_| number(&mut bytes));
+            let stamp = number(&mut bytes).checked_sub(1).map(|main| Stamp { main, sub: number(&mut bytes) });
+            visit(&key, Newest::from_numbers(numbers, stamp));
         }
     }
 }
