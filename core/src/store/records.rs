@@ -246,30 +246,48 @@ struct Part {
 
 impl Part {
     fn sort(mut bucket: Bucket) -> Self {
-        let mut entries = Sorter::default();
-        bucket.drain(|rest, entry| entries.push(rest, entry));
-        entries.sort();
-        let (mut keys, mut later, mut leased, mut last) = (RunBuilder::default(), Vec::<Span>::new(), None, None);
-        for (rest, entry) in entries.iter() {
-            if last.replace(rest) == Some(rest) {
-                let place = (entry.last().main(), entry.last().sub());
-                let is_next = later
-                    .last()
-                    .is_some_and(|span| span.main == place.0 && place.1.checked_sub(span.sub) == Some(span.records));
-                extend(&mut later, place, is_next);
-                continue;
+        let mut entries = Chunk::default();
+        let mut later = Vec::new();
+        // A bucket cannot be divided within a key, and one key may have a million records. They are set aside early.
+        let mut entries_max = Knob::LoadBucketEntries.or(buckets::ENTRIES_MAX);
+        bucket.drain(|rest, entry| {
+            entries.push(rest, entry);
+            if entries.items().len() as u64 > entries_max {
+                let mut all = core::mem::take(&mut entries);
+                oldest_of_each_key(&mut all, &mut later, |rest, entry| entries.push(rest, entry));
+                entries_max = entries_max.max(2 * entries.items().len() as u64);
             }
+        });
+        let mut keys = RunBuilder::default();
+        let mut leased = None;
+        oldest_of_each_key(&mut entries, &mut later, |rest, entry| {
             let key = Key::new(&bucket.prefix, rest);
-            keys.push(key, *entry);
+            keys.push(key, entry);
             if entry.meta().lease.is_some() {
                 leased.get_or_insert((key, key)).1 = key;
             }
-        }
+        });
         let leased = leased.map(|(first, last)| KeyRange::Bounded {
             start: first.to_blob(),
             end: [&last.to_vec()[..], &[0]].concat().into(),
         });
         Self { keys: keys.finish(), later, leased }
+    }
+}
+
+/// Visits the oldest of each key's `entries` in key order, and adds the others to `later`.
+fn oldest_of_each_key<'a>(entries: &'a mut Chunk, later: &mut Vec<Span>, mut visit: impl FnMut(&'a [u8], Newest)) {
+    entries.sort();
+    let mut last = None;
+    for (key, entry) in entries.iter() {
+        if last.replace(key) == Some(key) {
+            let (main, sub) = (entry.last().main(), entry.last().sub());
+            let is_next =
+                later.last().is_some_and(|span| span.main == main && sub.checked_sub(span.sub) == Some(span.records));
+            extend(later, (main, sub), is_next);
+        } else {
+            visit(key, *entry);
+        }
     }
 }
 
