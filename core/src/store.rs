@@ -28,6 +28,7 @@ mod archive;
 mod auth;
 mod best;
 mod compact;
+mod copies;
 mod damage;
 mod dedup;
 mod downgrade;
@@ -212,8 +213,8 @@ pub struct View {
     v2: Arc<crate::v2::State>,
     archive: Arc<crate::archive::State>,
     state_hash: StateHash,
-    /// See [`Store::unload`].
-    is_unloaded: bool,
+    /// Set if the view [lacks its keys and leases](View::is_unloaded), to the memory that they still take in the store.
+    unloaded_bytes: Option<u64>,
 }
 
 /// Returns the key-value pair that represents a delete of `key` at revision `main`.
@@ -293,7 +294,7 @@ impl Store {
             v2: Arc::default(),
             archive: Arc::default(),
             state_hash: StateHash::NotStarted,
-            is_unloaded: false,
+            unloaded_bytes: None,
         };
         Self {
             member,

@@ -74,6 +74,12 @@ impl Leases {
         self.attached.select(&prefix(id), to.as_ref().map(|to| &to[..]), ID_BYTES)
     }
 
+    /// Returns the number of keys that are attached to `id`.
+    pub(super) fn key_count(&self, id: LeaseId) -> u64 {
+        let to = id.0.checked_add(1).map(|next| prefix(LeaseId(next)));
+        self.attached.weight(&prefix(id), to.as_ref().map(|to| &to[..]))
+    }
+
     /// Returns the lowest key that is attached to `id` and not below `from`.
     pub(super) fn first_key(&self, id: LeaseId, from: &[u8]) -> Option<Blob> {
         let mut first = None;

@@ -11,9 +11,17 @@ impl View {
     /// Estimates the memory of the key index, the leases and the v2 data, in O(log n).
     #[must_use]
     pub fn index_bytes(&self) -> u64 {
-        let bytes = self.index.memory_bytes() + self.leases.memory_bytes() + self.v2.memory_bytes();
+        let bytes = self.key_and_lease_bytes() + self.v2.memory_bytes();
         // The allocator rounds sizes up.
         bytes + bytes / 8
+    }
+
+    /// Estimates the disk space for the records of a delete of all keys. Compressed tables store neighbouring keys in about as
+    /// many bytes as the index does.
+    #[must_use]
+    pub fn delete_all_bytes(&self) -> u64 {
+        const ROW_KEY_BYTES: u64 = 8;
+        self.index.key_memory_bytes() + self.index.len() * ROW_KEY_BYTES
     }
 
     /// Returns whether the lease exists.
@@ -28,10 +36,22 @@ impl View {
         self.index.compacted() < self.floor
     }
 
-    /// Returns whether the view lacks its keys and leases. See [`Store::unload`].
+    /// Returns whether the view lacks its keys and leases. See [`Store::unload`] and [`View::without_index`].
     #[must_use]
     pub fn is_unloaded(&self) -> bool {
-        self.is_unloaded
+        self.unloaded_bytes.is_some()
+    }
+
+    /// Returns an [unloaded](View::is_unloaded) view that shares no keys or leases with the store. It reports the same
+    /// [`View::index_bytes`], because the store keeps them.
+    #[must_use]
+    pub fn without_index(self) -> Self {
+        let unloaded_bytes = Some(self.key_and_lease_bytes());
+        Self { index: Index::default(), leases: Leases::default(), unloaded_bytes, ..self }
+    }
+
+    fn key_and_lease_bytes(&self) -> u64 {
+        self.unloaded_bytes.unwrap_or_else(|| self.index.memory_bytes() + self.leases.memory_bytes())
     }
 }
 
@@ -40,6 +60,6 @@ impl Store {
     /// Nothing may be applied or compacted afterwards.
     #[doc(hidden)]
     pub fn unload(&mut self) {
-        (self.view.index, self.view.leases, self.view.is_unloaded) = (Index::default(), Leases::default(), true);
+        self.view = View { unloaded_bytes: Some(0), ..self.view().without_index() };
     }
 }

@@ -8,6 +8,7 @@
 pub mod io;
 mod read;
 mod reclaim;
+mod spare_memory;
 mod transfer;
 mod watches;
 
@@ -213,6 +214,14 @@ pub struct Applier<B: Backends> {
     is_state_lost: bool,
     /// See [`Applier::unloading_above`].
     kept_index_bytes_max: u64,
+    /// See [`Applier::limiting_index`].
+    index_limit_bytes: Box<dyn Fn() -> u64 + Send + Sync>,
+    /// The size of the index, or its peak during the running compaction.
+    peak_index_bytes: u64,
+    /// The memory that a batch may take, if the memory is [tight](spare_memory).
+    spare_bytes: Option<u64>,
+    /// See [`Applier::limiting_revisions`].
+    revision_limits: watch::RevisionLimits,
     /// See [`Applier::answering_only`].
     boot_id: Option<BootId>,
     /// See [`Applier::limiting_replies`].
@@ -285,6 +294,10 @@ impl<B: Backends> Applier<B> {
             incoming: None,
             is_state_lost: false,
             kept_index_bytes_max: u64::MAX,
+            index_limit_bytes: Box::new(|| u64::MAX),
+            peak_index_bytes: 0,
+            spare_bytes: None,
+            revision_limits: watch::RevisionLimits::NONE,
             boot_id: None,
             reply_limits: Box::new(|| store::ReplyLimits::NONE),
             recorder: None,
@@ -424,7 +437,7 @@ impl<B: Backends> Applier<B> {
     /// Whether a turn has work to do even without new inputs.
     #[must_use]
     pub fn has_work(&self) -> bool {
-        self.compacting
+        self.compacting && !self.published.view.is_unloaded()
     }
 
     /// The latest time at which the next turn must run.
@@ -463,15 +476,18 @@ impl<B: Backends> Applier<B> {
         while let Some(input) = inputs.pop_front() {
             match input {
                 Input::Apply(_) | Input::ReadSnapshot { .. } if self.is_state_lost => {}
-                Input::Apply(mut entries) => {
-                    while let Some(Input::Apply(more)) = inputs.front_mut() {
-                        if entries.len() + more.len() > self.config.slices.batch_entries {
-                            break;
-                        }
-                        entries.append(more);
-                        inputs.pop_front();
+                Input::Apply(entries) => {
+                    self.measure_spare_memory();
+                    let batch = self.form_batch(entries, inputs);
+                    if self.must_withdraw_index(&batch) {
+                        inputs.push_front(Input::Apply(batch));
+                        self.withdraw_index(effects);
+                        return Ok(());
                     }
-                    self.apply(now, &entries, effects)?;
+                    self.apply(now, &batch, effects)?;
+                    if self.spare_bytes.is_some() {
+                        break;
+                    }
                 }
                 Input::Restore { .. } if self.must_unload() => {
                     inputs.push_front(input);
@@ -528,7 +544,7 @@ impl<B: Backends> Applier<B> {
 
     fn apply(&mut self, now: Instant, entries: &[Entry], effects: &mut io::Effects<Snap<B>>) -> Result<(), OpenError> {
         let (floor, v2_index) = (self.published.view.compacted(), self.published.view.v2().index());
-        self.store.limit_replies((self.reply_limits)());
+        self.store.limit_replies(self.batch_reply_limits());
         self.store.limit_deletes(self.delete_bytes_max);
         let mut batch = self.store.execute(entries, &self.published.rows);
         if let Some(reason) = batch.too_new {
@@ -594,7 +610,6 @@ impl<B: Backends> Applier<B> {
 
     fn unload(&mut self, effects: &mut io::Effects<Snap<B>>) {
         self.store.unload();
-        self.compacting = false;
         self.publish(effects);
     }
 
@@ -648,7 +663,7 @@ impl<B: Backends> Applier<B> {
     /// The backend failed.
     #[doc(hidden)]
     pub fn run_compaction(&mut self, effects: &mut io::Effects<Snap<B>>) -> Result<(), OpenError> {
-        if !self.compacting {
+        if !self.has_work() {
             return Ok(());
         }
         let slice = self.store.compact_slice(&self.published.rows, self.config.slices.compaction_keys, None);
@@ -663,6 +678,7 @@ impl<B: Backends> Applier<B> {
             self.reclaim.compacted();
             self.defragment_if_due(effects)?;
         }
+        self.measure_spare_memory();
         Ok(())
     }
 }

@@ -48,6 +48,10 @@ pub trait Backend {
     /// See [`Backend::commit`].
     fn flush(&mut self) -> Result<(), BackendError>;
 
+    /// Reports the memory that the index leaves, or `None` if that is ample. A backend may then buffer fewer writes.
+    #[doc(hidden)]
+    fn set_spare_memory(&mut self, _bytes: Option<u64>) {}
+
     /// Approximate bytes used on disk.
     fn disk_bytes(&self) -> u64;
 

@@ -356,7 +356,7 @@ pub fn check_not_diverged(status: &MemberStatus) -> Result<(), Error> {
     if status.is_diverged { Err(Error::Stopped) } else { Ok(()) }
 }
 
-/// Fails if `view` lacks its keys and leases, because the member is loading a snapshot.
+/// Fails if `view` lacks its keys and leases, because the member is loading a snapshot or applying a large delete.
 fn check_loaded(view: &View) -> Result<(), Error> {
     if view.is_unloaded() { Err(Error::Stopped) } else { Ok(()) }
 }

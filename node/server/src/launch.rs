@@ -177,6 +177,8 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     let Started { wal, applier, replica, .. } = started;
     let memory = MemoryUse::new(config.memory_limit.limits());
     let applier = applier.unloading_above(memory.limits.kept_index_bytes());
+    let index_limit_bytes = memory.limits.index_bytes;
+    let applier = applier.limiting_index(move || index_limit_bytes);
     let mut applier = resources.limit(applier, config.limits.message_bytes_max());
     if let Some(archiver) = &archiver {
         applier = applier.archiving(archiver.backlog.clone());

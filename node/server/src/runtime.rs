@@ -360,7 +360,7 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         Arc::clone(&self.shared.read_side.published.read().expect("no holder panics"))
     }
 
-    /// Waits while the member has freed its index to load a snapshot. After a timeout, the caller's next step fails.
+    /// Waits while the published state lacks its index. After a timeout, the caller's next step fails.
     pub(crate) async fn loaded(&self) {
         let is_unloaded = || self.shared.read_side.is_unloaded.load(Ordering::Acquire);
         if is_unloaded() {
@@ -369,7 +369,7 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
             };
-            let _ = Box::pin(self.disk_timeout().wait("loading the snapshot", loaded())).await;
+            let _ = Box::pin(self.disk_timeout().wait("loading a snapshot or applying a large delete", loaded())).await;
         }
     }
 

@@ -346,6 +346,10 @@ impl Backend for FjallBackend {
         self.handle.shared().check()
     }
 
+    fn set_spare_memory(&mut self, bytes: Option<u64>) {
+        self.handle.shared().set_spare_memory(bytes);
+    }
+
     fn disk_bytes(&self) -> u64 {
         self.handle.shared().disk_bytes()
     }

@@ -34,6 +34,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "member/frames" => Plain(|rng| (0..10).try_for_each(|_| format::frames(rng))),
     /// The identity and the configurations that are salvaged from a damaged log are correct.
     "member/salvage" => Plain(|rng| (0..30).try_for_each(|_| format::salvage(rng))),
+    /// Beside a full index, batches are small, and readers release the index before a large delete.
+    "member/full-index" => Plain(applier::full_index),
     /// A snapshot replaces the state of a busy applier, whose watchers continue.
     "member/transfer" => Plain(applier::transfer),
     /// A large revision has the same rows, hash and events with any memory limits. A watcher is canceled only if its events exceed them.

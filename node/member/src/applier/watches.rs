@@ -27,6 +27,7 @@ impl<B: Backends> Applier<B> {
     #[must_use]
     pub fn limiting_revisions(mut self, limits: watch::RevisionLimits) -> Self {
         self.delete_bytes_max = limits.small_bytes;
+        self.revision_limits = limits;
         self.hub.limit_revisions(limits);
         self
     }

@@ -78,7 +78,7 @@ pub(super) struct ApplyWorker<B: Backends, S> {
 
 /// How often an idle applier checks whether readers have released the retired states.
 const RETIRED_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the loading of a snapshot waits for readers to release the former index.
+/// How long a large delete or the loading of a snapshot waits for readers to release the former index.
 const RETIRED_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Physical compaction pauses for this multiple of its working time, because it delays entries while it runs.

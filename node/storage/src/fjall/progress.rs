@@ -4,6 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use quorate_member::backend::must_wait_for_flush;
+
 use super::folder::TableFiles;
 
 /// Flushes wait for a running merge while level 0 has this many runs, because every read must check each run.
@@ -50,6 +52,9 @@ pub(super) struct State {
     pub(super) unwanted: Option<super::format::Format>,
     /// Whether the disk lacks the room for large write buffers and for slow merges.
     pub(super) is_disk_tight: bool,
+    /// Whether the index is nearly full. Write buffers then have half their size, only one waits for its flush, and none stays
+    /// in memory afterwards.
+    pub(super) is_memory_tight: bool,
     /// Whether a merge has replaced tables that may still be on disk.
     pub(super) has_replaced_tables: bool,
     /// Whether the latest merge did not fit on the disk.
@@ -88,9 +93,15 @@ impl State {
         self.is_disk_tight && self.has_replaced_tables
     }
 
+    /// Whether a full write buffer must wait until an earlier one has been flushed.
+    pub(super) fn is_flush_queue_full(&self) -> bool {
+        let queued = self.frozen - self.flushed;
+        if self.is_memory_tight { queued > 0 } else { must_wait_for_flush(queued) }
+    }
+
     /// Whether commits will soon have to wait for flushes or merges.
     pub(super) fn is_behind(&self) -> bool {
-        self.frozen - self.flushed > 1 || self.level_0_runs > RUNS_BEHIND
+        self.frozen - self.flushed > 1 || self.is_flush_queue_full() || self.level_0_runs > RUNS_BEHIND
     }
 
     /// Returns the length of a merge's pauses while clients are writing, as a multiple of its working time. A merge that takes

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use quorate_core::LogIndex;
 use quorate_core::rows::{Conversion, DiskUsage, RowWrite};
 use quorate_core::store::Tombstones;
-use quorate_member::backend::must_wait_for_flush;
 use quorate_member::space::margin_bytes;
 use quorate_system::fd_limits;
 
@@ -35,6 +34,8 @@ use crate::file_system::Capacity;
 const ROWS_PER_DELETE: u64 = 64;
 /// The disk is *tight* if its free space is below twice the size of the tables, plus this many write buffers.
 const SPARE_BUFFERS: u64 = 40;
+/// The memory is *tight* if the index leaves less than this many write buffers.
+const SPARE_MEMORY_BUFFERS: u64 = 4;
 /// The free space that fjall needs for its manifest.
 const METADATA_BYTES: u64 = 1 << 20;
 /// A write buffer is not flushed for its size before it reaches the maximum size divided by this number.
@@ -193,9 +194,20 @@ impl Shared {
         writer.written_rows += writes.len() as u64;
         writer.deleted_rows += writes.iter().filter(|write| write.value.is_none()).count() as u64;
         let is_growing = writer.deleted_rows * ROWS_PER_DELETE < writer.written_rows;
-        let is_large = is_growing && !self.progress.state().is_disk_tight;
+        let state = self.progress.state();
+        let is_large = is_growing && !state.is_disk_tight;
+        let bytes_max = self.buffer_bytes_max / if state.is_memory_tight { 2 } else { 1 };
+        drop(state);
         let enough = if is_large { u64::MAX } else { self.uncompressed_bytes() / u64::from(LEVEL_0_TABLES) };
-        writer.buffer.bytes() >= enough.clamp(self.buffer_bytes_max / BUFFER_PART_MIN, self.buffer_bytes_max)
+        writer.buffer.bytes() >= enough.clamp(self.buffer_bytes_max / BUFFER_PART_MIN, bytes_max)
+    }
+
+    /// See [`Backend::set_spare_memory`](quorate_member::backend::Backend::set_spare_memory).
+    pub(super) fn set_spare_memory(&self, bytes: Option<u64>) {
+        let is_tight = bytes.is_some_and(|bytes| bytes / SPARE_MEMORY_BUFFERS < self.buffer_bytes_max);
+        if self.progress.state().is_memory_tight != is_tight {
+            self.progress.change(|state| state.is_memory_tight = is_tight);
+        }
     }
 
     /// Waits while flushes lag behind commits. It returns early if they may need the space of tables that an older state keeps,
@@ -204,16 +216,14 @@ impl Shared {
         let may_grow = self.writer().buffer.bytes() / 2 < self.buffer_bytes_max;
         self.progress.wait_for(Duration::MAX, |state| {
             let needs_space = state.is_release_urgent() && (state.is_flush_blocked || state.is_defragmenting);
-            !must_wait_for_flush(state.frozen - state.flushed) || (may_grow && needs_space && self.has_old_readers())
+            !state.is_flush_queue_full() || (may_grow && needs_space && self.has_old_readers())
         });
         self.check()
     }
 
     /// Queues the write buffer for flushing and returns `true`, unless flushes lag behind commits.
     pub(super) fn try_freeze(&self) -> bool {
-        let state = self.progress.state();
-        let may_freeze = !must_wait_for_flush(state.frozen - state.flushed);
-        drop(state);
+        let may_freeze = !self.progress.state().is_flush_queue_full();
         if may_freeze {
             self.freeze_now();
         }
@@ -265,6 +275,7 @@ impl Shared {
     pub(super) fn finish_flush(&self, frozen: &Frozen) {
         self.cache.invalidate(&frozen.buffer);
         let kept_bytes = self.flushed_bytes_max.min(self.flushed_bytes_wanted.load(Ordering::Relaxed));
+        let kept_bytes = if self.progress.state().is_memory_tight { 0 } else { kept_bytes };
         self.publish(|view| view.after_flush(self.stored(view.stored.flushes + 1), kept_bytes));
         self.set_durable(frozen.applied);
         self.progress.change(|state| state.flushed += 1);

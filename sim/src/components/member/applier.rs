@@ -9,10 +9,10 @@ use quorate_core::entry::Payload;
 use quorate_core::operation::Operation;
 use quorate_core::replica::SnapshotId;
 use quorate_core::replica::io::Input as Report;
-use quorate_core::request::{DeleteRangeRequest, KeyRange, PutRequest};
+use quorate_core::request::{DeleteRangeRequest, KeyRange, Lease, PutRequest, RequestOp, TxnRequest};
 use quorate_core::rng::Rng;
 use quorate_core::rows::Rows as _;
-use quorate_core::{Blob, Generation, Incarnation, Instant, NodeId, StreamId, watch};
+use quorate_core::{Blob, Generation, Incarnation, Instant, LeaseId, NodeId, Revision, StreamId, Ttl, watch};
 use quorate_member::applier::{Applier, Config, Figures, Input, io};
 use quorate_member::service::{self, ServerState};
 
@@ -206,4 +206,49 @@ pub(super) fn transfer(rng: &mut Rng) -> Outcome {
     require!(target.turn([Input::Verify])?.verify.is_some(), "no verification starts");
     target.begin_compaction()?;
     target.finish_compaction()
+}
+
+/// Deletes all keys of a full index in each possible way. The result must be that of an applier with ample memory.
+pub(super) fn full_index(rng: &mut Rng) -> Outcome {
+    let lease = Lease { id: LeaseId(1), ttl: Ttl(60) };
+    let delete = |range| DeleteRangeRequest { range, prev_kv: false };
+    let txn = |op| TxnRequest { compare: Vec::new(), success: vec![op], failure: Vec::new() };
+    let bounded = RequestOp::DeleteRange(delete(KeyRange::Bounded { start: "k".into(), end: "l".into() }));
+    for command in [
+        Command::DeleteRange(delete(KeyRange::From("k".into()))),
+        Command::Txn(txn(RequestOp::Txn(txn(bounded)))),
+        Command::LeaseRevoke(lease.id),
+        Command::LeaseExpire(vec![lease.id]),
+    ] {
+        let mut ample = Subject::new(rng)?;
+        let mut full = Subject::new(rng)?;
+        full.applier = full.applier.limiting_index(|| 0);
+        let mut commands = vec![Command::LeaseGrant(lease)];
+        for number in 0..2 + rng.below(40) {
+            let Command::Put(put) = put(format!("k{number}").as_bytes(), 1) else { unreachable!() };
+            commands.push(Command::Put(PutRequest { lease: Some(lease.id), ..put }));
+        }
+        commands.push(Command::DeleteRange(delete(KeyRange::Key("k0".into()))));
+        commands.extend([Command::Compact { revision: Revision(2) }, command]);
+        let entries = Vec::from_iter(commands.into_iter().zip(1..).map(|(it, at)| proposal(at, Author::Member, it)));
+        let last = entries.len() as u64;
+        same!("the batches with ample memory", ample.turn([Input::Apply(entries.clone())])?.driver.len(), 1);
+
+        let mut inputs = VecDeque::from([Input::Apply(entries)]);
+        let mut effects = Effects::default();
+        for index in 1..last {
+            full.applier.run_inputs(full.now, &mut inputs, &mut effects)?;
+            same!("the applied index after a turn", full.applier.applied().0, index);
+        }
+        let index_bytes = full.applier.published().view.index_bytes();
+        full.applier.run_turn(full.now, &mut inputs, &mut effects)?;
+        let state = effects.published.take().ok_or("nothing is published")?;
+        require!(state.view.is_unloaded() && state.applied.0 < last, "readers keep the index during the delete");
+        same!("the size of the withdrawn index", state.view.index_bytes(), index_bytes);
+        full.applier.run_turn(full.now, &mut inputs, &mut effects)?;
+        let state = effects.published.take().ok_or("the delete is not published")?;
+        require!(!state.view.is_unloaded() && inputs.is_empty(), "the index does not return");
+        same!("the keys and the hash", (state.view.keys(), state.hash), (0, ample.applier.published().hash));
+    }
+    Ok(())
 }
