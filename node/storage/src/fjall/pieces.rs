@@ -38,6 +38,33 @@ pub(super) enum Selection {
     All,
 }
 
+/// A moment in the rewriting of a piece.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// The new table has its rows, but is neither synced nor in the manifest.
+    Written,
+    /// The manifest lists both the old tables and their copy.
+    Copied,
+    /// The manifest no longer lists the old tables, but their files exist.
+    Dropped,
+    /// The files of the old tables are deleted, unless a reader needs them.
+    Released,
+}
+
+/// Called at each [`Stage`], so that a test can cut the power there.
+#[cfg(test)]
+pub(super) static ON_STAGE: std::sync::OnceLock<Box<dyn Fn(Stage) + Send + Sync>> = std::sync::OnceLock::new();
+
+#[cfg(test)]
+fn reach(stage: Stage) {
+    if let Some(hook) = ON_STAGE.get() {
+        hook(stage);
+    }
+}
+
+#[cfg(not(test))]
+fn reach(_: Stage) {}
+
 /// Returns the size of a piece. It fits in the half of the margin that puts never use. It is also below the 64 MiB at which
 /// fjall divides an ingestion into several tables.
 pub(super) fn piece_bytes(shared: &Shared) -> u64 {
@@ -64,6 +91,7 @@ pub(super) fn sweep(shared: &Shared, selection: Selection, is_done: impl Fn() ->
                 while is_waiting() {
                     release(shared)?;
                 }
+                reach(Stage::Released);
             }
         }
     }
@@ -122,9 +150,11 @@ impl Sweep<'_> {
             if !self.copy(piece)? {
                 return Ok(Step::Finished);
             }
+            reach(Stage::Copied);
             // The range contains a new table if a huge row has made fjall divide it.
             if self.candidates().iter().filter(|table| table.last <= *end).count() == len {
                 engine::drop_within(self.rows, self.after.as_deref(), end)?;
+                reach(Stage::Dropped);
                 return Ok(Step::Rewritten);
             }
         }
@@ -201,6 +231,7 @@ impl Sweep<'_> {
                 }
             }
             ingestion.write_tombstone(key_beyond_all(self.rows, first_id))?;
+            reach(Stage::Written);
             ingestion.finish()?;
         }
         Ok(true)

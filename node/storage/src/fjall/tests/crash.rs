@@ -5,6 +5,8 @@ use std::process::{Command, Stdio};
 
 use super::*;
 
+mod full_disk;
+
 const FOLDER_VARIABLE: &str = "QUORATE_LEVELS_CHILD";
 const APPLIED: u64 = u64::MAX;
 
@@ -18,18 +20,35 @@ fn batch(index: u64) -> Vec<RowWrite> {
     (0..12).map(write).chain([put(APPLIED, index.to_be_bytes().to_vec())]).collect()
 }
 
-fn open(folder: &Path) -> FjallBackend {
+fn open(folder: &Path, options: Options) -> FjallBackend {
     let applied = |rows: &dyn Rows| {
         LogIndex(rows.get(&APPLIED.to_be_bytes()).map_or(0, |value| u64::from_be_bytes(value[..].try_into().unwrap())))
     };
-    FjallBackends::new(folder, SMALL).unwrap().open(Generation(1), &applied).unwrap()
+    FjallBackends::new(folder, options).unwrap().open(Generation(1), &applied).unwrap()
+}
+
+/// Removes, truncates or overwrites the files that the current manifest does not refer to, as a power cut may.
+fn tear_unsynced_files(folder: &Path, rng: &mut Rng) {
+    let [_, keyspace] = Format::Plain.keyspaces(&folder.join("1"));
+    let files = TableFiles::of(&keyspace);
+    let manifest = Manifest::read(&keyspace).unwrap();
+    let unlisted = files.list().into_iter().filter(|id| manifest.tables().all(|listed| listed != *id));
+    let next_manifest = keyspace.join(format!("v{}", manifest.number + 1));
+    for path in unlisted.map(|id| files.path(id)).chain(next_manifest.exists().then_some(next_manifest)) {
+        let bytes = fs::read(&path).unwrap();
+        match rng.below(3) {
+            0 => fs::remove_file(path).unwrap(),
+            1 => fs::write(path, &bytes[..bytes.len() / 2]).unwrap(),
+            _ => fs::write(path, vec![0; bytes.len()]).unwrap(),
+        }
+    }
 }
 
 /// Not a test. The child process commits batches, and reports the durable index whenever three levels have tables.
 #[test]
 fn child() {
     let Some(folder) = std::env::var_os(FOLDER_VARIABLE) else { return };
-    let mut backend = open(Path::new(&folder));
+    let mut backend = open(Path::new(&folder), SMALL);
     for index in (backend.durable().0 + 1..).take(10_000) {
         backend.commit(LogIndex(index), &batch(index)).unwrap();
         if levels(&backend) >= 3 {
@@ -41,7 +60,6 @@ fn child() {
 #[test]
 fn a_crash_leaves_a_prefix_of_the_batches_in_three_levels() {
     let folder = tempfile::tempdir().unwrap();
-    let [_, keyspace] = Format::Plain.keyspaces(&folder.path().join("1"));
     let (mut model, mut modelled) = (MemRows::default(), 0);
     for round in 0..5 {
         let mut child = Command::new(std::env::current_exe().unwrap())
@@ -56,12 +74,8 @@ fn a_crash_leaves_a_prefix_of_the_batches_in_three_levels() {
         child.kill().unwrap();
         child.wait().unwrap();
 
-        // Tables that the manifest does not list may not have been synced.
-        let (files, listed) = (TableFiles::of(&keyspace), Manifest::read(&keyspace).unwrap());
-        for id in files.list().into_iter().filter(|id| listed.tables().all(|listed| listed != *id)) {
-            fs::write(files.path(id), "torn").unwrap();
-        }
-        let backend = open(folder.path());
+        tear_unsynced_files(folder.path(), &mut Rng::new(durable));
+        let backend = open(folder.path(), SMALL);
         let recovered = backend.durable().0;
         assert!(recovered >= durable, "durable at {durable}, but recovered only {recovered}");
         (modelled + 1..=recovered).for_each(|index| model.write(&batch(index)));

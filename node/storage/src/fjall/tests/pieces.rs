@@ -3,15 +3,15 @@
 use super::super::pieces::{Selection, sweep};
 use super::*;
 
-const MIB: u64 = 1 << 20;
-const OPTIONS: Options = Options { memtable_bytes: MIB / 2, cache_bytes: MIB };
+pub(super) const MIB: u64 = 1 << 20;
+pub(super) const OPTIONS: Options = Options { memtable_bytes: MIB / 2, cache_bytes: MIB };
 
-fn set_disk_bytes(backend: &FjallBackend, bytes: u64) {
+pub(super) fn set_disk_bytes(backend: &FjallBackend, bytes: u64) {
     backend.handle.shared().progress.change(|state| state.disk_bytes = Some(bytes));
     backend.handle.shared().measure().unwrap();
 }
 
-fn delete(key: u64) -> RowWrite {
+pub(super) fn delete(key: u64) -> RowWrite {
     RowWrite { value: None, ..put(key, Vec::new()) }
 }
 
