@@ -1,7 +1,6 @@
 //! Tests the limits that follow from the memory, with clients that leak and with an index that keeps growing.
 
 use quorate_api::etcdserverpb as pb;
-use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
 use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -10,7 +9,7 @@ use tokio::net::TcpSocket;
 use tonic::Code;
 
 use crate::budget::{metric, refusals};
-use crate::process::{Node, cluster, http_get, try_http_get, wait_for};
+use crate::process::{Node, cluster, try_http_get, wait_for};
 
 const LIMIT_BYTES: usize = 32 << 20;
 const CLIENTS: &str = r#"quorate_memory_held_bytes{by="clients"}"#;
@@ -34,15 +33,13 @@ fn watch() -> pb::WatchRequest {
     pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
 }
 
-/// Deletes all keys, and compacts.
+/// Deletes all keys, and compacts before and after a small write, as the NOSPACE runbook does.
 async fn clear(node: &Node) {
     let mut kv = node.kv().await;
-    let mut revision = 0;
-    // A compaction keeps the deletes of its own revision, so the last one is small.
-    for key in ["k1", "k"] {
-        let delete = pb::DeleteRangeRequest { key: key.into(), range_end: "l".into(), prev_kv: false };
-        revision = kv.delete_range(delete).await.unwrap().into_inner().header.unwrap().revision;
-    }
+    let delete = pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
+    let revision = kv.delete_range(delete).await.unwrap().into_inner().header.unwrap().revision;
+    kv.compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
+    let revision = kv.put(put(0, 0)).await.unwrap().into_inner().header.unwrap().revision;
     kv.compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
 }
 
@@ -93,21 +90,18 @@ async fn leaked_connections_are_closed_while_another_address_is_served() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_index_raises_nospace_until_it_is_compacted() {
+async fn a_full_index_refuses_puts_until_it_is_compacted() {
     let (_directory, nodes) = start(1);
     let (node, mut keys) = (&nodes[0], 0);
-    let (mut kv, mut maintenance) = (node.kv().await, MaintenanceClient::new(node.channel().await));
+    let mut kv = node.kv().await;
     while kv.put(put(keys, 50_000)).await.is_ok() {
         keys += 1;
         assert!(keys * 50_000 < LIMIT_BYTES, "no put is refused");
     }
-    wait_for("the alarm", node, async || http_get(node.client_port, "/metrics").contains("NOSPACE")).await;
+    let reports_nospace = || try_http_get(node.client_port, "/health").is_ok_and(|page| page.contains("NOSPACE"));
+    wait_for("the health check fails", node, async || reports_nospace()).await;
     clear(node).await;
-    let pb::AlarmMember { member_id, alarm } =
-        maintenance.alarm(pb::AlarmRequest::default()).await.unwrap().into_inner().alarms[0];
-    let action = pb::alarm_request::AlarmAction::Deactivate.into();
-    maintenance.alarm(pb::AlarmRequest { action, member_id, alarm }).await.unwrap();
-    wait_for("a put succeeds", node, async || kv.put(put(0, 0)).await.is_ok()).await;
+    wait_for("a large put succeeds", node, async || kv.put(put(0, 50_000)).await.is_ok()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
