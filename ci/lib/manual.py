@@ -25,6 +25,13 @@ def shell(script: str, directory: Path, prefix: Sequence[str] = (), check: bool 
     return done.stdout if check else done.stdout + done.stderr
 
 
+def console_commands(page: str, heading: str) -> list[str]:
+    """Returns the commands that follow a `$` prompt in a page of docs/operations, from `heading` to the next `##`."""
+    _, found, rest = Path("docs/operations", page).read_text().partition(f"\n{heading}\n")
+    assert found, f"{page} has no heading {heading!r}"
+    return re.findall(r"^\$ (.*)", rest.partition("\n## ")[0], re.MULTILINE)
+
+
 class Manual:
     """The steps of some pages in docs/operations."""
 
