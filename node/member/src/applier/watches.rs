@@ -26,6 +26,7 @@ impl<B: Backends> Applier<B> {
     #[doc(hidden)]
     pub fn limit_revisions(&mut self, limits: watch::RevisionLimits) {
         self.delete_bytes_max = limits.small_bytes;
+        self.revision_limits = limits;
         self.hub.limit_revisions(limits);
     }
 

@@ -41,7 +41,9 @@ impl Sizing {
                 let revisions = RevisionLimits::for_memory(memory.bytes().unwrap_or(u64::MAX));
                 applier.limit_revisions(revisions.with_budget(budget.reply_bytes));
                 applier.fit_budget(&budget, self.message_bytes_max, |bytes| memory.scale(bytes));
-                applier.unload_above(self.limit.limits().kept_index_bytes());
+                let limits = self.limit.limits();
+                applier.limit_index(limits.index_bytes);
+                applier.unload_above(limits.kept_index_bytes());
             }
         }
     }
