@@ -166,8 +166,7 @@ pub(super) async fn of_failure(context: &Context, error: &str) -> Option<String>
         let status = member_status(context).await.unwrap_or_default();
         let name = context.invocation();
         if let Some(shortage) = memory_shortage(&status) {
-            let steps = free_space(status.header.as_ref().map(|header| header.revision));
-            return Some(format!("The member is {shortage}. Add memory, or run these commands in order: {steps}."));
+            return Some(format!("The member is {shortage}: {}.", quorate_doctor::cause::SHRINK_INDEX));
         }
         if let Some(shortage) = disk_shortage(&status) {
             return Some(format!("The member is {shortage}. Run \"{name} doctor\" to check the other members."));

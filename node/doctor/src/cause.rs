@@ -14,7 +14,8 @@ pub const SHORT_OF_MEMORY: &str = "short of memory";
 /// The [`Cause::kind`] of a member that is near a limit of its memory, or has reached it.
 pub const MEMORY: &str = "memory";
 /// The advice for an index that is too large.
-pub const SHRINK_INDEX: &str = "compact the history, delete keys or leases, or give the member more memory";
+pub const SHRINK_INDEX: &str = "compact the history, delete keys or leases, or give the member more memory. After a \
+                                delete, put one small key and compact at that put's revision, or the deleted keys stay in the index";
 /// The [`Cause::kind`] of a member that lacks disk space.
 pub const DISK_SPACE: &str = "disk-space";
 

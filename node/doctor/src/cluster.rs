@@ -306,7 +306,11 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
                 )
             }
             "NOSPACE" => free_space(revision),
-            _ => "stop writing, run endpoint hashkv --cluster, and replace the member whose hash differs".to_owned(),
+            _ => {
+                "if writes still work, wait, because the member is being rebuilt. Otherwise stop writing, run endpoint \
+                  hashkv --cluster, and replace the member whose hash differs"
+                    .to_owned()
+            }
         };
         add(&subject, "alarm", format!("the {alarm} alarm is active"), &advice);
     }
