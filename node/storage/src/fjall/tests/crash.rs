@@ -8,13 +8,14 @@ use super::*;
 mod full_disk;
 
 const FOLDER_VARIABLE: &str = "QUORATE_LEVELS_CHILD";
-const APPLIED: u64 = u64::MAX;
+/// The key of the applied index. As in a real store, it is the first row.
+const APPLIED: u64 = 0;
 
 /// Returns the batch at `index`. It overwrites and removes rows of earlier batches.
 fn batch(index: u64) -> Vec<RowWrite> {
     let mut rng = Rng::new(index);
     let write = |_| {
-        let row = put(rng.below(2000), index.to_be_bytes().repeat(125));
+        let row = put(1 + rng.below(2000), index.to_be_bytes().repeat(125));
         if rng.chance(1, 4) { RowWrite { value: None, ..row } } else { row }
     };
     (0..12).map(write).chain([put(APPLIED, index.to_be_bytes().to_vec())]).collect()

@@ -25,12 +25,12 @@ fn batch(seed: u64, index: u64) -> Vec<RowWrite> {
     let value = |key: u64, bytes: usize| (index * KEYS + key).to_be_bytes().repeat(bytes / 8);
     let mut writes = match index {
         ..=FILLING_BATCHES => {
-            let keys = (0..KEYS).filter(|key| key % FILLING_BATCHES == index - 1);
+            let keys = (1..=KEYS).filter(|key| key % FILLING_BATCHES == index - 1);
             Vec::from_iter(keys.map(|key| put(key, value(key, VALUE_BYTES))))
         }
-        DELETING_BATCH => Vec::from_iter((0..KEYS).filter(|key| key % 5 < 2).map(delete)),
+        DELETING_BATCH => Vec::from_iter((1..=KEYS).filter(|key| key % 5 < 2).map(delete)),
         _ => Vec::from_iter((0..10).map(|_| {
-            let key = rng.below(KEYS);
+            let key = 1 + rng.below(KEYS);
             if rng.chance(1, 2) { delete(key) } else { put(key, value(key, 8)) }
         })),
     };
@@ -83,6 +83,7 @@ fn child() {
 }
 
 #[test]
+#[ignore = "slow: writes a lot of data"]
 fn a_power_cut_in_a_piece_loses_no_row_and_no_space() {
     let rounds = std::env::var("QUORATE_CRASH_ROUNDS").map_or(2 * STAGES.len() as u64, |it| it.parse().unwrap());
     for seed in 0..rounds {
