@@ -262,6 +262,11 @@ async fn try_run(program: Program, raw: Vec<Word>, vars: BTreeMap<String, String
     if let (Found::Group(group), Some(typed), false) = (&found, args.positional().first(), args.bool("help")) {
         stray_word::check(&program, group, typed)?;
     }
+    let is_context_group = matches!(&found, Found::Group(group) if group.name == "context");
+    if is_context_group && args.is_given(global::CONTEXT_FLAG.name) && !args.bool("help") {
+        let advice = format!("Did you mean \"{} context use\"?", program.name);
+        return Err(program.refuse("--context does not change the current context", &advice).into());
+    }
     let command = match found {
         Found::Command(command) if !args.bool("help") => command,
         Found::Nothing if args.is_given("version") && args.bool("version") => return Ok(help::version(&program)?),

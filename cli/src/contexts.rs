@@ -16,8 +16,16 @@ use crate::go::system_error;
 
 /// The variables that contexts depend on, apart from `ETCDCTL_*`.
 #[doc(hidden)]
-pub const VARIABLES: [&str; 6] =
-    [selection::VARIABLE, parent::VARIABLE, "QUORATECTL_ENDPOINTS", store::VARIABLE, "XDG_CONFIG_HOME", "HOME"];
+pub const VARIABLES: [&str; 8] = [
+    selection::VARIABLE,
+    parent::VARIABLE,
+    "QUORATE_CONTEXT",
+    "QUORATECTL_ENDPOINT",
+    "QUORATECTL_ENDPOINTS",
+    store::VARIABLE,
+    "XDG_CONFIG_HOME",
+    "HOME",
+];
 
 /// Why a context cannot be read or written.
 #[derive(Debug, thiserror::Error)]

@@ -186,11 +186,14 @@ pub(super) fn switch(context: &Context) -> Result<()> {
             parent::VARIABLE
         )));
     }
+    if let Some(variable) = selection::overriding_variable(&context.vars, name)? {
+        return Err(Failure::error(format!(
+            "the current context was not changed, because later commands would still use the cluster in {variable}: \
+             pass --context to them, or unset {variable}"
+        )));
+    }
     Store::find(&context.vars)?.set_current(name)?;
     say(&name.map_or_else(|| "No context is current.".to_owned(), |name| format!("The current context is {name}.")))?;
-    if context.vars.get(selection::VARIABLE).is_some_and(|other| !other.is_empty() && Some(other.as_str()) != name) {
-        report!("Warning: {} is set, and takes precedence in this shell.", selection::VARIABLE);
-    }
     if name.is_some() {
         warn_of_variables(context);
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
+use std::path::Path;
 use std::sync::Once;
 
 use quorate_system::secrets;
@@ -10,7 +11,7 @@ use crate::commands::{Command, Tool, table};
 use crate::contexts::file::has_user;
 use crate::contexts::parent::Parent;
 use crate::contexts::selection::{self, Selection};
-use crate::escape;
+use crate::escape::{self, report};
 use crate::failure::Result;
 use crate::flags::Args;
 use crate::global::environment;
@@ -26,11 +27,19 @@ pub(super) struct Target {
     /// The flags of the command line that select the cluster, as words for a shell.
     selectors: String,
     announced: Once,
+    /// `watch` starts a child for each event, but warns about etcdctl only once.
+    warned: Once,
 }
 
 impl Default for Target {
     fn default() -> Self {
-        Self { selection: Ok(Selection::None), ignored: Vec::new(), selectors: String::new(), announced: Once::new() }
+        Self {
+            selection: Ok(Selection::None),
+            ignored: Vec::new(),
+            selectors: String::new(),
+            announced: Once::new(),
+            warned: Once::new(),
+        }
     }
 }
 
@@ -81,6 +90,14 @@ impl Target {
 
     /// Returns a command for `program`, in which quoratectl uses the cluster of this command by default.
     pub(super) fn child(&self, args: &Args, program: &OsStr) -> tokio::process::Command {
+        if let Some(name) = self.used()
+            && Path::new(program).ends_with("etcdctl")
+            && std::env::var_os("ETCDCTL_ENDPOINTS").is_none_or(|endpoints| endpoints.is_empty())
+        {
+            self.warned.call_once(|| {
+                report!("Warning: etcdctl ignores the context {name}. Pass it --endpoints, or run quoratectl instead.");
+            });
+        }
         let mut child = tokio::process::Command::new(program);
         Parent::new(args, self.used()).pass_to(&mut child, &self.ignored);
         child

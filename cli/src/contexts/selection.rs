@@ -9,7 +9,7 @@ use super::store::Store;
 use crate::client::{address, uses_tls};
 use crate::failure::{Failure, Result};
 use crate::flags::Args;
-use crate::global::{CONTEXT_FLAG, is_secure, variable_of};
+use crate::global::{CONTEXT_FLAG, QUORATECTL_FLAGS, environment, is_secure, variable_of};
 use crate::password_command;
 
 /// The variable that names the current context for one shell.
@@ -22,7 +22,14 @@ pub(crate) const CLUSTER_FLAGS: [&str; 3] = ["endpoints", "discovery-srv", "disc
 const DOMAIN_FLAG: &str = "domain";
 
 /// Variables that seem to name endpoints, but have no effect on a v3 command.
-const MISNAMED_ENDPOINTS: [&str; 3] = ["ETCDCTL_ENDPOINT", "ETCDCTL_PEERS", "QUORATECTL_ENDPOINTS"];
+const MISNAMED_ENDPOINTS: [&str; 4] =
+    ["ETCDCTL_ENDPOINT", "ETCDCTL_PEERS", "QUORATECTL_ENDPOINT", "QUORATECTL_ENDPOINTS"];
+
+/// Variables that seem to name a context, but have no effect.
+const MISNAMED_CONTEXTS: [&str; 2] = ["ETCDCTL_CONTEXT", "QUORATE_CONTEXT"];
+
+/// The variables that select a cluster.
+const CLUSTER_VARIABLES: [&str; 3] = ["ETCDCTL_ENDPOINTS", "ETCDCTL_DISCOVERY_SRV", "ETCDCTL_DISCOVERY_SRV_NAME"];
 
 /// The part that contexts play in a command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,9 +44,30 @@ pub(crate) enum Selection {
 
 /// Returns the name of the variable in `vars` that chooses a cluster, if there is one.
 pub(crate) fn endpoint_variable(vars: &BTreeMap<String, String>) -> Option<&'static str> {
-    ["ETCDCTL_ENDPOINTS", "ETCDCTL_DISCOVERY_SRV", "ETCDCTL_DISCOVERY_SRV_NAME"]
-        .into_iter()
-        .find(|name| vars.get(*name).is_some_and(|it| !it.is_empty()))
+    CLUSTER_VARIABLES.into_iter().find(|name| vars.get(*name).is_some_and(|it| !it.is_empty()))
+}
+
+/// Whether `vars` were set up for a particular cluster, even if the variable with its endpoints is misnamed.
+pub(crate) fn has_cluster_variable(vars: &BTreeMap<String, String>) -> bool {
+    let is_set = |name: &str| vars.get(name).is_some_and(|value| !value.trim().is_empty());
+    endpoint_variable(vars).is_some() || MISNAMED_ENDPOINTS.into_iter().any(is_set)
+}
+
+/// Returns the variable that would keep commands on another cluster if `current` became the current context.
+pub(crate) fn overriding_variable(
+    vars: &BTreeMap<String, String>,
+    current: Option<&str>,
+) -> Result<Option<&'static str>> {
+    if of_shell(vars).is_some_and(|name| current != Some(name)) {
+        return Ok(Some(VARIABLE));
+    }
+    let Some((name, variable)) = current.zip(endpoint_variable(vars)) else { return Ok(None) };
+    let settings = Store::find(vars)?.load(name)?;
+    let mut selectors = vars.clone();
+    selectors.retain(|name, _| CLUSTER_VARIABLES.contains(&name.as_str()));
+    let mut args = Args::parse(QUORATECTL_FLAGS.iter(), &Vec::<&str>::new()).expect("an empty command line is valid");
+    environment(&mut args, &[], &selectors)?;
+    Ok((!is_same_cluster(&args, &settings)).then_some(variable))
 }
 
 /// Returns the variables that apply to a command with the flags `args`.
@@ -47,9 +75,8 @@ pub(crate) fn endpoint_variable(vars: &BTreeMap<String, String>) -> Option<&'sta
 /// If the variables choose a cluster, `--context` replaces them all. Otherwise `--context staging del k` could delete
 /// the key in the cluster that the shell was set up for.
 pub(crate) fn applicable(args: &Args, vars: &BTreeMap<String, String>) -> BTreeMap<String, String> {
-    let is_replaced = args.is_given(CONTEXT_FLAG.name)
-        && !args.string(CONTEXT_FLAG.name).is_empty()
-        && endpoint_variable(vars).is_some();
+    let is_replaced =
+        args.is_given(CONTEXT_FLAG.name) && !args.string(CONTEXT_FLAG.name).is_empty() && has_cluster_variable(vars);
     if is_replaced { without_connection(vars) } else { vars.clone() }
 }
 
@@ -88,13 +115,14 @@ pub(super) fn of_shell(vars: &BTreeMap<String, String>) -> Option<&str> {
 
 /// Sets the flags that `args` lacks from the chosen context. The variables must have been applied to `args`.
 pub(crate) fn apply(args: &mut Args, vars: &BTreeMap<String, String>) -> Result<Selection> {
+    // This check comes first, because a parent's flags would look like the user's own choice.
+    if !args.is_given(CONTEXT_FLAG.name) && !names_cluster(args) {
+        check_misnamed(vars, chosen(args, vars)?.as_deref())?;
+    }
     if !args.is_given(DOMAIN_FLAG)
         && let Some(parent) = Parent::find(vars)?
     {
         parent.fill(args)?;
-    }
-    if !args.is_given(CONTEXT_FLAG.name) && !names_cluster(args) {
-        check_misnamed(vars, chosen(args, vars)?.as_deref())?;
     }
     // A script that names its cluster must not get another cluster's TLS settings, or send it that cluster's password.
     let is_optional = !args.is_given(CONTEXT_FLAG.name) && names_cluster(args);
@@ -135,13 +163,15 @@ pub(crate) fn apply(args: &mut Args, vars: &BTreeMap<String, String>) -> Result<
 fn check_misnamed(vars: &BTreeMap<String, String>, chosen: Option<&str>) -> Result<()> {
     let value = |name: &str| vars.get(name).map(|value| value.trim()).filter(|value| !value.is_empty());
     let refuse = |wrong: &str, right: &str| {
-        let target = chosen.map_or("the default endpoint".to_owned(), |name| format!("the context {name}"));
+        let fallback =
+            if matches!(Parent::find(vars), Ok(Some(_))) { "its parent's cluster" } else { "the default endpoint" };
+        let target = chosen.map_or(fallback.to_owned(), |name| format!("the context {name}"));
         Err(Failure::bad_args(format!(
             "{wrong} has no effect, so the command would use {target}: rename the variable to {right}, or unset it"
         )))
     };
-    if value("ETCDCTL_CONTEXT").is_some_and(|name| chosen != Some(name)) {
-        return refuse("ETCDCTL_CONTEXT", VARIABLE);
+    if let Some(wrong) = MISNAMED_CONTEXTS.into_iter().find(|it| value(it).is_some_and(|name| chosen != Some(name))) {
+        return refuse(wrong, VARIABLE);
     }
     match MISNAMED_ENDPOINTS.into_iter().find(|name| value(name).is_some()) {
         Some(wrong) if chosen.is_some() => refuse(wrong, "ETCDCTL_ENDPOINTS"),
@@ -189,17 +219,22 @@ fn is_same_cluster(args: &Args, settings: &Settings) -> bool {
     }
 }
 
-/// Whether the context's user would log in without TLS, although the context itself always uses TLS.
+/// Whether the context's user would log in without TLS, at an endpoint that a context with TLS does not list.
 fn leaves_tls(args: &Args, settings: &Settings) -> bool {
-    let always_uses_tls = match settings.get("endpoints") {
-        Some(own) => own.split(',').all(|endpoint| uses_tls(endpoint, has_tls_settings(settings))),
+    let has_tls = match settings.get("endpoints") {
+        Some(own) => own.split(',').any(|endpoint| uses_tls(endpoint, has_tls_settings(settings))),
         None => has_tls_settings(settings),
     };
-    let is_plain = |endpoint: &String| address(endpoint, false).is_ok() && !uses_tls(endpoint, is_secure(args));
-    always_uses_tls
+    let listed = Vec::from_iter(
+        setting(settings, "endpoints").split(',').filter_map(|it| address(it, has_tls_settings(settings)).ok()),
+    );
+    let is_unsafe = |endpoint: &String| {
+        address(endpoint, is_secure(args)).is_ok_and(|it| !listed.contains(&it)) && !uses_tls(endpoint, is_secure(args))
+    };
+    has_tls
         && settings.get("user").is_some_and(|user| user == args.string("user"))
         && args.is_given("endpoints")
-        && args.strings("endpoints").iter().any(is_plain)
+        && args.strings("endpoints").iter().any(is_unsafe)
 }
 
 fn fill(args: &mut Args, settings: &Settings) {
@@ -224,7 +259,6 @@ fn fill(args: &mut Args, settings: &Settings) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::global::{QUORATECTL_FLAGS, environment};
 
     /// Returns the selection and the connection flags for a command line. The current context is `prod`.
     fn select(line: &str, variables: &[(&str, &str)]) -> String {
@@ -234,7 +268,10 @@ mod tests {
         let store = Store::find(&vars).unwrap();
         let prod = [("endpoints", "https://a:1,b:1"), ("cacert", "/ca"), ("user", "ann"), ("password", "pw")];
         let named = [("discovery-srv", "d"), ("discovery-srv-name", "eu"), ("user", "ann")];
-        for (name, settings) in [("prod", &prod[..]), ("dns", &[("discovery-srv", "d")]), ("eu", &named)] {
+        let mixed = [("endpoints", "https://a:1,http://b:1"), ("user", "ann")];
+        for (name, settings) in
+            [("prod", &prod[..]), ("dns", &[("discovery-srv", "d")]), ("eu", &named), ("mix", &mixed)]
+        {
             store.update(name, &settings.iter().map(|(key, value)| (*key, (*value).to_owned())).collect()).unwrap();
         }
         store.set_current(Some("prod")).unwrap();
@@ -294,7 +331,10 @@ mod tests {
         for variables in [&eu[..], &[]] {
             assert!(select("--discovery-srv-name us", variables).contains("add --discovery-srv"));
         }
-        for name in MISNAMED_ENDPOINTS.into_iter().chain(["ETCDCTL_CONTEXT"]) {
+        for name in MISNAMED_ENDPOINTS.into_iter().chain(MISNAMED_CONTEXTS) {
+            assert!(name.starts_with("ETCDCTL_") || crate::contexts::VARIABLES.contains(&name));
+            let parent = (crate::contexts::parent::VARIABLE, r#"{"context":"dns"}"#);
+            assert!(select("", &[parent, (name, "other")]).contains("would use the context dns"));
             assert!(select("", &[(name, "other")]).starts_with(&format!("{name} has no effect")));
             assert_eq!(select("--context dns", &[(name, "other")]), "Used(dns) d");
         }
@@ -302,12 +342,16 @@ mod tests {
 
     #[test]
     fn the_user_of_a_context_with_tls_never_logs_in_without_it() {
+        assert!(select("--context mix --endpoints http://c:1", &[]).contains("has no TLS"));
+        assert_eq!(select("--context mix --endpoints b:1", &[]), "Used(mix) b:1 ann");
         assert!(select("--context prod --endpoints http://a:1", &[]).contains("has no TLS"));
         assert_eq!(select("--context prod --endpoints http://a:1 --user bob", &[]), "Used(prod) /ca http://a:1 bob");
     }
 
     #[test]
     fn the_flag_replaces_the_variables_of_another_cluster() {
+        let misnamed = [("ETCDCTL_ENDPOINT", "c:1"), ("ETCDCTL_USER", "bob:x")];
+        assert_eq!(select("--context dns", &misnamed), "Used(dns) d");
         let other = [("ETCDCTL_ENDPOINTS", "c:1"), ("ETCDCTL_CERT", "/c"), ("ETCDCTL_USER", "bob:x")];
         assert_eq!(select("--context prod", &other), "Used(prod) /ca https://a:1,b:1 pw ann");
     }

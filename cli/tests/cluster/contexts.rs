@@ -65,7 +65,14 @@ async fn commands_reach_the_cluster_of_the_chosen_context() {
     home.run(&format!("{variable} context set one --endpoints {}", one.endpoint), 0);
     home.run(&format!("{variable} context set two --from-env"), 0);
     assert_eq!(home.run("--context one put k first", 0) + &home.run("put k second --context=two", 0), "OK\nOK\n");
-    home.check(&format!("{variable} context use one"), 0, "unset ETCDCTL_ENDPOINTS");
+    home.check(&format!("{variable} context use one"), 1, "unset ETCDCTL_ENDPOINTS");
+    home.check("QUORATECTL_CONTEXT=two context use one", 1, "unset QUORATECTL_CONTEXT");
+    home.check("context --context one", 1, "context use");
+    home.check("context show", 1, "no context is current");
+    home.run(&format!("{variable} context use two"), 0);
+    home.run("context use one", 0);
+    symlink("/bin/sh", home.path().join("etcdctl")).unwrap();
+    home.check("lock l -- ./etcdctl -c true", 0, "etcdctl ignores the context one");
     let program = env!("CARGO_BIN_EXE_quoratectl");
     for (prefix, expected) in [
         ("--hex=false".to_owned(), "first"),

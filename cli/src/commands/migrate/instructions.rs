@@ -6,7 +6,7 @@ use quorate_storage::room::new_member_bytes;
 use crate::commands::Context;
 use crate::commands::GLOBAL_FLAGS;
 use crate::commands::member::NOTED_STORE_BYTES_MIN;
-use crate::contexts::selection::endpoint_variable;
+use crate::contexts::selection::has_cluster_variable;
 use crate::contexts::store::Store;
 use crate::global::{CONTEXT_FLAG, variable_of};
 use crate::migration::plan::{Plan, Stage, Step, WayBack};
@@ -37,7 +37,7 @@ impl Shell {
             program += &format!(" --context {}", quote(name.unwrap_or_default()));
         }
         let saved = name.and_then(|name| Store::find(&context.vars).ok()?.load(name).ok()).unwrap_or_default();
-        let ignores_variables = name.is_some() && endpoint_variable(&context.vars).is_some();
+        let ignores_variables = name.is_some() && has_cluster_variable(&context.vars);
         for flag in GLOBAL_FLAGS.iter().filter(|flag| CONNECTION_FLAGS.contains(&flag.name)) {
             // It is an error to pass a flag whose variable is set.
             let has_variable = !ignores_variables && context.vars.contains_key(&variable_of(flag));
