@@ -28,7 +28,8 @@ struct Limits {
     max: usize,
 }
 
-const WITH_VALUES: Limits = Limits { first: 8, max: 1000 };
+/// The maximum is low because etcd builds a whole page in memory, even if the client stops receiving it.
+const WITH_VALUES: Limits = Limits { first: 8, max: 128 };
 const KEYS_ONLY: Limits = Limits { first: 100, max: 10_000 };
 
 pub(crate) struct Pages<'a> {
