@@ -97,10 +97,14 @@ pub(crate) async fn import(context: &Context) -> Result<()> {
 ///
 /// It waits for the input. In `export | import -`, the two commands therefore ask for their passwords in turn.
 pub(crate) fn prompt(args: &Args) -> Option<Fallback> {
-    let has_data = args.positional() == ["-"]
+    let has_data = matches!(args.positional(), [path] if is_stdin(path))
         && !io::stdin().is_terminal()
         && io::stdin().lock().fill_buf().is_ok_and(preamble::is_data);
     has_data.then_some(Fallback::Terminal)
+}
+
+fn is_stdin(path: &str) -> bool {
+    matches!(path, "-" | "/dev/stdin")
 }
 
 fn warn_about(contents: &Contents, is_dry_run: bool) {
@@ -136,7 +140,7 @@ fn failure_at(key: &[u8], status: Status) -> Failure {
 
 /// Reads the whole file.
 fn check(path: &str, selection: &Selection<'_>) -> Result<Contents> {
-    let result = if path == "-" {
+    let result = if is_stdin(path) {
         let mut stdin = io::stdin().lock();
         // The spinner waits for the input, because it would erase the password prompt of `export`.
         let started = stdin.fill_buf().map(|_| ()).map_err(|error| go::system_error(&error));
@@ -149,7 +153,7 @@ fn check(path: &str, selection: &Selection<'_>) -> Result<Contents> {
             read::read(file, selection, &progress)
         })
     };
-    let name = if path == "-" { "stdin" } else { path };
+    let name = if is_stdin(path) { "stdin" } else { path };
     result.map_err(|reason| Failure::invalid_input(format!("cannot import {name}: {reason}. Nothing was written.")))
 }
 

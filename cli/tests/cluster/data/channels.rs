@@ -48,6 +48,8 @@ fn prompts_and_messages_never_spoil_an_export() {
         let done = "Done: 1 unchanged.";
         let (_file, import) = import_of(on_terminal(shell, "ETCDCTL_API=3 $q export a/ --user=root", &["Password: "]));
         assert!(shell.ok(&format!("{import} --user=root:pw")).contains(done));
+        let by_path = format!("(echo pw; cat {file}) | $q import /dev/stdin --user=root");
+        assert!(without_terminal(shell, &by_path).contains(done));
         let pipeline = "$q export a/ --user=root 2>/dev/null | $q import - --user=root";
         assert!(on_terminal(shell, pipeline, &["Password: ", "\nPassword: "]).contains(done));
         assert!(without_terminal(shell, &format!("(echo pw; cat {file}) | $q import - --user=root")).contains(done));
