@@ -17,7 +17,7 @@ use quorate_core::request::KeyRange;
 use quorate_core::rows::Rows;
 use quorate_member::budget::Client;
 use quorate_member::concurrency::{self, Campaign, Event, Observe, Recipe, Step};
-use quorate_member::lifecycle::StreamKind;
+use quorate_member::lifecycle::{Phase, StreamKind};
 use quorate_member::rpc::Rpc;
 use quorate_member::service::watch;
 use quorate_member::status::Status;
@@ -116,7 +116,7 @@ async fn charge_value(
     Ok(reply)
 }
 
-/// A running recipe. Dropping it runs the recipe's cleanup.
+/// A running recipe. Dropping it runs the recipe's cleanup, unless the member is draining.
 struct Call<S: Rows + Send + Sync + 'static, R: Recipe> {
     server: Arc<Server<S>>,
     caller: Caller,
@@ -171,7 +171,11 @@ impl<S: Rows + Send + Sync + 'static, R: Recipe> Call<S, R> {
 
 impl<S: Rows + Send + Sync + 'static, R: Recipe> Drop for Call<S, R> {
     fn drop(&mut self) {
-        self.begin_cleanup();
+        // The clients of a draining member retry elsewhere with the same key. A late delete could remove that key after
+        // the retry has acquired the lock.
+        if self.server.catch_up.gate().phase() < Phase::Draining {
+            self.begin_cleanup();
+        }
     }
 }
 
