@@ -160,15 +160,17 @@ async fn a_stopping_member_sends_goaway_and_finishes_the_calls_in_flight() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_starting_member_computes_nothing_for_the_console() {
+async fn a_starting_member_runs_the_consoles_checks_but_decodes_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let mut node = cluster(folder.path(), 3).remove(0);
     node.add_flags(&["--enable-console"]);
     node.start();
     node.wait_listening().await;
-    let request = |path| json_request(path, r#"{"value": ""}"#).replace("Host: a", "Host: localhost");
-    for stream in ["/console/decode", "/console/doctor"].map(|path| connect(&node, request(path).as_bytes())) {
+    let post = |path, body| connect(&node, json_request(path, body).replace("Host: a", "Host: localhost").as_bytes());
+    let decode = post("/console/decode", r#"{"value": ""}"#);
+    let doctor = post("/console/doctor", r#"[{"id":"1","name":"","client_urls":[],"is_learner":false}]"#);
+    for (stream, expected) in [(decode, "cannot check your login"), (doctor, "has never started")] {
         let reply = response(stream);
-        assert!(reply.contains("cannot check your login"), "{reply}");
+        assert!(reply.contains(expected), "{reply}");
     }
 }

@@ -25,6 +25,7 @@ use crate::grpc::{Caller, Server};
 /// The page sends about 20 kB for each member.
 const BODY_BYTES_MAX: usize = 1 << 20;
 const POLICY_TIMEOUT: Duration = Duration::from_secs(3);
+const NO_QUORUM: &str = "the member cannot check your login without a quorum";
 
 /// Returns the route.
 pub(super) fn route(site: &Arc<Site>) -> Router {
@@ -41,17 +42,29 @@ pub(super) async fn policy<S: Rows + Send + Sync + 'static>(
         server.pass_gate(false).await?;
         server.call(caller, ArchivePolicyRequest {}).await
     };
-    let reply = timeout(POLICY_TIMEOUT, read).await;
-    Ok(reply
-        .map_err(|_| Status::new(Code::DeadlineExceeded, "the member cannot check your login without a quorum"))??
-        .into())
+    let status: Status = match timeout(POLICY_TIMEOUT, read).await {
+        Ok(Ok(reply)) => return Ok(reply.into()),
+        Ok(Err(status)) => status,
+        Err(_) => Status::new(Code::DeadlineExceeded, NO_QUORUM),
+    };
+    let needs_login = server.snapshot().state().view.auth().is_enabled();
+    if needs_login && !is_about_login(&status) && !server.identity(caller).starts_with("user:") {
+        return Err(Status::new(Code::Unauthenticated, NO_QUORUM));
+    }
+    Err(status)
+}
+
+fn is_about_login(status: &Status) -> bool {
+    matches!(status.code, Code::Unauthenticated | Code::InvalidArgument | Code::PermissionDenied)
 }
 
 async fn serve(State(site): State<Arc<Site>>, request: Request) -> Response {
     let caller = compute::caller(&request);
     let policy = match (site.policy)(caller).await {
         Ok(policy) => policy,
-        Err(status) => return compute::respond(Err(status)),
+        Err(status) if is_about_login(&status) => return compute::respond(Err(status)),
+        // The checks are most useful while this member has a problem.
+        Err(status) => Policy::Unknown(status.message),
     };
     let check = move |text: &[u8], _| Survey::parse(text).map(|survey| survey.check(policy, expiry::now()));
     compute::respond(compute::run(&site.resources, request, BODY_BYTES_MAX, check).await)
