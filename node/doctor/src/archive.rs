@@ -80,6 +80,11 @@ impl Seen {
         self.label("location", "url")
     }
 
+    /// Returns the place without its S3 endpoint, because each node may reach one bucket through its own endpoint.
+    fn storage(&self) -> Option<&str> {
+        self.place()?.split("?endpoint=").next()
+    }
+
     fn label(&self, metric: &str, name: &str) -> Option<&str> {
         self.metrics.text.split_once(&format!("quorate_archive_{metric}{{{name}=\""))?.1.split("\"} ").next()
     }
@@ -139,7 +144,8 @@ impl Archive {
 
     pub(crate) fn notes(&self) -> Vec<String> {
         let notes = self.members.iter().filter_map(note).chain(self.members.iter().filter_map(timeline_note));
-        notes.chain(self.policy.iter().filter_map(Policy::note)).collect()
+        let endpoints = self.members.iter().filter_map(|member| endpoint_note(member, &self.members));
+        notes.chain(endpoints).chain(self.policy.iter().filter_map(Policy::note)).collect()
     }
 
     /// Describes each check that was skipped.
@@ -214,11 +220,21 @@ fn plaintext(member: &Seen) -> Option<(String, &'static str)> {
 
 /// Compares the member's `--archive` with the most common one. In a tie, the leader's counts.
 fn other_place(member: &Seen, members: &[Seen]) -> Option<(String, &'static str)> {
-    let sharers = |it: &Seen| members.iter().filter(|other| other.place() == it.place()).count();
+    let sharers = |it: &Seen| members.iter().filter(|other| other.storage() == it.storage()).count();
     let model = members.iter().filter(|it| it.place().is_some()).max_by_key(|it| (sharers(it), it.is_leader))?;
-    let (own, usual) = member.place().zip(model.place()).filter(|(own, usual)| own != usual)?;
+    let (own, usual) = member.place().zip(model.place()).filter(|_| member.storage() != model.storage())?;
     let problem = format!("archives to {own}, but {} archives to {usual}", model.name);
     Some((problem, "give all members the same --archive, because each place gets only the changes of its leaders"))
+}
+
+/// Returns a note if the first member with the same bucket and prefix has another endpoint.
+fn endpoint_note(member: &Seen, members: &[Seen]) -> Option<String> {
+    let first = members.iter().find(|it| it.storage() == member.storage())?;
+    let (own, other) = member.place().zip(first.place()).filter(|(own, other)| own != other)?;
+    Some(format!(
+        "{} archives to {own}, and {} to {other}. Both endpoints must serve the same bucket.",
+        member.name, first.name
+    ))
 }
 
 fn timeline_note(member: &Seen) -> Option<String> {
@@ -283,6 +299,7 @@ mod tests {
             (0, r#"location{url="/x"} 1"#, r#"location{url="/x"} 1"#, ""),
             (0, r#"location{url="/x"} 1"#, "", ""),
             (0, r#"location{url="/x"} 1"#, r#"location{url="/y"} 1"#, "b archives to /y, but a archives to /x"),
+            (0, r#"location{url="s3://b/?endpoint=http://x"} 1"#, r#"location{url="s3://b/"} 1"#, ""),
             (0, "retention_seconds 60", "retention_seconds 6", "b has another --archive-retention than a"),
             (0, one.as_str(), other.as_str(), "b encrypts the archive for other keys than a"),
             (0, none.as_str(), one.as_str(), "a does not encrypt the archive, unlike b"),
