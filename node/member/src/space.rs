@@ -107,6 +107,8 @@ pub struct Monitor {
     spare_bytes: Option<u64>,
     /// The number of consecutive checks that have found the margin free.
     good_checks: u32,
+    /// The space that the largest possible delete and its compaction take before they free any.
+    repair_bytes: u64,
     conversion: Schedule,
 }
 
@@ -118,6 +120,10 @@ impl Monitor {
         let (step, wants_turn) = self.conversion.check(usage, view.feature_level(), has_turn);
         if usage.conversion.is_some_and(|conversion| conversion.step != step) {
             rows.convert(step);
+        }
+        if !view.is_unloaded() {
+            // Both steps write each key once. The tables already have each key twice, so their size is an upper bound.
+            self.repair_bytes = (2 * view.delete_all_bytes().min(live_bytes(view))).min(stored_bytes(usage));
         }
         Measurement { wants_turn, ..self.classify(usage, live_bytes(view)) }
     }
@@ -135,12 +141,13 @@ impl Monitor {
         let Some(unused_bytes) = usage.free_bytes else { return sizes };
         let free_bytes = unused_bytes.saturating_add(usage.transient_bytes);
         let DiskUsage { margin_bytes, unflushed_bytes, .. } = usage;
+        let reserved_bytes = margin_bytes.max(margin_bytes / 2 + self.repair_bytes);
         self.good_checks =
-            if free_bytes < unflushed_bytes + margin_bytes { 0 } else { self.good_checks.saturating_add(1) };
+            if free_bytes < unflushed_bytes + reserved_bytes { 0 } else { self.good_checks.saturating_add(1) };
         let is_recovering =
             self.room != Room::Enough && self.good_checks < Knob::SpaceRecoveryChecks.or(RECOVERY_CHECKS);
         let step_bytes = margin_bytes / STEPS_PER_MARGIN;
-        let needed_bytes = unflushed_bytes + margin_bytes + u64::from(is_recovering) * step_bytes;
+        let needed_bytes = unflushed_bytes + reserved_bytes + u64::from(is_recovering) * step_bytes;
         let full_bytes = unflushed_bytes + margin_bytes / 2 + u64::from(self.room == Room::Full) * step_bytes;
         // A blocked backend does not know how much it lacks.
         let needed_bytes = if usage.is_blocked && free_bytes >= needed_bytes {

@@ -129,7 +129,8 @@ impl Resources {
     /// Returns whether the member has used a step of either margin since it became full with `store_bytes`.
     pub(super) fn has_used_step(&self, store_bytes: u64) -> bool {
         let growth_bytes = self.disk.store_bytes.saturating_sub(store_bytes);
-        let on_disk = self.disk.room == Room::Full && growth_bytes > self.disk.needed_bytes / STEPS_PER_MARGIN;
+        let step_bytes = RESERVE_BYTES.min(self.disk.needed_bytes / STEPS_PER_MARGIN);
+        let on_disk = self.disk.room == Room::Full && growth_bytes > step_bytes;
         on_disk || self.index.is_some_and(|index| index.bytes.saturating_sub(index.full_bytes()) > index.step_bytes())
     }
 
