@@ -331,8 +331,17 @@ pub enum Access<'a> {
 /// # Errors
 /// [`Error::Stopped`], [`Error::NotSupportedForLearner`].
 pub fn admit(is_for_learners: bool, state: &ServerState<'_>) -> Result<(), Error> {
-    check_not_diverged(state.status)?;
     check_loaded(state.view)?;
+    admit_without_index(is_for_learners, state)
+}
+
+/// Does the checks of [`admit`] for a call that does not [need the index](waits_for_index).
+///
+/// # Errors
+/// See [`admit`].
+#[doc(hidden)]
+pub fn admit_without_index(is_for_learners: bool, state: &ServerState<'_>) -> Result<(), Error> {
+    check_not_diverged(state.status)?;
     if state.is_learner() && !is_for_learners {
         return Err(Error::NotSupportedForLearner);
     }
@@ -355,6 +364,14 @@ pub fn check_snapshot<S>(author: &Author, published: &Published<S>, status: &Mem
 /// [`Error::Stopped`].
 pub fn check_not_diverged(status: &MemberStatus) -> Result<(), Error> {
     if status.is_diverged { Err(Error::Stopped) } else { Ok(()) }
+}
+
+/// Returns whether `view` lacks an index that a call of the method at `path` needs. A large delete must not let healthy leases
+/// expire, so a renewal waits only if its permission depends on the lease's keys.
+#[doc(hidden)]
+pub fn waits_for_index(path: &str, view: &View, author: &dyn Fn() -> Result<Author, Error>) -> bool {
+    let may_renew_all = || author().is_ok_and(|author| view.authorize(&author, &Need::Root).is_ok());
+    view.is_unloaded() && !(path == <pb::LeaseKeepAliveRequest as Method>::PATH && may_renew_all())
 }
 
 /// Fails if `view` lacks its keys and leases, because the member is loading a snapshot or applying a large delete.

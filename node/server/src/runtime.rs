@@ -365,12 +365,28 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         Arc::clone(&self.shared.read_side.published.read().expect("no holder panics"))
     }
 
+    /// Returns whether the published state lacks its index.
+    pub(crate) fn is_unloaded(&self) -> bool {
+        self.shared.read_side.is_unloaded.load(Ordering::Acquire)
+    }
+
+    /// Returns once the published state has lacked its index for a while, in which most running reads finish.
+    pub(crate) async fn stays_unloaded(&self) {
+        const INTERVAL: Duration = Duration::from_secs(1);
+        loop {
+            let was_unloaded = self.is_unloaded();
+            tokio::time::sleep(INTERVAL).await;
+            if was_unloaded && self.is_unloaded() {
+                return;
+            }
+        }
+    }
+
     /// Waits while the published state lacks its index. After a timeout, the caller's next step fails.
     pub(crate) async fn loaded(&self) {
-        let is_unloaded = || self.shared.read_side.is_unloaded.load(Ordering::Acquire);
-        if is_unloaded() {
+        if self.is_unloaded() {
             let loaded = || async {
-                while is_unloaded() {
+                while self.is_unloaded() {
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
             };

@@ -17,7 +17,7 @@ use quorate_core::store::{Allowance, Need, Shortfall};
 use super::authorization::{Authorization, Authorizer};
 pub use super::compat::{Event, Step};
 use super::io::{self, Next};
-use super::{Access, Method, ServerState, admit, check_loaded, check_not_diverged, reply_size};
+use super::{Access, Method, ServerState, admit_without_index, check_not_diverged, reply_size, waits_for_index};
 use crate::status::Status;
 
 /// A unary call.
@@ -151,7 +151,7 @@ impl<M: Method> MethodCall<M> {
         state: &ServerState<'_>,
         author: &dyn Fn() -> Result<Author, Error>,
     ) -> Result<io::Step, Status> {
-        self.admit(state)?;
+        self.admit(state, author)?;
         let (consensus_request, context) = match check_request(std::mem::take(&mut self.request), state) {
             Ok(checked) => checked,
             Err(status) => {
@@ -175,13 +175,19 @@ impl<M: Method> MethodCall<M> {
         Ok(checked.follow(next))
     }
 
-    fn admit(&self, state: &ServerState<'_>) -> Result<(), Error> {
-        if M::IS_SERVED_BY_ANY_MEMBER { Ok(()) } else { admit(self.is_for_learners, state) }
+    fn admit(&self, state: &ServerState<'_>, author: &dyn Fn() -> Result<Author, Error>) -> Result<(), Error> {
+        if M::IS_SERVED_BY_ANY_MEMBER {
+            Ok(())
+        } else if waits_for_index(M::PATH, state.view, author) {
+            Err(Error::Stopped)
+        } else {
+            admit_without_index(self.is_for_learners, state)
+        }
     }
 
     /// Whether the request is beyond the quota, as far as this member knows.
-    fn is_beyond_quota(&self, state: &ServerState<'_>) -> bool {
-        state.is_beyond_quota(self.request.cost()) && self.admit(state).is_ok()
+    fn is_beyond_quota(&self, state: &ServerState<'_>, author: &dyn Fn() -> Result<Author, Error>) -> bool {
+        state.is_beyond_quota(self.request.cost()) && self.admit(state, author).is_ok()
     }
 
     fn context(&self) -> Option<&M::Context> {
@@ -201,7 +207,7 @@ impl<M: Method> Call for MethodCall<M> {
         let Some(checked) = &mut self.checked else {
             // This member may be behind, and history may have been compacted since. Without a read index, a member that
             // has just started would raise an alarm that stops all writes.
-            let needs_confirmation = matches!(event, io::Event::Received) && self.is_beyond_quota(state);
+            let needs_confirmation = matches!(event, io::Event::Received) && self.is_beyond_quota(state, author);
             if needs_confirmation {
                 return Ok(io::Step::Request(Request::ReadIndex));
             }
@@ -294,12 +300,13 @@ impl<M: Method> Checked<M> {
         author: &dyn Fn() -> Result<Author, Error>,
     ) -> Result<&M::Context, Status> {
         let context = self.context.as_ref().map_err(Status::clone)?;
+        let lacks_index = waits_for_index(M::PATH, state.view, author);
         let author = if let Access::State(_) = M::access(context) { author()? } else { Author::Nobody };
         if !M::IS_SERVED_BY_ANY_MEMBER {
             check_not_diverged(state.status)?;
             // The reply to a command comes from the applier.
-            if !matches!(M::access(context), Access::Command) {
-                check_loaded(state.view)?;
+            if !matches!(M::access(context), Access::Command) && lacks_index {
+                return Err(Error::Stopped.into());
             }
         }
         if let Access::State(need) = M::access(context) {

@@ -51,9 +51,13 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             return Ok(());
         }
         self.pass_gate(wants_leader).await?;
-        self.member.loaded().await;
         let is_for_learners =
             [Rpc::Snapshot.path(), Rpc::Sample.path()].contains(&path) || self.migration.flags.learner_serves_all;
+        if path == Rpc::LeaseKeepAlive.path() {
+            // Each renewal decides whether it must wait for the index.
+            return service::admit_without_index(is_for_learners, &self.snapshot().state());
+        }
+        self.member.loaded().await;
         service::admit(is_for_learners, &self.snapshot().state())
     }
 }

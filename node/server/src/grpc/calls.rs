@@ -47,8 +47,8 @@ pub(super) struct Incoming {
 
 /// The properties of a call that affect how its steps run.
 struct Traits {
-    /// Whether the call waits while a snapshot is loaded.
-    needs_index: bool,
+    /// The index of the method in [`super::METHODS`].
+    method: usize,
     /// The size of the request message.
     bytes: usize,
     /// See [`Server::is_heavy`].
@@ -108,8 +108,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         let result = async {
             let is_heavy = self.is_heavy(method, bytes);
             let record = recording.as_mut().map(|recording| &mut *recording.record);
-            let needs_index = method != const { method_index(StatusRequest::PATH) };
-            let traits = Traits { bytes, needs_index, is_heavy, is_from_client: format.is_some() };
+            let traits = Traits { bytes, method, is_heavy, is_from_client: format.is_some() };
             let call = self.run(caller, call, traits, &mut timed, record).await?;
             let place = if is_heavy { Place::Blocking } else { Place::Inline };
             self.reply(caller, call, place, format, charge).await
@@ -135,6 +134,16 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             || method == const { method_index(LeaseLeasesRequest::PATH) }
     }
 
+    /// Returns whether a call of `method` must wait, because the member has unloaded its index.
+    fn waits_for_index(&self, method: usize, caller: &Caller) -> bool {
+        if !self.member.is_unloaded() || method == const { method_index(StatusRequest::PATH) } {
+            return false;
+        }
+        let snapshot = self.snapshot();
+        let author = || self.author(caller, &snapshot);
+        quorate_member::service::waits_for_index(super::METHODS[method].0, &snapshot.published.view, &author)
+    }
+
     /// Returns the client that is charged for the calls of `caller`.
     pub(super) fn client<'a>(&'a self, caller: &'a Caller) -> &'a Client {
         caller.client().unwrap_or(&self.resources.own_client)
@@ -157,13 +166,13 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         &self,
         caller: &Caller,
         mut call: Box<dyn AnyCall>,
-        Traits { bytes, needs_index, is_heavy, is_from_client }: Traits,
+        Traits { bytes, method, is_heavy, is_from_client }: Traits,
         timed: &mut Timed<'_>,
         mut record: Option<&mut Record>,
     ) -> Result<Box<dyn AnyCall>, Status> {
         let mut event = Event::Received;
         loop {
-            if needs_index {
+            if self.waits_for_index(method, caller) {
                 self.member.loaded().await;
             }
             // Each step takes a new snapshot, because an earlier one may lack the state that consensus has confirmed.
@@ -267,7 +276,14 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             let attempt = move |server: &Self, caller: &Caller| {
                 server.attempt(caller, call, Place::Blocking, charge, format.as_ref(), Some(&waiter))
             };
-            progress = match self.offload(caller, cost, attempt).await?? {
+            self.member.loaded().await;
+            let attempted = tokio::select! {
+                biased;
+                attempted = self.offload(caller, cost, attempt) => attempted,
+                // This read would keep the index that the applier must change in place.
+                () = self.member.stays_unloaded(), if cost == Cost::Long => Err(quorate_core::error::Error::Stopped.into()),
+            };
+            progress = match attempted?? {
                 Attempted::Answered(answer) => return Ok(answer),
                 Attempted::Pending(progress) => progress,
             };

@@ -349,6 +349,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             let charge = OptionFuture::from(ticket.take()).await.transpose()?;
             let (author, format) = (author.clone(), format.clone());
             let read = move |server: &Self, caller: &Caller| server.read_chunk(caller, &author, range, &format, charge);
+            self.member.loaded().await;
             range = match self.offload(caller, Cost::Long, read).await?? {
                 Chunk::Read(range, Encoded { frame, length }) => {
                     metrics.sent(length);

@@ -14,6 +14,8 @@ use quorate_core::rng::Rng;
 use quorate_core::rows::Rows as _;
 use quorate_core::{Blob, Generation, Incarnation, Instant, LeaseId, NodeId, Revision, StreamId, Ttl, watch};
 use quorate_member::applier::{Applier, Config, Figures, Input, io};
+use quorate_member::rpc::Rpc;
+use quorate_member::service::waits_for_index;
 use quorate_member::service::{self, ServerState};
 
 use super::{OWN, SECOND, applier_config, proposal};
@@ -245,6 +247,9 @@ pub(super) fn full_index(rng: &mut Rng) -> Outcome {
         full.applier.run_turn(full.now, &mut inputs, &mut effects)?;
         let state = effects.published.take().ok_or("nothing is published")?;
         require!(state.view.is_unloaded() && state.applied.0 < last, "readers keep the index during the delete");
+        let waits = [Rpc::Range, Rpc::LeaseKeepAlive]
+            .map(|rpc| waits_for_index(rpc.path(), &state.view, &|| Ok(Author::Nobody)));
+        same!("whether a read and a renewal wait", waits, [true, false]);
         same!("the size of the withdrawn index", state.view.index_bytes(), index_bytes);
         full.applier.run_turn(full.now, &mut inputs, &mut effects)?;
         let state = effects.published.take().ok_or("the delete is not published")?;
