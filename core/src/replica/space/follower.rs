@@ -178,12 +178,12 @@ impl Replica {
         let is_compacting = own.index.is_some_and(|index| index.is_compacting);
         let may_replace = !state.takes_entries() && !is_compacting && own.has_memory_for(*sizes);
         let snapshot_fits = refusal.is_none() && own.lacking_for_snapshot(*sizes).is_none();
-        // A leader with the same state sends no snapshot.
-        let is_behind = sizes.store_bytes != own.disk.store_bytes;
+        // A leader with the same state sends no snapshot, so a member that the quorum needs must not wait for one.
+        let may_wait = !verdict.lacks_room || sizes.store_bytes != own.disk.store_bytes;
         let has_copy = self.status.recovery_state == RecoveryState::Normal;
         let is_verdict_current = self.now < expiry && self.status.leader.is_some();
 
-        if may_replace && snapshot_fits && is_behind && (own.disk.room != Room::Full || own.has_disk_for(*sizes)) {
+        if may_replace && snapshot_fits && may_wait && (own.disk.room != Room::Full || own.has_disk_for(*sizes)) {
             Way::Snapshot
         } else if verdict.lacks_room {
             if refusal.is_none() && own.can_catch_up(*sizes) { Way::Log } else { Way::None }
