@@ -149,8 +149,11 @@ def refused_export(cluster: Cluster, rng: random.Random) -> None:
     assert EMPTY_DISK.search(output := layout.follow("survivor-export", member, check=False)), output
     layout.restore(check=False)
     assert older in map(Path.read_bytes, layout.work.glob("backup.db*")), "the older backup is gone"
-    for other in set(MEMBERS) - {member}:
+    others = sorted(set(MEMBERS) - {member})
+    for other in others:
         layout.start(other)
+    # A member without data can join only a running cluster.
+    cluster.check(others)
     layout.rejoin(member)
 
 
