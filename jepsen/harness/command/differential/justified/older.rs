@@ -10,6 +10,13 @@ use crate::differential::op::{Op, Outcome};
 
 pub(super) const UP_TO_3_6: &[Justified] = &[
     Justified {
+        name: "key-before-lease",
+        reason: "a put in a txn that lacks both its key and its lease reports the lease, as in 3.7; older versions report the key",
+        how: How::Pair(|op, reference, ours| {
+            op.name() == "Txn" && reference.is_error("key not found") && ours.is_error("lease not found")
+        }),
+    },
+    Justified {
         name: "range-streams",
         reason: "RangeStream is new in 3.7",
         how: How::Skipped(|op| matches!(op, Op::RangeStream { .. })),
@@ -74,7 +81,7 @@ pub(super) const UP_TO_3_5: &[Justified] = &[
     },
     Justified {
         name: "first-error",
-        reason: "a txn with several mistakes can get the error of another one; 3.5 checks puts before ranges, and a put's key before its lease",
+        reason: "a txn with several mistakes can get the error of another one; 3.5 checks puts before ranges",
         how: How::Pair(|op, reference, ours| {
             let errors = ["key not found", "lease not found", "has been compacted", "is a future revision"];
             let is_invalid = |outcome: &Outcome| errors.iter().any(|text| outcome.is_error(text));
