@@ -1,8 +1,11 @@
 //! The network between members. Each directed link delays, loses, duplicates and reorders messages according to its
 //! [`Quality`].
 
+mod uplink;
+
 use quorate_core::rng::Rng;
 
+use self::uplink::Uplink;
 use crate::devices::reseed::reseeded;
 use crate::devices::time::{MICRO, Nanos, long_tail};
 
@@ -134,6 +137,8 @@ pub struct Deliveries {
 pub struct Network {
     members: usize,
     links: Vec<Link>,
+    /// The uplink of each machine, or `None` if its bandwidth has no limit.
+    uplinks: Vec<Option<Uplink>>,
     /// The quality of a link without degradations.
     quality: Quality,
     degradations: Vec<Degradation>,
@@ -164,6 +169,7 @@ impl Network {
         Self {
             members,
             links: (0..members * members).map(link).collect(),
+            uplinks: vec![None; members],
             quality,
             degradations: vec![],
             last_id: 0,
@@ -216,6 +222,11 @@ impl Network {
             link.free[lane] = start + u64::try_from(busy).expect("a message takes less than a century");
             start = link.free[lane];
         }
+        if let Some(uplink) = &mut self.uplinks[from] {
+            start = start.max(uplink.send(now, 2 * to + lane, bytes));
+            self.link(from, to).free[lane] = start;
+        }
+        let link = self.link(from, to);
         link.accepted_bytes += bytes as u64;
         let arrival = if is_reordered {
             start + delay + late
@@ -229,6 +240,13 @@ impl Network {
             link.degraded_until = link.degraded_until.max(second.unwrap_or(arrival));
         }
         Deliveries { first: Some(arrival), second }
+    }
+
+    /// Limits all traffic from `machine` to its peers to `bandwidth` bytes per second, or ends the limit. Messages that
+    /// are already queued keep their times.
+    #[doc(hidden)]
+    pub fn limit_uplink(&mut self, machine: usize, bandwidth: Option<u64>) {
+        self.uplinks[machine] = bandwidth.map(|bandwidth| Uplink::new(bandwidth, 2 * self.members));
     }
 
     /// Returns the link's black hole, to set or change it.
@@ -280,6 +298,7 @@ impl Network {
         }
         self.has_new_cuts = true;
         self.degradations.clear();
+        self.uplinks.fill(None);
         self.quality = quality;
         self.update_links();
     }
@@ -315,6 +334,7 @@ impl Network {
         let link = &self.links[from * self.members + to];
         link.cuts == 0
             && link.black_hole.is_none()
+            && self.uplinks[from].is_none()
             && link.quality == self.quality
             && link.degraded_until < now
             && self.busy_until(from, to) <= now + 20_000 * MICRO
