@@ -24,7 +24,7 @@
 //! | `congestion.rs`, `fitness.rs` | slow links, and members with a slow disk or applier |
 //! | `log.rs`, `snapshot.rs` | the in-memory log, log compaction and snapshots |
 //! | `eviction.rs` | the log's memory limit, and reading entries back from the disk |
-//! | `read_index.rs` | linearizable reads |
+//! | `read_index.rs`, `poll.rs` | linearizable reads |
 //! | `offer.rs` | commits that a follower makes before its leader |
 //! | `membership.rs`, `quorum.rs` | configuration changes and quorum calculation |
 //! | `recovery.rs` | bootstrap of a new cluster, and recovery of a member that lost its disk |
@@ -100,6 +100,8 @@ pub mod message;
 mod name;
 #[doc(hidden)]
 pub mod offer;
+#[doc(hidden)]
+pub mod poll;
 mod progress;
 mod quorum;
 mod read_index;
@@ -112,6 +114,7 @@ mod snapshot;
 #[doc(hidden)]
 pub mod succession;
 
+pub(crate) use congestion::CONGESTED_BYTES_MIN;
 pub use etcd::DeriveIncarnation;
 pub(crate) use fitness::Fitness;
 pub use io::{Follower, Input, Output, Role, Status};
@@ -246,6 +249,8 @@ struct Leader {
     /// The offers to each follower. A record may be dropped once its index is committed.
     offers: BTreeMap<NodeId, Offered>,
     transfer: Option<Transfer>,
+    /// The size of the entries that this leader has committed.
+    committed_bytes: u64,
 }
 
 /// A batch of reads that are confirmed once a quorum answers heartbeat round `round` or a later one.

@@ -31,10 +31,15 @@ pub mod lease_expiry;
 #[doc(hidden)]
 pub mod observer;
 #[doc(hidden)]
+pub mod poll;
+#[doc(hidden)]
+pub mod priority;
+#[doc(hidden)]
 pub mod space;
 #[doc(hidden)]
 pub mod turn;
 
+mod bottleneck;
 mod compactor;
 mod etcd;
 mod exclusion;
@@ -67,6 +72,7 @@ pub use proposal::ttl_min;
 pub use snapshot::{TransferReport, TransferStage};
 pub use traffic::Traffic;
 
+use bottleneck::Capacity;
 use compactor::Compactor;
 use etcd::Following;
 use exclusion::Exclusion;
@@ -78,6 +84,8 @@ use lease::Leases;
 use membership::Membership;
 use observer::{Observation, ObserverSlot};
 use offer::UnsyncedWrites;
+use poll::Polls;
+use priority::Priorities;
 use proposal::Proposals;
 use publication::Publication;
 use read::Reads;
@@ -154,6 +162,7 @@ pub struct Replica {
     unsynced: UnsyncedWrites,
     publication: Publication,
     reads: Reads,
+    polls: Polls,
     leader_requests: LeaderRequests,
     leases: Leases,
     keep_alives: KeepAlives,
@@ -169,6 +178,8 @@ pub struct Replica {
     hashes: StateHashes,
     exclusion: Exclusion,
     pace: Pace,
+    capacity: Capacity,
+    priorities: Priorities,
     space: Space,
     turn: turn::Turn,
     /// Whether the replica is inactive, after [`io::Output::Excluded`] or [`io::Output::OtherCluster`].
@@ -229,6 +240,7 @@ impl Replica {
             unsynced: UnsyncedWrites::default(),
             publication: Publication::new(member, &config, &members),
             reads: Reads::default(),
+            polls: Polls::default(),
             leader_requests: LeaderRequests::new(),
             leases: Leases::new(&config, leases),
             keep_alives: KeepAlives::default(),
@@ -241,6 +253,8 @@ impl Replica {
             hashes: StateHashes::default(),
             exclusion: Exclusion::new(now),
             pace: Pace::default(),
+            capacity: Capacity::default(),
+            priorities: Priorities::default(),
             space: Space::default(),
             turn: turn::Turn::default(),
             is_excluded: false,
@@ -320,32 +334,9 @@ impl Replica {
         let earlier_outputs = out.len();
         match input {
             io::Input::Receive { from, message } => self.receive(from, message, out),
-            io::Input::ReceiveExtension { message: ExtensionMessage::WantLevel(level), .. } => {
-                self.on_want_level(level)
-            }
-            io::Input::ReceiveExtension { from, message: ExtensionMessage::SnapshotWindow { snapshot, bytes } } => {
-                self.on_snapshot_window(from, snapshot, bytes);
-            }
-            io::Input::ReceiveExtension { from, message: ExtensionMessage::SpaceReport(report) } => {
-                self.on_space_report(from, report, out);
-            }
-            io::Input::ReceiveExtension { from, message: ExtensionMessage::SpaceVerdict(verdict) } => {
-                self.on_space_verdict(from, verdict);
-            }
-            io::Input::ReceiveExtension { from, message: ExtensionMessage::Offer { offer, read } } => {
-                self.on_offer(from, offer, read, out);
-            }
-            io::Input::ReceiveExtension { from, message: ExtensionMessage::SnapshotSaving(bytes) } => {
-                self.on_snapshot_saving(from, bytes);
-            }
-            io::Input::ReceiveExtension { from, message: ExtensionMessage::Turn(message) } => {
-                self.on_turn_message(from, message, out);
-            }
+            io::Input::ReceiveExtension { from, message } => self.receive_extension(from, message, out),
             io::Input::DiskMeasured(disk) => self.disk_measured(disk, out),
             io::Input::IndexMeasured(index) => self.space.index_measured(index),
-            io::Input::ReceiveExtension { from, message: ExtensionMessage::Index(message) } => {
-                self.on_index_message(from, message, out);
-            }
             io::Input::LogMemoryChanged(bytes) => {
                 self.raft.limit_log_memory(bytes);
                 self.consensus(raft::Input::Wake, out);
@@ -400,12 +391,15 @@ impl Replica {
         self.run_membership(out);
         self.run_parked(out);
         self.raise_level(out);
+        self.run_bottleneck(out);
         self.run_proposers();
         self.flush_proposals(out);
+        self.run_polls();
         self.flush_reads(out);
         self.run_keep_alives(out);
         self.run_space(out);
         self.run_handover(out);
+        self.run_priorities(out);
         self.check();
         self.notify(Observation::Outputs(&out[earlier_outputs..]));
     }
@@ -441,6 +435,7 @@ impl Replica {
             self.raft.deadline(),
             self.waiting.deadline(),
             self.reads.deadline(&self.config),
+            self.polls.deadline(),
             self.leader_requests.deadline(),
             self.leases.deadline(),
             self.keep_alives.deadline(self.applied),
@@ -575,6 +570,22 @@ impl Replica {
         }
     }
 
+    fn receive_extension(&mut self, from: NodeId, message: ExtensionMessage, out: &mut Vec<io::Output>) {
+        match message {
+            ExtensionMessage::WantLevel(level) => self.on_want_level(level),
+            ExtensionMessage::SnapshotWindow { snapshot, bytes } => self.on_snapshot_window(from, snapshot, bytes),
+            ExtensionMessage::SpaceReport(report) => self.on_space_report(from, report, out),
+            ExtensionMessage::SpaceVerdict(verdict) => self.on_space_verdict(from, verdict),
+            ExtensionMessage::Offer { offer, read } => self.on_offer(from, offer, read, out),
+            ExtensionMessage::SnapshotSaving(bytes) => self.on_snapshot_saving(from, bytes),
+            ExtensionMessage::Turn(message) => self.on_turn_message(from, message, out),
+            ExtensionMessage::Index(message) => self.on_index_message(from, message, out),
+            ExtensionMessage::Poll(message) => self.on_poll_message(from, message, out),
+            ExtensionMessage::Priority(message) => self.on_priority_message(from, message, out),
+            ExtensionMessage::Choked { streak } => self.capacity.on_choked(streak, self.now),
+        }
+    }
+
     fn request(&mut self, id: RequestId, request: io::Request, out: &mut Vec<io::Output>) {
         if self.is_diverged() {
             return out.push(refusal(id, Error::Stopped));
@@ -667,6 +678,7 @@ impl Replica {
                 self.waiting.leader_found(status.term, self.now);
             }
             self.resubmit_requests();
+            self.priorities.leader_changed(before.role == Role::Leader, self.now);
             if let (Some((id, to)), Some(leader)) = (self.transfer, status.leader) {
                 self.transfer = None;
                 let result =
@@ -676,7 +688,8 @@ impl Replica {
         }
         if before.role == Role::Leader && status.role != Role::Leader {
             self.leases.demote();
-            self.results.demote();
+            self.results.demote(self.member);
+            self.capacity.demote();
             self.decline_keep_alives(out);
             for (requester, request) in self.reads.take_leader_requests() {
                 self.decline(requester, request, out);

@@ -18,7 +18,7 @@ use crate::NodeId;
 use crate::knob::Knob;
 
 /// A link counts as congested if a heartbeat is overdue while this many bytes of entries are unacknowledged.
-pub(super) const CONGESTED_BYTES_MIN: u64 = 16 << 10;
+pub(crate) const CONGESTED_BYTES_MIN: u64 = 16 << 10;
 
 /// Returns whether this many bytes in flight can explain a late heartbeat.
 pub(super) fn can_congest(bytes: u64) -> bool {
@@ -38,6 +38,21 @@ impl Raft {
     #[doc(hidden)]
     pub fn is_overloaded(&self, to: NodeId) -> bool {
         self.leader.as_ref().and_then(|leader| leader.peers.get(&to)).is_some_and(Progress::is_overloaded)
+    }
+
+    /// Returns whether this leader has an active quorum, but none without an overloaded link.
+    pub(crate) fn are_links_bottleneck(&self) -> bool {
+        !self.is_active_quorum(|id| !self.is_overloaded(id)) && self.is_active_quorum(|_| true)
+    }
+
+    /// Returns the size of the entries that this leader has committed.
+    pub(crate) fn committed_bytes(&self) -> u64 {
+        self.leader.as_ref().map_or(0, |leader| leader.committed_bytes)
+    }
+
+    /// Returns the size of the uncommitted entries, apart from the first.
+    pub(crate) fn bytes_behind_next_commit(&self) -> u64 {
+        self.log.bytes_between(self.commit.next().min(self.log.last()), self.log.last())
     }
 
     /// Returns whether this leader's link to `to` was congested when the latest heartbeat round started.

@@ -184,6 +184,7 @@ impl Raft {
             read_load: Default::default(),
             offers: BTreeMap::new(),
             transfer: None,
+            committed_bytes: 0,
         }));
         self.sync_peers();
         // Members may have bootstrapped with different incarnations in their configurations. The first entry of a
@@ -323,6 +324,11 @@ impl Raft {
         if let (Some(to), Some(leader)) = (to, self.leader.as_mut()) {
             leader.transfer = Some(Transfer { to, deadline, is_timeout_now_sent: false });
         }
+    }
+
+    /// Returns the target of this leader's running transfer.
+    pub(crate) fn transfer_target(&self) -> Option<NodeId> {
+        Some(self.leader.as_ref()?.transfer.as_ref()?.to)
     }
 
     /// Tells the transfer target to campaign once it has all of the leader's entries. (Raft thesis §3.10)

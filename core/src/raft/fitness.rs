@@ -1,6 +1,8 @@
 //! Raft's part in keeping the leadership away from slow members. The replica's `handover.rs` decides which members are
 //! slow. Nothing here affects safety, because it only delays campaigns and acknowledgements.
 
+use alloc::collections::BTreeSet;
+
 use super::Raft;
 use super::quorum::{agreed, is_quorum};
 use crate::knob::Knob;
@@ -63,9 +65,10 @@ impl Raft {
 
     /// Returns whether this member is a leader with too many entries that are not committed, or not on its own disk. If
     /// a quorum answers heartbeats but cannot sync, every retry of a client would otherwise stay in memory. The limit is
-    /// raised by `reserve_bytes`.
-    pub(crate) fn is_log_full(&self, reserve_bytes: u64) -> bool {
-        let waiting_bytes = self.log.bytes_between(self.settled, self.log.last()).saturating_sub(reserve_bytes);
+    /// raised by `reserve_bytes`, and also covers the `queued_bytes` that wait for the log.
+    pub(crate) fn is_log_full(&self, queued_bytes: u64, reserve_bytes: u64) -> bool {
+        let waiting_bytes = self.log.bytes_between(self.settled, self.log.last()) + queued_bytes;
+        let waiting_bytes = waiting_bytes.saturating_sub(reserve_bytes);
         let bytes_max = self.config.inflight_bytes_max.saturating_mul(Knob::BacklogWindows.or(BACKLOG_WINDOWS_MAX));
         self.leader.is_some() && waiting_bytes > bytes_max.min(self.unsettled_bytes_max())
     }
@@ -115,6 +118,19 @@ impl Raft {
             let progress = self.counted(*id, *incarnation)?;
             progress.can_take_entries(self.now, &self.config).then_some((*id, progress.matched))
         })
+    }
+
+    /// Returns whether this member leads, and `follower` keeps up with the log, or at least with the quorum.
+    pub(crate) fn is_keeping_up(&self, follower: NodeId) -> bool {
+        self.leader
+            .as_ref()
+            .and_then(|leader| leader.peers.get(&follower))
+            .is_some_and(|it| self.keeps_up(it) || it.matched >= self.commit)
+    }
+
+    /// Returns whether this member forms a quorum with `peers`, whatever their incarnations are.
+    pub(crate) fn is_quorum_with(&self, peers: &BTreeSet<NodeId>) -> bool {
+        is_quorum(self.log.config(), |id, _| id == self.id() || peers.contains(&id))
     }
 
     /// Returns the highest index that a quorum without this leader has reached. `reached` returns the index of an

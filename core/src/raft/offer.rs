@@ -146,7 +146,7 @@ impl Raft {
     }
 
     /// Returns whether a follower can be expected to acknowledge the whole log soon.
-    fn keeps_up(&self, progress: &Progress) -> bool {
+    pub(super) fn keeps_up(&self, progress: &Progress) -> bool {
         let (received, since) = progress.syncing;
         let is_stalled = progress.matched < received && self.now >= since + self.config.heartbeat;
         let is_all_sent = progress.state == ProgressState::Replicate && progress.next > self.log.last();

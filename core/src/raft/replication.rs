@@ -255,6 +255,8 @@ impl Raft {
         let is_own_term = self.log.term(index) == Some(self.term);
         reach!(EarlierTermWaits if !is_own_term);
         if is_own_term {
+            let leader = self.leader.as_mut().expect("the leader role implies leader state");
+            leader.committed_bytes += self.log.bytes_between(self.commit, index);
             self.commit = index;
         }
     }

@@ -1,7 +1,7 @@
 //! Decides when a follower has lost its leader, and which of the followers campaigns then. Nothing here affects safety,
 //! because it only moves timers and abandons pre-votes. `docs/internals/failover.md` explains each rule.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use core::cmp::Reverse;
 use core::time::Duration;
 
@@ -112,6 +112,11 @@ impl Raft {
     /// Returns the peers that are ignored because their links have stalled.
     pub(crate) fn stalled_peers(&self) -> impl Iterator<Item = NodeId> {
         self.succession.streams.iter().filter(|(_, streams)| streams.is_stalled).map(|(id, _)| *id)
+    }
+
+    /// Returns the peers to which this member has a stream that has not stalled.
+    pub(crate) fn linked_peers(&self) -> BTreeSet<NodeId> {
+        self.succession.streams.iter().filter(|(_, streams)| !streams.is_stalled).map(|(id, _)| *id).collect()
     }
 
     /// Ranks `peer` as a successor. Operators give a member a longer election timeout to keep it from leading.

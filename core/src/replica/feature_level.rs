@@ -31,6 +31,10 @@ const LONG_COMMANDS: FeatureLevel = FeatureLevel(2);
 const FOLLOWERS_READ_INDEX: FeatureLevel = FeatureLevel(3);
 /// The lowest feature level at which all members understand [`super::ExtensionMessage::Offer`].
 const OFFERS: FeatureLevel = FeatureLevel(5);
+/// The lowest feature level at which all members understand [`super::ExtensionMessage::Poll`].
+const POLLS: FeatureLevel = FeatureLevel(8);
+/// The lowest feature level at which all members understand [`super::ExtensionMessage::Priority`].
+const PRIORITIES: FeatureLevel = FeatureLevel(8);
 /// The highest level that a client's write can activate. Levels are cumulative, so this must stay below any level that
 /// only the operator may activate, such as one that changes the storage format.
 const ON_DEMAND_MAX: FeatureLevel = FeatureLevel(4);
@@ -119,6 +123,21 @@ impl ClusterLevel {
     /// carry it.
     pub(super) fn has_offers(&self) -> bool {
         self.active >= OFFERS && !self.is_eager
+    }
+
+    /// Returns false for the interface of release 0.1.0, which drops every [`super::ExtensionMessage`].
+    pub(super) fn carries_extensions(&self) -> bool {
+        !self.is_eager
+    }
+
+    /// Returns whether this member may send [`super::ExtensionMessage::Poll`].
+    pub(super) fn has_polls(&self) -> bool {
+        self.carries_extensions() && self.active >= POLLS
+    }
+
+    /// Returns whether this member may send [`super::ExtensionMessage::Priority`].
+    pub(super) fn has_priorities(&self) -> bool {
+        self.active >= PRIORITIES
     }
 
     pub(super) fn deadline(&self) -> Instant {

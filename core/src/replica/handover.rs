@@ -3,6 +3,7 @@
 //! Heartbeats wait for neither the disk nor the applier, so no follower would replace such a leader. Yet only the leader
 //! expires leases, compacts and changes the membership, and all of that needs its applied state. The leader therefore
 //! compares itself with the others in three stages: syncing, committing and applying. `lag.rs` has the measurement.
+//! `bottleneck.rs` and `priority.rs` have two further reasons to hand over.
 //!
 //! Match indexes show what the followers have synced, and state hashes show what they have applied. A leader whose
 //! applier is late asks for their latest hashes. Earlier releases ignore that request, but send a hash every
@@ -42,6 +43,10 @@ pub enum HandoverReason {
     SlowRead,
     /// The leader is short of disk space, and a quorum of other voters is not.
     NoSpace,
+    /// Writes keep arriving faster than the leader's links can carry them.
+    SlowLink,
+    /// A fit voter has a higher priority.
+    Priority,
 }
 
 impl fmt::Display for HandoverReason {
@@ -52,11 +57,13 @@ impl fmt::Display for HandoverReason {
             Self::NoCommit => "too few reachable voters are syncing their logs; check their disks and the network",
             Self::NoSpace => "this member is short of disk space or memory",
             Self::SlowRead => "this member cannot read the data that a follower needs; check its disk",
+            Self::SlowLink => "writes arrive faster than this member can send them to the others; check its network",
+            Self::Priority => "another member has a higher --leader-priority",
         })
     }
 }
 
-/// An attempt of a lagging leader to transfer its leadership.
+/// An attempt of a leader to transfer its leadership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 #[doc(hidden)]
@@ -65,7 +72,7 @@ pub struct Handover {
     pub at: Instant,
     /// The transfer's target.
     pub to: NodeId,
-    /// The stage in which the leader lags.
+    /// Why the leader hands over.
     pub reason: HandoverReason,
 }
 
@@ -98,7 +105,7 @@ impl Pace {
 }
 
 impl Replica {
-    /// Returns this process's latest attempt to give up the leadership because it was lagging. It is meant for logging.
+    /// Returns this process's latest attempt to give up the leadership by itself. It is meant for logging.
     #[must_use]
     #[doc(hidden)]
     pub fn last_handover(&self) -> Option<Handover> {
@@ -125,12 +132,16 @@ impl Replica {
         }
     }
 
-    /// Returns the possible targets of a leadership transfer, starting with the one that is furthest ahead. Members that
+    /// Returns the possible targets of a leadership transfer, by their priority and then by their progress. Members that
     /// are short of disk space come last.
     pub(super) fn ranked_successors(&self) -> Vec<NodeId> {
         let mut successors: Vec<_> = self.raft.successors().collect();
         successors
             .sort_by_key(|&(id, matched)| Reverse((self.pace.applied_by(id), self.raft.priority(id), matched, id)));
+        // If the leader is choked, a follower whose link is not overloaded is probably behind the same bottleneck.
+        let is_beyond_bottleneck = |id| self.is_choked() && self.raft.is_overloaded(id);
+        successors
+            .sort_by_key(|&(id, _)| Reverse((is_beyond_bottleneck(id), self.earned_priority(id, Duration::ZERO))));
         successors.sort_by_key(|&(id, _)| self.space.has_reported(id));
         successors.into_iter().map(|(id, _)| id).collect()
     }
@@ -161,14 +172,25 @@ impl Replica {
         });
 
         let is_late = waited.max(pace.commit.waited(now)) >= heartbeat || self.is_read_stuck();
-        let is_late = is_late || self.must_yield_for_space();
+        let is_late = is_late || self.must_yield_for_space() || self.must_yield_for_links();
         if is_late && now >= self.pace.next_comparison && self.leads() {
             self.pace.next_comparison = now + heartbeat;
             self.observe_followers(out);
-            if let Some(reason) = self.handover_reason().filter(|_| now >= self.pace.next_attempt) {
+            // Behind a bottleneck, a running transfer may outlast the pause between two attempts.
+            let is_draining = self.capacity.has_bottleneck() && self.raft.transfer_target().is_some();
+            if let Some(reason) = self.handover_reason().filter(|_| now >= self.pace.next_attempt && !is_draining) {
                 self.hand_over(reason, out);
             }
         }
+    }
+
+    /// Returns whether this member knows no reason for which it would hand the leadership over.
+    pub(super) fn is_fit_to_lead(&self) -> bool {
+        let longest_wait = self.pace.log.waited(self.now).max(self.pace.apply.waited(self.now));
+        longest_wait < self.config.raft.election_timeout
+            && self.now >= self.pace.resigned_until
+            && !self.is_diverged()
+            && self.has_ample_room()
     }
 
     /// Returns whether a follower has waited too long for a snapshot or for entries from this member's disk.
@@ -232,6 +254,8 @@ impl Replica {
             Some(HandoverReason::NoSpace)
         } else if self.is_read_stuck() {
             Some(HandoverReason::SlowRead)
+        } else if self.must_yield_for_links() {
+            Some(HandoverReason::SlowLink)
         } else {
             // Slow commits are not enough, because the successor may well find no quorum.
             let is_stuck = pace.commit.current(self.now) >= lag_max;
@@ -250,6 +274,13 @@ impl Replica {
         let pause = self.config.raft.election_timeout.saturating_mul(1 << self.pace.attempts.min(DOUBLINGS_MAX));
         self.pace.next_attempt = self.now + pause;
         self.pace.resigned_until = self.now + self.lag_max();
+        if reason == HandoverReason::SlowLink {
+            self.announce_choking(out);
+        }
+        self.start_handover(to, reason, out);
+    }
+
+    pub(super) fn start_handover(&mut self, to: NodeId, reason: HandoverReason, out: &mut Vec<Output>) {
         self.pace.last = Some(Handover { at: self.now, to, reason });
         self.consensus(raft::Input::Transfer { to: Some(to) }, out);
     }

@@ -82,6 +82,8 @@ impl Replica {
         if !self.leads() || self.leases.expiry.deadline() > self.now {
             return;
         }
+        // Otherwise a proposal below could release a revocation after the search for them.
+        self.release_overtaken_writes(super::results::OVERTAKEN_MAX / 2);
         // Delay retries by one heartbeat interval, because an immediate retry would be blocked for the same reason.
         let retry = self.now + self.config.raft.heartbeat;
         let expired = self.leases.expiry.take_expired(self.now, Knob::LeasesPerProposal.or(LEASES_PER_PROPOSAL));

@@ -5,7 +5,7 @@ use core::fmt::Debug;
 use core::panic::{RefUnwindSafe, UnwindSafe};
 
 use super::{Replica, io};
-use crate::{Instant, LeaseId, NodeId, raft};
+use crate::{Instant, LeaseId, LogIndex, NodeId, raft};
 
 /// The start or the end of a step. A step of the replica contains any number of steps of Raft.
 #[derive(Clone, Copy, Debug)]
@@ -27,6 +27,15 @@ pub enum Observation<'a> {
         /// Whether the offer answers the read index request of Raft's previous step.
         answers_read: bool,
     },
+    /// A poll has confirmed a read index, within a step of the replica.
+    Polled {
+        /// The ID of the request.
+        read: u64,
+        /// The read index.
+        index: LogIndex,
+    },
+    /// The member has stopped waiting for the ballots of its polls, within a step of the replica.
+    BallotsLate,
     /// The stream to the leader has reopened, between two steps.
     LeaderStreamOpened,
 }

@@ -157,6 +157,18 @@ pub enum ExtensionMessage {
     /// Asks for a snapshot or for the size of the leader's index, or reports that size.
     #[doc(hidden)]
     Index(super::space::IndexMessage),
+    /// Confirms a follower's reads in one round trip. It needs feature level 8.
+    #[doc(hidden)]
+    Poll(super::poll::PollMessage),
+    /// Moves the leadership to a higher priority. It needs feature level 8.
+    #[doc(hidden)]
+    Priority(super::priority::PriorityMessage),
+    /// Tells the voters that their leader hands over because its links cannot carry the writes.
+    #[doc(hidden)]
+    Choked {
+        /// The number of leaders in a row that have done so, including the sender.
+        streak: u32,
+    },
 }
 
 impl ExtensionMessage {

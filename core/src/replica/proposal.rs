@@ -14,6 +14,7 @@ use core::time::Duration;
 
 use super::feature_level::check_encoded;
 use super::io::{Output, Response};
+use super::results::OVERTAKEN_MAX;
 use super::{Config, PeerMessage, Replica, raft};
 use crate::auth::Author;
 use crate::command::{Command, Origin, Outcome};
@@ -68,7 +69,7 @@ struct Held {
 /// The metadata of a queued command.
 #[derive(Clone, Copy, Debug)]
 struct Meta {
-    /// The command's sequence number, or `None` if another member forwarded the command.
+    /// The command's sequence number, or `None` if the command was forwarded or deferred.
     sequence: Option<u64>,
     /// The hop count to send in [`PeerMessage::Forward`] if the command is forwarded.
     hops: u8,
@@ -178,7 +179,7 @@ impl Proposals {
         self.held.push_back(Held { command, meta });
     }
 
-    /// Queues another member's command for the log of this leader, and returns the index that it will get unless Raft
+    /// Queues a forwarded or deferred command for the log of this leader, and returns the index that it will get unless Raft
     /// appends a configuration first.
     pub(super) fn hold_for_log(&mut self, command: Blob, raft: &raft::Raft) -> LogIndex {
         self.hold(command, Meta { sequence: None, hops: HOPS_MAX });
@@ -188,6 +189,11 @@ impl Proposals {
     /// Returns the sequence number of the latest proposal.
     pub(super) fn last_sequence(&self) -> u64 {
         self.sequence
+    }
+
+    /// Returns the total size of the queued commands.
+    pub(super) fn held_bytes(&self) -> u64 {
+        self.held_bytes
     }
 
     /// Returns the queued commands, in order.
@@ -407,7 +413,7 @@ impl Replica {
         }
         let lag = self.raft.status().commit.0 - self.applied.0;
         let size = codec::encoded_len(&operation);
-        let is_behind = lag > self.config.apply_lag_max || self.raft.is_log_full(reserve(size));
+        let is_behind = lag > self.config.apply_lag_max || self.is_backlog_full(size);
         if is_behind || !self.proposals.has_room(size) {
             return self.respond(id, Err(Error::TooManyRequests), out);
         }
@@ -425,7 +431,9 @@ impl Replica {
         self.proposals.sequences.insert(id, sequence);
         // Without a leader, the command need not be queued. All proposals in `waiting` are queued once a leader is
         // known.
-        if self.status.leader.is_some() {
+        if self.is_window_full() || self.defers_own_writes() {
+            self.defer(self.member, bytes);
+        } else if self.status.leader.is_some() {
             self.proposals.hold(bytes, Meta::own(sequence));
         }
     }
@@ -472,6 +480,7 @@ impl Replica {
         if operation.level() > self.level.active() || self.follows_etcd() {
             return false;
         }
+        self.release_overtaken_writes(OVERTAKEN_MAX);
         let (sequence, bytes) = self.proposals.encode(Author::Member, operation);
         self.proposals.hold(bytes, Meta::own(sequence));
         self.propose_held(out);
@@ -498,7 +507,7 @@ impl Replica {
         for command in commands {
             if is_for_another {
                 self.proposals.hold(command, Meta { sequence: None, hops: hops + 1 });
-            } else if !self.raft.is_log_full(reserve(command.len())) {
+            } else if !self.is_backlog_full(command.len()) {
                 self.admit_forwarded(command);
             }
         }

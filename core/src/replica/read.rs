@@ -1,7 +1,8 @@
 //! Linearizable reads. (Raft thesis §6.4)
 //!
 //! A member asks the leader for the *read index*, which covers all committed entries. The leader returns it after a
-//! quorum has confirmed its leadership. The member serves the read once it has applied that index.
+//! quorum has confirmed its leadership. The member serves the read once it has applied that index. A follower may collect
+//! that confirmation itself, in a [poll](super::poll).
 //!
 //! One read index request covers all reads that are waiting when it is sent. Reads that arrive later need the next
 //! request. Under a light load, it is sent at once. Under a heavy load, it waits for the reply to the previous request.
@@ -136,7 +137,7 @@ impl Reads {
     }
 
     /// Stops waiting for the request in flight, so that the next one can be sent.
-    fn stop_waiting(&mut self) {
+    pub(super) fn stop_waiting(&mut self) {
         if let Some((id, _, waiters)) = self.outstanding.take().filter(|(_, _, waiters)| !waiters.is_empty()) {
             self.earlier.entry(id).or_default().extend(waiters);
         }
@@ -176,8 +177,17 @@ impl Reads {
         {
             self.confirmed.entry(index).or_default().extend(waiters);
         }
-        let oldest = self.earlier.keys().next().or(self.outstanding.as_ref().map(|(id, ..)| id));
-        self.offered.retain(|id, _| oldest.is_some_and(|oldest| id >= oldest));
+        let oldest = self.oldest_request();
+        self.offered.retain(|id, _| oldest.is_some_and(|oldest| *id >= oldest));
+    }
+
+    fn oldest_request(&self) -> Option<u64> {
+        self.earlier.keys().next().or(self.outstanding.as_ref().map(|(id, ..)| id)).copied()
+    }
+
+    /// Returns whether the answer to request `id` is still needed.
+    pub(super) fn awaits(&self, id: u64) -> bool {
+        self.oldest_request().is_some_and(|oldest| id >= oldest)
     }
 
     pub(super) fn deadline(&self, config: &Config) -> Instant {
@@ -240,7 +250,11 @@ impl Replica {
         if to.is_none() && !self.leads() {
             return;
         }
+        let count = self.reads.queued.len();
         let read = self.reads.begin_request(self.now);
+        if to.is_some_and(|leader| self.start_poll(leader, read, count, out)) {
+            return;
+        }
         match to {
             Some(to) => {
                 let (boot_id, identity) = (self.config.boot_id, self.raft.identity());

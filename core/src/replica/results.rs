@@ -8,6 +8,8 @@
 //!   the proposer needs therefore precedes them.
 //! - Every member keeps the entries that a proposer lacks, because any of them can become the leader. The leader knows
 //!   the proposer's match index, and the others know its applied index from the state hashes that it sends.
+//!
+//! Behind a [bottleneck](super::bottleneck), the leader uses the same queues for the commands of all clients, including its own.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -17,9 +19,13 @@ use super::io::Output;
 use super::proposal::{WAITING_BYTES_MAX, reserve};
 use crate::entry::{Entry, Payload};
 use crate::error::Error;
+use crate::format::codec;
 use crate::operation::Provenance;
 use crate::operation::encoding::clients_origin;
 use crate::{Blob, Instant, LogIndex, NodeId, RequestId};
+
+/// A leader's own command may overtake this many of its clients' deferred commands. The store tolerates a few more.
+pub(super) const OVERTAKEN_MAX: u64 = 1_000;
 
 /// The other members that may be waiting for results, and this member's proposals that may have lost theirs.
 #[derive(Clone, Debug, Default)]
@@ -49,8 +55,13 @@ impl Results {
         self.deferred_bytes
     }
 
+    fn oldest_deferred(&self, member: NodeId) -> Option<&Blob> {
+        self.proposers.get(&member)?.deferred.front().map(|(_, command)| command)
+    }
+
     /// Drops the deferred commands, because this member is no longer the leader. Their proposers resubmit them.
-    pub(super) fn demote(&mut self) {
+    pub(super) fn demote(&mut self, member: NodeId) {
+        self.proposers.remove(&member);
         self.proposers.values_mut().for_each(|proposer| proposer.deferred.clear());
         self.deferred_bytes = 0;
     }
@@ -62,44 +73,103 @@ impl Results {
 }
 
 impl Replica {
-    /// Queues a command that was forwarded to this leader. Defers it if its proposer may need a snapshot, or drops it if
-    /// too many bytes are deferred.
+    /// Queues a command that was forwarded to this leader. Defers it if its proposer may need a snapshot, or if the window
+    /// is full. In the first case, drops it if too many bytes are deferred.
     pub(super) fn admit_forwarded(&mut self, command: Blob) {
         let follower = clients_origin(&command).and_then(|it| Some((it, self.raft.match_index(it.member)?)));
         let Some((origin, matched)) = follower else {
             self.proposals.hold_for_log(command, &self.raft);
             return;
         };
+        let is_in_log = matched >= self.raft.log_start();
+        let is_window_full = self.is_window_full();
+        let has_room = self.results.deferred_bytes < WAITING_BYTES_MAX.min(self.raft.unsettled_bytes_max() / 2);
         let proposer = self.results.proposers.entry(origin.member).or_default();
         proposer.until = self.now + self.config.request_timeout;
-        if matched >= self.raft.log_start() && proposer.deferred.is_empty() {
+        if is_in_log && !is_window_full && proposer.deferred.is_empty() {
             proposer.last = self.proposals.hold_for_log(command, &self.raft);
             self.unsynced.add(origin, proposer.last);
-        } else if self.results.deferred_bytes < WAITING_BYTES_MAX.min(self.raft.unsettled_bytes_max() / 2) {
-            self.results.deferred_bytes += command.len() as u64;
-            reach!(ProposalDeferred);
-            proposer.deferred.push_back((proposer.until, command));
+        } else if has_room || (is_in_log && is_window_full) {
+            self.defer(origin.member, command);
         }
     }
 
-    /// Queues the deferred commands of proposers that have reached the log, unless the log is full, and forgets everything
-    /// that has timed out. It needs no timer, because a leader takes a step at every heartbeat.
+    /// Keeps a command of `member` out of the log, for at most as long as its client may wait.
+    pub(super) fn defer(&mut self, member: NodeId, command: Blob) {
+        reach!(ProposalDeferred);
+        self.results.deferred_bytes += command.len() as u64;
+        let proposer = self.results.proposers.entry(member).or_default();
+        proposer.until = self.now + self.config.request_timeout;
+        proposer.deferred.push_back((proposer.until, command));
+    }
+
+    /// Returns whether this leader has deferred commands of its own clients.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn defers_own_writes(&self) -> bool {
+        self.results.oldest_deferred(self.member).is_some()
+    }
+
+    /// Returns whether this leader lacks the memory for another command of this size. The commands that wait for the window
+    /// count as if they were in the log.
+    pub(super) fn is_backlog_full(&self, command_bytes: usize) -> bool {
+        let queued_bytes = if self.is_window_full() { self.results.deferred_bytes } else { 0 };
+        self.raft.is_log_full(queued_bytes, reserve(command_bytes))
+    }
+
+    /// Queues the deferred commands that may enter the log, in order of arrival, and forgets everything that has timed out.
+    /// It needs no timer, because a leader takes a step at every heartbeat.
     pub(super) fn run_proposers(&mut self) {
-        for (member, proposer) in &mut self.results.proposers {
-            while let Some((deadline, command)) = proposer.deferred.front() {
-                let is_awaited = self.now < *deadline;
-                let is_behind = self.raft.match_index(*member).is_some_and(|it| it < self.raft.log_start());
-                if is_awaited && (is_behind || self.raft.is_log_full(reserve(command.len()))) {
-                    break;
-                }
-                let (_, command) = proposer.deferred.pop_front().expect("checked above");
-                self.results.deferred_bytes -= command.len() as u64;
-                if is_awaited {
-                    proposer.last = self.proposals.hold_for_log(command, &self.raft);
-                }
-            }
+        while let Some(member) = self.next_to_release(|command| !self.is_window_full() && self.fits_log(command)) {
+            self.release_deferred(member);
         }
         self.results.proposers.retain(|_, proposer| self.now < proposer.until);
+    }
+
+    fn fits_log(&self, command: &Blob) -> bool {
+        !self.raft.is_log_full(0, reserve(command.len()))
+    }
+
+    /// Returns the member with the oldest deferred command that has timed out or may enter the log.
+    fn next_to_release(&self, has_room: impl Fn(&Blob) -> bool) -> Option<NodeId> {
+        let due = self.results.proposers.iter().filter_map(|(member, proposer)| {
+            let (deadline, command) = proposer.deferred.front()?;
+            let must_wait = self.is_behind_log(*member) || !has_room(command);
+            (self.now >= *deadline || !must_wait).then_some((*deadline, *member))
+        });
+        due.min().map(|(_, member)| member)
+    }
+
+    /// Queues the oldest deferred command of `member`, or drops it if it has timed out. The window alone never drops a member's
+    /// last command, because a follower refuses large writes after a timeout, until it has applied that write or a later one.
+    fn release_deferred(&mut self, member: NodeId) {
+        let is_only_late = self.capacity.has_bottleneck()
+            && !self.is_behind_log(member)
+            && self.results.oldest_deferred(member).is_some_and(|it| self.fits_log(it));
+        let Some(proposer) = self.results.proposers.get_mut(&member) else { return };
+        let Some((deadline, command)) = proposer.deferred.pop_front() else { return };
+        self.results.deferred_bytes -= command.len() as u64;
+        if self.now < deadline || (is_only_late && proposer.deferred.is_empty()) {
+            proposer.last = self.proposals.hold_for_log(command, &self.raft);
+        }
+    }
+
+    /// Queues deferred commands in spite of the window, until this leader's next proposal overtakes fewer than `count` of its
+    /// own. The store would take older ones for duplicates.
+    pub(super) fn release_overtaken_writes(&mut self, count: u64) {
+        let last = self.proposals.last_sequence();
+        while let Some(command) = self.results.oldest_deferred(self.member)
+            && let Some(Provenance::Quorate(origin)) = codec::decode_prefix(command)
+            && origin.sequence + count <= last
+            && let Some(member) = self.next_to_release(|_| true)
+        {
+            self.release_deferred(member);
+        }
+    }
+
+    /// Returns whether `member` lacks entries that this leader has compacted.
+    fn is_behind_log(&self, member: NodeId) -> bool {
+        self.raft.match_index(member).is_some_and(|matched| matched < self.raft.log_start())
     }
 
     /// Notes which members wait for the results of these newly committed entries.

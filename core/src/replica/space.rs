@@ -151,6 +151,11 @@ impl Replica {
             || self.space.small_writes.admit(self.now, operation, self.space.own.disk.small_write_bytes)
     }
 
+    /// Returns whether this member is in service, and has its margins of disk space and memory.
+    pub(super) fn has_ample_room(&self) -> bool {
+        !self.is_aside() && matches!(self.space.room(), Room::Enough)
+    }
+
     /// Returns whether this leader lacks room although a quorum has it.
     pub(super) fn must_yield_for_space(&self) -> bool {
         self.space.room() != Room::Enough && self.is_leader_settled() && !self.refuses_growth()

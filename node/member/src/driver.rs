@@ -60,6 +60,12 @@ impl Driver {
         self.replica.reseed(number);
     }
 
+    /// See [`Replica::set_leader_priority`].
+    #[doc(hidden)]
+    pub fn set_leader_priority(&mut self, priority: u64) {
+        self.replica.set_leader_priority(priority);
+    }
+
     /// Returns the replica.
     #[must_use]
     pub fn replica(&self) -> &Replica {
@@ -81,6 +87,7 @@ impl Driver {
     /// Makes the member go through the [phases](crate::lifecycle::Phase) of a stop, from the next turn on. A leader waits
     /// at most `handover_timeout` for its successor. Later calls change nothing.
     pub fn stop(&mut self, handover_timeout: Duration) {
+        self.set_leader_priority(0); // The leadership must not come back.
         self.lifecycle.stop(handover_timeout);
     }
 

@@ -115,6 +115,8 @@ pub struct MemberConfig {
     pub(crate) state: ClusterState,
     /// Whether a majority of the initial members is enough to bootstrap a new cluster.
     pub(crate) begins_with_majority: bool,
+    /// The rank of this member as a leader.
+    pub(crate) leader_priority: u64,
     /// Whether this member restarts as a one-member cluster with its data. (etcd: `--force-new-cluster`)
     pub(crate) forces_new_cluster: bool,
     /// Whether membership changes that could cause a loss of quorum are rejected.

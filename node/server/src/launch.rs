@@ -162,6 +162,7 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
         open::member(&config, &connector, is_excluded).await?;
     let config = restored.as_ref().unwrap_or(&config);
     started.replica.set_snapshot_window(peer::snapshot_window_bytes());
+    started.replica.set_leader_priority(config.leader_priority);
     let (stage, following, etcd_outputs) = follow_etcd(config, &mut started);
     // From here on, use the IDs recorded in the log.
     let Identity { cluster, member: id, .. } = *started.replica.raft().identity();

@@ -497,6 +497,11 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         self.shared.driver.with(|worker| worker.driver.replica().is_commit_stalled())
     }
 
+    /// Returns whether this member leads, and its links cannot carry the writes.
+    pub(crate) fn is_choked(&self) -> bool {
+        self.shared.driver.with(|worker| worker.driver.replica().is_choked())
+    }
+
     /// Returns whether it is this member's turn to convert its tables.
     pub(crate) fn has_turn(&self) -> bool {
         self.shared.driver.with(|worker| worker.driver.replica().has_turn(self.now()))

@@ -77,6 +77,7 @@ impl MemberConfig {
             discovery: bootstrap.discovery,
             member: bootstrap.member,
             state: bootstrap.state,
+            leader_priority: flags.uint("leader-priority"),
             begins_with_majority: flags.bool("initial-cluster-majority"),
             forces_new_cluster: flags.bool("force-new-cluster"),
             strict_reconfig_check: flags.bool("strict-reconfig-check"),

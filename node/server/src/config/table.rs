@@ -85,6 +85,9 @@ pub(crate) const GROUPS: &[Group] = &[
         served("election-timeout", Uint, "1000",
             "How long a follower waits without hearing from the leader before it starts an election, in \
              milliseconds. It must be at least 5 heartbeat intervals, and at most 50000."),
+        served("leader-priority", Uint, "0",
+            "The healthy voter with the highest priority becomes the leader, and gets that role back after a failure. \
+             Give a higher priority to the members near your clients."),
         served("snapshot-count", Uint, "100000",
             "The number of applied entries after which the member flushes its state to disk. It flushes earlier if \
              the entries are large."),

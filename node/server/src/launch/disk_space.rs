@@ -64,6 +64,7 @@ pub(super) async fn monitor<S: Rows + Send + Sync + 'static>(server: Arc<Server<
         server.metrics.disk_short.set(status.is_short.into());
         let (is_commit_stalled, refuses_puts) = (server.member.is_commit_stalled(), status.refuses_growth);
         server.metrics.commit_stalled.set(is_commit_stalled.into());
+        server.metrics.leader_choked.set(server.member.is_choked().into());
         server.metrics.puts_refused.set(refuses_puts.into());
         let shortage = status.is_short.then(|| describe(status, directory));
         let shortage =

@@ -30,6 +30,7 @@ fn page(config: &MemberConfig, server: &Server<Rows>, directory: &Directory) -> 
     let dials = directory.dials().into_iter().filter(|_| !server.migration.follows_etcd());
     let peers = dials.map(|(id, failure)| {
         let mut peer = json!({ "id": format!("{:x}", id.0), "name": is_open.then(|| server.names(&[id])) });
+        peer["round_trip_ms"] = directory.round_trips(id).distance().into();
         if let Some((url, error)) = failure {
             peer["failure"] = failure::kind(&error).into();
             if is_open {
@@ -50,6 +51,7 @@ fn page(config: &MemberConfig, server: &Server<Rows>, directory: &Directory) -> 
         "unused_client_certificate": is_unused(&config.client_tls, &client_urls),
         "unused_peer_certificate": is_unused(&config.peer_tls, &[&config.listen_peer_urls, &directory.others()]),
         "ignores_initial_cluster": is_other_cluster && config.initial_cluster.len() > 1 && is_alone,
+        "leader_priority": config.leader_priority,
         "peers": peers.collect::<Vec<_>>(),
     })
 }

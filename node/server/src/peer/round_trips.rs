@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 pub(crate) struct RoundTrips {
     count: f64,
     last: f64,
+    previous: Option<f64>,
     sum: f64,
     sum_of_squares: f64,
     minimum: f64,
@@ -17,12 +18,18 @@ pub(crate) struct RoundTrips {
 
 impl RoundTrips {
     pub(super) fn add(&mut self, time: Duration) {
+        self.previous = (self.count > 0.0).then_some(self.last);
         self.last = time.as_secs_f64() * 1000.0;
         self.minimum = if self.count > 0.0 { self.minimum.min(self.last) } else { self.last };
         self.maximum = self.maximum.max(self.last);
         self.count += 1.0;
         self.sum += self.last;
         self.sum_of_squares += self.last.powi(2);
+    }
+
+    /// Returns the shorter of the last two times, so that one late reply does not count, but a new route does.
+    pub(crate) fn distance(self) -> Option<f64> {
+        self.previous.map(|previous| previous.min(self.last))
     }
 
     /// Returns the summary as etcd's statistics show it.

@@ -11,7 +11,7 @@ use quorate_member::driver::Driver;
 use quorate_member::driver::io::{Effects, Event};
 use quorate_member::lifecycle::Gate;
 use tokio::sync::watch;
-use tracing::warn;
+use tracing::{info, warn};
 
 use super::queue::Queue;
 use super::worker::{Answer, DriverItem, LogItem, Wakeups, Worker};
@@ -179,7 +179,11 @@ impl DriverWorker {
         if let Some(handover) = self.driver.replica().last_handover().filter(|it| Some(*it) != self.handover) {
             self.handover = Some(handover);
             let (to, reason) = (format!("{:x}", handover.to.0), handover.reason.to_string());
-            warn!(to, reason, "transferring leadership because the leader has fallen behind");
+            if handover.reason == replica::HandoverReason::Priority {
+                info!(to, reason, "transferring leadership");
+            } else {
+                warn!(to, reason, "transferring leadership because the leader has fallen behind");
+            }
         }
         if !effects.frames.is_empty() {
             self.peers.send(&mut effects.frames);

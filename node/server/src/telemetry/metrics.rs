@@ -181,6 +181,8 @@ metrics! {
     puts_refused: gauge("quorate_puts_refused"),
     /// Whether the member leads a quorum that commits no entries (1) or not (0).
     commit_stalled: gauge("quorate_commit_stalled"),
+    /// Whether the member leads, and writes keep arriving faster than it can send them to a quorum (1) or not (0).
+    leader_choked: gauge("quorate_leader_choked"),
     /// Duration of Hash calls.
     hash: histogram("etcd_mvcc_hash_duration_seconds", 0.01, 15),
     /// Duration of HashKV calls.
