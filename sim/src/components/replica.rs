@@ -10,6 +10,8 @@ mod margin;
 mod members;
 mod memory;
 mod offers;
+mod polls;
+mod priority;
 mod rebuild;
 mod requests;
 mod snapshots;
@@ -60,6 +62,16 @@ pub(super) const TESTS: &[Test] = tests! {
     "protocol/switch" => Plain(switch::switch),
     /// Under a light load, each put and each read takes one round trip, whichever calls are in flight.
     "protocol/round-trip" => Plain(offers::round_trip),
+    /// With four to seven voters, a read takes one round trip, also beside puts and while a minority is down.
+    "protocol/poll" => Plain(polls::round_trip),
+    /// A follower asks only its leader while it reaches no other voter, under a heavy load, and beside older builds.
+    "protocol/poll-fallback" => Plain(polls::fallback),
+    /// One handover reaches the highest priority, and equal priorities cause none.
+    "protocol/priority" => Plain(priority::order),
+    /// A member with a priority waits twice as long after each failure, until it has led for ten minutes.
+    "protocol/probation" => Plain(priority::probation),
+    /// A member that hangs, flaps or misses a link does not lead, whatever its priority is.
+    "protocol/sick-favourite" => Plain(priority::health),
     /// A burst of puts or reads is batched.
     "protocol/burst" => Plain(offers::burst),
     /// Reads work while syncs hang, also after the holder of an offer has died.

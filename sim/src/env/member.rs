@@ -253,6 +253,11 @@ impl Process {
         self.transfers.insert(id, to);
     }
 
+    /// Gives it a `--leader-priority`.
+    pub(crate) fn set_leader_priority(&mut self, priority: u64) {
+        self.driver.set_leader_priority(priority);
+    }
+
     /// Asks the applier to release unused disk space.
     fn defragment(&mut self) {
         self.applier_inputs.push_back(applier::Input::Defragment);

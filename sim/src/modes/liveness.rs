@@ -6,16 +6,20 @@
 //! | File | Contents |
 //! |---|---|
 //! | `bench.rs` | the cluster, and calls and waits with a deadline |
+//! | `flood.rs` | puts at a fixed rate |
 //! | `services.rs` | one use of each service |
 //! | `lasting_faults.rs` | a faulty minority, and members that are all equally slow |
 //! | `black_hole.rs` | a leader whose links drop large packets |
 //! | `slow_links.rs` | transfers over links with little bandwidth |
+//! | `placement.rs` | slow uplinks, and a member with a priority |
 //! | `small_disk.rs` | a member without room for a second copy of the store |
 //! | `small_memory.rs` | a member whose index outgrows its memory |
 
 mod bench;
 mod black_hole;
+mod flood;
 mod lasting_faults;
+mod placement;
 mod services;
 mod slow_links;
 mod small_disk;
@@ -53,7 +57,8 @@ pub fn run(seed: u64, has_log: bool) -> Report {
         3 => (black_hole::around_leader, &[3, 3, 5]),
         4 => (small_memory::outgrown, &[3, 3, 5]),
         5 => (small_disk::rebuilt, &[3, 3, 5]),
-        _ => (lasting_faults::faulty_minority, &[3, 3, 3, 4, 5, 5, 7]),
+        6 => (lasting_faults::faulty_minority, &[3, 3, 3, 4, 5, 5, 7]),
+        _ => (placement::ALL[(seed / 8 % placement::ALL.len() as u64) as usize], &[3, 5, 5, 7]),
     };
     on_own_thread(move || {
         let mut bench = Bench::new(seed, sizes, has_log);

@@ -148,6 +148,8 @@ impl Observer for Checker {
             Observation::Offered { to, offer, answers_read } => raft
                 .check_offer(member.raft(), to, offer, answers_read)
                 .map_err(|rule| format!("{rule}: at {now:?}, in {:?}, with {offer:?} to {to}", member.raft().status())),
+            Observation::Polled { read, index } => return replica.reads.confirm(read, index),
+            Observation::BallotsLate => return replica.reads.observe_late_ballots(),
             Observation::LeaderStreamOpened => return replica.observe_reconnection(),
             Observation::RaftInput(input) => return raft.begin(now, member.raft(), input, replica.context(member)),
             Observation::RaftOutputs(outputs) => raft

@@ -4,6 +4,7 @@ use std::fmt;
 
 use quorate_core::raft::Body;
 use quorate_core::replica::io::Input;
+use quorate_core::replica::poll::{PollBody, PollMessage};
 use quorate_core::replica::{ExtensionMessage, PeerMessage};
 
 use crate::plan::words::words;
@@ -22,7 +23,8 @@ words! {
 words! {
     /// The kind of an event.
     Kind: Sync "sync", Apply "apply", Message "any", PreVote "pre-vote", Vote "vote", Voted "voted", Append "append",
-    Accepted "accepted", Heartbeat "heartbeat", Alive "alive", Commit "commit", Offer "offer", Forward "forward"
+    Accepted "accepted", Heartbeat "heartbeat", Alive "alive", Commit "commit", Offer "offer", Forward "forward",
+    Ballot "ballot"
 }
 
 words! {
@@ -46,6 +48,10 @@ impl Kind {
             },
             Input::Receive { message: PeerMessage::Forward { .. }, .. } => Self::Forward,
             Input::ReceiveExtension { message: ExtensionMessage::Offer { .. }, .. } => Self::Offer,
+            Input::ReceiveExtension {
+                message: ExtensionMessage::Poll(PollMessage { body: PollBody::Ballot(_), .. }),
+                ..
+            } => Self::Ballot,
             _ => Self::Message,
         }
     }

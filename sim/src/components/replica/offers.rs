@@ -13,23 +13,25 @@ use crate::components::in_memory::fixtures::{MILLI, SECOND, command};
 use crate::components::in_memory::replica::{APPLIES, Cluster, Filter};
 
 const OFFERS: Filter = |it| matches!(it, Output::SendExtension { message: ExtensionMessage::Offer { .. }, .. });
-const DONE: Option<Result<(), quorate_core::error::Error>> = Some(Ok(()));
+pub(super) const DONE: Option<Result<(), quorate_core::error::Error>> = Some(Ok(()));
 
 fn three(rng: &mut Rng) -> Cluster {
     Cluster::elect(3, SECOND, rng, |_, _| {})
 }
 
-/// Lets half a round trip pass, and delivers the messages that were in flight. [`ONE`] must hold its offers.
-fn hop(cluster: &mut Cluster) {
+/// Lets half a round trip pass, and delivers the messages that were in flight. Members must hold their extension messages.
+pub(super) fn hop(cluster: &mut Cluster) {
     cluster.now = cluster.now + 2 * MILLI;
-    let offers = std::mem::take(&mut cluster[ONE].held);
-    for (from, to, message) in std::mem::take(&mut cluster.messages) {
-        cluster.step(to, Input::Receive { from, message });
+    let mut arrivals =
+        Vec::from_iter(cluster.messages.drain(..).map(|(from, to, message)| (to, Input::Receive { from, message })));
+    for (&from, member) in &mut cluster.members {
+        for output in member.held.drain(..) {
+            let Output::SendExtension { to, message } = output else { unreachable!("only extensions are held") };
+            arrivals.push((to, Input::ReceiveExtension { from, message }));
+        }
     }
-    for offer in offers {
-        let Output::SendExtension { to, message } = offer else { unreachable!("only offers are held") };
-        cluster.step(to, Input::ReceiveExtension { from: ONE, message });
-    }
+    arrivals.retain(|(to, _)| !cluster.cut_off.contains(to));
+    arrivals.into_iter().for_each(|(to, input)| cluster.step(to, input));
 }
 
 /// Under a light load, each put and each read takes one round trip, whichever calls are in flight.

@@ -13,6 +13,7 @@ use quorate_jepsen::history::{Op, Response};
 use quorate_member::applier::Slices;
 use quorate_member::lifecycle::Phase;
 
+use super::flood::{self, Flood};
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::devices::trace::Kind;
 use crate::env::member::Process;
@@ -41,6 +42,8 @@ const STREAM: usize = 4_500;
 
 /// The client that writes in the background. Those with lower numbers make the scenario's calls.
 const WRITER: usize = 4;
+/// The first client of the [`Flood`].
+const FLOOD: usize = WRITER + 1;
 
 pub(super) struct Bench {
     pub(super) world: World,
@@ -52,6 +55,7 @@ pub(super) struct Bench {
     pub(super) faults: Vec<String>,
     /// The pause between two background writes, or `None` if there are none.
     pub(super) write_pause: Option<Nanos>,
+    pub(super) flood: Flood,
     /// When the last background write ended, or `None` while one is in flight.
     written: Option<Nanos>,
     /// The end of each caller's call. `None` is a timeout.
@@ -68,7 +72,7 @@ impl Bench {
         let mut rng = stream(seed, Stream::Schedule, STREAM);
         let members = one_of(&mut rng, sizes);
         let churn = Churn { admins: 0, machines: members + 1, pause: SECOND, strict: false, learners_max: 1 };
-        let mut setup = embedded_setup(seed, members, WRITER + 1, Vec::new()).expect("the size is valid");
+        let mut setup = embedded_setup(seed, members, FLOOD + flood::CLIENTS, Vec::new()).expect("the size is valid");
         setup.churn = Some(churn);
         setup.clocks.push((members as u64 * SECOND, 0));
         setup.wall_clocks.push(0);
@@ -100,6 +104,7 @@ impl Bench {
             healthy,
             faults,
             write_pause: None,
+            flood: Flood::default(),
             written: Some(0),
             answers: BTreeMap::new(),
             puts: 0,
@@ -158,8 +163,14 @@ impl Bench {
         for (client, answer) in self.world.take_answers() {
             match client {
                 WRITER => self.written = Some(self.now),
+                FLOOD.. => self.flood.end(client - FLOOD, matches!(answer, Some(Ok(_)))),
                 _ => _ = self.answers.insert(client, answer),
             }
+        }
+        if let Some((client, value_bytes)) = self.flood.begin(self.now) {
+            let put = request(Op::Put(self.put(&format!("flood/{client}"), value_bytes)));
+            let member = self.served_member();
+            self.world.send_external_request(self.now, FLOOD + client, member, put, flood::TIMEOUT);
         }
         if self.written.take_if(|at| self.write_pause.is_some_and(|pause| self.now >= *at + pause)).is_some() {
             let (put, member) = (self.put("background", 0), self.served_member());

@@ -87,7 +87,7 @@ pub(super) struct ReplicaRules {
     health: health::Health,
     leases: leases::Leases,
     proposals: proposals::Proposals,
-    reads: reads::Reads,
+    pub(super) reads: reads::Reads,
     removals: removals::Removals,
     requests: requests::Requests,
     results: results::Results,

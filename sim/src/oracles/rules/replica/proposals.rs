@@ -105,7 +105,8 @@ impl Proposals {
                 self.blocked_until = Instant(0);
             }
         }
-        if std::mem::take(&mut self.has_proposed) {
+        // Behind a bottleneck, the `liveness` scenarios judge when the deferred writes commit.
+        if std::mem::take(&mut self.has_proposed) || step.replica.defers_own_writes() {
             self.unsent.clear();
         }
         let received = self.received.take();

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_core::knob::Knob;
 use quorate_core::replica::io::{Input, Output, Request};
+use quorate_core::replica::poll::{PollBody, PollMessage};
 use quorate_core::replica::{ExtensionMessage, PeerMessage, Replica};
 use quorate_core::{Instant, LogIndex, RequestId};
 
@@ -25,7 +26,7 @@ enum Read {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Reads {
+pub(in crate::oracles::rules) struct Reads {
     reads: BTreeMap<RequestId, Read>,
     /// The ID and the time of the latest request, until it is answered.
     in_flight: Option<(u64, Instant)>,
@@ -78,7 +79,12 @@ impl Reads {
         }
     }
 
-    fn confirm(&mut self, request: u64, index: LogIndex) {
+    /// Requires a new request, because the member has given up its polls.
+    pub(in crate::oracles::rules) fn observe_late_ballots(&mut self) {
+        self.in_flight = None;
+    }
+
+    pub(in crate::oracles::rules) fn confirm(&mut self, request: u64, index: LogIndex) {
         self.unanswered.retain(|id| *id > request);
         self.offered.retain(|id, _| *id > request);
         self.in_flight.take_if(|(id, _)| *id == request);
@@ -118,6 +124,10 @@ impl Reads {
                 }
                 Output::Send {
                     message: PeerMessage::ReadIndex { read: id, .. } | PeerMessage::FollowersReadIndex { read: id, .. },
+                    ..
+                }
+                | Output::SendExtension {
+                    message: ExtensionMessage::Poll(PollMessage { read: id, body: PollBody::WantClaim, .. }),
                     ..
                 } => {
                     self.latest = *id;

@@ -1,0 +1,121 @@
+//! The scenarios in which the leadership must move to a better place, or must stay where it is.
+
+use super::bench::Bench;
+use super::{flood, slow_links};
+use crate::devices::network::Network;
+use crate::devices::time::{Nanos, SECOND};
+use crate::nemesis::stragglers;
+use crate::oracles::{Oracle, Verdict};
+use crate::plan::workload::caller::one_of;
+
+pub(super) const ALL: [fn(&mut Bench) -> Verdict; 3] = [slow_leader, overloaded, favourite];
+
+/// Followers refuse values of this size for a while after one has timed out.
+const VALUE_BYTES: usize = 17_000;
+/// The bytes per second that the clients write.
+const LOAD: u64 = VALUE_BYTES as u64 * SECOND / flood::INTERVAL;
+
+/// Starts the load, and leaves each of `members` an uplink with which it could lead only a part of that load. Returns the
+/// bytes per second that it could commit.
+fn choke(bench: &mut Bench, members: &[usize]) -> u64 {
+    let rate = LOAD * one_of(&mut bench.rng, &[40, 55, 70]) / 100;
+    let uplink = rate * (bench.world.env.setup.members as u64 - 1);
+    members.iter().for_each(|member| bench.world.env.network.limit_uplink(*member, Some(uplink)));
+    bench.note(format!("members {members:?} can send {uplink} bytes/s, and clients write {LOAD}"));
+    bench.flood.value_bytes = Some(VALUE_BYTES);
+    rate
+}
+
+/// Requires that no put of the flood fails during `action`.
+fn without_failures(bench: &mut Bench, when: &str, action: impl FnOnce(&mut Bench) -> Verdict) -> Verdict {
+    let before = bench.flood.failures;
+    action(bench)?;
+    bench.sleep(flood::TIMEOUT)?;
+    match bench.flood.failures - before {
+        0 => Ok(()),
+        count => Err(Oracle::Liveness.violation(format!("{count} puts have failed {when}"))),
+    }
+}
+
+fn await_leader(bench: &mut Bench, what: &str, time_max: Nanos, is_right: impl Fn(usize) -> bool) -> Verdict {
+    bench.retry(what, time_max, |it| Ok(it.world.env.leader().filter(|leader| is_right(*leader)).map(drop)))
+}
+
+/// A leader with a slow uplink hands over, and so does a later one. A follower with slow links causes no handover.
+fn slow_leader(bench: &mut Bench) -> Verdict {
+    let term = bench.term();
+    for _ in 0..2 {
+        let slow = bench.leader()?;
+        choke(bench, &[slow]);
+        await_leader(bench, "the handover of a slow leader", 20 * SECOND, |leader| leader != slow)?;
+        bench.sleep(2 * flood::TIMEOUT)?;
+        without_failures(bench, "after the handover", |it| it.sleep(20 * SECOND))?;
+        bench.world.env.network.limit_uplink(slow, None);
+    }
+    let leader = bench.leader()?;
+    let follower = bench.healthy.remove((leader + 1) % bench.healthy.len());
+    bench.sleep(SECOND)?;
+    slow_links::throttle(bench, leader, follower, LOAD / 2);
+    without_failures(bench, "beside a slow follower", |it| it.sleep(15 * SECOND))?;
+    bench.check_elections(term, 2)
+}
+
+/// If all uplinks are slow, the second leader stays. It uses its whole link, and an operator can still replace it.
+fn overloaded(bench: &mut Bench) -> Verdict {
+    const MEASURED_SECONDS: u64 = 30;
+    let term = bench.term();
+    let rate = choke(bench, &bench.healthy.clone());
+    bench.sleep(30 * SECOND)?;
+    let leader = bench.leader()?;
+    let before = bench.process(leader).published().view.revision();
+    bench.sleep(MEASURED_SECONDS * SECOND)?;
+    bench.check_elections(term, 1)?;
+    let puts = bench.process(leader).published().view.revision().0.abs_diff(before.0);
+    let achieved = puts * VALUE_BYTES as u64 / MEASURED_SECONDS;
+    // Packet headers and heartbeats take the rest.
+    if achieved < rate * 3 / 4 {
+        return Err(Oracle::Liveness.violation(format!("the leader commits {achieved} of {rate} bytes/s")));
+    }
+    let target = (leader + 1) % bench.healthy.len();
+    let id = bench.process(target).replica().raft().identity().member;
+    bench.world.env.with_process(bench.now, leader, |process| process.transfer(id));
+    await_leader(bench, "move-leader on a slow link", 5 * SECOND, |leader| leader == target)?;
+    bench.healthy.iter().for_each(|member| bench.world.env.network.limit_uplink(*member, None));
+    bench.sleep(2 * flood::TIMEOUT)?;
+    without_failures(bench, "after the repair", |it| it.sleep(5 * SECOND))
+}
+
+/// The member with a priority leads, except from a fault until a minute after its end. Its handovers fail no put.
+fn favourite(bench: &mut Bench) -> Verdict {
+    let favourite = (bench.leader()? + 1) % bench.healthy.len();
+    bench.world.env.with_process(bench.now, favourite, |process| process.set_leader_priority(1));
+    bench.note(format!("member {favourite} has a priority"));
+    bench.flood.value_bytes = Some(0);
+    let take_over = |it: &mut Bench| await_leader(it, "the favourite's return", 55 * SECOND, |at| at == favourite);
+    without_failures(bench, "around the first handover", take_over)?;
+
+    bench.healthy.remove(favourite);
+    let is_cut_off = bench.rng.chance(1, 3);
+    if is_cut_off {
+        bench.world.env.for_each_crossing_link(1 << favourite, Network::cut);
+        bench.note(format!("member {favourite} is cut off"));
+    } else if bench.rng.chance(1, 2) {
+        choke(bench, &[favourite]);
+    } else {
+        let fault = stragglers::slow_down(&mut bench.world.env, &mut bench.rng, &[favourite], &[3 * SECOND]);
+        bench.note(fault);
+    }
+    await_leader(bench, "the replacement of a sick favourite", 30 * SECOND, |leader| leader != favourite)?;
+    bench.flood.value_bytes = Some(0);
+    bench.sleep(10 * SECOND)?;
+    if is_cut_off {
+        bench.world.env.for_each_crossing_link(1 << favourite, Network::heal);
+    }
+    bench.world.env.network.limit_uplink(favourite, None);
+    let machine = &mut bench.world.env.machines[favourite];
+    machine.sync_delay = 0;
+    machine.apply_delay = 0;
+    let term = bench.term();
+    without_failures(bench, "around the second handover", take_over)?;
+    bench.check_elections(term, 1)
+}
