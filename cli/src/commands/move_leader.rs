@@ -1,12 +1,21 @@
 //! `move-leader`. Only the leader accepts the call, so the command has to find it first.
 
-use quorate_api::etcdserverpb::{MemberListRequest, MoveLeaderRequest, StatusRequest, StatusResponse};
-use tokio::task::JoinSet;
+use std::time::Duration;
 
+use quorate_api::etcdserverpb::{MemberListRequest, MoveLeaderRequest, StatusRequest, StatusResponse};
+use quorate_doctor::setup::Setup;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::cause::setup;
 use crate::client::{Client, Refusal};
 use crate::commands::{Context, Tool, member_name};
 use crate::failure::{Failure, Result};
 use crate::print::LeaderMoved;
+use crate::{escape, web};
+
+/// The time for comparing the priorities, after the transfer has succeeded.
+const ADVICE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// `move-leader`. Under the name etcdctl, the leader must be among the endpoints.
 pub(super) async fn move_leader(context: &Context) -> Result<()> {
@@ -14,7 +23,28 @@ pub(super) async fn move_leader(context: &Context) -> Result<()> {
     let (client, target_id) = member_name::resolve(context, target, Failure::bad_args).await?;
     let (leader, from) = find_leader(&client, context.program.tool == Tool::Quoratectl).await?;
     let response = leader.move_leader(MoveLeaderRequest { target_id }).await?;
-    context.printer.show(&LeaderMoved { from, to: target_id, response })
+    context.printer.show(&LeaderMoved { from, to: target_id, response })?;
+    if context.program.tool == Tool::Quoratectl
+        && let Ok(Some(name)) = timeout(ADVICE_TIMEOUT, higher_priority(leader.silent(), from, target_id)).await
+    {
+        let name = escape::name(&name);
+        eprintln!("Warning: {name} has a higher --leader-priority, so it may soon take the leadership back.");
+    }
+    Ok(())
+}
+
+/// Returns the name of the `former` leader, to which `client` is connected, if it has a higher priority than `target`.
+async fn higher_priority(client: Client, former: u64, target: u64) -> Option<String> {
+    let config = client.config();
+    let former_priority = setup::fetch(config, config.endpoints.first()?).await.leader_priority;
+    if former_priority == 0 {
+        return None;
+    }
+    let members = client.discover(MemberListRequest { linearizable: false }).await.ok()?;
+    let find = |id: u64| members.iter().find(|member| member.id == id);
+    let page = web::get(config, client.urls_of(find(target)?).first()?, "/setup").await.ok()?;
+    let is_higher = former_priority > Setup::parse(&page.text).leader_priority;
+    find(former).filter(|_| is_higher).map(|member| member.name.clone())
 }
 
 /// Returns a client for the leader, and the leader's ID. With `follows`, it also tries the leader's advertised URLs.

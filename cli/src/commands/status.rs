@@ -1,5 +1,6 @@
 //! `status`: shows a cluster's state and its members in 80 columns.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -44,6 +45,7 @@ pub(super) async fn status(context: &Context) -> Result<()> {
         summary.upgrade = levels.pending();
         for (row, member) in summary.rows.iter_mut().zip(&cluster.members) {
             (row.conversion, row.build) = (levels.conversion(row.id), levels.build(member, cluster));
+            row.leader_priority = setups.leader_priority(cluster.id, row.id);
         }
     }
     let findings = setups.findings(&examined).into_iter().map(|it| format!("{} {}.", it.subject, it.problem));
@@ -91,6 +93,7 @@ struct Row {
     problem: Option<String>,
     conversion: Option<Converting>,
     build: Option<Build>,
+    leader_priority: u64,
 }
 
 impl<'a> Overview<'a> {
@@ -105,6 +108,7 @@ impl<'a> Overview<'a> {
             paragraphs.extend([
                 sentences(cluster.heading()),
                 table(HEADER, cluster.rows.iter().map(Row::cells)),
+                sentences(Vec::from_iter(cluster.priorities())),
                 sentences(cluster.rows.iter().filter_map(|row| row.build.as_ref()?.note(&row.name)).collect()),
                 sentences(cluster.upgrade.map(|step| step.note(self.program)).unwrap_or_default()),
                 sentences(cluster.rows.iter().filter_map(|row| Some(row.conversion?.note(&row.name))).collect()),
@@ -163,6 +167,14 @@ impl Summary {
         ]
     }
 
+    /// Lists the members that have a priority, starting with the highest.
+    fn priorities(&self) -> Option<String> {
+        let mut rows = Vec::from_iter(self.rows.iter().filter(|row| row.leader_priority > 0));
+        rows.sort_by_key(|row| Reverse(row.leader_priority));
+        let list = Vec::from_iter(rows.iter().map(|row| format!("{} has {}", row.name, row.leader_priority)));
+        (!list.is_empty()).then(|| format!("Leader priorities: {}.", list.join(", ")))
+    }
+
     fn problems(&self) -> Vec<String> {
         let of_members = self.rows.iter().filter_map(|row| Some(format!("{} {}.", row.name, row.problem.as_ref()?)));
         let effect = self.problem.iter().map(|problem| format!("The cluster {problem}."));
@@ -216,6 +228,7 @@ impl Row {
             role,
             conversion: None,
             build: None,
+            leader_priority: 0,
             progress: answer.map(|answer| (answer.status.raft_applied_index, answer.status.db_size_in_use)),
             problem: problem
                 .map(str::to_owned)
@@ -246,6 +259,7 @@ impl Row {
             .some("version", self.build.as_ref().and_then(|build| build.version.as_deref()).map(json::string))
             .some("feature_level", self.build.as_ref().and_then(|build| build.level))
             .some("needs_upgrade", self.build.as_ref().map(|build| build.is_old))
+            .some("leader_priority", Some(self.leader_priority).filter(|it| *it > 0))
             .some("conversion", self.conversion.map(Converting::json))
             .some("problem", self.problem.as_deref().map(json::string))
             .build()

@@ -16,11 +16,16 @@ pub(super) fn endpoint(directory: &Path, number: usize) -> String {
 
 /// Starts the member with this number, from 1 to 3, without waiting until it is ready.
 pub(super) async fn start(directory: &Path, number: usize) -> Running {
+    start_with(directory, number, &[]).await
+}
+
+async fn start_with(directory: &Path, number: usize, flags: &[&str]) -> Running {
     let members = [1, 2, 3].map(|n| {
         let (name, peer_url) = (format!("m{n}"), format!("unix://{}/peer{n}.sock", directory.display()));
         Member::new(&name, directory.join(&name), endpoint(directory, n), peer_url)
     });
-    let args = arguments(members[number - 1].flags(&initial_cluster(&members), ClusterState::New));
+    let mut args = arguments(members[number - 1].flags(&initial_cluster(&members), ClusterState::New));
+    args.extend(flags.iter().map(ToString::to_string));
     let CommandLine::Serve(config) = CommandLine::parse(&args, &BTreeMap::new()).unwrap() else { unreachable!() };
     launch_member(&config, false).await.unwrap()
 }
@@ -62,6 +67,23 @@ async fn a_cluster_is_described_while_it_forms_serves_and_loses_a_member() {
     let (code, output, _) = run(&first, &["migrate", "status", "-w", "json"]);
     assert!(code == Some(1) && output.contains(r#"{"kind":"down","text":"m3 "#), "{output}");
     tokio::join!(m1.stop(Duration::ZERO), m2.stop(Duration::ZERO));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_highest_priority_is_shown_and_takes_the_leadership_back() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    let first = endpoint(directory, 1);
+    let m1 = start(directory, 1).await;
+    let m2 = start_with(directory, 2, &["--leader-priority=1"]).await;
+    let m3 = start_with(directory, 3, &["--leader-priority=7"]).await;
+    run_until(&first, &["status"], "\nLeader priorities: m3 has 7, m2 has 1.\n");
+    run_until(&first, &["status", "-w", "json"], r#""leader_priority":7"#);
+    run_until(&first, &["move-leader", "m3"], "transferred");
+    let (code, _, error) = run(&endpoint(directory, 3), &["move-leader", "m2"]);
+    assert!(code == Some(0) && error.contains("m3 has a higher --leader-priority"), "{error}");
+    run_until(&first, &["status"], "\nLeader m3,");
+    tokio::join!(m1.stop(Duration::ZERO), m2.stop(Duration::ZERO), m3.stop(Duration::ZERO));
 }
 
 #[test]

@@ -39,7 +39,9 @@ impl Checkup {
         findings.extend(archives.iter().flat_map(Archive::findings));
         let skipped = Vec::from_iter(archives.iter().flat_map(Archive::skipped));
         let is_complete = skipped.is_empty();
-        let notes = archives.iter().flat_map(Archive::notes).chain(skipped).chain(setups.notes(&examined)).collect();
+        let mut notes: Vec<String> =
+            archives.iter().flat_map(Archive::notes).chain(skipped).chain(setups.notes(&examined)).collect();
+        notes.extend(examined.clusters.iter().filter_map(|cluster| setups.placement_note(cluster)));
         Outcome { findings, notes, is_complete }
     }
 }

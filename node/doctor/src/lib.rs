@@ -18,6 +18,7 @@ pub mod expiry;
 #[doc(hidden)]
 pub mod migration;
 mod page;
+mod placement;
 #[doc(hidden)]
 pub mod reports;
 #[doc(hidden)]

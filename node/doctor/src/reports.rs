@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use quorate_etcd::go::format_size;
 
-use crate::Page;
 use crate::cause::{Cause, MEMORY, SHRINK_INDEX};
 use crate::cluster::{Answer, Cluster, Examined, Finding, Member, Records, disk_shortage, memory_shortage};
 use crate::setup::{Peer, Setup};
+use crate::{Page, placement};
 
 /// Free inodes are low below this number and below a tenth of all, as in the alert `QuorateInodesLow`.
 const INODES_MIN: f64 = 1000.0;
@@ -26,6 +26,8 @@ pub struct Reported {
     inodes: Option<(f64, f64)>,
     /// The held and the allowed bytes of memory, of the index and of the clients.
     memory: [Option<(f64, f64)>; 2],
+    /// Whether the member leads, and its links cannot carry the writes.
+    is_choked: bool,
 }
 
 impl Setups {
@@ -64,11 +66,23 @@ impl Setups {
                 .chain(reported.low_margin(answer))
                 .chain(reported.few_inodes())
                 .chain(reported.low_memory(answer))
+                .chain(reported.slow_links())
             {
                 found.push(Finding { subject: member.label() + &suffix, kind, problem, advice });
             }
         }
         found
+    }
+
+    /// Returns the `--leader-priority` of a member, or 0 if that is unknown.
+    pub fn leader_priority(&self, cluster: u64, member: u64) -> u64 {
+        self.0.get(&(cluster, member)).map_or(0, |reported| reported.setup.leader_priority)
+    }
+
+    /// Names a much better place for the leader of `cluster`. It is no finding, because the clients' place is unknown.
+    pub(crate) fn placement_note(&self, cluster: &Cluster) -> Option<String> {
+        let reports = self.0.range((cluster.id, 0)..=(cluster.id, u64::MAX));
+        placement::note(cluster, &reports.map(|((_, member), reported)| (*member, &reported.setup)).collect())
     }
 
     /// Names the members with flags that have no effect. That can be intended, for example after a restore.
@@ -101,7 +115,14 @@ impl Reported {
         let disk = metric("quorate_disk_free_bytes").zip(metric("quorate_disk_needed_bytes").map(|it| it * factor));
         let bytes = |name, by| metric(&format!("quorate_memory_{name}_bytes{{by=\"{by}\"}}"));
         let memory = ["index", "clients"].map(|by| bytes("held", by).zip(bytes("limit", by)));
-        Self { setup, disk, memory, inodes: metric("quorate_disk_free_inodes").zip(metric("quorate_disk_inodes")) }
+        let is_choked = metric("quorate_leader_choked").is_some_and(|value| value > 0.0);
+        Self {
+            setup,
+            disk,
+            memory,
+            is_choked,
+            inodes: metric("quorate_disk_free_inodes").zip(metric("quorate_disk_inodes")),
+        }
     }
 
     fn directory(&self) -> &str {
@@ -141,6 +162,15 @@ impl Reported {
         })
     }
 
+    fn slow_links(&self) -> Option<Cause> {
+        self.is_choked.then(|| Cause {
+            kind: "slow-link",
+            problem: "leads, but cannot send the writes to the other members as fast as they arrive".to_owned(),
+            advice: "if another member has a faster network, run move-leader. Otherwise add bandwidth, or write less"
+                .to_owned(),
+        })
+    }
+
     fn few_inodes(&self) -> Option<Cause> {
         self.inodes.filter(|(free, all)| *free < INODES_MIN.min(all / 10.0)).map(|(free, _)| Cause {
             kind: "disk-margin",
@@ -172,7 +202,7 @@ mod tests {
     #[test]
     fn memory_is_reported_before_its_limit() {
         let memory = [Some((80e6, 100e6)), Some((41e6, 50e6))];
-        let reported = Reported { setup: Setup::default(), disk: None, inodes: None, memory };
+        let reported = Reported { setup: Setup::default(), disk: None, inodes: None, is_choked: false, memory };
         assert_eq!(
             Vec::from_iter(reported.low_memory(&Answer::default()).map(|it| it.problem)),
             ["is running out of memory: connections, streams and watchers take 41 MB, and the limit is 50 MB"]
@@ -183,9 +213,15 @@ mod tests {
     fn a_low_margin_is_reported_until_the_member_is_short() {
         let mut answer = Answer::default();
         let advice = |free, answer: &Answer| {
-            Reported { setup: Setup::default(), disk: Some((free, 250e6)), inodes: None, memory: [None; 2] }
-                .low_margin(answer)
-                .map(|it| it.advice)
+            Reported {
+                setup: Setup::default(),
+                disk: Some((free, 250e6)),
+                inodes: None,
+                is_choked: false,
+                memory: [None; 2],
+            }
+            .low_margin(answer)
+            .map(|it| it.advice)
         };
         assert_eq!(advice(250e6, &answer), None);
         assert_eq!(advice(220e6, &answer).unwrap(), "free at least 30 MB on that disk, or enlarge it");

@@ -17,6 +17,7 @@ pub struct Setup {
     pub has_unused_peer_certificate: bool,
     /// Whether the member's data makes it a cluster of one, although `--initial-cluster` lists others.
     pub ignores_initial_cluster: bool,
+    pub leader_priority: u64,
     pub peers: Vec<Peer>,
 }
 
@@ -27,6 +28,7 @@ pub struct Peer {
     pub name: String,
     /// The kind of failure, or `None` if the connection is open.
     pub failure: Option<String>,
+    pub(crate) round_trip_ms: Option<f64>,
     url: String,
     error: String,
 }
@@ -41,6 +43,7 @@ impl Setup {
                 id: u64::from_str_radix(peer["id"].as_str()?, 16).ok()?,
                 name: text(&peer["name"]).or_else(|| text(&peer["id"]))?,
                 failure: text(&peer["failure"]),
+                round_trip_ms: peer["round_trip_ms"].as_f64(),
                 url: text(&peer["url"]).unwrap_or_else(|| "its peer URL".to_owned()),
                 error: text(&peer["error"]).unwrap_or_else(|| "the member's log has the error".to_owned()),
             })
@@ -53,6 +56,7 @@ impl Setup {
             has_unused_client_certificate: page["unused_client_certificate"] == true,
             has_unused_peer_certificate: page["unused_peer_certificate"] == true,
             ignores_initial_cluster: page["ignores_initial_cluster"] == true,
+            leader_priority: page["leader_priority"].as_u64().unwrap_or(0),
             peers,
         }
     }
