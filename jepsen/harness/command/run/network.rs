@@ -2,7 +2,6 @@
 
 mod namespaces;
 mod proxies;
-mod sockets;
 
 use std::collections::BTreeMap;
 use std::path::Path;

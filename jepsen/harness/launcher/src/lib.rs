@@ -20,6 +20,8 @@ mod process;
 pub mod programs;
 #[doc(hidden)]
 pub mod relay;
+#[doc(hidden)]
+pub mod sockets;
 pub mod test_program;
 mod usage;
 

@@ -22,6 +22,15 @@ pub struct Relay {
 impl Relay {
     /// Listens on `address`, and passes the bytes to and from `target` after `delay`.
     pub fn start(address: &str, target: &str, delay: Duration) -> io::Result<Self> {
+        Self::start_by_caller(address, target, move |_| delay)
+    }
+
+    /// Starts a relay like [`Relay::start`], in which `delay_of` chooses the delay of each accepted connection.
+    pub fn start_by_caller(
+        address: &str,
+        target: &str,
+        delay_of: impl Fn(&TcpStream) -> Duration + Send + 'static,
+    ) -> io::Result<Self> {
         let (listener, target) = (TcpListener::bind(address)?, target.to_owned());
         let (address, is_stopped) = (listener.local_addr()?, Arc::<AtomicBool>::default());
         let must_stop = Arc::clone(&is_stopped);
@@ -29,6 +38,7 @@ impl Relay {
             let mut open: Vec<Weak<TcpStream>> = Vec::new();
             for near in listener.incoming().take_while(|_| !must_stop.load(Ordering::SeqCst)).flatten() {
                 let Ok(far) = TcpStream::connect(&target) else { continue };
+                let delay = delay_of(&near);
                 let (near, far) = (Arc::new(near), Arc::new(far));
                 open.retain(|stream| stream.strong_count() > 0);
                 open.extend([&near, &far].map(Arc::downgrade));

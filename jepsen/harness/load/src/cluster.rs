@@ -1,17 +1,20 @@
 //! The cluster under load: starts its members, connects clients to them, and measures their resource usage.
 
 use std::ffi::OsStr;
+use std::net::TcpStream;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use quorate_api::etcdserverpb::{RangeRequest, StatusRequest};
 use quorate_cli::client::{Client, Config};
 use quorate_cli::failure::Failure;
 use quorate_cli::progress::Progress;
-use quorate_launcher::Signal;
 use quorate_launcher::relay::Relay;
+use quorate_launcher::{Signal, sockets};
 use quorate_tls::Connector;
 use tokio::time::{Instant, sleep};
 
@@ -69,6 +72,12 @@ impl Host {
     }
 }
 
+/// Returns whether `process` has the other end of an accepted connection.
+fn has_dialled(process: u32, stream: &TcpStream) -> bool {
+    let (Ok(from), Ok(to)) = (stream.peer_addr(), stream.local_addr()) else { return false };
+    sockets::inode(from.port(), to.port()).is_some_and(|inode| sockets::owns(process, inode))
+}
+
 impl Cluster {
     /// Starts `count` members of `binary` with their data under `dir`, and waits until they serve.
     pub(crate) async fn start(setup: &Setup, binary: &Path, count: usize, dir: &Path) -> Result<Cluster, Failure> {
@@ -122,13 +131,48 @@ impl Cluster {
         round_trip: Duration,
     ) -> Result<Cluster, Failure> {
         let mut cluster = Self::new(setup, binary, count, dir, &[], None)?;
-        for member in &mut cluster.servers.members {
-            let address = quorate_launcher::free_address().map_err(failure)?;
-            let relay = Relay::start(&address, member.peer_address(), round_trip / 2);
-            cluster.relays.push(relay.map_err(|error| Failure::error(format!("{address}: {error}")))?);
-            member.advertised_peer_url = format!("http://{address}");
-        }
+        (0..count).try_for_each(|member| cluster.add_relay(member, move |_| round_trip / 2))?;
         cluster.with_new_urls().started().await
+    }
+
+    /// Starts a cluster like [`Cluster::start_in_zones`], but with member 0 at `far_round_trip` from all others. The
+    /// `favourites` get a `--leader-priority`.
+    pub(crate) async fn start_with_far_member(
+        setup: &Setup,
+        binary: &Path,
+        count: usize,
+        dir: &Path,
+        [round_trip, far_round_trip]: [Duration; 2],
+        favourites: &[usize],
+    ) -> Result<Cluster, Failure> {
+        let mut cluster = Self::new(setup, binary, count, dir, &[], None)?;
+        favourites.iter().for_each(|member| cluster.arguments[*member].push("--leader-priority=1".to_owned()));
+        let far_process = Arc::new(AtomicU32::new(0));
+        for member in 0..count {
+            let far_process = Arc::clone(&far_process);
+            cluster.add_relay(member, move |stream| {
+                let is_far = member == 0 || has_dialled(far_process.load(Ordering::SeqCst), stream);
+                if is_far { far_round_trip / 2 } else { round_trip / 2 }
+            })?;
+        }
+        let mut cluster = cluster.with_new_urls();
+        cluster.restart(0)?;
+        far_process.store(cluster.pids().next().unwrap_or(0), Ordering::SeqCst);
+        cluster.started().await
+    }
+
+    /// Makes the peers reach `member` through a relay, which delays each direction of a connection by `delay_of`.
+    fn add_relay(
+        &mut self,
+        member: usize,
+        delay_of: impl Fn(&TcpStream) -> Duration + Send + 'static,
+    ) -> Result<(), Failure> {
+        let member = &mut self.servers.members[member];
+        let address = quorate_launcher::free_address().map_err(failure)?;
+        let relay = Relay::start_by_caller(&address, member.peer_address(), delay_of);
+        self.relays.push(relay.map_err(|error| Failure::error(format!("{address}: {error}")))?);
+        member.advertised_peer_url = format!("http://{address}");
+        Ok(())
     }
 
     /// Updates the command lines after a change of the members' URLs.
@@ -190,7 +234,9 @@ impl Cluster {
 
     async fn started(mut self) -> Result<Cluster, Failure> {
         for member in 0..self.servers.members.len() {
-            self.restart(member)?;
+            if !self.servers.processes[member].is_running() {
+                self.restart(member)?;
+            }
         }
         for member in 0..self.servers.members.len() {
             self.wait_until_serving(member, Duration::from_secs(30)).await?;

@@ -2,10 +2,12 @@
 //! fails. Relays delay the connections between members. Clients have no delay.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::Path;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum, value_parser};
-use quorate_api::etcdserverpb::{PutRequest, RangeRequest};
+use quorate_api::etcdserverpb::{MoveLeaderRequest, PutRequest, RangeRequest, StatusRequest};
 use quorate_cli::failure::Failure;
 use quorate_core::rng::Rng;
 use quorate_launcher::Signal;
@@ -24,6 +26,8 @@ static VALUE: [u8; 1000] = [b'v'; 1000];
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval between puts during a failover. Each put is new, because etcd does not resend a lost proposal.
 const PROBE_INTERVAL: Duration = Duration::from_millis(5);
+/// The time that a cluster gets to replace a far leader.
+const FAR_REIGN: Duration = Duration::from_secs(60);
 
 /// The flags of `quorate-load zones`.
 #[derive(Debug, Args)]
@@ -39,6 +43,9 @@ pub(crate) struct Flags {
     /// Round trip between members, in milliseconds
     #[arg(long, default_value_t = 2)]
     rtt_ms: u16,
+    /// Round trip to the far member of the row far-leader, in milliseconds
+    #[arg(long, default_value_t = 140)]
+    far_rtt_ms: u16,
     /// Calls per second, which go to the members in turn
     #[arg(long, default_value_t = 50, value_parser = value_parser!(u32).range(1..=100_000))]
     rate: u32,
@@ -65,6 +72,8 @@ enum Row {
     Kill,
     /// The time from SIGSTOP for the leader, which leaves its connections open, until a put succeeds
     Freeze,
+    /// Puts through the members of the main region, a minute after a far member became the leader
+    FarLeader,
 }
 
 impl Row {
@@ -75,6 +84,7 @@ impl Row {
             Self::GetBesidePuts => "get beside puts",
             Self::Kill => "pause after the leader is killed",
             Self::Freeze => "pause after the leader goes silent",
+            Self::FarLeader => "put, a minute after a far member was elected",
         }
     }
 }
@@ -93,18 +103,48 @@ pub(crate) async fn zones(flags: &Flags) -> Result<(), Failure> {
         let mut samples = Samples::new();
         for (run, index, server) in turns(&servers, *runs) {
             let dir = setup.dir.join(format!("zones-{members}-{run}-{index}"));
-            let _data = Data(Some(dir.clone()));
-            let mut cluster = Cluster::start_in_zones(setup, &server.binary, members, &dir, round_trip).await?;
-            for &row in rows {
-                let times = LocalSet::new().run_until(measure(flags, &mut cluster, row, Rng::new(run.into()))).await?;
-                eprintln!("run {}, {}, {}: {}", run + 1, server.name, row.title(), cells(&times).join(" | "));
-                samples.entry((row, index)).or_default().extend(times);
+            // The far member needs a cluster of its own.
+            for rows in rows.chunk_by(|one, next| ![one, next].contains(&&Row::FarLeader)) {
+                let _data = Data(Some(dir.clone()));
+                let mut cluster = match rows {
+                    [Row::FarLeader] => start_under_far_leader(flags, server, members, &dir).await?,
+                    _ => Cluster::start_in_zones(setup, &server.binary, members, &dir, round_trip).await?,
+                };
+                for &row in rows {
+                    let times =
+                        LocalSet::new().run_until(measure(flags, &mut cluster, row, Rng::new(run.into()))).await?;
+                    eprintln!("run {}, {}, {}: {}", run + 1, server.name, row.title(), cells(&times).join(" | "));
+                    samples.entry((row, index)).or_default().extend(times);
+                }
             }
         }
         println!("\nMembers: {members}. Round trip: {rtt_ms} ms. Calls per second: {rate}. Runs: {runs}.\n");
         print!("{}", render(&servers, &samples));
     }
     Ok(())
+}
+
+/// Returns the members that the clients use beside a far member. They are one less than a quorum.
+fn main_region(members: usize) -> Range<usize> {
+    1..1 + members / 2
+}
+
+/// Starts a cluster, makes its far member the leader, and waits for [`FAR_REIGN`].
+async fn start_under_far_leader(
+    flags: &Flags,
+    server: &Server,
+    members: usize,
+    dir: &Path,
+) -> Result<Cluster, Failure> {
+    let round_trips = [flags.rtt_ms, flags.far_rtt_ms].map(|ms| Duration::from_millis(ms.into()));
+    let favourites = Vec::from_iter(main_region(members).filter(|_| !server.is_etcd));
+    let cluster =
+        Cluster::start_with_far_member(&flags.setup, &server.binary, members, dir, round_trips, &favourites).await?;
+    let target_id = cluster.client(&[0], TIMEOUT)?.status(StatusRequest {}).await?.header.unwrap_or_default().member_id;
+    let leader = cluster.leader().await.ok_or_else(|| Failure::error("the cluster has no leader"))?;
+    cluster.client(&[leader], TIMEOUT)?.move_leader(MoveLeaderRequest { target_id }).await?;
+    sleep(FAR_REIGN).await;
+    Ok(cluster)
 }
 
 async fn measure(
@@ -114,12 +154,14 @@ async fn measure(
     mut rng: Rng,
 ) -> Result<Vec<Option<Duration>>, Failure> {
     let mut members = Vec::new();
-    for endpoint in cluster.endpoints() {
-        members.push(SharedConnection::open(&endpoint).await?);
+    let endpoints = cluster.endpoints();
+    let used = if row == Row::FarLeader { main_region(endpoints.len()) } else { 0..endpoints.len() };
+    for endpoint in &endpoints[used] {
+        members.push(SharedConnection::open(endpoint).await?);
     }
     let (puts, gets) = (load(flags, &members, rng.split(1), put), load(flags, &members, rng.split(2), get));
     Ok(match row {
-        Row::Put => puts.await,
+        Row::Put | Row::FarLeader => puts.await,
         Row::Get => gets.await,
         Row::GetBesidePuts => tokio::join!(gets, puts).0,
         Row::Kill | Row::Freeze => {

@@ -8,13 +8,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_launcher::free_port;
+use quorate_launcher::sockets;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::{Addresses, Links, sockets};
+use super::{Addresses, Links};
 
 /// The proxies of all members. Dropping it stops them.
 #[derive(Debug, Default)]

@@ -6,12 +6,12 @@ use std::path::Path;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, netlink, socket_with};
 
 /// Returns the inode of the socket that has connected port `from` to port `to`.
-pub(super) fn inode(from: u16, to: u16) -> Option<u32> {
+pub fn inode(from: u16, to: u16) -> Option<u32> {
     ask_kernel(from, to).or_else(|| read_table(from, to))
 }
 
 /// Returns whether `process` owns the socket with this inode.
-pub(super) fn owns(process: u32, inode: u32) -> bool {
+pub fn owns(process: u32, inode: u32) -> bool {
     let Ok(files) = fs::read_dir(format!("/proc/{process}/fd")) else { return false };
     let socket = format!("socket:[{inode}]");
     files.flatten().any(|entry| fs::read_link(entry.path()).is_ok_and(|target| target == Path::new(&socket)))
