@@ -1,6 +1,7 @@
 """The network environments. Each is a list of steps, of which `start` forms the cluster."""
 
 import contextlib
+import json
 import os
 import shutil
 import signal
@@ -25,6 +26,7 @@ from network_site import (
     Site,
     add_address,
     bracketed,
+    output_of,
     shell,
     until,
 )
@@ -223,6 +225,21 @@ def slow_link(site: Site, rate: str = "8mbit") -> None:
     site.check()
 
 
+def idle_traffic(site: Site) -> None:
+    """An idle leader sends at most 1.3 times as much as etcd's, including the headers of its packets."""
+    etcd_bytes_per_second_and_follower = 2340
+    leader, *followers = site.by_role()
+
+    def sent_bytes() -> int:
+        return int(json.loads(output_of("ip -json -stats link show eth0", leader))[0]["stats64"]["tx"]["bytes"])
+
+    began = time.monotonic()
+    before = sent_bytes()
+    time.sleep(10)
+    rate = (sent_bytes() - before) / (time.monotonic() - began) / len(followers)
+    assert rate < 1.3 * etcd_bytes_per_second_and_follower, f"the leader sends {rate:.0f} bytes/s to each follower"
+
+
 def forgotten_connections(site: Site) -> None:
     """A firewall loses its state, and from then on drops the packets of all existing peer connections."""
     on_hosts("echo 20000 29999 >/proc/sys/net/ipv4/ip_local_port_range")(site)
@@ -335,6 +352,7 @@ TABLE = {
     "http-proxy": Environment([NAMES, tls(f"DNS:{NAME},IP:{IPV4.format(BRIDGE)}"), only_through_http_proxy, start]),
     "dead-http-proxy": Environment([dead_http_proxy, start], beyond_etcd="it never connects directly"),
     "connection-burst": Environment([start, connection_burst]),
+    "idle-traffic": Environment([start, idle_traffic]),
     "refused-dials": Environment([start, cannot_be_dialled("reject with tcp reset"), every_pair]),
     "dropped-dials-tls": Environment([NAMES, WILDCARD_TLS, start, cannot_be_dialled("drop"), every_pair]),
     "leader-cannot-dial": Environment([start, cannot_dial, every_pair]),

@@ -17,6 +17,7 @@ use self::member::Process;
 use self::recorder::{Recorder, Recording};
 use self::situations::Situations;
 use self::totals::Totals;
+use self::transport::Transports;
 use crate::devices::network::Network;
 use crate::devices::reseed::reseeded;
 use crate::devices::time::{EventQueue, Nanos};
@@ -36,9 +37,9 @@ pub(crate) mod migration;
 mod processes;
 pub(crate) mod recorder;
 pub(crate) mod situations;
-mod streams;
 pub mod timeline;
 pub(crate) mod totals;
+mod transport;
 
 /// How far a run has come, as clients see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,6 +75,7 @@ pub(crate) struct Env {
     pub(crate) situations: Situations,
     pub(crate) recorder: Recorder,
     pub(crate) network: Network,
+    pub(crate) transports: Transports,
     /// The frames of the current event, if madsim's network carries them.
     pub(crate) outbox: Vec<FrameInFlight>,
     pub(crate) machines: Vec<Machine>,
@@ -126,6 +128,7 @@ impl Env {
             situations: Situations::new(),
             recorder: Recorder::new(recording),
             network,
+            transports: Transports::default(),
             outbox: Vec::new(),
             machines: (0..setup.machines()).map(|number| Machine::new(&setup, number)).collect(),
             archive: None,

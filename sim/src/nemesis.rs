@@ -19,7 +19,6 @@ use crate::oracles::Oracles;
 use crate::plan::schedule::{Fault, ScheduledFault};
 use crate::plan::swarm::{Setup, Stream};
 
-pub(crate) mod black_hole;
 mod effects;
 pub(crate) mod faults;
 pub(crate) mod former_member;
@@ -42,8 +41,6 @@ pub(crate) struct Nemesis {
     pub(crate) leader_isolation: LeaderIsolation,
     pub(crate) stragglers: Stragglers,
     pub(crate) transitions: Transitions,
-    /// The links across black holes, each with the end of its fault.
-    transports: Vec<(black_hole::Transport, Nanos)>,
 }
 
 impl Nemesis {
@@ -54,7 +51,6 @@ impl Nemesis {
             leader_disruption: LeaderDisruption::new(setup.stream(Stream::Schedule, 99)),
             leader_isolation: LeaderIsolation::new(setup.stream(Stream::Schedule, 98)),
             stragglers: Stragglers::default(),
-            transports: Vec::new(),
             transitions: Transitions::new(setup.stream(Stream::Schedule, 97), setup.machines()),
         }
     }
@@ -112,11 +108,9 @@ impl Nemesis {
         env.trace.event(now, Kind::Fault, 0, 0, &[], || format!("ends {end:?}"));
         match end {
             FaultEnd::Partition(side) => env.for_each_crossing_link(side, |network, from, to| network.heal(from, to)),
-            FaultEnd::Cut(from, to) => {
-                env.network.heal(from, to);
-                if let Some(to) = env.machines[to].id.filter(|_| !env.machines[from].paused) {
-                    env.with_process(now, from, |process| process.stream_opened(to));
-                }
+            FaultEnd::Cut(from, to) => env.network.heal(from, to),
+            FaultEnd::BlackHole(from) => {
+                (0..env.machines.len()).for_each(|to| env.network.set_black_hole(from, to, None))
             }
             FaultEnd::LeaderIsolation(since) => self.leader_isolation.end(env, now, since),
             FaultEnd::Links(number) => env.network.end_degradation(number),

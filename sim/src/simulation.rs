@@ -288,10 +288,7 @@ impl World {
             Event::V2Task { member, epoch, task } => self.host().run_v2_task(now, member, epoch, *task)?,
             Event::Scrubbed { member, epoch } => self.host().finish_scrub(now, member, epoch),
             Event::CheckDisk { member } => self.host().check_disk(now, member)?,
-            Event::Streams { member, epoch, peer, streams } => {
-                self.host().report_streams(now, member, epoch, peer, streams)
-            }
-            Event::DialPeers => self.host().dial_peers(now)?,
+            Event::Link { member, epoch, peer, event } => self.host().run_link(now, member, epoch, peer, event)?,
             Event::AskIfExcluded { member, epoch } => self.host().ask_if_excluded(now, member, epoch)?,
             Event::Retire { member, id } => env.retire(now, member, id),
             Event::Migration { .. } | Event::MigrationTimer(_) => unreachable!("the migration has intercepted it"),
@@ -350,7 +347,7 @@ impl World {
                 if env.stage.clients_are_active() {
                     env.events.push(now + 100 * MILLI, queue::TICKS, Event::Tick);
                 }
-                nemesis.tick(env, now);
+                (0..env.machines.len()).for_each(|member| env.measure_index(now, member));
                 oracles.promises.check(env, &oracles.membership, now)?;
             }
             Event::Finalize { member } => finalize(env, oracles, now, member),

@@ -44,6 +44,7 @@ pub mod log_writer;
 #[cfg(not(feature = "mutants"))]
 #[doc(hidden)]
 pub mod memory;
+#[cfg(not(feature = "mutants"))]
 pub mod peer;
 #[cfg(not(feature = "mutants"))]
 pub mod proxy;

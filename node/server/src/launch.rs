@@ -218,7 +218,7 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     servers.spawn(report_opened_streams(opened_streams, member.clone()));
     let informed = member.clone();
     directory.follow_status(informed.status_changes());
-    servers.spawn(directory.presence().clone().report(move |peer, streams| informed.streams_changed(peer, streams)));
+    servers.spawn(Arc::clone(&directory).report_streams(move |peer, streams| informed.streams_changed(peer, streams)));
     let peer_routes = route_peers(config, &server, &directory, stage, etcd_outputs, &mut servers);
     let client_servers = ports.serve(config, &server, &v2, &directory, &peer_routes, &mut servers);
     Ok(Running { member, client_servers, servers, background_tasks, directory, data_dir, spans, activity, archiving })
@@ -229,7 +229,8 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
 /// This precedes the listeners, so that members which start together do not wait for each other's answers.
 async fn check_peers(config: &MemberConfig) -> Result<Connector, LaunchError> {
     let peer_urls = config.initial_cluster.iter().flat_map(|member| &member.peer_urls);
-    let connector = config.peer_tls.connector(peer_urls)?.for_peers(config.election_timeout, config.peer_source);
+    let dial_timeout = quorate_member::peer::link::dial_timeout(config.election_timeout);
+    let connector = config.peer_tls.connector(peer_urls)?.for_peers(dial_timeout, config.peer_source);
     from_etcd::await_conversion(config, &connector).await?;
     founding::check(config, &connector).await?;
     Ok(connector)

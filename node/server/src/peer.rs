@@ -6,9 +6,11 @@
 //! in a socket buffer. Raft limits the entries in flight on the urgent stream.
 //!
 //! Frames normally flow from the dialling side. A stream is *duplex* if both sides have agreed that frames may also flow
-//! back, so two members work together if either can dial the other (`routes.rs`). On any other stream, such as one with an
+//! back, so two members work together if either can dial the other. On any other stream, such as one with an
 //! older build, the accepting side sends only a hello. Frames are queued only while a stream is open, so a new stream never
 //! starts with stale frames.
+//!
+//! [`quorate_member::peer::link`] decides when to dial, which stream a frame takes, and when a stream is dead.
 //!
 //! While a cluster migrates from etcd, `etcd.rs` connects this member to the members that still run etcd.
 
@@ -22,10 +24,8 @@ pub(crate) mod failure;
 pub mod join;
 pub(crate) mod names;
 mod outgoing;
-mod presence;
 mod probe;
 mod round_trips;
-mod routes;
 mod silence;
 mod trust;
 
@@ -36,6 +36,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_core::format::codec;
 use quorate_member::peer::CLUSTER_MISMATCH;
+use quorate_member::peer::link::KeepAlives;
 use tokio::sync::mpsc;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
@@ -68,12 +69,20 @@ const REMOVED: &str = "the member has been permanently removed from the cluster"
 /// The header with which a request offers a duplex stream, and a response agrees to it.
 const DUPLEX: &str = "quorate-duplex";
 
+/// The value of [`DUPLEX`] from a member that supports [`KeepAlives::Sparse`]. Older builds send "1", and ignore the value.
+const SPARSE: &str = "2";
+
 fn mark_duplex(headers: &mut MetadataMap) {
-    headers.insert(DUPLEX, MetadataValue::from_static("1"));
+    headers.insert(DUPLEX, MetadataValue::from_static(SPARSE));
 }
 
-fn is_duplex(headers: &MetadataMap) -> bool {
-    headers.contains_key(DUPLEX)
+/// Returns the keep-alives that the sender of `headers` offers or agrees to.
+fn keep_alives(headers: &MetadataMap) -> KeepAlives {
+    match headers.get(DUPLEX) {
+        None => KeepAlives::None,
+        Some(value) if value == SPARSE => KeepAlives::Sparse,
+        Some(_) => KeepAlives::Dense,
+    }
 }
 
 /// The header with the sender's election timeout, in milliseconds. Its sender also understands [`SPARE`].

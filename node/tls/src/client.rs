@@ -136,22 +136,13 @@ impl Connector {
         Self { offers_http2: false, plain_proxy: ProxyVariable::Http, ..self }
     }
 
-    /// Dials as a member dials its peers: from `source` if that is set, and with timeouts that follow
-    /// `election_timeout`. (etcd: PeerDialTimeout)
+    /// Dials as a member dials its peers: from `source` if that is set, and with `timeout` for the name lookup and
+    /// for the connection.
     #[doc(hidden)]
     #[must_use]
-    pub fn for_peers(mut self, election_timeout: Duration, source: Option<IpAddr>) -> Self {
-        let timeout = Self::peer_dial_timeout(election_timeout);
+    pub fn for_peers(mut self, timeout: Duration, source: Option<IpAddr>) -> Self {
         (self.dialer.connect_timeout, self.dialer.source) = (timeout, source);
         Self { plain_proxy: ProxyVariable::Http, ..self.with_lookup_timeout(timeout) }
-    }
-
-    /// Returns the dial timeout of a member with this election timeout.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn peer_dial_timeout(election_timeout: Duration) -> Duration {
-        const MARGIN: Duration = Duration::from_secs(1);
-        election_timeout.max(MARGIN) + MARGIN
     }
 
     /// Waits at most `timeout` for the addresses of a host name.

@@ -48,9 +48,6 @@ impl Actor for Admins {
             let link = env.admin_links.start + admin;
             env.events.push(at, queue::client(link, 2), Event::ClientStep { link, timer: 0 });
         }
-        if env.setup.churn.is_some() {
-            env.events.push(SECOND, queue::NEMESIS, Event::DialPeers);
-        }
     }
 
     fn step(&mut self, env: &mut Env, oracles: &mut Oracles, now: Nanos, link: usize, _: u64) {

@@ -21,6 +21,7 @@ mod boot;
 mod elections;
 mod format;
 mod large_revisions;
+mod links;
 mod log;
 pub(crate) mod log_model;
 mod logins;
@@ -42,6 +43,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "member/large-revisions" => Plain(large_revisions::run),
     /// A member continues, starts over or refuses to start as documented, for any log, state, damage and flags.
     "member/boot" => Plain(|rng| (0..25).try_for_each(|_| boot::decide(rng))),
+    /// Healthy streams between two members stay in use, and dead or stuck ones cause a detour, a redial or a stall in time.
+    "member/links" => Plain(links::run),
     /// The logins that a starting member replays from its log open no sessions.
     "member/sessions" => Plain(startup::sessions),
     /// The first twelve days of the trial `year`.

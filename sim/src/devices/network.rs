@@ -4,6 +4,7 @@
 mod uplink;
 
 use quorate_core::rng::Rng;
+use quorate_member::peer::link::Side;
 
 use self::uplink::Uplink;
 use crate::devices::reseed::reseeded;
@@ -97,6 +98,28 @@ pub enum Lane {
     Snapshot = 1,
 }
 
+/// One of the queues of a directed link. Each lane has a connection that the sender has dialled, and one that it has accepted.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Flow {
+    pub(crate) lane: Lane,
+    pub(crate) side: Side,
+}
+
+/// The number of [`Flow`]s per link.
+const FLOWS: usize = 4;
+
+impl Flow {
+    fn index(self) -> usize {
+        2 * self.side as usize + self.lane as usize
+    }
+}
+
+impl From<Lane> for Flow {
+    fn from(lane: Lane) -> Self {
+        Self { lane, side: Side::Dialled }
+    }
+}
+
 #[derive(Clone, Debug)]
 struct Link {
     rng: Rng,
@@ -104,23 +127,16 @@ struct Link {
     quality: Quality,
     /// The number of current cuts: partitions may overlap.
     cuts: u32,
-    /// Per lane: when the last message that was not reordered arrives.
-    last: [Nanos; 2],
-    /// Per lane: when there is bandwidth again.
-    free: [Nanos; 2],
+    /// Per flow: when the last message that was not reordered arrives.
+    last: [Nanos; FLOWS],
+    /// Per flow: when there is bandwidth again.
+    free: [Nanos; FLOWS],
     /// When the last message arrives that was sent during a degradation. That can be long after its end.
     degraded_until: Nanos,
     /// The bytes of all messages that were not lost.
     accepted_bytes: u64,
-    black_hole: Option<BlackHole>,
-}
-
-/// A path that drops large packets. A lane stops at its first large message, as a TCP connection does.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct BlackHole {
-    pub(crate) bytes_max: usize,
-    /// Indexed by [`Lane`].
-    pub(crate) is_stuck: [bool; 2],
+    /// The size of the largest message that passes, if the path drops large packets.
+    black_hole: Option<usize>,
 }
 
 /// When a message is delivered.
@@ -160,8 +176,8 @@ impl Network {
             rng: rng.split(n as u64),
             quality,
             cuts: 0,
-            last: [0; 2],
-            free: [0; 2],
+            last: [0; FLOWS],
+            free: [0; FLOWS],
             degraded_until: 0,
             accepted_bytes: 0,
             black_hole: None,
@@ -192,6 +208,11 @@ impl Network {
 
     /// Sends `bytes` bytes at `now`.
     pub fn send(&mut self, now: Nanos, from: usize, to: usize, lane: Lane, bytes: usize) -> Deliveries {
+        self.send_on(now, from, to, lane.into(), bytes)
+    }
+
+    /// Sends `bytes` bytes at `now`, behind the earlier messages of `flow`.
+    pub(crate) fn send_on(&mut self, now: Nanos, from: usize, to: usize, flow: Flow, bytes: usize) -> Deliveries {
         let (madsim_delay, usual) = (self.madsim_delay, self.quality);
         let link = self.link(from, to);
         let quality = link.quality;
@@ -205,34 +226,25 @@ impl Network {
         if link.cuts > 0 || (lost && madsim_delay.is_none()) {
             return Deliveries { first: madsim_delay.map(|_| now + delay), second: None };
         }
-        let lane = lane as usize;
-        if let Some(BlackHole { bytes_max, is_stuck }) = &mut link.black_hole {
-            is_stuck[lane] |= bytes > *bytes_max;
-            if is_stuck[lane] {
-                return Deliveries::default();
-            }
-        }
+        let queue = flow.index();
         let mut start = now;
         if quality.bandwidth > 0 {
-            start = start.max(link.free[lane]);
+            start = start.max(link.free[queue]);
             if quality.queue > 0 && start - now > quality.queue {
                 return Deliveries::default();
             }
             let busy = u128::from(bytes as u64) * 1_000_000_000 / u128::from(quality.bandwidth);
-            link.free[lane] = start + u64::try_from(busy).expect("a message takes less than a century");
-            start = link.free[lane];
+            link.free[queue] = start + u64::try_from(busy).expect("a message takes less than a century");
+            start = link.free[queue];
         }
-        if let Some(uplink) = &mut self.uplinks[from] {
-            start = start.max(uplink.send(now, 2 * to + lane, bytes));
-            self.link(from, to).free[lane] = start;
-        }
+        let start = start.max(self.occupy_uplink(now, from, to, flow, bytes));
         let link = self.link(from, to);
         link.accepted_bytes += bytes as u64;
         let arrival = if is_reordered {
             start + delay + late
         } else {
-            let arrival = (start + delay).max(link.last[lane] + 1);
-            link.last[lane] = arrival;
+            let arrival = (start + delay).max(link.last[queue] + 1);
+            link.last[queue] = arrival;
             arrival
         };
         let second = twice.then_some(arrival + 1 + again);
@@ -242,16 +254,25 @@ impl Network {
         Deliveries { first: Some(arrival), second }
     }
 
+    /// Queues `bytes` on the sender's uplink, and returns when they have left.
+    pub(crate) fn occupy_uplink(&mut self, now: Nanos, from: usize, to: usize, flow: Flow, bytes: usize) -> Nanos {
+        let Some(uplink) = &mut self.uplinks[from] else { return now };
+        let departure = uplink.send(now, FLOWS * to + flow.index(), bytes);
+        let free = &mut self.link(from, to).free[flow.index()];
+        *free = departure.max(*free);
+        departure
+    }
+
     /// Limits all traffic from `machine` to its peers to `bandwidth` bytes per second, or ends the limit. Messages that
     /// are already queued keep their times.
     #[doc(hidden)]
     pub fn limit_uplink(&mut self, machine: usize, bandwidth: Option<u64>) {
-        self.uplinks[machine] = bandwidth.map(|bandwidth| Uplink::new(bandwidth, 2 * self.members));
+        self.uplinks[machine] = bandwidth.map(|bandwidth| Uplink::new(bandwidth, FLOWS * self.members));
     }
 
-    /// Returns the link's black hole, to set or change it.
-    pub(crate) fn black_hole(&mut self, from: usize, to: usize) -> &mut Option<BlackHole> {
-        &mut self.link(from, to).black_hole
+    /// Makes the link drop large packets, so that a connection stops at its first message above `bytes_max`. `None` ends that.
+    pub(crate) fn set_black_hole(&mut self, from: usize, to: usize, bytes_max: Option<usize>) {
+        self.link(from, to).black_hole = bytes_max;
     }
 
     /// Cuts the link. It is open again after as many calls of [`Network::heal`].
@@ -294,7 +315,7 @@ impl Network {
     /// longer delay later ones.
     pub fn reset(&mut self, quality: Quality) {
         for link in &mut self.links {
-            (link.cuts, link.last, link.free, link.black_hole) = (0, [0; 2], [0; 2], None);
+            (link.cuts, link.last, link.free, link.black_hole) = (0, [0; FLOWS], [0; FLOWS], None);
         }
         self.has_new_cuts = true;
         self.degradations.clear();
@@ -310,12 +331,23 @@ impl Network {
 
     /// Returns when the last message that is queued for bandwidth on [`Lane::Frames`] has been sent.
     pub(crate) fn busy_until(&self, from: usize, to: usize) -> Nanos {
-        self.links[from * self.members + to].free[Lane::Frames as usize]
+        let drained_at = |side| self.drained_at(from, to, Flow { lane: Lane::Frames, side });
+        drained_at(Side::Dialled).max(drained_at(Side::Accepted))
     }
 
-    /// Returns when the last message on the lane arrives that later messages cannot overtake.
-    pub(crate) fn last_in_order(&self, from: usize, to: usize, lane: Lane) -> Nanos {
-        self.links[from * self.members + to].last[lane as usize]
+    /// Returns when the last message of `flow` that is queued for bandwidth has been sent.
+    pub(crate) fn drained_at(&self, from: usize, to: usize, flow: Flow) -> Nanos {
+        self.links[from * self.members + to].free[flow.index()]
+    }
+
+    /// Returns when the last message of `flow` arrives that later messages cannot overtake.
+    pub(crate) fn last_in_order(&self, from: usize, to: usize, flow: Flow) -> Nanos {
+        self.links[from * self.members + to].last[flow.index()]
+    }
+
+    /// Returns the least time that a packet takes.
+    pub(crate) fn delay_min(&self, from: usize, to: usize) -> Nanos {
+        self.links[from * self.members + to].quality.delay_min.max(self.madsim_delay.unwrap_or(0))
     }
 
     /// Returns the share of messages that the link loses.
@@ -340,9 +372,9 @@ impl Network {
             && self.busy_until(from, to) <= now + 20_000 * MICRO
     }
 
-    /// Whether the link drops large packets. Its receiver may then ignore the sender's heartbeats.
-    pub(crate) fn has_black_hole(&self, from: usize, to: usize) -> bool {
-        self.links[from * self.members + to].black_hole.is_some()
+    /// Returns the size of the largest message that passes, if the link drops large packets.
+    pub(crate) fn black_hole(&self, from: usize, to: usize) -> Option<usize> {
+        self.links[from * self.members + to].black_hole
     }
 
     /// Whether the link is not cut.

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
-use quorate_core::raft::succession::Streams;
 use quorate_core::{LeaseId, NodeId};
 use quorate_member::applier;
 use quorate_member::archive::{Reply, Ticket};
+use quorate_member::peer::link::{Kind, StreamId};
 use quorate_member::rpc::Rpc;
 
 use super::archive::StorageRequest;
@@ -24,8 +24,8 @@ pub type VectorClock = Box<[Nanos]>;
 pub(crate) enum Event {
     /// A frame from another member arrives.
     Frame { from: usize, to: usize, epoch: u64, sender: NodeId, receiver: NodeId, bytes: Bytes, clock: VectorClock },
-    /// The member's transport reports a change of its streams with `peer`.
-    Streams { member: usize, epoch: u64, peer: NodeId, streams: Streams },
+    /// Something happens to the member's link with `peer`.
+    Link { member: usize, epoch: u64, peer: NodeId, event: LinkEvent },
     /// The member's main thread takes a turn, unless the turn was rescheduled.
     Turn { member: usize, epoch: u64, at: Nanos },
     /// A sync of the log ends.
@@ -95,8 +95,6 @@ pub(crate) enum Event {
     DivergenceDeadline { member: usize, epoch: u64, since: Nanos },
     /// A member without an applied state asks its peers whether they have excluded it.
     AskIfExcluded { member: usize, epoch: u64 },
-    /// Members connect to each other.
-    DialPeers,
 
     /// A contender renews its lease.
     RenewLease { link: usize, lease: LeaseId },
@@ -133,7 +131,7 @@ impl Event {
             | Self::Synced { member, .. }
             | Self::Apply { member, .. }
             | Self::Scrubbed { member, .. }
-            | Self::Streams { member, .. }
+            | Self::Link { member, .. }
             | Self::FinishCall { member, .. }
             | Self::HistoryRead { member, .. }
             | Self::Request { member, .. }
@@ -147,6 +145,17 @@ impl Event {
             _ => None,
         }
     }
+}
+
+/// An event of a process's link with one peer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum LinkEvent {
+    /// The tick ends that was due at this time.
+    Tick(Nanos),
+    /// An attempt to dial the stream of this kind may get its answer.
+    Dial(Kind),
+    /// The process learns that this connection is closed.
+    Reset(StreamId),
 }
 
 /// A frame on its way. It becomes an [`Event::Frame`] when it arrives.
@@ -181,6 +190,8 @@ pub(crate) enum FaultEnd {
     Partition(u64),
     /// The link works again.
     Cut(usize, usize),
+    /// The links from this machine pass large packets again.
+    BlackHole(usize),
     /// The degradation of links with this number ends.
     Links(u64),
     /// The leader that was isolated at this time is connected again.

@@ -53,6 +53,8 @@ pub(crate) struct Machine {
     pub(crate) epoch: u64,
     /// Frames that were sent before this epoch, and are still in flight, are lost.
     pub(crate) frames_valid_since: u64,
+    /// Whether the machine answers packets. It does not from a power cut until its next process starts.
+    pub(crate) is_powered: bool,
     /// The process is paused. Its events wait in `deferred`.
     pub(crate) paused: bool,
     pub(crate) deferred: Vec<Event>,
@@ -123,6 +125,7 @@ impl Machine {
             applier_stalled_until: 0,
             epoch: 0,
             frames_valid_since: 0,
+            is_powered: true,
             paused: false,
             deferred: Vec::new(),
             connections: Connections::default(),

@@ -383,7 +383,7 @@ impl Process {
         actions.is_other_cluster |= effects.other_cluster.take().is_some();
         actions.is_removed |= std::mem::take(&mut effects.is_removed);
         if let Some(members) = effects.members.take() {
-            self.peers.roster.record(members.iter());
+            self.peers.record(&members);
         }
         for id in &effects.removed_peers {
             self.peers.roster.remove(*id);

@@ -306,9 +306,8 @@ impl Env {
         }
 
         self.close_connections(now, member);
-        if crash != CrashKind::Power {
-            self.close_streams(now, member, down, |_| true);
-        }
+        self.machines[member].is_powered &= crash != CrashKind::Power;
+        self.stop_transport(now, member);
         for call in calls {
             self.send_answer(now, call, Err(CallError::Broken));
         }

@@ -75,6 +75,7 @@ impl Host<'_> {
                 send_frame(self.env, self.oracles, &mut self.nemesis.late_frames, now, member, frame)?;
             }
         }
+        self.env.add_links(now, member);
         self.handle_removals(now, member, actions)?;
         let epoch = self.env.machines[member].epoch;
         if !actions.resumed_calls.is_empty() {

@@ -1,16 +1,15 @@
 //! Handles what a member receives from its peers: frames, and the news that it was removed or excluded.
 
 use bytes::Bytes;
-use quorate_core::raft::succession::Streams;
 use quorate_core::{Instant, NodeId};
 use quorate_member::peer::{EXCLUSION_POLL_INTERVAL, Identity, REMOVED_DELAY};
 
 use super::Host;
-use crate::devices::time::{MILLI, Nanos, SECOND};
+use crate::devices::time::{MILLI, Nanos};
 use crate::devices::trace::Kind;
-use crate::env::event::{Event, queue};
+use crate::env::event::{Event, LinkEvent, queue};
 use crate::env::frames::{Summary, describe};
-use crate::env::machine::{CrashKind, Machine};
+use crate::env::machine::CrashKind;
 use crate::env::member::Actions;
 use crate::nemesis::former_member::FormerMember;
 use crate::oracles::lost_state::is_excluded_by_cluster;
@@ -61,34 +60,29 @@ impl Host<'_> {
         Ok(())
     }
 
-    /// Passes a report of the transport to a member, unless its process has restarted.
-    pub(crate) fn report_streams(&mut self, now: Nanos, member: usize, epoch: u64, peer: NodeId, streams: Streams) {
-        if self.env.machines[member].epoch == epoch {
-            self.env.trace.event(now, Kind::Network, member, peer.0, &[], || format!("{streams:?} with {peer}"));
-            self.env.with_process(now, member, |process| process.streams_changed(peer, streams));
-        }
-    }
-
-    /// Lets each member send a hello to the peers that it dials. A refusal tells the member that it was removed.
-    pub(crate) fn dial_peers(&mut self, now: Nanos) -> Verdict {
-        for machine in self.env.members() {
-            let Machine { id: Some(id), process: Some(process), paused: false, .. } = &self.env.machines[machine]
-            else {
-                continue;
-            };
-            let (id, urls) = (*id, process.announced_urls());
-            let reached = self.env.reached(machine).map(|peer| peer.identity().member);
-            let dialled: Vec<usize> =
-                reached.filter(|peer| process.dials(*peer)).filter_map(|peer| self.env.machine_of(peer)).collect();
-            let mut is_refused = false;
-            for peer in dialled {
-                is_refused |= self.env.machines[peer].process.as_mut().is_some_and(|peer| !peer.admit(id, &urls));
-            }
-            if is_refused && !self.env.machines[machine].removed {
-                self.learned_of_removal(now, machine, id)?;
+    /// Handles an event of a member's link, unless its process has restarted.
+    pub(crate) fn run_link(
+        &mut self,
+        now: Nanos,
+        member: usize,
+        epoch: u64,
+        peer: NodeId,
+        event: LinkEvent,
+    ) -> Verdict {
+        let Some(id) = self.env.process_if(member, epoch).map(|process| process.identity().member) else {
+            return Ok(());
+        };
+        match event {
+            LinkEvent::Tick(due) => self.env.tick_link(now, due, member, peer),
+            LinkEvent::Reset(stream) => self.env.close_stream(now, member, peer, stream),
+            LinkEvent::Dial(kind) => {
+                let is_removed = self.env.continue_dial(now, member, peer, kind);
+                // During a migration, only etcd's word counts.
+                if is_removed && !self.env.machines[member].removed && self.migration.is_none() {
+                    self.learned_of_removal(now, member, id)?;
+                }
             }
         }
-        self.env.events.push(now + SECOND, queue::NEMESIS, Event::DialPeers);
         Ok(())
     }
 

@@ -194,6 +194,7 @@ impl Host<'_> {
             self.oracles.consensus.observe_start(member, LogIndex(0));
         }
         self.env.totals.starts += 1;
+        self.env.start_transport(now, member);
         self.oracles.observe_start(self.env, now, member, id);
         self.oracles.check_published_state(self.env, now, member)?;
         self.env.schedule_turns(now, member);

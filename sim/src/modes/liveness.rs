@@ -9,12 +9,14 @@
 //! | `services.rs` | one use of each service |
 //! | `lasting_faults.rs` | a faulty minority, and members that are all equally slow |
 //! | `black_hole.rs` | a leader whose links drop large packets |
+//! | `dead_connections.rs` | a firewall that forgets connections |
 //! | `slow_links.rs` | transfers over links with little bandwidth |
 //! | `small_disk.rs` | a member without room for a second copy of the store |
 //! | `small_memory.rs` | a member whose index outgrows its memory |
 
 mod bench;
 mod black_hole;
+mod dead_connections;
 mod lasting_faults;
 mod services;
 mod slow_links;
@@ -50,6 +52,7 @@ pub fn run(seed: u64, has_log: bool) -> Report {
         0 => (lasting_faults::equally_slow, &[1, 2, 3, 3, 5]),
         1 => (slow_links::catch_up, &[3]),
         2 => (slow_links::large_writes, &[2, 3]),
+        3 if seed % 16 == 11 => (dead_connections::behind_firewall, &[3, 5, 7]),
         3 => (black_hole::around_leader, &[3, 3, 5]),
         4 => (small_memory::outgrown, &[3, 3, 5]),
         5 => (small_disk::rebuilt, &[3, 3, 5]),

@@ -1,6 +1,6 @@
 //! Assigns each kind of fault the situations that show its effect on a run.
 
-use crate::devices::network::{Deliveries, Lane};
+use crate::devices::network::{Deliveries, Flow};
 use crate::devices::time::Nanos;
 use crate::env::Env;
 use crate::env::situations::Situation;
@@ -53,7 +53,7 @@ pub(super) fn observe_fault(env: &mut Env, now: Nanos, fault: Fault) {
 }
 
 /// Notes what the network has done to a frame that was just sent.
-pub(super) fn observe_frame(env: &mut Env, now: Nanos, (from, to): (usize, usize), lane: Lane, sent: Deliveries) {
+pub(super) fn observe_frame(env: &mut Env, now: Nanos, (from, to): (usize, usize), flow: Flow, sent: Deliveries) {
     let Env { situations, network, .. } = env;
     let (is_lost, is_open, is_throttled) =
         (sent.first.is_none(), network.is_open(from, to), network.has_queue(from, to));
@@ -62,7 +62,7 @@ pub(super) fn observe_frame(env: &mut Env, now: Nanos, (from, to): (usize, usize
         (is_lost && !is_open && network.is_open(to, from), Situation::Cut),
         (is_lost && is_open && !is_throttled, Situation::Loss),
         (sent.second.is_some(), Situation::Duplication),
-        (is_open && sent.first.is_some_and(|at| at != network.last_in_order(from, to, lane)), Situation::Reordering),
+        (is_open && sent.first.is_some_and(|at| at != network.last_in_order(from, to, flow)), Situation::Reordering),
         (is_throttled && network.busy_until(from, to) > now, Situation::Throttle),
     ];
     effects.into_iter().for_each(|(condition, effect)| situations.note_effect(now, condition, effect));

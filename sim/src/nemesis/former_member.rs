@@ -118,6 +118,7 @@ fn start_former_member(env: &mut Env, now: Nanos, member: usize) -> Result<Forme
         let text = format!("starts with the data of a former cluster, up to entry {} of term {}", last.0, last.1);
         TimelineEvent::Started { member, text }
     });
+    env.transports.former_member = Some(member);
     Ok(FormerMember::Running(Box::new(process), last))
 }
 

@@ -1,11 +1,11 @@
 //! The effects of the simulator's own faults.
 
 use super::Nemesis;
-use super::black_hole::Transport;
 use super::storage::{impair_storage, lose_object};
 use crate::devices::time::Nanos;
 use crate::devices::trace::Kind;
 use crate::env::Env;
+use crate::env::event::{Event, FaultEnd, queue};
 use crate::env::timeline::TimelineEvent;
 use crate::oracles::{Oracles, Violation};
 use crate::plan::planned::Planned;
@@ -42,14 +42,12 @@ impl Nemesis {
             Planned::HugeEntries { span } => env.huge_entries_until = lasts(span),
             Planned::SlowCompaction { span } => env.compactions_wait_until = lasts(span),
             Planned::StallCopy { member, span } => env.machines[member].copy_stalled_until = lasts(span),
-            Planned::BlackHole { member, .. } if self.transports.iter().any(|(it, _)| it.from == member) => {
+            Planned::BlackHole { member, .. } if env.network.black_hole(member, 0).is_some() => {
                 return Ok(false);
             }
             Planned::BlackHole { member, span } => {
-                for to in (0..env.machines.len()).filter(|to| *to != member) {
-                    self.transports
-                        .push((Transport::across_hole(env, (member, to), PACKET_BYTES_MAX, now), lasts(span)));
-                }
+                (0..env.machines.len()).for_each(|to| env.network.set_black_hole(member, to, Some(PACKET_BYTES_MAX)));
+                env.events.push(lasts(span), queue::NEMESIS, Event::EndFault(FaultEnd::BlackHole(member)));
                 (members, env.last_disruption) = (1 << member, now);
                 env.links_impaired_until = env.links_impaired_until.max(until);
             }
@@ -63,12 +61,5 @@ impl Nemesis {
         env.trace.event(now, Kind::Fault, 0, until, &[], || fault.to_string());
         env.recorder.note(now, || TimelineEvent::Fault { text: fault.to_string(), members, until });
         Ok(true)
-    }
-
-    /// Runs the transports across black holes, and measures the indexes that have a limit.
-    pub(crate) fn tick(&mut self, env: &mut Env, now: Nanos) {
-        self.transports.extract_if(.., |(_, until)| now >= *until).for_each(|(transport, _)| transport.end(env, now));
-        self.transports.iter_mut().for_each(|(transport, _)| transport.advance(env, now));
-        (0..env.machines.len()).for_each(|member| env.measure_index(now, member));
     }
 }

@@ -1,11 +1,9 @@
 //! Sends frames between members through the faulty network.
 
-use quorate_core::replica::PeerMessage;
 use quorate_member::driver::Frame;
 
 use super::effects::observe_frame;
 use super::late_frames::LateFrames;
-use crate::devices::network::Lane;
 use crate::devices::time::Nanos;
 use crate::devices::trace::Kind;
 use crate::env::Env;
@@ -23,35 +21,32 @@ pub(crate) fn send_frame(
     from: usize,
     frame: Frame,
 ) -> Verdict {
-    let Frame { to: receiver, bytes, bulk, .. } = frame;
-    let summary = Summary::of(&bytes);
+    let receiver = frame.to;
+    let summary = Summary::of(&frame.bytes);
     oracles.observe_frame_sent(env, now, from, receiver, &summary)?;
     let (Some(sender), Some(to)) = (env.machines[from].id, env.machine_of(receiver)) else { return Ok(()) };
-    let lane = if bulk { Lane::Snapshot } else { Lane::Frames };
-    // The server sends renewals in a direction that no large frame can block.
-    let bypassed = env.network.black_hole(from, to).take_if(|_| PeerMessage::is_for_leases(&bytes));
-    let sent = env.network.send(now, from, to, lane, bytes.len());
-    if bypassed.is_some() {
-        *env.network.black_hole(from, to) = bypassed;
-    }
-    observe_frame(env, now, (from, to), lane, sent);
+    let copies = env.transmit(now, (from, to), &frame).into_iter().flatten();
+    let arrives = copies.clone().filter_map(|(_, sent)| sent.first).min();
+    let bytes = frame.bytes;
     let logs = env.trace.has_log();
     let text = if logs { describe(&bytes) } else { String::new() };
-    env.trace.event(now, Kind::Network, from, sent.first.unwrap_or(0), &bytes, || {
-        format!("-> {to} {} {text}", if sent.first.is_some() { "sent" } else { "lost" })
+    env.trace.event(now, Kind::Network, from, arrives.unwrap_or(0), &bytes, || {
+        format!("-> {to} {} {text}", if arrives.is_some() { "sent" } else { "lost" })
     });
-    env.recorder.note_frame(now, || TimelineEvent::Frame { from, to, arrives: sent.first, text: describe(&bytes) });
+    env.recorder.note_frame(now, || TimelineEvent::Frame { from, to, arrives, text: describe(&bytes) });
     let epoch = env.machines[from].epoch;
     let clock = oracles.reads.as_ref().map(|reads| reads.clock(now, from)).unwrap_or_default();
     env.totals.frames += 1;
-    let (at, queue) = (sent.first.unwrap_or(now), queue::frame(from, to, lane as usize));
-    let frame = FrameInFlight { at, queue, from, to, epoch, sender, receiver, bytes, clock };
-    if let Some(at) = sent.second {
-        carry(env, FrameInFlight { at, queue: queue::frame(from, to, 2 + lane as usize), ..frame.clone() });
-    }
+    let frame = FrameInFlight { at: now, queue: 0, from, to, epoch, sender, receiver, bytes, clock };
     late_frames.after_sending(env, now, (from, to), &summary, || frame.clone().into());
-    if sent.first.is_some() {
-        carry(env, frame);
+    for (flow, sent) in copies {
+        observe_frame(env, now, (from, to), flow, sent);
+        if let Some(at) = sent.second {
+            carry(env, FrameInFlight { at, queue: queue::frame(from, to, 2 + flow.lane as usize), ..frame.clone() });
+        }
+        if let Some(at) = sent.first {
+            carry(env, FrameInFlight { at, queue: queue::frame(from, to, flow.lane as usize), ..frame.clone() });
+        }
     }
     Ok(())
 }
@@ -67,7 +62,7 @@ fn carry(env: &mut Env, frame: FrameInFlight) {
 /// Records that madsim's network has dropped the frame that would have arrived at the time `at`.
 #[cfg(madsim)]
 pub(crate) fn observe_dropped(env: &mut Env, now: Nanos, link: (usize, usize), at: Nanos) {
-    observe_frame(env, now, link, Lane::Frames, Default::default());
+    observe_frame(env, now, link, crate::devices::network::Lane::Frames.into(), Default::default());
     env.trace.event(now, Kind::Network, link.0, at, &[], || format!("-> {} lost in madsim's network", link.1));
     let Some(timeline) = env.recorder.timeline.as_mut().filter(|it| it.with_frames) else { return };
     // The search is limited, because a duplicate is not on the timeline.

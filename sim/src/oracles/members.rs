@@ -46,7 +46,7 @@ impl Oracles {
                 let raft = process.replica().raft();
                 // On an overloaded link, the earlier replies may still wait in a bundle.
                 let is_idle = !process.has_input() && machine.next_sync.is_none() && !raft.is_overloaded(sender);
-                let is_linked = env.machine_of(sender).is_none_or(|it| !env.network.has_black_hole(it, to));
+                let is_linked = env.transports.link(to, sender).is_none_or(|link| !link.streams().is_stalled);
                 if is_idle && is_linked && !self.membership.is_removed(sender) {
                     self.terms.check_message(to, raft.status(), sender, message)?;
                 }

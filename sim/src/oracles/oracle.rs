@@ -183,7 +183,7 @@ oracles! {
     Liveness = "liveness" in [
         "final_phase.rs",
         "final_phase/outage.rs",
-        "modes/liveness/bench.rs", "modes/liveness/black_hole.rs",
+        "modes/liveness/bench.rs", "modes/liveness/black_hole.rs", "modes/liveness/dead_connections.rs",
         "modes/liveness/lasting_faults.rs",
         "modes/liveness/services.rs",
         "migration/operator.rs",

@@ -12,6 +12,7 @@ use quorate_api::quorate::peer::v1::peer_server::{Peer, PeerServer};
 use quorate_core::replica::io::Request::ReadIndex;
 use quorate_core::rows::Rows;
 use quorate_member::peer::inquiry;
+use quorate_member::peer::link::{Handshake, KeepAlives, Kind, Side};
 use quorate_member::service::cluster;
 use tonic::body::Body;
 use tonic::{Request, Response, Status, Streaming};
@@ -19,9 +20,9 @@ use tower::ServiceExt as _;
 use tracing::warn;
 
 use super::outgoing::Outgoing;
-use super::presence::Side;
-use super::routes::{Kind, Route};
-use super::{Directory, HelloError, Lane, MESSAGE_BYTES_MAX, Refusal, announced_timeout, etcd, is_duplex, mark_duplex};
+use super::{
+    Directory, HelloError, Lane, MESSAGE_BYTES_MAX, Refusal, announced_timeout, etcd, keep_alives, mark_duplex,
+};
 use crate::grpc::Server;
 use crate::http;
 use crate::listener::fallback::{self, get};
@@ -116,8 +117,14 @@ impl<S: Rows + Send + Sync + 'static> Streams<S> {
         let connection = request.extensions().get::<ConnectionInfo>();
         let (address, has_tls) =
             (connection.map(|it| it.address.to_string()), connection.is_some_and(|it| it.is_secure));
-        let pulse = request.extensions().get::<Arc<Pulse>>().filter(|_| is_duplex(request.metadata())).cloned();
-        let timeout = announced_timeout(request.metadata());
+        let pulse = request.extensions().get::<Arc<Pulse>>().cloned();
+        let handshake = Handshake {
+            kind,
+            side: Side::Accepted,
+            keep_alives: if pulse.is_some() { keep_alives(request.metadata()) } else { KeepAlives::None },
+            has_tls,
+            election_timeout: announced_timeout(request.metadata()),
+        };
         let mut incoming = request.into_inner();
         let hello = self.directory.identity().check(super::in_time(incoming.message()).await?);
         if let Err(HelloError::Member { wanted, .. }) = &hello {
@@ -136,17 +143,16 @@ impl<S: Rows + Send + Sync + 'static> Streams<S> {
             warn!(address, reason, "refused a peer's stream");
             Status::failed_precondition(reason)
         })?;
-        let open = self.directory.presence().open(from, Side::Accepted, timeout);
-        self.server.member.peer_connected(from);
         let hello = self.directory.identity().hello(from, &self.directory.urls());
         let (lane, directory) = (Arc::<Lane>::default(), Arc::clone(&self.directory));
         let mut response = Response::new(Outgoing::open(&lane, hello).map(Ok).boxed());
         directory.announce_timeout(response.metadata_mut());
-        let route = Route::new(Arc::clone(&lane), pulse.clone(), has_tls).marking_spare(timeout.is_some());
-        if directory.note_accepted(from, kind, route) && pulse.is_some() {
+        let pulse = pulse.unwrap_or_default();
+        let open = directory.open_stream(from, handshake, &lane, &pulse);
+        self.server.member.peer_connected(from);
+        if open.is_some() && handshake.keep_alives != KeepAlives::None {
             mark_duplex(response.metadata_mut());
         }
-        let pulse = pulse.unwrap_or_default();
         tokio::spawn(async move {
             // Any error ends the stream; the peer dials again.
             while let Ok(Some(pb::Message { message: Some(message) })) = incoming.message().await {

@@ -10,8 +10,10 @@ use hyper_util::rt::TokioIo;
 use quorate_api::quorate::peer::v1 as pb;
 use quorate_api::quorate::peer::v1::peer_client::PeerClient;
 use quorate_core::NodeId;
+use quorate_member::peer::link::{ATTEMPTS_MAX, Attempt, DialEnd, Handshake, KeepAlives, Kind, Side};
 use quorate_member::url::{Address, Url};
 use quorate_tls::{Connector, HANDSHAKE_TIMEOUT};
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Streaming};
@@ -21,23 +23,13 @@ use tracing::{info, warn};
 
 use super::failure::suggests_death;
 use super::outgoing::Outgoing;
-use super::presence::Side;
 use super::probe::probe;
-use super::routes::{Kind, Route};
 use super::silence::{SilenceLimit, TIMED_OUT};
 use super::{
-    CLUSTER_MISMATCH, Directory, Lane, MESSAGE_BYTES_MAX, REMOVED, announced_timeout, in_time, is_duplex, mark_duplex,
+    CLUSTER_MISMATCH, Directory, Lane, MESSAGE_BYTES_MAX, REMOVED, announced_timeout, in_time, keep_alives, mark_duplex,
 };
 use crate::listener::Pulse;
 
-/// The bounds of the retry delay. It starts short because peers often start together.
-const RETRY_MIN: Duration = Duration::from_millis(50);
-const RETRY_MAX: Duration = Duration::from_millis(250);
-/// A stream that has lasted for [`RETRY_MAX`] is dialled again at once, and then after this delay. Followers conclude from
-/// these attempts whether their leader is alive.
-const REDIAL_MIN: Duration = Duration::from_millis(10);
-/// The maximum number of concurrent attempts to open one stream.
-const ATTEMPTS_MAX: u32 = 8;
 /// Pings make an idle peer send something.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// The time limit for a ping on a connection that keeps accepting data.
@@ -49,32 +41,31 @@ const SILENCE_MIN: Duration = Duration::from_secs(5);
 pub(super) struct Dial {
     pub(super) directory: Arc<Directory>,
     pub(super) to: NodeId,
-    pub(super) lane: Arc<Lane>,
+    /// Ends the pause before the next attempt.
+    pub(super) dial_now: Arc<Notify>,
     pub(super) kind: Kind,
 }
 
 impl Dial {
     /// Dials again whenever the stream ends, until the task is aborted.
     pub(super) async fn run(self, urls: Vec<Url>) {
-        let mut pause = RETRY_MIN;
         // Reasons that were logged since the last stream.
         let mut logged = BTreeSet::new();
-        // The indexes of the URL to dial, and of the URL of the last stream.
-        let (mut next, mut proven) = (0, None);
-        while let Some(url) = urls.get(next) {
+        let mut attempt = Attempt::default();
+        while let Some(url) = urls.get(attempt.url) {
             self.directory.wait_until_dialled(self.to).await;
             let mut opened = None;
             let end = self.connect(url, &mut opened).await;
-            let has_lasted = opened.is_some_and(|at| at.elapsed() >= RETRY_MAX);
-            if opened.is_some() {
-                (pause, proven) = (if has_lasted { Duration::ZERO } else { RETRY_MIN }, Some(next));
-                logged.clear();
-            } else if proven == Some(next) && suggests_death(&end) {
-                self.directory.presence().note_failure(self.to);
-            }
-            if !has_lasted {
-                next = (next + 1) % urls.len();
-            }
+            let outcome = match opened {
+                Some(at) => {
+                    logged.clear();
+                    DialEnd::Closed(at.elapsed())
+                }
+                None if suggests_death(&end) => DialEnd::Refused,
+                None => DialEnd::Failed,
+            };
+            let Some(next) = self.directory.dial_ended(self.to, self.kind, outcome) else { return };
+            attempt = next;
             if self.kind == Kind::Urgent {
                 self.directory.note_dial_result(self.to, Some((url.clone(), end.clone())));
             }
@@ -98,14 +89,14 @@ impl Dial {
             if end == REMOVED && !self.directory.follows_etcd() {
                 self.directory.note_own_removal();
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).clamp(REDIAL_MIN, RETRY_MAX);
+            let _ = tokio::time::timeout(attempt.pause, self.dial_now.notified()).await;
         }
     }
 
     /// Opens the stream, waits until it closes, and returns the reason. Sets `opened` when the peer's hello arrives.
     async fn connect(&self, url: &Url, opened: &mut Option<Instant>) -> String {
-        let Self { directory, to, lane, kind } = self;
+        let Self { directory, to, kind, .. } = self;
+        let lane = &Arc::<Lane>::default();
         let (to, identity) = (*to, directory.identity());
         let pulse = Arc::<Pulse>::default();
         let attempt = || {
@@ -131,23 +122,22 @@ impl Dial {
             Kind::Urgent => in_time(client.exchange(outgoing)).await,
             Kind::Bulk => in_time(client.snapshot(outgoing)).await,
         };
-        let (is_duplex, timeout, mut incoming) = match answer {
-            Ok(answer) => (
-                offers_duplex && is_duplex(answer.metadata()),
-                announced_timeout(answer.metadata()),
-                answer.into_inner(),
-            ),
-            Err(status) => {
-                lane.close();
-                return status.message().to_owned();
-            }
+        let answer = match answer {
+            Ok(answer) => answer,
+            Err(status) => return status.message().to_owned(),
         };
-        let end = match in_time(incoming.message()).await.map(|first| identity.check(first)) {
+        let handshake = Handshake {
+            kind: *kind,
+            side: Side::Dialled,
+            keep_alives: if offers_duplex { keep_alives(answer.metadata()) } else { KeepAlives::None },
+            has_tls: url.is_secure(),
+            election_timeout: announced_timeout(answer.metadata()),
+        };
+        let mut incoming = answer.into_inner();
+        match in_time(incoming.message()).await.map(|first| identity.check(first)) {
             Ok(Ok((peer, _))) if peer == to => {
                 *opened = Some(Instant::now());
-                let _open = directory.presence().open(to, Side::Dialled, timeout);
-                let route = Route::new(Arc::clone(lane), is_duplex.then(|| Arc::clone(&pulse)), url.is_secure());
-                directory.note_dialled(to, *kind, route.marking_spare(timeout.is_some()));
+                let _open = directory.open_stream(to, handshake, lane, &pulse);
                 if *kind == Kind::Urgent {
                     directory.note_dial_result(to, None);
                     info!(peer = format!("{:x}", to.0), url = url.to_string(), "opened the stream to a peer");
@@ -161,7 +151,7 @@ impl Dial {
                     );
                 }
                 tokio::select! {
-                    end = self.receive(incoming, &pulse, is_duplex) => end,
+                    end = self.receive(incoming, &pulse, handshake.keep_alives != KeepAlives::None) => end,
                     () = pulse.dead() => TIMED_OUT.to_owned(),
                     never = probe(channel, |time| directory.note_round_trip(to, time)), if *kind == Kind::Urgent => match never {},
                 }
@@ -169,10 +159,7 @@ impl Dial {
             Ok(Ok((peer, _))) => format!("the URL belongs to a different member, {:x}", peer.0),
             Ok(Err(error)) => error.to_string(),
             Err(status) => status.message().to_owned(),
-        };
-        lane.close();
-        directory.note_dial_ended(to, *kind);
-        end
+        }
     }
 
     /// Passes the peer's frames to the member until the stream ends, and returns the reason.
@@ -273,6 +260,8 @@ mod tests {
 
     use super::*;
 
+    const LONG: Duration = Duration::from_millis(250);
+
     #[tokio::test]
     async fn an_attempt_that_hangs_does_not_keep_others_from_trying() {
         let begun = AtomicUsize::new(0);
@@ -280,7 +269,7 @@ mod tests {
             let number = begun.fetch_add(1, Ordering::Relaxed);
             async move { if number < 2 { std::future::pending().await } else { number } }
         };
-        assert_eq!(staggered(RETRY_MAX, attempt).await, 2);
+        assert_eq!(staggered(LONG, attempt).await, 2);
     }
 
     #[tokio::test]
@@ -288,7 +277,7 @@ mod tests {
         let begun = AtomicUsize::new(0);
         let attempt = || {
             begun.fetch_add(1, Ordering::Relaxed);
-            tokio::time::sleep(RETRY_MAX)
+            tokio::time::sleep(LONG)
         };
         staggered(Duration::from_millis(1), attempt).await;
         assert!(begun.into_inner() <= ATTEMPTS_MAX as usize);

@@ -1,6 +1,6 @@
 //! Tracks the other members' URLs and the streams to them as the membership changes.
 
-mod ticks;
+mod links;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -9,29 +9,26 @@ use std::time::Duration;
 use bytes::Bytes;
 use prometheus::{IntCounter, IntGauge};
 use quorate_core::NodeId;
-use quorate_core::replica::{ExtensionMessage, PeerMessage};
+use quorate_core::raft::succession::Streams;
 use quorate_core::request::Member;
 use quorate_core::store::Members;
 use quorate_member::driver::Frame;
+use quorate_member::peer::link::{CLOSE_DELAY, Kind, Link, StreamId};
 use quorate_member::peer::roster::Roster;
 use quorate_member::url::Url;
 use quorate_tls::Connector;
 use tokio::runtime::Handle;
-use tokio::sync::{broadcast, watch};
+use tokio::sync::{Notify, broadcast, watch};
 use tokio::task::AbortHandle;
 use tonic::metadata::MetadataMap;
 use tracing::{info, warn};
 
+use self::links::Pipe;
 use super::dial::Dial;
-use super::presence::Presence;
 use super::round_trips::RoundTrips;
-use super::routes::{Kind, Route, Routes};
-use super::{ELECTION_TIMEOUT, Identity, Lane, REMOVED, Refusal, SPARE, Trust};
+use super::{ELECTION_TIMEOUT, Identity, REMOVED, Refusal, SPARE, Trust};
 use crate::listener::Pulse;
 use crate::telemetry::metrics::{Metrics, observe};
-
-/// How long the streams to a removed member stay open. The member may need the last entries to learn of its removal.
-const CLOSE_DELAY: Duration = Duration::from_secs(5);
 
 /// How many announcements of opened streams may wait for a subscriber.
 const OPENED_MAX: usize = 64;
@@ -64,7 +61,8 @@ pub struct Directory {
     election_timeout: OnceLock<Duration>,
     status: OnceLock<watch::Receiver<quorate_core::raft::Status>>,
     receiver: OnceLock<Receiver>,
-    presence: Presence,
+    /// The latest report of each link, from which consensus concludes that its leader has exited.
+    streams: watch::Sender<BTreeMap<NodeId, Streams>>,
     /// The result of the latest attempt to dial each peer.
     dials: Mutex<BTreeMap<NodeId, Option<DialFailure>>>,
 }
@@ -79,14 +77,17 @@ struct State {
 
 struct Peer {
     urls: Vec<Url>,
-    urgent: Arc<Lane>,
-    bulk: Arc<Lane>,
-    /// Indexed by [`Kind`].
-    routes: [Routes; 2],
+    link: Link,
+    /// The open streams, which include all that `link` knows.
+    pipes: BTreeMap<StreamId, Pipe>,
+    /// The number of streams so far.
+    opened_streams: u64,
+    /// Wakes the task that dials each [`Kind`].
+    dial_now: [Arc<Notify>; 2],
     sent_bytes: IntCounter,
     dropped: IntCounter,
-    /// The tasks that keep the streams open, and that choose among them.
-    tasks: [AbortHandle; 3],
+    /// The tasks that keep the streams open, and that run the ticks.
+    tasks: Vec<AbortHandle>,
 }
 
 /// The handle through which the driver sends frames to peers.
@@ -115,7 +116,7 @@ impl Directory {
             election_timeout: OnceLock::new(),
             status: OnceLock::new(),
             receiver: OnceLock::new(),
-            presence: Presence::default(),
+            streams: watch::Sender::default(),
             dials: Mutex::default(),
         })
     }
@@ -183,29 +184,27 @@ impl Directory {
         if state.peers.get(&id).is_some_and(|peer| peer.urls == urls) {
             return;
         }
-        let (urgent, bulk, routes) = state.peers.remove(&id).map_or_else(Default::default, |mut peer| {
-            peer.stop();
-            peer.routes.iter_mut().for_each(|routes| routes.dialled = None);
-            self.active(id).set(peer.routes[Kind::Urgent as usize].detour().is_some().into());
-            (peer.urgent, peer.bulk, peer.routes)
-        });
         let label = format!("{:x}", id.0);
-        let dial = |lane: &Arc<Lane>, kind| {
-            let dial = Dial { directory: Arc::clone(self), to: id, lane: Arc::clone(lane), kind };
-            self.runtime.spawn(dial.run(urls.to_vec())).abort_handle()
-        };
-        let ticks = self.runtime.spawn(Arc::clone(self).keep_choosing_routes(id)).abort_handle();
-        let tasks = [dial(&urgent, Kind::Urgent), dial(&bulk, Kind::Bulk), ticks];
-        let peer = Peer {
-            urls: urls.to_vec(),
-            urgent,
-            bulk,
+        let peer = state.peers.entry(id).or_insert_with(|| Peer {
+            urls: Vec::new(),
+            link: Link::new(self.identity.member, id, self.connector.dial_timeout()),
+            pipes: BTreeMap::new(),
+            opened_streams: 0,
+            dial_now: Default::default(),
             sent_bytes: self.metrics.peer_sent_bytes.with_label_values(&[&label]),
             dropped: self.metrics.peer_sent_failures.with_label_values(&[&label]),
-            routes,
-            tasks,
+            tasks: Vec::new(),
+        });
+        peer.stop();
+        peer.urls = urls.to_vec();
+        peer.link.urls_changed();
+        let dial = |kind| {
+            let dial_now = Arc::clone(&peer.dial_now[kind as usize]);
+            let dial = Dial { directory: Arc::clone(self), to: id, dial_now, kind };
+            self.runtime.spawn(dial.run(urls.to_vec())).abort_handle()
         };
-        state.peers.insert(id, peer);
+        let ticks = self.runtime.spawn(Arc::clone(self).keep_ticking(id, peer.link.tick_interval())).abort_handle();
+        peer.tasks = vec![dial(Kind::Urgent), dial(Kind::Bulk), ticks];
     }
 
     /// Dials a peer only once it is known to run Quorate, until [`Directory::dial_all`].
@@ -232,8 +231,7 @@ impl Directory {
 
     /// Returns whether the streams that this member dials to `id` are open.
     pub(super) fn is_connected(&self, id: NodeId) -> bool {
-        let has_lanes =
-            self.state().peers.get(&id).is_some_and(|peer| peer.routes.iter().all(|it| it.dialled.is_some()));
+        let has_lanes = self.state().peers.get(&id).is_some_and(|peer| peer.link.has_dialled_both());
         self.active(id).get() == 1 && (has_lanes || !self.runs_quorate(id))
     }
 
@@ -276,7 +274,8 @@ impl Directory {
     pub(crate) fn dials(&self) -> BTreeMap<NodeId, Option<DialFailure>> {
         let mut dials = self.dials.lock().expect("no holder panics").clone();
         dials.retain(|id, _| !self.is_removed(*id));
-        for (id, failure) in dials.iter_mut().filter(|(id, _)| self.presence.is_stalled(**id)) {
+        let is_stalled = |id| self.streams.borrow().get(&id).is_some_and(|streams| streams.is_stalled);
+        for (id, failure) in dials.iter_mut().filter(|(id, _)| is_stalled(**id)) {
             *failure = self.urls_of(*id).into_iter().next().map(|url| (url, STALLED.to_owned()));
         }
         dials
@@ -292,9 +291,15 @@ impl Directory {
         let mut state = self.state();
         state.is_closed = true;
         for (id, peer) in std::mem::take(&mut state.peers) {
-            peer.stop();
-            self.active(id).set(0);
+            self.disconnect(id, &peer);
         }
+    }
+
+    /// Closes the dialled streams of a peer that is no longer in the state.
+    fn disconnect(&self, id: NodeId, peer: &Peer) {
+        peer.stop();
+        self.active(id).set(0);
+        self.publish(id, Streams::default());
     }
 
     /// Updates the peers from the committed membership.
@@ -331,8 +336,7 @@ impl Directory {
             tokio::time::sleep(CLOSE_DELAY).await;
             let mut state = directory.state();
             if let Some(peer) = state.peers.remove(&id) {
-                peer.stop();
-                directory.active(id).set(0);
+                directory.disconnect(id, &peer);
             }
         });
     }
@@ -398,52 +402,9 @@ impl Directory {
         self.metrics.active_peers.with_label_values(&[&labels[0], &labels[1]])
     }
 
-    /// Returns the counts of open streams.
-    pub(crate) fn presence(&self) -> &Presence {
-        &self.presence
-    }
-
     /// Subscribes to the peers to which a stream is opened from now on.
     pub(crate) fn opened_streams(&self) -> broadcast::Receiver<NodeId> {
         self.opened.subscribe()
-    }
-
-    /// Records a stream that `id` has dialled. Returns false if this member sends nothing to `id`.
-    pub(super) fn note_accepted(&self, id: NodeId, kind: Kind, route: Route) -> bool {
-        self.state().peers.get_mut(&id).map(|peer| peer.routes[kind as usize].accepted.push(route)).is_some()
-    }
-
-    /// Records a stream that this member has dialled.
-    pub(super) fn note_dialled(&self, id: NodeId, kind: Kind, route: Route) {
-        if let Some(peer) = self.state().peers.get_mut(&id) {
-            peer.routes[kind as usize].dialled = Some(route);
-            self.note_opened(id, kind);
-        }
-    }
-
-    /// Records the end of a stream that this member has dialled.
-    pub(super) fn note_dial_ended(&self, id: NodeId, kind: Kind) {
-        if let Some(routes) = self.state().peers.get_mut(&id).map(|peer| &mut peer.routes[kind as usize]) {
-            routes.dialled = None;
-            if routes.detour().is_none() {
-                self.note_closed(id, kind);
-            }
-        }
-    }
-
-    /// Announces that the frames of `kind` take a new stream to `id`. Earlier requests may have been dropped.
-    fn note_opened(&self, id: NodeId, kind: Kind) {
-        let _ = self.opened.send(id); // There may be no subscriber.
-        if kind == Kind::Urgent {
-            self.note_connected(id);
-        }
-    }
-
-    /// Records that no stream is left for the frames of `kind`.
-    fn note_closed(&self, id: NodeId, kind: Kind) {
-        if kind == Kind::Urgent {
-            self.note_disconnected(id);
-        }
     }
 
     /// Records that the urgent stream to `id` has opened.
@@ -488,52 +449,16 @@ fn parsed(urls: &[String]) -> Vec<Url> {
     urls.iter().filter_map(|url| url.parse().ok()).collect()
 }
 
-fn is_snapshot_window(frame: &Bytes) -> bool {
-    matches!(ExtensionMessage::from_frame(frame.clone()), Some(ExtensionMessage::SnapshotWindow { .. }))
-}
-
 impl Peer {
+    /// Ends the tasks, which closes the streams that they have dialled.
     fn stop(&self) {
         self.tasks.iter().for_each(AbortHandle::abort);
-        self.urgent.close();
-        self.bulk.close();
     }
 }
 
 impl crate::runtime::Peers for Network {
     fn send(&mut self, frames: &mut Vec<Frame>) {
-        let mut batches: BTreeMap<(NodeId, bool), Vec<Bytes>> = BTreeMap::new();
-        for frame in frames.drain(..) {
-            batches.entry((frame.to, frame.bulk)).or_default().push(frame.bytes);
-        }
-        let mut state = self.0.state();
-        for ((to, bulk), mut batch) in batches {
-            let Some(peer) = state.peers.get_mut(&to) else { continue };
-            let renewals = Vec::from_iter(batch.iter().filter(|frame| PeerMessage::is_for_leases(frame)).cloned());
-            if !renewals.is_empty() && peer.routes[Kind::Bulk as usize].send_on_spare(&renewals) {
-                peer.sent_bytes.inc_by(renewals.iter().map(Bytes::len).sum::<usize>() as u64);
-                batch.retain(|frame| !PeerMessage::is_for_leases(frame));
-            }
-            let (dialled, kind) = if bulk { (&peer.bulk, Kind::Bulk) } else { (&peer.urgent, Kind::Urgent) };
-            peer.routes[Kind::Urgent as usize].is_bypassed |= bulk;
-            let routes = &mut peer.routes[kind as usize];
-            if !routes.has_duplex() {
-                // A build without duplex streams has no snapshot windows either, and would log a malformed message.
-                batch.retain(|frame| !is_snapshot_window(frame));
-            }
-            if batch.is_empty() {
-                continue;
-            }
-            let bytes = batch.iter().map(Bytes::len).sum();
-            routes.count(&batch);
-            let count = batch.len() as u64;
-            let lane = routes.detour().unwrap_or(dialled);
-            if lane.send(batch, bytes) {
-                peer.sent_bytes.inc_by(bytes as u64);
-            } else if self.0.runs_quorate(to) {
-                peer.dropped.inc_by(count);
-            }
-        }
+        self.0.send(frames.drain(..));
     }
 
     fn update(&mut self, members: &Members) {

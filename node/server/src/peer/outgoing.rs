@@ -25,7 +25,7 @@ pub(super) struct Outgoing {
 }
 
 impl Outgoing {
-    /// Opens a new queue in `lane`. The messages end when the lane is closed.
+    /// Opens a new queue in `lane`. The messages end when the lane is closed or dropped.
     pub(super) fn open(lane: &Lane, hello: pb::Message) -> Self {
         let (queue, waiting_bytes) = lane.open();
         Self { hello: Some(hello), queue, batch: Vec::new().into_iter(), waiting_bytes }

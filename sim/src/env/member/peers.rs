@@ -14,6 +14,8 @@ pub(super) struct Peers {
     pub(super) roster: Roster,
     /// The members whose URLs come from the flags, or from the answer with which the member joined.
     configured: Vec<NodeId>,
+    /// The members that the transport may not dial yet.
+    new: Vec<NodeId>,
     /// The incarnation about which the process asks if its state is lost.
     incarnation: pb::MemberIncarnation,
 }
@@ -21,9 +23,17 @@ pub(super) struct Peers {
 impl Peers {
     /// Returns the peers of a process that starts with `raft`, and whose applied state lists `members`.
     pub(super) fn new(raft: &Raft, members: &Members, configured: Vec<NodeId>) -> Self {
-        let mut roster = Roster::new(raft.identity().member);
-        roster.record(members.iter());
-        Self { roster, configured, incarnation: inquiry::own_incarnation(raft) }
+        let roster = Roster::new(raft.identity().member);
+        let mut peers =
+            Self { roster, new: configured.clone(), configured, incarnation: inquiry::own_incarnation(raft) };
+        peers.record(members);
+        peers
+    }
+
+    /// Replaces the membership.
+    pub(super) fn record(&mut self, members: &Members) {
+        self.roster.record(members.iter());
+        self.new.extend(members.iter().map(|member| member.id));
     }
 }
 
@@ -60,6 +70,13 @@ impl Process {
         roster.may_dial(id) && (configured.contains(&id) || !roster.urls_of(id).is_empty())
     }
 
+    /// Returns the peers to dial that it has heard of since the previous call. Some of them may be known already.
+    pub(crate) fn take_new_peers(&mut self) -> Vec<NodeId> {
+        let mut new = std::mem::take(&mut self.peers.new);
+        new.retain(|id| self.dials(*id));
+        new
+    }
+
     /// Returns the peer URLs that it announces in a hello.
     pub(crate) fn announced_urls(&self) -> Vec<String> {
         self.peers.roster.own_urls(&self.own_record().peer_urls)
@@ -67,6 +84,7 @@ impl Process {
 
     /// Receives the hello of `from`, which announces `urls`. Returns whether it accepts the stream.
     pub(crate) fn admit(&mut self, from: NodeId, urls: &[String]) -> bool {
+        self.peers.new.push(from);
         self.peers.roster.admit(from, urls)
     }
 }

@@ -17,7 +17,6 @@ use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::devices::trace::Kind;
 use crate::env::member::Process;
 use crate::modes::report::Recording;
-use crate::nemesis::black_hole::Transport;
 use crate::oracles::{Oracle, Verdict, Violation};
 use crate::plan::call::Answer;
 use crate::plan::script::RequestKind;
@@ -57,7 +56,6 @@ pub(super) struct Bench {
     /// The end of each caller's call. `None` is a timeout.
     answers: BTreeMap<usize, Option<Answer>>,
     puts: u64,
-    pub(super) transports: Vec<Transport>,
     /// The limit for the index of each machine, if the members measure their indexes.
     pub(super) index_limits: Vec<u64>,
 }
@@ -103,7 +101,6 @@ impl Bench {
             written: Some(0),
             answers: BTreeMap::new(),
             puts: 0,
-            transports: Vec::new(),
             index_limits: Vec::new(),
         }
     }
@@ -151,7 +148,6 @@ impl Bench {
     fn step(&mut self) -> Verdict {
         self.now += STEP;
         self.world.advance(self.now)?;
-        self.transports.iter_mut().for_each(|transport| transport.advance(&mut self.world.env, self.now));
         for (member, bytes) in self.index_limits.iter().enumerate() {
             self.world.env.with_process(self.now, member, |process| process.measure_index(*bytes));
         }

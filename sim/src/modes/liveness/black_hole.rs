@@ -4,9 +4,7 @@ use quorate_core::Ttl;
 use quorate_jepsen::history::{Op, Response};
 
 use super::bench::{Bench, request};
-use crate::devices::network::BlackHole;
 use crate::devices::time::{MILLI, SECOND};
-use crate::nemesis::black_hole::Transport;
 use crate::oracles::{Oracle, Verdict};
 use crate::plan::script::RequestKind;
 use crate::plan::workload::caller::one_of;
@@ -24,8 +22,7 @@ pub(super) fn around_leader(bench: &mut Bench) -> Verdict {
     let (outgoing, incoming) = one_of(&mut bench.rng, &[(true, true), (true, false), (false, true)]);
     for other in bench.healthy.clone() {
         for (from, to) in outgoing.then_some((leader, other)).into_iter().chain(incoming.then_some((other, leader))) {
-            let next_tick = bench.now + bench.rng.below(100 * MILLI);
-            bench.transports.push(Transport::across_hole(&mut bench.world.env, (from, to), 1_400, next_tick));
+            bench.world.env.network.set_black_hole(from, to, Some(1_400));
             bench.note(format!("the link from {from} to {to} drops large packets"));
         }
     }
@@ -49,11 +46,7 @@ pub(super) fn around_leader(bench: &mut Bench) -> Verdict {
         }
         bench.sleep(700 * MILLI)?;
     }
-    // The transports must report the end of their stalls, because they do not run during the final checks.
-    for Transport { from, to, .. } in &bench.transports {
-        *bench.world.env.network.black_hole(*from, *to) =
-            Some(BlackHole { bytes_max: usize::MAX, is_stuck: [false; 2] });
-    }
+    bench.world.env.for_each_crossing_link(1 << leader, |network, from, to| network.set_black_hole(from, to, None));
     bench.sleep(SECOND)?;
     // The final checks would not wait for such a long TTL.
     bench.retry("a lease revocation", 30 * SECOND, |it| {

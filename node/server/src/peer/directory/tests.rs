@@ -1,8 +1,9 @@
 use std::sync::atomic::Ordering;
 
 use quorate_core::{ClusterId, Incarnation};
+use quorate_member::peer::link::{Handshake, KeepAlives, Side};
 
-use super::super::queue_bytes_max;
+use super::super::{Lane, queue_bytes_max};
 use super::*;
 use crate::runtime::Peers as _;
 use crate::telemetry::metrics::Detail;
@@ -16,18 +17,23 @@ fn directory() -> Arc<Directory> {
 async fn frames_are_dropped_without_a_stream_and_above_the_bound() {
     let directory = directory();
     directory.connect(NodeId(5), &["http://127.0.0.1:1".parse().unwrap()]);
-    let (urgent, dropped) = {
-        let state = directory.state();
-        let peer = &state.peers[&NodeId(5)];
-        (Arc::clone(&peer.urgent), peer.dropped.clone())
-    };
+    let dropped = directory.state().peers[&NodeId(5)].dropped.clone();
     let mut network = directory.network();
     let mut send = |bytes: usize, bulk| {
         network.send(&mut vec![Frame { to: NodeId(5), bytes: vec![0; bytes].into(), bulk }]);
     };
     send(1, false);
     assert_eq!(dropped.get(), 1, "no stream yet");
+    let urgent = Arc::<Lane>::default();
     let (mut queue, waiting_bytes) = urgent.open();
+    let handshake = Handshake {
+        kind: Kind::Urgent,
+        side: Side::Dialled,
+        keep_alives: KeepAlives::None,
+        has_tls: false,
+        election_timeout: None,
+    };
+    let open = directory.open_stream(NodeId(5), handshake, &urgent, &Arc::default());
     send(2, false);
     send(3, true);
     assert_eq!(dropped.get(), 2, "the other lane has no stream");
@@ -39,7 +45,7 @@ async fn frames_are_dropped_without_a_stream_and_above_the_bound() {
     waiting_bytes.store(0, Ordering::Relaxed);
     send(queue_bytes_max() + 1, false);
     assert_eq!(dropped.get(), 3, "or a long request would never reach the other members");
-    urgent.close();
+    drop(open);
     send(1, false);
     assert_eq!(dropped.get(), 4);
 }
