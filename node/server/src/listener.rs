@@ -358,16 +358,15 @@ impl Connections {
         let Some(acceptor) = self.gate.unless_late(Gate::closes_ports, self.security.acceptor(&stream)).await else {
             return Ok(());
         };
+        let stream = stream.into_stream(self.is_for_peers);
         let Some(acceptor) = acceptor.map_err(|error| Rejected::new(&error))? else {
-            return self
-                .answer(stream.into_stream(), ConnectionInfo { address, is_secure: false }, None, client, hold)
-                .await;
+            return self.answer(stream, ConnectionInfo { address, is_secure: false }, None, client, hold).await;
         };
         let ip = match address {
             RemoteAddress::Tcp(address) => Some(address.ip()),
             RemoteAddress::Unix => None,
         };
-        let accepted = self.gate.unless_late(Gate::closes_ports, acceptor.accept(stream.into_stream(), ip)).await;
+        let accepted = self.gate.unless_late(Gate::closes_ports, acceptor.accept(stream, ip)).await;
         let accepted = accepted.transpose().inspect_err(|rejected| Limit::count_error(&rejected.reason));
         let Some(accepted) = accepted? else { return Ok(()) };
         let is_identified = self.security.has_user_certs && accepted.stream.get_ref().1.peer_certificates().is_some();

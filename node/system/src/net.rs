@@ -8,6 +8,7 @@ mod hosts;
 mod http_proxy;
 mod listen;
 mod lookups;
+mod peer_socket;
 mod resolve;
 
 use std::time::Duration;
@@ -18,6 +19,8 @@ use tokio::net::TcpStream;
 pub use self::dial::{Dialer, dial};
 pub use self::http_proxy::ProxyVariable;
 pub use self::listen::{BACKLOG, accept, listen, listen_at, until_accepted};
+#[doc(hidden)]
+pub use self::peer_socket::PeerSocket;
 pub use self::resolve::{LookupError, names_of, resolve};
 pub use crate::address::{split_host_port, without_zone};
 

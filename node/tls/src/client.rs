@@ -11,7 +11,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
-use quorate_system::net::{self, Dialer, ProxyVariable};
+use quorate_system::net::{self, Dialer, PeerSocket, ProxyVariable};
 use rustls::ClientConfig;
 use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
@@ -51,6 +51,8 @@ pub struct Connector {
     /// Whether the handshake offers HTTP/2.
     offers_http2: bool,
     dialer: Dialer,
+    /// Whether a member dials its peers with this connector.
+    is_for_peers: bool,
     /// The proxy for `http` URLs. In Go, gRPC clients use `HTTPS_PROXY` for them, and HTTP clients use `HTTP_PROXY`.
     plain_proxy: ProxyVariable,
 }
@@ -71,6 +73,7 @@ impl Connector {
             name: None,
             offers_http2: true,
             dialer: Dialer::default(),
+            is_for_peers: false,
             plain_proxy: ProxyVariable::Https,
         }
     }
@@ -142,7 +145,7 @@ impl Connector {
     #[must_use]
     pub fn for_peers(mut self, timeout: Duration, source: Option<IpAddr>) -> Self {
         (self.dialer.connect_timeout, self.dialer.source) = (timeout, source);
-        Self { plain_proxy: ProxyVariable::Http, ..self.with_lookup_timeout(timeout) }
+        Self { plain_proxy: ProxyVariable::Http, is_for_peers: true, ..self.with_lookup_timeout(timeout) }
     }
 
     /// Waits at most `timeout` for the addresses of a host name.
@@ -206,7 +209,8 @@ impl Connector {
             Some(path) => Box::new(UnixStream::connect(path).await?),
             None => {
                 let proxy = if secure { ProxyVariable::Https } else { self.plain_proxy };
-                Box::new(self.dialer.dial_or_tunnel(&host, port, proxy).await?)
+                let stream = self.dialer.dial_or_tunnel(&host, port, proxy).await?;
+                if self.is_for_peers { Box::new(PeerSocket::new(stream)) } else { Box::new(stream) }
             }
         };
         if !secure {

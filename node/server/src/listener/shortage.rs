@@ -64,7 +64,7 @@ fn goaway(last_stream: u32, why: &str) -> Vec<u8> {
 
 async fn explain(stream: Accepted, why: &str) -> io::Result<()> {
     const SETTINGS: u8 = 4;
-    let (mut stream, mut start) = (stream.into_stream(), [0; 3]);
+    let (mut stream, mut start) = (stream.into_stream(false), [0; 3]);
     stream.read_exact(&mut start).await?;
     let answer = if PREFACE.starts_with(&start) {
         [frame(SETTINGS, 0, 0, &[]), goaway(0, why)].concat()

@@ -132,8 +132,9 @@ impl Accepted {
         Ok(Some(first[0]).filter(|_| read > 0))
     }
 
-    pub(super) fn into_stream(self) -> Stream {
+    pub(super) fn into_stream(self, is_from_peer: bool) -> Stream {
         match self {
+            Self::Tcp(stream) if is_from_peer => Box::new(net::PeerSocket::new(stream)),
             Self::Tcp(stream) => Box::new(stream),
             Self::Unix(stream) => Box::new(stream),
         }
