@@ -11,6 +11,7 @@ pub(crate) mod normalize;
 mod opening;
 mod ping_limit;
 mod pulse;
+mod redirect;
 mod refusals;
 mod rejections;
 mod shortage;

@@ -1,9 +1,8 @@
 //! Finds the refusals in the bytes that a connection sends, because hyper enforces its limits without reporting them.
 
-use super::frame::{HEADER_BYTES, Header, RST_STREAM};
+use super::frame::{GOAWAY, HEADER_BYTES, Header, RST_STREAM};
 use crate::telemetry::metrics::refusals::Limit;
 
-const GOAWAY: u8 = 7;
 const REFUSED_STREAM: u32 = 7;
 const ENHANCE_YOUR_CALM: u32 = 11;
 

@@ -12,7 +12,7 @@ use tracing::warn;
 
 use super::RemoteAddress;
 use super::cork::Corked;
-use super::frame::{PREFACE, frame};
+use super::frame::{GOAWAY, PREFACE, SETTINGS, frame};
 use super::socket::Accepted;
 use crate::telemetry::metrics::refusals::Limit;
 
@@ -57,13 +57,11 @@ impl<S: AsyncWrite + Unpin> Drop for Farewell<'_, S> {
 }
 
 fn goaway(last_stream: u32, why: &str) -> Vec<u8> {
-    const GOAWAY: u8 = 7;
     const ENHANCE_YOUR_CALM: u32 = 11;
     frame(GOAWAY, 0, 0, &[&last_stream.to_be_bytes()[..], &ENHANCE_YOUR_CALM.to_be_bytes(), why.as_bytes()].concat())
 }
 
 async fn explain(stream: Accepted, why: &str) -> io::Result<()> {
-    const SETTINGS: u8 = 4;
     let (mut stream, mut start) = (stream.into_stream(false), [0; 3]);
     stream.read_exact(&mut start).await?;
     let answer = if PREFACE.starts_with(&start) {
