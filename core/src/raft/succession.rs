@@ -179,8 +179,9 @@ impl Raft {
         if self.leader_id != Some(peer) || !self.has_succession() {
             return;
         }
-        // With a longer timeout than the leader's, this member would wait until a new connection has hidden the stall.
-        let overdue = self.now + self.priority(peer).0;
+        // A stall has already lasted for longer than an election timeout. The leader's timeout counts, because with a longer
+        // one this member would wait until a new connection has hidden the stall.
+        let overdue = self.now + self.priority(peer).0 / 2;
         if let Some(contact) = self.succession.contact.filter(|it| streams.is_stalled && it.lost > overdue) {
             self.set_contact(Contact { lost: overdue, ..contact });
         }

@@ -140,7 +140,7 @@ impl Succession {
             if is_open == [false; 2] && streams.has_failed && self.two_way_until.is_some_and(is_recent) {
                 self.suspect(step.now + step.settings.heartbeat / 2);
             } else if streams.is_stalled {
-                self.suspect(step.now + self.timeout_of(step, peer));
+                self.suspect(step.now + self.timeout_of(step, peer) / 2);
             }
         }
     }
