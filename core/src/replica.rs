@@ -386,6 +386,9 @@ impl Replica {
             }
             io::Input::PeerConnected { from } => self.consensus(raft::Input::PeerConnected { from }, out),
             io::Input::Streams { peer, streams } => {
+                if streams.is_stalled {
+                    self.waiting.link_stalled(self.now);
+                }
                 self.raft.report_streams(peer, streams);
                 self.consensus(raft::Input::Wake, out);
             }

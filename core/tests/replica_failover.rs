@@ -212,6 +212,25 @@ fn a_timeout_reports_a_lost_connection_to_the_leader() {
 }
 
 #[test]
+fn a_stalled_leader_is_replaced_early_and_a_timeout_does_not_blame_it() {
+    let (mut cluster, leader, followers) = connected(3, 0);
+    let term = cluster[leader].replica.status().term;
+    cluster.cut_off.insert(leader);
+    let call = cluster.ask(leader, put("k", ""));
+    let stalled = Streams { is_stalled: true, ..Streams::OPEN };
+    report(&mut cluster, &followers, leader, stalled);
+    report(&mut cluster, &[leader], followers[0], stalled);
+    cluster.run(700 * MILLI);
+    assert!(cluster[followers[0]].replica.status().term > term);
+    cluster.lose(FORWARDS);
+    cluster.cut_off.clear();
+    report(&mut cluster, &followers, leader, Streams::OPEN);
+    report(&mut cluster, &[leader], followers[0], Streams::OPEN);
+    cluster.run(REQUEST_TIMEOUT);
+    assert_eq!(cluster.answer(call), Some(&Err(quorate_core::error::Error::Timeout)));
+}
+
+#[test]
 fn a_timeout_does_not_blame_a_leader_that_has_returned() {
     let (mut cluster, leader, followers) = connected(3, 0);
     let (follower, term) = (followers[0], cluster[leader].replica.status().term);

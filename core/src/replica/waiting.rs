@@ -21,6 +21,8 @@ pub(super) struct WaitingRequests {
     leader_failed: Option<Instant>,
     /// The time at which the stream to the leader last reopened, or the same leader returned.
     reconnected: Option<Instant>,
+    /// The time at which a link was last reported as stalled.
+    stalled: Option<Instant>,
 }
 
 impl WaitingRequests {
@@ -73,6 +75,10 @@ impl WaitingRequests {
         self.reconnected = Some(now);
     }
 
+    pub(super) fn link_stalled(&mut self, now: Instant) {
+        self.stalled = Some(now);
+    }
+
     /// Removes the next request that has timed out, and returns it with the error for its client. The request's outcome
     /// is unknown.
     pub(super) fn remove_timed_out(&mut self, now: Instant, is_leader_known: bool) -> Option<(RequestId, Error)> {
@@ -85,6 +91,8 @@ impl WaitingRequests {
             let Some(arrived) = arrived else { continue };
             self.arrived.remove(&id);
             let error = match self.leader_failed {
+                // Elections and reconnections are then effects of the stall. etcd reports a plain timeout on such a link.
+                _ if self.stalled >= Some(arrived) => Error::Timeout,
                 Some(lost) if lost >= arrived && is_leader_known => Error::TimeoutLeaderFailed,
                 _ if self.reconnected > Some(arrived) => Error::TimeoutConnectionLost,
                 _ => Error::Timeout,

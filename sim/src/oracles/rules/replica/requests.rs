@@ -17,6 +17,8 @@ pub(super) struct Requests {
     by_arrival: BTreeSet<(Instant, RequestId)>,
     /// The time at which the leader of each term was lost, unless it has returned.
     leaders_lost: BTreeMap<Term, Instant>,
+    /// When a link was last reported as stalled.
+    stalled: Option<Instant>,
     /// A follower's lease requests that the leader has not answered, and when each was last sent to that leader.
     forwarded: BTreeMap<RequestId, Option<Instant>>,
     /// The lease requests that the leader has answered, with the index that must be applied first.
@@ -55,6 +57,7 @@ impl Requests {
                 }
                 _ => {}
             },
+            Input::Streams { streams, .. } if streams.is_stalled => self.stalled = Some(now),
             // A member may or may not accept a reply from a leader that is being removed.
             Input::Receive { message: PeerMessage::LeaderReply { request_id, .. }, .. } => {
                 _ = self.forwarded.remove(&RequestId(*request_id))
@@ -91,7 +94,12 @@ impl Requests {
                     if step.now >= arrived + timeout && !step.is_leader_new =>
                 {
                     let lost = self.leaders_lost.values().next_back();
-                    let has_failed = lost >= Some(&arrived) && step.replica.status().leader.is_some();
+                    let has_stalled = self.stalled >= Some(arrived);
+                    require(
+                        !has_stalled || *error == Error::Timeout,
+                        "a timeout on a stalled link names no other cause",
+                    )?;
+                    let has_failed = !has_stalled && lost >= Some(&arrived) && step.replica.status().leader.is_some();
                     require(
                         has_failed == (*error == Error::TimeoutLeaderFailed),
                         "a timeout reports whether the leader was replaced",
