@@ -121,10 +121,10 @@ class Site:
     def stop(self, host: int) -> None:
         self.members.pop(host).stop(signal.SIGTERM)
 
-    def fetch(self, host: int, port: int, path: str, body: str | None = None) -> str:
+    def fetch(self, host: int, port: int, path: str, body: str | None = None, timeout: float = 10) -> str:
         for member in self.members.values():
             member.check_running()
-        connection = http.client.HTTPConnection(self.addresses[host], port, timeout=10)
+        connection = http.client.HTTPConnection(self.addresses[host], port, timeout=timeout)
         connection.request("POST" if body else "GET", path, body)
         response = connection.getresponse()
         text = response.read().decode()
@@ -132,9 +132,9 @@ class Site:
             raise http.client.HTTPException(text)
         return text
 
-    def call(self, host: int, method: str, **request: object) -> Any:
+    def call(self, host: int, method: str, timeout: float = 10, /, **request: object) -> Any:
         body = json.dumps(request, default=lambda data: base64.b64encode(data).decode())
-        return json.loads(self.fetch(host, CLIENT_PORT, f"/v3/{method}", body))
+        return json.loads(self.fetch(host, CLIENT_PORT, f"/v3/{method}", body, timeout))
 
     def metric(self, host: int, name: str) -> float:
         lines = self.fetch(host, METRICS_PORT, "/metrics").splitlines()

@@ -20,9 +20,9 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 
 from twins_faults import FAULTS, Episode
 from twins_pair import Programs, TwinError, run_pair
-from twins_rule import Pair, Suspicion, lopsided
+from twins_rule import RECOVERY_MAX, Pair, Suspicion, lopsided
 from twins_site import ENDPOINTS, LINKS, Setup
-from twins_symptoms import OUTAGE, Symptom
+from twins_symptoms import OUTAGE, RECOVERY, Symptom
 from twins_table import row, table
 
 EPISODES_PER_CLUSTER = 4
@@ -72,6 +72,9 @@ class Comparison:
                     pairs[episode := remaining.pop(0)] = pair
                     self.clusters[-1].append(pair)
                     print(f"  {row(episode.fault, [pair])}", flush=True)
+                    if pair.recovers_late:
+                        late = f"a member took no put for {pair.quorate[RECOVERY]:.1f} s after the fault"
+                        self.fail(f"{episode}, {setup}: {late}, but the limit is {RECOVERY_MAX} s")
             except TwinError as error:
                 if error.server == "etcd" and remaining[0] not in retried:
                     print(f"  retrying, because {error}", flush=True)
@@ -127,7 +130,7 @@ def parse_options() -> argparse.Namespace:
         parser.add_argument(
             f"--{name}", nargs="+", choices=values, default=values, metavar="NAME", help=", ".join(values)
         )
-    parser.add_argument("--members", nargs="+", type=int, choices=(3, 5), default=(3, 3, 5), help="the cluster sizes")
+    parser.add_argument("--members", nargs="+", type=int, choices=(3, 5, 7), default=(3, 3, 5), help="cluster sizes")
     parser.add_argument("--keep", action="store_true", help="keep the logs even if the run passes")
     return parser.parse_args()
 
@@ -136,7 +139,8 @@ def main() -> int:
     options, began = parse_options(), time.monotonic()
     programs = Programs(options.etcd.resolve(), options.quorate.resolve(), options.clients.resolve())
     comparison = Comparison(programs, Path(tempfile.mkdtemp(prefix="quorate-twins-")))
-    print(f"seed {options.seed}, logs in {comparison.logs}")
+    congestion_control = Path("/proc/sys/net/ipv4/tcp_congestion_control").read_text().strip()
+    print(f"seed {options.seed}, congestion control {congestion_control}, logs in {comparison.logs}")
     for number, setup, episodes in schedule(options):
         if number > 0 and time.monotonic() > began + 60 * options.minutes:
             break

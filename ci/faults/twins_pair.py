@@ -14,7 +14,7 @@ from network_site import TIMEOUT
 from twins_faults import Episode
 from twins_rule import Pair
 from twins_site import Setup, Twin
-from twins_symptoms import Symptoms
+from twins_symptoms import RECOVERY, Symptoms
 
 # An episode continues for this many seconds after its fault, so that the calls that the fault hit can time out.
 AFTERMATH = 2
@@ -64,12 +64,13 @@ def live(server: Path, programs: Programs, setup: Setup, episodes: list[Episode]
         start = time.time()
         print(f"{start:.3f} {episode}", file=sys.stderr)
         episode.strike(twin)
+        recovery = twin.time_until_writable()
         twin.wait_until_healthy()
         time.sleep(AFTERMATH)
         stuck = wait_for_progress(twin, RECOVERY_TIMEOUT)
         yield None
         twin.wait_until_healthy()
-        yield twin.journal.symptoms(start, time.time())
+        yield twin.journal.symptoms(start, time.time()) | {RECOVERY: recovery}
         if stuck:
             return
 

@@ -2,6 +2,7 @@
 
 One episode proves nothing, because election timeouts and the clients' choices of a member are random. A difference
 counts if it returns when the episode is repeated (`Suspicion`), or if it is one-sided over the whole run (`lopsided`).
+That would miss most intermittent stalls, so the recovery from a fault has an absolute bound (`Pair.recovers_late`).
 """
 
 import math
@@ -10,13 +11,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from twins_symptoms import OUTAGE, Symptom, Symptoms
+from twins_symptoms import OUTAGE, RECOVERY, Symptom, Symptoms
 
 CONFIRMING_LEAD, CONFIRMING_OUTLIERS, REPETITIONS_MAX = 5, 7, 15
 # A run compares about 50 symptoms.
 SIGNIFICANCE = 0.0005
 # An outage of this many seconds has lasted until the harness ended the fault.
 UNENDING = 9
+# Each member must take a put within this many seconds after a fault has ended. It is the timeout of a request.
+RECOVERY_MAX = 7
 
 
 def clearly_more(symptom: Symptom, value: float, baseline: float) -> bool:
@@ -31,8 +34,16 @@ class Pair(NamedTuple):
     etcd: Symptoms
     quorate: Symptoms
 
+    @property
+    def recovers_late(self) -> bool:
+        """Whether Quorate has missed the bound for its recovery. One such episode is a failure, whatever etcd did."""
+        return self.quorate[RECOVERY] > RECOVERY_MAX
+
     def compare(self, symptom: Symptom) -> int:
         """Returns 1 if Quorate is clearly worse, -1 if etcd is, and otherwise 0."""
+        # The applications' pauses already compare the recoveries.
+        if symptom == RECOVERY:
+            return 0
         theirs, ours = self.etcd.get(symptom, 0), self.quorate.get(symptom, 0)
         return clearly_more(symptom, ours, self.baseline(symptom)) - clearly_more(symptom, theirs, ours)
 

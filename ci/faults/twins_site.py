@@ -4,6 +4,8 @@ import json
 import re
 import subprocess
 import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -16,6 +18,8 @@ LINKS = ("direct", "20ms", "haproxy-tcp", "haproxy-http")
 ENDPOINTS = ("all", "one", "balancer")
 SPARE_HOSTS = 2
 SMALL_DISK_MIB = 512
+# A put that measures a recovery is repeated after this many seconds.
+PROBE_TIMEOUT = 2
 GO_ACTIVITIES = ("put", "stm", "get", "serializable get", "cache", "mutex", "election")
 HAPROXY_DEFAULTS = """
 global
@@ -123,6 +127,17 @@ class Twin(Site):
             assert helper.poll() is None, f"{name} exited"
         for host in self.members:
             self.wait_until_serving(host)
+
+    def time_until_writable(self) -> float:
+        """Waits until each member has taken a put, and returns the seconds that the slowest one needed."""
+
+        def put(host: int) -> None:
+            until(f"m{host} takes a put", lambda: self.call(host, "kv/put", PROBE_TIMEOUT, key=b"recovery"))
+
+        began = time.monotonic()
+        with ThreadPoolExecutor(len(self.members)) as pool:
+            list(pool.map(put, self.members))
+        return time.monotonic() - began
 
     def wait_until_serving(self, host: int) -> None:
         until(f"m{host} serves", lambda: self.call(host, "kv/range", key=b"health"))

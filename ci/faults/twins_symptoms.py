@@ -33,6 +33,8 @@ class Symptom(NamedTuple):
 Symptoms = dict[Symptom, float]
 # The longest time in which no client completed a put.
 OUTAGE = Symptom("all puts", "pause")
+# The time from the end of a fault until each member has taken a put.
+RECOVERY = Symptom("all members", "recovery")
 # The wording of these errors depends on the system call or the timer that noticed the problem first.
 TRANSPORT_ERRORS = {
     "timeout": "deadline ?exceeded|Timeout(Exception|Error)|Read timed out",

@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 from statistics import mean
 
 from twins_rule import Pair
-from twins_symptoms import OUTAGE, Symptom, Symptoms
+from twins_symptoms import OUTAGE, RECOVERY, Symptom, Symptoms
 
 COLUMNS: dict[str, Callable[[Symptom], bool]] = {
     "No puts (s)": lambda symptom: symptom == OUTAGE,
@@ -15,6 +15,7 @@ COLUMNS: dict[str, Callable[[Symptom], bool]] = {
     "Broken watches": lambda symptom: symptom.kind in ("ended watch", "silent watch", "missed event"),
     "Oldest read (s)": lambda symptom: symptom.kind == "age" and symptom.activity != "backup",
     "Oldest backup (s)": lambda symptom: symptom == Symptom("backup", "age"),
+    "Recovery (s)": lambda symptom: symptom == RECOVERY,
 }
 
 

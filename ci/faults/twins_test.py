@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from twins_rule import Pair, Suspicion, lopsided
-from twins_symptoms import OUTAGE, Journal, Symptom
+from twins_symptoms import OUTAGE, RECOVERY, Journal, Symptom
 
 ERROR = Symptom("put", "error", "timeout")
 Draw = Callable[[random.Random], float]
@@ -59,6 +59,11 @@ class Rule(unittest.TestCase):
 
     def test_intermittent_stall_fails_although_the_other_runs_are_faster(self) -> None:
         self.assertGreater(failure_rate(OUTAGE, election, lambda rng: rng.choice([0.5, 10])), 0.25)
+
+    def test_one_late_recovery_fails_even_if_etcd_is_later(self) -> None:
+        self.assertTrue(Pair({RECOVERY: 30}, {RECOVERY: 7.1}).recovers_late)
+        in_time = Pair({RECOVERY: 0}, {RECOVERY: 6.9})
+        self.assertEqual((in_time.recovers_late, in_time.compare(RECOVERY)), (False, 0))
 
     def test_rare_symptom_fails_if_it_is_one_sided(self) -> None:
         worse, better, equal = Pair({}, {ERROR: 1}), Pair({ERROR: 1}, {}), Pair({}, {})
