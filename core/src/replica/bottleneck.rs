@@ -21,7 +21,7 @@ const WINDOW_BYTES_MIN: u64 = 2 * raft::CONGESTED_BYTES_MIN;
 /// A bottleneck is over after this many periods without a sign of it.
 const LINGER_PERIODS: u32 = 5;
 /// Once a quorum has all entries, a transfer waits this many more periods for its target.
-const DRAIN_PERIODS: u32 = 2;
+const DRAIN_PERIODS: u32 = 3;
 /// A leader is choked once it has deferred writes in this many more periods than it has not.
 const CHOKED_PERIODS: u32 = 7;
 /// A handover has not helped if the successor is choked within this many periods.
@@ -102,13 +102,13 @@ impl Bottleneck {
     /// Moves the window towards the bytes that this period has committed, or doubles it if the links have room.
     fn end_period(&mut self, now: Instant, committed_total: u64, defers_writes: bool) {
         let committed = (committed_total - self.committed_before).max(WINDOW_BYTES_MIN);
-        let is_current = self.last_seen == now;
+        let was_seen = self.last_seen > self.period_began;
         self.window_bytes = match self.window_bytes {
-            None => is_current.then_some(committed),
-            Some(window) if is_current => Some(window.midpoint(committed)),
+            None => (self.last_seen == now).then_some(committed),
+            Some(window) if was_seen => Some(window.midpoint(committed)),
             Some(window) => Some(window.max(committed).saturating_mul(2)),
         };
-        self.strain = match defers_writes && self.last_seen > self.period_began {
+        self.strain = match defers_writes && was_seen {
             true => (self.strain + 1).min(CHOKED_PERIODS),
             false => self.strain.saturating_sub(1),
         };
@@ -159,7 +159,7 @@ impl Replica {
 
     /// Restarts the timeout of a transfer whose entries wait for the link. A transfer admits no new ones, so that wait ends.
     fn extend_transfer(&mut self, out: &mut Vec<Output>) {
-        if let Some(to) = self.raft.transfer_target().filter(|to| self.raft.is_overloaded(*to)) {
+        if let Some(to) = self.raft.transfer_target().filter(|to| self.raft.is_congested(*to)) {
             self.consensus(raft::Input::Transfer { to: Some(to) }, out);
         }
     }
