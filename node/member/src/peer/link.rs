@@ -84,6 +84,8 @@ pub struct Link {
     dial_timeout: Duration,
     /// The election timeout that the peer has announced on its latest stream.
     peer_timeout: Option<Duration>,
+    /// Whether the latest duplex stream has sparse keep-alives. Older streams may be from a process of another release.
+    is_sparse: bool,
     /// Indexed by [`Kind`].
     routes: [Routes; 2],
     /// Indexed by [`Kind`].
@@ -104,6 +106,7 @@ impl Link {
             ends: [own, peer],
             dial_timeout,
             peer_timeout: None,
+            is_sparse: false,
             routes: Kind::ALL.map(Routes::new),
             redials: Default::default(),
             pace: Pace::default(),
@@ -143,6 +146,9 @@ impl Link {
         let Handshake { kind, side, .. } = handshake;
         self.has_failed = false;
         self.peer_timeout = handshake.election_timeout;
+        if handshake.keep_alives != KeepAlives::None {
+            self.is_sparse = handshake.keep_alives == KeepAlives::Sparse;
+        }
         self.routes[kind as usize].add(id, handshake);
         match side {
             Side::Dialled => {
@@ -194,8 +200,7 @@ impl Link {
     pub fn tick(&mut self, leader: Option<NodeId>, is_trusted: impl Fn(bool) -> bool, out: &mut Vec<Output>) {
         // A build that announces no timeout expects a keep-alive in each tick, and its silence proves no stall.
         let shares_ticks = self.peer_timeout.is_some();
-        let is_sparse = self.routes.iter().any(|routes| routes.has_keep_alives(KeepAlives::Sparse));
-        self.pace = if shares_ticks { self.pace.next(self.ends, leader, is_sparse) } else { Pace::default() };
+        self.pace = if shares_ticks { self.pace.next(self.ends, leader, self.is_sparse) } else { Pace::default() };
         self.redials.iter_mut().for_each(Redial::tick);
         for kind in Kind::ALL {
             let is_suspect = kind == Kind::Bulk && self.urgent_side() == Some(Side::Accepted);

@@ -113,11 +113,14 @@ pub(super) fn run(rng: &mut Rng) -> Outcome {
         renewals(Pair::new(rng, keep_alives))?;
         loaded_stream(Pair::new(rng, keep_alives))?;
         dead_direction(Pair::new(rng, keep_alives))?;
+        end_of_outage(Pair::new(rng, keep_alives))?;
+        busy_detour(Pair::new(rng, keep_alives), rng)?;
         for kind in Kind::ALL {
             dead_stream(Pair::new(rng, keep_alives), kind)?;
             black_hole(Pair::new(rng, keep_alives), kind)?;
         }
     }
+    older_builds(Pair::new(rng, KeepAlives::Sparse))?;
     dialling()
 }
 
@@ -227,6 +230,54 @@ fn outage(mut pair: Pair) -> Outcome {
     pair.run(5);
     require!(!pair.links[LEADER].streams().has_dialled, "the streams outlast an outage of 19 ticks");
     same!("the stream during an outage", pair.links[LEADER].urgent_side(), None);
+    Ok(())
+}
+
+/// A dead stream is still replaced early if another stream ends the outage first.
+fn end_of_outage(mut pair: Pair) -> Outcome {
+    (0..4).for_each(|id| pair.kill(StreamId(id)));
+    pair.run(12);
+    pair.stuck.retain(|(_, id)| *id != stream(FOLLOWER, Kind::Bulk));
+    pair.run(7);
+    require!(!pair.links[LEADER].streams().has_dialled, "dead streams stay open for longer because another one works");
+    Ok(())
+}
+
+/// A dead bulk stream causes no stall beside renewals, or beside the urgent frames of two followers.
+fn busy_detour(mut pair: Pair, rng: &mut Rng) -> Outcome {
+    pair.leaders = [Some(NodeId(rng.below(3))); 2];
+    pair.run(rng.below(16));
+    pair.kill(stream(LEADER, Kind::Bulk));
+    for _ in 0..30 {
+        pair.send(LEADER, Kind::Urgent, HEARTBEAT);
+        pair.send(LEADER, Kind::Urgent, RENEWAL);
+        pair.run(1);
+    }
+    require!(!pair.has_stalled(), "a busy link has stalled although its detour works");
+    Ok(())
+}
+
+/// The latest stream shows the peer's build. One that announces no timeout gets no spare messages, and never stalls.
+fn older_builds(mut pair: Pair) -> Outcome {
+    let dense = handshake(Kind::Bulk, Side::Accepted, KeepAlives::Dense);
+    pair.links[LEADER].opened(StreamId(4), dense, &mut Vec::new());
+    pair.run(4);
+    same!("the keep-alives on five streams after a rollback", pair.keep_alives[LEADER], 20);
+
+    let mut link = Link::new(NodeId(0), NodeId(1), 14 * ELECTION_TIMEOUT);
+    let out = &mut Vec::new();
+    link.opened(StreamId(0), Handshake { election_timeout: None, ..dense }, out);
+    link.opened(StreamId(1), Handshake { side: Side::Dialled, election_timeout: None, ..dense }, out);
+    for _ in 0..20 {
+        (0..2).for_each(|id| link.arrived(StreamId(id), false));
+        link.tick(Some(NodeId(0)), |_| true, out);
+    }
+    let renewal = Frame { to: NodeId(1), bytes: Bytes::from_static(RENEWAL), bulk: false };
+    same!("a renewal's route without an urgent stream", link.route(&renewal), Some(Route::default()));
+    require!(!link.streams().is_stalled, "a peer with unknown ticks has stalled");
+    same!("the member's own tick", link.tick_interval().as_millis(), 1_000);
+    link.opened(StreamId(2), dense, out);
+    same!("the tick beside a faster peer", link.tick_interval().as_millis(), 142);
     Ok(())
 }
 

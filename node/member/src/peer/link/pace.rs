@@ -21,7 +21,7 @@ const GRACE_TICKS: u32 = 3;
 pub(super) struct Pace {
     is_sparse: bool,
     /// Whether this member knows that a third member leads.
-    is_quiet: bool,
+    pub(super) is_quiet: bool,
     /// For this many more ticks, the peer may be sending at the pace of two followers.
     lenient_ticks: u32,
 }

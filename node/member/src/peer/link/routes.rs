@@ -7,7 +7,7 @@
 use super::pace::Pace;
 use super::stall::DEAD_TICKS;
 use super::stream::Stream;
-use super::{Handshake, KeepAlives, Kind, Output, Side, StreamId};
+use super::{Handshake, Kind, Output, Side, StreamId};
 
 /// A stream is avoided once it has been silent for this many ticks longer than another, plus those that the peer may skip.
 /// One more tick and two heartbeat intervals may pass without a message, and the sum must stay below the election timeout.
@@ -53,6 +53,8 @@ pub(super) struct Routes {
     /// The accepted stream that was chosen at the latest tick. It may have closed since.
     detour: Option<StreamId>,
     spare: Option<Spare>,
+    /// The lowest limit for the dialled stream's current silence. It stays low if another stream ends an outage first.
+    redial_ticks: u32,
     /// The data that was sent during this tick.
     recent_bytes: usize,
     /// The data that was sent since the start of the dialled stream's last tick with an arrival.
@@ -69,6 +71,7 @@ impl Routes {
             accepted: Vec::new(),
             detour: None,
             spare: None,
+            redial_ticks: u32::MAX,
             recent_bytes: 0,
             unconfirmed_bytes: 0,
             is_bypassed: false,
@@ -118,10 +121,6 @@ impl Routes {
         self.streams().any(|stream| stream.handshake.side == side)
     }
 
-    pub(super) fn has_keep_alives(&self, keep_alives: KeepAlives) -> bool {
-        self.streams().any(|stream| stream.handshake.keep_alives == keep_alives)
-    }
-
     pub(super) fn has_duplex(&self) -> bool {
         self.streams().any(Stream::is_duplex)
     }
@@ -148,7 +147,9 @@ impl Routes {
     /// Counts a tick of each stream, and closes those that have been silent for too long.
     pub(super) fn close_silent(&mut self, redial_ticks: u32, out: &mut Vec<Output>) {
         self.streams_mut().for_each(Stream::count_silence);
-        let dialled = self.dialled.take_if(|stream| stream.silent_ticks >= redial_ticks);
+        let stays_silent = self.dialled.as_ref().is_some_and(|stream| stream.silent_ticks > 1);
+        self.redial_ticks = if stays_silent { self.redial_ticks.min(redial_ticks) } else { redial_ticks };
+        let dialled = self.dialled.take_if(|stream| stream.silent_ticks >= self.redial_ticks);
         let accepted = self.accepted.extract_if(.., |stream| stream.silent_ticks >= DEAD_TICKS);
         out.extend(accepted.chain(dialled).map(|stream| Output::Close(stream.id)));
     }

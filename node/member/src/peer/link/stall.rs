@@ -36,8 +36,13 @@ impl Stall {
         for (missed, has_arrived) in self.missed_ticks.iter_mut().zip(has_arrived) {
             *missed = if has_arrived || is_down { 0 } else { missed.saturating_add(1) };
         }
-        let [urgent, bulk] = self.missed_ticks;
-        urgent >= STALL_TICKS || bulk >= STALL_TICKS + pace.leader_skips(Kind::Bulk)
+        let [urgent, bulk] = &mut self.missed_ticks;
+        let bulk_ticks = STALL_TICKS + pace.leader_skips(Kind::Bulk);
+        // Two followers exchange no bulk frames, and their slow keep-alives would delay a detour until after a stall.
+        if pace.is_quiet && *bulk < bulk_ticks {
+            *bulk = 0;
+        }
+        *urgent >= STALL_TICKS || *bulk >= bulk_ticks
     }
 
     /// Returns the ticks of silence after which a dialled connection is replaced.

@@ -129,7 +129,8 @@ impl Stream {
         let has_changed = self.was_used.replace(is_used) != Some(is_used);
         let is_due = has_changed || (self.idle_ticks >= period_ticks && !has_sent_frame);
         if is_due {
-            self.idle_ticks = 0;
+            // The notice is repeated, because a spare message in the same tick of the peer would override it.
+            self.idle_ticks = if has_changed { period_ticks } else { 0 };
         }
         is_due && self.is_duplex()
     }
