@@ -22,6 +22,7 @@ const RETURN_TIME: Duration = Duration::from_millis(200);
 #[derive(Debug, Default)]
 pub(super) struct Redirects {
     first: Option<Instant>,
+    /// The first redirect of the latest group of clients that were waiting at the same time.
     latest: Option<Instant>,
 }
 
@@ -30,7 +31,7 @@ impl Redirects {
     pub(super) fn admit(&mut self, arrived: Instant, now: Instant) -> bool {
         let may_have_returned = self.latest.is_some_and(|latest| (latest..latest + RETURN_TIME).contains(&arrived));
         let is_admitted = now < *self.first.get_or_insert(now) + PERIOD && !may_have_returned;
-        if is_admitted {
+        if is_admitted && self.latest <= Some(arrived) {
             self.latest = Some(now);
         }
         is_admitted
@@ -56,7 +57,7 @@ mod tests {
         let start = Instant::now();
         let at = |millis| start + Duration::from_millis(millis);
         let mut redirects = Redirects::default();
-        let admitted = [0, 1, 105, 1_000, 10_000].map(|arrived| redirects.admit(at(arrived), at(arrived + 100)));
-        assert_eq!(admitted, [true, true, false, true, false]);
+        let admitted = [0, 50, 101, 151, 1_000, 10_000].map(|arrived| redirects.admit(at(arrived), at(arrived + 100)));
+        assert_eq!(admitted, [true, true, false, false, true, false]);
     }
 }
