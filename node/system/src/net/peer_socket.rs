@@ -2,7 +2,7 @@
 //!
 //! If a congested link drops a fifth of the packets, Linux's BBR takes it for a policer, and stays at the measured rate for
 //! 48 round trips. At such a low rate, those can last half a minute. CUBIC has no such state, but is several times slower
-//! on a lossy, distant link. A socket therefore keeps the host's algorithm, and regularly makes BBR forget its estimates.
+//! on a lossy, distant link. A socket therefore keeps the host's algorithm, and restarts BBR while it sends little.
 
 use std::io;
 use std::pin::Pin;
@@ -14,8 +14,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
-/// BBR's estimates are kept for this long. A restart keeps the congestion window, so a busy connection keeps its speed.
+/// BBR's estimates are kept for this long.
 const RESTART_INTERVAL: Duration = Duration::from_secs(2);
+/// A connection that has written this much in an interval is not restarted. Its round trips are short, and a restart would
+/// bring back the shortest round trip of the last minutes, which is too short after a change of routes.
+const BUSY_BYTES: usize = 256 << 10;
 const BBR: &[u8] = b"bbr";
 /// Every kernel has this algorithm, and lets any process select it.
 const RENO: &[u8] = b"reno";
@@ -26,25 +29,34 @@ pub struct PeerSocket {
     stream: TcpStream,
     /// `None` unless the connection uses BBR.
     next_restart: Option<Instant>,
+    /// The bytes that were written in the current interval.
+    written_bytes: usize,
 }
 
 impl PeerSocket {
     /// Wraps a dialled or accepted connection.
     #[must_use]
     pub fn new(stream: TcpStream) -> Self {
-        Self { next_restart: uses_bbr(&stream).then(|| Instant::now() + RESTART_INTERVAL), stream }
+        Self { next_restart: uses_bbr(&stream).then(|| Instant::now() + RESTART_INTERVAL), written_bytes: 0, stream }
     }
 
     /// Restarts BBR if that is due, and returns the stream. No timer is needed, because keep-alives cause regular reads.
     fn stream(&mut self) -> Pin<&mut TcpStream> {
         if let Some(due) = self.next_restart.as_mut().filter(|due| **due <= Instant::now()) {
             *due = Instant::now() + RESTART_INTERVAL;
-            // The kernel ignores a request for the current algorithm. After an error, the connection works with either one.
-            let socket = SockRef::from(&self.stream);
-            let _ = socket.set_tcp_congestion(RENO);
-            let _ = socket.set_tcp_congestion(BBR);
+            if std::mem::take(&mut self.written_bytes) < BUSY_BYTES {
+                // The kernel ignores a request for the current algorithm. After an error, either algorithm works.
+                let socket = SockRef::from(&self.stream);
+                let _ = socket.set_tcp_congestion(RENO);
+                let _ = socket.set_tcp_congestion(BBR);
+            }
         }
         Pin::new(&mut self.stream)
+    }
+
+    fn count_written(&mut self, bytes: usize) -> usize {
+        self.written_bytes = self.written_bytes.saturating_add(bytes);
+        bytes
     }
 }
 
@@ -60,7 +72,7 @@ impl AsyncRead for PeerSocket {
 
 impl AsyncWrite for PeerSocket {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.stream().poll_write(cx, bytes)
+        self.stream().poll_write(cx, bytes).map_ok(|bytes| self.count_written(bytes))
     }
 
     fn poll_write_vectored(
@@ -68,7 +80,7 @@ impl AsyncWrite for PeerSocket {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.stream().poll_write_vectored(cx, slices)
+        self.stream().poll_write_vectored(cx, slices).map_ok(|bytes| self.count_written(bytes))
     }
 
     fn is_write_vectored(&self) -> bool {
