@@ -386,7 +386,8 @@ impl Replica {
             }
             io::Input::PeerConnected { from } => self.consensus(raft::Input::PeerConnected { from }, out),
             io::Input::Streams { peer, streams } => {
-                if streams.is_stalled {
+                let may_reach_leader = self.remote_leader().is_none_or(|leader| leader == peer);
+                if may_reach_leader && (streams.is_stalled || self.raft.stalled_peers().any(|id| id == peer)) {
                     self.waiting.link_stalled(self.now);
                 }
                 self.raft.report_streams(peer, streams);

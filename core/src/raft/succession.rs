@@ -179,7 +179,7 @@ impl Raft {
         if self.leader_id != Some(peer) || !self.has_succession() {
             return;
         }
-        // A stall has already lasted for longer than an election timeout. The leader's timeout counts, because with a longer
+        // By default, a stall has already outlasted an election timeout. The leader's timeout counts, because with a longer
         // one this member would wait until a new connection has hidden the stall.
         let overdue = self.now + self.priority(peer).0 / 2;
         if let Some(contact) = self.succession.contact.filter(|it| streams.is_stalled && it.lost > overdue) {

@@ -21,7 +21,7 @@ pub(super) struct WaitingRequests {
     leader_failed: Option<Instant>,
     /// The time at which the stream to the leader last reopened, or the same leader returned.
     reconnected: Option<Instant>,
-    /// The time at which a link was last reported as stalled.
+    /// The last time at which a stall began or ended, unless it was between two followers.
     stalled: Option<Instant>,
 }
 

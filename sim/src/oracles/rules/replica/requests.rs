@@ -17,7 +17,8 @@ pub(super) struct Requests {
     by_arrival: BTreeSet<(Instant, RequestId)>,
     /// The time at which the leader of each term was lost, unless it has returned.
     leaders_lost: BTreeMap<Term, Instant>,
-    /// When a link was last reported as stalled.
+    stalled_peers: BTreeSet<NodeId>,
+    /// When a stall last began or ended, unless it was between two followers.
     stalled: Option<Instant>,
     /// A follower's lease requests that the leader has not answered, and when each was last sent to that leader.
     forwarded: BTreeMap<RequestId, Option<Instant>>,
@@ -57,7 +58,13 @@ impl Requests {
                 }
                 _ => {}
             },
-            Input::Streams { streams, .. } if streams.is_stalled => self.stalled = Some(now),
+            Input::Streams { peer, streams } => {
+                let was_stalled = self.stalled_peers.remove(peer);
+                self.stalled_peers.extend(streams.is_stalled.then_some(*peer));
+                if (was_stalled || streams.is_stalled) && remote_leader(replica).is_none_or(|it| it == *peer) {
+                    self.stalled = Some(now);
+                }
+            }
             // A member may or may not accept a reply from a leader that is being removed.
             Input::Receive { message: PeerMessage::LeaderReply { request_id, .. }, .. } => {
                 _ = self.forwarded.remove(&RequestId(*request_id))
