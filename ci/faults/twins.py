@@ -130,7 +130,7 @@ def parse_options() -> argparse.Namespace:
         parser.add_argument(
             f"--{name}", nargs="+", choices=values, default=values, metavar="NAME", help=", ".join(values)
         )
-    parser.add_argument("--members", nargs="+", type=int, choices=(3, 5, 7), default=(3, 3, 5), help="cluster sizes")
+    parser.add_argument("--members", nargs="+", type=int, choices=(3, 5, 7), default=(3, 3, 5, 7), help="cluster sizes")
     parser.add_argument("--keep", action="store_true", help="keep the logs even if the run passes")
     return parser.parse_args()
 
