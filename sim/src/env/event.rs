@@ -156,6 +156,10 @@ pub(crate) enum LinkEvent {
     Dial(Kind),
     /// The process learns that this connection is closed.
     Reset(StreamId),
+    /// Consensus gets a false report that the peer has died.
+    FalseReport,
+    /// Consensus gets the true state of the streams again.
+    TrueReport,
 }
 
 /// A frame on its way. It becomes an [`Event::Frame`] when it arrives.

@@ -1,7 +1,9 @@
 //! Handles what a member receives from its peers: frames, and the news that it was removed or excluded.
 
 use bytes::Bytes;
+use quorate_core::raft::succession::Streams;
 use quorate_core::{Instant, NodeId};
+use quorate_member::peer::link::Link;
 use quorate_member::peer::{EXCLUSION_POLL_INTERVAL, Identity, REMOVED_DELAY};
 
 use super::Host;
@@ -75,6 +77,11 @@ impl Host<'_> {
         match event {
             LinkEvent::Tick(due) => self.env.tick_link(now, due, member, peer),
             LinkEvent::Reset(stream) => self.env.close_stream(now, member, peer, stream),
+            LinkEvent::FalseReport => self.env.with_process(now, member, |it| it.streams_changed(peer, Streams::DEAD)),
+            LinkEvent::TrueReport => {
+                let streams = self.env.transports.link(member, peer).map(Link::streams).unwrap_or_default();
+                self.env.with_process(now, member, |process| process.streams_changed(peer, streams));
+            }
             LinkEvent::Dial(kind) => {
                 let is_removed = self.env.continue_dial(now, member, peer, kind);
                 // During a migration, only etcd's word counts.

@@ -142,8 +142,8 @@ pub(crate) fn apply_fault(env: &mut Env, oracles: &mut Oracles, now: Nanos, faul
     true
 }
 
-/// Makes the leader look dead to the members that `fault` separates from it. A cut of one of its links deceives all members for
-/// a moment, so the leader may return in the middle of an election.
+/// Makes the leader look dead to the members that `fault` separates from it. A cut of one of its links deceives all members,
+/// so a successor may be elected while the leader still has a quorum.
 fn feign_death(env: &mut Env, now: Nanos, fault: Fault) {
     let Some(leader) = env.leader().filter(|_| !env.is_embedded) else { return };
     match fault {
@@ -151,9 +151,7 @@ fn feign_death(env: &mut Env, now: Nanos, fault: Fault) {
             env.restart_sidecar(now, leader, span, |member| (side >> member) & 1 != (side >> leader) & 1);
         }
         Fault::Pause { member, span } if member == leader => env.restart_sidecar(now, leader, span, |_| true),
-        Fault::Cut { from, span, .. } if from == leader => {
-            env.restart_sidecar(now, leader, span.min(env.setup.knobs.heartbeat), |_| true);
-        }
+        Fault::Cut { from, span, .. } if from == leader => env.report_false_death(now, leader, span),
         _ => {}
     }
 }

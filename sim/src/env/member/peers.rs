@@ -14,7 +14,7 @@ pub(super) struct Peers {
     pub(super) roster: Roster,
     /// The members whose URLs come from the flags, or from the answer with which the member joined.
     configured: Vec<NodeId>,
-    /// The members that the transport may not dial yet.
+    /// The members that the transport has not been told about.
     new: Vec<NodeId>,
     /// The incarnation about which the process asks if its state is lost.
     incarnation: pb::MemberIncarnation,

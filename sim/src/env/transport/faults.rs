@@ -31,6 +31,16 @@ impl Env {
         }
     }
 
+    /// Reports to all other members that the process on `machine` is dead for `span`, although its frames still arrive. No
+    /// transport does that, but consensus must be safe with any report.
+    pub(crate) fn report_false_death(&mut self, now: Nanos, machine: usize, span: Nanos) {
+        let Some(peer) = self.machines[machine].id else { return };
+        for member in (0..self.machines.len()).filter(|member| *member != machine) {
+            self.schedule_link_event(now, member, peer, LinkEvent::FalseReport);
+            self.schedule_link_event(now + 1 + span, member, peer, LinkEvent::TrueReport);
+        }
+    }
+
     /// Returns whether the sidecar of `machine` refuses connections with `other`.
     pub(super) fn is_refused(&self, now: Nanos, machine: usize, other: usize) -> bool {
         let until = self.transports.processes.get(&machine).and_then(|it| it.refused_until.get(&other));

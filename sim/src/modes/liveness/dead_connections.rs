@@ -29,7 +29,10 @@ pub(super) fn behind_firewall(bench: &mut Bench) -> Verdict {
     for (direction, is_outgoing) in [("from", true), ("to", false)] {
         let kinds: &[Kind] = one_of(&mut bench.rng, &[&Kind::ALL[..], &[Kind::Urgent], &[Kind::Bulk]]);
         bench.note(format!("the {kinds:?} connections {direction} {leader} die"));
-        let is_hit = |from, to, kind| leader == if is_outgoing { from } else { to } && kinds.contains(&kind);
+        let is_hit = |from, to, kind| {
+            let end = if is_outgoing { from } else { to };
+            end == leader && kinds.contains(&kind)
+        };
         bench.world.env.forget_connections(is_hit);
         write_everywhere(bench, DETOUR_TIME_MAX)?;
     }
