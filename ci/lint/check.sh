@@ -97,10 +97,13 @@ forbid quorate-archive 'reqwest|ring|openssl-sys|icu_normalizer|fjall'
 forbid quorate-values 'tokio|tonic|prost|zerocopy|quorate-core|quorate-api'
 # The checks of `doctor` make no calls and open no store, and the server's build waits for them.
 forbid quorate-doctor 'fjall|quorate-client|quorate-storage'
+# `quorate dev` reaches its members only as processes and over the network.
+forbid quorate-dev 'fjall|quorate-storage|quorate-client'
+forbid quorate-http2 'tonic|quorate-core|quorate-api'
 # The server has one cryptography library and one HTTP client, and no part of the simulator.
 forbid quorate-node 'ring|openssl-sys|reqwest|madsim|quorate-sim'
 # The client does not compile the server.
-forbid quorate-cli 'quorate-node|quorate-server'
+forbid quorate-cli 'quorate-node|quorate-server|quorate-dev'
 forbid quorate-node 'tonic|tokio|fjall|rustix|clap' --no-default-features
 forbid quorate-jepsen 'tonic|tokio|fjall|madsim|fuser|quorate-launcher' --no-default-features
 # The launcher runs any server with etcd's flags, and the tests of several packages wait for it to compile.

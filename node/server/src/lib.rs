@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `compat` | released items that the server no longer uses |
 //! | [`program`] | the process: arguments, signals and exit codes |
-//! | [`launch`], [`proxy`], `dev` | start and stop a member, a proxy or a local cluster |
+//! | [`launch`], [`proxy`] | start and stop a member or a proxy |
 //! | [`config`] | parse and validate flags, environment variables and the configuration file |
 //! | `archive` | the thread that uploads the continuous backup |
 //! | `v2` | etcd's v2 API |
@@ -28,7 +28,6 @@ pub mod auth;
 mod compat;
 pub mod config;
 mod console;
-mod dev;
 pub mod grpc;
 pub mod http;
 mod json_gateway;
@@ -39,10 +38,11 @@ pub mod peer;
 pub mod program;
 pub mod proxy;
 pub mod runtime;
-mod task;
 pub mod telemetry;
 mod terminal;
 mod timeouts;
 mod unit;
 mod v2;
 mod workers;
+
+use quorate_system::task;

@@ -5,9 +5,8 @@
 mod cork;
 pub(crate) mod deadline;
 pub(crate) mod fallback;
-pub(crate) mod frame;
 mod gate;
-pub(crate) mod normalize;
+mod normalize;
 mod opening;
 mod ping_limit;
 mod pulse;
@@ -39,6 +38,7 @@ use futures_util::future::OptionFuture;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use pin_project_lite::pin_project;
+use quorate_http2::frame;
 use quorate_member::budget::Client;
 use quorate_member::lifecycle::Gate;
 use quorate_member::memory::{Hold, Holdings};

@@ -1,5 +1,6 @@
 //! The `quorate` program. It parses the command line, runs a member with [`launch`], and handles signals.
 
+mod dev;
 mod entry_point;
 mod failure;
 mod next_step;
@@ -28,7 +29,7 @@ use crate::config::{CommandLine, FLAGS_TEXT, MemberConfig};
 use crate::launch::{self, Running};
 use crate::telemetry::logging;
 use crate::terminal::is_called_etcd;
-use crate::{dev, http, proxy, unit};
+use crate::{http, proxy, unit};
 
 /// Runs the program with the arguments and the environment of this process.
 #[must_use]
@@ -36,7 +37,7 @@ pub fn main() -> ExitCode {
     if let Some(code) = entry_point::run() {
         return code;
     }
-    let inherited = dev::Inherited::read();
+    let inherited = quorate_dev::Inherited::read();
     // An idle member's heap is small and scattered, so huge pages would quadruple its memory use. A failure to disable
     // them is harmless.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
@@ -49,7 +50,7 @@ pub fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    if let Some(code) = dev::run(&args, &inherited).or_else(|| proxy::run(&args)) {
+    if let Some(code) = quorate_dev::run(&args, &inherited, dev::SERVER).or_else(|| proxy::run(&args)) {
         return code;
     }
     let mut warnings = Vec::new();

@@ -21,3 +21,5 @@ pub mod priority;
 pub mod secrets;
 pub mod service_manager;
 pub mod signals;
+#[doc(hidden)]
+pub mod task;

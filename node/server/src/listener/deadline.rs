@@ -10,6 +10,7 @@ use axum::extract::Request;
 use axum::http::{Extensions, HeaderMap, HeaderValue, header};
 use axum::response::Response;
 use hyper::body::{Frame, SizeHint};
+use quorate_http2::grpc_timeout;
 use quorate_member::status::{Code, Status};
 use tokio::time::{Instant, Sleep};
 use tower_service::Service as _;
@@ -34,26 +35,7 @@ pub(crate) fn timeout(headers: &HeaderMap) -> Option<Duration> {
     if !headers.get(header::CONTENT_TYPE)?.as_bytes().starts_with(b"application/grpc") {
         return None;
     }
-    parse(text)
-}
-
-/// Parses the value of a `grpc-timeout` header.
-pub(crate) fn parse(text: &str) -> Option<Duration> {
-    let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    // gRPC allows eight digits.
-    if digits.is_empty() || digits.len() > 8 || !digits.bytes().all(|digit| digit.is_ascii_digit()) {
-        return None;
-    }
-    let number: u64 = digits.parse().ok()?;
-    Some(match unit {
-        "H" => Duration::from_secs(3600 * number),
-        "M" => Duration::from_secs(60 * number),
-        "S" => Duration::from_secs(number),
-        "m" => Duration::from_millis(number),
-        "u" => Duration::from_micros(number),
-        "n" => Duration::from_nanos(number),
-        _ => return None,
-    })
+    grpc_timeout::parse(text)
 }
 
 /// The reply to a gRPC call whose timeout is malformed. The call would otherwise run without a deadline. (grpc-go)

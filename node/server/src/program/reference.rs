@@ -52,7 +52,7 @@ fn page() -> String {
         }
     }
     page += &format!("\n## quorate dev\n\n{DEV_INTRODUCTION}\n{TABLE_HEADER}");
-    for flag in crate::dev::FLAGS {
+    for flag in quorate_dev::FLAGS {
         page += &row(flag.name, flag.kind.name(), flag.default, flag.about);
     }
     page + &proxy_section("gateway", GATEWAY) + &proxy_section("grpc-proxy", GRPC_PROXY)

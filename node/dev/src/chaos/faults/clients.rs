@@ -1,0 +1,175 @@
+//! The faults that act on the clients' calls, connections and processes.
+
+use std::io;
+use std::time::Duration;
+
+use quorate_etcd::go::format_duration;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::lease::NATURAL_TTL_MAX;
+use super::{FaultError, Injection, find_unhealthy, poll};
+use crate::chaos::hits::{Counter, counted};
+use crate::chaos::lock;
+use crate::chaos::processes::{Process, owners};
+use crate::chaos::relay::{Effect, Stall};
+use crate::chaos::request::Request;
+use crate::chaos::traffic::AIM_TIMEOUT;
+use crate::process::member_name;
+
+/// How long a random compaction waits for a watcher to miss an event.
+const EVENT_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Injection<'_> {
+    pub(super) async fn lose_reply(&self) -> Result<(), FaultError> {
+        let trap = self.relay.lose_reply(&self.handle.hits, self.preferred_writes(AIM_TIMEOUT));
+        self.report_armed("The reply to the next write will be lost.");
+        let lost = self.await_target("no client committed a write", trap).await?.map_err(io::Error::other)?;
+        self.relay.traffic().record_strike(self.step.fault, &lost.request);
+        self.record(&format!("Dropped {}'s reply to a committed {:?}.", member_name(lost.member), lost.request.rpc));
+        self.last().await;
+        self.record("Closed that connection.");
+        Ok(())
+    }
+
+    /// Lets another write to the same key overtake a write.
+    pub(super) async fn delay_write(&self) -> Result<(), FaultError> {
+        let is_preferred = self.preferred_writes(AIM_TIMEOUT);
+        let mut trap = self.relay.hold(&Counter::default(), move |it| it.is_write() && is_preferred(it));
+        self.report_armed("The next write will be held.");
+        let write = self.await_target("no client wrote a key", async move { trap.next().await }).await?;
+        write.hit(&self.handle.hits);
+        lock(&self.handle.hits).has_had_effect = Some(false);
+        self.relay.traffic().record_strike(self.step.fault, &write.request);
+        self.record(&format!("Held a {}.", write.request.describe()));
+        self.explain("no other write to the same key overtook the held one");
+        let intent = write.request.intent.clone();
+        let limit = if self.handle.is_random { write.time_left() } else { Duration::MAX };
+        self.record(tokio::select! {
+            _ = self.relay.next_commit(move |it| it.intent == intent) => {
+                lock(&self.handle.hits).has_had_effect = None;
+                "Delivered it after another write to that key."
+            }
+            _ = timeout(limit, self.last()) => "Delivered it.",
+        });
+        Ok(())
+    }
+
+    /// Stalls the open connections. A random hang begins with a call, preferably one without a deadline, and continues
+    /// until the clients have given up their calls.
+    pub(super) async fn hang(&self) -> Result<(), FaultError> {
+        let has_unlimited = self.relay.traffic().has(|it| it.is_prompt() && it.timeout.is_none());
+        let first = self.aim(move |it| it.is_prompt() && !(has_unlimited && it.timeout.is_some())).await?;
+        let newest = self.relay.newest_connection().ok_or(FaultError::NoConnection)?;
+        let (began, _stalled) = (Instant::now(), self.apply(Effect::Stall(Stall::UpTo(newest))));
+        let mut calls = self.relay.open_calls(Request::is_prompt);
+        first.into_iter().for_each(|call| call.hit(&self.handle.hits));
+        self.record(&format!("Stalled {}.", self.connections(Stall::UpTo(newest))));
+        self.last().await;
+        calls.extend(self.relay.open_calls(|it| it.is_prompt() && it.timeout.is_none()));
+        calls.retain(|call| call.connection <= newest);
+        self.outlast(&calls, began, "A call is still waiting for its reply.").await;
+        self.record("Delivered the delayed data.");
+        Ok(())
+    }
+
+    pub(super) async fn add_latency(&self) -> Result<(), FaultError> {
+        let _delayed = self.apply(Effect::Delay(self.step.delay));
+        self.record(&format!("Added {} of latency in each direction.", format_duration(self.step.delay)));
+        self.last().await;
+        self.record("Removed the latency.");
+        Ok(())
+    }
+
+    /// Freezes one process of the command. If it holds a lock that another process can take over soon, a random pause
+    /// lasts until the lock's lease has expired.
+    pub(super) async fn pause_client(&self) -> Result<(), FaultError> {
+        let mut processes = self.processes()?;
+        // A client with short connections can only be found during a call.
+        let call = if processes.is_empty() { self.aim(|_| true).await? } else { None };
+        if call.is_some() {
+            processes = self.processes()?;
+        }
+        let locks = self.relay.traffic().locks(|_| processes.len() > 1);
+        let holders = timeout(AIM_TIMEOUT, self.holders(locks)).await.ok().and_then(Result::ok).unwrap_or_default();
+        let holder =
+            holders.iter().find_map(|it| Some((processes.iter().find(|process| process.uses(it.lease.id))?, it)));
+        let process =
+            holder.map(|(process, _)| process).or(self.step.choose(&processes)).ok_or(FaultError::NoProcess)?;
+        let (name, _frozen) = (process.describe(), process.freeze()?);
+        process.sockets.iter().for_each(|socket| self.relay.hit(socket, &self.handle.hits));
+        lock(&self.handle.hits).has_had_effect = Some(true);
+        drop(call);
+        let role = holder.map(|(_, it)| format!(", which holds {}", it.lock.describe())).unwrap_or_default();
+        self.record(&format!("Paused {name}{role}."));
+        if let Some((_, holder)) = holder.filter(|(_, it)| self.handle.is_random && it.lease.ttl() <= NATURAL_TTL_MAX) {
+            let expiry =
+                timeout(self.step.limit.saturating_sub(self.step.duration), self.until_gone(holder.lease, false));
+            if let Ok(Ok(Ok(event))) = self.handle.unless_stopped(expiry).await {
+                self.record(event);
+            }
+        }
+        self.last().await;
+        self.record(&format!("Resumed {name}."));
+        Ok(())
+    }
+
+    /// Lets the watchers fall behind, compacts the revisions that they have missed, and makes them reconnect.
+    pub(super) async fn compact(&self) -> Result<(), FaultError> {
+        let has_watcher = || self.relay.count(Stall::Watching) > 0;
+        if self.handle.is_random {
+            self.await_target("no client was watching", poll(has_watcher)).await?;
+        } else if !has_watcher() {
+            return Err(FaultError::NoWatcher);
+        }
+        let admin = self.handle.unless_stopped(self.admin()).await??;
+        lock(&self.handle.hits).has_had_effect = Some(false);
+        // Other calls continue, because the application may write on the connection on which it watches.
+        let _muted = self.apply(Effect::MuteWatches);
+        let seen = admin.revision().await?;
+        self.record(&format!("Stalled {} with a watch.", self.connections(Stall::Watching)));
+        if self.handle.is_random {
+            let limit = EVENT_TIMEOUT.min(self.step.limit.saturating_sub(self.step.duration));
+            tokio::select! {
+                _ = self.handle.unless_stopped(sleep(limit)) => {}
+                () = poll(|| self.relay.has_muted_events()) => {}
+            }
+        }
+        self.last().await;
+        let admin = self.admin().await?;
+        // Stalling all clients keeps them from reading the key that advances the revision.
+        let _all = self.relay.apply(Effect::Stall(Stall::All), &Counter::default());
+        let mut revision = admin.revision().await?;
+        // A watcher resumes at `seen + 1` at most, which fails only if a later revision is compacted.
+        if revision <= seen + 1 {
+            revision = admin.advance_revision().await?;
+        }
+        admin.compact(revision).await?;
+        // After a probe, a member has applied the compaction. One attempt is enough, because all clients are waiting.
+        find_unhealthy(self.cluster).await;
+        self.relay.close(Stall::Watching, &self.handle.hits);
+        lock(&self.handle.hits).has_had_effect = None;
+        self.record(&format!("Compacted at revision {revision}, and closed the watchers' connections."));
+        Ok(())
+    }
+
+    /// Returns a filter for the write to hit. A test that requests a fault gets the very next write.
+    pub(super) fn preferred_writes(&self, limit: Duration) -> impl Fn(&Request) -> bool + Send + Sync + use<> {
+        let (is_random, is_preferred) =
+            (self.handle.is_random, self.relay.traffic().prefer_new_writes(self.step.fault, limit));
+        move |request: &Request| !is_random || is_preferred(request)
+    }
+
+    /// Lets the test that has requested this fault continue, although the fault has no event yet.
+    fn report_armed(&self, text: &str) {
+        self.handle.progress.send_modify(|progress| progress.started = Some(text.to_owned()));
+    }
+
+    fn processes(&self) -> io::Result<Vec<Process>> {
+        Ok(owners(&self.relay.sockets())?.into_iter().filter(|process| !process.is_stopped()).collect())
+    }
+
+    /// Returns the number of connections that `stall` selects, with its noun.
+    fn connections(&self, stall: Stall) -> String {
+        counted(self.relay.count(stall), "connection")
+    }
+}

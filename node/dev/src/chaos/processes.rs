@@ -1,0 +1,82 @@
+//! Finds and freezes the processes of the command that are connected to the cluster.
+
+use std::os::unix::process::CommandExt as _;
+use std::process::{Child, Command, Stdio};
+use std::{fs, io};
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::relay::Socket;
+use crate::supervisor::descendants;
+
+/// A process of the command with an open connection.
+pub(super) struct Process {
+    pid: Pid,
+    pub(super) sockets: Vec<Socket>,
+}
+
+/// A stopped process, which continues when this value is dropped.
+pub(super) struct Frozen {
+    pid: Pid,
+    /// A shell that resumes the process when its stdin closes. The supervisor kills the command if `quorate dev` dies, so
+    /// the shell matters only if both are killed together, as by `pkill -9 -f quorate`.
+    waker: Option<Child>,
+}
+
+/// Returns the descendants of this process that own any of `sockets`. Other processes are never signalled.
+pub(super) fn owners(sockets: &[Socket]) -> io::Result<Vec<Process>> {
+    // Java connects to IPv4 addresses with IPv6 sockets.
+    let table = fs::read_to_string("/proc/net/tcp")? + &fs::read_to_string("/proc/net/tcp6").unwrap_or_default();
+    let link_of = |line: &str| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let port = |index: usize| u16::from_str_radix(fields.get(index)?.rsplit_once(':')?.1, 16).ok();
+        let ports = (port(1)?, port(2)?);
+        Some((sockets.iter().find(|socket| socket.ports == ports)?, format!("socket:[{}]", fields.get(9)?)))
+    };
+    let links: Vec<(&Socket, String)> = table.lines().filter_map(link_of).collect();
+    let process = |pid: Pid| {
+        let files = fs::read_dir(format!("/proc/{}/fd", pid.as_raw_nonzero())).ok()?;
+        let targets = files.filter_map(|file| fs::read_link(file.ok()?.path()).ok());
+        let owned = targets.filter_map(|target| links.iter().find(|(_, link)| target.as_os_str() == link.as_str()));
+        let sockets: Vec<Socket> = owned.map(|(socket, _)| Socket::clone(socket)).collect();
+        (!sockets.is_empty()).then_some(Process { pid, sockets })
+    };
+    Ok(descendants()?.into_iter().filter_map(process).collect())
+}
+
+impl Process {
+    pub(super) fn uses(&self, lease: i64) -> bool {
+        self.sockets.iter().any(|socket| socket.leases.contains(&lease))
+    }
+
+    /// Returns whether another fault or a debugger has stopped the process. Ending a second pause would end that one too.
+    pub(super) fn is_stopped(&self) -> bool {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.pid.as_raw_nonzero())).unwrap_or_default();
+        status.to_lowercase().contains("\nstate:\tt")
+    }
+
+    pub(super) fn describe(&self) -> String {
+        let id = self.pid.as_raw_nonzero();
+        let name = fs::read_to_string(format!("/proc/{id}/comm")).unwrap_or_default();
+        format!("process {id} ({})", name.trim_end().escape_debug())
+    }
+
+    pub(super) fn freeze(&self) -> io::Result<Frozen> {
+        let mut waker = Command::new("/bin/sh");
+        waker.args(["-c", &format!("read line; kill -CONT {}", self.pid.as_raw_nonzero())]).process_group(0);
+        // A container may have no shell.
+        let waker = waker.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().ok();
+        let frozen = Frozen { pid: self.pid, waker };
+        kill_process(self.pid, Signal::STOP)?;
+        Ok(frozen)
+    }
+}
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        let _ = kill_process(self.pid, Signal::CONT);
+        if let Some(waker) = &mut self.waker {
+            let _ = waker.kill().and_then(|()| waker.wait());
+        }
+    }
+}

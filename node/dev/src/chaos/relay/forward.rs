@@ -1,0 +1,203 @@
+//! Moves the bytes of one connection, as far as the current faults allow.
+
+use std::collections::BTreeSet;
+use std::future::pending;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use bytes::BytesMut;
+use quorate_system::net;
+use quorate_tls::{Connector, Stream};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf, split};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
+use tower_service::Service as _;
+
+use super::{Connection, Effect, Relay};
+use crate::chaos::lock;
+use crate::chaos::tap::Piece;
+
+const BUFFER_BYTES: usize = 16 << 10;
+/// A stalled connection accepts this many more reads, so that the calls in them are counted.
+const READ_AHEAD: usize = 256;
+/// Once this many pieces of a connection are held, the whole connection stalls.
+const HELD_MAX: usize = 1024;
+
+/// A piece of a request on its way to the member.
+struct Outgoing {
+    bytes: BytesMut,
+    stream: Option<u32>,
+    /// The number of traps that hold this piece.
+    holds: Option<Arc<AtomicUsize>>,
+}
+
+impl Relay {
+    pub(super) async fn forward(
+        &self,
+        connection: &Arc<Connection>,
+        client: Stream,
+        port: u16,
+        tls: Option<Connector>,
+    ) -> io::Result<()> {
+        let member: Stream = match tls {
+            Some(mut tls) => {
+                tls.call(format!("https://127.0.0.1:{port}").parse().expect("it is a URL")).await?.into_inner()
+            }
+            None => Box::new(net::dial("127.0.0.1", port).await?),
+        };
+        let ((from_client, mut to_client), (from_member, to_member)) = (split(client), split(member));
+        let (requests, replies) = (mpsc::channel(READ_AHEAD), mpsc::channel(READ_AHEAD));
+        let others = async {
+            // The client may still read replies after any of these has ended.
+            let _ = tokio::join!(
+                self.read_requests(connection, from_client, requests.0),
+                self.write_requests(connection, requests.1, to_member),
+                read_replies(from_member, replies.0)
+            );
+            pending().await
+        };
+        let is_lost = tokio::select! {
+            biased;
+            is_lost = self.write_replies(connection, replies.1, &mut to_client) => is_lost?,
+            never = others => never,
+        };
+        if is_lost { pending().await } else { to_client.shutdown().await }
+    }
+
+    async fn read_requests(
+        &self,
+        connection: &Arc<Connection>,
+        mut from: ReadHalf<Stream>,
+        queue: mpsc::Sender<(Instant, Vec<Outgoing>)>,
+    ) {
+        let mut buffer = vec![0; BUFFER_BYTES];
+        loop {
+            let pieces = tokio::select! {
+                read = from.read(&mut buffer) => {
+                    let Ok(length @ 1..) = read else { break };
+                    lock(&connection.tap).request(&buffer[..length])
+                }
+                () = connection.added.notified() => lock(&connection.tap).take_additions(),
+            };
+            if pieces.is_empty() {
+                continue;
+            }
+            let offer = |Piece { bytes, stream, request }| {
+                let holds = stream.zip(request).map(|(stream, request)| self.offer(connection, stream, request));
+                Outgoing { bytes, stream, holds }
+            };
+            let pieces = pieces.into_iter().map(offer).collect();
+            self.count_hits(connection);
+            if queue.send((Instant::now(), pieces)).await.is_err() {
+                return;
+            }
+        }
+        // A client that has left cannot feel further faults.
+        lock(&connection.tap).forget_calls();
+    }
+
+    async fn write_requests(
+        &self,
+        connection: &Connection,
+        mut queue: mpsc::Receiver<(Instant, Vec<Outgoing>)>,
+        mut to: WriteHalf<Stream>,
+    ) -> io::Result<()> {
+        let (mut waiting, mut is_open) = (Vec::new(), true);
+        while is_open || !waiting.is_empty() {
+            let mut arrived = Instant::now();
+            tokio::select! {
+                next = queue.recv(), if is_open && waiting.len() < HELD_MAX => match next {
+                    Some((at, pieces)) => {
+                        arrived = at;
+                        waiting.extend(pieces);
+                    }
+                    None => is_open = false,
+                },
+                () = connection.released.notified() => {}
+            }
+            self.until_deliverable(connection, arrived).await;
+            to.write_all(&take_released(&mut waiting)).await?;
+            to.flush().await?;
+        }
+        to.shutdown().await
+    }
+
+    /// Forwards until the member closes the connection or a reply is lost. Returns whether a reply is lost.
+    async fn write_replies(
+        &self,
+        connection: &Arc<Connection>,
+        mut queue: mpsc::Receiver<(Instant, Vec<u8>)>,
+        to: &mut WriteHalf<Stream>,
+    ) -> io::Result<bool> {
+        loop {
+            let (arrived, bytes) = queue.recv().await.unwrap_or_else(|| (Instant::now(), Vec::new()));
+            self.count_hits(connection);
+            self.until_deliverable(connection, arrived).await;
+            if bytes.is_empty() {
+                return Ok(false);
+            }
+            let replies = lock(&connection.tap).reply(&bytes, self.has(Effect::MuteWatches));
+            if lock(&connection.tap).is_muted {
+                connection.added.notify_one();
+            }
+            if replies.written.into_iter().any(|request| self.loses(connection, request)) {
+                return Ok(true);
+            }
+            to.write_all(&replies.bytes).await?;
+            to.flush().await?;
+        }
+    }
+
+    fn count_hits(&self, connection: &Connection) {
+        self.effects.borrow().iter().for_each(|(effect, hits)| effect.hit(connection, hits));
+    }
+
+    /// Waits until no fault delays the data that `arrived` at that time.
+    async fn until_deliverable(&self, connection: &Connection, arrived: Instant) {
+        let mut changes = self.effects.subscribe();
+        loop {
+            let (mut is_stalled, mut due) = (false, arrived);
+            for (effect, _) in changes.borrow_and_update().iter() {
+                match effect {
+                    Effect::Stall(stall) => is_stalled |= stall.selects(connection),
+                    Effect::Delay(delay) => due = due.max(arrived + *delay),
+                    _ => {}
+                }
+            }
+            if !is_stalled && due <= Instant::now() {
+                return;
+            }
+            tokio::select! {
+                _ = changes.changed() => {}
+                () = sleep_until(due), if !is_stalled => {}
+            }
+        }
+    }
+}
+
+/// Queues the member's bytes with their time of arrival, so that latency does not limit the throughput.
+async fn read_replies(mut from: ReadHalf<Stream>, queue: mpsc::Sender<(Instant, Vec<u8>)>) {
+    let mut buffer = vec![0; BUFFER_BYTES];
+    while let Ok(length @ 1..) = from.read(&mut buffer).await {
+        if queue.send((Instant::now(), buffer[..length].to_vec())).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Removes the pieces that are neither held nor behind a held piece of their stream, and returns their bytes.
+fn take_released(waiting: &mut Vec<Outgoing>) -> Vec<u8> {
+    let (mut bytes, mut blocked) = (Vec::new(), BTreeSet::new());
+    waiting.retain(|piece| {
+        if piece.holds.as_ref().is_some_and(|holds| holds.load(Relaxed) > 0) {
+            blocked.extend(piece.stream);
+        }
+        let must_wait = piece.stream.is_some_and(|stream| blocked.contains(&stream));
+        if !must_wait {
+            bytes.extend_from_slice(&piece.bytes);
+        }
+        must_wait
+    });
+    bytes
+}

@@ -1,0 +1,53 @@
+//! The flags that the user passes on to the members.
+
+use quorate_archive::Location;
+use quorate_etcd::pflag::Args;
+
+use super::UsageError;
+use crate::server::Server;
+
+/// The flags on which `quorate dev` depends, or which cannot have the same value for all members.
+const RESERVED: [&str; 19] = [
+    "advertise-client-urls",
+    "archive",
+    "auto-tls",
+    "cert-file",
+    "client-cert-auth",
+    "config-file",
+    "data-dir",
+    "enable-console",
+    "enable-grpc-gateway",
+    "force-new-cluster",
+    "initial-advertise-peer-urls",
+    "initial-cluster",
+    "key-file",
+    "listen-client-http-urls",
+    "listen-client-urls",
+    "listen-peer-urls",
+    "name",
+    "trusted-ca-file",
+    "wal-dir",
+];
+
+/// Returns the members' arguments for `--archive` and `--member-flags`.
+pub(super) fn parse(args: &Args) -> Result<Vec<String>, UsageError> {
+    let mut flags = Vec::new();
+    if args.is_given("archive") {
+        // Each member has its own working directory.
+        let archive = args.string("archive").parse::<Location>()?.absolute().map_err(UsageError::WorkingDirectory)?;
+        flags.push(format!("--archive={archive}"));
+    }
+    if !args.is_given("member-flags") {
+        return Ok(flags);
+    }
+    // The parser joins the values of a repeated flag with commas.
+    for word in args.string("member-flags").replace(",-", " -").split_whitespace() {
+        let name = word.trim_start_matches('-').split('=').next().unwrap_or_default();
+        if word.starts_with('-') && RESERVED.contains(&name) {
+            return Err(UsageError::MemberFlags(format!("'quorate dev' controls --{name} itself")));
+        }
+        flags.push(word.to_owned());
+    }
+    (Server::get().check_flags)(&flags).map_err(UsageError::MemberFlags)?;
+    Ok(flags)
+}
