@@ -181,6 +181,14 @@ pub(super) fn descendants() -> io::Result<Vec<Pid>> {
     Ok(found.split_off(1))
 }
 
+/// Returns the processes between this one and its descendant `pid`, beginning with the descendant's parent.
+pub(super) fn ancestors(pid: Pid) -> Vec<Pid> {
+    let parent = |pid: &Pid| Pid::from_raw(stat_field(&pid.as_raw_nonzero().to_string(), STAT_PARENT)?);
+    let mut chain: Vec<Pid> = std::iter::successors(parent(&pid), parent).collect();
+    chain.truncate(chain.iter().position(|it| *it == process::getpid()).unwrap_or(0));
+    chain
+}
+
 /// Returns each process with its parent.
 fn parents() -> io::Result<Vec<(Pid, Pid)>> {
     check_proc()?;

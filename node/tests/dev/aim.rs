@@ -135,3 +135,18 @@ fn a_paused_client_never_stays_stopped() {
         eventually("the client exits", || !is_alive(client));
     }
 }
+
+#[test]
+fn a_wrapper_that_stops_with_its_child_is_resumed_too() {
+    // Like `su`, the outer shell stops itself once its child has stopped.
+    let script = "(exec 3<>/dev/tcp/${ETCD_ENDPOINTS/://}; exec sleep 120) & echo wrapper $$ port ${QUORATE_DEV_URL##*:}; \
+                  until grep -q stopped /proc/$!/status; do sleep 0.05; done; kill -STOP $$; echo continued; wait";
+    let mut dev = Dev::spawn(&["--chaos", "--faults=none", "--members=1", "--", "bash", "-c", script], &[]);
+    dev.until_printed("port ");
+    dev.console = dev.field("port").parse().unwrap();
+    let wrapper = dev.field("wrapper").parse().unwrap();
+    eventually("the fault starts", || dev.try_fault("client-pause/start?duration=1h").0 == 200);
+    eventually("the wrapper stops", || status_field(wrapper, "State:").is_some_and(|state| state.starts_with('T')));
+    dev.fault("client-pause/stop");
+    dev.until_printed("continued");
+}

@@ -2,12 +2,22 @@
 
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
+use std::sync::Mutex;
+use std::time::Duration;
 use std::{fs, io};
 
+use quorate_system::task;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::relay::Socket;
-use crate::supervisor::descendants;
+use super::{POLL_INTERVAL, lock};
+use crate::supervisor::{ancestors, descendants};
+
+/// How long after the end of a pause a wrapper may still react to its beginning.
+const WRAPPER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Pairs each paused process with itself and with each of its wrappers.
+static PAUSED: Mutex<Vec<(Pid, Pid)>> = Mutex::new(Vec::new());
 
 /// A process of the command with an open connection.
 pub(super) struct Process {
@@ -18,6 +28,8 @@ pub(super) struct Process {
 /// A stopped process, which continues when this value is dropped.
 pub(super) struct Frozen {
     pid: Pid,
+    /// The ancestors that were running. A wrapper such as `su` or `script` stops itself when its child stops.
+    wrappers: Vec<Pid>,
     /// A shell that resumes the process when its stdin closes. The supervisor kills the command if `quorate dev` dies, so
     /// the shell matters only if both are killed together, as by `pkill -9 -f quorate`.
     waker: Option<Child>,
@@ -51,8 +63,7 @@ impl Process {
 
     /// Returns whether another fault or a debugger has stopped the process. Ending a second pause would end that one too.
     pub(super) fn is_stopped(&self) -> bool {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.pid.as_raw_nonzero())).unwrap_or_default();
-        status.to_lowercase().contains("\nstate:\tt")
+        is_stopped(self.pid)
     }
 
     pub(super) fn describe(&self) -> String {
@@ -62,21 +73,54 @@ impl Process {
     }
 
     pub(super) fn freeze(&self) -> io::Result<Frozen> {
+        let wrappers: Vec<Pid> = ancestors(self.pid).into_iter().filter(|pid| !is_stopped(*pid)).collect();
         let mut waker = Command::new("/bin/sh");
-        waker.args(["-c", &format!("read line; kill -CONT {}", self.pid.as_raw_nonzero())]).process_group(0);
+        waker.args(["-c", "read line; kill -CONT \"$@\"", "sh"]).process_group(0);
+        waker.args([self.pid].iter().chain(&wrappers).map(|pid| pid.as_raw_nonzero().to_string()));
         // A container may have no shell.
         let waker = waker.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().ok();
-        let frozen = Frozen { pid: self.pid, waker };
+        lock(&PAUSED).extend([self.pid].iter().chain(&wrappers).map(|pid| (self.pid, *pid)));
+        let frozen = Frozen { pid: self.pid, wrappers, waker };
         kill_process(self.pid, Signal::STOP)?;
         Ok(frozen)
+    }
+}
+
+impl Frozen {
+    /// Resumes the process and its wrappers, including those that stop only afterwards.
+    pub(super) fn resume(self) {
+        let wrappers = self.wrappers.clone();
+        drop(self);
+        task::spawn(async move {
+            for _ in 0..WRAPPER_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                resume_wrappers(&wrappers);
+            }
+        });
     }
 }
 
 impl Drop for Frozen {
     fn drop(&mut self) {
         let _ = kill_process(self.pid, Signal::CONT);
+        lock(&PAUSED).retain(|(paused, _)| *paused != self.pid);
+        resume_wrappers(&self.wrappers);
         if let Some(waker) = &mut self.waker {
             let _ = waker.kill().and_then(|()| waker.wait());
         }
     }
+}
+
+/// Resumes the stopped `wrappers`. It skips those of a current pause, because a resumed wrapper resumes its child.
+fn resume_wrappers(wrappers: &[Pid]) {
+    for &wrapper in wrappers {
+        if is_stopped(wrapper) && !lock(&PAUSED).iter().any(|(_, pid)| *pid == wrapper) {
+            let _ = kill_process(wrapper, Signal::CONT);
+        }
+    }
+}
+
+fn is_stopped(pid: Pid) -> bool {
+    let status = fs::read_to_string(format!("/proc/{}/status", pid.as_raw_nonzero())).unwrap_or_default();
+    status.to_lowercase().contains("\nstate:\tt")
 }
