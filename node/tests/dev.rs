@@ -1,6 +1,7 @@
 //! `quorate dev`: its start, its data directory, and what it leaves behind.
 
 mod aim;
+mod calls;
 mod chaos;
 mod command;
 mod control;

@@ -27,6 +27,8 @@ pub(super) const NAMES: &[&str] = &[
     "compaction",
     "hang",
     "kill",
+    "late-reply",
+    "late-request",
     "late-write",
     "latency",
     "leader-change",

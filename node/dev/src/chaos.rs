@@ -5,10 +5,13 @@
 //! a reply. Every reply that a client sees therefore comes from an ordinary member.
 
 mod admin;
+mod calls;
 mod control;
 mod faults;
 mod hits;
 mod injector;
+mod keys;
+mod picker;
 mod processes;
 mod relay;
 mod request;

@@ -35,6 +35,9 @@ const TIMED_OUT: u8 = 124;
 const FAILED: u8 = 125;
 /// The time that the command has to exit after a signal, before it is killed.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
+/// Follows a failure if a fault has revoked a lease.
+const REVOKED: &str = "A fault revoked a lease before its TTL was over, which etcd never does by itself. \
+                       If your design relies on the TTL, pass --no-revoke instead of --revoke.";
 
 /// How a run has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -192,6 +195,18 @@ fn conclude(end: End, chaos: &Chaos, planned: &[Fault], timeline: &mut Timeline,
     };
     timeline.failure = failure;
     timeline.finish(&verdict, planned);
+    if timeline.has_revoked
+        && matches!(end, End::Exited(_) | End::TimedOut)
+        && let Some(failure) = &mut timeline.failure
+    {
+        failure.message += &format!("\n{REVOKED}");
+        print(REVOKED);
+    }
+    if let (End::Exited(0) | End::Untested, Some(ttl)) = (end, timeline.unexpired_ttl()) {
+        print(&format!(
+            "A lease with a TTL of {ttl:?} had no time to expire. To test its loss, shorten the TTL or pass --revoke."
+        ));
+    }
     if is_untested {
         print(&format!("{}: {reason}", if chaos.requires_faults { "Error" } else { "Warning" }));
     }

@@ -51,7 +51,7 @@ pub const FLAGS: &[Flag] = &[
     Flag::string("seeds", "",
         "Run the command for each seed in a range such as 0..20, until one fails."),
     Flag::strings("faults", "all",
-        "The random faults, separated by commas, or none. all does not include outage and quorum-loss."),
+        "The random faults, separated by commas, or none. all does not include outage and quorum-loss. delays only holds calls briefly."),
     Flag::duration("faults-after", "0s",
         "Start the random faults this long after the first connection."),
     Flag::duration("faults-for", "",
@@ -59,15 +59,17 @@ pub const FLAGS: &[Flag] = &[
     Flag::duration("longest-fault", "",
         "Let random faults last up to this long. Outages then last at least 75% of it."),
     Flag::uint("overlap", "1",
-        "The number of random faults at the same time, from 1 to 8."),
+        "The number of random faults at the same time, from 1 to 8. The faults that hit single calls do not count."),
+    Flag::bool("revoke",
+        "Let lease-expiry revoke a lease before its TTL. This can fail a correct program that relies on the TTL."),
     Flag::bool("no-revoke",
-        "Make lease-expiry wait for the TTL of every lease, instead of revoking some of them early."),
+        "Never revoke a lease before its TTL, even if --require-faults requires lease-expiry."),
     Flag::bool("require-faults",
         "Exit with code 123 if the command passes, but no fault has hit a client, or one named in --faults had no effect."),
     Flag::string("timeline", "",
         "Write the faults, the output and the result of the last run to this HTML file."),
     Flag::strings("steps", "",
-        "Run only these steps of the seed's schedule, such as 3@4.2s,9@12s. --shrink prints them."),
+        "Run only these steps of the seed's schedule, such as 1:Txn,9@12s. --shrink prints them."),
     Flag::bool("shrink",
         "Rerun a failed seed with fewer faults, and print the smallest command that still fails."),
     Flag::duration("shrink-for", "10m",
@@ -161,17 +163,19 @@ pub(super) enum UsageError {
     Seeds,
     #[error("pass either --seed or --seeds")]
     SeedAndSeeds,
+    #[error("pass either --revoke or --no-revoke")]
+    RevokeAndNoRevoke,
     #[error("--seeds starts a new cluster for each seed, so it cannot use --data-dir")]
     SeedsAndDataDir,
     #[error("--shrink starts a new cluster for each run, so it cannot use --data-dir")]
     ShrinkAndDataDir,
     #[error("--{0} needs --{1}")]
     NeedsFlag(&'static str, &'static str),
-    #[error("--steps needs ascending numbers from 1 to {max}, each with an optional time, as in 3@4.2s,9", max = fixture::STEP_MAX)]
+    #[error("--steps needs ascending numbers from 1 to {max}, each with an optional method and time, as in 1:Txn,7@4.2s", max = fixture::STEP_MAX)]
     Steps,
     #[error("--timeline, --json and --junit need different files")]
     SameFile,
-    #[error("unknown fault {0:?}: the faults are {all}", all = Fault::names())]
+    #[error("unknown fault {0:?}: the faults are {all}; the sets are all, delays and none", all = Fault::names())]
     UnknownFault(String),
     #[error("the fault {0} needs at least 3 members")]
     FaultNeedsMembers(String),
@@ -192,9 +196,8 @@ impl UsageError {
             Self::UnknownAction(typed) if Fault::named(typed).is_some() => {
                 Some(format!("Did you mean \"quoratectl fault start {typed}\"?"))
             }
-            Self::UnknownFault(typed) => {
-                closest(typed, Fault::ALL.map(Fault::name)).map(|name| format!("Did you mean \"{name}\"?"))
-            }
+            Self::UnknownFault(typed) => closest(typed, Fault::ALL.map(Fault::name).into_iter().chain(["delays"]))
+                .map(|name| format!("Did you mean \"{name}\"?")),
             Self::Flag(ParseError::InvalidValue { flag, value, .. }) if flag == "--seed" && value.contains("..") => {
                 Some(format!("Did you mean --seeds {value}?"))
             }
@@ -302,7 +305,8 @@ Usage:
 
 COMMAND finds the cluster in ETCD_ENDPOINTS and ETCDCTL_ENDPOINTS. For example:
   quorate dev --chaos --seed 7 -- go test -count=1 ./...
-It can control the faults with 'quoratectl fault', or over HTTP at {URL_VARIABLE}.
+If your tests do not retry failed calls, add --faults delays.
+COMMAND can control the faults with 'quoratectl fault', or over HTTP at {URL_VARIABLE}.
 
 MEMBER is a name such as m1, or 'leader'.
 
@@ -350,6 +354,29 @@ mod tests {
     }
 
     #[test]
+    fn leases_are_revoked_only_on_request_and_then_also_in_a_shrunk_run() {
+        for (flags, may_revoke) in [
+            ("", false),
+            ("--require-faults", false),
+            ("--faults lease-expiry", false),
+            ("--revoke", true),
+            ("--no-revoke=false", true),
+            ("--require-faults --faults all,lease-expiry", true),
+            ("--require-faults --faults all,lease-expiry --no-revoke", false),
+        ] {
+            let mut line = format!("--chaos --seed 1 --steps 1:Put,1:Txn,7@2s {flags} -- true");
+            for _ in 0..2 {
+                let Ok(Invocation::Run(Options { plan: Some(plan), .. }, fixture)) = parse(&line) else {
+                    panic!("{line}")
+                };
+                assert_eq!(plan.may_revoke, may_revoke, "{line}");
+                line = fixture.chaos.unwrap().command_line(1, plan.only.as_deref()).replace("quorate dev", "");
+                assert!(line.contains("--steps=1:Put@0.00s,1:Txn@0.00s,7@2.00s"), "{line}");
+            }
+        }
+    }
+
+    #[test]
     fn mistakes_get_suggestions() {
         for (line, hint) in [
             ("--member 5", Some("Did you mean --members?")),
@@ -391,6 +418,8 @@ mod tests {
             ("--chaos --steps 3 -- true", "--steps needs --seed"),
             ("--chaos --seed 1 --steps 3,2 -- true", &UsageError::Steps.to_string()),
             ("--chaos --seed 1 --steps 3@soon -- true", &UsageError::Steps.to_string()),
+            ("--chaos --seed 1 --steps 1:Get -- true", &UsageError::Steps.to_string()),
+            ("--chaos --revoke --no-revoke -- true", "pass either --revoke or --no-revoke"),
             ("--chaos --json a --junit ./a -- true", &UsageError::SameFile.to_string()),
             ("--require-faults -- true", "--require-faults needs --chaos"),
             ("--chaos --overlap 0 -- true", "--overlap must be between 1 and 8"),

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::chaos::{post, start, start_with};
+use super::chaos::{end_command, post, start, start_with};
 use super::parent::{Dev, VALUE, eventually, is_alive, put, read, send, status_field};
 
 /// Sends a put of the value `late` to `key1`, without waiting for the reply.
@@ -15,7 +15,7 @@ fn begin_put(port: u16) -> TcpStream {
 
 #[test]
 fn the_holder_of_a_lock_loses_its_long_lease_before_its_write_arrives() {
-    let (dev, port) = start("lease-expiry", "1");
+    let (dev, port) = start("lease-expiry --revoke", "1");
     dev.fault("random/stop");
     // The keys are lock/8 and lock/7. The older key holds the lock, although it sorts last.
     for (lease, key) in [(8, "bG9jay84"), (7, "bG9jay83")] {
@@ -36,17 +36,19 @@ fn the_holder_of_a_lock_loses_its_long_lease_before_its_write_arrives() {
 }
 
 #[test]
-fn a_long_lease_is_lost_at_a_renewal() {
-    let (dev, port) = start("lease-expiry", "1");
+fn a_failure_after_a_revocation_says_so() {
+    let (mut dev, port) = start("lease-expiry --revoke", "1");
     post(port, "lease/grant", r#"{"ID":7,"TTL":60}"#);
     eventually("a renewal fails", || !post(port, "lease/keepalive", r#"{"ID":7}"#).contains("TTL"));
     dev.until_printed("Revoked the lease before its TTL");
+    assert_eq!(end_command(&mut dev, Signal::KILL), Some(137));
+    assert!(dev.output().contains("pass --no-revoke"));
 }
 
 #[test]
-fn a_lease_keeps_its_ttl_with_no_revoke_or_in_a_requested_fault() {
-    for faults in ["lease-expiry --no-revoke", "none"] {
-        let (dev, port) = start_with(&format!("--members 1 --faults {faults}"));
+fn a_lease_keeps_its_ttl_unless_revoking_is_allowed() {
+    for faults in ["lease-expiry", "lease-expiry --require-faults --no-revoke", "none"] {
+        let (mut dev, port) = start_with(&format!("--members 1 --faults {faults}"));
         post(port, "lease/grant", r#"{"ID":7,"TTL":60}"#);
         if faults == "none" {
             dev.fault("lease-expiry/start");
@@ -58,6 +60,8 @@ fn a_lease_keeps_its_ttl_with_no_revoke_or_in_a_requested_fault() {
         });
         assert_eq!(dev.try_fault("lease-expiry/wait?timeout=1s").0, 504);
         assert!(post(port, "lease/leases", "{}").contains(r#"{"ID":"7"}"#));
+        end_command(&mut dev, Signal::USR2);
+        assert_eq!(dev.output().contains("pass --revoke"), faults != "none");
     }
 }
 
@@ -66,8 +70,7 @@ fn a_late_write_has_no_effect_unless_it_is_overtaken() {
     let (mut dev, port) = start_with("--faults none --members 1 --require-faults");
     dev.fault("late-write/start?duration=10ms");
     put(port, "key1");
-    kill_process(Pid::from_raw(dev.field("shell").parse().unwrap()).unwrap(), Signal::USR2).unwrap();
-    assert_eq!(dev.wait().code(), Some(123));
+    assert_eq!(end_command(&mut dev, Signal::USR2), Some(123));
     assert!(dev.output().contains("late-write had no effect: no other write"));
 }
 

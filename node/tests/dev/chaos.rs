@@ -24,6 +24,12 @@ pub(super) fn start_with(flags: &str) -> (Dev, u16) {
     (dev, port)
 }
 
+/// Sends `signal` to the command of [`start_with`], and returns the exit code of `quorate dev`.
+pub(super) fn end_command(dev: &mut Dev, signal: Signal) -> Option<i32> {
+    kill_process(Pid::from_raw(dev.field("shell").parse().unwrap()).unwrap(), signal).unwrap();
+    dev.wait().code()
+}
+
 pub(super) fn post(port: u16, method: &str, body: &str) -> String {
     request(port, &format!("POST /v3/{method}"), "", body).1
 }
@@ -39,7 +45,7 @@ fn a_write_whose_reply_is_lost_has_committed() {
         post(port, "kv/put", &put_body(&key.to_string())).is_empty()
     });
     assert!(read(port, &key.to_string()).contains(VALUE));
-    dev.until_printed("Dropped m1's reply to a committed Put.");
+    dev.until_printed("Dropped m1's reply to a committed Put of ");
 }
 
 #[test]
@@ -100,23 +106,21 @@ fn only_a_fault_that_a_client_feels_meets_the_requirement() {
         if is_felt {
             assert_eq!(read(port, "key1"), "");
         }
-        kill_process(Pid::from_raw(dev.field("shell").parse().unwrap()).unwrap(), Signal::USR2).unwrap();
-        assert_eq!(dev.wait().code(), Some(code));
+        assert_eq!(end_command(&mut dev, Signal::USR2), Some(code));
         assert!(dev.output().split_whitespace().collect::<Vec<_>>().join(" ").contains(row));
     }
 }
 
 #[test]
 fn each_named_fault_must_have_had_its_effect() {
-    for (faults, code) in [("latency,lease-expiry", 123), ("latency", 0)] {
+    for (faults, code) in [("latency,lease-expiry", 123), ("latency", 0), ("all,outage --faults-after 1h", 0)] {
         let (mut dev, port) = start_with(&format!("--faults {faults} --members 1 --require-faults"));
         dev.fault("latency/start?delay=100ms");
         let began = Instant::now();
         post(port, "lease/grant", r#"{"ID":7,"TTL":600}"#);
         assert!(began.elapsed() >= Duration::from_millis(200));
         dev.fault("lease-expiry/start?lease=7");
-        kill_process(Pid::from_raw(dev.field("shell").parse().unwrap()).unwrap(), Signal::USR2).unwrap();
-        assert_eq!(dev.wait().code(), Some(code));
+        assert_eq!(end_command(&mut dev, Signal::USR2), Some(code));
         assert!(dev.output().contains("lease-expiry had no effect: "));
     }
 }
@@ -124,7 +128,7 @@ fn each_named_fault_must_have_had_its_effect() {
 #[test]
 #[ignore = "slow: waits for several faults"]
 fn faults_that_wait_for_a_lease_or_a_write_do_not_hold_up_the_others() {
-    let (dev, port) = start_with("--faults lease-expiry,lost-reply,pause --members 1 --longest-fault 10ms");
+    let (dev, port) = start_with("--faults lease-expiry,lost-reply,pause --revoke --members 1 --longest-fault 10ms");
     dev.fault("random/stop");
     assert!(post(port, "lease/grant", r#"{"ID":7,"TTL":60}"#).contains("TTL"));
     dev.fault("random/start");

@@ -35,6 +35,13 @@ impl Lease {
     pub(super) fn ttl(self) -> Duration {
         Duration::from_secs(self.granted_ttl.unsigned_abs())
     }
+
+    /// Estimates the time until the lease expires. The cluster reports only whole seconds, which the age of the last
+    /// renewal refines.
+    pub(super) fn time_left(self, renewal_age: Option<Duration>) -> Duration {
+        let least = Duration::from_secs(self.remaining_ttl.max(0).unsigned_abs());
+        self.ttl().saturating_sub(renewal_age.unwrap_or_default()).clamp(least, least + Duration::from_secs(1))
+    }
 }
 
 /// The current holder of a lock.

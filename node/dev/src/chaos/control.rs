@@ -116,7 +116,7 @@ impl Injector {
         if !step.fault.applies_to(self.cluster.members().len()) {
             return Err(Failed(format!("the fault {name} needs at least 3 members")));
         }
-        let progress = self.start(step, false).until(|progress| progress.started.is_some()).await;
+        let progress = self.start(step, false, None).until(|progress| progress.started.is_some()).await;
         match progress.result {
             Some(Err(error)) => Err(Failed(format!("cannot start {name}: {error}"))),
             _ => Ok(json!({ "message": progress.started })),

@@ -1,5 +1,6 @@
 //! Carries out one fault. Other faults may run at the same time.
 
+mod calls;
 mod clients;
 mod lease;
 
@@ -22,6 +23,8 @@ use crate::process::member_name;
 
 /// How long the cluster has to become healthy after a fault, or to remove a lease after its TTL.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a watch must have stayed on its member before a partition aims at it.
+const WATCH_AGE_MIN: Duration = Duration::from_millis(300);
 
 /// Why a fault was skipped or cut short.
 #[derive(Debug, thiserror::Error)]
@@ -66,19 +69,35 @@ impl<'a> Injection<'a> {
         Self { injector, cluster: &injector.cluster, relay: &injector.relay, handle, step: handle.step }
     }
 
-    pub(super) async fn run(&self) -> Result<(), FaultError> {
+    /// Carries the fault out. It hits `call`, if there is one.
+    pub(super) async fn run(&self, call: Option<Held>) -> Result<(), FaultError> {
         match self.step.fault {
-            Fault::LostReply => self.lose_reply().await,
-            Fault::LateWrite => self.delay_write().await,
-            Fault::Latency => self.add_latency().await,
-            Fault::ClientPause => self.pause_client().await,
-            Fault::Hang => self.hang().await,
-            Fault::Partition | Fault::QuorumLoss => self.disturb(Action::Partition, Action::Heal).await,
-            Fault::LeaderChange => self.change_leader().await,
-            Fault::LeaseExpiry => self.expire_lease().await,
-            Fault::Compaction => self.compact().await,
-            Fault::Kill | Fault::Outage => self.disturb(Action::Kill, Action::Restart).await,
-            Fault::Pause => self.disturb(Action::Pause, Action::Resume).await,
+            Fault::LostReply => self.lose_reply(call).await,
+            Fault::LateWrite | Fault::LateRequest | Fault::LateReply => self.delay_call(call).await,
+            Fault::Hang => self.hang(call).await,
+            Fault::LeaderChange => self.change_leader(call).await,
+            Fault::Latency => self.ahead_of(call, self.add_latency()).await,
+            Fault::ClientPause => self.ahead_of(call, self.pause_client()).await,
+            Fault::Partition | Fault::QuorumLoss => {
+                self.ahead_of(call, self.disturb(Action::Partition, Action::Heal)).await
+            }
+            Fault::Kill | Fault::Outage => self.ahead_of(call, self.disturb(Action::Kill, Action::Restart)).await,
+            Fault::Pause => self.ahead_of(call, self.disturb(Action::Pause, Action::Resume)).await,
+            Fault::LeaseExpiry => self.ahead_of(call, self.expire_lease()).await,
+            Fault::Compaction => self.ahead_of(call, self.compact()).await,
+        }
+    }
+
+    /// Runs `fault`, and holds `call` until the fault is in place.
+    async fn ahead_of<T>(&self, call: Option<Held>, fault: impl Future<Output = T>) -> T {
+        let release = async {
+            let _ = timeout(AIM_TIMEOUT, self.handle.until(|progress| progress.started.is_some())).await;
+            drop(call);
+            std::future::pending().await
+        };
+        tokio::select! {
+            result = fault => result,
+            never = release => never,
         }
     }
 
@@ -144,14 +163,26 @@ impl<'a> Injection<'a> {
                 .collect();
             return if all.is_empty() { Err(ActionError::Stopped(member_name(0)).into()) } else { Ok((all, false)) };
         }
-        // A watcher may still be reconnecting after the previous fault.
         let has_watched = self.relay.traffic().has_within(Duration::MAX, |it| matches!(it.intent, Intent::Watch(_)));
-        if self.handle.is_random && self.step.fault == Fault::Partition && has_watched {
-            let _ = timeout(AIM_TIMEOUT, poll(|| !self.watches().is_empty())).await;
-        }
-        let (index, is_leader) = match self.aim_at_member() {
-            None => (self.cluster.leader().await?, true),
-            Some(index) => (index, self.cluster.is_responsive(index) && client::is_leader(members[index].port()).await),
+        let follows_watch = self.handle.is_random && self.step.fault == Fault::Partition && has_watched;
+        let deadline = Instant::now() + 2 * AIM_TIMEOUT;
+        let (index, is_leader) = loop {
+            // Other faults make the watchers reconnect, so a watch may be missing or about to move.
+            let has_watch = follows_watch && timeout(AIM_TIMEOUT, poll(|| !self.watches().is_empty())).await.is_ok();
+            let watches = self.watches();
+            if has_watch {
+                sleep(WATCH_AGE_MIN).await;
+            }
+            let (index, is_leader) = match self.aim_at_member() {
+                None => (self.cluster.leader().await?, true),
+                Some(index) => {
+                    (index, self.cluster.is_responsive(index) && client::is_leader(members[index].port()).await)
+                }
+            };
+            let has_stayed = self.watches().iter().any(|watch| watch.member == index && watches.contains(watch));
+            if !has_watch || has_stayed || Instant::now() >= deadline {
+                break (index, is_leader);
+            }
         };
         match members[index].is_running() {
             true => Ok((vec![index], is_leader)),
@@ -198,24 +229,28 @@ impl<'a> Injection<'a> {
         members
     }
 
-    async fn change_leader(&self) -> Result<(), FaultError> {
+    async fn change_leader(&self, call: Option<Held>) -> Result<(), FaultError> {
         let (leader, admin) = self.handle.unless_stopped(self.leader()).await??;
         let others: Vec<usize> =
             (0..self.cluster.members().len()).filter(|it| *it != leader && self.cluster.is_responsive(*it)).collect();
         let successor = member_name(*self.step.choose(&others).ok_or(FaultError::NoSuccessor)?);
         // A handover takes milliseconds, so it would rarely meet a call by chance.
-        let call = self.aim(Request::is_prompt).await?;
+        let call = self.aim(call, Request::is_prompt).await?;
         let _election = self.apply(Effect::Election);
-        drop(call);
+        let during = call.map(|it| format!(" during a {}", it.request.describe())).unwrap_or_default();
         admin.move_leader(&successor).await?;
-        self.record(&format!("Moved the leadership from {} to {successor}.", member_name(leader)));
+        self.record(&format!("Moved the leadership from {} to {successor}{during}.", member_name(leader)));
         Ok(())
     }
 
-    /// Holds the next selected request, if this fault is random and such a request comes soon.
-    async fn aim(&self, is_selected: impl Fn(&Request) -> bool + Send + 'static) -> Result<Option<Held>, FaultError> {
-        if !self.handle.is_random {
-            return Ok(None);
+    /// Returns `call`, or else holds the next selected request, if this fault is random and such a request comes soon.
+    async fn aim(
+        &self,
+        call: Option<Held>,
+        is_selected: impl Fn(&Request) -> bool + Send + 'static,
+    ) -> Result<Option<Held>, FaultError> {
+        if call.is_some() || !self.handle.is_random || !self.relay.traffic().has(&is_selected) {
+            return Ok(call);
         }
         Ok(self.handle.unless_stopped(timeout(AIM_TIMEOUT, self.relay.catch(is_selected))).await?.ok())
     }

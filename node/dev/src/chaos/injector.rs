@@ -1,27 +1,32 @@
 //! Runs each fault as a task, and starts the random faults of a schedule.
 
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use futures_util::future::select_all;
+use futures_util::future::{join, select_all};
 use quorate_system::task;
 use tokio::sync::{Semaphore, watch};
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::faults::{FaultError, Injection};
 use super::hits::Counter;
-use super::relay::{Relay, Stall};
+use super::lock;
+use super::picker::Outcome;
+use super::relay::{Held, Relay, Stall};
 use super::request::{Intent, Request};
 use super::schedule::{Fault, Plan, Step};
 use super::timeline::Timeline;
-use super::{lock, poll};
+use super::traffic::AIM_TIMEOUT;
 use crate::cluster::{Action, Cluster};
 
 /// How long the schedule waits for a fault to begin, and for it to end after its duration. A fault that needs longer,
-/// for example because it waits for a write or a lease, continues beside the following faults.
+/// for example because it waits for a watcher or a lease, continues beside the following faults.
 const WAIT_MAX: Duration = Duration::from_secs(2);
-/// How long the schedule waits for `lease-expiry` to begin. Other faults would keep a lock's holder from working.
-const LEASE_WAIT_MAX: Duration = Duration::from_secs(6);
+/// How long the schedule waits for a fault to begin that is sure to have a target, such as the holder of a lock.
+const SLOW_WAIT_MAX: Duration = Duration::from_secs(6);
+/// The number of faults in a row that can give way without a pause. Otherwise an idle schedule would spin.
+const SKIPS_MAX: usize = 2;
 
 /// Injects faults into one cluster, and records them.
 pub(crate) struct Injector {
@@ -37,6 +42,10 @@ pub(crate) struct Injector {
     pub(super) faults: watch::Sender<Vec<Arc<Handle>>>,
     /// Limits the random faults of members. Otherwise a slow recovery and the next fault could cost the quorum.
     member_faults: Semaphore,
+    /// The number of turns in which `lease-expiry` aims at the work under a lock.
+    pub(super) calm: AtomicUsize,
+    /// The writes and watches that faults hold so that another client can overtake them.
+    races: Mutex<Vec<(Fault, Weak<Request>)>>,
 }
 
 /// The state of the random faults.
@@ -65,10 +74,23 @@ pub(super) struct Progress {
     pub(super) span: Option<usize>,
     /// The lease whose renewals the fault stalls.
     pub(super) lease: Option<i64>,
-    /// Whether the schedule has waited for the fault since it began.
-    has_had_turn: bool,
+    /// Whether the fault waits for a long lease to expire. The schedule continues without it.
+    pub(super) is_in_background: bool,
+    pub(super) outcome: Outcome,
+    attention: Attention,
     pub(super) is_stopping: bool,
     pub(super) result: Option<Result<(), Arc<FaultError>>>,
+}
+
+/// How far the schedule has waited for a fault.
+#[derive(Clone, Copy, Default)]
+enum Attention {
+    #[default]
+    None,
+    /// It has waited for the fault to begin.
+    Offered,
+    /// It has waited since the fault began.
+    Given,
 }
 
 impl Injector {
@@ -85,6 +107,8 @@ impl Injector {
             member_faults: Semaphore::new(plan.as_ref().map_or(1, |plan| plan.overlap)),
             plan,
             holds: Mutex::default(),
+            calm: AtomicUsize::new(0),
+            races: Mutex::default(),
             random: watch::Sender::new(Random::Running),
             faults: watch::Sender::default(),
         })
@@ -99,8 +123,17 @@ impl Injector {
     pub(crate) async fn run(self: &Arc<Self>) {
         let Some(plan) = &self.plan else { return };
         self.relay.until_first_client().await;
-        sleep(plan.after).await;
-        if timeout(plan.period.unwrap_or(Duration::MAX), self.follow(plan)).await.is_err() {
+        // Even a sleep of no time would let the first call pass.
+        if !plan.after.is_zero() {
+            sleep(plan.after).await;
+        }
+        let seed = lock(&self.timeline).seed();
+        let steps = || plan.steps(seed, self.cluster.members().len());
+        let faults = join(
+            self.hit_calls(steps().take_while(|step| step.fault.hits_calls()), plan.is_brief),
+            self.follow(steps().skip_while(|step| step.fault.hits_calls()), plan.overlap),
+        );
+        if timeout(plan.period.unwrap_or(Duration::MAX), faults).await.is_err() {
             self.random.send_replace(Random::Finished);
             lock(&self.timeline).announce("Stopping the random faults, because --faults-for is over.");
             self.stop(|fault| fault.is_random);
@@ -123,15 +156,41 @@ impl Injector {
         self.faults.borrow().iter().filter(|fault| is_selected(fault)).cloned().collect()
     }
 
-    /// Starts a fault. It runs in its own task, so that it is never left half done.
-    pub(super) fn start(self: &Arc<Self>, step: Step, is_random: bool) -> Arc<Handle> {
+    /// Records that `fault` holds `call`, until the result is dropped.
+    pub(super) fn begin_race(&self, fault: Fault, call: &Request) -> Arc<Request> {
+        let call = Arc::new(call.clone());
+        let mut races = lock(&self.races);
+        races.retain(|(_, other)| other.strong_count() > 0);
+        races.push((fault, Arc::downgrade(&call)));
+        call
+    }
+
+    /// Returns whether a fault holds a call, and `is_selected` accepts both.
+    pub(super) fn has_race(&self, is_selected: impl Fn(Fault, &Request) -> bool) -> bool {
+        lock(&self.races).iter().any(|(fault, call)| call.upgrade().is_some_and(|call| is_selected(*fault, &call)))
+    }
+
+    /// Returns whether `fault`, which has waited for its target, can begin without exceeding `--overlap`.
+    pub(super) fn has_room_for(&self, fault: &Handle) -> bool {
+        let has_begun = |it: &Handle| !it.step.fault.awaits_target() || it.progress.borrow().span.is_some();
+        let others = self.select(|it| !std::ptr::eq(it, fault) && it.is_scheduled() && has_begun(it));
+        self.plan.as_ref().is_none_or(|plan| others.len() < plan.overlap)
+    }
+
+    /// Returns whether a fault is waiting for a long lease to expire.
+    pub(super) fn awaits_long_lease(&self) -> bool {
+        !self.select(|fault| fault.is_active() && fault.progress.borrow().is_in_background).is_empty()
+    }
+
+    /// Starts a fault, which hits `call` if there is one. It runs in its own task, so that it is never left half done.
+    pub(super) fn start(self: &Arc<Self>, step: Step, is_random: bool, call: Option<Held>) -> Arc<Handle> {
         let handle = Arc::new(Handle { step, is_random, hits: Counter::default(), progress: watch::Sender::default() });
         self.faults.send_modify(|faults| faults.push(Arc::clone(&handle)));
         let (injector, fault) = (Arc::clone(self), Arc::clone(&handle));
         task::spawn(async move {
             let permits = u32::from(is_random && !step.fault.needs_relay());
             let result = match fault.unless_stopped(injector.member_faults.acquire_many(permits)).await {
-                Ok(_permit) => Injection::new(&injector, &fault).run().await,
+                Ok(_permit) => Injection::new(&injector, &fault).run(call).await,
                 Err(error) => Err(error),
             };
             let (span, mut timeline) = (fault.progress.borrow().span, lock(&injector.timeline));
@@ -146,44 +205,92 @@ impl Injector {
         handle
     }
 
-    async fn follow(self: &Arc<Self>, plan: &Plan) {
-        let (seed, began, mut turns) = (lock(&self.timeline).seed(), Instant::now(), Vec::new());
-        for mut step in plan.steps(seed, self.cluster.members().len()) {
-            if turns.len() == plan.overlap {
+    /// Runs `steps` in turn, with up to `overlap` at the same time.
+    async fn follow(self: &Arc<Self>, steps: impl Iterator<Item = Step>, overlap: usize) {
+        let began = Instant::now();
+        let mut steps = steps.peekable();
+        let mut first_call = match steps.peek() {
+            Some(step) if step.turn.at.is_zero() => timeout(AIM_TIMEOUT, self.relay.catch(|_| true)).await.ok(),
+            _ => None,
+        };
+        let mut turns = Vec::new();
+        let mut gap = Duration::ZERO;
+        let mut skips = 0;
+        for mut step in steps {
+            if turns.len() == overlap {
                 turns = select_all(turns).await.2;
             }
-            sleep_until((Instant::now() + step.gap).max(began + step.turn.at)).await;
-            // A fault that has found its target late takes its turn now, because the next fault could mask its effect.
-            for late in self.select(|fault| plan.overlap == 1 && fault.needs_turn()) {
-                late.until_turn_ends().await;
+            if !gap.is_zero() || !step.turn.at.is_zero() {
+                first_call = None;
+                sleep_until((Instant::now() + gap).max(began + step.turn.at)).await;
+            }
+            // A fault whose target has appeared late takes its turn now, because the next fault could mask its effect.
+            while overlap == 1
+                && let Some(late) = self.select(|fault| self.needs_turn(fault)).into_iter().next()
+            {
+                first_call = None;
+                Arc::clone(self).take_turn(late).await;
                 sleep(step.gap).await;
             }
-            let _ = self.random.subscribe().wait_for(|random| *random == Random::Running).await;
-            // Faults that wait for a target must not pile up.
-            if self.select(|it| it.step.fault == step.fault && it.is_random && it.is_active()).len() < plan.overlap {
-                step.turn.at = began.elapsed();
-                let fault = self.start(step, true);
-                // An application that is still starting has not shown its targets yet.
-                let has_started = || self.expects_target(step.fault) || self.expects_target(Fault::LateWrite);
-                let _ = timeout_at(began + WAIT_MAX, poll(has_started)).await;
-                if self.expects_target(step.fault) {
-                    turns.push(task::spawn(fault.until_turn_ends()));
-                }
+            if *self.random.borrow() != Random::Running {
+                first_call = None;
+                let _ = self.random.subscribe().wait_for(|random| *random == Random::Running).await;
             }
+            if first_call.is_none() {
+                step.turn.at = began.elapsed();
+            }
+            // Faults that wait for a target must not pile up.
+            let mut same = self.select(|it| it.step.fault == step.fault && it.is_scheduled());
+            let fault = match same.len() < overlap {
+                true => Some(self.start(step, true, first_call.take_if(|_| !step.fault.awaits_target()))),
+                false => same.pop().filter(|it| it.progress.borrow().span.is_none()),
+            };
+            if let Some(fault) = fault.filter(|_| self.expects_target(step.fault)) {
+                first_call = None;
+                turns.push(task::spawn(Arc::clone(self).take_turn(fault)));
+                skips = 0;
+            } else {
+                skips = (skips + 1) % (SKIPS_MAX + 1);
+            }
+            gap = if skips == 0 { step.gap } else { Duration::ZERO };
         }
+        drop(first_call);
         // After the last of `--steps`, `--faults-for` must still be able to end it.
         std::future::pending().await
     }
 
     /// Returns whether the traffic suggests that `fault` can begin soon. Otherwise the schedule does not wait for it.
     fn expects_target(&self, fault: Fault) -> bool {
-        let traffic = self.relay.traffic();
         match fault {
-            Fault::LostReply | Fault::LateWrite => traffic.has(Request::is_write),
-            Fault::LeaseExpiry => traffic.has(|it| matches!(it.intent, Intent::Renew(_) | Intent::Claim(..))),
+            Fault::LeaseExpiry => {
+                self.relay.traffic().has(|it| matches!(it.intent, Intent::Renew(_) | Intent::Claim(..)))
+            }
             Fault::Compaction => self.relay.count(Stall::Watching) > 0,
             _ => true,
         }
+    }
+
+    fn needs_turn(&self, fault: &Handle) -> bool {
+        fault.is_scheduled() && {
+            let progress = fault.progress.borrow();
+            match progress.attention {
+                Attention::None => progress.span.is_some() || self.expects_target(fault.step.fault),
+                Attention::Offered => progress.span.is_some(),
+                Attention::Given => false,
+            }
+        }
+    }
+
+    /// Waits for `fault` until the schedule may continue.
+    async fn take_turn(self: Arc<Self>, fault: Arc<Handle>) {
+        // If a long lease is stalled already, the others are probably long too.
+        let aims_at_lock = fault.step.fault == Fault::LeaseExpiry
+            && !self.awaits_long_lease()
+            && !self.relay.traffic().locks(|_| true).is_empty();
+        self.calm.fetch_add(aims_at_lock.into(), Relaxed);
+        let is_slow = aims_at_lock || !fault.step.fault.awaits_target();
+        fault.until_turn_ends(if is_slow { SLOW_WAIT_MAX } else { WAIT_MAX }).await;
+        self.calm.fetch_sub(aims_at_lock.into(), Relaxed);
     }
 }
 
@@ -211,21 +318,21 @@ impl Handle {
         }
     }
 
-    fn needs_turn(&self) -> bool {
-        let progress = self.progress.borrow();
-        self.is_random && progress.span.is_some() && progress.result.is_none() && !progress.has_had_turn
+    /// Returns whether this fault is active, and takes turns with the others of the schedule.
+    fn is_scheduled(&self) -> bool {
+        self.is_random && !self.step.fault.hits_calls() && self.is_active() && !self.progress.borrow().is_in_background
     }
 
-    /// Waits until the schedule may continue.
-    async fn until_turn_ends(self: Arc<Self>) {
-        let wait = if self.step.fault == Fault::LeaseExpiry { LEASE_WAIT_MAX } else { WAIT_MAX };
+    /// Waits until the schedule may continue. The fault has the time `wait` to begin.
+    async fn until_turn_ends(&self, wait: Duration) {
+        self.progress.send_modify(|progress| progress.attention = Attention::Offered);
         if timeout(wait, self.until(|progress| progress.span.is_some())).await.is_ok() {
-            self.progress.send_modify(|progress| progress.has_had_turn = true);
+            self.progress.send_modify(|progress| progress.attention = Attention::Given);
             let Step { fault, duration, limit, .. } = self.step;
             let is_prolonged =
                 matches!(fault, Fault::Hang | Fault::Partition | Fault::ClientPause | Fault::LeaseExpiry);
             let duration = if is_prolonged { duration.max(limit) } else { duration };
-            let _ = timeout(duration + WAIT_MAX, self.until(|_| false)).await;
+            let _ = timeout(duration + WAIT_MAX, self.until(|progress| progress.is_in_background)).await;
         }
     }
 }

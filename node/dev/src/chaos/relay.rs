@@ -7,6 +7,7 @@ mod forward;
 mod trap;
 
 use std::collections::VecDeque;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, Once};
 use std::time::Duration;
 
@@ -93,7 +94,13 @@ struct Connection {
     /// The leases that this connection has renewed, or has used for a lock.
     leases: Mutex<VecDeque<i64>>,
     /// Signals that a held request may continue.
-    released: Notify,
+    request_released: Notify,
+    /// Signals that a held reply may continue.
+    reply_released: Notify,
+    /// Whether the replies of several calls are waiting.
+    has_backlog: watch::Sender<bool>,
+    /// Whether a reply is lost. The client then receives nothing more.
+    is_silent: AtomicBool,
     /// Signals that the tap may have frames to add to the requests.
     added: Notify,
     close: Notify,
@@ -200,6 +207,11 @@ impl Relay {
         }
         self.effects.send_modify(|effects| effects.push((effect, Arc::clone(hits))));
         Applied(self, effect, Arc::clone(hits))
+    }
+
+    /// Returns whether a fault may be keeping the clients from writing.
+    pub(super) fn is_obstructed(&self) -> bool {
+        self.effects.borrow().iter().any(|(effect, _)| !matches!(effect, Effect::Delay(_) | Effect::MuteWatches))
     }
 
     fn has(&self, effect: Effect) -> bool {

@@ -1,6 +1,7 @@
 //! What a client's request is for, as far as faults need to know.
 
-use std::time::Duration;
+use std::mem::{Discriminant, discriminant};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use prost::Message;
@@ -14,13 +15,18 @@ use quorate_api::v3electionpb::CampaignRequest;
 use quorate_api::v3lockpb::LockRequest;
 use quorate_member::rpc::{Rpc, Shape};
 
-/// A call, or one renewal in a stream.
+use super::keys::{Form, Keys};
+
+/// A call, or one renewal or new watch in a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Request {
     pub(super) rpc: Rpc,
     /// The call's `grpc-timeout`.
     pub(super) timeout: Option<Duration>,
+    /// When the call or its stream began.
+    began: Instant,
     pub(super) intent: Intent,
+    pub(super) keys: Keys,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,7 +37,9 @@ pub(super) enum Intent {
     Claim(Lock, i64),
     /// Changes this key, and possibly others. The key is empty if it is unknown.
     Write(Bytes),
-    /// Opens a stream whose first watch has this key. The key is empty if it is unknown.
+    /// Changes the key of a [`Lock::Key`], usually to release it.
+    Unlock,
+    /// Creates a watch with this key. The key is empty if it is unknown.
     Watch(Bytes),
     SerializableRead,
     Other,
@@ -46,10 +54,53 @@ pub(super) enum Lock {
     Queue(Bytes),
 }
 
-/// The method and the fixed parts of the key. Requests from the same line of an application usually share both.
-pub(super) type Pattern = (Rpc, Bytes);
+/// A kind of call. Requests from the same line of an application usually have the same pattern.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Pattern {
+    rpc: Rpc,
+    intent: Discriminant<Intent>,
+    /// The fixed parts of the first key.
+    key: Bytes,
+    form: Form,
+}
 
 impl Request {
+    /// Returns a request whose message has not arrived yet.
+    pub(super) fn new(rpc: Rpc, timeout: Option<Duration>) -> Self {
+        Self { rpc, timeout, began: Instant::now(), intent: Intent::Other, keys: Keys::default() }
+    }
+
+    /// Returns this request with its `message`, which is `None` if it is compressed or has arrived in several parts.
+    pub(super) fn with(&self, message: Option<&[u8]>) -> Self {
+        let keys = message.and_then(|message| Keys::decode(self.rpc, message)).unwrap_or_default();
+        Self { intent: Intent::of(self.rpc, message), keys, ..*self }
+    }
+
+    /// Returns how much longer the call can be held, if it is still to succeed before its deadline.
+    pub(super) fn time_left(&self) -> Duration {
+        self.timeout.map_or(Duration::MAX, |timeout| (timeout / 10 * 9).saturating_sub(self.began.elapsed()))
+    }
+
+    /// Returns whether the call can change keys or leases.
+    pub(super) fn is_mutation(&self) -> bool {
+        use Rpc::{Campaign, DeleteRange, LeaseGrant, LeaseRevoke, Lock, Proclaim, Put, Resign, Txn, Unlock};
+        match self.rpc {
+            Txn => !self.keys.is_read_only(),
+            Put | DeleteRange | LeaseGrant | LeaseRevoke | Lock | Unlock | Campaign | Proclaim | Resign => true,
+            _ => false,
+        }
+    }
+
+    pub(super) fn is_renewal(&self) -> bool {
+        self.rpc == Rpc::LeaseKeepAlive
+    }
+
+    /// Returns whether this request creates a watch that misses the writes before its arrival.
+    pub(super) fn is_watch_from_now(&self) -> bool {
+        self.rpc == Rpc::Watch && !self.keys.has_revision
+    }
+
+    /// Returns whether the call changes the application's data, and not just a lock or a lease.
     pub(super) fn is_write(&self) -> bool {
         matches!(self.intent, Intent::Write(_))
     }
@@ -60,25 +111,25 @@ impl Request {
     }
 
     pub(super) fn pattern(&self) -> Pattern {
-        let Intent::Write(key) = &self.intent else { return (self.rpc, Bytes::new()) };
+        let key = self.keys.first().cloned().unwrap_or_default();
         // A segment with a digit is probably an ID or a counter.
         let segments =
             key.split_inclusive(|byte| b"/-_.:".contains(byte)).filter(|it| !it.iter().any(u8::is_ascii_digit));
-        (self.rpc, segments.flatten().copied().collect())
+        let key = segments.flatten().copied().collect();
+        Pattern { rpc: self.rpc, intent: discriminant(&self.intent), key, form: self.keys.form() }
     }
 
-    /// Returns the method, with the key of a write.
+    /// Returns the method, with its first key.
     pub(super) fn describe(&self) -> String {
-        match &self.intent {
-            Intent::Write(key) if !key.is_empty() => format!("{:?} of {}", self.rpc, quoted(key)),
-            _ => format!("{:?}", self.rpc),
+        match self.keys.first() {
+            Some(key) => format!("{:?} of {}", self.rpc, quoted(key)),
+            None => format!("{:?}", self.rpc),
         }
     }
 }
 
 impl Intent {
-    /// Returns the intent of a request. `message` is `None` if it is compressed, or has arrived in several parts.
-    pub(super) fn of(rpc: Rpc, message: Option<&[u8]>) -> Self {
+    fn of(rpc: Rpc, message: Option<&[u8]>) -> Self {
         message.and_then(|message| Self::decode(rpc, message)).unwrap_or(match rpc {
             Rpc::LeaseKeepAlive => Self::Renew(None),
             Rpc::Watch => Self::Watch(Bytes::new()),
@@ -153,13 +204,20 @@ fn quoted(key: &[u8]) -> String {
 }
 
 #[cfg(test)]
+impl Request {
+    pub(super) fn put(key: &str) -> Self {
+        let put = PutRequest { key: key.to_owned().into(), ..PutRequest::default() };
+        Self::new(Rpc::Put, None).with(Some(&put.encode_to_vec()))
+    }
+}
+
+#[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn a_pattern_ignores_only_the_segments_with_digits() {
-        let pattern =
-            |key: &'static str| Request { rpc: Rpc::Put, timeout: None, intent: Intent::Write(key.into()) }.pattern();
+        let pattern = |key| Request::put(key).pattern();
         assert_eq!(pattern("/v1/orders/17/state"), pattern("/v1/orders/a3f/state"));
         assert_ne!(pattern("/v1/orders"), pattern("/v1/heartbeat"));
     }

@@ -1,14 +1,20 @@
 //! The sequence of faults, as a pure function of the seed, the plan and the cluster's size.
 
+use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 
 use quorate_core::rng::Rng;
+use quorate_member::rpc::Rpc;
 
 /// The time between two faults, in milliseconds.
 const GAP_MS: Range<u64> = 100..400;
-/// The least time between the first connection and the first fault, in which the relay learns what the clients do.
-const FIRST_GAP: Duration = Duration::from_millis(400);
+/// The time from the first connection to the first round, in milliseconds, unless that round begins with the first call.
+const FIRST_GAP_MS: Range<u64> = 400..1000;
+/// The longest silence after a lost reply, and the longest hold. Many clients have a timeout of five seconds.
+const CALL_FAULT_MAX: Duration = Duration::from_secs(6);
+/// The longest hold of `--faults delays`.
+const BRIEF_MAX: Duration = Duration::from_millis(300);
 /// How long a fault that waits for a client to give up may last.
 const PROLONGED_MAX: Duration = Duration::from_secs(10);
 
@@ -24,6 +30,8 @@ pub(crate) enum Fault {
     Kill,
     Pause,
     LateWrite,
+    LateRequest,
+    LateReply,
     Latency,
     ClientPause,
     Outage,
@@ -31,7 +39,7 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    pub(crate) const ALL: [Self; 13] = [
+    pub(crate) const ALL: [Self; 15] = [
         Self::LostReply,
         Self::Hang,
         Self::Partition,
@@ -41,11 +49,16 @@ impl Fault {
         Self::Kill,
         Self::Pause,
         Self::LateWrite,
+        Self::LateRequest,
+        Self::LateReply,
         Self::Latency,
         Self::ClientPause,
         Self::Outage,
         Self::QuorumLoss,
     ];
+
+    /// The faults of `--faults delays`, which make no call fail.
+    pub(crate) const DELAYS: [Self; 3] = [Self::LateWrite, Self::LateRequest, Self::LateReply];
 
     /// Returns the faults of `--faults all`, which leave the cluster its quorum.
     pub(crate) fn defaults() -> Vec<Self> {
@@ -75,6 +88,8 @@ impl Fault {
             Self::Outage => "outage",
             Self::QuorumLoss => "quorum-loss",
             Self::LateWrite => "late-write",
+            Self::LateRequest => "late-request",
+            Self::LateReply => "late-reply",
             Self::Latency => "latency",
             Self::ClientPause => "client-pause",
         }
@@ -92,6 +107,8 @@ impl Fault {
             Self::Kill => "A member is killed, and later restarted.",
             Self::Pause => "A member is frozen, and later resumed.",
             Self::LateWrite => "A write is delayed, so that another one can overtake it.",
+            Self::LateRequest => "A read, a new watch or another request is delayed, so that a write can overtake it.",
+            Self::LateReply => "A reply is delayed, so that it is outdated when it arrives.",
             Self::Latency => "All data between the clients and the members arrives later.",
             Self::ClientPause => "A process of the command is frozen, and later resumed.",
             Self::Outage => "All members are killed, and later restarted. Not a default.",
@@ -105,34 +122,47 @@ impl Fault {
     }
 
     /// Returns whether this fault affects all members.
-    pub(super) fn is_outage(self) -> bool {
+    pub(crate) fn is_outage(self) -> bool {
         matches!(self, Self::Outage | Self::QuorumLoss)
     }
 
     /// Returns whether this fault acts on the clients' connections, and not on members.
     pub(super) fn needs_relay(self) -> bool {
-        self.awaits_target() || matches!(self, Self::Hang | Self::Latency | Self::ClientPause)
+        self.hits_calls() || self.awaits_target() || matches!(self, Self::Hang | Self::Latency | Self::ClientPause)
     }
 
-    /// Returns whether this fault waits until a client does a certain thing, such as a write.
+    /// Returns whether this fault hits single calls. Its step lasts for the whole run, and hits many of them.
+    pub(super) fn hits_calls(self) -> bool {
+        self == Self::LostReply || Self::DELAYS.contains(&self)
+    }
+
+    /// Returns the reason for the summary, if this fault hits single calls and has found none.
+    pub(super) fn missing_call(self) -> &'static str {
+        match self {
+            Self::LostReply => "the clients committed too few writes",
+            Self::LateWrite => "the clients sent too few writes",
+            Self::LateRequest => "the clients sent too few requests other than writes",
+            _ => "the clients received too few replies",
+        }
+    }
+
+    /// Returns whether this fault waits until a client has a lease or a watch.
     pub(super) fn awaits_target(self) -> bool {
-        matches!(self, Self::LostReply | Self::LateWrite | Self::LeaseExpiry | Self::Compaction)
+        matches!(self, Self::LeaseExpiry | Self::Compaction)
     }
 
     /// Returns whether this fault is a single event, and not a state that can last for any time.
     fn is_event(self) -> bool {
-        self.awaits_target() || self == Self::LeaderChange
+        self.hits_calls() || self.awaits_target() || self == Self::LeaderChange
     }
 
     fn draw_duration(self, rng: &mut Rng) -> Duration {
         match self {
-            // A client sees a broken connection in one case, and may reach its own timeout in the other.
-            Self::LostReply if rng.chance(1, 2) => Duration::ZERO,
             Self::LeaderChange => Duration::ZERO,
             // Many clients have a timeout of five seconds.
             Self::LostReply | Self::Hang if rng.chance(1, 4) => draw_ms(rng, 5500..7000),
             Self::LostReply | Self::Hang | Self::Kill | Self::Pause => draw_ms(rng, 500..2500),
-            Self::LateWrite => draw_ms(rng, 2000..3000),
+            Self::LateWrite | Self::LateRequest | Self::LateReply => draw_ms(rng, 1200..2200),
             Self::Latency | Self::ClientPause => draw_ms(rng, 700..1500),
             // This is long enough for an election.
             Self::Partition => draw_ms(rng, 1500..4000),
@@ -146,6 +176,10 @@ impl Fault {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Plan {
     pub(crate) faults: Vec<Fault>,
+    /// The kinds that `--require-faults` would require. They come first in a round, so that a short run meets them.
+    pub(crate) named: Vec<Fault>,
+    /// Whether calls are held only briefly, as for `--faults delays`.
+    pub(crate) is_brief: bool,
     /// The quiet time after the first connection.
     pub(crate) after: Duration,
     /// The time with faults, if it is limited.
@@ -161,12 +195,22 @@ pub(crate) struct Plan {
 }
 
 /// The place of a step in a run.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Turn {
     /// The position in the schedule, from 1. It is 0 for a fault that a test has requested.
     pub(crate) number: u32,
     /// The time since the random faults began.
     pub(crate) at: Duration,
+    /// The only method to hit, for a fault that hits single calls.
+    pub(crate) method: Option<Rpc>,
+}
+
+/// Formats the turn as an item of `--steps`.
+impl fmt::Display for Turn {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let method = self.method.map(|method| format!(":{method:?}")).unwrap_or_default();
+        write!(f, "{}{method}@{:.2}s", self.number, self.at.as_secs_f64())
+    }
 }
 
 impl Plan {
@@ -182,8 +226,9 @@ impl Plan {
     pub(super) fn steps(&self, seed: u64, size: usize) -> impl Iterator<Item = Step> {
         // With a separate generator, `longest` changes only the durations.
         let mut rng = Rng::new(!seed);
-        let steps = schedule(seed, &self.faults, size).map(move |step| {
-            let Some(longest) = self.longest else { return step };
+        let steps = schedule(seed, &self.faults, &self.named, size).map(move |step| {
+            let brief = (self.is_brief && Fault::DELAYS.contains(&step.fault)).then_some(BRIEF_MAX);
+            let Some(longest) = self.longest.or(brief) else { return step };
             // A long pause of the command would only trigger the timeouts of its own tests.
             let may_be_long = !step.fault.is_event() && step.fault != Fault::ClientPause;
             let is_long = step.fault.is_outage() || (may_be_long && rng.chance(1, 4));
@@ -192,10 +237,10 @@ impl Plan {
             Step { duration, limit: step.limit.min(longest), ..step }
         });
         let count = self.only.as_ref().map_or(usize::MAX, |only| only.last().map_or(0, |it| it.number as usize));
-        steps.take(count).filter_map(|step| {
-            let Some(only) = &self.only else { return Some(step) };
-            let turn = *only.iter().find(|turn| turn.number == step.turn.number)?;
-            Some(Step { turn, gap: Duration::ZERO, ..step })
+        steps.take(count).flat_map(|step| {
+            let Some(only) = &self.only else { return vec![step] };
+            let turns = only.iter().filter(|turn| turn.number == step.turn.number);
+            turns.map(|&turn| Step { turn, gap: Duration::ZERO, ..step }).collect()
         })
     }
 }
@@ -205,14 +250,14 @@ impl Plan {
 pub(crate) struct Step {
     /// Before the step starts, its time is the earliest allowed one.
     pub(super) turn: Turn,
-    /// The time between the end of the previous fault and this one.
+    /// The time between the end of this fault and the next one.
     pub(super) gap: Duration,
     pub(super) fault: Fault,
     /// How long the fault lasts. For a lease, this time begins when it has expired.
     pub(super) duration: Duration,
     /// How long the fault may last if it waits for the clients to react.
     pub(super) limit: Duration,
-    /// The latency to add in each direction.
+    /// The latency to add in each direction, or how long a call stays held after a write has overtaken it.
     pub(super) delay: Duration,
     /// Whether `lease-expiry` prefers the work under a lock to a renewal.
     pub(super) prefers_lock: bool,
@@ -228,8 +273,8 @@ impl Step {
     /// Returns the step for a test's request without parameters. A lasting fault continues until the test stops it.
     pub(super) fn requested(fault: Fault) -> Self {
         let duration = match fault {
-            // The test may be unable to stop these, because it is frozen or waits for its write.
-            Fault::ClientPause | Fault::LateWrite => Duration::from_secs(3),
+            // The test may be unable to stop these, because it is frozen or waits for its call.
+            Fault::ClientPause | Fault::LateWrite | Fault::LateRequest | Fault::LateReply => Duration::from_secs(3),
             _ if fault.is_event() => Duration::ZERO,
             _ => Duration::MAX,
         };
@@ -247,35 +292,45 @@ impl Step {
         }
     }
 
+    /// Returns a generator for a step that makes many choices.
+    pub(super) fn rng(&self) -> Rng {
+        Rng::new(self.choice as u64)
+    }
+
     /// Returns this step's choice among `candidates`, or `None` if there are none.
     pub(super) fn choose<'a, T>(&self, candidates: &'a [T]) -> Option<&'a T> {
         candidates.get(self.choice.checked_rem(candidates.len())?)
     }
 }
 
-/// Returns the schedule of `seed` for `size` members. It is endless, unless none of `faults` applies to that size.
+/// Returns the schedule of `seed` for `size` members.
 ///
-/// The schedule consists of rounds that have each fault once, so that a short run sees as many kinds as possible. Each
-/// round opens with the faults that wait for a target, because their targets may be rare.
-fn schedule(seed: u64, faults: &[Fault], size: usize) -> impl Iterator<Item = Step> {
-    let (mut rng, mut opening, mut rest, mut round) = (Rng::new(seed), Vec::new(), Vec::<Fault>::new(), 0);
+/// It begins with one step for each fault that hits single calls. The other faults follow in endless rounds.
+fn schedule(seed: u64, faults: &[Fault], named: &[Fault], size: usize) -> impl Iterator<Item = Step> {
+    let kinds = Fault::ALL.into_iter().filter(|fault| faults.contains(fault) && fault.applies_to(size));
+    let (mut left, others): (Vec<Fault>, Vec<Fault>) = kinds.partition(|fault| fault.hits_calls());
+    let mut rng = Rng::new(seed);
+    // Consecutive seeds begin with different kinds, and each kind meets the first call in every third of its seeds.
+    let count = others.len().max(1) as u64;
+    let mut leader = others.get((seed % count) as usize).copied();
+    let meets_first_call = (seed / count + seed % count) % 3 == 2;
+    let start = if meets_first_call { Duration::ZERO } else { draw_ms(&mut rng, FIRST_GAP_MS) };
+    let mut has_lost_lease = false;
     (1..).map_while(move |number| {
-        if opening.is_empty() && rest.is_empty() {
-            let kinds = Fault::ALL.into_iter().filter(|fault| faults.contains(fault) && fault.applies_to(size));
-            (opening, rest) = kinds.partition(|fault| fault.awaits_target());
-            round += 1;
+        if left.is_empty() {
+            left = round(&mut rng, others.clone(), named, leader.take());
         }
-        let left = if opening.is_empty() { &mut rest } else { &mut opening };
-        let fault = (!left.is_empty()).then(|| left.remove(rng.below(left.len() as u64) as usize))?;
-        let duration = fault.draw_duration(&mut rng);
+        let fault = (!left.is_empty()).then(|| left.remove(0))?;
+        let prefers_lock = !has_lost_lease || rng.chance(1, 2);
+        has_lost_lease |= fault == Fault::LeaseExpiry;
         Some(Step {
-            turn: Turn { number, at: FIRST_GAP },
+            turn: Turn { number, at: if fault.hits_calls() { Duration::ZERO } else { start }, method: None },
             gap: draw_ms(&mut rng, GAP_MS),
             fault,
-            duration,
-            limit: PROLONGED_MAX,
+            duration: fault.draw_duration(&mut rng),
+            limit: if fault.hits_calls() { CALL_FAULT_MAX } else { PROLONGED_MAX },
             delay: draw_ms(&mut rng, 20..250),
-            prefers_lock: round == 1 || rng.chance(1, 2),
+            prefers_lock,
             member: rng.chance(2, 3).then(|| rng.below(size as u64) as usize),
             lease: None,
             choice: rng.below(1 << 16) as usize,
@@ -283,8 +338,39 @@ fn schedule(seed: u64, faults: &[Fault], size: usize) -> impl Iterator<Item = St
     })
 }
 
-fn draw_ms(rng: &mut Rng, range: Range<u64>) -> Duration {
+/// Shuffles `kinds`. The `named` ones come first, and then `leader`.
+///
+/// The faults that wait for a target follow, and come again halfway through the rest. They cost no time without a target.
+fn round(rng: &mut Rng, mut kinds: Vec<Fault>, named: &[Fault], leader: Option<Fault>) -> Vec<Fault> {
+    kinds.sort_by_cached_key(|fault| {
+        let is_named = named.contains(fault);
+        let is_early = [is_named && fault.awaits_target(), is_named, Some(*fault) == leader, fault.awaits_target()];
+        (std::cmp::Reverse(is_early), rng.next_u64())
+    });
+    let again: Vec<Fault> = kinds.iter().copied().filter(|fault| fault.awaits_target()).collect();
+    let second_half = kinds.split_off((kinds.len() + again.len()).div_ceil(2));
+    [kinds, again, second_half].concat()
+}
+
+pub(super) fn draw_ms(rng: &mut Rng, range: Range<u64>) -> Duration {
     Duration::from_millis(range.start + rng.below(range.end - range.start))
+}
+
+#[cfg(test)]
+impl Plan {
+    pub(super) fn with(faults: &[Fault]) -> Self {
+        Self {
+            faults: faults.into(),
+            named: Vec::new(),
+            is_brief: false,
+            after: Duration::ZERO,
+            period: None,
+            longest: None,
+            overlap: 1,
+            may_revoke: false,
+            only: None,
+        }
+    }
 }
 
 #[cfg(test)]
@@ -293,7 +379,7 @@ mod tests {
 
     #[test]
     fn a_schedule_depends_on_the_seed_but_not_on_the_order_of_the_faults() {
-        let steps = |seed, faults: &[Fault]| schedule(seed, faults, 3).take(20).collect::<Vec<_>>();
+        let steps = |seed, faults: &[Fault]| schedule(seed, faults, &[], 3).take(20).collect::<Vec<_>>();
         let (faults, reordered) = ([Fault::Hang, Fault::Kill], [Fault::Kill, Fault::Hang, Fault::Kill]);
         assert_eq!(steps(7, &faults), steps(7, &reordered));
         assert_ne!(steps(7, &faults), steps(8, &faults));
@@ -302,23 +388,38 @@ mod tests {
     #[test]
     fn every_round_has_every_fault() {
         for seed in 0..50 {
-            let faults: Vec<Fault> = schedule(seed, &Fault::ALL, 3).take(39).map(|step| step.fault).collect();
-            assert!(faults.chunks(13).all(|round| Fault::ALL.iter().all(|fault| round.contains(fault))), "{faults:?}");
+            let faults: Vec<Fault> = schedule(seed, &Fault::ALL, &[], 3).take(4 + 39).map(|step| step.fault).collect();
+            let (calls, rounds) = faults.split_at(4);
+            for round in rounds.chunks(13) {
+                assert!(Fault::ALL.iter().all(|it| round.contains(it) != calls.contains(it)), "{faults:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn consecutive_seeds_begin_with_every_kind_and_let_it_meet_the_first_call() {
+        let faults = Fault::defaults();
+        let first = |seed| schedule(seed, &faults, &[], 3).find(|step| !step.fault.hits_calls()).unwrap();
+        for start in [0, 5, 1000, u64::MAX - 24] {
+            let steps: Vec<Step> = (start..start + 24).map(first).collect();
+            for fault in faults.iter().filter(|fault| !fault.hits_calls()) {
+                assert!(steps[..8].iter().any(|step| step.fault == *fault));
+                assert!(steps.iter().any(|step| step.fault == *fault && step.turn.at.is_zero()));
+            }
+        }
+    }
+
+    #[test]
+    fn a_named_fault_opens_the_round_in_every_seed() {
+        for seed in 0..20 {
+            assert_eq!(schedule(seed, &Fault::ALL, &[Fault::Kill], 3).nth(4).unwrap().fault, Fault::Kill);
         }
     }
 
     #[test]
     fn outages_come_close_to_the_longest_duration_and_no_fault_exceeds_it() {
         for longest in [Duration::from_millis(200), Duration::from_secs(40)] {
-            let plan = Plan {
-                faults: Fault::ALL.into(),
-                after: Duration::ZERO,
-                period: None,
-                longest: Some(longest),
-                overlap: 1,
-                may_revoke: true,
-                only: None,
-            };
+            let plan = Plan { longest: Some(longest), ..Plan::with(&Fault::ALL) };
             let (long, short): (Vec<Step>, _) =
                 plan.steps(3, 3).take(300).partition(|it| it.duration >= longest * 3 / 4);
             assert!(long.iter().all(|step| step.duration <= longest));
@@ -329,7 +430,7 @@ mod tests {
 
     #[test]
     fn a_single_member_gets_no_fault_that_needs_others() {
-        assert_eq!(schedule(0, &[Fault::Partition, Fault::LeaderChange], 1).next(), None);
-        assert!(schedule(0, &Fault::ALL, 1).take(50).all(|step| matches!(step.member, None | Some(0))));
+        assert_eq!(schedule(0, &[Fault::Partition, Fault::LeaderChange], &[], 1).next(), None);
+        assert!(schedule(0, &Fault::ALL, &[], 1).take(50).all(|step| matches!(step.member, None | Some(0))));
     }
 }

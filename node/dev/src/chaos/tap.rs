@@ -49,21 +49,26 @@ pub(super) struct Tap {
     pub(super) renewals_to_repeat: Vec<i64>,
 }
 
-/// Bytes from the client.
+/// Bytes that the relay can delay separately.
 pub(super) struct Piece {
     pub(super) bytes: BytesMut,
     /// The stream within which the bytes must stay in order. Without one, they concern the connection and are never held.
     pub(super) stream: Option<u32>,
-    /// The request that begins in these bytes.
-    pub(super) request: Option<Request>,
+    /// Whether the bytes are HTTP/2 headers. They change the connection's compression state, so no others may overtake them.
+    pub(super) is_headers: bool,
+    /// The call whose request or reply begins in these bytes.
+    pub(super) call: Option<(Request, Stage)>,
 }
 
-/// Bytes for the client.
-#[derive(Default)]
-pub(super) struct Replies {
-    pub(super) bytes: Vec<u8>,
-    /// The successful writes that these bytes acknowledge.
-    pub(super) written: Vec<Request>,
+/// How far a call has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// The client has sent the request.
+    Sent,
+    /// The member has replied, without having written anything.
+    Answered,
+    /// The member has acknowledged a successful write.
+    Committed,
 }
 
 struct Call {
@@ -72,7 +77,7 @@ struct Call {
     request: Option<Request>,
     is_json: bool,
     has_body: bool,
-    /// Whether an HTTP/1 call has its reply. It is kept, because more of the reply may follow.
+    /// Whether the call has its reply. It is kept, because more of the reply may follow.
     is_answered: bool,
     /// The leases that this gRPC stream has renewed. It is empty unless another message can follow right now.
     renewed: VecDeque<i64>,
@@ -90,14 +95,24 @@ impl Call {
         self.rpc().is_some_and(|rpc| rpc.row().shape != Shape::Unary && !(self.is_json && rpc == Rpc::LeaseKeepAlive))
     }
 
-    /// Returns the request if `data` is the reply to a successful write. A failed gRPC call has no data.
-    fn written(&self, data: &[u8]) -> Option<Request> {
+    /// Observes a part of the reply. Returns the call if it is the first part of a unary reply, or acknowledges a write.
+    fn read_reply(&mut self, data: &[u8]) -> Option<(Request, Stage)> {
+        let was_answered = self.is_answered;
+        self.is_answered = !self.is_stream();
+        // HTTP/1 may deliver the head of a JSON reply before its body.
+        let request = self.request.clone().filter(|_| self.is_answered && (self.is_json || !was_answered))?;
         let has = |field: &str| String::from_utf8_lossy(data).contains(field);
-        self.request.clone().filter(|request| match (request.rpc, self.is_json) {
+        // A failed gRPC call has no data.
+        let is_committed = match (request.rpc, self.is_json) {
             (Rpc::Txn, true) => has("\"response_put\"") || has("\"response_delete_range\""),
             (Rpc::Txn, false) => decode(data).is_some_and(|txn| has_written(&txn)),
-            (rpc, is_json) => is_write(rpc) && (!is_json || has("\"header\"")),
-        })
+            (_, is_json) => request.is_mutation() && (!is_json || has("\"header\"")),
+        };
+        if is_committed {
+            Some((request, Stage::Committed))
+        } else {
+            (!was_answered).then_some((request, Stage::Answered))
+        }
     }
 
     /// Returns whether `data` from a watch has events.
@@ -108,25 +123,27 @@ impl Call {
         }
     }
 
-    /// Observes a part of the request's body. Returns the request if it is the first part, or another renewal.
+    /// Observes a part of the request's body. Returns the request if it is the first part, another renewal or another watch.
     fn read_body(&mut self, data: &[u8]) -> Option<Request> {
         let request = self.request.as_mut()?;
         // The framing of a chunked body is no renewal.
         let is_framing = self.is_json && data.iter().all(|it| it.is_ascii_hexdigit() || it.is_ascii_whitespace());
-        if data.is_empty() || is_framing || (self.has_body && request.rpc != Rpc::LeaseKeepAlive) {
+        if data.is_empty() || is_framing || (self.has_body && !matches!(request.rpc, Rpc::LeaseKeepAlive | Rpc::Watch))
+        {
             return None;
         }
-        self.has_body = true;
-        request.intent = if self.is_json {
+        let latest = if self.is_json {
             let start = data.iter().position(|byte| *byte == b'{');
-            Intent::of(
-                request.rpc,
-                start.and_then(|it| (Server::get().json_to_protobuf)(request.rpc, &data[it..])).as_deref(),
-            )
+            request.with(start.and_then(|it| (Server::get().json_to_protobuf)(request.rpc, &data[it..])).as_deref())
         } else {
-            Intent::of(request.rpc, message(data))
+            request.with(message(data))
         };
-        Some(request.clone())
+        if self.has_body {
+            return (latest.is_renewal() || latest.keys.first().is_some()).then_some(latest);
+        }
+        self.has_body = true;
+        *request = latest.clone();
+        Some(latest)
     }
 
     /// Adds this call to `hits`, unless it is already counted there.
@@ -197,7 +214,12 @@ impl Tap {
         let mut pieces = Vec::new();
         if self.is_http2.is_none() {
             if self.from_client.starts_with(PREFACE) {
-                pieces.push(Piece { bytes: self.from_client.split_to(PREFACE.len()), stream: None, request: None });
+                pieces.push(Piece {
+                    bytes: self.from_client.split_to(PREFACE.len()),
+                    stream: None,
+                    is_headers: false,
+                    call: None,
+                });
                 self.is_http2 = Some(true);
             } else if !PREFACE.starts_with(&self.from_client) {
                 self.is_http2 = Some(false);
@@ -216,17 +238,14 @@ impl Tap {
     }
 
     /// Observes bytes from the member. With `mutes`, the data of watches is dropped from now on.
-    pub(super) fn reply(&mut self, bytes: &[u8], mutes: bool) -> Replies {
-        let mut replies = Replies::default();
+    pub(super) fn reply(&mut self, bytes: &[u8], mutes: bool) -> Vec<Piece> {
+        let mut pieces = Vec::new();
         if self.is_http2 == Some(false) {
-            if let Some(call) = self.calls.get_mut(&0) {
-                call.is_answered = !call.is_stream();
-                replies.written.extend(call.written(bytes));
-            }
+            let call = self.calls.get_mut(&0).and_then(|call| call.read_reply(bytes));
             if !self.drops(0, bytes, mutes) {
-                replies.bytes.extend_from_slice(bytes);
+                pieces.push(Piece { bytes: bytes.into(), stream: Some(0), is_headers: false, call });
             }
-            return replies;
+            return pieces;
         }
         self.from_member.extend_from_slice(bytes);
         while let Some((header, bytes)) = next_frame(&mut self.from_member) {
@@ -235,14 +254,21 @@ impl Tap {
                 self.dropped_bytes += header.length as u32;
                 continue;
             }
-            let write = data.and_then(|data| self.calls.get(&header.stream)?.written(data));
-            if write.is_some() || header.kind == frame::RST_STREAM || header.flags & frame::END_STREAM != 0 {
+            let mut call = data.and_then(|data| self.calls.get_mut(&header.stream)?.read_reply(data));
+            if header.kind == frame::RST_STREAM || header.flags & frame::END_STREAM != 0 {
                 self.calls.remove(&header.stream);
             }
-            replies.written.extend(write);
-            replies.bytes.extend_from_slice(&bytes);
+            let stream = (header.stream != 0).then_some(header.stream);
+            // A reply is held together with its headers, unless they have left already.
+            if call.is_some()
+                && let Some(headers) = pieces.iter_mut().find(|it| it.stream == stream && it.call.is_none())
+            {
+                headers.call = call.take();
+            }
+            let is_headers = matches!(header.kind, frame::HEADERS | frame::CONTINUATION);
+            pieces.push(Piece { bytes, stream, is_headers, call });
         }
-        replies
+        pieces
     }
 
     /// Returns whether `data` belongs to a muted watch. A muted connection stays muted, so that no watch has a gap.
@@ -262,7 +288,7 @@ impl Tap {
         let grpc = Rpc::at(target);
         let after_version = target.split('?').next().and_then(|path| path.splitn(3, '/').nth(2)).unwrap_or_default();
         let rpc = grpc.or_else(|| Rpc::ALL.iter().copied().find(|rpc| rpc.row().json_paths.contains(&after_version)));
-        let request = rpc.map(|rpc| Request { rpc, timeout, intent: Intent::Other });
+        let request = rpc.map(|rpc| Request::new(rpc, timeout));
         self.call_count += 1;
         let (number, is_json) = (self.call_count, grpc.is_none());
         self.calls.insert(
@@ -282,7 +308,7 @@ impl Tap {
     fn http2_request(&mut self, header: Header, bytes: BytesMut) -> Option<Piece> {
         let (data, mut request) = (content(header, &bytes[HEADER_BYTES..]).unwrap_or_default(), None);
         match header.kind {
-            // Headers change the compression state of the connection, so no other headers may overtake them.
+            // The headers of a request are never held, because all later calls would have to wait for them.
             frame::HEADERS | frame::CONTINUATION => {
                 self.block_frames.extend_from_slice(&bytes);
                 if self.block.len() <= BLOCK_BYTES_MAX {
@@ -295,7 +321,7 @@ impl Tap {
                 } else if self.block_frames.len() <= BLOCK_BYTES_MAX {
                     return None;
                 }
-                return Some(Piece { bytes: self.block_frames.split(), stream: None, request: None });
+                return Some(Piece { bytes: self.block_frames.split(), stream: None, is_headers: true, call: None });
             }
             frame::DATA => {
                 if let Some(call) = self.calls.get_mut(&header.stream) {
@@ -310,7 +336,8 @@ impl Tap {
             frame::RST_STREAM => _ = self.calls.remove(&header.stream),
             _ => {}
         }
-        Some(Piece { bytes, stream: (header.stream != 0).then_some(header.stream), request })
+        let call = request.map(|request| (request, Stage::Sent));
+        Some(Piece { bytes, stream: (header.stream != 0).then_some(header.stream), is_headers: false, call })
     }
 
     /// Observes HTTP/1. Clients wait for each reply, so a request line arrives at the start of a read.
@@ -325,14 +352,8 @@ impl Tap {
             call.is_answered = false;
             call.read_body(body)
         });
-        Piece { bytes, stream: Some(0), request }
+        Piece { bytes, stream: Some(0), is_headers: false, call: request.map(|request| (request, Stage::Sent)) }
     }
-}
-
-/// Returns whether the method can change keys or leases.
-fn is_write(rpc: Rpc) -> bool {
-    use Rpc::{Campaign, DeleteRange, LeaseGrant, LeaseRevoke, Lock, Proclaim, Put, Resign, Txn, Unlock};
-    matches!(rpc, Put | DeleteRange | Txn | LeaseGrant | LeaseRevoke | Lock | Unlock | Campaign | Proclaim | Resign)
 }
 
 fn has_written(txn: &TxnResponse) -> bool {
@@ -369,10 +390,11 @@ fn decode<M: Message + Default>(data: &[u8]) -> Option<M> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_api::etcdserverpb::ResponseOp;
+    use quorate_api::etcdserverpb::watch_request::RequestUnion;
+    use quorate_api::etcdserverpb::{ResponseOp, WatchCreateRequest, WatchRequest};
+    use quorate_http2::frame::{DATA, END_HEADERS, END_STREAM, HEADERS, RST_STREAM, frame};
 
     use super::*;
-    use quorate_http2::frame::{DATA, END_HEADERS, END_STREAM, HEADERS, RST_STREAM, frame};
 
     /// Returns a tap that has seen a call of `rpc` on stream 1, one byte at a time. The path is in the dynamic table.
     fn calling(rpc: Rpc) -> Tap {
@@ -386,9 +408,9 @@ mod tests {
 
     impl Tap {
         fn written(&mut self, bytes: &[u8]) -> Option<Rpc> {
-            let replies = self.reply(bytes, false);
-            assert_eq!(replies.bytes, bytes);
-            replies.written.first().map(|request| request.rpc)
+            let piece = self.reply(bytes, false).remove(0);
+            assert_eq!(piece.bytes, bytes);
+            piece.call.filter(|(_, stage)| *stage == Stage::Committed).map(|(request, _)| request.rpc)
         }
     }
 
@@ -403,7 +425,7 @@ mod tests {
         assert_eq!(tap.written(&frame(HEADERS, END_HEADERS | END_STREAM, 1, &[0x88])), None);
         tap.request(&frame(HEADERS, END_HEADERS, 3, &[0x83, 0x80 | 62]));
         assert_eq!(tap.written(&data(3, &())), Some(Rpc::Put));
-        assert!(tap.calls.is_empty());
+        assert_eq!(tap.open_calls().count(), 0);
 
         let txn = |it| TxnResponse { responses: vec![ResponseOp { response: Some(it) }], ..Default::default() };
         let (read, put) = (Response::ResponseRange(Default::default()), Response::ResponsePut(Default::default()));
@@ -414,7 +436,7 @@ mod tests {
     #[test]
     fn renewals_and_watches_are_recognized() {
         let pieces = calling(Rpc::LeaseKeepAlive).request(&data(1, &LeaseKeepAliveRequest { id: 9 }));
-        assert_eq!(pieces[0].request.as_ref().unwrap().intent, Intent::Renew(Some(9)));
+        assert_eq!(pieces[0].call.as_ref().unwrap().0.intent, Intent::Renew(Some(9)));
         let mut tap = calling(Rpc::Watch);
         assert!(tap.is_watching());
         tap.request(&frame(RST_STREAM, 0, 1, &[0; 4]));
@@ -422,11 +444,22 @@ mod tests {
     }
 
     #[test]
+    fn each_new_watch_of_a_stream_is_a_request() {
+        let mut tap = calling(Rpc::Watch);
+        let mut send = |it| tap.request(&data(1, &WatchRequest { request_union: Some(it) })).remove(0).call;
+        for key in ["a", "b"] {
+            let call = send(RequestUnion::CreateRequest(WatchCreateRequest { key: key.into(), ..Default::default() }));
+            assert_eq!(call.unwrap().0.describe(), format!("Watch of {key:?}"));
+        }
+        assert_eq!(send(RequestUnion::CancelRequest(Default::default())), None);
+    }
+
+    #[test]
     fn a_muted_watch_never_continues_after_its_gap() {
         let mut tap = calling(Rpc::Watch);
-        assert!(tap.reply(&data(1, &()), true).bytes.is_empty());
-        assert!(tap.reply(&data(1, &()), false).bytes.is_empty());
-        assert_eq!(tap.reply(&data(3, &()), true).bytes, data(3, &()));
+        assert!(tap.reply(&data(1, &()), true).is_empty());
+        assert!(tap.reply(&data(1, &()), false).is_empty());
+        assert_eq!(tap.reply(&data(3, &()), true)[0].bytes, data(3, &()));
         assert_eq!(tap.take_additions()[0].bytes, frame(frame::WINDOW_UPDATE, 0, 0, &[0, 0, 0, 10]));
     }
 

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use time::OffsetDateTime;
 
 pub(crate) use self::page::escape;
+use super::admin::Lease;
 use super::hits::{Counter, counted};
 use super::lock;
 use super::schedule::{Fault, Step, Turn};
@@ -39,6 +40,11 @@ pub(crate) struct Timeline {
     /// Whether the command has ever connected.
     pub(crate) is_connected: bool,
     pub(crate) failure: Option<Failure>,
+    /// The longest TTL that a fault has had to wait for, and the longest of a lease that was lost.
+    awaited_ttl: Duration,
+    lost_ttl: Duration,
+    /// Whether a fault has revoked a lease before its TTL was over.
+    pub(crate) has_revoked: bool,
 }
 
 /// One injected fault.
@@ -99,6 +105,9 @@ impl Timeline {
             result: None,
             is_connected: false,
             failure: None,
+            awaited_ttl: Duration::ZERO,
+            lost_ttl: Duration::ZERO,
+            has_revoked: false,
         }
     }
 
@@ -131,7 +140,8 @@ impl Timeline {
     pub(crate) fn steps(&self) -> Vec<(Turn, Fault)> {
         let mut steps: Vec<_> = self.spans.iter().map(|span| (span.step.turn, span.step.fault)).collect();
         steps.retain(|(turn, _)| turn.number > 0);
-        steps.sort();
+        steps.sort_by_key(|(turn, _)| (turn.number, turn.method.map(|method| method.path())));
+        steps.dedup();
         steps
     }
 
@@ -179,6 +189,21 @@ impl Timeline {
     /// Sets the reason that the summary gives if no fault of this kind is felt.
     pub(super) fn explain(&mut self, fault: Fault, reason: &str) {
         self.totals.row(fault).reason = Some(reason.to_owned());
+    }
+
+    /// Records that a fault has chosen `lease`, and must wait for its TTL.
+    pub(super) fn add_awaited_lease(&mut self, lease: Lease) {
+        self.awaited_ttl = self.awaited_ttl.max(lease.ttl());
+    }
+
+    /// Records that a lease has been lost, which has tested the leases with a TTL up to its own.
+    pub(super) fn add_lost_lease(&mut self, lease: Lease) {
+        self.lost_ttl = self.lost_ttl.max(lease.ttl());
+    }
+
+    /// Returns the TTL of a lease that was too long to expire in this run.
+    pub(crate) fn unexpired_ttl(&self) -> Option<Duration> {
+        (self.awaited_ttl > self.lost_ttl).then_some(self.awaited_ttl)
     }
 
     /// Records that the random faults start or stop.

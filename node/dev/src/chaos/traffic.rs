@@ -6,7 +6,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::request::{Intent, Lock, Pattern, Request};
-use super::schedule::Fault;
 
 /// The number of entries in each list of recent things.
 pub(super) const RECENT_MAX: usize = 64;
@@ -21,30 +20,56 @@ pub(super) struct Traffic {
     /// The latest request of each sort, with its time and the index of its member.
     requests: VecDeque<(Request, Instant, usize)>,
     claims: VecDeque<(Lock, i64)>,
-    renewed: VecDeque<i64>,
-    /// The writes that faults have hit.
-    struck: VecDeque<(Fault, Pattern)>,
+    /// The renewed leases, each with the time of its latest renewal.
+    renewed: VecDeque<(i64, Instant)>,
+    /// The held writes that other writes have overtaken.
+    pub(super) overtaken: VecDeque<Request>,
+    /// The latest requests other than renewals, with their times.
+    latest: VecDeque<(Request, Instant)>,
+    /// The writes that `lease-expiry` has held.
+    struck: VecDeque<Pattern>,
 }
 
 impl Traffic {
     pub(super) fn record(&mut self, request: &Request, member: usize) {
         match &request.intent {
-            Intent::Renew(Some(lease)) => remember(&mut self.renewed, *lease),
+            Intent::Renew(Some(lease)) => {
+                self.renewed.retain(|(other, _)| other != lease);
+                remember(&mut self.renewed, (*lease, Instant::now()));
+            }
             Intent::Claim(lock, lease) => remember(&mut self.claims, (lock.clone(), *lease)),
             _ => {}
         }
+        if !request.is_renewal() {
+            self.latest.push_front((request.clone(), Instant::now()));
+            self.latest.truncate(RECENT_MAX);
+        }
+        // Only writes are told apart by their keys, so that reads of many keys do not push the other sorts out.
         let sort = |it: &Request| (it.rpc, it.timeout.is_some(), std::mem::discriminant(&it.intent));
-        let (own, pattern) = (sort(request), request.pattern());
-        self.requests.retain(|(other, _, at)| *at != member || sort(other) != own || other.pattern() != pattern);
+        let pattern = |it: &Request| it.is_write().then(|| it.pattern());
+        let own = pattern(request);
+        self.requests.retain(|(other, _, at)| *at != member || sort(other) != sort(request) || pattern(other) != own);
         self.requests.push_front((request.clone(), Instant::now(), member));
         self.requests.truncate(RECENT_MAX);
     }
 
     /// Keeps a write to a lock's own key, such as an unlock, from counting as a write of the application's data.
     pub(super) fn refine(&self, request: &mut Request) {
-        if matches!(&request.intent, Intent::Write(key) if self.is_lock(key)) {
-            request.intent = Intent::Other;
+        let Intent::Write(key) = &request.intent else { return };
+        match self.claims.iter().find(|(lock, _)| lock.covers(key)) {
+            Some((Lock::Key(_), _)) => request.intent = Intent::Unlock,
+            Some((Lock::Queue(_), _)) => request.intent = Intent::Other,
+            None => {}
         }
+    }
+
+    /// Returns the time since the latest selected request, if it is recent. Renewals do not count.
+    pub(super) fn age(&self, is_selected: impl Fn(&Request) -> bool) -> Option<Duration> {
+        self.latest
+            .iter()
+            .find(|(request, _)| is_selected(request))
+            .map(|(_, at)| at.elapsed())
+            .filter(|it| *it < RECENT)
     }
 
     pub(super) fn is_lock(&self, key: &[u8]) -> bool {
@@ -67,7 +92,17 @@ impl Traffic {
     }
 
     pub(super) fn renewed_leases(&self) -> Vec<i64> {
-        self.renewed.iter().copied().collect()
+        self.renewed.iter().map(|(lease, _)| *lease).collect()
+    }
+
+    pub(super) fn renewed_at(&self, lease: i64) -> Option<Instant> {
+        self.renewed.iter().find(|(other, _)| *other == lease).map(|(_, at)| *at)
+    }
+
+    /// Returns whether `request` concerns a [`Lock::Queue`]. Such calls come from a library, and not from the application.
+    pub(super) fn is_queuing(&self, request: &Request) -> bool {
+        let covers = |key| self.claims.iter().any(|(lock, _)| matches!(lock, Lock::Queue(_)) && lock.covers(key));
+        request.keys.first().is_some_and(|key| covers(key))
     }
 
     /// Returns the latest few locks that a selected lease has claimed. A single key counts only once two leases have
@@ -90,26 +125,22 @@ impl Traffic {
         self.claims.iter().filter(|(other, _)| other == lock).count() > 1
     }
 
-    pub(super) fn record_strike(&mut self, fault: Fault, request: &Request) {
-        remember(&mut self.struck, (fault, request.pattern()));
+    pub(super) fn record_strike(&mut self, request: &Request) {
+        remember(&mut self.struck, request.pattern());
     }
 
-    /// Returns whether a recent write has a pattern that `fault` has not hit yet.
-    pub(super) fn has_new_writes(&self, fault: Fault) -> bool {
-        self.has_within(2 * RECENT, |it| it.is_write() && !self.struck.contains(&(fault, it.pattern())))
+    /// Returns whether `request` is a kind of write that `lease-expiry` has not held yet.
+    pub(super) fn is_new_write(&self, request: &Request) -> bool {
+        request.is_write() && !self.struck.contains(&request.pattern())
     }
 
-    /// Returns a filter that prefers the writes that `fault` has not hit yet, so that a frequent write, such as a
-    /// heartbeat, does not shield the others. After `limit`, the filter accepts every request.
-    pub(super) fn prefer_new_writes(
-        &self,
-        fault: Fault,
-        limit: Duration,
-    ) -> impl Fn(&Request) -> bool + Send + Sync + use<> {
-        let struck = self.struck.clone();
-        let is_new = move |it: &Request| it.is_write() && !struck.contains(&(fault, it.pattern()));
-        let (has_new, began) = (self.has_new_writes(fault), Instant::now());
-        move |request: &Request| !has_new || is_new(request) || began.elapsed() >= limit
+    /// Returns whether a recent unlock is of a kind that `lease-expiry` has not held yet.
+    pub(super) fn has_new_unlocks(&self) -> bool {
+        self.has(|it| it.intent == Intent::Unlock && !self.struck.contains(&it.pattern()))
+    }
+
+    pub(super) fn has_new_writes(&self) -> bool {
+        self.has_within(2 * RECENT, |it| self.is_new_write(it))
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_etcd::go::try_parse_duration;
 use quorate_etcd::pflag::Args;
+use quorate_member::rpc::Rpc;
 
 use super::{FLAGS, Options, UsageError};
 use crate::chaos::{Fault, Plan, Turn};
@@ -14,8 +15,8 @@ use crate::cluster::Action;
 /// The flags that need `--chaos`, apart from [`PLAN_FLAGS`].
 const RUN_FLAGS: [&str; 8] = ["seed", "seeds", "timeline", "json", "junit", "shrink", "shrink-for", "require-faults"];
 /// The flags that shape the schedule of a seed.
-const PLAN_FLAGS: [&str; 7] =
-    ["faults", "faults-after", "faults-for", "longest-fault", "overlap", "steps", "no-revoke"];
+const PLAN_FLAGS: [&str; 8] =
+    ["faults", "faults-after", "faults-for", "longest-fault", "overlap", "steps", "revoke", "no-revoke"];
 /// The highest number in `--steps`. A run reaches it after several days.
 pub(super) const STEP_MAX: u32 = 1_000_000;
 
@@ -37,7 +38,7 @@ pub(crate) struct Chaos {
     /// The given flags on which the schedule depends, each after a space.
     pub(crate) schedule_flags: String,
     pub(crate) requires_faults: bool,
-    /// The kinds that `--faults` lists by name.
+    /// The kinds that `--require-faults` requires.
     pub(crate) named: Vec<Fault>,
     /// The time limit of `--shrink`, if that flag was given.
     pub(crate) shrink: Option<Duration>,
@@ -86,9 +87,9 @@ impl Chaos {
             (false, false) => None,
         };
         let given = PLAN_FLAGS.into_iter().chain(["members"]).filter(|flag| args.is_given(flag));
-        let schedule_flags = given
+        let mut schedule_flags: String = given
             .map(|flag| match flag {
-                "no-revoke" => format!(" --{flag}={}", args.bool(flag)),
+                "revoke" | "no-revoke" => format!(" --{flag}={}", args.bool(flag)),
                 _ => format!(" --{flag} {}", args.strings(flag).join(",")),
             })
             .collect();
@@ -116,16 +117,22 @@ impl Chaos {
             .iter()
             .map(|flag| flag.name)
             .filter(|it| args.is_given(it) && *it != "chaos" && !RUN_FLAGS.contains(it));
+        let mut kept_flags: Vec<_> = kept.map(|flag| (flag, args.string(flag).to_owned())).collect();
+        // A repetition may lack `--require-faults`.
+        if implies_revoke(args) {
+            schedule_flags += " --revoke";
+            kept_flags.push(("revoke", true.to_string()));
+        }
         Ok(Self {
             seeds,
             schedule_flags,
             requires_faults: args.bool("require-faults"),
-            named: args.strings("faults").iter().filter_map(|name| Fault::named(name)).collect(),
+            named: named_faults(args),
             shrink,
             timeline,
             json,
             junit,
-            kept_flags: kept.map(|flag| (flag, args.string(flag).to_owned())).collect(),
+            kept_flags,
             command: args.positional().iter().map(|word| quote(word)).collect::<Vec<_>>().join(" "),
         })
     }
@@ -139,8 +146,7 @@ impl Chaos {
     pub(crate) fn command_line(&self, seed: u64, only: Option<&[Turn]>) -> String {
         let mut flags = self.kept_flags.clone();
         if let Some(only) = only {
-            let steps: Vec<String> =
-                only.iter().map(|it| format!("{}@{:.2}s", it.number, it.at.as_secs_f64())).collect();
+            let steps: Vec<String> = only.iter().map(Turn::to_string).collect();
             let added = if only.is_empty() { ("faults", "none".to_owned()) } else { ("steps", steps.join(",")) };
             flags.retain(|(name, _)| !["steps", added.0].contains(name));
             flags.push(added);
@@ -157,15 +163,20 @@ fn quote(word: &str) -> String {
     if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
-/// Parses the items of `--steps`, which have the form `NUMBER` or `NUMBER@TIME`.
+/// Parses the items of `--steps`, which have the form `NUMBER[:METHOD][@TIME]`.
 fn parse_steps(items: &[String]) -> Option<Vec<Turn>> {
     let parse = |item: &String| {
         let (number, at) = item.split_once('@').unwrap_or((item, "0s"));
+        let (number, method) = match number.split_once(':') {
+            Some((number, name)) => (number, Some(*Rpc::ALL.iter().find(|rpc| format!("{rpc:?}") == name)?)),
+            None => (number, None),
+        };
         let number = number.parse().ok().filter(|number| (1..=STEP_MAX).contains(number))?;
-        Some(Turn { number, at: try_parse_duration(at).ok().filter(|_| !at.starts_with('-'))? })
+        Some(Turn { number, method, at: try_parse_duration(at).ok().filter(|_| !at.starts_with('-'))? })
     };
     let turns: Vec<Turn> = items.iter().map(parse).collect::<Option<_>>()?;
-    (!turns.is_empty() && turns.is_sorted_by(|a, b| a.number < b.number)).then_some(turns)
+    let precedes = |a: &Turn, b: &Turn| a.number < b.number || (a.number == b.number && a.method != b.method);
+    (!turns.is_empty() && turns.is_sorted_by(precedes)).then_some(turns)
 }
 
 /// Returns the settings of the random faults for a cluster of `size` members.
@@ -177,6 +188,7 @@ pub(super) fn plan(args: &Args, size: usize) -> Result<Plan, UsageError> {
     for name in &names {
         match (name.as_str(), Fault::named(name)) {
             ("all", _) => faults.extend(Fault::defaults()),
+            ("delays", _) => faults.extend(Fault::DELAYS),
             ("none", _) if names.len() == 1 => {}
             ("none", _) => return Err(UsageError::NoneAndFaults),
             (_, Some(fault)) if fault.applies_to(size) => faults.push(fault),
@@ -192,15 +204,38 @@ pub(super) fn plan(args: &Args, size: usize) -> Result<Plan, UsageError> {
     let (period, longest) = (positive("faults-for")?, positive("longest-fault")?);
     let only =
         args.is_given("steps").then(|| parse_steps(&args.strings("steps")).ok_or(UsageError::Steps)).transpose()?;
+    let may_revoke = match (args.is_given("revoke"), args.is_given("no-revoke")) {
+        (true, true) => return Err(UsageError::RevokeAndNoRevoke),
+        (false, true) => !args.bool("no-revoke"),
+        (_, false) => args.bool("revoke") || implies_revoke(args),
+    };
     Ok(Plan {
         faults,
+        named: named_faults(args),
+        is_brief: has_set(args, "delays") && !has_set(args, "all"),
         only,
         after: duration(args, "faults-after")?,
         period,
         longest,
         overlap: overlap as usize,
-        may_revoke: !args.bool("no-revoke"),
+        may_revoke,
     })
+}
+
+fn has_set(args: &Args, set: &str) -> bool {
+    args.strings("faults").iter().any(|name| name == set)
+}
+
+/// Returns the kinds that `--faults` singles out. An outage beside `all` is named only because `all` lacks it.
+fn named_faults(args: &Args) -> Vec<Fault> {
+    let named = args.strings("faults").into_iter().filter_map(|name| Fault::named(&name));
+    named.filter(|fault| !(fault.is_outage() && has_set(args, "all"))).collect()
+}
+
+/// Returns whether the flags require a lost lease, and leave open how. A long lease would not expire in time.
+fn implies_revoke(args: &Args) -> bool {
+    let is_open = !args.is_given("revoke") && !args.is_given("no-revoke");
+    is_open && args.bool("require-faults") && named_faults(args).contains(&Fault::LeaseExpiry)
 }
 
 fn duration(args: &Args, flag: &'static str) -> Result<Duration, UsageError> {

@@ -1,4 +1,4 @@
-//! The faults that act on the clients' calls, connections and processes.
+//! The faults that act on the clients' connections and processes.
 
 use std::io;
 use std::time::Duration;
@@ -6,64 +6,31 @@ use std::time::Duration;
 use quorate_etcd::go::format_duration;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::lease::NATURAL_TTL_MAX;
+use super::lease::{NATURAL_TTL_MAX, Revoke};
 use super::{FaultError, Injection, find_unhealthy, poll};
 use crate::chaos::hits::{Counter, counted};
 use crate::chaos::lock;
 use crate::chaos::processes::{Process, owners};
-use crate::chaos::relay::{Effect, Stall};
+use crate::chaos::relay::{Effect, Held, Stall};
 use crate::chaos::request::Request;
 use crate::chaos::traffic::AIM_TIMEOUT;
-use crate::process::member_name;
 
 /// How long a random compaction waits for a watcher to miss an event.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Injection<'_> {
-    pub(super) async fn lose_reply(&self) -> Result<(), FaultError> {
-        let trap = self.relay.lose_reply(&self.handle.hits, self.preferred_writes(AIM_TIMEOUT));
-        self.report_armed("The reply to the next write will be lost.");
-        let lost = self.await_target("no client committed a write", trap).await?.map_err(io::Error::other)?;
-        self.relay.traffic().record_strike(self.step.fault, &lost.request);
-        self.record(&format!("Dropped {}'s reply to a committed {:?}.", member_name(lost.member), lost.request.rpc));
-        self.last().await;
-        self.record("Closed that connection.");
-        Ok(())
-    }
-
-    /// Lets another write to the same key overtake a write.
-    pub(super) async fn delay_write(&self) -> Result<(), FaultError> {
-        let is_preferred = self.preferred_writes(AIM_TIMEOUT);
-        let mut trap = self.relay.hold(&Counter::default(), move |it| it.is_write() && is_preferred(it));
-        self.report_armed("The next write will be held.");
-        let write = self.await_target("no client wrote a key", async move { trap.next().await }).await?;
-        write.hit(&self.handle.hits);
-        lock(&self.handle.hits).has_had_effect = Some(false);
-        self.relay.traffic().record_strike(self.step.fault, &write.request);
-        self.record(&format!("Held a {}.", write.request.describe()));
-        self.explain("no other write to the same key overtook the held one");
-        let intent = write.request.intent.clone();
-        let limit = if self.handle.is_random { write.time_left() } else { Duration::MAX };
-        self.record(tokio::select! {
-            _ = self.relay.next_commit(move |it| it.intent == intent) => {
-                lock(&self.handle.hits).has_had_effect = None;
-                "Delivered it after another write to that key."
-            }
-            _ = timeout(limit, self.last()) => "Delivered it.",
-        });
-        Ok(())
-    }
-
     /// Stalls the open connections. A random hang begins with a call, preferably one without a deadline, and continues
     /// until the clients have given up their calls.
-    pub(super) async fn hang(&self) -> Result<(), FaultError> {
+    pub(super) async fn hang(&self, call: Option<Held>) -> Result<(), FaultError> {
         let has_unlimited = self.relay.traffic().has(|it| it.is_prompt() && it.timeout.is_none());
-        let first = self.aim(move |it| it.is_prompt() && !(has_unlimited && it.timeout.is_some())).await?;
+        let first = self.aim(call, move |it| it.is_prompt() && !(has_unlimited && it.timeout.is_some())).await?;
         let newest = self.relay.newest_connection().ok_or(FaultError::NoConnection)?;
         let (began, _stalled) = (Instant::now(), self.apply(Effect::Stall(Stall::UpTo(newest))));
         let mut calls = self.relay.open_calls(Request::is_prompt);
+        let start =
+            first.as_ref().map(|it| format!(", beginning with a {}", it.request.describe())).unwrap_or_default();
         first.into_iter().for_each(|call| call.hit(&self.handle.hits));
-        self.record(&format!("Stalled {}.", self.connections(Stall::UpTo(newest))));
+        self.record(&format!("Stalled {}{start}.", self.connections(Stall::UpTo(newest))));
         self.last().await;
         calls.extend(self.relay.open_calls(|it| it.is_prompt() && it.timeout.is_none()));
         calls.retain(|call| call.connection <= newest);
@@ -85,7 +52,7 @@ impl Injection<'_> {
     pub(super) async fn pause_client(&self) -> Result<(), FaultError> {
         let mut processes = self.processes()?;
         // A client with short connections can only be found during a call.
-        let call = if processes.is_empty() { self.aim(|_| true).await? } else { None };
+        let call = if processes.is_empty() { self.aim(None, |_| true).await? } else { None };
         if call.is_some() {
             processes = self.processes()?;
         }
@@ -103,8 +70,10 @@ impl Injection<'_> {
         let role = holder.map(|(_, it)| format!(", which holds {}", it.lock.describe())).unwrap_or_default();
         self.record(&format!("Paused {name}{role}."));
         if let Some((_, holder)) = holder.filter(|(_, it)| self.handle.is_random && it.lease.ttl() <= NATURAL_TTL_MAX) {
-            let expiry =
-                timeout(self.step.limit.saturating_sub(self.step.duration), self.until_gone(holder.lease, false));
+            let expiry = timeout(
+                self.step.limit.saturating_sub(self.step.duration),
+                self.until_gone(holder.lease, Revoke::Never),
+            );
             if let Ok(Ok(Ok(event))) = self.handle.unless_stopped(expiry).await {
                 self.record(event);
             }
@@ -119,7 +88,11 @@ impl Injection<'_> {
     pub(super) async fn compact(&self) -> Result<(), FaultError> {
         let has_watcher = || self.relay.count(Stall::Watching) > 0;
         if self.handle.is_random {
-            self.await_target("no client was watching", poll(has_watcher)).await?;
+            self.await_target(
+                "no client was watching",
+                poll(|| has_watcher() && self.injector.has_room_for(self.handle)),
+            )
+            .await?;
         } else if !has_watcher() {
             return Err(FaultError::NoWatcher);
         }
@@ -152,18 +125,6 @@ impl Injection<'_> {
         lock(&self.handle.hits).has_had_effect = None;
         self.record(&format!("Compacted at revision {revision}, and closed the watchers' connections."));
         Ok(())
-    }
-
-    /// Returns a filter for the write to hit. A test that requests a fault gets the very next write.
-    pub(super) fn preferred_writes(&self, limit: Duration) -> impl Fn(&Request) -> bool + Send + Sync + use<> {
-        let (is_random, is_preferred) =
-            (self.handle.is_random, self.relay.traffic().prefer_new_writes(self.step.fault, limit));
-        move |request: &Request| !is_random || is_preferred(request)
-    }
-
-    /// Lets the test that has requested this fault continue, although the fault has no event yet.
-    fn report_armed(&self, text: &str) {
-        self.handle.progress.send_modify(|progress| progress.started = Some(text.to_owned()));
     }
 
     fn processes(&self) -> io::Result<Vec<Process>> {

@@ -24,10 +24,11 @@ const READ_AHEAD: usize = 256;
 /// Once this many pieces of a connection are held, the whole connection stalls.
 const HELD_MAX: usize = 1024;
 
-/// A piece of a request on its way to the member.
+/// A piece on its way to the member or to the client.
 struct Outgoing {
     bytes: BytesMut,
     stream: Option<u32>,
+    is_headers: bool,
     /// The number of traps that hold this piece.
     holds: Option<Arc<AtomicUsize>>,
 }
@@ -83,11 +84,7 @@ impl Relay {
             if pieces.is_empty() {
                 continue;
             }
-            let offer = |Piece { bytes, stream, request }| {
-                let holds = stream.zip(request).map(|(stream, request)| self.offer(connection, stream, request));
-                Outgoing { bytes, stream, holds }
-            };
-            let pieces = pieces.into_iter().map(offer).collect();
+            let pieces = self.offer_all(connection, pieces);
             self.count_hits(connection);
             if queue.send((Instant::now(), pieces)).await.is_err() {
                 return;
@@ -104,8 +101,8 @@ impl Relay {
         mut to: WriteHalf<Stream>,
     ) -> io::Result<()> {
         let (mut waiting, mut is_open) = (Vec::new(), true);
+        let mut arrived = Instant::now();
         while is_open || !waiting.is_empty() {
-            let mut arrived = Instant::now();
             tokio::select! {
                 next = queue.recv(), if is_open && waiting.len() < HELD_MAX => match next {
                     Some((at, pieces)) => {
@@ -114,7 +111,7 @@ impl Relay {
                     }
                     None => is_open = false,
                 },
-                () = connection.released.notified() => {}
+                () = connection.request_released.notified() => {}
             }
             self.until_deliverable(connection, arrived).await;
             to.write_all(&take_released(&mut waiting)).await?;
@@ -130,23 +127,51 @@ impl Relay {
         mut queue: mpsc::Receiver<(Instant, Vec<u8>)>,
         to: &mut WriteHalf<Stream>,
     ) -> io::Result<bool> {
-        loop {
-            let (arrived, bytes) = queue.recv().await.unwrap_or_else(|| (Instant::now(), Vec::new()));
-            self.count_hits(connection);
+        let mut waiting = Vec::new();
+        let mut is_open = true;
+        let mut arrived = Instant::now();
+        while is_open || !waiting.is_empty() {
+            let mut bytes = None;
+            tokio::select! {
+                // A released reply must not wait for the latency of later data.
+                biased;
+                () = connection.reply_released.notified() => {}
+                next = queue.recv(), if is_open && waiting.len() < HELD_MAX => {
+                    self.count_hits(connection);
+                    is_open = next.is_some();
+                    arrived = next.as_ref().map_or_else(Instant::now, |(at, _)| *at);
+                    bytes = next.map(|(_, bytes)| bytes);
+                }
+            }
             self.until_deliverable(connection, arrived).await;
-            if bytes.is_empty() {
-                return Ok(false);
+            if let Some(bytes) = bytes {
+                let pieces = lock(&connection.tap).reply(&bytes, self.has(Effect::MuteWatches));
+                waiting.extend(self.offer_all(connection, pieces));
+                if lock(&connection.tap).is_muted {
+                    connection.added.notify_one();
+                }
+                // Most replies are released as soon as the faults have seen them.
+                tokio::task::yield_now().await;
             }
-            let replies = lock(&connection.tap).reply(&bytes, self.has(Effect::MuteWatches));
-            if lock(&connection.tap).is_muted {
-                connection.added.notify_one();
-            }
-            if replies.written.into_iter().any(|request| self.loses(connection, request)) {
+            if connection.is_silent.load(Relaxed) {
                 return Ok(true);
             }
-            to.write_all(&replies.bytes).await?;
+            let released = take_released(&mut waiting);
+            connection.has_backlog.send_replace(waiting.iter().any(|piece| piece.stream != waiting[0].stream));
+            to.write_all(&released).await?;
             to.flush().await?;
         }
+        Ok(false)
+    }
+
+    /// Lets the traps hold the requests or replies in `pieces`.
+    fn offer_all(&self, connection: &Arc<Connection>, pieces: Vec<Piece>) -> Vec<Outgoing> {
+        let offer = |Piece { bytes, stream, is_headers, call }| {
+            let holds =
+                stream.zip(call).map(|(stream, (request, stage))| self.offer(connection, stream, request, stage));
+            Outgoing { bytes, stream, is_headers, holds }
+        };
+        pieces.into_iter().map(offer).collect()
     }
 
     fn count_hits(&self, connection: &Connection) {
@@ -186,18 +211,45 @@ async fn read_replies(mut from: ReadHalf<Stream>, queue: mpsc::Sender<(Instant, 
     }
 }
 
-/// Removes the pieces that are neither held nor behind a held piece of their stream, and returns their bytes.
+/// Removes the pieces that can leave, and returns their bytes. Each stream stays in order, and so do all headers.
 fn take_released(waiting: &mut Vec<Outgoing>) -> Vec<u8> {
-    let (mut bytes, mut blocked) = (Vec::new(), BTreeSet::new());
+    let mut bytes = Vec::new();
+    let mut blocked = BTreeSet::new();
+    let mut are_headers_blocked = false;
     waiting.retain(|piece| {
-        if piece.holds.as_ref().is_some_and(|holds| holds.load(Relaxed) > 0) {
+        if piece.holds.as_ref().is_some_and(|holds| holds.load(Relaxed) > 0)
+            || (piece.is_headers && are_headers_blocked)
+        {
             blocked.extend(piece.stream);
         }
         let must_wait = piece.stream.is_some_and(|stream| blocked.contains(&stream));
-        if !must_wait {
+        if must_wait {
+            are_headers_blocked |= piece.is_headers;
+        } else {
             bytes.extend_from_slice(&piece.bytes);
         }
         must_wait
     });
     bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn events_overtake_a_held_reply_but_headers_do_not() {
+        // Capital letters are headers. Stream 1 is a watch.
+        let piece = |(text, stream): (&str, u32)| Outgoing {
+            bytes: text.into(),
+            stream: Some(stream),
+            is_headers: text == text.to_uppercase(),
+            holds: None,
+        };
+        let mut waiting = Vec::from([("a", 3), ("B", 3), ("C", 5), ("d", 5), ("e", 1)].map(piece));
+        waiting[0].holds = Some(Arc::new(AtomicUsize::new(1)));
+        assert_eq!(take_released(&mut waiting), b"e");
+        waiting[0].holds = None;
+        assert_eq!(take_released(&mut waiting), b"aBCd");
+    }
 }

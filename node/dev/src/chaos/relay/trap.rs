@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tokio::sync::{mpsc, oneshot};
 
@@ -13,6 +13,7 @@ use super::{Connection, Relay};
 use crate::chaos::hits::Counter;
 use crate::chaos::lock;
 use crate::chaos::request::{Intent, Request};
+use crate::chaos::tap::Stage;
 use crate::chaos::traffic::remember;
 
 type Filter = Box<dyn Fn(&Request) -> bool + Send>;
@@ -21,28 +22,28 @@ type Filter = Box<dyn Fn(&Request) -> bool + Send>;
 #[derive(Default)]
 pub(super) struct Traps {
     requests: Vec<(Filter, Counter, mpsc::UnboundedSender<Held>)>,
-    replies: Vec<(Filter, Counter, oneshot::Sender<LostReply>)>,
+    /// Each of these takes one reply. With `true`, it takes only the reply to a committed write.
+    replies: Vec<(bool, oneshot::Sender<Held>)>,
+    /// Receives all requests and replies, apart from renewals and the replies that a test has asked for.
+    calls: Option<mpsc::UnboundedSender<Held>>,
     commits: Vec<(Filter, oneshot::Sender<()>)>,
 }
 
 /// Holds the selected requests until it is dropped.
 pub(in crate::chaos) struct Trap(mpsc::UnboundedReceiver<Held>);
 
-/// A request that reaches its member when this value is dropped.
+/// A request or a reply, which continues on its way when this value is dropped.
 pub(in crate::chaos) struct Held {
     pub(in crate::chaos) request: Request,
+    pub(in crate::chaos) stage: Stage,
     connection: Arc<Connection>,
     stream: u32,
     pub(in crate::chaos) arrived: Instant,
     holds: Arc<AtomicUsize>,
 }
 
-/// A write whose reply was dropped. Its connection stays silent, and closes when this value is dropped.
-pub(in crate::chaos) struct LostReply {
-    pub(in crate::chaos) request: Request,
-    pub(in crate::chaos) member: usize,
-    connection: Arc<Connection>,
-}
+/// A connection that has lost a reply. It closes when this value is dropped.
+pub(in crate::chaos) struct Silence(Arc<Connection>);
 
 impl Relay {
     /// Holds the selected requests, and counts them in `hits`.
@@ -61,15 +62,18 @@ impl Relay {
         self.hold(&Counter::default(), is_selected).next().await
     }
 
-    /// Drops the next reply to a selected write that has committed.
-    pub(in crate::chaos) fn lose_reply(
-        &self,
-        hits: &Counter,
-        is_selected: impl Fn(&Request) -> bool + Send + 'static,
-    ) -> oneshot::Receiver<LostReply> {
+    /// Holds the next reply. With `needs_commit`, it must acknowledge a write.
+    pub(in crate::chaos) fn catch_reply(&self, needs_commit: bool) -> oneshot::Receiver<Held> {
         let (sender, receiver) = oneshot::channel();
-        lock(&self.traps).replies.push((Box::new(is_selected), Arc::clone(hits), sender));
+        lock(&self.traps).replies.push((needs_commit, sender));
         receiver
+    }
+
+    /// Holds all requests and replies apart from renewals, so that the random faults can choose among them.
+    pub(in crate::chaos) fn hold_calls(&self) -> Trap {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        lock(&self.traps).calls = Some(sender);
+        Trap(receiver)
     }
 
     /// Reports the next selected write that commits.
@@ -82,49 +86,74 @@ impl Relay {
         receiver
     }
 
-    /// Records `request`, and passes it to the traps that select it. Returns the number of traps that still hold it.
-    pub(super) fn offer(&self, connection: &Arc<Connection>, stream: u32, mut request: Request) -> Arc<AtomicUsize> {
+    /// Passes a request or a reply to the traps that select it. Returns the number of traps that still hold it.
+    pub(super) fn offer(
+        &self,
+        connection: &Arc<Connection>,
+        stream: u32,
+        mut request: Request,
+        stage: Stage,
+    ) -> Arc<AtomicUsize> {
         self.traffic().refine(&mut request);
-        self.traffic().record(&request, connection.member);
+        if stage == Stage::Sent {
+            self.record(connection, &request);
+        }
+        let holds = Arc::<AtomicUsize>::default();
+        let hold = || {
+            holds.fetch_add(1, Relaxed);
+            Held {
+                request: request.clone(),
+                stage,
+                connection: Arc::clone(connection),
+                stream,
+                arrived: Instant::now(),
+                holds: Arc::clone(&holds),
+            }
+        };
+        lock(&self.traps).spring(&request, stage, hold);
+        holds
+    }
+
+    fn record(&self, connection: &Connection, request: &Request) {
+        self.traffic().record(request, connection.member);
         if let Intent::Renew(Some(lease)) | Intent::Claim(_, lease) = request.intent
             && lease != 0
         {
             remember(&mut lock(&connection.leases), lease);
         }
-        let (holds, mut traps) = (Arc::<AtomicUsize>::default(), lock(&self.traps));
-        traps.requests.retain(|(_, _, sender)| !sender.is_closed());
-        for (_, hits, sender) in traps.requests.iter().filter(|(is_selected, ..)| is_selected(&request)) {
-            holds.fetch_add(1, Relaxed);
-            let held = Held {
-                request: request.clone(),
-                connection: Arc::clone(connection),
-                stream,
-                arrived: Instant::now(),
-                holds: Arc::clone(&holds),
-            };
-            held.hit(hits);
-            let _ = sender.send(held);
-        }
-        holds
     }
+}
 
-    /// Reports that `request` has committed, and returns whether a trap drops its reply.
-    pub(super) fn loses(&self, connection: &Arc<Connection>, mut request: Request) -> bool {
-        self.traffic().refine(&mut request);
-        let (mut tap, mut traps) = (lock(&connection.tap), lock(&self.traps));
-        for (_, report) in traps.commits.extract_if(.., |(is_selected, it)| it.is_closed() || is_selected(&request)) {
-            let _ = report.send(());
+impl Traps {
+    /// Sends the result of `hold` to each trap that selects `request` at this stage.
+    fn spring(&mut self, request: &Request, stage: Stage, hold: impl Fn() -> Held) {
+        self.requests.retain(|(_, _, sender)| !sender.is_closed());
+        self.replies.retain(|(_, sender)| !sender.is_closed());
+        self.commits.retain(|(_, sender)| !sender.is_closed());
+        match stage {
+            Stage::Sent => {
+                for (_, hits, sender) in self.requests.iter().filter(|(is_selected, ..)| is_selected(request)) {
+                    let held = hold();
+                    held.hit(hits);
+                    let _ = sender.send(held);
+                }
+            }
+            Stage::Answered => {}
+            Stage::Committed => {
+                for (_, report) in self.commits.extract_if(.., |(is_selected, _)| is_selected(request)) {
+                    let _ = report.send(());
+                }
+            }
         }
-        traps.replies.retain(|(_, _, report)| !report.is_closed());
-        let Some(index) = traps.replies.iter().rposition(|(is_selected, ..)| is_selected(&request)) else {
-            return false;
-        };
-        let (_, hits, report) = traps.replies.remove(index);
-        // The tap already considers the write answered.
-        lock(&hits).calls += 1;
-        tap.hit(&hits, true);
-        tap.forget_calls();
-        report.send(LostReply { request, member: connection.member, connection: Arc::clone(connection) }).is_ok()
+        if request.is_renewal() {
+            return;
+        }
+        let takes = |needs_commit: bool| if needs_commit { stage == Stage::Committed } else { stage != Stage::Sent };
+        if let Some(index) = self.replies.iter().rposition(|(needs_commit, _)| takes(*needs_commit)) {
+            let _ = self.replies.remove(index).1.send(hold());
+        } else if let Some(calls) = &self.calls {
+            let _ = calls.send(hold());
+        }
     }
 }
 
@@ -135,13 +164,32 @@ impl Trap {
 }
 
 impl Held {
-    /// Returns how much longer the request can be held, if it is still to succeed before its deadline.
-    pub(in crate::chaos) fn time_left(&self) -> Duration {
-        self.request.timeout.map_or(Duration::MAX, |timeout| (timeout / 10 * 9).saturating_sub(self.arrived.elapsed()))
+    pub(in crate::chaos) fn member(&self) -> usize {
+        self.connection.member
     }
 
     pub(in crate::chaos) fn hit(&self, hits: &Counter) {
-        lock(&self.connection.tap).hit_stream(self.stream, hits);
+        match self.stage {
+            Stage::Sent => lock(&self.connection.tap).hit_stream(self.stream, hits),
+            // The tap forgets a call once it has seen the reply.
+            Stage::Answered | Stage::Committed => lock(hits).calls += 1,
+        }
+    }
+
+    /// Drops this reply, and counts the calls on its connection. The connection stays silent until the result is dropped.
+    pub(in crate::chaos) fn lose(self, hits: &Counter) -> Silence {
+        self.hit(hits);
+        self.connection.is_silent.store(true, Relaxed);
+        let mut tap = lock(&self.connection.tap);
+        tap.hit(hits, true);
+        tap.forget_calls();
+        Silence(Arc::clone(&self.connection))
+    }
+
+    /// Waits until this is a reply that keeps the reply to another call waiting.
+    pub(in crate::chaos) async fn until_in_the_way(&self) {
+        let mut has_backlog = self.connection.has_backlog.subscribe();
+        let _ = has_backlog.wait_for(|has_backlog| *has_backlog && self.stage != Stage::Sent).await;
     }
 
     /// Returns the leases that this request's connection has renewed, or has used for a lock.
@@ -153,12 +201,15 @@ impl Held {
 impl Drop for Held {
     fn drop(&mut self) {
         self.holds.fetch_sub(1, Relaxed);
-        self.connection.released.notify_one();
+        match self.stage {
+            Stage::Sent => self.connection.request_released.notify_one(),
+            Stage::Answered | Stage::Committed => self.connection.reply_released.notify_one(),
+        }
     }
 }
 
-impl Drop for LostReply {
+impl Drop for Silence {
     fn drop(&mut self) {
-        self.connection.close.notify_one();
+        self.0.close.notify_one();
     }
 }

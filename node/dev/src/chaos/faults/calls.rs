@@ -1,0 +1,115 @@
+//! The faults that hit one call. A random fault is given its call, and a requested fault waits for the next one.
+
+use std::io;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::{FaultError, Injection, poll};
+use crate::chaos::lock;
+use crate::chaos::picker::Outcome;
+use crate::chaos::relay::Held;
+use crate::chaos::request::Request;
+use crate::chaos::schedule::Fault;
+use crate::chaos::traffic::remember;
+use crate::process::member_name;
+
+/// The time for an acknowledged write to reach the other members and the watchers.
+const SPREAD_TIME: Duration = Duration::from_millis(30);
+
+impl Injection<'_> {
+    pub(super) async fn lose_reply(&self, call: Option<Held>) -> Result<(), FaultError> {
+        let reply = self.given_or_next(call).await?;
+        let name = reply.request.describe();
+        self.record(&format!("Dropped {}'s reply to a committed {name}.", member_name(reply.member())));
+        let _silence = reply.lose(&self.handle.hits);
+        self.last().await;
+        self.record(&format!("Closed the connection of the {name}."));
+        Ok(())
+    }
+
+    /// Holds a request or a reply until a write to its keys has committed.
+    pub(super) async fn delay_call(&self, call: Option<Held>) -> Result<(), FaultError> {
+        let call = self.given_or_next(call).await?;
+        let request = call.request.clone();
+        let began = Instant::now();
+        let is_write = self.step.fault == Fault::LateWrite;
+        let part = if self.step.fault == Fault::LateReply { "the reply to " } else { "" };
+        call.hit(&self.handle.hits);
+        self.record(&format!("Held {part}a {}.", request.describe()));
+        let _race =
+            (is_write || request.is_watch_from_now()).then(|| self.injector.begin_race(self.step.fault, &request));
+        if is_write {
+            lock(&self.handle.hits).has_had_effect = Some(false);
+            self.explain("no other write to the same key overtook the held one");
+        }
+
+        let mut outcome = Outcome::Missed;
+        let hold = async {
+            let held = request.clone();
+            tokio::select! {
+                biased;
+                _ = self.relay.next_commit(move |write| overtakes(write, &held)) => outcome = Outcome::Hit,
+                () = self.await_rival(&request) => return,
+            }
+            lock(&self.handle.hits).has_had_effect = None;
+            // With a longer delay, several writes can pass.
+            sleep(SPREAD_TIME.max(self.step.delay)).await;
+        };
+        tokio::select! {
+            biased;
+            _ = self.handle.unless_stopped(hold) => {}
+            () = sleep(self.step.limit), if self.handle.is_random => {}
+            () = async { call.until_in_the_way().await; sleep(SPREAD_TIME).await } => {}
+        }
+        if outcome == Outcome::Missed && self.relay.traffic().age(|_| true).is_none_or(|age| age >= began.elapsed()) {
+            outcome = Outcome::Alone;
+        }
+        self.handle.progress.send_modify(|progress| progress.outcome = outcome);
+        let order = if outcome == Outcome::Hit { " after another write" } else { "" };
+        self.record(&format!("Delivered {part}the {}{order}.", request.describe()));
+        if is_write && outcome == Outcome::Hit {
+            remember(&mut self.relay.traffic().overtaken, request);
+        }
+        Ok(())
+    }
+
+    /// Waits as long as another client has to overtake `request`.
+    async fn await_rival(&self, request: &Request) {
+        sleep(self.step.duration).await;
+        // A client may open its watch only once, so that chance must not be lost to a fault that stalls the writers.
+        if self.handle.is_random && request.is_watch_from_now() && self.relay.is_obstructed() {
+            poll(|| !self.relay.is_obstructed()).await;
+            sleep(self.step.duration).await;
+        }
+    }
+
+    /// Returns `call`, or else waits for the next call that this fault can hit.
+    async fn given_or_next(&self, call: Option<Held>) -> Result<Held, FaultError> {
+        if let Some(call) = call {
+            return Ok(call);
+        }
+        let fault = self.step.fault;
+        let text = match fault {
+            Fault::LostReply => "The reply to the next write will be lost.",
+            Fault::LateReply => "The next reply will be held.",
+            Fault::LateWrite => "The next write will be held.",
+            _ => "The next request that is not a write will be held.",
+        };
+        // The test continues only after the trap is set, because all tasks share one thread.
+        self.handle.progress.send_modify(|progress| progress.started = Some(text.to_owned()));
+        let next = async {
+            match fault {
+                Fault::LateWrite => Ok(self.relay.catch(Request::is_write).await),
+                Fault::LateRequest => Ok(self.relay.catch(|it| !it.is_mutation()).await),
+                _ => self.relay.catch_reply(fault == Fault::LostReply).await,
+            }
+        };
+        Ok(self.await_target(fault.missing_call(), next).await?.map_err(io::Error::other)?)
+    }
+}
+
+/// Returns whether `write` concerns the call `held`. Any write concerns a call without known keys.
+fn overtakes(write: &Request, held: &Request) -> bool {
+    held.keys.first().is_none() || held.keys.are_written_by(&write.keys)
+}

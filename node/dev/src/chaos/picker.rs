@@ -1,0 +1,317 @@
+//! Decides which calls a random fault hits, and for how long. It has no clock and does no I/O.
+//!
+//! The first call of each [`Pattern`] is hit, because it may be the only one. A pattern then rests for a while. Frequent
+//! calls therefore cannot shield a rare one. Two budgets limit the time that the clients lose.
+
+use std::time::Duration;
+
+use quorate_core::rng::Rng;
+
+use super::request::{Pattern, Request};
+use super::schedule::{Fault, Step, draw_ms};
+
+/// How long a call is held if nothing suggests that another client will write its keys.
+const PROBE: Duration = Duration::from_millis(200);
+/// Replaces [`PROBE`] after [`LONELY_MAX`] holds in a row during which no other client was active.
+const LONELY_PROBE: Duration = Duration::from_millis(30);
+const LONELY_MAX: u32 = 2;
+/// The time that `--faults delays` leaves a call before its deadline.
+const BRIEF_MARGIN: Duration = Duration::from_millis(300);
+/// The size of each budget, by default and with `--faults delays`.
+const BUDGET: Duration = Duration::from_secs(5);
+const BRIEF_BUDGET: Duration = Duration::from_millis(1500);
+/// The time in which an empty budget fills up again.
+const REFILL: Duration = Duration::from_secs(30);
+/// The least cost of a hold, and of a lost reply. They limit the number of faults.
+const HOLD_COST: Duration = Duration::from_millis(100);
+const LOSS_COST: Duration = Duration::from_millis(400);
+/// The shortest rest, for each pattern that is in use.
+const REST: Duration = Duration::from_millis(400);
+/// A pattern is in use for this long after a call.
+const IN_USE: Duration = Duration::from_secs(3);
+/// The number of calls that pass before a pattern is hit again, so that a retry can succeed.
+const PASSES_MIN: u32 = 2;
+/// Each new watch counts as a first call, until this many holds of its pattern have been in vain.
+const WATCH_ATTEMPTS: u32 = 4;
+/// The number of calls that one fault can hold at the same time.
+const RUNNING_MAX: u32 = 8;
+/// The number of patterns that are remembered.
+const PATTERNS_MAX: usize = 256;
+
+/// Picks the calls for one step of the schedule. Times count from the start of the random faults.
+pub(super) struct Picker {
+    pub(super) step: Step,
+    is_brief: bool,
+    rng: Rng,
+    /// The most recently used pattern is last.
+    histories: Vec<History>,
+    /// First hits have their own budget, so that repeats cannot use it up.
+    first_budget: Budget,
+    repeat_budget: Budget,
+    /// The number of calls since the last hit.
+    passes: u32,
+    /// The number of holds in a row during which no other client was active.
+    lonely: u32,
+    running: u32,
+}
+
+struct History {
+    pattern: Pattern,
+    seen: Duration,
+    hits: u32,
+    /// The number of hits that ended with [`Outcome::Hit`].
+    successes: u32,
+    has_passed: bool,
+    /// The number of holds in a row that ended with [`Outcome::Missed`].
+    misses: u32,
+    rests_until: Duration,
+}
+
+/// What the recent traffic shows about a call.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Context {
+    /// The time since another call wrote any of its keys.
+    pub(super) write_age: Option<Duration>,
+    /// Whether its keys were read before, so that the call may rely on their state.
+    pub(super) follows_read: bool,
+    /// Whether a different call on keys came before.
+    pub(super) follows_other_call: bool,
+    /// Whether a write or a watch is held.
+    pub(super) is_racing: bool,
+    /// Whether the call has no keys, or queues for a lock. Long holds of such calls would only keep the clients from working.
+    pub(super) is_routine: bool,
+    /// Whether another fault needs the clients to work undisturbed.
+    pub(super) needs_calm: bool,
+}
+
+/// The decision to hit a call.
+pub(super) struct Pick {
+    pub(super) step: Step,
+    pattern: Pattern,
+    is_first: bool,
+    pub(super) at: Duration,
+}
+
+/// How a hit has ended.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Outcome {
+    /// The reply was lost, or a write has overtaken the held call.
+    #[default]
+    Hit,
+    /// Other clients were active, but have not written the keys of the held call.
+    Missed,
+    /// No other client was active.
+    Alone,
+}
+
+/// A token bucket for time.
+struct Budget {
+    size: Duration,
+    full_at: Duration,
+}
+
+impl Picker {
+    pub(super) fn new(step: Step, is_brief: bool) -> Self {
+        let budget = || Budget { size: if is_brief { BRIEF_BUDGET } else { BUDGET }, full_at: Duration::ZERO };
+        Self {
+            step,
+            is_brief,
+            rng: step.rng(),
+            histories: Vec::new(),
+            first_budget: budget(),
+            repeat_budget: budget(),
+            passes: 0,
+            lonely: 0,
+            running: 0,
+        }
+    }
+
+    /// Decides whether to hit `request`. The caller must pass the result to [`Picker::settle`].
+    pub(super) fn pick(&mut self, now: Duration, request: &Request, context: Context) -> Option<Pick> {
+        let mut history = self.take_history(request.pattern(), now);
+        let is_first = history.hits == 0
+            || (request.is_watch_from_now() && history.hits.saturating_sub(history.successes) < WATCH_ATTEMPTS);
+        let is_due = match is_first {
+            true => self.wants_first(now, request, context),
+            false => self.wants_repeat(now, &history, context),
+        };
+        let step = if is_due && self.running < RUNNING_MAX { self.draw(request, &history, context) } else { None };
+        let pick = step.map(|step| Pick { step, pattern: history.pattern.clone(), is_first, at: now });
+        history.has_passed = pick.is_none();
+        if pick.is_some() {
+            history.hits += 1;
+            history.rests_until = Duration::MAX;
+            self.running += 1;
+            self.passes = 0;
+        } else {
+            self.passes = self.passes.saturating_add(1);
+        }
+        self.histories.push(history);
+        pick
+    }
+
+    /// Records that a hit has ended, and lets its pattern rest.
+    pub(super) fn settle(&mut self, now: Duration, pick: &Pick, outcome: Outcome) {
+        self.running -= 1;
+        self.lonely = if outcome == Outcome::Alone { self.lonely + 1 } else { 0 };
+        let cost = (now - pick.at).max(if self.step.fault == Fault::LostReply { LOSS_COST } else { HOLD_COST });
+        let budget = if pick.is_first { &mut self.first_budget } else { &mut self.repeat_budget };
+        budget.spend(now, cost);
+        // Together, the rests keep the repeats within their budget. Otherwise the most frequent call would get all of it.
+        let in_use = self.histories.iter().filter(|it| it.seen + IN_USE >= pick.at).count().max(1) as u32;
+        let rest = match outcome {
+            Outcome::Hit => REST.max(cost * 4) * in_use,
+            Outcome::Missed => REST.max(cost * 6) * in_use,
+            Outcome::Alone => cost.max(PROBE) * 15 * in_use,
+        };
+        if let Some(history) = self.histories.iter_mut().find(|it| it.pattern == pick.pattern) {
+            history.successes += u32::from(outcome == Outcome::Hit);
+            history.misses = if outcome == Outcome::Missed { history.misses + 1 } else { 0 };
+            history.rests_until = now + rest.min(REFILL / 2) * (50 + self.rng.below(100) as u32) / 100;
+        }
+    }
+
+    fn take_history(&mut self, pattern: Pattern, now: Duration) -> History {
+        if let Some(index) = self.histories.iter().rposition(|it| it.pattern == pattern) {
+            return History { seen: now, ..self.histories.remove(index) };
+        }
+        if self.histories.len() == PATTERNS_MAX {
+            self.histories.remove(0);
+        }
+        History { pattern, seen: now, hits: 0, successes: 0, has_passed: false, misses: 0, rests_until: now }
+    }
+
+    fn wants_first(&mut self, now: Duration, request: &Request, context: Context) -> bool {
+        // Holding the read that begins a sequence opens no gap. It would let a rival finish before the sequence starts.
+        let opens_no_gap = self.step.fault == Fault::LateRequest && request.is_prompt() && !context.follows_other_call;
+        match self.first_budget.left(now) {
+            Duration::ZERO => false,
+            // With a low budget, different seeds reach different calls.
+            left if opens_no_gap || left < self.first_budget.size / 3 => self.rng.chance(1, 6),
+            // Even a test with a single call meets a fault in every seed.
+            _ if self.step.fault == Fault::LateReply => true,
+            // Some seeds spare a call, because its fault could hide another bug.
+            _ => self.rng.chance(15, 16),
+        }
+    }
+
+    fn wants_repeat(&self, now: Duration, history: &History, context: Context) -> bool {
+        // A closed connection would discard a held write.
+        let may_lose = history.has_passed && self.passes >= PASSES_MIN && !context.is_racing;
+        let is_useful = if self.step.fault == Fault::LostReply { may_lose } else { !context.is_routine };
+        is_useful && !context.needs_calm && now >= history.rests_until && !self.repeat_budget.left(now).is_zero()
+    }
+
+    /// Returns the step that hits `request`, or `None` if its deadline is too close.
+    fn draw(&mut self, request: &Request, history: &History, context: Context) -> Option<Step> {
+        let mut step = self.step;
+        step.turn.method = Some(request.rpc);
+        if step.fault == Fault::LostReply {
+            // A client usually sees a broken connection, but sometimes reaches its own timeout.
+            let silence = request.timeout.map_or(step.duration, |timeout| timeout + PROBE);
+            let silence = if silence <= step.limit { silence } else { step.duration };
+            step.duration = if self.rng.chance(1, 8) { silence } else { Duration::ZERO };
+            return Some(step);
+        }
+        // The call must still succeed, and may share its deadline with later calls.
+        step.limit = step.limit.min(match request.time_left() {
+            left if self.is_brief => left.saturating_sub(BRIEF_MARGIN) / 4,
+            left if step.fault == Fault::LateWrite => left / 4 * 3,
+            left => left / 3,
+        });
+        step.duration = self.hold_time(request, history, context).min(step.limit);
+        step.delay = if self.rng.chance(1, 3) { draw_ms(&mut self.rng, 50..400) } else { Duration::ZERO };
+        (!step.duration.is_zero()).then_some(step)
+    }
+
+    /// Returns how long to wait for a write that overtakes `request`.
+    fn hold_time(&self, request: &Request, history: &History, context: Context) -> Duration {
+        let is_lonely = self.lonely >= LONELY_MAX;
+        let acts = match self.step.fault {
+            Fault::LateWrite => true,
+            fault => fault == Fault::LateRequest && request.is_watch_from_now(),
+        };
+        let probe = if is_lonely { LONELY_PROBE } else { PROBE * 2u32.saturating_pow(history.misses) };
+        if context.is_routine {
+            return probe;
+        }
+        if acts && context.follows_read {
+            return self.step.duration;
+        }
+        let expected = context.write_age.filter(|_| !is_lonely).unwrap_or_default() * 2;
+        // A held read gives way first, so that its client can still overtake a held write.
+        probe.max(expected).min(if acts { self.step.duration } else { self.step.duration / 2 })
+    }
+}
+
+impl Budget {
+    fn left(&self, now: Duration) -> Duration {
+        self.size.saturating_sub(self.size.mul_f64(self.full_at.saturating_sub(now).div_duration_f64(REFILL)))
+    }
+
+    /// Takes `cost` from the budget. One long fault takes half of it at most, so that others can follow.
+    fn spend(&mut self, now: Duration, cost: Duration) {
+        self.full_at = self.full_at.max(now) + REFILL.mul_f64(cost.min(self.size / 2).div_duration_f64(self.size));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::schedule::Plan;
+    use super::*;
+
+    const INTERVAL: Duration = Duration::from_millis(10);
+
+    /// Sends a put of each key, from a single client. Returns which puts were hit, and the total time.
+    fn run(fault: Fault, seed: u64, keys: &[String]) -> (Vec<bool>, Duration) {
+        let mut picker = Picker::new(Plan::with(&[fault]).steps(seed, 3).next().unwrap(), false);
+        let mut now = Duration::ZERO;
+        let send = |key: &String| {
+            now += INTERVAL;
+            let Some(pick) = picker.pick(now, &Request::put(key), Context::default()) else { return false };
+            now += pick.step.duration;
+            picker.settle(now, &pick, if fault == Fault::LostReply { Outcome::Hit } else { Outcome::Alone });
+            true
+        };
+        (keys.iter().map(send).collect(), now)
+    }
+
+    #[test]
+    fn frequent_calls_do_not_shield_a_rare_one() {
+        let mut keys = vec!["heartbeat".to_owned(); 1000];
+        keys.push("rare".to_owned());
+        for fault in [Fault::LostReply, Fault::LateWrite] {
+            let runs: Vec<Vec<bool>> = (0..20).map(|seed| run(fault, seed, &keys).0).collect();
+            for position in [0, 1000] {
+                assert!(runs.iter().filter(|hits| hits[position]).count() >= 16, "{fault:?} {position}");
+            }
+        }
+    }
+
+    #[test]
+    fn many_replies_are_lost_but_not_that_of_a_retry() {
+        let (hits, _) = run(Fault::LostReply, 0, &vec!["order".to_owned(); 3000]);
+        assert!(hits.iter().filter(|is_hit| **is_hit).count() >= 8);
+        assert!(!hits.windows(2).any(|pair| pair == [true, true]));
+    }
+
+    #[test]
+    fn a_single_client_loses_little_time_even_if_every_call_is_new() {
+        let letters = |number: u32| number.to_string().bytes().map(|digit| char::from(digit - b'0' + b'a')).collect();
+        let (_, total) = run(Fault::LateWrite, 0, &(0..3000).map(letters).collect::<Vec<_>>());
+        assert!(total < INTERVAL * 3600, "{total:?}");
+    }
+
+    #[test]
+    fn brief_holds_never_use_up_a_deadline_that_many_calls_share() {
+        let mut left = Duration::from_secs(1);
+        for seed in 0..100 {
+            let mut picker = Picker::new(Plan::with(&[Fault::LateWrite]).steps(seed, 3).next().unwrap(), true);
+            let mut request = Request::put("key");
+            request.timeout = Some(left);
+            left -=
+                picker.pick(Duration::ZERO, &request, Context::default()).map_or(Duration::ZERO, |it| it.step.limit);
+        }
+        assert!((BRIEF_MARGIN..BRIEF_MARGIN * 2).contains(&left), "{left:?}");
+    }
+}
