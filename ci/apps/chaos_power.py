@@ -31,6 +31,8 @@ BUGS = {
     "stale-read": ("Go", "a serializable read must be fresh"),
     "no-deadline": ("Python", "a call has no deadline"),
 }
+# In these applications, the lease outlasts the run or the work under the lock, so they run with --revoke.
+REVOKED = {"lock-shared", "lock-slow", "external-lock", "leader", "registration"}
 
 
 def command(name: str, flags: list[str]) -> list[str]:
@@ -48,6 +50,7 @@ def run(name: str, form: str, seed: int) -> str:
         f"--seed={seed}",
         "--timeout=3m",
         "--faults=none" if form == "faultless" else "--require-faults",
+        *(["--revoke"] if name in REVOKED else []),
     ]
     line = [os.environ["QUORATE_BIN"], "dev", *flags, "--", *command(name, [] if form == "corrected" else ["--buggy"])]
     with log.open("w") as output:

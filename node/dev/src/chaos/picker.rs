@@ -290,9 +290,10 @@ mod tests {
 
     #[test]
     fn many_replies_are_lost_but_not_that_of_a_retry() {
-        let (hits, _) = run(Fault::LostReply, 0, &vec!["order".to_owned(); 3000]);
-        assert!(hits.iter().filter(|is_hit| **is_hit).count() >= 8);
-        assert!(!hits.windows(2).any(|pair| pair == [true, true]));
+        let keys = vec!["order".to_owned(); 3000];
+        let runs: Vec<Vec<bool>> = (0..10).map(|seed| run(Fault::LostReply, seed, &keys).0).collect();
+        assert!(runs.iter().flatten().filter(|is_hit| **is_hit).count() >= 80);
+        assert!(!runs.iter().flat_map(|hits| hits.windows(2)).any(|pair| pair == [true, true]));
     }
 
     #[test]

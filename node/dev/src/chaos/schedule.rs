@@ -400,10 +400,10 @@ mod tests {
     fn consecutive_seeds_begin_with_every_kind_and_let_it_meet_the_first_call() {
         let faults = Fault::defaults();
         let first = |seed| schedule(seed, &faults, &[], 3).find(|step| !step.fault.hits_calls()).unwrap();
-        for start in [0, 5, 1000, u64::MAX - 24] {
-            let steps: Vec<Step> = (start..start + 24).map(first).collect();
+        for start in [0, 5, 1000, u64::MAX - 27] {
+            let steps: Vec<Step> = (start..start + 27).map(first).collect();
             for fault in faults.iter().filter(|fault| !fault.hits_calls()) {
-                assert!(steps[..8].iter().any(|step| step.fault == *fault));
+                assert!(steps[..9].iter().any(|step| step.fault == *fault));
                 assert!(steps.iter().any(|step| step.fault == *fault && step.turn.at.is_zero()));
             }
         }
