@@ -50,6 +50,11 @@ pub(super) struct Picker {
     repeat_budget: Budget,
     /// The number of calls since the last hit.
     passes: u32,
+    /// The number of calls in a row that were hit.
+    streak: u32,
+    /// The times of the last two hits.
+    previous_hit_at: Duration,
+    hit_at: Duration,
     /// The number of holds in a row during which no other client was active.
     lonely: u32,
     running: u32,
@@ -58,6 +63,8 @@ pub(super) struct Picker {
 struct History {
     pattern: Pattern,
     seen: Duration,
+    calls: u32,
+    first_seen: Duration,
     hits: u32,
     /// The number of hits that ended with [`Outcome::Hit`].
     successes: u32,
@@ -121,6 +128,9 @@ impl Picker {
             first_budget: budget(),
             repeat_budget: budget(),
             passes: 0,
+            streak: 0,
+            previous_hit_at: Duration::ZERO,
+            hit_at: Duration::ZERO,
             lonely: 0,
             running: 0,
         }
@@ -129,9 +139,11 @@ impl Picker {
     /// Decides whether to hit `request`. The caller must pass the result to [`Picker::settle`].
     pub(super) fn pick(&mut self, now: Duration, request: &Request, context: Context) -> Option<Pick> {
         let mut history = self.take_history(request.pattern(), now);
+        history.calls = history.calls.saturating_add(1);
         let is_first = history.hits == 0
             || (request.is_watch_from_now() && history.hits.saturating_sub(history.successes) < WATCH_ATTEMPTS);
         let is_due = match is_first {
+            _ if self.step.fault == Fault::LostReply && self.is_third_attempt(now, &history) => false,
             true => self.wants_first(now, request, context),
             false => self.wants_repeat(now, &history, context),
         };
@@ -140,10 +152,14 @@ impl Picker {
         history.has_passed = pick.is_none();
         if pick.is_some() {
             history.hits += 1;
+            self.previous_hit_at = self.hit_at;
+            self.hit_at = now;
+            self.streak += 1;
             history.rests_until = Duration::MAX;
             self.running += 1;
             self.passes = 0;
         } else {
+            self.streak = 0;
             self.passes = self.passes.saturating_add(1);
         }
         self.histories.push(history);
@@ -178,7 +194,26 @@ impl Picker {
         if self.histories.len() == PATTERNS_MAX {
             self.histories.remove(0);
         }
-        History { pattern, seen: now, hits: 0, successes: 0, has_passed: false, misses: 0, rests_until: now }
+        History {
+            pattern,
+            seen: now,
+            calls: 0,
+            first_seen: now,
+            hits: 0,
+            successes: 0,
+            has_passed: false,
+            misses: 0,
+            rests_until: now,
+        }
+    }
+
+    /// Returns whether an operation seems to have failed twice. Many clients give up after three attempts.
+    fn is_third_attempt(&self, now: Duration, own: &History) -> bool {
+        // An operation with several calls has started over if a call from before both losses comes for the third time.
+        let has_started_over = |it: &History| {
+            it.calls == 3 && it.first_seen <= self.previous_hit_at && it.seen > self.hit_at && it.seen + IN_USE >= now
+        };
+        self.streak >= 2 || self.histories.iter().chain([own]).any(has_started_over)
     }
 
     fn wants_first(&mut self, now: Duration, request: &Request, context: Context) -> bool {
@@ -294,6 +329,20 @@ mod tests {
         let runs: Vec<Vec<bool>> = (0..10).map(|seed| run(Fault::LostReply, seed, &keys).0).collect();
         assert!(runs.iter().flatten().filter(|is_hit| **is_hit).count() >= 80);
         assert!(!runs.iter().flat_map(|hits| hits.windows(2)).any(|pair| pair == [true, true]));
+    }
+
+    #[test]
+    fn an_operation_with_several_new_writes_succeeds_in_three_attempts() {
+        for seed in 0..50 {
+            let mut picker = Picker::new(Plan::with(&[Fault::LostReply]).steps(seed, 3).next().unwrap(), false);
+            let mut now = Duration::ZERO;
+            let mut succeeds = |key: &str| {
+                now += INTERVAL;
+                let pick = picker.pick(now, &Request::put(key), Context::default());
+                pick.inspect(|pick| picker.settle(now, pick, Outcome::Hit)).is_none()
+            };
+            assert!((0..3).any(|_| ["a", "b", "c", "d"].into_iter().all(&mut succeeds)), "{seed}");
+        }
     }
 
     #[test]
