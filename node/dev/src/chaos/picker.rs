@@ -42,7 +42,6 @@ const PATTERNS_MAX: usize = 256;
 pub(super) struct Picker {
     pub(super) step: Step,
     is_brief: bool,
-    rng: Rng,
     /// The most recently used pattern is last.
     histories: Vec<History>,
     /// First hits have their own budget, so that repeats cannot use it up.
@@ -62,6 +61,8 @@ pub(super) struct Picker {
 
 struct History {
     pattern: Pattern,
+    /// Each pattern has its own generator, so that it gets the same faults in a shrunk run.
+    rng: Rng,
     seen: Duration,
     calls: u32,
     first_seen: Duration,
@@ -123,7 +124,6 @@ impl Picker {
         Self {
             step,
             is_brief,
-            rng: step.rng(),
             histories: Vec::new(),
             first_budget: budget(),
             repeat_budget: budget(),
@@ -144,10 +144,10 @@ impl Picker {
             || (request.is_watch_from_now() && history.hits.saturating_sub(history.successes) < WATCH_ATTEMPTS);
         let is_due = match is_first {
             _ if self.step.fault == Fault::LostReply && self.is_third_attempt(now, &history) => false,
-            true => self.wants_first(now, request, context),
+            true => self.wants_first(now, request, &mut history, context),
             false => self.wants_repeat(now, &history, context),
         };
-        let step = if is_due && self.running < RUNNING_MAX { self.draw(request, &history, context) } else { None };
+        let step = if is_due && self.running < RUNNING_MAX { self.draw(request, &mut history, context) } else { None };
         let pick = step.map(|step| Pick { step, pattern: history.pattern.clone(), is_first, at: now });
         history.has_passed = pick.is_none();
         if pick.is_some() {
@@ -183,7 +183,7 @@ impl Picker {
         if let Some(history) = self.histories.iter_mut().find(|it| it.pattern == pick.pattern) {
             history.successes += u32::from(outcome == Outcome::Hit);
             history.misses = if outcome == Outcome::Missed { history.misses + 1 } else { 0 };
-            history.rests_until = now + rest.min(REFILL / 2) * (50 + self.rng.below(100) as u32) / 100;
+            history.rests_until = now + rest.min(REFILL / 2) * (50 + history.rng.below(100) as u32) / 100;
         }
     }
 
@@ -195,6 +195,7 @@ impl Picker {
             self.histories.remove(0);
         }
         History {
+            rng: self.step.rng().split(pattern.id()),
             pattern,
             seen: now,
             calls: 0,
@@ -216,17 +217,17 @@ impl Picker {
         self.streak >= 2 || self.histories.iter().chain([own]).any(has_started_over)
     }
 
-    fn wants_first(&mut self, now: Duration, request: &Request, context: Context) -> bool {
+    fn wants_first(&self, now: Duration, request: &Request, history: &mut History, context: Context) -> bool {
         // Holding the read that begins a sequence opens no gap. It would let a rival finish before the sequence starts.
         let opens_no_gap = self.step.fault == Fault::LateRequest && request.is_prompt() && !context.follows_other_call;
         match self.first_budget.left(now) {
             Duration::ZERO => false,
             // With a low budget, different seeds reach different calls.
-            left if opens_no_gap || left < self.first_budget.size / 3 => self.rng.chance(1, 6),
+            left if opens_no_gap || left < self.first_budget.size / 3 => history.rng.chance(1, 6),
             // Even a test with a single call meets a fault in every seed.
             _ if self.step.fault == Fault::LateReply => true,
             // Some seeds spare a call, because its fault could hide another bug.
-            _ => self.rng.chance(15, 16),
+            _ => history.rng.chance(15, 16),
         }
     }
 
@@ -238,14 +239,14 @@ impl Picker {
     }
 
     /// Returns the step that hits `request`, or `None` if its deadline is too close.
-    fn draw(&mut self, request: &Request, history: &History, context: Context) -> Option<Step> {
+    fn draw(&self, request: &Request, history: &mut History, context: Context) -> Option<Step> {
         let mut step = self.step;
         step.turn.method = Some(request.rpc);
         if step.fault == Fault::LostReply {
             // A client usually sees a broken connection, but sometimes reaches its own timeout.
             let silence = request.timeout.map_or(step.duration, |timeout| timeout + PROBE);
             let silence = if silence <= step.limit { silence } else { step.duration };
-            step.duration = if self.rng.chance(1, 8) { silence } else { Duration::ZERO };
+            step.duration = if history.rng.chance(1, 8) { silence } else { Duration::ZERO };
             return Some(step);
         }
         // The call must still succeed, and may share its deadline with later calls.
@@ -255,7 +256,7 @@ impl Picker {
             left => left / 3,
         });
         step.duration = self.hold_time(request, history, context).min(step.limit);
-        step.delay = if self.rng.chance(1, 3) { draw_ms(&mut self.rng, 50..400) } else { Duration::ZERO };
+        step.delay = if history.rng.chance(1, 3) { draw_ms(&mut history.rng, 50..400) } else { Duration::ZERO };
         (!step.duration.is_zero()).then_some(step)
     }
 

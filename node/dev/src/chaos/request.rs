@@ -1,5 +1,6 @@
 //! What a client's request is for, as far as faults need to know.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::mem::{Discriminant, discriminant};
 use std::time::{Duration, Instant};
 
@@ -62,6 +63,13 @@ pub(super) struct Pattern {
     /// The fixed parts of the first key.
     key: Bytes,
     form: Form,
+}
+
+impl Pattern {
+    /// Returns a number that is the same in every run.
+    pub(super) fn id(&self) -> u64 {
+        BuildHasherDefault::<DefaultHasher>::new().hash_one((self.rpc.path(), &self.key))
+    }
 }
 
 impl Request {
