@@ -37,7 +37,7 @@ const FAILED: u8 = 125;
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// Follows a failure if a fault has revoked a lease.
 const REVOKED: &str = "A fault revoked a lease before its TTL was over, which etcd never does by itself. \
-                       If your design relies on the TTL, pass --no-revoke instead of --revoke.";
+                       If your design relies on the TTL, pass --no-revoke, and omit --revoke.";
 
 /// How a run has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -157,6 +157,7 @@ async fn run_once(
         End::Interrupted(signal) => stop(command, signal, &cluster, &injector, &mut signals).await,
     }
     let (Some(chaos), Some(plan)) = (&fixture.chaos, &options.plan) else { return Ok(end) };
+    injector.record_unexpired_lease();
     lock(timeline).close(injector.has_had_clients());
     let end = tokio::select! {
         biased;
@@ -202,9 +203,9 @@ fn conclude(end: End, chaos: &Chaos, planned: &[Fault], timeline: &mut Timeline,
         failure.message += &format!("\n{REVOKED}");
         print(REVOKED);
     }
-    if let (End::Exited(0) | End::Untested, Some(ttl)) = (end, timeline.unexpired_ttl()) {
+    if let (End::Exited(0) | End::Untested, Some(ttl)) = (end, timeline.unexpired_ttl) {
         print(&format!(
-            "A lease with a TTL of {ttl:?} had no time to expire. To test its loss, shorten the TTL or pass --revoke."
+            "A lease with a TTL of {ttl:?} was too long to expire in this run. To test its loss, shorten the TTL or pass --revoke."
         ));
     }
     if is_untested {

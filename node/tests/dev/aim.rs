@@ -15,11 +15,21 @@ fn begin_put(port: u16) -> TcpStream {
 
 #[test]
 fn the_holder_of_a_lock_loses_its_long_lease_before_its_write_arrives() {
-    let (dev, port) = start("lease-expiry --revoke", "1");
+    holder_loses_lease("lease-expiry --revoke", 60, "Revoked the lease before its TTL");
+}
+
+#[test]
+#[ignore = "slow: waits for a lease"]
+fn the_write_of_a_holder_waits_until_its_short_lease_has_expired() {
+    holder_loses_lease("lease-expiry", 14, "The lease has expired.");
+}
+
+fn holder_loses_lease(faults: &str, ttl: u32, event: &str) {
+    let (dev, port) = start(faults, "1");
     dev.fault("random/stop");
     // The keys are lock/8 and lock/7. The older key holds the lock, although it sorts last.
-    for (lease, key) in [(8, "bG9jay84"), (7, "bG9jay83")] {
-        post(port, "lease/grant", &format!(r#"{{"ID":{lease},"TTL":60}}"#));
+    for (lease, ttl, key) in [(8, ttl, "bG9jay84"), (7, 60, "bG9jay83")] {
+        post(port, "lease/grant", &format!(r#"{{"ID":{lease},"TTL":{ttl}}}"#));
         let claim = serde_json::json!({
             "compare": [{ "key": key, "target": "CREATE", "create_revision": 0 }],
             "success": [{ "request_put": { "key": key, "lease": lease } }],
@@ -33,6 +43,16 @@ fn the_holder_of_a_lock_loses_its_long_lease_before_its_write_arrives() {
     });
     let leases = post(port, "lease/leases", "{}");
     assert!(leases.contains(r#"[{"ID":"7"}]"#), "{leases}");
+    dev.until_printed(event);
+}
+
+#[test]
+fn a_run_that_ends_before_a_long_lease_suggests_revoking() {
+    let (mut dev, port) = start("all --faults-after 1h", "1");
+    post(port, "lease/grant", r#"{"ID":7,"TTL":60}"#);
+    post(port, "lease/keepalive", r#"{"ID":7}"#);
+    assert_eq!(end_command(&mut dev, Signal::USR2), Some(0));
+    assert!(dev.output().contains("A lease with a TTL of 60s was too long to expire"));
 }
 
 #[test]

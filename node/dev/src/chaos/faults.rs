@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use self::lease::TTL_MAX;
 use super::admin::Admin;
 use super::injector::{Handle, Injector};
 use super::relay::{Applied, Effect, Held, OpenCall, Relay};
@@ -37,8 +36,8 @@ pub(super) enum FaultError {
     NoProcess,
     #[error("no client is watching")]
     NoWatcher,
-    #[error("there is no lease with a TTL of at most {TTL_MAX:?}")]
-    NoLease,
+    #[error("there is no lease with a TTL of at most {0:?}")]
+    NoLease(Duration),
     #[error("the renewals of all leases are stalled already")]
     NoOtherLease,
     #[error("there is no lease {0:016x}")]

@@ -263,7 +263,8 @@ impl Injector {
     fn expects_target(&self, fault: Fault) -> bool {
         match fault {
             Fault::LeaseExpiry => {
-                self.relay.traffic().has(|it| matches!(it.intent, Intent::Renew(_) | Intent::Claim(..)))
+                !self.are_leases_too_long()
+                    && self.relay.traffic().has(|it| matches!(it.intent, Intent::Renew(_) | Intent::Claim(..)))
             }
             Fault::Compaction => self.relay.count(Stall::Watching) > 0,
             _ => true,

@@ -10,7 +10,7 @@ use quorate_api::etcdserverpb::compare::TargetUnion::{CreateRevision, ModRevisio
 use quorate_api::etcdserverpb::request_op::Request as Operation;
 use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_api::etcdserverpb::{
-    DeleteRangeRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest, TxnRequest, WatchRequest,
+    DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest, TxnRequest, WatchRequest,
 };
 use quorate_api::v3electionpb::CampaignRequest;
 use quorate_api::v3lockpb::LockRequest;
@@ -32,6 +32,8 @@ pub(super) struct Request {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Intent {
+    /// Creates a lease with this TTL.
+    Grant(Duration),
     /// Renews the lease with this ID. `None` is an unknown ID.
     Renew(Option<i64>),
     /// Tries to acquire the lock with this lease.
@@ -150,6 +152,9 @@ impl Intent {
         let queue = |name: &[u8], lease| Self::Claim(Lock::Queue([name, b"/"].concat().into()), lease);
         Some(match rpc {
             Rpc::LeaseKeepAlive => Self::Renew(Some(LeaseKeepAliveRequest::decode(message).ok()?.id)),
+            Rpc::LeaseGrant => {
+                Self::Grant(Duration::from_secs(LeaseGrantRequest::decode(message).ok()?.ttl.max(0).unsigned_abs()))
+            }
             Rpc::Range if RangeRequest::decode(message).ok()?.serializable => Self::SerializableRead,
             Rpc::Watch => match WatchRequest::decode(message).ok()?.request_union? {
                 RequestUnion::CreateRequest(create) => Self::Watch(create.key),

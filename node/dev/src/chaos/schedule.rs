@@ -190,6 +190,8 @@ pub(crate) struct Plan {
     pub(crate) overlap: usize,
     /// Whether `lease-expiry` may revoke a lease before its TTL is over.
     pub(crate) may_revoke: bool,
+    /// Whether `lease-expiry` also takes leases whose TTL is too long for the schedule to wait.
+    pub(crate) takes_long_leases: bool,
     /// The only steps to run, in ascending order, if `--steps` was given.
     pub(crate) only: Option<Vec<Turn>>,
 }
@@ -368,6 +370,7 @@ impl Plan {
             longest: None,
             overlap: 1,
             may_revoke: false,
+            takes_long_leases: false,
             only: None,
         }
     }

@@ -9,7 +9,6 @@ use serde_json::{Value, json};
 use time::OffsetDateTime;
 
 pub(crate) use self::page::escape;
-use super::admin::Lease;
 use super::hits::{Counter, counted};
 use super::lock;
 use super::schedule::{Fault, Step, Turn};
@@ -40,9 +39,10 @@ pub(crate) struct Timeline {
     /// Whether the command has ever connected.
     pub(crate) is_connected: bool,
     pub(crate) failure: Option<Failure>,
-    /// The longest TTL that a fault has had to wait for, and the longest of a lease that was lost.
-    awaited_ttl: Duration,
-    lost_ttl: Duration,
+    /// The longest TTL of a lease that a client has lost.
+    pub(super) lost_ttl: Duration,
+    /// The TTL of a lease that was too long to expire in this run, and that `--revoke` would have ended.
+    pub(crate) unexpired_ttl: Option<Duration>,
     /// Whether a fault has revoked a lease before its TTL was over.
     pub(crate) has_revoked: bool,
 }
@@ -105,7 +105,7 @@ impl Timeline {
             result: None,
             is_connected: false,
             failure: None,
-            awaited_ttl: Duration::ZERO,
+            unexpired_ttl: None,
             lost_ttl: Duration::ZERO,
             has_revoked: false,
         }
@@ -189,21 +189,6 @@ impl Timeline {
     /// Sets the reason that the summary gives if no fault of this kind is felt.
     pub(super) fn explain(&mut self, fault: Fault, reason: &str) {
         self.totals.row(fault).reason = Some(reason.to_owned());
-    }
-
-    /// Records that a fault has chosen `lease`, and must wait for its TTL.
-    pub(super) fn add_awaited_lease(&mut self, lease: Lease) {
-        self.awaited_ttl = self.awaited_ttl.max(lease.ttl());
-    }
-
-    /// Records that a lease has been lost, which has tested the leases with a TTL up to its own.
-    pub(super) fn add_lost_lease(&mut self, lease: Lease) {
-        self.lost_ttl = self.lost_ttl.max(lease.ttl());
-    }
-
-    /// Returns the TTL of a lease that was too long to expire in this run.
-    pub(crate) fn unexpired_ttl(&self) -> Option<Duration> {
-        (self.awaited_ttl > self.lost_ttl).then_some(self.awaited_ttl)
     }
 
     /// Records that the random faults start or stop.

@@ -19,6 +19,8 @@ pub(super) const AIM_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct Traffic {
     /// The latest request of each sort, with its time and the index of its member.
     requests: VecDeque<(Request, Instant, usize)>,
+    /// The TTLs that clients have asked for.
+    pub(super) ttls: VecDeque<Duration>,
     claims: VecDeque<(Lock, i64)>,
     /// The renewed leases, each with the time of its latest renewal.
     renewed: VecDeque<(i64, Instant)>,
@@ -37,6 +39,7 @@ impl Traffic {
                 self.renewed.retain(|(other, _)| other != lease);
                 remember(&mut self.renewed, (*lease, Instant::now()));
             }
+            Intent::Grant(ttl) => remember(&mut self.ttls, *ttl),
             Intent::Claim(lock, lease) => remember(&mut self.claims, (lock.clone(), *lease)),
             _ => {}
         }

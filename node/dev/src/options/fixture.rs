@@ -219,6 +219,7 @@ pub(super) fn plan(args: &Args, size: usize) -> Result<Plan, UsageError> {
         longest,
         overlap: overlap as usize,
         may_revoke,
+        takes_long_leases: may_revoke || args.bool("no-revoke") || named_faults(args).contains(&Fault::LeaseExpiry),
     })
 }
 

@@ -13,16 +13,18 @@ use tokio::time::{Instant, sleep, timeout};
 use self::target::{IDLE_TIMEOUT, Target};
 use super::{FaultError, Injection, POLL_INTERVAL, RECOVERY_TIMEOUT};
 use crate::chaos::admin::{Holder, Lease};
+use crate::chaos::injector::Injector;
 use crate::chaos::lock;
 use crate::chaos::picker::Outcome;
 use crate::chaos::relay::Held;
 use crate::chaos::request::{Intent, Lock, Request};
+use crate::chaos::schedule::Fault;
 use crate::chaos::traffic::{AIM_TIMEOUT, remember};
 
 /// The longest TTL that the fault chooses. It is the default of a session in etcd's Go client.
 pub(super) const TTL_MAX: Duration = Duration::from_secs(60);
-/// The longest TTL for which the schedule waits, and for which a write is held.
-const SHORT_TTL_MAX: Duration = Duration::from_secs(10);
+/// The longest TTL that the default faults choose. Held renewals also block those of the client's other leases.
+const SHORT_TTL_MAX: Duration = Duration::from_secs(15);
 /// The longest TTL that a pause waits for, and a fault with `--revoke`.
 pub(super) const NATURAL_TTL_MAX: Duration = Duration::from_secs(5);
 /// The time after a lease's TTL that the leader has to expire it.
@@ -45,8 +47,31 @@ pub(super) enum Revoke {
     Early,
     /// After a whole TTL without a renewal. Each election extends all leases, so other faults could keep one alive forever.
     Overdue,
-    /// Never, because renewals may still arrive.
+    /// Never, because a renewal or an election may have extended it.
     Never,
+}
+
+impl Injector {
+    /// Returns the longest TTL that a random fault chooses.
+    fn ttl_max(&self) -> Duration {
+        if self.plan.as_ref().is_some_and(|plan| plan.takes_long_leases) { TTL_MAX } else { SHORT_TTL_MAX }
+    }
+
+    /// Returns whether the clients have granted leases, but none that a random fault would choose.
+    pub(in crate::chaos) fn are_leases_too_long(&self) -> bool {
+        self.relay.traffic().ttls.iter().min().is_some_and(|ttl| *ttl > self.ttl_max())
+    }
+
+    /// Adds to the timeline whether `--revoke` would have tested more than this run has.
+    pub(crate) fn record_unexpired_lease(&self) {
+        if self.plan.as_ref().is_some_and(|plan| !plan.may_revoke && plan.faults.contains(&Fault::LeaseExpiry)) {
+            let traffic = self.relay.traffic();
+            let mut timeline = lock(&self.timeline);
+            let is_relied_on = !traffic.renewed_leases().is_empty() || !traffic.locks(|_| true).is_empty();
+            let longest = traffic.ttls.iter().copied().filter(|ttl| is_relied_on && *ttl <= TTL_MAX).max();
+            timeline.unexpired_ttl = longest.filter(|ttl| *ttl > timeline.lost_ttl.max(NATURAL_TTL_MAX));
+        }
+    }
 }
 
 impl Injection<'_> {
@@ -97,11 +122,17 @@ impl Injection<'_> {
         if is_early && !held.as_ref().is_some_and(|held| renews(&held.request)) {
             self.relay.repeat_renewal(lease.id);
         }
+        let revoke = match is_early {
+            true => Revoke::Early,
+            false if is_long || !self.handle.is_random => Revoke::Overdue,
+            false => Revoke::Never,
+        };
         let loss = async {
-            let event = self.until_gone(lease, if is_early { Revoke::Early } else { Revoke::Overdue }).await?;
+            let event = self.until_gone(lease, revoke).await?;
             if event != GONE {
                 lock(&self.handle.hits).has_had_effect = None;
-                lock(&self.injector.timeline).add_lost_lease(lease);
+                let mut timeline = lock(&self.injector.timeline);
+                timeline.lost_ttl = timeline.lost_ttl.max(lease.ttl());
             }
             self.record(event);
             Ok(())
@@ -240,7 +271,7 @@ impl Injection<'_> {
         let is_contended = self.relay.traffic().is_contended(lost);
         let limit = if is_contended { SUCCESSOR_TIMEOUT } else { self.step.duration };
         if timeout(limit.min(self.step.limit).min(held.time_left()), similar).await.is_ok() {
-            self.record("A similar write has committed in the meantime.");
+            self.record(&format!("A similar write has overtaken the {}.", held.describe()));
             return Outcome::Hit;
         }
         if is_contended { Outcome::Missed } else { Outcome::Alone }

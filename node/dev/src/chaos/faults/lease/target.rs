@@ -41,7 +41,7 @@ pub(super) struct Target {
 struct Search {
     /// How often each lease's renewal was let through.
     passed: BTreeMap<i64, usize>,
-    /// The leases whose TTL exceeds [`TTL_MAX`].
+    /// The leases whose TTL is too long.
     too_long: BTreeSet<i64>,
     /// The revision at which the last observed holder has claimed each lock.
     tenures: BTreeMap<Lock, i64>,
@@ -70,6 +70,10 @@ impl Injection<'_> {
                 idle_at = Instant::now() + IDLE_TIMEOUT;
                 continue;
             };
+            if self.injector.are_leases_too_long() {
+                self.explain(&FaultError::NoLease(self.injector.ttl_max()).to_string());
+                continue;
+            }
             let has_locks = !self.relay.traffic().locks(|_| true).is_empty();
             // Another fault would keep the lock's next holder from working.
             let must_wait = has_locks && !self.injector.has_room_for(self.handle);
@@ -164,9 +168,9 @@ impl Injection<'_> {
         }
         let admin = self.admin().await?;
         let Some(lease) = admin.lease(id).await? else { return Ok(None) };
-        if lease.ttl() > TTL_MAX {
+        if lease.ttl() > self.injector.ttl_max() {
             search.too_long.insert(id);
-            return Err(FaultError::NoLease);
+            return Err(FaultError::NoLease(self.injector.ttl_max()));
         }
         // Clients renew a new lease before they use it. A long lease that is due will not be renewed again soon.
         let is_due = lease.granted_ttl - lease.remaining_ttl > 2;
@@ -197,7 +201,7 @@ impl Injection<'_> {
         if !sessions.is_empty() && (targets.is_empty() || !self.step.prefers_lock) {
             let admin = self.admin().await?;
             for id in sessions.into_iter().take(RECENT_MAX) {
-                let lease = admin.lease(id).await?.filter(|lease| lease.has_keys && lease.ttl() <= TTL_MAX);
+                let lease = admin.lease(id).await?.filter(|lease| lease.has_keys && self.accepts(*lease));
                 targets.extend(lease.map(|lease| Target { lease, lock: None, is_working: false }));
             }
         }
@@ -214,7 +218,7 @@ impl Injection<'_> {
         if let Some(holder) = self.holders(locks).await?.into_iter().find(|it| !self.is_taken(it.lease.id)) {
             return Ok(Target::of(holder, false));
         }
-        let (all, mut error) = (admin.lease_ids().await?, FaultError::NoLease);
+        let (all, mut error) = (admin.lease_ids().await?, FaultError::NoLease(TTL_MAX));
         let mut renewed = self.relay.traffic().renewed_leases();
         renewed.retain(|id| all.contains(id));
         for ids in [renewed, all] {
@@ -237,10 +241,8 @@ impl Injection<'_> {
 
     /// Returns whether a random fault can take `lease` now. Only one long lease is stalled at a time.
     fn accepts(&self, lease: Lease) -> bool {
-        if !self.may_revoke() {
-            lock(&self.injector.timeline).add_awaited_lease(lease);
-        }
-        !(self.is_taken(lease.id) || (self.is_long(lease) && self.injector.awaits_long_lease()))
+        lease.ttl() <= self.injector.ttl_max()
+            && !(self.is_taken(lease.id) || (self.is_long(lease) && self.injector.awaits_long_lease()))
     }
 
     /// Returns whether another fault is stalling the renewals of this lease.
