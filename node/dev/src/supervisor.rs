@@ -189,6 +189,11 @@ pub(super) fn ancestors(pid: Pid) -> Vec<Pid> {
     chain
 }
 
+/// Returns the process group that this process shares with the command, if `kill` can address it.
+pub(super) fn shared_group() -> Option<i32> {
+    stat_field("self", STAT_GROUP).filter(|group| *group > 1)
+}
+
 /// Returns each process with its parent.
 fn parents() -> io::Result<Vec<(Pid, Pid)>> {
     check_proc()?;

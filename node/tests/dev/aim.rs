@@ -173,3 +173,14 @@ fn a_wrapper_that_stops_with_its_child_is_resumed_too() {
     dev.fault("client-pause/stop");
     dev.until_printed("continued");
 }
+
+#[test]
+fn a_wrapper_that_stops_its_whole_group_does_not_hang_the_run() {
+    let script = "(exec 3<>/dev/tcp/${ETCD_ENDPOINTS/://}; exec sleep 120) & echo port ${QUORATE_DEV_URL##*:}; \
+                  until grep -q stopped /proc/$!/status; do sleep 0.05; done; kill -STOP 0; echo continued; wait";
+    let mut dev = Dev::spawn(&["--chaos", "--faults=none", "--members=1", "--", "bash", "-c", script], &[]);
+    dev.until_printed("port ");
+    dev.console = dev.field("port").parse().unwrap();
+    eventually("the fault starts", || dev.try_fault("client-pause/start?duration=1h").0 == 200);
+    dev.until_printed("continued");
+}

@@ -7,11 +7,11 @@ use std::time::Duration;
 use std::{fs, io};
 
 use quorate_system::task;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 use super::relay::Socket;
 use super::{POLL_INTERVAL, lock};
-use crate::supervisor::{ancestors, descendants};
+use crate::supervisor::{ancestors, descendants, shared_group};
 
 /// How long after the end of a pause a wrapper may still react to its beginning.
 const WRAPPER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -31,7 +31,7 @@ pub(super) struct Frozen {
     /// The ancestors that were running. A wrapper such as `su` or `script` stops itself when its child stops.
     wrappers: Vec<Pid>,
     /// A shell that resumes the process when its stdin closes. The supervisor kills the command if `quorate dev` dies, so
-    /// the shell matters only if both are killed together, as by `pkill -9 -f quorate`.
+    /// that matters only if both are killed together, as by `pkill -9 -f quorate`.
     waker: Option<Child>,
 }
 
@@ -75,7 +75,13 @@ impl Process {
     pub(super) fn freeze(&self) -> io::Result<Frozen> {
         let wrappers: Vec<Pid> = ancestors(self.pid).into_iter().filter(|pid| !is_stopped(*pid)).collect();
         let mut waker = Command::new("/bin/sh");
-        waker.args(["-c", "read line; kill -CONT \"$@\"", "sh"]).process_group(0);
+        // A wrapper that stops its whole process group also stops `quorate dev`, so the shell must end such a pause.
+        // The last ancestor is the supervisor.
+        let watchdog = shared_group().filter(|_| wrappers.len() > 1).map(|group| {
+            format!("while sleep 1; do grep -q '^State:.T' /proc/$PPID/status && kill -CONT -{group}; done &")
+        });
+        let script = format!("{} read line; kill -CONT \"$@\"; kill -KILL 0", watchdog.unwrap_or_default());
+        waker.args(["-c", &script, "sh"]).process_group(0);
         waker.args([self.pid].iter().chain(&wrappers).map(|pid| pid.as_raw_nonzero().to_string()));
         // A container may have no shell.
         let waker = waker.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().ok();
@@ -106,7 +112,8 @@ impl Drop for Frozen {
         lock(&PAUSED).retain(|(paused, _)| *paused != self.pid);
         resume_wrappers(&self.wrappers);
         if let Some(waker) = &mut self.waker {
-            let _ = waker.kill().and_then(|()| waker.wait());
+            let _ = kill_process_group(Pid::from_child(waker), Signal::KILL);
+            let _ = waker.wait();
         }
     }
 }
