@@ -52,7 +52,10 @@ impl Injection<'_> {
                 _ = self.relay.next_commit(move |write| overtakes(write, &held)) => outcome = Outcome::Hit,
                 () = self.await_rival(&request) => return,
             }
-            lock(&self.handle.hits).has_had_effect = None;
+            // Any write passes a call without keys, such as a grant, so that is no race.
+            if request.is_write() || request.keys.first().is_some() {
+                lock(&self.handle.hits).has_had_effect = None;
+            }
             // With a longer delay, several writes can pass.
             sleep(SPREAD_TIME.max(self.step.delay)).await;
         };
