@@ -173,6 +173,8 @@ pub(super) enum UsageError {
     NeedsFlag(&'static str, &'static str),
     #[error("--steps needs ascending numbers from 1 to {max}, each with an optional method and time, as in 1:Txn,7@4.2s", max = fixture::STEP_MAX)]
     Steps,
+    #[error("--steps: step {0} does not hit single calls, so it takes no method")]
+    StepMethod(u32),
     #[error("--timeline, --json and --junit need different files")]
     SameFile,
     #[error("unknown fault {0:?}: the faults are {all}; the sets are all, delays and none", all = Fault::names())]
@@ -419,6 +421,7 @@ mod tests {
             ("--chaos --seed 1 --steps 3,2 -- true", &UsageError::Steps.to_string()),
             ("--chaos --seed 1 --steps 3@soon -- true", &UsageError::Steps.to_string()),
             ("--chaos --seed 1 --steps 1:Get -- true", &UsageError::Steps.to_string()),
+            ("--chaos --seed 1 --steps 5:Put -- true", &UsageError::StepMethod(5).to_string()),
             ("--chaos --revoke --no-revoke -- true", "pass either --revoke or --no-revoke"),
             ("--chaos --json a --junit ./a -- true", &UsageError::SameFile.to_string()),
             ("--require-faults -- true", "--require-faults needs --chaos"),

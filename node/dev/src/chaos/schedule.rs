@@ -132,7 +132,7 @@ impl Fault {
     }
 
     /// Returns whether this fault hits single calls. Its step lasts for the whole run, and hits many of them.
-    pub(super) fn hits_calls(self) -> bool {
+    pub(crate) fn hits_calls(self) -> bool {
         self == Self::LostReply || Self::DELAYS.contains(&self)
     }
 

@@ -204,6 +204,11 @@ pub(super) fn plan(args: &Args, size: usize) -> Result<Plan, UsageError> {
     let (period, longest) = (positive("faults-for")?, positive("longest-fault")?);
     let only =
         args.is_given("steps").then(|| parse_steps(&args.strings("steps")).ok_or(UsageError::Steps)).transpose()?;
+    // The schedule begins with the faults that hit single calls.
+    let call_steps = Fault::ALL.iter().filter(|fault| fault.hits_calls() && faults.contains(fault)).count();
+    if let Some(turn) = only.iter().flatten().find(|turn| turn.method.is_some() && turn.number as usize > call_steps) {
+        return Err(UsageError::StepMethod(turn.number));
+    }
     let may_revoke = match (args.is_given("revoke"), args.is_given("no-revoke")) {
         (true, true) => return Err(UsageError::RevokeAndNoRevoke),
         (false, true) => !args.bool("no-revoke"),
