@@ -236,7 +236,7 @@ impl<'a> Injection<'a> {
         // A handover takes milliseconds, so it would rarely meet a call by chance.
         let call = self.aim(call, Request::is_prompt).await?;
         let _election = self.apply(Effect::Election);
-        let during = call.map(|it| format!(" during a {}", it.request.describe())).unwrap_or_default();
+        let during = call.map(|it| format!(" during {}", it.request.introduce())).unwrap_or_default();
         admin.move_leader(&successor).await?;
         self.record(&format!("Moved the leadership from {} to {successor}{during}.", member_name(leader)));
         Ok(())
@@ -267,10 +267,14 @@ impl<'a> Injection<'a> {
 
     /// Prolongs a random fault until the clients have given up `calls`. Records `text` if its limit comes first.
     async fn outlast(&self, calls: &[OpenCall], began: Instant, text: &str) {
-        let given_up = poll(|| !self.relay.open_calls(|_| true).iter().any(|call| calls.contains(call)));
+        let open = || self.relay.open_calls(|_| true).into_iter().find(|call| calls.contains(call));
+        let given_up = poll(|| open().is_none());
         let left = self.step.limit.saturating_sub(began.elapsed());
-        if !left.is_zero() && matches!(self.handle.unless_stopped(timeout(left, given_up)).await, Ok(Err(_))) {
-            self.record(text);
+        if !left.is_zero()
+            && matches!(self.handle.unless_stopped(timeout(left, given_up)).await, Ok(Err(_)))
+            && let Some(call) = open()
+        {
+            self.record(&format!("{text} It is {}.", call.request.introduce()));
         }
     }
 

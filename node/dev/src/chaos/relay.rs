@@ -70,11 +70,11 @@ pub(super) enum Stall {
 pub(super) struct Applied<'a>(&'a Relay, Effect, Counter);
 
 /// Identifies a call or stream that was in progress.
-#[derive(PartialEq, Eq)]
 pub(super) struct OpenCall {
     pub(super) connection: u64,
     pub(super) member: usize,
     number: u64,
+    pub(super) request: Request,
 }
 
 /// A client's end of a connection.
@@ -148,8 +148,13 @@ impl Relay {
     pub(super) fn open_calls(&self, is_selected: impl Fn(&Request) -> bool) -> Vec<OpenCall> {
         let mut calls = Vec::new();
         for connection in lock(&self.connections).iter() {
-            for (number, _) in lock(&connection.tap).open_calls().filter(|(_, request)| is_selected(request)) {
-                calls.push(OpenCall { connection: connection.number, member: connection.member, number });
+            for (number, request) in lock(&connection.tap).open_calls().filter(|(_, request)| is_selected(request)) {
+                calls.push(OpenCall {
+                    connection: connection.number,
+                    member: connection.member,
+                    number,
+                    request: request.clone(),
+                });
             }
         }
         calls
@@ -232,6 +237,12 @@ impl Relay {
             _ = self.forward(&connection, client, port, tls) => {}
         }
         lock(&self.connections).retain(|other| other.number != connection.number);
+    }
+}
+
+impl PartialEq for OpenCall {
+    fn eq(&self, other: &Self) -> bool {
+        self.connection == other.connection && self.number == other.number
     }
 }
 

@@ -129,6 +129,13 @@ impl Request {
         Pattern { rpc: self.rpc, intent: discriminant(&self.intent), key, form: self.keys.form() }
     }
 
+    /// Returns the description with an indefinite article.
+    pub(super) fn introduce(&self) -> String {
+        let name = self.describe();
+        let has_vowel = name.starts_with(['A', 'E', 'I', 'O']) || name.starts_with("Un");
+        format!("{} {name}", if has_vowel { "an" } else { "a" })
+    }
+
     /// Returns the method, with its first key.
     pub(super) fn describe(&self) -> String {
         match self.keys.first() {

@@ -36,7 +36,7 @@ impl Injection<'_> {
         let is_write = self.step.fault == Fault::LateWrite;
         let part = if self.step.fault == Fault::LateReply { "the reply to " } else { "" };
         call.hit(&self.handle.hits);
-        self.record(&format!("Held {part}a {}.", request.describe()));
+        self.record(&format!("Held {part}{}.", request.introduce()));
         let _race =
             (is_write || request.is_watch_from_now()).then(|| self.injector.begin_race(self.step.fault, &request));
         if is_write {

@@ -27,8 +27,7 @@ impl Injection<'_> {
         let newest = self.relay.newest_connection().ok_or(FaultError::NoConnection)?;
         let (began, _stalled) = (Instant::now(), self.apply(Effect::Stall(Stall::UpTo(newest))));
         let mut calls = self.relay.open_calls(Request::is_prompt);
-        let start =
-            first.as_ref().map(|it| format!(", beginning with a {}", it.request.describe())).unwrap_or_default();
+        let start = first.as_ref().map(|it| format!(", beginning with {}", it.request.introduce())).unwrap_or_default();
         first.into_iter().for_each(|call| call.hit(&self.handle.hits));
         self.record(&format!("Stalled {}{start}.", self.connections(Stall::UpTo(newest))));
         self.last().await;

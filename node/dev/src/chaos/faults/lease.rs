@@ -179,7 +179,7 @@ impl Injection<'_> {
             loop {
                 if let Some(write) = &current {
                     write.hit(&self.handle.hits);
-                    self.record(&format!("Held a {} that was sent under that lock.", write.request.describe()));
+                    self.record(&format!("Held {} that was sent under that lock.", write.request.introduce()));
                     sleep(write.request.time_left()).await;
                 }
                 current = None;
