@@ -360,7 +360,7 @@ mod tests {
         for (flags, may_revoke) in [
             ("", false),
             ("--require-faults", false),
-            ("--faults lease-expiry", false),
+            ("--faults all,lease-expiry", false),
             ("--revoke", true),
             ("--no-revoke=false", true),
             ("--require-faults --faults all,lease-expiry", true),

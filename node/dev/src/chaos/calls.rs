@@ -65,7 +65,7 @@ impl Injector {
             _ if holder == Fault::LeaseExpiry => true,
             // A brief hold of a watch would end before that of the write.
             Fault::LateWrite => (held.is_mutation() || is_brief) && held.keys.are_written_by(&request.keys),
-            // A retry would make up for the write that a watch has missed.
+            // The overtaking write keeps its reply, because its retry would undo the race.
             Fault::LostReply => {
                 (request.keys.is_write_only() || !held.is_mutation()) && held.keys.are_written_by(&request.keys)
             }

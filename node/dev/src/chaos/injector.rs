@@ -209,6 +209,7 @@ impl Injector {
     async fn follow(self: &Arc<Self>, steps: impl Iterator<Item = Step>, overlap: usize) {
         let began = Instant::now();
         let mut steps = steps.peekable();
+        // The first call is held for the first fault that has a target. It is released before any wait.
         let mut first_call = match steps.peek() {
             Some(step) if step.turn.at.is_zero() => timeout(AIM_TIMEOUT, self.relay.catch(|_| true)).await.ok(),
             _ => None,
@@ -239,12 +240,7 @@ impl Injector {
             if first_call.is_none() {
                 step.turn.at = began.elapsed();
             }
-            // Faults that wait for a target must not pile up.
-            let mut same = self.select(|it| it.step.fault == step.fault && it.is_scheduled());
-            let fault = match same.len() < overlap {
-                true => Some(self.start(step, true, first_call.take_if(|_| !step.fault.awaits_target()))),
-                false => same.pop().filter(|it| it.progress.borrow().span.is_none()),
-            };
+            let fault = self.start_or_reuse(step, overlap, first_call.take_if(|_| !step.fault.awaits_target()));
             if let Some(fault) = fault.filter(|_| self.expects_target(step.fault)) {
                 first_call = None;
                 turns.push(task::spawn(Arc::clone(self).take_turn(fault)));
@@ -257,6 +253,15 @@ impl Injector {
         drop(first_call);
         // After the last of `--steps`, `--faults-for` must still be able to end it.
         std::future::pending().await
+    }
+
+    /// Starts `step`, unless faults of its kind would pile up. It then returns one that is still waiting for its target.
+    fn start_or_reuse(self: &Arc<Self>, step: Step, overlap: usize, call: Option<Held>) -> Option<Arc<Handle>> {
+        let mut same = self.select(|it| it.step.fault == step.fault && it.is_scheduled());
+        match same.len() < overlap {
+            true => Some(self.start(step, true, call)),
+            false => same.pop().filter(|it| it.progress.borrow().span.is_none()),
+        }
     }
 
     /// Returns whether the traffic suggests that `fault` can begin soon. Otherwise the schedule does not wait for it.

@@ -27,6 +27,10 @@ const HOLD_COST: Duration = Duration::from_millis(100);
 const LOSS_COST: Duration = Duration::from_millis(400);
 /// The shortest rest, for each pattern that is in use.
 const REST: Duration = Duration::from_millis(400);
+/// A rest as a multiple of the time that the fault has cost, for each [`Outcome`].
+const REST_AFTER_HIT: u32 = 4;
+const REST_AFTER_MISS: u32 = 6;
+const REST_WHEN_ALONE: u32 = 15;
 /// A pattern is in use for this long after a call.
 const IN_USE: Duration = Duration::from_secs(3);
 /// The number of calls that pass before a pattern is hit again, so that a retry can succeed.
@@ -108,7 +112,7 @@ pub(super) enum Outcome {
     Hit,
     /// Other clients were active, but have not written the keys of the held call.
     Missed,
-    /// No other client was active.
+    /// No other client was active, so another attempt would not help.
     Alone,
 }
 
@@ -176,9 +180,9 @@ impl Picker {
         // Together, the rests keep the repeats within their budget. Otherwise the most frequent call would get all of it.
         let in_use = self.histories.iter().filter(|it| it.seen + IN_USE >= pick.at).count().max(1) as u32;
         let rest = match outcome {
-            Outcome::Hit => REST.max(cost * 4) * in_use,
-            Outcome::Missed => REST.max(cost * 6) * in_use,
-            Outcome::Alone => cost.max(PROBE) * 15 * in_use,
+            Outcome::Hit => REST.max(cost * REST_AFTER_HIT) * in_use,
+            Outcome::Missed => REST.max(cost * REST_AFTER_MISS) * in_use,
+            Outcome::Alone => cost.max(PROBE) * REST_WHEN_ALONE * in_use,
         };
         if let Some(history) = self.histories.iter_mut().find(|it| it.pattern == pick.pattern) {
             history.successes += u32::from(outcome == Outcome::Hit);

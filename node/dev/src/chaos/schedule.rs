@@ -314,13 +314,13 @@ fn schedule(seed: u64, faults: &[Fault], named: &[Fault], size: usize) -> impl I
     let mut rng = Rng::new(seed);
     // Consecutive seeds begin with different kinds, and each kind meets the first call in every third of its seeds.
     let count = others.len().max(1) as u64;
-    let mut leader = others.get((seed % count) as usize).copied();
+    let mut opener = others.get((seed % count) as usize).copied();
     let meets_first_call = (seed / count + seed % count) % 3 == 2;
     let start = if meets_first_call { Duration::ZERO } else { draw_ms(&mut rng, FIRST_GAP_MS) };
     let mut has_lost_lease = false;
     (1..).map_while(move |number| {
         if left.is_empty() {
-            left = round(&mut rng, others.clone(), named, leader.take());
+            left = round(&mut rng, others.clone(), named, opener.take());
         }
         let fault = (!left.is_empty()).then(|| left.remove(0))?;
         let prefers_lock = !has_lost_lease || rng.chance(1, 2);
@@ -340,13 +340,13 @@ fn schedule(seed: u64, faults: &[Fault], named: &[Fault], size: usize) -> impl I
     })
 }
 
-/// Shuffles `kinds`. The `named` ones come first, and then `leader`.
+/// Shuffles `kinds`. The `named` ones come first, and then `opener`.
 ///
 /// The faults that wait for a target follow, and come again halfway through the rest. They cost no time without a target.
-fn round(rng: &mut Rng, mut kinds: Vec<Fault>, named: &[Fault], leader: Option<Fault>) -> Vec<Fault> {
+fn round(rng: &mut Rng, mut kinds: Vec<Fault>, named: &[Fault], opener: Option<Fault>) -> Vec<Fault> {
     kinds.sort_by_cached_key(|fault| {
         let is_named = named.contains(fault);
-        let is_early = [is_named && fault.awaits_target(), is_named, Some(*fault) == leader, fault.awaits_target()];
+        let is_early = [is_named && fault.awaits_target(), is_named, Some(*fault) == opener, fault.awaits_target()];
         (std::cmp::Reverse(is_early), rng.next_u64())
     });
     let again: Vec<Fault> = kinds.iter().copied().filter(|fault| fault.awaits_target()).collect();

@@ -11,7 +11,6 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::{FaultError, Injection, NATURAL_TTL_MAX, TTL_MAX};
 use crate::chaos::admin::{Holder, Lease};
 use crate::chaos::hits::Counter;
-use crate::chaos::lock;
 use crate::chaos::relay::Held;
 use crate::chaos::request::{Intent, Lock, Request};
 use crate::chaos::traffic::{AIM_TIMEOUT, RECENT_MAX};
