@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::chaos::{post, start, start_with};
+use super::chaos::{end_command, post, start, start_with};
 use super::parent::{Dev, VALUE, eventually, is_alive, put, read, send, status_field};
 
 /// Sends a put of the value `late` to `key1`, without waiting for the reply.
@@ -15,11 +15,21 @@ fn begin_put(port: u16) -> TcpStream {
 
 #[test]
 fn the_holder_of_a_lock_loses_its_long_lease_before_its_write_arrives() {
-    let (dev, port) = start("lease-expiry", "1");
+    holder_loses_lease("lease-expiry --revoke", 60, "Revoked the lease before its TTL");
+}
+
+#[test]
+#[ignore = "slow: waits for a lease"]
+fn the_write_of_a_holder_waits_until_its_short_lease_has_expired() {
+    holder_loses_lease("lease-expiry", 14, "The lease has expired.");
+}
+
+fn holder_loses_lease(faults: &str, ttl: u32, event: &str) {
+    let (dev, port) = start(faults, "1");
     dev.fault("random/stop");
     // The keys are lock/8 and lock/7. The older key holds the lock, although it sorts last.
-    for (lease, key) in [(8, "bG9jay84"), (7, "bG9jay83")] {
-        post(port, "lease/grant", &format!(r#"{{"ID":{lease},"TTL":60}}"#));
+    for (lease, ttl, key) in [(8, ttl, "bG9jay84"), (7, 60, "bG9jay83")] {
+        post(port, "lease/grant", &format!(r#"{{"ID":{lease},"TTL":{ttl}}}"#));
         let claim = serde_json::json!({
             "compare": [{ "key": key, "target": "CREATE", "create_revision": 0 }],
             "success": [{ "request_put": { "key": key, "lease": lease } }],
@@ -33,20 +43,32 @@ fn the_holder_of_a_lock_loses_its_long_lease_before_its_write_arrives() {
     });
     let leases = post(port, "lease/leases", "{}");
     assert!(leases.contains(r#"[{"ID":"7"}]"#), "{leases}");
+    dev.until_printed(event);
 }
 
 #[test]
-fn a_long_lease_is_lost_at_a_renewal() {
-    let (dev, port) = start("lease-expiry", "1");
+fn a_run_that_ends_before_a_long_lease_suggests_revoking() {
+    let (mut dev, port) = start("all --faults-after 1h", "1");
+    post(port, "lease/grant", r#"{"ID":7,"TTL":60}"#);
+    post(port, "lease/keepalive", r#"{"ID":7}"#);
+    assert_eq!(end_command(&mut dev, Signal::USR2), Some(0));
+    assert!(dev.output().contains("A lease with a TTL of 60s was too long to expire"));
+}
+
+#[test]
+fn a_failure_after_a_revocation_says_so() {
+    let (mut dev, port) = start("lease-expiry --revoke", "1");
     post(port, "lease/grant", r#"{"ID":7,"TTL":60}"#);
     eventually("a renewal fails", || !post(port, "lease/keepalive", r#"{"ID":7}"#).contains("TTL"));
     dev.until_printed("Revoked the lease before its TTL");
+    assert_eq!(end_command(&mut dev, Signal::KILL), Some(137));
+    assert!(dev.output().contains("pass --no-revoke"));
 }
 
 #[test]
-fn a_lease_keeps_its_ttl_with_no_revoke_or_in_a_requested_fault() {
-    for faults in ["lease-expiry --no-revoke", "none"] {
-        let (dev, port) = start_with(&format!("--members 1 --faults {faults}"));
+fn a_lease_keeps_its_ttl_unless_revoking_is_allowed() {
+    for faults in ["lease-expiry", "lease-expiry --require-faults --no-revoke", "none"] {
+        let (mut dev, port) = start_with(&format!("--members 1 --faults {faults}"));
         post(port, "lease/grant", r#"{"ID":7,"TTL":60}"#);
         if faults == "none" {
             dev.fault("lease-expiry/start");
@@ -58,6 +80,8 @@ fn a_lease_keeps_its_ttl_with_no_revoke_or_in_a_requested_fault() {
         });
         assert_eq!(dev.try_fault("lease-expiry/wait?timeout=1s").0, 504);
         assert!(post(port, "lease/leases", "{}").contains(r#"{"ID":"7"}"#));
+        end_command(&mut dev, Signal::USR2);
+        assert_eq!(dev.output().contains("pass --revoke"), faults != "none");
     }
 }
 
@@ -66,8 +90,7 @@ fn a_late_write_has_no_effect_unless_it_is_overtaken() {
     let (mut dev, port) = start_with("--faults none --members 1 --require-faults");
     dev.fault("late-write/start?duration=10ms");
     put(port, "key1");
-    kill_process(Pid::from_raw(dev.field("shell").parse().unwrap()).unwrap(), Signal::USR2).unwrap();
-    assert_eq!(dev.wait().code(), Some(123));
+    assert_eq!(end_command(&mut dev, Signal::USR2), Some(123));
     assert!(dev.output().contains("late-write had no effect: no other write"));
 }
 
@@ -134,4 +157,30 @@ fn a_paused_client_never_stays_stopped() {
         }
         eventually("the client exits", || !is_alive(client));
     }
+}
+
+#[test]
+fn a_wrapper_that_stops_with_its_child_is_resumed_too() {
+    // Like `su`, the outer shell stops itself once its child has stopped.
+    let script = "(exec 3<>/dev/tcp/${ETCD_ENDPOINTS/://}; exec sleep 120) & echo wrapper $$ port ${QUORATE_DEV_URL##*:}; \
+                  until grep -q stopped /proc/$!/status; do sleep 0.05; done; kill -STOP $$; echo continued; wait";
+    let mut dev = Dev::spawn(&["--chaos", "--faults=none", "--members=1", "--", "bash", "-c", script], &[]);
+    dev.until_printed("port ");
+    dev.console = dev.field("port").parse().unwrap();
+    let wrapper = dev.field("wrapper").parse().unwrap();
+    eventually("the fault starts", || dev.try_fault("client-pause/start?duration=1h").0 == 200);
+    eventually("the wrapper stops", || status_field(wrapper, "State:").is_some_and(|state| state.starts_with('T')));
+    dev.fault("client-pause/stop");
+    dev.until_printed("continued");
+}
+
+#[test]
+fn a_wrapper_that_stops_its_whole_group_does_not_hang_the_run() {
+    let script = "(exec 3<>/dev/tcp/${ETCD_ENDPOINTS/://}; exec sleep 120) & echo port ${QUORATE_DEV_URL##*:}; \
+                  until grep -q stopped /proc/$!/status; do sleep 0.05; done; kill -STOP 0; echo continued; wait";
+    let mut dev = Dev::spawn(&["--chaos", "--faults=none", "--members=1", "--", "bash", "-c", script], &[]);
+    dev.until_printed("port ");
+    dev.console = dev.field("port").parse().unwrap();
+    eventually("the fault starts", || dev.try_fault("client-pause/start?duration=1h").0 == 200);
+    dev.until_printed("continued");
 }
