@@ -45,9 +45,13 @@ fn a_held_watch_misses_a_write() {
 
 #[test]
 fn a_random_fault_hits_the_first_call_and_spares_its_retry() {
-    let (_dev, port) = start("lost-reply", "1");
-    assert_eq!(post(port, "kv/put", &put_body("key1")), "");
-    assert!(post(port, "kv/put", &put_body("key1")).contains(r#""revision":"3""#));
+    // A seed spares one kind of call in 16.
+    let is_hit = |key| {
+        let (_dev, port) = start("lost-reply", "1");
+        post(port, "kv/put", &put_body(key)).is_empty()
+            && post(port, "kv/put", &put_body(key)).contains(r#""revision":"3""#)
+    };
+    assert!(["YWFh", "YmJi", "Y2Nj"].into_iter().any(is_hit));
 }
 
 #[tokio::test]
