@@ -35,9 +35,8 @@ fn the_reports_have_the_output_as_text() {
 fn shrinking_keeps_only_the_fault_that_breaks_the_command() {
     // The command fails if its connection is closed, but reports that only after further faults.
     let script = r"exec 3<>/dev/tcp/${ETCD_ENDPOINTS/://}; printf 'GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n' >&3
-                   sleep 3; ! timeout 1 cat <&3 >/dev/null";
-    let flags =
-        "--chaos --seed=0 --members=1 --faults=latency,kill,pause --longest-fault=100ms --faults-for=2s --shrink";
+                   sleep 4; ! timeout 1 cat <&3 >/dev/null";
+    let flags = "--chaos --seed=0 --members=1 --faults=latency,kill,pause --longest-fault=100ms --steps=1,2,3 --shrink";
     let mut dev = Dev::spawn(&flags.split(' ').chain(["--", "bash", "-c", script]).collect::<Vec<_>>(), &[]);
     dev.until_printed("no faults: passed");
     assert_eq!(dev.wait().code(), Some(1));
