@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the Go and Python examples of docs/guides/chaos.md under `quorate dev --chaos`.
 #   ci/apps/chaos.sh [A..B]    With all faults, each bug must be found within a minute, and each corrected program must
-#                              pass these seeds (default: 0..20).
+#                              pass these seeds (default: 0..20). `--faults delays` must pass an ordinary suite, and find a race.
 #   ci/apps/chaos.sh --short   Each program gets only the fault that exposes its bug, and must pass one seed. Finding a
 #                              bug may take longer than a minute, so this form also works on a busy machine.
 #   ci/apps/chaos.sh --libraries   With all faults, the known bugs of the libraries in ci/apps/libraries must each be found
@@ -47,6 +47,13 @@ passes() {
   echo "ok: the corrected $1 passes with ${flags[*]}"
 }
 
+# delays STATUS NAME COMMAND...: requires this exit code within five seeds of `--faults delays`.
+delays() {
+  chaos --faults delays --seeds 0..5 -- "${@:3}"
+  [[ $status = "$1" && ($1 = 0 || $output == *"BUG: "*) ]] || fail "$2 exited with code $status under delays"
+  echo "ok: $2 exits with code $1 under delays"
+}
+
 # The checks mostly wait, so they run at the same time.
 checks=()
 if [ "$seeds" = --libraries ]; then
@@ -59,6 +66,12 @@ if [ "$seeds" = --libraries ]; then
 else
   need quorate go-cache python-etcd3
   limit=60
+  if [ "$seeds" != --short ]; then
+    need go-smoke go-unseen
+    # shellcheck disable=SC2016 # The inner shell expands the variables.
+    delays 0 "a suite without retries" sh -c '"$0" "$ETCD_ENDPOINTS"' "$target/clients/go-smoke" & checks+=($!)
+    delays 1 "a program with a race" "$target/clients/go-unseen" --buggy --duration 2m backup & checks+=($!)
+  fi
   cache=(cache compaction "$target/clients/go-cache")
   deposits=(deposits.py lost-reply python jepsen/clients/python/deposits.py)
   finds "${cache[@]}" --buggy & checks+=($!)
