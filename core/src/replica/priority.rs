@@ -2,7 +2,7 @@
 //! transfers. Elections ignore priorities.
 //!
 //! A fit follower with a priority *volunteers* once per election timeout. The leader hands over once that member has been
-//! fit for its *probation*. Each handover doubles the member's next probation, until it has led for [`REIGN_MIN`]. All voters
+//! fit for its *probation*. Each handover doubles the member's next probation, until it has led for ten minutes. All voters
 //! remember these handovers, because a member that crashes forgets them, and any voter may lead next.
 
 use alloc::collections::{BTreeMap, BTreeSet};
