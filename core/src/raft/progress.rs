@@ -331,7 +331,7 @@ impl Progress {
 
     /// Uses the follower's reply to heartbeat `round` to detect lost appends. `received` is the index up to which the
     /// follower's log matches, including entries that are not durable yet. If entries sent before that heartbeat are
-    /// missing, `next` is moved back so that they are resent, or a paused probe is resumed.
+    /// missing, a probe begins with the first of them, or a paused probe is resumed.
     pub(super) fn resend_lost_appends(&mut self, round: u64, received: LogIndex) {
         let Some((_, sent)) = self.mark.filter(|(mark, _)| *mark <= round && !self.may_overtake(round)) else { return };
         (self.mark, self.is_mark_answered) = (None, true);
@@ -340,16 +340,12 @@ impl Progress {
         {
             *waiting = false;
         }
-        if self.state == ProgressState::Replicate && received < sent {
+        let agreed = received.max(self.matched);
+        if self.state == ProgressState::Replicate && agreed < sent {
             reach!(AppendsLost);
-            self.resends += 1;
-            // The entries after `received` were sent before the heartbeat, so they are lost or badly delayed.
-            let agreed = received.max(self.matched);
-            while self.inflight.back().is_some_and(|(last, _)| *last > agreed) {
-                let (_, bytes) = self.inflight.pop_back().expect("checked above");
-                self.inflight_bytes -= bytes;
-            }
-            self.next = agreed.next();
+            // The follower will refuse the appends that are still in flight. A probe ignores those refusals, which would
+            // otherwise cause a second resend.
+            self.become_probe(agreed.next());
         }
     }
 
@@ -471,6 +467,20 @@ mod tests {
             }
             assert_eq!(progress.is_overloaded(), expected, "{delays_ms:?}");
         }
+    }
+
+    #[test]
+    fn a_loss_that_a_heartbeat_and_a_refusal_both_reveal_is_repaired_once() {
+        let mut progress = Progress::new(Incarnation(1), LogIndex(6), Instant(0));
+        progress.append_accepted(LogIndex(5), START, LAST);
+        progress.append_sent(LogIndex(7), 100);
+        progress.round_started(1, Instant(0), &Config::for_tests());
+        progress.append_sent(LogIndex(8), 100);
+        progress.resend_lost_appends(1, LogIndex(5));
+        assert_eq!(progress.next, LogIndex(6));
+        progress.append_sent(LogIndex(8), 200);
+        progress.append_refused(LogIndex(7), LogIndex(5));
+        assert_eq!(progress.resends, 1);
     }
 
     #[test]

@@ -20,7 +20,7 @@ pub(super) struct Flow {
     announced: LogIndex,
     /// The index before the entries of the outstanding probe, while the follower has acknowledged nothing.
     probe: Option<LogIndex>,
-    /// The unacknowledged appends. It is `Some` from the acknowledgement of the latest append until a refusal.
+    /// The unacknowledged appends. It is `Some` from the acknowledgement of the latest append until a refusal or a loss.
     pipeline: Option<VecDeque<InFlight>>,
     pipeline_bytes: u64,
 }
@@ -182,9 +182,9 @@ impl Flow {
         if prev != self.sent {
             let kept = pipeline.partition_point(|it| it.last <= prev);
             let is_lost = matches!(reply, Some(&Body::HeartbeatReply { round, received, .. })
-                if prev == received.max(matched) && (received < matched || pipeline.get(kept).is_some_and(|it| it.round < round)));
+                if prev == received.max(matched) && pipeline.get(kept).is_some_and(|it| it.round < round));
             require(is_lost, "entries are sent in order, and again only if a later heartbeat finds them missing")?;
-            self.pipeline_bytes -= pipeline.drain(kept..).map(|it| it.bytes).sum::<u64>();
+            self.pipeline = None;
         }
         require(!self.is_full(step), "appends stay within the in-flight limits")
     }
