@@ -273,6 +273,33 @@ fn a_cluster_begins_although_two_members_began_with_different_majorities() {
 }
 
 #[test]
+fn a_member_that_is_cut_off_before_its_readmission_does_not_take_a_later_leader_for_another_cluster() {
+    let mut world = World::default();
+    (1..=3).for_each(|id| world.start(begun_with(id, [1, 2, 3])));
+    world.run(5_000 * MILLI);
+    let mut with_entries = begun_with(5, [1, 2, 5]);
+    let first = world.raft(1).entry(LogIndex(1)).unwrap().clone();
+    with_entries.hard_state.term = first.term;
+    with_entries.hard_state.commit = first.index;
+    with_entries.entries.push(first);
+    world.start(new_disk(4, 44 << 40, &[1, 2, 3, 4, 5], RecoveryState::Recovering, false));
+    world.run(5_000 * MILLI);
+    world.step(world.raft(1).status().leader.unwrap(), Input::Transfer { to: Some(NodeId(4)) });
+    world.run(3_000 * MILLI);
+    assert_eq!(world.raft(4).status().role, Role::Leader);
+
+    world.start(with_entries);
+    world.run(3_000 * MILLI);
+    assert_eq!((world.members_with(START_OVER), world.members_with(OTHER_CLUSTER)), (vec![5], vec![]));
+
+    // This disk has no entries, and knows an earlier disk of the leader.
+    world.stop(5);
+    world.start(begun_with(5, [1, 4, 5]));
+    world.run(3_000 * MILLI);
+    assert_eq!(world.raft(4).status().config.voters[&NodeId(5)], Incarnation(5 << 40));
+}
+
+#[test]
 fn members_that_may_have_missed_an_election_give_no_majority_to_an_unknown_disk() {
     let mut world = World::default();
     (1..=2).for_each(|id| world.start(begun_with(id, [1, 2, 3])));

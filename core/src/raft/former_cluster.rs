@@ -27,14 +27,19 @@
 //!
 //! Members that bootstrapped without hearing from each other have no such entries. They recognize each other because
 //! each lists the other with the same placeholder incarnation, which no disk has, and nothing is committed yet.
+//!
+//! After a start with a majority, a Normal member may also be unknown to the first leader. If it is cut off before its
+//! readmission, neither it nor a later leader may list the other. Without entries it follows that leader, because it has
+//! nothing that could belong to another cluster. With entries it cannot tell, so it starts over. That loses nothing,
+//! because its own log shows that those entries were committed without it.
 
 use alloc::vec::Vec;
 
 use super::name::Name;
 use super::restored::placeholder_of;
-use super::{Body, Message, Output, Raft};
+use super::{Body, Message, Output, Raft, UNKNOWN_INCARNATION};
 use crate::entry::{RESTORED_LOG_START, RecoveryState};
-use crate::{Incarnation, NodeId};
+use crate::{Incarnation, LogIndex, NodeId};
 
 /// The state of the check that a leader belongs to the same cluster as this member.
 #[derive(Clone, Debug, Default)]
@@ -71,7 +76,7 @@ impl Raft {
     }
 
     /// Handles the leader's [`Body::BootstrapReply`], which reports the incarnation that the leader lists for this
-    /// member. Either accepts the leader or emits [`Output::OtherCluster`], unless the reply is inconclusive.
+    /// member. Accepts the leader, starts over or emits [`Output::OtherCluster`], unless the reply is inconclusive.
     pub(super) fn on_leader_answer(&mut self, from: NodeId, message: &Message, out: &mut Vec<Output>) {
         let Body::BootstrapReply { to, recovery_state: RecoveryState::Normal, .. } = message.body else { return };
         if to != self.incarnation() || self.leader_check.asked != Some(message.incarnation) {
@@ -84,10 +89,15 @@ impl Raft {
         // A late restored member that no entry names yet may meet a leader that joined after the restore.
         let is_late =
             name == Name::of(placeholder_of(to)) && (self.has_only_restored_state() || self.awaits(self.id(), to));
+        let is_unlisted = name == Name::UNKNOWN;
+        let is_new = has_begun_apart || (is_unlisted && self.log.last() == LogIndex(0));
+        let awaits_readmission = self.log.config().voters.get(&self.id()) == Some(&UNKNOWN_INCARNATION);
         self.leader_check.asked = None;
-        if name.is_from_older_build() || is_late || has_begun_apart || name == Name::of(self.incarnation()) {
+        if name.is_from_older_build() || is_late || is_new || name == Name::of(self.incarnation()) {
             reach!(LeaderOfOwnCluster);
             self.leader_check.known = Some(message.incarnation);
+        } else if is_unlisted && awaits_readmission && !self.leader_check.may_be_removed {
+            out.push(Output::StartOver);
         } else if !self.leader_check.may_be_removed {
             reach!(OtherClusterFound);
             out.push(Output::OtherCluster { leader: from });

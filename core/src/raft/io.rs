@@ -169,8 +169,8 @@ pub enum Output {
     },
     /// The role, the term, the known leader, the recovery state or the configuration changed.
     Changed(Status),
-    /// This member was restored from a snapshot file, but the restored cluster has already started without it. Restart
-    /// the member as if it had lost its disk.
+    /// A new or restored cluster has started without this member, which cannot continue with its log. Restart the member as
+    /// if it had lost its disk.
     StartOver,
     /// This member must stop, because its log does not belong to the cluster that the other members form, although the
     /// IDs match. Either the others were restored from a backup, or the cluster has replaced this disk with a newer

@@ -136,13 +136,16 @@ impl Host<'_> {
     pub(crate) fn exclude_incarnation(&mut self, now: Nanos, member: usize) -> Verdict {
         let machine = &self.env.machines[member];
         let (Some(id), Some(process)) = (machine.id, &machine.process) else { return Ok(()) };
-        if !machine.damage.may_be_excluded {
+        // After a start with a majority, a member may start over while its own log does not count it.
+        let is_uncounted = process.status().config.voters.get(&id) == Some(&quorate_core::raft::UNKNOWN_INCARNATION)
+            && self.env.setup.late_start.is_some();
+        if !machine.damage.may_be_excluded && !is_uncounted {
             return Err(Oracle::State.violation(format!("member {member} was excluded, although its state is correct")));
         }
         let incarnation = process.replica().raft().identity().incarnation;
         let is_named = process.published().view.excludes((id, incarnation));
         let is_over = is_named || (process.polls_for_exclusion() && is_excluded_by_cluster(self.env, id, incarnation));
-        if !is_over && !self.env.machines[member].is_rolled_back {
+        if !is_over && !is_uncounted && !self.env.machines[member].is_rolled_back {
             return Err(Oracle::Exclusion
                 .violation(format!("member {member} was told that it is excluded, but no alarm names it")));
         }
