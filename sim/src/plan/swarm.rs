@@ -379,9 +379,9 @@ impl Setup {
             future: None,
             script: None,
         };
-        if setup.latencies.apply >= MILLI || setup.proxy().is_some_and(|proxy| proxy.unread_bytes_max <= 1_000) {
+        if setup.latencies.apply >= MILLI {
             // Each read of history takes a turn of the applier. With one revision per read, watchers would never catch
-            // up. A proxy with a tiny buffer reopens its watch after every few events, which repeats those reads.
+            // up.
             setup.knobs.history_bytes_max = setup.knobs.history_bytes_max.max(2_000);
         }
         if setup.latencies.apply >= 10 * MILLI {

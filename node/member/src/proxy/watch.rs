@@ -264,6 +264,7 @@ impl Watches {
                 Timer::Feed(feed) => self.feed_timer(feed),
                 Timer::Probe(client) => self.probe(client),
                 Timer::Progress(client) => self.progress_timer(client),
+                Timer::Resume(client) => self.resume_watchers(client),
                 Timer::LeaderMonitor => self.monitor_timer(),
             }
         }
@@ -293,7 +294,8 @@ impl Watches {
         for (&id, client) in &self.clients {
             for (&watch_id, watcher) in &client.watchers {
                 let Some(feed) = watcher.feed else {
-                    assert!(client.is_full, "watcher {watch_id} of {id:?} is paused, but its client has room");
+                    let will_resume = client.is_full || self.timers.is_set(Timer::Resume(id));
+                    assert!(will_resume, "watcher {watch_id} of {id:?} is paused, but its client has room");
                     continue;
                 };
                 attached += 1;

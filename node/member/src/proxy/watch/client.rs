@@ -2,6 +2,8 @@
 //!
 //! A slow client never holds up a feed, because that would stall the other watchers, and eventually the whole connection
 //! to the member. Its watchers are *paused* instead: they leave their feeds, and catch up when the client has room again.
+//! Members read ahead for each watcher that resumes, and that work is lost if the client is full again. Watchers therefore resume in
+//! growing groups, for as long as the client keeps up.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,6 +28,9 @@ const FILTERED_PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// While memory is short, a client is paused at its usual limit divided by this number.
 const SHORT_PART: u64 = 16;
 
+/// The shortest time between two groups of a client's watchers that resume.
+const RESUME_INTERVAL: Duration = Duration::from_millis(20);
+
 #[derive(Debug, Default)]
 pub(super) struct Client {
     pub(super) token: Option<Token>,
@@ -43,6 +48,8 @@ pub(super) struct Client {
     unread: u64,
     /// Set when `unread` reaches the limit, and cleared when it has fallen to half of the limit.
     pub(super) is_full: bool,
+    /// The number of watchers that have resumed since the client was last full.
+    resumed: usize,
 }
 
 #[derive(Debug)]
@@ -128,6 +135,7 @@ impl Watches {
         self.disconnect(client.creation.and_then(|creation| creation.upstream));
         self.timers.cancel(Timer::Probe(id));
         self.timers.cancel(Timer::Progress(id));
+        self.timers.cancel(Timer::Resume(id));
     }
 
     /// Asks for the client's next request, if the previous one is done and the reply would have room.
@@ -176,12 +184,29 @@ impl Watches {
         self.unread -= bytes;
         if client.is_full && client.unread <= limit / 2 {
             client.is_full = false;
-            let paused = client.watchers.iter().filter(|(_, watcher)| watcher.feed.is_none());
-            for watch_id in paused.map(|(&watch_id, _)| watch_id).collect::<Vec<_>>() {
-                self.attach((id, watch_id));
+            client.resumed = 0;
+            if !self.timers.is_set(Timer::Resume(id)) {
+                self.resume_watchers(id);
             }
             self.read_request(id);
         }
+    }
+
+    /// Resumes the next group of paused watchers if the client has room. Those that are furthest behind go first.
+    pub(super) fn resume_watchers(&mut self, id: ClientId) {
+        let client = self.client(id);
+        let paused = client.watchers.iter().filter(|(_, watcher)| watcher.feed.is_none());
+        let mut group = Vec::from_iter(paused.map(|(&watch_id, watcher)| (watcher.complete, watch_id)));
+        if client.is_full || group.is_empty() {
+            return;
+        }
+        group.sort_unstable();
+        group.truncate(client.resumed + 1);
+        client.resumed += group.len();
+        for (_, watch_id) in group {
+            self.attach((id, watch_id));
+        }
+        self.timers.set(Timer::Resume(id), self.now + RESUME_INTERVAL);
     }
 
     /// Sends a reply that no progress notification has to precede.

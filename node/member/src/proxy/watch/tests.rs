@@ -271,6 +271,24 @@ fn a_slow_client_is_paused_without_holding_up_the_others_and_then_catches_up() {
 }
 
 #[test]
+fn the_watchers_of_a_slow_client_resume_only_as_fast_as_it_reads() {
+    let mut it = Scenario::new();
+    let feeds = ["a", "b", "c", "d", "e", "f", "g"].map(|key| it.create(1, key, 0, 5));
+    let fill = |it: &mut Scenario, feed| (6..30).for_each(|revision| it.send(feed, events(&[revision])));
+    let read = |it: &mut Scenario| it.step(Input::Taken(ClientId(1), it.watches.unread));
+    feeds.into_iter().for_each(|feed| fill(&mut it, feed));
+    read(&mut it);
+    let (feed, connect) = it.last();
+    assert_eq!((it.upstreams.len(), &connect.create.key[..]), (1, &b"b"[..]));
+    fill(&mut it, feed);
+    read(&mut it);
+    for open in [0, 1, 3, 7] {
+        assert_eq!(it.upstreams.len(), open);
+        it.wait(20);
+    }
+}
+
+#[test]
 fn clients_are_paused_early_while_memory_is_short() {
     let mut it = Scenario::new();
     it.watches.unread_max = 500;

@@ -13,6 +13,7 @@ pub(super) enum Timer {
     Feed(FeedId),
     Probe(ClientId),
     Progress(ClientId),
+    Resume(ClientId),
     LeaderMonitor,
 }
 
