@@ -49,6 +49,9 @@ use crate::timeouts::limit_silence;
 const REPLIES_AHEAD: usize = 4;
 /// A backup queues this many messages of 32 KiB, so that it renders the next piece of its file while one is being sent.
 const SNAPSHOT_MESSAGES_AHEAD: usize = 64;
+/// The backup of a store up to this size keeps the normal priority. It is too short to slow clients down, but on a busy machine
+/// its threads would wait for seconds.
+const SMALL_BACKUP_BYTES: u64 = 32 << 20;
 /// The renewals of one stream overlap, because each waits for a quorum and a client renews all its leases on one stream.
 const RENEWALS_PER_STREAM_MAX: usize = 128;
 /// Bounds the memory of the overlapping renewals of all streams. Without a permit, a stream renews one lease at a time.
@@ -230,10 +233,12 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         let pinned = Arc::clone(&published);
         let (sender, mut messages) = mpsc::channel(Memory::of_process().scale(SNAPSHOT_MESSAGES_AHEAD));
         let (budget, client) = (self.resources.budget.clone(), self.client(caller).streams());
+        let is_large = published.view.logical_bytes() > SMALL_BACKUP_BYTES;
+        let give_way: fn() = if is_large { priority::give_way_to_clients } else { || () };
         let read = move || {
-            priority::give_way_to_clients();
+            give_way();
             // The readers inherit this thread's priority and lower it again, because there are several of them.
-            let readers = Readers::new(priority::give_way_to_clients);
+            let readers = Readers::new(give_way);
             // Sending fails once the stream has ended.
             let _ = match SnapshotStream::new(&author, published, &status) {
                 Ok(mut stream) => std::iter::from_fn(|| stream.next_message_within(&budget, &client, &readers))
