@@ -75,6 +75,7 @@ def is_aside(member: Member) -> bool:
     try:
         member.fetch("/readyz")
     except http.client.HTTPException as error:
+        member.fetch("/livez")  # This fails if the member has closed its port since.
         return f"short of disk space: {member.data}" in str(error)
     return False
 
@@ -120,9 +121,7 @@ def leave_and_return(member: Member, other: Member) -> None:
             grow(other, 15)
             wait("the member steps aside", lambda: is_aside(member))
             wait("a JSON call is refused", lambda: closes_connection(member, b"POST /v3/kv/range HTTP/1.1\r\n\r\n"))
-            # The first attempt may get a GOAWAY, which is meant for clients behind a load balancer.
-            attempts = [closes_connection(member, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n") for _ in range(2)]
-            assert any(attempts), "a gRPC client that comes straight back gets a handshake"
+            assert closes_connection(member, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"), "a gRPC client gets a handshake"
             assert not idle.sock.recv(1), "an open connection stays"
             member.fetch("/livez")
             assert '"true"' in health(member, "exclude=NOSPACE&serializable=true")

@@ -48,6 +48,10 @@ pub(crate) const START_READ: RequestId = RequestId(1 << 63);
 /// again on the same connection, with a token that this process is about to forget.
 const GOAWAY_LEAD: Duration = Duration::from_millis(50);
 
+/// A member that steps aside refuses connections for this long. A load balancer then tries another member at once, whereas
+/// it needs several health checks to notice an open port that does not serve. HAProxy's default checks take up to 6 s.
+const PORT_PAUSE: Duration = Duration::from_secs(7);
+
 /// Streams that require a leader end after this many election timeouts without one. (etcd)
 const LEADERLESS_TIMEOUTS_MAX: u32 = 3;
 
@@ -108,6 +112,8 @@ pub(crate) struct Lifecycle {
     is_diverged: bool,
     is_removed: bool,
     is_aside: bool,
+    /// The end of the [`PORT_PAUSE`], while it lasts.
+    ports_paused_until: Option<Instant>,
     leadership: Leadership,
     /// When `leadership` changes next unless a leader is found.
     leadership_due: Instant,
@@ -125,6 +131,7 @@ impl Lifecycle {
             is_diverged: replica.is_diverged(),
             is_removed: false,
             is_aside: false,
+            ports_paused_until: None,
             leadership: Leadership::Lost,
             leadership_due: Instant::FAR,
         }
@@ -145,7 +152,9 @@ impl Lifecycle {
             Step::Stopped => Phase::Stopped,
         };
         let Self { leadership, is_diverged, is_removed, is_aside, .. } = *self;
-        Gate { phase, leadership, is_diverged, is_removed, is_aside, is_stopping: self.handover_timeout.is_some() }
+        let is_stopping = self.handover_timeout.is_some();
+        let pauses_ports = self.ports_paused_until.is_some();
+        Gate { phase, leadership, is_diverged, is_removed, is_aside, is_stopping, pauses_ports }
     }
 
     /// When [`Lifecycle::advance`] is due at the latest.
@@ -159,7 +168,7 @@ impl Lifecycle {
             | Step::Leaving { until } => until,
             Step::Storing { .. } | Step::Acknowledging { .. } | Step::Serving | Step::Stopped => Instant::FAR,
         };
-        step.min(self.leadership_due)
+        step.min(self.leadership_due).min(self.ports_paused_until.unwrap_or(Instant::FAR))
     }
 
     /// Whether a read index request of the start is outstanding.
@@ -202,6 +211,7 @@ impl Lifecycle {
     pub(crate) fn advance(&mut self, now: Instant, replica: &Replica) -> bool {
         self.is_diverged = self.is_excluded || replica.is_diverged();
         (self.is_removed, self.is_aside) = (replica.is_removed(), replica.is_aside());
+        self.ports_paused_until.take_if(|until| now >= *until || !self.is_aside);
         self.follow_leadership(now, replica);
         let handover_term = self.handover_term;
         while let Some(next) = self.next_step(now, replica) {
@@ -266,7 +276,10 @@ impl Lifecycle {
                 Some(Step::Serving)
             }
             Step::Serving if is_stopping => Some(Step::HandingOver { until: self.hand_over(now, replica) }),
-            Step::Serving if self.is_aside => Some(Step::Draining { until: now + GOAWAY_LEAD }),
+            Step::Serving if self.is_aside => {
+                self.ports_paused_until = Some(now + PORT_PAUSE);
+                Some(Step::Draining { until: now + GOAWAY_LEAD })
+            }
             Step::HandingOver { until } if now >= until || has_successor() => {
                 Some(Step::Draining { until: now + GOAWAY_LEAD })
             }

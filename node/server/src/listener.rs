@@ -10,7 +10,6 @@ mod normalize;
 mod opening;
 mod ping_limit;
 mod pulse;
-mod redirect;
 mod refusals;
 mod rejections;
 mod shortage;
@@ -243,7 +242,7 @@ pub(crate) fn serve_clients(
 
 /// Accepts connections and serves each in its own task. Returns once the gate has closed and all connections have
 /// ended.
-async fn accept(listener: Listener, connections: Connections) {
+async fn accept(mut listener: Listener, connections: Connections) {
     let connections = Arc::new(connections);
     let local_addr = listener.address();
     let slots = Slots { free: connections.tuning.limit.slots(), local_addr: local_addr.clone() };
@@ -267,27 +266,38 @@ async fn accept(listener: Listener, connections: Connections) {
         })
     };
     let mut tasks = JoinSet::new();
-    let mut closed = pin!(connections.gate.reached(Gate::closes_ports));
+    let gate = &connections.gate;
+    let stops_listening: fn(Gate) -> bool = match listener {
+        Listener::Tcp(_) => |gate| gate.closes_ports() || gate.pauses_ports(),
+        Listener::Unix(..) => Gate::closes_ports,
+    };
     loop {
-        let slot = tokio::select! {
-            slot = slots.acquire() => slot,
-            Some(_) = tasks.join_next() => continue,
-            () = &mut closed => break,
+        let mut closed = pin!(gate.reached(stops_listening));
+        loop {
+            let slot = tokio::select! {
+                slot = slots.acquire() => slot,
+                Some(_) = tasks.join_next() => continue,
+                () = &mut closed => break,
+            };
+            let (stream, address) = tokio::select! {
+                accepted = listener.accept() => accepted,
+                Some(_) = tasks.join_next() => continue,
+                () = &mut closed => break,
+            };
+            tasks.spawn(serve(stream, address, slot));
+        }
+        // Closing the listener resets the connections in its backlog, whose clients may have sent a request already.
+        while let Ok(slot) = Arc::clone(&slots.free).try_acquire_owned()
+            && let Some((stream, address)) = listener.accept().now_or_never()
+        {
+            tasks.spawn(serve(stream, address, slot));
+        }
+        listener = tokio::select! {
+            biased;
+            () = gate.reached(Gate::closes_ports) => break,
+            reopened = listener.pause(gate.reached(|gate| !gate.pauses_ports())) => reopened,
         };
-        let (stream, address) = tokio::select! {
-            accepted = listener.accept() => accepted,
-            Some(_) = tasks.join_next() => continue,
-            () = &mut closed => break,
-        };
-        tasks.spawn(serve(stream, address, slot));
     }
-    // Closing the listener resets the connections in its backlog, whose clients may have sent a request already.
-    while let Ok(slot) = Arc::clone(&slots.free).try_acquire_owned()
-        && let Some((stream, address)) = listener.accept().now_or_never()
-    {
-        tasks.spawn(serve(stream, address, slot));
-    }
-    drop(listener);
     while tasks.join_next().await.is_some() {}
 }
 

@@ -70,6 +70,7 @@ pub struct Gate {
     pub(super) is_aside: bool,
     /// The member was told to stop.
     pub(super) is_stopping: bool,
+    pub(super) pauses_ports: bool,
 }
 
 impl Gate {
@@ -103,11 +104,19 @@ impl Gate {
         self.phase == Phase::Starting && self.is_aside
     }
 
-    /// Whether the member turns clients away for good. Otherwise its ports stay open for health checks and metrics.
+    /// Whether the member turns clients away for good.
     #[doc(hidden)]
     #[must_use]
     pub fn closes_ports(self) -> bool {
         self.is_stopping && self.phase >= Phase::Draining
+    }
+
+    /// Whether the member has just stepped aside, and does not listen on its client ports. They then reopen for health checks
+    /// and metrics.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pauses_ports(self) -> bool {
+        self.pauses_ports && !self.closes_ports()
     }
 
     /// Decides on a call or a new stream. `wants_leader` is true if the call requires a leader. (etcd: metadata

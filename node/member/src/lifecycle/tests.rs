@@ -23,6 +23,7 @@ pub(super) const SERVING: Gate = Gate {
     is_removed: false,
     is_aside: false,
     is_stopping: false,
+    pauses_ports: false,
 };
 
 /// The only voter of a cluster, with a disk that takes no time.

@@ -4,9 +4,9 @@
 use std::future::{Future, pending};
 use std::io::Cursor;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_member::lifecycle::{Gate, Phase};
 use quorate_tls::Stream;
@@ -17,7 +17,6 @@ use tokio_util::io::InspectReader;
 
 use super::frame::{HEADER_BYTES, HEADERS, PREFACE};
 use super::opening;
-use super::redirect::{Redirects, redirect};
 
 /// How long a stopping member waits for a client that sends nothing. GOAWAY comes with a ping, so an HTTP/2 client that
 /// stays silent for this long is stuck or gone.
@@ -31,19 +30,16 @@ const HELD_BYTES_MAX: usize = 16 << 10;
 
 /// The gate of a listener. The default is always open, for listeners that do not serve a member's clients.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ConnectionGate {
-    changes: Option<Receiver<Gate>>,
-    redirects: Arc<Mutex<Redirects>>,
-}
+pub(super) struct ConnectionGate(Option<Receiver<Gate>>);
 
 impl ConnectionGate {
     pub(super) fn new(gate: Receiver<Gate>) -> Self {
-        Self { changes: Some(gate), redirects: Arc::default() }
+        Self(Some(gate))
     }
 
     /// Returns once `is_reached` holds for the member's gate.
     pub(super) async fn reached(&self, is_reached: fn(Gate) -> bool) {
-        match self.changes.clone() {
+        match self.0.clone() {
             Some(mut gate) => drop(gate.wait_for(|gate| is_reached(*gate)).await),
             None => pending().await,
         }
@@ -68,11 +64,9 @@ impl ConnectionGate {
     pub(super) async fn hold(&self, mut stream: Stream) -> Option<Stream> {
         let is_away = |gate: Gate| gate.turns_clients_away() && gate.phase() != Phase::Draining && !gate.closes_ports();
         let is_held = |gate: Gate| gate.holds_connections() || is_away(gate);
-        let Some(mut changes) = self.changes.clone().filter(|gate| is_held(*gate.borrow())) else {
-            *self.redirects.lock().expect("no holder panics") = Redirects::default();
+        let Some(mut changes) = self.0.clone().filter(|gate| is_held(*gate.borrow())) else {
             return Some(stream);
         };
-        let arrived = Instant::now();
         let mut received = Vec::new();
         let held = async {
             loop {
@@ -88,13 +82,9 @@ impl ConnectionGate {
                     biased;
                     bytes = stream.read_buf(&mut received) => bytes.is_ok_and(|bytes| bytes > 0).then_some(())?,
                     changed = changes.changed() => changed.ok()?,
-                    () = sleep(REQUEST_DELAY_MAX), if may_be_grpc && is_away(gate) => break,
+                    () = sleep(REQUEST_DELAY_MAX), if may_be_grpc && is_away(gate) => return None,
                 }
             }
-            if self.redirects.lock().expect("no holder panics").admit(arrived, Instant::now()) {
-                let _ = timeout(SILENCE_MAX, redirect(&mut stream)).await; // The connection is closed in any case.
-            }
-            None
         };
         Box::pin(timeout(opening::LIMIT, held)).await.ok()??;
         let (reader, writer) = tokio::io::split(stream);
@@ -105,7 +95,7 @@ impl ConnectionGate {
     pub(super) fn watch(&self, stream: Stream) -> (Stream, Drain) {
         let traffic = Arc::new(Traffic::default());
         let drain = Drain { gate: self.clone(), traffic: Arc::clone(&traffic) };
-        match self.changes {
+        match self.0 {
             Some(_) => (Box::new(InspectReader::new(stream, move |bytes| traffic.add(bytes))), drain),
             None => (stream, drain),
         }

@@ -88,6 +88,14 @@ impl Listener {
         }
     }
 
+    /// Makes a TCP port refuse connections until `pause` ends.
+    pub(super) async fn pause(self, pause: impl Future<Output = ()>) -> Self {
+        match self {
+            Self::Tcp(listener) => Self::Tcp(net::pause_listening(listener, pause).await),
+            Self::Unix(..) => self,
+        }
+    }
+
     pub(super) async fn accept(&self) -> (Accepted, RemoteAddress) {
         match self {
             Self::Tcp(listener) => {
@@ -160,6 +168,18 @@ mod tests {
         std::fs::write(&path, "precious").unwrap();
         assert_eq!(bind().await.err().unwrap().kind(), io::ErrorKind::AddrInUse);
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "precious");
+    }
+
+    #[tokio::test]
+    async fn a_paused_port_refuses_connections_and_then_accepts_them_again() {
+        let listener = Listener::bind(&Address::Tcp { host: "127.0.0.1".to_owned(), port: 0 }, false).await.unwrap();
+        let address: SocketAddr = listener.address().parse().unwrap();
+        let connect = || tokio::net::TcpSocket::new_v4().unwrap().connect(address);
+        let _open = (connect().await.unwrap(), listener.accept().await);
+        let refused = async { assert_eq!(connect().await.unwrap_err().kind(), io::ErrorKind::ConnectionRefused) };
+        let listener = listener.pause(refused).await;
+        let client = connect().await.unwrap();
+        assert_eq!(listener.accept().await.1, RemoteAddress::Tcp(client.local_addr().unwrap()));
     }
 
     #[tokio::test]

@@ -62,6 +62,33 @@ fn bind_wildcard(address: SocketAddr, reuses_port: bool) -> io::Result<TcpListen
 }
 
 fn bind(address: SocketAddr, reuses_port: bool) -> io::Result<TcpListener> {
+    reserve(address, reuses_port)?.listen(BACKLOG)
+}
+
+/// Refuses connections to the port of `listener` until `pause` ends, and then listens on it again.
+pub async fn pause_listening(listener: TcpListener, pause: impl Future<Output = ()>) -> TcpListener {
+    /// The time between two attempts, if another program has taken the port.
+    const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+    let (Ok(address), Ok(reuses_port)) = (listener.local_addr(), SockRef::from(&listener).reuse_port()) else {
+        pause.await;
+        return listener;
+    };
+    drop(listener);
+    // While the port is bound, the system does not give it to an outgoing connection.
+    let mut reserved = reserve(address, reuses_port);
+    pause.await;
+    loop {
+        match reserved.and_then(|socket| socket.listen(BACKLOG)) {
+            Ok(listener) => return listener,
+            Err(error) => warn!(%address, %error, "cannot listen on the port again; retrying"),
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+        reserved = reserve(address, reuses_port);
+    }
+}
+
+/// Binds a socket that does not listen yet.
+fn reserve(address: SocketAddr, reuses_port: bool) -> io::Result<TcpSocket> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     if address.is_ipv6() {
         SockRef::from(&socket).set_only_v6(false)?; // This overrides `net.ipv6.bindv6only`.
@@ -71,7 +98,7 @@ fn bind(address: SocketAddr, reuses_port: bool) -> io::Result<TcpListener> {
         socket.set_reuseport(true)?;
     }
     socket.bind(address)?;
-    socket.listen(BACKLOG)
+    Ok(socket)
 }
 
 /// Returns the next connection and its source. An IPv4 client has an IPv4 address, even on a port for both families.

@@ -12,6 +12,8 @@ use crate::env::member::Process;
 
 /// The time between GOAWAY and the end of the streams.
 const DRAIN_TIME: Duration = Duration::from_millis(50);
+/// The manual's limit on the time for which a full member refuses connections.
+const PORT_PAUSE_MAX: Duration = Duration::from_secs(7);
 
 #[derive(Debug, Default)]
 pub(super) struct Lifecycle {
@@ -25,6 +27,7 @@ pub(super) struct Lifecycle {
     /// The term and the time of the latest election that the adapter for etcd may have started. The member may have
     /// heard a leader and accepted its handover within that turn.
     handover: Option<(Term, Instant)>,
+    ports_paused_since: Option<Instant>,
 }
 
 impl Lifecycle {
@@ -33,6 +36,7 @@ impl Lifecycle {
         let (replica, phase) = (process.replica(), process.gate().phase());
         self.check_gate(now, process)?;
         self.check_absence(process)?;
+        self.check_ports(now, process)?;
         let ended = self.phase.take_if(|(earlier, _)| *earlier != phase);
         let (_, since) = *self.phase.get_or_insert((phase, now));
         let has_successor = replica.status().role != Role::Leader && replica.status().leader.is_some();
@@ -67,6 +71,18 @@ impl Lifecycle {
             }
             _ => Ok(()),
         }
+    }
+
+    fn check_ports(&mut self, now: Instant, process: &Process) -> Check {
+        if !process.gate().pauses_ports() {
+            self.ports_paused_since = None;
+            return Ok(());
+        }
+        let due = *self.ports_paused_since.get_or_insert(now) + PORT_PAUSE_MAX;
+        require(
+            process.replica().is_aside() && now < due && process.deadline() <= due,
+            "only a member that has stepped aside pauses its ports, and it reopens them in time",
+        )
     }
 
     fn check_gate(&mut self, now: Instant, process: &Process) -> Check {
