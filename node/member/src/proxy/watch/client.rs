@@ -30,6 +30,8 @@ const SHORT_PART: u64 = 16;
 
 /// The shortest time between two groups of a client's watchers that resume.
 const RESUME_INTERVAL: Duration = Duration::from_millis(20);
+/// The next group waits for at most this long until the previous one has caught up.
+const GROUP_TIME_MAX: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub(super) struct Client {
@@ -50,6 +52,9 @@ pub(super) struct Client {
     pub(super) is_full: bool,
     /// The number of watchers that have resumed since the client was last full.
     resumed: usize,
+    /// The watchers that have resumed last.
+    group: Vec<i64>,
+    group_began: Instant,
 }
 
 #[derive(Debug)]
@@ -192,21 +197,30 @@ impl Watches {
         }
     }
 
-    /// Resumes the next group of paused watchers if the client has room. Those that are furthest behind go first.
+    /// Resumes the next group of paused watchers, if the client has room and the previous group has had its turn.
     pub(super) fn resume_watchers(&mut self, id: ClientId) {
-        let client = self.client(id);
-        let paused = client.watchers.iter().filter(|(_, watcher)| watcher.feed.is_none());
-        let mut group = Vec::from_iter(paused.map(|(&watch_id, watcher)| (watcher.complete, watch_id)));
-        if client.is_full || group.is_empty() {
+        let now = self.now;
+        let client = &self.clients[&id];
+        let mut paused = Vec::from_iter(client.watchers.iter().filter(|(_, it)| it.feed.is_none()).map(|(id, _)| *id));
+        if client.is_full || paused.is_empty() {
             return;
         }
-        group.sort_unstable();
-        group.truncate(client.resumed + 1);
-        client.resumed += group.len();
-        for (_, watch_id) in group {
+        self.timers.set(Timer::Resume(id), now + RESUME_INTERVAL);
+        let mut feeds = client.group.iter().filter_map(|watch_id| client.watchers.get(watch_id)?.feed);
+        if now < client.group_began + GROUP_TIME_MAX && feeds.any(|feed| !self.feeds[&feed].is_synced()) {
+            return;
+        }
+        // The watchers take turns, so that one with a long history does not keep the others waiting.
+        let had_turn = paused.partition_point(|watch_id| Some(watch_id) <= client.group.last());
+        paused.rotate_left(had_turn);
+        paused.truncate(client.resumed + 1);
+        for &watch_id in &paused {
             self.attach((id, watch_id));
         }
-        self.timers.set(Timer::Resume(id), self.now + RESUME_INTERVAL);
+        let client = self.client(id);
+        client.resumed += paused.len();
+        client.group = paused;
+        client.group_began = now;
     }
 
     /// Sends a reply that no progress notification has to precede.

@@ -119,7 +119,7 @@ struct Connection {
 }
 
 impl Feed {
-    fn is_synced(&self) -> bool {
+    pub(super) fn is_synced(&self) -> bool {
         self.connection.as_ref().is_some_and(|connection| connection.is_synced)
     }
 }

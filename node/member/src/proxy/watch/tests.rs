@@ -274,18 +274,23 @@ fn a_slow_client_is_paused_without_holding_up_the_others_and_then_catches_up() {
 fn the_watchers_of_a_slow_client_resume_only_as_fast_as_it_reads() {
     let mut it = Scenario::new();
     let feeds = ["a", "b", "c", "d", "e", "f", "g"].map(|key| it.create(1, key, 0, 5));
-    let fill = |it: &mut Scenario, feed| (6..30).for_each(|revision| it.send(feed, events(&[revision])));
+    let fill = |it: &mut Scenario, feed| (6..60).for_each(|revision| it.send(feed, events(&[revision])));
     let read = |it: &mut Scenario| it.step(Input::Taken(ClientId(1), it.watches.unread));
     feeds.into_iter().for_each(|feed| fill(&mut it, feed));
     read(&mut it);
-    let (feed, connect) = it.last();
-    assert_eq!((it.upstreams.len(), &connect.create.key[..]), (1, &b"b"[..]));
+    let open = |it: &Scenario| String::from_iter(it.upstreams.values().map(|it| char::from(it.create.key[0])));
+    assert_eq!(open(&it), "a");
+    let (feed, _) = it.last();
     fill(&mut it, feed);
     read(&mut it);
-    for open in [0, 1, 3, 7] {
-        assert_eq!(it.upstreams.len(), open);
-        it.wait(20);
-    }
+    assert_eq!(open(&it), "");
+    it.wait(100);
+    assert_eq!(open(&it), "b", "the member has not answered");
+    it.send(it.last().0, created(5));
+    it.wait(20);
+    assert_eq!(open(&it), "bcd");
+    it.wait(500);
+    assert_eq!(open(&it), "bcdefga");
 }
 
 #[test]
