@@ -292,7 +292,15 @@ fn a_member_that_is_cut_off_before_its_readmission_does_not_take_a_later_leader_
     world.run(3_000 * MILLI);
     assert_eq!((world.members_with(START_OVER), world.members_with(OTHER_CLUSTER)), (vec![5], vec![]));
 
-    // This disk has no entries, and knows an earlier disk of the leader.
+    // The next two disks know an earlier disk of the leader. The first has a first entry that was never committed.
+    world.stop(5);
+    let mut deposed = begun_with(5, [1, 4, 5]);
+    deposed.hard_state.term = Term(1);
+    deposed.entries.push(Entry { term: Term(1), index: LogIndex(1), payload: Payload::Config(deposed.config.clone()) });
+    world.start(deposed);
+    world.run(3_000 * MILLI);
+    assert_eq!((world.members_with(START_OVER), world.members_with(OTHER_CLUSTER)), (vec![5], vec![]));
+
     world.stop(5);
     world.start(begun_with(5, [1, 4, 5]));
     world.run(3_000 * MILLI);

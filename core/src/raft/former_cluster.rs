@@ -30,8 +30,8 @@
 //!
 //! After a start with a majority, a Normal member may also be unknown to the first leader. If it is cut off before its
 //! readmission, neither it nor a later leader may list the other. Without entries it follows that leader, because it has
-//! nothing that could belong to another cluster. With entries it cannot tell, so it starts over. That loses nothing,
-//! because its own log shows that those entries were committed without it.
+//! nothing that could belong to another cluster. With entries it cannot tell. If its log shows no commit that has counted
+//! on it, it starts over like an excluded member, which moves its files aside.
 
 use alloc::vec::Vec;
 
@@ -91,12 +91,13 @@ impl Raft {
             name == Name::of(placeholder_of(to)) && (self.has_only_restored_state() || self.awaits(self.id(), to));
         let is_unlisted = name == Name::UNKNOWN;
         let is_new = has_begun_apart || (is_unlisted && self.log.last() == LogIndex(0));
-        let awaits_readmission = self.log.config().voters.get(&self.id()) == Some(&UNKNOWN_INCARNATION);
+        let is_uncounted =
+            self.commit == LogIndex(0) || self.log.config().voters.get(&self.id()) == Some(&UNKNOWN_INCARNATION);
         self.leader_check.asked = None;
         if name.is_from_older_build() || is_late || is_new || name == Name::of(self.incarnation()) {
             reach!(LeaderOfOwnCluster);
             self.leader_check.known = Some(message.incarnation);
-        } else if is_unlisted && awaits_readmission && !self.leader_check.may_be_removed {
+        } else if is_unlisted && is_uncounted && !self.leader_check.may_be_removed {
             out.push(Output::StartOver);
         } else if !self.leader_check.may_be_removed {
             reach!(OtherClusterFound);

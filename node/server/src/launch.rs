@@ -371,7 +371,7 @@ impl Running {
     }
 
     /// Returns once the cluster has excluded this incarnation of the member. That happens if its state has diverged or
-    /// is lost, or if a restored cluster has started without it. Stop the member and launch it with `is_excluded`
+    /// is lost, or if a new or restored cluster has started without it. Stop the member and launch it with `is_excluded`
     /// set. The member then starts empty, and the other members rebuild it.
     pub fn excluded(&self) -> Boxed<'static, ()> {
         Box::pin(self.member.excluded())
