@@ -49,7 +49,7 @@ class Twin(Site):
         super().__init__(server, Path(f"{server}ctl"), (IPV4,), hosts)
         self.setup, self.founders = setup, hosts[: setup.size]
         self.journal = Journal()
-        # A member that is out of room keeps its port open for the metrics, so the manual requires this check.
+        # A member that is out of room reopens its port for the metrics, so the manual requires this check.
         self.balancer_check = "option httpchk GET /readyz" if has_small_disks else ""
         self.helpers: dict[str, subprocess.Popen[bytes]] = {}
         # The port on which a member itself accepts its peers' connections.

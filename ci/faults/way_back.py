@@ -140,7 +140,14 @@ class Case:
 
     def index_share(self) -> float:
         """Returns the size of the largest index as a part of its limit."""
-        held, limit = (self.cluster.highest(f'quorate_memory_{it}_bytes{{by="index"}}') for it in ("held", "limit"))
+        sizes: list[float] = []
+
+        def measure() -> bool:
+            sizes[:] = [self.cluster.highest(f'quorate_memory_{it}_bytes{{by="index"}}') for it in ("held", "limit")]
+            return True
+
+        wait("all members have open ports", measure)
+        held, limit = sizes
         return held / limit
 
     def fill(self) -> None:
