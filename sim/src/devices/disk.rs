@@ -435,19 +435,10 @@ impl Disk for SimDisk {
                 Err(io::Error::other("the disk cannot sync this"))
             }
             None => {
-                // Join adjacent writes, because a restart rewrites the tail in pieces that can split a frame.
-                let mut written: Vec<(usize, Vec<u8>)> = Vec::new();
-                for change in file.pending.iter().filter(|_| is_tracked) {
-                    let Change::Write { offset, bytes } = change else { continue };
-                    match written.last_mut() {
-                        Some((start, joined)) if *start + joined.len() == *offset => joined.extend_from_slice(bytes),
-                        _ => written.push((*offset, bytes.clone())),
-                    }
-                }
                 file.sync();
-                for (offset, bytes) in written {
-                    let from = file.logged.max(offset);
-                    file.logged = from + log.add_frames(bytes.get(from - offset..).unwrap_or_default());
+                if is_tracked {
+                    // A recycled file has old frames after the bytes that were written to it.
+                    file.logged = log.add_segment(&file.durable[..file.synced.min(file.durable.len())], file.logged);
                 }
                 Ok(())
             }

@@ -10,6 +10,9 @@ use quorate_core::entry::{Configuration, Record};
 use quorate_core::format::codec;
 use quorate_core::{Generation, LogIndex, Term};
 
+/// The header of a segment ends with the length of the checkpoint, which precedes the frames.
+const HEADER_BYTES: usize = 32;
+
 /// Before each record: its length, and three checksums or offsets. (`quorate_core::format::wal`)
 pub(super) const FRAME_BYTES: usize = 16;
 
@@ -70,15 +73,24 @@ impl DurableLog {
         held.is_some_and(|held| term.is_none_or(|term| term == *held))
     }
 
+    /// Reads the durable bytes of a segment, of which those before `read` are known. Returns where its complete frames end.
+    pub(super) fn add_segment(&self, segment: &[u8], read: usize) -> usize {
+        let Some(len) = segment.get(..HEADER_BYTES).and_then(<[u8]>::last_chunk) else { return read };
+        let from = read.max(HEADER_BYTES + (u32::from_le_bytes(*len) as usize).next_multiple_of(8));
+        from + self.add_frames(segment.get(from..).unwrap_or_default())
+    }
+
     /// These frames of the log were synced. What follows an incomplete one was never part of it. Returns where the
     /// complete ones end.
-    pub(super) fn add_frames(&self, bytes: &[u8]) -> usize {
+    fn add_frames(&self, bytes: &[u8]) -> usize {
         let (entries, mut end) = (&mut *self.0.borrow_mut(), 0);
         while let Some((header, rest)) = bytes.get(end..).and_then(|frame| frame.split_at_checked(FRAME_BYTES)) {
             let len = u32::from_le_bytes(header[..4].try_into().expect("four bytes")) as usize;
-            let Some(payload) = rest.get(..len) else { break };
+            if header == [0; FRAME_BYTES] || rest.len() < len.next_multiple_of(8) {
+                break;
+            }
             if len > 0 {
-                let Ok(record) = codec::decode(Bytes::copy_from_slice(payload)) else { break };
+                let Ok(record) = codec::decode(Bytes::copy_from_slice(&rest[..len])) else { break };
                 entries.add(&record);
             }
             end += FRAME_BYTES + len.next_multiple_of(8);
@@ -137,6 +149,16 @@ mod tests {
 
     fn entry(index: u64, term: u64) -> Record {
         Record::Entry(Entry { term: Term(term), index: LogIndex(index), payload: Payload::Empty })
+    }
+
+    #[test]
+    fn a_frame_without_its_padding_is_not_part_of_the_log() {
+        let payload = codec::encode(&entry(1, 1));
+        let mut frame = [&(payload.len() as u128).to_le_bytes()[..], &payload[..]].concat();
+        let log = DurableLog::default();
+        assert_eq!((log.add_frames(&frame), log.last()), (0, LogIndex(0)));
+        frame.resize(frame.len().next_multiple_of(8), 0);
+        assert_eq!((log.add_frames(&frame), log.last()), (frame.len(), LogIndex(1)));
     }
 
     #[test]
