@@ -126,7 +126,7 @@ pub use self::{
     devices::{backend, clock, disk, network, time, trace},
     env::{member, timeline},
     explain::{causality, page, shrink},
-    modes::{failover, liveness, migrate, migrate as moving, report, run, trials},
+    modes::{failover, liveness, migrate, migrate as moving, report, run, side_runs::SideRun, trials},
     plan::{call, run_plan, schedule, script, swarm, text_file, workload},
 };
 #[cfg(feature = "mutants")]

@@ -9,4 +9,5 @@ pub mod migrate;
 pub mod mutants;
 pub mod report;
 pub mod run;
+pub(crate) mod side_runs;
 pub mod trials;

@@ -225,7 +225,18 @@ fn options_that_need_a_run_are_refused_with_print_schedule() {
 #[test]
 #[ignore = "slow: simulates several runs"]
 fn options_for_many_seeds_are_accepted_together() {
-    let output = run(&["--seeds", "0..2", "--duration", "10", "--check", "--jobs", "2", "--undecided-max", "1"]);
+    let output = run(&[
+        "--seeds",
+        "0..2",
+        "--no-side-runs",
+        "--duration",
+        "10",
+        "--check",
+        "--jobs",
+        "2",
+        "--undecided-max",
+        "1",
+    ]);
     assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
 }
 

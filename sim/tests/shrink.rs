@@ -27,7 +27,7 @@ fn shrink_first_failure(mutant: &str, scheduler: &str, from: u64) -> (u64, u64) 
         let output = output.expect("the simulator starts");
         (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
     };
-    let (_, text) = sim(&["--seeds", &format!("{from}..200")]);
+    let (_, text) = sim(&["--no-side-runs", "--seeds", &format!("{from}..200")]);
     let failed = text.lines().find_map(|line| line.strip_prefix("seed ")?.split_once(" FAILED: "));
     let (seed, violation) = failed.unwrap_or_else(|| panic!("{mutant} is never noticed: {text}"));
     let oracle = violation.split(':').next().expect("it has a name");

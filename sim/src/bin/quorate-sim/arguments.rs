@@ -44,6 +44,10 @@ pub(crate) struct Arguments {
     /// With `--seeds`, continue after a failure, and list all failed seeds at the end
     #[arg(long, conflicts_with = "seed")]
     pub(crate) keep_going: bool,
+    /// With `--seeds`, leave out the component tests and the runs of `liveness` that the seeds choose. `--faults` and
+    /// `--require-marks` imply this
+    #[arg(long, conflicts_with = "seed")]
+    pub(crate) no_side_runs: bool,
     /// Fail if a required coverage mark (a rare branch of the code) was never reached. Needs a build with
     /// `--features marks`
     #[arg(long)]
@@ -287,6 +291,9 @@ pub(crate) struct TrialArguments {
     /// Print the group, the name and the description of each trial instead of running it
     #[arg(long)]
     pub(crate) list: bool,
+    /// Enable this mutant (a deliberately planted bug). Needs a build with `--features mutants`
+    #[arg(long, value_name = "NAME")]
+    pub(crate) mutant: Option<String>,
 }
 
 #[derive(Debug, Args)]

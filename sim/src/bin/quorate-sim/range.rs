@@ -8,6 +8,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use quorate_core::reach::AnyMark;
+use quorate_sim::SideRun;
 use quorate_sim::check::Violation;
 use quorate_sim::report::Totals;
 use quorate_sim::run::Situation;
@@ -28,7 +29,9 @@ pub(crate) fn run(arguments: &Arguments, seeds: Seeds, out: &mut impl Write) -> 
     let (replay, planned) = (Replay::new(arguments), shard.count_in(seeds));
     anyhow::ensure!(planned > 0, "shard {shard} has none of the seeds {seeds}");
     let results = Results::start(arguments.results.clone(), replay.scheduler, planned)?;
-    let batch = Batch { seeds, shard, time_limit: minutes, replay, jobs, keep_going };
+    // Side runs would inject other faults than the chosen ones, and reach marks that main runs must reach.
+    let has_side_runs = !arguments.no_side_runs && replay.faults.is_none() && !arguments.require_marks;
+    let batch = Batch { seeds, shard, time_limit: minutes, replay, jobs, keep_going, has_side_runs };
     let progress = Progress::new(planned);
     let outcome = batch.run(&results, Some(&progress));
     let count = outcome.count;
@@ -74,6 +77,8 @@ pub(crate) struct Batch<'a> {
     pub(crate) jobs: usize,
     /// Whether to start more seeds after one has failed.
     pub(crate) keep_going: bool,
+    /// Whether a seed whose main run has passed continues with its [`SideRun`]s.
+    pub(crate) has_side_runs: bool,
 }
 
 /// The combined results of a [`Batch`].
@@ -98,12 +103,14 @@ pub(crate) struct Failure {
     pub(crate) seed: u64,
     pub(crate) violation: Option<Violation>,
     pub(crate) is_nondeterministic: bool,
+    /// The run that has found the violation, unless it is the main run.
+    pub(crate) side_run: Option<SideRun>,
 }
 
 impl<'a> Batch<'a> {
     /// Returns a batch that runs all `seeds` until one fails.
     pub(crate) fn new(seeds: Seeds, replay: Replay<'a>, jobs: usize) -> Self {
-        Self { seeds, shard: Shard::WHOLE, time_limit: None, replay, jobs, keep_going: false }
+        Self { seeds, shard: Shard::WHOLE, time_limit: None, replay, jobs, keep_going: false, has_side_runs: false }
     }
 
     /// Runs the seeds, and reports each one to `results` and `progress` as it finishes.
@@ -119,7 +126,8 @@ impl<'a> Batch<'a> {
             results.add(&self.replay, &report, began.elapsed(), is_nondeterministic);
             let (totals, violation) = (report.totals, report.violation.map(|(violation, _)| violation));
             let has_failed = is_nondeterministic || violation.is_some();
-            let failure = has_failed.then_some(Failure { seed, violation, is_nondeterministic });
+            let failure = has_failed.then_some(Failure { seed, violation, is_nondeterministic, side_run: None });
+            let failure = failure.or_else(|| self.run_side_runs(seed, results));
             let has_time = self.time_limit.is_none_or(|limit| batch_began.elapsed() < limit);
             let continues = has_time && (failure.is_none() || self.keep_going);
             if let Some(Failure { violation, .. }) = &failure {
@@ -148,6 +156,14 @@ impl<'a> Batch<'a> {
         outcome
     }
 
+    /// Performs the side runs of `seed` if the batch has them, and returns the first failure.
+    fn run_side_runs(&self, seed: u64, results: &Results) -> Option<Failure> {
+        let mut runs = SideRun::of(seed).filter(|_| self.has_side_runs);
+        let (run, violation) = runs.find_map(|run| Some((run, run.run().err()?)))?;
+        results.add_side_failure(seed, &violation, self.replay.side_command(run));
+        Some(Failure { seed, violation: Some(violation), is_nondeterministic: false, side_run: Some(run) })
+    }
+
     /// Prints the totals, and each failure with the command that reproduces it.
     pub(crate) fn print(&self, outcome: &Outcome, detail: Detail, out: &mut impl Write) -> io::Result<()> {
         match detail {
@@ -158,7 +174,7 @@ impl<'a> Batch<'a> {
             }
         }
         verdict::print_scheduler(self.replay.scheduler, out)?;
-        for Failure { seed, violation, is_nondeterministic } in &outcome.failures {
+        for Failure { seed, violation, is_nondeterministic, side_run } in &outcome.failures {
             if let Some(violation) = violation {
                 writeln!(out, "seed {seed} FAILED: {violation}")?;
             }
@@ -167,7 +183,8 @@ impl<'a> Batch<'a> {
                 let setup = self.replay.generate(*seed);
                 determinism::compare_again(|| self.replay.scheduler.run(setup.clone(), true), out)?;
             }
-            writeln!(out, "again: {}", self.replay.seed_command(*seed))?;
+            let command = side_run.map_or_else(|| self.replay.seed_command(*seed), |run| self.replay.side_command(run));
+            writeln!(out, "again: {command}")?;
         }
         Ok(())
     }

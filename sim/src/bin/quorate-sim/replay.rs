@@ -4,9 +4,9 @@ use std::env;
 use std::io::{self, IsTerminal as _};
 use std::path::Path;
 
-use quorate_sim::Scheduler;
 use quorate_sim::swarm::{Choices, Classes, Setup};
 use quorate_sim::time::SECOND;
+use quorate_sim::{Scheduler, SideRun};
 
 use crate::arguments::{Arguments, ShapeArguments};
 use crate::seeds::Seeds;
@@ -76,24 +76,38 @@ impl<'a> Replay<'a> {
         self.command(format!("--seeds {seeds}"))
     }
 
+    /// Returns the command that repeats a side run.
+    pub(crate) fn side_command(&self, run: SideRun) -> String {
+        let mutant = self.mutant.map(|name| format!(" --mutant {name}")).unwrap_or_default();
+        self.with_program(&(run.arguments() + &mutant))
+    }
+
     fn command(&self, mut flags: String) -> String {
-        let mut cargo = String::from("cargo run --release -p quorate-sim");
         flags += &self.shape_flags();
         if self.check {
             flags += " --check";
         }
         if let Some(mutant) = self.mutant {
-            cargo += " --features mutants";
             flags += &format!(" --mutant {mutant}");
         }
         if self.require_marks {
-            cargo += " --features marks";
             flags += " --require-marks";
         }
         if let Some(path) = self.schedule {
             flags += &format!(" --schedule {}", path.display());
         }
         flags += &format!(" --scheduler {}", self.scheduler);
+        self.with_program(&flags)
+    }
+
+    fn with_program(&self, flags: &str) -> String {
+        let mut cargo = String::from("cargo run --release -p quorate-sim");
+        if self.mutant.is_some() {
+            cargo += " --features mutants";
+        }
+        if self.require_marks {
+            cargo += " --features marks";
+        }
         // A person who has started the program without Cargo may have no copy of the repository.
         match env::args_os().next().filter(|_| io::stdout().is_terminal() && env::var_os("CARGO").is_none()) {
             Some(program) => format!("{} {flags}", program.display()),

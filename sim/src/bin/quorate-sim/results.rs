@@ -11,6 +11,7 @@ use std::time::Duration;
 use std::{fs, io, process, thread};
 
 use anyhow::Context as _;
+use quorate_sim::check::Violation;
 use quorate_sim::report::{Report, Totals};
 use quorate_sim::time::MILLI;
 use quorate_sim::{Oracle, Scheduler};
@@ -99,6 +100,14 @@ impl Results {
         collected.seeds.insert(report.seed, result);
         if is_new {
             collected.totals.add(&report.totals);
+        }
+    }
+
+    /// Marks `seed` as failed, because of a side run that `command` repeats.
+    pub(crate) fn add_side_failure(&self, seed: u64, violation: &Violation, command: String) {
+        if let Some(result) = self.lock().seeds.get_mut(&seed) {
+            result["failure"] = failure(violation.oracle, &violation.to_string(), Some(command));
+            result["failure"]["simulated_ms"] = 0.into();
         }
     }
 

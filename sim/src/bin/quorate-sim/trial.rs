@@ -7,7 +7,7 @@ use quorate_sim::trials::{self, Trial};
 
 use crate::arguments::TrialArguments;
 use crate::progress::Progress;
-use crate::verdict;
+use crate::{mutants, verdict};
 
 /// Whether one word of the `NAMES` argument selects `trial`.
 fn selects(word: &str, trial: &Trial) -> bool {
@@ -38,7 +38,8 @@ fn choose(names: &str, out: &mut impl Write) -> anyhow::Result<Vec<Trial>> {
 
 /// Lists the trials, or runs them with each seed. Returns whether all checks passed.
 pub(crate) fn run(arguments: &TrialArguments, out: &mut impl Write) -> anyhow::Result<bool> {
-    let TrialArguments { names, seeds, jobs, list } = arguments;
+    let TrialArguments { names, seeds, jobs, list, mutant } = arguments;
+    mutant.as_deref().map(mutants::plant).transpose()?;
     let names = names.as_deref().unwrap_or_default();
     if *list {
         for Trial { group, name, about, .. } in choose(names, &mut io::sink())? {
@@ -58,7 +59,8 @@ pub(crate) fn run(arguments: &TrialArguments, out: &mut impl Write) -> anyhow::R
     });
     progress.finish();
     if let Some((seed, name, violation)) = failure.get() {
-        writeln!(out, "seed {seed} FAILED: {violation}\nagain: quorate-sim trial {name} {seed}..{}", seed + 1)?;
+        let mutant = mutant.as_ref().map(|name| format!(" --mutant {name}")).unwrap_or_default();
+        writeln!(out, "seed {seed} FAILED: {violation}\nagain: quorate-sim trial {name} {seed}..{}{mutant}", seed + 1)?;
         return Ok(false);
     }
     writeln!(out, "seeds {seeds}: {}", chosen.join(", "))?;

@@ -139,8 +139,12 @@ mod tests {
         let ledger = Ledger::create(&root, "code", &Replay::default()).unwrap();
         let replay = Replay { duration: Some(10), ..Replay::default() };
         let batch = Batch::new(Seeds { from: 0, to: 50 }, replay, 1);
-        let failure =
-            |seed| Failure { seed, violation: Some(Violation::new("assertion", "oops")), is_nondeterministic: false };
+        let failure = |seed| Failure {
+            seed,
+            violation: Some(Violation::new("assertion", "oops")),
+            is_nondeterministic: false,
+            side_run: None,
+        };
         let outcome = Outcome { failures: vec![failure(3), failure(4)], ..Outcome::default() };
         let printed = || {
             let mut out = Vec::new();
