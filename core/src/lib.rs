@@ -184,6 +184,8 @@ pub mod reach;
 pub mod replica;
 pub mod request;
 mod reserved;
+#[doc(hidden)]
+pub mod rest;
 pub mod rng;
 pub mod rows;
 #[cfg(not(feature = "mutants"))]

@@ -221,6 +221,18 @@ pub struct Raft {
     held: Vec<(WriteId, Output)>,
 }
 
+crate::at_rest! {
+    Raft {
+        temporary: campaigns, skipped_campaigns, fitness, state_change, is_state_damaged, requested_campaign, records,
+            is_vote_new, held;
+        parts: leader, eviction, succession;
+        lasting: config, identity, now, rng, is_started, status, term, vote, log, role, commit, emitted, received,
+            early, leader_id, election_deadline, votes, settled, kept_for_results, bootstrap, bootstrap_peers,
+            leader_check, rollbacks, heartbeats_answered, etcd_incarnation, next_write, persisted, vote_write,
+            written_commit;
+    }
+}
+
 /// The state that a member has only while it is the leader.
 #[derive(Clone, Debug)]
 struct Leader {
@@ -251,6 +263,14 @@ struct Leader {
     transfer: Option<Transfer>,
     /// The size of the entries that this leader has committed.
     committed_bytes: u64,
+}
+
+crate::at_rest! {
+    Leader {
+        temporary: removed, rounds, reads, transfer;
+        parts: peers;
+        lasting: target, term_start, heartbeat_deadline, quorum_deadline, round, read_load, offers, committed_bytes;
+    }
 }
 
 /// A batch of reads that are confirmed once a quorum answers heartbeat round `round` or a later one.

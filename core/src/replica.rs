@@ -196,6 +196,16 @@ pub struct Replica {
     observer: ObserverSlot,
 }
 
+crate::at_rest! {
+    Replica {
+        temporary: raft_outputs, transfer, senders, receiver, is_excluded;
+        parts: raft, waiting, proposals, results, unsynced, publication, reads, polls, leader_requests, leases,
+            keep_alives, membership, exclusion, pace, capacity, space, level;
+        lasting: config, member, now, status, applied, snapshots_sent, snapshot_window_bytes, hashes, priorities, turn,
+            revision, compactor, following, is_fenced, traffic, observer;
+    }
+}
+
 impl Replica {
     /// Creates the replica of a starting member. `recovered` is the content of its write-ahead log. `applied`, `leases`
     /// and `members` come from its applied state.

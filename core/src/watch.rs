@@ -287,6 +287,15 @@ pub struct WatchHub {
     limits: RevisionLimits,
 }
 
+crate::at_rest! {
+    WatchHub {
+        temporary: lagging, ready, reading;
+        parts: streams, unfinished;
+        lasting: config, now, rng, revision, compacted, watchers, index, ring, jobs, history_next, ring_next, timers,
+            room, limits;
+    }
+}
+
 /// The numbers of streams and watchers in a hub, for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {

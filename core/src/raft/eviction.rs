@@ -62,6 +62,13 @@ pub(super) struct Eviction {
     aging: [(Instant, LogIndex); 2],
 }
 
+crate::at_rest! {
+    Eviction {
+        temporary: wanted, pending;
+        lasting: memory_bytes, aging;
+    }
+}
+
 impl Eviction {
     pub(super) fn new(memory_bytes: u64) -> Self {
         Self { memory_bytes, wanted: Vec::new(), pending: BTreeMap::new(), aging: [(Instant(0), LogIndex(0)); 2] }

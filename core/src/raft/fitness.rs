@@ -37,6 +37,12 @@ pub(crate) enum Fitness {
     Resigned,
 }
 
+impl crate::rest::Temporary for Fitness {
+    fn is_clear(&self) -> bool {
+        *self == Self::Fit
+    }
+}
+
 impl Raft {
     pub(crate) fn set_fitness(&mut self, fitness: Fitness) {
         self.fitness = fitness;

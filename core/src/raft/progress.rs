@@ -24,6 +24,12 @@ pub(super) enum ProgressState {
     Snapshot,
 }
 
+impl crate::rest::Temporary for ProgressState {
+    fn is_clear(&self) -> bool {
+        *self == Self::Replicate
+    }
+}
+
 /// The leader's replication state for one follower. It applies to one incarnation of the follower's disk, and is reset
 /// when a different incarnation replies.
 #[derive(Clone, Debug)]
@@ -112,6 +118,16 @@ pub(super) struct Progress {
     /// The leader's commit index at the time when `incarnation` was proven to be the newest. The follower has caught up
     /// once `matched` reaches this index.
     pub(super) catch_up_index: Option<LogIndex>,
+}
+
+crate::at_rest! {
+    Progress if is_heard {
+        temporary: state, inflight, inflight_bytes, probe_bytes, is_queue_long, is_rolled_back, is_paused,
+            is_out_of_room, is_sending_snapshot, kept_after, unordered;
+        lasting: incarnation, is_normal, matched, next, round, damaged_round, feature_level_max, mark, marked_at,
+            congested_round, is_mark_answered, least_delay, matched_before, received, resends, syncing, sent_commit,
+            heard, is_heard, snapshot_bytes, is_configured, resets, ended, first_round, catch_up_index;
+    }
 }
 
 impl Progress {

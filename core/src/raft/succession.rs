@@ -26,6 +26,13 @@ pub struct Streams {
     pub election_timeout: Option<Duration>,
 }
 
+crate::at_rest! {
+    Streams {
+        temporary: is_stalled;
+        lasting: has_dialled, has_accepted, has_failed, election_timeout;
+    }
+}
+
 impl Streams {
     /// The streams of a healthy link.
     pub const OPEN: Self = Self { has_dialled: true, has_accepted: true, has_failed: false, ..Self::DEAD };
@@ -53,6 +60,14 @@ pub(super) struct Succession {
     vote_expected_until: Instant,
     /// The report for the next step.
     report: Option<(NodeId, Streams)>,
+}
+
+crate::at_rest! {
+    Succession {
+        temporary: report;
+        parts: streams;
+        lasting: contact, leader, broken, vote_expected_until;
+    }
 }
 
 #[derive(Clone, Copy, Debug)]

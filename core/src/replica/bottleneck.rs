@@ -42,6 +42,13 @@ pub(super) struct Capacity {
     predecessors: Option<(u32, Instant)>,
 }
 
+crate::at_rest! {
+    Capacity {
+        temporary: bottleneck;
+        lasting: next_check, predecessors;
+    }
+}
+
 #[derive(Clone, Debug)]
 struct Bottleneck {
     last_seen: Instant,

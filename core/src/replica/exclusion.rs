@@ -107,6 +107,13 @@ pub(super) struct Exclusion {
     next_action: Instant,
 }
 
+crate::at_rest! {
+    Exclusion {
+        temporary: proposed, is_diverged, is_damaged, is_corrupt_raised, pending;
+        lasting: alarms, divergence, transfers, compared, is_complete, next_comparison, next_ask, next_action;
+    }
+}
+
 impl Exclusion {
     pub(super) fn new(now: Instant) -> Self {
         Self {

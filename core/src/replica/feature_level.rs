@@ -92,6 +92,13 @@ pub(super) struct ClusterLevel {
     proposed: Option<(Term, FeatureLevel)>,
 }
 
+crate::at_rest! {
+    ClusterLevel {
+        temporary: parked, wanted;
+        lasting: active, is_eager, proposed;
+    }
+}
+
 /// A member's request to the leader for a level.
 #[derive(Clone, Debug)]
 struct Wanted {

@@ -97,6 +97,13 @@ pub(super) struct Pace {
     resigned_until: Instant,
 }
 
+crate::at_rest! {
+    Pace {
+        parts: log, apply, commit;
+        lasting: applied, next_comparison, attempts, next_attempt, last, stuck_at, resigned_until;
+    }
+}
+
 impl Pace {
     /// Returns a lower bound for the applied index of `member`.
     pub(super) fn applied_by(&self, member: NodeId) -> LogIndex {

@@ -52,6 +52,13 @@ pub(super) struct KeepAlives {
     clearing: BTreeMap<LogIndex, Waiters>,
 }
 
+crate::at_rest! {
+    KeepAlives {
+        temporary: holds, held, confirmed, revoking, to_clear, clearing;
+        lasting: blocked_until;
+    }
+}
+
 impl KeepAlives {
     /// Returns whether a keep-alive that arrived in time is waiting for lease `id`.
     pub(super) fn is_held(&self, id: LeaseId) -> bool {

@@ -21,6 +21,13 @@ pub(super) struct Lag {
     earlier: Duration,
 }
 
+crate::at_rest! {
+    Lag {
+        temporary: sample;
+        lasting: earlier;
+    }
+}
+
 #[derive(Clone, Debug)]
 struct Sample {
     index: LogIndex,

@@ -48,6 +48,13 @@ pub(super) struct LeaderRequests {
     unapplied: BTreeMap<LogIndex, VecDeque<(RequestId, Response)>>,
 }
 
+crate::at_rest! {
+    LeaderRequests {
+        temporary: forwarded, unapplied;
+        lasting: retry;
+    }
+}
+
 impl LeaderRequests {
     pub(super) fn new() -> Self {
         Self { forwarded: BTreeMap::new(), retry: Instant::FAR, unapplied: BTreeMap::new() }

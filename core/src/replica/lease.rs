@@ -24,6 +24,12 @@ pub(super) struct Leases {
     pub(super) log: LeaseLog,
 }
 
+crate::at_rest! {
+    Leases {
+        parts: expiry, log;
+    }
+}
+
 impl Leases {
     pub(super) fn new(config: &Config, leases: &[LeaseRecord]) -> Self {
         let config =

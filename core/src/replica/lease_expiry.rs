@@ -68,6 +68,14 @@ pub struct LeaseExpiry {
     renewed_early: BTreeSet<LeaseId>,
 }
 
+crate::at_rest! {
+    LeaseExpiry {
+        temporary: renewed_early;
+        parts: leases;
+        lasting: config, is_leading, expiries, checkpoints;
+    }
+}
+
 /// The timer state of one lease. The instants are valid only while this member is the leader.
 #[derive(Clone, Debug)]
 struct Timer {
@@ -83,6 +91,13 @@ struct Timer {
     checkpoint: Instant,
     /// Whether [`LeaseExpiry::take_expired`] has returned the lease, which means that its revocation is proposed.
     is_revoking: bool,
+}
+
+crate::at_rest! {
+    Timer {
+        temporary: checkpoints_pending, is_revoking;
+        lasting: ttl, checkpointed, expiry, checkpoint;
+    }
 }
 
 impl LeaseExpiry {

@@ -37,6 +37,13 @@ pub(super) struct LeaseLog {
     searched: LogIndex,
 }
 
+crate::at_rest! {
+    LeaseLog {
+        temporary: intents, by_index;
+        lasting: searched;
+    }
+}
+
 impl LeaseLog {
     /// Adds the entries that were appended since the last call. Each entry is inspected once.
     pub(super) fn update(&mut self, raft: &Raft, applied: LogIndex) {

@@ -54,6 +54,13 @@ pub(super) struct Membership {
     removed_at: Option<Instant>,
 }
 
+crate::at_rest! {
+    Membership {
+        temporary: requested, reports, applied;
+        lasting: started, records, target_term, initial_members_term, applied_term, removed, removed_at;
+    }
+}
+
 impl Membership {
     pub(super) fn new(records: Arc<Members>, now: Instant) -> Self {
         Self {

@@ -16,6 +16,12 @@ use crate::{BootId, LogIndex, NodeId};
 #[derive(Clone, Debug, Default)]
 pub(super) struct UnsyncedWrites(BTreeMap<NodeId, Writes>);
 
+crate::at_rest! {
+    UnsyncedWrites {
+        temporary: 0;
+    }
+}
+
 /// The range of the log that contains one follower's writes, and the process that sent the last of them.
 #[derive(Clone, Debug)]
 struct Writes {

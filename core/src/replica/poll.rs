@@ -55,6 +55,13 @@ pub(super) struct Polls {
     paused_until: Instant,
 }
 
+crate::at_rest! {
+    Polls {
+        temporary: open;
+        lasting: load, paused_until;
+    }
+}
+
 #[derive(Clone, Debug, Default)]
 struct Poll {
     claim: Option<Claim>,

@@ -132,6 +132,14 @@ pub(super) struct Proposals {
     stuck: Option<(u64, Instant)>,
 }
 
+crate::at_rest! {
+    Proposals {
+        temporary: waiting, sequences, abandoned, dropped, waiting_bytes, held, held_bytes, proposing, timed_out,
+            blocked_until, collecting_until, stuck;
+        lasting: member, boot_id, sequence, held_max, rng, ttl_min, is_refused, last_proposed, load, is_saturated;
+    }
+}
+
 impl Proposals {
     pub(super) fn new(member: NodeId, config: &Config) -> Self {
         Self {

@@ -27,6 +27,13 @@ pub(super) struct Publication {
     tries: u32,
 }
 
+crate::at_rest! {
+    Publication {
+        temporary: retry_at, tries;
+        lasting: is_current;
+    }
+}
+
 impl Publication {
     pub(super) fn new(member: NodeId, config: &Config, records: &Members) -> Self {
         let mut publication = Self::default();

@@ -74,6 +74,13 @@ pub(super) struct Reads {
     timed_out: usize,
 }
 
+crate::at_rest! {
+    Reads {
+        temporary: queued, outstanding, earlier, offered, confirmed, rounds, tries;
+        lasting: last_id, load, timed_out;
+    }
+}
+
 impl Reads {
     pub(super) fn queue(&mut self, id: RequestId) {
         self.queued.push(Waiter::Client(id));

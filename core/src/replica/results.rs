@@ -39,6 +39,14 @@ pub(super) struct Results {
     doubtful: VecDeque<(LogIndex, Provenance)>,
 }
 
+crate::at_rest! {
+    Results {
+        temporary: deferred_bytes, doubtful;
+        parts: proposers;
+        lasting: before_snapshot;
+    }
+}
+
 #[derive(Clone, Debug, Default)]
 struct Proposer {
     /// The time by which the member's known requests have timed out.
@@ -47,6 +55,13 @@ struct Proposer {
     last: LogIndex,
     /// The commands that this leader has deferred, in order of arrival, each with the time at which it is dropped.
     deferred: VecDeque<(Instant, Blob)>,
+}
+
+crate::at_rest! {
+    Proposer {
+        temporary: deferred;
+        lasting: until, last;
+    }
 }
 
 impl Results {

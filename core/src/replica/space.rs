@@ -75,6 +75,14 @@ pub(super) struct Space {
     reports: Reports,
 }
 
+crate::at_rest! {
+    Space {
+        temporary: verdict;
+        parts: small_writes, follower, reports;
+        lasting: own, leader, leader_since;
+    }
+}
+
 impl Space {
     /// Returns the worse room of the disk and the index. A member that needs a snapshot which does not fit is full.
     fn room(&self) -> Room {

@@ -25,6 +25,13 @@ pub(super) struct WaitingRequests {
     stalled: Option<Instant>,
 }
 
+crate::at_rest! {
+    WaitingRequests {
+        temporary: arrived, deadlines, leader_lost;
+        lasting: leader_term, leader_failed, reconnected, stalled;
+    }
+}
+
 impl WaitingRequests {
     pub(super) fn insert(&mut self, id: RequestId, now: Instant, deadline: Instant) {
         let before = self.arrived.insert(id, now);

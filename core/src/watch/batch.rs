@@ -27,6 +27,12 @@ pub(super) struct Unfinished {
     bytes: u64,
 }
 
+crate::at_rest! {
+    Unfinished {
+        temporary: batches, bytes;
+    }
+}
+
 impl Unfinished {
     fn insert(&mut self, id: WatcherId, events: Vec<Delivered>, end: Revision) {
         if !events.is_empty() {

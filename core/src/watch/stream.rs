@@ -36,6 +36,13 @@ pub(super) struct Stream {
     ended: BTreeSet<WatchId>,
 }
 
+crate::at_rest! {
+    Stream {
+        temporary: untaken, full, lacks_room, turn, blocked;
+        lasting: next_id, refused, furthest_behind, ended;
+    }
+}
+
 impl Stream {
     /// Whether the responses to `watch` have to wait.
     pub(super) fn blocks(&self, watch: WatchId) -> bool {

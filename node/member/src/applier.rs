@@ -230,6 +230,16 @@ pub struct Applier<B: Backends> {
     recorder: Option<Box<dyn io::Recorder>>,
 }
 
+quorate_core::at_rest! {
+    Applier<B: Backends> {
+        temporary: hub_outputs, compacting, outgoing, incoming, is_state_lost, spare_bytes;
+        parts: hub;
+        lasting: config, backends, backend, generation, store, sessions, log_tail, published, unserved,
+            delete_bytes_max, flushing, unflushed, unflushed_bytes, unflushed_bytes_max, reclaim, peak_bytes,
+            kept_index_bytes_max, index_limit_bytes, peak_index_bytes, revision_limits, boot_id, reply_limits, recorder;
+    }
+}
+
 /// The snapshot type of the backends `B`.
 pub type Snap<B> = <<B as Backends>::Backend as Backend>::Snapshot;
 

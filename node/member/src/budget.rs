@@ -201,10 +201,24 @@ struct State {
     decisions: Vec<(TicketId, Decision)>,
 }
 
+quorate_core::at_rest! {
+    State {
+        temporary: tickets, decisions;
+        parts: pools;
+        lasting: last_ticket;
+    }
+}
+
 #[derive(Debug)]
 enum TicketState {
     Waiting(Option<Waker>),
     Decided(Decision),
+}
+
+impl quorate_core::rest::Rest for Budget {
+    fn leftovers(&self, found: &mut quorate_core::rest::Leftovers) {
+        self.0.state.lock().expect("no holder panics").leftovers(found);
+    }
 }
 
 impl Budget {

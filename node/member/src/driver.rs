@@ -41,6 +41,14 @@ pub struct Driver {
     bundles: bundles::Bundles,
 }
 
+quorate_core::at_rest! {
+    Driver {
+        temporary: outputs, requests;
+        parts: replica, lifecycle, bundles;
+        lasting: start_reads;
+    }
+}
+
 impl Driver {
     /// Creates a driver for `replica`.
     #[must_use]

@@ -119,6 +119,13 @@ pub(crate) struct Lifecycle {
     leadership_due: Instant,
 }
 
+quorate_core::at_rest! {
+    Lifecycle {
+        temporary: handover_timeout, are_clients_gone, is_excluded, is_diverged, is_aside, ports_paused_until;
+        lasting: step, handover_term, is_removed, leadership, leadership_due;
+    }
+}
+
 impl Lifecycle {
     /// The lifecycle of a member that starts now.
     pub(crate) fn new(replica: &Replica) -> Self {

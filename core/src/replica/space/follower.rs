@@ -34,6 +34,13 @@ pub(super) struct Follower {
     next_request: Instant,
 }
 
+crate::at_rest! {
+    Follower {
+        temporary: state, refusal, reported;
+        lasting: sizes, failed_snapshots, next_request;
+    }
+}
+
 /// A snapshot that did not fit.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Refusal {

@@ -17,6 +17,13 @@ pub(super) struct Reports {
     next_announcement: Instant,
 }
 
+crate::at_rest! {
+    Reports {
+        temporary: followers;
+        lasting: next_announcement;
+    }
+}
+
 /// The times at which a follower's latest messages expire.
 #[derive(Clone, Copy, Debug, Default)]
 struct Expiries {

@@ -25,6 +25,12 @@ pub(super) struct SmallWrites {
     spent_bytes: u64,
 }
 
+crate::at_rest! {
+    SmallWrites {
+        temporary: since, spent_bytes;
+    }
+}
+
 impl SmallWrites {
     /// Returns whether `operation` fits into the rest of `allowed_bytes`, and counts it if so.
     pub(super) fn admit(&mut self, now: Instant, operation: &Operation, allowed_bytes: u64) -> bool {

@@ -46,6 +46,12 @@ pub enum State {
     Rebuilding,
 }
 
+impl crate::rest::Temporary for State {
+    fn is_clear(&self) -> bool {
+        *self == Self::Following
+    }
+}
+
 /// How a follower can reach the leader's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Way {

@@ -46,6 +46,14 @@ pub(super) struct Pool {
     blocker: Option<Blocker>,
 }
 
+quorate_core::at_rest! {
+    Pool {
+        temporary: turns, blocker;
+        parts: accounts;
+        lasting: lane, capacity, usage;
+    }
+}
+
 #[derive(Debug, Default)]
 struct Account {
     held: u64,
@@ -59,6 +67,13 @@ struct Account {
     starving_since: Option<Instant>,
     /// The bytes that each waiting call needs.
     waiters: BTreeMap<TicketId, u64>,
+}
+
+quorate_core::at_rest! {
+    Account {
+        temporary: waiters, starving_since;
+        lasting: held, exposed, progress, unread_since;
+    }
 }
 
 /// The call that blocks the lane.

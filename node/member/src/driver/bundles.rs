@@ -18,6 +18,12 @@ const BUNDLE_BYTES: usize = 16 << 10;
 #[derive(Debug, Default)]
 pub(super) struct Bundles(BTreeMap<NodeId, Bundle>);
 
+quorate_core::at_rest! {
+    Bundles {
+        temporary: 0;
+    }
+}
+
 #[derive(Debug)]
 struct Bundle {
     frames: Vec<Frame>,

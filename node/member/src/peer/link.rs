@@ -98,6 +98,13 @@ pub struct Link {
     reported: Streams,
 }
 
+quorate_core::at_rest! {
+    Link {
+        temporary: has_failed, is_stalled;
+        lasting: ends, dial_timeout, peer_timeout, is_sparse, routes, redials, pace, stall, reported;
+    }
+}
+
 impl Link {
     /// Returns a link without streams. The driver begins by dialling both kinds at the peer's first URL.
     #[must_use]
