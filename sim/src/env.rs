@@ -6,10 +6,11 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use quorate_core::NodeId;
 use quorate_core::entry::RecoveryState;
 use quorate_core::raft::{Raft, Role};
+use quorate_core::{LogIndex, NodeId};
 
+use self::disturbances::Disturbances;
 use self::event::{Event, FrameInFlight};
 use self::links::ClientLink;
 use self::machine::Machine;
@@ -28,6 +29,7 @@ use crate::plan::workload::credentials::Credentials;
 pub(crate) mod archive;
 pub(crate) mod connections;
 pub(crate) mod damage;
+pub(crate) mod disturbances;
 pub(crate) mod event;
 pub(crate) mod frames;
 pub(crate) mod links;
@@ -104,12 +106,7 @@ pub(crate) struct Env {
     pub(crate) compactions_wait_until: Nanos,
     /// The number of requests that the workloads have sent.
     pub(crate) workload_requests: u64,
-    /// Links are degraded until this time.
-    pub(crate) links_impaired_until: Nanos,
-    /// The time of the latest fault that can delay members.
-    pub(crate) last_disruption: Nanos,
-    /// The number of faults that may not affect the availability of any member.
-    pub(crate) harmless_faults: u64,
+    pub(crate) disturbances: Disturbances,
     /// The random streams have been replaced. See [`crate::devices::reseed`].
     pub(crate) is_reseeded: bool,
 }
@@ -144,17 +141,10 @@ impl Env {
             huge_entries_until: 0,
             compactions_wait_until: 0,
             workload_requests: 0,
-            links_impaired_until: if setup.degraded_links.is_empty() { 0 } else { setup.duration },
-            last_disruption: 0,
-            harmless_faults: 0,
+            disturbances: Disturbances::new(setup.machines()),
             is_reseeded: false,
             setup,
         }
-    }
-
-    /// Returns the number of faults so far that may affect the availability of a member.
-    pub(crate) fn harmful_faults(&self) -> u64 {
-        self.totals.faults - self.harmless_faults
     }
 
     /// Replaces the random streams of the machines, the links and the logins with those of future number `sample`.
@@ -207,6 +197,11 @@ impl Env {
         self.machines.iter().position(|machine| std::ptr::eq(machine, newest))
     }
 
+    /// Returns the last index in the leader's log.
+    pub(crate) fn leaders_last(&self) -> Option<LogIndex> {
+        Some(self.raft_of(self.leader()?)?.status().last)
+    }
+
     /// Whether the process that ran in `epoch` still leads, and faults are still allowed.
     pub(crate) fn still_leads(&self, leader: usize, epoch: u64) -> bool {
         let machine = &self.machines[leader];
@@ -229,25 +224,6 @@ impl Env {
                 && status.recovery_state == RecoveryState::Normal
                 && process.published().applied >= status.commit
         })
-    }
-
-    /// Whether all members run at full speed and can reach each other.
-    pub(crate) fn is_undisturbed(&self, now: Nanos) -> bool {
-        let members = self.members();
-        let is_well = |member: &usize| {
-            let machine = &self.machines[*member];
-            let is_fast = machine.sync_slowdown == 1
-                && machine.apply_slowdown == 1
-                && machine.syncs_stalled_until < now
-                && machine.process.as_ref().is_none_or(|process| process.long_turn.is_none())
-                && !machine.paused;
-            machine.process.is_some() && is_fast
-        };
-        let pairs = members.iter().flat_map(|from| members.iter().map(move |to| (*from, *to)));
-        members.iter().all(is_well)
-            && now > self.links_impaired_until
-            && self.leader().is_some()
-            && pairs.into_iter().all(|(from, to)| self.network.is_open(from, to))
     }
 
     /// Returns the running, unpaused processes that `machine` can exchange messages with.

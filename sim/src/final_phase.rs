@@ -14,7 +14,6 @@ use self::outage::Outage;
 use self::preparation::ProbePreparation;
 use self::probe::Probe;
 use self::rolling_restart::RollingRestart;
-use self::snapshot_allowance::SnapshotAllowance;
 use crate::actors::Actors;
 use crate::actors::provisioning::set_up_recorded_members;
 use crate::devices::time::{MILLI, Nanos, SECOND};
@@ -27,6 +26,7 @@ use crate::env::{Env, RunStage};
 use crate::nemesis::Nemesis;
 use crate::nemesis::faults::heal_all;
 use crate::nemesis::stragglers::impair;
+use crate::oracles::liveness::stall_timeout;
 use crate::oracles::{Oracle, Oracles, Verdict};
 use crate::plan::call::Answer;
 use crate::plan::swarm;
@@ -43,7 +43,6 @@ mod outage;
 mod preparation;
 mod probe;
 mod rolling_restart;
-mod snapshot_allowance;
 
 /// The percentage of their planned operations that clients must send. If faults prevented that many, clients catch up
 /// after healing, in runs with a long ending.
@@ -54,11 +53,9 @@ const BRIEF_DURATION_MAX: Nanos = 20 * SECOND;
 /// A run with more operations always gets the long ending, because its watchers may need the time.
 const BRIEF_OPERATIONS_MAX: u64 = 1_000;
 
-/// The time that any step of the final phase may take, in addition to [`RECOVERIES_MAX`] recoveries. Most steps have
-/// tighter deadlines, but those can move, for example with each new leader.
-const PHASE_TIME_MAX: Nanos = 400 * SECOND;
-/// The number of times that the cluster may have to recover within one step of the final phase.
-const RECOVERIES_MAX: u64 = 10;
+/// The time that any step of the final phase may take. Most steps have tighter deadlines, but those move, for example while a
+/// member catches up.
+const PHASE_TIME_MAX: Nanos = 1_800 * SECOND;
 
 /// A member neither admits nor proposes a call that has waited this long.
 const CALL_TIME_MAX: Nanos = 20 * SECOND;
@@ -90,6 +87,8 @@ enum Phase {
     Probing { after_power_cut: bool, step: usize },
     /// In some runs, between two rounds of probes: see `drills.rs`.
     Drills,
+    /// The members clear their temporary state, before the power cut would erase it.
+    Resting,
     /// No client writes. Members restart, and must answer a read promptly. See `idle_restarts.rs`.
     Idle,
     /// Watchers catch up until this time, and longer if they have received more than `changes_seen` changes by then. It
@@ -117,8 +116,8 @@ pub(crate) struct FinalPhase {
     phase: Phase,
     /// The run skips the slow waits. See [`Setup::has_long_ending`].
     is_brief: bool,
-    /// The time at which the current kind of step began, and its time limit.
-    bound: (Nanos, Nanos),
+    /// The time at which the current kind of step began.
+    began: Nanos,
     pub(crate) probe: Probe,
     pub(crate) drills: Drills,
     pub(crate) idle_reads: IdleReads,
@@ -128,7 +127,6 @@ pub(crate) struct FinalPhase {
     pub(crate) outage: Outage,
     preparation: ProbePreparation,
     pub(crate) rolling_restart: RollingRestart,
-    pub(crate) snapshot_allowance: SnapshotAllowance,
 }
 
 impl FinalPhase {
@@ -136,7 +134,7 @@ impl FinalPhase {
         Self {
             phase: Phase::default(),
             is_brief: false,
-            bound: (0, 0),
+            began: 0,
             probe: Probe::default(),
             drills: Drills::default(),
             idle_reads: IdleReads::new(),
@@ -146,7 +144,6 @@ impl FinalPhase {
             outage: Outage::new(setup),
             preparation: ProbePreparation::default(),
             rolling_restart: RollingRestart::default(),
-            snapshot_allowance: SnapshotAllowance::default(),
         }
     }
 
@@ -171,6 +168,7 @@ impl FinalPhase {
         now: Nanos,
     ) -> Verdict {
         let before = self.phase;
+        self.probe.extend_deadline(oracles.deadline(env, self.began));
         match self.phase {
             Phase::Before => {
                 env.trace.event(now, Kind::Fault, 0, 0, &[], || "healing".into());
@@ -190,12 +188,12 @@ impl FinalPhase {
                 if let Some((stragglers, left)) = stragglers {
                     env.situations.note(Situation::Straggler);
                     self.probe.targets = left;
-                    self.probe.deadline = now + oracles.recovery_time_max(env);
+                    self.probe.deadline = oracles.deadline(env, now);
                     self.phase = Phase::MajorityHealed { step: 0 };
                     stragglers.into_iter().for_each(|(member, impairment)| impair(env, now, member, impairment));
                 } else if may_be_quiet(env) {
                     self.probe.targets = env.members();
-                    self.probe.deadline = now + oracles.recovery_time_max(env);
+                    self.probe.deadline = oracles.deadline(env, now);
                     self.phase = Phase::Quiet;
                 } else {
                     self.begin_recovery(env, actors, now);
@@ -247,11 +245,11 @@ impl FinalPhase {
                 {
                     self.preparation = ProbePreparation::new(&env.setup.policies, oracles.history.newest_revision);
                     self.phase = Phase::Preparing;
-                    self.probe.deadline = now + oracles.recovery_time_max(env);
+                    self.probe.deadline = oracles.deadline(env, now);
                 }
             }
             Phase::Preparing if self.preparation.is_over() && env.serves_v2 => {
-                self.probe.deadline = now + v2::TTL_MAX * SECOND + oracles.recovery_time_max(env);
+                self.probe.deadline = oracles.deadline(env, now + v2::TTL_MAX * SECOND);
                 self.phase = Phase::SettlingV2;
             }
             Phase::Preparing if self.preparation.is_over() => self.phase = self.begin_expiring(env, oracles, now),
@@ -262,7 +260,9 @@ impl FinalPhase {
                 }
             }
             Phase::Expiring => {
-                if oracles.leases.check_all_ended(now, oracles.recovery_time_max(env))? {
+                // No lease is late before the probe's deadline, which each catch-up moves.
+                let slack = if self.probe.is_late(now) { stall_timeout(env) } else { now };
+                if oracles.leases.check_all_ended(now, slack)? {
                     self.phase = self.begin_probing(env, oracles, now);
                 }
             }
@@ -275,6 +275,12 @@ impl FinalPhase {
             Phase::Drills => {
                 if self.drills.step(env, oracles, actors, &mut self.probe, now)? {
                     self.phase = self.begin_probing(env, oracles, now);
+                }
+            }
+            Phase::Resting => {
+                let members = oracles.recorded_members(env);
+                if oracles.rest.check(env, &members, self.probe.is_late(now))? {
+                    self.cut_power(env, oracles, now);
                 }
             }
             Phase::Idle => {
@@ -317,7 +323,7 @@ impl FinalPhase {
             Phase::CatchingUp { .. } => self.leader_rotation.step(env, oracles, now),
             Phase::Over => {}
         }
-        self.check_bound(env, oracles, now, before)?;
+        self.check_bound(now, before)?;
         env.stage = self.phase.stage();
         set_up_recorded_members(env, oracles, now);
         let interval = if self.phase == Phase::Drills { drill_interval(env) } else { 20 * MILLI };
@@ -326,16 +332,18 @@ impl FinalPhase {
     }
 
     /// Fails a step that does not end, so that every run ends and names its seed.
-    fn check_bound(&mut self, env: &Env, oracles: &Oracles, now: Nanos, before: Phase) -> Verdict {
+    fn check_bound(&mut self, now: Nanos, before: Phase) -> Verdict {
         if discriminant(&before) != discriminant(&self.phase) {
-            self.bound = (now, PHASE_TIME_MAX + RECOVERIES_MAX * oracles.recovery_time_max(env));
+            self.began = now;
         }
-        let (since, limit) = self.bound;
-        if now <= since + limit {
+        if now <= self.began + PHASE_TIME_MAX {
             return Ok(());
         }
-        let text =
-            format!("the run does not end: its final phase has been at {:?} for {} s", self.phase, limit / SECOND);
+        let text = format!(
+            "the run does not end: its final phase has been at {:?} for {} s",
+            self.phase,
+            PHASE_TIME_MAX / SECOND
+        );
         Err(Oracle::Liveness.violation(text))
     }
 
@@ -348,7 +356,7 @@ impl FinalPhase {
 
     fn begin_probing(&mut self, env: &Env, oracles: &Oracles, now: Nanos) -> Phase {
         self.probe.targets = oracles.probe_targets(env);
-        self.probe.deadline = now + oracles.recovery_time_max(env);
+        self.probe.deadline = oracles.deadline(env, now);
         Phase::Probing { after_power_cut: false, step: 0 }
     }
 
@@ -389,21 +397,12 @@ impl FinalPhase {
             }
             if after_power_cut {
                 self.phase = Phase::Idle;
-                self.probe.deadline = now + oracles.recovery_time_max(env);
+                self.probe.deadline = oracles.deadline(env, now);
             } else if self.drills.begin(env, oracles) {
                 self.phase = Phase::Drills;
             } else {
-                env.trace.event(now, Kind::Fault, 0, 1, &[], || "power cut of all members".into());
-                env.recorder.note(now, || TimelineEvent::Fault {
-                    text: "cuts the power of all members".into(),
-                    members: 0,
-                    until: now,
-                });
-                self.phase = Phase::Probing { after_power_cut: true, step: 0 };
-                self.probe.deadline = now + oracles.recovery_time_max(env);
-                self.probe.targets = oracles.probe_targets(env);
-                env.blackout(now, 100 * MILLI);
-                self.old_images.take(env);
+                self.phase = Phase::Resting;
+                self.probe.deadline = oracles.deadline(env, now);
             }
             return Ok(());
         };
@@ -414,6 +413,21 @@ impl FinalPhase {
         }
         self.probe.send_step(env, oracles, now, target, step);
         Ok(())
+    }
+
+    /// Cuts the power of all members, and begins the second round of probes.
+    fn cut_power(&mut self, env: &mut Env, oracles: &Oracles, now: Nanos) {
+        env.trace.event(now, Kind::Fault, 0, 1, &[], || "power cut of all members".into());
+        env.recorder.note(now, || TimelineEvent::Fault {
+            text: "cuts the power of all members".into(),
+            members: 0,
+            until: now,
+        });
+        self.phase = Phase::Probing { after_power_cut: true, step: 0 };
+        self.probe.deadline = oracles.deadline(env, now);
+        self.probe.targets = oracles.probe_targets(env);
+        env.blackout(now, 100 * MILLI);
+        self.old_images.take(env);
     }
 
     /// Handles the answer to a request on the probe's link, or its timeout if `answer` is `None`.

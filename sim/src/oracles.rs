@@ -14,6 +14,7 @@ pub mod audit;
 #[cfg(all(test, feature = "mutants"))]
 mod blindness;
 pub mod cache;
+pub(crate) mod catch_up;
 pub mod consensus;
 mod conversion;
 pub(crate) mod disk_space;
@@ -43,6 +44,7 @@ pub mod reference;
 pub mod reload;
 pub mod replication;
 mod requests;
+pub(crate) mod rest;
 pub mod restart;
 pub(crate) mod rules;
 pub mod sequence;

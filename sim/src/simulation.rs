@@ -348,7 +348,7 @@ impl World {
                     env.events.push(now + 100 * MILLI, queue::TICKS, Event::Tick);
                 }
                 (0..env.machines.len()).for_each(|member| env.measure_index(now, member));
-                oracles.promises.check(env, &oracles.membership, now)?;
+                oracles.promises.check(env, &oracles.membership, &oracles.catch_ups, now)?;
             }
             Event::Finalize { member } => finalize(env, oracles, now, member),
             Event::LaterFault(fault) => _ = nemesis.apply(env, oracles, now, fault),

@@ -162,12 +162,13 @@ impl FailoverClients {
         if env.stage != RunStage::Ending {
             return Ok(());
         }
-        let time_max = oracles.recovery_time_max(env) + FINISH_TIME_MAX;
-        let is_late = now > *self.finishing_since.get_or_insert(now) + time_max;
+        let since = *self.finishing_since.get_or_insert(now);
+        let is_late = now > oracles.deadline(env, since) + FINISH_TIME_MAX;
         match self.clients.iter().position(|client| !client.is_done).filter(|_| is_late) {
             None => Ok(()),
             Some(late) => {
-                let text = format!("failover client {late} has not finished {} s after healing", time_max / SECOND);
+                let text =
+                    format!("failover client {late} has not finished {} s after healing", (now - since) / SECOND);
                 Err(Oracle::Progress.violation(text))
             }
         }

@@ -98,7 +98,11 @@ impl Actor for KeyClients {
             Step::TimeToLive(id) => ClientRequest::TimeToLive(id),
         };
         let token = env.credentials.get_mut(link).filter(|_| !is_login).and_then(Credentials::next_token);
-        let timeout = self.clients[link].request_timeout();
+        let mut timeout = self.clients[link].request_timeout();
+        if link % 2 == 1 && !env.stage.is_final() {
+            // Half of the clients are impatient. Otherwise all of them could wait for one faulty member during the next faults.
+            timeout = timeout.min(env.setup.knobs.election / 2);
+        }
         self.send_request(env, oracles, now, link, Outgoing { request, token, timeout });
     }
 

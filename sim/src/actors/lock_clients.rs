@@ -285,7 +285,7 @@ impl LockClients {
         match late {
             None => Ok(true),
             // With small limits a watcher receives one revision at a time, so each contender learns of its turn late.
-            Some(_) if now < since + oracles.recovery_time_max(env) + TURN_TIME_MAX => Ok(false),
+            Some(_) if now < oracles.deadline(env, since) + TURN_TIME_MAX => Ok(false),
             Some(late) => {
                 let text = format!(
                     "a contender has had no turn within {} ms after healing:\n  {}",

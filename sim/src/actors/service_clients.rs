@@ -109,7 +109,7 @@ impl ServiceClients {
         let acquired = oracles.locks.counters.acquired;
         if env.stage != RunStage::Ending || acquired > self.last_turn.0 {
             self.last_turn = (acquired, now);
-        } else if now > self.last_turn.1 + oracles.recovery_time_max(env) + TURN_TIME_MAX {
+        } else if now > oracles.deadline(env, self.last_turn.1) + TURN_TIME_MAX {
             let text = format!("a client of the Lock or Election service still waits: {:?}", self.contenders);
             return Err(Oracle::Lock.violation(text));
         }

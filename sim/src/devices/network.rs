@@ -76,7 +76,7 @@ impl LinkSelector {
     /// Every link.
     pub const ALL: Self = Self { from: None, to: None };
 
-    fn contains(self, from: usize, to: usize) -> bool {
+    pub(crate) fn contains(self, from: usize, to: usize) -> bool {
         self.from.is_none_or(|only| only == from) && self.to.is_none_or(|only| only == to)
     }
 }

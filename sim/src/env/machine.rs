@@ -89,6 +89,8 @@ pub(crate) struct Machine {
     pub(crate) index_bytes_max: Option<u64>,
     /// Until this time, the compressed copy of the tables makes no progress.
     pub(crate) copy_stalled_until: Nanos,
+    /// Selects other limits for the next starts. See [`Setup::varied_knobs`].
+    pub(crate) limits_variant: Option<usize>,
     /// The current process has been leader.
     pub(crate) has_led: bool,
     /// The disks were replaced by an older image, so the member may lack entries that it acknowledged.
@@ -145,6 +147,7 @@ impl Machine {
             planned_crash: None,
             index_bytes_max: None,
             copy_stalled_until: 0,
+            limits_variant: None,
             has_led: false,
             is_rolled_back: false,
             rng: setup.stream(Stream::Member, number),

@@ -12,6 +12,7 @@ use quorate_core::error::Error;
 use quorate_core::format::codec;
 use quorate_core::operation::{Operation, Proposal};
 use quorate_core::replica::{self, Replica};
+use quorate_core::rest::{Leftovers, Rest};
 use quorate_core::rng::Rng;
 use quorate_core::rows::Rows as _;
 use quorate_core::store::{ReplyLimits, Store};
@@ -131,6 +132,14 @@ pub struct Process {
     pub(crate) scrub: Option<(Scrub, bool)>,
     /// Whether the start opened, created or discarded the log.
     pub boot_result: boot::BootResult,
+}
+
+impl Rest for Process {
+    fn leftovers(&self, found: &mut Leftovers) {
+        self.driver.leftovers(found);
+        self.applier.leftovers(found);
+        self.budget.iter().for_each(|it| it.budget.leftovers(found));
+    }
 }
 
 impl Process {

@@ -9,6 +9,7 @@ use quorate_member::scrub::Scrub;
 
 use super::Env;
 use super::connections::Stop;
+use super::disturbances::Disturbed;
 use super::event::{Event, FaultEnd, queue};
 use super::machine::CrashKind;
 use super::member::{LongTurn, Process};
@@ -26,6 +27,9 @@ const SYNC_MAX: Nanos = 3 * SECOND;
 
 /// Entries that take less than this in total do not prolong the applier's turn, because its latency covers them.
 const LONG_TURN_MIN: Nanos = 100 * MICRO;
+
+/// An applier whose turns take longer than this does not run at full speed.
+const DISTURBING_TURN_MIN: Nanos = 10 * MILLI;
 
 /// In runs with huge entries, one in this many indexes may be huge.
 const HUGE_ONE_IN: u64 = 400;
@@ -114,7 +118,9 @@ impl Env {
         // The overload drill forbids elections, but a leader that is much slower than the others has to hand over.
         let took = delay + if self.is_overloaded { time - time / 16 * halvings } else { time >> halvings };
         process.long_turn = Some(LongTurn { until: now + took, inputs });
-        self.last_disruption = now;
+        if took > DISTURBING_TURN_MIN {
+            self.disturbances.prolong(member, now + took);
+        }
         self.trace.event(now, Kind::Backend, member, took, &[], || format!("applying takes {took}"));
         self.schedule_turns(now, member);
         None
@@ -204,6 +210,7 @@ impl Env {
         let machine = &mut self.machines[member];
         if machine.is_running() && !machine.paused {
             machine.paused = true;
+            self.disturbances.record(now, Disturbed::Member(member), now);
             let epoch = machine.epoch;
             self.events.push(now + span, queue::NEMESIS, Event::EndFault(FaultEnd::Pause(member, epoch)));
         }
@@ -216,6 +223,7 @@ impl Env {
             return;
         }
         (machine.paused, machine.resumed_at) = (false, now);
+        self.disturbances.prolong(member, now);
         // Deferred events keep the order in which they arrived. The connections of different peers may be read in any
         // order. Turns are scheduled again.
         (machine.next_turn, machine.next_apply) = (None, None);
@@ -258,6 +266,7 @@ impl Env {
         if machine.id.is_none() {
             return;
         }
+        self.disturbances.record(now, Disturbed::Member(member), now);
         machine.paused = false;
         let deferred = std::mem::take(&mut machine.deferred);
         let process = machine.process.take();

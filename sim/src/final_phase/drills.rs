@@ -61,7 +61,7 @@ pub(crate) struct Drills {
 #[derive(Debug)]
 enum Drill {
     Snapshot(SnapshotDrill),
-    /// Once the watcher is created: the revision that it must reach, and the deadline for that.
+    /// Once the watcher is created: the revision that it must reach, and when the member can begin to serve it.
     Watcher(Option<(Revision, Nanos)>),
     Overload(OverloadDrill),
     Calls(RequiredCalls),
@@ -204,21 +204,21 @@ fn watcher_drill_step(
     let range = KeyRange::Bounded { start: KEY.into(), end: Blob::from(format!("{KEY}\0").into_bytes()) };
     let options = WatchOptions { range, no_put: false, no_delete: false, prev_kv: true, progress_notify: false };
     let Some(client) = actors.watch_clients.clients.first() else { return Ok(Next::Done) };
-    let Some((revision, deadline)) = *goal else {
+    let Some((revision, due)) = *goal else {
         let newest = oracles.history.newest_revision;
         let mut watcher = Watcher::of(options, Vec::new());
         watcher.next =
             Some(Revision(newest.0 - WATCHER_BACKLOG).max(oracles.history.compacted_revision).max(Revision(1)));
         actors.watch_clients.add_watchers(env, now, 0, vec![watcher]);
         // The member may first read the whole history for other watchers, one revision at a time.
-        *goal = Some((newest, now + oracles.recovery_time_max(env) + newest.0.unsigned_abs() * drill_interval(env)));
+        *goal = Some((newest, now + newest.0.unsigned_abs() * drill_interval(env)));
         return Ok(Next::Write(0));
     };
     // An automatic compaction may cancel the watcher.
     let watcher = client.watchers.iter().find(|watcher| watcher.options == options && !watcher.finished);
     match watcher.and_then(|watcher| watcher.next).filter(|next| *next <= revision) {
         None => Ok(Next::Done),
-        Some(_) if now <= deadline => Ok(Next::Write(0)),
+        Some(_) if now <= oracles.deadline(env, due) => Ok(Next::Write(0)),
         Some(next) => {
             let member = client.member;
             let text =

@@ -60,7 +60,7 @@ impl IdleReads {
             Step::Settling { .. } if !self.is_idle(oracles, now) => {}
             Step::Settling { .. } => {
                 let Some(member) = probe.next_target() else { return Ok(true) };
-                probe.set_deadline(now + oracles.recovery_time_max(env));
+                probe.set_deadline(oracles.deadline(env, now));
                 self.step = Step::Connected(member);
                 env.totals.idle_reads += 1;
             }

@@ -56,7 +56,7 @@ impl IdleRestarts {
                 let crash = if rng.chance(1, 4) { CrashKind::Power } else { CrashKind::Process };
                 let down = 10 * MILLI + rng.below(2 * env.setup.knobs.election);
                 idle_reads.step = Step::Restarting(member, now + down + 2 * env.setup.knobs.election);
-                probe.set_deadline(now + oracles.recovery_time_max(env));
+                probe.set_deadline(oracles.deadline(env, now));
                 env.totals.idle_restarts += 1;
                 for_each_other(env, member, |network, other| network.cut(member, other));
                 env.kill(now, member, down, crash);

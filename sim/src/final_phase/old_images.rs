@@ -21,9 +21,11 @@ use crate::devices::network::{LinkSelector, Quality};
 use crate::devices::time::{MILLI, Nanos};
 use crate::devices::trace::Kind;
 use crate::env::Env;
+use crate::env::disturbances::{Disturbed, UNTIL_HEALED};
 use crate::env::machine::{CrashKind, Machine};
 use crate::env::member::{Process, Start};
 use crate::env::timeline::TimelineEvent;
+use crate::oracles::liveness::stall_timeout;
 use crate::oracles::{Oracle, Oracles, Verdict, Violation};
 use crate::plan::swarm::Stream;
 use crate::plan::workload::caller::pick;
@@ -95,15 +97,15 @@ impl OldImages {
                     self.put_back(env, oracles, now, images, rng);
                 }
                 let slowdown = if matches!(self, Self::PutBack { .. }) { LOSSY_SLOWDOWN } else { 1 };
-                probe.set_deadline(now + slowdown * oracles.recovery_time_max(env));
+                probe.set_deadline(now + slowdown * stall_timeout(env));
             }
             Self::PutBack { member, incarnation, term, links }
                 if is_settled && has_recovered(env, oracles, member, incarnation, term) =>
             {
                 env.machines[member].is_rolled_back = false;
                 env.network.end_degradation(links);
-                env.links_impaired_until = now;
-                probe.set_deadline(now + oracles.recovery_time_max(env));
+                env.disturbances.heal(now);
+                probe.set_deadline(oracles.deadline(env, now));
             }
             Self::PutBack { member, .. } if probe.is_late(now) => {
                 return Err(oracles.no_progress(env, Some(member), "it was put back to an old image"));
@@ -140,7 +142,7 @@ impl OldImages {
             ..Quality::PERFECT
         };
         let links = env.network.degrade(LinkSelector::ALL, quality);
-        (env.last_disruption, env.links_impaired_until) = (now, Nanos::MAX);
+        env.disturbances.record(now, Disturbed::Links(LinkSelector::ALL), UNTIL_HEALED);
         *self = Self::PutBack { member, incarnation, term, links };
     }
 }

@@ -32,6 +32,8 @@ const FAILOVER_TIME: Nanos = 22 * SECOND;
 const HANDOVER_TIME_MAX: Nanos = 45 * SECOND;
 /// The pause between two writes to a cluster with a slow leader, which can only fall behind if there are entries.
 const WRITE_PAUSE: Nanos = 500 * MILLI;
+/// One outage in this many happens twice, because a process may handle a cause correctly only once.
+const RECURS_ONE_IN: u64 = 4;
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
@@ -67,6 +69,10 @@ pub(crate) struct Outage {
     first_leader: Option<(usize, Option<Handover>)>,
     /// When the next write or the next transfer of the leadership is due.
     due: Nanos,
+    /// Whether the same members get the same faults again after their recovery.
+    recurs: bool,
+    /// The member from which the places of `planned` count.
+    first_place: Option<usize>,
 }
 
 impl Outage {
@@ -78,6 +84,8 @@ impl Outage {
             faults: Vec::new(),
             first_leader: None,
             due: 0,
+            recurs: false,
+            first_place: None,
         }
     }
 
@@ -89,6 +97,7 @@ impl Outage {
     pub(super) fn begin(&mut self, planned: BTreeMap<usize, Ailment>, now: Nanos) -> bool {
         self.step = Step::Settling { until: now + SETTLING_MAX };
         self.planned = planned;
+        self.recurs = self.rng.chance(1, RECURS_ONE_IN);
         !self.planned.is_empty()
     }
 
@@ -125,6 +134,9 @@ impl Outage {
             Step::Recovering { member } => self.await_recovery(env, probe, now, member)?,
             Step::Settling { .. } | Step::Calm { .. } | Step::Over => {}
         }
+        if matches!(self.step, Step::Over) && std::mem::take(&mut self.recurs) {
+            self.step = Step::Settling { until: now + SETTLING_MAX };
+        }
         Ok(matches!(self.step, Step::Over) && !probe.is_probing())
     }
 
@@ -134,7 +146,7 @@ impl Outage {
         for (place, &ailment) in self.planned.iter().take((members - 1) / 2) {
             // A member that is slow without hanging answers some probes, so failover clients would still use it.
             let hangs = has_clients && matches!(ailment, Ailment::SlowSyncs | Ailment::SlowApplier);
-            let member = (leader.unwrap_or(0) + place) % members;
+            let member = (*self.first_place.get_or_insert(leader.unwrap_or(0)) + place) % members;
             self.faults.push(afflict(env, now, member, if hangs { Ailment::Hung } else { ailment }));
         }
         self.first_leader = leader.map(|leader| (leader, last_handover(env, leader)));
@@ -178,7 +190,7 @@ impl Outage {
         oracles.failover.require_progress(None);
         super::note_healing(env, now, "the minority");
         heal_all(env, now);
-        probe.set_deadline(now + oracles.recovery_time_max(env));
+        probe.set_deadline(oracles.deadline(env, now));
     }
 
     /// Asks the leader to transfer its role to `member` until that succeeds. The member refuses for a while.

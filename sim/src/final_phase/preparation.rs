@@ -114,7 +114,7 @@ impl ProbePreparation {
                 listed(bytes).into_iter().for_each(|lease| self.tasks.push_front(Task::Op(Op::LeaseRevoke(lease))));
             }
             (Task::Op(Op::LeaseRevoke(_)), Some(answer)) if answer.is_ok() || says(Error::LeaseNotFound) => {
-                let until = now + oracles.recovery_time_max(env);
+                let until = oracles.deadline(env, now);
                 probe.set_deadline(until); // There may be hundreds of leases.
             }
             (_, Some(Ok(_))) => {}

@@ -42,8 +42,8 @@ impl Probe {
         self.deadline = until;
     }
 
-    pub(super) fn extend_deadline(&mut self, span: Nanos) {
-        self.deadline += span;
+    pub(super) fn extend_deadline(&mut self, until: Nanos) {
+        self.deadline = self.deadline.max(until);
     }
 
     /// Whether the current step has missed its deadline.

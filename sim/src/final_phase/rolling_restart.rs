@@ -24,8 +24,8 @@ pub(crate) enum RollingRestart {
     Pending,
     /// Member `next` is stopped as soon as all members are ready, unless `until` comes first.
     Settling { next: usize, began: Option<Nanos>, until: Nanos },
-    /// `member` was told to stop in `epoch`, and has to be ready again by `until`.
-    Restarting { member: usize, epoch: u64, began: Nanos, until: Nanos },
+    /// `member` was told to stop in `epoch` at the time `stopped`, and has to become ready again.
+    Restarting { member: usize, epoch: u64, began: Nanos, stopped: Nanos },
     /// The restart is complete, or the run has none.
     Over,
 }
@@ -52,13 +52,13 @@ impl RollingRestart {
                 let down = MILLI * (1 + stream(env.setup.seed, Stream::IdleRestart, 100 + member).below(300));
                 let epoch = env.machines[member].epoch;
                 env.stop_gracefully(now, member, down);
-                Restarting { member, epoch, began: began.unwrap_or(now), until: now + oracles.recovery_time_max(env) }
+                Restarting { member, epoch, began: began.unwrap_or(now), stopped: now }
             }
             Settling { until, .. } if now >= until => Over,
             Restarting { member, epoch, began, .. } if env.machines[member].epoch > epoch && is_ready(env, member) => {
                 Settling { next: member + 1, began: Some(began), until: now + SETTLING_MAX }
             }
-            Restarting { member, until, .. } if now >= until => {
+            Restarting { member, stopped, .. } if now >= oracles.deadline(env, stopped) => {
                 return Err(oracles.no_progress(env, Some(member), "it was told to restart"));
             }
             Pending => Over,

@@ -218,12 +218,8 @@ impl Host<'_> {
                 )?;
             }
             replica::Input::SnapshotWritten { sequence, .. } => {
-                self.final_phase.snapshot_allowance.observe_chunk(
-                    self.env,
-                    &mut self.final_phase.probe,
-                    member,
-                    sequence,
-                );
+                let has_fault_since = |since| self.env.disturbances.has_fault_since(since);
+                self.oracles.catch_ups.observe_chunk(now, member, sequence, has_fault_since);
                 self.final_phase.drills.observe_chunk(member, sequence);
                 self.final_phase.idle_reads.observe_catch_up(&self.final_phase.probe, now);
                 self.nemesis.transitions.may_disrupt(self.env, now, member, 20);

@@ -43,7 +43,6 @@ impl Host<'_> {
         }
         if status.state.is_aside() {
             self.env.situations.note(Situation::SteppedAside);
-            self.env.last_disruption = now;
         }
         self.continue_backups(now, member)?;
         self.may_begin_backup(now, member)?;

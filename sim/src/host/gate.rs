@@ -207,7 +207,6 @@ impl Host<'_> {
             );
             return Err(Oracle::Stop.violation(text));
         }
-        self.env.last_disruption = now;
         let machine = &mut self.env.machines[member];
         match machine.process.as_mut().map(|process| process.close(&machine.backends)) {
             Some(Err(error)) => self.env.disk_failed(now, member, &error),

@@ -14,6 +14,7 @@ use crate::env::frames::{Summary, describe};
 use crate::env::machine::CrashKind;
 use crate::env::member::Actions;
 use crate::nemesis::former_member::FormerMember;
+use crate::nemesis::stragglers::awaits_admission;
 use crate::oracles::lost_state::is_excluded_by_cluster;
 use crate::oracles::{Oracle, Verdict};
 
@@ -136,9 +137,8 @@ impl Host<'_> {
     pub(crate) fn exclude_incarnation(&mut self, now: Nanos, member: usize) -> Verdict {
         let machine = &self.env.machines[member];
         let (Some(id), Some(process)) = (machine.id, &machine.process) else { return Ok(()) };
-        // After a start with a majority, a member may start over while its own log does not count it.
-        let is_uncounted = process.status().config.voters.get(&id) == Some(&quorate_core::raft::UNKNOWN_INCARNATION)
-            && self.env.setup.late_start.is_some();
+        // A member that a majority has started without may start over until it is readmitted.
+        let is_uncounted = self.env.setup.late_start.is_some() && awaits_admission(self.env, member);
         if !machine.damage.may_be_excluded && !is_uncounted {
             return Err(Oracle::State.violation(format!("member {member} was excluded, although its state is correct")));
         }

@@ -68,6 +68,8 @@ impl Host<'_> {
         }
         let local = machine.clock.read(now);
         let process = loop {
+            let variant = self.env.machines[member].limits_variant;
+            let knobs = variant.map_or(self.env.setup.knobs, |variant| self.env.setup.varied_knobs(variant));
             let start = Start {
                 machine: member,
                 member: id,
@@ -79,7 +81,7 @@ impl Host<'_> {
                 is_excluded: self.env.machines[member].damage.is_excluded,
                 begins_with_majority: self.env.setup.late_start.is_some(),
                 level: self.env.machines[member].supported_level,
-                knobs: &self.env.setup.knobs,
+                knobs: &knobs,
                 policies: &self.env.setup.policies,
                 now: local,
             };

@@ -64,6 +64,7 @@ impl Host<'_> {
         if log.start() > start {
             self.oracles.membership.check_log_start(member, log.start(), &log.start_config())?;
         }
+        self.oracles.catch_ups.observe_entries(now, member, held..log.last(), || self.env.leaders_last());
         if log.last() > held {
             self.final_phase.idle_reads.observe_catch_up(&self.final_phase.probe, now);
         }
@@ -83,6 +84,7 @@ impl Host<'_> {
         let machine = &mut self.env.machines[member];
         machine.update_archive_clock(now);
         let Some(process) = &mut machine.process else { return Ok(()) };
+        let applied_before = process.published().applied;
         if let Err(error) = process.apply(machine.clock.read(now), inputs_max, self.actions.get_or_insert_default()) {
             if let OpenError::TooNew(reason) = error {
                 let id = machine.id.expect("a running process belongs to a member");
@@ -96,6 +98,7 @@ impl Host<'_> {
         self.oracles.membership.check_published(member, applied, process.published().view.members())?;
         self.oracles.level.check_published(member, applied, process.published().view.feature_level())?;
         check_single_exclusion(member, process.published().view.alarms())?;
+        self.oracles.catch_ups.observe_entries(now, member, applied_before..applied, || self.env.leaders_last());
         self.perform_actions(now, member)?;
         self.oracles.check_published_state(self.env, now, member)?;
         check_state_survives(self.env, member)?;

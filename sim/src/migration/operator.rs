@@ -157,6 +157,7 @@ impl Scene<'_> {
                 let until = self.now() + 20 * MILLI;
                 for id in self.running(|_, member| member.runs_etcd()) {
                     self.env.machines[place(id)].syncs_stalled_until = until;
+                    self.env.disturbances.prolong(place(id), until);
                     self.call_put(id, "k0");
                 }
             }

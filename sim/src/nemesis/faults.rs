@@ -6,9 +6,10 @@ use quorate_core::rng::Rng;
 use super::effects::observe_fault;
 use super::state_damage::{diverge, lose_state, rot_state};
 use super::upgrades::install;
-use crate::devices::network::Quality;
+use crate::devices::network::{LinkSelector, Quality};
 use crate::devices::time::Nanos;
 use crate::env::Env;
+use crate::env::disturbances::Disturbed;
 use crate::env::event::{Event, FaultEnd, queue};
 use crate::env::machine::CrashKind;
 use crate::oracles::Oracles;
@@ -23,16 +24,47 @@ pub(crate) fn apply_fault(env: &mut Env, oracles: &mut Oracles, now: Nanos, faul
     }
     observe_fault(env, now, fault);
     feign_death(env, now, fault);
-    let delays_nobody = matches!(
-        fault,
-        Fault::Divergence { .. } | Fault::StateBitRot { .. } | Fault::WallClock { .. } | Fault::Straggler { .. }
-    );
-    if !delays_nobody {
-        env.last_disruption = now;
+    let is_applied = act(env, oracles, now, fault);
+    if let Some(disturbed) = disturbed_by(fault).filter(|_| is_applied) {
+        env.disturbances.record(now, disturbed, now + fault.span());
     }
-    if let Fault::LossyLinks { span, .. } | Fault::Throttle { span, .. } = fault {
-        env.links_impaired_until = env.links_impaired_until.max(now + span);
+    is_applied
+}
+
+/// Returns what `fault` disturbs for its span. A fault that strikes later records its disturbance then.
+fn disturbed_by(fault: Fault) -> Option<Disturbed> {
+    match fault {
+        Fault::SlowDisk { member, .. } | Fault::DiskStall { member, .. } | Fault::SlowApply { member, .. } => {
+            Some(Disturbed::Member(member))
+        }
+        Fault::Partition { side, .. } => Some(Disturbed::Crossing(side)),
+        Fault::Cut { from, to, .. } => Some(Disturbed::Links(LinkSelector { from: Some(from), to: Some(to) })),
+        Fault::LossyLinks { links, .. } | Fault::Throttle { links, .. } => Some(Disturbed::Links(links)),
+        Fault::Transfer { .. } | Fault::DiskFull { .. } | Fault::Divergence { .. } | Fault::StateBitRot { .. } => {
+            Some(Disturbed::Leadership)
+        }
+        // `Env::kill` and `Env::pause` record these.
+        Fault::Kill { .. }
+        | Fault::Upgrade { .. }
+        | Fault::Power { .. }
+        | Fault::Wipe { .. }
+        | Fault::LogBitRot { .. }
+        | Fault::LoseState { .. }
+        | Fault::Blackout { .. }
+        | Fault::Pause { .. } => None,
+        Fault::ClockRate { .. }
+        | Fault::WallClock { .. }
+        | Fault::DiskError { .. }
+        | Fault::CrashPoint { .. }
+        | Fault::DisruptLeaders { .. }
+        | Fault::IsolateLeaders { .. }
+        | Fault::DisruptTransitions { .. }
+        | Fault::Straggler { .. } => None,
     }
+}
+
+/// Changes the machines or the network. Returns false if the fault is skipped.
+fn act(env: &mut Env, oracles: &mut Oracles, now: Nanos, fault: Fault) -> bool {
     let later = |env: &mut Env, span: Nanos, end: FaultEnd| {
         env.events.push(now + span, queue::NEMESIS, Event::EndFault(end));
     };
@@ -177,6 +209,7 @@ pub(crate) fn heal_all(env: &mut Env, now: Nanos) {
         env.events.push(now, queue::NEMESIS, Event::Finalize { member: 0 });
     }
     env.is_healed = true;
+    env.disturbances.heal(now);
     env.situations.observe_healing();
     let quality = Quality { delay_min: 200_000, delay_tail: 100_000, ..Quality::HEALTHY };
     // Resetting the network ends all cuts now, and their scheduled ends are ignored.

@@ -10,6 +10,7 @@ use crate::devices::reseed::reseeded;
 use crate::devices::time::Nanos;
 use crate::devices::trace::Kind;
 use crate::env::Env;
+use crate::env::disturbances::Disturbed;
 use crate::env::event::{Event, FaultEnd, queue};
 use crate::env::situations::Situation;
 use crate::oracles::Oracles;
@@ -68,7 +69,7 @@ impl LeaderIsolation {
             return;
         }
         self.reconnect_former_leader(env, now);
-        env.last_disruption = now;
+        env.disturbances.record(now, Disturbed::Crossing(1 << leader), now);
         env.situations.note(Situation::IsolatedLeader);
         env.trace
             .event(now, Kind::Fault, leader, 0, &[], || format!("leader {leader} is isolated until the next one is"));

@@ -2,10 +2,12 @@
 
 use super::Nemesis;
 use super::storage::{impair_storage, lose_object};
-use crate::devices::time::Nanos;
+use crate::devices::time::{MILLI, Nanos};
 use crate::devices::trace::Kind;
 use crate::env::Env;
+use crate::env::disturbances::Disturbed;
 use crate::env::event::{Event, FaultEnd, queue};
+use crate::env::machine::CrashKind;
 use crate::env::timeline::TimelineEvent;
 use crate::oracles::{Oracles, Violation};
 use crate::plan::planned::Planned;
@@ -13,6 +15,9 @@ use crate::plan::schedule::file::Span;
 
 /// A black hole passes heartbeats and votes, but few entries.
 const PACKET_BYTES_MAX: usize = 80;
+
+/// A member is down for this long while its limits are changed.
+const RESTART_TIME: Nanos = 50 * MILLI;
 
 impl Nemesis {
     /// Injects a fault, counts it, and adds it to the timeline. Returns false if it has no effect now.
@@ -48,8 +53,14 @@ impl Nemesis {
             Planned::BlackHole { member, span } => {
                 (0..env.machines.len()).for_each(|to| env.network.set_black_hole(member, to, Some(PACKET_BYTES_MAX)));
                 env.events.push(lasts(span), queue::NEMESIS, Event::EndFault(FaultEnd::BlackHole(member)));
-                (members, env.last_disruption) = (1 << member, now);
-                env.links_impaired_until = env.links_impaired_until.max(until);
+                members = 1 << member;
+                env.disturbances.record(now, Disturbed::Crossing(members), until);
+            }
+            Planned::Reconfigure { member, .. } if env.machines[member].process.is_none() => return Ok(false),
+            Planned::Reconfigure { member, variant } => {
+                members = 1 << member;
+                env.machines[member].limits_variant = Some(variant);
+                env.kill(now, member, RESTART_TIME, CrashKind::Process);
             }
             Planned::Outage { place, ailment } => {
                 self.stragglers.outage.insert(place, ailment);
@@ -57,7 +68,6 @@ impl Nemesis {
             }
         }
         env.totals.faults += 1;
-        env.harmless_faults += u64::from(!matches!(fault, Planned::HugeEntries { .. } | Planned::BlackHole { .. }));
         env.trace.event(now, Kind::Fault, 0, until, &[], || fault.to_string());
         env.recorder.note(now, || TimelineEvent::Fault { text: fault.to_string(), members, until });
         Ok(true)

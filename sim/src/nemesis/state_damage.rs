@@ -161,7 +161,6 @@ pub(crate) fn stop_diverged_sender(env: &mut Env, now: Nanos, member: usize) {
     env.trace.event(now, Kind::Fault, member, 0, &[], || {
         "is stopped: diverged members would outnumber the correct ones".into()
     });
-    env.last_disruption = now;
     let down = SECOND + 5 * env.setup.knobs.election;
     env.kill(now, member, down, CrashKind::Process);
 }

@@ -11,6 +11,7 @@ use crate::devices::network::{LinkSelector, Network, Quality};
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::devices::trace::Kind;
 use crate::env::Env;
+use crate::env::disturbances::{Disturbed, UNTIL_HEALED};
 use crate::env::machine::CrashKind;
 use crate::env::timeline::TimelineEvent;
 use crate::plan::planned::Ailment;
@@ -48,7 +49,7 @@ impl Stragglers {
 
 /// Whether a majority has started the cluster without this member. It may consider itself `Normal`, but its vote counts only
 /// once the others' configurations name its incarnation.
-fn awaits_admission(env: &Env, member: usize) -> bool {
+pub(crate) fn awaits_admission(env: &Env, member: usize) -> bool {
     let mut rafts = env.members().into_iter().filter_map(|other| env.raft_of(other));
     env.machines[member]
         .id
@@ -123,6 +124,7 @@ pub(crate) fn slow_down(env: &mut Env, rng: &mut Rng, members: &[usize], delays:
     let delay = one_of(rng, delays);
     let (sync, apply) = one_of(rng, &[(delay, 0), (0, delay), (delay, delay)]);
     for member in members {
+        env.disturbances.record(env.events.now(), Disturbed::Member(*member), UNTIL_HEALED);
         let machine = &mut env.machines[*member];
         (machine.sync_delay, machine.apply_delay) = (sync, apply);
     }
@@ -130,6 +132,7 @@ pub(crate) fn slow_down(env: &mut Env, rng: &mut Rng, members: &[usize], delays:
 }
 
 fn note_impairment(env: &mut Env, now: Nanos, member: usize, text: &str) {
+    env.disturbances.record(now, Disturbed::Member(member), UNTIL_HEALED);
     env.trace.event(now, Kind::Fault, member, 0, &[], || format!("stays impaired: {text}"));
     env.recorder.note(now, || TimelineEvent::Fault {
         text: format!("leaves a member impaired: {text}"),

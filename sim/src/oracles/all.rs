@@ -5,6 +5,7 @@ use quorate_jepsen::witness::{Watermarks, Witness};
 
 use super::archive::ArchiveOracle;
 use super::audit::Audit;
+use super::catch_up::CatchUps;
 use super::consensus::Consensus;
 use super::conversion::Conversions;
 use super::disk_space::DiskSpace;
@@ -22,6 +23,7 @@ use super::promises::Promises;
 use super::reads::Reads;
 use super::reference::Reference;
 use super::replication::Replication;
+use super::rest::Rest;
 use super::restart::Restarts;
 use super::rules::Rules;
 use super::space::Space;
@@ -42,6 +44,7 @@ pub(crate) struct Oracles {
     /// `None` if the members do not archive.
     pub(crate) archive: Option<ArchiveOracle>,
     pub(crate) audit: Audit,
+    pub(crate) catch_ups: CatchUps,
     pub(crate) checked: CheckedPrefix,
     pub(crate) consensus: Consensus,
     pub(crate) deep_checks: DeepChecks,
@@ -61,6 +64,7 @@ pub(crate) struct Oracles {
     /// `None` if the run does not use the reference model.
     pub(crate) reference: Option<Reference>,
     pub(crate) replication: Replication,
+    pub(crate) rest: Rest,
     pub(crate) restarts: Restarts,
     pub(crate) rules: Rules,
     pub(crate) space: Space,
@@ -76,6 +80,7 @@ impl Oracles {
         Self {
             archive: None,
             audit: Audit::new(policies.uses_reference, policies.quota_bytes, policies.session_ttl),
+            catch_ups: CatchUps::new(setup.machines()),
             checked: CheckedPrefix::default(),
             consensus: Consensus::default(),
             deep_checks: DeepChecks::new(setup.machines()),
@@ -93,6 +98,7 @@ impl Oracles {
             reads: setup.churn.is_none().then(|| Reads::new(setup.members)),
             reference: policies.uses_reference.then(|| Reference::new(policies.auto_compaction, policies.auth)),
             replication: Replication::new(knobs.heartbeat),
+            rest: Rest::default(),
             restarts: Restarts::default(),
             rules: Rules::default(),
             space: Space::new(policies.quota_bytes),

@@ -191,7 +191,7 @@ impl DiskSpace {
         };
         let voters = Vec::from_iter((0..env.machines.len()).filter(is_voter));
         let is_complete = voters.len() == config.voters.len() && config.outgoing.is_empty();
-        if !is_complete || voters != self.voters || !env.is_undisturbed(now) {
+        if !is_complete || voters != self.voters || !env.is_undisturbed(self.calm_since) {
             (self.voters, self.calm_since) = (voters, now);
         }
         self.settling_time = (Instant(REACTION_TIME) + 4 * leader.config().raft.election_timeout).0;

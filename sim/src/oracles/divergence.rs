@@ -182,7 +182,7 @@ pub(crate) fn check_divergence_detected(env: &mut Env, now: Nanos, member: usize
         let diverged_since = machine.damage.diverged_since.unwrap_or_default();
         process.published().applied >= diverged_since && env.setup.network.bandwidth == 0
     });
-    if is_late && has_sent_hash && env.is_undisturbed(now) && env.last_disruption < since {
+    if is_late && has_sent_hash && env.is_undisturbed(since) && !env.disturbances.has_fault_since(since) {
         let text = format!("member {member} has not detected its divergence since time {} ms", since / MILLI);
         return Err(Oracle::Exclusion.violation(text));
     }

@@ -5,7 +5,6 @@ use quorate_core::entry::RecoveryState;
 use quorate_core::request::{Alarm, AlarmKind};
 use quorate_member::lifecycle::Phase;
 
-use super::consensus::Consensus;
 use super::restart::is_listed;
 use super::{Oracle, Oracles, Verdict, Violation};
 use crate::devices::time::{MILLI, Nanos, SECOND};
@@ -14,30 +13,26 @@ use crate::env::machine::Machine;
 use crate::env::member::Process;
 use crate::plan::addresses::initial_member_id;
 
-/// The base of the time within which a healed cluster must work again.
-const RECOVERY_TIME_MAX: Nanos = 30 * SECOND;
-
-/// Returns the time to send a member the whole log and to apply it, with this run's batch sizes.
-pub(crate) fn catch_up_time_max(env: &Env, consensus: &Consensus) -> Nanos {
-    let (knobs, latencies) = (&env.setup.knobs, &env.setup.latencies);
-    let few_sent = if knobs.append_bytes_max < 1_000 { knobs.inflight_messages_max.min(16) } else { 1_000 };
-    let sending = (2 * latencies.sync + 4 * latencies.turn + 2 * MILLI) / few_sent;
-    let applying = 2 * latencies.apply / (knobs.slices.batch_entries as u64).min(1_000);
-    consensus.last_committed().0 * (sending + applying)
+/// Returns how long a healed cluster may fail to finish a task, while no member [catches up](super::catch_up).
+pub(crate) fn stall_timeout(env: &Env) -> Nanos {
+    /// The time for retries and back-offs.
+    const RETRY_TIME: Nanos = 30 * SECOND;
+    /// The time for elections, in election timeouts.
+    const ELECTION_TIMEOUTS: u64 = 20;
+    RETRY_TIME + ELECTION_TIMEOUTS * env.setup.knobs.election
 }
 
 impl Oracles {
-    /// Returns the time within which a healed cluster must work again. Several members may have to catch up, one after
-    /// the other.
-    pub(crate) fn recovery_time_max(&self, env: &Env) -> Nanos {
-        RECOVERY_TIME_MAX + 20 * env.setup.knobs.election + 3 * catch_up_time_max(env, &self.consensus)
+    /// Returns the deadline for a task that a healed cluster began at this time. Each step of a catch-up moves it.
+    pub(crate) fn deadline(&self, env: &Env, began: Nanos) -> Nanos {
+        began.max(self.catch_ups.latest_step()) + stall_timeout(env)
     }
 
     /// Checks that v2 nodes expire on time in a healed cluster.
     pub(crate) fn check_v2_expiry(&mut self, env: &Env, now: Nanos) -> Verdict {
         let term = env.leader().and_then(|leader| env.raft_of(leader)).map(|raft| raft.status().term);
-        let catch_up = catch_up_time_max(env, &self.consensus);
-        self.v2().check_punctual(now, term, catch_up)
+        let caught_up = self.catch_ups.latest_step();
+        self.v2().check_punctual(now, term, caught_up)
     }
 
     /// Whether the member records are unusable, because the membership never changes or because no leader has lasted
@@ -57,7 +52,7 @@ impl Oracles {
 
     /// Returns the machines of all members in the records. This leaves out a member that was removed while it was down
     /// and knows no remaining member. It never learns of its removal, so a watcher would wait there forever.
-    fn recorded_members(&self, env: &Env) -> Vec<usize> {
+    pub(crate) fn recorded_members(&self, env: &Env) -> Vec<usize> {
         if self.has_no_member_records(env) {
             return env.members();
         }
@@ -78,7 +73,7 @@ impl Oracles {
         let members: Vec<String> = env.machines.iter().map(status).collect();
         let text = format!(
             "no progress on member {target:?} within {} ms after {since}:\n  {}{unfinished}",
-            self.recovery_time_max(env) / MILLI,
+            stall_timeout(env) / MILLI,
             members.join("\n  ")
         );
         Oracle::Liveness.violation(text)

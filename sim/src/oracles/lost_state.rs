@@ -8,8 +8,7 @@ use quorate_core::request::Alarm;
 use quorate_core::{Incarnation, LogIndex, NodeId};
 use quorate_member::boot::BootResult;
 
-use super::consensus::Consensus;
-use super::liveness::catch_up_time_max;
+use super::catch_up::CatchUps;
 use super::{Oracle, Verdict};
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::env::Env;
@@ -29,7 +28,7 @@ impl StatelessLeader {
     pub(crate) fn check_leader_has_state(
         &mut self,
         env: &Env,
-        consensus: &Consensus,
+        catch_ups: &CatchUps,
         now: Nanos,
         member: usize,
     ) -> Verdict {
@@ -42,12 +41,16 @@ impl StatelessLeader {
         };
         let has_transfer_target =
             || voters.filter_map(|id| env.machine_of(*id)).any(|other| is_whole(&env.machines[other]));
-        if !is_state_lost || !env.is_undisturbed(now) || env.setup.network.bandwidth > 0 || !has_transfer_target() {
+        if !is_state_lost
+            || !env.is_undisturbed(self.since.unwrap_or(now))
+            || env.setup.network.bandwidth > 0
+            || !has_transfer_target()
+        {
             self.since = None;
             return Ok(());
         }
         let since = *self.since.get_or_insert(now);
-        if now < since + transfer_time_max(env, consensus) {
+        if now < since.max(catch_ups.latest_step()) + transfer_time_max(env) {
             return Ok(());
         }
         let text = format!("no leader has had a state since time {} ms; member {member} leads now", since / MILLI);
@@ -55,9 +58,9 @@ impl StatelessLeader {
     }
 }
 
-/// Returns the time allowed for the transfer. Its target has to catch up, and the leader may try several targets.
-fn transfer_time_max(env: &Env, consensus: &Consensus) -> Nanos {
-    15 * SECOND + 20 * env.setup.knobs.election + catch_up_time_max(env, consensus)
+/// Returns the time allowed for the transfer after a catch-up. The leader may try several targets.
+fn transfer_time_max(env: &Env) -> Nanos {
+    15 * SECOND + 20 * env.setup.knobs.election
 }
 
 /// Checks that a member that has just started reports a lost state only if its state was destroyed.

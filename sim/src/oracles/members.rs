@@ -46,19 +46,14 @@ impl Oracles {
                 let raft = process.replica().raft();
                 // On an overloaded link, the earlier replies may still wait in a bundle.
                 let is_idle = !process.has_input() && machine.next_sync.is_none() && !raft.is_overloaded(sender);
-                let is_linked = env.transports.link(to, sender).is_none_or(|link| !link.streams().is_stalled);
+                let is_linked = env.is_connected(now, to, sender);
                 if is_idle && is_linked && !self.membership.is_removed(sender) {
                     self.terms.check_message(to, raft.status(), sender, message)?;
                 }
                 if raft.status().role == Role::Leader {
-                    // Heartbeats overtake the entries that are queued for bandwidth. A link without a limit is never busy.
-                    let soon = now + env.setup.knobs.heartbeat;
-                    let is_sending = env.machine_of(sender).is_some_and(|it| env.network.busy_until(to, it) > soon);
                     // A read of old entries waits for a running sync. If that hangs, the `liveness` oracle requires a handover.
                     let is_reading = machine.next_sync.is_some() && raft.oldest_read_for_follower().is_some();
-                    let is_ready =
-                        !is_sending && !is_reading && !process.can_apply() && !machine.damage.is_unreliable();
-                    // A leader ignores the replies across a stalled link, as if the link were cut.
+                    let is_ready = !is_reading && !process.can_apply() && !machine.damage.is_unreliable();
                     self.replication.check_message(now, (to, raft, is_ready && is_linked), sender, message)?;
                 }
             }
@@ -144,7 +139,7 @@ impl Oracles {
             process.replica().check_deep();
         }
         if raft.status().role == Role::Leader {
-            self.stateless_leader.check_leader_has_state(env, &self.consensus, now, member)
+            self.stateless_leader.check_leader_has_state(env, &self.catch_ups, now, member)
         } else {
             Ok(())
         }

@@ -252,6 +252,8 @@ oracles! {
     SmallRuns = "small-runs" in ["components/explore.rs"],
     /// While faults last, a healthy majority elects a leader and serves its clients, and healthy members catch up.
     Promises = "promises" in ["oracles/promises.rs"],
+    /// After the faults and the load, a member keeps no hold, waiter, reservation, refusal or back-off.
+    Rest = "rest" in ["oracles/rest.rs"],
 }
 
 impl Oracle {

@@ -18,6 +18,7 @@ use quorate_core::{LogIndex, Term};
 use quorate_member::rpc::Rpc;
 use quorate_member::status::{Code, Status};
 
+use super::catch_up::CatchUps;
 use super::disk_space::Room;
 use super::membership::Membership;
 use super::{Oracle, Verdict, Violation};
@@ -40,6 +41,8 @@ const REFUSALS_MAX: u32 = 5;
 struct Served {
     epoch: u64,
     since: Nanos,
+    /// The latest step of a catch-up for which the member may have to wait. The allowance counts from then.
+    stepped_at: Nanos,
     /// The last index that the leader had at this time.
     goal: (LogIndex, Nanos),
     /// The number of puts that the member has refused in a row, and the arrival of the first.
@@ -52,50 +55,64 @@ pub(crate) struct Promises {
     /// The term and the voters of the leader.
     reign: (Term, Configuration),
     reign_since: Nanos,
-    /// The number of faults at the latest check.
-    faults: u64,
-    /// The number of stragglers at the latest check. One may come and go between two checks.
-    stragglers: u64,
+    /// The time of the latest check.
+    checked_at: Nanos,
     /// Since when these machines, with this sum of their epochs, have been able to elect the missing leader.
     leaderless: Option<(Vec<usize>, u64, Nanos)>,
-    /// The time for a member to react, and to work off a backlog as long as the whole log.
+    /// The time for a member to react, and to load a few snapshots.
     allowance: Nanos,
 }
 
 impl Promises {
     /// Updates which members are served, and checks the promises that have a deadline.
-    pub(crate) fn check(&mut self, env: &mut Env, membership: &Membership, now: Nanos) -> Verdict {
+    pub(crate) fn check(
+        &mut self,
+        env: &mut Env,
+        membership: &Membership,
+        catch_ups: &CatchUps,
+        now: Nanos,
+    ) -> Verdict {
         let applies = env.stage.clients_are_active() && !env.setup.is_migration();
         let is_member = |member: usize| env.machines[member].id.is_some_and(|id| !membership.is_removed(id));
-        let well =
-            Vec::from_iter((0..env.machines.len()).filter(|it| applies && is_member(*it) && is_well(env, now, *it)));
-        let is_continuous = std::mem::replace(&mut self.stragglers, env.totals.stragglers) == env.totals.stragglers;
+        let since = self.checked_at;
+        let is_well = |member: usize| env.is_well(since, member) && is_equipped(env, now, member);
+        let well = Vec::from_iter((0..env.machines.len()).filter(|it| applies && is_member(*it) && is_well(*it)));
         let earlier = std::mem::take(&mut self.served);
         let is_same_reign = self.is_reigning(env);
         self.reign_since = if is_same_reign { self.reign_since } else { now };
         self.check_election(env, membership, now, &well)?;
-        self.faults = env.harmful_faults();
+        self.checked_at = now;
         let Some((leader, raft)) = env.leader().and_then(|it| Some((it, env.raft_of(it)?))) else { return Ok(()) };
         let (status, near) =
-            (raft.status(), Vec::from_iter(well.into_iter().filter(|it| are_linked(env, now, leader, *it))));
+            (raft.status(), Vec::from_iter(well.into_iter().filter(|it| env.are_linked(since, leader, *it))));
         self.reign = (status.term, status.config.clone());
         if !is_same_reign || !near.contains(&leader) || !is_quorum(env, &status.config, &near) {
             return Ok(());
         }
-        let (latencies, network) = (env.setup.latencies, env.setup.network);
-        let delay = network.delay_min.max(env.network.madsim_delay.unwrap_or(0)) + network.delay_tail;
-        let step = latencies.turn + latencies.sync + 2 * latencies.apply + 2 * delay;
-        self.allowance = reaction_time(env) + 4 * latencies.restore + status.last.0 * step;
+        self.allowance = reaction_time(env) + 4 * env.setup.latencies.restore;
+        // A member waits for its own backlog, for that of the leader, and for that of the fastest quorum.
+        let mut quorum = near.clone();
+        quorum.sort_by_key(|member| catch_ups.latest_step_of(&[*member]));
+        while is_quorum(env, &status.config, &quorum[..quorum.len() - 1]) {
+            quorum.pop();
+        }
         for member in near {
             let (epoch, goal) = (env.machines[member].epoch, (status.last, now));
-            let served = earlier.get(&member).copied().filter(|it| is_continuous && it.epoch == epoch);
-            let served = served.unwrap_or(Served { epoch, since: now, goal, refusals: None });
+            let served = earlier.get(&member).copied().filter(|it| it.epoch == epoch);
+            let stepped_at = catch_ups.latest_step_of(&quorum).max(catch_ups.latest_step_of(&[leader, member]));
+            let served = served.unwrap_or(Served { epoch, since: now, stepped_at, goal, refusals: None });
+            let served = Served { stepped_at, ..served };
             self.served.insert(member, self.check_member(env, now, member, served, goal)?);
         }
-        let is_due = self.served.values().any(|it| now > it.since + self.allowance);
+        let is_due = self.served.values().any(|it| now > self.due(it, it.since));
         let has_fault = env.members().iter().any(|member| !self.served.contains_key(member));
         env.situations.note_if(is_due && has_fault && !env.is_healed, Situation::PromiseDuringFault);
         Ok(())
+    }
+
+    /// Returns the deadline for work that began at this time.
+    fn due(&self, served: &Served, began: Nanos) -> Nanos {
+        began.max(served.stepped_at) + self.allowance
     }
 
     fn is_reigning(&self, env: &Env) -> bool {
@@ -119,13 +136,14 @@ impl Promises {
         let is_late = |call: &&InFlight| {
             is_promised(env, call.rpc)
                 && call.arrived > served.since + reaction_time(env)
-                && now > call.arrived + self.allowance
+                && now > self.due(&served, call.arrived)
         };
-        let broken = if !has_caught_up && now > served.goal.1 + self.allowance {
+        let broken = if !has_caught_up && now > self.due(&served, served.goal.1) {
             format!("has not applied entry {}, which its leader had at {} ms", served.goal.0, served.goal.1 / MILLI)
-        } else if !process.gate().is_healthy() && now > served.since + self.allowance + reaction_time(env) {
+        } else if !process.gate().is_healthy() && now > self.due(&served, served.since) + reaction_time(env) {
             format!("accepts no clients: {:?}", process.gate())
-        } else if let Some((count, _)) = served.refusals.filter(|it| it.0 > REFUSALS_MAX && now > it.1 + self.allowance)
+        } else if let Some((count, _)) =
+            served.refusals.filter(|it| it.0 > REFUSALS_MAX && now > self.due(&served, it.1))
         {
             format!("has refused the last {count} puts")
         } else if let Some(call) = machine.connections.in_flight.values().find(is_late) {
@@ -139,7 +157,7 @@ impl Promises {
     fn check_election(&mut self, env: &Env, membership: &Membership, now: Nanos, well: &[usize]) -> Verdict {
         let mut group = Vec::new();
         for &member in well {
-            group.extend(group.iter().all(|other| are_linked(env, now, member, *other)).then_some(member));
+            group.extend(group.iter().all(|other| env.are_linked(self.checked_at, member, *other)).then_some(member));
         }
         let own_configs = group.iter().filter_map(|it| env.raft_of(*it)).map(|raft| &raft.status().config);
         let can_elect =
@@ -151,7 +169,7 @@ impl Promises {
         };
         let is_led = env.leader().is_some_and(is_heard)
             && now > self.reign_since + REIGN_TIMEOUTS_MIN * env.setup.knobs.election;
-        let is_excused = is_led || !can_elect || self.faults != env.harmful_faults();
+        let is_excused = is_led || !can_elect || env.disturbances.has_fault_since(self.checked_at);
         self.leaderless.take_if(|earlier| is_excused || (&earlier.0, earlier.1) != (&group, epochs));
         let (group, _, since) = self.leaderless.get_or_insert((group, epochs, now));
         if now > *since + ELECTION_TIMEOUTS_MAX * env.setup.knobs.election {
@@ -169,7 +187,7 @@ impl Promises {
         (rpc, arrived): (Rpc, Nanos),
         error: Option<&Status>,
     ) -> Verdict {
-        let is_current = error.is_some() && self.faults == env.harmful_faults() && self.is_reigning(env);
+        let is_current = error.is_some() && !env.disturbances.has_fault_since(self.checked_at) && self.is_reigning(env);
         let (Some(served), Some(process)) = (self.served.get_mut(&member), &env.machines[member].process) else {
             return Ok(());
         };
@@ -193,8 +211,7 @@ impl Promises {
     /// Checks a call on `member` that has been entitled to its lock since this time.
     pub(crate) fn check_waiter(&self, env: &Env, now: Nanos, member: usize, since: Nanos) -> Verdict {
         let is_late = |it: &Served| {
-            now > (since.max(it.since) + self.allowance).max(it.since + LOST_WRITE_TIME_MAX)
-                && is_promised(env, Rpc::Txn)
+            now > self.due(it, since.max(it.since)).max(it.since + LOST_WRITE_TIME_MAX) && is_promised(env, Rpc::Txn)
         };
         self.served
             .get(&member)
@@ -222,24 +239,14 @@ fn is_promised(env: &Env, rpc: Rpc) -> bool {
         && env.setup.budget().is_none()
 }
 
-fn is_well(env: &Env, now: Nanos, member: usize) -> bool {
-    let it = &env.machines[member];
-    let Some(process) = it.process.as_ref().filter(|_| !it.paused && it.connections.stop.is_none()) else {
-        return false;
-    };
-    // Work that began during a slowdown can outlast it.
-    let busy_until = it.next_sync.max(it.next_apply.filter(|_| process.can_apply() && !process.only_compacts()));
-    (it.sync_slowdown, it.apply_slowdown, it.sync_delay, it.apply_delay) == (1, 1, 0, 0)
-        && busy_until < Some(now + 200 * MILLI)
-        && (env.is_healed || now >= it.syncs_stalled_until.max(it.disk_full_until))
-        && it.index_bytes_max.is_none_or(|limit| limit == u64::MAX)
-        && !it.damage.is_unreliable()
+/// Whether the member has an intact state, and an ample disk.
+fn is_equipped(env: &Env, now: Nanos, member: usize) -> bool {
+    let machine = &env.machines[member];
+    let Some(process) = &machine.process else { return false };
+    (env.is_healed || now >= machine.disk_full_until)
+        && !machine.damage.is_unreliable()
         && process.status().recovery_state != RecoveryState::Bootstrapping
         && Room::of(process.published().rows.disk_usage(), 0) == Room::Ample
-}
-
-fn are_linked(env: &Env, now: Nanos, one: usize, other: usize) -> bool {
-    one == other || (env.network.is_good(now, one, other) && env.network.is_good(now, other, one))
 }
 
 /// Whether the votes of the processes on these machines decide in `config`.

@@ -192,12 +192,14 @@ impl V2 {
         Err(Oracle::V2.violation(format!("member {member} has the index and the ticks {found:?}, not {expected:?}")))
     }
 
-    /// Checks that no node outlives the longest TTL in a healed cluster whose leader has this `term`. `catch_up` is the
-    /// time for which a follower that is behind may delay commits.
-    pub(super) fn check_punctual(&mut self, now: Nanos, term: Option<Term>, catch_up: Nanos) -> Verdict {
+    /// Checks that no node outlives the longest TTL in a healed cluster whose leader has this `term`. Until the time
+    /// `caught_up`, a follower that was behind may have delayed commits.
+    pub(super) fn check_punctual(&mut self, now: Nanos, term: Option<Term>, caught_up: Nanos) -> Verdict {
         self.stable = term.map(|term| self.stable.filter(|(known, _)| *known == term).unwrap_or((term, now)));
         match self.stable {
-            Some((_, since)) if self.model.has_timers() && now > since + TTL_MAX * SECOND + LATENESS_MAX + catch_up => {
+            Some((_, since))
+                if self.model.has_timers() && now > since.max(caught_up) + TTL_MAX * SECOND + LATENESS_MAX =>
+            {
                 let text = format!("nodes outlive their TTL under a leader that is stable since {since}");
                 Err(Oracle::V2.violation(format!("{text}: {:?}", self.model)))
             }

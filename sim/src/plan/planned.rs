@@ -3,7 +3,7 @@
 //! To add a fault:
 //! 1. Add a row to the table below. Schedule files, the shrinker and the report then know it.
 //! 2. Draw it in [`draw`], from a stream that has never been used.
-//! 3. Give it its effect in `nemesis/planned.rs`.
+//! 3. Give it its effect in `nemesis/planned.rs`, and record whom it [disturbs](crate::env::disturbances).
 
 use std::fmt;
 
@@ -70,6 +70,7 @@ planned! {
     BlackHole "black-hole" { member: usize, span: Span } => "The links from member {member} drop large packets",
     SlowCompaction "slow-compaction" { span: Span } => "Compactions delete no rows",
     StallCopy "stall-copy" { member: usize, span: Span } => "Member {member} cannot copy its tables",
+    Reconfigure "reconfigure" { member: usize, variant: usize } => "Member {member} restarts with other limits",
     // `place` counts the members from the one that leads when the outage begins.
     Outage "outage" { place: usize, ailment: Ailment } => "An outage is planned: {ailment}",
 }
@@ -110,7 +111,7 @@ impl Planned {
             Self::RestartProxy { .. } => setup.proxy().is_some(),
             Self::BreakProxy { member } => setup.proxy().is_some() && member < setup.machines(),
             _ if setup.is_migration() => false,
-            Self::BlackHole { member, .. } => member < setup.machines(),
+            Self::BlackHole { member, .. } | Self::Reconfigure { member, .. } => member < setup.machines(),
             Self::StallCopy { member, .. } => member < setup.machines() && setup.small_disks().is_some(),
             Self::Outage { place, .. } => {
                 place < setup.members && setup.churn.is_none() && !setup.policies.restricts_clients()
@@ -150,6 +151,10 @@ pub(crate) fn draw(setup: &Setup) -> Vec<(Nanos, Planned)> {
     add(5, 300 * u64::from(classes.slow_disk), &|rng| Planned::SlowCompaction { span: span(rng) });
     let stall = |rng: &mut Rng| Planned::StallCopy { member: below(rng, setup.machines()), span: span(rng) };
     add(6, 1_000 * u64::from(classes.slow_disk), &stall);
+    add(7, 150 * u64::from(classes.kill), &|rng| Planned::Reconfigure {
+        member: below(rng, setup.machines()),
+        variant: below(rng, 1_000),
+    });
     if stream(setup.seed, Stream::Extremes, 10).chance(1, 4) {
         faults.push((0, Planned::HugeEntries { span: Span(setup.calm_from()) }));
     }

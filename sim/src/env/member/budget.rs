@@ -37,7 +37,7 @@ const COPIES: u64 = 2;
 /// The budget of a process, and everything that is charged to it.
 pub(super) struct SimBudget {
     setup: BudgetSetup,
-    budget: Budget,
+    pub(super) budget: Budget,
     backlogs: Arc<Backlogs>,
     rng: Rng,
     /// The connection of each client that makes calls.

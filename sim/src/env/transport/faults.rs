@@ -3,8 +3,10 @@
 use quorate_member::peer::link::Kind;
 
 use super::connection::{EndState, PipeState};
+use crate::devices::network::LinkSelector;
 use crate::devices::time::{MILLI, Nanos, long_tail};
 use crate::env::Env;
+use crate::env::disturbances::Disturbed;
 use crate::env::event::LinkEvent;
 use crate::plan::swarm::{Stream, stream};
 
@@ -16,8 +18,11 @@ impl Env {
         let Some(transport) = self.transports.processes.get_mut(&machine).filter(|_| rng.chance(3, 4)) else { return };
         // Some streams reopen in the middle of the election.
         let span = if rng.chance(1, 4) { span.min(rng.below(self.setup.knobs.heartbeat)) } else { span };
-        transport.refused_until.extend((0..self.machines.len()).filter(|it| is_hit(*it)).map(|it| (it, now + span)));
-        self.links_impaired_until = self.links_impaired_until.max(now + span);
+        for other in (0..self.machines.len()).filter(|it| is_hit(*it)) {
+            transport.refused_until.insert(other, now + span);
+            let link = LinkSelector { from: Some(other), to: Some(machine) };
+            self.disturbances.record(now, Disturbed::Links(link), now + span);
+        }
         let mut resets = Vec::new();
         for id in transport.peers.values().flat_map(|peer| &peer.streams) {
             let connection = self.transports.connections.get_mut(id).expect("an open end keeps its connection");

@@ -20,6 +20,7 @@ use crate::env::Env;
 use crate::env::member::CallId;
 use crate::env::recorder::describe_answer;
 use crate::final_phase::probe::Probe;
+use crate::oracles::liveness::stall_timeout;
 use crate::oracles::{Oracle, Oracles, Verdict, Violation};
 use crate::plan::call::Answer;
 use crate::plan::swarm::{Stream, stream};
@@ -48,8 +49,8 @@ const STALL: Nanos = 3 * SECOND;
 pub(crate) struct OverloadDrill {
     rng: Rng,
     stage: Stage,
-    /// The time by which the drill must have ended.
-    deadline: Option<Nanos>,
+    /// When the drill began.
+    began: Option<Nanos>,
     /// The term and the leader that all voters have, and since when.
     agreed: Option<((Term, NodeId), Nanos)>,
     /// The lease, and the time of its next keep-alive.
@@ -73,7 +74,7 @@ enum Stage {
 impl OverloadDrill {
     pub(crate) fn new(env: &Env) -> Self {
         let rng = stream(env.setup.seed, Stream::Drill, 10);
-        Self { rng, stage: Stage::Settling, deadline: None, agreed: None, lease: None, calls: BTreeMap::new() }
+        Self { rng, stage: Stage::Settling, began: None, agreed: None, lease: None, calls: BTreeMap::new() }
     }
 
     /// Takes the next step.
@@ -84,7 +85,7 @@ impl OverloadDrill {
         probe: &mut Probe,
         now: Nanos,
     ) -> Result<Next, Violation> {
-        if now > *self.deadline.get_or_insert_with(|| now + 2 * oracles.recovery_time_max(env)) {
+        if now > oracles.deadline(env, *self.began.get_or_insert(now)) + stall_timeout(env) {
             return Err(Oracle::Load.violation(format!("the overload drill does not get past {:?}", self.stage)));
         }
         let voters = oracles.probe_targets(env);
@@ -157,6 +158,7 @@ impl OverloadDrill {
         for voter in voters {
             if self.rng.chance(stalled_thirds, 3) {
                 env.machines[*voter].syncs_stalled_until = now + STALL;
+                env.disturbances.prolong(*voter, now + STALL);
             }
         }
     }

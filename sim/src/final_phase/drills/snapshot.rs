@@ -113,7 +113,7 @@ impl SnapshotDrill {
         let progress = (self.stage, applied);
         let since = self.last_progress.filter(|(last, _)| *last == progress).map_or(now, |(_, since)| since);
         self.last_progress = Some((progress, since));
-        if self.snapshots > SNAPSHOTS_MAX || now > since + oracles.recovery_time_max(env) {
+        if self.snapshots > SNAPSHOTS_MAX || now > oracles.deadline(env, since) {
             let text = format!(
                 "member {follower} does not catch up while a client writes: it has begun {} snapshots, and has \
                  {last} of {committed} entries",

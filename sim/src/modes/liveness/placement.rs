@@ -115,6 +115,7 @@ fn favourite(bench: &mut Bench) -> Verdict {
     let machine = &mut bench.world.env.machines[favourite];
     machine.sync_delay = 0;
     machine.apply_delay = 0;
+    bench.world.env.disturbances.heal(bench.now);
     let term = bench.term();
     without_failures(bench, "around the second handover", take_over)?;
     bench.check_elections(term, 1)

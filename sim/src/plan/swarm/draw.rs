@@ -189,6 +189,24 @@ pub(super) fn knobs(rng: &mut Rng, seed: u64, election: Nanos) -> Knobs {
     }
 }
 
+impl Setup {
+    /// Returns the run's knobs with other limits for the log, the state and replication, which the members of a cluster need not
+    /// share. The limits on throughput only rise, because the run's load was drawn for them.
+    pub(crate) fn varied_knobs(&self, variant: usize) -> Knobs {
+        let own = self.knobs;
+        let other = knobs(&mut super::named_stream(variant as u64, "limits"), self.seed, own.election);
+        Knobs {
+            segment_bytes: other.segment_bytes,
+            flush_batches: other.flush_batches,
+            ring_bytes_max: other.ring_bytes_max,
+            append_bytes_max: other.append_bytes_max.max(own.append_bytes_max),
+            inflight_messages_max: other.inflight_messages_max.max(own.inflight_messages_max),
+            slices: Slices { compaction_keys: other.slices.compaction_keys, ..own.slices },
+            ..own
+        }
+    }
+}
+
 pub(super) fn network(rng: &mut Rng, election: Nanos) -> Quality {
     Quality {
         delay_min: pick(rng, &[(1, 20), (2, 200), (1, 5_000)]) * MICRO,

@@ -10,8 +10,10 @@ use madsim::net::NetSim;
 use madsim::rand::Rng as _;
 
 use super::{Nodes, Task, socket};
+use crate::devices::network::LinkSelector;
 use crate::devices::time::{MILLI, Nanos};
 use crate::env::Env;
+use crate::env::disturbances::Disturbed;
 use crate::env::event::{Event, queue};
 use crate::oracles::Violation;
 use crate::plan::schedule::Fault;
@@ -134,6 +136,5 @@ impl Nodes {
 /// Tells the oracles that the user has impaired the network, so that they suspend their deadlines.
 pub(super) fn observe_impairment(env: &mut Env, now: Nanos) {
     // A member that is cut off sends a frame at least once in two election timeouts.
-    env.links_impaired_until = env.links_impaired_until.max(now + 2 * env.setup.knobs.election);
-    env.last_disruption = now;
+    env.disturbances.record(now, Disturbed::Links(LinkSelector::ALL), now + 2 * env.setup.knobs.election);
 }
