@@ -33,7 +33,7 @@ sim=$build/release/quorate-sim
 # The number of seeds that one process runs.
 piece=10
 # The limit for undecided histories is the campaign's job.
-default_mode="--scheduler queue --undecided-max $piece --seeds"
+default_mode="--scheduler queue --undecided-max $piece --no-side-runs --seeds"
 
 # `sample` is the number of seeds that run before the first check.
 if [ "${1:-}" = --default ]; then
