@@ -231,6 +231,18 @@ fn a_stalled_leader_is_replaced_early_and_a_timeout_does_not_blame_it() {
 }
 
 #[test]
+fn a_timeout_on_a_stalled_follower_reports_the_lost_connection() {
+    let (mut cluster, leader, followers) = connected(3, 0);
+    cluster.lose(FORWARDS);
+    let call = cluster.ask(followers[0], put("k", ""));
+    report(&mut cluster, &followers[..1], leader, Streams { is_stalled: true, ..Streams::OPEN });
+    cluster.run(2_000 * MILLI);
+    report(&mut cluster, &followers[..1], leader, Streams::OPEN);
+    cluster.run(REQUEST_TIMEOUT);
+    assert_eq!(cluster.answer(call), Some(&Err(quorate_core::error::Error::TimeoutConnectionLost)));
+}
+
+#[test]
 fn a_timeout_does_not_blame_a_leader_that_has_returned() {
     let (mut cluster, leader, followers) = connected(3, 0);
     let (follower, term) = (followers[0], cluster[leader].replica.status().term);

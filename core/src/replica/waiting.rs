@@ -97,9 +97,10 @@ impl WaitingRequests {
             self.deadlines.pop_front();
             let Some(arrived) = arrived else { continue };
             self.arrived.remove(&id);
+            let timeout = deadline.since(arrived);
             let error = match self.leader_failed {
-                // Elections and reconnections are then effects of the stall. etcd reports a plain timeout on such a link.
-                _ if self.stalled >= Some(arrived) => Error::Timeout,
+                // etcd reports a plain timeout if the leader's links stall, and a lost connection if a follower's do.
+                Some(lost) if self.stalled >= Some(arrived) && lost + timeout >= arrived => Error::Timeout,
                 Some(lost) if lost >= arrived && is_leader_known => Error::TimeoutLeaderFailed,
                 _ if self.reconnected > Some(arrived) => Error::TimeoutConnectionLost,
                 _ => Error::Timeout,

@@ -102,11 +102,12 @@ impl Requests {
                 {
                     let lost = self.leaders_lost.values().next_back();
                     let has_stalled = self.stalled >= Some(arrived);
+                    let is_replaced = lost >= Some(&arrived) && step.replica.status().leader.is_some();
                     require(
-                        !has_stalled || *error == Error::Timeout,
-                        "a timeout on a stalled link names no other cause",
+                        !(has_stalled && is_replaced) || *error == Error::Timeout,
+                        "a timeout under a stalled leader names no other cause",
                     )?;
-                    let has_failed = !has_stalled && lost >= Some(&arrived) && step.replica.status().leader.is_some();
+                    let has_failed = is_replaced && !has_stalled;
                     require(
                         has_failed == (*error == Error::TimeoutLeaderFailed),
                         "a timeout reports whether the leader was replaced",
