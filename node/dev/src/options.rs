@@ -65,7 +65,7 @@ pub const FLAGS: &[Flag] = &[
     Flag::bool("no-revoke",
         "Never revoke a lease before its TTL, even if --require-faults requires lease-expiry."),
     Flag::bool("require-faults",
-        "Exit with code 123 if the command passes, but no fault has hit a client, or one named in --faults had no effect. Outages beside all are not required."),
+        "Exit with code 123 if the command passes, but no fault has hit a client, or one named in --faults had no effect. Beside all, an outage that does not fit into the run only causes a warning."),
     Flag::string("timeline", "",
         "Write the faults, the output and the result of the last run to this HTML file."),
     Flag::strings("steps", "",

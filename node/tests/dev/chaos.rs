@@ -113,7 +113,7 @@ fn only_a_fault_that_a_client_feels_meets_the_requirement() {
 
 #[test]
 fn each_named_fault_must_have_had_its_effect() {
-    for (faults, code) in [("latency,lease-expiry", 123), ("latency", 0), ("all,outage --faults-after 1h", 0)] {
+    for (faults, code) in [("latency,lease-expiry", 123), ("latency", 0)] {
         let (mut dev, port) = start_with(&format!("--faults {faults} --members 1 --require-faults"));
         dev.fault("latency/start?delay=100ms");
         let began = Instant::now();
@@ -122,6 +122,21 @@ fn each_named_fault_must_have_had_its_effect() {
         dev.fault("lease-expiry/start?lease=7");
         assert_eq!(end_command(&mut dev, Signal::USR2), Some(code));
         assert!(dev.output().contains("lease-expiry had no effect: "));
+    }
+}
+
+#[test]
+fn an_outage_beside_the_defaults_is_required_unless_the_run_is_too_short_for_it() {
+    for (has_outage, code, text) in [(false, 0, "Warning: outage had no"), (true, 123, "because outage had no")] {
+        let (mut dev, port) = start("all,outage --faults-after 1h --require-faults", "1");
+        if has_outage {
+            dev.fault("outage/start");
+            dev.fault("outage/stop");
+        }
+        dev.fault("latency/start?delay=1ms");
+        put(port, "key1");
+        assert_eq!(end_command(&mut dev, Signal::USR2), Some(code));
+        assert!(dev.output().contains(text), "{}", dev.output());
     }
 }
 

@@ -211,6 +211,7 @@ impl Timeline {
         for span in &mut self.spans {
             let hits = *lock(&span.hits);
             span.hits = Counter::new(hits.into());
+            self.totals.row(span.step.fault).ended += usize::from(span.ended.is_some());
         }
     }
 

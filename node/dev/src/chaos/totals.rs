@@ -13,6 +13,8 @@ pub(crate) struct Totals(pub(super) BTreeMap<Fault, Row>);
 #[derive(Clone, Default)]
 pub(super) struct Row {
     pub(super) injected: usize,
+    /// The number of faults that have ended before the command exited.
+    pub(super) ended: usize,
     /// The number of faults that have had their effect.
     pub(super) felt: usize,
     pub(super) hits: Hits,
@@ -36,6 +38,7 @@ impl Totals {
         for (fault, other) in &other.0 {
             let row = self.row(*fault);
             row.injected += other.injected;
+            row.ended += other.ended;
             row.felt += other.felt;
             row.hits = row.hits.plus(other.hits);
             row.reason = other.reason.clone().or(row.reason.take());
@@ -44,6 +47,11 @@ impl Totals {
 
     pub(crate) fn felt(&self) -> usize {
         self.0.values().map(|row| row.felt).sum()
+    }
+
+    /// Returns whether a fault of this kind has ended before the command exited.
+    pub(crate) fn has_ended(&self, fault: Fault) -> bool {
+        self.0.get(&fault).is_some_and(|row| row.ended > 0)
     }
 
     /// Returns the kinds that were never felt, each with a sentence that gives the reason.

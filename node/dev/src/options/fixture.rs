@@ -40,6 +40,8 @@ pub(crate) struct Chaos {
     pub(crate) requires_faults: bool,
     /// The kinds that `--require-faults` requires.
     pub(crate) named: Vec<Fault>,
+    /// Whether `--faults` has `all`. An outage may then be named only because `all` lacks it.
+    pub(crate) has_defaults: bool,
     /// The time limit of `--shrink`, if that flag was given.
     pub(crate) shrink: Option<Duration>,
     pub(crate) timeline: Option<PathBuf>,
@@ -128,6 +130,7 @@ impl Chaos {
             schedule_flags,
             requires_faults: args.bool("require-faults"),
             named: named_faults(args),
+            has_defaults: has_set(args, "all"),
             shrink,
             timeline,
             json,
@@ -232,10 +235,9 @@ fn has_set(args: &Args, set: &str) -> bool {
     args.strings("faults").iter().any(|name| name == set)
 }
 
-/// Returns the kinds that `--faults` singles out. An outage beside `all` is named only because `all` lacks it.
+/// Returns the kinds that `--faults` singles out.
 fn named_faults(args: &Args) -> Vec<Fault> {
-    let named = args.strings("faults").into_iter().filter_map(|name| Fault::named(&name));
-    named.filter(|fault| !(fault.is_outage() && has_set(args, "all"))).collect()
+    args.strings("faults").into_iter().filter_map(|name| Fault::named(&name)).collect()
 }
 
 /// Returns whether the flags require a lost lease, and leave open how. A long lease would not expire in time.
