@@ -82,10 +82,10 @@ impl Injector {
 
     fn context(&self, request: &Request) -> Context {
         let traffic = self.relay.traffic();
-        let is_read = |it: &Request| it != request && it.is_prompt() && it.keys.is_read_only();
         Context {
             write_age: traffic.age(|it| it != request && request.keys.are_written_by(&it.keys)),
-            follows_read: traffic.age(|it| is_read(it) && request.keys.are_read_by(&it.keys)).is_some(),
+            follows_read: traffic.has_read(request),
+            has_premise: traffic.premise(request).is_some(),
             follows_other_call: traffic.age(|it| it.keys.first().is_some() && it.keys != request.keys).is_some(),
             is_racing: self.has_race(|_, _| true),
             is_routine: request.keys.first().is_none() || traffic.is_queuing(request),

@@ -74,8 +74,12 @@ struct History {
     /// The number of hits that ended with [`Outcome::Hit`].
     successes: u32,
     has_passed: bool,
+    /// Whether a call with [`Context::has_premise`] was hit.
+    has_hit_gap: bool,
     /// The number of holds in a row that ended with [`Outcome::Missed`].
     misses: u32,
+    /// Whether the next call continues the latest hold.
+    continues: bool,
     rests_until: Duration,
 }
 
@@ -86,6 +90,8 @@ pub(super) struct Context {
     pub(super) write_age: Option<Duration>,
     /// Whether its keys were read before, so that the call may rely on their state.
     pub(super) follows_read: bool,
+    /// Whether other keys, which change often, were read just before. The call may rely on their state too.
+    pub(super) has_premise: bool,
     /// Whether a different call on keys came before.
     pub(super) follows_other_call: bool,
     /// Whether a write or a watch is held.
@@ -101,6 +107,8 @@ pub(super) struct Pick {
     pub(super) step: Step,
     pattern: Pattern,
     is_first: bool,
+    /// Whether the next call of the pattern continues this hold if no write comes, because the deadline has cut it short.
+    may_continue: bool,
     pub(super) at: Duration,
 }
 
@@ -144,18 +152,28 @@ impl Picker {
     pub(super) fn pick(&mut self, now: Duration, request: &Request, context: Context) -> Option<Pick> {
         let mut history = self.take_history(request.pattern(), now);
         history.calls = history.calls.saturating_add(1);
+        // The first page of a list has the pattern of the later pages, but only they follow a gap.
+        let is_first_gap = self.step.fault == Fault::LateRequest && context.has_premise && !history.has_hit_gap;
         let is_first = history.hits == 0
+            || is_first_gap
             || (request.is_watch_from_now() && history.hits.saturating_sub(history.successes) < WATCH_ATTEMPTS);
         let is_due = match is_first {
             _ if self.step.fault == Fault::LostReply && self.is_third_attempt(now, &history) => false,
+            _ if history.continues => context.has_premise,
             true => self.wants_first(now, request, &mut history, context),
             false => self.wants_repeat(now, &history, context),
         };
         let step = if is_due && self.running < RUNNING_MAX { self.draw(request, &mut history, context) } else { None };
-        let pick = step.map(|step| Pick { step, pattern: history.pattern.clone(), is_first, at: now });
+        let pick = step.map(|step| {
+            let is_cut_short = !self.is_brief && step.fault == Fault::LateRequest && step.duration == step.limit;
+            let may_continue = is_cut_short && context.has_premise && !history.continues;
+            Pick { step, pattern: history.pattern.clone(), is_first, may_continue, at: now }
+        });
+        history.continues = false;
         history.has_passed = pick.is_none();
         if pick.is_some() {
             history.hits += 1;
+            history.has_hit_gap |= context.has_premise;
             self.previous_hit_at = self.hit_at;
             self.hit_at = now;
             self.streak += 1;
@@ -187,6 +205,7 @@ impl Picker {
         if let Some(history) = self.histories.iter_mut().find(|it| it.pattern == pick.pattern) {
             history.successes += u32::from(outcome == Outcome::Hit);
             history.misses = if outcome == Outcome::Missed { history.misses + 1 } else { 0 };
+            history.continues = pick.may_continue && outcome != Outcome::Hit;
             history.rests_until = now + rest.min(REFILL / 2) * (50 + history.rng.below(100) as u32) / 100;
         }
     }
@@ -207,7 +226,9 @@ impl Picker {
             hits: 0,
             successes: 0,
             has_passed: false,
+            has_hit_gap: false,
             misses: 0,
+            continues: false,
             rests_until: now,
         }
     }
@@ -256,12 +277,19 @@ impl Picker {
         // The call must still succeed, and may share its deadline with later calls.
         step.limit = step.limit.min(match request.time_left() {
             left if self.is_brief => left.saturating_sub(BRIEF_MARGIN) / 4,
-            left if step.fault == Fault::LateWrite => left / 4 * 3,
+            left if step.fault == Fault::LateWrite || self.widens_gap(request, context) => left / 4 * 3,
             left => left / 3,
         });
         step.duration = self.hold_time(request, history, context).min(step.limit);
         step.delay = if history.rng.chance(1, 3) { draw_ms(&mut history.rng, 50..400) } else { Duration::ZERO };
         (!step.duration.is_zero()).then_some(step)
+    }
+
+    /// Returns whether holding `request` separates it from an earlier read of other keys.
+    fn widens_gap(&self, request: &Request, context: Context) -> bool {
+        matches!(self.step.fault, Fault::LateWrite | Fault::LateRequest)
+            && context.has_premise
+            && !request.keys.has_revision
     }
 
     /// Returns how long to wait for a write that overtakes `request`.
@@ -275,7 +303,7 @@ impl Picker {
         if context.is_routine {
             return probe;
         }
-        if acts && context.follows_read {
+        if (acts && context.follows_read) || self.widens_gap(request, context) {
             return self.step.duration;
         }
         let expected = context.write_age.filter(|_| !is_lonely).unwrap_or_default() * 2;
@@ -355,6 +383,21 @@ mod tests {
         let letters = |number: u32| number.to_string().bytes().map(|digit| char::from(digit - b'0' + b'a')).collect();
         let (_, total) = run(Fault::LateWrite, 0, &(0..3000).map(letters).collect::<Vec<_>>());
         assert!(total < INTERVAL * 3600, "{total:?}");
+    }
+
+    #[test]
+    fn a_gap_between_reads_stays_open_for_longer_than_one_deadline() {
+        let mut picker = Picker::new(Plan::with(&[Fault::LateRequest]).steps(0, 3).next().unwrap(), false);
+        let context = Context { has_premise: true, follows_other_call: true, ..Context::default() };
+        let mut now = Duration::ZERO;
+        for _page in 0..10 {
+            let request = Request::new(quorate_member::rpc::Rpc::Range, Some(Duration::from_secs(1)));
+            if let Some(pick) = picker.pick(now, &request, context) {
+                now += pick.step.duration;
+                picker.settle(now, &pick, Outcome::Alone);
+            }
+        }
+        assert!((1000..1400).contains(&now.as_millis()), "{now:?}");
     }
 
     #[test]

@@ -5,12 +5,15 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::keys::Keys;
 use super::request::{Intent, Lock, Pattern, Request};
 
 /// The number of entries in each list of recent things.
 pub(super) const RECENT_MAX: usize = 64;
 /// A request counts as recent for this long.
 const RECENT: Duration = Duration::from_secs(5);
+/// A call may rely on a read whose reply has arrived within this time.
+const PREMISE_AGE_MAX: Duration = Duration::from_millis(500);
 /// How long a fault waits for its preferred target, before it accepts another one.
 pub(super) const AIM_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -28,6 +31,8 @@ pub(super) struct Traffic {
     pub(super) overtaken: VecDeque<Request>,
     /// The latest requests other than renewals, with their times.
     latest: VecDeque<(Request, Instant)>,
+    /// The latest reads, with the times of their replies.
+    reads: VecDeque<(Keys, Instant)>,
     /// The writes that `lease-expiry` has held.
     struck: VecDeque<Pattern>,
 }
@@ -54,6 +59,27 @@ impl Traffic {
         self.requests.retain(|(other, _, at)| *at != member || sort(other) != sort(request) || pattern(other) != own);
         self.requests.push_front((request.clone(), Instant::now(), member));
         self.requests.truncate(RECENT_MAX);
+    }
+
+    pub(super) fn record_reply(&mut self, request: &Request) {
+        if request.keys.is_read_only() && !self.is_queuing(request) {
+            remember(&mut self.reads, (request.keys.clone(), Instant::now()));
+        }
+    }
+
+    /// Returns the *premise* of `request`: other keys that were read just before it, and that change often.
+    ///
+    /// This is a guess, because one client can spread its calls over several connections.
+    pub(super) fn premise(&self, request: &Request) -> Option<Keys> {
+        let mut reads = self.reads.iter().take_while(|(_, at)| at.elapsed() < PREMISE_AGE_MAX).map(|(keys, _)| keys);
+        let changes = |keys: &Keys| self.age(|it| it != request && keys.are_written_by(&it.keys)).is_some();
+        reads.find(|keys| **keys != request.keys && changes(keys)).cloned()
+    }
+
+    /// Returns whether another call has recently read any keys of `request`.
+    pub(super) fn has_read(&self, request: &Request) -> bool {
+        let is_read = |it: &Request| it != request && it.is_prompt() && it.keys.is_read_only();
+        self.age(|it| is_read(it) && request.keys.are_read_by(&it.keys)).is_some()
     }
 
     /// Keeps a write to a lock's own key, such as an unlock, from counting as a write of the application's data.

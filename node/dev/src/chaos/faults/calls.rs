@@ -50,6 +50,7 @@ impl Injection<'_> {
             tokio::select! {
                 biased;
                 _ = self.relay.next_commit(move |write| overtakes(write, &held)) => outcome = Outcome::Hit,
+                () = self.until_premise_changes(&request) => outcome = Outcome::Hit,
                 () = self.await_rival(&request) => return,
             }
             // Any write passes a call without keys, such as a grant, so that is no race.
@@ -75,6 +76,17 @@ impl Injection<'_> {
             remember(&mut self.relay.traffic().overtaken, request);
         }
         Ok(())
+    }
+
+    /// Waits for a write to the keys that a client has checked before it sent the write `request` to other keys.
+    async fn until_premise_changes(&self, request: &Request) {
+        let applies =
+            self.handle.is_random && self.step.fault == Fault::LateWrite && !self.relay.traffic().has_read(request);
+        let premise = self.relay.traffic().premise(request).filter(|_| applies);
+        match premise {
+            Some(premise) => _ = self.relay.next_commit(move |write| premise.are_written_by(&write.keys)).await,
+            None => std::future::pending().await,
+        }
     }
 
     /// Waits as long as another client has to overtake `request`.

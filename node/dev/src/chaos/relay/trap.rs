@@ -95,8 +95,10 @@ impl Relay {
         stage: Stage,
     ) -> Arc<AtomicUsize> {
         self.traffic().refine(&mut request);
-        if stage == Stage::Sent {
-            self.record(connection, &request);
+        match stage {
+            Stage::Sent => self.record(connection, &request),
+            Stage::Answered => self.traffic().record_reply(&request),
+            Stage::Committed => {}
         }
         let holds = Arc::<AtomicUsize>::default();
         let hold = || {
