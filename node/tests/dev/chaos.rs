@@ -61,6 +61,14 @@ fn a_watcher_cannot_resume_after_a_compaction_even_if_no_client_writes() {
 }
 
 #[test]
+fn a_list_loses_its_revision_to_a_compaction() {
+    let (dev, port) = start("compaction", "1");
+    let page = r#"{"key":"YWFh","range_end":"Y2Nj","revision":1}"#;
+    eventually("a page fails", || post(port, "kv/range", page).contains("has been compacted"));
+    dev.until_printed(r#"just before a Range of "aaa"."#);
+}
+
+#[test]
 #[ignore = "slow: waits for a lease"]
 fn a_lease_expires_although_its_client_renews_it() {
     let (dev, port) = start("lease-expiry", "1");

@@ -88,11 +88,15 @@ impl Keys {
         self.read.is_empty() && !self.written.is_empty()
     }
 
+    pub(super) fn has_range(&self) -> bool {
+        self.all().any(|range| !range.end.is_empty())
+    }
+
     pub(super) fn form(&self) -> Form {
         Form {
             reads: self.read.len(),
             writes: self.written.len(),
-            has_range: self.all().any(|range| !range.end.is_empty()),
+            has_range: self.has_range(),
             has_revision: self.has_revision,
         }
     }

@@ -110,6 +110,11 @@ impl Request {
         self.rpc == Rpc::Watch && !self.keys.has_revision
     }
 
+    /// Returns whether this request reads a range at a given revision, as the later pages of a list do.
+    pub(super) fn is_pinned_list(&self) -> bool {
+        self.rpc == Rpc::Range && self.keys.has_revision && self.keys.has_range()
+    }
+
     /// Returns whether the call changes the application's data, and not just a lock or a lease.
     pub(super) fn is_write(&self) -> bool {
         matches!(self.intent, Intent::Write(_))

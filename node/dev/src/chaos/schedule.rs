@@ -103,7 +103,7 @@ impl Fault {
             Self::Partition => "A member is cut off from the others. Clients can still reach it.",
             Self::LeaderChange => "The leader hands over to another member.",
             Self::LeaseExpiry => "A client loses its lease, preferably while it writes under a lock.",
-            Self::Compaction => "The history is compacted while the watchers are disconnected.",
+            Self::Compaction => "The history is compacted while the watchers are disconnected, or during a list.",
             Self::Kill => "A member is killed, and later restarted.",
             Self::Pause => "A member is frozen, and later resumed.",
             Self::LateWrite => "A write is delayed, so that another one can overtake it.",

@@ -83,18 +83,48 @@ impl Injection<'_> {
         Ok(())
     }
 
-    /// Lets the watchers fall behind, compacts the revisions that they have missed, and makes them reconnect.
+    /// Compacts revisions that a watch or a paginated list still needs.
     pub(super) async fn compact(&self) -> Result<(), FaultError> {
         let has_watcher = || self.relay.count(Stall::Watching) > 0;
-        if self.handle.is_random {
-            self.await_target(
-                "no client was watching",
-                poll(|| has_watcher() && self.injector.has_room_for(self.handle)),
-            )
-            .await?;
-        } else if !has_watcher() {
-            return Err(FaultError::NoWatcher);
+        if !self.handle.is_random {
+            return if has_watcher() { self.compact_under_watches().await } else { Err(FaultError::NoWatcher) };
         }
+        let target = async {
+            tokio::select! {
+                page = self.relay.catch(Request::is_pinned_list) => Some(page),
+                () = poll(|| has_watcher() && self.injector.has_room_for(self.handle)) => None,
+            }
+        };
+        let page = match self.await_target("no client was watching", target).await? {
+            Some(page) => Some(page),
+            None => {
+                self.compact_under_watches().await?;
+                self.aim(None, Request::is_pinned_list).await.unwrap_or_default()
+            }
+        };
+        if let Some(page) = page {
+            self.compact_under_list(page).await?;
+        }
+        Ok(())
+    }
+
+    /// Compacts the revision that `page` is about to read.
+    async fn compact_under_list(&self, page: Held) -> Result<(), FaultError> {
+        let admin = self.handle.unless_stopped(self.admin()).await??;
+        let stalled = self.relay.apply(Effect::Stall(Stall::All), &Counter::default());
+        let revision = admin.advance_revision().await?;
+        admin.compact(revision).await?;
+        page.hit(&self.handle.hits);
+        self.record(&format!("Compacted at revision {revision}, just before {}.", page.request.introduce()));
+        drop(stalled);
+        drop(page);
+        // The list must be able to start over before the next compaction.
+        self.last().await;
+        Ok(())
+    }
+
+    /// Lets the watchers fall behind, compacts the revisions that they have missed, and makes them reconnect.
+    async fn compact_under_watches(&self) -> Result<(), FaultError> {
         let admin = self.handle.unless_stopped(self.admin()).await??;
         lock(&self.handle.hits).has_had_effect = Some(false);
         // Other calls continue, because the application may write on the connection on which it watches.
