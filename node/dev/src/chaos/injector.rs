@@ -217,6 +217,7 @@ impl Injector {
         let mut turns = Vec::new();
         let mut gap = Duration::ZERO;
         let mut skips = 0;
+        let mut has_given_way = false;
         for mut step in steps {
             if turns.len() == overlap {
                 turns = select_all(turns).await.2;
@@ -227,6 +228,7 @@ impl Injector {
             }
             // A fault whose target has appeared late takes its turn now, because the next fault could mask its effect.
             while overlap == 1
+                && !has_given_way
                 && let Some(late) = self.select(|fault| self.needs_turn(fault)).into_iter().next()
             {
                 first_call = None;
@@ -241,7 +243,8 @@ impl Injector {
                 step.turn.at = began.elapsed();
             }
             let fault = self.start_or_reuse(step, overlap, first_call.take_if(|_| !step.fault.awaits_target()));
-            if let Some(fault) = fault.filter(|_| self.expects_target(step.fault)) {
+            has_given_way = step.gives_way;
+            if let Some(fault) = fault.filter(|_| !step.gives_way && self.expects_target(step.fault)) {
                 first_call = None;
                 turns.push(task::spawn(Arc::clone(self).take_turn(fault)));
                 skips = 0;
@@ -290,9 +293,8 @@ impl Injector {
     /// Waits for `fault` until the schedule may continue.
     async fn take_turn(self: Arc<Self>, fault: Arc<Handle>) {
         // If a long lease is stalled already, the others are probably long too.
-        let aims_at_lock = fault.step.fault == Fault::LeaseExpiry
-            && !self.awaits_long_lease()
-            && !self.relay.traffic().locks(|_| true).is_empty();
+        let aims_at_lock =
+            fault.step.fault == Fault::LeaseExpiry && !self.awaits_long_lease() && self.expects_locked_work();
         self.calm.fetch_add(aims_at_lock.into(), Relaxed);
         let is_slow = aims_at_lock || !fault.step.fault.awaits_target();
         fault.until_turn_ends(if is_slow { SLOW_WAIT_MAX } else { WAIT_MAX }).await;

@@ -263,6 +263,8 @@ pub(crate) struct Step {
     pub(super) delay: Duration,
     /// Whether `lease-expiry` prefers the work under a lock to a renewal.
     pub(super) prefers_lock: bool,
+    /// Whether the next step starts at once, while this one looks for its target.
+    pub(super) gives_way: bool,
     /// The index of the member to partition, kill or pause, or `None` for the current leader.
     pub(super) member: Option<usize>,
     /// The lease to expire, if a test has named it.
@@ -288,6 +290,7 @@ impl Step {
             limit: Duration::ZERO,
             delay: Duration::from_millis(100),
             prefers_lock: false,
+            gives_way: false,
             member: None,
             lease: None,
             choice: 0,
@@ -317,6 +320,7 @@ fn schedule(seed: u64, faults: &[Fault], named: &[Fault], size: usize) -> impl I
     let mut opener = others.get((seed % count) as usize).copied();
     let meets_first_call = (seed / count + seed % count) % 3 == 2;
     let start = if meets_first_call { Duration::ZERO } else { draw_ms(&mut rng, FIRST_GAP_MS) };
+    let opens_with_lease = opener == Some(Fault::LeaseExpiry) || named.contains(&Fault::LeaseExpiry);
     let mut has_lost_lease = false;
     (1..).map_while(move |number| {
         if left.is_empty() {
@@ -324,6 +328,7 @@ fn schedule(seed: u64, faults: &[Fault], named: &[Fault], size: usize) -> impl I
         }
         let fault = (!left.is_empty()).then(|| left.remove(0))?;
         let prefers_lock = !has_lost_lease || rng.chance(1, 2);
+        let gives_way = fault == Fault::LeaseExpiry && !has_lost_lease && !opens_with_lease;
         has_lost_lease |= fault == Fault::LeaseExpiry;
         Some(Step {
             turn: Turn { number, at: if fault.hits_calls() { Duration::ZERO } else { start }, method: None },
@@ -333,6 +338,7 @@ fn schedule(seed: u64, faults: &[Fault], named: &[Fault], size: usize) -> impl I
             limit: if fault.hits_calls() { CALL_FAULT_MAX } else { PROLONGED_MAX },
             delay: draw_ms(&mut rng, 20..250),
             prefers_lock,
+            gives_way,
             member: rng.chance(2, 3).then(|| rng.below(size as u64) as usize),
             lease: None,
             choice: rng.below(1 << 16) as usize,
@@ -340,14 +346,22 @@ fn schedule(seed: u64, faults: &[Fault], named: &[Fault], size: usize) -> impl I
     })
 }
 
-/// Shuffles `kinds`. The `named` ones come first, and then `opener`.
+/// Shuffles `kinds`. `lease-expiry` comes first, because it takes a whole TTL. Next are the `named` kinds, and then `opener`.
 ///
-/// The faults that wait for a target follow, and come again halfway through the rest. They cost no time without a target.
+/// The faults that wait for a target come early, and again halfway through the rest. They cost no time without a target.
 fn round(rng: &mut Rng, mut kinds: Vec<Fault>, named: &[Fault], opener: Option<Fault>) -> Vec<Fault> {
     kinds.sort_by_cached_key(|fault| {
         let is_named = named.contains(fault);
-        let is_early = [is_named && fault.awaits_target(), is_named, Some(*fault) == opener, fault.awaits_target()];
-        (std::cmp::Reverse(is_early), rng.next_u64())
+        let is_early = [
+            *fault == Fault::LeaseExpiry,
+            is_named && fault.awaits_target(),
+            is_named,
+            Some(*fault) == opener,
+            fault.awaits_target(),
+        ];
+        // Only a partition makes a member serve stale data, so it tends to come before the remaining kinds.
+        let places = if *fault == Fault::Partition { u64::MAX / 3 } else { u64::MAX };
+        (std::cmp::Reverse(is_early), rng.below(places))
     });
     let again: Vec<Fault> = kinds.iter().copied().filter(|fault| fault.awaits_target()).collect();
     let second_half = kinds.split_off((kinds.len() + again.len()).div_ceil(2));
@@ -402,7 +416,8 @@ mod tests {
     #[test]
     fn consecutive_seeds_begin_with_every_kind_and_let_it_meet_the_first_call() {
         let faults = Fault::defaults();
-        let first = |seed| schedule(seed, &faults, &[], 3).find(|step| !step.fault.hits_calls()).unwrap();
+        let first =
+            |seed| schedule(seed, &faults, &[], 3).find(|step| !step.fault.hits_calls() && !step.gives_way).unwrap();
         for start in [0, 5, 1000, u64::MAX - 27] {
             let steps: Vec<Step> = (start..start + 27).map(first).collect();
             for fault in faults.iter().filter(|fault| !fault.hits_calls()) {
@@ -415,7 +430,13 @@ mod tests {
     #[test]
     fn a_named_fault_opens_the_round_in_every_seed() {
         for seed in 0..20 {
-            assert_eq!(schedule(seed, &Fault::ALL, &[Fault::Kill], 3).nth(4).unwrap().fault, Fault::Kill);
+            assert_eq!(
+                schedule(seed, &Fault::ALL, &[Fault::Kill], 3)
+                    .find(|it| !it.fault.hits_calls() && !it.gives_way)
+                    .unwrap()
+                    .fault,
+                Fault::Kill
+            );
         }
     }
 

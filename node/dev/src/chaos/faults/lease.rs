@@ -62,6 +62,14 @@ impl Injector {
         self.relay.traffic().ttls.iter().min().is_some_and(|ttl| *ttl > self.ttl_max())
     }
 
+    /// Returns whether clients seem to do work under a lock that a fault can aim at. Without `--revoke`, that must be a write.
+    pub(in crate::chaos) fn expects_locked_work(&self) -> bool {
+        let traffic = self.relay.traffic();
+        let may_revoke = self.plan.as_ref().is_some_and(|plan| plan.may_revoke);
+        let has_writes = traffic.has(|it| it.is_write() || it.intent == Intent::Unlock);
+        !traffic.locks(|_| true).is_empty() && (may_revoke || has_writes)
+    }
+
     /// Adds to the timeline whether `--revoke` would have tested more than this run has.
     pub(crate) fn record_unexpired_lease(&self) {
         if self.plan.as_ref().is_some_and(|plan| !plan.may_revoke && plan.faults.contains(&Fault::LeaseExpiry)) {
@@ -86,14 +94,23 @@ impl Injection<'_> {
             let had_lock = target.lock.is_some();
             let was_claim = held.as_ref().is_some_and(|it| matches!(it.request.intent, Intent::Claim(..)));
             let is_missed = self.take_lease(target, held).await? == Outcome::Missed;
-            // The next fault would hide how the clients react.
-            self.last().await;
+            // The client may have given the lease up before it expired.
+            let has_lost_lease = self.handle.is_felt();
+            if has_lost_lease {
+                // The next fault would hide how the clients react.
+                self.last().await;
+            }
             // The relay cannot tell which writes need the lock, or when the holder works outside the cluster.
-            let may_have_missed = is_missed || was_claim || (had_lock && self.relay.traffic().has_new_writes());
+            let may_have_missed =
+                !has_lost_lease || is_missed || was_claim || (had_lock && self.relay.traffic().has_new_writes());
             if !may_have_missed || strikes == STRIKES_MAX || self.handle.progress.borrow().is_in_background {
                 break;
             }
-            match self.handle.unless_stopped(timeout(self.step.limit.min(IDLE_TIMEOUT), self.find_target(true))).await {
+            match self
+                .handle
+                .unless_stopped(timeout(self.step.limit.min(IDLE_TIMEOUT), self.find_target(has_lost_lease)))
+                .await
+            {
                 Ok(Ok(next)) => (target, held) = next,
                 _ => break,
             }
@@ -137,9 +154,12 @@ impl Injection<'_> {
             self.record(event);
             Ok(())
         };
-        let outcome = match write.zip(held_lock) {
-            Some((write, held_lock)) => self.lose_during(write, lease, &held_lock, loss).await?,
-            None => {
+        let outcome = match (write, held_lock) {
+            (Some(write), Some(held_lock)) => self.lose_during(write, lease, &held_lock, loss).await?,
+            (None, Some(held_lock)) if self.step.prefers_lock && !is_early => {
+                self.lose_during_any_write(lease, &held_lock, loss).await?
+            }
+            _ => {
                 self.handle.unless_stopped(loss).await??;
                 // After a revocation, only the reply to its renewal can tell the client of the loss.
                 if !is_early {
@@ -150,6 +170,28 @@ impl Injection<'_> {
         };
         self.record("Delivered the delayed data.");
         Ok(outcome)
+    }
+
+    /// Waits for the `loss` of the lease of an idle holder. If a client writes meanwhile, continues as [`Self::lose_during`].
+    async fn lose_during_any_write(
+        &self,
+        mut lease: Lease,
+        held_lock: &Lock,
+        loss: impl Future<Output = Result<(), FaultError>>,
+    ) -> Result<Outcome, FaultError> {
+        let began = Instant::now();
+        let mut loss = std::pin::pin!(loss);
+        tokio::select! {
+            lost = self.handle.unless_stopped(&mut loss) => {
+                lost??;
+                self.last().await;
+                Ok(Outcome::Hit)
+            }
+            write = self.relay.catch(Request::is_write) => {
+                lease.remaining_ttl -= began.elapsed().as_secs() as i64;
+                self.lose_during(write, lease, held_lock, loss).await
+            }
+        }
     }
 
     /// Waits for the `loss` of `lease`, and makes a write of its client arrive after a write of the lock's next holder.

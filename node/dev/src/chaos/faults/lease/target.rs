@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorate_member::rpc::Rpc;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{FaultError, Injection, NATURAL_TTL_MAX, TTL_MAX};
@@ -73,18 +74,18 @@ impl Injection<'_> {
                 self.explain(&FaultError::NoLease(self.injector.ttl_max()).to_string());
                 continue;
             }
-            let has_locks = !self.relay.traffic().locks(|_| true).is_empty();
+            let expects_work = self.injector.expects_locked_work();
             // Another fault would keep the lock's next holder from working.
-            let must_wait = has_locks && !self.injector.has_room_for(self.handle);
-            if !has_locks || must_wait {
+            let must_wait = expects_work && !self.injector.has_room_for(self.handle) && self.relay.is_obstructed();
+            if !expects_work || must_wait {
                 began = Instant::now();
             }
             let (waited, is_renewal) = (began.elapsed(), matches!(held.request.intent, Intent::Renew(_)));
             let has_writes = self.relay.traffic().has(Request::is_write);
             let has_renewals = self.relay.traffic().has(|it| matches!(it.intent, Intent::Renew(_)));
-            let insists = has_locks && has_renewals && waited < PREFERENCE_TIMEOUT;
+            let insists = expects_work && has_renewals && waited < PREFERENCE_TIMEOUT;
             let wants_work =
-                has_locks && (needs_work || self.step.prefers_lock || !insists) && Instant::now() >= next_inspection;
+                expects_work && (needs_work || self.step.prefers_lock || !insists) && Instant::now() >= next_inspection;
             let is_wanted = if is_renewal { !needs_work && held.arrived.elapsed() < QUEUED_MAX } else { wants_work };
             if !is_wanted || must_wait {
                 continue;
@@ -176,12 +177,17 @@ impl Injection<'_> {
         if awaits_work && !is_due {
             return Ok(None);
         }
+        let passed = *search.passed.entry(id).and_modify(|count| *count += 1).or_default();
+        // If clients open a session for each task, a new lease will probably be revoked before it can expire.
+        let is_new = passed == 0 && lease.granted_ttl - lease.remaining_ttl <= 1;
+        if is_new && !self.may_revoke() && self.relay.traffic().has(|it| it.rpc == Rpc::LeaseRevoke) {
+            return Ok(None);
+        }
         let locks = self.relay.traffic().locks(|claimant| claimant == id);
         let is_claimant = !locks.is_empty();
         if let Some(holder) = self.holders(locks).await?.into_iter().find(|holder| holder.lease.id == id) {
             return Ok(Some(Target::of(holder, false)));
         }
-        let passed = *search.passed.entry(id).and_modify(|count| *count += 1).or_default();
         let takes_waiter = !self.step.prefers_lock && lease.ttl() <= NATURAL_TTL_MAX;
         let is_chosen = (lease.has_keys && (!is_claimant || takes_waiter))
             || passed >= 2
