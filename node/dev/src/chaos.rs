@@ -1,12 +1,14 @@
 //! The faults of `quorate dev --chaos`.
 //!
 //! A seed and a [`Plan`] determine a schedule, and the [`Injector`] carries it out, along with the faults that a test
-//! requests. Clients reach the members through a [`Relay`], which delays bytes or closes connections but never changes
-//! a reply. Every reply that a client sees therefore comes from an ordinary member.
+//! requests. Clients reach the members through a [`Relay`], which delays bytes, closes connections, fails calls with
+//! etcd's errors, and batches events. All data that a client sees comes from an ordinary member.
 
 mod admin;
+mod attempts;
 mod calls;
 mod control;
+mod events;
 mod faults;
 mod hits;
 mod injector;

@@ -421,7 +421,7 @@ mod tests {
             ("--chaos --seed 1 --steps 3,2 -- true", &UsageError::Steps.to_string()),
             ("--chaos --seed 1 --steps 3@soon -- true", &UsageError::Steps.to_string()),
             ("--chaos --seed 1 --steps 1:Get -- true", &UsageError::Steps.to_string()),
-            ("--chaos --seed 1 --steps 5:Put -- true", &UsageError::StepMethod(5).to_string()),
+            ("--chaos --seed 1 --steps 7:Put -- true", &UsageError::StepMethod(7).to_string()),
             ("--chaos --revoke --no-revoke -- true", "pass either --revoke or --no-revoke"),
             ("--chaos --json a --junit ./a -- true", &UsageError::SameFile.to_string()),
             ("--require-faults -- true", "--require-faults needs --chaos"),

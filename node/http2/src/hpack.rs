@@ -151,27 +151,25 @@ impl Fields {
         Some(rewritten.map_or(Cow::Borrowed(block), Cow::Owned))
     }
 
-    /// Returns the `:path` and the `grpc-timeout` in `block`. An observer of a connection calls this for each
-    /// block, instead of [`Fields::filter`].
-    pub fn observe(&mut self, mut block: &[u8]) -> Option<(String, Option<String>)> {
-        let (mut path, mut timeout) = (None, None);
+    /// Returns the value in `block` of each of `names`. Of the static table's names, only `:path` is recognized. An
+    /// observer of a connection calls this for each block, instead of [`Fields::filter`].
+    pub fn observe<const N: usize>(&mut self, mut block: &[u8], names: [&str; N]) -> Option<[Option<String>; N]> {
+        let mut values = [const { None }; N];
         while !block.is_empty() {
             let mut literal = Vec::new();
             self.read_field(&mut block, Some(&mut literal))?;
             let mut rest = &literal[..];
-            let field = match rest.split_off_first() {
-                Some(0) => match &*Text::read(&mut rest)?.decode()? {
-                    b":path" => &mut path,
-                    b"grpc-timeout" => &mut timeout,
-                    _ => continue,
-                },
+            let name = match rest.split_off_first() {
+                Some(0) => Text::read(&mut rest)?.decode()?,
                 // The static table has this name twice.
-                Some(4 | 5) => &mut path,
+                Some(4 | 5) => Cow::Borrowed(&b":path"[..]),
                 _ => continue,
             };
-            *field = String::from_utf8(Text::read(&mut rest)?.decode()?.into_owned()).ok();
+            if let Some(index) = names.iter().position(|it| it.as_bytes() == &*name) {
+                values[index] = String::from_utf8(Text::read(&mut rest)?.decode()?.into_owned()).ok();
+            }
         }
-        Some((path?, timeout))
+        Some(values)
     }
 
     /// Reads one field, and appends it to `output` unless it must be removed. Returns whether it must be removed.

@@ -1,14 +1,18 @@
-//! The faults that hold single requests and replies.
+//! The faults that hold or fail single requests and replies.
 
 use std::io::Read as _;
 use std::time::Duration;
 
+use futures_util::{StreamExt as _, stream};
 use quorate_api::etcdserverpb::kv_client::KvClient;
-use quorate_api::etcdserverpb::{PutRequest, RangeRequest};
+use quorate_api::etcdserverpb::watch_client::WatchClient;
+use quorate_api::etcdserverpb::watch_request::RequestUnion;
+use quorate_api::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse};
 use rustix::process::Signal;
+use tonic::{Code, Request, Streaming};
 
 use super::chaos::{end_command, post, start};
-use super::parent::{VALUE, put, put_body, send};
+use super::parent::{VALUE, put, put_body, request, send};
 
 #[test]
 fn a_held_read_waits_for_a_write_to_its_own_keys() {
@@ -72,4 +76,93 @@ async fn delays_fail_no_call_on_a_shared_connection() {
     for event in ["Held a Put", "Held a Range", "Held the reply"] {
         assert!(dev.output().contains(event), "{event}");
     }
+}
+
+#[tokio::test]
+async fn a_failed_write_has_not_run_and_leaves_its_connection_usable() {
+    let (dev, port) = start("none", "1");
+    dev.fault("failed-call/start");
+    let reply = request(port, "POST /v3/kv/put", "", &put_body("key1"));
+    assert_eq!(reply, (503, r#"{"code":14,"message":"etcdserver: request timed out"}"#.to_owned()));
+
+    let mut client = KvClient::connect(format!("http://127.0.0.1:{port}")).await.unwrap();
+    for (revision, bytes) in (2..).zip([1, 1 << 20, 1]) {
+        let write = PutRequest { key: "a".into(), value: vec![0; bytes].into(), ..PutRequest::default() };
+        dev.fault("failed-call/start");
+        let error = client.put(write.clone()).await.unwrap_err();
+        assert_eq!((error.code(), error.message()), (Code::Unavailable, "etcdserver: request timed out"));
+        assert_eq!(client.put(write).await.unwrap().into_inner().header.unwrap().revision, revision);
+    }
+}
+
+#[tokio::test]
+async fn only_the_go_clients_own_retries_of_a_read_with_a_short_deadline_fail_too() {
+    let (dev, port) = start("none", "1");
+    let mut client = KvClient::connect(format!("http://127.0.0.1:{port}")).await.unwrap();
+    for (header, seconds, is_retry_failed) in
+        [("other", 9, false), ("client-api-version", 60, false), ("client-api-version", 9, true)]
+    {
+        let mut read = async || {
+            let mut read = Request::new(RangeRequest { key: "a".into(), ..RangeRequest::default() });
+            read.metadata_mut().insert(header, "3.7".parse().unwrap());
+            read.set_timeout(Duration::from_secs(seconds));
+            client.range(read).await
+        };
+        // On a busy machine, a retry can come too late to count as one.
+        let mut has_failed_retry = false;
+        for _ in 0..5 {
+            dev.fault("failed-call/start");
+            assert_eq!(read().await.unwrap_err().message(), "etcdserver: leader changed");
+            has_failed_retry |= read().await.is_err();
+            dev.fault("failed-call/stop");
+        }
+        assert_eq!(has_failed_retry, is_retry_failed, "{header} {seconds}");
+    }
+}
+
+/// Returns an established watch of "aaa" that requires a leader.
+async fn watch(port: u16) -> Streaming<WatchResponse> {
+    let create = RequestUnion::CreateRequest(WatchCreateRequest { key: "aaa".into(), ..Default::default() });
+    let mut request =
+        Request::new(stream::iter([WatchRequest { request_union: Some(create) }]).chain(stream::pending()));
+    request.metadata_mut().insert("hasleader", "true".parse().unwrap());
+    let mut client = WatchClient::connect(format!("http://127.0.0.1:{port}")).await.unwrap();
+    let mut responses = client.watch(request).await.unwrap().into_inner();
+    assert!(responses.message().await.unwrap().unwrap().created);
+    responses
+}
+
+/// Returns the revisions of the events in the next response.
+async fn next_revisions(watch: &mut Streaming<WatchResponse>) -> tonic::Result<Vec<i64>> {
+    let response = tokio::time::timeout(Duration::from_secs(60), watch.message()).await.unwrap()?.unwrap();
+    Ok(response.events.into_iter().map(|event| event.kv.unwrap().mod_revision).collect())
+}
+
+#[tokio::test]
+async fn held_events_arrive_in_one_response() {
+    let (dev, port) = start("none", "1");
+    let mut watch = watch(port).await;
+    dev.fault("late-event/start?duration=1h");
+    put(port, "YWFh");
+    dev.until_printed(r#"Held the events of a Watch, beginning with "aaa"."#);
+    put(port, "YWFh");
+    assert_eq!(next_revisions(&mut watch).await.unwrap(), [2, 3]);
+    put(port, "YWFh");
+    assert_eq!(next_revisions(&mut watch).await.unwrap(), [4]);
+}
+
+#[tokio::test]
+async fn a_watch_that_requires_a_leader_fails_without_a_gap() {
+    let (_dev, port) = start("failed-call --steps 1:Watch", "1");
+    let mut watch = watch(port).await;
+    for revision in 2..20 {
+        put(port, "YWFh");
+        match next_revisions(&mut watch).await {
+            Ok(revisions) => assert_eq!(revisions, [revision]),
+            Err(error) => {
+                return assert_eq!((error.code(), error.message()), (Code::Unavailable, "etcdserver: no leader"));
+            }
+        }
+    }
+    panic!("the watch has not failed");
 }

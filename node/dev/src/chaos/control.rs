@@ -83,8 +83,10 @@ impl Injector {
             let duration = duration.ok_or_else(|| invalid("a positive duration such as 30s"));
             match (name, step.as_mut()) {
                 ("timeout", _) => limit = duration?,
-                ("duration", Some(step)) if step.fault != Fault::LeaderChange => step.duration = duration?,
-                ("duration", _) => return Err(misplaced("a single fault other than leader-change")),
+                ("duration", Some(step)) if !matches!(step.fault, Fault::LeaderChange | Fault::FailedCall) => {
+                    step.duration = duration?
+                }
+                ("duration", _) => return Err(misplaced("a single fault other than leader-change and failed-call")),
                 ("delay", Some(step)) if step.fault == Fault::Latency => step.delay = duration?,
                 ("delay", _) => return Err(misplaced("latency")),
                 ("member", Some(step)) if matches!(step.fault, Fault::Kill | Fault::Partition | Fault::Pause) => {

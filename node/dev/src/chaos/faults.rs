@@ -73,6 +73,8 @@ impl<'a> Injection<'a> {
         match self.step.fault {
             Fault::LostReply => self.lose_reply(call).await,
             Fault::LateWrite | Fault::LateRequest | Fault::LateReply => self.delay_call(call).await,
+            Fault::LateEvent => self.delay_events(call).await,
+            Fault::FailedCall => self.fail_call(call).await,
             Fault::Hang => self.hang(call).await,
             Fault::LeaderChange => self.change_leader(call).await,
             Fault::Latency => self.ahead_of(call, self.add_latency()).await,

@@ -60,6 +60,11 @@ impl Keys {
         Some(keys)
     }
 
+    /// Returns the keys of a call that only reads `key`.
+    pub(super) fn reading(key: Bytes) -> Self {
+        Self { read: vec![KeyRange::single(key)], ..Self::default() }
+    }
+
     fn add(&mut self, operation: Operation) {
         match operation {
             Operation::RequestRange(range) => {

@@ -6,8 +6,9 @@
 use std::time::Duration;
 
 use quorate_core::rng::Rng;
+use quorate_member::rpc::Rpc;
 
-use super::request::{Pattern, Request};
+use super::request::{Intent, Lock, Pattern, Request};
 use super::schedule::{Fault, Step, draw_ms};
 
 /// How long a call is held if nothing suggests that another client will write its keys.
@@ -22,7 +23,7 @@ const BUDGET: Duration = Duration::from_secs(5);
 const BRIEF_BUDGET: Duration = Duration::from_millis(1500);
 /// The time in which an empty budget fills up again.
 const REFILL: Duration = Duration::from_secs(30);
-/// The least cost of a hold, and of a lost reply. They limit the number of faults.
+/// The least cost of a hold, and of an error. They limit the number of faults.
 const HOLD_COST: Duration = Duration::from_millis(100);
 const LOSS_COST: Duration = Duration::from_millis(400);
 /// The shortest rest, for each pattern that is in use.
@@ -31,10 +32,16 @@ const REST: Duration = Duration::from_millis(400);
 const REST_AFTER_HIT: u32 = 4;
 const REST_AFTER_MISS: u32 = 6;
 const REST_WHEN_ALONE: u32 = 15;
+/// The rest after `failed-call`, as a multiple of its cost. It is long, because the same error rarely shows anything new.
+const REST_AFTER_FAILURE: u32 = 8;
 /// A pattern is in use for this long after a call.
 const IN_USE: Duration = Duration::from_secs(3);
 /// The number of calls that pass before a pattern is hit again, so that a retry can succeed.
 const PASSES_MIN: u32 = 2;
+/// Replaces [`PASSES_MIN`] while another fault makes calls fail, because the clients must still make progress.
+const OBSTRUCTED_PASSES_MIN: u32 = 12;
+/// Each event counts as a first call, until its pattern has had this many batches.
+const BATCHES_MIN: u32 = 2;
 /// Each new watch counts as a first call, until this many holds of its pattern have been in vain.
 const WATCH_ATTEMPTS: u32 = 4;
 /// The number of calls that one fault can hold at the same time.
@@ -53,11 +60,6 @@ pub(super) struct Picker {
     repeat_budget: Budget,
     /// The number of calls since the last hit.
     passes: u32,
-    /// The number of calls in a row that were hit.
-    streak: u32,
-    /// The times of the last two hits.
-    previous_hit_at: Duration,
-    hit_at: Duration,
     /// The number of holds in a row during which no other client was active.
     lonely: u32,
     running: u32,
@@ -68,8 +70,6 @@ struct History {
     /// Each pattern has its own generator, so that it gets the same faults in a shrunk run.
     rng: Rng,
     seen: Duration,
-    calls: u32,
-    first_seen: Duration,
     hits: u32,
     /// The number of hits that ended with [`Outcome::Hit`].
     successes: u32,
@@ -100,6 +100,10 @@ pub(super) struct Context {
     pub(super) is_routine: bool,
     /// Whether another fault needs the clients to work undisturbed.
     pub(super) needs_calm: bool,
+    /// Whether another fault stalls connections or members.
+    pub(super) is_obstructed: bool,
+    /// Whether another error could use up a client's retries.
+    pub(super) is_last_attempt: bool,
 }
 
 /// The decision to hit a call.
@@ -108,14 +112,16 @@ pub(super) struct Pick {
     pattern: Pattern,
     is_first: bool,
     /// Whether the next call of the pattern continues this hold if no write comes, because the deadline has cut it short.
-    may_continue: bool,
+    pub(super) may_continue: bool,
+    /// Whether the hit has lasting effects, so that its pattern gets the longest rest.
+    is_costly: bool,
     pub(super) at: Duration,
 }
 
 /// How a hit has ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// The reply was lost, or a write has overtaken the held call.
+    /// The call has failed, or a write has overtaken the held call.
     #[default]
     Hit,
     /// Other clients were active, but have not written the keys of the held call.
@@ -140,9 +146,6 @@ impl Picker {
             first_budget: budget(),
             repeat_budget: budget(),
             passes: 0,
-            streak: 0,
-            previous_hit_at: Duration::ZERO,
-            hit_at: Duration::ZERO,
             lonely: 0,
             running: 0,
         }
@@ -151,14 +154,9 @@ impl Picker {
     /// Decides whether to hit `request`. The caller must pass the result to [`Picker::settle`].
     pub(super) fn pick(&mut self, now: Duration, request: &Request, context: Context) -> Option<Pick> {
         let mut history = self.take_history(request.pattern(), now);
-        history.calls = history.calls.saturating_add(1);
-        // The first page of a list has the pattern of the later pages, but only they follow a gap.
-        let is_first_gap = self.step.fault == Fault::LateRequest && context.has_premise && !history.has_hit_gap;
-        let is_first = history.hits == 0
-            || is_first_gap
-            || (request.is_watch_from_now() && history.hits.saturating_sub(history.successes) < WATCH_ATTEMPTS);
+        let is_first = self.is_first(request, &history, context);
         let is_due = match is_first {
-            _ if self.step.fault == Fault::LostReply && self.is_third_attempt(now, &history) => false,
+            _ if self.step.fault.fails_calls() && context.is_last_attempt => false,
             _ if history.continues => context.has_premise,
             true => self.wants_first(now, request, &mut history, context),
             false => self.wants_repeat(now, &history, context),
@@ -167,21 +165,20 @@ impl Picker {
         let pick = step.map(|step| {
             let is_cut_short = !self.is_brief && step.fault == Fault::LateRequest && step.duration == step.limit;
             let may_continue = is_cut_short && context.has_premise && !history.continues;
-            Pick { step, pattern: history.pattern.clone(), is_first, may_continue, at: now }
+            // A lock can stay taken for its whole TTL, and a new watch can repair the effects of other faults.
+            let is_lock_call = matches!(request.intent, Intent::Claim(Lock::Key(_), _) | Intent::Unlock);
+            let is_costly = step.fault.fails_calls() && (is_lock_call || request.rpc == Rpc::Watch);
+            Pick { step, pattern: history.pattern.clone(), is_first, may_continue, is_costly, at: now }
         });
         history.continues = false;
         history.has_passed = pick.is_none();
         if pick.is_some() {
             history.hits += 1;
             history.has_hit_gap |= context.has_premise;
-            self.previous_hit_at = self.hit_at;
-            self.hit_at = now;
-            self.streak += 1;
             history.rests_until = Duration::MAX;
             self.running += 1;
             self.passes = 0;
         } else {
-            self.streak = 0;
             self.passes = self.passes.saturating_add(1);
         }
         self.histories.push(history);
@@ -192,12 +189,14 @@ impl Picker {
     pub(super) fn settle(&mut self, now: Duration, pick: &Pick, outcome: Outcome) {
         self.running -= 1;
         self.lonely = if outcome == Outcome::Alone { self.lonely + 1 } else { 0 };
-        let cost = (now - pick.at).max(if self.step.fault == Fault::LostReply { LOSS_COST } else { HOLD_COST });
+        let cost = (now - pick.at).max(if self.step.fault.fails_calls() { LOSS_COST } else { HOLD_COST });
         let budget = if pick.is_first { &mut self.first_budget } else { &mut self.repeat_budget };
         budget.spend(now, cost);
         // Together, the rests keep the repeats within their budget. Otherwise the most frequent call would get all of it.
         let in_use = self.histories.iter().filter(|it| it.seen + IN_USE >= pick.at).count().max(1) as u32;
         let rest = match outcome {
+            _ if pick.is_costly => REFILL,
+            _ if self.step.fault == Fault::FailedCall => cost * REST_AFTER_FAILURE * in_use,
             Outcome::Hit => REST.max(cost * REST_AFTER_HIT) * in_use,
             Outcome::Missed => REST.max(cost * REST_AFTER_MISS) * in_use,
             Outcome::Alone => cost.max(PROBE) * REST_WHEN_ALONE * in_use,
@@ -221,8 +220,6 @@ impl Picker {
             rng: self.step.rng().split(pattern.id()),
             pattern,
             seen: now,
-            calls: 0,
-            first_seen: now,
             hits: 0,
             successes: 0,
             has_passed: false,
@@ -233,13 +230,20 @@ impl Picker {
         }
     }
 
-    /// Returns whether an operation seems to have failed twice. Many clients give up after three attempts.
-    fn is_third_attempt(&self, now: Duration, own: &History) -> bool {
-        // An operation with several calls has started over if a call from before both losses comes for the third time.
-        let has_started_over = |it: &History| {
-            it.calls == 3 && it.first_seen <= self.previous_hit_at && it.seen > self.hit_at && it.seen + IN_USE >= now
-        };
-        self.streak >= 2 || self.histories.iter().chain([own]).any(has_started_over)
+    /// Returns whether `request` counts as the first call of its pattern.
+    fn is_first(&self, request: &Request, history: &History, context: Context) -> bool {
+        let may_try_again = history.hits.saturating_sub(history.successes) < WATCH_ATTEMPTS;
+        match self.step.fault {
+            _ if history.hits == 0 => true,
+            // The first page of a list has the pattern of the later pages, but only they follow a gap.
+            Fault::LateRequest if context.has_premise && !history.has_hit_gap => true,
+            Fault::LateRequest => request.is_watch_from_now() && may_try_again,
+            Fault::LateEvent => {
+                let is_held = history.rests_until == Duration::MAX;
+                history.successes < BATCHES_MIN && may_try_again && !is_held && !context.is_routine
+            }
+            _ => false,
+        }
     }
 
     fn wants_first(&self, now: Duration, request: &Request, history: &mut History, context: Context) -> bool {
@@ -247,8 +251,13 @@ impl Picker {
         let opens_no_gap = self.step.fault == Fault::LateRequest && request.is_prompt() && !context.follows_other_call;
         match self.first_budget.left(now) {
             Duration::ZERO => false,
+            _ if self.step.fault == Fault::FailedCall && context.needs_calm => false,
             // With a low budget, different seeds reach different calls.
             left if opens_no_gap || left < self.first_budget.size / 3 => history.rng.chance(1, 6),
+            // Most programs begin with such a call, and its retries would take a second from every run.
+            _ if self.step.fault == Fault::FailedCall && context.is_routine && request.is_retried_by_library() => {
+                history.rng.chance(1, 6)
+            }
             // Even a test with a single call meets a fault in every seed.
             _ if self.step.fault == Fault::LateReply => true,
             // Some seeds spare a call, because its fault could hide another bug.
@@ -257,9 +266,10 @@ impl Picker {
     }
 
     fn wants_repeat(&self, now: Duration, history: &History, context: Context) -> bool {
+        let passes_min = if context.is_obstructed { OBSTRUCTED_PASSES_MIN } else { PASSES_MIN };
         // A closed connection would discard a held write.
-        let may_lose = history.has_passed && self.passes >= PASSES_MIN && !context.is_racing;
-        let is_useful = if self.step.fault == Fault::LostReply { may_lose } else { !context.is_routine };
+        let may_fail = history.has_passed && self.passes >= passes_min && !context.is_racing;
+        let is_useful = if self.step.fault.fails_calls() { may_fail } else { !context.is_routine };
         is_useful && !context.needs_calm && now >= history.rests_until && !self.repeat_budget.left(now).is_zero()
     }
 
@@ -267,6 +277,9 @@ impl Picker {
     fn draw(&self, request: &Request, history: &mut History, context: Context) -> Option<Step> {
         let mut step = self.step;
         step.turn.method = Some(request.rpc);
+        if step.fault == Fault::FailedCall {
+            return Some(step);
+        }
         if step.fault == Fault::LostReply {
             // A client usually sees a broken connection, but sometimes reaches its own timeout.
             let silence = request.timeout.map_or(step.duration, |timeout| timeout + PROBE);
@@ -303,7 +316,8 @@ impl Picker {
         if context.is_routine {
             return probe;
         }
-        if (acts && context.follows_read) || self.widens_gap(request, context) {
+        let awaits_event = self.step.fault == Fault::LateEvent && !is_lonely;
+        if awaits_event || (acts && context.follows_read) || self.widens_gap(request, context) {
             return self.step.duration;
         }
         let expected = context.write_age.filter(|_| !is_lonely).unwrap_or_default() * 2;
@@ -365,20 +379,6 @@ mod tests {
     }
 
     #[test]
-    fn an_operation_with_several_new_writes_succeeds_in_three_attempts() {
-        for seed in 0..50 {
-            let mut picker = Picker::new(Plan::with(&[Fault::LostReply]).steps(seed, 3).next().unwrap(), false);
-            let mut now = Duration::ZERO;
-            let mut succeeds = |key: &str| {
-                now += INTERVAL;
-                let pick = picker.pick(now, &Request::put(key), Context::default());
-                pick.inspect(|pick| picker.settle(now, pick, Outcome::Hit)).is_none()
-            };
-            assert!((0..3).any(|_| ["a", "b", "c", "d"].into_iter().all(&mut succeeds)), "{seed}");
-        }
-    }
-
-    #[test]
     fn a_single_client_loses_little_time_even_if_every_call_is_new() {
         let letters = |number: u32| number.to_string().bytes().map(|digit| char::from(digit - b'0' + b'a')).collect();
         let (_, total) = run(Fault::LateWrite, 0, &(0..3000).map(letters).collect::<Vec<_>>());
@@ -391,7 +391,7 @@ mod tests {
         let context = Context { has_premise: true, follows_other_call: true, ..Context::default() };
         let mut now = Duration::ZERO;
         for _page in 0..10 {
-            let request = Request::new(quorate_member::rpc::Rpc::Range, Some(Duration::from_secs(1)));
+            let request = Request::new(Rpc::Range, Some(Duration::from_secs(1)));
             if let Some(pick) = picker.pick(now, &request, context) {
                 now += pick.step.duration;
                 picker.settle(now, &pick, Outcome::Alone);

@@ -99,6 +99,8 @@ struct Connection {
     reply_released: Notify,
     /// Whether the replies of several calls are waiting.
     has_backlog: watch::Sender<bool>,
+    /// The watch streams whose waiting events are to be batched.
+    batched: Mutex<Vec<u32>>,
     /// Whether a reply is lost. The client then receives nothing more.
     is_silent: AtomicBool,
     /// Signals that the tap may have frames to add to the requests.

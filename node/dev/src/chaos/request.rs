@@ -18,12 +18,19 @@ use quorate_member::rpc::{Rpc, Shape};
 
 use super::keys::{Form, Keys};
 
+/// How far the network can move the deadlines that the relay computes for two attempts of one call.
+const DEADLINE_TOLERANCE: Duration = Duration::from_millis(400);
+
 /// A call, or one renewal or new watch in a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Request {
     pub(super) rpc: Rpc,
     /// The call's `grpc-timeout`.
     pub(super) timeout: Option<Duration>,
+    /// Whether the call asks a member without a leader to fail it.
+    pub(super) requires_leader: bool,
+    /// Whether the call comes from etcd's Go client.
+    pub(super) is_from_go: bool,
     /// When the call or its stream began.
     began: Instant,
     pub(super) intent: Intent,
@@ -77,7 +84,15 @@ impl Pattern {
 impl Request {
     /// Returns a request whose message has not arrived yet.
     pub(super) fn new(rpc: Rpc, timeout: Option<Duration>) -> Self {
-        Self { rpc, timeout, began: Instant::now(), intent: Intent::Other, keys: Keys::default() }
+        Self {
+            rpc,
+            timeout,
+            requires_leader: false,
+            is_from_go: false,
+            began: Instant::now(),
+            intent: Intent::Other,
+            keys: Keys::default(),
+        }
     }
 
     /// Returns this request with its `message`, which is `None` if it is compressed or has arrived in several parts.
@@ -99,6 +114,24 @@ impl Request {
             Put | DeleteRange | LeaseGrant | LeaseRevoke | Lock | Unlock | Campaign | Proclaim | Resign => true,
             _ => false,
         }
+    }
+
+    /// Returns whether this is a unary call on keys or leases that fails without a leader.
+    pub(super) fn needs_leader(&self) -> bool {
+        let is_read = matches!(self.rpc, Rpc::Range | Rpc::Txn | Rpc::LeaseTimeToLive | Rpc::Leader);
+        self.is_mutation() || (is_read && self.intent != Intent::SerializableRead)
+    }
+
+    /// Returns whether the client's library repeats this call after the code `Unavailable`, without telling the application.
+    pub(super) fn is_retried_by_library(&self) -> bool {
+        self.is_from_go && matches!(self.rpc, Rpc::Range | Rpc::LeaseGrant | Rpc::LeaseRevoke | Rpc::LeaseTimeToLive)
+    }
+
+    /// Returns whether this request seems to be another attempt of the call `first`, because it has the same deadline.
+    pub(super) fn is_attempt_of(&self, first: &Self) -> bool {
+        let later = self.began.saturating_duration_since(first.began);
+        let shift = self.timeout.zip(first.timeout).map(|(own, first)| own.saturating_add(later).abs_diff(first));
+        self.rpc == first.rpc && self.keys == first.keys && shift.is_some_and(|shift| shift < DEADLINE_TOLERANCE)
     }
 
     pub(super) fn is_renewal(&self) -> bool {
@@ -201,7 +234,7 @@ impl Intent {
 
 impl Lock {
     /// Returns the lock that `key` claims. The keys of a queue end with the ID of their lease.
-    fn of(key: &Bytes, lease: i64) -> Self {
+    pub(super) fn of(key: &Bytes, lease: i64) -> Self {
         let ids = [format!("/{lease:x}"), format!("/{lease:016x}"), format!("/{lease}")];
         match ids.iter().find_map(|id| key.strip_suffix(id.as_bytes())) {
             Some(name) => Self::Queue(key.slice(..=name.len())),
@@ -223,7 +256,7 @@ impl Lock {
 }
 
 /// Returns the start of `key` in quotes, with control characters escaped.
-fn quoted(key: &[u8]) -> String {
+pub(super) fn quoted(key: &[u8]) -> String {
     let (start, rest) = key.split_at(key.len().min(80));
     format!("{:?}{}", String::from_utf8_lossy(start), if rest.is_empty() { "" } else { "..." })
 }

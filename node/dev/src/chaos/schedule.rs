@@ -16,7 +16,7 @@ const CALL_FAULT_MAX: Duration = Duration::from_secs(6);
 /// The longest hold of `--faults delays`.
 const BRIEF_MAX: Duration = Duration::from_millis(300);
 /// How long a fault that waits for a client to give up may last.
-const PROLONGED_MAX: Duration = Duration::from_secs(10);
+pub(super) const PROLONGED_MAX: Duration = Duration::from_secs(10);
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,6 +32,8 @@ pub(crate) enum Fault {
     LateWrite,
     LateRequest,
     LateReply,
+    LateEvent,
+    FailedCall,
     Latency,
     ClientPause,
     Outage,
@@ -39,7 +41,7 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    pub(crate) const ALL: [Self; 15] = [
+    pub(crate) const ALL: [Self; 17] = [
         Self::LostReply,
         Self::Hang,
         Self::Partition,
@@ -51,6 +53,8 @@ impl Fault {
         Self::LateWrite,
         Self::LateRequest,
         Self::LateReply,
+        Self::LateEvent,
+        Self::FailedCall,
         Self::Latency,
         Self::ClientPause,
         Self::Outage,
@@ -90,6 +94,8 @@ impl Fault {
             Self::LateWrite => "late-write",
             Self::LateRequest => "late-request",
             Self::LateReply => "late-reply",
+            Self::LateEvent => "late-event",
+            Self::FailedCall => "failed-call",
             Self::Latency => "latency",
             Self::ClientPause => "client-pause",
         }
@@ -109,6 +115,10 @@ impl Fault {
             Self::LateWrite => "A write is delayed, so that another one can overtake it.",
             Self::LateRequest => "A read, a new watch or another request is delayed, so that a write can overtake it.",
             Self::LateReply => "A reply is delayed, so that it is outdated when it arrives.",
+            Self::LateEvent => "A watch falls behind, and then receives several revisions in one response.",
+            Self::FailedCall => {
+                "A read or a write fails without having run, or a watch loses the leader that it requires."
+            }
             Self::Latency => "All data between the clients and the members arrives later.",
             Self::ClientPause => "A process of the command is frozen, and later resumed.",
             Self::Outage => "All members are killed, and later restarted. Not a default.",
@@ -133,7 +143,12 @@ impl Fault {
 
     /// Returns whether this fault hits single calls. Its step lasts for the whole run, and hits many of them.
     pub(crate) fn hits_calls(self) -> bool {
-        self == Self::LostReply || Self::DELAYS.contains(&self)
+        self.fails_calls() || self == Self::LateEvent || Self::DELAYS.contains(&self)
+    }
+
+    /// Returns whether this fault makes single calls return an error.
+    pub(super) fn fails_calls(self) -> bool {
+        matches!(self, Self::LostReply | Self::FailedCall)
     }
 
     /// Returns the reason for the summary, if this fault hits single calls and has found none.
@@ -142,6 +157,8 @@ impl Fault {
             Self::LostReply => "the clients committed too few writes",
             Self::LateWrite => "the clients sent too few writes",
             Self::LateRequest => "the clients sent too few requests other than writes",
+            Self::LateEvent => "the clients received too few events",
+            Self::FailedCall => "the clients sent too few reads and writes",
             _ => "the clients received too few replies",
         }
     }
@@ -158,11 +175,11 @@ impl Fault {
 
     fn draw_duration(self, rng: &mut Rng) -> Duration {
         match self {
-            Self::LeaderChange => Duration::ZERO,
+            Self::LeaderChange | Self::FailedCall => Duration::ZERO,
             // Many clients have a timeout of five seconds.
             Self::LostReply | Self::Hang if rng.chance(1, 4) => draw_ms(rng, 5500..7000),
             Self::LostReply | Self::Hang | Self::Kill | Self::Pause => draw_ms(rng, 500..2500),
-            Self::LateWrite | Self::LateRequest | Self::LateReply => draw_ms(rng, 1200..2200),
+            Self::LateWrite | Self::LateRequest | Self::LateReply | Self::LateEvent => draw_ms(rng, 1200..2200),
             Self::Latency | Self::ClientPause => draw_ms(rng, 700..1500),
             // This is long enough for an election.
             Self::Partition => draw_ms(rng, 1500..4000),
@@ -278,7 +295,9 @@ impl Step {
     pub(super) fn requested(fault: Fault) -> Self {
         let duration = match fault {
             // The test may be unable to stop these, because it is frozen or waits for its call.
-            Fault::ClientPause | Fault::LateWrite | Fault::LateRequest | Fault::LateReply => Duration::from_secs(3),
+            Fault::ClientPause | Fault::LateWrite | Fault::LateRequest | Fault::LateReply | Fault::LateEvent => {
+                Duration::from_secs(3)
+            }
             _ if fault.is_event() => Duration::ZERO,
             _ => Duration::MAX,
         };
@@ -405,8 +424,8 @@ mod tests {
     #[test]
     fn every_round_has_every_fault() {
         for seed in 0..50 {
-            let faults: Vec<Fault> = schedule(seed, &Fault::ALL, &[], 3).take(4 + 39).map(|step| step.fault).collect();
-            let (calls, rounds) = faults.split_at(4);
+            let faults: Vec<Fault> = schedule(seed, &Fault::ALL, &[], 3).take(6 + 39).map(|step| step.fault).collect();
+            let (calls, rounds) = faults.split_at(6);
             for round in rounds.chunks(13) {
                 assert!(Fault::ALL.iter().all(|it| round.contains(it) != calls.contains(it)), "{faults:?}");
             }

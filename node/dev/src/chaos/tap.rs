@@ -3,9 +3,10 @@
 //! The tap understands gRPC and the JSON gateway. It cuts the bytes into pieces that the relay can delay separately.
 //! Input that it cannot parse still reaches the member unchanged.
 
-use std::collections::{BTreeMap, VecDeque};
+mod failure;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::BytesMut;
 use prost::Message;
@@ -16,7 +17,9 @@ use quorate_http2::grpc_timeout;
 use quorate_http2::hpack::{BLOCK_BYTES_MAX, Fields};
 use quorate_member::rpc::{Rpc, Shape};
 
+use super::events::EventReader;
 use super::hits::Counter;
+use super::keys::Keys;
 use super::lock;
 use super::request::{Intent, Request};
 use super::traffic::remember;
@@ -47,6 +50,13 @@ pub(super) struct Tap {
     dropped_bytes: u32,
     /// The leases whose latest renewal is to be sent again.
     pub(super) renewals_to_repeat: Vec<i64>,
+    /// The streams that a fault has ended with an error.
+    failed: BTreeSet<u32>,
+    /// The bytes that the relay adds in each direction.
+    for_client: BytesMut,
+    for_member: BytesMut,
+    /// Whether the member has sent its settings, and is not within a header block.
+    can_add_frame: bool,
 }
 
 /// Bytes that the relay can delay separately.
@@ -69,6 +79,8 @@ pub(super) enum Stage {
     Answered,
     /// The member has acknowledged a successful write.
     Committed,
+    /// The member has sent events to a watch. The request has the key of the first event.
+    Notified,
 }
 
 struct Call {
@@ -81,6 +93,9 @@ struct Call {
     is_answered: bool,
     /// The leases that this gRPC stream has renewed. It is empty unless another message can follow right now.
     renewed: VecDeque<i64>,
+    events: EventReader,
+    /// The number of pieces with events so far.
+    notifications: u64,
     /// The faults that have counted this call.
     hit_by: Vec<Counter>,
 }
@@ -95,8 +110,11 @@ impl Call {
         self.rpc().is_some_and(|rpc| rpc.row().shape != Shape::Unary && !(self.is_json && rpc == Rpc::LeaseKeepAlive))
     }
 
-    /// Observes a part of the reply. Returns the call if it is the first part of a unary reply, or acknowledges a write.
+    /// Observes a part of the reply. Returns the call if it is the first part of a unary reply, acknowledges a write, or has events.
     fn read_reply(&mut self, data: &[u8]) -> Option<(Request, Stage)> {
+        if self.rpc() == Some(Rpc::Watch) {
+            return self.read_events(data).map(|watch| (watch, Stage::Notified));
+        }
         let was_answered = self.is_answered;
         self.is_answered = !self.is_stream();
         // HTTP/1 may deliver the head of a JSON reply before its body.
@@ -113,6 +131,18 @@ impl Call {
         } else {
             (!was_answered).then_some((request, Stage::Answered))
         }
+    }
+
+    /// Observes the data of a watch, and returns the watch if the data consists of events.
+    fn read_events(&mut self, data: &[u8]) -> Option<Request> {
+        let mut watch = self.request.clone()?;
+        if !self.is_json {
+            watch.keys = Keys::reading(self.events.read(data)?.first()?.events.first()?.kv.as_ref()?.key.clone());
+        } else if !self.has_events(data) {
+            return None;
+        }
+        self.notifications += 1;
+        Some(watch)
     }
 
     /// Returns whether `data` from a watch has events.
@@ -181,17 +211,29 @@ impl Tap {
         }
     }
 
+    /// Returns how often the open watch `stream` has had events.
+    pub(super) fn notifications(&self, stream: u32) -> Option<u64> {
+        self.calls.get(&stream).map(|call| call.notifications)
+    }
+
+    /// Returns whether the relay has credit or a cancellation to send to the member.
+    pub(super) fn has_additions(&self) -> bool {
+        self.dropped_bytes > 0 || !self.for_member.is_empty()
+    }
+
     /// Returns the leases that have been renewed on a stream that is still open.
     pub(super) fn sessions(&self) -> impl Iterator<Item = i64> {
         self.calls.values().flat_map(|call| &call.renewed).copied()
     }
 
-    /// Returns the frames that the relay must send in the client's name: repeated renewals, and credit for dropped data.
+    /// Returns the frames that the relay must send in the client's name: repeated renewals, cancellations, and credit for dropped data.
     pub(super) fn take_additions(&mut self) -> Vec<Piece> {
-        let mut frames = BytesMut::new();
-        if let credit @ 1.. = std::mem::take(&mut self.dropped_bytes) {
-            frames.extend(frame::frame(frame::WINDOW_UPDATE, 0, 0, &credit.to_be_bytes()));
+        let mut pieces = Vec::new();
+        self.for_member.extend(failure::window_update(0, std::mem::take(&mut self.dropped_bytes) as usize));
+        if !self.for_member.is_empty() {
+            pieces.push(Piece { bytes: self.for_member.split(), stream: None, is_headers: false, call: None });
         }
+        let mut frames = BytesMut::new();
         for id in std::mem::take(&mut self.renewals_to_repeat) {
             let renewal = LeaseKeepAliveRequest { id }.encode_to_vec();
             let data = [vec![0, 0, 0, 0, renewal.len() as u8], renewal].concat();
@@ -199,9 +241,10 @@ impl Tap {
                 frames.extend(frame::frame(frame::DATA, 0, *stream, &data));
             }
         }
-        std::iter::from_fn(|| next_frame(&mut frames))
-            .filter_map(|(header, bytes)| self.http2_request(header, bytes))
-            .collect()
+        while let Some((header, bytes)) = next_frame(&mut frames) {
+            pieces.extend(self.http2_request(header, bytes));
+        }
+        pieces
     }
 
     pub(super) fn forget_calls(&mut self) {
@@ -250,7 +293,7 @@ impl Tap {
         self.from_member.extend_from_slice(bytes);
         while let Some((header, bytes)) = next_frame(&mut self.from_member) {
             let data = (header.kind == frame::DATA).then_some(&bytes[HEADER_BYTES..]);
-            if data.is_some_and(|data| self.drops(header.stream, data, mutes)) {
+            if data.is_some_and(|data| self.failed.contains(&header.stream) || self.drops(header.stream, data, mutes)) {
                 self.dropped_bytes += header.length as u32;
                 continue;
             }
@@ -260,12 +303,13 @@ impl Tap {
             }
             let stream = (header.stream != 0).then_some(header.stream);
             // A reply is held together with its headers, unless they have left already.
-            if call.is_some()
+            if call.as_ref().is_some_and(|(_, stage)| *stage != Stage::Notified)
                 && let Some(headers) = pieces.iter_mut().find(|it| it.stream == stream && it.call.is_none())
             {
                 headers.call = call.take();
             }
             let is_headers = matches!(header.kind, frame::HEADERS | frame::CONTINUATION);
+            self.can_add_frame = !is_headers || header.flags & frame::END_HEADERS != 0;
             pieces.push(Piece { bytes, stream, is_headers, call });
         }
         pieces
@@ -284,11 +328,11 @@ impl Tap {
     }
 
     /// Begins the call for a request's `target`, which is a path with an optional query.
-    fn begin(&mut self, stream: u32, target: &str, timeout: Option<Duration>) {
+    fn begin(&mut self, stream: u32, target: &str, request: impl FnOnce(Rpc) -> Request) {
         let grpc = Rpc::at(target);
         let after_version = target.split('?').next().and_then(|path| path.splitn(3, '/').nth(2)).unwrap_or_default();
         let rpc = grpc.or_else(|| Rpc::ALL.iter().copied().find(|rpc| rpc.row().json_paths.contains(&after_version)));
-        let request = rpc.map(|rpc| Request::new(rpc, timeout));
+        let request = rpc.map(request);
         self.call_count += 1;
         let (number, is_json) = (self.call_count, grpc.is_none());
         self.calls.insert(
@@ -300,9 +344,26 @@ impl Tap {
                 has_body: false,
                 is_answered: false,
                 renewed: VecDeque::new(),
+                events: EventReader::default(),
+                notifications: 0,
                 hit_by: Vec::new(),
             },
         );
+    }
+
+    /// Begins the call whose header block is complete.
+    fn read_headers(&mut self, stream: u32) {
+        let names = [":path", "grpc-timeout", "hasleader", "client-api-version"];
+        if let Some([Some(path), timeout, has_leader, go_version]) =
+            self.fields.observe(&std::mem::take(&mut self.block), names)
+        {
+            self.begin(stream, &path, |rpc| {
+                let mut request = Request::new(rpc, timeout.as_deref().and_then(grpc_timeout::parse));
+                request.requires_leader = has_leader.as_deref() == Some("true");
+                request.is_from_go = go_version.is_some();
+                request
+            });
+        }
     }
 
     fn http2_request(&mut self, header: Header, bytes: BytesMut) -> Option<Piece> {
@@ -315,9 +376,7 @@ impl Tap {
                     self.block.extend_from_slice(data);
                 }
                 if header.flags & frame::END_HEADERS != 0 {
-                    if let Some((path, timeout)) = self.fields.observe(&std::mem::take(&mut self.block)) {
-                        self.begin(header.stream, &path, timeout.as_deref().and_then(grpc_timeout::parse));
-                    }
+                    self.read_headers(header.stream);
                 } else if self.block_frames.len() <= BLOCK_BYTES_MAX {
                     return None;
                 }
@@ -345,7 +404,7 @@ impl Tap {
         let bytes = self.from_client.split();
         let (mut words, mut body) = (bytes[..].split(|byte| *byte == b' '), &bytes[..]);
         if let (Some(b"GET" | b"POST" | b"PUT" | b"DELETE"), Some(target @ [b'/', ..])) = (words.next(), words.next()) {
-            self.begin(0, &String::from_utf8_lossy(target), None);
+            self.begin(0, &String::from_utf8_lossy(target), |rpc| Request::new(rpc, None));
             body = &body[body.windows(4).position(|it| it == b"\r\n\r\n").map_or(body.len(), |at| at + 4)..];
         }
         let request = self.calls.get_mut(&0).and_then(|call| {
@@ -473,6 +532,17 @@ mod tests {
             let added: Vec<u8> = tap.take_additions().into_iter().flat_map(|piece| piece.bytes).collect();
             assert_eq!(added, renewal.repeat(count));
         }
+    }
+
+    #[test]
+    fn an_error_waits_for_the_settings_and_returns_the_credit_of_its_request() {
+        let mut tap = calling(Rpc::Put);
+        assert!(tap.fail(1, "etcdserver: no leader") && !tap.fail(1, "again"));
+        tap.discard_request(&data(1, &()));
+        assert!(tap.take_errors().is_empty());
+        tap.reply(&frame(frame::SETTINGS, 0, 0, &[]), false);
+        assert!(tap.take_errors().ends_with(&frame(frame::WINDOW_UPDATE, 0, 0, &[0, 0, 0, 5])));
+        assert_eq!(tap.take_additions()[0].bytes, frame(RST_STREAM, 0, 1, &[0, 0, 0, 8]));
     }
 
     #[test]

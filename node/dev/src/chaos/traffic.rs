@@ -12,6 +12,8 @@ use super::request::{Intent, Lock, Pattern, Request};
 pub(super) const RECENT_MAX: usize = 64;
 /// A request counts as recent for this long.
 const RECENT: Duration = Duration::from_secs(5);
+/// How long a client has to clean up after a failed claim or unlock, before `lease-expiry` may do that for it.
+const CLEANUP_TIME: Duration = Duration::from_secs(20);
 /// A call may rely on a read whose reply has arrived within this time.
 const PREMISE_AGE_MAX: Duration = Duration::from_millis(500);
 /// How long a fault waits for its preferred target, before it accepts another one.
@@ -31,6 +33,8 @@ pub(super) struct Traffic {
     pub(super) overtaken: VecDeque<Request>,
     /// The latest requests other than renewals, with their times.
     latest: VecDeque<(Request, Instant)>,
+    /// The leases whose latest claim or unlock in a [`Lock::Queue`] has failed, with the time of that failure.
+    abandoned: VecDeque<(i64, Instant)>,
     /// The latest reads, with the times of their replies.
     reads: VecDeque<(Keys, Instant)>,
     /// The writes that `lease-expiry` has held.
@@ -45,7 +49,10 @@ impl Traffic {
                 remember(&mut self.renewed, (*lease, Instant::now()));
             }
             Intent::Grant(ttl) => remember(&mut self.ttls, *ttl),
-            Intent::Claim(lock, lease) => remember(&mut self.claims, (lock.clone(), *lease)),
+            Intent::Claim(lock, lease) => {
+                self.abandoned.retain(|(other, _)| other != lease);
+                remember(&mut self.claims, (lock.clone(), *lease));
+            }
             _ => {}
         }
         if !request.is_renewal() {
@@ -65,6 +72,21 @@ impl Traffic {
         if request.keys.is_read_only() && !self.is_queuing(request) {
             remember(&mut self.reads, (request.keys.clone(), Instant::now()));
         }
+    }
+
+    /// Records that a fault has made `request` return an error.
+    pub(super) fn record_failure(&mut self, request: &Request) {
+        let is_claim_or_unlock = matches!(request.intent, Intent::Claim(..)) || request.keys.is_write_only();
+        let Some(key) = request.keys.first().filter(|_| is_claim_or_unlock) else { return };
+        let owner = self.claims.iter().find(|(_, lease)| matches!(Lock::of(key, *lease), Lock::Queue(_)));
+        if let Some((_, lease)) = owner {
+            remember(&mut self.abandoned, (*lease, Instant::now()));
+        }
+    }
+
+    /// Returns whether `lease` may hold a lock without its client's knowledge. Its expiry would hide that leak.
+    pub(super) fn is_abandoned(&self, lease: i64) -> bool {
+        self.abandoned.iter().any(|(other, at)| *other == lease && at.elapsed() < CLEANUP_TIME)
     }
 
     /// Returns the *premise* of `request`: other keys that were read just before it, and that change often.

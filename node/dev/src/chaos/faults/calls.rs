@@ -3,28 +3,92 @@
 use std::io;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use quorate_core::error::Error;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{FaultError, Injection, poll};
 use crate::chaos::lock;
 use crate::chaos::picker::Outcome;
 use crate::chaos::relay::Held;
-use crate::chaos::request::Request;
-use crate::chaos::schedule::Fault;
+use crate::chaos::request::{Request, quoted};
+use crate::chaos::schedule::{Fault, PROLONGED_MAX};
+use crate::chaos::tap::Stage;
 use crate::chaos::traffic::remember;
 use crate::process::member_name;
 
 /// The time for an acknowledged write to reach the other members and the watchers.
 const SPREAD_TIME: Duration = Duration::from_millis(30);
+/// The number of attempts after which etcd's Go client returns the error of a repeatable call.
+const LIBRARY_ATTEMPTS: usize = 100;
+/// The library has given up if it makes no attempt for this long. Its backoff is 25 ms.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(600);
 
 impl Injection<'_> {
     pub(super) async fn lose_reply(&self, call: Option<Held>) -> Result<(), FaultError> {
         let reply = self.given_or_next(call).await?;
         let name = reply.request.describe();
         self.record(&format!("Dropped {}'s reply to a committed {name}.", member_name(reply.member())));
+        self.relay.traffic().record_failure(&reply.request);
         let _silence = reply.lose(&self.handle.hits);
         self.last().await;
         self.record(&format!("Closed the connection of the {name}."));
+        Ok(())
+    }
+
+    /// Fails a call with the error that etcd returns if it loses its leader during the call.
+    pub(super) async fn fail_call(&self, call: Option<Held>) -> Result<(), FaultError> {
+        let call = self.given_or_next(call).await?;
+        let request = call.request.clone();
+        let error = match (request.requires_leader, request.is_mutation()) {
+            (true, _) => Error::NoLeader,
+            (false, true) => Error::Timeout,
+            (false, false) => Error::LeaderChanged,
+        };
+        let message = error.to_string();
+        call.hit(&self.handle.hits);
+        if !call.fail(&message) {
+            return Ok(());
+        }
+        self.relay.traffic().record_failure(&request);
+        self.record(&format!("Failed {} with {message:?}.", request.introduce()));
+        // A call with a longer deadline would outlast the loss of a leader, so its application may rely on the library.
+        if let Some(deadline) = request.timeout.filter(|it| request.is_retried_by_library() && *it <= PROLONGED_MAX) {
+            let limit = if self.handle.is_random { deadline.min(self.step.limit) } else { deadline };
+            let _ = self.handle.unless_stopped(timeout(limit, self.fail_attempts(&request, &message))).await;
+            self.record(&format!("Also failed the client library's retries of the {}.", request.describe()));
+        }
+        Ok(())
+    }
+
+    /// Fails the library's further attempts of the call `first`, so that the error reaches the application.
+    async fn fail_attempts(&self, first: &Request, message: &str) {
+        let mut attempts = self.relay.hold_attempts(first);
+        for _ in 1..LIBRARY_ATTEMPTS {
+            let Ok(attempt) = timeout(ATTEMPT_TIMEOUT, attempts.next()).await else { break };
+            attempt.fail(message);
+        }
+    }
+
+    /// Holds an event until its stream has more events, and delivers them together.
+    pub(super) async fn delay_events(&self, event: Option<Held>) -> Result<(), FaultError> {
+        let event = self.given_or_next(event).await?;
+        let began = Instant::now();
+        event.hit(&self.handle.hits);
+        let key = event.request.keys.first().map(|key| format!(", beginning with {}", quoted(key))).unwrap_or_default();
+        self.record(&format!("Held the events of a Watch{key}."));
+        let _race = self.injector.begin_race(self.step.fault, &event.request);
+        let mut outcome = Outcome::Missed;
+        let hold = async {
+            if timeout(self.step.duration, event.until_followed()).await == Ok(true) {
+                outcome = Outcome::Hit;
+                sleep(self.step.delay).await;
+            }
+        };
+        self.hold_during(&event, hold).await;
+        self.report(outcome, began);
+        let manner = if outcome == Outcome::Hit { " together" } else { "" };
+        self.record(&format!("Delivered the events{manner}{key}."));
+        event.batch();
         Ok(())
     }
 
@@ -60,22 +124,36 @@ impl Injection<'_> {
             // With a longer delay, several writes can pass.
             sleep(SPREAD_TIME.max(self.step.delay)).await;
         };
+        self.hold_during(&call, hold).await;
+        self.report(outcome, began);
+        let name = request.describe();
+        match outcome {
+            Outcome::Hit => self.record(&format!("Delivered {part}the {name} after another write.")),
+            // `failed-call` may still take the request.
+            Outcome::Missed | Outcome::Alone => self.record(&format!("Released {part}the {name}.")),
+        }
+        if is_write && outcome == Outcome::Hit {
+            remember(&mut self.relay.traffic().overtaken, request);
+        }
+        Ok(())
+    }
+
+    /// Waits for `hold`, unless the fault must release `call` earlier.
+    async fn hold_during(&self, call: &Held, hold: impl Future<Output = ()>) {
         tokio::select! {
             biased;
             _ = self.handle.unless_stopped(hold) => {}
             () = sleep(self.step.limit), if self.handle.is_random => {}
             () = async { call.until_in_the_way().await; sleep(SPREAD_TIME).await } => {}
         }
+    }
+
+    /// Tells the picker how the hold that `began` at that time has ended.
+    fn report(&self, mut outcome: Outcome, began: Instant) {
         if outcome == Outcome::Missed && self.relay.traffic().age(|_| true).is_none_or(|age| age >= began.elapsed()) {
             outcome = Outcome::Alone;
         }
         self.handle.progress.send_modify(|progress| progress.outcome = outcome);
-        let order = if outcome == Outcome::Hit { " after another write" } else { "" };
-        self.record(&format!("Delivered {part}the {}{order}.", request.describe()));
-        if is_write && outcome == Outcome::Hit {
-            remember(&mut self.relay.traffic().overtaken, request);
-        }
-        Ok(())
     }
 
     /// Waits for a write to the keys that a client has checked before it sent the write `request` to other keys.
@@ -109,6 +187,8 @@ impl Injection<'_> {
             Fault::LostReply => "The reply to the next write will be lost.",
             Fault::LateReply => "The next reply will be held.",
             Fault::LateWrite => "The next write will be held.",
+            Fault::LateEvent => "The next event will be held.",
+            Fault::FailedCall => "The next read or write will fail.",
             _ => "The next request that is not a write will be held.",
         };
         // The test continues only after the trap is set, because all tasks share one thread.
@@ -117,7 +197,15 @@ impl Injection<'_> {
             match fault {
                 Fault::LateWrite => Ok(self.relay.catch(Request::is_write).await),
                 Fault::LateRequest => Ok(self.relay.catch(|it| !it.is_mutation()).await),
-                _ => self.relay.catch_reply(fault == Fault::LostReply).await,
+                Fault::FailedCall => loop {
+                    let call = self.relay.catch(Request::needs_leader).await;
+                    if call.can_fail() {
+                        break Ok(call);
+                    }
+                },
+                Fault::LostReply => self.relay.catch_reply(&[Stage::Committed]).await,
+                Fault::LateEvent => self.relay.catch_reply(&[Stage::Notified]).await,
+                _ => self.relay.catch_reply(&[Stage::Answered, Stage::Committed]).await,
             }
         };
         Ok(self.await_target(fault.missing_call(), next).await?.map_err(io::Error::other)?)

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use bytes::BytesMut;
+use quorate_http2::frame::{self, HEADER_BYTES, PAYLOAD_BYTES_MAX};
 use quorate_system::net;
 use quorate_tls::{Connector, Stream};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf, split};
@@ -15,8 +16,8 @@ use tokio::time::{Instant, sleep_until};
 use tower_service::Service as _;
 
 use super::{Connection, Effect, Relay};
-use crate::chaos::lock;
-use crate::chaos::tap::Piece;
+use crate::chaos::tap::{Piece, Stage, Tap};
+use crate::chaos::{events, lock};
 
 const BUFFER_BYTES: usize = 16 << 10;
 /// A stalled connection accepts this many more reads, so that the calls in them are counted.
@@ -29,6 +30,8 @@ struct Outgoing {
     bytes: BytesMut,
     stream: Option<u32>,
     is_headers: bool,
+    /// Whether the piece consists of the events of a watch.
+    is_events: bool,
     /// The number of traps that hold this piece.
     holds: Option<Arc<AtomicUsize>>,
 }
@@ -114,6 +117,7 @@ impl Relay {
                 () = connection.request_released.notified() => {}
             }
             self.until_deliverable(connection, arrived).await;
+            discard_failed_requests(connection, &mut waiting);
             to.write_all(&take_released(&mut waiting)).await?;
             to.flush().await?;
         }
@@ -147,19 +151,17 @@ impl Relay {
             if let Some(bytes) = bytes {
                 let pieces = lock(&connection.tap).reply(&bytes, self.has(Effect::MuteWatches));
                 waiting.extend(self.offer_all(connection, pieces));
-                if lock(&connection.tap).is_muted {
-                    connection.added.notify_one();
-                }
                 // Most replies are released as soon as the faults have seen them.
                 tokio::task::yield_now().await;
             }
             if connection.is_silent.load(Relaxed) {
                 return Ok(true);
             }
-            let released = take_released(&mut waiting);
-            connection.has_backlog.send_replace(waiting.iter().any(|piece| piece.stream != waiting[0].stream));
-            to.write_all(&released).await?;
+            to.write_all(&take_replies(connection, &mut waiting)).await?;
             to.flush().await?;
+            if lock(&connection.tap).must_close() {
+                break;
+            }
         }
         Ok(false)
     }
@@ -167,9 +169,10 @@ impl Relay {
     /// Lets the traps hold the requests or replies in `pieces`.
     fn offer_all(&self, connection: &Arc<Connection>, pieces: Vec<Piece>) -> Vec<Outgoing> {
         let offer = |Piece { bytes, stream, is_headers, call }| {
+            let is_events = matches!(call, Some((_, Stage::Notified)));
             let holds =
                 stream.zip(call).map(|(stream, (request, stage))| self.offer(connection, stream, request, stage));
-            Outgoing { bytes, stream, is_headers, holds }
+            Outgoing { bytes, stream, is_headers, is_events, holds }
         };
         pieces.into_iter().map(offer).collect()
     }
@@ -211,6 +214,71 @@ async fn read_replies(mut from: ReadHalf<Stream>, queue: mpsc::Sender<(Instant, 
     }
 }
 
+/// Removes the pieces of failed calls, so that the member never runs them.
+fn discard_failed_requests(connection: &Connection, waiting: &mut Vec<Outgoing>) {
+    let mut tap = lock(&connection.tap);
+    let failed: Vec<Outgoing> = waiting.extract_if(.., |piece| tap.has_failed(piece.stream)).collect();
+    for piece in failed {
+        tap.discard_request(&piece.bytes);
+        connection.reply_released.notify_one();
+    }
+}
+
+/// Applies the decisions of the faults to the `waiting` replies, and returns the bytes that the client receives now.
+fn take_replies(connection: &Connection, waiting: &mut Vec<Outgoing>) -> Vec<u8> {
+    let mut tap = lock(&connection.tap);
+    discard_failed_events(&mut tap, waiting);
+    for stream in lock(&connection.batched).drain(..) {
+        tap.shorten_reply(stream, batch_events(stream, waiting));
+    }
+    let mut bytes = take_released(waiting);
+    // The error of a watch must follow its headers, which can be waiting behind those of a held reply.
+    if !waiting.iter().any(|piece| tap.has_failed(piece.stream)) {
+        bytes.extend(tap.take_errors());
+    }
+    if tap.has_additions() {
+        connection.added.notify_one();
+    }
+    let replies: BTreeSet<_> = waiting.iter().filter(|piece| piece.is_headers).map(|piece| piece.stream).collect();
+    connection.has_backlog.send_replace(replies.len() > 1);
+    bytes
+}
+
+/// Removes the data of each failed watch from its first waiting event on, so that the watch has no gap.
+fn discard_failed_events(tap: &mut Tap, waiting: &mut Vec<Outgoing>) {
+    let mut ended = BTreeSet::new();
+    waiting.retain(|piece| {
+        if piece.is_events && tap.has_failed(piece.stream) {
+            ended.insert(piece.stream);
+        }
+        let is_discarded = ended.contains(&piece.stream) && !piece.is_headers;
+        if is_discarded {
+            tap.discard_reply(&piece.bytes);
+        }
+        !is_discarded
+    });
+}
+
+/// Joins the consecutive events of a gRPC `stream`, as far as they fit into a frame. Returns the number of bytes saved.
+fn batch_events(stream: u32, waiting: &mut Vec<Outgoing>) -> usize {
+    let mut saved = 0;
+    let mut batch: Option<&mut Outgoing> = None;
+    for piece in waiting.iter_mut().filter(|piece| piece.stream == Some(stream)) {
+        if let Some(batch) = batch.as_mut().filter(|batch| batch.is_events && piece.is_events) {
+            let data = [&batch.bytes[HEADER_BYTES..], &piece.bytes[HEADER_BYTES..]].concat();
+            if let Some(joined) = events::batch(&data).filter(|it| it.len() <= data.len().min(PAYLOAD_BYTES_MAX)) {
+                saved += data.len() - joined.len();
+                batch.bytes = frame::frame(frame::DATA, 0, stream, &joined)[..].into();
+                piece.bytes.clear();
+                continue;
+            }
+        }
+        batch = Some(piece);
+    }
+    waiting.retain(|piece| !piece.bytes.is_empty());
+    saved
+}
+
 /// Removes the pieces that can leave, and returns their bytes. Each stream stays in order, and so do all headers.
 fn take_released(waiting: &mut Vec<Outgoing>) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -244,6 +312,7 @@ mod tests {
             bytes: text.into(),
             stream: Some(stream),
             is_headers: text == text.to_uppercase(),
+            is_events: false,
             holds: None,
         };
         let mut waiting = Vec::from([("a", 3), ("B", 3), ("C", 5), ("d", 5), ("e", 1)].map(piece));

@@ -11,10 +11,10 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{Connection, Relay};
 use crate::chaos::hits::Counter;
-use crate::chaos::lock;
 use crate::chaos::request::{Intent, Request};
 use crate::chaos::tap::Stage;
 use crate::chaos::traffic::remember;
+use crate::chaos::{lock, poll};
 
 type Filter = Box<dyn Fn(&Request) -> bool + Send>;
 
@@ -22,8 +22,10 @@ type Filter = Box<dyn Fn(&Request) -> bool + Send>;
 #[derive(Default)]
 pub(super) struct Traps {
     requests: Vec<(Filter, Counter, mpsc::UnboundedSender<Held>)>,
-    /// Each of these takes one reply. With `true`, it takes only the reply to a committed write.
-    replies: Vec<(bool, oneshot::Sender<Held>)>,
+    /// Each of these takes the further attempts of a failed call, which no other trap sees.
+    attempts: Vec<(Request, mpsc::UnboundedSender<Held>)>,
+    /// Each of these takes one reply at any of its stages.
+    replies: Vec<(&'static [Stage], oneshot::Sender<Held>)>,
     /// Receives all requests and replies, apart from renewals and the replies that a test has asked for.
     calls: Option<mpsc::UnboundedSender<Held>>,
     commits: Vec<(Filter, oneshot::Sender<()>)>,
@@ -62,10 +64,17 @@ impl Relay {
         self.hold(&Counter::default(), is_selected).next().await
     }
 
-    /// Holds the next reply. With `needs_commit`, it must acknowledge a write.
-    pub(in crate::chaos) fn catch_reply(&self, needs_commit: bool) -> oneshot::Receiver<Held> {
+    /// Holds the further attempts that a client's library makes for the call `first`.
+    pub(in crate::chaos) fn hold_attempts(&self, first: &Request) -> Trap {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        lock(&self.traps).attempts.push((first.clone(), sender));
+        Trap(receiver)
+    }
+
+    /// Holds the next reply at any of these `stages`.
+    pub(in crate::chaos) fn catch_reply(&self, stages: &'static [Stage]) -> oneshot::Receiver<Held> {
         let (sender, receiver) = oneshot::channel();
-        lock(&self.traps).replies.push((needs_commit, sender));
+        lock(&self.traps).replies.push((stages, sender));
         receiver
     }
 
@@ -95,11 +104,6 @@ impl Relay {
         stage: Stage,
     ) -> Arc<AtomicUsize> {
         self.traffic().refine(&mut request);
-        match stage {
-            Stage::Sent => self.record(connection, &request),
-            Stage::Answered => self.traffic().record_reply(&request),
-            Stage::Committed => {}
-        }
         let holds = Arc::<AtomicUsize>::default();
         let hold = || {
             holds.fetch_add(1, Relaxed);
@@ -112,6 +116,14 @@ impl Relay {
                 holds: Arc::clone(&holds),
             }
         };
+        if stage == Stage::Sent && lock(&self.traps).take_attempt(&request, hold) {
+            return holds;
+        }
+        match stage {
+            Stage::Sent => self.record(connection, &request),
+            Stage::Answered => self.traffic().record_reply(&request),
+            Stage::Committed | Stage::Notified => {}
+        }
         lock(&self.traps).spring(&request, stage, hold);
         holds
     }
@@ -127,6 +139,12 @@ impl Relay {
 }
 
 impl Traps {
+    /// Returns whether `request` is another attempt of a failed call. That call's trap then receives the result of `hold`.
+    fn take_attempt(&mut self, request: &Request, hold: impl Fn() -> Held) -> bool {
+        self.attempts.retain(|(_, sender)| !sender.is_closed());
+        self.attempts.iter().any(|(first, sender)| request.is_attempt_of(first) && sender.send(hold()).is_ok())
+    }
+
     /// Sends the result of `hold` to each trap that selects `request` at this stage.
     fn spring(&mut self, request: &Request, stage: Stage, hold: impl Fn() -> Held) {
         self.requests.retain(|(_, _, sender)| !sender.is_closed());
@@ -140,7 +158,7 @@ impl Traps {
                     let _ = sender.send(held);
                 }
             }
-            Stage::Answered => {}
+            Stage::Answered | Stage::Notified => {}
             Stage::Committed => {
                 for (_, report) in self.commits.extract_if(.., |(is_selected, _)| is_selected(request)) {
                     let _ = report.send(());
@@ -150,8 +168,7 @@ impl Traps {
         if request.is_renewal() {
             return;
         }
-        let takes = |needs_commit: bool| if needs_commit { stage == Stage::Committed } else { stage != Stage::Sent };
-        if let Some(index) = self.replies.iter().rposition(|(needs_commit, _)| takes(*needs_commit)) {
+        if let Some(index) = self.replies.iter().rposition(|(stages, _)| stages.contains(&stage)) {
             let _ = self.replies.remove(index).1.send(hold());
         } else if let Some(calls) = &self.calls {
             let _ = calls.send(hold());
@@ -172,7 +189,7 @@ impl Held {
 
     pub(in crate::chaos) fn hit(&self, hits: &Counter) {
         match self.stage {
-            Stage::Sent => lock(&self.connection.tap).hit_stream(self.stream, hits),
+            Stage::Sent | Stage::Notified => lock(&self.connection.tap).hit_stream(self.stream, hits),
             // The tap forgets a call once it has seen the reply.
             Stage::Answered | Stage::Committed => lock(hits).calls += 1,
         }
@@ -188,6 +205,37 @@ impl Held {
         Silence(Arc::clone(&self.connection))
     }
 
+    /// Returns whether a member that has lost its leader would fail this call now, and the relay can do the same.
+    pub(in crate::chaos) fn can_fail(&self) -> bool {
+        let needs_leader = match self.stage {
+            Stage::Sent => self.request.needs_leader(),
+            Stage::Notified => self.request.requires_leader,
+            Stage::Answered | Stage::Committed => false,
+        };
+        needs_leader && lock(&self.connection.tap).can_fail(self.stream)
+    }
+
+    /// Ends this call with the code `Unavailable` and `message`. Returns whether its client was still waiting.
+    pub(in crate::chaos) fn fail(self, message: &str) -> bool {
+        self.connection.reply_released.notify_one();
+        lock(&self.connection.tap).fail(self.stream, message)
+    }
+
+    /// Waits until this event's stream has more events, or has ended. Returns whether it has more.
+    pub(in crate::chaos) async fn until_followed(&self) -> bool {
+        let count = || lock(&self.connection.tap).notifications(self.stream);
+        let before = count();
+        poll(|| count() != before).await;
+        count() > before
+    }
+
+    /// Releases this event in one response with the events behind it. HTTP/1, which has stream 0, keeps its responses.
+    pub(in crate::chaos) fn batch(self) {
+        if self.stream != 0 {
+            lock(&self.connection.batched).push(self.stream);
+        }
+    }
+
     /// Waits until this is a reply that keeps the reply to another call waiting.
     pub(in crate::chaos) async fn until_in_the_way(&self) {
         let mut has_backlog = self.connection.has_backlog.subscribe();
@@ -200,12 +248,25 @@ impl Held {
     }
 }
 
+/// The call continues once all clones are dropped.
+impl Clone for Held {
+    fn clone(&self) -> Self {
+        self.holds.fetch_add(1, Relaxed);
+        Self {
+            request: self.request.clone(),
+            connection: Arc::clone(&self.connection),
+            holds: Arc::clone(&self.holds),
+            ..*self
+        }
+    }
+}
+
 impl Drop for Held {
     fn drop(&mut self) {
         self.holds.fetch_sub(1, Relaxed);
         match self.stage {
             Stage::Sent => self.connection.request_released.notify_one(),
-            Stage::Answered | Stage::Committed => self.connection.reply_released.notify_one(),
+            Stage::Answered | Stage::Committed | Stage::Notified => self.connection.reply_released.notify_one(),
         }
     }
 }
