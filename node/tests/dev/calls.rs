@@ -155,7 +155,7 @@ async fn held_events_arrive_in_one_response() {
 async fn a_watch_that_requires_a_leader_fails_without_a_gap() {
     let (_dev, port) = start("failed-call --steps 1:Watch", "1");
     let mut watch = watch(port).await;
-    for revision in 2..20 {
+    for revision in 2..100 {
         put(port, "YWFh");
         match next_revisions(&mut watch).await {
             Ok(revisions) => assert_eq!(revisions, [revision]),

@@ -11,13 +11,13 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::faults::{FaultError, Injection};
 use super::hits::Counter;
-use super::lock;
 use super::picker::Outcome;
 use super::relay::{Held, Relay, Stall};
 use super::request::{Intent, Request};
 use super::schedule::{Fault, Plan, Step};
 use super::timeline::Timeline;
 use super::traffic::AIM_TIMEOUT;
+use super::{lock, poll};
 use crate::cluster::{Action, Cluster};
 
 /// How long the schedule waits for a fault to begin, and for it to end after its duration. A fault that needs longer,
@@ -25,6 +25,10 @@ use crate::cluster::{Action, Cluster};
 const WAIT_MAX: Duration = Duration::from_secs(2);
 /// How long the schedule waits for a fault to begin that is sure to have a target, such as the holder of a lock.
 const SLOW_WAIT_MAX: Duration = Duration::from_secs(6);
+/// The clients have recovered from a fault once they have received this many replies.
+const RECOVERY_REPLIES: u64 = 8;
+/// How long the next fault waits for those replies.
+const RECOVERY_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The number of faults in a row that can give way without a pause. Otherwise an idle schedule would spin.
 const SKIPS_MAX: usize = 2;
 
@@ -177,6 +181,20 @@ impl Injector {
         self.plan.as_ref().is_none_or(|plan| others.len() < plan.overlap)
     }
 
+    /// Lets busy clients do some work before `step`. Otherwise they would only retry, and each fault would hide the
+    /// effects of the previous one. For example, a compaction makes a client replace the cache that has just become wrong.
+    pub(super) async fn until_clients_progress(&self, step: &Step) {
+        let is_paced = self.plan.as_ref().is_some_and(|plan| plan.overlap == 1 && plan.only.is_none());
+        if is_paced && !step.is_urgent && self.relay.traffic().has(Request::is_prompt) {
+            let goal = self.relay.traffic().replies + RECOVERY_REPLIES;
+            let progress = async {
+                poll(|| self.relay.traffic().replies >= goal).await;
+                poll(|| !self.has_race(|_, _| true)).await;
+            };
+            let _ = timeout(RECOVERY_WAIT_MAX.min(step.limit), progress).await;
+        }
+    }
+
     /// Returns whether a fault is waiting for a long lease to expire.
     pub(super) fn awaits_long_lease(&self) -> bool {
         !self.select(|fault| fault.is_active() && fault.progress.borrow().is_in_background).is_empty()
@@ -217,6 +235,7 @@ impl Injector {
         let mut turns = Vec::new();
         let mut gap = Duration::ZERO;
         let mut skips = 0;
+        let mut needs_recovery = false;
         let mut has_given_way = false;
         for mut step in steps {
             if turns.len() == overlap {
@@ -226,6 +245,10 @@ impl Injector {
                 first_call = None;
                 sleep_until((Instant::now() + gap).max(began + step.turn.at)).await;
             }
+            if needs_recovery && !step.fault.awaits_target() && self.select(|fault| self.needs_turn(fault)).is_empty() {
+                self.until_clients_progress(&step).await;
+                needs_recovery = false;
+            }
             // A fault whose target has appeared late takes its turn now, because the next fault could mask its effect.
             while overlap == 1
                 && !has_given_way
@@ -233,6 +256,7 @@ impl Injector {
             {
                 first_call = None;
                 Arc::clone(self).take_turn(late).await;
+                self.until_clients_progress(&step).await;
                 sleep(step.gap).await;
             }
             if *self.random.borrow() != Random::Running {
@@ -247,6 +271,7 @@ impl Injector {
             if let Some(fault) = fault.filter(|_| !step.gives_way && self.expects_target(step.fault)) {
                 first_call = None;
                 turns.push(task::spawn(Arc::clone(self).take_turn(fault)));
+                needs_recovery = true;
                 skips = 0;
             } else {
                 skips = (skips + 1) % (SKIPS_MAX + 1);
@@ -296,8 +321,12 @@ impl Injector {
         let aims_at_lock =
             fault.step.fault == Fault::LeaseExpiry && !self.awaits_long_lease() && self.expects_locked_work();
         self.calm.fetch_add(aims_at_lock.into(), Relaxed);
-        let is_slow = aims_at_lock || !fault.step.fault.awaits_target();
-        fault.until_turn_ends(if is_slow { SLOW_WAIT_MAX } else { WAIT_MAX }).await;
+        let wait = match fault.step.fault {
+            Fault::LeaseExpiry if !aims_at_lock => WAIT_MAX,
+            Fault::Compaction => RECOVERY_WAIT_MAX + WAIT_MAX,
+            _ => SLOW_WAIT_MAX,
+        };
+        fault.until_turn_ends(wait).await;
         self.calm.fetch_sub(aims_at_lock.into(), Relaxed);
     }
 }

@@ -159,7 +159,7 @@ impl Picker {
             _ if self.step.fault.fails_calls() && context.is_last_attempt => false,
             _ if history.continues => context.has_premise,
             true => self.wants_first(now, request, &mut history, context),
-            false => self.wants_repeat(now, &history, context),
+            false => self.wants_repeat(now, request, &history, context),
         };
         let step = if is_due && self.running < RUNNING_MAX { self.draw(request, &mut history, context) } else { None };
         let pick = step.map(|step| {
@@ -256,8 +256,10 @@ impl Picker {
             left if opens_no_gap || left < self.first_budget.size / 3 => history.rng.chance(1, 6),
             // Most programs begin with such a call, and its retries would take a second from every run.
             _ if self.step.fault == Fault::FailedCall && context.is_routine && request.is_retried_by_library() => {
-                history.rng.chance(1, 6)
+                history.rng.chance(1, 16)
             }
+            // The client would replace its cache before it has shown the effects of the first batch.
+            _ if self.step.fault == Fault::FailedCall && request.rpc == Rpc::Watch => history.rng.chance(1, 3),
             // Even a test with a single call meets a fault in every seed.
             _ if self.step.fault == Fault::LateReply => true,
             // Some seeds spare a call, because its fault could hide another bug.
@@ -265,11 +267,18 @@ impl Picker {
         }
     }
 
-    fn wants_repeat(&self, now: Duration, history: &History, context: Context) -> bool {
+    fn wants_repeat(&self, now: Duration, request: &Request, history: &History, context: Context) -> bool {
         let passes_min = if context.is_obstructed { OBSTRUCTED_PASSES_MIN } else { PASSES_MIN };
         // A closed connection would discard a held write.
         let may_fail = history.has_passed && self.passes >= passes_min && !context.is_racing;
-        let is_useful = if self.step.fault.fails_calls() { may_fail } else { !context.is_routine };
+        let is_useful = match self.step.fault {
+            Fault::LostReply => may_fail,
+            _ if context.is_routine => false,
+            Fault::FailedCall => may_fail,
+            // This write may be the one that a held call or event waits for.
+            Fault::LateWrite if context.is_racing => false,
+            _ => !request.keys.has_revision,
+        };
         is_useful && !context.needs_calm && now >= history.rests_until && !self.repeat_budget.left(now).is_zero()
     }
 

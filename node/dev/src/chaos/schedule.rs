@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_core::rng::Rng;
 use quorate_member::rpc::Rpc;
 
-/// The time between two faults, in milliseconds.
+/// The least time between two faults, in milliseconds.
 const GAP_MS: Range<u64> = 100..400;
 /// The time from the first connection to the first round, in milliseconds, unless that round begins with the first call.
 const FIRST_GAP_MS: Range<u64> = 400..1000;
@@ -280,6 +280,8 @@ pub(crate) struct Step {
     pub(super) delay: Duration,
     /// Whether `lease-expiry` prefers the work under a lock to a renewal.
     pub(super) prefers_lock: bool,
+    /// Whether this kind is named in `--faults`, or opens this seed. A short run must then meet it.
+    pub(super) is_urgent: bool,
     /// Whether the next step starts at once, while this one looks for its target.
     pub(super) gives_way: bool,
     /// The index of the member to partition, kill or pause, or `None` for the current leader.
@@ -309,6 +311,7 @@ impl Step {
             limit: Duration::ZERO,
             delay: Duration::from_millis(100),
             prefers_lock: false,
+            is_urgent: true,
             gives_way: false,
             member: None,
             lease: None,
@@ -339,7 +342,8 @@ fn schedule(seed: u64, faults: &[Fault], named: &[Fault], size: usize) -> impl I
     let mut opener = others.get((seed % count) as usize).copied();
     let meets_first_call = (seed / count + seed % count) % 3 == 2;
     let start = if meets_first_call { Duration::ZERO } else { draw_ms(&mut rng, FIRST_GAP_MS) };
-    let opens_with_lease = opener == Some(Fault::LeaseExpiry) || named.contains(&Fault::LeaseExpiry);
+    let urgent: Vec<Fault> =
+        if named.iter().all(|it| it.hits_calls()) { opener.into_iter().collect() } else { named.into() };
     let mut has_lost_lease = false;
     (1..).map_while(move |number| {
         if left.is_empty() {
@@ -347,7 +351,8 @@ fn schedule(seed: u64, faults: &[Fault], named: &[Fault], size: usize) -> impl I
         }
         let fault = (!left.is_empty()).then(|| left.remove(0))?;
         let prefers_lock = !has_lost_lease || rng.chance(1, 2);
-        let gives_way = fault == Fault::LeaseExpiry && !has_lost_lease && !opens_with_lease;
+        let is_urgent = urgent.contains(&fault);
+        let gives_way = fault == Fault::LeaseExpiry && !has_lost_lease && !is_urgent;
         has_lost_lease |= fault == Fault::LeaseExpiry;
         Some(Step {
             turn: Turn { number, at: if fault.hits_calls() { Duration::ZERO } else { start }, method: None },
@@ -357,6 +362,7 @@ fn schedule(seed: u64, faults: &[Fault], named: &[Fault], size: usize) -> impl I
             limit: if fault.hits_calls() { CALL_FAULT_MAX } else { PROLONGED_MAX },
             delay: draw_ms(&mut rng, 20..250),
             prefers_lock,
+            is_urgent,
             gives_way,
             member: rng.chance(2, 3).then(|| rng.below(size as u64) as usize),
             lease: None,
@@ -369,6 +375,7 @@ fn schedule(seed: u64, faults: &[Fault], named: &[Fault], size: usize) -> impl I
 ///
 /// The faults that wait for a target come early, and again halfway through the rest. They cost no time without a target.
 fn round(rng: &mut Rng, mut kinds: Vec<Fault>, named: &[Fault], opener: Option<Fault>) -> Vec<Fault> {
+    const PLACES: u64 = u64::MAX;
     kinds.sort_by_cached_key(|fault| {
         let is_named = named.contains(fault);
         let is_early = [
@@ -378,8 +385,12 @@ fn round(rng: &mut Rng, mut kinds: Vec<Fault>, named: &[Fault], opener: Option<F
             Some(*fault) == opener,
             fault.awaits_target(),
         ];
-        // Only a partition makes a member serve stale data, so it tends to come before the remaining kinds.
-        let places = if *fault == Fault::Partition { u64::MAX / 3 } else { u64::MAX };
+        // Only these kinds show stale data and missing deadlines, so they tend to come before the remaining ones.
+        let places = match fault {
+            Fault::Partition => PLACES / 8,
+            Fault::Hang => PLACES / 3,
+            _ => PLACES,
+        };
         (std::cmp::Reverse(is_early), rng.below(places))
     });
     let again: Vec<Fault> = kinds.iter().copied().filter(|fault| fault.awaits_target()).collect();

@@ -26,6 +26,8 @@ pub(super) struct Traffic {
     requests: VecDeque<(Request, Instant, usize)>,
     /// The TTLs that clients have asked for.
     pub(super) ttls: VecDeque<Duration>,
+    /// The number of replies so far, apart from those to renewals.
+    pub(super) replies: u64,
     claims: VecDeque<(Lock, i64)>,
     /// The renewed leases, each with the time of its latest renewal.
     renewed: VecDeque<(i64, Instant)>,
@@ -69,6 +71,7 @@ impl Traffic {
     }
 
     pub(super) fn record_reply(&mut self, request: &Request) {
+        self.replies += u64::from(!request.is_renewal());
         if request.keys.is_read_only() && !self.is_queuing(request) {
             remember(&mut self.reads, (request.keys.clone(), Instant::now()));
         }
@@ -98,9 +101,11 @@ impl Traffic {
         reads.find(|keys| **keys != request.keys && changes(keys)).cloned()
     }
 
-    /// Returns whether another call has recently read any keys of `request`.
+    /// Returns whether another call has recently read any keys of `request`. For a write without a comparison, a
+    /// comparison by another write counts too.
     pub(super) fn has_read(&self, request: &Request) -> bool {
-        let is_read = |it: &Request| it != request && it.is_prompt() && it.keys.is_read_only();
+        let is_read =
+            |it: &Request| it != request && it.is_prompt() && (it.keys.is_read_only() || request.keys.is_write_only());
         self.age(|it| is_read(it) && request.keys.are_read_by(&it.keys)).is_some()
     }
 

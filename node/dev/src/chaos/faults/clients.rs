@@ -13,6 +13,7 @@ use crate::chaos::lock;
 use crate::chaos::processes::{Process, owners};
 use crate::chaos::relay::{Effect, Held, Stall};
 use crate::chaos::request::Request;
+use crate::chaos::schedule::Fault;
 use crate::chaos::traffic::AIM_TIMEOUT;
 
 /// How long a random compaction waits for a watcher to miss an event.
@@ -89,10 +90,19 @@ impl Injection<'_> {
         if !self.handle.is_random {
             return if has_watcher() { self.compact_under_watches().await } else { Err(FaultError::NoWatcher) };
         }
+        let watcher = async {
+            let is_ready = || has_watcher() && self.injector.has_room_for(self.handle);
+            poll(is_ready).await;
+            self.injector.until_clients_progress(&self.step).await;
+            poll(|| {
+                is_ready() && (self.step.is_urgent || !self.injector.has_race(|fault, _| fault == Fault::LateEvent))
+            })
+            .await;
+        };
         let target = async {
             tokio::select! {
                 page = self.relay.catch(Request::is_pinned_list) => Some(page),
-                () = poll(|| has_watcher() && self.injector.has_room_for(self.handle)) => None,
+                () = watcher => None,
             }
         };
         let page = match self.await_target("no client was watching", target).await? {

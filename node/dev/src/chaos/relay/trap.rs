@@ -121,8 +121,8 @@ impl Relay {
         }
         match stage {
             Stage::Sent => self.record(connection, &request),
-            Stage::Answered => self.traffic().record_reply(&request),
-            Stage::Committed | Stage::Notified => {}
+            Stage::Answered | Stage::Committed => self.traffic().record_reply(&request),
+            Stage::Notified => {}
         }
         lock(&self.traps).spring(&request, stage, hold);
         holds
