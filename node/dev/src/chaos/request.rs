@@ -143,6 +143,10 @@ impl Request {
         self.rpc == Rpc::Watch && !self.keys.has_revision
     }
 
+    pub(super) fn reads_one_key(&self) -> bool {
+        self.rpc == Rpc::Range && self.keys.is_read_only() && !self.keys.has_range()
+    }
+
     /// Returns whether this request reads a range at a given revision, as the later pages of a list do.
     pub(super) fn is_pinned_list(&self) -> bool {
         self.rpc == Rpc::Range && self.keys.has_revision && self.keys.has_range()

@@ -132,6 +132,15 @@ impl Traffic {
         self.claims.iter().any(|(lock, _)| lock.covers(key))
     }
 
+    /// Returns whether `request` reads the key of a lock, as a holder does to check that it still has the lock.
+    pub(super) fn checks_lock(&self, request: &Request) -> bool {
+        request.reads_one_key() && request.keys.first().is_some_and(|key| self.is_lock(key))
+    }
+
+    pub(super) fn has_lock_checks(&self) -> bool {
+        self.age(|it| self.checks_lock(it)).is_some()
+    }
+
     /// Returns the members that have recently received a selected request. They may repeat.
     pub(super) fn members(&self, is_selected: impl Fn(&Request) -> bool) -> Vec<usize> {
         let recent = self.requests.iter().filter(|(request, at, _)| at.elapsed() < RECENT && is_selected(request));

@@ -139,7 +139,7 @@ impl Injection<'_> {
     }
 
     /// Waits for `hold`, unless the fault must release `call` earlier.
-    async fn hold_during(&self, call: &Held, hold: impl Future<Output = ()>) {
+    pub(super) async fn hold_during(&self, call: &Held, hold: impl Future<Output = ()>) {
         tokio::select! {
             biased;
             _ = self.handle.unless_stopped(hold) => {}
@@ -203,9 +203,9 @@ impl Injection<'_> {
                         break Ok(call);
                     }
                 },
-                Fault::LostReply => self.relay.catch_reply(&[Stage::Committed]).await,
-                Fault::LateEvent => self.relay.catch_reply(&[Stage::Notified]).await,
-                _ => self.relay.catch_reply(&[Stage::Answered, Stage::Committed]).await,
+                Fault::LostReply => self.relay.catch_reply(|_, stage| stage == Stage::Committed).await,
+                Fault::LateEvent => self.relay.catch_reply(|_, stage| stage == Stage::Notified).await,
+                _ => self.relay.catch_reply(|_, stage| stage != Stage::Notified).await,
             }
         };
         Ok(self.await_target(fault.missing_call(), next).await?.map_err(io::Error::other)?)

@@ -92,7 +92,11 @@ impl Injection<'_> {
         let (mut target, mut held) = self.await_target(reason, self.find_target(false)).await?;
         for strikes in 1.. {
             let had_lock = target.lock.is_some();
-            let was_claim = held.as_ref().is_some_and(|it| matches!(it.request.intent, Intent::Claim(..)));
+            // The faults of single calls would keep the next holder from working at the same time.
+            let outside_race = held
+                .as_ref()
+                .filter(|it| matches!(it.request.intent, Intent::Claim(..)) || it.request.reads_one_key())
+                .map(|it| self.injector.begin_race(self.step.fault, &it.request));
             let is_missed = self.take_lease(target, held).await? == Outcome::Missed;
             // The client may have given the lease up before it expired.
             let has_lost_lease = self.handle.is_felt();
@@ -100,9 +104,11 @@ impl Injection<'_> {
                 // The next fault would hide how the clients react.
                 self.last().await;
             }
+            let was_outside = outside_race.is_some();
+            drop(outside_race);
             // The relay cannot tell which writes need the lock, or when the holder works outside the cluster.
             let may_have_missed =
-                !has_lost_lease || is_missed || was_claim || (had_lock && self.relay.traffic().has_new_writes());
+                !has_lost_lease || is_missed || was_outside || (had_lock && self.relay.traffic().has_new_writes());
             if !may_have_missed || strikes == STRIKES_MAX || self.handle.progress.borrow().is_in_background {
                 break;
             }
@@ -133,6 +139,7 @@ impl Injection<'_> {
         self.record(&format!("Stalled the renewals of lease {:016x} (TTL {}s).{role}", lease.id, lease.granted_ttl));
         self.explain("the lease was not lost while a client renewed it");
 
+        let check = held.take_if(|held| held.request.reads_one_key());
         let write = held.take_if(|held| held.request.is_write() || held.request.intent == Intent::Unlock);
         let can_wait = write.as_ref().map_or(!is_working, |it| it.request.time_left() >= lease.ttl() + HANDOVER_TIME);
         let is_early = self.may_revoke() && (!can_wait || lease.ttl() > NATURAL_TTL_MAX);
@@ -154,7 +161,10 @@ impl Injection<'_> {
             self.record(event);
             Ok(())
         };
-        let outcome = match (write, held_lock) {
+        let outcome = match (write.or(check), held_lock) {
+            (Some(check), Some(held_lock)) if check.request.reads_one_key() => {
+                self.lose_after_check(check, held_lock, loss).await?
+            }
             (Some(write), Some(held_lock)) => self.lose_during(write, lease, &held_lock, loss).await?,
             (None, Some(held_lock)) if self.step.prefers_lock && !is_early => {
                 self.lose_during_any_write(lease, &held_lock, loss).await?
@@ -170,6 +180,25 @@ impl Injection<'_> {
         };
         self.record("Delivered the delayed data.");
         Ok(outcome)
+    }
+
+    /// Lets the holder `check` its lock, but holds the reply until the lock has a new holder. Both then begin to work.
+    async fn lose_after_check(
+        &self,
+        check: Held,
+        held_lock: Lock,
+        loss: impl Future<Output = Result<(), FaultError>>,
+    ) -> Result<Outcome, FaultError> {
+        let request = check.request.clone();
+        let reply = self.relay.catch_reply(move |it, _| *it == request);
+        drop(check);
+        let Ok(Ok(reply)) = timeout(SUCCESSOR_TIMEOUT, reply).await else { return Ok(Outcome::Missed) };
+        self.record(&format!("Held the reply to {}.", reply.request.introduce()));
+        let claimed =
+            self.relay.next_commit(move |it| matches!(&it.intent, Intent::Claim(lock, _) if *lock == held_lock));
+        self.handle.unless_stopped(loss).await??;
+        self.hold_during(&reply, async { _ = timeout(AIM_TIMEOUT, claimed).await }).await;
+        Ok(Outcome::Hit)
     }
 
     /// Waits for the `loss` of the lease of an idle holder. If a client writes meanwhile, continues as [`Self::lose_during`].

@@ -17,6 +17,7 @@ use crate::chaos::traffic::remember;
 use crate::chaos::{lock, poll};
 
 type Filter = Box<dyn Fn(&Request) -> bool + Send>;
+type ReplyFilter = Box<dyn Fn(&Request, Stage) -> bool + Send>;
 
 /// The things that faults are waiting for. Dropping a receiver cancels its entry.
 #[derive(Default)]
@@ -24,8 +25,8 @@ pub(super) struct Traps {
     requests: Vec<(Filter, Counter, mpsc::UnboundedSender<Held>)>,
     /// Each of these takes the further attempts of a failed call, which no other trap sees.
     attempts: Vec<(Request, mpsc::UnboundedSender<Held>)>,
-    /// Each of these takes one reply at any of its stages.
-    replies: Vec<(&'static [Stage], oneshot::Sender<Held>)>,
+    /// Each of these takes one reply.
+    replies: Vec<(ReplyFilter, oneshot::Sender<Held>)>,
     /// Receives all requests and replies, apart from renewals and the replies that a test has asked for.
     calls: Option<mpsc::UnboundedSender<Held>>,
     commits: Vec<(Filter, oneshot::Sender<()>)>,
@@ -71,10 +72,13 @@ impl Relay {
         Trap(receiver)
     }
 
-    /// Holds the next reply at any of these `stages`.
-    pub(in crate::chaos) fn catch_reply(&self, stages: &'static [Stage]) -> oneshot::Receiver<Held> {
+    /// Holds the next selected reply or event.
+    pub(in crate::chaos) fn catch_reply(
+        &self,
+        is_selected: impl Fn(&Request, Stage) -> bool + Send + 'static,
+    ) -> oneshot::Receiver<Held> {
         let (sender, receiver) = oneshot::channel();
-        lock(&self.traps).replies.push((stages, sender));
+        lock(&self.traps).replies.push((Box::new(is_selected), sender));
         receiver
     }
 
@@ -168,7 +172,9 @@ impl Traps {
         if request.is_renewal() {
             return;
         }
-        if let Some(index) = self.replies.iter().rposition(|(stages, _)| stages.contains(&stage)) {
+        if let Some(index) =
+            self.replies.iter().rposition(|(is_selected, _)| stage != Stage::Sent && is_selected(request, stage))
+        {
             let _ = self.replies.remove(index).1.send(hold());
         } else if let Some(calls) = &self.calls {
             let _ = calls.send(hold());

@@ -51,8 +51,10 @@ impl Injection<'_> {
     /// Waits until a client relies on a lease. Returns the lease, and the request to hold unless the client is idle.
     /// With `needs_work`, only the work under a lock counts.
     pub(super) async fn find_target(&self, needs_work: bool) -> (Target, Option<Held>) {
-        let is_relevant = |it: &Request| {
+        let may_revoke = self.may_revoke();
+        let is_relevant = move |it: &Request| {
             matches!(it.intent, Intent::Renew(_) | Intent::Claim(..) | Intent::Write(_) | Intent::Unlock)
+                || (may_revoke && it.reads_one_key())
         };
         let mut trap = self.relay.hold(&Counter::default(), is_relevant);
         let (mut search, mut began, mut next_inspection) = (Search::default(), Instant::now(), Instant::now());
@@ -84,8 +86,11 @@ impl Injection<'_> {
             let has_writes = self.relay.traffic().has(Request::is_write);
             let has_renewals = self.relay.traffic().has(|it| matches!(it.intent, Intent::Renew(_)));
             let insists = expects_work && has_renewals && waited < PREFERENCE_TIMEOUT;
-            let wants_work =
-                expects_work && (needs_work || self.step.prefers_lock || !insists) && Instant::now() >= next_inspection;
+            let wants_outside_work = may_revoke && (!has_writes || waited >= PREFERENCE_TIMEOUT);
+            let is_check = wants_outside_work && self.relay.traffic().checks_lock(&held.request);
+            let awaits_check = waited < PREFERENCE_TIMEOUT && self.relay.traffic().has_lock_checks();
+            let is_due = Instant::now() >= next_inspection || (is_check && !held.leases().is_empty());
+            let wants_work = expects_work && (needs_work || self.step.prefers_lock || !insists) && is_due;
             let is_wanted = if is_renewal { !needs_work && held.arrived.elapsed() < QUEUED_MAX } else { wants_work };
             if !is_wanted || must_wait {
                 continue;
@@ -94,13 +99,12 @@ impl Injection<'_> {
                 let target = match held.request.intent {
                     Intent::Renew(id) => self.inspect_renewal(id, insists && self.step.prefers_lock, &mut search).await,
                     Intent::Write(_) | Intent::Unlock if self.prefers(&held.request, waited) => {
-                        self.inspect_write(&held, waited).await
+                        self.inspect_work(&held, waited).await
                     }
-                    Intent::Claim(ref claimed, rival)
-                        if self.may_revoke() && (!has_writes || waited >= PREFERENCE_TIMEOUT) =>
-                    {
+                    Intent::Claim(ref claimed, rival) if wants_outside_work && !awaits_check => {
                         self.inspect_claim(claimed, rival, &mut search).await
                     }
+                    _ if is_check => self.inspect_work(&held, Duration::ZERO).await,
                     _ => return None,
                 };
                 if !is_renewal {
@@ -133,10 +137,10 @@ impl Injection<'_> {
         }
     }
 
-    /// Returns the holder of a lock as the target, if `write` seems to be its work.
-    async fn inspect_write(&self, write: &Held, waited: Duration) -> Result<Option<Target>, FaultError> {
+    /// Returns the holder of a lock as the target, if `call` seems to be its work.
+    async fn inspect_work(&self, call: &Held, waited: Duration) -> Result<Option<Target>, FaultError> {
         // A client may write on a connection on which it has never named its lease, or from a child process.
-        let leases = write.leases();
+        let leases = call.leases();
         let may_own = |lease: i64| leases.contains(&lease) || waited >= AIM_TIMEOUT;
         let locks = self.relay.traffic().locks(may_own);
         Ok(self.holders(locks).await?.into_iter().find(|it| may_own(it.lease.id)).map(|it| Target::of(it, true)))
