@@ -92,6 +92,8 @@ impl Injection<'_> {
         let (mut target, mut held) = self.await_target(reason, self.find_target(false)).await?;
         for strikes in 1.. {
             let had_lock = target.lock.is_some();
+            // Early in a run, the holder may not have begun its work yet.
+            let was_idle = self.step.prefers_lock && !target.is_working;
             // The faults of single calls would keep the next holder from working at the same time.
             let outside_race = held
                 .as_ref()
@@ -107,8 +109,10 @@ impl Injection<'_> {
             let was_outside = outside_race.is_some();
             drop(outside_race);
             // The relay cannot tell which writes need the lock, or when the holder works outside the cluster.
-            let may_have_missed =
-                !has_lost_lease || is_missed || was_outside || (had_lock && self.relay.traffic().has_new_writes());
+            let may_have_missed = !has_lost_lease
+                || is_missed
+                || was_outside
+                || (had_lock && (was_idle || self.relay.traffic().has_new_writes()));
             if !may_have_missed || strikes == STRIKES_MAX || self.handle.progress.borrow().is_in_background {
                 break;
             }
