@@ -79,9 +79,8 @@ impl<'a> Injection<'a> {
             Fault::LeaderChange => self.change_leader(call).await,
             Fault::Latency => self.ahead_of(call, self.add_latency()).await,
             Fault::ClientPause => self.ahead_of(call, self.pause_client()).await,
-            Fault::Partition | Fault::QuorumLoss => {
-                self.ahead_of(call, self.disturb(Action::Partition, Action::Heal)).await
-            }
+            Fault::Partition => self.ahead_of(call, self.partition()).await,
+            Fault::QuorumLoss => self.ahead_of(call, self.disturb(Action::Partition, Action::Heal)).await,
             Fault::Kill | Fault::Outage => self.ahead_of(call, self.disturb(Action::Kill, Action::Restart)).await,
             Fault::Pause => self.ahead_of(call, self.disturb(Action::Pause, Action::Resume)).await,
             Fault::LeaseExpiry => self.ahead_of(call, self.expire_lease()).await,
@@ -100,6 +99,23 @@ impl<'a> Injection<'a> {
             result = fault => result,
             never = release => never,
         }
+    }
+
+    /// Cuts a member off. A random partition is repeated if it began before the first watch or serializable read.
+    async fn partition(&self) -> Result<(), FaultError> {
+        let has_target = || {
+            let traffic = self.relay.traffic();
+            traffic.has_within(Duration::MAX, |it| match &it.intent {
+                Intent::Watch(key) => !traffic.is_lock(key),
+                intent => *intent == Intent::SerializableRead,
+            })
+        };
+        let was_early = self.handle.is_random && !has_target();
+        self.disturb(Action::Partition, Action::Heal).await?;
+        if was_early && has_target() && !self.handle.progress.borrow().is_stopping {
+            self.disturb(Action::Partition, Action::Heal).await?;
+        }
+        Ok(())
     }
 
     /// Applies `action` to one member or to all, and later undoes it.
