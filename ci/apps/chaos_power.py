@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures how often `quorate dev --chaos` finds common bugs in runs of 15 or 30 s.
 
-docs/guides/chaos.md sums up its table. It fails if a corrected application ever fails. Apart from the applications in UNSEEN,
+docs/guides/chaos.md sums up its table. It fails if a corrected application ever fails. Apart from the applications in REPORTED,
 it also fails if a bug is found in less than 80% of the runs, or shows without faults. `ci/run chaos-power` provides the programs.
 """
 
@@ -33,21 +33,28 @@ BUGS = {
 }
 # In these applications, the lease outlasts the run or the work under the lock, so they run with --revoke.
 REVOKED = {"lock-shared", "lock-slow", "external-lock", "leader", "registration"}
-# A model wrote these from public bug reports after the faults, and without knowledge of them.
-UNSEEN = {
+# A model wrote these from public bug reports, without knowledge of the faults.
+REPORTED = {
     "defaults": ("Go", "a failed read at startup counts as a missing key"),
     "backup": ("Go", "a paginated read does not pin its revision"),
     "batch": ("Go", "a watcher handles only one event per response"),
     "lock-leak": ("Go", "a failed Lock leaves its session alive"),
     "subnet": ("Go", "a host takes its expired subnet back from the new owner"),
     "index": ("Go", "a row and its index entry are written separately"),
+    # These six had no part in the design of the faults.
+    "registry": ("Go", "a service registers again with its expired lease"),
+    "tokens": ("Go", "a serializable read follows a write"),
+    "segments": ("Go", "memory is updated before a write that can fail"),
+    "routes": ("Go", "a cache is not reloaded after a compaction"),
+    "feed": ("Go", "a watch is reopened without a revision"),
+    "standby": ("Go", "a lock's key is rewritten without its lease"),
 }
-BUGS |= UNSEEN
+BUGS |= REPORTED
 
 
 def command(name: str, flags: list[str]) -> list[str]:
     if BUGS[name][0] == "Go":
-        return [str(TARGET / "clients" / ("go-unseen" if name in UNSEEN else "go-bugs")), *flags, name]
+        return [str(TARGET / "clients" / ("go-reported" if name in REPORTED else "go-bugs")), *flags, name]
     script, *arguments = ["deposits.py", "--seconds=30"] if name == "deposits" else ["bugs.py", name]
     return ["python", str(ROOT / "jepsen/clients/python" / script), *flags, *arguments]
 
@@ -100,7 +107,7 @@ def main() -> None:
         failed = sum(results[name, "corrected", seed] != "passed" for seed in options.seeds)
         print(f"| `{name}` | {' | '.join(BUGS[name])} | {found} of {count} | {failed} of {count} |")
         is_met &= failed == 0
-        if name not in UNSEEN:
+        if name not in REPORTED:
             is_met &= 10 * found >= 8 * count and results[name, "faultless", 0] == "passed"
     sys.exit(0 if is_met else "FAILED: see the logs that are listed above")
 

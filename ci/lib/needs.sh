@@ -35,7 +35,7 @@ need() {
       quorate-sim-marks | quorate-sim-mutants) program SIM_BIN quorate-sim "${name##*-}" ;;
       release-*) released_server "${name#release-}" ;;
       go-smoke) from_go jepsen/clients/go build -o "$target/clients/go-smoke" . ;;
-      go-bugs | go-cache | go-load | go-lifecycle | go-service | go-unseen) from_go jepsen/clients/go build -o "$target/clients/$name" "./${name#go-}" ;;
+      go-bugs | go-cache | go-load | go-lifecycle | go-service | go-reported) from_go jepsen/clients/go build -o "$target/clients/$name" "./${name#go-}" ;;
       go-libraries)
         from_go ci/apps/libraries build -o "$target/libraries/buggy/" ./...
         from_go ci/apps/libraries build -modfile fixed.mod -o "$target/libraries/fixed/" ./...

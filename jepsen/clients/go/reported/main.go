@@ -1,4 +1,4 @@
-// Fresh contains six applications. Each has a publicly reported bug with -buggy, and is correct without it.
+// Reported contains twelve applications. Each has a publicly reported bug with -buggy, and is correct without it.
 // The exit code is 1 for a broken invariant, and 2 for a usage error or a run that could not finish.
 package main
 
@@ -8,7 +8,9 @@ import (
 	"errors"
 	"flag"
 	"log"
+	"maps"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -25,11 +27,12 @@ var (
 	duration = flag.Duration("duration", 15*time.Second, "how long to start new work")
 	started  = time.Now()
 	// root is a unique key prefix, so runs can share a cluster.
-	root = "fresh/" + rand.Text() + "/"
+	root = "reported/" + rand.Text() + "/"
 )
 
 // Each application returns the number of operations that it has completed.
 var applications = map[string]func() int{
+	"defaults": defaults, "backup": backup, "batch": batch, "lock-leak": lockLeak, "subnet": subnet, "index": index,
 	"registry": registry, "tokens": tokens, "segments": segments, "routes": routes, "feed": feed, "standby": standby,
 }
 
@@ -38,7 +41,8 @@ func main() {
 	log.SetFlags(0)
 	run := applications[flag.Arg(0)]
 	if run == nil || flag.NArg() != 1 || os.Getenv("ETCD_ENDPOINTS") == "" {
-		log.Print("usage: ETCD_ENDPOINTS=host:port,... fresh [-buggy] [-duration 15s] registry|tokens|segments|routes|feed|standby")
+		names := strings.Join(slices.Sorted(maps.Keys(applications)), "|")
+		log.Printf("usage: ETCD_ENDPOINTS=host:port,... reported [-buggy] [-duration 15s] %s", names)
 		os.Exit(2)
 	}
 	time.AfterFunc(*duration+5*time.Minute, func() {
