@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_core::rng::Rng;
 use quorate_member::rpc::Rpc;
 
-/// The time between two faults, in milliseconds.
+/// The least time between two faults, in milliseconds.
 const GAP_MS: Range<u64> = 100..400;
 /// The time from the first connection to the first round, in milliseconds, unless that round begins with the first call.
 const FIRST_GAP_MS: Range<u64> = 400..1000;
@@ -16,7 +16,7 @@ const CALL_FAULT_MAX: Duration = Duration::from_secs(6);
 /// The longest hold of `--faults delays`.
 const BRIEF_MAX: Duration = Duration::from_millis(300);
 /// How long a fault that waits for a client to give up may last.
-const PROLONGED_MAX: Duration = Duration::from_secs(10);
+pub(super) const PROLONGED_MAX: Duration = Duration::from_secs(10);
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,6 +32,8 @@ pub(crate) enum Fault {
     LateWrite,
     LateRequest,
     LateReply,
+    LateEvent,
+    FailedCall,
     Latency,
     ClientPause,
     Outage,
@@ -39,7 +41,7 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    pub(crate) const ALL: [Self; 15] = [
+    pub(crate) const ALL: [Self; 17] = [
         Self::LostReply,
         Self::Hang,
         Self::Partition,
@@ -51,6 +53,8 @@ impl Fault {
         Self::LateWrite,
         Self::LateRequest,
         Self::LateReply,
+        Self::LateEvent,
+        Self::FailedCall,
         Self::Latency,
         Self::ClientPause,
         Self::Outage,
@@ -90,6 +94,8 @@ impl Fault {
             Self::LateWrite => "late-write",
             Self::LateRequest => "late-request",
             Self::LateReply => "late-reply",
+            Self::LateEvent => "late-event",
+            Self::FailedCall => "failed-call",
             Self::Latency => "latency",
             Self::ClientPause => "client-pause",
         }
@@ -103,12 +109,16 @@ impl Fault {
             Self::Partition => "A member is cut off from the others. Clients can still reach it.",
             Self::LeaderChange => "The leader hands over to another member.",
             Self::LeaseExpiry => "A client loses its lease, preferably while it writes under a lock.",
-            Self::Compaction => "The history is compacted while the watchers are disconnected.",
+            Self::Compaction => "The history is compacted while the watchers are disconnected, or during a list.",
             Self::Kill => "A member is killed, and later restarted.",
             Self::Pause => "A member is frozen, and later resumed.",
             Self::LateWrite => "A write is delayed, so that another one can overtake it.",
             Self::LateRequest => "A read, a new watch or another request is delayed, so that a write can overtake it.",
             Self::LateReply => "A reply is delayed, so that it is outdated when it arrives.",
+            Self::LateEvent => "A watch falls behind, and then receives several revisions in one response.",
+            Self::FailedCall => {
+                "A read or a write fails without having run, or a watch loses the leader that it requires."
+            }
             Self::Latency => "All data between the clients and the members arrives later.",
             Self::ClientPause => "A process of the command is frozen, and later resumed.",
             Self::Outage => "All members are killed, and later restarted. Not a default.",
@@ -133,7 +143,12 @@ impl Fault {
 
     /// Returns whether this fault hits single calls. Its step lasts for the whole run, and hits many of them.
     pub(crate) fn hits_calls(self) -> bool {
-        self == Self::LostReply || Self::DELAYS.contains(&self)
+        self.fails_calls() || self == Self::LateEvent || Self::DELAYS.contains(&self)
+    }
+
+    /// Returns whether this fault makes single calls return an error.
+    pub(super) fn fails_calls(self) -> bool {
+        matches!(self, Self::LostReply | Self::FailedCall)
     }
 
     /// Returns the reason for the summary, if this fault hits single calls and has found none.
@@ -142,6 +157,8 @@ impl Fault {
             Self::LostReply => "the clients committed too few writes",
             Self::LateWrite => "the clients sent too few writes",
             Self::LateRequest => "the clients sent too few requests other than writes",
+            Self::LateEvent => "the clients received too few events",
+            Self::FailedCall => "the clients sent too few reads and writes",
             _ => "the clients received too few replies",
         }
     }
@@ -158,11 +175,11 @@ impl Fault {
 
     fn draw_duration(self, rng: &mut Rng) -> Duration {
         match self {
-            Self::LeaderChange => Duration::ZERO,
+            Self::LeaderChange | Self::FailedCall => Duration::ZERO,
             // Many clients have a timeout of five seconds.
             Self::LostReply | Self::Hang if rng.chance(1, 4) => draw_ms(rng, 5500..7000),
             Self::LostReply | Self::Hang | Self::Kill | Self::Pause => draw_ms(rng, 500..2500),
-            Self::LateWrite | Self::LateRequest | Self::LateReply => draw_ms(rng, 1200..2200),
+            Self::LateWrite | Self::LateRequest | Self::LateReply | Self::LateEvent => draw_ms(rng, 1200..2200),
             Self::Latency | Self::ClientPause => draw_ms(rng, 700..1500),
             // This is long enough for an election.
             Self::Partition => draw_ms(rng, 1500..4000),
@@ -263,6 +280,10 @@ pub(crate) struct Step {
     pub(super) delay: Duration,
     /// Whether `lease-expiry` prefers the work under a lock to a renewal.
     pub(super) prefers_lock: bool,
+    /// Whether this kind is named in `--faults`, or opens this seed. A short run must then meet it.
+    pub(super) is_urgent: bool,
+    /// Whether the next step starts at once, while this one looks for its target.
+    pub(super) gives_way: bool,
     /// The index of the member to partition, kill or pause, or `None` for the current leader.
     pub(super) member: Option<usize>,
     /// The lease to expire, if a test has named it.
@@ -276,7 +297,9 @@ impl Step {
     pub(super) fn requested(fault: Fault) -> Self {
         let duration = match fault {
             // The test may be unable to stop these, because it is frozen or waits for its call.
-            Fault::ClientPause | Fault::LateWrite | Fault::LateRequest | Fault::LateReply => Duration::from_secs(3),
+            Fault::ClientPause | Fault::LateWrite | Fault::LateRequest | Fault::LateReply | Fault::LateEvent => {
+                Duration::from_secs(3)
+            }
             _ if fault.is_event() => Duration::ZERO,
             _ => Duration::MAX,
         };
@@ -288,6 +311,8 @@ impl Step {
             limit: Duration::ZERO,
             delay: Duration::from_millis(100),
             prefers_lock: false,
+            is_urgent: true,
+            gives_way: false,
             member: None,
             lease: None,
             choice: 0,
@@ -317,6 +342,8 @@ fn schedule(seed: u64, faults: &[Fault], named: &[Fault], size: usize) -> impl I
     let mut opener = others.get((seed % count) as usize).copied();
     let meets_first_call = (seed / count + seed % count) % 3 == 2;
     let start = if meets_first_call { Duration::ZERO } else { draw_ms(&mut rng, FIRST_GAP_MS) };
+    let urgent: Vec<Fault> =
+        if named.iter().all(|it| it.hits_calls()) { opener.into_iter().collect() } else { named.into() };
     let mut has_lost_lease = false;
     (1..).map_while(move |number| {
         if left.is_empty() {
@@ -324,6 +351,8 @@ fn schedule(seed: u64, faults: &[Fault], named: &[Fault], size: usize) -> impl I
         }
         let fault = (!left.is_empty()).then(|| left.remove(0))?;
         let prefers_lock = !has_lost_lease || rng.chance(1, 2);
+        let is_urgent = urgent.contains(&fault);
+        let gives_way = fault == Fault::LeaseExpiry && !has_lost_lease && !is_urgent;
         has_lost_lease |= fault == Fault::LeaseExpiry;
         Some(Step {
             turn: Turn { number, at: if fault.hits_calls() { Duration::ZERO } else { start }, method: None },
@@ -333,6 +362,8 @@ fn schedule(seed: u64, faults: &[Fault], named: &[Fault], size: usize) -> impl I
             limit: if fault.hits_calls() { CALL_FAULT_MAX } else { PROLONGED_MAX },
             delay: draw_ms(&mut rng, 20..250),
             prefers_lock,
+            is_urgent,
+            gives_way,
             member: rng.chance(2, 3).then(|| rng.below(size as u64) as usize),
             lease: None,
             choice: rng.below(1 << 16) as usize,
@@ -340,14 +371,27 @@ fn schedule(seed: u64, faults: &[Fault], named: &[Fault], size: usize) -> impl I
     })
 }
 
-/// Shuffles `kinds`. The `named` ones come first, and then `opener`.
+/// Shuffles `kinds`. `lease-expiry` comes first, because it takes a whole TTL. Next are the `named` kinds, and then `opener`.
 ///
-/// The faults that wait for a target follow, and come again halfway through the rest. They cost no time without a target.
+/// The faults that wait for a target come early, and again halfway through the rest. They cost no time without a target.
 fn round(rng: &mut Rng, mut kinds: Vec<Fault>, named: &[Fault], opener: Option<Fault>) -> Vec<Fault> {
+    const PLACES: u64 = u64::MAX;
     kinds.sort_by_cached_key(|fault| {
         let is_named = named.contains(fault);
-        let is_early = [is_named && fault.awaits_target(), is_named, Some(*fault) == opener, fault.awaits_target()];
-        (std::cmp::Reverse(is_early), rng.next_u64())
+        let is_early = [
+            *fault == Fault::LeaseExpiry,
+            is_named && fault.awaits_target(),
+            is_named,
+            Some(*fault) == opener,
+            fault.awaits_target(),
+        ];
+        // Only these kinds show stale data and missing deadlines, so they tend to come before the remaining ones.
+        let places = match fault {
+            Fault::Partition => PLACES / 8,
+            Fault::Hang => PLACES / 3,
+            _ => PLACES,
+        };
+        (std::cmp::Reverse(is_early), rng.below(places))
     });
     let again: Vec<Fault> = kinds.iter().copied().filter(|fault| fault.awaits_target()).collect();
     let second_half = kinds.split_off((kinds.len() + again.len()).div_ceil(2));
@@ -391,8 +435,8 @@ mod tests {
     #[test]
     fn every_round_has_every_fault() {
         for seed in 0..50 {
-            let faults: Vec<Fault> = schedule(seed, &Fault::ALL, &[], 3).take(4 + 39).map(|step| step.fault).collect();
-            let (calls, rounds) = faults.split_at(4);
+            let faults: Vec<Fault> = schedule(seed, &Fault::ALL, &[], 3).take(6 + 39).map(|step| step.fault).collect();
+            let (calls, rounds) = faults.split_at(6);
             for round in rounds.chunks(13) {
                 assert!(Fault::ALL.iter().all(|it| round.contains(it) != calls.contains(it)), "{faults:?}");
             }
@@ -402,7 +446,8 @@ mod tests {
     #[test]
     fn consecutive_seeds_begin_with_every_kind_and_let_it_meet_the_first_call() {
         let faults = Fault::defaults();
-        let first = |seed| schedule(seed, &faults, &[], 3).find(|step| !step.fault.hits_calls()).unwrap();
+        let first =
+            |seed| schedule(seed, &faults, &[], 3).find(|step| !step.fault.hits_calls() && !step.gives_way).unwrap();
         for start in [0, 5, 1000, u64::MAX - 27] {
             let steps: Vec<Step> = (start..start + 27).map(first).collect();
             for fault in faults.iter().filter(|fault| !fault.hits_calls()) {
@@ -415,7 +460,13 @@ mod tests {
     #[test]
     fn a_named_fault_opens_the_round_in_every_seed() {
         for seed in 0..20 {
-            assert_eq!(schedule(seed, &Fault::ALL, &[Fault::Kill], 3).nth(4).unwrap().fault, Fault::Kill);
+            assert_eq!(
+                schedule(seed, &Fault::ALL, &[Fault::Kill], 3)
+                    .find(|it| !it.fault.hits_calls() && !it.gives_way)
+                    .unwrap()
+                    .fault,
+                Fault::Kill
+            );
         }
     }
 

@@ -5,12 +5,17 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::keys::Keys;
 use super::request::{Intent, Lock, Pattern, Request};
 
 /// The number of entries in each list of recent things.
 pub(super) const RECENT_MAX: usize = 64;
 /// A request counts as recent for this long.
 const RECENT: Duration = Duration::from_secs(5);
+/// How long a client has to clean up after a failed claim or unlock, before `lease-expiry` may do that for it.
+const CLEANUP_TIME: Duration = Duration::from_secs(20);
+/// A call may rely on a read whose reply has arrived within this time.
+const PREMISE_AGE_MAX: Duration = Duration::from_millis(500);
 /// How long a fault waits for its preferred target, before it accepts another one.
 pub(super) const AIM_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -21,6 +26,8 @@ pub(super) struct Traffic {
     requests: VecDeque<(Request, Instant, usize)>,
     /// The TTLs that clients have asked for.
     pub(super) ttls: VecDeque<Duration>,
+    /// The number of replies so far, apart from those to renewals.
+    pub(super) replies: u64,
     claims: VecDeque<(Lock, i64)>,
     /// The renewed leases, each with the time of its latest renewal.
     renewed: VecDeque<(i64, Instant)>,
@@ -28,6 +35,10 @@ pub(super) struct Traffic {
     pub(super) overtaken: VecDeque<Request>,
     /// The latest requests other than renewals, with their times.
     latest: VecDeque<(Request, Instant)>,
+    /// The leases whose latest claim or unlock in a [`Lock::Queue`] has failed, with the time of that failure.
+    abandoned: VecDeque<(i64, Instant)>,
+    /// The latest reads, with the times of their replies.
+    reads: VecDeque<(Keys, Instant)>,
     /// The writes that `lease-expiry` has held.
     struck: VecDeque<Pattern>,
 }
@@ -40,7 +51,10 @@ impl Traffic {
                 remember(&mut self.renewed, (*lease, Instant::now()));
             }
             Intent::Grant(ttl) => remember(&mut self.ttls, *ttl),
-            Intent::Claim(lock, lease) => remember(&mut self.claims, (lock.clone(), *lease)),
+            Intent::Claim(lock, lease) => {
+                self.abandoned.retain(|(other, _)| other != lease);
+                remember(&mut self.claims, (lock.clone(), *lease));
+            }
             _ => {}
         }
         if !request.is_renewal() {
@@ -54,6 +68,45 @@ impl Traffic {
         self.requests.retain(|(other, _, at)| *at != member || sort(other) != sort(request) || pattern(other) != own);
         self.requests.push_front((request.clone(), Instant::now(), member));
         self.requests.truncate(RECENT_MAX);
+    }
+
+    pub(super) fn record_reply(&mut self, request: &Request) {
+        self.replies += u64::from(!request.is_renewal());
+        if request.keys.is_read_only() && !self.is_queuing(request) {
+            remember(&mut self.reads, (request.keys.clone(), Instant::now()));
+        }
+    }
+
+    /// Records that a fault has made `request` return an error.
+    pub(super) fn record_failure(&mut self, request: &Request) {
+        let is_claim_or_unlock = matches!(request.intent, Intent::Claim(..)) || request.keys.is_write_only();
+        let Some(key) = request.keys.first().filter(|_| is_claim_or_unlock) else { return };
+        let owner = self.claims.iter().find(|(_, lease)| matches!(Lock::of(key, *lease), Lock::Queue(_)));
+        if let Some((_, lease)) = owner {
+            remember(&mut self.abandoned, (*lease, Instant::now()));
+        }
+    }
+
+    /// Returns whether `lease` may hold a lock without its client's knowledge. Its expiry would hide that leak.
+    pub(super) fn is_abandoned(&self, lease: i64) -> bool {
+        self.abandoned.iter().any(|(other, at)| *other == lease && at.elapsed() < CLEANUP_TIME)
+    }
+
+    /// Returns the *premise* of `request`: other keys that were read just before it, and that change often.
+    ///
+    /// This is a guess, because one client can spread its calls over several connections.
+    pub(super) fn premise(&self, request: &Request) -> Option<Keys> {
+        let mut reads = self.reads.iter().take_while(|(_, at)| at.elapsed() < PREMISE_AGE_MAX).map(|(keys, _)| keys);
+        let changes = |keys: &Keys| self.age(|it| it != request && keys.are_written_by(&it.keys)).is_some();
+        reads.find(|keys| **keys != request.keys && changes(keys)).cloned()
+    }
+
+    /// Returns whether another call has recently read any keys of `request`. For a write without a comparison, a
+    /// comparison by another write counts too.
+    pub(super) fn has_read(&self, request: &Request) -> bool {
+        let is_read =
+            |it: &Request| it != request && it.is_prompt() && (it.keys.is_read_only() || request.keys.is_write_only());
+        self.age(|it| is_read(it) && request.keys.are_read_by(&it.keys)).is_some()
     }
 
     /// Keeps a write to a lock's own key, such as an unlock, from counting as a write of the application's data.
@@ -77,6 +130,15 @@ impl Traffic {
 
     pub(super) fn is_lock(&self, key: &[u8]) -> bool {
         self.claims.iter().any(|(lock, _)| lock.covers(key))
+    }
+
+    /// Returns whether `request` reads the key of a lock, as a holder does to check that it still has the lock.
+    pub(super) fn checks_lock(&self, request: &Request) -> bool {
+        request.reads_one_key() && request.keys.first().is_some_and(|key| self.is_lock(key))
+    }
+
+    pub(super) fn has_lock_checks(&self) -> bool {
+        self.age(|it| self.checks_lock(it)).is_some()
     }
 
     /// Returns the members that have recently received a selected request. They may repeat.

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorate_member::rpc::Rpc;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{FaultError, Injection, NATURAL_TTL_MAX, TTL_MAX};
@@ -50,8 +51,10 @@ impl Injection<'_> {
     /// Waits until a client relies on a lease. Returns the lease, and the request to hold unless the client is idle.
     /// With `needs_work`, only the work under a lock counts.
     pub(super) async fn find_target(&self, needs_work: bool) -> (Target, Option<Held>) {
-        let is_relevant = |it: &Request| {
+        let may_revoke = self.may_revoke();
+        let is_relevant = move |it: &Request| {
             matches!(it.intent, Intent::Renew(_) | Intent::Claim(..) | Intent::Write(_) | Intent::Unlock)
+                || (may_revoke && it.reads_one_key())
         };
         let mut trap = self.relay.hold(&Counter::default(), is_relevant);
         let (mut search, mut began, mut next_inspection) = (Search::default(), Instant::now(), Instant::now());
@@ -73,18 +76,21 @@ impl Injection<'_> {
                 self.explain(&FaultError::NoLease(self.injector.ttl_max()).to_string());
                 continue;
             }
-            let has_locks = !self.relay.traffic().locks(|_| true).is_empty();
+            let expects_work = self.injector.expects_locked_work();
             // Another fault would keep the lock's next holder from working.
-            let must_wait = has_locks && !self.injector.has_room_for(self.handle);
-            if !has_locks || must_wait {
+            let must_wait = expects_work && !self.injector.has_room_for(self.handle) && self.relay.is_obstructed();
+            if !expects_work || must_wait {
                 began = Instant::now();
             }
             let (waited, is_renewal) = (began.elapsed(), matches!(held.request.intent, Intent::Renew(_)));
             let has_writes = self.relay.traffic().has(Request::is_write);
             let has_renewals = self.relay.traffic().has(|it| matches!(it.intent, Intent::Renew(_)));
-            let insists = has_locks && has_renewals && waited < PREFERENCE_TIMEOUT;
-            let wants_work =
-                has_locks && (needs_work || self.step.prefers_lock || !insists) && Instant::now() >= next_inspection;
+            let insists = expects_work && has_renewals && waited < PREFERENCE_TIMEOUT;
+            let wants_outside_work = may_revoke && (!has_writes || waited >= PREFERENCE_TIMEOUT);
+            let is_check = wants_outside_work && self.relay.traffic().checks_lock(&held.request);
+            let awaits_check = waited < PREFERENCE_TIMEOUT && self.relay.traffic().has_lock_checks();
+            let is_due = Instant::now() >= next_inspection || (is_check && !held.leases().is_empty());
+            let wants_work = expects_work && (needs_work || self.step.prefers_lock || !insists) && is_due;
             let is_wanted = if is_renewal { !needs_work && held.arrived.elapsed() < QUEUED_MAX } else { wants_work };
             if !is_wanted || must_wait {
                 continue;
@@ -93,13 +99,12 @@ impl Injection<'_> {
                 let target = match held.request.intent {
                     Intent::Renew(id) => self.inspect_renewal(id, insists && self.step.prefers_lock, &mut search).await,
                     Intent::Write(_) | Intent::Unlock if self.prefers(&held.request, waited) => {
-                        self.inspect_write(&held, waited).await
+                        self.inspect_work(&held, waited).await
                     }
-                    Intent::Claim(ref claimed, rival)
-                        if self.may_revoke() && (!has_writes || waited >= PREFERENCE_TIMEOUT) =>
-                    {
+                    Intent::Claim(ref claimed, rival) if wants_outside_work && !awaits_check => {
                         self.inspect_claim(claimed, rival, &mut search).await
                     }
+                    _ if is_check => self.inspect_work(&held, Duration::ZERO).await,
                     _ => return None,
                 };
                 if !is_renewal {
@@ -132,10 +137,10 @@ impl Injection<'_> {
         }
     }
 
-    /// Returns the holder of a lock as the target, if `write` seems to be its work.
-    async fn inspect_write(&self, write: &Held, waited: Duration) -> Result<Option<Target>, FaultError> {
+    /// Returns the holder of a lock as the target, if `call` seems to be its work.
+    async fn inspect_work(&self, call: &Held, waited: Duration) -> Result<Option<Target>, FaultError> {
         // A client may write on a connection on which it has never named its lease, or from a child process.
-        let leases = write.leases();
+        let leases = call.leases();
         let may_own = |lease: i64| leases.contains(&lease) || waited >= AIM_TIMEOUT;
         let locks = self.relay.traffic().locks(may_own);
         Ok(self.holders(locks).await?.into_iter().find(|it| may_own(it.lease.id)).map(|it| Target::of(it, true)))
@@ -176,12 +181,17 @@ impl Injection<'_> {
         if awaits_work && !is_due {
             return Ok(None);
         }
+        let passed = *search.passed.entry(id).and_modify(|count| *count += 1).or_default();
+        // If clients open a session for each task, a new lease will probably be revoked before it can expire.
+        let is_new = passed == 0 && lease.granted_ttl - lease.remaining_ttl <= 1;
+        if is_new && !self.may_revoke() && self.relay.traffic().has(|it| it.rpc == Rpc::LeaseRevoke) {
+            return Ok(None);
+        }
         let locks = self.relay.traffic().locks(|claimant| claimant == id);
         let is_claimant = !locks.is_empty();
         if let Some(holder) = self.holders(locks).await?.into_iter().find(|holder| holder.lease.id == id) {
             return Ok(Some(Target::of(holder, false)));
         }
-        let passed = *search.passed.entry(id).and_modify(|count| *count += 1).or_default();
         let takes_waiter = !self.step.prefers_lock && lease.ttl() <= NATURAL_TTL_MAX;
         let is_chosen = (lease.has_keys && (!is_claimant || takes_waiter))
             || passed >= 2
@@ -241,6 +251,7 @@ impl Injection<'_> {
     /// Returns whether a random fault can take `lease` now. Only one long lease is stalled at a time.
     fn accepts(&self, lease: Lease) -> bool {
         lease.ttl() <= self.injector.ttl_max()
+            && !self.relay.traffic().is_abandoned(lease.id)
             && !(self.is_taken(lease.id) || (self.is_long(lease) && self.injector.awaits_long_lease()))
     }
 

@@ -1,4 +1,5 @@
-// Unseen contains six applications. Each has a publicly reported bug with -buggy, and is correct without it.
+// Reported contains twelve applications. Each has a publicly reported bug with -buggy, and is correct without it.
+// The exit code is 1 for a broken invariant, and 2 for a usage error or a run that could not finish.
 package main
 
 import (
@@ -7,7 +8,9 @@ import (
 	"errors"
 	"flag"
 	"log"
+	"maps"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -24,12 +27,13 @@ var (
 	duration = flag.Duration("duration", 15*time.Second, "how long to start new work")
 	started  = time.Now()
 	// root is a unique key prefix, so runs can share a cluster.
-	root = "unseen/" + rand.Text() + "/"
+	root = "reported/" + rand.Text() + "/"
 )
 
 // Each application returns the number of operations that it has completed.
 var applications = map[string]func() int{
 	"defaults": defaults, "backup": backup, "batch": batch, "lock-leak": lockLeak, "subnet": subnet, "index": index,
+	"registry": registry, "tokens": tokens, "segments": segments, "routes": routes, "feed": feed, "standby": standby,
 }
 
 func main() {
@@ -37,16 +41,27 @@ func main() {
 	log.SetFlags(0)
 	run := applications[flag.Arg(0)]
 	if run == nil || flag.NArg() != 1 || os.Getenv("ETCD_ENDPOINTS") == "" {
-		log.Print("usage: ETCD_ENDPOINTS=host:port,... unseen [-buggy] [-duration 15s] defaults|backup|batch|lock-leak|subnet|index")
+		names := strings.Join(slices.Sorted(maps.Keys(applications)), "|")
+		log.Printf("usage: ETCD_ENDPOINTS=host:port,... reported [-buggy] [-duration 15s] %s", names)
 		os.Exit(2)
 	}
+	time.AfterFunc(*duration+5*time.Minute, func() {
+		log.Print("inconclusive: the run did not finish within five minutes after -duration")
+		os.Exit(2)
+	})
 	log.Printf("ok: %d operations", run())
 }
 
 func running() bool { return time.Since(started) < *duration }
 
 func connect() *clientv3.Client {
-	client, err := clientv3.New(clientv3.Config{Endpoints: strings.Split(os.Getenv("ETCD_ENDPOINTS"), ","), Logger: zap.NewNop()})
+	client, err := clientv3.New(clientv3.Config{
+		Endpoints: strings.Split(os.Getenv("ETCD_ENDPOINTS"), ","),
+		Logger:    zap.NewNop(),
+		// Without pings, a watch could wait forever on a dead connection.
+		DialKeepAliveTime:    10 * time.Second,
+		DialKeepAliveTimeout: 10 * time.Second,
+	})
 	if err != nil {
 		log.Print(err)
 		os.Exit(2)
@@ -61,7 +76,7 @@ func once(client *clientv3.Client, op clientv3.Op) (clientv3.OpResponse, error) 
 	return client.Do(ctx, op)
 }
 
-// retry repeats a call until it succeeds. It has no limit, because an outage breaks no invariant.
+// retry repeats a call until it succeeds.
 func retry[T any](call func(context.Context) (T, error)) T {
 	for timeout := callTimeout; ; timeout += time.Second / 2 {
 		ctx, cancel := context.WithTimeout(context.Background(), timeout)
