@@ -84,6 +84,11 @@ class Runner(unittest.TestCase):
         output = self.expect(1, rows + row("c", "test -e $OUT/a", 'needs = ["idle"]'), "merge")
         self.assertRegex(output, r"(?s)\n19\n.*\na +FAILED with exit code 1.*\nb +passed.*\nc +passed")
 
+    def test_two_background_jobs_overlap(self) -> None:
+        meet = "touch $OUT/{}; until [ -e $OUT/{} ]; do sleep 0.1; done"
+        rows = [row(name, meet.format(name, other), "background = true") for name, other in ("ab", "ba")]
+        self.expect(0, "".join(rows), "merge")
+
     def test_jobs_run_together_after_the_background_and_before_later_jobs(self) -> None:
         meet = "test -e $OUT/a; touch $OUT/{}; until [ -e $OUT/{} ]; do sleep 0.1; done; sleep 1; nice | tee -a $OUT/n"
         rows = row("a", "sleep 1; touch $OUT/a", "background = true")
