@@ -54,6 +54,23 @@ class Runner(unittest.TestCase):
         rows = row("a", "(exit 7) | cat; true") + row("b", "true") + row("c", "true", tier="nightly")
         self.assertRegex(self.expect(1, rows, "merge"), r"\na +FAILED with exit code 7 .*\nb +passed .*\n$")
 
+    def test_a_resumed_run_skips_only_jobs_that_have_passed_on_the_same_source(self) -> None:
+        self.write_program("git", "echo first commit")
+        rows = row("a", "echo ran a", "size = { full = 2, reduced = 1 }") + row("b", "echo ran b; false")
+        rows += row("c", "echo ran c; if mkdir $OUT/c; then sleep 300; fi")
+        process = self.start(rows, "merge", "--resume")
+        wait("the last job has started", (self.out / "c").exists)
+        process.kill()
+        process.communicate(timeout=60)
+
+        output = self.expect(1, rows, "merge", "--resume")
+        self.assertEqual(re.findall(r"ran (\w)", output), ["b", "c"])
+        self.assertRegex(output, r"\na +passed .* in an earlier run")
+        for flags in ([], ["--resume", "--reduced"], ["--resume", "--day=1"]):
+            self.assertIn("ran a", self.expect(0, rows, "a", *flags))
+        self.write_program("git", "echo second commit")
+        self.assertIn("ran a", self.expect(0, rows, "a", "--resume"))
+
     def test_sizes_and_seeds(self) -> None:
         rows = row("a", 'seeds "$size"', "size = { full = 100, reduced = 2 }")
         for flags, seeds in (([], "300..400"), (["--reduced"], "6..8"), (["--size=5"], "15..20")):
