@@ -16,6 +16,10 @@ runs:
     - name: Allow user namespaces, which Ubuntu restricts
       shell: bash
       run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+    # In a user namespace, root has no privilege over the runner's files, and the home directory has mode 750.
+    - name: Let jobs under sudo reach the checkout
+      shell: bash
+      run: chmod o+x "$HOME"
     - name: Load the kernel modules for containers, which the machines of ci/lib/machines.py may not load
       shell: bash
       run: sudo modprobe --all overlay br_netfilter
