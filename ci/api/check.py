@@ -10,6 +10,7 @@ compare the types in signatures.
 
 import argparse
 import gc
+import os
 import re
 import subprocess
 import sys
@@ -18,7 +19,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import listing
-from crates import document
+from crates import clippy_variables, document
 from facts import Api, Fact
 
 RELEASED = Path(__file__).resolve().with_name("released.txt")
@@ -69,6 +70,9 @@ def main() -> int:
     arguments = parser.parse_args()
     gc.disable()  # Collections take most of the time while the JSON is loaded, and free nothing.
     try:
+        if arguments.quick:
+            # rustdoc needs the metadata of each library. Share it with ci/lint/check.sh instead of compiling it again.
+            os.environ.update(clippy_variables())
         released = listing.parse(RELEASED.read_text(encoding="utf-8-sig"))
         api = Api(document(RELEASED.parents[2], BUILDS[:1] if arguments.quick else BUILDS))
     except (OSError, ValueError, subprocess.CalledProcessError) as error:

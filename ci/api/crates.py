@@ -113,6 +113,13 @@ class Workspace:
         return globbed | named
 
 
+def clippy_variables() -> dict[str, str]:
+    """Returns the variables that `cargo clippy -- -D warnings` passes to Cargo, or none if Clippy is not installed."""
+    driver = Path(subprocess.check_output(["rustc", "--print=sysroot"], text=True).strip(), "bin/clippy-driver")
+    arguments = "".join(f"{word}__CLIPPY_HACKERY__" for word in ("-D", "warnings"))
+    return {"RUSTC_WORKSPACE_WRAPPER": str(driver), "CLIPPY_ARGS": arguments} if driver.exists() else {}
+
+
 def document(root: Path, builds: list[list[str]]) -> Workspace:
     """Runs `cargo doc` in `root` with each list of arguments. The last build of each library counts."""
     command = ["cargo", "metadata", "--no-deps", "--format-version=1"]
