@@ -8,8 +8,14 @@
 #   QUORATE_CI=1       install missing Debian packages, and fail instead of skipping a test
 
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+etcds=$target/etcd
+# Go compiles a third faster without inlining and debug information. Such an etcd is kept apart, so that nobody measures it.
+if [ "${QUORATE_BUILD:-}" = unoptimised ]; then
+  export GOFLAGS="${GOFLAGS:-} '-gcflags=all=-l -dwarf=false' -ldflags=-w"
+  etcds+=-unoptimised
+fi
 # Has a subdirectory for each version of etcd that `need` has provided.
-etcds=$(realpath -m "${QUORATE_ETCD_VERSIONS:-$target/etcd}")
+etcds=$(realpath -m "${QUORATE_ETCD_VERSIONS:-$etcds}")
 mkdir -p "$target"
 # On Debian, only root has programs such as nft in its PATH.
 PATH=$PATH:/usr/sbin:/sbin
@@ -266,7 +272,7 @@ rust_clients() {
     --manifest-path jepsen/clients/rust/Cargo.toml "${@:2}"
 }
 
-# from_go MODULE COMMAND ARGUMENT...: runs a Go command. All builds use the same flags, so that they share Go's cache.
+# from_go MODULE COMMAND ARGUMENT...: runs a Go command. All builds of a tier use the same flags, so that they share Go's cache.
 from_go() {
   need go
   # The compiler is faster if it collects garbage less often.
