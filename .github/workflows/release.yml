@@ -32,10 +32,6 @@ jobs:
           grep -qxF "version: ${GITHUB_REF_NAME#v}" node/deploy/helm/Chart.yaml
       - run: sudo apt-get update -qq && sudo apt-get install -y -qq rpm
       - uses: ./.github/actions/setup
-      - uses: actions/setup-go@v5
-        with:
-          go-version: stable
-          cache: false
       # The profile is published too, because the release cannot be reproduced without it.
       - run: ci/deploy/train.sh "$PROFILE_FILE" && install -D -m 644 -t target/dist "$PROFILE_FILE"
       - run: QUORATE_PROFILE=$PROFILE_FILE QUORATE_PACKAGES="deb rpm" node/deploy/release.sh target/dist

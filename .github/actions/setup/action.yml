@@ -12,6 +12,10 @@ runs:
       run: |
         rustup toolchain install "$VERSION" --no-self-update --profile minimal --component clippy,rustfmt,llvm-tools
         rustup default "$VERSION"
+    - uses: actions/setup-go@v5
+      with:
+        go-version-file: node/tls/testdata/reference/go.mod
+        cache: false
     - uses: mamba-org/setup-micromamba@v2
     - name: Allow user namespaces, which Ubuntu restricts
       shell: bash

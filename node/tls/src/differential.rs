@@ -18,7 +18,10 @@ const NOW: u32 = 1_900_000_000;
 /// Runs `check` on the fields of each case of `kind`. `check` returns whether the case was valid, or the difference.
 fn compare(kind: &str, check: impl Fn([&str; 5]) -> Result<bool, String>) {
     let seeds = std::env::var("QUORATE_SEEDS").unwrap_or_else(|_| "0..3000".to_owned());
+    let version = include_str!("../testdata/reference/go.mod").lines().find_map(|line| line.strip_prefix("go "));
     let mut go = Command::new("go");
+    // Otherwise Go would also accept any newer version.
+    go.env("GOTOOLCHAIN", format!("go{}", version.unwrap()));
     go.args(["run", ".", kind, &seeds]).current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/reference"));
     let mut child = go.stdout(Stdio::piped()).spawn().expect("this test needs go in PATH");
     let (mut different, mut count, mut valid) = (Vec::new(), 0, 0);

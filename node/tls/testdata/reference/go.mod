@@ -1,3 +1,4 @@
 module reference
 
-go 1.26
+// The tests and the workflows use exactly this version, because even patch releases change their verdicts.
+go 1.26.8
