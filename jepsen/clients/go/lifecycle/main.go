@@ -9,6 +9,7 @@ import (
 	"flag"
 	"fmt"
 	"log"
+	"math"
 	"os"
 	"os/exec"
 	"slices"
@@ -106,7 +107,11 @@ func printTable(servers []*server) {
 			for run := range etcd {
 				ratios = append(ratios, etcd[run]/ours[run])
 			}
-			cells = append(cells, withRange("%.2f", median(etcd)/median(ours), ratios))
+			ratio := withRange("%.2f", median(etcd)/median(ours), ratios)
+			if slices.Contains(etcd, math.Inf(1)) {
+				ratio = "none, because etcd failed"
+			}
+			cells = append(cells, ratio)
 		}
 		fmt.Printf("| %s |\n", strings.Join(cells, " | "))
 	}
