@@ -83,9 +83,10 @@ pub(crate) struct Requirements {
 /// Whether `path` is a device, a pipe or an open file descriptor such as `/dev/stdout`. Such a path must be written in
 /// place, because a rename would replace it for all processes.
 pub fn is_stream(path: &Path) -> bool {
-    let is_open_here = |path: &Path| path.starts_with("/proc");
+    // On macOS, `/dev/stdout` is a relative link into the directory `/dev/fd`.
+    let is_open_here = |path: &Path| path.starts_with("/proc") || path.starts_with("/dev/fd");
     path.metadata().is_ok_and(|about| !about.is_file() && !about.is_dir())
-        || path.read_link().is_ok_and(|target| is_open_here(&target))
+        || path.read_link().is_ok_and(|target| is_open_here(&path.with_file_name(target)))
         || path.parent().is_some_and(|folder| folder.canonicalize().is_ok_and(|folder| is_open_here(&folder)))
 }
 

@@ -7,6 +7,7 @@ mod command;
 mod control;
 mod parent;
 mod playground;
+mod portable;
 mod reports;
 mod tls;
 

@@ -9,8 +9,8 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use nix::sys::signal::{SigSet, Signal};
-use rustix::process::{Resource, Rlimit, getegid, getgid, getrlimit, setrlimit};
-use rustix::thread;
+use quorate_system::platform;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::{Deserialize, Serialize};
 
 use super::{DevError, note};
@@ -33,7 +33,7 @@ impl Inherited {
         let mask = SigSet::thread_get_mask().unwrap_or(SigSet::empty());
         Self {
             files: getrlimit(Resource::Nofile).current,
-            has_no_huge_pages: thread::transparent_huge_pages_are_disabled().unwrap_or(false),
+            has_no_huge_pages: platform::are_huge_pages_disabled(),
             blocked_signals: mask.iter().map(|signal| signal as i32).collect(),
         }
     }
@@ -45,8 +45,7 @@ impl Inherited {
     fn restore(encoded: &str) -> io::Result<()> {
         let Self { files, has_no_huge_pages, blocked_signals } = serde_json::from_str(encoded)?;
         setrlimit(Resource::Nofile, Rlimit { current: files, ..getrlimit(Resource::Nofile) })?;
-        // Where this fails, the server could not change the setting either.
-        let _ = thread::disable_transparent_huge_pages(has_no_huge_pages);
+        platform::set_huge_pages_disabled(has_no_huge_pages);
         let (blocked, others): (Vec<_>, _) = Signal::iterator().partition(|it| blocked_signals.contains(&(*it as i32)));
         SigSet::from_iter(blocked).thread_block()?;
         Ok(SigSet::from_iter(others).thread_unblock()?)
@@ -56,11 +55,7 @@ impl Inherited {
 /// Returns a command that passes on this process's ignored signals, and no others.
 pub(super) fn command(program: &Path) -> Command {
     let mut command = Command::new(program);
-    // glibc's `posix_spawn` makes the child ignore the signals 32 and 33. Setting the group to its current value makes
-    // the standard library use `fork` instead. A user namespace may forbid even that.
-    if getgid() == getegid() && thread::set_thread_gid(getgid()).is_ok() {
-        command.gid(getgid().as_raw());
-    }
+    platform::keep_ignored_signals(&mut command);
     command
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The process that the user starts is the *parent*. It runs each member as a child process, relays the traffic between
 //! the members so that it can cut it, and serves the console on a port of its own. The parent has only one thread that
-//! runs tasks, because the kernel kills a member when the thread that started it exits (see `process.rs`).
+//! runs tasks, because the kernel kills a member when the thread that started it exits (on Linux).
 //!
 //! This package is internal to Quorate, and can change in any release.
 #![doc(hidden)]
@@ -133,8 +133,8 @@ fn print(text: &str) {
 
 /// Runs the cluster until SIGINT or SIGTERM arrives, and returns that signal.
 ///
-/// Other signals keep their default action, so `nohup` works. If one of them kills the parent, the kernel kills the
-/// members and the cleanup process deletes the files.
+/// Other signals keep their default action, so `nohup` works. If one of them kills the parent, the members are
+/// killed and the cleanup process deletes the files.
 async fn serve(options: &Options) -> Result<SignalKind, DevError> {
     let (mut signals, mut child_exits) = listen_for_signals()?;
     let started = start(options, Arc::new(Mutex::new(Timeline::new(0, false))), print)?;

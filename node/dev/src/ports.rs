@@ -4,6 +4,7 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use quorate_system::net::BACKLOG;
+use quorate_system::process::is_portable;
 use tokio::net::{TcpListener, TcpSocket};
 
 use super::process::member_name;
@@ -16,8 +17,9 @@ pub(super) const PORT_STEP: u16 = 10;
 pub(super) enum PortError {
     #[error(
         "port {port}, which {user} needs, is already in use.\n\
-         Stop the program that listens on it (ss -ltnp 'sport = :{port}' shows it), or choose another port with {flag}.\n\
-         With {flag} 0, any free port is used."
+         Stop the program that listens on it ({} shows it), or choose another port with {flag}.\n\
+         With {flag} 0, any free port is used.",
+        show_listener(*.port)
     )]
     Busy { port: u16, user: String, flag: &'static str },
     #[error("--console-port {0} is also the port of {1}")]
@@ -39,7 +41,8 @@ pub(super) struct Reservation {
     pub(super) port: u16,
     /// The port that clients use.
     pub(super) advertised: u16,
-    socket: TcpSocket,
+    /// `None` if [`Reservation::hand_over`] had to close it.
+    socket: Option<TcpSocket>,
     /// The port on which the member serves TLS. Only the parent then uses `port`.
     pub(super) secure: Option<Box<Self>>,
 }
@@ -48,7 +51,21 @@ impl Reservation {
     /// Moves the member to a free port, and returns a listener on the advertised port.
     pub(super) fn intercept(&mut self) -> io::Result<TcpListener> {
         let hidden = Self { advertised: self.advertised, ..bind(Ipv4Addr::LOCALHOST, 0)? };
-        std::mem::replace(self, hidden).socket.listen(BACKLOG)
+        std::mem::replace(self, hidden).listen()
+    }
+
+    /// Lets the member bind its ports. On macOS, that ends the reservation, because two sockets cannot share an address there.
+    pub(super) fn hand_over(&mut self) {
+        if is_portable() {
+            self.socket = None;
+        }
+        if let Some(secure) = &mut self.secure {
+            secure.hand_over();
+        }
+    }
+
+    fn listen(self) -> io::Result<TcpListener> {
+        self.socket.expect("no member has this port").listen(BACKLOG)
     }
 
     /// Makes the member serve TLS on its port, and adds a free port without TLS.
@@ -84,7 +101,7 @@ impl Ports {
             }
             members.push(reservation);
         }
-        let listen = |Reservation { port, socket, .. }| Ok(ConsolePort { port, listener: socket.listen(BACKLOG)? });
+        let listen = |reserved: Reservation| Ok(ConsolePort { port: reserved.port, listener: reserved.listen()? });
         let console = bind(host, console_port).and_then(listen);
         let console =
             console.map_err(|error| explain(error, host, console_port, "the console".into(), "--console-port"));
@@ -97,7 +114,12 @@ fn bind(host: Ipv4Addr, port: u16) -> io::Result<Reservation> {
     socket.set_reuseaddr(true)?;
     socket.bind(SocketAddr::from((host, port)))?;
     let port = socket.local_addr()?.port();
-    Ok(Reservation { host, port, advertised: port, socket, secure: None })
+    Ok(Reservation { host, port, advertised: port, socket: Some(socket), secure: None })
+}
+
+/// Returns the command that shows which program listens on `port`.
+fn show_listener(port: u16) -> String {
+    if is_portable() { format!("lsof -i :{port}") } else { format!("ss -ltnp 'sport = :{port}'") }
 }
 
 fn explain(error: io::Error, host: Ipv4Addr, port: u16, user: String, flag: &'static str) -> PortError {

@@ -1,7 +1,6 @@
 //! The process of one member.
 //!
-//! A member asks the kernel for a SIGKILL when its parent exits. Unlike a pipe or a timer, this also works while the
-//! member is paused.
+//! A member is killed when its parent exits, even while it is paused.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -12,6 +11,7 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::SigSet;
+use quorate_system::process::signal_on_parent_exit;
 use rustix::process::{Pid, Signal};
 use serde_json::Value;
 
@@ -33,7 +33,7 @@ pub(super) fn member_name(index: usize) -> String {
 /// If this process is a member of `quorate dev`, arranges for it to be killed when the parent exits.
 pub(super) fn exit_with_parent() -> io::Result<()> {
     let Some(parent) = std::env::var_os(PARENT_VARIABLE) else { return Ok(()) };
-    rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
+    signal_on_parent_exit(Signal::KILL)?;
     // The parent has blocked SIGINT and SIGTERM for itself.
     SigSet::empty().thread_set_mask()?;
     // The parent may have exited before the request above.
@@ -75,7 +75,8 @@ pub(super) struct Status {
 
 impl Member {
     /// Returns a stopped member that keeps its data and its log in `directory`.
-    pub(super) fn new(index: usize, port: Reservation, directory: &Path, flags: &[String]) -> Self {
+    pub(super) fn new(index: usize, mut port: Reservation, directory: &Path, flags: &[String]) -> Self {
+        port.hand_over();
         let name = member_name(index);
         let (data_dir, log) = (directory.join(format!("{name}.etcd")), directory.join(format!("{name}.log")));
         Self { index, name, port, data_dir, log, flags: flags.to_vec(), state: Mutex::default() }

@@ -65,7 +65,7 @@ impl Drop for Scratch {
 /// The main function of the cleanup process.
 pub(super) fn run_cleanup() -> ExitCode {
     // With another name, this process survives `killall -9 quorate`.
-    let _ = rustix::thread::set_name(c"dev-cleanup");
+    quorate_system::platform::set_process_name(c"dev-cleanup");
     let created = create_directory();
     let reply = match &created {
         Ok(path) => [path.as_os_str().as_bytes(), b"\0"].concat(),

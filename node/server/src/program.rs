@@ -19,7 +19,7 @@ use quorate_member::service::ETCD_VERSION;
 use quorate_member::url::Url;
 use quorate_system::service_manager::{self, State};
 use quorate_system::signals::{Signals, end_by};
-use quorate_system::{argv, commit};
+use quorate_system::{argv, commit, platform};
 use tokio::signal::unix::SignalKind;
 use tokio::task::JoinSet;
 use tracing::{error, info, warn};
@@ -38,9 +38,8 @@ pub fn main() -> ExitCode {
         return code;
     }
     let inherited = quorate_dev::Inherited::read();
-    // An idle member's heap is small and scattered, so huge pages would quadruple its memory use. A failure to disable
-    // them is harmless.
-    let _ = rustix::thread::disable_transparent_huge_pages(true);
+    // An idle member's heap is small and scattered, so huge pages would quadruple its memory use.
+    platform::set_huge_pages_disabled(true);
     let args = argv::args(std::env::args_os().skip(1));
     let env = argv::variables(std::env::vars_os(), "ETCD_");
     let (args, env) = match (args, env) {
@@ -123,13 +122,11 @@ fn serve(config: &MemberConfig) -> ExitCode {
     if let Some(host) = config.default_host {
         info!(host = host.to_string(), "detected default host for advertise");
     }
-    if config.locks_memory {
-        use rustix::mm::{MlockAllFlags, mlockall};
-        // Lock pages on first use. Otherwise every thread's whole stack would be allocated.
-        if let Err(error) = mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT) {
-            let message = "--memory-mlock failed: raise the locked-memory limit (ulimit -l)";
-            warn!(error = error.to_string(), advice = unit::advice(message).as_deref(), "{message}");
-        }
+    if config.locks_memory
+        && let Err(error) = platform::lock_memory()
+    {
+        let message = "--memory-mlock failed: raise the locked-memory limit (ulimit -l)";
+        warn!(error = error.to_string(), advice = unit::advice(message).as_deref(), "{message}");
     }
     // Use at least two workers, so that the kernel can interleave a large request or a TLS handshake with heartbeats.
     let workers = std::thread::available_parallelism().map_or(2, |cores| cores.get().max(2));

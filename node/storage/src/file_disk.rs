@@ -195,7 +195,10 @@ impl Disk for FileDisk {
                 .is_none_or(|disk| disk.free_bytes.saturating_sub(bytes) >= margin_bytes(disk.bytes) / 2 * 3);
             match if fits { fallocate(&file, FallocateFlags::empty(), 0, bytes) } else { Err(Errno::NOSPC) } {
                 Ok(()) => {}
-                Err(Errno::OPNOTSUPP | Errno::NOSYS) => file.set_len(bytes)?,
+                // The first two codes differ only on macOS.
+                Err(error) if [Errno::OPNOTSUPP, Errno::NOTSUP, Errno::NOSYS].contains(&error) => {
+                    file.set_len(bytes)?
+                }
                 Err(error) => {
                     // The file may have taken all remaining space, which other writers may need.
                     self.open.remove(name);
@@ -218,7 +221,7 @@ impl Disk for FileDisk {
         if end > open.size {
             // If a write has to allocate blocks at the end of a file, XFS reserves up to twice the file's size behind
             // them. The write reports any lack of space.
-            let _ = fallocate(&open.file, FallocateFlags::KEEP_SIZE, open.size, end - open.size);
+            quorate_system::platform::preallocate(&open.file, open.size, end - open.size);
             open.size = end;
         }
         let piece_bytes = if end > open.written { FIRST_WRITE_BYTES_MAX } else { usize::MAX };

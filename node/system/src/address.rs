@@ -2,7 +2,8 @@
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr, SocketAddrV6};
-use std::os::unix::net::UnixDatagram;
+
+use crate::platform;
 
 /// Splits `host:port` or `[host]:port`. The host may be empty.
 ///
@@ -37,8 +38,7 @@ pub(crate) fn literal(host: &str, port: u16) -> io::Result<Option<SocketAddr>> {
 
 /// Returns the index of the network interface with this name or number.
 fn interface_index(zone: &str) -> Option<u32> {
-    let by_name = rustix::net::netdevice::name_to_index(UnixDatagram::unbound().ok()?, zone);
-    by_name.ok().or_else(|| zone.parse().ok())
+    platform::interface_index(zone).or_else(|| zone.parse().ok())
 }
 
 #[cfg(test)]

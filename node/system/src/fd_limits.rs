@@ -18,6 +18,8 @@ const GENERATIONS: usize = 2;
 const CONNECTIONS_MIN: usize = 32;
 /// The limit that is assumed for an unlimited process.
 const LIMIT_MAX: usize = 1 << 24;
+/// The soft limit that macOS always grants. Unlike Linux, it may report no hard limit, although it enforces one.
+const MACOS_OPEN_MAX: u64 = 10_240;
 
 /// How the file descriptors of a process are divided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,8 +39,9 @@ pub struct Budget {
 pub fn budget() -> Budget {
     static BUDGET: LazyLock<Budget> = LazyLock::new(|| {
         let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-        let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
-        let limit = if raised.is_ok() { maximum } else { current };
+        let wanted = maximum.or(current.map(|current| current.max(MACOS_OPEN_MAX)));
+        let raised = setrlimit(Resource::Nofile, Rlimit { current: wanted, maximum });
+        let limit = if raised.is_ok() { wanted } else { current };
         Budget::of(limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(LIMIT_MAX))
     });
     *BUDGET

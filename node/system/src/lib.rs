@@ -1,5 +1,5 @@
 //! Operating-system services that the server, its storage and `quoratectl` share: arguments, signals, networking, file
-//! descriptor limits, thread priorities and systemd notifications.
+//! descriptor limits, thread priorities and systemd notifications. It also hides the differences between Linux and macOS.
 //!
 //! In a static build, this package also links `static_nss.c`, which stops glibc from loading NSS plugins. Every program that is
 //! released as a static binary must therefore use this package.
@@ -16,7 +16,11 @@ pub mod heap;
 pub mod memory;
 #[doc(hidden)]
 pub mod net;
+#[doc(hidden)]
+pub mod platform;
 pub mod priority;
+#[doc(hidden)]
+pub mod process;
 #[doc(hidden)]
 pub mod secrets;
 pub mod service_manager;

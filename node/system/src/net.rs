@@ -23,6 +23,7 @@ pub use self::listen::{BACKLOG, accept, listen, listen_at, until_accepted};
 pub use self::peer_socket::PeerSocket;
 pub use self::resolve::{LookupError, names_of, resolve};
 pub use crate::address::{split_host_port, without_zone};
+use crate::platform;
 
 /// The idle time before the first TCP keepalive probe, and the interval between probes. (Go)
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
@@ -40,5 +41,5 @@ fn configure(stream: &TcpStream) {
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_INTERVAL).with_interval(KEEPALIVE_INTERVAL);
     let _ = socket.set_tcp_nodelay(true);
     let _ = socket.set_tcp_keepalive(&keepalive.with_retries(KEEPALIVE_PROBES));
-    let _ = socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+    let _ = platform::limit_unsent_bytes(&socket, UNSENT_BYTES_MAX);
 }

@@ -5,7 +5,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
-use std::process::{Child, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use quorate_launcher::programs;
@@ -37,15 +37,25 @@ impl Dev {
 
     /// Starts the process in a new process group, without waiting.
     pub(super) fn spawn(flags: &[&str], variables: &[(&str, &str)]) -> Self {
+        let mut command = programs::command(env!("CARGO_BIN_EXE_quorate"));
+        Self::spawn_with(command.envs(variables.iter().copied()).process_group(0), flags)
+    }
+
+    /// Starts the process with the mechanisms for macOS. It gets a new session, because no process of the same session adopts
+    /// orphans on macOS, whereas `ci/run` does.
+    pub(super) fn spawn_portable(flags: &[&str]) -> Self {
+        let mut command = programs::command("setsid");
+        Self::spawn_with(command.arg(env!("CARGO_BIN_EXE_quorate")).env("QUORATE_DEV_PORTABLE", "1"), flags)
+    }
+
+    fn spawn_with(command: &mut Command, flags: &[&str]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         fs::create_dir(temporary_directory(&folder)).unwrap();
         let output = File::create(folder.path().join("output")).unwrap();
-        let child = programs::command(env!("CARGO_BIN_EXE_quorate"))
+        let child = command
             .arg("dev")
             .args(flags)
-            .envs(variables.iter().copied())
             .env("TMPDIR", temporary_directory(&folder))
-            .process_group(0)
             .stdin(Stdio::null())
             .stdout(output.try_clone().unwrap())
             .stderr(output)

@@ -1,13 +1,18 @@
-//! Finds the process that owns a loopback connection.
+//! Finds the process that owns a loopback connection. On other systems than Linux, it finds none.
 
 use std::fs;
 use std::path::Path;
 
+#[cfg(target_os = "linux")]
 use rustix::net::{AddressFamily, SocketFlags, SocketType, netlink, socket_with};
 
 /// Returns the inode of the socket that has connected port `from` to port `to`.
 pub fn inode(from: u16, to: u16) -> Option<u32> {
-    ask_kernel(from, to).or_else(|| read_table(from, to))
+    #[cfg(target_os = "linux")]
+    if let Some(inode) = ask_kernel(from, to) {
+        return Some(inode);
+    }
+    read_table(from, to)
 }
 
 /// Returns whether `process` owns the socket with this inode.
@@ -18,6 +23,7 @@ pub fn owns(process: u32, inode: u32) -> bool {
 }
 
 /// Looks up the inode with sock_diag(7), which not every kernel supports.
+#[cfg(target_os = "linux")]
 fn ask_kernel(from: u16, to: u16) -> Option<u32> {
     const SOCK_DIAG_BY_FAMILY: [u8; 2] = 20_u16.to_ne_bytes();
     const NLM_F_REQUEST: [u8; 2] = 1_u16.to_ne_bytes();

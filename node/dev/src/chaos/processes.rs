@@ -1,17 +1,18 @@
 //! Finds and freezes the processes of the command that are connected to the cluster.
 
+use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 use std::time::Duration;
-use std::{fs, io};
 
+use quorate_system::process::{ProcessInfo, ancestors, connections, descendants, is_portable};
 use quorate_system::task;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 use super::relay::Socket;
 use super::{POLL_INTERVAL, lock};
-use crate::supervisor::{ancestors, descendants, shared_group};
+use crate::supervisor::shared_group;
 
 /// How long after the end of a pause a wrapper may still react to its beginning.
 const WRAPPER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -37,23 +38,15 @@ pub(super) struct Frozen {
 
 /// Returns the descendants of this process that own any of `sockets`. Other processes are never signalled.
 pub(super) fn owners(sockets: &[Socket]) -> io::Result<Vec<Process>> {
-    // Java connects to IPv4 addresses with IPv6 sockets.
-    let table = fs::read_to_string("/proc/net/tcp")? + &fs::read_to_string("/proc/net/tcp6").unwrap_or_default();
-    let link_of = |line: &str| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let port = |index: usize| u16::from_str_radix(fields.get(index)?.rsplit_once(':')?.1, 16).ok();
-        let ports = (port(1)?, port(2)?);
-        Some((sockets.iter().find(|socket| socket.ports == ports)?, format!("socket:[{}]", fields.get(9)?)))
-    };
-    let links: Vec<(&Socket, String)> = table.lines().filter_map(link_of).collect();
+    let descendants = descendants()?;
+    let connections = connections(&descendants)?;
     let process = |pid: Pid| {
-        let files = fs::read_dir(format!("/proc/{}/fd", pid.as_raw_nonzero())).ok()?;
-        let targets = files.filter_map(|file| fs::read_link(file.ok()?.path()).ok());
-        let owned = targets.filter_map(|target| links.iter().find(|(_, link)| target.as_os_str() == link.as_str()));
-        let sockets: Vec<Socket> = owned.map(|(socket, _)| Socket::clone(socket)).collect();
+        let owned = connections.iter().filter(|connection| connection.owner == pid);
+        let relayed = owned.filter_map(|connection| sockets.iter().find(|socket| socket.ports == connection.ports));
+        let sockets: Vec<Socket> = relayed.cloned().collect();
         (!sockets.is_empty()).then_some(Process { pid, sockets })
     };
-    Ok(descendants()?.into_iter().filter_map(process).collect())
+    Ok(descendants.into_iter().filter_map(process).collect())
 }
 
 impl Process {
@@ -68,8 +61,8 @@ impl Process {
 
     pub(super) fn describe(&self) -> String {
         let id = self.pid.as_raw_nonzero();
-        let name = fs::read_to_string(format!("/proc/{id}/comm")).unwrap_or_default();
-        format!("process {id} ({})", name.trim_end().escape_debug())
+        let name = ProcessInfo::of(self.pid).map(|process| process.name).unwrap_or_default();
+        format!("process {id} ({})", name.escape_debug())
     }
 
     pub(super) fn freeze(&self) -> io::Result<Frozen> {
@@ -78,7 +71,11 @@ impl Process {
         // A wrapper that stops its whole process group also stops `quorate dev`, so the shell must end such a pause.
         // The last ancestor is the supervisor.
         let watchdog = shared_group().filter(|_| wrappers.len() > 1).map(|group| {
-            format!("while sleep 1; do grep -q '^State:.T' /proc/$PPID/status && kill -CONT -{group}; done &")
+            let is_parent_stopped = match is_portable() {
+                true => "ps -o state= -p $PPID | grep -q T",
+                false => "grep -q '^State:.T' /proc/$PPID/status",
+            };
+            format!("while sleep 1; do {is_parent_stopped} && kill -CONT -{group}; done &")
         });
         let script = format!("{} read line; kill -CONT \"$@\"; kill -KILL 0", watchdog.unwrap_or_default());
         waker.args(["-c", &script, "sh"]).process_group(0);
@@ -128,6 +125,5 @@ fn resume_wrappers(wrappers: &[Pid]) {
 }
 
 fn is_stopped(pid: Pid) -> bool {
-    let status = fs::read_to_string(format!("/proc/{}/status", pid.as_raw_nonzero())).unwrap_or_default();
-    status.to_lowercase().contains("\nstate:\tt")
+    ProcessInfo::of(pid).is_some_and(|process| process.is_stopped)
 }

@@ -42,9 +42,8 @@ impl ResolvConf {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             Err(error) => return Err(io::Error::new(error.kind(), format!("read {PATH}: {error}"))),
         };
-        let hostname = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         // Comments may be in any encoding.
-        Ok(Self::parse(&String::from_utf8_lossy(&bytes), hostname.trim()))
+        Ok(Self::parse(&String::from_utf8_lossy(&bytes), &crate::platform::host_name()))
     }
 
     /// Parses the file's text. Other programs share the file, so lines that only they understand are skipped.

@@ -14,6 +14,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
+use crate::platform::{congestion_control, set_congestion_control};
+
 /// BBR's estimates are kept for this long.
 const RESTART_INTERVAL: Duration = Duration::from_secs(2);
 /// A connection that has written this much in an interval is not restarted. Its round trips are short, and a restart would
@@ -47,8 +49,8 @@ impl PeerSocket {
             if std::mem::take(&mut self.written_bytes) < BUSY_BYTES {
                 // The kernel ignores a request for the current algorithm. After an error, either algorithm works.
                 let socket = SockRef::from(&self.stream);
-                let _ = socket.set_tcp_congestion(RENO);
-                let _ = socket.set_tcp_congestion(BBR);
+                let _ = set_congestion_control(&socket, RENO);
+                let _ = set_congestion_control(&socket, BBR);
             }
         }
         Pin::new(&mut self.stream)
@@ -61,7 +63,7 @@ impl PeerSocket {
 }
 
 fn uses_bbr(stream: &TcpStream) -> bool {
-    SockRef::from(stream).tcp_congestion().is_ok_and(|name| name.split(|byte| *byte == 0).next() == Some(BBR))
+    congestion_control(&SockRef::from(stream)).is_ok_and(|name| name.split(|byte| *byte == 0).next() == Some(BBR))
 }
 
 impl AsyncRead for PeerSocket {

@@ -10,6 +10,7 @@ use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::cluster_client::ClusterClient;
 use quorate_client::renew_when_due;
 use quorate_member::client::{Kind, Lease};
+use quorate_system::platform::host_name;
 use serde_json::{Value, json};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
@@ -35,10 +36,6 @@ pub(super) struct Registry {
     pub(super) prefix: String,
     /// The TTL of the registration's lease, in seconds.
     pub(super) ttl: i64,
-}
-
-fn host_name() -> String {
-    std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
 }
 
 pub(super) async fn list(State(proxy): State<Arc<Proxy>>, request: Request) -> Response {
