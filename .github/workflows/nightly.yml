@@ -61,6 +61,17 @@ jobs:
       - if: matrix.root
         run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" ci/run "$JOB"
 
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/setup
+      - run: |
+          . ci/lib/needs.sh
+          QUORATE_CI=1 need cargo-deny
+          cargo-deny --locked check --config ci/lint/deny.toml advisories
+
   simulate:
     runs-on: ubuntu-24.04
     timeout-minutes: 350

@@ -87,6 +87,11 @@ need() {
         [ -d "$(rustc --print target-libdir --target aarch64-unknown-linux-gnu)" ] ||
           from_conda rust=1.94 rust-std-aarch64-unknown-linux-gnu=1.94
         ;;
+      macos-rust)
+        [ -d "$(rustc --print target-libdir --target aarch64-apple-darwin)" ] ||
+          from_conda rust-std-aarch64-apple-darwin=1.94 rust=1.94
+        ;;
+      cargo-deny) from_conda cargo-deny==0.19.0 ;;
       minio) from_conda minio-server==2025.01.20.14.49.07 ;;
       seaweedfs) from_conda seaweedfs==4.18 ;;
       actionlint) from_conda actionlint==1.7.12 ;;
@@ -105,13 +110,14 @@ need() {
       node-etcd3) from_npm clients/node jepsen/clients/node ;;
       console-tools) from_npm console ci/console ;;
 
-      chromium | curl | debootstrap | faketime | fish | haproxy | jq | npm | openssl | prometheus | shellcheck | zsh) from_debian "$name" "$name" ;;
+      chromium | curl | debootstrap | faketime | fish | haproxy | jq | lsof | npm | openssl | prometheus | shellcheck | zsh) from_debian "$name" "$name" ;;
       age) from_debian age-keygen age ;;
       cfssl) from_debian cfssl golang-cfssl ;;
       dig) from_debian dig bind9-dnsutils ;;
       ip) from_debian ip iproute2 ;;
       java) from_debian javac default-jdk-headless ;;
       nft) from_debian nft nftables ;;
+      ps) from_debian ps procps ;;
       qemu-aarch64) from_debian qemu-aarch64 qemu-user ;;
       rpmbuild) from_debian rpmbuild rpm ;;
       go | micromamba) type -P "$name" >/dev/null || skip "$name" ;;

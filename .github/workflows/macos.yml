@@ -1,0 +1,26 @@
+# Runs the README's commands on a Mac. No release depends on this workflow.
+name: macos
+on:
+  schedule:
+    - cron: "47 1 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  readme:
+    runs-on: macos-15
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-go@v5
+        with:
+          go-version-file: node/tls/testdata/reference/go.mod
+          cache: false
+      - run: cargo build --locked
+      - run: ci/docs/first-steps.sh target/debug
+      - run: cargo run --locked -p quorate-sim -- --seeds 0..20 --members 5
+      - run: cargo run --locked -p quorate-sim -- --seed 7 --report run.html
+      # This runs the corrected form of the README's program, because a seed does not always expose the bug on real servers.
+      - run: target/debug/quorate dev --chaos --seed 0 -- go -C jepsen/clients/go run ./bugs lock
