@@ -87,7 +87,7 @@ step "forbidden dependencies"
 # The core is deterministic, so it must not use randomness, clocks or threads.
 forbid quorate-core 'tokio|rand|rand_core|getrandom|fjall|tonic|hyper|madsim|tempfile|rustix|libc|mio'
 # The simulator runs the server's code without a real network or storage engine.
-forbid quorate-sim 'tonic|fjall|hyper|mio|rustls|object_store|zstd|quorate-cli|quorate-node'
+forbid quorate-sim 'tonic|fuser|aws-lc-sys|fjall|hyper|mio|rustls|object_store|zstd|quorate-cli|quorate-node'
 forbid quorate-member 'tonic|tokio|fjall|rustix|getrandom|object_store|zstd|quorate-etcd'
 forbid quorate-etcd 'tonic|tokio|fjall|rustix'
 forbid quorate-storage 'tonic|hyper|rustls'
