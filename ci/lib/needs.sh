@@ -8,8 +8,14 @@
 #   QUORATE_CI=1       install missing Debian packages, and fail instead of skipping a test
 
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+etcds=$target/etcd
+# Go compiles a third faster without inlining and debug information. Such an etcd is kept apart, so that nobody measures it.
+if [ "${QUORATE_BUILD:-}" = unoptimised ]; then
+  export GOFLAGS="${GOFLAGS:-} '-gcflags=all=-l -dwarf=false' -ldflags=-w"
+  etcds+=-unoptimised
+fi
 # Has a subdirectory for each version of etcd that `need` has provided.
-etcds=$(realpath -m "${QUORATE_ETCD_VERSIONS:-$target/etcd}")
+etcds=$(realpath -m "${QUORATE_ETCD_VERSIONS:-$etcds}")
 mkdir -p "$target"
 # On Debian, only root has programs such as nft in its PATH.
 PATH=$PATH:/usr/sbin:/sbin
@@ -81,6 +87,11 @@ need() {
         [ -d "$(rustc --print target-libdir --target aarch64-unknown-linux-gnu)" ] ||
           from_conda rust=1.94 rust-std-aarch64-unknown-linux-gnu=1.94
         ;;
+      macos-rust)
+        [ -d "$(rustc --print target-libdir --target aarch64-apple-darwin)" ] ||
+          from_conda rust-std-aarch64-apple-darwin=1.94 rust=1.94
+        ;;
+      cargo-deny) from_conda cargo-deny==0.19.0 ;;
       minio) from_conda minio-server==2025.01.20.14.49.07 ;;
       seaweedfs) from_conda seaweedfs==4.18 ;;
       actionlint) from_conda actionlint==1.7.12 ;;
@@ -99,13 +110,14 @@ need() {
       node-etcd3) from_npm clients/node jepsen/clients/node ;;
       console-tools) from_npm console ci/console ;;
 
-      chromium | curl | debootstrap | faketime | fish | haproxy | jq | npm | openssl | prometheus | shellcheck | zsh) from_debian "$name" "$name" ;;
+      chromium | curl | debootstrap | faketime | fish | haproxy | jq | lsof | npm | openssl | prometheus | shellcheck | zsh) from_debian "$name" "$name" ;;
       age) from_debian age-keygen age ;;
       cfssl) from_debian cfssl golang-cfssl ;;
       dig) from_debian dig bind9-dnsutils ;;
       ip) from_debian ip iproute2 ;;
       java) from_debian javac default-jdk-headless ;;
       nft) from_debian nft nftables ;;
+      ps) from_debian ps procps ;;
       qemu-aarch64) from_debian qemu-aarch64 qemu-user ;;
       rpmbuild) from_debian rpmbuild rpm ;;
       go | micromamba) type -P "$name" >/dev/null || skip "$name" ;;
@@ -266,7 +278,7 @@ rust_clients() {
     --manifest-path jepsen/clients/rust/Cargo.toml "${@:2}"
 }
 
-# from_go MODULE COMMAND ARGUMENT...: runs a Go command. All builds use the same flags, so that they share Go's cache.
+# from_go MODULE COMMAND ARGUMENT...: runs a Go command. All builds of a tier use the same flags, so that they share Go's cache.
 from_go() {
   need go
   # The compiler is faster if it collects garbage less often.

@@ -54,6 +54,23 @@ class Runner(unittest.TestCase):
         rows = row("a", "(exit 7) | cat; true") + row("b", "true") + row("c", "true", tier="nightly")
         self.assertRegex(self.expect(1, rows, "merge"), r"\na +FAILED with exit code 7 .*\nb +passed .*\n$")
 
+    def test_a_resumed_run_skips_only_jobs_that_have_passed_on_the_same_source(self) -> None:
+        self.write_program("git", "echo first commit")
+        rows = row("a", "echo ran a", "size = { full = 2, reduced = 1 }") + row("b", "echo ran b; false")
+        rows += row("c", "echo ran c; if mkdir $OUT/c; then sleep 300; fi")
+        process = self.start(rows, "merge", "--resume")
+        wait("the last job has started", (self.out / "c").exists)
+        process.kill()
+        process.communicate(timeout=60)
+
+        output = self.expect(1, rows, "merge", "--resume")
+        self.assertEqual(re.findall(r"ran (\w)", output), ["b", "c"])
+        self.assertRegex(output, r"\na +passed .* in an earlier run")
+        for flags in ([], ["--resume", "--reduced"], ["--resume", "--day=1"]):
+            self.assertIn("ran a", self.expect(0, rows, "a", *flags))
+        self.write_program("git", "echo second commit")
+        self.assertIn("ran a", self.expect(0, rows, "a", "--resume"))
+
     def test_sizes_and_seeds(self) -> None:
         rows = row("a", 'seeds "$size"', "size = { full = 100, reduced = 2 }")
         for flags, seeds in (([], "300..400"), (["--reduced"], "6..8"), (["--size=5"], "15..20")):
@@ -83,6 +100,11 @@ class Runner(unittest.TestCase):
         rows = row("a", slow, "background = true") + row("b", "touch $OUT/b")
         output = self.expect(1, rows + row("c", "test -e $OUT/a", 'needs = ["idle"]'), "merge")
         self.assertRegex(output, r"(?s)\n19\n.*\na +FAILED with exit code 1.*\nb +passed.*\nc +passed")
+
+    def test_two_background_jobs_overlap(self) -> None:
+        meet = "touch $OUT/{}; until [ -e $OUT/{} ]; do sleep 0.1; done"
+        rows = [row(name, meet.format(name, other), "background = true") for name, other in ("ab", "ba")]
+        self.expect(0, "".join(rows), "merge")
 
     def test_jobs_run_together_after_the_background_and_before_later_jobs(self) -> None:
         meet = "test -e $OUT/a; touch $OUT/{}; until [ -e $OUT/{} ]; do sleep 0.1; done; sleep 1; nice | tee -a $OUT/n"

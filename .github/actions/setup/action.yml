@@ -12,10 +12,18 @@ runs:
       run: |
         rustup toolchain install "$VERSION" --no-self-update --profile minimal --component clippy,rustfmt,llvm-tools
         rustup default "$VERSION"
+    - uses: actions/setup-go@v5
+      with:
+        go-version-file: node/tls/testdata/reference/go.mod
+        cache: false
     - uses: mamba-org/setup-micromamba@v2
     - name: Allow user namespaces, which Ubuntu restricts
       shell: bash
       run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+    # In a user namespace, root has no privilege over the runner's files, and the home directory has mode 750.
+    - name: Let jobs under sudo reach the checkout
+      shell: bash
+      run: chmod o+x "$HOME"
     - name: Load the kernel modules for containers, which the machines of ci/lib/machines.py may not load
       shell: bash
       run: sudo modprobe --all overlay br_netfilter
