@@ -214,7 +214,10 @@ impl Raft {
         }
         reach!(RecoveringUncounted if !message.is_normal);
         match message.body {
-            Body::Accepted { matched } => progress.append_accepted(matched, start, last),
+            Body::Accepted { matched } => {
+                progress.append_accepted(matched, start, last);
+                progress.release_kept_entries(self.log.applied());
+            }
             Body::Refused { prev_index, hint_index, hint_term } => {
                 progress.append_refused(prev_index, self.log.find_by_term(hint_index, hint_term));
             }
@@ -223,6 +226,7 @@ impl Raft {
                 if matched > progress.matched {
                     progress.append_accepted(matched, start, last);
                 }
+                progress.release_kept_entries(self.log.applied());
                 progress.resend_lost_appends(round, received);
                 progress.note_received(round, received, self.now);
                 leader.offers.entry(from).and_modify(|offered| offered.heartbeat_answered(progress));
