@@ -329,8 +329,10 @@ impl Progress {
         if core::mem::take(&mut self.is_mark_answered) {
             self.least_delay = Some(self.least_delay.map_or(delay, |least| least.min(delay)));
         }
+        // A leader that has had a queue since its election has never seen the distance alone.
+        let distance = self.least_delay.unwrap_or_default().min(config.election_timeout);
         // The wait for a bundle and the wait for the next round can each add a heartbeat interval.
-        let explained = self.least_delay.unwrap_or_default() + 2 * config.heartbeat;
+        let explained = distance + 2 * config.heartbeat;
         let is_late = delay >= explained.max(config.election_timeout / 4);
         self.is_queue_long = can_congest(bytes) && (is_late || (self.is_queue_long && self.mark.is_some()));
         if self.mark.is_none() {

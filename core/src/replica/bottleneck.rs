@@ -106,14 +106,14 @@ impl Capacity {
 }
 
 impl Bottleneck {
-    /// Moves the window towards the bytes that this period has committed, or doubles it if the links have room.
+    /// Moves the window towards the bytes that this period has committed, or to twice as many if the links seem to have room.
     fn end_period(&mut self, now: Instant, committed_total: u64, defers_writes: bool) {
         let committed = (committed_total - self.committed_before).max(WINDOW_BYTES_MIN);
         let was_seen = self.last_seen > self.period_began;
         self.window_bytes = match self.window_bytes {
             None => (self.last_seen == now).then_some(committed),
             Some(window) if was_seen => Some(window.midpoint(committed)),
-            Some(window) => Some(window.max(committed).saturating_mul(2)),
+            Some(window) => Some(window.max(committed.saturating_mul(2))),
         };
         self.strain = match defers_writes && was_seen {
             true => (self.strain + 1).min(CHOKED_PERIODS),
@@ -204,6 +204,29 @@ impl Replica {
         let Some(Departure { streak, .. }) = self.capacity.departure() else { return };
         for (to, _) in self.raft.successors() {
             out.push(Output::SendExtension { to, message: ExtensionMessage::Choked { streak } });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_window_grows_only_with_the_throughput() {
+        let mut now = Instant::default();
+        let mut bottleneck = Bottleneck {
+            last_seen: now,
+            period_began: now,
+            committed_before: 0,
+            window_bytes: Some(100_000),
+            strain: 0,
+            departure: None,
+        };
+        for (committed_total, window) in [(100_000, 200_000), (200_000, 200_000), (900_000, 1_400_000)] {
+            now = now + PERIOD_MIN;
+            bottleneck.end_period(now, committed_total, true);
+            assert_eq!(bottleneck.window_bytes, Some(window));
         }
     }
 }
