@@ -171,7 +171,7 @@ fn detection_time_max(env: &Env) -> Nanos {
 }
 
 /// Checks at the deadline that the member has detected its divergence, unless another fault has delayed it.
-pub(crate) fn check_divergence_detected(env: &mut Env, now: Nanos, member: usize, epoch: u64, since: Nanos) -> Verdict {
+pub(crate) fn check_divergence_detected(env: &mut Env, member: usize, epoch: u64, since: Nanos) -> Verdict {
     let machine = &env.machines[member];
     let is_late =
         machine.epoch == epoch && machine.damage.diverged_since.is_some() && machine.damage.detected_at.is_none();

@@ -3,7 +3,7 @@
 //! To add a fault:
 //! 1. Add a row to the table below. Schedule files, the shrinker and the report then know it.
 //! 2. Draw it in [`draw`], from a stream that has never been used.
-//! 3. Give it its effect in `nemesis/planned.rs`, and record whom it [disturbs](crate::env::disturbances).
+//! 3. Give it its effect in `nemesis/planned.rs`, and record whom it disturbs in `env/disturbances.rs`.
 
 use std::fmt;
 
