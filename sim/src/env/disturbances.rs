@@ -105,6 +105,12 @@ impl Env {
             && self.transports.link(machine, peer).is_none_or(|link| !link.streams().is_stalled)
     }
 
+    /// Whether the process on `from` has its own connection to the machine `to`, or needs none.
+    pub(crate) fn has_dialled(&self, from: usize, to: usize) -> bool {
+        let link = self.machines[to].id.and_then(|peer| self.transports.link(from, peer));
+        link.is_none_or(|link| link.streams().has_dialled)
+    }
+
     /// Whether there is a leader, and all members have been well and linked since the time `since`.
     pub(crate) fn is_undisturbed(&self, since: Nanos) -> bool {
         let members = self.members();

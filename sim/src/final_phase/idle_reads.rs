@@ -30,8 +30,8 @@ pub(crate) enum Step {
     Connecting(usize, Nanos),
     /// Waiting for the member to follow the leader.
     Connected(usize),
-    /// The member was sent a read. The time limit counts from this time, which moves forward while there is no leader
-    /// or a member is catching up.
+    /// The member was sent a read. The time limit counts from this time, which moves forward while it has no connection
+    /// to a leader, or a member is catching up.
     Reading(usize, Nanos),
 }
 
@@ -110,8 +110,9 @@ impl IdleReads {
     ) -> Verdict {
         let Step::Reading(member, since) = self.step else { return Ok(()) };
         // With two voters, the leader steps down if it has not heard from the other voter for an election timeout. That
-        // may happen just now, so the time without a leader does not count.
-        if env.leader().is_none() && !probe.is_late(now) {
+        // may happen just now, so the time without a leader does not count. Dialling has its own limits, in `member/links`.
+        let is_connected = env.leader().is_some_and(|leader| env.has_dialled(member, leader));
+        if !is_connected && !probe.is_late(now) {
             self.step = Step::Reading(member, now);
         } else if now > since + idle_read_time_max(env) {
             let text = format!(
