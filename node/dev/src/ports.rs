@@ -110,6 +110,19 @@ impl Ports {
 }
 
 fn bind(host: Ipv4Addr, port: u16) -> io::Result<Reservation> {
+    // With BSD's SO_REUSEADDR, a wildcard address and a specific one can share a port, so both must be checked.
+    if is_portable() && port != 0 {
+        let other = if host.is_unspecified() { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
+        if let Err(error) = bind_address(other, port)
+            && error.kind() == io::ErrorKind::AddrInUse
+        {
+            return Err(error);
+        }
+    }
+    bind_address(host, port)
+}
+
+fn bind_address(host: Ipv4Addr, port: u16) -> io::Result<Reservation> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
     socket.bind(SocketAddr::from((host, port)))?;
