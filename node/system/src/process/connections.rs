@@ -6,7 +6,7 @@ use std::{fs, io};
 
 use rustix::process::Pid;
 
-use super::{is_portable, parse_pid, run_tool};
+use super::{LSOF, is_portable, parse_pid, run_tool};
 
 /// One end of a TCP connection.
 #[derive(Debug, PartialEq, Eq)]
@@ -46,7 +46,7 @@ fn read_proc(processes: &[Pid]) -> io::Result<Vec<Connection>> {
 fn ask_lsof(processes: &[Pid]) -> io::Result<Vec<Connection>> {
     let ids: Vec<String> = processes.iter().map(|pid| pid.as_raw_nonzero().to_string()).collect();
     // The first flags turn off warnings and the lookup of names.
-    let (_, output) = run_tool("lsof", &["-w", "-n", "-P", "-a", "-iTCP", "-Fn", "-p", &ids.join(",")])?;
+    let (_, output) = run_tool(LSOF, &["-w", "-n", "-P", "-a", "-iTCP", "-Fn", "-p", &ids.join(",")])?;
     Ok(parse_lsof(&output))
 }
 

@@ -8,7 +8,7 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, wait};
 
 use super::table::{ProcessInfo, with_descendants};
-use super::{parse_pid, run_tool};
+use super::{PS, parse_pid, run_tool};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -22,7 +22,7 @@ pub enum Reaper {
 }
 
 impl Reaper {
-    /// Prepares to find all processes that `command` will start.
+    /// Prepares to find all processes that `command` will start. Fails if that needs `ps`, and `ps` does not work.
     pub fn track(command: &mut Command) -> io::Result<Self> {
         #[cfg(target_os = "linux")]
         if !super::is_portable() {
@@ -30,6 +30,10 @@ impl Reaper {
             return Ok(Self::Subreaper);
         }
         let name = format!("QUORATE_DEV_RUN_{:016X}", getrandom::u64()?);
+        if !ProcessInfo::all()?.iter().any(|process| process.pid == getpid()) {
+            return Err(io::Error::other(format!("{PS} does not list the running processes")));
+        }
+        with_variable(&name)?;
         command.env(&name, "1");
         Ok(Self::Variable(name))
     }
@@ -70,7 +74,7 @@ fn children() -> io::Result<Vec<Pid>> {
 /// Returns the processes of this user that have started with the environment variable `name`.
 fn with_variable(name: &str) -> io::Result<Vec<Pid>> {
     let with_environment = if cfg!(target_os = "linux") { "xwwe" } else { "-xwwE" };
-    let (_, output) = run_tool("ps", &[with_environment, "-o", "pid=", "-o", "command="])?;
+    let (_, output) = run_tool(PS, &[with_environment, "-o", "pid=", "-o", "command="])?;
     let lines = output.lines().filter(|line| line.contains(&format!(" {name}=1")));
     Ok(lines.filter_map(|line| parse_pid(line.split_whitespace().next()?)).collect())
 }

@@ -5,7 +5,7 @@ use std::{fs, io};
 
 use rustix::process::{Pid, getpid};
 
-use super::{is_portable, parse_pid, run_tool};
+use super::{PS, is_portable, parse_pid, run_tool};
 
 /// The state of a process at one moment.
 #[derive(Debug, PartialEq, Eq)]
@@ -104,7 +104,7 @@ fn parse_stat(stat: &str) -> Option<ProcessInfo> {
 /// Lists the processes that the flags in `selection` select, except for `ps` itself.
 fn ask_ps(selection: &[&str]) -> io::Result<Vec<ProcessInfo>> {
     let columns = ["pid=", "ppid=", "pgid=", "tpgid=", "state=", "ucomm="].map(|column| ["-o", column]);
-    let (ps, output) = run_tool("ps", &[selection, &["-ww"], columns.as_flattened()].concat())?;
+    let (ps, output) = run_tool(PS, &[selection, &["-ww"], columns.as_flattened()].concat())?;
     Ok(output.lines().filter_map(parse_ps).filter(|process| process.pid != ps).collect())
 }
 
