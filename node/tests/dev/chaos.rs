@@ -69,6 +69,15 @@ fn a_list_loses_its_revision_to_a_compaction() {
 }
 
 #[test]
+fn a_compaction_writes_nothing_if_the_list_is_outdated_already() {
+    let (_dev, port) = start("compaction", "1");
+    post(port, "kv/put", r#"{"key":"YWFh"}"#);
+    let page = r#"{"key":"YWFh","range_end":"Y2Nj","revision":1}"#;
+    eventually("a page fails", || post(port, "kv/range", page).contains("has been compacted"));
+    assert!(post(port, "kv/range", r#"{"key":"YWFh"}"#).contains(r#""revision":"2""#));
+}
+
+#[test]
 #[ignore = "slow: waits for a lease"]
 fn a_lease_expires_although_its_client_renews_it() {
     let (dev, port) = start("lease-expiry", "1");

@@ -13,7 +13,7 @@ use crate::client;
 use crate::cluster::Cluster;
 
 /// The key that is written and deleted to advance the revision.
-const SCRATCH_KEY: &str = "quorate-dev-chaos";
+pub(super) const SCRATCH_KEY: &str = "quorate-dev-chaos";
 
 /// A client of one member.
 pub(super) struct Admin<'a> {
@@ -81,8 +81,12 @@ impl<'a> Admin<'a> {
         put.and(self.call_on_scratch_key("kv/deleterange").await)
     }
 
+    /// Compacts the history at `revision`, unless that has happened already.
     pub(super) async fn compact(&self, revision: i64) -> io::Result<()> {
-        self.call("kv/compaction", json!({ "revision": revision })).await.map(drop)
+        match self.call("kv/compaction", json!({ "revision": revision })).await {
+            Err(error) if error.to_string().contains("has been compacted") => Ok(()),
+            result => result.map(drop),
+        }
     }
 
     /// Makes the member `name` the leader. This client's member must be the current leader.

@@ -102,6 +102,7 @@ impl<'a> Injection<'a> {
     }
 
     /// Cuts a member off. A random partition is repeated if it began before the first watch or serializable read.
+    /// Both partitions together last no longer than `--longest-fault`.
     async fn partition(&self) -> Result<(), FaultError> {
         let has_target = || {
             let traffic = self.relay.traffic();
@@ -111,9 +112,15 @@ impl<'a> Injection<'a> {
             })
         };
         let was_early = self.handle.is_random && !has_target();
+        let began = Instant::now();
         self.disturb(Action::Partition, Action::Heal).await?;
-        if was_early && has_target() && !self.handle.progress.borrow().is_stopping {
-            self.disturb(Action::Partition, Action::Heal).await?;
+        let longest = self.injector.plan.as_ref().and_then(|plan| plan.longest).unwrap_or(Duration::MAX);
+        let left = longest.saturating_sub(began.elapsed());
+        if was_early && has_target() && !left.is_zero() && !self.handle.progress.borrow().is_stopping {
+            let mut step = self.step;
+            step.duration = step.duration.min(left);
+            step.limit = step.limit.min(left);
+            Self { step, ..*self }.disturb(Action::Partition, Action::Heal).await?;
         }
         Ok(())
     }

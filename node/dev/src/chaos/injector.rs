@@ -76,6 +76,8 @@ pub(super) struct Progress {
     pub(super) started: Option<String>,
     /// The fault's position in the timeline, once it has an event.
     pub(super) span: Option<usize>,
+    /// Whether the fault has found its target. It then counts for `--overlap` even before its first event.
+    pub(super) has_target: bool,
     /// The lease whose renewals the fault stalls.
     pub(super) lease: Option<i64>,
     /// Whether the fault waits for a long lease to expire. The schedule continues without it.
@@ -176,9 +178,21 @@ impl Injector {
 
     /// Returns whether `fault`, which has waited for its target, can begin without exceeding `--overlap`.
     pub(super) fn has_room_for(&self, fault: &Handle) -> bool {
-        let has_begun = |it: &Handle| !it.step.fault.awaits_target() || it.progress.borrow().span.is_some();
-        let others = self.select(|it| !std::ptr::eq(it, fault) && it.is_scheduled() && has_begun(it));
+        let others = self.select(|it| !std::ptr::eq(it, fault) && self.takes_room(it));
         self.plan.as_ref().is_none_or(|plan| others.len() < plan.overlap)
+    }
+
+    /// Returns whether `fault` counts for `--overlap` now.
+    fn takes_room(&self, fault: &Handle) -> bool {
+        let Progress { has_target, span, is_in_background, .. } = *fault.progress.borrow();
+        if is_in_background {
+            return self.is_overlap_strict() && fault.is_active();
+        }
+        fault.is_scheduled() && (!fault.step.fault.awaits_target() || has_target || span.is_some())
+    }
+
+    pub(super) fn is_overlap_strict(&self) -> bool {
+        self.plan.as_ref().is_some_and(|plan| plan.is_overlap_strict)
     }
 
     /// Lets busy clients do some work before `step`. Otherwise they would only retry, and each fault would hide the
@@ -259,6 +273,11 @@ impl Injector {
                 self.until_clients_progress(&step).await;
                 sleep(step.gap).await;
             }
+            let has_room = || self.select(|fault| self.takes_room(fault)).len() < overlap;
+            if self.is_overlap_strict() && !has_room() {
+                first_call = None;
+                poll(has_room).await;
+            }
             if *self.random.borrow() != Random::Running {
                 first_call = None;
                 let _ = self.random.subscribe().wait_for(|random| *random == Random::Running).await;
@@ -299,7 +318,9 @@ impl Injector {
                 !self.are_leases_too_long()
                     && self.relay.traffic().has(|it| matches!(it.intent, Intent::Renew(_) | Intent::Claim(..)))
             }
-            Fault::Compaction => self.relay.count(Stall::Watching) > 0,
+            Fault::Compaction => {
+                self.relay.count(Stall::Watching) > 0 || self.relay.traffic().has(Request::is_pinned_list)
+            }
             _ => true,
         }
     }

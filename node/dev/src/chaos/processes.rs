@@ -36,8 +36,18 @@ pub(super) struct Frozen {
     waker: Option<Child>,
 }
 
+/// Runs `work`, which inspects processes. It gets a thread if it needs `ps` or `lsof`, which would stall the relay.
+async fn inspect<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    if is_portable() { tokio::task::spawn_blocking(work).await.expect("the work does not panic") } else { work() }
+}
+
+/// Returns the [`owners`] that no other fault or debugger has stopped. Ending a second pause would end the first too.
+pub(super) async fn running_owners(sockets: Vec<Socket>) -> io::Result<Vec<Process>> {
+    inspect(move || Ok(owners(&sockets)?.into_iter().filter(|process| !is_stopped(process.pid)).collect())).await
+}
+
 /// Returns the descendants of this process that own any of `sockets`. Other processes are never signalled.
-pub(super) fn owners(sockets: &[Socket]) -> io::Result<Vec<Process>> {
+fn owners(sockets: &[Socket]) -> io::Result<Vec<Process>> {
     let descendants = descendants()?;
     let connections = connections(&descendants)?;
     let process = |pid: Pid| {
@@ -54,23 +64,21 @@ impl Process {
         self.sockets.iter().any(|socket| socket.leases.contains(&lease))
     }
 
-    /// Returns whether another fault or a debugger has stopped the process. Ending a second pause would end that one too.
-    pub(super) fn is_stopped(&self) -> bool {
-        is_stopped(self.pid)
+    pub(super) async fn describe(&self) -> String {
+        let pid = self.pid;
+        let name = inspect(move || ProcessInfo::of(pid)).await.map(|process| process.name).unwrap_or_default();
+        format!("process {} ({})", pid.as_raw_nonzero(), name.escape_debug())
     }
 
-    pub(super) fn describe(&self) -> String {
-        let id = self.pid.as_raw_nonzero();
-        let name = ProcessInfo::of(self.pid).map(|process| process.name).unwrap_or_default();
-        format!("process {id} ({})", name.escape_debug())
-    }
-
-    pub(super) fn freeze(&self) -> io::Result<Frozen> {
-        let wrappers: Vec<Pid> = ancestors(self.pid).into_iter().filter(|pid| !is_stopped(*pid)).collect();
+    pub(super) async fn freeze(&self) -> io::Result<Frozen> {
+        let pid = self.pid;
+        let wrappers: Vec<Pid> =
+            inspect(move || ancestors(pid).into_iter().filter(|it| !is_stopped(*it)).collect()).await;
+        let group = inspect(shared_group).await;
         let mut waker = Command::new("/bin/sh");
         // A wrapper that stops its whole process group also stops `quorate dev`, so the shell must end such a pause.
         // The last ancestor is the supervisor.
-        let watchdog = shared_group().filter(|_| wrappers.len() > 1).map(|group| {
+        let watchdog = group.filter(|_| wrappers.len() > 1).map(|group| {
             let is_parent_stopped = match is_portable() {
                 true => "ps -o state= -p $PPID | grep -q T",
                 false => "grep -q '^State:.T' /proc/$PPID/status",
@@ -91,13 +99,14 @@ impl Process {
 
 impl Frozen {
     /// Resumes the process and its wrappers, including those that stop only afterwards.
-    pub(super) fn resume(self) {
+    pub(super) async fn resume(self) {
         let wrappers = self.wrappers.clone();
-        drop(self);
+        inspect(move || drop(self)).await;
         task::spawn(async move {
             for _ in 0..WRAPPER_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
                 tokio::time::sleep(POLL_INTERVAL).await;
-                resume_wrappers(&wrappers);
+                let wrappers = wrappers.clone();
+                inspect(move || resume_wrappers(&wrappers)).await;
             }
         });
     }
@@ -117,8 +126,10 @@ impl Drop for Frozen {
 
 /// Resumes the stopped `wrappers`. It skips those of a current pause, because a resumed wrapper resumes its child.
 fn resume_wrappers(wrappers: &[Pid]) {
-    for &wrapper in wrappers {
-        if is_stopped(wrapper) && !lock(&PAUSED).iter().any(|(_, pid)| *pid == wrapper) {
+    for &wrapper in wrappers.iter().filter(|pid| is_stopped(**pid)) {
+        // The lock keeps a new pause from beginning between the check and the signal.
+        let paused = lock(&PAUSED);
+        if !paused.iter().any(|(_, pid)| *pid == wrapper) {
             let _ = kill_process(wrapper, Signal::CONT);
         }
     }

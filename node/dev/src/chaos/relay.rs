@@ -189,6 +189,11 @@ impl Relay {
         }
     }
 
+    /// Returns whether an open watch may receive the writes with which a compaction advances the revision.
+    pub(super) fn is_scratch_key_watched(&self) -> bool {
+        lock(&self.connections).iter().any(|connection| lock(&connection.tap).watches_scratch_key())
+    }
+
     pub(super) fn has_muted_events(&self) -> bool {
         lock(&self.connections).iter().any(|connection| lock(&connection.tap).has_muted_events)
     }

@@ -35,6 +35,48 @@ pub(super) struct Request {
     began: Instant,
     pub(super) intent: Intent,
     pub(super) keys: Keys,
+    /// The hash of the message, if the relay could read it.
+    message_hash: Option<u64>,
+    /// `None` if the call needs no leader, or if that depends on a message that the relay could not read.
+    pub(super) consensus: Option<Consensus>,
+    /// The revision that a `Range` names, or 0.
+    pub(super) revision: i64,
+}
+
+/// The way in which a unary call depends on the leader. It determines the error that etcd returns without one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Consensus {
+    Read,
+    Proposal,
+}
+
+impl Consensus {
+    fn of(rpc: Rpc, message: Option<&[u8]>) -> Option<Self> {
+        match rpc {
+            Rpc::Range => (!RangeRequest::decode(message?).ok()?.serializable).then_some(Self::Read),
+            Rpc::Txn => Self::of_txn(&TxnRequest::decode(message?).ok()?),
+            Rpc::LeaseTimeToLive | Rpc::Leader => Some(Self::Read),
+            _ => always_mutates(rpc).then_some(Self::Proposal),
+        }
+    }
+
+    /// etcd ignores the comparisons here, and proposes a nested transaction even if it only reads.
+    fn of_txn(txn: &TxnRequest) -> Option<Self> {
+        let mut is_linearizable = false;
+        for operation in txn.success.iter().chain(&txn.failure) {
+            match operation.request.as_ref()? {
+                Operation::RequestRange(range) => is_linearizable |= !range.serializable,
+                _ => return Some(Self::Proposal),
+            }
+        }
+        is_linearizable.then_some(Self::Read)
+    }
+}
+
+/// Returns whether every call of `rpc` can change keys or leases.
+fn always_mutates(rpc: Rpc) -> bool {
+    use Rpc::{Campaign, DeleteRange, LeaseGrant, LeaseRevoke, Lock, Proclaim, Put, Resign, Unlock};
+    matches!(rpc, Put | DeleteRange | LeaseGrant | LeaseRevoke | Lock | Unlock | Campaign | Proclaim | Resign)
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,13 +134,24 @@ impl Request {
             began: Instant::now(),
             intent: Intent::Other,
             keys: Keys::default(),
+            message_hash: None,
+            consensus: None,
+            revision: 0,
         }
     }
 
     /// Returns this request with its `message`, which is `None` if it is compressed or has arrived in several parts.
     pub(super) fn with(&self, message: Option<&[u8]>) -> Self {
         let keys = message.and_then(|message| Keys::decode(self.rpc, message)).unwrap_or_default();
-        Self { intent: Intent::of(self.rpc, message), keys, ..*self }
+        let range = message.filter(|_| self.rpc == Rpc::Range).and_then(|message| RangeRequest::decode(message).ok());
+        Self {
+            intent: Intent::of(self.rpc, message),
+            keys,
+            message_hash: message.map(|message| BuildHasherDefault::<DefaultHasher>::new().hash_one(message)),
+            consensus: Consensus::of(self.rpc, message),
+            revision: range.map_or(0, |range| range.revision),
+            ..*self
+        }
     }
 
     /// Returns how much longer the call can be held, if it is still to succeed before its deadline.
@@ -108,18 +161,12 @@ impl Request {
 
     /// Returns whether the call can change keys or leases.
     pub(super) fn is_mutation(&self) -> bool {
-        use Rpc::{Campaign, DeleteRange, LeaseGrant, LeaseRevoke, Lock, Proclaim, Put, Resign, Txn, Unlock};
-        match self.rpc {
-            Txn => !self.keys.is_read_only(),
-            Put | DeleteRange | LeaseGrant | LeaseRevoke | Lock | Unlock | Campaign | Proclaim | Resign => true,
-            _ => false,
-        }
+        always_mutates(self.rpc) || (self.rpc == Rpc::Txn && !self.keys.is_read_only())
     }
 
     /// Returns whether this is a unary call on keys or leases that fails without a leader.
     pub(super) fn needs_leader(&self) -> bool {
-        let is_read = matches!(self.rpc, Rpc::Range | Rpc::Txn | Rpc::LeaseTimeToLive | Rpc::Leader);
-        self.is_mutation() || (is_read && self.intent != Intent::SerializableRead)
+        self.consensus.is_some()
     }
 
     /// Returns whether the client's library repeats this call after the code `Unavailable`, without telling the application.
@@ -127,11 +174,18 @@ impl Request {
         self.is_from_go && matches!(self.rpc, Rpc::Range | Rpc::LeaseGrant | Rpc::LeaseRevoke | Rpc::LeaseTimeToLive)
     }
 
-    /// Returns whether this request seems to be another attempt of the call `first`, because it has the same deadline.
+    /// Returns whether this request seems to be another attempt of the call `first`, because only its timeout has shrunk.
+    /// The connection may differ, because the library spreads its attempts over the members.
     pub(super) fn is_attempt_of(&self, first: &Self) -> bool {
         let later = self.began.saturating_duration_since(first.began);
         let shift = self.timeout.zip(first.timeout).map(|(own, first)| own.saturating_add(later).abs_diff(first));
-        self.rpc == first.rpc && self.keys == first.keys && shift.is_some_and(|shift| shift < DEADLINE_TOLERANCE)
+        self.rpc == first.rpc
+            && self.intent == first.intent
+            && self.requires_leader == first.requires_leader
+            && self.is_from_go == first.is_from_go
+            && self.message_hash.is_some()
+            && self.message_hash == first.message_hash
+            && shift.is_some_and(|shift| shift < DEADLINE_TOLERANCE)
     }
 
     pub(super) fn is_renewal(&self) -> bool {
@@ -141,6 +195,11 @@ impl Request {
     /// Returns whether this request creates a watch that misses the writes before its arrival.
     pub(super) fn is_watch_from_now(&self) -> bool {
         self.rpc == Rpc::Watch && !self.keys.has_revision
+    }
+
+    /// Returns whether this request creates a watch of `key`, or is an unreadable request that could do so.
+    pub(super) fn may_watch(&self, key: &'static str) -> bool {
+        self.rpc == Rpc::Watch && (self.message_hash.is_none() || Keys::reading(key.into()).are_read_by(&self.keys))
     }
 
     pub(super) fn reads_one_key(&self) -> bool {
@@ -275,6 +334,8 @@ impl Request {
 
 #[cfg(test)]
 mod tests {
+    use quorate_api::etcdserverpb::{LeaseRevokeRequest, RequestOp};
+
     use super::*;
 
     #[test]
@@ -282,5 +343,41 @@ mod tests {
         let pattern = |key| Request::put(key).pattern();
         assert_eq!(pattern("/v1/orders/17/state"), pattern("/v1/orders/a3f/state"));
         assert_ne!(pattern("/v1/orders"), pattern("/v1/heartbeat"));
+    }
+
+    #[test]
+    fn an_attempt_has_the_same_message_and_metadata() {
+        let call = Request::new(Rpc::LeaseRevoke, Some(Duration::from_secs(5)));
+        let revoke = |id| call.with(Some(&LeaseRevokeRequest { id }.encode_to_vec()));
+        assert!(revoke(1).is_attempt_of(&revoke(1)));
+        for other in
+            [revoke(2), Request { requires_leader: true, ..revoke(1) }, Request { is_from_go: true, ..revoke(1) }]
+        {
+            assert!(!other.is_attempt_of(&revoke(1)), "{other:?}");
+        }
+        assert!(!call.with(None).is_attempt_of(&call.with(None)));
+    }
+
+    #[test]
+    fn a_transaction_needs_a_leader_as_in_etcd() {
+        let range = |serializable| Operation::RequestRange(RangeRequest { serializable, ..RangeRequest::default() });
+        for (operations, expected) in [
+            (vec![], None),
+            (vec![range(true)], None),
+            (vec![range(false), range(true)], Some(Consensus::Read)),
+            (vec![range(true), Operation::RequestPut(PutRequest::default())], Some(Consensus::Proposal)),
+            (vec![Operation::RequestTxn(TxnRequest::default())], Some(Consensus::Proposal)),
+        ] {
+            let failure = operations.into_iter().map(|it| RequestOp { request: Some(it) }).collect();
+            let txn = TxnRequest { failure, ..TxnRequest::default() };
+            assert_eq!(Consensus::of(Rpc::Txn, Some(&txn.encode_to_vec())), expected, "{txn:?}");
+        }
+    }
+
+    #[test]
+    fn an_unreadable_call_needs_a_leader_only_if_its_method_always_does() {
+        for (rpc, expected) in [(Rpc::Range, false), (Rpc::Txn, false), (Rpc::Put, true)] {
+            assert_eq!(Request::new(rpc, None).with(None).needs_leader(), expected, "{rpc:?}");
+        }
     }
 }

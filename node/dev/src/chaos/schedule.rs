@@ -205,6 +205,8 @@ pub(crate) struct Plan {
     pub(crate) longest: Option<Duration>,
     /// The number of faults that the schedule runs at the same time.
     pub(crate) overlap: usize,
+    /// Whether `--overlap` was given. Otherwise `lease-expiry`, and a fault that is slow to end, may run beside others.
+    pub(crate) is_overlap_strict: bool,
     /// Whether `lease-expiry` may revoke a lease before its TTL is over.
     pub(crate) may_revoke: bool,
     /// Whether `lease-expiry` also takes leases whose TTL is too long for the schedule to wait.
@@ -413,6 +415,7 @@ impl Plan {
             period: None,
             longest: None,
             overlap: 1,
+            is_overlap_strict: false,
             may_revoke: false,
             takes_long_leases: false,
             only: None,

@@ -17,6 +17,7 @@ use quorate_http2::grpc_timeout;
 use quorate_http2::hpack::{BLOCK_BYTES_MAX, Fields};
 use quorate_member::rpc::{Rpc, Shape};
 
+use super::admin::SCRATCH_KEY;
 use super::events::EventReader;
 use super::hits::Counter;
 use super::keys::Keys;
@@ -94,6 +95,8 @@ struct Call {
     /// The leases that this gRPC stream has renewed. It is empty unless another message can follow right now.
     renewed: VecDeque<i64>,
     events: EventReader,
+    /// Whether any watch of this stream may cover [`SCRATCH_KEY`].
+    watches_scratch_key: bool,
     /// The number of pieces with events so far.
     notifications: u64,
     /// The faults that have counted this call.
@@ -168,6 +171,7 @@ impl Call {
         } else {
             request.with(message(data))
         };
+        self.watches_scratch_key |= latest.may_watch(SCRATCH_KEY);
         if self.has_body {
             return (latest.is_renewal() || latest.keys.first().is_some()).then_some(latest);
         }
@@ -192,6 +196,10 @@ impl Tap {
     /// Returns whether the connection has an open watch stream.
     pub(super) fn is_watching(&self) -> bool {
         self.calls.values().any(|call| call.rpc() == Some(Rpc::Watch))
+    }
+
+    pub(super) fn watches_scratch_key(&self) -> bool {
+        self.calls.values().any(|call| call.watches_scratch_key)
     }
 
     /// Returns the calls in progress, each with a number that is unique on this connection.
@@ -345,6 +353,7 @@ impl Tap {
                 is_answered: false,
                 renewed: VecDeque::new(),
                 events: EventReader::default(),
+                watches_scratch_key: false,
                 notifications: 0,
                 hit_by: Vec::new(),
             },
@@ -553,6 +562,16 @@ mod tests {
             let (mut tap, bytes) = (calling(Rpc::Range), frame(rng.below(2) as u8, rng.next_u64() as u8, 1, &payload));
             assert!(tap.request(&bytes).iter().all(|piece| piece.bytes[..] == bytes[..]));
             assert_eq!(tap.written(&bytes), None);
+        }
+    }
+
+    #[test]
+    fn any_watch_of_a_stream_can_cover_the_scratch_key() {
+        let mut tap = calling(Rpc::Watch);
+        for (end, expected) in [("b", false), ("z", true), ("c", true)] {
+            let create = WatchCreateRequest { key: "a".into(), range_end: end.into(), ..Default::default() };
+            tap.request(&data(1, &WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }));
+            assert_eq!(tap.watches_scratch_key(), expected, "{end}");
         }
     }
 }

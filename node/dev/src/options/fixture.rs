@@ -226,6 +226,7 @@ pub(super) fn plan(args: &Args, size: usize) -> Result<Plan, UsageError> {
         period,
         longest,
         overlap: overlap as usize,
+        is_overlap_strict: args.is_given("overlap"),
         may_revoke,
         takes_long_leases: may_revoke || args.bool("no-revoke") || named_faults(args).contains(&Fault::LeaseExpiry),
     })

@@ -10,7 +10,7 @@ use super::{FaultError, Injection, poll};
 use crate::chaos::lock;
 use crate::chaos::picker::Outcome;
 use crate::chaos::relay::Held;
-use crate::chaos::request::{Request, quoted};
+use crate::chaos::request::{Consensus, Request, quoted};
 use crate::chaos::schedule::{Fault, PROLONGED_MAX};
 use crate::chaos::tap::Stage;
 use crate::chaos::traffic::remember;
@@ -39,10 +39,10 @@ impl Injection<'_> {
     pub(super) async fn fail_call(&self, call: Option<Held>) -> Result<(), FaultError> {
         let call = self.given_or_next(call).await?;
         let request = call.request.clone();
-        let error = match (request.requires_leader, request.is_mutation()) {
+        let error = match (request.requires_leader, request.consensus) {
             (true, _) => Error::NoLeader,
-            (false, true) => Error::Timeout,
-            (false, false) => Error::LeaderChanged,
+            (false, Some(Consensus::Proposal)) => Error::Timeout,
+            (false, _) => Error::LeaderChanged,
         };
         let message = error.to_string();
         call.hit(&self.handle.hits);
@@ -65,7 +65,9 @@ impl Injection<'_> {
         let mut attempts = self.relay.hold_attempts(first);
         for _ in 1..LIBRARY_ATTEMPTS {
             let Ok(attempt) = timeout(ATTEMPT_TIMEOUT, attempts.next()).await else { break };
-            attempt.fail(message);
+            if attempt.can_fail() {
+                attempt.fail(message);
+            }
         }
     }
 

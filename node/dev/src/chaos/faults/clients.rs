@@ -10,7 +10,7 @@ use super::lease::{NATURAL_TTL_MAX, Revoke};
 use super::{FaultError, Injection, find_unhealthy, poll};
 use crate::chaos::hits::{Counter, counted};
 use crate::chaos::lock;
-use crate::chaos::processes::{Process, owners};
+use crate::chaos::processes::{Process, running_owners};
 use crate::chaos::relay::{Effect, Held, Stall};
 use crate::chaos::request::Request;
 use crate::chaos::schedule::Fault;
@@ -50,11 +50,11 @@ impl Injection<'_> {
     /// Freezes one process of the command. If it holds a lock that another process can take over soon, a random pause
     /// lasts until the lock's lease has expired.
     pub(super) async fn pause_client(&self) -> Result<(), FaultError> {
-        let mut processes = self.processes()?;
+        let mut processes = self.processes().await?;
         // A client with short connections can only be found during a call.
         let call = if processes.is_empty() { self.aim(None, |_| true).await? } else { None };
         if call.is_some() {
-            processes = self.processes()?;
+            processes = self.processes().await?;
         }
         let locks = self.relay.traffic().locks(|_| processes.len() > 1);
         let holders = timeout(AIM_TIMEOUT, self.holders(locks)).await.ok().and_then(Result::ok).unwrap_or_default();
@@ -62,8 +62,8 @@ impl Injection<'_> {
             holders.iter().find_map(|it| Some((processes.iter().find(|process| process.uses(it.lease.id))?, it)));
         let process =
             holder.map(|(process, _)| process).or(self.step.choose(&processes)).ok_or(FaultError::NoProcess)?;
-        let name = process.describe();
-        let frozen = process.freeze()?;
+        let name = process.describe().await;
+        let frozen = process.freeze().await?;
         process.sockets.iter().for_each(|socket| self.relay.hit(socket, &self.handle.hits));
         lock(&self.handle.hits).has_had_effect = Some(true);
         drop(call);
@@ -79,7 +79,7 @@ impl Injection<'_> {
             }
         }
         self.last().await;
-        frozen.resume();
+        frozen.resume().await;
         self.record(&format!("Resumed {name}."));
         Ok(())
     }
@@ -90,7 +90,7 @@ impl Injection<'_> {
         if !self.handle.is_random {
             return if has_watcher() { self.compact_under_watches().await } else { Err(FaultError::NoWatcher) };
         }
-        let watcher = async {
+        let watcher = || async {
             let is_ready = || has_watcher() && self.injector.has_room_for(self.handle);
             poll(is_ready).await;
             self.injector.until_clients_progress(&self.step).await;
@@ -99,38 +99,63 @@ impl Injection<'_> {
             })
             .await;
         };
+        let page = async {
+            loop {
+                let page = self.relay.catch(Request::is_pinned_list).await;
+                if self.injector.has_room_for(self.handle) {
+                    break page;
+                }
+            }
+        };
         let target = async {
             tokio::select! {
-                page = self.relay.catch(Request::is_pinned_list) => Some(page),
-                () = watcher => None,
+                page = page => Some(page),
+                () = watcher() => None,
             }
         };
-        let page = match self.await_target("no client was watching", target).await? {
-            Some(page) => Some(page),
-            None => {
-                self.compact_under_watches().await?;
-                self.aim(None, Request::is_pinned_list).await.unwrap_or_default()
+        if let Some(page) = self.await_target("no client was watching", target).await? {
+            if self.compact_under_list(page).await? || !has_watcher() {
+                return Ok(());
             }
-        };
-        if let Some(page) = page {
+            self.handle.unless_stopped(watcher()).await?;
+        }
+        self.handle.progress.send_modify(|progress| progress.has_target = true);
+        self.compact_under_watches().await?;
+        if let Ok(Some(page)) = self.aim(None, Request::is_pinned_list).await {
             self.compact_under_list(page).await?;
         }
         Ok(())
     }
 
-    /// Compacts the revision that `page` is about to read.
-    async fn compact_under_list(&self, page: Held) -> Result<(), FaultError> {
+    /// Compacts the revision that `page` is about to read. Returns `false` if it has to release the page instead.
+    async fn compact_under_list(&self, page: Held) -> Result<bool, FaultError> {
         let admin = self.handle.unless_stopped(self.admin()).await??;
-        let stalled = self.relay.apply(Effect::Stall(Stall::All), &Counter::default());
-        let revision = admin.advance_revision().await?;
+        let mut revision = self.handle.unless_stopped(admin.revision()).await??;
+        let must_advance = revision <= page.request.revision;
+        // Another fault could keep the scratch key from being deleted.
+        let could_expose_key = self.relay.is_scratch_key_watched() || self.relay.is_obstructed();
+        if !self.injector.has_room_for(self.handle) || (must_advance && could_expose_key) {
+            self.explain("a watch or another fault kept it from compacting during a list");
+            return Ok(false);
+        }
+        let mut stalled = None;
+        if must_advance {
+            self.record("Stalled all connections to advance the revision.");
+            stalled = Some(self.relay.apply(Effect::Stall(Stall::All), &Counter::default()));
+            revision = admin.advance_revision().await?;
+        } else {
+            self.record(&format!("Held {}.", page.request.introduce()));
+        }
         admin.compact(revision).await?;
+        // After a probe, a member has deleted the scratch key and applied the compaction.
+        find_unhealthy(self.cluster).await;
         page.hit(&self.handle.hits);
         self.record(&format!("Compacted at revision {revision}, just before {}.", page.request.introduce()));
         drop(stalled);
         drop(page);
         // The list must be able to start over before the next compaction.
         self.last().await;
-        Ok(())
+        Ok(true)
     }
 
     /// Lets the watchers fall behind, compacts the revisions that they have missed, and makes them reconnect.
@@ -166,8 +191,8 @@ impl Injection<'_> {
         Ok(())
     }
 
-    fn processes(&self) -> io::Result<Vec<Process>> {
-        Ok(owners(&self.relay.sockets())?.into_iter().filter(|process| !process.is_stopped()).collect())
+    async fn processes(&self) -> io::Result<Vec<Process>> {
+        running_owners(self.relay.sockets()).await
     }
 
     /// Returns the number of connections that `stall` selects, with its noun.

@@ -227,7 +227,8 @@ impl Injection<'_> {
         }
     }
 
-    /// Waits for the `loss` of `lease`, and makes a write of its client arrive after a write of the lock's next holder.
+    /// Waits for the `loss` of `lease`, and makes `write` arrive after a write of the lock's next holder. The write may
+    /// be any client's, because a holder can write on a connection on which it has never named its lease.
     ///
     /// If the lease would outlast the deadline of `write`, a later write of the same kind takes its place.
     async fn lose_during(
@@ -254,7 +255,9 @@ impl Injection<'_> {
             loop {
                 if let Some(write) = &current {
                     write.hit(&self.handle.hits);
-                    self.record(&format!("Held {} that was sent under that lock.", write.request.introduce()));
+                    let is_holders = write.leases().contains(&lease.id);
+                    let origin = if is_holders { "under that lock" } else { "by the holder or another client" };
+                    self.record(&format!("Held {} that was sent {origin}.", write.request.introduce()));
                     sleep(write.request.time_left()).await;
                 }
                 current = None;

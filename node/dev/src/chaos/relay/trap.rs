@@ -221,7 +221,7 @@ impl Held {
         needs_leader && lock(&self.connection.tap).can_fail(self.stream)
     }
 
-    /// Ends this call with the code `Unavailable` and `message`. Returns whether its client was still waiting.
+    /// Ends this call with the error `message`. Returns whether its client was still waiting.
     pub(in crate::chaos) fn fail(self, message: &str) -> bool {
         self.connection.reply_released.notify_one();
         lock(&self.connection.tap).fail(self.stream, message)

@@ -5,10 +5,12 @@
 
 use bytes::BytesMut;
 use quorate_http2::frame::{self, HEADER_BYTES};
+use quorate_member::rpc::Rpc;
 use quorate_member::status::Code;
 use serde_json::json;
 
 use super::Tap;
+use crate::chaos::request::Request;
 
 /// The error code of an RST_STREAM frame with which a client gives up a call.
 const CANCEL: u32 = 8;
@@ -19,17 +21,18 @@ impl Tap {
         self.calls.get(&stream).is_some_and(|call| !call.is_answered && self.is_http2 == Some(!call.is_json))
     }
 
-    /// Fails a held request, or a watch with a held event, with the code `Unavailable`. Returns whether that was possible.
+    /// Fails a held request, or a watch with a held event, with the error `message`. Returns whether that was possible.
     pub(in crate::chaos) fn fail(&mut self, stream: u32, message: &str) -> bool {
         if !self.can_fail(stream) {
             return false;
         }
         let call = self.calls.remove(&stream).expect("the call is open");
         self.failed.insert(stream);
+        let code = call.request.as_ref().map_or(Code::Unavailable, error_code);
         if call.is_json {
-            self.for_client.extend(json_error(message).bytes());
+            self.for_client.extend(json_error(code, message).bytes());
         } else {
-            let block = grpc_error(message, call.is_stream());
+            let block = grpc_error(code, message, call.is_stream());
             self.for_client.extend(frame::frame(
                 frame::HEADERS,
                 frame::END_HEADERS | frame::END_STREAM,
@@ -74,6 +77,16 @@ impl Tap {
     }
 }
 
+/// Returns the code with which etcd fails `request` without a leader. Its lock and election services lose the code of
+/// an error, but a call that requires a leader is rejected before it reaches them.
+fn error_code(request: &Request) -> Code {
+    use Rpc::{Campaign, Leader, Lock, Proclaim, Resign, Unlock};
+    match request.rpc {
+        Lock | Unlock | Campaign | Proclaim | Resign | Leader if !request.requires_leader => Code::Unknown,
+        _ => Code::Unavailable,
+    }
+}
+
 /// Returns how much of a flow-control window the frame `piece` takes.
 fn data_bytes(piece: &[u8]) -> usize {
     let header = piece.first_chunk::<HEADER_BYTES>().map(|header| frame::Header::decode(*header));
@@ -86,8 +99,8 @@ pub(super) fn window_update(stream: u32, bytes: usize) -> Vec<u8> {
 }
 
 /// Returns the header block of an error. It has only literals, so the connection's compression state does not change.
-fn grpc_error(message: &str, has_sent_headers: bool) -> Vec<u8> {
-    let code = (Code::Unavailable as i32).to_string();
+fn grpc_error(code: Code, message: &str, has_sent_headers: bool) -> Vec<u8> {
+    let code = (code as i32).to_string();
     let mut fields =
         if has_sent_headers { vec![] } else { vec![(":status", "200"), ("content-type", "application/grpc")] };
     fields.extend([("grpc-status", code.as_str()), ("grpc-message", message)]);
@@ -103,8 +116,23 @@ fn grpc_error(message: &str, has_sent_headers: bool) -> Vec<u8> {
     block
 }
 
-fn json_error(message: &str) -> String {
-    let body = json!({ "code": Code::Unavailable as i32, "message": message }).to_string();
-    let head = "HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/json\r\nconnection: close";
-    format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len())
+fn json_error(code: Code, message: &str) -> String {
+    let body = json!({ "code": code as i32, "message": message }).to_string();
+    let status = if code == Code::Unknown { "500 Internal Server Error" } else { "503 Service Unavailable" };
+    let head = "content-type: application/json\r\nconnection: close";
+    format!("HTTP/1.1 {status}\r\n{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_error_of_a_lock_has_no_code_unless_the_call_requires_a_leader() {
+        let mut lock = Request::new(Rpc::Lock, None);
+        let reply = json_error(error_code(&lock), "text");
+        assert!(reply.starts_with("HTTP/1.1 500 ") && reply.contains(r#""code":2,"#), "{reply}");
+        lock.requires_leader = true;
+        assert_eq!(error_code(&lock), Code::Unavailable);
+    }
 }

@@ -251,6 +251,7 @@ impl Injection<'_> {
     /// Returns whether a random fault can take `lease` now. Only one long lease is stalled at a time.
     fn accepts(&self, lease: Lease) -> bool {
         lease.ttl() <= self.injector.ttl_max()
+            && (!self.injector.is_overlap_strict() || self.injector.has_room_for(self.handle))
             && !self.relay.traffic().is_abandoned(lease.id)
             && !(self.is_taken(lease.id) || (self.is_long(lease) && self.injector.awaits_long_lease()))
     }
