@@ -16,10 +16,24 @@ class Ledger:
     def __init__(self, repository: Path) -> None:
         self.directory = repository / os.environ.get("CARGO_TARGET_DIR", "target") / "passed"
         self.directory.mkdir(parents=True, exist_ok=True)
-        commit = subprocess.check_output(["git", "rev-parse", "HEAD"], cwd=repository)
-        changes = subprocess.check_output(["git", "diff", "--binary", "--no-ext-diff", "HEAD"], cwd=repository)
+        self.repository = repository
+        self.source = self.read_source()
+        self.is_outdated = False
+
+    def read_source(self) -> bytes:
+        commit = subprocess.check_output(["git", "rev-parse", "HEAD"], cwd=self.repository)
+        changes = subprocess.check_output(["git", "diff", "--binary", "--no-ext-diff", "HEAD"], cwd=self.repository)
         variables = sorted(item for item in os.environ.items() if PROGRAM_VARIABLES.fullmatch(item[0]))
-        self.source = commit + changes + repr(variables).encode()
+        return commit + changes + repr(variables).encode()
+
+    def has_source_changed(self) -> bool:
+        """Returns whether any check has seen an edit. Undoing the edit does not help, because jobs share builds."""
+        try:
+            if self.read_source() != self.source:
+                self.is_outdated = True
+        except (OSError, subprocess.CalledProcessError):
+            self.is_outdated = True
+        return self.is_outdated
 
     def path(self, settings: str) -> Path:
         return self.directory / hashlib.sha256(self.source + settings.encode()).hexdigest()

@@ -71,6 +71,12 @@ class Runner(unittest.TestCase):
         self.write_program("git", "echo second commit")
         self.assertIn("ran a", self.expect(0, rows, "a", "--resume"))
 
+    def test_no_pass_is_recorded_after_an_edit_of_the_source(self) -> None:
+        self.write_program("git", f"if [ -e {self.out}/edit ]; then echo edited; fi")
+        rows = row("a", "touch $OUT/edit") + row("b", "rm $OUT/edit")
+        for _ in range(2):
+            self.assertEqual(self.expect(0, rows, "merge", "--resume").count("not recorded"), 2)
+
     def test_sizes_and_seeds(self) -> None:
         rows = row("a", 'seeds "$size"', "size = { full = 100, reduced = 2 }")
         for flags, seeds in (([], "300..400"), (["--reduced"], "6..8"), (["--size=5"], "15..20")):
