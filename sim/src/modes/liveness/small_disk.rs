@@ -56,5 +56,13 @@ pub(super) fn rebuilt(bench: &mut Bench) -> Verdict {
         Ok((are_well && power_cut.is_none()).then_some(()))
     })?;
     bench.write_pause = None;
-    bench.sleep(10 * SECOND)
+    // A server never stops measuring its disk.
+    for _ in 0..10 {
+        bench.sleep(SECOND)?;
+        let disk = measurement(Room::Enough, 100 * MIB);
+        for member in &members {
+            bench.world.env.with_process(bench.now, *member, |process| process.report_disk(disk));
+        }
+    }
+    Ok(())
 }
