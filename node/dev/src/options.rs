@@ -59,7 +59,8 @@ pub const FLAGS: &[Flag] = &[
     Flag::duration("longest-fault", "",
         "Let random faults last up to this long. Outages then last at least 75% of it."),
     Flag::uint("overlap", "1",
-        "The number of random faults at the same time, from 1 to 8. The faults that hit single calls do not count."),
+        "The number of random faults at the same time, from 1 to 8. The faults that hit single calls do not count. \
+         Without this flag, lease-expiry and the end of a fault do not count either."),
     Flag::bool("revoke",
         "Let lease-expiry revoke a lease before its TTL. This can fail a correct program that relies on the TTL."),
     Flag::bool("no-revoke",
