@@ -389,7 +389,7 @@ impl Replica {
             io::Input::Streams { peer, streams } => {
                 let may_reach_leader = self.remote_leader().is_none_or(|leader| leader == peer);
                 if may_reach_leader && (streams.is_stalled || self.raft.stalled_peers().any(|id| id == peer)) {
-                    self.waiting.link_stalled(self.now);
+                    self.waiting.stall_changed(peer, streams.is_stalled, self.now);
                 }
                 self.raft.report_streams(peer, streams);
                 self.consensus(raft::Input::Wake, out);
@@ -688,8 +688,8 @@ impl Replica {
             if before.leader.is_some() && status.leader != before.leader {
                 self.waiting.leader_lost(self.now);
             }
-            if status.leader.is_some() {
-                self.waiting.leader_found(status.term, self.now);
+            if let Some(leader) = status.leader {
+                self.waiting.leader_found(leader, status.term, self.now);
             }
             self.resubmit_requests();
             self.priorities.leader_changed(before.role == Role::Leader, self.now);

@@ -236,10 +236,12 @@ fn a_timeout_on_a_stalled_follower_reports_the_lost_connection() {
     cluster.lose(FORWARDS);
     let call = cluster.ask(followers[0], put("k", ""));
     report(&mut cluster, &followers[..1], leader, Streams { is_stalled: true, ..Streams::OPEN });
-    cluster.run(2_000 * MILLI);
-    report(&mut cluster, &followers[..1], leader, Streams::OPEN);
-    cluster.run(REQUEST_TIMEOUT);
-    assert_eq!(cluster.answer(call), Some(&Err(quorate_core::error::Error::TimeoutConnectionLost)));
+    cluster.run(200 * MILLI);
+    let later = cluster.ask(followers[0], put("k", ""));
+    cluster.run(REQUEST_TIMEOUT + SECOND);
+    for call in [call, later] {
+        assert_eq!(cluster.answer(call), Some(&Err(quorate_core::error::Error::TimeoutConnectionLost)));
+    }
 }
 
 #[test]

@@ -4,7 +4,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use crate::error::Error;
-use crate::{Instant, RequestId, Term};
+use crate::{Instant, NodeId, RequestId, Term};
 
 /// The unanswered client requests. All requests have the same timeout, so they time out in order of arrival.
 #[derive(Clone, Debug, Default)]
@@ -15,11 +15,14 @@ pub(super) struct WaitingRequests {
     deadlines: VecDeque<(Instant, RequestId)>,
     /// The time at which this member lost its leader, until it has one again.
     leader_lost: Option<Instant>,
-    /// The term of the last known leader.
+    /// The last known leader, and its term.
+    leader: Option<NodeId>,
     leader_term: Term,
+    /// Whether the link with that leader is stalled. This member then soon stops following it.
+    is_leader_stalled: bool,
     /// The time at which this member lost the last leader that has been replaced.
     leader_failed: Option<Instant>,
-    /// The time at which the stream to the leader last reopened, or the same leader returned.
+    /// The time at which the stream to the leader last reopened or resumed, or the same leader returned.
     reconnected: Option<Instant>,
     /// The last time at which a stall began or ended, unless it was between two followers.
     stalled: Option<Instant>,
@@ -27,8 +30,8 @@ pub(super) struct WaitingRequests {
 
 crate::at_rest! {
     WaitingRequests {
-        temporary: arrived, deadlines, leader_lost;
-        lasting: leader_term, leader_failed, reconnected, stalled;
+        temporary: arrived, deadlines, leader_lost, is_leader_stalled;
+        lasting: leader, leader_term, leader_failed, reconnected, stalled;
     }
 }
 
@@ -70,7 +73,10 @@ impl WaitingRequests {
         self.leader_lost = Some(now);
     }
 
-    pub(super) fn leader_found(&mut self, term: Term, now: Instant) {
+    pub(super) fn leader_found(&mut self, leader: NodeId, term: Term, now: Instant) {
+        if self.leader.replace(leader) != Some(leader) {
+            self.is_leader_stalled = false;
+        }
         let is_same = core::mem::replace(&mut self.leader_term, term) == term;
         match self.leader_lost.take() {
             Some(_) if is_same => self.reconnected(now),
@@ -82,8 +88,13 @@ impl WaitingRequests {
         self.reconnected = Some(now);
     }
 
-    pub(super) fn link_stalled(&mut self, now: Instant) {
+    /// Notes that a stall of the link with `peer` has begun or ended.
+    pub(super) fn stall_changed(&mut self, peer: NodeId, is_stalled: bool, now: Instant) {
         self.stalled = Some(now);
+        if self.leader == Some(peer) {
+            self.is_leader_stalled = is_stalled;
+            self.reconnected(now);
+        }
     }
 
     /// Removes the next request that has timed out, and returns it with the error for its client. The request's outcome
@@ -102,7 +113,7 @@ impl WaitingRequests {
                 // etcd reports a plain timeout if the leader's links stall, and a lost connection if a follower's do.
                 Some(lost) if self.stalled >= Some(arrived) && lost + timeout >= arrived => Error::Timeout,
                 Some(lost) if lost >= arrived && is_leader_known => Error::TimeoutLeaderFailed,
-                _ if self.reconnected > Some(arrived) => Error::TimeoutConnectionLost,
+                _ if self.reconnected > Some(arrived) || self.is_leader_stalled => Error::TimeoutConnectionLost,
                 _ => Error::Timeout,
             };
             return Some((id, error));
