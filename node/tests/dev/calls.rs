@@ -59,6 +59,22 @@ fn a_random_fault_hits_the_first_call_and_spares_its_retry() {
 }
 
 #[tokio::test]
+#[ignore = "slow: waits for a long hang"]
+async fn a_failed_call_does_not_shorten_a_hang() {
+    let (dev, port) = start("hang,failed-call --steps 1@0s,2@0s", "1");
+    let mut client = KvClient::connect(format!("http://127.0.0.1:{port}")).await.unwrap();
+    for _ in 0..10 {
+        if client.range(RangeRequest { key: "a".into(), ..RangeRequest::default() }).await.is_ok() {
+            break;
+        }
+    }
+    dev.until_printed("Delivered the delayed data");
+    let output = dev.output();
+    let first_hang = output.split("Delivered the delayed data").next().unwrap();
+    assert!(first_hang.contains("A call is still waiting"), "{output}");
+}
+
+#[tokio::test]
 async fn delays_fail_no_call_on_a_shared_connection() {
     let (mut dev, port) = start("delays --require-faults", "1");
     let client = KvClient::connect(format!("http://127.0.0.1:{port}")).await.unwrap();

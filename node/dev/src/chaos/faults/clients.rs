@@ -24,7 +24,16 @@ impl Injection<'_> {
     /// until the clients have given up their calls.
     pub(super) async fn hang(&self, call: Option<Held>) -> Result<(), FaultError> {
         let has_unlimited = self.relay.traffic().has(|it| it.is_prompt() && it.timeout.is_none());
-        let first = self.aim(call, move |it| it.is_prompt() && !(has_unlimited && it.timeout.is_some())).await?;
+        let is_target = move |it: &Request| it.is_prompt() && !(has_unlimited && it.timeout.is_some());
+        let mut first = self.aim(call, is_target).await?;
+        // If `failed-call` takes the same call, no reply is left to wait for.
+        if let Some(call) = &first {
+            let _ = self.handle.unless_stopped(timeout(AIM_TIMEOUT, call.until_unshared())).await?;
+            if self.relay.open_calls(|it| it.rpc == call.request.rpc).is_empty() {
+                drop(first);
+                first = self.aim(None, is_target).await?;
+            }
+        }
         let newest = self.relay.newest_connection().ok_or(FaultError::NoConnection)?;
         let (began, _stalled) = (Instant::now(), self.apply(Effect::Stall(Stall::UpTo(newest))));
         let mut calls = self.relay.open_calls(Request::is_prompt);

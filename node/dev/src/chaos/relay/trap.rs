@@ -242,6 +242,11 @@ impl Held {
         }
     }
 
+    /// Waits until no other fault holds this call.
+    pub(in crate::chaos) async fn until_unshared(&self) {
+        poll(|| self.holds.load(Relaxed) == 1).await;
+    }
+
     /// Waits until this is a reply that keeps the reply to another call waiting.
     pub(in crate::chaos) async fn until_in_the_way(&self) {
         let mut has_backlog = self.connection.has_backlog.subscribe();
