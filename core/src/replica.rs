@@ -420,8 +420,11 @@ impl Replica {
 
     /// Notifies the replica that its stream to `to` has just opened, which means that earlier messages to `to` may have
     /// been lost. If `to` is the leader, the next step resends all unanswered requests, so that lost proposals do not
-    /// have to wait for their timeout.
+    /// have to wait for their timeout. A snapshot transfer to `to` checks for lost chunks.
     pub fn stream_opened(&mut self, to: NodeId) {
+        if let Some(sender) = self.senders.get_mut(&to) {
+            sender.stream_opened(self.now);
+        }
         if self.remote_leader() == Some(to) {
             self.waiting.reconnected(self.now);
             self.resubmit_requests();

@@ -82,6 +82,18 @@ fn a_snapshot_arrives_while_clients_write_more_than_the_log_keeps() {
 
 /// Regression: the leader repeated one chunk for 16 s.
 #[test]
+fn a_snapshot_continues_as_soon_as_its_stream_has_reopened() {
+    let (mut cluster, leader, lagging) = left_behind();
+    cluster[leader].loses = CHUNKS;
+    cluster.run(400 * MILLI);
+    assert_eq!(cluster[lagging].count(RESTORES), 0);
+    cluster[leader].loses = NOTHING;
+    cluster[leader].replica.stream_opened(lagging);
+    cluster.run(200 * MILLI);
+    assert_eq!(cluster[lagging].count(RESTORES), 1);
+}
+
+#[test]
 fn a_snapshot_begins_again_at_once_if_its_receiver_has_lost_the_first_chunks() {
     let (mut cluster, leader, lagging) = left_behind();
     cluster[leader].holds = CHUNKS;

@@ -49,6 +49,8 @@ struct Wait {
     began: Instant,
     /// When the latest probe after `began` was sent.
     probed: Option<Instant>,
+    /// When a stream to the follower was reopened, until the next probe. Chunks may have been lost with the old stream.
+    reopened: Option<Instant>,
     failures: u32,
 }
 
@@ -68,7 +70,15 @@ impl SnapshotSender {
     }
 
     pub(in crate::replica) fn deadline(&self) -> Instant {
-        self.wait.as_ref().map_or(Instant::FAR, |it| it.probed.unwrap_or(it.began) + PROBE_INTERVAL)
+        let Some(wait) = &self.wait else { return Instant::FAR };
+        wait.reopened.unwrap_or(wait.probed.unwrap_or(wait.began) + PROBE_INTERVAL)
+    }
+
+    /// Makes the next probe due at once.
+    pub(in crate::replica) fn stream_opened(&mut self, now: Instant) {
+        if let Some(wait) = &mut self.wait {
+            wait.reopened = Some(now);
+        }
     }
 
     /// Returns whether the final chunk has been built.
@@ -91,7 +101,7 @@ impl SnapshotSender {
             }
         }
         if self.window.oldest().is_some() || self.is_exhausted() {
-            self.wait.get_or_insert(Wait { began: now, probed: None, failures: 0 });
+            self.wait.get_or_insert(Wait { began: now, probed: None, reopened: None, failures: 0 });
         }
     }
 
@@ -240,6 +250,7 @@ impl Replica {
             }
             wait.failures += u32::from(!self.raft.recently_active_members().contains(&to));
             wait.probed = Some(self.now);
+            wait.reopened = None;
             sender.reporter.advance(0, self.now, out);
             out.push(Output::Send { to, message: PeerMessage::Snapshot(probe.clone()) });
         }
