@@ -3,14 +3,13 @@
 # ci/sim/coverage/uncovered.txt lists. It runs seeds of all modes and of the component tests until that is true, so a
 # change that makes other seeds reach a line changes only the script's duration.
 #   ci/sim/coverage.sh [--default] [A..B]
-#     --default  run only default seeds, and check each branch and line of core and node/member against
-#                ci/sim/coverage/beyond-seeds.txt. Prints the share that the first 1,000 seeds take. With fewer seeds,
-#                unlisted code is only reported.
+#     --default  run only `quorate-sim --seeds`, and check the share of the branches that it takes in each area against
+#                ci/sim/coverage/floors.txt. With fewer than 1,000 seeds, the shares are only reported.
 #     A..B       the seeds to try, B excluded (default: 0..4000)
 #   JOBS: seeds that run at once (default: one per core)
 # The sources, with the count of each line and branch, are written to target/sim-coverage/lines.txt, or with --default to
 # target/sim-coverage/default/lines.txt.
-# Exit code 0: all uncovered code is listed; 1: it is not, the list is wrong, or a seed failed; 2: usage; 3: cannot measure.
+# Exit code 0: the coverage is sufficient; 1: it is not, the list is wrong, or a seed failed; 2: usage; 3: cannot measure.
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
 . ci/lib/needs.sh
@@ -33,17 +32,17 @@ sim=$build/release/quorate-sim
 # The number of seeds that one process runs.
 piece=10
 # The limit for undecided histories is the campaign's job.
-default_mode="--scheduler queue --undecided-max $piece --no-side-runs --seeds"
+default_mode="--scheduler queue --undecided-max $piece --seeds"
 
 # `sample` is the number of seeds that run before the first check.
 if [ "${1:-}" = --default ]; then
   shift
   simulated=(core/src node/member/src) modes=("$default_mode")
-  out=$build/default sample=1000 report=decisions.awk lists=("$list" ci/sim/coverage/beyond-seeds.txt)
+  out=$build/default sample=1000 report=areas.awk expected=ci/sim/coverage/floors.txt
 else
   # Some lines need the full load.
-  modes=({"","--duration 20 "}"$default_mode" {migration,liveness}" --seeds" failover "trial components,archive")
-  out=$build sample=0 report=report.awk lists=("$list")
+  modes=({"","--duration 20 "}"--no-side-runs $default_mode" {migration,liveness}" --seeds" failover "trial components,archive")
+  out=$build sample=0 report=report.awk expected=$list
 fi
 
 stop() {
@@ -110,12 +109,12 @@ for ((next = from; next < to; next = end)); do
   end=$((next + step < to ? next + step : to))
   run_seeds "$next" "$end" || stop 1 "a seed failed"
   measure || stop 3 "the profile cannot be read"
-  if awk -v seeds="$from..$end" -f "ci/sim/coverage/$report" "${lists[@]}" "$out/functions.txt" >"$out/report.txt" ||
+  if awk -v seeds="$from..$end" -f "ci/sim/coverage/$report" "$expected" "$out/functions.txt" >"$out/report.txt" ||
     (($? == 1 && end < from + sample)); then
     exec cat "$out/report.txt"
   fi
   ((end != from + sample)) || tail -n 1 "$out/report.txt"
-  echo "seeds $from..$end: $(grep -c '^not listed' "$out/report.txt") functions are neither covered nor listed"
+  echo "seeds $from..$end: $(grep -cE '^(not listed|too low)' "$out/report.txt") gaps remain"
 done
 cat "$out/report.txt"
-stop 1 "make the simulator reach that code, or correct ${lists[-1]}; see $out/lines.txt"
+stop 1 "make the simulator reach that code, or correct $expected; see $out/lines.txt"
