@@ -313,6 +313,17 @@ fn a_failed_run_ends_with_the_command_that_repeats_it() {
     assert_eq!(text.lines().last(), Some(again.as_str()));
 }
 
+#[cfg(feature = "mutants")]
+#[test]
+fn a_failed_side_run_has_a_command_that_repeats_it() {
+    let output = run(&["--seeds", "0..20", "--keep-going", "--mutant", "Q23"]);
+    assert_eq!(output.status.code(), Some(1));
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    let again = text.lines().find(|line| line.contains(" -- trial protocol/small-writes ")).expect("a command");
+    let arguments = Vec::from_iter(again.split(' ').skip_while(|word| *word != "trial"));
+    assert_eq!(run(&arguments).status.code(), Some(1), "{again}");
+}
+
 #[test]
 fn the_name_of_a_former_trial_leads_to_the_test_that_covers_it() {
     let output_of = |name| {
