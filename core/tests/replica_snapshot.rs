@@ -80,7 +80,6 @@ fn a_snapshot_arrives_while_clients_write_more_than_the_log_keeps() {
     assert!(log(&cluster, leader) < 20, "what was kept for the follower is not kept any more");
 }
 
-/// Regression: the leader repeated one chunk for 16 s.
 #[test]
 fn a_snapshot_continues_as_soon_as_its_stream_has_reopened() {
     let (mut cluster, leader, lagging) = left_behind();
@@ -93,6 +92,7 @@ fn a_snapshot_continues_as_soon_as_its_stream_has_reopened() {
     assert_eq!(cluster[lagging].count(RESTORES), 1);
 }
 
+/// Regression: the leader repeated one chunk for 16 s.
 #[test]
 fn a_snapshot_begins_again_at_once_if_its_receiver_has_lost_the_first_chunks() {
     let (mut cluster, leader, lagging) = left_behind();
