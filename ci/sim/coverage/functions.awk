@@ -1,5 +1,5 @@
-# Reads an lcov report. Prints "FILE FUNCTION LINES UNCOVERED FIRST BRANCHES UNTAKEN FIRST" for each function of the source
-# files that it names: the number of its lines, how many of them never ran, and the first of those, and then the same for its
+# Reads an lcov report. Prints "FILE FUNCTION LINES UNCOVERED FIRST BRANCHES UNTAKEN" for each function of the source
+# files that it names: the number of its lines, how many of them never ran, and the first of those, and then both counts for its
 # branches. Each condition has two branches. A method is named TYPE::METHOD.
 #
 # It finds functions by their indentation, so the sources must be formatted by rustfmt. Panics and assertions do not count,
@@ -11,7 +11,7 @@ function is_exempt(text) {
 
 function report(path,    name, number, text, indent, type, current, current_indent, exempt_indent, count, i, order) {
   name = substr(path, length(root) + 2)
-  split("", lines); split("", missed); split("", first); split("", branches); split("", untaken); split("", first_untaken)
+  split("", lines); split("", missed); split("", first); split("", branches); split("", untaken)
   current = ""; exempt_indent = -1
   while ((getline text < path) > 0) {
     number++
@@ -35,7 +35,6 @@ function report(path,    name, number, text, indent, type, current, current_inde
       if (!(current in lines)) order[++count] = current
       lines[current]++
       if (runs[number] == 0 && !missed[current]++) first[current] = number
-      if (untaken_at[number] && !untaken[current]) first_untaken[current] = number
       branches[current] += branches_at[number]; untaken[current] += untaken_at[number]
     }
     if (indent == current_indent && text ~ /}$/) current = ""
@@ -44,7 +43,7 @@ function report(path,    name, number, text, indent, type, current, current_inde
   for (i = 1; i <= count; i++) {
     current = order[i]
     printf "%s %s %d %d %d ", name, current, lines[current], missed[current], first[current]
-    printf "%d %d %d\n", branches[current], untaken[current], first_untaken[current]
+    printf "%d %d\n", branches[current], untaken[current]
   }
 }
 
