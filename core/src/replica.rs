@@ -383,7 +383,7 @@ impl Replica {
             }
             io::Input::StepDown => {
                 let to = self.ranked_successors().first().copied();
-                self.consensus(raft::Input::Transfer { to }, out);
+                self.begin_transfer(to, out);
             }
             io::Input::PeerConnected { from } => self.consensus(raft::Input::PeerConnected { from }, out),
             io::Input::Streams { peer, streams } => {
@@ -805,7 +805,7 @@ impl Replica {
             Some(result) => self.respond(id, result, out),
             None => {
                 self.transfer = Some((id, to));
-                self.consensus(raft::Input::Transfer { to: Some(to) }, out);
+                self.begin_transfer(Some(to), out);
             }
         }
     }

@@ -57,6 +57,8 @@ struct Bottleneck {
     committed_before: u64,
     /// `None` until the links have been the bottleneck at the end of a period.
     window_bytes: Option<u64>,
+    /// The bytes of removals that may still exceed the window. It grows by half of what commits, so the backlog stays bounded.
+    removal_allowance: u64,
     /// Rises with each period that ends with deferred writes, up to [`CHOKED_PERIODS`], and falls with every other.
     strain: u32,
     /// Set when the leader is first choked.
@@ -84,6 +86,15 @@ impl Capacity {
 
     pub(super) fn has_bottleneck(&self) -> bool {
         self.bottleneck.is_some()
+    }
+
+    /// Returns whether a removal of this size may exceed the window, and charges it if so.
+    pub(super) fn exceed_window(&mut self, bytes: u64) -> bool {
+        let Some(bottleneck) = self.bottleneck.as_mut().filter(|it| bytes <= it.removal_allowance) else {
+            return false;
+        };
+        bottleneck.removal_allowance -= bytes;
+        true
     }
 
     /// Forgets the choked leaders, because a later leader has not been choked.
@@ -115,6 +126,8 @@ impl Bottleneck {
             Some(window) if was_seen => Some(window.midpoint(committed)),
             Some(window) => Some(window.max(committed.saturating_mul(2))),
         };
+        let earned = (committed_total - self.committed_before) / 2;
+        self.removal_allowance = (self.removal_allowance + earned).min(committed);
         self.strain = match defers_writes && was_seen {
             true => (self.strain + 1).min(CHOKED_PERIODS),
             false => self.strain.saturating_sub(1),
@@ -141,6 +154,7 @@ impl Replica {
                 period_began: now,
                 committed_before: committed_bytes,
                 window_bytes: None,
+                removal_allowance: WINDOW_BYTES_MIN,
                 strain: 0,
                 departure: None,
             };
@@ -212,17 +226,35 @@ impl Replica {
 mod tests {
     use super::*;
 
-    #[test]
-    fn the_window_grows_only_with_the_throughput() {
-        let mut now = Instant::default();
-        let mut bottleneck = Bottleneck {
+    fn bottleneck(now: Instant) -> Bottleneck {
+        Bottleneck {
             last_seen: now,
             period_began: now,
             committed_before: 0,
             window_bytes: Some(100_000),
+            removal_allowance: 0,
             strain: 0,
             departure: None,
-        };
+        }
+    }
+
+    #[test]
+    fn removals_get_half_of_the_throughput_and_can_save_it_for_two_periods() {
+        let mut now = Instant::default();
+        let mut bottleneck = bottleneck(now);
+        for (committed_total, allowance) in [(200_000, 100_000), (400_000, 200_000), (600_000, 200_000)] {
+            now = now + PERIOD_MIN;
+            bottleneck.end_period(now, committed_total, true);
+            assert_eq!(bottleneck.removal_allowance, allowance);
+        }
+        let mut capacity = Capacity { bottleneck: Some(bottleneck), ..Capacity::default() };
+        assert_eq!([150_000, 50_001, 50_000, 1].map(|bytes| capacity.exceed_window(bytes)), [true, false, true, false]);
+    }
+
+    #[test]
+    fn the_window_grows_only_with_the_throughput() {
+        let mut now = Instant::default();
+        let mut bottleneck = bottleneck(now);
         for (committed_total, window) in [(100_000, 200_000), (200_000, 200_000), (900_000, 1_400_000)] {
             now = now + PERIOD_MIN;
             bottleneck.end_period(now, committed_total, true);

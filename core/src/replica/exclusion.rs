@@ -20,7 +20,7 @@
 //!    cleared the alarm, the leader may raise a second alarm, because both alarms concern the same member.
 //!
 //! The cluster never enters a configuration whose quorum needs an excluded incarnation
-//! ([`raft::TargetMembership::excluded`]). This restriction starts before the alarm is appended to the log and lasts
+//! ([`raft::TargetMembership::excluded`](crate::raft::TargetMembership::excluded)). This restriction starts before the alarm is appended to the log and lasts
 //! until the alarm is cleared. A leader knows about all such alarms, because it sets a target membership or raises an
 //! exclusion alarm only after it has applied every entry that was in its log when it was elected.
 //!
@@ -30,7 +30,7 @@
 //! # Damaged state
 //!
 //! A member whose state is *damaged* on disk has not diverged. It can still read, and it continues to serve the data
-//! that it has in memory. It reports the damage in every heartbeat reply ([`raft::Body::Damaged`]). While these reports
+//! that it has in memory. It reports the damage in every heartbeat reply ([`raft::Body::Damaged`](crate::raft::Body::Damaged)). While these reports
 //! continue, the leader may exclude the member with the same procedure and under the same conditions as a diverged
 //! member.
 //!
@@ -59,7 +59,7 @@ use core::time::Duration;
 
 use super::io::Output;
 use super::state_hash::{Divergence, Hashes};
-use super::{PeerMessage, Replica, raft, refusal};
+use super::{PeerMessage, Replica, refusal};
 use crate::command::Command;
 use crate::entry::RecoveryState;
 use crate::error::Error;
@@ -295,7 +295,7 @@ impl Replica {
         out.push(Output::Excluded);
     }
 
-    /// Handles [`raft::Output::OtherCluster`] by making the replica inactive.
+    /// Handles [`OtherCluster`](crate::raft::Output::OtherCluster) by making the replica inactive.
     pub(super) fn leave_other_cluster(&mut self, leader: NodeId, out: &mut Vec<Output>) {
         self.is_excluded = true;
         self.refuse_waiting(out);
@@ -356,7 +356,7 @@ impl Replica {
                 self.exclusion.transfers = self.exclusion.transfers.wrapping_add(1);
                 reach!(LeaderWithoutState if self.exclusion.is_state_lost());
                 reach!(TransferTargetNamed if to.is_some());
-                self.consensus(raft::Input::Transfer { to }, out);
+                self.begin_transfer(to, out);
             }
         }
         self.exclusion.next_action = self.now + self.config.raft.election_timeout;

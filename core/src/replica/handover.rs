@@ -289,6 +289,6 @@ impl Replica {
 
     pub(super) fn start_handover(&mut self, to: NodeId, reason: HandoverReason, out: &mut Vec<Output>) {
         self.pace.last = Some(Handover { at: self.now, to, reason });
-        self.consensus(raft::Input::Transfer { to: Some(to) }, out);
+        self.begin_transfer(Some(to), out);
     }
 }

@@ -333,7 +333,7 @@ impl Proposals {
     /// **Invariant:** a process submits its proposals to each leader in sequence-number order, so they enter the log in
     /// that order unless messages are lost. The store relies on this, because it treats a sequence number far below the
     /// highest one that it has seen as already applied. A member's own reports can overtake its clients' writes while
-    /// the leader [defers](super::results) those. A write that the store then skips times out.
+    /// the leader [defers](super::results) those, and so can a delete at a transfer. A write that the store then skips times out.
     fn take(&mut self) -> Option<Held> {
         let held = self.held.pop_front()?;
         self.held_bytes -= held.command.len() as u64;
@@ -566,7 +566,7 @@ impl Replica {
     }
 
     /// Passes all queued commands to the local Raft instance, which rejects them unless it is the leader.
-    fn propose_held(&mut self, out: &mut Vec<Output>) {
+    pub(super) fn propose_held(&mut self, out: &mut Vec<Output>) {
         self.proposals.load = self.proposals.load_with_held(self.now);
         let mut commands = Vec::with_capacity(self.proposals.held.len());
         while let Some(held) = self.proposals.take() {

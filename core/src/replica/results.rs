@@ -11,6 +11,8 @@
 //!
 //! Behind a [bottleneck](super::bottleneck), the leader uses the same queues for the commands of all clients, including its own.
 
+mod removals;
+
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
@@ -72,6 +74,13 @@ impl Results {
 
     fn oldest_deferred(&self, member: NodeId) -> Option<&Blob> {
         self.proposers.get(&member)?.deferred.front().map(|(_, command)| command)
+    }
+
+    /// Removes the oldest deferred command of `member`, and returns it with its deadline.
+    fn take_deferred(&mut self, member: NodeId) -> Option<(Instant, Blob)> {
+        let (deadline, command) = self.proposers.get_mut(&member)?.deferred.pop_front()?;
+        self.deferred_bytes -= command.len() as u64;
+        Some((deadline, command))
     }
 
     /// Drops the deferred commands, because this member is no longer the leader. Their proposers resubmit them.
@@ -157,16 +166,18 @@ impl Replica {
 
     /// Queues the oldest deferred command of `member`, or drops it if it has timed out. The window alone never drops a member's
     /// last command, because a follower refuses large writes after a timeout, until it has applied that write or a later one.
+    /// [Removals](removals) are not dropped either, while their allowance lasts.
     fn release_deferred(&mut self, member: NodeId) {
-        let is_only_late = self.capacity.has_bottleneck()
-            && !self.is_behind_log(member)
-            && self.results.oldest_deferred(member).is_some_and(|it| self.fits_log(it));
-        let Some(proposer) = self.results.proposers.get_mut(&member) else { return };
-        let Some((deadline, command)) = proposer.deferred.pop_front() else { return };
-        self.results.deferred_bytes -= command.len() as u64;
-        if self.now < deadline || (is_only_late && proposer.deferred.is_empty()) {
-            proposer.last = self.proposals.hold_for_log(command, &self.raft);
+        let Some((deadline, command)) = self.results.take_deferred(member) else { return };
+        let is_only_late = self.capacity.has_bottleneck() && !self.is_behind_log(member) && self.fits_log(&command);
+        let is_last = self.results.oldest_deferred(member).is_none();
+        if self.now < deadline || (is_only_late && (is_last || self.admit_removal(&command))) {
+            self.hold_deferred(member, command);
         }
+    }
+
+    fn hold_deferred(&mut self, member: NodeId, command: Blob) {
+        self.results.proposers.entry(member).or_default().last = self.proposals.hold_for_log(command, &self.raft);
     }
 
     /// Queues deferred commands in spite of the window, until this leader's next proposal overtakes fewer than `count` of its

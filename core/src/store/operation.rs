@@ -26,6 +26,11 @@ impl Operation {
         self.impact().grows
     }
 
+    /// Returns whether this operation may change the data, but adds none.
+    pub(crate) fn only_removes_data(&self) -> bool {
+        matches!(self.impact(), Impact { changes: true, grows: false })
+    }
+
     /// Returns the effects that decide which alarms block this operation.
     pub(super) fn impact(&self) -> Impact {
         match self {

@@ -198,12 +198,21 @@ impl Bench {
 
     /// Makes calls to several members at once, and returns the reply of each call that succeeds.
     pub(super) fn call_all(&mut self, calls: Vec<(usize, RequestKind)>) -> Result<Vec<Option<Bytes>>, Violation> {
+        self.call_within(calls, CALL_TIMEOUT)
+    }
+
+    /// Like [`Self::call_all`], but the clients cancel their calls after `timeout`.
+    pub(super) fn call_within(
+        &mut self,
+        calls: Vec<(usize, RequestKind)>,
+        timeout: Nanos,
+    ) -> Result<Vec<Option<Bytes>>, Violation> {
         let count = calls.len();
         assert!(count <= WRITER, "{count} calls need more clients");
         for (client, (member, request)) in calls.into_iter().enumerate() {
-            self.world.send_external_request(self.now, client, member, request, CALL_TIMEOUT);
+            self.world.send_external_request(self.now, client, member, request, timeout);
         }
-        self.retry("a call", 2 * CALL_TIMEOUT, |it| Ok((it.answers.len() == count).then_some(())))?;
+        self.retry("a call", 2 * timeout, |it| Ok((it.answers.len() == count).then_some(())))?;
         Ok(std::mem::take(&mut self.answers).into_values().map(|answer| answer?.ok()).collect())
     }
 

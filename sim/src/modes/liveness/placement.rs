@@ -1,6 +1,11 @@
 //! The scenarios in which the leadership must move to a better place, or must stay where it is.
 
-use super::bench::Bench;
+use quorate_core::request::{
+    Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyRange, RangeRequest, RequestOp, TxnRequest,
+};
+use quorate_jepsen::history::{Op, Response};
+
+use super::bench::{Bench, request};
 use super::{flood, slow_links};
 use crate::devices::network::Network;
 use crate::devices::time::{Nanos, SECOND};
@@ -60,10 +65,50 @@ fn slow_leader(bench: &mut Bench) -> Verdict {
     bench.check_elections(term, 2)
 }
 
-/// If all uplinks are slow, the second leader stays. It uses its whole link, and an operator can still replace it.
+/// Deletes each key once, for a client that gives up after a second. This takes a second per key. Half of the deletes are
+/// conditional, like those of the Lock service.
+fn unlock(bench: &mut Bench, keys: &[String]) -> Verdict {
+    for key in keys {
+        let range = KeyRange::Key(key.as_bytes().to_vec().into());
+        let delete = DeleteRangeRequest { range: range.clone(), prev_kv: false };
+        let op = if bench.rng.chance(1, 2) {
+            Op::DeleteRange(delete)
+        } else {
+            let exists = Compare { range, result: CompareResult::Greater, target: CompareTarget::Version(0) };
+            Op::Txn(TxnRequest {
+                compare: vec![exists],
+                success: vec![RequestOp::DeleteRange(delete)],
+                failure: vec![],
+            })
+        };
+        let (member, end) = (bench.served_member(), bench.now + SECOND);
+        bench.call_within(vec![(member, request(op))], SECOND)?;
+        bench.sleep(end.saturating_sub(bench.now))?;
+    }
+    Ok(())
+}
+
+fn check_unlocked(bench: &mut Bench, keys: &[String]) -> Verdict {
+    for key in keys {
+        let read = RangeRequest::new(KeyRange::Key(key.as_bytes().to_vec().into()));
+        if !matches!(bench.perform("a read", |_| Op::Range(read.clone()))?, Response::Range(it) if it.count == 0) {
+            return Err(Oracle::Liveness.violation(format!("a leader with slow links has dropped the delete of {key}")));
+        }
+    }
+    Ok(())
+}
+
+/// If all uplinks are slow, the second leader stays. It uses its whole link, and an operator can still replace it. As in
+/// etcd, the deletes that it has received take effect, even if their clients have given up.
 fn overloaded(bench: &mut Bench) -> Verdict {
     const MEASURED_SECONDS: u64 = 30;
+    /// The first deletes reach the request timeout before the transfer, and the last ones do not.
+    const LOCKS: u64 = 15;
     let term = bench.term();
+    let locks: Vec<String> = (0..LOCKS).map(|number| format!("lock/{number}")).collect();
+    for key in &locks {
+        bench.perform("a write", |it| Op::Put(it.put(key, 0)))?;
+    }
     let rate = choke(bench, &bench.healthy.clone());
     bench.sleep(30 * SECOND)?;
     let leader = bench.leader()?;
@@ -76,13 +121,17 @@ fn overloaded(bench: &mut Bench) -> Verdict {
     if achieved < rate * 3 / 4 {
         return Err(Oracle::Liveness.violation(format!("the leader commits {achieved} of {rate} bytes/s")));
     }
+    unlock(bench, &locks)?;
+    // The last delete may still wait for its member's uplink.
+    bench.sleep(2 * SECOND)?;
     let target = (leader + 1) % bench.healthy.len();
     let id = bench.process(target).replica().raft().identity().member;
     bench.world.env.with_process(bench.now, leader, |process| process.transfer(id));
     await_leader(bench, "move-leader on a slow link", 5 * SECOND, |leader| leader == target)?;
     bench.healthy.iter().for_each(|member| bench.world.env.network.limit_uplink(*member, None));
     bench.sleep(2 * flood::TIMEOUT)?;
-    without_failures(bench, "after the repair", |it| it.sleep(5 * SECOND))
+    without_failures(bench, "after the repair", |it| it.sleep(5 * SECOND))?;
+    check_unlocked(bench, &locks)
 }
 
 /// The member with a priority leads, except from a fault until a minute after its end. Its handovers fail no put.
