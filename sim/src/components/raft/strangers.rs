@@ -63,6 +63,22 @@ pub(super) fn unknown_leader(rng: &mut Rng) -> Outcome {
     Ok(())
 }
 
+/// A member that a leader does not list follows it if its log is empty, and starts over if no commit has counted on it.
+pub(super) fn unlisted_member(rng: &mut Rng) -> Outcome {
+    let (entries, is_listed_here) = (rng.below(3), rng.chance(1, 2));
+    let (mut log, committed) = (log(voters(0..3), 0, entries), rng.below(entries + 1));
+    (log.hard_state.term, log.hard_state.commit) = (Term(2), LogIndex(committed));
+    log.config.voters.extend((!is_listed_here).then_some((id(0), UNKNOWN_INCARNATION)));
+    let mut solo = Solo::start(settings(rng), log);
+    solo.receive(1, message(9, 3, heartbeat(0)));
+    solo.receive(1, reply(9, 0, Normal, UNKNOWN_INCARNATION, false));
+    let found = [Output::StartOver, Output::OtherCluster { leader: id(1) }].map(|it| solo.out.contains(&it));
+    let was_counted = is_listed_here && committed > 0;
+    let expected = [entries > 0 && !was_counted, was_counted];
+    same!("starting over, and stopping, with {committed} of {entries} entries committed", found, expected);
+    Ok(())
+}
+
 /// A candidate counts and names a restored member that starts late, once that member has shown that it belongs.
 pub(super) fn late_member(rng: &mut Rng) -> Outcome {
     let [has_entries, is_late_too, is_peer, knows_us] = [(); 4].map(|()| rng.chance(1, 2));
