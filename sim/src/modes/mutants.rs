@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use quorate_core::mutant::{self, AnyMutant, Mutant};
 
 use crate::modes::run::cpu_seconds;
-use crate::modes::{migrate, trials};
+use crate::modes::{liveness, migrate, trials};
 use crate::plan::scheduler::Scheduler;
 use crate::plan::swarm::{Choices, Setup};
 
@@ -113,11 +113,13 @@ pub const ABSENT: &[(&str, &str)] = &[
 /// The distance between the first seeds of two tries.
 const STRIDE: u64 = 100_000;
 
-/// A search alternates between this many whole runs and the component tests with the same seeds.
+/// A search alternates between this many whole runs, and the component tests and the liveness mode with the same seeds.
 const ROUND_SEEDS: u64 = 8;
 
 /// The start of [`Try::oracle`] if a component test has killed the mutant. The name of the test follows.
 const BY_TEST: &str = "test:";
+/// [`Try::oracle`] if a run of the liveness mode has killed the mutant.
+const BY_LIVENESS: &str = "liveness-mode";
 
 /// Tries to kill each of `mutants` and writes a line for each. Returns whether all were killed.
 ///
@@ -242,7 +244,11 @@ fn attempt(scheduler: Scheduler, mutant: AnyMutant, number: u64, first: u64, cpu
     for (seed, is_whole_run) in search_order(first) {
         made.oracle = killer(|is_planted| {
             mutant::plant_any(is_planted.then_some(mutant));
-            if is_whole_run { failing_oracle(scheduler, mutant, seed) } else { failing_component_test(seed) }
+            if is_whole_run {
+                failing_oracle(scheduler, mutant, seed)
+            } else {
+                failing_component_test(seed).or_else(|| failing_liveness_run(seed))
+            }
         });
         (made.seeds, made.seed, made.cpu_seconds) = (made.seeds + u64::from(is_whole_run), seed, cpu_seconds() - began);
         if made.oracle.is_some() || made.cpu_seconds >= cpu_seconds_max {
@@ -258,7 +264,7 @@ fn killer(run: impl Fn(bool) -> Option<String>) -> Option<String> {
     run(true).filter(|_| run(false).is_none())
 }
 
-/// Returns each seed from `first` on twice: with `true` for a whole run, and later with `false` for the component tests.
+/// Returns each seed from `first` on twice: with `true` for a whole run, and later with `false` for the other kinds of runs.
 fn search_order(first: u64) -> impl Iterator<Item = (u64, bool)> {
     (0_u64..).flat_map(move |round| {
         let start = first + round * ROUND_SEEDS;
@@ -281,6 +287,11 @@ fn failing_oracle(scheduler: Scheduler, mutant: AnyMutant, seed: u64) -> Option<
 fn failing_component_test(seed: u64) -> Option<String> {
     let failed = trials::catalogue().find(|it| it.is_component_test() && trials::run_alone(it.name, seed).is_err())?;
     Some(format!("{BY_TEST}{}", failed.name))
+}
+
+/// Returns [`BY_LIVENESS`] if the liveness mode fails with `seed`.
+fn failing_liveness_run(seed: u64) -> Option<String> {
+    liveness::run(seed, false).violation.map(|_| BY_LIVENESS.into())
 }
 
 #[cfg(test)]

@@ -23,7 +23,8 @@ pub struct Try {
     pub mutant: String,
     /// The number of the try, from 0.
     pub number: u64,
-    /// The oracle that noticed the mutant, or `test:` and the name of a component test. `None` if the mutant survived.
+    /// The oracle that noticed the mutant, `test:` and the name of a component test, or `liveness-mode`.
+    /// `None` if the mutant survived.
     pub oracle: Option<String>,
     /// The number of whole runs, including one that has failed.
     pub seeds: u64,
