@@ -52,10 +52,18 @@ class Pair(NamedTuple):
 
         If etcd keeps a leader that cannot commit, its reads neither pause nor age. No server that replaces such a
         leader can match that, so the election may cost half the time of etcd's outage, and a few timeouts.
+
+        During such an outage, etcd's contenders make no further call and cannot look for their keys. Ours continue, and may
+        use the former leader, which cannot remove a key any more than a follower of etcd with the same link. `mtu-follower`
+        compares that.
         """
         theirs, outage = self.etcd.get(symptom, 0), self.etcd.get(OUTAGE, 0)
+        if outage < UNENDING or 2 * self.quorate.get(OUTAGE, 0) > outage:
+            return theirs
+        if symptom.kind == "abandoned key":
+            return max(theirs, 1)
         keeps_leader = self.etcd.get(Symptom("get", "pause"), 0) < outage / 4
-        if outage < UNENDING or not keeps_leader or 2 * self.quorate.get(OUTAGE, 0) > outage:
+        if not keeps_leader:
             return theirs
         if symptom.is_duration:
             return max(theirs, outage / 2)

@@ -47,6 +47,13 @@ class Rule(unittest.TestCase):
         self.assertEqual(Pair({OUTAGE: 11, pause: 11}, ours).compare(ERROR), 1)
         self.assertEqual(Pair({OUTAGE: 11}, {OUTAGE: 3, pause: 10}).compare(pause), 1)
 
+    def test_a_few_abandoned_keys_are_excused_only_if_etcd_took_no_writes(self) -> None:
+        key = Symptom("lock service", "abandoned key")
+        self.assertEqual(Pair({OUTAGE: 11}, {OUTAGE: 3, key: 2}).compare(key), 0)
+        self.assertEqual(Pair({OUTAGE: 11}, {OUTAGE: 3, key: 5}).compare(key), 1)
+        self.assertEqual(Pair({OUTAGE: 11}, {OUTAGE: 7, key: 1}).compare(key), 1)
+        self.assertEqual(Pair({OUTAGE: 3}, {OUTAGE: 1, key: 1}).compare(key), 1)
+
     def test_equal_servers_pass(self) -> None:
         self.assertLess(failure_rate(OUTAGE, election, election), 0.0005)
         self.assertLess(failure_rate(ERROR, chance(0.5), chance(0.5)), 0.002)
