@@ -12,7 +12,7 @@ use core::time::Duration;
 
 use super::io::Output;
 use super::{ExtensionMessage, Replica};
-use crate::{Instant, raft};
+use crate::{Instant, NodeId, raft};
 
 /// A period is one election timeout, but at least this long.
 const PERIOD_MIN: Duration = Duration::from_secs(1);
@@ -179,8 +179,10 @@ impl Replica {
     }
 
     /// Restarts the timeout of a transfer whose entries wait for the link. A transfer admits no new ones, so that wait ends.
+    /// Even a few small entries may have to wait, because the target shares the leader's uplink with the other followers.
     fn extend_transfer(&mut self, out: &mut Vec<Output>) {
-        if let Some(to) = self.raft.transfer_target().filter(|to| self.raft.is_congested(*to)) {
+        let lacks_entries = |to: &NodeId| self.raft.match_index(*to) < Some(self.raft.status().last);
+        if let Some(to) = self.raft.transfer_target().filter(lacks_entries) {
             self.consensus(raft::Input::Transfer { to: Some(to) }, out);
         }
     }
