@@ -42,9 +42,16 @@ pub(super) fn catch_up(bench: &mut Bench) -> Verdict {
     let bandwidth = one_of(&mut bench.rng, &BANDWIDTHS);
     throttle(bench, leader, follower, bandwidth);
     bench.world.env.for_each_crossing_link(1 << follower, Network::heal);
-    let transfer = Transfer::begin(bench, values * value_bytes, bandwidth);
     let commit = bench.process(leader).published().applied;
-    transfer.finish(bench, 1, |it| it.process(follower).published().applied >= commit)?;
+    let has_caught_up = |it: &Bench| it.process(follower).published().applied >= commit;
+    let needs_snapshot =
+        |it: &Bench| it.process(follower).status().last < it.process(leader).replica().raft().log_start();
+    // The leader may compact its log while it sends the entries. The snapshot must then carry all the data again.
+    if !needs_snapshot(bench) {
+        let entries = Transfer::begin(bench, values * value_bytes, bandwidth);
+        entries.finish(bench, 1, |it| has_caught_up(it) || needs_snapshot(it))?;
+    }
+    Transfer::begin(bench, values * value_bytes, bandwidth).finish(bench, 1, has_caught_up)?;
 
     // The follower must also serve reads if a round trip is longer than their retry interval.
     let links = LinkSelector { from: Some(follower), to: None };
