@@ -60,6 +60,7 @@ mod results;
 mod snapshot;
 mod state_hash;
 mod traffic;
+mod transfer;
 mod waiting;
 
 pub use crate::compat::{Input, Output, Request, Response};
@@ -785,28 +786,6 @@ impl Replica {
     fn refuse(&mut self, input: io::Input, out: &mut Vec<io::Output>) {
         if let io::Input::Requests(requests) = input {
             out.extend(requests.into_iter().map(|(id, _)| refusal(id, Error::Stopped)));
-        }
-    }
-
-    /// Handles [`io::Request::Transfer`]. Only one client's transfer can be in progress at a time.
-    fn start_transfer(&mut self, id: RequestId, to: NodeId, out: &mut Vec<io::Output>) {
-        let refused = if !self.leads() {
-            Some(Err(Error::NotLeader))
-        } else if to == self.member {
-            Some(Ok(io::Response::Transferred))
-        } else if !self.status.config.voters.contains_key(&to) {
-            Some(Err(Error::BadLeaderTransferee))
-        } else if self.transfer.is_some() {
-            Some(Err(Error::TimeoutLeaderTransfer))
-        } else {
-            None
-        };
-        match refused {
-            Some(result) => self.respond(id, result, out),
-            None => {
-                self.transfer = Some((id, to));
-                self.begin_transfer(Some(to), out);
-            }
         }
     }
 

@@ -318,12 +318,17 @@ impl Raft {
 
     /// Handles [`super::Input::Transfer`]. The transfer is aborted if it takes longer than an election timeout.
     pub(super) fn start_transfer(&mut self, to: Option<NodeId>) {
-        let candidates = self.successors().filter(|(id, _)| to.is_none_or(|to| to == *id));
-        let to = candidates.max_by_key(|&(id, matched)| (matched, id)).map(|(id, _)| id);
+        let to = self.successor(to);
         let deadline = self.now + self.config.election_timeout;
         if let (Some(to), Some(leader)) = (to, self.leader.as_mut()) {
             leader.transfer = Some(Transfer { to, deadline, is_timeout_now_sent: false });
         }
+    }
+
+    /// Returns `wanted` if it can take over the leadership. Without a wish, returns the successor with the longest log.
+    pub(crate) fn successor(&self, wanted: Option<NodeId>) -> Option<NodeId> {
+        let candidates = self.successors().filter(|(id, _)| wanted.is_none_or(|wanted| wanted == *id));
+        candidates.max_by_key(|&(id, matched)| (matched, id)).map(|(id, _)| id)
     }
 
     /// Returns the target of this leader's running transfer.

@@ -83,6 +83,12 @@ impl Results {
         Some((deadline, command))
     }
 
+    /// Undoes [`Self::take_deferred`].
+    fn return_deferred(&mut self, member: NodeId, deadline: Instant, command: Blob) {
+        self.deferred_bytes += command.len() as u64;
+        self.proposers.entry(member).or_default().deferred.push_front((deadline, command));
+    }
+
     /// Drops the deferred commands, because this member is no longer the leader. Their proposers resubmit them.
     pub(super) fn demote(&mut self, member: NodeId) {
         self.proposers.remove(&member);

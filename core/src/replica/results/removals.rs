@@ -8,11 +8,10 @@
 
 use alloc::vec::Vec;
 
+use crate::Blob;
 use crate::format::codec;
 use crate::operation::Proposal;
 use crate::replica::Replica;
-use crate::replica::io::Output;
-use crate::{Blob, NodeId, raft};
 
 fn is_removal(command: &Blob) -> bool {
     codec::decode::<Proposal>(command.0.clone()).is_ok_and(|it| it.operation.only_removes_data())
@@ -21,30 +20,17 @@ fn is_removal(command: &Blob) -> bool {
 impl Replica {
     /// Returns whether `command` is a removal that may exceed the window. If so, subtracts its size from the allowance.
     pub(super) fn admit_removal(&mut self, command: &Blob) -> bool {
-        self.fits_log(command) && is_removal(command) && self.capacity.exceed_window(command.len() as u64)
-    }
-
-    /// Starts a leadership transfer. The deferred removals enter the log first, because a member submits a command to
-    /// the next leader only if its client still waits.
-    pub(in crate::replica) fn begin_transfer(&mut self, to: Option<NodeId>, out: &mut Vec<Output>) {
-        let has_successor = self.raft.successors().any(|(id, _)| to.is_none_or(|to| to == id));
-        if self.capacity.has_bottleneck() && has_successor && self.raft.transfer_target().is_none() {
-            self.release_removals();
-            if self.proposals.held_bytes() > 0 {
-                self.propose_held(out);
-            }
-        }
-        self.consensus(raft::Input::Transfer { to }, out);
+        is_removal(command) && self.capacity.exceed_window(command.len() as u64)
     }
 
     /// Queues the deferred removals. Drops each command that a removal overtakes, because that command would otherwise enter
     /// the log after the removal if the transfer failed.
-    fn release_removals(&mut self) {
+    pub(in crate::replica) fn release_removals(&mut self) {
         let mut passed = Vec::new();
         while let Some(member) = self.next_to_release(|_| true)
             && let Some((deadline, command)) = self.results.take_deferred(member)
         {
-            if !self.is_behind_log(member) && self.admit_removal(&command) {
+            if !self.is_behind_log(member) && self.fits_log(&command) && self.admit_removal(&command) {
                 passed.clear();
                 self.hold_deferred(member, command);
             } else {
@@ -52,8 +38,7 @@ impl Replica {
             }
         }
         for (member, deadline, command) in passed.into_iter().rev() {
-            self.results.deferred_bytes += command.len() as u64;
-            self.results.proposers.entry(member).or_default().deferred.push_front((deadline, command));
+            self.results.return_deferred(member, deadline, command);
         }
     }
 }
