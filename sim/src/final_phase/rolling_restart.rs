@@ -98,9 +98,16 @@ fn is_ready(env: &Env, member: usize) -> bool {
     env.machines[member].process.as_ref().is_some_and(|process| process.gate().is_healthy())
 }
 
-/// Whether all members are ready and sound, follow one leader, and have applied what they know to be committed.
+/// Whether all members are ready and sound, follow one leader, hold every committed entry, and have applied what they know
+/// to be committed.
 pub(super) fn is_settled(env: &Env) -> bool {
+    let statuses = || {
+        let processes = env.machines[..env.setup.members].iter().filter_map(|machine| machine.process.as_ref());
+        processes.map(|process| process.replica().raft().status())
+    };
+    // A member that has just installed a snapshot has applied all that it knows of, but may need another one.
+    let holds_committed = statuses().map(|it| it.last).min() >= statuses().map(|it| it.commit).max();
     let is_settled =
         |member: usize| is_ready(env, member) && env.machines[member].is_sound() && env.is_in_touch(member);
-    (0..env.setup.members).all(is_settled)
+    holds_committed && (0..env.setup.members).all(is_settled)
 }
