@@ -595,6 +595,7 @@ impl Raft {
             return;
         }
         match message.body {
+            Body::BootstrapQuery if self.may_have_removed(from, &message) => return,
             Body::BootstrapQuery => return self.on_bootstrap_query(from, message.incarnation, out),
             Body::BootstrapReply { .. } => return self.on_bootstrap_reply(from, &message, out),
             _ if self.recovery_state() == RecoveryState::Bootstrapping => return,

@@ -18,7 +18,8 @@
 //!
 //! If that configuration is not in the member's log, all of the member's committed entries precede it, and the leader
 //! has them. One of those entries lists the member, because the member is Normal. If a later entry lists another
-//! incarnation in its place, then the member's disk has been replaced, and an older disk has come back.
+//! incarnation in its place, then the member's disk has been replaced, and an older disk has come back. If a later entry
+//! removes the member, the leader does not answer. That entry may still be lost, and otherwise the peers report the removal.
 //!
 //! If that configuration is in the member's log, the leader has since been replaced or removed. A replaced incarnation
 //! no longer answers. A removed one may answer without ever having heard of the member. But then it lacks an entry that
@@ -103,6 +104,12 @@ impl Raft {
             reach!(OtherClusterFound);
             out.push(Output::OtherCluster { leader: from });
         }
+    }
+
+    /// Returns whether the sender of `query` is in state Normal, but is not in this member's configuration. It must get no
+    /// reply, because it would take the missing name for the sign of another cluster.
+    pub(super) fn may_have_removed(&self, from: NodeId, query: &Message) -> bool {
+        query.is_normal && self.log.config().members().all(|(member, _)| member != from)
     }
 
     /// Returns the incarnation that this member's configuration lists for `id`.

@@ -79,6 +79,22 @@ pub(super) fn unlisted_member(rng: &mut Rng) -> Outcome {
     Ok(())
 }
 
+/// A member does not answer the query of a Normal member that it has removed, even before the removal is committed.
+pub(super) fn removed_member(rng: &mut Rng) -> Outcome {
+    let (is_removed, is_normal) = (rng.chance(1, 2), rng.chance(2, 3));
+    let mut solo = Solo::start(settings(rng), log(voters(0..3), 0, 1));
+    let change = Entry { payload: Payload::Config(voters(0..if is_removed { 2 } else { 3 })), ..entry(2, 4) };
+    solo.receive(1, message(1, 4, append((1, 1), vec![change], rng.below(3))));
+    solo.receive(2, Message { is_normal, ..message(2, 1, Body::BootstrapQuery) });
+    let is_answered = solo.sent(2).iter().any(|body| matches!(body, Body::BootstrapReply { .. }));
+    same!(
+        "answering a member that is removed: {is_removed}, Normal: {is_normal}",
+        is_answered,
+        !(is_removed && is_normal)
+    );
+    Ok(())
+}
+
 /// A candidate counts and names a restored member that starts late, once that member has shown that it belongs.
 pub(super) fn late_member(rng: &mut Rng) -> Outcome {
     let [has_entries, is_late_too, is_peer, knows_us] = [(); 4].map(|()| rng.chance(1, 2));

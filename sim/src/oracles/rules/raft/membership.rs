@@ -105,9 +105,11 @@ pub(super) fn check_recovery(step: &Step<'_>, durability: &Durability) -> Check 
             let is_answer = |body: &Body| matches!(*body, Body::BootstrapReply { to, recovery_state, .. } if (to, recovery_state) == (asker, state));
             let is_early = (state, step.after.term.0) == (RecoveryState::Normal, 0)
                 && step.config.voters.get(&from) == Some(&UNKNOWN_INCARNATION);
+            let is_removed = step.received().is_some_and(|(_, query)| query.is_normal)
+                && step.config.members().all(|(member, _)| member != from);
             require(
-                step.sent_to(from).any(is_answer) != is_early,
-                "a bootstrap query is answered, unless an unnamed member asks before the first election",
+                step.sent_to(from).any(is_answer) != (is_early || is_removed),
+                "a bootstrap query is answered, unless a removed member asks, or an unnamed one before the first election",
             )?;
         }
         Some((
