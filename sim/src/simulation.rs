@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate_core::knob::Knob;
 use quorate_core::reach::{self, AnyMark};
 
 use crate::actors::Actors;
@@ -85,6 +86,9 @@ impl World {
     /// Sets up the simulation of `plan`. Its thresholds stay in effect on this thread, so the run needs a thread of its own.
     pub(crate) fn planned(plan: RunPlan, recording: Recording) -> Self {
         let extras = plan.extras();
+        if let Some(disks) = plan.setup.small_disks() {
+            Knob::SentByteWeight.set(disks.byte_weight());
+        }
         extras.thresholds.iter().for_each(|(knob, value)| knob.set(*value));
         Self { own_faults: Some(extras.faults), ..Self::new(Arc::new(plan.setup), recording) }
     }

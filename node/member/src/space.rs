@@ -185,7 +185,8 @@ fn keeps_too_much(rows: &dyn Rows, latest: &View, allowed_bytes: u64) -> bool {
 
 /// Whether the transfer of `rows` to a follower must be ended, after it has sent `sent_bytes`.
 pub(crate) fn ends_transfer(rows: &dyn Rows, latest: &View, sent_bytes: u64) -> bool {
-    keeps_too_much(rows, latest, TRANSFER_FACTOR * sent_bytes)
+    // A row on a simulated disk stands for many real ones, so each byte of it must count for many too.
+    keeps_too_much(rows, latest, TRANSFER_FACTOR * Knob::SentByteWeight.or(1_u64) * sent_bytes)
 }
 
 /// The disk space that a running backup may keep in use.

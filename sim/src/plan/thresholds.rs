@@ -28,6 +28,7 @@ pub(super) fn range(knob: Knob) -> RangeInclusive<u32> {
         CatchupAgeMicros | RingAgeMicros | ReclaimPauseMicros => 500_000..=4_000_000,
         RebuildDelayMicros => 10_000..=1_000_000,
         SmallTableBytes => 19 << 20..=48 << 20,
+        SentByteWeight => 1..=1 << 20,
     }
 }
 
@@ -39,5 +40,6 @@ pub(super) fn draw(setup: &Setup) -> Vec<(Knob, u32)> {
         let value = low + ((rng.below(u64::from(high - low + 1)) as u32) >> rng.below(3));
         (rng.chance(quarters, 4) && !setup.is_migration()).then_some((knob, value))
     };
-    Knob::ALL.iter().filter_map(draw).collect()
+    // The weight of a sent byte follows from the size of a row on the run's disks.
+    Knob::ALL.iter().filter(|knob| **knob != Knob::SentByteWeight).filter_map(draw).collect()
 }

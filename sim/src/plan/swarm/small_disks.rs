@@ -14,6 +14,9 @@ pub(super) const QUOTA_BYTES: u64 = 64 * MIB + 470;
 /// The clients of a run write about this many bytes per second to each disk.
 const WRITE_RATE: u64 = 16 * MIB;
 
+/// The real size of a typical row.
+const REAL_ROW_BYTES: u64 = 128;
+
 /// The settings of a run whose members have small disks, and monitor them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SmallDisks {
@@ -23,6 +26,13 @@ pub(crate) struct SmallDisks {
     pub(crate) row_bytes: u64,
     /// The mean time from the start of one backup in the cluster to the next.
     pub(crate) backup_pause: Nanos,
+}
+
+impl SmallDisks {
+    /// Returns the disk space that one real byte of a row stands for.
+    pub(crate) fn byte_weight(self) -> u32 {
+        u32::try_from(self.row_bytes.div_ceil(REAL_ROW_BYTES)).expect("a row takes at most a mebibyte")
+    }
 }
 
 /// Returns random stream `number` of the small disks. The released [`Stream`](super::Stream) cannot gain a variant.
