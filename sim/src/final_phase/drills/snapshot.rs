@@ -45,6 +45,8 @@ pub(crate) struct SnapshotDrill {
     writes: u64,
     /// The follower's stage and applied index when one of them last changed, and the time of that.
     last_progress: Option<((Stage, LogIndex), Nanos)>,
+    /// The leader's applied index at the previous step, once the follower is connected again.
+    goal: Option<LogIndex>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,8 +107,11 @@ impl SnapshotDrill {
             Stage::Restored(index) => self.writes < 2 + applied.0.saturating_sub(index.0) / 2,
         };
         let committed = oracles.consensus.last_committed();
-        // Once the follower's log has caught up, the leader keeps no more for it than for any other follower.
-        if last >= committed {
+        // Once the follower's log has caught up, the leader keeps no more for it than for any other follower. That may
+        // have been true for only a moment since the previous step.
+        let leader = env.leader().and_then(|leader| env.machines[leader].process.as_ref());
+        let goal = std::mem::replace(&mut self.goal, leader.map(|leader| leader.published().applied));
+        if last >= goal.unwrap_or(committed) {
             env.totals.snapshots_under_load += u64::from(self.snapshots > 0);
             return Ok(Next::Done);
         }
@@ -144,6 +149,7 @@ pub(crate) fn plan_snapshot_drill(env: &Env, oracles: &Oracles) -> Option<Snapsh
             chunk_bytes: BTreeMap::new(),
             writes: 0,
             last_progress: None,
+            goal: None,
         }
     })
 }
