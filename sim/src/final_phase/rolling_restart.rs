@@ -58,6 +58,8 @@ impl RollingRestart {
             Restarting { member, epoch, began, .. } if env.machines[member].epoch > epoch && is_ready(env, member) => {
                 Settling { next: member + 1, began: Some(began), until: now + SETTLING_MAX }
             }
+            // The clients keep writing for as long as the restart lasts.
+            Restarting { member, stopped, .. } if oracles.catch_ups.is_outrun(member, stopped) => Over,
             Restarting { member, stopped, .. } if now >= oracles.deadline(env, stopped) => {
                 return Err(oracles.no_progress(env, Some(member), "it was told to restart"));
             }

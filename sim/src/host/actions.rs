@@ -4,6 +4,7 @@ use quorate_core::entry::RecoveryState;
 use quorate_core::raft::Role;
 use quorate_core::store::RevisionEvents;
 use quorate_core::{raft, replica};
+use quorate_member::applier;
 
 use super::Host;
 use crate::devices::time::{MILLI, Nanos, long_tail};
@@ -110,6 +111,9 @@ impl Host<'_> {
                 let is_slow = !self.env.is_healed && !self.env.is_embedded && rng.chance(1, 4);
                 let at = now + 1 + long_tail(rng, if is_slow { 20 * MILLI } else { self.env.setup.latencies.apply });
                 let input = Box::new(read.run());
+                if matches!(*input, applier::Input::Watch(_)) && self.env.is_in_touch(member) {
+                    self.oracles.catch_ups.observe_past_events(now, member);
+                }
                 self.env.events.push(at, queue::member(member, 4), Event::HistoryRead { member, epoch, input });
             }
         }
@@ -219,7 +223,9 @@ impl Host<'_> {
             }
             replica::Input::SnapshotWritten { sequence, .. } => {
                 let has_fault_since = |since| self.env.disturbances.has_fault_since(since);
-                self.oracles.catch_ups.observe_chunk(now, member, sequence, has_fault_since);
+                let leader = self.env.leader().and_then(|leader| self.env.raft_of(leader));
+                let leaders_log = leader.map(|raft| raft.log_start()..raft.status().last);
+                self.oracles.catch_ups.observe_chunk(now, member, sequence, leaders_log, has_fault_since);
                 self.final_phase.drills.observe_chunk(member, sequence);
                 self.final_phase.idle_reads.observe_catch_up(&self.final_phase.probe, now);
                 self.nemesis.transitions.may_disrupt(self.env, now, member, 20);

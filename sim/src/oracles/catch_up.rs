@@ -14,6 +14,7 @@ const PERIOD: Nanos = 250 * MILLI;
 
 /// Only this many snapshots of a member count after the latest fault, so that endless transfers are not progress. The fault may
 /// have outdated the first, the second may rebuild the member, and a new leader may interrupt the third. The fourth must succeed.
+/// A snapshot that the clients have [outrun](CatchUps::is_outrun) is not among them.
 const SNAPSHOTS_MAX: u32 = 4;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -23,6 +24,12 @@ struct Member {
     /// The number of snapshots that have begun since the latest fault.
     snapshots: u32,
     snapshot_began: Nanos,
+    /// The leader's last index at that time.
+    leaders_last: Option<LogIndex>,
+    /// When the member last began a snapshot because the clients had outrun the previous one.
+    outrun_at: Option<Nanos>,
+    /// When the member last read past events for its watchers while it was in touch with the leader.
+    read_events_at: Nanos,
 }
 
 /// The catch-ups of all machines.
@@ -65,22 +72,46 @@ impl CatchUps {
         }
     }
 
-    /// Records that `member` has stored chunk number `sequence` of a snapshot.
+    /// Records that `member` has stored chunk number `sequence` of a snapshot. `leaders_log` is the range from the start of the
+    /// leader's log to its last index.
     pub(crate) fn observe_chunk(
         &mut self,
         now: Nanos,
         member: usize,
         sequence: u64,
+        leaders_log: Option<Range<LogIndex>>,
         has_fault_since: impl Fn(Nanos) -> bool,
     ) {
         let member = &mut self.members[member];
         if sequence == 0 {
-            member.snapshots = if has_fault_since(member.snapshot_began) { 1 } else { member.snapshots + 1 };
-            member.snapshot_began = now;
+            if has_fault_since(member.snapshot_began) {
+                member.snapshots = 1;
+            } else if leaders_log.as_ref().zip(member.leaders_last).is_some_and(|(log, last)| log.start > last) {
+                member.outrun_at = Some(now);
+            } else {
+                member.snapshots += 1;
+            }
+            (member.snapshot_began, member.leaders_last) = (now, leaders_log.map(|log| log.end));
         }
         if member.snapshots <= SNAPSHOTS_MAX {
             member.stepped_at = now;
         }
+    }
+
+    /// Returns whether, since this time, the clients have written more during a snapshot for `member` than its leader has kept.
+    /// The member may then not catch up until they write less. The snapshot drill checks that leaders keep enough.
+    pub(crate) fn is_outrun(&self, member: usize, since: Nanos) -> bool {
+        self.members[member].outrun_at >= Some(since)
+    }
+
+    /// Records that `member`, which is in touch with the leader, has read past events for watchers that are behind.
+    pub(crate) fn observe_past_events(&mut self, now: Nanos, member: usize) {
+        self.members[member].read_events_at = now;
+    }
+
+    /// Returns the time of the latest step of the watchers on `member`. They take turns, so each may wait for many steps.
+    pub(crate) fn latest_step_of_watchers(&self, member: usize) -> Nanos {
+        self.members[member].read_events_at
     }
 
     /// Returns the time of the latest step on any of these machines.
@@ -113,9 +144,20 @@ mod tests {
     #[test]
     fn endless_snapshots_are_no_step_until_the_next_fault() {
         let mut catch_ups = CatchUps::new(1);
-        (1..10).for_each(|now| catch_ups.observe_chunk(now, 0, 0, |_| false));
+        (1..10).for_each(|now| catch_ups.observe_chunk(now, 0, 0, Some(LogIndex(5)..LogIndex(5)), |_| false));
         assert_eq!(catch_ups.latest_step(), 4);
-        catch_ups.observe_chunk(10, 0, 0, |_| true);
-        assert_eq!(catch_ups.latest_step(), 10);
+        catch_ups.observe_chunk(10, 0, 0, None, |_| true);
+        assert_eq!((catch_ups.latest_step(), catch_ups.is_outrun(0, 0)), (10, false));
+    }
+
+    #[test]
+    fn snapshots_that_the_clients_outrun_are_steps_until_the_writes_end() {
+        let mut catch_ups = CatchUps::new(1);
+        for now in 1..20 {
+            let start = 100 * now.min(10);
+            catch_ups.observe_chunk(now, 0, 0, Some(LogIndex(start)..LogIndex(start + 5)), |_| false);
+        }
+        assert_eq!(catch_ups.latest_step(), 13);
+        assert_eq!([10, 11].map(|since| catch_ups.is_outrun(0, since)), [true, false]);
     }
 }

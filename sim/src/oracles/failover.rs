@@ -88,9 +88,16 @@ impl Failover {
     }
 
     /// Checks a watch that is waiting for the revision `next`. Returns whether it has delivered all acknowledged writes.
-    pub(crate) fn check_watch(&self, client: usize, now: Nanos, next: Revision) -> Result<bool, Violation> {
+    /// `stepped_at` is the latest step of a catch-up of watchers on a member that the watch was using.
+    pub(crate) fn check_watch(
+        &self,
+        client: usize,
+        now: Nanos,
+        next: Revision,
+        stepped_at: Nanos,
+    ) -> Result<bool, Violation> {
         let Some((revision, &at)) = self.acknowledged.range(next..).next() else { return Ok(true) };
-        if self.calls_from.is_none_or(|from| now < at.max(from) + WATCH_DELAY_MAX) {
+        if self.calls_from.is_none_or(|from| now < at.max(from).max(stepped_at) + WATCH_DELAY_MAX) {
             return Ok(false);
         }
         let text = format!("failover client {client}: the watch lacks revision {revision} from {} ms", at / MILLI);

@@ -197,7 +197,7 @@ impl Client {
             };
             self.jobs.extend(next);
         }
-        if context.oracles.failover.check_watch(number, now.0, self.watch.next())? && self.jobs.is_empty() {
+        if self.watch.check_delay(context.oracles, now.0, number)? && self.jobs.is_empty() {
             self.watch.close(context.env, now.0, &mut self.endpoints, false);
             self.is_done = true;
             return Ok(());

@@ -16,7 +16,7 @@ use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::member::Subscription;
 use crate::oracles::watch::check_notifications;
-use crate::oracles::{Oracle, Verdict};
+use crate::oracles::{Oracle, Oracles, Verdict, Violation};
 use crate::plan::workload::watch_connection::WatchConnection;
 use crate::plan::workload::watcher::{Notification, Watcher};
 
@@ -28,17 +28,34 @@ pub(super) struct Watch {
     /// When the next attempt may begin.
     due: Instant,
     attempt: Option<Attempt>,
+    /// The latest step of a catch-up of watchers on a member that this watch was using.
+    stepped_at: Nanos,
 }
 
 impl Watch {
     pub(super) fn new() -> Self {
         let connection = WatchConnection::checked(KeyRange::Key(KEY.into()), Revision(1), 0);
-        Self { connection, canceled: Vec::new(), call: Call::new(Kind::Stream, None), due: Instant(0), attempt: None }
+        Self {
+            connection,
+            canceled: Vec::new(),
+            call: Call::new(Kind::Stream, None),
+            due: Instant(0),
+            attempt: None,
+            stepped_at: 0,
+        }
     }
 
     /// Returns the revision that the watch waits for.
     pub(super) fn next(&self) -> Revision {
         self.connection.watcher.next.expect("the watch has a start revision")
+    }
+
+    /// Checks that no event is overdue. Returns whether the watch of `client` has delivered all acknowledged writes.
+    pub(super) fn check_delay(&mut self, oracles: &Oracles, now: Nanos, client: usize) -> Result<bool, Violation> {
+        if let Some((member, _)) = self.connection.stream() {
+            self.stepped_at = self.stepped_at.max(oracles.catch_ups.latest_step_of_watchers(member));
+        }
+        oracles.failover.check_watch(client, now, self.next(), self.stepped_at)
     }
 
     /// Whether `subscription` is the open stream.
@@ -106,7 +123,7 @@ impl Watch {
         }
         let text = || format!("{subscription:?} has a message");
         env.trace.event(now, trace::Kind::Client, subscription.client, cost, &bytes, text);
-        oracles.failover.check_watch(endpoints.number, now, self.next())?;
+        self.check_delay(oracles, now, endpoints.number)?;
         let (header, received) = self.connection.receive(now, bytes).map_err(|text| Oracle::Watch.violation(text))?;
         oracles.history.acknowledge_watch_message(env, now, self.connection.member, subscription, (header, cost), 0);
         oracles.history.record_notifications(now, &received);
