@@ -128,7 +128,7 @@ fn perform(event: Event, cluster: &mut Cluster, oracle: &mut Oracle, rng: &mut R
         Event::Restart => {
             let member = below(rng, MEMBERS);
             cluster.restart(member);
-            oracle.restarts.push(oracle.writes.len());
+            oracle.restarts.push((cluster.now, oracle.writes.len()));
             if member == cluster.leader || rng.chance(1, 2) {
                 cluster.elect(member);
             }

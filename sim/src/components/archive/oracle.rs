@@ -38,8 +38,8 @@ pub(super) struct WrongClock {
 pub(super) struct Oracle {
     /// The true time of each revision, starting with revision 2.
     pub(super) writes: Vec<Nanos>,
-    /// The number of writes before each crash.
-    pub(super) restarts: Vec<usize>,
+    /// The time of each crash, and the number of writes before it.
+    pub(super) restarts: Vec<(Nanos, usize)>,
     pub(super) wrong_clocks: Vec<WrongClock>,
     /// The number of objects that each day was allowed to add, and the number at the end of the previous day.
     allowances: Vec<usize>,
@@ -134,11 +134,11 @@ impl Oracle {
         let is_near = |writes: usize| {
             writes.abs_diff(revision.0 as usize) <= REPLAYED_MAX || self.writes[writes - 1].abs_diff(time) <= 6 * HOUR
         };
-        self.restarts.iter().copied().any(is_near)
+        self.restarts.iter().any(|(_, writes)| is_near(*writes))
     }
 
-    /// The date of `moment` must give the state that the cluster had then, or be refused for a reason. Only if a clock was
-    /// wrong at that moment may it give the state at which that clock showed the date.
+    /// The date of `moment` must give the state that the cluster had then, or be refused for a reason. Only a wrong clock
+    /// may give another state, namely the one at which the archive's dates have passed that date.
     fn check_time(
         &self,
         timeline: &Timeline,
@@ -164,9 +164,21 @@ impl Oracle {
             |at: Nanos| (self.revision_at(at.saturating_sub(SECOND))..=self.revision_at(at + SECOND)).contains(&named);
         let is_shown = |clock: &WrongClock| {
             let shown = moment.saturating_add_signed(-clock.ahead * SECOND.cast_signed());
-            clock.period.contains(&moment) && clock.period.contains(&shown) && is_at(shown)
+            // After a step back, a date occurs twice. A reader learns that from the dates before the step, unless a gap hides them.
+            let at_step = self.revision_at(clock.period.start);
+            let is_step_in_gap =
+                timeline.ranges().iter().all(|it| !(it.first.revision..it.last.revision).contains(&at_step));
+            (clock.period.contains(&moment) || is_step_in_gap) && clock.period.contains(&shown) && is_at(shown)
         };
-        let is_right = is_at(moment) || self.wrong_clocks.iter().any(is_shown);
+        // A member that leads soon after its restart cannot tell that its clock is ahead of its predecessor's.
+        let is_skipped = |clock: &WrongClock| {
+            let shown = moment.saturating_add_signed(-clock.ahead * SECOND.cast_signed());
+            let mut restarts =
+                self.restarts.iter().map(|(at, _)| *at).filter(|at| *at <= moment && shown <= at + MINUTE);
+            clock.period.contains(&moment)
+                && restarts.any(|at| (self.revision_at(at)..=self.revision_at(at + MINUTE)).contains(&named))
+        };
+        let is_right = is_at(moment) || self.wrong_clocks.iter().any(|clock| is_shown(clock) || is_skipped(clock));
         require!(is_right, "{time} of day {} gives revision {named}, not {expected}", moment / DAY);
         if exports { check_export(timeline, objects, time, named) } else { Ok(()) }
     }
