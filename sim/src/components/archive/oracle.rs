@@ -34,6 +34,13 @@ pub(super) struct WrongClock {
     pub(super) ahead: i64,
 }
 
+impl WrongClock {
+    /// Returns the moment at which a clock with this error shows the true date of `moment`.
+    fn shows_date_of(&self, moment: Nanos) -> Nanos {
+        moment.saturating_add_signed(-self.ahead * SECOND.cast_signed())
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Oracle {
     /// The true time of each revision, starting with revision 2.
@@ -137,8 +144,33 @@ impl Oracle {
         self.restarts.iter().any(|(_, writes)| is_near(*writes))
     }
 
-    /// The date of `moment` must give the state that the cluster had then, or be refused for a reason. Only a wrong clock
-    /// may give another state, namely the one at which the archive's dates have passed that date.
+    /// Whether `revision` was current at `moment`. Clocks that differ by a second count as one.
+    fn is_state_at(&self, moment: Nanos, revision: Revision) -> bool {
+        (self.revision_at(moment.saturating_sub(SECOND))..=self.revision_at(moment + SECOND)).contains(&revision)
+    }
+
+    /// Whether `clock` showed the date of `moment` at `revision`, and a reader cannot know that the date also occurred at `moment`.
+    fn is_shown(&self, clock: &WrongClock, moment: Nanos, revision: Revision) -> bool {
+        let shown = clock.shows_date_of(moment);
+        let step_back = if clock.ahead < 0 { clock.period.start } else { clock.period.end };
+        let is_undated = clock.period.contains(&moment) || self.is_near_crash(self.revision_at(step_back));
+        is_undated && clock.period.contains(&shown) && self.is_state_at(shown, revision)
+    }
+
+    /// Whether the dates have jumped over that of `moment` at `revision`, because a member took over right after its restart.
+    /// Such a member cannot compare its clock with its predecessor's.
+    fn is_skipped(&self, clock: &WrongClock, moment: Nanos, revision: Revision) -> bool {
+        let shown = clock.shows_date_of(moment);
+        let jumps = moment.min(shown).max(clock.period.start)..=moment.max(shown).min(clock.period.end);
+        let is_takeover = |&(at, _): &(Nanos, usize)| {
+            let may_jump = at <= *jumps.end() && *jumps.start() <= at + MINUTE;
+            may_jump && (self.revision_at(at)..=self.revision_at(at + MINUTE)).contains(&revision)
+        };
+        clock.period.contains(&moment) && self.restarts.iter().any(is_takeover)
+    }
+
+    /// The date of `moment` must give the state that the cluster had then, or be refused for a reason. Another state is right
+    /// only if a wrong clock has [shown](Self::is_shown) or [skipped](Self::is_skipped) that date.
     fn check_time(
         &self,
         timeline: &Timeline,
@@ -159,26 +191,11 @@ impl Oracle {
             }
             Err(error) => return Err(error.into()),
         };
-        // Clocks that differ by a second count as one.
-        let is_at =
-            |at: Nanos| (self.revision_at(at.saturating_sub(SECOND))..=self.revision_at(at + SECOND)).contains(&named);
-        let is_shown = |clock: &WrongClock| {
-            let shown = moment.saturating_add_signed(-clock.ahead * SECOND.cast_signed());
-            // After a step back, a date occurs twice. A reader learns that from the dates before the step, unless a gap hides them.
-            let at_step = self.revision_at(clock.period.start);
-            let is_step_in_gap =
-                timeline.ranges().iter().all(|it| !(it.first.revision..it.last.revision).contains(&at_step));
-            (clock.period.contains(&moment) || is_step_in_gap) && clock.period.contains(&shown) && is_at(shown)
-        };
-        // A member that leads soon after its restart cannot tell that its clock is ahead of its predecessor's.
-        let is_skipped = |clock: &WrongClock| {
-            let shown = moment.saturating_add_signed(-clock.ahead * SECOND.cast_signed());
-            let mut restarts =
-                self.restarts.iter().map(|(at, _)| *at).filter(|at| *at <= moment && shown <= at + MINUTE);
-            clock.period.contains(&moment)
-                && restarts.any(|at| (self.revision_at(at)..=self.revision_at(at + MINUTE)).contains(&named))
-        };
-        let is_right = is_at(moment) || self.wrong_clocks.iter().any(|clock| is_shown(clock) || is_skipped(clock));
+        let is_right = self.is_state_at(moment, named)
+            || self
+                .wrong_clocks
+                .iter()
+                .any(|clock| self.is_shown(clock, moment, named) || self.is_skipped(clock, moment, named));
         require!(is_right, "{time} of day {} gives revision {named}, not {expected}", moment / DAY);
         if exports { check_export(timeline, objects, time, named) } else { Ok(()) }
     }
