@@ -280,9 +280,10 @@ impl FinalPhase {
             Phase::Resting => {
                 let members = oracles.recorded_members(env);
                 // A member is not idle while its watchers work off a backlog.
-                let is_idle =
-                    |member: &usize| now > oracles.catch_ups.latest_step_of_watchers(*member) + stall_timeout(env);
-                let is_due = self.probe.is_late(now) && members.iter().all(is_idle);
+                let is_due = |member| {
+                    self.probe.is_late(now)
+                        && now > oracles.catch_ups.latest_step_of_watchers(member) + stall_timeout(env)
+                };
                 if oracles.rest.check(env, &members, is_due)? {
                     self.cut_power(env, oracles, now);
                 }

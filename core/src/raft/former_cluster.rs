@@ -19,7 +19,8 @@
 //! If that configuration is not in the member's log, all of the member's committed entries precede it, and the leader
 //! has them. One of those entries lists the member, because the member is Normal. If a later entry lists another
 //! incarnation in its place, then the member's disk has been replaced, and an older disk has come back. If a later entry
-//! removes the member, the leader does not answer. That entry may still be lost, and otherwise the peers report the removal.
+//! removes the member, the leader does not answer. If that entry is lost, a later leader lists the member again. If it
+//! commits, the peers report the removal.
 //!
 //! If that configuration is in the member's log, the leader has since been replaced or removed. A replaced incarnation
 //! no longer answers. A removed one may answer without ever having heard of the member. But then it lacks an entry that

@@ -12,8 +12,9 @@ mod strangers;
 pub(super) const TESTS: &[Test] = tests! {
     /// A member asks a leader with an unknown disk for its own name, and then follows it, ignores it or stops.
     "raft/unknown-leader" => Plain(|rng| repeat(40, strangers::unknown_leader, rng)),
-    /// A member that a leader does not list follows it if its log is empty, and starts over if no commit has counted on it.
+    /// A member does not answer the query of a Normal member that it has removed, even before the removal is committed.
     "raft/removed-member" => Plain(|rng| repeat(10, strangers::removed_member, rng)),
+    /// A member that a leader does not list follows it if its log is empty, and starts over if no commit has counted on it.
     "raft/unlisted-member" => Plain(|rng| repeat(20, strangers::unlisted_member, rng)),
     /// A candidate counts and names a restored member that starts late, once that member has shown that it belongs.
     "raft/late-member" => Plain(|rng| repeat(15, strangers::late_member, rng)),

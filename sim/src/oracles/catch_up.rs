@@ -24,7 +24,7 @@ struct Member {
     /// The number of snapshots that have begun since the latest fault.
     snapshots: u32,
     snapshot_began: Nanos,
-    /// The leader's last index at that time.
+    /// The leader's last index when the latest snapshot began.
     leaders_last: Option<LogIndex>,
     /// When the member last began a snapshot because the clients had outrun the previous one.
     outrun_at: Option<Nanos>,

@@ -15,8 +15,13 @@ use crate::env::Env;
 pub(crate) struct Rest(BTreeMap<usize, Leftovers>);
 
 impl Rest {
-    /// Returns whether these members have come to rest. With `is_due`, it is a violation if they have not.
-    pub(crate) fn check(&mut self, env: &Env, members: &[usize], is_due: bool) -> Result<bool, Violation> {
+    /// Returns whether these members have come to rest. It is a violation if one that `is_due` has not.
+    pub(crate) fn check(
+        &mut self,
+        env: &Env,
+        members: &[usize],
+        is_due: impl Fn(usize) -> bool,
+    ) -> Result<bool, Violation> {
         let mut is_at_rest = true;
         for &member in members {
             let mut found = Leftovers::new();
@@ -26,7 +31,7 @@ impl Rest {
             links.for_each(|link| link.leftovers(&mut found));
             let kept = self.0.entry(member).or_insert_with(|| found.clone());
             kept.retain(|field| found.contains(field));
-            if is_due && !kept.is_empty() {
+            if is_due(member) && !kept.is_empty() {
                 return Err(Oracle::Rest.violation(format!("member {member} is idle, but never clears {kept:?}")));
             }
             is_at_rest &= kept.is_empty();
