@@ -375,6 +375,12 @@ impl Budget {
         Charge { source, bytes, head: None }
     }
 
+    /// Returns whether a change of the state has panicked. Destructors then leave the state alone, because a second panic would
+    /// abort the process and hide the first.
+    fn has_panicked(&self) -> bool {
+        self.0.state.is_poisoned()
+    }
+
     /// Changes the state, and then wakes the holders of the tickets that were decided.
     fn with<R>(&self, change: impl FnOnce(&mut State) -> R) -> R {
         let mut guard = self.0.state.lock().expect("no holder panics");
@@ -455,6 +461,7 @@ impl Drop for Charge {
         match &self.source {
             Source::FreeReply(client) => drop(client.free_bytes().fetch_sub(self.bytes, Ordering::Relaxed)),
             Source::FreeProposal(budget) => drop(budget.0.free_proposal_bytes.fetch_sub(self.bytes, Ordering::Relaxed)),
+            Source::Lane { budget, .. } if budget.has_panicked() => {}
             Source::Lane { .. } => self.update(0, false),
         }
         self.head.iter().for_each(|head| head.release());
@@ -507,7 +514,7 @@ impl Future for Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        let Some(id) = self.id else { return };
+        let Some(id) = self.id.filter(|_| !self.budget.has_panicked()) else { return };
         self.budget.with(|state| {
             let pool = &mut state.pools[self.lane as usize];
             match state.tickets.remove(&id) {

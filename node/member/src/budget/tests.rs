@@ -281,3 +281,15 @@ fn a_resized_budget_serves_the_calls_that_were_waiting() {
     assert_eq!(waiting[1].decision(None).unwrap().unwrap().bytes(), 600);
     assert_eq!(budget.try_charge(&a, Lane::LargeReplies, 700).unwrap().bytes(), 70);
 }
+
+#[test]
+fn charges_and_tickets_can_be_dropped_after_a_panic_in_the_budget() {
+    let (budget, client) = (budget(), Client::new(1));
+    let charge = budget.try_charge(&client, LANE, 300).unwrap();
+    let ticket = budget.queue(&client, LANE, 300).unwrap();
+    let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        let _held = (charge, ticket);
+        budget.with(|_| panic!("the first panic"))
+    }));
+    assert_eq!(outcome.unwrap_err().downcast_ref(), Some(&"the first panic"));
+}

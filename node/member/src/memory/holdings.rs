@@ -290,7 +290,8 @@ impl Hold {
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        let mut state = self.holdings.state();
+        // After a panic under the lock, a second one would abort the process and hide the first.
+        let Ok(mut state) = self.holdings.0.lock() else { return };
         if self.kind == Kind::Connection {
             state.sockets -= 1;
             state.accounts.remove(self.connection);
