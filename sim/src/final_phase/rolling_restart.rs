@@ -103,10 +103,7 @@ fn is_ready(env: &Env, member: usize) -> bool {
 /// Whether all members are ready and sound, follow one leader, hold every committed entry, and have applied what they know
 /// to be committed.
 pub(super) fn is_settled(env: &Env) -> bool {
-    let statuses = || {
-        let processes = env.machines[..env.setup.members].iter().filter_map(|machine| machine.process.as_ref());
-        processes.map(|process| process.replica().raft().status())
-    };
+    let statuses = || (0..env.setup.members).filter_map(|member| env.raft_of(member)).map(|raft| raft.status());
     // A member that has just installed a snapshot has applied all that it knows of, but may need another one.
     let holds_committed = statuses().map(|it| it.last).min() >= statuses().map(|it| it.commit).max();
     let is_settled =
