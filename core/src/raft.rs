@@ -782,7 +782,9 @@ impl Raft {
         while self.emitted < to && self.applier_room() > 0 {
             let (first, room) = (self.emitted.next(), self.applier_room());
             let entries = self.log.range(first, self.log.index_reaching(first, room).min(to));
-            let Some(last) = entries.last() else { return self.eviction.want(Reader::Applier, &self.log, first, room) };
+            let Some(last) = entries.last() else {
+                return self.eviction.want(Reader::Applier, &self.log, first, self.settled, room);
+            };
             self.emitted = last.index;
             out.push(Output::Commit { entries });
         }

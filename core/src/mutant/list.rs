@@ -194,6 +194,7 @@ mutants! {
     StopUnlistedMember "R288" "after a start with a majority, a member that no commit has counted takes its leader for another cluster",
     AnswerRemovedMember "R289" "a leader tells a member that it has removed that it does not list it, as a leader of another cluster would",
     KeepNothingAfterSnapshot "R290" "a leader compacts the entries that follow a snapshot while a follower receives that snapshot",
+    ReadOnlyEvicted "R291" "a read of the log ends at the last evicted entry, so its reader never catches up while clients write",
     SingleVoterSkipsSync "P01" "a single voter commits entries before they are durable",
     SkipMostSyncs "P02" "most syncs of the log are skipped",
     EndLogAtDamage "P03" "a damaged record in the middle of the log is treated as the end of the log",

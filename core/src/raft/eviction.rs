@@ -79,8 +79,12 @@ impl Eviction {
     }
 
     /// Notes that `reader` has room for `bytes` of entries, starting with the evicted entry at `first`.
-    pub(super) fn want(&mut self, reader: Reader, log: &Log, first: LogIndex, bytes: u64) {
-        let last = log.index_reaching(first, bytes.min(Knob::LogReadBytes.or(READ_BYTES_MAX))).min(log.evicted());
+    ///
+    /// The read includes entries up to `settled` that are still in memory, because new writes may evict them before it ends.
+    /// Otherwise the reader would need one read after another, and stay behind by the memory limit while clients write.
+    pub(super) fn want(&mut self, reader: Reader, log: &Log, first: LogIndex, settled: LogIndex, bytes: u64) {
+        let readable = settled.max(log.evicted());
+        let last = log.index_reaching(first, bytes.min(Knob::LogReadBytes.or(READ_BYTES_MAX))).min(readable);
         reach!(EvictedForFollower if reader != Reader::Applier);
         self.wanted.push((reader, LogRead { first, last }));
     }

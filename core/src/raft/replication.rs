@@ -74,7 +74,8 @@ impl Raft {
                 };
                 let (entries, bytes) = self.log.slice(progress.next, config.append_bytes_max);
                 if is_new && entries.is_empty() {
-                    self.eviction.want(Reader::Follower(*to), &self.log, progress.next, progress.room(config));
+                    let room = progress.room(config);
+                    self.eviction.want(Reader::Follower(*to), &self.log, progress.next, self.settled, room);
                     break;
                 }
                 progress.append_sent(LogIndex(prev_index.0 + entries.len() as u64), bytes);

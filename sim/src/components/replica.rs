@@ -4,6 +4,7 @@ use super::Body::{CoveredBy, Plain, Seed};
 use super::Test;
 
 mod compaction;
+mod eviction;
 mod health;
 mod leases;
 mod margin;
@@ -26,6 +27,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "protocol/queue" => Plain(requests::queue),
     /// A follower whose applier hangs stops taking entries, and catches up afterwards.
     "protocol/backlog" => Plain(requests::backlog),
+    /// A follower and an applier catch up from the disk, although further entries are evicted during each read.
+    "protocol/evicted-entries" => Plain(eviction::catch_up),
     /// A follower relays commands to its leader, but neither back to their sender nor in circles.
     "protocol/forwarding" => Plain(requests::relay),
     /// A large put that has timed out on its way to the leader blocks other large puts, but never forever.
