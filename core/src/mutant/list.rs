@@ -195,6 +195,7 @@ mutants! {
     AnswerRemovedMember "R289" "a leader tells a member that it has removed that it does not list it, as a leader of another cluster would",
     KeepNothingAfterSnapshot "R290" "a leader compacts the entries that follow a snapshot while a follower receives that snapshot",
     ReadOnlyEvicted "R291" "a read of the log ends at the last evicted entry, so its reader never catches up while clients write",
+    OvertakeDeferredWrites "R292" "a lease expiry overtakes so many deferred writes that the store takes them for duplicates",
     SingleVoterSkipsSync "P01" "a single voter commits entries before they are durable",
     SkipMostSyncs "P02" "most syncs of the log are skipped",
     EndLogAtDamage "P03" "a damaged record in the middle of the log is treated as the end of the log",

@@ -3,6 +3,7 @@
 use super::Body::{CoveredBy, Plain, Seed};
 use super::Test;
 
+mod bottleneck;
 mod compaction;
 mod eviction;
 mod health;
@@ -33,6 +34,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "protocol/forwarding" => Plain(requests::relay),
     /// A large put that has timed out on its way to the leader blocks other large puts, but never forever.
     "protocol/stuck-proposal" => Plain(requests::stuck),
+    /// Every put that a leader with slow links defers takes effect once, also if a lease expires meanwhile.
+    "protocol/deferred-writes" => Plain(bottleneck::overtaken),
     /// A strict change needs a reachable majority of the new voters.
     "protocol/strict-change" => Plain(|rng| (0..4).try_for_each(|_| members::strict_change(rng))),
     /// Both sides give up a snapshot transfer that makes no progress.
@@ -75,6 +78,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "protocol/probation" => Plain(priority::probation),
     /// A member that hangs, flaps or misses a link does not lead, whatever its priority is.
     "protocol/sick-favourite" => Plain(priority::health),
+    /// An offer to lead that arrives after its leader has been replaced causes no handover.
+    "protocol/late-volunteer" => Plain(priority::late_volunteer),
     /// A burst of puts or reads is batched.
     "protocol/burst" => Plain(offers::burst),
     /// Reads work while syncs hang, also after the holder of an offer has died.

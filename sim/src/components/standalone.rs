@@ -141,7 +141,7 @@ impl Standalone {
     }
 
     /// Returns the next entries of the log.
-    fn entries(&self, proposals: &[Proposal]) -> Vec<Entry> {
+    pub(super) fn entries(&self, proposals: &[Proposal]) -> Vec<Entry> {
         let payloads = proposals.iter().map(|proposal| Payload::Command(codec::encode(proposal)));
         let numbered = (self.store.applied().0.next().0..).zip(payloads);
         numbered.map(|(index, payload)| Entry { term: Term(1), index: LogIndex(index), payload }).collect()

@@ -8,6 +8,7 @@ mod duplicates;
 mod etcd_entries;
 mod integrity;
 pub(crate) mod keys;
+mod large_deletes;
 mod maintenance;
 mod members;
 pub(super) mod replies;
@@ -33,6 +34,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "exercise/boots" => OnStore(duplicates::exercise_boots),
     /// The `Usage` call equals a recount of the history.
     "exercise/usage" => OnStore(usage::exercise),
+    /// Each way to delete all keys is recognized as a large delete, unless it is certain to be refused.
+    "exercise/large-deletes" => OnStore(large_deletes::exercise),
     /// Entries of etcd's log follow etcd's rules for logins, revocations, passwords and the v2 index.
     "exercise/etcd-entries" => OnStore(etcd_entries::exercise),
     "exercise/allowances" => CoveredBy("core/tests/store_ranges.rs"),

@@ -196,6 +196,11 @@ impl Cluster {
         })
     }
 
+    /// Gives the leader an order, and returns the reason if it refuses to begin.
+    pub(super) fn refusal_of(&mut self, job: Job) -> Option<String> {
+        self.members[self.leader].archiver.order(Instant(self.now), job).err()
+    }
+
     pub(super) fn set_clock(&mut self, member: usize, ahead: i64) {
         self.members[member].ahead = ahead;
     }

@@ -147,6 +147,12 @@ pub(crate) fn retention(rng: &mut Rng) -> Outcome {
     let oldest = cluster.names("/base/").remove(0);
     cluster.load(4, 12 * HOUR);
     require!(!cluster.names(&oldest).is_empty(), "a leader deletes states within its own retention");
+
+    cluster.flags[first].retention = None;
+    restart(&mut cluster, first, rng);
+    cluster.load(1, MINUTE);
+    let refusal = cluster.refusal_of(Job::Expire(date(cluster.now, 0))).unwrap_or_default();
+    require!(refusal.contains("--archive-retention is 0"), "an expiry without a retention gives {refusal:?}");
     Ok(())
 }
 

@@ -2,7 +2,7 @@
 
 use quorate_core::NodeId;
 use quorate_core::raft::succession::Streams;
-use quorate_core::replica::io::Input;
+use quorate_core::replica::io::{Input, Output};
 use quorate_core::rng::Rng;
 
 use super::steps::{ONE, THREE, TWO, put};
@@ -76,13 +76,18 @@ pub(super) fn order(rng: &mut Rng) -> Outcome {
 
 /// A member that hangs, flaps or misses a link does not lead until it has recovered.
 pub(super) fn health(rng: &mut Rng) -> Outcome {
-    for fault in ["disk", "applier", "flapping", "link"] {
+    for fault in ["disk", "applier", "flapping", "link", "all links"] {
         let mut cluster = Cluster::elect(3, SECOND, rng, |_, _| {});
         prefer(&mut cluster, TWO, 1);
         match fault {
             "disk" => cluster[TWO].slow_disk = true,
             "applier" => cluster[TWO].holds = APPLIES,
             "link" => cluster.step(TWO, Input::Streams { peer: THREE, streams: Streams::DEAD }),
+            "all links" => {
+                for peer in [ONE, THREE] {
+                    cluster.step(TWO, Input::Streams { peer, streams: Streams::DEAD });
+                }
+            }
             _ => {}
         }
         for _ in 0..2 {
@@ -99,5 +104,18 @@ pub(super) fn health(rng: &mut Rng) -> Outcome {
         cluster.run(25 * SECOND);
         same!("the leader after the fault {fault}", cluster.leader(), TWO);
     }
+    Ok(())
+}
+
+/// An offer to lead that arrives after its leader has been replaced causes no handover.
+pub(super) fn late_volunteer(rng: &mut Rng) -> Outcome {
+    let mut cluster = Cluster::elect(3, SECOND, rng, |_, _| {});
+    prefer(&mut cluster, TWO, 1);
+    cluster[TWO].holds = |it| matches!(it, Output::SendExtension { to: ONE, .. });
+    cluster.run(25 * SECOND);
+    require!(!cluster[TWO].held.is_empty(), "a member with a priority does not offer to lead");
+    cluster.appoint(THREE)?;
+    cluster.release(TWO);
+    same!("the handover of the former leader", cluster[ONE].replica.last_handover(), None);
     Ok(())
 }
