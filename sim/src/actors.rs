@@ -67,7 +67,7 @@ pub(crate) trait Actor {
     /// Handles [`Event::ClientStep`](crate::env::event::Event::ClientStep).
     fn step(&mut self, _: &mut Env, _: &mut Oracles, _: Nanos, _link: usize, _timer: u64) {}
 
-    /// Whether steps are delayed while the run is [`RunStage::Quiet`](crate::env::RunStage::Quiet).
+    /// Whether steps are delayed while the run [is quiet](crate::env::RunStage::is_quiet).
     fn pauses_when_quiet(&self) -> bool {
         false
     }

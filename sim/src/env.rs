@@ -50,8 +50,10 @@ pub(crate) enum RunStage {
     Faults,
     /// The faults are ending or have ended. Clients of keys and leases continue.
     Healing,
-    /// All clients pause for a while after the faults.
+    /// All clients except the failover clients pause for a while after the faults.
     Quiet,
+    /// A catch-up has not outpaced the clients. They pause as in [`Self::Quiet`], and the failover clients rarely write.
+    Relief,
     /// Clients of keys and leases have stopped.
     Ending,
 }
@@ -60,6 +62,11 @@ impl RunStage {
     /// Whether the final phase of the run has begun.
     pub(crate) fn is_final(self) -> bool {
         self != Self::Faults
+    }
+
+    /// Whether all clients except the failover clients pause.
+    pub(crate) fn is_quiet(self) -> bool {
+        matches!(self, Self::Quiet | Self::Relief)
     }
 
     /// Whether clients of keys and leases may still send new requests.

@@ -57,6 +57,10 @@ const BRIEF_OPERATIONS_MAX: u64 = 1_000;
 /// member catches up.
 const PHASE_TIME_MAX: Nanos = 1_800 * SECOND;
 
+/// Clients pause if a healed majority has not answered its probes after this time. A slow leader reads old entries only between
+/// its syncs, and a seed may make those reads smaller than the clients' writes.
+const LOAD_TIME_MAX: Nanos = 60 * SECOND;
+
 /// A member neither admits nor proposes a call that has waited this long.
 const CALL_TIME_MAX: Nanos = 20 * SECOND;
 
@@ -99,9 +103,11 @@ enum Phase {
 }
 
 impl Phase {
-    fn stage(self) -> RunStage {
+    /// Returns the stage of the run once this step has lasted for `elapsed`.
+    fn stage(self, elapsed: Nanos) -> RunStage {
         match self {
             Self::Before => RunStage::Faults,
+            Self::MajorityHealed { .. } if elapsed > LOAD_TIME_MAX => RunStage::Relief,
             Self::MajorityHealed { .. } | Self::Recovering { .. } | Self::Outage { is_quiet: false } => {
                 RunStage::Healing
             }
@@ -329,7 +335,7 @@ impl FinalPhase {
             Phase::Over => {}
         }
         self.check_bound(now, before)?;
-        env.stage = self.phase.stage();
+        env.stage = self.phase.stage(now - self.began);
         set_up_recorded_members(env, oracles, now);
         let interval = if self.phase == Phase::Drills { drill_interval(env) } else { 20 * MILLI };
         env.events.push(now + interval, queue::NEMESIS, Event::FinalPhaseStep);

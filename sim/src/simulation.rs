@@ -11,11 +11,11 @@ use crate::actors::proxy::Proxy;
 use crate::actors::v2_clients::V2Clients;
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::devices::trace::Kind;
+use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::member::{Actions, CallId};
 use crate::env::recorder::Recording;
 use crate::env::situations::Situation;
-use crate::env::{Env, RunStage};
 use crate::final_phase::FinalPhase;
 use crate::host::{Host, archive};
 use crate::migration::Migration;
@@ -242,7 +242,7 @@ impl World {
 
     /// If `event` would make a client act while clients are pausing, returns that client and the time to try again.
     fn quiet_client(&mut self, now: Nanos, event: &Event) -> Option<(usize, Nanos)> {
-        let quiet_until = (self.env.stage == RunStage::Quiet).then_some(now + 50 * MILLI);
+        let quiet_until = self.env.stage.is_quiet().then_some(now + 50 * MILLI);
         match *event {
             Event::ClientStep { link, .. } => {
                 let until = quiet_until.or_else(|| {

@@ -85,7 +85,7 @@ impl ServiceClients {
             self.contenders.iter_mut().try_for_each(|contender| contender.receive(context, id, &answer))?;
             self.observer.iter_mut().try_for_each(|observer| observer.receive(context, id, &answer))?;
         }
-        if context.env.stage != RunStage::Quiet && context.env.setup.silent_until(now).is_none() {
+        if !context.env.stage.is_quiet() && context.env.setup.silent_until(now).is_none() {
             self.contenders.iter_mut().try_for_each(|contender| contender.step(context))?;
             let is_over = self.contenders.iter().all(Contender::is_done);
             self.observer.iter_mut().for_each(|observer| observer.step(context, is_over));

@@ -26,6 +26,8 @@ use crate::plan::workload::operator::Task;
 
 /// `quoratectl`'s default timeout for a command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause between two puts during [`RunStage::Relief`].
+const RELIEF_PAUSE: Duration = Duration::from_secs(20);
 /// The key that all failover clients write, read and watch.
 pub(super) const KEY: &str = "failover";
 
@@ -244,6 +246,7 @@ impl Client {
         let (work, at) = match (job.work, self.lease) {
             (Work::Grant | Work::Renew(_), Some((id, lease))) => (Work::Renew(id), lease.due()),
             (Work::Renew(_), None) => (Work::Grant, now + pause),
+            (Work::Put, _) if context.env.stage == RunStage::Relief => (Work::Put, now + RELIEF_PAUSE),
             (work, _) => (work, now + pause),
         };
         Ok(Some(Job::new(work, at.max(Instant(now.0 + 1)), context.flaw)))
