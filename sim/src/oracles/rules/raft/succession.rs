@@ -133,7 +133,7 @@ impl Succession {
         if (0..2).any(|side| is_open[side] && !was_open[side]) {
             self.observe_opening(step);
         } else if step.after.leader == Some(peer) && !step.context.follows_etcd {
-            if was_open == [true; 2] {
+            if was_open == [true; 2] && is_open != was_open {
                 self.two_way_until = Some((peer, step.now));
             }
             let is_recent = |(id, at)| id == peer && step.now.since(at) < step.settings.election_timeout / 2;
