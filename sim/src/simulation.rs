@@ -366,7 +366,9 @@ impl World {
             Event::FormerMemberStep => nemesis.former_member.step(env, oracles, &mut nemesis.late_frames, now)?,
 
             // Deadlines and the end of the run
-            Event::DivergenceDeadline { member, epoch, since } => check_divergence_detected(env, member, epoch, since)?,
+            Event::DivergenceDeadline { member, epoch, since } => {
+                check_divergence_detected(env, &oracles.catch_ups, member, epoch, since)?
+            }
             Event::FinalPhaseStep => final_phase.step(env, oracles, nemesis, actors, now)?,
         }
         Ok(())

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use quorate_core::LogIndex;
 use quorate_core::store::Applied;
 
+use super::catch_up::CatchUps;
 use super::consensus::Consensus;
 use super::{Oracle, Verdict};
 use crate::devices::time::{MILLI, Nanos, SECOND};
@@ -170,8 +171,15 @@ fn detection_time_max(env: &Env) -> Nanos {
     SECOND + 20 * step + 2 * latencies.restore
 }
 
-/// Checks at the deadline that the member has detected its divergence, unless another fault has delayed it.
-pub(crate) fn check_divergence_detected(env: &mut Env, member: usize, epoch: u64, since: Nanos) -> Verdict {
+/// Checks at the deadline that the member has detected its divergence, unless another fault has delayed it. A catch-up moves
+/// the deadline, because a majority must have hashed the same index.
+pub(crate) fn check_divergence_detected(
+    env: &mut Env,
+    catch_ups: &CatchUps,
+    member: usize,
+    epoch: u64,
+    since: Nanos,
+) -> Verdict {
     let machine = &env.machines[member];
     let is_late =
         machine.epoch == epoch && machine.damage.diverged_since.is_some() && machine.damage.detected_at.is_none();
@@ -183,6 +191,11 @@ pub(crate) fn check_divergence_detected(env: &mut Env, member: usize, epoch: u64
         process.published().applied >= diverged_since && env.setup.network.bandwidth == 0
     });
     if is_late && has_sent_hash && env.is_undisturbed(since) && !env.disturbances.has_fault_since(since) {
+        let deadline = catch_ups.latest_step() + detection_time_max(env);
+        if env.events.now() < deadline {
+            env.events.push(deadline, queue::NEMESIS, Event::DivergenceDeadline { member, epoch, since });
+            return Ok(());
+        }
         let text = format!("member {member} has not detected its divergence since time {} ms", since / MILLI);
         return Err(Oracle::Exclusion.violation(text));
     }
