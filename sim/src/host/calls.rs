@@ -174,6 +174,7 @@ impl Host<'_> {
         for (subscription, bytes, cost) in messages.drain(..) {
             // A member without a correct state serves no clients. The server does this in `grpc::Server::watch`.
             if self.env.is_diverged(member) || self.env.is_state_lost(member) {
+                self.env.with_process(now, member, |process| process.unsubscribe(subscription));
                 self.env.break_stream(now, subscription);
                 continue;
             }
