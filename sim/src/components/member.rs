@@ -79,6 +79,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "member/archive-listing" => Plain(scenes::unlistable_timeline),
     /// A leader that finds later states than its own reports a fork, and deletes nothing.
     "member/archive-overtaken" => Plain(scenes::quiet_original),
+    /// A member that stops as the leader does not take its successor's uploads for a fork.
+    "member/archive-stop" => Plain(policy::stopped_leader),
     /// A time is in doubt exactly if a follower has dated the next change.
     "member/archive-lag" => Plain(scenes::lagging_successor),
     /// A slow or unreadable head neither stops the archive nor ends its timeline.

@@ -231,6 +231,10 @@ impl Search {
         };
         Some(match own.iter().max_by_key(|head| head.end.time) {
             Some(head) if is_in_past(head) => Writer::continuing(head.timeline, head.end, turn),
+            Some(head) if !turn.leads && head.end.index > latest.index => {
+                self.rest("another leader has archived later states", turn);
+                return None;
+            }
             Some(head) => Writer::leaving(head.timeline, self.fresh, turn),
             None => {
                 let mut writer = Writer::founding(recorded.unwrap_or(self.fresh), turn);

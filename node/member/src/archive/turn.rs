@@ -14,7 +14,7 @@ pub(super) struct Turn<'a, S> {
     pub(super) state: &'a Published<S>,
     /// The term in which this member leads, or has led.
     pub(super) term: Term,
-    /// False while a former leader finishes its uploads.
+    /// False while a former or stopping leader finishes its uploads.
     pub(super) leads: bool,
     pub(super) is_stopping: bool,
     pub(super) outbox: Outbox<'a>,

@@ -187,6 +187,11 @@ impl Cluster {
         }
     }
 
+    /// Stops the leader without a transfer, so that its archiver keeps seeing the status of a leader.
+    pub(super) fn stop_leader(&mut self) {
+        self.members[self.leader].archiver.stop();
+    }
+
     /// Orders `job`, and waits for its outcome. Returns `None` if there is none within a minute.
     pub(super) fn order(&mut self, job: Job) -> Option<Result<(), String>> {
         let order = self.members[self.leader].archiver.order(Instant(self.now), job).expect("the leader archives");

@@ -180,3 +180,20 @@ pub(crate) fn timeline(rng: &mut Rng) -> Outcome {
     require!(report.gaps == u64::from(lost != "nothing"), "a new leader that lacks {lost:?} has {report:?}");
     Ok(())
 }
+
+pub(crate) fn stopped_leader(rng: &mut Rng) -> Outcome {
+    for has_timeline in [true, false] {
+        let [mut stopped, mut others] = [rng.next_u64(); 2].map(|seed| finalized(0, &mut Rng::new(seed)));
+        others.elect(1);
+        others.load(30, 10 * SECOND);
+        stopped.bucket.objects = others.bucket.objects.clone();
+        if !has_timeline {
+            stopped.elect(1);
+        }
+        stopped.stop_leader();
+        // A writer sees its successor's objects at its next hourly check.
+        stopped.run_until(stopped.now + if has_timeline { 3 * HOUR } else { MINUTE });
+        same!("the heads after a leader has stopped", stopped.names("heads/"), others.names("heads/"));
+    }
+    Ok(())
+}
