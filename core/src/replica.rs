@@ -803,6 +803,7 @@ impl Replica {
         }
         core::mem::take(&mut self.proposals.dropped).into_iter().for_each(|id| self.abandon(id, out));
         self.proposals.drop_timed_out();
+        self.proposals.expire_stuck(self.now);
         self.expire_tries(out);
         self.retry_reads();
         self.run_leases(out);

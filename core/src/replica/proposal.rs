@@ -130,13 +130,16 @@ pub(super) struct Proposals {
     /// The sequence number of a large forwarded proposal that has timed out and may still be on its way, and the time at
     /// which it is considered lost.
     stuck: Option<(u64, Instant)>,
+    /// The highest sequence number of this process that has been applied.
+    last_applied: u64,
 }
 
 crate::at_rest! {
     Proposals {
         temporary: waiting, sequences, abandoned, dropped, waiting_bytes, held, held_bytes, proposing, timed_out,
             blocked_until, collecting_until, stuck;
-        lasting: member, boot_id, sequence, held_max, rng, ttl_min, is_refused, last_proposed, load, is_saturated;
+        lasting: member, boot_id, sequence, held_max, rng, ttl_min, is_refused, last_proposed, load, is_saturated,
+            last_applied;
     }
 }
 
@@ -165,6 +168,7 @@ impl Proposals {
             load: Load::default(),
             is_saturated: false,
             stuck: None,
+            last_applied: 0,
         }
     }
 
@@ -225,6 +229,7 @@ impl Proposals {
         if boot_id != self.boot_id {
             return None;
         }
+        self.last_applied = self.last_applied.max(applied);
         self.stuck.take_if(|(sequence, _)| *sequence <= applied);
         let (id, command) = self.waiting.remove(&applied)?;
         self.waiting_bytes -= command.len() as u64;
@@ -236,6 +241,11 @@ impl Proposals {
     /// Records that a snapshot has replaced entries, which may have included the stuck proposal.
     pub(super) fn results_skipped(&mut self) {
         self.stuck = None;
+    }
+
+    /// Forgets the stuck proposal once it is considered lost.
+    pub(super) fn expire_stuck(&mut self, now: Instant) {
+        self.stuck.take_if(|(_, until)| now >= *until);
     }
 
     /// Stops submitting the proposal of request `id`, because the request has timed out or was aborted.
@@ -466,7 +476,9 @@ impl Replica {
             .waiting
             .get(&sequence)
             .is_some_and(|(_, it)| it.len() > Knob::SmallCommandBytes.or(SMALL_COMMAND_BYTES));
-        if is_large && sequence <= self.proposals.last_proposed && self.remote_leader().is_some() {
+        // If a later proposal has been applied, this one was lost and no longer occupies the link.
+        let may_be_in_flight = self.proposals.last_applied < sequence && sequence <= self.proposals.last_proposed;
+        if is_large && may_be_in_flight && self.remote_leader().is_some() {
             let until = self.now + self.config.request_timeout.saturating_mul(STUCK_TIMEOUTS);
             self.proposals.stuck = Some((sequence, until));
         }

@@ -5,13 +5,14 @@ use quorate_core::raft::succession::Streams;
 use quorate_core::raft::{Body, Message};
 use quorate_core::replica::PeerMessage;
 use quorate_core::replica::io::{Input, Output, Request, Response};
+use quorate_core::rest::{Leftovers, Rest as _};
 use quorate_core::rng::Rng;
 use quorate_core::{Incarnation, LeaseId, LogIndex, NodeId, Term};
 
 use super::steps::{ONE, SHORT_LOG, THREE, TWO, put};
 use crate::components::Outcome;
-use crate::components::in_memory::fixtures::{REQUEST_TIMEOUT, SECOND};
-use crate::components::in_memory::replica::{APPLIES, Cluster, FORWARDS, TRANSFERS};
+use crate::components::in_memory::fixtures::{REQUEST_TIMEOUT, SECOND, command};
+use crate::components::in_memory::replica::{APPLIES, Cluster, FORWARDS, NOTHING, TRANSFERS};
 use crate::plan::workload::caller::one_of;
 
 const BUSY: Option<Error> = Some(Error::TooManyRequests);
@@ -91,7 +92,19 @@ pub(super) fn stuck(rng: &mut Rng) -> Outcome {
         same!("a small put after a timeout", cluster.submit(TWO, put(1)), None);
         end(&mut cluster)?;
         same!("a large put after {name}", cluster.submit(TWO, put(LARGE)), None);
+        let mut leftovers = Leftovers::new();
+        cluster[TWO].replica.leftovers(&mut leftovers);
+        require!(!leftovers.contains("Proposals.stuck"), "the follower remembers its stuck put after {name}");
     }
+
+    let mut cluster = Cluster::elect(3, SECOND, rng, |_, _| {});
+    cluster[TWO].loses = FORWARDS;
+    let lost = cluster.request(TWO, command(put(LARGE)));
+    cluster[TWO].loses = NOTHING;
+    cluster.submit(TWO, put(1));
+    cluster.run(REQUEST_TIMEOUT);
+    same!("the lost put", cluster.outcome(lost), Some(Err(Error::Timeout)));
+    same!("a large put after a later put has overtaken a lost one", cluster.submit(TWO, put(LARGE)), None);
     Ok(())
 }
 
