@@ -11,6 +11,8 @@ use crate::devices::time::Nanos;
 pub(crate) struct StateDamage {
     /// The state has diverged since the member applied this entry.
     pub(crate) diverged_since: Option<LogIndex>,
+    /// The index and the hash of the first state that the process has reached from `diverged_since` on.
+    pub(crate) first_suspect: Option<(LogIndex, u64)>,
     /// When the member received that entry.
     pub(crate) diverged_at: Nanos,
     /// The member applied a tampered entry itself. Otherwise it received a diverged snapshot.

@@ -50,7 +50,10 @@ impl Divergence {
         if env.machines[member].damage.diverged_since.is_none_or(|since| applied.index < since) {
             return false;
         }
-        if consensus.state_hash_at(applied.index) == Some(applied.hash) {
+        // A member may be the first to apply every entry, so only an earlier state of it can be compared.
+        let state = (applied.index, applied.hash);
+        let first = *env.machines[member].damage.first_suspect.get_or_insert(state);
+        if [first, state].iter().any(|(index, hash)| consensus.state_hash_at(*index) == Some(*hash)) {
             // Either the tampered entry had no effect, or the member has started from a snapshot whose installation was
             // not observed. In the second case, the hashes that it sent earlier still count.
             let StateDamage {
@@ -91,6 +94,7 @@ impl Divergence {
             *damage = StateDamage::default();
         }
         (damage.detected_at, damage.was_sent_diverged_state) = (None, false);
+        damage.first_suspect = None;
         damage.diverged_since = damage.diverged_since.filter(|since| applied >= *since);
         if damage.diverged_since.is_some() {
             self.diverged_states.insert((applied, hash));
@@ -114,6 +118,7 @@ impl Divergence {
         let damage = &mut env.machines[member].damage;
         (damage.detected_at, damage.was_sent_diverged_state, damage.has_bit_rot, damage.lost_log_start) =
             (None, false, false, None);
+        damage.first_suspect = None;
         if !self.is_known_diverged(consensus, index, hash) {
             // The entries that it received after the snapshot, and applies next, may still be wrong.
             let since = env.machines[member].damage.diverged_since;
@@ -137,6 +142,7 @@ pub(crate) fn check_divergence(env: &mut Env, now: Nanos, member: usize, actions
         env.trace.event(now, Kind::Fault, member, index.0, &[], || format!("applies a changed entry {index}"));
         let damage = &mut env.machines[member].damage;
         (damage.diverged_since, damage.diverged_at, damage.is_origin) = (Some(index), now, true);
+        damage.first_suspect = None;
         env.totals.divergences += 1;
         if env.is_undisturbed(now) {
             let epoch = env.machines[member].epoch;
