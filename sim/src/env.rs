@@ -50,7 +50,7 @@ pub(crate) enum RunStage {
     Faults,
     /// The faults are ending or have ended. Clients of keys and leases continue.
     Healing,
-    /// All clients except the failover clients pause for a while after the faults.
+    /// Most clients pause for a while after the faults. Failover clients, watch clients and administrators continue.
     Quiet,
     /// A catch-up has not outpaced the clients. They pause as in [`Self::Quiet`], and the failover clients rarely write.
     Relief,
@@ -64,7 +64,7 @@ impl RunStage {
         self != Self::Faults
     }
 
-    /// Whether all clients except the failover clients pause.
+    /// Whether most clients pause.
     pub(crate) fn is_quiet(self) -> bool {
         matches!(self, Self::Quiet | Self::Relief)
     }

@@ -57,8 +57,7 @@ const BRIEF_OPERATIONS_MAX: u64 = 1_000;
 /// member catches up.
 const PHASE_TIME_MAX: Nanos = 1_800 * SECOND;
 
-/// Clients pause if a healed majority has not answered its probes after this time. A slow leader reads old entries only between
-/// its syncs, and a seed may make those reads smaller than the clients' writes.
+/// Clients continue for at least this long while a healed majority catches up. See [`FinalPhase::needs_relief`].
 const LOAD_TIME_MAX: Nanos = 60 * SECOND;
 
 /// A member neither admits nor proposes a call that has waited this long.
@@ -103,11 +102,9 @@ enum Phase {
 }
 
 impl Phase {
-    /// Returns the stage of the run once this step has lasted for `elapsed`.
-    fn stage(self, elapsed: Nanos) -> RunStage {
+    fn stage(self) -> RunStage {
         match self {
             Self::Before => RunStage::Faults,
-            Self::MajorityHealed { .. } if elapsed > LOAD_TIME_MAX => RunStage::Relief,
             Self::MajorityHealed { .. } | Self::Recovering { .. } | Self::Outage { is_quiet: false } => {
                 RunStage::Healing
             }
@@ -335,11 +332,22 @@ impl FinalPhase {
             Phase::Over => {}
         }
         self.check_bound(now, before)?;
-        env.stage = self.phase.stage(now - self.began);
+        env.stage = if self.needs_relief(env, oracles, now) { RunStage::Relief } else { self.phase.stage() };
         set_up_recorded_members(env, oracles, now);
         let interval = if self.phase == Phase::Drills { drill_interval(env) } else { 20 * MILLI };
         env.events.push(now + interval, queue::NEMESIS, Event::FinalPhaseStep);
         Ok(())
+    }
+
+    /// Returns whether the clients may be writing faster than a member of the healed majority can catch up. A slow leader reads
+    /// old entries only between its syncs, and each leader keeps only a limited log during a snapshot.
+    fn needs_relief(&self, env: &Env, oracles: &Oracles, now: Nanos) -> bool {
+        if !matches!(self.phase, Phase::MajorityHealed { .. }) || now <= self.began + LOAD_TIME_MAX {
+            return false;
+        }
+        let healed = &self.probe.targets;
+        env.leader().is_some_and(|leader| !healed.contains(&leader))
+            || healed.iter().any(|member| oracles.catch_ups.is_outrun(*member, self.began))
     }
 
     /// Fails a step that does not end, so that every run ends and names its seed.

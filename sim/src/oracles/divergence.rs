@@ -177,6 +177,17 @@ fn detection_time_max(env: &Env) -> Nanos {
     SECOND + 20 * step + 2 * latencies.restore
 }
 
+/// Returns the latest step of a catch-up of `member`, or of the fastest majority of voters with which it can compare itself.
+fn latest_awaited_step(env: &Env, catch_ups: &CatchUps, member: usize) -> Nanos {
+    let voters = Vec::from_iter(env.raft_of(member).into_iter().flat_map(|raft| raft.status().config.voters.keys()));
+    let others = voters.iter().filter_map(|id| env.machine_of(**id));
+    let mut awaited = Vec::from_iter(others.filter(|other| *other != member && env.machines[*other].is_sound()));
+    awaited.sort_by_key(|other| catch_ups.latest_step_of(&[*other]));
+    awaited.truncate(voters.len() / 2 + 1);
+    awaited.push(member);
+    catch_ups.latest_step_of(&awaited)
+}
+
 /// Checks at the deadline that the member has detected its divergence, unless another fault has delayed it. A catch-up moves
 /// the deadline, because a majority must have hashed the same index.
 pub(crate) fn check_divergence_detected(
@@ -197,7 +208,7 @@ pub(crate) fn check_divergence_detected(
         process.published().applied >= diverged_since && env.setup.network.bandwidth == 0
     });
     if is_late && has_sent_hash && env.is_undisturbed(since) && !env.disturbances.has_fault_since(since) {
-        let deadline = catch_ups.latest_step() + detection_time_max(env);
+        let deadline = latest_awaited_step(env, catch_ups, member) + detection_time_max(env);
         if env.events.now() < deadline {
             env.events.push(deadline, queue::NEMESIS, Event::DivergenceDeadline { member, epoch, since });
             return Ok(());

@@ -101,7 +101,9 @@ impl Promises {
             let served = earlier.get(&member).copied().filter(|it| it.epoch == epoch);
             let stepped_at = catch_ups.latest_step_of(&quorum).max(catch_ups.latest_step_of(&[leader, member]));
             let served = served.unwrap_or(Served { epoch, since: now, stepped_at, goal, refusals: None });
-            let served = Served { stepped_at, ..served };
+            // While clients pause, no put shows that the refusals have ended.
+            let refusals = served.refusals.filter(|_| !env.stage.is_quiet());
+            let served = Served { stepped_at, refusals, ..served };
             self.served.insert(member, self.check_member(env, now, member, served, goal)?);
         }
         let is_due = self.served.values().any(|it| now > self.due(it, it.since));
