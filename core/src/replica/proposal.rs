@@ -468,7 +468,7 @@ impl Replica {
     }
 
     /// Handles the timeout of request `id`. If it is a large forwarded proposal, further large proposals are rejected
-    /// until it is applied. Otherwise retries would fill a slow link's queue until every proposal arrives too late.
+    /// until it or a later one is applied. Otherwise retries would fill a slow link's queue until every proposal arrives too late.
     pub(super) fn note_stuck_forward(&mut self, id: RequestId) {
         let Some(&sequence) = self.proposals.sequences.get(&id) else { return };
         let is_large = self

@@ -34,7 +34,7 @@ pub(super) const TESTS: &[Test] = tests! {
     "protocol/forwarding" => Plain(requests::relay),
     /// A large put that has timed out on its way to the leader blocks other large puts, but never forever.
     "protocol/stuck-proposal" => Plain(requests::stuck),
-    /// Every put that a leader with slow links defers takes effect once, also if a lease expires meanwhile.
+    /// Every put that a leader with slow links defers takes effect once, even if a lease expires meanwhile.
     "protocol/deferred-writes" => Plain(bottleneck::overtaken),
     /// A strict change needs a reachable majority of the new voters.
     "protocol/strict-change" => Plain(|rng| (0..4).try_for_each(|_| members::strict_change(rng))),

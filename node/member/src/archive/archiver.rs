@@ -156,7 +156,7 @@ impl<S: Rows + Clone> Archiver<S> {
         };
         let outbox = Outbox { now, rng: &mut self.rng, replies, requests: Vec::new() };
         let (config, backlog, led) = (&self.config, &self.backlog, self.duty.as_ref().map_or(term, |duty| duty.term));
-        // The status of a member that has stopped no longer changes, so it may show a leader that has a successor.
+        // A stopping member may never learn of its successor, because its consensus stops before its archiver does.
         let is_stopping = self.is_stopping;
         let mut turn = Turn { config, backlog, state, term: led, leads: leads && !is_stopping, is_stopping, outbox };
         // A new or restored cluster is about to leave level 0.

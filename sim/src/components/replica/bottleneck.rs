@@ -20,7 +20,7 @@ const DELAY_HEARTBEATS: usize = 3;
 /// Each stage of the test ends after this many heartbeat intervals.
 const STAGE_HEARTBEATS: usize = 15;
 
-/// Every deferred put takes effect once, also if a lease expires while more than a thousand of them wait.
+/// Every deferred put takes effect once, even if a lease expires while more than a thousand of them wait.
 pub(super) fn overtaken(rng: &mut Rng) -> Outcome {
     let mut cluster = Cluster::elect(3, SECOND, rng, |_, it| it.request_timeout = 60 * SECOND);
     let lease = LeaseId(1);
