@@ -90,20 +90,20 @@ impl Promises {
             return Ok(());
         }
         self.allowance = reaction_time(env) + 4 * env.setup.latencies.restore;
+        let continued =
+            |member: usize| earlier.get(&member).copied().filter(|it| it.epoch == env.machines[member].epoch);
+        // A majority begins anew if it now depends on a member that has only just recovered.
+        let quorum_since =
+            quorum_time(env, &status.config, &near, |member| continued(member).map_or(now, |it| it.since));
         // A member waits for its own backlog, for that of the leader, and for that of the fastest quorum.
-        let mut quorum = near.clone();
-        quorum.sort_by_key(|member| catch_ups.latest_step_of(&[*member]));
-        while is_quorum(env, &status.config, &quorum[..quorum.len() - 1]) {
-            quorum.pop();
-        }
+        let quorum_stepped_at = quorum_time(env, &status.config, &near, |member| catch_ups.latest_step_of(&[member]));
         for member in near {
             let (epoch, goal) = (env.machines[member].epoch, (status.last, now));
-            let served = earlier.get(&member).copied().filter(|it| it.epoch == epoch);
-            let stepped_at = catch_ups.latest_step_of(&quorum).max(catch_ups.latest_step_of(&[leader, member]));
-            let served = served.unwrap_or(Served { epoch, since: now, stepped_at, goal, refusals: None });
+            let stepped_at = quorum_stepped_at.max(catch_ups.latest_step_of(&[leader, member]));
+            let served = continued(member).unwrap_or(Served { epoch, since: now, stepped_at, goal, refusals: None });
             // While clients pause, no put shows that the refusals have ended.
             let refusals = served.refusals.filter(|_| !env.stage.is_quiet());
-            let served = Served { stepped_at, refusals, ..served };
+            let served = Served { since: served.since.max(quorum_since), stepped_at, refusals, ..served };
             self.served.insert(member, self.check_member(env, now, member, served, goal)?);
         }
         let is_due = self.served.values().any(|it| now > self.due(it, it.since));
@@ -114,7 +114,7 @@ impl Promises {
 
     /// Returns the deadline for work that began at this time.
     fn due(&self, served: &Served, began: Nanos) -> Nanos {
-        began.max(served.stepped_at) + self.allowance
+        began.max(served.since).max(served.stepped_at) + self.allowance
     }
 
     fn is_reigning(&self, env: &Env) -> bool {
@@ -212,9 +212,8 @@ impl Promises {
 
     /// Checks a call on `member` that has been entitled to its lock since this time.
     pub(crate) fn check_waiter(&self, env: &Env, now: Nanos, member: usize, since: Nanos) -> Verdict {
-        let is_late = |it: &Served| {
-            now > self.due(it, since.max(it.since)).max(it.since + LOST_WRITE_TIME_MAX) && is_promised(env, Rpc::Txn)
-        };
+        let is_late =
+            |it: &Served| now > self.due(it, since).max(it.since + LOST_WRITE_TIME_MAX) && is_promised(env, Rpc::Txn);
         self.served
             .get(&member)
             .copied()
@@ -249,6 +248,14 @@ fn is_equipped(env: &Env, now: Nanos, member: usize) -> bool {
         && !machine.damage.is_unreliable()
         && process.status().recovery_state != RecoveryState::Bootstrapping
         && Room::of(process.published().rows.disk_usage(), 0) == Room::Ample
+}
+
+/// Returns the earliest time that is not before `time_of` any machine in some quorum. `machines` must contain a quorum.
+fn quorum_time(env: &Env, config: &Configuration, machines: &[usize], time_of: impl Fn(usize) -> Nanos) -> Nanos {
+    let mut sorted = machines.to_vec();
+    sorted.sort_by_key(|machine| time_of(*machine));
+    let last = (0..sorted.len()).find(|last| is_quorum(env, config, &sorted[..=*last]));
+    time_of(sorted[last.expect("the machines contain a quorum")])
 }
 
 /// Whether the votes of the processes on these machines decide in `config`.
