@@ -142,7 +142,9 @@ impl Replica {
 
     /// Returns whether this leader lacks the memory for another command of this size. The commands that wait for the window
     /// count as if they were in the log.
-    pub(super) fn is_backlog_full(&self, command_bytes: usize) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_backlog_full(&self, command_bytes: usize) -> bool {
         let queued_bytes = if self.is_window_full() { self.results.deferred_bytes } else { 0 };
         self.raft.is_log_full(queued_bytes, reserve(command_bytes))
     }

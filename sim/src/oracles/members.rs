@@ -128,6 +128,9 @@ impl Oracles {
                 processes.map(|running| running.map(|(process, disk)| (process.replica().raft(), disk.durable_log())));
             self.consensus.check_leader(member, raft, &followers.collect::<Vec<_>>())?;
             self.replication.check_match_indexes(member, raft)?;
+            if env.leader() == Some(member) {
+                self.promises.observe_backlog(now, process.replica().is_backlog_full(usize::MAX));
+            }
             if let Some(reference) = &mut self.reference {
                 let known = reference.last_committed();
                 reference.lifetimes.observe_leader(raft, known);

@@ -61,9 +61,28 @@ pub(crate) struct Promises {
     leaderless: Option<(Vec<usize>, u64, Nanos)>,
     /// The time for a member to react, and to load a few snapshots.
     allowance: Nanos,
+    /// Whether the leader's backlog was full after its latest turn.
+    is_backlog_full: bool,
+    /// The latest turn in which the leader may have dropped a forwarded write for that reason.
+    overloaded_at: Nanos,
 }
 
 impl Promises {
+    /// Records whether the leader has room for a large write after a turn.
+    pub(crate) fn observe_backlog(&mut self, now: Nanos, is_full: bool) {
+        if is_full || self.is_backlog_full {
+            self.overloaded_at = now;
+        }
+        self.is_backlog_full = is_full;
+    }
+
+    /// Whether an overloaded leader may have dropped a call that arrived at `member` at this time, so that it times out.
+    fn may_be_dropped(&self, env: &Env, member: usize, (rpc, arrived): (Rpc, Nanos)) -> bool {
+        matches!(rpc, Rpc::Put | Rpc::DeleteRange | Rpc::Txn)
+            && arrived <= self.overloaded_at
+            && env.leader() != Some(member)
+    }
+
     /// Updates which members are served, and checks the promises that have a deadline.
     pub(crate) fn check(
         &mut self,
@@ -139,6 +158,7 @@ impl Promises {
             is_promised(env, call.rpc)
                 && call.arrived > served.since + reaction_time(env)
                 && now > self.due(&served, call.arrived)
+                && !self.may_be_dropped(env, member, (call.rpc, call.arrived))
         };
         let broken = if !has_caught_up && now > self.due(&served, served.goal.1) {
             format!("has not applied entry {}, which its leader had at {} ms", served.goal.0, served.goal.1 / MILLI)
