@@ -238,6 +238,7 @@ impl Network {
             start = link.free[queue];
         }
         let start = start.max(self.occupy_uplink(now, from, to, flow, bytes));
+        let is_degraded = quality != usual || self.uplinks[from].is_some();
         let link = self.link(from, to);
         link.accepted_bytes += bytes as u64;
         let arrival = if is_reordered {
@@ -248,7 +249,7 @@ impl Network {
             arrival
         };
         let second = twice.then_some(arrival + 1 + again);
-        if quality != usual {
+        if is_degraded {
             link.degraded_until = link.degraded_until.max(second.unwrap_or(arrival));
         }
         Deliveries { first: Some(arrival), second }

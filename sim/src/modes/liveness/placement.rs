@@ -129,6 +129,8 @@ fn overloaded(bench: &mut Bench) -> Verdict {
     bench.world.env.with_process(bench.now, leader, |process| process.transfer(id));
     await_leader(bench, "move-leader on a slow link", 5 * SECOND, |leader| leader == target)?;
     bench.healthy.iter().for_each(|member| bench.world.env.network.limit_uplink(*member, None));
+    // A frame that was sent before the repair keeps its delay.
+    bench.wait("the delivery of delayed frames", |it| it.world.env.is_undisturbed(it.now))?;
     bench.sleep(2 * flood::TIMEOUT)?;
     without_failures(bench, "after the repair", |it| it.sleep(5 * SECOND))?;
     check_unlocked(bench, &locks)
