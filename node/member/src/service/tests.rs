@@ -351,3 +351,17 @@ fn a_range_stream_halves_its_chunks_while_they_are_too_large() {
 mod allowance;
 mod disk;
 mod released;
+
+#[test]
+fn a_read_is_never_answered_from_a_state_without_its_index() {
+    let member = TestMember::new();
+    let view = member.store.view().without_index();
+    let unloaded = ServerState { settings: &member.settings, status: &member.status, view: &view, rows: &member.rows };
+    let anonymous = || Ok(Author::Nobody);
+    let late = MethodCall::new(all(true), true).advance(Event::Received, &unloaded, &anonymous);
+    assert_eq!(late, Err(Error::Stopped.into()));
+
+    let mut admitted = MethodCall::new(all(true), true);
+    assert_eq!(member.step(&mut admitted, Event::Received), Ok(Step::Reply));
+    assert_eq!(admitted.reply(&unloaded, &anonymous), Err(Error::Stopped.into()));
+}
