@@ -492,6 +492,7 @@ mutants! {
     IgnoreEncryptedPrecedent "B22" "a leader without keys overlooks that the newest timeline is encrypted",
     ArchiveAsLeaderAfterStop "B23" "a member that has stopped as the leader takes its successor's uploads for a fork",
     LeaveTimelineAfterStop "B24" "a leader that stops before it has found its timeline starts another one",
+    TrustBasesAfterClockJump "B25" "two bases in quick succession let a wrong clock expire the oldest ones",
     RepeatAfterStopped "C01" "a client repeats a write after the error that the server has stopped",
     StayOnSilentEndpoint "C02" "an endpoint that has answered one probe stays current",
     RenewAtExpiry "C03" "a client renews its lease only when it expires",

@@ -81,6 +81,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "member/archive-overtaken" => Plain(scenes::quiet_original),
     /// A member that stops as the leader does not take its successor's uploads for a fork.
     "member/archive-stop" => Plain(policy::stopped_leader),
+    /// Several bases within hours do not let a leader's wrong clock expire anything.
+    "member/archive-clock" => Plain(scenes::bases_with_wrong_clock),
     /// A time is in doubt exactly if a follower has dated the next change.
     "member/archive-lag" => Plain(scenes::lagging_successor),
     /// A slow or unreadable head neither stops the archive nor ends its timeline.

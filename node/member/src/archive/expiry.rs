@@ -101,13 +101,23 @@ impl Expiry {
     pub(super) fn prepare<S>(&mut self, bases: &[Name], turn: &Turn<'_, S>) {
         let (bases, now) = (bases.last_chunk().map(|bases| bases.map(|base| base.end)), turn.now());
         let (reading, interval) = ((turn.backlog.now(), now), turn.config.base_interval);
-        if let Some([earlier, newest]) = bases.filter(|_| bases != self.bases) {
+        let is_new = bases != self.bases;
+        if let Some([earlier, newest]) = bases.filter(|bases| is_new && !self.share_a_jump(*bases, now, interval)) {
             self.readings = [(newest.time.min(earlier.time.plus(interval)), now), reading];
             self.rests_until = now;
         } else if now.since(self.readings[1].1) >= 2 * interval {
             self.readings = [self.readings[1], reading];
         }
         (self.bases, self.is_due) = (bases, true);
+    }
+
+    /// Returns whether two bases were written in quick succession, and both are dated far ahead of this leader's earlier
+    /// reading. They then do not confirm each other, because one brief error of the clock may have dated both.
+    fn share_a_jump(&self, [earlier, newest]: [Point; 2], now: Instant, interval: Duration) -> bool {
+        let [(date, moment), _] = self.readings;
+        self.bases.is_some()
+            && newest.time.distance(earlier.time) < interval / 2
+            && earlier.time.min(newest.time) > date.plus(now.since(moment) + interval)
     }
 
     /// Gives up the running pass.

@@ -230,6 +230,21 @@ pub(crate) fn order_with_wrong_clock(rng: &mut Rng) -> Outcome {
     Ok(())
 }
 
+pub(crate) fn bases_with_wrong_clock(rng: &mut Rng) -> Outcome {
+    let mut cluster = aged(4, rng.next_u64());
+    let oldest = cluster.names("/base/").remove(0);
+    cluster.set_clock(cluster.leader, 365 * 86_400);
+    for _ in 0..4 {
+        cluster.load(1, HOUR);
+        cluster.order(Job::Base).ok_or("the order does not end")??;
+    }
+    cluster.load(1, HOUR);
+    require!(!cluster.names(&oldest).is_empty(), "a clock that has been wrong for five hours expires a base");
+    cluster.load(8, 12 * HOUR);
+    require!(cluster.names(&oldest).is_empty(), "a clock that has stayed ahead for four days is not trusted");
+    Ok(())
+}
+
 pub(crate) fn ordered_base(rng: &mut Rng) -> Outcome {
     let mut cluster = aged(0, rng.next_u64());
     for condition in [Condition::Healthy, Condition::Full, Condition::Healthy] {
