@@ -42,6 +42,13 @@ fn covers(ranges: &[Range], revision: Revision) -> bool {
     ranges.iter().any(|range| (range.first.revision..=range.last.revision).contains(&revision))
 }
 
+/// Whether the latest base up to `revision` is intact, but in no range. Readers do not list a deposed leader's base if the
+/// successor's segments pass over it, because that would look like a gap.
+fn follows_unlisted_base(verified: &Timeline, revision: Revision) -> bool {
+    let latest = verified.bases().map(|base| base.revision).filter(|base| *base <= revision).max();
+    latest.is_some_and(|base| !covers(&verified.ranges(), base))
+}
+
 /// Draws one of the range's revisions.
 pub(crate) fn revision_in(range: &Range, rng: &mut Rng) -> Revision {
     let (low, high) = (range.first.revision.0, range.last.revision.0);
@@ -156,7 +163,7 @@ impl Audit<'_> {
         for timeline in self.timelines()? {
             let (problems, verified) = archive::verify(&timeline, &mut self.objects, &mut backends())?;
             require!(problems.is_empty() && verified.ranges() == timeline.ranges(), "verify finds {problems:?}");
-            self.check_ranges(&timeline, &timeline.ranges())?;
+            self.check_ranges(&timeline, &verified)?;
             let is_refused = self.restore(&timeline, Target::Latest)?.is_err();
             let is_lost = timeline.lost_end().is_some() || timeline.ranges().is_empty();
             let is_forked = self.check_forks(&timeline)?;
@@ -186,8 +193,10 @@ impl Audit<'_> {
         Ok(is_refused)
     }
 
-    /// Exactly the revisions in `ranges` must be restorable. This tries the edges of each range, and a sample between them.
-    fn check_ranges(&mut self, timeline: &Timeline, ranges: &[Range]) -> Checked {
+    /// Exactly the revisions that `verified` lists must be restorable, apart from those of an [unlisted base](follows_unlisted_base).
+    /// This tries the edges of each range, and a sample between them.
+    fn check_ranges(&mut self, timeline: &Timeline, verified: &Timeline) -> Checked {
+        let ranges = &verified.ranges()[..];
         let samples = if self.rng.chance(1, 16) { 30 } else { 2 };
         let is_forked = self.writers_of(timeline.id()).count() > 1;
         for range @ Range { first, last, .. } in ranges {
@@ -195,9 +204,10 @@ impl Audit<'_> {
             for revision in BTreeSet::from_iter((0..samples).map(|_| revision_in(range, self.rng)).chain(edges)) {
                 let target = Target::Revision(revision);
                 let refusal = self.restore(timeline, target)?.err();
-                let is_right = refusal
-                    .as_ref()
-                    .map_or(covers(ranges, revision), |named| !covers(ranges, revision) && !covers(named, revision));
+                let is_right = match &refusal {
+                    Some(named) => !covers(ranges, revision) && !covers(named, revision),
+                    None => covers(ranges, revision) || follows_unlisted_base(verified, revision),
+                };
                 require!(is_right, "{target} of {ranges:?} gets the refusal {refusal:?}");
             }
             if first.time <= last.time && !is_forked && ranges == timeline.ranges() {
@@ -265,6 +275,6 @@ impl Audit<'_> {
         let (problems, verified) = archive::verify(timeline, &mut self.objects, &mut backends())?;
         let is_found = problems.iter().all(|it| it.name == *name) && (may_pass || problems.len() == 1);
         require!(is_found && verified.ranges() == ranges, "after damage to {name}, verify finds {problems:?}");
-        self.check_ranges(timeline, &ranges)
+        self.check_ranges(timeline, &verified)
     }
 }
