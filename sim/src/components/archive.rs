@@ -136,7 +136,8 @@ fn perform(event: Event, cluster: &mut Cluster, oracle: &mut Oracle, rng: &mut R
         Event::Clock(member, ahead) => cluster.set_clock(member, ahead),
         Event::Storage(condition) => {
             oracle::check_failures(cluster)?;
-            (cluster.bucket.condition, cluster.refused_since) = (condition, None);
+            cluster.bucket.condition = condition;
+            cluster.refused_since.clear();
         }
         Event::Unreadable => {
             let (objects, directory) = (&mut cluster.bucket.objects, one_of(rng, &["/base/", "/log/"]));

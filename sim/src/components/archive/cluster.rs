@@ -49,8 +49,9 @@ pub(super) struct Cluster {
     pub(super) leader: usize,
     pub(super) bucket: Bucket,
     pub(super) costs: Costs,
-    /// The first time at which the storage's present condition has refused a request of the present leader.
-    pub(super) refused_since: Option<Nanos>,
+    /// Since when the storage's present condition has refused the present leader's puts into each directory. `None` stands for
+    /// its listings and deletions.
+    pub(super) refused_since: BTreeMap<Option<String>, Nanos>,
     /// The flags of each member's next start.
     pub(super) flags: [Policy; MEMBERS],
     /// The keys for which each encrypted object was sent.
@@ -212,7 +213,8 @@ impl Cluster {
 
     pub(super) fn elect(&mut self, member: usize) {
         self.members[self.leader].knows_leader = self.rng.chance(1, 2);
-        (self.leader, self.refused_since) = (member, None);
+        self.leader = member;
+        self.refused_since.clear();
         self.server.status.raft.term = self.server.status.raft.term.next();
         self.apply(Payload::Empty);
     }
@@ -313,8 +315,14 @@ impl Cluster {
                 self.keys.insert(name.clone(), member.archiver.policy().recipients.clone());
             }
             let Some((delay, fate)) = self.bucket.accept(&request.action, &mut self.rng) else { continue };
+            let directory = match &request.action {
+                Action::Put(name, _) => name.rsplit_once('/').map(|(directory, _)| directory.to_owned()),
+                _ => None,
+            };
             if leads && fate == Fate::Fails && !matches!(request.action, Action::Get(_)) {
-                self.refused_since.get_or_insert(self.now);
+                self.refused_since.entry(directory).or_insert(self.now);
+            } else if leads && directory.is_some() && fate.changes_objects(&request.action) {
+                self.refused_since.remove(&directory);
             }
             self.requests.insert((self.now + delay, self.rng.next_u64()), (number, request, fate));
         }

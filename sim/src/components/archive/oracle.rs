@@ -55,7 +55,7 @@ pub(super) struct Oracle {
 
 /// A storage that has refused one kind of request for some minutes must be reported, whatever else succeeds.
 pub(super) fn check_failures(cluster: &Cluster) -> Outcome {
-    let is_lasting = cluster.refused_since.is_some_and(|since| since + 10 * MINUTE < cluster.now);
+    let is_lasting = cluster.refused_since.values().any(|since| since + 10 * MINUTE < cluster.now);
     let is_reported = cluster.report().failing.iter().any(|(_, time)| time.as_secs() >= 5 * 60);
     let condition = cluster.bucket.condition;
     require!(is_reported || !is_lasting || condition == Condition::Flaky, "{condition:?} gives {:?}", cluster.report());
