@@ -114,10 +114,15 @@ impl Expiry {
     /// Returns whether two bases were written in quick succession, and both are dated far ahead of this leader's earlier
     /// reading. They then do not confirm each other, because one brief error of the clock may have dated both.
     fn share_a_jump(&self, [earlier, newest]: [Point; 2], now: Instant, interval: Duration) -> bool {
-        let [(date, moment), _] = self.readings;
         self.bases.is_some()
             && newest.time.distance(earlier.time) < interval / 2
-            && earlier.time.min(newest.time) > date.plus(now.since(moment) + interval)
+            && earlier.time.min(newest.time) > self.trusted_date(now + interval)
+    }
+
+    /// Returns the date at the moment `at`, according to the reading that limits the wall clock.
+    fn trusted_date(&self, at: Instant) -> WallTime {
+        let [(date, moment), _] = self.readings;
+        date.plus(at.since(moment))
     }
 
     /// Gives up the running pass.
@@ -171,12 +176,13 @@ impl Expiry {
     }
 
     fn begin<S>(&self, timeline: Id, cursor: Point, retention: Duration, turn: &Turn<'_, S>) -> Option<Pass> {
-        let ([earlier, newest], [(date, moment), _], clock) = (self.bases?, self.readings, turn.backlog.now());
+        let [earlier, newest] = self.bases?;
+        let clock = turn.backlog.now();
         let (today, bases) = if self.orders.0 > self.orders.1 {
             (clock.min(self.ordered_at), ORDERED_BASES_MAX)
         } else {
             let bases = if self.rests_until <= turn.now() { EXPIRED_BASES_MAX } else { 0 };
-            (clock.min(date.plus(turn.now().since(moment))), bases)
+            (clock.min(self.trusted_date(turn.now())), bases)
         };
         Some(Pass {
             timeline,
