@@ -2,13 +2,11 @@
 
 use quorate_core::command::Command;
 use quorate_core::replica::HandoverReason;
-use quorate_core::replica::io::{Input, Output, Request, Response};
+use quorate_core::replica::io::{Input, Request, Response};
 use quorate_core::request::Lease;
 use quorate_core::{LeaseId, LogIndex, NodeId, Ttl};
 
-use crate::support::{APPLIES, CHUNKS, Cluster, Filter, MILLI, SECOND, command, config, put};
-
-const READS: Filter = |it| matches!(it, Output::ReadLog(_));
+use crate::support::{APPLIES, CHUNKS, Cluster, MILLI, READS, SECOND, command, config, put};
 
 /// Returns a cluster whose members have room for four of the entries of [`write`].
 fn small_cluster() -> Cluster {

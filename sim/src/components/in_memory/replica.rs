@@ -22,6 +22,7 @@ pub(crate) type Filter = fn(&Output) -> bool;
 pub(crate) const NOTHING: Filter = |_| false;
 pub(crate) const APPLIES: Filter = |it| matches!(it, Output::Apply { .. });
 pub(crate) const RESTORES: Filter = |it| matches!(it, Output::Restore { .. });
+pub(crate) const READS: Filter = |it| matches!(it, Output::ReadLog(_));
 pub(crate) const APPENDS: Filter = |it| matches!(body(it), Some(Body::Append { .. }));
 pub(crate) const HEARTBEATS: Filter = |it| matches!(body(it), Some(Body::Heartbeat { .. }));
 pub(crate) const TRANSFERS: Filter = |it| body(it) == Some(&Body::TimeoutNow);

@@ -1,14 +1,13 @@
 //! Members that need entries which their log has evicted from memory.
 
-use quorate_core::replica::io::{Input, Output};
+use quorate_core::replica::io::Input;
 use quorate_core::rng::Rng;
 
-use super::steps::{ONE, TWO, put};
+use super::steps::{ONE, TWO};
 use crate::components::in_memory::fixtures::SECOND;
-use crate::components::in_memory::replica::{APPLIES, Cluster, Filter};
+use crate::components::in_memory::replica::{APPLIES, Cluster, READS};
 use crate::components::{Outcome, below};
 
-const READS: Filter = |it| matches!(it, Output::ReadLog(_));
 const VALUE_BYTES: usize = 1_000;
 /// A log has room for about ten puts.
 const LOG_MEMORY_BYTES: u64 = 11 * VALUE_BYTES as u64;
@@ -26,23 +25,17 @@ pub(super) fn catch_up(rng: &mut Rng) -> Outcome {
             cluster.leave_behind(TWO, backlog, VALUE_BYTES);
         } else {
             cluster[TWO].holds = APPLIES;
-            write(&mut cluster, backlog);
+            cluster.submit_puts(backlog, VALUE_BYTES);
         }
         cluster[reader].holds = READS;
         cluster.release(reader);
         cluster.wait_for("a read of the log", |cluster| cluster[reader].count(READS) > 0)?;
         for _ in 0..READS_MAX {
-            write(&mut cluster, 1 + below(rng, 4));
+            cluster.submit_puts(1 + below(rng, 4), VALUE_BYTES);
             cluster.release(reader);
         }
         let applied = cluster[TWO].replica.applied_index();
         same!("the follower's applied index while member {reader} reads", applied, cluster.status(ONE).commit);
     }
     Ok(())
-}
-
-fn write(cluster: &mut Cluster, puts: usize) {
-    for _ in 0..puts {
-        cluster.submit(ONE, put(VALUE_BYTES));
-    }
 }

@@ -24,7 +24,7 @@ const LARGE: usize = 20_000;
 pub(super) fn backlog(rng: &mut Rng) -> Outcome {
     let mut cluster = Cluster::elect(3, SECOND, rng, |_, it| it.raft.inflight_bytes_max = 100);
     cluster[TWO].holds = APPLIES;
-    (0..60).for_each(|_| _ = cluster.submit(ONE, put(1_000)));
+    cluster.submit_puts(60, 1_000);
     cluster.run(SECOND);
     let last = cluster.status(ONE).last;
     require!(cluster.status(TWO).last.0 + 30 < last.0, "the follower takes most of 60 entries that it cannot apply");

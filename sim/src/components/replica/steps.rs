@@ -119,10 +119,17 @@ impl Cluster {
         self.wait_for("the former leader", |cluster| cluster.status(ONE).commit == cluster.status(TWO).commit)
     }
 
+    /// Submits `count` puts of this many bytes to [`ONE`].
+    pub(super) fn submit_puts(&mut self, count: usize, bytes: usize) {
+        for _ in 0..count {
+            self.submit(ONE, put(bytes));
+        }
+    }
+
     /// Makes `member` miss `count` puts of this many bytes.
     pub(super) fn leave_behind(&mut self, member: NodeId, count: usize, bytes: usize) {
         self.cut_off.insert(member);
-        (0..count).for_each(|_| _ = self.submit(ONE, put(bytes)));
+        self.submit_puts(count, bytes);
         self.cut_off.remove(&member);
     }
 
