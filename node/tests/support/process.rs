@@ -287,9 +287,9 @@ impl Node {
         self.process.kill();
     }
 
-    /// Sends SIGSTOP.
+    /// Sends SIGSTOP, and waits until the process has stopped.
     pub(crate) fn pause(&self) {
-        self.process.signal(Signal::STOP).unwrap();
+        self.process.pause().unwrap();
     }
 
     /// Sends SIGCONT.
