@@ -197,6 +197,7 @@ mutants! {
     ReadOnlyEvicted "R291" "a read of the log ends at the last evicted entry, so its reader never catches up while clients write",
     OvertakeDeferredWrites "R292" "a lease expiry overtakes so many deferred writes that the store takes them for duplicates",
     RefuseAfterOvertakenProposal "R293" "a follower refuses large writes after one was lost, although a later write has already succeeded",
+    SendOutdatedSnapshot "R294" "a leader sends a snapshot that became outdated while its follower was loading the previous one",
     SingleVoterSkipsSync "P01" "a single voter commits entries before they are durable",
     SkipMostSyncs "P02" "most syncs of the log are skipped",
     EndLogAtDamage "P03" "a damaged record in the middle of the log is treated as the end of the log",

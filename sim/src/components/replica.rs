@@ -54,6 +54,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "protocol/large-snapshot" => Plain(memory::refuse_snapshot),
     /// A chunk is repeated only after a probe has overtaken it.
     "protocol/lost-chunk" => Plain(snapshots::resend),
+    /// A follower that loads snapshots slowly gets no snapshot that became outdated while it waited.
+    "protocol/slow-restore" => Plain(snapshots::slow_restore),
     /// A snapshot fills the window that its follower offers, and survives lost and reordered chunks.
     "protocol/snapshot-window" => Plain(snapshots::window),
     /// Keep-alives race with expiries, checkpoints, a slow applier and changes of the leader.

@@ -22,6 +22,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The sender abandons the snapshot after this many failures for one chunk. A failure is a loss of the chunk, or a probe
 /// to a follower that answers no heartbeats. Raft requests a new snapshot when it hears from the follower again.
 const FAILURES_MAX: u32 = 15;
+/// The reason for abandoning a snapshot from which the follower could not catch up.
+const OUTDATED: &str = "the log no longer has the entries that follow the snapshot";
 
 /// The state of a snapshot transfer to one follower.
 #[derive(Clone, Debug)]
@@ -84,6 +86,12 @@ impl SnapshotSender {
     /// Returns whether the final chunk has been built.
     fn is_exhausted(&self) -> bool {
         self.is_read && self.rows.is_empty() && self.sequence > 1
+    }
+
+    /// Returns whether the follower has kept chunk 0 waiting, and the log has moved beyond the snapshot in that time.
+    fn is_outdated_before_start(&self, log_start: LogIndex) -> bool {
+        let has_waited = self.window.oldest() == Some(0) && self.wait.as_ref().is_some_and(|it| it.probed.is_some());
+        has_waited && self.probe.as_ref().is_some_and(|probe| probe.index < log_start)
     }
 
     /// Fills the window with chunks, and requests more rows if they run out.
@@ -172,7 +180,7 @@ impl Replica {
             reach!(SnapshotTooOld);
             // The log has been compacted past the snapshot's index, so the follower could not catch up from this
             // snapshot. Start over with a newer snapshot.
-            self.give_up_snapshot(to, "the log no longer has the entries that follow the snapshot", out);
+            self.give_up_snapshot(to, OUTDATED, out);
             return;
         };
         let probe =
@@ -217,6 +225,11 @@ impl Replica {
         let ChunkAck::Stored(sequence) = ack else {
             return self.give_up_snapshot(from, "the transfer was interrupted, and must start over", out);
         };
+        if sender.is_outdated_before_start(self.raft.log_start()) {
+            // A follower ignores chunk 0 while it loads the previous snapshot. If it then got this outdated one, the next
+            // snapshot would have to wait in the same way, and so would all later ones.
+            return self.give_up_snapshot(from, OUTDATED, out);
+        }
         let Some(wait) = &mut sender.wait else { return };
         let oldest = sender.window.oldest();
         if oldest.is_some_and(|oldest| (oldest..sender.sequence).contains(&sequence)) {

@@ -16,6 +16,9 @@ const WRITES: Filter = |it| matches!(it, Output::WriteSnapshot { .. });
 const SENDER_ENDS: Filter = |it| matches!(it, Output::DropSnapshot { .. });
 const RECEIVER_ABANDONS: Filter = |it| matches!(it, Output::AbandonSnapshot { .. });
 
+/// A leader with a [`SHORT_LOG`] keeps fewer puts of 1,000 bytes for the receiver of a small snapshot.
+const OUTDATING_PUTS: usize = 60;
+
 fn chunk(output: &Output) -> Option<&SnapshotChunk> {
     if let Output::Send { message: PeerMessage::Snapshot(chunk), .. } = output { Some(chunk) } else { None }
 }
@@ -113,6 +116,22 @@ fn restart_receiver(cluster: &mut Cluster, sent: SnapshotChunk) -> Outcome<Snaps
     let sent = intercept(cluster).remove(0);
     require!(sent.snapshot != earlier, "two transfers have the ID {earlier:?}");
     Ok(sent)
+}
+
+/// A follower is slow to load each snapshot, and clients outdate the next one in the meantime. That one is not sent.
+pub(super) fn slow_restore(rng: &mut Rng) -> Outcome {
+    let mut cluster = begin_transfer(rng)?;
+    cluster.submit_puts(OUTDATING_PUTS, 1_000);
+    cluster[THREE].holds = RESTORES;
+    cluster.resume(ONE);
+    cluster.wait_for("the second snapshot", |cluster| cluster[ONE].count(SENDER_ENDS) > 0)?;
+    cluster.run(SECOND / 2);
+    cluster.submit_puts(OUTDATING_PUTS, 1_000);
+    cluster.run(one_of(rng, &[SECOND / 4, 3 * SECOND]));
+    cluster.resume(THREE);
+    cluster.wait_for("the catch-up", |cluster| cluster[THREE].store.hash() == cluster[ONE].store.hash())?;
+    same!("the snapshots that the follower has loaded", cluster[THREE].count(RESTORES), 2);
+    Ok(())
 }
 
 /// The chunks per round trip double if the follower offers a window. An older build, which offers none, gets one at a time.

@@ -37,7 +37,7 @@ const ENTRY_OVERHEAD_BYTES: u64 = 200;
 pub(crate) struct SnapshotDrill {
     follower: usize,
     stage: Stage,
-    /// How many snapshots the follower has begun to receive.
+    /// The number of snapshots of which the follower has stored rows.
     snapshots: u64,
     /// The size of the rows in each chunk that was sent, by its number. The leader adapts it to the link.
     chunk_bytes: BTreeMap<u64, u64>,
@@ -70,8 +70,10 @@ impl SnapshotDrill {
     pub(crate) fn observe_chunk(&mut self, member: usize, sequence: u64) {
         if member == self.follower && !matches!(self.stage, Stage::Cut(_)) {
             self.stage = Stage::Receiving(sequence);
-            if sequence == 0 {
-                (self.snapshots, self.writes) = (self.snapshots + 1, 0);
+            match sequence {
+                0 => self.writes = 0,
+                1 => self.snapshots += 1,
+                _ => {}
             }
         }
     }

@@ -7,7 +7,7 @@ use quorate_core::replica::io::{Input, Output};
 use quorate_core::replica::{
     ChunkAck, ExtensionMessage, PeerMessage, Replica, SnapshotChunk, SnapshotId, TransferStage,
 };
-use quorate_core::{Instant, NodeId, raft};
+use quorate_core::{Instant, LogIndex, NodeId, raft};
 
 use super::{RaftStep, Step, leads};
 use crate::oracles::rules::{Check, require};
@@ -28,6 +28,8 @@ enum Reaction {
 #[derive(Debug)]
 struct Outgoing {
     to: NodeId,
+    /// The snapshot's last entry, once a chunk has been sent.
+    index: LogIndex,
     /// The highest chunk that was sent, and whether it is the final one.
     chunk: Option<(u64, bool)>,
     /// The size of the rows in each chunk that was sent, but not acknowledged.
@@ -48,6 +50,7 @@ impl Outgoing {
         let unacknowledged = BTreeMap::new();
         Self {
             to,
+            index: LogIndex(0),
             chunk: None,
             unacknowledged,
             window: 0,
@@ -63,6 +66,7 @@ impl Outgoing {
             return require(chunk.sequence <= self.may_be_lost, "a chunk is repeated only after a probe was answered");
         }
         let (count, bytes) = (self.unacknowledged.len() as u64, self.unacknowledged.values().sum::<u64>());
+        self.index = chunk.index;
         self.chunk = Some((chunk.sequence, chunk.last));
         self.unacknowledged.insert(chunk.sequence, chunk.rows.iter().map(|it| (it.0.len() + it.1.len()) as u64).sum());
         require(
@@ -139,7 +143,9 @@ impl Snapshots {
                     ));
                 } else if outgoing.unacknowledged.contains_key(sequence) {
                     outgoing.unacknowledged.retain(|other, _| other > sequence);
-                    if !outgoing.is_reading && outgoing.chunk == Some((*sequence, false)) {
+                    // A leader may replace a snapshot that is outdated before its first row is sent.
+                    let is_outdated = *sequence == 0 && outgoing.index < replica.raft().log_start();
+                    if !outgoing.is_reading && !is_outdated && outgoing.chunk == Some((*sequence, false)) {
                         self.due.push((
                             *snapshot,
                             Reaction::Continue,
