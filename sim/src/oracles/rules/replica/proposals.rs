@@ -86,11 +86,17 @@ impl Proposals {
     }
 
     pub(super) fn check(&mut self, step: &Step<'_>) -> Check {
+        // A member may forward a write and then fail it in the same step, for example because it steps aside.
+        let (mut has_forwarded, mut failed_later) = (false, 0);
         for output in step.outputs {
-            if let Output::Respond { id, .. } = output {
-                self.waiting.remove(id);
-                self.unsent.remove(id);
-                self.skipped.remove(id);
+            match output {
+                Output::Send { message: PeerMessage::Forward { hops: 0, .. }, .. } => has_forwarded = true,
+                Output::Respond { id, .. } => {
+                    self.waiting.remove(id);
+                    failed_later += usize::from(self.unsent.remove(id) && has_forwarded);
+                    self.skipped.remove(id);
+                }
+                _ => {}
             }
         }
         require(
@@ -115,7 +121,7 @@ impl Proposals {
             return Ok(());
         }
         if let Some(leader) = remote_leader(step.replica) {
-            return self.check_forwarded(step, leader, received);
+            return self.check_forwarded(step, leader, received, failed_later);
         }
         if !leads(step.replica) || self.unsent.is_empty() {
             self.collecting_since = None;
@@ -132,7 +138,14 @@ impl Proposals {
         )
     }
 
-    fn check_forwarded(&mut self, step: &Step<'_>, leader: NodeId, received: Option<(NodeId, u8)>) -> Check {
+    /// `failed_later` is the number of unsent writes that the step has answered after it had forwarded writes.
+    fn check_forwarded(
+        &mut self,
+        step: &Step<'_>,
+        leader: NodeId,
+        received: Option<(NodeId, u8)>,
+        failed_later: usize,
+    ) -> Check {
         let (mut writes, mut relayed) = (0, None);
         self.published.take_if(|_| step.is_leader_new);
         for (_, message) in step.sent().filter(|(to, _)| *to == leader) {
@@ -158,7 +171,7 @@ impl Proposals {
             let answered = step.outputs.iter().filter(|it| matches!(it, Output::Respond { .. })).count();
             answered + self.skipped.len() + usize::from(self.has_cancellation)
         } else {
-            0
+            failed_later
         };
         let unsent = std::mem::take(&mut self.unsent).len();
         require(
