@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_core::command::Command;
-use quorate_core::knob::Knob;
 use quorate_core::replica::io::{Input, Output, Request, Response};
 use quorate_core::replica::{LeaderReply, LeaderRequest, PeerMessage, Replica};
 use quorate_core::store::{LeaseChange, LeaseRecord};
@@ -16,17 +15,12 @@ use crate::oracles::rules::{Check, require};
 /// The pause before an expiry that the store has refused is proposed again.
 const REFUSED_RETRY: Duration = Duration::from_secs(5);
 
-/// The most timers that a leader handles in one step. If more are due, it continues in its next step.
-const EXPIRIES_MAX: usize = 1_000;
-
 #[derive(Debug, Default)]
 struct Lease {
     ttl: Ttl,
     checkpoint: Option<Ttl>,
     /// The lease must not expire before this time.
     earliest: Instant,
-    /// The leader's timer at the latest check.
-    timer: Option<Instant>,
     /// Whether this leader has appended the lease's expiry.
     is_expiring: bool,
     /// The first index of the last proposal in which this leader has appended a revocation of the lease.
@@ -164,12 +158,8 @@ impl Leases {
             return Ok(());
         }
         self.next_check = Instant::FAR;
-        let mut handled = 0;
-        for (id, lease) in &mut self.leases {
+        for (id, lease) in &self.leases {
             let timer = replica.lease_timer(*id);
-            // The leader has proposed this expiry, or has postponed it.
-            handled += usize::from(lease.timer.is_some_and(|it| it <= now) && lease.timer != timer);
-            lease.timer = timer;
             require(
                 timer.is_some() == (self.is_timing && !lease.is_expiring),
                 "a lease has a timer from the leader's first applied entry until its expiry is appended",
@@ -179,10 +169,8 @@ impl Leases {
             require((lease.earliest..=latest).contains(&timer), "a lease's timer runs for its TTL")?;
             self.next_check = self.next_check.min(timer);
         }
-        if handled >= Knob::LeasesPerProposal.or(EXPIRIES_MAX) && step.deadline <= now {
-            return Ok(());
-        }
-        step.require_by(self.next_check, "a leader proposes an expiry when the timer ends")
+        // A leader may spread many expiries over steps that follow at once. The `livelock` oracle limits their number.
+        require(step.deadline <= self.next_check.max(now), "a leader proposes an expiry when the timer ends")
     }
 
     fn check_renewals(&mut self, step: &Step<'_>) -> Check {
