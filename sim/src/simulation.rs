@@ -367,7 +367,7 @@ impl World {
 
             // Deadlines and the end of the run
             Event::DivergenceDeadline { member, epoch, since } => {
-                check_divergence_detected(env, &oracles.catch_ups, member, epoch, since)?
+                check_divergence_detected(env, oracles, member, epoch, since)?
             }
             Event::FinalPhaseStep => final_phase.step(env, oracles, nemesis, actors, now)?,
         }

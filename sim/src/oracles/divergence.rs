@@ -12,7 +12,7 @@ use quorate_core::store::Applied;
 
 use super::catch_up::CatchUps;
 use super::consensus::Consensus;
-use super::{Oracle, Verdict};
+use super::{Oracle, Oracles, Verdict};
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::devices::trace::Kind;
 use crate::env::Env;
@@ -189,10 +189,11 @@ fn latest_awaited_step(env: &Env, catch_ups: &CatchUps, member: usize) -> Nanos 
 }
 
 /// Checks at the deadline that the member has detected its divergence, unless another fault has delayed it. A catch-up moves
-/// the deadline, because a majority must have hashed the same index.
+/// the deadline, because a majority must have hashed the same index. So does a leader without a state, which has no hash with which
+/// to start a comparison, and has its own deadline for a handover.
 pub(crate) fn check_divergence_detected(
     env: &mut Env,
-    catch_ups: &CatchUps,
+    oracles: &Oracles,
     member: usize,
     epoch: u64,
     since: Nanos,
@@ -208,7 +209,8 @@ pub(crate) fn check_divergence_detected(
         process.published().applied >= diverged_since && env.setup.network.bandwidth == 0
     });
     if is_late && has_sent_hash && env.is_undisturbed(since) && !env.disturbances.has_fault_since(since) {
-        let deadline = latest_awaited_step(env, catch_ups, member) + detection_time_max(env);
+        let began = latest_awaited_step(env, &oracles.catch_ups, member).max(oracles.stateless_leader.led_at());
+        let deadline = began + detection_time_max(env);
         if env.events.now() < deadline {
             env.events.push(deadline, queue::NEMESIS, Event::DivergenceDeadline { member, epoch, since });
             return Ok(());

@@ -21,9 +21,16 @@ use crate::env::member::Process;
 pub(crate) struct StatelessLeader {
     /// Since when the leader has had no applied state, although another voter could lead.
     since: Option<Nanos>,
+    /// The latest turn of a leader without an applied state.
+    led_at: Nanos,
 }
 
 impl StatelessLeader {
+    /// Returns the time of the latest turn of a leader without an applied state.
+    pub(crate) fn led_at(&self) -> Nanos {
+        self.led_at
+    }
+
     /// Checks that a leader without a state hands over to a voter that has one, once no fault prevents the transfer.
     pub(crate) fn check_leader_has_state(
         &mut self,
@@ -33,6 +40,9 @@ impl StatelessLeader {
         member: usize,
     ) -> Verdict {
         let is_state_lost = env.is_state_lost(member);
+        if is_state_lost {
+            self.led_at = now;
+        }
         let voters = env.machines[member].process.iter().flat_map(|process| process.status().config.voters.keys());
         let is_whole = |machine: &Machine| {
             machine.is_normal
