@@ -243,6 +243,7 @@ impl FinalPhase {
                 if actors.lock_clients.all_contenders_served(env, oracles, now)?
                     && actors.are_idle()
                     && !has_lingering_calls(env, now)
+                    && !has_lingering_frames(env, now)
                     && !may_lack_disk_space(env)
                     && oracles.check_archive_caught_up(env, now)?
                 {
@@ -500,6 +501,13 @@ fn has_lingering_calls(env: &Env, now: Nanos) -> bool {
         let matters = env.setup.policies.restricts_clients() && arrivals.any(|arrived| now < arrived + CALL_TIME_MAX);
         machine.process.as_ref().is_some_and(|process| matters || process.v2.calls > 0)
     })
+}
+
+/// Whether a fault has delayed a frame that could raise an alarm or enable authentication after the preparation.
+fn has_lingering_frames(env: &Env, now: Nanos) -> bool {
+    let members = env.members();
+    let is_linked = |one: &usize| members.iter().all(|other| env.are_linked(now, *one, *other));
+    env.setup.policies.restricts_clients() && !members.iter().all(is_linked)
 }
 
 /// Whether a disk is still small, or a member has not noticed its new space or sends a backup.
