@@ -2,7 +2,8 @@
 //!
 //! Under any faults, no write is applied twice. While a majority is healthy:
 //! - No client loses its lease.
-//! - After the time for an election, every call succeeds, and every watch delivers acknowledged writes promptly.
+//! - After the time for an election, every call succeeds, and every watch delivers acknowledged writes promptly. Only a
+//!   member that is overloaded may refuse a write.
 //!
 //! The oracles of the history, the leases and the watches check these clients like any others.
 
@@ -38,6 +39,8 @@ pub(crate) struct Failover {
     written: BTreeMap<Bytes, i64>,
     /// When each revision was acknowledged.
     acknowledged: BTreeMap<Revision, Nanos>,
+    /// The end of each member's latest overload, or `Nanos::MAX` while it lasts.
+    overloaded_until: BTreeMap<usize, Nanos>,
 }
 
 impl Failover {
@@ -49,6 +52,20 @@ impl Failover {
     /// Allows calls to fail for the time of an election. Leases must survive that time.
     pub(crate) fn observe_minority_fault(&mut self, now: Nanos) {
         self.calls_from = self.calls_from.map(|_| now + ELECTION_TIME);
+    }
+
+    /// Records whether `member` has too many entries to apply or to commit after a turn.
+    pub(crate) fn observe_load(&mut self, now: Nanos, member: usize, is_overloaded: bool) {
+        if is_overloaded {
+            self.overloaded_until.insert(member, Nanos::MAX);
+        } else if let Some(until) = self.overloaded_until.get_mut(&member) {
+            *until = now.min(*until);
+        }
+    }
+
+    /// Returns whether `member` was entitled to refuse a call that began at `began` with `too many requests`.
+    pub(crate) fn was_overloaded(&self, member: usize, began: Nanos) -> bool {
+        self.overloaded_until.get(&member).is_some_and(|until| *until >= began)
     }
 
     pub(crate) fn observe_write(&mut self, now: Nanos, revision: Revision) {

@@ -121,6 +121,13 @@ impl Oracles {
         }
         self.rules.check_turn(member, env.machines[member].clock.read(now), process)?;
         self.leadership.check_quorum_contact(now, (member, id), raft.status(), raft.config_index())?;
+        let apply_lag = raft.status().commit.0.saturating_sub(process.replica().applied_index().0);
+        let is_backlog_full = process.replica().is_backlog_full(usize::MAX);
+        self.failover.observe_load(
+            now,
+            member,
+            is_backlog_full || apply_lag > process.replica().config().apply_lag_max,
+        );
         if raft.status().role == Role::Leader {
             let machines = env.machines.iter().enumerate().filter(|(other, _)| !env.machines[*other].is_rolled_back);
             let processes = machines.map(|(_, machine)| Some((machine.process.as_ref()?, &machine.disk)));
@@ -129,7 +136,7 @@ impl Oracles {
             self.consensus.check_leader(member, raft, &followers.collect::<Vec<_>>())?;
             self.replication.check_match_indexes(member, raft)?;
             if env.leader() == Some(member) {
-                self.promises.observe_backlog(now, process.replica().is_backlog_full(usize::MAX));
+                self.promises.observe_backlog(now, is_backlog_full);
             }
             if let Some(reference) = &mut self.reference {
                 let known = reference.last_committed();

@@ -69,6 +69,8 @@ enum Ended {
     Replied(Bytes),
     /// A quota, an alarm or the disks forbid the call.
     Forbidden,
+    /// An overloaded member has refused the call.
+    Refused,
     Failed,
 }
 
@@ -129,6 +131,12 @@ impl Job {
                     && [Error::NoSpace.into(), Error::Corrupt.into()].contains(&status) =>
             {
                 return Some(Ended::Forbidden);
+            }
+            Err(CallError::Status(status))
+                if status == Error::TooManyRequests.into()
+                    && context.oracles.failover.was_overloaded(endpoints.member(attempt.link), self.began.0) =>
+            {
+                return Some(Ended::Refused);
             }
             Err(CallError::Status(status)) => {
                 let outcome = Outcome::of_status(status.code, &status.message);
@@ -235,8 +243,10 @@ impl Client {
                 }
             }
             Ended::Forbidden if self.is_finishing => return Ok(None),
-            Ended::Forbidden | Ended::Failed => {
-                context.oracles.failover.check_failed_call(self.endpoints.number, job.kind, job.began.0)?;
+            Ended::Forbidden | Ended::Refused | Ended::Failed => {
+                if !matches!(ended, Ended::Refused) {
+                    context.oracles.failover.check_failed_call(self.endpoints.number, job.kind, job.began.0)?;
+                }
                 if let (Work::Renew(_), Some((_, lease))) = (job.work, &mut self.lease) {
                     lease.failed(now);
                 }
