@@ -14,7 +14,7 @@ const PERIOD: Nanos = 250 * MILLI;
 
 /// Only this many snapshots of a member count after the latest fault, so that endless transfers are not progress. The fault may
 /// have outdated the first, the second may rebuild the member, and a new leader may interrupt the third. The fourth must succeed.
-/// A snapshot that the clients have [outrun](CatchUps::is_outrun) is not among them.
+/// A snapshot that follows an [outrun](CatchUps::is_outrun) one is not among them, even if the leader replaces it before its first row.
 const SNAPSHOTS_MAX: u32 = 4;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -24,6 +24,8 @@ struct Member {
     /// The number of snapshots that have begun since the latest fault.
     snapshots: u32,
     snapshot_began: Nanos,
+    /// Whether the member has stored rows of the latest snapshot.
+    has_rows: bool,
     /// The leader's last index when the latest snapshot began.
     leaders_last: Option<LogIndex>,
     /// When the member last began a snapshot because the clients had outrun the previous one.
@@ -88,11 +90,12 @@ impl CatchUps {
                 member.snapshots = 1;
             } else if leaders_log.as_ref().zip(member.leaders_last).is_some_and(|(log, last)| log.start > last) {
                 member.outrun_at = Some(now);
-            } else {
+            } else if member.has_rows || member.outrun_at != Some(member.snapshot_began) {
                 member.snapshots += 1;
             }
             (member.snapshot_began, member.leaders_last) = (now, leaders_log.map(|log| log.end));
         }
+        member.has_rows = sequence > 0;
         if member.snapshots <= SNAPSHOTS_MAX {
             member.stepped_at = now;
         }
@@ -155,9 +158,25 @@ mod tests {
         let mut catch_ups = CatchUps::new(1);
         for now in 1..20 {
             let start = 100 * now.min(10);
-            catch_ups.observe_chunk(now, 0, 0, Some(LogIndex(start)..LogIndex(start + 5)), |_| false);
+            for sequence in [0, 1] {
+                catch_ups.observe_chunk(now, 0, sequence, Some(LogIndex(start)..LogIndex(start + 5)), |_| false);
+            }
         }
         assert_eq!(catch_ups.latest_step(), 13);
         assert_eq!([10, 11].map(|since| catch_ups.is_outrun(0, since)), [true, false]);
+    }
+
+    #[test]
+    fn an_outrun_snapshot_may_be_replaced_once_before_its_first_row() {
+        let mut catch_ups = CatchUps::new(1);
+        let log = |round: u64| Some(LogIndex(100 * round)..LogIndex(100 * round + 5));
+        for round in 1..10 {
+            catch_ups.observe_chunk(10 * round, 0, 0, log(round), |_| false);
+            catch_ups.observe_chunk(10 * round + 1, 0, 0, log(round), |_| false);
+            catch_ups.observe_chunk(10 * round + 2, 0, 1, log(round), |_| false);
+        }
+        assert_eq!(catch_ups.latest_step(), 92);
+        (100..110).for_each(|now| catch_ups.observe_chunk(now, 0, 0, log(10), |_| false));
+        assert_eq!(catch_ups.latest_step(), 103);
     }
 }

@@ -189,8 +189,8 @@ fn latest_awaited_step(env: &Env, catch_ups: &CatchUps, member: usize) -> Nanos 
 }
 
 /// Checks at the deadline that the member has detected its divergence, unless another fault has delayed it. A catch-up moves
-/// the deadline, because a majority must have hashed the same index. So does a leader without a state, which has no hash with which
-/// to start a comparison, and has its own deadline for a handover.
+/// the deadline, because a majority must have hashed the same index. A leader without a state moves it too, because such a
+/// leader cannot start a comparison. `lost_state.rs` checks that this leader hands over.
 pub(crate) fn check_divergence_detected(
     env: &mut Env,
     oracles: &Oracles,

@@ -25,6 +25,8 @@ const RENEWAL_TIME: Nanos = TTL.0.unsigned_abs() * SECOND / 3 * 2;
 const ELECTION_TIME: Nanos = 8 * SECOND;
 /// The longest delay of a watch event, which includes one move to another member.
 const WATCH_DELAY_MAX: Nanos = 4 * SECOND;
+/// The clients' writes are smaller than this when they are encoded.
+pub(super) const WRITE_BYTES_MAX: usize = 100;
 /// The number of latest writes that the oracle remembers.
 const WRITES_MAX: usize = 4_096;
 

@@ -9,7 +9,7 @@ use quorate_jepsen::history::{Op, Response};
 
 use super::consensus::check_durable;
 use super::lease::Requester;
-use super::{Oracles, Verdict, memory, reload};
+use super::{Oracles, Verdict, failover, memory, reload};
 use crate::devices::time::Nanos;
 use crate::env::Env;
 use crate::env::frames::Summary;
@@ -122,7 +122,7 @@ impl Oracles {
         self.rules.check_turn(member, env.machines[member].clock.read(now), process)?;
         self.leadership.check_quorum_contact(now, (member, id), raft.status(), raft.config_index())?;
         let apply_lag = raft.status().commit.0.saturating_sub(process.replica().applied_index().0);
-        let is_backlog_full = process.replica().is_backlog_full(usize::MAX);
+        let is_backlog_full = process.replica().is_backlog_full(failover::WRITE_BYTES_MAX);
         self.failover.observe_load(
             now,
             member,
@@ -136,7 +136,7 @@ impl Oracles {
             self.consensus.check_leader(member, raft, &followers.collect::<Vec<_>>())?;
             self.replication.check_match_indexes(member, raft)?;
             if env.leader() == Some(member) {
-                self.promises.observe_backlog(now, is_backlog_full);
+                self.promises.observe_backlog(now, process.replica().is_backlog_full(usize::MAX));
             }
             if let Some(reference) = &mut self.reference {
                 let known = reference.last_committed();

@@ -69,7 +69,7 @@ enum Ended {
     Replied(Bytes),
     /// A quota, an alarm or the disks forbid the call.
     Forbidden,
-    /// An overloaded member has refused the call.
+    /// An overloaded member has refused the write.
     Refused,
     Failed,
 }
@@ -134,6 +134,7 @@ impl Job {
             }
             Err(CallError::Status(status))
                 if status == Error::TooManyRequests.into()
+                    && matches!(self.work, Work::Put | Work::Grant)
                     && context.oracles.failover.was_overloaded(endpoints.member(attempt.link), self.began.0) =>
             {
                 return Some(Ended::Refused);

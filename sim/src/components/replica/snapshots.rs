@@ -16,7 +16,7 @@ const WRITES: Filter = |it| matches!(it, Output::WriteSnapshot { .. });
 const SENDER_ENDS: Filter = |it| matches!(it, Output::DropSnapshot { .. });
 const RECEIVER_ABANDONS: Filter = |it| matches!(it, Output::AbandonSnapshot { .. });
 
-/// A leader with a [`SHORT_LOG`] keeps fewer puts of 1,000 bytes for the receiver of a small snapshot.
+/// A leader with a [`SHORT_LOG`] keeps fewer than this many puts of 1,000 bytes for the receiver of a small snapshot.
 const OUTDATING_PUTS: usize = 60;
 
 fn chunk(output: &Output) -> Option<&SnapshotChunk> {
@@ -118,7 +118,7 @@ fn restart_receiver(cluster: &mut Cluster, sent: SnapshotChunk) -> Outcome<Snaps
     Ok(sent)
 }
 
-/// A follower is slow to load each snapshot, and clients outdate the next one in the meantime. That one is not sent.
+/// Clients outdate a snapshot while its follower is loading the previous snapshot. The leader replaces it with a current one.
 pub(super) fn slow_restore(rng: &mut Rng) -> Outcome {
     let mut cluster = begin_transfer(rng)?;
     cluster.submit_puts(OUTDATING_PUTS, 1_000);

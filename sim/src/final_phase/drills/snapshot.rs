@@ -122,7 +122,7 @@ impl SnapshotDrill {
         self.last_progress = Some((progress, since));
         if self.snapshots > SNAPSHOTS_MAX || now > oracles.deadline(env, since) {
             let text = format!(
-                "member {follower} does not catch up while a client writes: it has begun {} snapshots, and has \
+                "member {follower} does not catch up while a client writes: it has stored rows of {} snapshots, and has \
                  {last} of {committed} entries",
                 self.snapshots
             );

@@ -138,6 +138,7 @@ impl Proposals {
         )
     }
 
+    /// Checks the proposals that a follower has sent to its leader in this step.
     /// `failed_later` is the number of unsent writes that the step has answered after it had forwarded writes.
     fn check_forwarded(
         &mut self,
