@@ -1,7 +1,9 @@
 //! Snapshot transfers over broken links.
 
+use quorate_core::command::Command;
 use quorate_core::replica::io::Output;
 use quorate_core::replica::{PeerMessage, SnapshotChunk, SnapshotId};
+use quorate_core::request::{DeleteRangeRequest, KeyRange};
 use quorate_core::rng::Rng;
 
 use super::steps::{NANO, ONE, SHORT_LOG, THREE};
@@ -15,9 +17,6 @@ const ROWS: Filter = |it| chunk(it).is_some_and(|it| it.sequence > 0);
 const WRITES: Filter = |it| matches!(it, Output::WriteSnapshot { .. });
 const SENDER_ENDS: Filter = |it| matches!(it, Output::DropSnapshot { .. });
 const RECEIVER_ABANDONS: Filter = |it| matches!(it, Output::AbandonSnapshot { .. });
-
-/// A leader with a [`SHORT_LOG`] keeps fewer than this many puts of 1,000 bytes for the receiver of a small snapshot.
-const OUTDATING_PUTS: usize = 60;
 
 fn chunk(output: &Output) -> Option<&SnapshotChunk> {
     if let Output::Send { message: PeerMessage::Snapshot(chunk), .. } = output { Some(chunk) } else { None }
@@ -121,17 +120,26 @@ fn restart_receiver(cluster: &mut Cluster, sent: SnapshotChunk) -> Outcome<Snaps
 /// Clients outdate a snapshot while its follower is loading the previous snapshot. The leader replaces it with a current one.
 pub(super) fn slow_restore(rng: &mut Rng) -> Outcome {
     let mut cluster = begin_transfer(rng)?;
-    cluster.submit_puts(OUTDATING_PUTS, 1_000);
+    outdate_snapshot(&mut cluster);
     cluster[THREE].holds = RESTORES;
     cluster.resume(ONE);
     cluster.wait_for("the second snapshot", |cluster| cluster[ONE].count(SENDER_ENDS) > 0)?;
     cluster.run(SECOND / 2);
-    cluster.submit_puts(OUTDATING_PUTS, 1_000);
+    outdate_snapshot(&mut cluster);
     cluster.run(one_of(rng, &[SECOND / 4, 3 * SECOND]));
     cluster.resume(THREE);
-    cluster.wait_for("the catch-up", |cluster| cluster[THREE].store.hash() == cluster[ONE].store.hash())?;
+    cluster.wait_for("the catch-up", |cluster| cluster[THREE].store.applied() == cluster[ONE].store.applied())?;
     same!("the snapshots that the follower has loaded", cluster[THREE].count(RESTORES), 2);
     Ok(())
+}
+
+/// Appends more entries than the leader keeps for the receiver of a snapshot. The state stays small enough for one read, because
+/// the leader also checks the snapshot at each further read.
+fn outdate_snapshot(cluster: &mut Cluster) {
+    let missing = DeleteRangeRequest { range: KeyRange::Key(vec![1; 1_000].into()), prev_kv: false };
+    for _ in 0..60 {
+        cluster.submit(ONE, Command::DeleteRange(missing.clone()));
+    }
 }
 
 /// The chunks per round trip double if the follower offers a window. An older build, which offers none, gets one at a time.
