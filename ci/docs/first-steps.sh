@@ -17,6 +17,7 @@ wait_for() {
 }
 
 is_gone() { ! ps -o state= -p "$1" | grep -qv Z; }
+is_any_stopped() { ps -o state= -p "$(echo "$@" | tr ' ' ,)" | grep -q T; }
 
 "$programs/quorate" dev --members 3 --port 0 >"$log" 2>&1 &
 dev=$!
@@ -28,6 +29,8 @@ endpoints=$(awk '$1 == "Endpoints" { print $2 }' "$log")
 
 "$programs/quorate" dev pause m3 --console-port "$(sed -n 's|.*:\([0-9]*\)/console/|\1|p' "$log")"
 children=$(pgrep -P "$dev")
+# shellcheck disable=SC2086 # Each process ID is an argument.
+wait_for is_any_stopped $children
 kill -9 "$dev"
 dev=
 for child in $children; do wait_for is_gone "$child"; done
