@@ -32,16 +32,16 @@ check_commit() {
   expect "the commit of ${*:2}" "${1:0:7}" "$("${@:2}" --version | sed -nE 's/^Git SHA: (.{7}).*/\1/p')"
 }
 
-# check_dev COMMAND...: checks that `COMMAND dev` serves with three members, and stops on SIGINT. COMMAND is `quorate`,
+# check_dev COMMAND...: checks that `COMMAND dev` serves with five members, and stops on SIGINT. COMMAND is `quorate`,
 # or a command such as setpriv that replaces itself with `quorate`.
 check_dev() {
   # Bash starts background commands with SIGINT ignored.
-  env --default-signal=INT "$@" dev >dev.log 2>&1 &
+  env --default-signal=INT "$@" dev --members 5 >dev.log 2>&1 &
   local dev=$!
   wait_for "quorate dev to print its endpoints" grep -q '127.0.0.1:2379' dev.log
   wait_for "quorate dev to serve" quoratectl put greeting hello
   expect "the value in quorate dev" hello "$(quoratectl get greeting --print-value-only)"
-  expect "the number of members" 3 "$(quoratectl member list | wc -l)"
+  expect "the number of members" 5 "$(quoratectl member list | wc -l)"
   kill -INT "$dev"
   wait_for "quorate dev to stop" has_exited "$dev"
   expect "the listening sockets after quorate dev" "" "$(ss --no-header --listening --tcp)"
