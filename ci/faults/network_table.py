@@ -355,7 +355,9 @@ TABLE = {
     "idle-traffic": Environment([start, idle_traffic]),
     "refused-dials": Environment([start, cannot_be_dialled("reject with tcp reset"), every_pair]),
     "dropped-dials-tls": Environment([NAMES, WILDCARD_TLS, start, cannot_be_dialled("drop"), every_pair]),
-    "leader-cannot-dial": Environment([start, cannot_dial, every_pair]),
+    "leader-cannot-dial": Environment(
+        [start, cannot_dial, every_pair], beyond_etcd="its former leader no longer hears from its peers"
+    ),
     "stale-name": Environment(
         [NAMES, SHORT_LOG, start, stale_name, every_pair], beyond_etcd="its leader must dial to send a snapshot"
     ),
