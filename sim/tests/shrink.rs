@@ -5,6 +5,10 @@ use std::process::Command;
 
 /// Ten mutants in all parts of a member. Each is noticed in one of the first seeds, by a few events.
 const MUTANTS: [&str; 10] = ["A05", "A15", "A17", "H03", "L02", "R41", "U02", "W04", "W07", "W21"];
+/// A shrunk run has at most this many events.
+const EVENTS_MAX: u64 = 20;
+/// A search is limited by CPU time, so a slow machine has to resume it more often.
+const SEARCHES_MAX: u32 = 20;
 
 #[test]
 fn a_failing_run_is_shrunk_to_a_few_events() {
@@ -31,18 +35,31 @@ fn shrink_first_failure(mutant: &str, scheduler: &str, from: u64) -> (u64, u64) 
     let failed = text.lines().find_map(|line| line.strip_prefix("seed ")?.split_once(" FAILED: "));
     let (seed, violation) = failed.unwrap_or_else(|| panic!("{mutant} is never noticed: {text}"));
     let oracle = violation.split(':').next().expect("it has a name");
-    let (code, text) = sim(&["--seed", seed, "--shrink", file, "--shrink-cpu", "40"]);
-    assert_eq!(code, Some(1), "{text}");
-    let summary = text.lines().find(|line| line.contains(" events came down to ")).expect("it says so");
-    println!("{mutant}, seed {seed}, {oracle}: {summary}");
-    let (before, after) = summary.split_once(" events came down to ").expect("it says so");
-    let number = |text: &str| text.split(',').next().and_then(|text| text.parse::<u64>().ok());
-    let (before, after) = (number(before).expect("a number"), number(after).expect("a number"));
-    assert!(after <= 20, "{mutant}: {before} to {after}: {text}");
-    assert!(text.contains("BROKEN") && text.contains(&format!("--mutant {mutant} --schedule {file}")), "{text}");
+    let shrink = |start: &[&str]| {
+        let (code, text) = sim(&[start, &["--seed", seed, "--shrink", file, "--shrink-cpu", "15"]].concat());
+        assert_eq!(code, Some(1), "{text}");
+        assert!(text.contains("BROKEN") && text.contains(&format!("--mutant {mutant} --schedule {file}")), "{text}");
+        let summary = text.lines().find(|line| line.contains(" events came down to ")).expect("it says so");
+        println!("{mutant}, seed {seed}, {oracle}: {summary}");
+        let (before, after) = summary.split_once(" events came down to ").expect("it says so");
+        (number(before), number(after))
+    };
+    let (before, mut after) = shrink(&[]);
+    for _ in 1..SEARCHES_MAX {
+        if after <= EVENTS_MAX {
+            break;
+        }
+        (_, after) = shrink(&["--schedule", file]);
+    }
+    assert!(after <= EVENTS_MAX, "{mutant}, seed {seed}: {before} events came down to only {after}");
     let (code, text) = sim(&["--seed", seed, "--schedule", file]);
     assert_eq!(code, Some(1), "{text}");
     assert!(text.contains(&format!("\n{oracle}: ")), "{text}");
     fs::remove_file(path).expect("just written");
-    (number(seed).expect("a number"), before)
+    (number(seed), before)
+}
+
+/// Parses the number with which `text` begins.
+fn number(text: &str) -> u64 {
+    text.split(',').next().and_then(|text| text.parse().ok()).expect("a number")
 }
