@@ -74,6 +74,11 @@ impl Transports {
     pub(crate) fn link(&self, machine: usize, peer: NodeId) -> Option<&Link> {
         Some(&self.processes.get(&machine)?.peers.get(&peer)?.link)
     }
+
+    /// Returns whether a process has not yet noticed that its peer has closed a connection, or has lost it in a power cut.
+    pub(crate) fn has_half_open_connection(&self) -> bool {
+        self.connections.values().any(|it| it.ends.iter().any(|end| end.state != EndState::Open))
+    }
 }
 
 impl Env {

@@ -54,6 +54,14 @@ impl Scene<'_> {
         self.leader().is_some() && self.now() >= self.faults.over_at && self.members().into_iter().all(is_fine)
     }
 
+    /// Returns whether all Quorate members have live connections to each other. A restarted member can serve before its peers
+    /// have dialled it again, and a request for its vote would then be lost.
+    fn have_quorates_dialled(&self) -> bool {
+        let quorates = self.running(|_, member| !member.runs_etcd());
+        let has_dialled = |from: &NodeId| quorates.iter().all(|to| self.env.has_dialled(place(*from), place(*to)));
+        quorates.iter().all(has_dialled) && !self.env.transports.has_half_open_connection()
+    }
+
     pub(super) fn begin_single_failure(&mut self) -> Progress {
         let Some(leader) = self.leader().filter(|_| self.is_settled()) else { return Progress::After(POLL) };
         let voters = self.voters();
@@ -70,7 +78,7 @@ impl Scene<'_> {
     }
 
     pub(super) fn begin_timed_switch(&mut self, last_etcd: NodeId) -> Progress {
-        if !self.is_settled() {
+        if !self.is_settled() || !self.have_quorates_dialled() {
             return Progress::After(POLL);
         }
         self.replace(last_etcd, true);
