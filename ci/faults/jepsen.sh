@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Injects faults into clusters of real servers under client load, and checks every response.
 #   ci/faults/jepsen.sh [FLAGS]              a five-minute mix of all faults and workloads
-#   ci/faults/jepsen.sh pairs [FLAGS]        every fault with every workload, on ten parallel clusters for four hours in total
+#   ci/faults/jepsen.sh pairs [FLAGS]        every fault with every workload, on ten clusters for four hours in total, two per core at a time
 #   ci/faults/jepsen.sh power-cuts [FLAGS]   1,000 power cuts with one member, and 1,000 with three
 #   ci/faults/jepsen.sh routes [FLAGS]       20 minutes through the gRPC proxy and the JSON gateway, with and without authentication
 #   ci/faults/jepsen.sh kill9 [FLAGS]        50 kills with three members and 50 with five, with a bound on the failover time
@@ -53,6 +53,8 @@ finish() {
 case ${1:-} in
   pairs)
     for workload in register list set queue lock election watch lease bank kubernetes; do
+      # A member reads its log through FUSE when it starts, which takes many seconds if the cores are saturated.
+      while (($(jobs -pr | wc -l) >= 2 * $(nproc))); do sleep 1; done
       start "$workload" --workload "$workload" --time $((${MINUTES:-240} * 6))s --clients 8 --rate 50 "${@:2}"
     done
     finish
