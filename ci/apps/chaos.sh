@@ -67,10 +67,11 @@ else
   need quorate go-cache python-etcd3
   limit=60
   if [ "$seeds" != --short ]; then
-    need go-smoke go-reported
+    need go-smoke
     # shellcheck disable=SC2016 # The inner shell expands the variables.
     delays 0 "a suite without retries" sh -c '"$0" "$ETCD_ENDPOINTS"' "$target/clients/go-smoke" & checks+=($!)
-    delays 1 "a program with a race" "$target/clients/go-reported" --buggy --duration 2m backup & checks+=($!)
+    # The two calls of this race are closer together than the longest delay, which is 300 ms.
+    delays 1 "a program with a race" python jepsen/clients/python/bugs.py --buggy unguarded-close & checks+=($!)
   fi
   cache=(cache compaction "$target/clients/go-cache")
   deposits=(deposits.py lost-reply python jepsen/clients/python/deposits.py)

@@ -46,8 +46,8 @@ def repeat(work: Callable[[etcd3.Etcd3Client], None], timeout: float | None = 2)
     threading.Thread(target=run, daemon=True).start()
 
 
-def unguarded(buggy: bool) -> None:
-    """Two jobs take ticket numbers, a second apart. The bug is a read-modify-write without a comparison."""
+def unguarded(buggy: bool, gap: float = 1) -> None:
+    """Two jobs take ticket numbers, `gap` seconds apart. The bug is a read-modify-write without a comparison."""
     taken: dict[int, object] = {}
 
     def take(client: etcd3.Etcd3Client, offset: float) -> None:
@@ -63,7 +63,7 @@ def unguarded(buggy: bool) -> None:
             end(1, f"BUG: ticket {number} was taken twice")
 
     repeat(lambda client: take(client, 0))
-    repeat(lambda client: take(client, 1))
+    repeat(lambda client: take(client, gap))
 
 
 def no_deadline(buggy: bool) -> None:
@@ -126,7 +126,12 @@ def external_lock(buggy: bool) -> None:
 
 
 def main() -> None:
-    applications = {"unguarded": unguarded, "no-deadline": no_deadline, "external-lock": external_lock}
+    applications: dict[str, Callable[[bool], None]] = {
+        "unguarded": unguarded,
+        "unguarded-close": lambda buggy: unguarded(buggy, gap=0.15),
+        "no-deadline": no_deadline,
+        "external-lock": external_lock,
+    }
     parser = argparse.ArgumentParser(description="Runs a small application, and checks its results.")
     parser.add_argument("application", choices=applications)
     parser.add_argument("--buggy", action="store_true", help="run the version with the bug")
