@@ -55,6 +55,9 @@ def change_password(cluster: Cluster) -> None:
     follow("change-password", {"PASSWORD": "second"})
     cluster.password = "second"
     with cluster.undisturbed(3, "storing a new password"):
+        # The scaler logs in only when it connects. The member must restart on its data without the password.
+        cluster.delete("quorate-2")
+        wait("quorate-2 is ready", lambda: is_ready(cluster.get("pods/quorate-2")), pause=1)
         cluster.wait_for_log("quorate-scaler", "refused the login")
         assert "authentication failed" in follow("replace-volume", check=False)
         assert is_ready(cluster.get("pods/quorate-1")), "a failed check has deleted the pod"

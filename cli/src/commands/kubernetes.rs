@@ -108,7 +108,8 @@ async fn list_members(client: &Client) -> std::result::Result<MemberListResponse
 /// Fails if `status` shows that the cluster needs a different login. The command must then exit, because a container
 /// reads the Secret with the login only when it starts.
 fn check_login(status: &Status) -> Result<()> {
-    let refusals = ["user name is empty", "permission denied", "authentication failed"];
+    // A call without a token counts as the user that its certificate names, who may not exist.
+    let refusals = ["user name is empty", "user name not found", "permission denied", "authentication failed"];
     if refusals.iter().any(|refusal| status.message().contains(refusal)) {
         let advice = "Put root:PASSWORD under the key `user` in the Secret that the chart's auth.secretName names";
         return Err(Failure::error(format!("the cluster refused the login ({}). {advice}", status_text(status))));

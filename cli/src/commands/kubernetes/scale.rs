@@ -16,7 +16,7 @@ use super::api::{Api, ApiError, Scale};
 use super::pace::Pace;
 use super::plan::{Cluster, Member, Membership, PODS_MAX, ScaleBlocker, Step, next_step};
 use super::{DOMAIN, Log, Pods, check_login, list_members};
-use crate::client::Client;
+use crate::client::{Client, Config};
 use crate::commands::Context;
 use crate::connection::{Channel, Pings};
 use crate::failure::{Failure, Result, status_text};
@@ -119,7 +119,7 @@ impl Scaler {
         let (step, cluster) = match step {
             Step::Wait(_) => match list_members(&self.any).await {
                 Ok(list) => {
-                    let cluster = self.examine(self.pods.membership(&list)).await;
+                    let cluster = self.examine(self.pods.membership(&list)).await?;
                     (next_step(self.wanted, release, Some(&cluster)), Some(cluster))
                 }
                 Err(status) if check_login(&status).is_err() => return Err(status.into()),
@@ -135,15 +135,23 @@ impl Scaler {
         Ok(step)
     }
 
-    /// Asks every member for its state.
-    async fn examine(&self, list: Membership) -> Cluster {
+    /// Asks every member for its state. Fails only if a member refuses the login.
+    async fn examine(&self, list: Membership) -> std::result::Result<Cluster, Status> {
         let mut asking = JoinSet::new();
         for member in &list.members {
             if let Some(pod) = member.pod {
                 asking.spawn(report(*member, Arc::clone(&self.each[pod as usize]), self.pods.peer_url(pod)));
             }
         }
-        let reports: Vec<Report> = asking.join_all().await.into_iter().flatten().collect();
+        let mut reports = Vec::new();
+        for answer in asking.join_all().await {
+            match answer {
+                Ok(report) => reports.extend(report),
+                // Listing the members does not check the password on a connection that is older than authentication.
+                Err(status) if check_login(&status).is_err() => return Err(status),
+                Err(_) => {}
+            }
+        }
         let leaders = reports.iter().filter(|report| report.term_as_leader.is_some());
         let leader = leaders.max_by_key(|report| report.term_as_leader);
         let configs = leader.map_or(&[][..], |leader| &leader.configs);
@@ -152,12 +160,12 @@ impl Scaler {
             (member.is_learner || has_vote) && reports.iter().any(|report| report.id == member.id)
         };
         let is_listed = |id: &u64| list.members.iter().any(|member| member.id.0 == *id);
-        Cluster {
+        Ok(Cluster {
             healthy: list.members.iter().filter(is_healthy).map(|member| member.id).collect(),
             leader: leader.map(|leader| leader.id),
             is_removing: !configs.iter().flat_map(|voters| &voters.ids).all(is_listed),
             list,
-        }
+        })
     }
 
     async fn take(&self, step: Step, scale: &Scale, cluster: Option<&Cluster>) -> std::result::Result<(), RoundError> {
@@ -214,21 +222,25 @@ impl Scaler {
 }
 
 /// Returns the state of `member`, or `None` if it is not ready or is recovering from a lost disk.
-async fn report(member: Member, client: Arc<Client>, peer_url: String) -> Option<Report> {
-    let config = client.config();
+async fn report(member: Member, client: Arc<Client>, peer_url: String) -> std::result::Result<Option<Report>, Status> {
+    let Some(configs) = active_configs(client.config(), &peer_url).await else { return Ok(None) };
+    let status = if member.is_learner { None } else { Some(client.status(StatusRequest {}).await?) };
+    let term_as_leader = status.filter(|status| status.leader == member.id.0).map(|status| status.raft_term);
+    Ok(Some(Report { id: member.id, term_as_leader, configs }))
+}
+
+/// Returns the voters of each active Raft configuration of a member, if it is ready and is not recovering.
+async fn active_configs(config: &Config, peer_url: &str) -> Option<Vec<Voters>> {
     // This check needs no login, which a learner would refuse.
     web::get(config, &config.endpoints[0], "/readyz?exclude=non_learner").await.ok()?;
     // The client API does not show the Raft configuration.
     let ask_peer = async {
-        let (url, connector) = config.target(&peer_url).ok()?;
+        let (url, connector) = config.target(peer_url).ok()?;
         let pings = Pings { interval: WATCH_INTERVAL, timeout: config.keepalive_timeout };
         let channel = Channel::connect(connector, url, pings).await.ok()?;
         PeerClient::new(channel).members(MembersRequest { incarnation: None }).await.ok()
     };
     let answer = tokio::time::timeout(config.command_timeout.unwrap_or(Duration::MAX), ask_peer).await.ok()??;
     // A recovering member reports no configurations.
-    let configs = Some(answer.into_inner().active_configs).filter(|configs| !configs.is_empty())?;
-    let status = if member.is_learner { None } else { Some(client.status(StatusRequest {}).await.ok()?) };
-    let term_as_leader = status.filter(|status| status.leader == member.id.0).map(|status| status.raft_term);
-    Some(Report { id: member.id, term_as_leader, configs })
+    Some(answer.into_inner().active_configs).filter(|configs| !configs.is_empty())
 }
