@@ -93,7 +93,8 @@ class Case:
                 with self.step(command):
                     self.follow(command)
             with self.step("check"):
-                wait(f"`{probe}` succeeds", lambda: not self.errors_of(probe))
+                # On a full disk, a defragmentation takes as long as a step of the runbook.
+                wait(f"`{probe}` succeeds", lambda: not self.errors_of(probe), timeout=STEP_TIMEOUT)
                 self.check()
 
     def set_up(self, stack: contextlib.ExitStack) -> None:
@@ -226,7 +227,7 @@ class Case:
     def check(self) -> None:
         large = {"key": encode("/large"), "value": encode("x" * 100_000)}
         wait("the index has shrunk", lambda: self.index_share() < 0.1, timeout=STEP_TIMEOUT)
-        wait("the disks have room", lambda: not self.cluster.highest("quorate_disk_short"))
+        wait("the disks have room", lambda: not self.cluster.highest("quorate_disk_short"), timeout=STEP_TIMEOUT)
         wait("all members accept a large put", lambda: all(member.call("kv/put", large) for member in self.members))
         self.grant(KEPT_LEASE + 1)
         expected = KEPT | {large["key"]: large["value"], encode("/shop/orders/2"): encode("paid")}
