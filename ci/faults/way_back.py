@@ -93,7 +93,7 @@ class Case:
                 with self.step(command):
                     self.follow(command)
             with self.step("check"):
-                # On a full disk, a defragmentation takes as long as a step of the runbook.
+                # On a full disk, a defragmentation can take as long as a step of the runbook.
                 wait(f"`{probe}` succeeds", lambda: not self.errors_of(probe), timeout=STEP_TIMEOUT)
                 self.check()
 

@@ -46,6 +46,10 @@ def authenticate(cluster: Cluster) -> None:
     cluster.password = "first"
     with cluster.undisturbed(3, "enabling authentication"):
         follow("store-password", {"PASSWORD": cluster.password})
+        # `change_password` needs a scaler that connected to every member before authentication was enabled.
+        run("kubectl", "rollout", "restart", "deployment/quorate-scaler")
+        wait_for_scaler()
+        cluster.wait_for_log("quorate-scaler", "has 3 healthy members")
         follow("enable-authentication", {"PASSWORD": cluster.password})
         cluster.call(0, "auth/user/add", name="app", password="secret")
     check_logins()
@@ -55,7 +59,7 @@ def change_password(cluster: Cluster) -> None:
     follow("change-password", {"PASSWORD": "second"})
     cluster.password = "second"
     with cluster.undisturbed(3, "storing a new password"):
-        # The scaler logs in only when it connects. The member must restart on its data without the password.
+        # This makes the scaler log in to one member, and checks that a member can restart with an outdated password.
         cluster.delete("quorate-2")
         wait("quorate-2 is ready", lambda: is_ready(cluster.get("pods/quorate-2")), pause=1)
         cluster.wait_for_log("quorate-scaler", "refused the login")

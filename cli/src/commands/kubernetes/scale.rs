@@ -147,7 +147,7 @@ impl Scaler {
         for answer in asking.join_all().await {
             match answer {
                 Ok(report) => reports.extend(report),
-                // Listing the members does not check the password on a connection that is older than authentication.
+                // Listing the members may have succeeded, on a connection opened before authentication was enabled.
                 Err(status) if check_login(&status).is_err() => return Err(status),
                 Err(_) => {}
             }
@@ -221,7 +221,8 @@ impl Scaler {
     }
 }
 
-/// Returns the state of `member`, or `None` if it is not ready or is recovering from a lost disk.
+/// Returns the state of `member`, or `None` if it is not ready or is recovering from a lost disk. Fails if its Status
+/// call fails.
 async fn report(member: Member, client: Arc<Client>, peer_url: String) -> std::result::Result<Option<Report>, Status> {
     let Some(configs) = active_configs(client.config(), &peer_url).await else { return Ok(None) };
     let status = if member.is_learner { None } else { Some(client.status(StatusRequest {}).await?) };
