@@ -77,6 +77,17 @@ def accept_any_version(source: Path) -> None:
         page.write_text(re.sub(r'"quorate":"[0-9.]+"', '"quorate":"..."', page.read_text()))
 
 
+def accept_corrected_advice(source: Path) -> None:
+    """Removes the commands that `quorate dev` suggests from the output in a release's tutorial.
+
+    They named no endpoints, so they could write to another cluster, and now begin with an `export`. An entry in
+    differences.toml would end the tutorial at this first step, and leave the others untested.
+    """
+    page = source / "docs/getting-started.md"
+    advice = r"(?s)(?<=Try these commands in another terminal:\n).*?Press Ctrl-C to stop\.\n"
+    page.write_text(re.sub(advice, "", page.read_text(), count=1))
+
+
 def run_pages_in_rounds(source: Path) -> None:
     """Keeps a release's script from starting all pages at once, which times out on a few cores."""
     script = source / "ci/docs/examples.py"
@@ -131,6 +142,7 @@ def main() -> int:
             subprocess.run(["tar", "--extract"], input=tar, cwd=source, check=True)
             (source / "bin").mkdir()
             accept_any_version(source)
+            accept_corrected_advice(source)
             run_pages_in_rounds(source)
             build_tests(source, arguments)
             servers = {"current": Path(os.environ["QUORATE_BIN"]), "released": options.servers / f"quorate-{release}"}
