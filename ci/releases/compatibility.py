@@ -2,7 +2,7 @@
 """Runs the manual's examples and the CLI's tests of earlier releases with today's quoratectl.
 
 Each runs with today's server, and with the release's own. Every failure must be listed in differences.toml, and every
-listed difference must occur. Tests with #[ignore] do not run.
+listed difference must occur. `accept_corrected_advice` handles one more correction. Tests with #[ignore] do not run.
 QUORATE_BIN and QUORATECTL_BIN name today's programs.
 """
 
@@ -78,14 +78,17 @@ def accept_any_version(source: Path) -> None:
 
 
 def accept_corrected_advice(source: Path) -> None:
-    """Removes the commands that `quorate dev` suggests from the output in a release's tutorial.
+    """Ends the output of `quorate dev` in the tutorial of ea0107de before the commands that it suggests.
 
     They named no endpoints, so they could write to another cluster, and now begin with an `export`. An entry in
-    differences.toml would end the tutorial at this first step, and leave the others untested.
+    differences.toml would end the tutorial at this first step, and leave the others untested. Delete this function
+    when ea0107de is no longer one of the last two releases.
     """
     page = source / "docs/getting-started.md"
     advice = r"(?s)(?<=Try these commands in another terminal:\n).*?Press Ctrl-C to stop\.\n"
-    page.write_text(re.sub(advice, "", page.read_text(), count=1))
+    text, count = re.subn(advice, "", page.read_text())
+    assert count == 1, "the tutorial shows the advice in another way"
+    page.write_text(text)
 
 
 def run_pages_in_rounds(source: Path) -> None:
@@ -142,7 +145,8 @@ def main() -> int:
             subprocess.run(["tar", "--extract"], input=tar, cwd=source, check=True)
             (source / "bin").mkdir()
             accept_any_version(source)
-            accept_corrected_advice(source)
+            if release.startswith("ea0107de"):
+                accept_corrected_advice(source)
             run_pages_in_rounds(source)
             build_tests(source, arguments)
             servers = {"current": Path(os.environ["QUORATE_BIN"]), "released": options.servers / f"quorate-{release}"}
