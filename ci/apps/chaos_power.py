@@ -1,8 +1,11 @@
 #!/usr/bin/env python3
 """Measures how often `quorate dev --chaos` finds common bugs in runs of 15 or 30 s.
 
-docs/guides/chaos.md sums up its table. It fails if a corrected application ever fails. Apart from the applications in REPORTED,
-it also fails if a bug is found in less than 80% of the runs, or shows without faults. `ci/run chaos-power` provides the programs.
+`ci/run chaos-power` provides the programs. docs/guides/chaos.md gives the total of the table's last six rows. The script fails if:
+
+- a corrected application ever fails;
+- the bugs in REPORTED together are found in less than 60% of their runs, unless --only omits some of them;
+- any other bug is found in less than 80% of its runs, or shows without faults.
 """
 
 import argparse
@@ -50,6 +53,9 @@ REPORTED = {
     "standby": ("Go", "a lock's key is rewritten without its lease"),
 }
 BUGS |= REPORTED
+# The floor applies to the total, so that nobody tunes the faults to one of these applications. It is well below the usual
+# rate of about 75%, because a seed does not fix an application's timing.
+REPORTED_MIN_PERCENT = 60
 
 
 def command(name: str, flags: list[str]) -> list[str]:
@@ -109,6 +115,11 @@ def main() -> None:
         is_met &= failed == 0
         if name not in REPORTED:
             is_met &= 10 * found >= 8 * count and results[name, "faultless", 0] == "passed"
+    if REPORTED.keys() <= set(names):
+        reported = [results[name, "buggy", seed] for name in REPORTED for seed in options.seeds]
+        found, total = reported.count("bug"), len(reported)
+        print(f"\nThe reported bugs were found in {found} of {total} runs. The minimum is {REPORTED_MIN_PERCENT}%.")
+        is_met &= 100 * found >= REPORTED_MIN_PERCENT * total
     sys.exit(0 if is_met else "FAILED: see the logs that are listed above")
 
 
