@@ -232,6 +232,9 @@ impl Actors {
         truth: Truth<'_>,
         last: Option<Revision>,
     ) -> Verdict {
-        self.iter().try_for_each(|actor| actor.check_complete(env, oracles, truth, last))
+        self.iter().try_for_each(|actor| {
+            let verdict = actor.check_complete(env, oracles, truth, last);
+            oracles.suspicions.tolerate(verdict)
+        })
     }
 }

@@ -11,7 +11,7 @@ use std::fmt::{Debug, Display};
 use quorate_core::rng::Rng;
 
 use self::standalone::Standalone;
-use crate::oracles::{Oracle, Verdict};
+use crate::oracles::{Class, Oracle, Verdict, Violation};
 use crate::plan::swarm::named_stream;
 pub(crate) use crate::plan::workload::caller::below;
 
@@ -37,10 +37,18 @@ macro_rules! same {
     };
 }
 
-/// Builds a table of [`Test`]s. The comment above an entry is its description in the manual.
+/// Builds a table of [`Test`]s. The comment above an entry is its description in the manual. Write `"name": proves` to
+/// set [`Test::proves`].
 macro_rules! tests {
-    ($($(#[doc = $about:literal])* $name:literal => $body:expr,)*) => {
-        &[$($crate::components::Test { name: $name, about: concat!($($about),*), body: $body },)*]
+    (@flag) => { false };
+    (@flag proves) => { true };
+    ($($(#[doc = $about:literal])* $name:literal $(: $proves:ident)? => $body:expr,)*) => {
+        &[$($crate::components::Test {
+            name: $name,
+            about: concat!($($about),*),
+            proves: tests!(@flag $($proves)?),
+            body: $body,
+        },)*]
     };
 }
 
@@ -77,6 +85,8 @@ pub(crate) struct Test<B = Body> {
     pub(crate) name: &'static str,
     /// One sentence that says what the test checks.
     pub(crate) about: &'static str,
+    /// Whether the test checks only what clients see or what disks keep, so that its failure is a contradiction.
+    pub(crate) proves: bool,
     pub(crate) body: B,
 }
 
@@ -93,6 +103,14 @@ pub(crate) enum Body {
     CoveredBy(&'static str),
 }
 
+impl<B> Test<B> {
+    /// Gives `violation` the test's name, and the class that a failure of this test has.
+    pub(crate) fn failure(&self, violation: Violation) -> Violation {
+        let class = if self.proves { Class::Contradiction } else { Class::Suspicion };
+        violation.redescribed(|text| format!("trial {}: {text}", self.name)).with_class(class)
+    }
+}
+
 impl Test {
     /// Runs the test with the inputs of `seed`.
     pub(crate) fn run(&self, seed: u64) -> Verdict {
@@ -103,7 +121,7 @@ impl Test {
             Body::Seed(test) => return test(seed),
             Body::CoveredBy(_) => Ok(()),
         };
-        outcome.map_err(|error| Oracle::Standalone.violation(format!("trial {}: {error}", self.name)))
+        outcome.map_err(|error| self.failure(Oracle::Standalone.violation(error.to_string())))
     }
 }
 

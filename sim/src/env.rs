@@ -21,7 +21,7 @@ use self::totals::Totals;
 use self::transport::Transports;
 use crate::devices::network::Network;
 use crate::devices::reseed::reseeded;
-use crate::devices::time::{EventQueue, Nanos};
+use crate::devices::time::{EventQueue, Nanos, SECOND};
 use crate::devices::trace::Trace;
 use crate::plan::swarm::{Setup, Stream};
 use crate::plan::workload::credentials::Credentials;
@@ -36,12 +36,18 @@ pub(crate) mod links;
 pub(crate) mod machine;
 pub mod member;
 pub(crate) mod migration;
+mod page_cache;
 mod processes;
 pub(crate) mod recorder;
 pub(crate) mod situations;
 pub mod timeline;
 pub(crate) mod totals;
 mod transport;
+
+/// The part of [`Env::stall_timeout`] for retries and back-offs.
+const RETRY_TIME: Nanos = 30 * SECOND;
+/// The part of [`Env::stall_timeout`] for elections, in election timeouts.
+const ELECTION_TIMEOUTS: u64 = 20;
 
 /// How far a run has come, as clients see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +58,7 @@ pub(crate) enum RunStage {
     Healing,
     /// Most clients pause for a while after the faults. Failover clients, watch clients and administrators continue.
     Quiet,
-    /// A catch-up has not outpaced the clients. They pause as in [`Self::Quiet`], and the failover clients rarely write.
+    /// A healed majority is still catching up. Clients pause as in [`Self::Quiet`], and the failover clients rarely write.
     Relief,
     /// Clients of keys and leases have stopped.
     Ending,
@@ -114,6 +120,8 @@ pub(crate) struct Env {
     /// The number of requests that the workloads have sent.
     pub(crate) workload_requests: u64,
     pub(crate) disturbances: Disturbances,
+    /// How long a healed cluster may fail to finish a task, while no member catches up.
+    pub(crate) stall_timeout: Nanos,
     /// The random streams have been replaced. See [`crate::devices::reseed`].
     pub(crate) is_reseeded: bool,
 }
@@ -149,6 +157,7 @@ impl Env {
             compactions_wait_until: 0,
             workload_requests: 0,
             disturbances: Disturbances::new(setup.machines()),
+            stall_timeout: RETRY_TIME + ELECTION_TIMEOUTS * setup.knobs.election,
             is_reseeded: false,
             setup,
         }

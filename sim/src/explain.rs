@@ -3,3 +3,4 @@
 pub mod causality;
 pub mod page;
 pub mod shrink;
+pub mod story;

@@ -1,7 +1,8 @@
 //! The end of a run. The final phase ends all faults and requires progress. It then cuts the power of all members, and
 //! requires that every acknowledged write is still there.
-
-use std::mem::discriminant;
+//!
+//! A missed deadline is a suspicion. A step that has faults or load of its own is then abandoned, and the remaining ones of
+//! that kind are skipped. Any other step keeps waiting, and it is a contradiction if the cluster never recovers.
 
 use quorate_jepsen::history::Op;
 
@@ -26,7 +27,6 @@ use crate::env::{Env, RunStage};
 use crate::nemesis::Nemesis;
 use crate::nemesis::faults::heal_all;
 use crate::nemesis::stragglers::impair;
-use crate::oracles::liveness::stall_timeout;
 use crate::oracles::{Oracle, Oracles, Verdict};
 use crate::plan::call::Answer;
 use crate::plan::swarm;
@@ -38,8 +38,10 @@ mod drills;
 mod idle_reads;
 mod idle_restarts;
 mod leader_rotation;
+mod no_fsync;
 mod old_images;
 mod outage;
+mod overdue;
 mod preparation;
 mod probe;
 mod rolling_restart;
@@ -53,12 +55,9 @@ const BRIEF_DURATION_MAX: Nanos = 20 * SECOND;
 /// A run with more operations always gets the long ending, because its watchers may need the time.
 const BRIEF_OPERATIONS_MAX: u64 = 1_000;
 
-/// The time that any step of the final phase may take. Most steps have tighter deadlines, but those move, for example while a
-/// member catches up.
-const PHASE_TIME_MAX: Nanos = 1_800 * SECOND;
-
-/// Clients continue for at least this long while a healed majority catches up. See [`FinalPhase::needs_relief`].
-const LOAD_TIME_MAX: Nanos = 60 * SECOND;
+/// Clients continue for this long while a healed majority catches up. Its deadline counts from then, because they may
+/// write faster than a member catches up. The liveness mode checks catch-ups under a known load.
+const LOAD_TIME_MAX: Nanos = 20 * SECOND;
 
 /// A member neither admits nor proposes a call that has waited this long.
 const CALL_TIME_MAX: Nanos = 20 * SECOND;
@@ -102,6 +101,11 @@ enum Phase {
 }
 
 impl Phase {
+    /// Whether the step only waits for a cluster that has neither faults nor load.
+    fn is_calm(self) -> bool {
+        matches!(self, Self::Draining | Self::Preparing | Self::SettlingV2 | Self::Expiring | Self::Probing { .. })
+    }
+
     fn stage(self) -> RunStage {
         match self {
             Self::Before => RunStage::Faults,
@@ -121,6 +125,8 @@ pub(crate) struct FinalPhase {
     is_brief: bool,
     /// The time at which the current kind of step began.
     began: Nanos,
+    /// Since when the current step has been past its deadline.
+    overdue_since: Option<Nanos>,
     pub(crate) probe: Probe,
     pub(crate) drills: Drills,
     pub(crate) idle_reads: IdleReads,
@@ -138,6 +144,7 @@ impl FinalPhase {
             phase: Phase::default(),
             is_brief: false,
             began: 0,
+            overdue_since: None,
             probe: Probe::default(),
             drills: Drills::default(),
             idle_reads: IdleReads::new(),
@@ -172,14 +179,38 @@ impl FinalPhase {
     ) -> Verdict {
         let before = self.phase;
         self.probe.extend_deadline(oracles.deadline(env, self.began));
+        let verdict = if env.setup.skips_fsync() {
+            self.advance_without_fsync(env, oracles, actors, now)
+        } else {
+            self.advance(env, oracles, nemesis, actors, now)
+        };
+        match verdict {
+            Ok(()) => self.overdue_since = None,
+            Err(violation) => self.continue_after(violation, env, oracles, actors, now)?,
+        }
+        self.check_bound(now, before)?;
+        env.stage = match self.phase {
+            Phase::MajorityHealed { .. } if now > self.began + LOAD_TIME_MAX => RunStage::Relief,
+            phase => phase.stage(),
+        };
+        set_up_recorded_members(env, oracles, now);
+        let interval = if self.phase == Phase::Drills { drill_interval(env) } else { 20 * MILLI };
+        env.events.push(now + interval, queue::NEMESIS, Event::FinalPhaseStep);
+        Ok(())
+    }
+
+    /// Does the work of the current step, and moves on to the next one if it is done.
+    fn advance(
+        &mut self,
+        env: &mut Env,
+        oracles: &mut Oracles,
+        nemesis: &mut Nemesis,
+        actors: &mut Actors,
+        now: Nanos,
+    ) -> Verdict {
         match self.phase {
             Phase::Before => {
-                env.trace.event(now, Kind::Fault, 0, 0, &[], || "healing".into());
-                env.recorder.note(now, || TimelineEvent::Fault {
-                    text: "ends all faults".into(),
-                    members: 0,
-                    until: now,
-                });
+                note_end_of_faults(env, now);
                 // A script may be shrunk from a run that has failed in its long ending.
                 self.is_brief = !env.setup.has_long_ending()
                     && env.setup.script.is_none()
@@ -191,7 +222,7 @@ impl FinalPhase {
                 if let Some((stragglers, left)) = stragglers {
                     env.situations.note(Situation::Straggler);
                     self.probe.targets = left;
-                    self.probe.deadline = oracles.deadline(env, now);
+                    self.probe.deadline = oracles.deadline(env, now + LOAD_TIME_MAX);
                     self.phase = Phase::MajorityHealed { step: 0 };
                     stragglers.into_iter().for_each(|(member, impairment)| impair(env, now, member, impairment));
                 } else if may_be_quiet(env) {
@@ -223,7 +254,7 @@ impl FinalPhase {
                 let planned = env.setup.clients as u64 * (env.setup.duration / env.setup.think.max(MILLI));
                 let enough = if self.is_brief { 0 } else { planned * OPERATIONS_PERCENT_MIN / 100 };
                 let is_enough = env.setup.script.is_none() && env.workload_requests >= enough;
-                if (now >= until || is_enough) && self.rolling_restart.step(env, oracles, now)? {
+                if (now >= until || is_enough) && self.rolling_restart.step(env, now) {
                     self.phase = if self.outage.begin(nemesis.stragglers.outage.clone(), now) {
                         Phase::Outage { is_quiet: true }
                     } else {
@@ -242,6 +273,7 @@ impl FinalPhase {
             Phase::Draining => {
                 if actors.lock_clients.all_contenders_served(env, oracles, now)?
                     && actors.are_idle()
+                    && !self.probe.is_probing()
                     && !has_lingering_calls(env, now)
                     && !has_lingering_frames(env, now)
                     && !may_lack_disk_space(env)
@@ -265,17 +297,21 @@ impl FinalPhase {
             }
             Phase::Expiring => {
                 // No lease is late before the probe's deadline, which each catch-up moves.
-                let slack = if self.probe.is_late(now) { stall_timeout(env) } else { now };
+                let slack = if self.probe.is_late(now) { env.stall_timeout } else { now };
                 if oracles.leases.check_all_ended(now, slack)? {
                     self.phase = self.begin_probing(env, oracles, now);
                 }
             }
-            Phase::Preparing if now > self.probe.deadline => {
-                let text = format!("authentication or alarms are still on: {:?}", self.preparation);
-                return Err(Oracle::Liveness.violation(text));
+            Phase::Preparing => {
+                self.preparation.step(env, oracles, &mut self.probe, now);
+                if self.probe.is_late(now) {
+                    let text = format!("authentication or alarms are still on: {:?}", self.preparation);
+                    return Err(Oracle::Liveness.suspicion(text));
+                }
             }
-            Phase::Preparing => self.preparation.step(env, oracles, &mut self.probe, now),
-            Phase::Probing { after_power_cut, step } => self.probe_members(env, oracles, now, after_power_cut, step)?,
+            Phase::Probing { after_power_cut, step } => {
+                self.probe_members(env, oracles, actors, now, after_power_cut, step)?
+            }
             Phase::Drills => {
                 if self.drills.step(env, oracles, actors, &mut self.probe, now)? {
                     self.phase = self.begin_probing(env, oracles, now);
@@ -286,7 +322,7 @@ impl FinalPhase {
                 // A member is not idle while its watchers work off a backlog.
                 let is_due = |member| {
                     self.probe.is_late(now)
-                        && now > oracles.catch_ups.latest_step_of_watchers(member) + stall_timeout(env)
+                        && now > oracles.catch_ups.latest_step_of_watchers(member) + env.stall_timeout
                 };
                 if oracles.rest.check(env, &members, is_due)? {
                     self.cut_power(env, oracles, now);
@@ -296,14 +332,7 @@ impl FinalPhase {
                 if self.old_images.step(env, oracles, &mut self.probe, now)?
                     && self.idle_restarts.step(env, oracles, &mut self.probe, &mut self.idle_reads, now)?
                 {
-                    self.phase = if self.is_brief {
-                        let changes_seen = actors.changes_received();
-                        Phase::CatchingUp { until: now + 5 * SECOND, leases_until: now, changes_seen }
-                    } else {
-                        let leases_until = now + self.leader_rotation.begin(env, oracles, now);
-                        Phase::CatchingUp { until: now + 15 * SECOND, leases_until, changes_seen: 0 }
-                    };
-                    self.probe.deadline = now + 300 * SECOND;
+                    self.begin_catching_up(env, oracles, actors, now);
                 }
             }
             Phase::CatchingUp { until, leases_until, changes_seen }
@@ -319,11 +348,11 @@ impl FinalPhase {
                 } else {
                     if !self.is_brief {
                         if let Some(reference) = &oracles.reference {
-                            reference.check_leases_expired()?;
+                            oracles.suspicions.tolerate(reference.check_leases_expired())?;
                         }
                         // Leases that expire may have created newer revisions since the last read.
                         let settled = self.probe.last_read.unwrap_or(oracles.history.newest_revision);
-                        actors.check_progress(env, oracles, now, settled)?;
+                        oracles.suspicions.tolerate(actors.check_progress(env, oracles, now, settled))?;
                     }
                     (0..env.machines.len()).try_for_each(|member| oracles.check_rows(env, member))?;
                     self.phase = Phase::Over;
@@ -332,39 +361,7 @@ impl FinalPhase {
             Phase::CatchingUp { .. } => self.leader_rotation.step(env, oracles, now),
             Phase::Over => {}
         }
-        self.check_bound(now, before)?;
-        env.stage = if self.needs_relief(env, oracles, now) { RunStage::Relief } else { self.phase.stage() };
-        set_up_recorded_members(env, oracles, now);
-        let interval = if self.phase == Phase::Drills { drill_interval(env) } else { 20 * MILLI };
-        env.events.push(now + interval, queue::NEMESIS, Event::FinalPhaseStep);
         Ok(())
-    }
-
-    /// Returns whether the clients may be writing faster than a member of the healed majority can catch up. A slow leader reads
-    /// old entries only between its syncs, and each leader keeps only a limited log during a snapshot.
-    fn needs_relief(&self, env: &Env, oracles: &Oracles, now: Nanos) -> bool {
-        if !matches!(self.phase, Phase::MajorityHealed { .. }) || now <= self.began + LOAD_TIME_MAX {
-            return false;
-        }
-        let healed = &self.probe.targets;
-        env.leader().is_some_and(|leader| !healed.contains(&leader))
-            || healed.iter().any(|member| oracles.catch_ups.is_outrun(*member, self.began))
-    }
-
-    /// Fails a step that does not end, so that every run ends and names its seed.
-    fn check_bound(&mut self, now: Nanos, before: Phase) -> Verdict {
-        if discriminant(&before) != discriminant(&self.phase) {
-            self.began = now;
-        }
-        if now <= self.began + PHASE_TIME_MAX {
-            return Ok(());
-        }
-        let text = format!(
-            "the run does not end: its final phase has been at {:?} for {} s",
-            self.phase,
-            PHASE_TIME_MAX / SECOND
-        );
-        Err(Oracle::Liveness.violation(text))
     }
 
     /// Returns the phase that waits for leases to expire, or begins probing if this run does not wait.
@@ -397,42 +394,58 @@ impl FinalPhase {
         &mut self,
         env: &mut Env,
         oracles: &mut Oracles,
+        actors: &Actors,
         now: Nanos,
         after_power_cut: bool,
         step: usize,
     ) -> Verdict {
         let target = self.probe.targets.get(step / 2).copied();
-        if now > self.probe.deadline {
-            let since = if after_power_cut { "the power cut of all members" } else { "healing" };
-            return Err(oracles.no_progress(env, target, since));
-        }
-        if self.probe.pending.is_some() {
-            return Ok(());
-        }
-        let Some(target) = target else {
+        let since = if after_power_cut { "the power cut of all members" } else { "healing" };
+        let late = self.probe.is_late(now).then(|| oracles.no_progress(env, target, since));
+        match target {
+            _ if self.probe.is_probing() => {}
+            // The member was removed by a change that took effect late.
+            Some(target) if !oracles.probe_targets(env).contains(&target) => {
+                self.phase = Phase::Probing { after_power_cut, step: step + 1 };
+            }
+            Some(target) => self.probe.send_step(env, oracles, now, target, step),
             // Voters and learners must match the member records, removed members must be gone, and the cluster must
             // have the highest feature level that all members support.
-            if oracles.unfinished_change(env).is_some() {
+            None if late.is_none() && oracles.unfinished_change(env).is_some() => {}
+            None => {
+                oracles.suspicions.tolerate(late.map_or(Ok(()), Err))?;
+                self.end_probing(env, oracles, actors, now, after_power_cut);
                 return Ok(());
             }
-            if after_power_cut {
+        }
+        late.map_or(Ok(()), Err)
+    }
+
+    /// Begins the step that follows a round of probes.
+    fn end_probing(&mut self, env: &mut Env, oracles: &Oracles, actors: &Actors, now: Nanos, after_power_cut: bool) {
+        match (after_power_cut, oracles.suspicions.has_any()) {
+            (true, true) => self.begin_catching_up(env, oracles, actors, now),
+            (true, false) => {
                 self.phase = Phase::Idle;
                 self.probe.deadline = oracles.deadline(env, now);
-            } else if self.drills.begin(env, oracles) {
-                self.phase = Phase::Drills;
-            } else {
+            }
+            (false, true) => self.cut_power(env, oracles, now),
+            (false, false) if self.drills.begin(env, oracles) => self.phase = Phase::Drills,
+            (false, false) => {
                 self.phase = Phase::Resting;
                 self.probe.deadline = oracles.deadline(env, now);
             }
-            return Ok(());
-        };
-        if !oracles.probe_targets(env).contains(&target) {
-            // The member was removed by a change that took effect late.
-            self.phase = Phase::Probing { after_power_cut, step: step + 1 };
-            return Ok(());
         }
-        self.probe.send_step(env, oracles, now, target, step);
-        Ok(())
+    }
+
+    fn begin_catching_up(&mut self, env: &mut Env, oracles: &Oracles, actors: &Actors, now: Nanos) {
+        self.phase = if self.is_brief {
+            Phase::CatchingUp { until: now + 5 * SECOND, leases_until: now, changes_seen: actors.changes_received() }
+        } else {
+            let leases_until = now + self.leader_rotation.begin(env, oracles, now);
+            Phase::CatchingUp { until: now + 15 * SECOND, leases_until, changes_seen: 0 }
+        };
+        self.probe.deadline = now + 300 * SECOND;
     }
 
     /// Cuts the power of all members, and begins the second round of probes.
@@ -484,6 +497,11 @@ impl FinalPhase {
         }
         Ok(())
     }
+}
+
+fn note_end_of_faults(env: &mut Env, now: Nanos) {
+    env.trace.event(now, Kind::Fault, 0, 0, &[], || "healing".into());
+    env.recorder.note(now, || TimelineEvent::Fault { text: "ends all faults".into(), members: 0, until: now });
 }
 
 /// Adds the healing of the last impaired members to the trace and the timeline.

@@ -103,7 +103,7 @@ pub use devices::network::LinkSelector;
 pub use env::totals::Totals;
 #[cfg(madsim)]
 pub use madsim;
-pub use oracles::{Oracle, Violation};
+pub use oracles::{Class, Oracle, Violation};
 pub use plan::schedule::{Fault, Impairment, ScheduledFault};
 pub use plan::scheduler::Scheduler;
 
@@ -125,7 +125,7 @@ pub use self::{
     components::explore,
     devices::{backend, clock, disk, network, time, trace},
     env::{member, timeline},
-    explain::{causality, page, shrink},
+    explain::{causality, page, shrink, story},
     modes::{failover, liveness, migrate, migrate as moving, report, run, side_runs::SideRun, trials},
     plan::{call, run_plan, schedule, script, swarm, text_file, workload},
 };

@@ -3,6 +3,9 @@
 //! An oracle's `observe_*` methods record a fact. Its `check_*` methods also compare the fact with the promise, and
 //! return a [`Violation`] if the promise is broken. [`Oracles`] holds the state of all oracles.
 //!
+//! Each violation has a [`Class`]. Use [`Oracle::violation`] only for a contradiction, and `Oracle::suspicion` for a
+//! deadline or a model of internals. The caller passes the verdict to `Suspicions::tolerate`, so that the run continues.
+//!
 //! Mutants of the oracles show that their tests notice a missed violation: see `oracles/blindness.rs` and
 //! `tests/blindness.rs`.
 
@@ -15,6 +18,7 @@ pub mod audit;
 mod blindness;
 pub mod cache;
 pub(crate) mod catch_up;
+pub(crate) mod class;
 pub mod consensus;
 mod conversion;
 pub(crate) mod disk_space;
@@ -34,9 +38,9 @@ pub(crate) mod lost_state;
 mod members;
 pub mod membership;
 pub mod memory;
+pub(crate) mod missed_write;
 mod oracle;
 pub(crate) mod panics;
-mod promises;
 pub mod proxy;
 pub(crate) mod quorum_budget;
 pub mod reads;
@@ -59,6 +63,7 @@ pub mod votes;
 pub mod watch;
 
 pub(crate) use all::Oracles;
+pub use class::Class;
 pub use oracle::Oracle;
 
 /// A broken promise of the cluster.
@@ -66,7 +71,7 @@ pub use oracle::Oracle;
 pub struct Violation {
     /// The name of the oracle that found the violation. [`Violation::kind`] returns it as an [`Oracle`].
     pub oracle: &'static str,
-    /// A description of what happened.
+    /// A description of what happened. That of a [suspicion](Class::Suspicion) begins with `suspicion: `.
     pub text: String,
 }
 
@@ -86,7 +91,7 @@ impl Violation {
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.oracle, self.text)
+        write!(f, "{}: {}", self.oracle, self.description())
     }
 }
 

@@ -16,12 +16,14 @@ use crate::env::event::{Event, queue};
 use crate::env::member::{Actions, CallId};
 use crate::env::recorder::Recording;
 use crate::env::situations::Situation;
+use crate::env::timeline::TimelineEvent;
 use crate::final_phase::FinalPhase;
 use crate::host::{Host, archive};
 use crate::migration::Migration;
 use crate::nemesis::Nemesis;
 use crate::nemesis::storage::end_storage_fault;
 use crate::nemesis::upgrades::finalize;
+use crate::oracles::class::Tolerance;
 use crate::oracles::divergence::check_divergence_detected;
 use crate::oracles::{Oracle, Oracles, Verdict, Violation};
 use crate::plan::call::Answer;
@@ -58,6 +60,8 @@ pub(crate) struct World {
     events_this_second: (Nanos, u64),
     /// The coverage marks that [`World::run`] has reached, each with the time of its first hit.
     pub(crate) first_hits: Vec<(AnyMark, Nanos)>,
+    /// When a client received the answer that contradicts the history. The check itself runs later.
+    contradicted_at: Option<Nanos>,
 }
 
 impl World {
@@ -78,6 +82,7 @@ impl World {
             actions: None,
             events_this_second: (0, 0),
             first_hits: Vec::new(),
+            contradicted_at: None,
         };
         world.schedule_start();
         world
@@ -90,7 +95,10 @@ impl World {
             Knob::SentByteWeight.set(disks.byte_weight());
         }
         extras.thresholds.iter().for_each(|(knob, value)| knob.set(*value));
-        Self { own_faults: Some(extras.faults), ..Self::new(Arc::new(plan.setup), recording) }
+        let mut world = Self { own_faults: Some(extras.faults), ..Self::new(Arc::new(plan.setup), recording) };
+        world.oracles.suspicions.tolerance =
+            if world.env.setup.skips_fsync() { Tolerance::Internals } else { Tolerance::Suspicions };
+        world
     }
 
     fn schedule_start(&mut self) {
@@ -129,7 +137,7 @@ impl World {
         scheduled.chain(self.final_phase.outage.faults.iter().copied()).collect()
     }
 
-    /// Handles events until the run is over, without madsim. Returns the first violation.
+    /// Handles events until the run is over, without madsim. Pass the verdict to [`World::conclude`].
     pub(crate) fn run(&mut self) -> Verdict {
         self.begin();
         while !self.is_over() {
@@ -205,7 +213,7 @@ impl World {
         }
         if *count > EVENTS_PER_SECOND_MAX {
             let text = format!("{EVENTS_PER_SECOND_MAX} events within a second: the simulation makes no progress");
-            return Err(Oracle::Livelock.violation(text));
+            return Err(Oracle::Livelock.suspicion(text));
         }
         self.check_history_so_far(now)?;
         if let Some(proxy) = &mut self.actors.proxy
@@ -224,6 +232,10 @@ impl World {
             && let Some(event) = self.offer_to_migration(event)?
         {
             self.dispatch(now, event)?;
+        }
+        if let Some(suspicion) = self.oracles.suspicions.take_new(now) {
+            let text = format!("continues after a suspicion: {suspicion}");
+            self.env.recorder.note(now, || TimelineEvent::Fault { text, members: 0, until: now });
         }
         Ok(())
     }
@@ -351,8 +363,8 @@ impl World {
                 if env.stage.clients_are_active() {
                     env.events.push(now + 100 * MILLI, queue::TICKS, Event::Tick);
                 }
+                env.write_back_when_due(now);
                 (0..env.machines.len()).for_each(|member| env.measure_index(now, member));
-                oracles.promises.check(env, &oracles.membership, &oracles.catch_ups, now)?;
             }
             Event::Finalize { member } => finalize(env, oracles, now, member),
             Event::LaterFault(fault) => _ = nemesis.apply(env, oracles, now, fault),
@@ -367,7 +379,7 @@ impl World {
 
             // Deadlines and the end of the run
             Event::DivergenceDeadline { member, epoch, since } => {
-                check_divergence_detected(env, oracles, member, epoch, since)?
+                oracles.suspicions.tolerate(check_divergence_detected(env, oracles, member, epoch, since))?
             }
             Event::FinalPhaseStep => final_phase.step(env, oracles, nemesis, actors, now)?,
         }

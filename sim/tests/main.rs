@@ -18,5 +18,6 @@ mod proxy;
 mod results;
 mod schedules;
 mod script;
+mod search;
 mod seeds;
 mod trials;

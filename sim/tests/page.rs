@@ -42,7 +42,7 @@ try {
   check("members that are down are drawn", all.has(DOWN));
   check("the violation is drawn", all.has(BAD));
   check("the curve is drawn", hits.some(h => h.about.includes("6 of 6 reruns")));
-  check("answers are drawn", all.has(ACCENT));
+  check("answers are drawn", all.has(GOOD));
   const fills = new Set(), fillRect = pen.fillRect;
   pen.fillRect = (...rectangle) => { fills.add(pen.fillStyle); fillRect.apply(pen, rectangle); };
   draw();

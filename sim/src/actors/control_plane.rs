@@ -217,7 +217,7 @@ impl Actor for ControlPlane {
                 |watch: &&WatchConnection| watch.connected && watch.watcher.lacks_progress(now, settled);
             if watch.filter(|watch| members.contains(&watch.member)).filter(lacks_progress).is_some() {
                 return Err(
-                    Oracle::Progress.violation(format!("controller {number} has received no progress notification"))
+                    Oracle::Progress.suspicion(format!("controller {number} has received no progress notification"))
                 );
             }
         }

@@ -105,7 +105,7 @@ impl Actor for ExternalWatches {
                     "an external watch has received no progress notification for {:?}",
                     watch.watcher.options.range
                 );
-                Err(Oracle::Progress.violation(text))
+                Err(Oracle::Progress.suspicion(text))
             }
         }
     }
@@ -115,7 +115,7 @@ impl Actor for ExternalWatches {
         self.open().try_for_each(|watch| {
             if !watch.is_live() {
                 return Err(Oracle::Watch
-                    .violation(format!("an external watch is not open at the end: {:?}", watch.watcher.options)));
+                    .suspicion(format!("an external watch is not open at the end: {:?}", watch.watcher.options)));
             }
             crate::oracles::watch::check_complete(&watch.watcher, truth, last)
         })

@@ -157,7 +157,8 @@ impl FailoverClients {
         client.step(context)?;
         let calls = client.endpoints.calls_in_flight();
         if calls > CALLS_PER_MEMBER_MAX * env.machines.len().max(2) {
-            return Err(Oracle::Progress.violation(format!("retries have piled up to {calls} calls in flight")));
+            let text = format!("retries have piled up to {calls} calls in flight");
+            oracles.suspicions.raise(Oracle::Progress.suspicion(text))?;
         }
         if env.stage != RunStage::Ending {
             return Ok(());
@@ -169,7 +170,7 @@ impl FailoverClients {
             Some(late) => {
                 let text =
                     format!("failover client {late} has not finished {} s after healing", (now - since) / SECOND);
-                Err(Oracle::Progress.violation(text))
+                oracles.suspicions.raise(Oracle::Progress.suspicion(text))
             }
         }
     }

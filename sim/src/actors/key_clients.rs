@@ -229,7 +229,7 @@ impl KeyClients {
                     if reply.ttl > 0 {
                         oracles.leases.check_ttl_reply(id, Ttl(reply.ttl), pending.sent)?;
                         if let Some(reference) = &oracles.reference {
-                            reference.lifetimes.check_renewal(id, pending.sent)?;
+                            oracles.suspicions.tolerate(reference.lifetimes.check_renewal(id, pending.sent))?;
                         }
                         env.totals.renewals += 1;
                         self.clients[call.client].renewed(now, reply.header.map_or(0, |header| header.raft_term));
@@ -242,7 +242,9 @@ impl KeyClients {
             ClientRequest::TimeToLive(_) => match answer {
                 Ok(bytes) => {
                     let reply = wire::message(bytes);
-                    let revision = oracles.leases.check_time_to_live_reply(call, now, &reply)?;
+                    let verdict = oracles.leases.check_time_to_live_reply(call, now, &reply);
+                    oracles.suspicions.tolerate(verdict.map(drop))?;
+                    let revision = quorate_core::Revision(reply.header.map_or(0, |header| header.revision));
                     oracles.history.newest_revision = oracles.history.newest_revision.max(revision);
                     oracles.history.recorded.observe(now, Observation::Revision(revision));
                 }

@@ -292,7 +292,7 @@ impl LockClients {
                     (now - self.healed_at) / MILLI,
                     late.describe()
                 );
-                Err(Oracle::Lock.violation(text))
+                Err(Oracle::Lock.suspicion(text))
             }
         }
     }

@@ -86,12 +86,12 @@ impl ServiceClients {
             self.observer.iter_mut().try_for_each(|observer| observer.receive(context, id, &answer))?;
         }
         if !context.env.stage.is_quiet() && context.env.setup.silent_until(now).is_none() {
-            self.contenders.iter_mut().try_for_each(|contender| contender.step(context))?;
+            self.contenders.iter_mut().for_each(|contender| contender.step(context));
             let is_over = self.contenders.iter().all(Contender::is_done);
             self.observer.iter_mut().for_each(|observer| observer.step(context, is_over));
         }
         self.schedule_tick(env, now);
-        self.check_turns(env, oracles, now)
+        oracles.suspicions.tolerate(self.check_turns(env, oracles, now))
     }
 
     fn schedule_tick(&mut self, env: &mut Env, after: Nanos) {
@@ -111,7 +111,7 @@ impl ServiceClients {
             self.last_turn = (acquired, now);
         } else if now > oracles.deadline(env, self.last_turn.1) + TURN_TIME_MAX {
             let text = format!("a client of the Lock or Election service still waits: {:?}", self.contenders);
-            return Err(Oracle::Lock.violation(text));
+            return Err(Oracle::Lock.suspicion(text));
         }
         Ok(())
     }

@@ -140,7 +140,7 @@ impl Actor for WatchClients {
         for (number, client) in self.clients.iter().enumerate().filter(|(_, it)| members.contains(&it.member)) {
             if let Some(watcher) = client.watchers.iter().find(|watcher| watcher.lacks_progress(now, settled)) {
                 let text = format!("client {number} has received no progress notification for {:?}", watcher.options);
-                return Err(Oracle::Progress.violation(text));
+                return Err(Oracle::Progress.suspicion(text));
             }
         }
         Ok(())

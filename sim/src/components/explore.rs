@@ -49,7 +49,7 @@ pub(super) fn trial(seed: u64) -> Verdict {
     let all = Scenario::prepared();
     let count = all.len() as u64;
     let failure = explore(&all[(seed % count) as usize], 1, (seed / count % 4, 4)).failure;
-    failure.map_or(Ok(()), |(it, scenario)| Err(Violation { text: format!("{}\n{scenario}", it.text), ..it }))
+    failure.map_or(Ok(()), |(it, scenario)| Err(it.redescribed(|text| format!("{text}\n{scenario}"))))
 }
 
 #[derive(Default)]

@@ -13,9 +13,9 @@ pub(super) const TESTS: &[Test] = tests! {
     /// Watchers share a stream to a member as soon as neither would wait for the other's history.
     "front/feeds" => Plain(feeds::run),
     /// A client's progress requests are answered in order with its events, and only large responses are split.
-    "front/streams" => Plain(streams::run),
+    "front/streams": proves => Plain(streams::run),
     /// A client behind a namespace sees a store of its own, and changes no other keys.
-    "exercise/namespace" => OnStore(namespace::exercise),
+    "exercise/namespace": proves => OnStore(namespace::exercise),
     /// Without memory for its reply, a proxied read is abandoned and repeated, but a write keeps its reply.
     "proxy/share" => Plain(share::run),
     "front/balancer" => CoveredBy("node/member/src/client/tests.rs"),

@@ -133,6 +133,11 @@ pub fn long_tail(rng: &mut Rng, scale: Nanos) -> Nanos {
     scale * doublings / 2 + rng.below(scale)
 }
 
+/// Returns a time in seconds, to the millisecond.
+pub(crate) fn format_seconds(time: Nanos) -> String {
+    format!("{}.{:03} s", time / SECOND, time % SECOND / MILLI)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

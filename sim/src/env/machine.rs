@@ -95,7 +95,15 @@ pub(crate) struct Machine {
     pub(crate) has_led: bool,
     /// The disks were replaced by an older image, so the member may lack entries that it acknowledged.
     pub(crate) is_rolled_back: bool,
+    /// If the member does not sync, the time of the kernel's last write-back, and the disks as they were then.
+    pub(super) written_back: Option<(Nanos, Image)>,
     pub(crate) rng: Rng,
+}
+
+/// A copy of a machine's disks.
+pub(crate) struct Image {
+    pub(crate) log: SimDisk,
+    pub(crate) state: SimBackends,
 }
 
 impl Machine {
@@ -150,6 +158,7 @@ impl Machine {
             limits_variant: None,
             has_led: false,
             is_rolled_back: false,
+            written_back: None,
             rng: setup.stream(Stream::Member, number),
         }
     }
@@ -162,6 +171,15 @@ impl Machine {
     /// Whether the member's votes count, its log is complete, and its state is undamaged, as last observed.
     pub(crate) fn is_sound(&self) -> bool {
         self.is_normal && !self.is_log_damaged && !self.had_partial_start && !self.damage.is_unreliable()
+    }
+
+    pub(crate) fn image(&self) -> Image {
+        Image { log: self.disk.copy(), state: self.backends.copy() }
+    }
+
+    /// Replaces the disks with an older copy of them.
+    pub(crate) fn put_back(&mut self, image: Image) {
+        (self.disk, self.backends, self.is_rolled_back) = (image.log, image.state, true);
     }
 
     /// Replaces the disks with empty ones.
@@ -187,4 +205,16 @@ pub(crate) enum CrashKind {
     DiskLost,
     /// The process dies, and a bit of its log flips before the next start.
     LogBitRot,
+}
+
+impl CrashKind {
+    /// Returns what happens to the member, for the timeline.
+    pub(super) fn describe(self) -> &'static str {
+        match self {
+            Self::Process => "exits",
+            Self::Power => "loses power",
+            Self::DiskLost => "loses its disk",
+            Self::LogBitRot => "exits, and its log may be damaged",
+        }
+    }
 }

@@ -93,6 +93,8 @@ pub struct Process {
     log: LogWriter<SimDisk>,
     /// The error of a read of the log. [`Process::write`] returns it, which ends the process.
     failed_read: Option<io::Error>,
+    /// Why the start could not load the stored state.
+    pub(crate) load_error: Option<String>,
     applier: Applier<SimBackends>,
     applier_inputs: VecDeque<applier::Input>,
     applier_effects: applier::io::Effects<SimSnapshot>,

@@ -277,6 +277,9 @@ impl Env {
         if machine.rng.chance(1, 2) {
             machine.frames_valid_since = epoch;
         }
+        if crash == CrashKind::Power {
+            machine.lose_page_cache();
+        }
         machine.backends.crash();
         machine.has_guest = false;
         if let Some(following) = machine.following.as_ref().filter(|_| crash == CrashKind::Power) {
@@ -302,8 +305,7 @@ impl Env {
         machine.clock = Clock::new(now, offset, ppm);
         self.trace
             .event(now, Kind::Disk, member, lost, &[crash as u8], || format!("crash ({crash:?}), {lost} bytes lost"));
-        self.recorder
-            .note(now, || TimelineEvent::Died { member, text: format!("dies ({crash:?}), {lost} bytes lost") });
+        self.recorder.note(now, || TimelineEvent::Died { member, text: crash.describe().into() });
         match crash {
             CrashKind::Process => self.totals.kills += 1,
             CrashKind::Power => {

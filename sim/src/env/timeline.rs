@@ -85,6 +85,19 @@ impl Timeline {
         }
     }
 
+    /// Returns when and how the request ended that was sent in the event at this position.
+    pub(crate) fn end_of_request(&self, position: usize) -> Option<(Nanos, &str)> {
+        let TimelineEvent::RequestSent { client, call, .. } = self.events[position].event else { return None };
+        self.events[position..].iter().find_map(|later| match &later.event {
+            TimelineEvent::RequestEnded { client: its_client, call: its_call, text }
+                if (*its_client, *its_call) == (client, call) =>
+            {
+                Some((later.at, text.as_str()))
+            }
+            _ => None,
+        })
+    }
+
     /// The events until a time as text, a line for each. Messages are left out; of statuses, only new leaders are
     /// included.
     #[must_use]
@@ -100,15 +113,9 @@ impl Timeline {
                     leaders.push((*member, *term));
                     (format!("member {member}"), format!("leads term {term}"))
                 }
-                TimelineEvent::RequestSent { client, call, member, text } => {
-                    let end = self.events[n..].iter().find_map(|later| match &later.event {
-                        TimelineEvent::RequestEnded { client: other, call: same, text }
-                            if other == client && same == call =>
-                        {
-                            Some(format!("{text} after {} ms", (later.at - at) / MILLI))
-                        }
-                        _ => None,
-                    });
+                TimelineEvent::RequestSent { client, member, text, .. } => {
+                    let end =
+                        self.end_of_request(n).map(|(end, text)| format!("{text} after {} ms", (end - at) / MILLI));
                     let end = end.unwrap_or_else(|| "(no answer yet)".into());
                     (format!("client {client}"), format!("-> {member} {text}: {end}"))
                 }

@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 use crate::devices::time::{MICRO, Nanos};
 use crate::env::timeline::{TimedEvent, Timeline, TimelineEvent};
 use crate::explain::causality::Point;
+use crate::explain::story::explain_fault;
 use crate::modes::report::Report;
 use crate::oracles::Oracle;
-use crate::plan::planned::Planned;
 use crate::plan::run_plan::RunPlan;
 use crate::plan::scheduler::Scheduler;
 use crate::plan::swarm::Setup;
@@ -81,6 +81,13 @@ fn micros(at: Nanos) -> u64 {
     at / MICRO
 }
 
+fn title(scheduler: Scheduler, setup: &Setup) -> String {
+    let count = |number: usize, noun: &str| format!("{number} {noun}{}", if number == 1 { "" } else { "s" });
+    let mode = if setup.skips_fsync() { " without fsync" } else { "" };
+    let (members, clients) = (count(setup.members, "member"), count(setup.clients, "client"));
+    format!("Seed {}: {members}{mode}, {clients}, scheduler {scheduler}", setup.seed)
+}
+
 fn data(scheduler: Scheduler, setup: &RunPlan, report: &Report, timeline: &Timeline, curve: &[Point]) -> Value {
     let (mut faults, mut members, mut watches, mut frames) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     let mut requests: Vec<Request> = Vec::new();
@@ -92,7 +99,7 @@ fn data(scheduler: Scheduler, setup: &RunPlan, report: &Report, timeline: &Timel
         end = end.max(*at);
         match event {
             TimelineEvent::Fault { text, members, until } => {
-                let fault = Planned::parse(&format!("0us {text}")).ok().map(|(_, fault)| fault.explain());
+                let fault = explain_fault(text);
                 // Healing ends the faults of the schedule.
                 let until = micros(if *at < setup.duration { setup.duration.min(*until) } else { *until });
                 faults.push(json!({"t": t, "source": text, "plain": fault, "members": members, "until": until}));
@@ -136,10 +143,13 @@ fn data(scheduler: Scheduler, setup: &RunPlan, report: &Report, timeline: &Timel
     };
     let violation = report.violation.as_ref().map(|(it, at)| {
         let promise = it.kind().map(Oracle::promise);
-        json!({"t": micros(*at), "oracle": it.oracle, "text": it.text, "promise": promise})
+        json!({
+            "t": micros(*at), "oracle": it.oracle, "text": it.description(), "promise": promise,
+            "class": it.class().to_string(), "meaning": it.class().meaning(),
+        })
     });
     json!({
-        "title": format!("Seed {}: {} members, {} clients, scheduler {scheduler}", setup.seed, setup.members, setup.clients),
+        "title": title(scheduler, setup),
         "settings": setup.to_text_on(Some(scheduler)),
         "totals": BTreeMap::from_iter(report.totals.labelled()),
         "lanes": (0..setup.machines()).map(|member| format!("member {member}")).collect::<Vec<_>>(),

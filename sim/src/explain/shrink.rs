@@ -17,7 +17,7 @@ use quorate_jepsen::history::Op;
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::modes::report::{Recording, Report};
 use crate::modes::run::cpu_seconds;
-use crate::oracles::{Oracle, Violation};
+use crate::oracles::{Class, Oracle, Violation, missed_write};
 use crate::plan::call::Rpc;
 use crate::plan::planned::Planned;
 use crate::plan::run_plan::RunPlan;
@@ -215,15 +215,17 @@ fn with_script(scheduler: Scheduler, setup: &RunPlan) -> Vec<RunPlan> {
     vec![explicit, scripted]
 }
 
-/// Identifies a kind of failure by its oracle and, for an assertion, by its source location.
-pub(crate) fn signature(violation: &Violation) -> (&'static str, Option<String>) {
+/// Identifies a kind of failure by its oracle, its class and, for an assertion, its source location. A missed write stays one,
+/// because it is easier to understand than other anomalies of a history.
+pub(crate) fn signature(violation: &Violation) -> (&'static str, Class, Option<String>) {
     let place = match violation.kind() {
         Some(Oracle::Assertion) => {
             violation.text.lines().next().and_then(|line| line.rsplit_once('(')).map(|(_, at)| at.to_owned())
         }
+        Some(Oracle::History) => violation.text.starts_with(missed_write::HEADLINE).then(String::new),
         _ => None,
     };
-    (violation.oracle, place)
+    (violation.oracle, violation.class(), place)
 }
 
 struct Search<'a> {

@@ -144,6 +144,12 @@ impl Drills {
         Ok(false)
     }
 
+    /// Skips the current drill and the remaining ones. The outcome of their calls stays unknown.
+    pub(super) fn abandon(&mut self, env: &mut Env) {
+        self.todo.clear();
+        env.is_overloaded = false;
+    }
+
     /// Sends the leader the next write, unless the last one is still in flight.
     fn send_load(&mut self, env: &mut Env, oracles: &mut Oracles, probe: &mut Probe, now: Nanos, value_bytes: usize) {
         let is_due = self.write.is_none() && has_room_for_load(env);
@@ -171,7 +177,12 @@ impl Drills {
         let Some(mut drill) = self.todo.pop_front() else { return Ok(()) };
         match &mut drill {
             Drill::Calls(calls) => calls.request_ended(env, oracles, now, call, answer)?,
-            Drill::Overload(drill) => drill.request_ended(env, oracles, now, call, answer)?,
+            Drill::Overload(drill) => {
+                if let Err(violation) = drill.request_ended(env, oracles, now, call, answer) {
+                    self.abandon(env);
+                    return oracles.suspicions.raise(violation);
+                }
+            }
             Drill::Snapshot(_) | Drill::Watcher(_) => {}
         }
         self.todo.push_front(drill);
@@ -223,7 +234,7 @@ fn watcher_drill_step(
             let member = client.member;
             let text =
                 format!("a watcher on member {member} is still at revision {next} and has not passed {revision}");
-            Err(Oracle::Load.violation(text))
+            Err(Oracle::Load.suspicion(text))
         }
     }
 }

@@ -121,7 +121,7 @@ impl IdleReads {
             );
             env.trace.event(now, Kind::Fault, member, 0, &[], || text.clone());
             env.recorder.note(now, || TimelineEvent::Fault { text: text.clone(), members: 1 << member, until: now });
-            return Err(Oracle::Idle.violation(text));
+            return Err(Oracle::Idle.suspicion(text));
         } else if !probe.is_probing() {
             // The read was refused, for example because the leader changed.
             probe.send(env, oracles, now, member, read_all());

@@ -22,10 +22,9 @@ use crate::devices::time::{MILLI, Nanos};
 use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::disturbances::{Disturbed, UNTIL_HEALED};
-use crate::env::machine::{CrashKind, Machine};
+use crate::env::machine::{CrashKind, Image, Machine};
 use crate::env::member::{Process, Start};
 use crate::env::timeline::TimelineEvent;
-use crate::oracles::liveness::stall_timeout;
 use crate::oracles::{Oracle, Oracles, Verdict, Violation};
 use crate::plan::swarm::Stream;
 use crate::plan::workload::caller::pick;
@@ -36,18 +35,6 @@ const ON_OTHER_DISKS: &str = "on another member's disks";
 /// How many times longer a recovery may take on lossy links. It can need two snapshots of hundreds of chunks, and each lost
 /// chunk waits for a timeout.
 const LOSSY_SLOWDOWN: u64 = 4;
-
-/// A copy of a machine's disks.
-pub(crate) struct Image {
-    log: SimDisk,
-    state: SimBackends,
-}
-
-impl Image {
-    fn of(machine: &Machine) -> Self {
-        Self { log: machine.disk.copy(), state: machine.backends.copy() }
-    }
-}
 
 /// The progress of this fault.
 #[derive(Default)]
@@ -76,7 +63,7 @@ impl OldImages {
 
     /// Copies the disks of all machines, which are down.
     pub(crate) fn take(&mut self, env: &Env) {
-        *self = Self::Taken(env.machines.iter().map(Image::of).collect());
+        *self = Self::Taken(env.machines.iter().map(Machine::image).collect());
     }
 
     /// Takes the next step with the copies. Returns true once nothing is left to do.
@@ -97,7 +84,7 @@ impl OldImages {
                     self.put_back(env, oracles, now, images, rng);
                 }
                 let slowdown = if matches!(self, Self::PutBack { .. }) { LOSSY_SLOWDOWN } else { 1 };
-                probe.set_deadline(now + slowdown * stall_timeout(env));
+                probe.set_deadline(now + slowdown * env.stall_timeout);
             }
             Self::PutBack { member, incarnation, term, links }
                 if is_settled && has_recovered(env, oracles, member, incarnation, term) =>
@@ -131,7 +118,7 @@ impl OldImages {
         env.totals.old_images += 1;
         env.kill(now, member, MILLI + rng.below(env.setup.knobs.election / 2), CrashKind::Process);
         let machine = &mut env.machines[member];
-        (machine.disk, machine.backends, machine.is_rolled_back) = (image.log, image.state, true);
+        machine.put_back(image);
         oracles.deep_checks.observe_rollback(member);
         machine.damage.may_be_excluded = true;
         let quality = Quality {

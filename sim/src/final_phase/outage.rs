@@ -101,6 +101,12 @@ impl Outage {
         !self.planned.is_empty()
     }
 
+    /// Ends the outage early.
+    pub(super) fn abandon(&mut self, env: &mut Env, oracles: &mut Oracles, probe: &mut Probe, now: Nanos) {
+        self.heal(env, oracles, probe, now);
+        (self.step, self.recurs) = (Step::Over, false);
+    }
+
     /// Whether all clients except the failover clients pause.
     pub(super) fn is_quiet(&self, env: &Env) -> bool {
         env.setup.requires_failover() || !matches!(self.step, Step::Lasting { .. })
@@ -167,7 +173,7 @@ impl Outage {
         let slow = env.members().into_iter().filter(|member| is_slow(env, *member)).count() as u64;
         if now > began + slow * HANDOVER_TIME_MAX {
             let text = format!("the slow member {:?} still leads after {} s", env.leader(), (now - began) / SECOND);
-            return Err(Oracle::Liveness.violation(text));
+            return Err(Oracle::Liveness.suspicion(text));
         }
         // How soon the cluster replaces a slow leader is not up to clients.
         oracles.failover.require_progress(env.setup.requires_failover().then_some(now));
@@ -203,7 +209,7 @@ impl Outage {
             _ if probe.is_late(now) => {
                 let text =
                     format!("member {member} is fast again after its handover, but does not accept the leadership");
-                return Err(Oracle::Liveness.violation(text));
+                return Err(Oracle::Liveness.suspicion(text));
             }
             (Some(leader), Some(id)) if now >= self.due && env.is_in_touch(member) => {
                 env.with_process(now, leader, |process| process.transfer(id));

@@ -10,7 +10,7 @@ use quorate_member::status::{Code, Status};
 
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::env::Env;
-use crate::oracles::{Oracle, Oracles, Verdict, Violation};
+use crate::oracles::{Oracle, Verdict};
 use crate::plan::swarm::{Stream, stream};
 
 /// The restart is skipped or ended if the members do not keep up with the clients for this long.
@@ -41,7 +41,7 @@ impl RollingRestart {
     }
 
     /// Takes the next step of the rolling restart. Returns whether it is over.
-    pub(crate) fn step(&mut self, env: &mut Env, oracles: &Oracles, now: Nanos) -> Result<bool, Violation> {
+    pub(crate) fn step(&mut self, env: &mut Env, now: Nanos) -> bool {
         use RollingRestart::{Over, Pending, Restarting, Settling};
         *self = match *self {
             Pending if has_rolling_restart(env) => Settling { next: 0, began: None, until: now + SETTLING_MAX },
@@ -58,22 +58,19 @@ impl RollingRestart {
             Restarting { member, epoch, began, .. } if env.machines[member].epoch > epoch && is_ready(env, member) => {
                 Settling { next: member + 1, began: Some(began), until: now + SETTLING_MAX }
             }
-            // The clients keep writing for as long as the restart lasts.
-            Restarting { member, stopped, .. } if oracles.catch_ups.is_outrun(member, stopped) => Over,
-            Restarting { member, stopped, .. } if now >= oracles.deadline(env, stopped) => {
-                return Err(oracles.no_progress(env, Some(member), "it was told to restart"));
-            }
+            // The clients may write faster than the member catches up. It must serve once they have stopped.
+            Restarting { stopped, .. } if now >= stopped + env.stall_timeout => Over,
             Pending => Over,
             waiting => waiting,
         };
-        Ok(matches!(self, Over))
+        matches!(self, Over)
     }
 
     /// Checks the error with which `member` has failed a call that arrived at time `arrived`.
     pub(crate) fn check_failure(&self, member: usize, (rpc, arrived): (Rpc, Nanos), status: &Status) -> Verdict {
         if status.code == Code::Unavailable && self.began().is_some_and(|began| arrived >= began) {
             let text = format!("member {member} fails a {rpc:?} during a rolling restart: {status}");
-            return Err(Oracle::Rolling.violation(text));
+            return Err(Oracle::Rolling.suspicion(text));
         }
         Ok(())
     }
@@ -82,7 +79,7 @@ impl RollingRestart {
     pub(crate) fn check_leader(&self, member: usize, gate: Gate) -> Verdict {
         if self.began().is_some() && gate.admit(true) == Admission::Refuse(Error::NoLeader) {
             let text = format!("member {member} reports that there is no leader during a rolling restart");
-            return Err(Oracle::Rolling.violation(text));
+            return Err(Oracle::Rolling.suspicion(text));
         }
         Ok(())
     }

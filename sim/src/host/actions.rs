@@ -9,6 +9,7 @@ use quorate_member::applier;
 use super::Host;
 use crate::devices::time::{MILLI, Nanos, long_tail};
 use crate::devices::trace::Kind;
+use crate::env::RunStage;
 use crate::env::event::{Event, queue};
 use crate::env::member::{Actions, Process};
 use crate::env::situations::Situation;
@@ -43,7 +44,7 @@ impl Host<'_> {
         if !actions.changed.is_empty() {
             self.check_status_changes(now, member, &mut actions.changed)?;
         }
-        check_divergence(self.env, now, member, actions)?;
+        self.oracles.suspicions.of_internals(check_divergence(self.env, now, member, actions))?;
         if !actions.transfers.is_empty() {
             actions.transfers.drain(..).try_for_each(|answer| transfer::check(member, &answer))?;
         }
@@ -55,11 +56,13 @@ impl Host<'_> {
             return Err(Oracle::Codec.violation(format!("member {member} received a frame that it cannot decode")));
         }
         if !actions.committed.is_empty() {
-            self.oracles.check_commits(self.env, now, member, &mut actions.committed)?;
+            let verdict = self.oracles.check_commits(self.env, now, member, &mut actions.committed);
+            self.oracles.suspicions.of_internals(verdict)?;
         }
         if !actions.applied.is_empty() {
             for input in actions.applied.drain(..) {
-                self.check_applied(now, member, input, &mut actions.changes)?;
+                let verdict = self.check_applied(now, member, input, &mut actions.changes);
+                self.oracles.suspicions.of_internals(verdict)?;
             }
             actions.changes.clear();
         }
@@ -82,9 +85,10 @@ impl Host<'_> {
         if !actions.resumed_calls.is_empty() {
             for resumed in actions.resumed_calls.drain(..) {
                 if let Some(reads) = self.oracles.reads.as_ref().filter(|_| resumed.may_read()) {
-                    reads.check_confirmed(now, member, resumed.call())?;
+                    self.oracles.suspicions.tolerate(reads.check_confirmed(now, member, resumed.call()))?;
                 }
-                self.oracles.check_consensus_answer(self.env, now, member, &resumed)?;
+                let verdict = self.oracles.check_consensus_answer(self.env, now, member, &resumed);
+                self.oracles.suspicions.tolerate(verdict)?;
                 let at = now + 1 + self.env.machines[member].rng.below(2 * self.env.setup.latencies.turn);
                 self.env.events.push(
                     at,
@@ -123,17 +127,18 @@ impl Host<'_> {
     /// Handles the changes of a member's Raft status.
     fn check_status_changes(&mut self, now: Nanos, member: usize, changed: &mut Vec<raft::Status>) -> Verdict {
         for status in changed.drain(..) {
-            self.env
-                .trace
-                .event(now, Kind::Member, member, status.term.0, &[status.role as u8], || format!("{status:?}"));
+            let leader = status.leader.and_then(|id| self.env.machine_of(id));
+            self.env.trace.event(now, Kind::Member, member, status.term.0, &[status.role as u8], || {
+                format!("{status:?}{}", leader.map_or(String::new(), |leader| format!(", so member {leader} leads")))
+            });
             let id = self.env.machines[member].id.expect("a running process belongs to a member");
             let terms_led = self.oracles.consensus.terms_led();
-            self.oracles.consensus.check_status(member, id, &status)?;
+            self.oracles.suspicions.tolerate(self.oracles.consensus.check_status(member, id, &status))?;
             let is_new_leader = self.oracles.consensus.terms_led() > terms_led;
             if is_new_leader {
-                self.oracles.votes.check_election(id, &status)?;
+                self.oracles.suspicions.tolerate(self.oracles.votes.check_election(id, &status))?;
             }
-            self.oracles.membership.check_candidate(now, id, &status)?;
+            self.oracles.suspicions.tolerate(self.oracles.membership.check_candidate(now, id, &status))?;
             if status.role == Role::Candidate {
                 self.nemesis.leader_isolation.observe_candidate(self.env, now);
                 self.nemesis.late_frames.after_campaign(self.env, now, member);
@@ -181,6 +186,9 @@ impl Host<'_> {
                 ) {
                     return Ok(());
                 }
+                if self.env.setup.skips_fsync() {
+                    return Ok(()); // A revision that no client has seen may be lost, so the history must not have it.
+                }
                 self.oracles.consensus.check_applied(member, &applied)?;
                 if let Some(reference) = &mut self.oracles.reference {
                     reference.check_applied(member, &applied)?;
@@ -207,7 +215,7 @@ impl Host<'_> {
                 self.final_phase.drills.observe_restore(member, index);
                 self.env.machines[member].id.inspect(|id| self.oracles.restarts.observe_restore(now, *id));
                 if let Some(process) = &self.env.machines[member].process {
-                    rules::check_restored(member, process, index)?;
+                    self.oracles.suspicions.tolerate(rules::check_restored(member, process, index))?;
                 }
                 if self.env.is_diverged(member) {
                     // Events that were read from the wrong state may still be on their way to these streams.
@@ -222,10 +230,9 @@ impl Host<'_> {
                 )?;
             }
             replica::Input::SnapshotWritten { sequence, .. } => {
-                let has_fault_since = |since| self.env.disturbances.has_fault_since(since);
-                let leader = self.env.leader().and_then(|leader| self.env.raft_of(leader));
-                let leaders_log = leader.map(|raft| raft.log_start()..raft.status().last);
-                self.oracles.catch_ups.observe_chunk(now, member, sequence, leaders_log, has_fault_since);
+                let has_load = matches!(self.env.stage, RunStage::Faults | RunStage::Healing);
+                let is_disturbed_since = |since| has_load || self.env.disturbances.has_fault_since(since);
+                self.oracles.catch_ups.observe_chunk(now, member, sequence, is_disturbed_since);
                 self.final_phase.drills.observe_chunk(member, sequence);
                 self.final_phase.idle_reads.observe_catch_up(&self.final_phase.probe, now);
                 self.nemesis.transitions.may_disrupt(self.env, now, member, 20);

@@ -11,7 +11,7 @@ use crate::env::Env;
 use crate::env::archive::{Archive, SimArchiver, StorageRequest};
 use crate::env::event::{Event, queue};
 use crate::oracles::archive::{ArchiveOracle, check_turn};
-use crate::oracles::{Oracles, Verdict};
+use crate::oracles::{Oracles, Verdict, Violation};
 
 /// Creates the bucket and its oracle, if the seed has the archiver.
 pub(crate) fn begin(env: &mut Env, oracles: &mut Oracles) {
@@ -50,12 +50,14 @@ pub(crate) fn run_turn(
     let before = thread.archiver.report().cloned();
     let requests = thread.archiver.run_turn(local, &status, state, Vec::from_iter(reply.map(|reply| *reply)));
     let report = thread.archiver.report();
-    check_turn(member, &status, &requests, report)?;
+    oracles.suspicions.tolerate(check_turn(member, &status, &requests, report).map_err(Violation::from))?;
     let oracle = oracles.archive.as_mut().expect("the run has an archive");
     oracle.observe_report(&mut env.situations, before.as_ref(), report);
     let owed =
         oracle.policy.owed(&archive.settings, &thread.flags, (oracle.histories.len(), state.applied), &state.view);
-    owed.check_puts(member, thread.archiver.policy(), &requests)?;
+    oracles
+        .suspicions
+        .tolerate(owed.check_puts(member, thread.archiver.policy(), &requests).map_err(Violation::from))?;
     let is_searching = report.is_some_and(|report| report.timeline.is_none());
 
     for Request { ticket, action, .. } in requests {

@@ -90,7 +90,7 @@ impl Host<'_> {
         let machine = &mut self.env.machines[member];
         let Some(process) = &mut machine.process else { return Ok(()) };
         let evicted = process.tick_budget(machine.clock.read(now), !self.env.stage.is_final());
-        memory::check_budget(member, process)?;
+        self.oracles.suspicions.tolerate(memory::check_budget(member, process))?;
         evicted.into_iter().for_each(|subscription| self.env.break_stream(now, subscription));
         Ok(())
     }
@@ -109,7 +109,7 @@ impl Host<'_> {
         self.oracles.leases.observe_renewal_reply(now, member, &Requester::of(call));
         self.finish_in_flight(now, member, call, &answer)?;
         if self.env.is_diverged(member) || self.env.is_state_lost(member) {
-            check_answer_allowed(self.env, now, member, answer.is_ok())?;
+            self.oracles.suspicions.tolerate(check_answer_allowed(self.env, now, member, answer.is_ok()))?;
             let stopped = answer.err().filter(|status| *status == Error::Stopped.into());
             self.env.send_answer(now, call, Err(stopped.map_or(CallError::Broken, CallError::Status)));
             return Ok(());

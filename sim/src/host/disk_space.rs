@@ -27,9 +27,9 @@ impl Host<'_> {
         let usage = machine.backends.measure(now >= machine.copy_stalled_until);
         let free_bytes = usage.free_bytes.unwrap_or(0);
         self.env.trace.event(now, Kind::Disk, member, free_bytes, &[], || format!("{usage:?}"));
-        self.oracles.disk_space.check(self.env, now, member, usage)?;
+        self.oracles.suspicions.tolerate(self.oracles.disk_space.check(self.env, now, member, usage))?;
         let (level, voters) = (self.oracles.level.committed(), self.oracles.disk_space.calm_voters(now));
-        self.oracles.conversion.check(self.env, now, member, usage, level, voters)?;
+        self.oracles.suspicions.tolerate(self.oracles.conversion.check(self.env, now, member, usage, level, voters))?;
         if usage.conversion.is_some_and(|copy| copy.copied_bytes > 0) {
             self.env.situations.note(Situation::Conversion);
         }
@@ -70,7 +70,7 @@ impl Host<'_> {
         let is_interrupted = process.gate().interruption(StreamKind::Finite, false).is_some();
         for mut backup in std::mem::take(&mut process.space.backups) {
             let (is_canceled, kept_bytes) = (process.cancels(local, &backup), backup.state.rows.kept_bytes());
-            check_backup_limit(member, usage, kept_bytes, is_canceled)?;
+            self.oracles.suspicions.tolerate(check_backup_limit(member, usage, kept_bytes, is_canceled))?;
             let end = if is_interrupted {
                 "is interrupted"
             } else if is_canceled {
@@ -110,8 +110,9 @@ impl Host<'_> {
         self.env
             .trace
             .event(now, Kind::Client, member, read_time, &[], || format!("a backup begins, to take {read_time}"));
-        process
-            .begin_backup(machine.clock.read(now), read_time)
-            .map_err(|error| Oracle::Space.violation(format!("member {member} serves, but refuses a backup: {error}")))
+        process.begin_backup(machine.clock.read(now), read_time).or_else(|error| {
+            let text = format!("member {member} serves, but refuses a backup: {error}");
+            self.oracles.suspicions.raise(Oracle::Space.suspicion(text))
+        })
     }
 }

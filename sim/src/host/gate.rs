@@ -100,14 +100,13 @@ impl Host<'_> {
             return Ok(()); // The client does not get this answer.
         }
         let (id, applied) = (process.own_record().id, process.published().applied);
-        self.oracles.promises.check_answer(self.env, member, (rpc, arrived), answer.as_ref().err())?;
         match (answer, token) {
             (Ok(reply), _) => {
                 if rpc == Rpc::Authenticate {
                     let reply: pb::AuthenticateResponse = wire::message(reply.clone());
                     self.oracles.restarts.observe_login(reply.token.into(), arrived);
                 }
-                self.oracles.restarts.check_served(id, applied)
+                self.oracles.suspicions.tolerate(self.oracles.restarts.check_served(id, applied))
             }
             (Err(status), Some(token)) if *status == Error::InvalidAuthToken.into() => {
                 let session = self.oracles.reference.as_ref().and_then(|reference| reference.session(&token));
@@ -116,7 +115,11 @@ impl Host<'_> {
                     false => Ok(()),
                 }
             }
-            (Err(status), _) => self.final_phase.rolling_restart.check_failure(member, (rpc, arrived), status),
+            (Err(status), _) => self.oracles.suspicions.tolerate(self.final_phase.rolling_restart.check_failure(
+                member,
+                (rpc, arrived),
+                status,
+            )),
         }
     }
 
@@ -128,9 +131,9 @@ impl Host<'_> {
         let (id, phase) = (process.own_record().id, gate.phase());
         let before = machine.connections.phase.replace(phase).unwrap_or(Phase::Starting);
         if gate.admit(false) == Admission::Serve && !process.replica().is_diverged() {
-            self.oracles.restarts.check_served(id, published.applied)?;
+            self.oracles.suspicions.tolerate(self.oracles.restarts.check_served(id, published.applied))?;
         }
-        self.final_phase.rolling_restart.check_leader(member, gate)?;
+        self.oracles.suspicions.tolerate(self.final_phase.rolling_restart.check_leader(member, gate))?;
         if phase == before {
             return Ok(());
         }
@@ -141,13 +144,13 @@ impl Host<'_> {
         }
         if phase == Phase::Serving {
             self.env.machines[member].connections.ready_at = Some(now);
-            self.oracles.restarts.check_ready(now, id)?;
+            self.oracles.suspicions.tolerate(self.oracles.restarts.check_ready(now, id))?;
             self.oracles.check_vote(self.env, now, member)?;
             self.oracles.check_sessions(self.env, now, member)?;
         }
         self.release_held(now, member);
         if gate.closes_ports() && before < Phase::Draining {
-            self.check_handover(now, member)?;
+            self.oracles.suspicions.tolerate(self.check_handover(now, member))?;
         }
         if gate.interruption(StreamKind::Endless, false).is_some() {
             self.end_streams(now, member);
@@ -187,7 +190,7 @@ impl Host<'_> {
         let status = process.status();
         let leads = status.role == Role::Leader && status.config.voters.len() > 1;
         if stop.was_leader && leads && has_served && !has_waited {
-            return Err(Oracle::Stop.violation(format!("member {member} turns clients away while it still leads")));
+            return Err(Oracle::Stop.suspicion(format!("member {member} turns clients away while it still leads")));
         }
         Ok(())
     }
@@ -205,7 +208,7 @@ impl Host<'_> {
                 call.rpc,
                 (now - stop.began) / MILLI
             );
-            return Err(Oracle::Stop.violation(text));
+            self.oracles.suspicions.raise(Oracle::Stop.suspicion(text))?;
         }
         let machine = &mut self.env.machines[member];
         match machine.process.as_mut().map(|process| process.close(&machine.backends)) {

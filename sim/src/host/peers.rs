@@ -140,14 +140,15 @@ impl Host<'_> {
         // A member that a majority has started without may start over until it is readmitted.
         let is_uncounted = self.env.setup.late_start.is_some() && awaits_admission(self.env, member);
         if !machine.damage.may_be_excluded && !is_uncounted {
-            return Err(Oracle::State.violation(format!("member {member} was excluded, although its state is correct")));
+            let text = format!("member {member} was excluded, although its state is correct");
+            self.oracles.suspicions.raise(Oracle::State.suspicion(text))?;
         }
         let incarnation = process.replica().raft().identity().incarnation;
         let is_named = process.published().view.excludes((id, incarnation));
         let is_over = is_named || (process.polls_for_exclusion() && is_excluded_by_cluster(self.env, id, incarnation));
         if !is_over && !is_uncounted && !self.env.machines[member].is_rolled_back {
-            return Err(Oracle::Exclusion
-                .violation(format!("member {member} was told that it is excluded, but no alarm names it")));
+            let text = format!("member {member} was told that it is excluded, but no alarm names it");
+            self.oracles.suspicions.raise(Oracle::Exclusion.suspicion(text))?;
         }
         self.env.totals.incarnations_excluded += 1;
         self.env.totals.stateless_excluded += u64::from(process.is_state_lost());

@@ -148,7 +148,7 @@ impl Host<'_> {
             }
             Err(error) => return Err(Oracle::Recovery.violation(format!("member {member} does not start: {error:?}"))),
         };
-        check_log_was_replaceable(self.env, member, &process)?;
+        self.oracles.suspicions.tolerate(check_log_was_replaceable(self.env, member, &process))?;
         let machine = &mut self.env.machines[member];
         let had_partial_start = machine.had_partial_start;
         check_boot_result(member, machine, &process)?;
@@ -171,13 +171,21 @@ impl Host<'_> {
         self.env.trace.event(now, Kind::Member, member, hash, &[], || {
             format!("starts at {local:?} with {applied} applied, {status:?}")
         });
-        self.oracles.membership.check_published(member, applied, process.published().view.members())?;
+        self.oracles.suspicions.tolerate(self.oracles.membership.check_published(
+            member,
+            applied,
+            process.published().view.members(),
+        ))?;
         let process = self.env.with_archiver(now, member, process);
         let machine = &mut self.env.machines[member];
         self.oracles.level.observe_start(id, machine.supported_level);
         let is_state_lost = process.is_state_lost();
         let log_start = process.replica().raft().log_start();
-        self.oracles.level.check_published(member, applied, process.published().view.feature_level())?;
+        self.oracles.suspicions.tolerate(self.oracles.level.check_published(
+            member,
+            applied,
+            process.published().view.feature_level(),
+        ))?;
         machine.process = Some(process);
         if machine.damage.has_bit_rot || self.env.setup.classes.state_bit_rot {
             self.env.begin_scrubs(now, member);
@@ -191,7 +199,7 @@ impl Host<'_> {
         } else if self.env.is_diverged(member) {
             self.oracles.consensus.observe_start(member, applied);
         } else if applied > LogIndex(0) {
-            self.oracles.consensus.check_start(member, applied, hash)?;
+            self.oracles.suspicions.tolerate(self.oracles.consensus.check_start(member, applied, hash))?;
         } else {
             self.oracles.consensus.observe_start(member, LogIndex(0));
         }

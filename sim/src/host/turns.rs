@@ -25,7 +25,9 @@ impl Host<'_> {
         process.turn(local, self.actions.get_or_insert_default());
         self.oracles.leases.observe_turn(now, member);
         // The member may already have reported its durable entries to its peers.
-        self.oracles.membership.check_raft(process.replica().raft(), machine.disk.durable_log())?;
+        self.oracles
+            .suspicions
+            .tolerate(self.oracles.membership.check_raft(process.replica().raft(), machine.disk.durable_log()))?;
         self.env.trace.event(now, Kind::Output, member, local.0, &[], || format!("turn at {}", local.0));
         self.perform_actions(now, member)?;
         self.env.note_status(now, member);
@@ -52,7 +54,7 @@ impl Host<'_> {
             Ok(true) if !machine.disk.has_proven_records() => {
                 let text =
                     format!("member {member} is idle, but would mistake damage to its last records for a torn write");
-                return Err(Oracle::Recovery.violation(text));
+                self.oracles.suspicions.raise(Oracle::Recovery.suspicion(text))?;
             }
             Ok(_) => {}
             Err(error) => {
@@ -62,7 +64,11 @@ impl Host<'_> {
         }
         let digest = machine.disk.digest();
         if log.start() > start {
-            self.oracles.membership.check_log_start(member, log.start(), &log.start_config())?;
+            self.oracles.suspicions.tolerate(self.oracles.membership.check_log_start(
+                member,
+                log.start(),
+                &log.start_config(),
+            ))?;
         }
         self.oracles.catch_ups.observe_entries(now, member, held..log.last(), || self.env.leaders_last());
         if log.last() > held {
@@ -95,13 +101,21 @@ impl Host<'_> {
         let (digest, applied) = (machine.backends.digest(), process.published().applied);
         self.env.trace.event(now, Kind::Backend, member, digest, &[], || format!("applied {applied}"));
         process.check_watchers();
-        self.oracles.membership.check_published(member, applied, process.published().view.members())?;
-        self.oracles.level.check_published(member, applied, process.published().view.feature_level())?;
-        check_single_exclusion(member, process.published().view.alarms())?;
+        self.oracles.suspicions.tolerate(self.oracles.membership.check_published(
+            member,
+            applied,
+            process.published().view.members(),
+        ))?;
+        self.oracles.suspicions.tolerate(self.oracles.level.check_published(
+            member,
+            applied,
+            process.published().view.feature_level(),
+        ))?;
+        self.oracles.suspicions.tolerate(check_single_exclusion(member, process.published().view.alarms()))?;
         self.oracles.catch_ups.observe_entries(now, member, applied_before..applied, || self.env.leaders_last());
         self.perform_actions(now, member)?;
         self.oracles.check_published_state(self.env, now, member)?;
-        check_state_survives(self.env, member)?;
+        self.oracles.suspicions.tolerate(check_state_survives(self.env, member))?;
         self.oracles.observe_own_record(self.env, member);
         self.tick_budget(now, member)?;
         self.schedule_v2_tasks(now, member);

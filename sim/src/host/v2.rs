@@ -127,7 +127,7 @@ impl Host<'_> {
         let answer = if has_no_space { Err(Error::NoSpace.into()) } else { Ok(()) };
         self.oracles.space.observe_answer(now, (id.client, id.call), applied, &answer);
         if self.is_v2_cut_off(now, member, *id) {
-            return check_answer_allowed(self.env, now, member, index.is_some());
+            return self.oracles.suspicions.tolerate(check_answer_allowed(self.env, now, member, index.is_some()));
         }
         let received = Received { index, body, continues: watch.is_some() };
         let reference = self.oracles.reference.as_mut().expect("v2 runs have one");

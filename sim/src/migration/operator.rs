@@ -99,8 +99,8 @@ impl Scene<'_> {
         if now > since.max(self.faults.over_at) + STEP_TIMEOUT {
             let text = format!("the operator is stuck at {step:?}, with members {:?}", self.members());
             return match self.plan.goes_back && self.checks.switch.at.is_none() {
-                true => Err(Oracle::WayBack.violation(text)),
-                false => Err(Oracle::Liveness.violation(text)),
+                true => Err(Oracle::WayBack.suspicion(text)),
+                false => Err(Oracle::Liveness.suspicion(text)),
             };
         }
         let progress = match step {

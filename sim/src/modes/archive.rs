@@ -22,9 +22,9 @@ use crate::env::machine::CrashKind;
 use crate::env::member::Process;
 use crate::env::timeline::TimelineEvent;
 use crate::nemesis::faults::heal_all;
+use crate::oracles::Verdict;
 use crate::oracles::archive::audit::Audit;
 use crate::oracles::archive::{ArchiveOracle, CATCH_UP_TIME_MAX, Checked, Failure, list};
-use crate::oracles::{Verdict, Violation};
 use crate::plan::swarm::archive::{AMPLE_BYTES, STREAM};
 use crate::plan::swarm::{Stream, pick};
 use crate::plan::workload::caller::one_of;
@@ -63,7 +63,7 @@ pub(super) fn follow_run(world: &mut World) -> Verdict {
     ending.settle()?;
     if let Some((name, perform)) = scene {
         ending.note(format!("tests the archive with {name}"));
-        perform(ending).map_err(|Failure(it)| Violation { text: format!("with {name}: {}", it.text), ..it })?;
+        perform(ending).map_err(|Failure(it)| it.redescribed(|text| format!("with {name}: {text}")))?;
     }
     ending.world.oracles.check_reports(&mut ending.world.env)?;
     Ok(ending.audit().check()?)

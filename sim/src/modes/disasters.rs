@@ -37,17 +37,17 @@ pub(super) enum Disaster {
 
 pub(super) const TRIALS: &[Test<Disaster>] = tests! {
     /// Members serve correct data or refuse to start, after damage to the disks of any number of them.
-    "disaster" => OnCluster { one_in: 3, run: disaster::run },
+    "disaster": proves => OnCluster { one_in: 3, run: disaster::run },
     /// A cluster that has lost its quorum is rebuilt from a survivor, with `--force-new-cluster`.
-    "survivor" => OnCluster { one_in: 12, run: rebuild::from_survivor },
+    "survivor": proves => OnCluster { one_in: 12, run: rebuild::from_survivor },
     /// A cluster that has lost its quorum is rebuilt from a backup.
-    "restore" => OnCluster { one_in: 12, run: rebuild::from_backup },
+    "restore": proves => OnCluster { one_in: 12, run: rebuild::from_backup },
     /// A running cluster refuses a request whose cause it cannot repair.
     "refusal" => OnCluster { one_in: 12, run: refusals::run },
     /// A member that is held at one step of a protocol catches up with the others.
     "delay" => OnCluster { one_in: 6, run: delays::run },
     /// A snapshot file of a run's final state restores to that state.
-    "backup" => OnFinalState { one_in: 12, run: backup::run },
+    "backup": proves => OnFinalState { one_in: 12, run: backup::run },
     /// A member that hears from no other member finishes each phase of its stop in time.
     "stop" => OnCluster { one_in: 8, run: stop::run },
     /// A new cluster waits for all of its members, and an excluded member stops serving.
@@ -55,9 +55,9 @@ pub(super) const TRIALS: &[Test<Disaster>] = tests! {
 };
 
 /// Runs the trials that the seed chooses, at the end of a run.
-pub(super) fn follow_run(env: &mut Env, oracles: &Oracles, is_migration: bool) -> Verdict {
+pub(super) fn follow_run(env: &mut Env, oracles: &Oracles) -> Verdict {
     restore_final_state(env, oracles)?;
-    if is_migration {
+    if env.setup.is_migration() || env.setup.skips_fsync() {
         return Ok(());
     }
     let (choices, mut digest) = (&mut env.setup.stream(Stream::Disk, 1_000), 0);
@@ -66,7 +66,7 @@ pub(super) fn follow_run(env: &mut Env, oracles: &Oracles, is_migration: bool) -
         let (OnCluster { one_in, .. } | OnFinalState { one_in, .. }) = trial.body;
         if choices.chance(1, one_in) {
             let rng = &mut named_stream(env.setup.seed, trial.name);
-            run(trial, &env.setup, process, rng)?;
+            oracles.suspicions.tolerate(run(trial, &env.setup, process, rng))?;
             digest ^= rng.next_u64();
         }
     }
@@ -91,7 +91,7 @@ fn run(trial: &Test<Disaster>, setup: &Setup, final_state: Option<&Process>, rng
         OnCluster { run, .. } => on_cluster(setup, run, rng),
         OnFinalState { run, .. } => final_state.map_or(Ok(()), |process| run(process, rng)),
     };
-    outcome.map_err(|error| Oracle::Recovery.violation(format!("trial {}: {error}", trial.name)))
+    outcome.map_err(|error| trial.failure(Oracle::Recovery.violation(error.to_string())))
 }
 
 /// Runs a trial on a new cluster. Its error includes the steps that have led to it.

@@ -32,9 +32,10 @@ pub fn run(seed: u64, flaw: Option<Flaw>) -> Result<Counts, (Violation, Vec<Faul
     on_own_thread(move || {
         let mut world = World::planned(setup.into(), Recording::default());
         world.failover_clients().flaw = flaw;
-        match catch_panic(|| world.run()) {
-            Ok(()) => Ok(world.failover_clients().counts),
-            Err(violation) => Err((violation, world.injected_faults())),
+        let verdict = catch_panic(|| world.run());
+        match world.conclude(verdict) {
+            None => Ok(world.failover_clients().counts),
+            Some((violation, _)) => Err((violation, world.injected_faults())),
         }
     })
 }

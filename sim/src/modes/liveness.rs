@@ -29,8 +29,10 @@ mod small_memory;
 
 use self::bench::Bench;
 use crate::devices::time::Nanos;
+use crate::modes::report::Recording;
 use crate::oracles::panics::{catch_panic, on_own_thread};
 use crate::oracles::{Verdict, Violation};
+use crate::plan::swarm::Setup;
 
 /// The result of one run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,9 +50,20 @@ pub struct Report {
     pub log: Option<Vec<String>>,
 }
 
+/// Seeds that differ by a multiple of this number have the same scenario.
+pub(super) const SCENARIO_PERIOD: u64 = 16 * placement::ALL.len() as u64;
+
 /// Runs `seed`. With `has_log`, the report includes one line per event.
 #[must_use]
 pub fn run(seed: u64, has_log: bool) -> Report {
+    let (report, _, faults) = run_recorded(seed, Recording { log: has_log, ..Recording::default() });
+    let is_undecided = report.totals.undecided > 0;
+    Report { hash: report.hash, faults, is_undecided, violation: report.violation, log: report.log }
+}
+
+/// Runs `seed`, and returns the full report, the cluster's setup and the descriptions of the faults.
+#[must_use]
+pub fn run_recorded(seed: u64, recording: Recording) -> (super::report::Report, Setup, Vec<String>) {
     // Consecutive seeds take turns, so that every short range has all scenarios.
     let (scenario, sizes): (fn(&mut Bench) -> Verdict, &[usize]) = match seed % 8 {
         0 => (lasting_faults::equally_slow, &[1, 2, 3, 3, 5]),
@@ -64,15 +77,12 @@ pub fn run(seed: u64, has_log: bool) -> Report {
         _ => (placement::ALL[(seed / 8 % placement::ALL.len() as u64) as usize], &[3, 5, 5, 7]),
     };
     on_own_thread(move || {
-        let mut bench = Bench::new(seed, sizes, has_log);
+        let mut bench = Bench::new(seed, sizes, recording);
         let verdict = catch_panic(|| {
-            bench.start()?;
-            scenario(&mut bench)?;
-            bench.world.end_run(bench.now)
+            let verdict = bench.start().and_then(|()| scenario(&mut bench));
+            bench.finish(verdict)
         });
-        let Bench { world, faults, .. } = bench;
-        let violation = verdict.err().map(|violation| (violation, world.now()));
-        let (hash, is_undecided) = (world.env.trace.hash(), world.env.totals.undecided > 0);
-        Report { hash, faults, is_undecided, violation, log: world.env.trace.into_log() }
+        let setup = Setup::clone(&bench.world.env.setup);
+        (super::run::report(bench.world, verdict), setup, bench.faults)
     })
 }

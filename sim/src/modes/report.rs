@@ -18,7 +18,7 @@ pub struct Report {
     pub events: u64,
     /// Counters of what happened.
     pub totals: Totals,
-    /// The violation, if any, and the time at which it was detected, in simulated nanoseconds.
+    /// The contradiction, or else the first suspicion, and its time in simulated nanoseconds.
     pub violation: Option<(Violation, u64)>,
     /// [`Recording::log`], if requested.
     pub log: Option<Vec<String>>,

@@ -3,6 +3,7 @@
 //! The released functions of this module use [`Scheduler::Queue`]. The methods of [`Scheduler`] offer both schedulers.
 
 use quorate_core::reach::AnyMark;
+use rustix::time::{ClockId, clock_gettime};
 
 use crate::devices::time::Nanos;
 pub use crate::env::situations::Situation;
@@ -91,7 +92,7 @@ fn simulate(scheduler: Scheduler, mut world: World) -> (Report, FirstHits, Count
     };
     let verdict = catch_panic(|| {
         verdict?;
-        disasters::follow_run(&mut world.env, &world.oracles, world.migration.is_some())?;
+        disasters::follow_run(&mut world.env, &world.oracles)?;
         archive::follow_run(&mut world)
     });
     let first_hits = std::mem::take(&mut world.first_hits);
@@ -102,16 +103,16 @@ fn simulate(scheduler: Scheduler, mut world: World) -> (Report, FirstHits, Count
 
 /// Returns the report of a simulation that has ended with `verdict`.
 pub(crate) fn report(mut world: World, verdict: Verdict) -> Report {
-    let (seed, now) = (world.env.setup.seed, world.now());
+    let violation = world.conclude(verdict);
     Report {
-        seed,
+        seed: world.env.setup.seed,
         hash: world.env.trace.hash(),
         events: world.env.trace.events(),
         totals: world.env.totals,
         client_actions: world.env.recorder.client_actions.take(),
         leader_faults: std::mem::take(&mut world.env.recorder.leader_faults),
         timeline: world.env.recorder.timeline.take(),
-        violation: verdict.err().map(|violation| (violation, now)),
+        violation,
         log: world.env.trace.into_log(),
     }
 }
@@ -119,10 +120,6 @@ pub(crate) fn report(mut world: World, verdict: Verdict) -> Report {
 /// CPU time that this process has used, in seconds.
 #[must_use]
 pub fn cpu_seconds() -> f64 {
-    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // The fields after the name, which may contain anything: state is field 3, user and system time are 14 and 15, in
-    // 1/100 s.
-    let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
-    let ticks = |field: usize| fields.get(field - 3).and_then(|text| text.parse::<f64>().ok()).unwrap_or_default();
-    (ticks(14) + ticks(15)) / 100.0
+    let time = clock_gettime(ClockId::ProcessCPUTime);
+    time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
 }

@@ -30,6 +30,15 @@ impl SideRun {
         tests.map(move |(_, test)| Self::Test(test.name, seed)).chain(liveness)
     }
 
+    /// Returns the same test or scenario with other seeds, to find out whether a suspicion recurs. A run of the liveness mode
+    /// takes far longer than a test, so it has fewer repetitions.
+    pub fn repetitions(self) -> Vec<Self> {
+        match self {
+            Self::Test(name, seed) => (1..=200).map(|n| Self::Test(name, seed.wrapping_add(n) % u64::MAX)).collect(),
+            Self::Liveness(seed) => (1..=30).map(|n| Self::Liveness(seed + n * liveness::SCENARIO_PERIOD)).collect(),
+        }
+    }
+
     /// Performs the run.
     ///
     /// # Errors

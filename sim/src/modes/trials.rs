@@ -3,8 +3,8 @@
 use super::disasters;
 use crate::components::Body::{CoveredBy, Plain, Seed};
 use crate::components::{COMPONENTS, Test};
+use crate::oracles::Verdict;
 use crate::oracles::panics::{catch_panic, on_own_thread};
-use crate::oracles::{Verdict, Violation};
 use crate::plan::swarm::{self, Choices, Setup};
 
 /// The trials that run a whole cluster with one feature.
@@ -93,8 +93,5 @@ fn archive(position: u64) -> Verdict {
     let seed = swarm::archive::nth_seed(position);
     let report = super::run::run(Setup::generate(seed, Choices::default()), false);
     let Some((violation, _)) = report.violation else { return Ok(()) };
-    Err(Violation {
-        text: format!("{} (in the run of `quorate-sim --seed {seed} --scheduler queue`)", violation.text),
-        ..violation
-    })
+    Err(violation.redescribed(|text| format!("{text} (in the run of `quorate-sim --seed {seed} --scheduler queue`)")))
 }

@@ -52,7 +52,7 @@ impl Transitions {
         let stage = (raft.status().recovery_state, raft.config_index());
         let Some(before) = self.stages[member].replace(stage).filter(|before| *before != stage) else { return Ok(()) };
         if (before.0, stage.0) == (RecoveryState::Recovering, RecoveryState::Normal) {
-            oracles.membership.check_readmission(raft.identity())?;
+            oracles.suspicions.tolerate(oracles.membership.check_readmission(raft.identity()))?;
         }
         // A leader that still leads after its own removal is the rarest case, so it is always disrupted.
         let Status { role, config, .. } = raft.status();

@@ -6,6 +6,7 @@ use quorate_jepsen::witness::{Watermarks, Witness};
 use super::archive::ArchiveOracle;
 use super::audit::Audit;
 use super::catch_up::CatchUps;
+use super::class::Suspicions;
 use super::consensus::Consensus;
 use super::conversion::Conversions;
 use super::disk_space::DiskSpace;
@@ -19,7 +20,6 @@ use super::level::Level;
 use super::lock::Locks;
 use super::lost_state::StatelessLeader;
 use super::membership::Membership;
-use super::promises::Promises;
 use super::reads::Reads;
 use super::reference::Reference;
 use super::replication::Replication;
@@ -58,7 +58,6 @@ pub(crate) struct Oracles {
     pub(crate) level: Level,
     pub(crate) locks: Locks,
     pub(crate) membership: Membership,
-    pub(crate) promises: Promises,
     /// `None` if the membership changes during the run.
     pub(crate) reads: Option<Reads>,
     /// `None` if the run does not use the reference model.
@@ -70,6 +69,7 @@ pub(crate) struct Oracles {
     pub(crate) space: Space,
     pub(crate) starvation: Starvation,
     pub(crate) stateless_leader: StatelessLeader,
+    pub(crate) suspicions: Suspicions,
     pub(crate) terms: Terms,
     pub(crate) votes: Votes,
 }
@@ -94,7 +94,6 @@ impl Oracles {
             level: Level::new((0..setup.members).map(initial_member_id)),
             locks: Locks::default(),
             membership: Membership::new(setup.churn).with_initial_cluster((0..setup.members).map(initial_member)),
-            promises: Promises::default(),
             reads: setup.churn.is_none().then(|| Reads::new(setup.members)),
             reference: policies.uses_reference.then(|| Reference::new(policies.auto_compaction, policies.auth)),
             replication: Replication::new(knobs.heartbeat),
@@ -104,6 +103,7 @@ impl Oracles {
             space: Space::new(policies.quota_bytes),
             starvation: Starvation::new(knobs.heartbeat),
             stateless_leader: StatelessLeader::default(),
+            suspicions: Suspicions::default(),
             terms: Terms::default(),
             votes: Votes::default(),
         }

@@ -25,6 +25,16 @@ use crate::env::situations::{Situation, Situations};
 use crate::plan::swarm::archive::STREAM;
 use crate::plan::swarm::{Setup, Stream};
 
+/// Fails with a [contradiction](Failure::contradiction) unless the condition holds.
+macro_rules! guarantee {
+    ($condition:expr, $($message:tt)+) => {
+        let holds: bool = $condition;
+        if !holds {
+            return Err($crate::oracles::archive::Failure::contradiction(format!($($message)+)));
+        }
+    };
+}
+
 pub(crate) mod audit;
 pub(crate) mod history;
 mod policy;
@@ -42,12 +52,20 @@ const SECRET_BYTES: usize = 17;
 /// The result of a check of the archive.
 pub(crate) type Checked<T = ()> = Result<T, Failure>;
 
-/// A violation. A message or an error converts to a violation of this oracle.
+/// A violation. A message converts to a suspicion, because most checks compare the archiver's requests and reports with
+/// a model. An error in reading the archive converts to a contradiction.
 pub(crate) struct Failure(pub(crate) Violation);
+
+impl Failure {
+    /// Returns the failure for data that is lost, wrong or disclosed.
+    pub(crate) fn contradiction(text: String) -> Self {
+        Self(Oracle::Archive.violation(text))
+    }
+}
 
 impl From<String> for Failure {
     fn from(text: String) -> Self {
-        Self(Oracle::Archive.violation(text))
+        Self(Oracle::Archive.suspicion(text))
     }
 }
 
@@ -59,7 +77,7 @@ impl From<&str> for Failure {
 
 impl From<ReadError> for Failure {
     fn from(error: ReadError) -> Self {
-        error.to_string().into()
+        Self::contradiction(error.to_string())
     }
 }
 
@@ -176,9 +194,9 @@ impl ArchiveOracle {
         if request.is_diverged {
             self.diverged.insert(timeline);
         }
-        require!(archive.bucket.objects.0.get(name).is_none_or(|old| old == object), "{name} is replaced");
+        guarantee!(archive.bucket.objects.0.get(name).is_none_or(|old| old == object), "{name} is replaced");
         let is_secret = |bytes: &[u8]| bytes[0] == b's' && self.secrets.contains(bytes);
-        require!(self.secrets.is_empty() || !object.windows(SECRET_BYTES).any(is_secret), "{name} contains a secret");
+        guarantee!(self.secrets.is_empty() || !object.windows(SECRET_BYTES).any(is_secret), "{name} contains a secret");
         Ok(())
     }
 
@@ -256,7 +274,9 @@ impl Oracles {
 
     /// Checks the archivers' reports and backlogs, and restores one of the advertised revisions.
     pub(crate) fn inspect_archive(&mut self, env: &mut Env) -> Verdict {
-        Ok(self.check_reports(env).and_then(|()| self.audit_archive(env).check_sample())?)
+        self.suspicions.tolerate(self.check_reports(env).map_err(Violation::from))?;
+        let sample = self.audit_archive(env).check_sample();
+        self.suspicions.tolerate(sample.map_err(Violation::from))
     }
 
     /// Checks that the reports hide no gap and claim no missing state, and that each backlog is within its limit.

@@ -23,7 +23,7 @@ use quorate_member::status::Status;
 use window::Window;
 
 use super::reference::Reference;
-use super::{Oracle, Verdict};
+use super::{Class, Oracle, Verdict};
 use crate::devices::time::Nanos;
 use crate::env::member::WatchDecision;
 pub use crate::env::totals::AuditCounters as Counters;
@@ -202,6 +202,8 @@ impl Audit {
             Err(status) => window.check_denial(status),
         };
         let verdict = verdict.and_then(|()| self.check_session(&window, member, time, answer));
+        // Whether a refusal was justified depends on the simulator's model of the quota and the disks.
+        let class = if verdict.is_ok() { Class::Suspicion } else { Class::Contradiction };
         verdict.and_then(|()| self.check_space(&window, answer)).map_err(|what| {
             let Arrival { committed, applied: local, .. } = arrival;
             let text = format!(
@@ -211,7 +213,7 @@ impl Audit {
                 call.request,
                 call.token.as_ref().map(|token| window.reference.session(token).map(|session| &session.user)),
             );
-            Oracle::Audit.violation(text)
+            Oracle::Audit.violation(text).with_class(class)
         })?;
         self.count(reference, &call, applied, answer);
         Ok(())

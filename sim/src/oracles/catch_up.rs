@@ -12,24 +12,17 @@ use crate::devices::time::{MILLI, Nanos};
 /// An entry becomes part of a backlog one or two of these periods after the leader has appended it.
 const PERIOD: Nanos = 250 * MILLI;
 
-/// Only this many snapshots of a member count after the latest fault, so that endless transfers are not progress. The fault may
-/// have outdated the first, the second may rebuild the member, and a new leader may interrupt the third. The fourth must succeed.
-/// A snapshot that follows an [outrun](CatchUps::is_outrun) one is not among them, even if the leader replaces it before its first row.
+/// Only this many snapshots of a member count after the faults and the load, so that endless transfers are not progress. A fault
+/// may have outdated the first, the second may rebuild the member, and a new leader may interrupt the third. The fourth must succeed.
 const SNAPSHOTS_MAX: u32 = 4;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Member {
     /// When the member last stored or applied a part of its backlog.
     stepped_at: Nanos,
-    /// The number of snapshots that have begun since the latest fault.
+    /// The number of snapshots that have begun since the faults and the load have ended.
     snapshots: u32,
     snapshot_began: Nanos,
-    /// Whether the member has stored rows of the latest snapshot.
-    has_rows: bool,
-    /// The leader's last index when the latest snapshot began.
-    leaders_last: Option<LogIndex>,
-    /// When the member last began a snapshot because the clients had outrun the previous one.
-    outrun_at: Option<Nanos>,
     /// When the member last read past events for its watchers while it was in touch with the leader.
     read_events_at: Nanos,
 }
@@ -74,37 +67,23 @@ impl CatchUps {
         }
     }
 
-    /// Records that `member` has stored chunk number `sequence` of a snapshot. `leaders_log` is the range from the start of the
-    /// leader's log to its last index.
+    /// Records that `member` has stored chunk number `sequence` of a snapshot. `is_disturbed_since` returns whether there have been
+    /// faults or load since a time.
     pub(crate) fn observe_chunk(
         &mut self,
         now: Nanos,
         member: usize,
         sequence: u64,
-        leaders_log: Option<Range<LogIndex>>,
-        has_fault_since: impl Fn(Nanos) -> bool,
+        is_disturbed_since: impl Fn(Nanos) -> bool,
     ) {
         let member = &mut self.members[member];
         if sequence == 0 {
-            if has_fault_since(member.snapshot_began) {
-                member.snapshots = 1;
-            } else if leaders_log.as_ref().zip(member.leaders_last).is_some_and(|(log, last)| log.start > last) {
-                member.outrun_at = Some(now);
-            } else if member.has_rows || member.outrun_at != Some(member.snapshot_began) {
-                member.snapshots += 1;
-            }
-            (member.snapshot_began, member.leaders_last) = (now, leaders_log.map(|log| log.end));
+            member.snapshots = if is_disturbed_since(member.snapshot_began) { 1 } else { member.snapshots + 1 };
+            member.snapshot_began = now;
         }
-        member.has_rows = sequence > 0;
         if member.snapshots <= SNAPSHOTS_MAX {
             member.stepped_at = now;
         }
-    }
-
-    /// Returns whether, since this time, the clients have written more during a snapshot for `member` than its leader has kept.
-    /// The member may then not catch up until they write less. The snapshot drill checks that leaders keep enough.
-    pub(crate) fn is_outrun(&self, member: usize, since: Nanos) -> bool {
-        self.members[member].outrun_at >= Some(since)
     }
 
     /// Records that `member`, which is in touch with the leader, has read past events for watchers that are behind.
@@ -147,36 +126,9 @@ mod tests {
     #[test]
     fn endless_snapshots_are_no_step_until_the_next_fault() {
         let mut catch_ups = CatchUps::new(1);
-        (1..10).for_each(|now| catch_ups.observe_chunk(now, 0, 0, Some(LogIndex(5)..LogIndex(5)), |_| false));
+        (1..10).for_each(|now| catch_ups.observe_chunk(now, 0, 0, |_| false));
         assert_eq!(catch_ups.latest_step(), 4);
-        catch_ups.observe_chunk(10, 0, 0, None, |_| true);
-        assert_eq!((catch_ups.latest_step(), catch_ups.is_outrun(0, 0)), (10, false));
-    }
-
-    #[test]
-    fn snapshots_that_the_clients_outrun_are_steps_until_the_writes_end() {
-        let mut catch_ups = CatchUps::new(1);
-        for now in 1..20 {
-            let start = 100 * now.min(10);
-            for sequence in [0, 1] {
-                catch_ups.observe_chunk(now, 0, sequence, Some(LogIndex(start)..LogIndex(start + 5)), |_| false);
-            }
-        }
-        assert_eq!(catch_ups.latest_step(), 13);
-        assert_eq!([10, 11].map(|since| catch_ups.is_outrun(0, since)), [true, false]);
-    }
-
-    #[test]
-    fn an_outrun_snapshot_may_be_replaced_once_before_its_first_row() {
-        let mut catch_ups = CatchUps::new(1);
-        let log = |round: u64| Some(LogIndex(100 * round)..LogIndex(100 * round + 5));
-        for round in 1..10 {
-            catch_ups.observe_chunk(10 * round, 0, 0, log(round), |_| false);
-            catch_ups.observe_chunk(10 * round + 1, 0, 0, log(round), |_| false);
-            catch_ups.observe_chunk(10 * round + 2, 0, 1, log(round), |_| false);
-        }
-        assert_eq!(catch_ups.latest_step(), 92);
-        (100..110).for_each(|now| catch_ups.observe_chunk(now, 0, 0, log(10), |_| false));
-        assert_eq!(catch_ups.latest_step(), 103);
+        catch_ups.observe_chunk(10, 0, 0, |_| true);
+        assert_eq!(catch_ups.latest_step(), 10);
     }
 }

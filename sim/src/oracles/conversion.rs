@@ -92,6 +92,6 @@ impl Conversions {
         } else {
             return Ok(());
         };
-        Err(Oracle::Space.violation(format!("member {member} {broken}: {usage:?}")))
+        Err(Oracle::Space.suspicion(format!("member {member} {broken}: {usage:?}")))
     }
 }

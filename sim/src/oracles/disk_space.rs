@@ -173,7 +173,7 @@ impl DiskSpace {
             }
             _ => return Ok(()),
         };
-        Err(Oracle::Space.violation(format!("member {member} {broken}: {usage:?}, {status:?}")))
+        Err(Oracle::Space.suspicion(format!("member {member} {broken}: {usage:?}, {status:?}")))
     }
 
     /// Notes the leader's voters, and whether the cluster is calm.
@@ -241,7 +241,7 @@ pub(crate) fn check_backup_limit(member: usize, usage: DiskUsage, kept_bytes: u6
         false if is_harmful => "continues",
         _ => return Ok(()),
     };
-    Err(Oracle::Space.violation(format!("member {member} {verb} a backup that keeps {kept_bytes} bytes: {usage:?}")))
+    Err(Oracle::Space.suspicion(format!("member {member} {verb} a backup that keeps {kept_bytes} bytes: {usage:?}")))
 }
 
 /// Checks that `file`, which a client has received from `member`, restores `state`.

@@ -95,7 +95,7 @@ impl Failover {
             return Ok(());
         }
         let text = format!("failover client {client}: the {kind:?} that began at {} ms has failed", began / MILLI);
-        Err(Oracle::Progress.violation(text))
+        Err(Oracle::Progress.suspicion(text))
     }
 
     /// Checks that a client was allowed to lose a lease that it considered valid until `expires`.
@@ -103,7 +103,7 @@ impl Failover {
         if self.leases_from.is_none_or(|from| expires < from + RENEWAL_TIME) {
             return Ok(());
         }
-        Err(Oracle::Lease.violation(format!("failover client {client} has lost its lease at {} ms", now / MILLI)))
+        Err(Oracle::Lease.suspicion(format!("failover client {client} has lost its lease at {} ms", now / MILLI)))
     }
 
     /// Checks a watch that is waiting for the revision `next`. Returns whether it has delivered all acknowledged writes.
@@ -120,6 +120,6 @@ impl Failover {
             return Ok(false);
         }
         let text = format!("failover client {client}: the watch lacks revision {revision} from {} ms", at / MILLI);
-        Err(Oracle::Watch.violation(text))
+        Err(Oracle::Watch.suspicion(text))
     }
 }

@@ -9,7 +9,7 @@ use quorate_jepsen::witness::{Checker, Failure, Watermarks, Witness};
 
 use super::consensus::Consensus;
 use super::history::ClientHistory;
-use super::{Oracle, Violation};
+use super::{Oracle, Violation, missed_write};
 use crate::devices::time::{Nanos, SECOND};
 use crate::env::Env;
 
@@ -104,11 +104,16 @@ impl CheckedPrefix {
     /// Returns an order of operations that explains the history so far, or `None` if the checker reached its limits.
     ///
     /// # Errors
-    /// No such order exists.
-    pub(crate) fn check_history(&self, history: &ClientHistory) -> Result<Option<Witness>, Violation> {
+    /// No such order exists. The error includes the time of the last answer that shows this, if it names one.
+    pub(crate) fn check_history(&self, history: &ClientHistory) -> Result<Option<Witness>, (Violation, Option<Nanos>)> {
         match self.checker.check(&history.recorded) {
             Ok(witness) => Ok(Some(witness)),
-            Err(Failure::Violated(violation)) => Err(Oracle::History.violation(violation.to_string())),
+            Err(Failure::Violated(violation)) => {
+                let answers = violation.operations.iter().filter_map(|id| history.recorded.find(*id)?.completed);
+                let text =
+                    missed_write::describe(&history.recorded, &violation).unwrap_or_else(|| violation.to_string());
+                Err((Oracle::History.violation(text), answers.map(|answer| answer.time).max()))
+            }
             Err(Failure::Undecided(_)) => Ok(None),
         }
     }

@@ -85,7 +85,7 @@ impl Leadership {
         }
         let text =
             format!("member {member} leads term {} at {now}, but has not heard from a quorum since {since}", leads.0);
-        Err(Oracle::Leadership.violation(text))
+        Err(Oracle::Leadership.suspicion(text))
     }
 }
 

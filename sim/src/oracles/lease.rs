@@ -162,7 +162,7 @@ impl Leases {
             if latest + slack < now {
                 let text =
                     format!("lease {id} is alive at {now}, but must have expired by {latest}, even with clock drift");
-                return Err(Oracle::Lease.violation(text));
+                return Err(Oracle::Lease.suspicion(text));
             }
         }
         Ok(all_ended)

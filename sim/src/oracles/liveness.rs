@@ -7,25 +7,16 @@ use quorate_member::lifecycle::Phase;
 
 use super::restart::is_listed;
 use super::{Oracle, Oracles, Verdict, Violation};
-use crate::devices::time::{MILLI, Nanos, SECOND};
+use crate::devices::time::{MILLI, Nanos};
 use crate::env::Env;
 use crate::env::machine::Machine;
 use crate::env::member::Process;
 use crate::plan::addresses::initial_member_id;
 
-/// Returns how long a healed cluster may fail to finish a task, while no member [catches up](super::catch_up).
-pub(crate) fn stall_timeout(env: &Env) -> Nanos {
-    /// The time for retries and back-offs.
-    const RETRY_TIME: Nanos = 30 * SECOND;
-    /// The time for elections, in election timeouts.
-    const ELECTION_TIMEOUTS: u64 = 20;
-    RETRY_TIME + ELECTION_TIMEOUTS * env.setup.knobs.election
-}
-
 impl Oracles {
     /// Returns the deadline for a task that a healed cluster began at this time. Each step of a catch-up moves it.
     pub(crate) fn deadline(&self, env: &Env, began: Nanos) -> Nanos {
-        began.max(self.catch_ups.latest_step()) + stall_timeout(env)
+        began.max(self.catch_ups.latest_step()) + env.stall_timeout
     }
 
     /// Checks that v2 nodes expire on time in a healed cluster.
@@ -73,10 +64,10 @@ impl Oracles {
         let members: Vec<String> = env.machines.iter().map(status).collect();
         let text = format!(
             "no progress on member {target:?} within {} ms after {since}:\n  {}{unfinished}",
-            stall_timeout(env) / MILLI,
+            env.stall_timeout / MILLI,
             members.join("\n  ")
         );
-        Oracle::Liveness.violation(text)
+        Oracle::Liveness.suspicion(text)
     }
 
     /// Describes a change of the membership, an exclusion, a feature level raise or a start that has not finished.

@@ -64,7 +64,7 @@ impl StatelessLeader {
             return Ok(());
         }
         let text = format!("no leader has had a state since time {} ms; member {member} leads now", since / MILLI);
-        Err(Oracle::Exclusion.violation(text))
+        Err(Oracle::Exclusion.suspicion(text))
     }
 }
 
@@ -76,7 +76,7 @@ fn transfer_time_max(env: &Env) -> Nanos {
 /// Checks that a member that has just started reports a lost state only if its state was destroyed.
 pub(crate) fn check_started_state(env: &mut Env, now: Nanos, member: usize, process: &Process) -> Verdict {
     let (raft, damage) = (process.replica().raft(), &mut env.machines[member].damage);
-    let fails = |text: &str| Err(Oracle::Recovery.violation(format!("member {member} {text}")));
+
     if !process.is_state_lost() {
         // If the log reaches back to the first entry, the member has replayed all of it, and its peers never learn of
         // the loss. Otherwise the member has a snapshot or a new incarnation.
@@ -86,13 +86,15 @@ pub(crate) fn check_started_state(env: &mut Env, now: Nanos, member: usize, proc
         return Ok(());
     }
     if damage.lost_log_start.is_none() {
-        return fails("believes that its state is lost");
+        let cause = process.load_error.as_deref().unwrap_or("the log does not continue it");
+        return Err(Oracle::Recovery.violation(format!("member {member} believes that its state is lost: {cause}")));
     }
     if process.boot_result != BootResult::Opened
         || raft.status().recovery_state != RecoveryState::Normal
         || raft.log_start() == LogIndex(0)
     {
-        return fails("waits without a state, although its log does not count");
+        let text = format!("member {member} waits without a state, although its log does not count");
+        return Err(Oracle::Recovery.suspicion(text));
     }
     env.totals.stateless_starts += 1;
     let epoch = env.machines[member].epoch;
@@ -126,7 +128,7 @@ pub(crate) fn check_single_exclusion(member: usize, alarms: impl Iterator<Item =
     match excluded.len() {
         0 | 1 => Ok(()),
         _ => Err(Oracle::Exclusion
-            .violation(format!("member {member} has applied alarms that exclude {excluded:?} at once"))),
+            .suspicion(format!("member {member} has applied alarms that exclude {excluded:?} at once"))),
     }
 }
 

@@ -48,13 +48,18 @@ impl Oracles {
                 let is_idle = !process.has_input() && machine.next_sync.is_none() && !raft.is_overloaded(sender);
                 let is_linked = env.is_connected(now, to, sender);
                 if is_idle && is_linked && !self.membership.is_removed(sender) {
-                    self.terms.check_message(to, raft.status(), sender, message)?;
+                    self.suspicions.tolerate(self.terms.check_message(to, raft.status(), sender, message))?;
                 }
                 if raft.status().role == Role::Leader {
                     // A read of old entries waits for a running sync. If that hangs, the `liveness` oracle requires a handover.
                     let is_reading = machine.next_sync.is_some() && raft.oldest_read_for_follower().is_some();
                     let is_ready = !is_reading && !process.can_apply() && !machine.damage.is_unreliable();
-                    self.replication.check_message(now, (to, raft, is_ready && is_linked), sender, message)?;
+                    self.suspicions.tolerate(self.replication.check_message(
+                        now,
+                        (to, raft, is_ready && is_linked),
+                        sender,
+                        message,
+                    ))?;
                 }
             }
             Summary::Short(PeerMessage::SnapshotAck { snapshot, sequence: u64::MAX, .. }) => {
@@ -82,7 +87,7 @@ impl Oracles {
             Summary::Short(PeerMessage::LeaderReply { request_id, boot_id, ref reply }) => {
                 let requester = Requester::Member { id: receiver, boot_id, request_id };
                 if let (Some(LeaderReply::KeptAlive(None)), Some(raft)) = (reply, env.raft_of(from)) {
-                    self.leases.check_renewal_refused(from, requester, raft.status().term)?;
+                    self.suspicions.tolerate(self.leases.check_renewal_refused(from, requester, raft.status().term))?;
                 }
                 self.leases.observe_renewal_reply(now, from, &requester);
             }
@@ -117,10 +122,15 @@ impl Oracles {
         env.situations.note_if(is_awaited, Situation::FollowerFromDisk);
         env.situations.note_if(raft.awaited_by(Reader::Applier).is_some(), Situation::ApplierFromDisk);
         if is_deep {
-            memory::check_log(member, raft, process.replica().applied_index())?;
+            self.suspicions.tolerate(memory::check_log(member, raft, process.replica().applied_index()))?;
         }
-        self.rules.check_turn(member, env.machines[member].clock.read(now), process)?;
-        self.leadership.check_quorum_contact(now, (member, id), raft.status(), raft.config_index())?;
+        self.suspicions.tolerate(self.rules.check_turn(member, env.machines[member].clock.read(now), process))?;
+        self.suspicions.tolerate(self.leadership.check_quorum_contact(
+            now,
+            (member, id),
+            raft.status(),
+            raft.config_index(),
+        ))?;
         let apply_lag = raft.status().commit.0.saturating_sub(process.replica().applied_index().0);
         let is_backlog_full = process.replica().is_backlog_full(failover::WRITE_BYTES_MAX);
         self.failover.observe_load(
@@ -133,23 +143,20 @@ impl Oracles {
             let processes = machines.map(|(_, machine)| Some((machine.process.as_ref()?, &machine.disk)));
             let followers =
                 processes.map(|running| running.map(|(process, disk)| (process.replica().raft(), disk.durable_log())));
-            self.consensus.check_leader(member, raft, &followers.collect::<Vec<_>>())?;
-            self.replication.check_match_indexes(member, raft)?;
-            if env.leader() == Some(member) {
-                self.promises.observe_backlog(now, process.replica().is_backlog_full(usize::MAX));
-            }
+            self.suspicions.tolerate(self.consensus.check_leader(member, raft, &followers.collect::<Vec<_>>()))?;
+            self.suspicions.tolerate(self.replication.check_match_indexes(member, raft))?;
             if let Some(reference) = &mut self.reference {
                 let known = reference.last_committed();
                 reference.lifetimes.observe_leader(raft, known);
             }
         }
-        check_durable(member, raft, &env.machines[member].disk.durable_log())?;
-        memory::check_commands(member, process)?;
+        self.suspicions.tolerate(check_durable(member, raft, &env.machines[member].disk.durable_log()))?;
+        self.suspicions.tolerate(memory::check_commands(member, process))?;
         if is_deep {
             process.replica().check_deep();
         }
         if raft.status().role == Role::Leader {
-            self.stateless_leader.check_leader_has_state(env, &self.catch_ups, now, member)
+            self.suspicions.tolerate(self.stateless_leader.check_leader_has_state(env, &self.catch_ups, now, member))
         } else {
             Ok(())
         }
@@ -204,7 +211,8 @@ impl Oracles {
             let machine = env.machine_of(id);
             let reference = self.reference.as_ref().expect("checked above");
             // A member that has been removed since may have raised the alarm before.
-            machine.map_or(Ok(()), |machine| self.space.check_alarm(reference, machine, id, at))?;
+            self.suspicions
+                .tolerate(machine.map_or(Ok(()), |machine| self.space.check_alarm(reference, machine, id, at)))?;
         }
         Ok(())
     }
@@ -229,11 +237,16 @@ impl Oracles {
             self.audit.observe_published(reference, member, published.applied, time);
             reference.check_published(member, published.applied, &published.view)?;
         }
-        self.rules.check_published(member, process, self.reference.as_ref())?;
+        self.suspicions.tolerate(self.rules.check_published(member, process, self.reference.as_ref()))?;
         if process.can_apply() {
             return Ok(());
         }
-        memory::check_versions(member, process, env.machines[member].versions_read(), env.machines.len())?;
+        self.suspicions.tolerate(memory::check_versions(
+            member,
+            process,
+            env.machines[member].versions_read(),
+            env.machines.len(),
+        ))?;
         if !self.deep_checks.are_rows_due(member, published.applied, published.view.compacted()) {
             return Ok(());
         }
@@ -247,11 +260,17 @@ impl Oracles {
             return Ok(());
         }
         let published = process.published();
-        memory::check_versions(member, process, env.machines[member].versions_read(), env.machines.len())?;
+        self.suspicions.tolerate(memory::check_versions(
+            member,
+            process,
+            env.machines[member].versions_read(),
+            env.machines.len(),
+        ))?;
         process.store().check_deep(&published.rows);
         reload::check(member, process.store(), &published.rows)?;
         let Some(reference) = &self.reference else { return Ok(()) };
-        reference.check_rows(member, published.applied, published.view.logical_bytes(), &published.rows)
+        let bytes = published.view.logical_bytes();
+        self.suspicions.tolerate(reference.check_rows(member, published.applied, bytes, &published.rows))
     }
 
     /// Checks that a member that has become ready is a voter.
@@ -259,7 +278,8 @@ impl Oracles {
         let Some(process) = &env.machines[member].process else { return Ok(()) };
         let raft = process.replica().raft();
         let config = raft.config_at(raft.status().commit).expect("the log has its last committed configuration");
-        self.restarts.check_vote(now, (raft.identity().member, raft.identity().incarnation), &config)
+        let own = (raft.identity().member, raft.identity().incarnation);
+        self.suspicions.tolerate(self.restarts.check_vote(now, own, &config))
     }
 
     /// Tries every open session on a member that has just become ready, because clients rarely happen to send the right

@@ -9,7 +9,7 @@ use super::{Oracle, Verdict};
 use crate::env::member::Process;
 
 fn leak(member: usize, what: &str) -> Verdict {
-    Err(Oracle::Memory.violation(format!("member {member} keeps {what}")))
+    Err(Oracle::Memory.suspicion(format!("member {member} keeps {what}")))
 }
 
 /// Checks the pending reads of a process on which a request has just timed out. The process has never led, so it holds
@@ -57,7 +57,7 @@ pub(crate) fn check_log(member: usize, raft: &Raft, applied: LogIndex) -> Verdic
 /// It exceeds the budget, keeps a charge for nothing, queues events without a charge, lets a call wait without end, or
 /// refuses a call that it could serve.
 pub fn check_budget(member: usize, process: &Process) -> Verdict {
-    process.budget_violation().map_or(Ok(()), |what| Err(Oracle::Memory.violation(format!("member {member} {what}"))))
+    process.budget_violation().map_or(Ok(()), |what| Err(Oracle::Memory.suspicion(format!("member {member} {what}"))))
 }
 
 /// Checks the number of row versions that an idle applier keeps open.

@@ -6,7 +6,7 @@ use super::Violation;
 
 /// Defines [`Oracle`] from a list of variants, each with its promise, its name and the files that report its violations.
 macro_rules! oracles {
-    ($($(#[doc = $promise:literal])+ $variant:ident = $name:literal in [$($file:literal),+ $(,)?],)+) => {
+    ($($(#[doc = $promise:literal])+ $variant:ident = $name:literal in [$($file:literal),* $(,)?],)+) => {
         /// A promise of the cluster that the simulator checks.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         #[non_exhaustive]
@@ -27,7 +27,9 @@ macro_rules! oracles {
             }
 
             /// Returns the promise, in a few sentences.
-            pub(crate) fn promise(self) -> &'static str {
+            #[doc(hidden)]
+            #[must_use]
+            pub fn promise(self) -> &'static str {
                 match self {
                     $(Self::$variant => concat!($($promise),+).trim(),)+
                 }
@@ -36,7 +38,7 @@ macro_rules! oracles {
             #[cfg(test)]
             fn files(self) -> &'static [&'static str] {
                 match self {
-                    $(Self::$variant => &[$($file),+],)+
+                    $(Self::$variant => &[$($file),*],)+
                 }
             }
         }
@@ -90,7 +92,7 @@ oracles! {
     Reload = "reload" in ["oracles/reload.rs"],
     /// Automatic compaction keeps the configured history, and never lowers the compacted revision.
     Compaction = "compaction" in ["oracles/reference.rs"],
-    /// Responses are strictly serializable; all members create the same revisions, each once.
+    /// No acknowledged write is lost. Responses are strictly serializable, and each revision is created once.
     History = "history" in [
         "migration/oracles.rs",
         "oracles/failover.rs",
@@ -183,6 +185,7 @@ oracles! {
     Liveness = "liveness" in [
         "final_phase.rs",
         "final_phase/outage.rs",
+        "final_phase/overdue.rs",
         "modes/liveness/bench.rs", "modes/liveness/black_hole.rs", "modes/liveness/dead_connections.rs",
         "modes/liveness/lasting_faults.rs", "modes/liveness/placement.rs",
         "modes/liveness/services.rs",
@@ -251,13 +254,14 @@ oracles! {
     /// In every small run, clients see one linearizable history, and all members serve soon after the last fault.
     SmallRuns = "small-runs" in ["components/explore.rs"],
     /// While faults last, a healthy majority elects a leader and serves its clients, and healthy members catch up.
-    Promises = "promises" in ["oracles/promises.rs"],
+    /// No run reports this name, because [`Oracle::Liveness`] checks the promise.
+    Promises = "promises" in [],
     /// After the faults and the load, a member keeps no hold, waiter, reservation, refusal or back-off.
     Rest = "rest" in ["oracles/rest.rs"],
 }
 
 impl Oracle {
-    /// Returns a violation of this oracle's promise. `text` describes what happened.
+    /// Returns a [contradiction](super::Class::Contradiction) of this oracle's promise. `text` describes what happened.
     #[must_use]
     pub fn violation(self, text: impl Into<String>) -> Violation {
         Violation::new(self.name(), text)
@@ -291,8 +295,9 @@ mod tests {
                 let code: String = text.split("#[cfg(test)]\nmod tests {").next().unwrap().split_whitespace().collect();
                 let file = path.strip_prefix(source).unwrap().to_str().unwrap();
                 assert!(file == "oracles/oracle.rs" || !code.contains("Violation::new("), "{file} bypasses `Oracle`");
+                let calls = [".violation(", ".suspicion("].into_iter().flat_map(|call| code.match_indices(call));
                 for (at, _) in
-                    code.match_indices(".violation(").filter(|(at, it)| !code[at + it.len()..].starts_with(')'))
+                    calls.filter(|(at, it)| file != "oracles/class.rs" && !code[at + it.len()..].starts_with(')'))
                 {
                     let (_, variant) = code[..at].rsplit_once("Oracle::").expect("a variant comes first");
                     found.entry(variant.into()).or_default().insert(file.into());
@@ -304,7 +309,8 @@ mod tests {
     #[test]
     fn the_table_lists_all_oracles_and_where_they_are_checked() {
         let files = |oracle: &Oracle| oracle.files().iter().map(|file| (*file).to_owned()).collect();
-        let table: Files = Oracle::ALL.iter().map(|oracle| (format!("{oracle:?}"), files(oracle))).collect();
+        let running = Oracle::ALL.iter().filter(|oracle| !oracle.files().is_empty());
+        let table: Files = running.map(|oracle| (format!("{oracle:?}"), files(oracle))).collect();
         let (source, mut found) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), Files::new());
         scan(&source, &source, &mut found);
         assert_eq!(table, found);

@@ -61,6 +61,10 @@ fn violation(text: String) -> Verdict {
     Err(Oracle::Proxy.violation(text))
 }
 
+fn suspicion(text: String) -> Verdict {
+    Err(Oracle::Proxy.suspicion(text))
+}
+
 impl StreamChecker {
     /// Records whether the member on a machine could serve the proxy now.
     pub fn observe_member(&mut self, now: Nanos, member: usize, is_serving: bool) {
@@ -151,7 +155,7 @@ impl StreamChecker {
         if is_justified {
             return Ok(());
         }
-        violation(format!("the stream of {client:?} ends with \"{status}\"; serving (member, since): {serving:?}"))
+        suspicion(format!("the stream of {client:?} ends with \"{status}\"; serving (member, since): {serving:?}"))
     }
 
     /// Checks at the end of a run that no request waits for its answer.
@@ -161,11 +165,11 @@ impl StreamChecker {
     pub fn check_answered(&self, now: Nanos) -> Verdict {
         for (client, stream) in &self.streams {
             if let Some((_, create)) = stream.creations.front().filter(|(at, _)| at + IDLE_TIME_MIN < now) {
-                return violation(format!("{client:?} has received no answer to {create:?}"));
+                return suspicion(format!("{client:?} has received no answer to {create:?}"));
             }
             let is_overdue = |at: &&Nanos| (ANSWER_TIME_MAX..IDLE_TIME_MIN).contains(&(now - **at));
             if let Some(at) = stream.progress_requests.iter().find(is_overdue) {
-                return violation(format!("{client:?} has received no answer to its progress request at {at} ns"));
+                return suspicion(format!("{client:?} has received no answer to its progress request at {at} ns"));
             }
         }
         Ok(())

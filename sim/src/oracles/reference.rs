@@ -587,7 +587,7 @@ impl Reference {
     pub fn check_leases_expired(&self) -> Verdict {
         let Some((lease, ttl)) = self.model.leases().first_key_value() else { return Ok(()) };
         let text = format!("lease {lease}, granted for {} s and no longer renewed, has not expired", ttl.0);
-        Err(Oracle::Lease.violation(text))
+        Err(Oracle::Lease.suspicion(text))
     }
 
     fn state(&self, at: LogIndex) -> &State {

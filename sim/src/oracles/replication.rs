@@ -105,7 +105,7 @@ impl Replication {
             status.term,
             follower.neglected / MILLI
         );
-        Err(Oracle::Replication.violation(text))
+        Err(Oracle::Replication.suspicion(text))
     }
 
     /// Checks a leader's match indexes after a step.
@@ -122,7 +122,7 @@ impl Replication {
                     "member {leader} has match index {} for {}, which has acknowledged {acknowledged} in term {term}",
                     matched.index, matched.member
                 );
-                return Err(Oracle::Replication.violation(text));
+                return Err(Oracle::Replication.suspicion(text));
             }
         }
         Ok(())

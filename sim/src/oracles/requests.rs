@@ -125,12 +125,18 @@ impl Oracles {
             self.disk_space.observe_cluster(env, now);
             self.space.observe_room(self.disk_space.cluster_room(now));
         }
-        if self.space.check_disk((call.client, call.call), answer)? {
+        let may_refuse = self.space.check_disk((call.client, call.call), answer);
+        if may_refuse.or_else(|suspicion| self.suspicions.raise(suspicion).map(|()| true))? {
             self.audit.observe_short_disk(call.client, call.call);
         }
         self.space.observe_answer(now, (call.client, call.call), applied, answer);
         let time = env.machines[member].clock.read(now);
-        self.audit.check_answer(reference, (call.client, call.call), (member, applied, time), answer)
+        self.suspicions.tolerate(self.audit.check_answer(
+            reference,
+            (call.client, call.call),
+            (member, applied, time),
+            answer,
+        ))
     }
 
     /// Records the tokens that a member has looked up for watch streams, and checks the watches that it allowed or

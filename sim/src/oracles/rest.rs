@@ -32,7 +32,7 @@ impl Rest {
             let kept = self.0.entry(member).or_insert_with(|| found.clone());
             kept.retain(|field| found.contains(field));
             if is_due(member) && !kept.is_empty() {
-                return Err(Oracle::Rest.violation(format!("member {member} is idle, but never clears {kept:?}")));
+                return Err(Oracle::Rest.suspicion(format!("member {member} is idle, but never clears {kept:?}")));
             }
             is_at_rest &= kept.is_empty();
         }

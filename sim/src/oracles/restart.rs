@@ -102,7 +102,7 @@ impl Restarts {
             return Ok(());
         }
         let text = format!("member {member} reports ready before its name and client URLs are published: {boot:?}");
-        Err(Oracle::Published.violation(text))
+        Err(Oracle::Published.suspicion(text))
     }
 
     /// Checks that `member`, which has just become ready, is a voter in `config`, its last committed configuration.
@@ -121,7 +121,7 @@ impl Restarts {
         if votes || boot.was_learner || now >= boot.started + RECORD_WAIT_MIN {
             return Ok(());
         }
-        Err(Oracle::Voting.violation(format!("member {member} reports ready before it votes in {config:?}")))
+        Err(Oracle::Voting.suspicion(format!("member {member} reports ready before it votes in {config:?}")))
     }
 
     /// Checks that `member` was right to reject `token`, whose session is open according to the log. Sessions expire

@@ -53,7 +53,7 @@ fn abridged(value: &impl Debug) -> String {
 fn verdict(member: usize, check: Result<(), &str>) -> Verdict {
     match check {
         Err(rule) if !IS_IGNORED.load(Ordering::Relaxed) => {
-            Err(Oracle::Rules.violation(format!("member {member} breaks the rule that {rule}")))
+            Err(Oracle::Rules.suspicion(format!("member {member} breaks the rule that {rule}")))
         }
         _ => Ok(()),
     }

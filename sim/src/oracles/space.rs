@@ -116,7 +116,7 @@ impl Space {
         *accepted += u64::from(uses_margin);
         if uses_margin && *accepted > SMALL_WRITES_MAX + request.arrived / (120 * SECOND) {
             let text = format!("member {} accepts a write although no quorum has room: {request:?}", request.member);
-            return Err(Oracle::Space.violation(text));
+            return Err(Oracle::Space.suspicion(text));
         }
         let is_refused = answer.as_ref().is_err_and(|status| *status == Error::NoSpace.into());
         self.disk_refusals += u64::from(is_refused && !request.is_disk_ample);
@@ -185,6 +185,6 @@ impl Space {
         let requests: Vec<_> = self.pending.values().filter(|request| request.member == member).collect();
         let text =
             format!("member {member} raises NOSPACE at {at}, but the quota {quota} has space for all of {requests:?}");
-        Err(Oracle::Space.violation(text))
+        Err(Oracle::Space.suspicion(text))
     }
 }

@@ -103,7 +103,7 @@ impl Starvation {
             Some((since, before)) if is_timeout && id <= before => {
                 let text =
                     format!("request {id} timed out on member {member}, which has served other requests since {since}");
-                Err(Oracle::Starvation.violation(text))
+                Err(Oracle::Starvation.suspicion(text))
             }
             _ => Ok(()),
         }

@@ -52,6 +52,6 @@ impl Terms {
         if *ignored <= IGNORED_MAX {
             return Ok(());
         }
-        Err(Oracle::Terms.violation(format!("member {member} in term {term} keeps ignoring {message} of {from}")))
+        Err(Oracle::Terms.suspicion(format!("member {member} in term {term} keeps ignoring {message} of {from}")))
     }
 }

@@ -201,7 +201,7 @@ impl V2 {
                 if self.model.has_timers() && now > since.max(caught_up) + TTL_MAX * SECOND + LATENESS_MAX =>
             {
                 let text = format!("nodes outlive their TTL under a leader that is stable since {since}");
-                Err(Oracle::V2.violation(format!("{text}: {:?}", self.model)))
+                Err(Oracle::V2.suspicion(format!("{text}: {:?}", self.model)))
             }
             _ => Ok(()),
         }
@@ -216,7 +216,7 @@ impl V2 {
             return Ok(is_settled);
         }
         let text = if is_done { "the log still gets v2 commands" } else { "nodes remain" };
-        Err(Oracle::V2.violation(format!("{text}, long after the clients have stopped: {:?}", self.model)))
+        Err(Oracle::V2.suspicion(format!("{text}, long after the clients have stopped: {:?}", self.model)))
     }
 
     /// Returns whether there are nodes, and none of them has a TTL.

@@ -369,7 +369,7 @@ fn unhex(text: &str) -> Result<Bytes, ParseError> {
 pub fn describe(rpc: Rpc, bytes: &Bytes) -> String {
     let op = match decode_request(rpc, bytes) {
         Some(RequestKind::Task(Task::Op(op))) => op,
-        Some(RequestKind::Task(Task::Background(task))) => return format!("{task:?}"),
+        Some(RequestKind::Task(Task::Background(task))) => return task.describe(),
         Some(RequestKind::KeepAlive(lease)) => return format!("lease keep-alive {}", lease.0),
         Some(RequestKind::TimeToLive(lease)) => return format!("lease timetolive {}", lease.0),
         None => return format!("{rpc:?}"),
@@ -448,6 +448,7 @@ fn describe_keys(range: &KeyRange) -> String {
     match range {
         KeyRange::Key(key) => text(&key.0),
         KeyRange::Bounded { start, end } => format!("[{}, {})", text(&start.0), text(&end.0)),
+        KeyRange::From(start) if start[..] == [0] => "(all keys)".into(),
         KeyRange::From(start) => format!("[{}, ..)", text(&start.0)),
     }
 }

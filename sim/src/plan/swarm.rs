@@ -23,6 +23,8 @@ mod draw;
 mod failover;
 mod faults;
 mod migration;
+mod mode;
+mod no_fsync;
 mod pace;
 pub mod policies;
 pub mod proxy;
@@ -332,7 +334,7 @@ impl Setup {
         let members = choices.members.unwrap_or(members);
         let mut policies = Policies::draw(seed);
         if choices.has_small_disks {
-            policies.quota_bytes = Some(small_disks::QUOTA_BYTES);
+            policies.quota_bytes = Some(mode::SMALL_DISKS_QUOTA_BYTES);
             policies.uses_reference = true;
         }
         let (churn, more_clocks) = draw::churn(seed, members, &policies);
@@ -379,6 +381,9 @@ impl Setup {
             future: None,
             script: None,
         };
+        if choices.skips_fsync {
+            setup.skip_fsync(choices.faults.is_some());
+        }
         if setup.latencies.apply >= MILLI {
             // Each read of history takes a turn of the applier. With one revision per read, watchers would never catch
             // up.
@@ -484,8 +489,11 @@ impl Setup {
                 | Fault::IsolateLeaders { .. } => 0,
             };
             let wrong = match scheduled.fault {
-                fault if self.is_migration() && !self.fits_migration(fault) => {
+                fault if self.is_migration() && self.needs_rebuild_or_upgrade(fault) => {
                     Some("a migration supports neither damaged members nor other feature levels")
+                }
+                fault if self.skips_fsync() && self.needs_rebuild_or_upgrade(fault) => {
+                    Some("a run without syncs supports neither damaged members nor other feature levels")
                 }
                 Fault::SlowDisk { factor: 0, .. } | Fault::SlowApply { factor: 0, .. } => {
                     Some("the factor must not be 0")

@@ -5,7 +5,9 @@ use quorate_jepsen::witness::Witness;
 
 use super::World;
 use crate::devices::time::Nanos;
-use crate::oracles::Verdict;
+use crate::oracles::class::Tolerance;
+use crate::oracles::panics::catch_panic;
+use crate::oracles::{Class, Verdict, Violation};
 
 impl World {
     /// Checks and prunes the history, if it has grown enough since the last check.
@@ -18,7 +20,7 @@ impl World {
         if !self.oracles.checked.is_due(&self.oracles.history.recorded) || self.final_phase.old_images.are_taken() {
             return Ok(());
         }
-        let is_pruned = match self.oracles.checked.check_history(&self.oracles.history)? {
+        let is_pruned = match self.check_history()? {
             Some(witness) => {
                 self.check_notifications(self.truth(&witness))?;
                 self.oracles.prune_history(&mut self.env, now, witness, self.actors.oldest_awaited_revision())
@@ -35,13 +37,36 @@ impl World {
     /// Completes the totals, and runs the checks that need the end of the history.
     pub(crate) fn check_whole_run(&mut self) -> Verdict {
         self.oracles.collect_totals(&mut self.env);
-        let Some(witness) = self.oracles.checked.check_history(&self.oracles.history)? else {
+        let Some(witness) = self.check_history()? else {
             self.env.totals.undecided += 1;
             return Ok(());
         };
         let truth = self.truth(&witness);
         self.check_notifications(truth)?;
         self.actors.check_complete(&mut self.env, &mut self.oracles, truth, self.final_phase.probe.last_read)
+    }
+
+    /// Returns the violation that the run reports after it has ended with `verdict`, and its time.
+    pub(crate) fn conclude(&mut self, mut verdict: Verdict) -> Option<(Violation, Nanos)> {
+        let may_hide_contradiction = |violation: &Violation| match self.oracles.suspicions.tolerance {
+            Tolerance::None => false,
+            Tolerance::Suspicions => violation.class() == Class::Suspicion,
+            Tolerance::Internals => true,
+        };
+        // The run has stopped early, but what its clients have seen so far must still be possible.
+        if verdict.as_ref().is_err_and(may_hide_contradiction) && !self.final_phase.is_over() {
+            verdict = catch_panic(|| self.check_history().map(drop)).and(verdict);
+        }
+        let at = self.contradicted_at.unwrap_or(self.now());
+        self.oracles.suspicions.conclude(verdict, at)
+    }
+
+    /// Returns an order of operations that explains the history so far, or `None` if the checker reached its limits.
+    fn check_history(&mut self) -> Result<Option<Witness>, Violation> {
+        self.oracles.checked.check_history(&self.oracles.history).map_err(|(violation, at)| {
+            self.contradicted_at = at;
+            violation
+        })
     }
 
     fn truth<'a>(&self, witness: &'a Witness) -> Truth<'a> {

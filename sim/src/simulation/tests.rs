@@ -5,6 +5,7 @@ use std::sync::Arc;
 use quorate_core::Incarnation;
 
 use super::World;
+use super::embedding::embedded_setup;
 use crate::devices::time::{MILLI, SECOND};
 use crate::env::machine::CrashKind;
 use crate::env::recorder::Recording;
@@ -12,9 +13,11 @@ use crate::nemesis::faults::{apply_fault, heal_all};
 use crate::nemesis::state_damage::{lose_state, may_lose_state};
 use crate::oracles::divergence::check_answer_allowed;
 use crate::oracles::lost_state::is_excluded_by_cluster;
+use crate::oracles::panics::on_own_thread;
 use crate::oracles::quorum_budget::may_lose_disk;
+use crate::oracles::{Class, Violation};
 use crate::plan::schedule::Fault;
-use crate::plan::swarm::Setup;
+use crate::plan::swarm::{Choices, Setup};
 
 /// Three healthy members whose logs are compacted.
 fn world() -> World {
@@ -113,7 +116,8 @@ fn v2_clients_write_read_and_watch_while_nodes_expire() {
     for setup in setups.take(3) {
         let seed = setup.seed;
         let mut world = World::new(Arc::new(setup), Recording::default());
-        assert_eq!(world.run(), Ok(()), "seed {seed}");
+        let verdict = world.run();
+        assert_eq!(world.conclude(verdict), None, "seed {seed}");
         checked.extend(world.oracles.v2().checked.keys().copied());
     }
     for kind in ["writes", "rejected writes", "quorum reads", "local reads", "watch events", "expiries"] {
@@ -132,4 +136,35 @@ fn a_step_of_the_final_phase_that_never_ends_is_a_violation() {
         world.advance(second * SECOND).err()
     });
     assert!(violation.expect("the run ends").to_string().contains("its final phase has been at Draining"));
+}
+
+/// Runs `seed` with deadlines that a correct cluster cannot meet. Returns its violation, and whether it has reached its end.
+fn run_impatiently(seed: u64) -> (Violation, bool) {
+    on_own_thread(move || {
+        let mut world = World::planned(Setup::generate(seed, Choices::default()).into(), Recording::default());
+        world.env.stall_timeout = seed % 4 * 100 * MILLI;
+        let verdict = world.run();
+        (world.conclude(verdict).expect("a deadline is missed").0, world.final_phase.is_over())
+    })
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: simulates several runs")]
+fn a_run_continues_after_a_missed_deadline_and_a_correct_cluster_has_no_contradiction() {
+    for seed in (0..120).step_by(4).chain([1, 5, 9]) {
+        let (violation, is_over) = run_impatiently(seed);
+        assert!(violation.class() == Class::Suspicion && is_over, "seed {seed}: {violation}");
+    }
+}
+
+#[test]
+fn a_cluster_that_never_recovers_is_a_contradiction() {
+    let mut setup = embedded_setup(0, 1, 1, Vec::new()).expect("a valid size");
+    setup.duration = 2 * SECOND;
+    let mut world = World::planned(setup.into(), Recording::default());
+    world.env.machines[0].applier_stalled_until = 10_000 * SECOND;
+    let verdict = world.run();
+    let (violation, _) = world.conclude(verdict).expect("the member applies nothing");
+    assert_eq!(violation.class(), Class::Contradiction, "{violation}");
+    assert!(violation.text.starts_with("the cluster has not recovered 300 s after a deadline: "), "{violation}");
 }

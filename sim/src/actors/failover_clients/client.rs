@@ -198,7 +198,11 @@ impl Client {
             self.jobs.iter_mut().filter(|job| job.began > now).for_each(|job| (job.began, job.due) = (now, now));
         }
         if let Some((_, lease)) = self.lease.take_if(|(_, lease)| now >= lease.expires()) {
-            context.oracles.failover.check_lost_lease(number, now.0, lease.expires().0)?;
+            context.oracles.suspicions.tolerate(context.oracles.failover.check_lost_lease(
+                number,
+                now.0,
+                lease.expires().0,
+            ))?;
         }
         self.endpoints.poll(context);
         for mut job in std::mem::take(&mut self.jobs) {
@@ -246,7 +250,9 @@ impl Client {
             Ended::Forbidden if self.is_finishing => return Ok(None),
             Ended::Forbidden | Ended::Refused | Ended::Failed => {
                 if !matches!(ended, Ended::Refused) {
-                    context.oracles.failover.check_failed_call(self.endpoints.number, job.kind, job.began.0)?;
+                    let verdict =
+                        context.oracles.failover.check_failed_call(self.endpoints.number, job.kind, job.began.0);
+                    context.oracles.suspicions.tolerate(verdict)?;
                 }
                 if let (Work::Renew(_), Some((_, lease))) = (job.work, &mut self.lease) {
                     lease.failed(now);
@@ -280,7 +286,11 @@ impl Client {
                 if reply.ttl > 0 {
                     self.lease = Some((id, Lease::new(job.began, reply.ttl)));
                 } else if let Some((_, lease)) = self.lease.take() {
-                    oracle.check_lost_lease(self.endpoints.number, now, lease.expires().0)?;
+                    context.oracles.suspicions.tolerate(oracle.check_lost_lease(
+                        self.endpoints.number,
+                        now,
+                        lease.expires().0,
+                    ))?;
                 }
             }
         }

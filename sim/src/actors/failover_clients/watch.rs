@@ -55,7 +55,8 @@ impl Watch {
         if let Some((member, _)) = self.connection.stream() {
             self.stepped_at = self.stepped_at.max(oracles.catch_ups.latest_step_of_watchers(member));
         }
-        oracles.failover.check_watch(client, now, self.next(), self.stepped_at)
+        let has_delivered = oracles.failover.check_watch(client, now, self.next(), self.stepped_at);
+        has_delivered.or_else(|late| oracles.suspicions.raise(late).map(|()| false))
     }
 
     /// Whether `subscription` is the open stream.

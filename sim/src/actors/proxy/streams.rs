@@ -214,7 +214,7 @@ impl Proxy {
                 return Ok(next_request(self, client));
             }
             Output::End(client, status) => {
-                self.stream_checker.check_end(now, client, &status)?;
+                oracles.suspicions.tolerate(self.stream_checker.check_end(now, client, &status))?;
                 env.totals.proxy.streams_ended += 1;
                 env.break_stream(now, remove_client(self, client));
             }

@@ -65,31 +65,20 @@ pub(super) struct Contender {
     /// The time of the next keep-alive, unless the client lets its lease expire.
     renew_at: Option<Nanos>,
     call: Option<OpenCall>,
-    /// Since when the open call has been entitled to the lock.
-    first_since: Option<Nanos>,
     /// The value of its next campaign.
     value: &'static str,
 }
 
 impl Contender {
     pub(super) fn new(number: usize, is_election: bool) -> Self {
-        Self {
-            number,
-            is_election,
-            stage: Stage::Grant,
-            lease: LeaseId(0),
-            renew_at: None,
-            call: None,
-            first_since: None,
-            value: "runs",
-        }
+        Self { number, is_election, stage: Stage::Grant, lease: LeaseId(0), renew_at: None, call: None, value: "runs" }
     }
 
     pub(super) fn is_done(&self) -> bool {
         self.stage == Stage::Done
     }
 
-    pub(super) fn step(&mut self, context: &mut Context<'_>) -> Verdict {
+    pub(super) fn step(&mut self, context: &mut Context<'_>) {
         if self.renew_at.is_some_and(|at| at <= context.now) {
             self.renew_at = Some(context.now + RENEWAL_INTERVAL);
             context.call(self.number, Rpc::LeaseKeepAlive, &pb::LeaseKeepAliveRequest { id: self.lease.0 });
@@ -97,10 +86,6 @@ impl Contender {
         let is_final = context.env.stage.is_final();
         let is_first =
             self.call.is_some() && self.stage == Stage::Acquire && context.oracles.locks.is_first(&key_of(self.lease));
-        self.first_since = is_first.then(|| self.first_since.unwrap_or(context.now));
-        if let Some((call, since)) = self.call.zip(self.first_since) {
-            context.oracles.promises.check_waiter(context.env, context.now, call.member, since)?;
-        }
         match self.call {
             Some(call) if context.now > call.deadline => {
                 // After the faults, or as the first in the queue, the client keeps waiting, so that a lost wake-up shows.
@@ -114,7 +99,6 @@ impl Contender {
             None if self.stage == Stage::Grant && context.rng.chance(7, 8) => {}
             None => self.call = self.send(context),
         }
-        Ok(())
     }
 
     fn send(&mut self, context: &mut Context<'_>) -> Option<OpenCall> {

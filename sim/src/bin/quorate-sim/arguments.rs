@@ -1,7 +1,8 @@
 //! The command line. `--help` and `docs/reference/quorate-sim.md` are both generated from these definitions.
 
-use std::num::ParseIntError;
+use std::num::{NonZero, ParseIntError};
 use std::path::PathBuf;
+use std::thread;
 use std::time::Duration;
 
 use clap::builder::RangedU64ValueParser;
@@ -44,8 +45,8 @@ pub(crate) struct Arguments {
     /// With `--seeds`, continue after a failure, and list all failed seeds at the end
     #[arg(long, conflicts_with = "seed")]
     pub(crate) keep_going: bool,
-    /// With `--seeds`, leave out the component tests and the runs of `liveness` that the seeds choose. `--faults` and
-    /// `--require-marks` imply this
+    /// With `--seeds`, leave out the component tests and the runs of `liveness` that the seeds choose. `--faults`,
+    /// `--unsafe-no-fsync` and `--require-marks` imply this
     #[arg(long, conflicts_with = "seed")]
     pub(crate) no_side_runs: bool,
     /// Fail if a required coverage mark (a rare branch of the code) was never reached. Needs a build with
@@ -112,6 +113,20 @@ pub(crate) struct ResultFiles {
     pub(crate) junit: Option<PathBuf>,
 }
 
+// The number of threads of a command that uses the whole machine by default.
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct AllCores {
+    /// Run this many seeds in parallel. The default is the number of cores
+    #[arg(long)]
+    jobs: Option<usize>,
+}
+
+impl AllCores {
+    pub(crate) fn get(self) -> usize {
+        self.jobs.unwrap_or_else(|| thread::available_parallelism().map_or(1, NonZero::get))
+    }
+}
+
 // The flags that override the choices of a seed.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct ShapeArguments {
@@ -127,10 +142,21 @@ pub(crate) struct ShapeArguments {
     /// Give the members small disks, and let clients take backups. By default, a sixth of the seeds do
     #[arg(long)]
     pub(crate) small_disks: bool,
+    /// Let the members acknowledge writes without syncing them, like the server's flag of this name. A power cut then loses
+    /// acknowledged writes, so this shows what a failure looks like
+    #[arg(long, conflicts_with = "small_disks")]
+    pub(crate) unsafe_no_fsync: bool,
     /// Run the members as nodes of `madsim`, or on the simulator's own `queue`, which is faster. The default is `madsim`
     /// if this build contains it. With `--schedule`, it is the scheduler that the file names, or else `queue`
     #[arg(long, value_name = "NAME")]
     pub(crate) scheduler: Option<Scheduler>,
+}
+
+impl ShapeArguments {
+    /// Whether the seeds may have side runs, which would ignore the chosen faults and the lack of syncs.
+    pub(crate) fn allows_side_runs(self) -> bool {
+        self.faults.is_none() && !self.unsafe_no_fsync
+    }
 }
 
 fn faults_help() -> String {
@@ -143,6 +169,14 @@ fn faults_help() -> String {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    /// Search fresh seeds on all cores, and shrink and draw a failure. Use this command in CI
+    ///
+    /// The search fails on a contradiction, and on a suspicion that recurs far more often than on correct code. It lists
+    /// the other suspicions with their commands.
+    ///
+    /// It leaves a Markdown summary, JUnit and JSON results, and its counters in one directory. After a failure, the
+    /// directory also has the shrunk schedule and the report, and the last 25 lines of the output explain the failure.
+    Search(SearchArguments),
     /// Run a large range of seeds, split across machines and resumable
     ///
     /// A campaign runs the seeds in pieces of 50, and checks the first tenth of each piece for determinism. It records
@@ -189,6 +223,35 @@ pub(crate) enum Command {
     /// A deviation is one fault or one unusual order, such as a late message, a held sync or a crash. A failure prints a
     /// scenario that repeats it.
     Explore(ExploreArguments),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SearchArguments {
+    /// Start no further seed after this many minutes, such as 10 or 0.5. The default is 10, or no limit with `--seeds`
+    #[arg(long, value_name = "M", value_parser = positive_minutes)]
+    pub(crate) minutes: Option<Duration>,
+    /// Let this commit hash choose the seeds, so that each search of a commit starts with the same ones
+    #[arg(long, value_name = "HASH", value_parser = commit, conflicts_with = "seeds")]
+    pub(crate) commit: Option<u64>,
+    /// Run the seeds from A up to but not including B, instead of fresh ones
+    #[arg(long, value_name = "A..B")]
+    pub(crate) seeds: Option<Seeds>,
+    /// Run only the seeds that leave the remainder I when divided by N
+    #[arg(long, value_name = "I/N", default_value = "0/1")]
+    pub(crate) shard: Shard,
+    /// Write the results to this directory, and replace those of an earlier search
+    #[arg(long, value_name = "DIR", default_value = "sim-results")]
+    pub(crate) out: PathBuf,
+    /// Stop shrinking a failed run after this many CPU seconds
+    #[arg(long, value_name = "SECONDS", default_value_t = 60.0, value_parser = positive_seconds)]
+    pub(crate) shrink_cpu: f64,
+    #[command(flatten)]
+    pub(crate) jobs: AllCores,
+    /// Enable this mutant (a deliberately planted bug), for example R41. Needs a build with `--features mutants`
+    #[arg(long, value_name = "NAME")]
+    pub(crate) mutant: Option<String>,
+    #[command(flatten)]
+    pub(crate) shape: ShapeArguments,
 }
 
 #[derive(Debug, Args)]
@@ -321,9 +384,8 @@ pub(crate) struct CampaignArguments {
     /// Print all counters and coverage marks on a terminal. A pipe or a file always gets them
     #[arg(long, short)]
     pub(crate) verbose: bool,
-    /// Run this many seeds in parallel. The default is the number of cores
-    #[arg(long)]
-    pub(crate) jobs: Option<usize>,
+    #[command(flatten)]
+    pub(crate) jobs: AllCores,
     #[command(flatten)]
     pub(crate) results: ResultFiles,
     #[command(flatten)]
@@ -376,6 +438,17 @@ fn duration() -> RangedU64ValueParser {
 fn positive_seconds(text: &str) -> Result<f64, &'static str> {
     let seconds = text.parse().ok().filter(|seconds: &f64| seconds.is_finite() && *seconds > 0.0);
     seconds.ok_or("expected a number of seconds greater than 0")
+}
+
+fn positive_minutes(text: &str) -> Result<Duration, &'static str> {
+    let minutes = positive_seconds(text).ok().and_then(|minutes| Duration::try_from_secs_f64(60.0 * minutes).ok());
+    minutes.ok_or("expected a number of minutes greater than 0")
+}
+
+/// Returns the number in the first seven digits of a commit hash, so that its short form gives the same number.
+fn commit(text: &str) -> Result<u64, &'static str> {
+    let digits = text.get(..7).filter(|_| text.bytes().all(|byte| byte.is_ascii_hexdigit()));
+    digits.and_then(|digits| u64::from_str_radix(digits, 16).ok()).ok_or("expected at least 7 hexadecimal digits")
 }
 
 /// Parses a time limit. An empty value means no limit, so that a script can pass a variable that is not set.

@@ -13,9 +13,8 @@ mod summary;
 mod tally;
 
 use std::io::Write;
-use std::num::NonZero;
 use std::path::Path;
-use std::{env, fs, thread};
+use std::{env, fs};
 
 use anyhow::Context as _;
 use quorate_sim::trace::Digest;
@@ -40,7 +39,7 @@ pub(crate) fn run(arguments: &CampaignArguments, out: &mut impl Write) -> anyhow
     let code = arguments.code.clone().map_or_else(|| hash_of(&program), Ok)?;
     let replay = Replay::of_shape(shape);
     let ledger = Ledger::create(&arguments.ledger, &code, &replay)?;
-    let jobs = arguments.jobs.unwrap_or_else(|| thread::available_parallelism().map_or(1, NonZero::get));
+    let jobs = arguments.jobs.get();
     let results = Results::start(arguments.results.clone(), replay.scheduler, plan::count(seeds, shard))?;
     let launcher = Launcher { program: &program, ledger: &ledger, results: &results, jobs, replay, verbose };
 

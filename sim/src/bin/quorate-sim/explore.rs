@@ -37,7 +37,7 @@ pub(crate) fn run(arguments: &ExploreArguments, out: &mut impl Write) -> anyhow:
         let results = Vec::from_iter(results.into_inner().expect("no holder panics").into_values());
         results.iter().flat_map(|it| &it.log).filter(|_| arguments.log).try_for_each(|line| writeln!(out, "{line}"))?;
         if let Some((violation, replay)) = results.iter().find_map(|it| it.failure.as_ref()) {
-            writeln!(out, "{} FAILED at k={k}: {violation}", scenario.name)?;
+            writeln!(out, "{} FAILED at k={k}: {}", scenario.name, verdict::with_class(violation))?;
             write!(out, "To repeat the run, pass a file with these lines to --scenario:\n\n{replay}")?;
             return Ok(false);
         }

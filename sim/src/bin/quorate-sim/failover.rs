@@ -8,7 +8,7 @@ use quorate_sim::failover::{self, Counts};
 
 use crate::arguments::FailoverArguments;
 use crate::progress::Progress;
-use crate::verdict;
+use crate::{replay, verdict};
 
 /// Runs the seeds, and returns whether all checks passed.
 pub(crate) fn run(
@@ -35,7 +35,8 @@ pub(crate) fn run(
                     "to shrink this run, pass --seed {} --scheduler queue to quorate-sim",
                     failover::main_seed(seed)
                 )?;
-                writeln!(out, "seed {seed} FAILED: {violation}\nagain: quorate-sim failover {seed}..{}", seed + 1)?;
+                let command = replay::subcommand(&format!("failover {seed}..{}", seed + 1), None);
+                writeln!(out, "seed {seed} FAILED: {}\nagain: {command}", verdict::with_class(&violation))?;
                 return Ok(false);
             }
         }

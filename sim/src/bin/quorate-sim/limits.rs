@@ -1,4 +1,4 @@
-//! The limits that decide whether a range of seeds has tested enough. `--seeds` and `campaign` share them.
+//! The limits that decide whether a range of seeds has tested enough, and whether a suspicion recurs.
 
 /// Ranges of at least this many seeds must contain each rare event [`RARE_EVENTS_MIN`] times.
 const MANY_SEEDS: u64 = 1_000;
@@ -22,9 +22,40 @@ pub(crate) fn undecided_max(seeds: u64) -> u64 {
     (seeds / 1_000).max(1)
 }
 
+/// Returns whether a suspicion that `runs` runs have had in this many seeds recurs far more often than on correct code.
+///
+/// On correct code, an oracle raises a suspicion in fewer than one of 5,000 seeds. At that rate, about one search in 8,000
+/// reaches this limit, however long it is. A bug that shows in one of 200 seeds reaches it after about 1,000 seeds.
+pub(crate) fn recurs(runs: u64, seeds: u64) -> bool {
+    runs >= 4 + seeds / 1_000
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Returns the probability that a search of this many seeds fails, if each has a suspicion with the probability `rate`.
+    fn failure_probability(rate: f64, seeds: u64) -> f64 {
+        // The probability of each number of suspicions in a search that has not failed yet.
+        let mut passing = vec![1.0];
+        for seed in 1..=seeds {
+            passing.push(0.0);
+            for runs in (1..passing.len()).rev() {
+                passing[runs] = passing[runs] * (1.0 - rate) + passing[runs - 1] * rate;
+            }
+            passing[0] *= 1.0 - rate;
+            if recurs(passing.len() as u64 - 1, seed) {
+                passing.pop();
+            }
+        }
+        1.0 - passing.iter().sum::<f64>()
+    }
+
+    #[test]
+    fn rare_suspicions_do_not_fail_a_long_search_but_frequent_ones_fail_a_short_one() {
+        assert!(failure_probability(1.0 / 5_000.0, 100_000) < 1.0 / 5_000.0);
+        assert!(failure_probability(1.0 / 200.0, 2_000) > 0.97);
+    }
 
     #[test]
     fn a_situation_may_be_rarer_by_chance_in_a_short_range() {

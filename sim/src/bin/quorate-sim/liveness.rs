@@ -11,7 +11,7 @@ use quorate_sim::time::MILLI;
 use crate::arguments::SeedArguments;
 use crate::progress::Progress;
 use crate::seeds::Seeds;
-use crate::{limits, mutants, verdict};
+use crate::{limits, mutants, replay, verdict};
 
 /// Runs the seed or the seeds, and returns whether all checks passed.
 pub(crate) fn run(arguments: &SeedArguments, out: &mut impl Write) -> anyhow::Result<bool> {
@@ -20,7 +20,7 @@ pub(crate) fn run(arguments: &SeedArguments, out: &mut impl Write) -> anyhow::Re
     let record = |seed: u64, report: &Report| {
         undecided.fetch_add(report.is_undecided.into(), Ordering::Relaxed);
         let text = match &report.violation {
-            Some((violation, at)) => format!("at {} ms, {violation}", at / MILLI),
+            Some((violation, at)) => format!("at {} ms, {}", at / MILLI, verdict::with_class(violation)),
             None if arguments.check && liveness::run(seed, false).hash != report.hash => "two runs of it differ".into(),
             None => return None,
         };
@@ -46,9 +46,10 @@ pub(crate) fn run(arguments: &SeedArguments, out: &mut impl Write) -> anyhow::Re
     let (mut failures, undecided) = (failures.into_inner().expect("no holder panics"), undecided.into_inner());
     failures.sort();
     verdict::print_scheduler(Scheduler::Queue, out)?;
-    let mutant = arguments.mutant.as_ref().map(|name| format!(" --mutant {name}")).unwrap_or_default();
+
     for (seed, text) in &failures {
-        writeln!(out, "seed {seed} FAILED: {text}\nagain: quorate-sim liveness --seed {seed}{mutant}")?;
+        let command = replay::subcommand(&format!("liveness --seed {seed}"), arguments.mutant.as_deref());
+        writeln!(out, "seed {seed} FAILED: {text}\nagain: {command}")?;
     }
     let is_decided = undecided <= limits::undecided_max(arguments.seeds.map_or(1, Seeds::count));
     if !is_decided {

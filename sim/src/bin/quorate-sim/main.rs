@@ -1,7 +1,7 @@
 //! The `quorate-sim` program.
 //!
 //! [`arguments`] defines the command line. Each mode has its own module: [`single`] for `--seed`, [`range`] for
-//! `--seeds`, and [`campaign`], [`liveness`], [`migration`] and [`mutants`] for the subcommands.
+//! `--seeds`, and [`search`], [`campaign`], [`liveness`], [`migration`] and [`mutants`] for the subcommands.
 
 mod arguments;
 mod campaign;
@@ -20,8 +20,10 @@ mod range;
 mod reference;
 mod replay;
 mod results;
+mod search;
 mod seeds;
 mod shard;
+mod shrink;
 mod single;
 mod situations;
 mod trial;
@@ -36,6 +38,7 @@ use arguments::{Arguments, Command};
 use output::IgnoreBrokenPipe;
 
 /// A run makes millions of small allocations, and this allocator makes it 7% faster.
+#[cfg(target_os = "linux")]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -64,6 +67,7 @@ fn run(arguments: &Arguments, out: &mut impl Write) -> anyhow::Result<bool> {
         marks::ensure_counted()?;
     }
     match (&arguments.command, arguments.seed, arguments.seeds) {
+        (Some(Command::Search(arguments)), ..) => search::run(arguments, out),
         (Some(Command::Campaign(arguments)), ..) => campaign::run(arguments, out),
         (Some(Command::Explore(arguments)), ..) => explore::run(arguments, out),
         (Some(Command::Failover(arguments)), ..) => failover::run(arguments, out),

@@ -14,7 +14,7 @@ use quorate_sim::time::MILLI;
 use crate::arguments::{MigrationArguments, SeedArguments};
 use crate::progress::Progress;
 use crate::seeds::Seeds;
-use crate::{limits, mutants, output, single, verdict};
+use crate::{limits, mutants, output, replay, shrink, single, verdict};
 
 /// Runs the seed or the seeds, and returns whether all checks passed.
 pub(crate) fn run(arguments: &MigrationArguments, out: &mut impl Write) -> anyhow::Result<bool> {
@@ -31,9 +31,8 @@ pub(crate) fn run(arguments: &MigrationArguments, out: &mut impl Write) -> anyho
 
 /// Returns the command that runs `seed` again.
 fn command(arguments: &SeedArguments, seed: u64, schedule: Option<&Path>) -> String {
-    let mutant = arguments.mutant.as_ref().map(|name| format!(" --mutant {name}")).unwrap_or_default();
-    let schedule = schedule.map(|path| format!(" --schedule {}", path.display())).unwrap_or_default();
-    format!("quorate-sim migration --seed {seed}{mutant}{schedule}")
+    let schedule = schedule.map(|path| format!(" --schedule {}", replay::quote(path))).unwrap_or_default();
+    replay::subcommand(&format!("migration --seed {seed}"), arguments.mutant.as_deref()) + &schedule
 }
 
 /// Prints the summary and the verdict, and returns whether all checks passed.
@@ -85,7 +84,7 @@ fn run_single(arguments: &MigrationArguments, seed: u64, out: &mut impl Write) -
     let failures = failure(run, &setup, &report).map(|text| (seed, text)).into_iter().collect();
     let passed = print_outcome(run, schedule.as_deref(), (counts, failures), out)?;
     if let Some(path) = shrink
-        && let Some((_, small)) = single::shrink_and_print(Scheduler::Queue, &setup, &report, path, *shrink_cpu, out)?
+        && let Some((_, small)) = shrink::and_print(Scheduler::Queue, &setup, &report, path, *shrink_cpu, out)?
     {
         writeln!(out, "again: {}", command(run, seed, Some(path)))?;
         setup = small;
@@ -119,7 +118,7 @@ fn run_range(arguments: &SeedArguments, seeds: Seeds, out: &mut impl Write) -> i
 /// Returns why the run has failed, if it has. With `--check`, runs the seed again to compare the traces.
 fn failure(arguments: &SeedArguments, setup: &RunPlan, report: &Report) -> Option<String> {
     match &report.violation {
-        Some((violation, at)) => Some(format!("at {} ms, {violation}", at / MILLI)),
+        Some((violation, at)) => Some(format!("at {} ms, {}", at / MILLI, verdict::with_class(violation))),
         None => (arguments.check && migrate::run_setup(setup.clone(), false).0.hash != report.hash)
             .then(|| "two runs of it differ".into()),
     }

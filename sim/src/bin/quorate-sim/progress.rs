@@ -26,11 +26,17 @@ pub(crate) struct Progress {
 impl Progress {
     /// Starts to show the progress of this many seeds.
     pub(crate) fn new(seeds: u64) -> Self {
-        let style = "{bar:40} {pos}/{len} seeds, {per_sec}, {eta} left {msg}";
-        let style = ProgressStyle::with_template(style).expect("the template is valid");
-        let bar = ProgressBar::new(seeds).with_style(style);
+        Self::with_template(ProgressBar::new(seeds), "{bar:40} {pos}/{len} seeds, {per_sec}, {eta} left {msg}")
+    }
+
+    /// Starts to show the progress of a search that only its time limit ends.
+    pub(crate) fn endless() -> Self {
+        Self::with_template(ProgressBar::no_length(), "{pos} seeds in {elapsed_precise}, {per_sec} {msg}")
+    }
+
+    fn with_template(bar: ProgressBar, template: &str) -> Self {
         Self {
-            bar,
+            bar: bar.with_style(ProgressStyle::with_template(template).expect("the template is valid")),
             is_terminal: io::stderr().is_terminal(),
             due: AtomicU64::new(LINE_INTERVAL),
             failed: AtomicU64::new(0),
@@ -64,10 +70,12 @@ impl Progress {
     }
 
     fn print(&self) {
-        let (done, all, failed) =
-            (self.bar.position(), self.bar.length().unwrap_or_default(), self.failed.load(Ordering::Relaxed));
+        let (done, failed) = (self.bar.position(), self.failed.load(Ordering::Relaxed));
         let seconds = self.bar.elapsed().as_secs_f64();
         let rate = done as f64 / seconds.max(0.001);
+        let Some(all) = self.bar.length() else {
+            return eprintln!("{done} seeds in {seconds:.0} s, {rate:.1} a second, {failed} failed");
+        };
         let left = (all - done) as f64 / rate.max(0.001);
         eprintln!("{done} of {all} seeds in {seconds:.0} s, {rate:.1} a second, {left:.0} s left, {failed} failed");
     }

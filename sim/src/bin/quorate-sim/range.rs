@@ -1,4 +1,4 @@
-//! `--seeds`: runs a range of seeds on several threads. A campaign runs its pieces with the same code.
+//! `--seeds`: runs a range of seeds on several threads. `search` and the pieces of a campaign use the same code.
 
 #![expect(clippy::disallowed_types, reason = "the wall time of a run is not part of the simulation")]
 
@@ -17,7 +17,7 @@ use quorate_sim::time::{Nanos, SECOND};
 use crate::arguments::Arguments;
 use crate::progress::{Progress, print_failure};
 use crate::replay::Replay;
-use crate::results::Results;
+use crate::results::{self, Results};
 use crate::seeds::Seeds;
 use crate::shard::Shard;
 use crate::verdict::{self, Detail};
@@ -29,19 +29,20 @@ pub(crate) fn run(arguments: &Arguments, seeds: Seeds, out: &mut impl Write) -> 
     let (replay, planned) = (Replay::new(arguments), shard.count_in(seeds));
     anyhow::ensure!(planned > 0, "shard {shard} has none of the seeds {seeds}");
     let results = Results::start(arguments.results.clone(), replay.scheduler, planned)?;
-    // Side runs would inject other faults than the chosen ones, and reach marks that main runs must reach.
-    let has_side_runs = !arguments.no_side_runs && replay.faults.is_none() && !arguments.require_marks;
+    // Side runs would reach marks that main runs must reach.
+    let has_side_runs = !arguments.no_side_runs && arguments.shape.allows_side_runs() && !arguments.require_marks;
     let batch = Batch { seeds, shard, time_limit: minutes, replay, jobs, keep_going, has_side_runs };
     let progress = Progress::new(planned);
-    let outcome = batch.run(&results, Some(&progress));
+    let outcome = batch.run(&results, &progress);
     let count = outcome.count;
     progress.finish();
     let detail = Detail::of_stdout(arguments.verbose);
-    batch.print(&outcome, detail, out)?;
+    batch.print_totals(&outcome, detail, out)?;
 
     let mut passed = marks::print(arguments.require_marks, detail, out)? && outcome.failures.is_empty();
     let require = arguments.require_situations && outcome.failures.is_empty();
     passed &= situations::print(&outcome.situations, count, require, detail, out)?;
+    batch.print_failures(&outcome, out)?;
     if outcome.undecided.len() as u64 > arguments.undecided_max.unwrap_or_else(|| limits::undecided_max(count)) {
         let (undecided, first) = (outcome.undecided.len(), outcome.undecided[0]);
         writeln!(out, "FAILED: of {count} histories {undecided} could not be checked, that of seed {first} first")?;
@@ -91,6 +92,8 @@ pub(crate) struct Outcome {
     pub(crate) undecided: Vec<u64>,
     /// The number of seeds that have run.
     pub(crate) count: u64,
+    /// The highest of those seeds.
+    pub(crate) last_seed: u64,
     /// For each coverage mark, the number of seeds that reached it, and the highest of them with the time of its hit.
     pub(crate) marks: BTreeMap<AnyMark, (u64, (u64, Nanos))>,
     /// For each situation, the number of seeds in which it occurred.
@@ -107,19 +110,69 @@ pub(crate) struct Failure {
     pub(crate) side_run: Option<SideRun>,
 }
 
+impl Failure {
+    /// Performs a side run of `seed`, and returns its failure.
+    pub(crate) fn of_side_run(seed: u64, run: SideRun) -> Option<Self> {
+        Some(Self { seed, violation: Some(run.run().err()?), is_nondeterministic: false, side_run: Some(run) })
+    }
+
+    /// Returns the violation, which may be the lack of determinism.
+    pub(crate) fn violation(&self) -> Violation {
+        self.violation.clone().unwrap_or_else(results::nondeterminism)
+    }
+
+    /// Returns the command that repeats the failed run.
+    pub(crate) fn command(&self, replay: &Replay<'_>) -> String {
+        self.side_run.map_or_else(|| replay.seed_command(self.seed), |run| replay.side_command(run))
+    }
+}
+
+/// Follows the seeds of a [`Batch`], and decides which of their violations count. All threads share one value.
+pub(crate) trait Referee: Sync {
+    fn begin(&self, _seed: u64) {}
+
+    /// Returns the failure that the seed has because of `failure`, if any.
+    fn uphold(&self, failure: Failure) -> Option<Failure>;
+
+    fn end(&self, _seed: u64) {}
+}
+
+/// Counts each violation, and shows no progress.
+pub(crate) struct Silent;
+
+impl Referee for Silent {
+    fn uphold(&self, failure: Failure) -> Option<Failure> {
+        print_failure(failure.seed, &failure.violation().to_string());
+        Some(failure)
+    }
+}
+
+/// Counts each violation.
+impl Referee for Progress {
+    fn uphold(&self, failure: Failure) -> Option<Failure> {
+        self.failed(failure.seed, &failure.violation().to_string());
+        Some(failure)
+    }
+
+    fn end(&self, _seed: u64) {
+        self.done();
+    }
+}
+
 impl<'a> Batch<'a> {
     /// Returns a batch that runs all `seeds` until one fails.
     pub(crate) fn new(seeds: Seeds, replay: Replay<'a>, jobs: usize) -> Self {
         Self { seeds, shard: Shard::WHOLE, time_limit: None, replay, jobs, keep_going: false, has_side_runs: false }
     }
 
-    /// Runs the seeds, and reports each one to `results` and `progress` as it finishes.
-    pub(crate) fn run(&self, results: &Results, progress: Option<&Progress>) -> Outcome {
+    /// Runs the seeds, and reports each one to `results` and `referee` as it finishes.
+    pub(crate) fn run(&self, results: &Results, referee: &impl Referee) -> Outcome {
         let (outcome, scheduler, batch_began) = (Mutex::new(Outcome::default()), self.replay.scheduler, Instant::now());
         self.seeds.run_in_parallel(self.jobs, |seed| {
             if !self.shard.has(seed) {
                 return true;
             }
+            referee.begin(seed);
             let (setup, began) = (self.replay.generate(seed), Instant::now());
             let (report, marks, situations) = scheduler.run_with_situations(setup.clone());
             let is_nondeterministic = self.replay.check && scheduler.run(setup, false).hash != report.hash;
@@ -127,22 +180,17 @@ impl<'a> Batch<'a> {
             let (totals, violation) = (report.totals, report.violation.map(|(violation, _)| violation));
             let has_failed = is_nondeterministic || violation.is_some();
             let failure = has_failed.then_some(Failure { seed, violation, is_nondeterministic, side_run: None });
-            let failure = failure.or_else(|| self.run_side_runs(seed, results));
+            let failure =
+                failure.and_then(|it| referee.uphold(it)).or_else(|| self.run_side_runs(seed, results, referee));
             let has_time = self.time_limit.is_none_or(|limit| batch_began.elapsed() < limit);
             let continues = has_time && (failure.is_none() || self.keep_going);
-            if let Some(Failure { violation, .. }) = &failure {
-                let text = violation.as_ref().map_or("two runs of it differ".into(), ToString::to_string);
-                match progress {
-                    Some(progress) => progress.failed(seed, &text),
-                    None => print_failure(seed, &text),
-                }
-            }
-            progress.into_iter().for_each(Progress::done);
+            referee.end(seed);
             let mut outcome = outcome.lock().expect("no thread panics while it holds the lock");
             outcome.totals.add(&totals);
             outcome.failures.extend(failure);
             outcome.undecided.extend((totals.undecided > 0).then_some(seed));
             outcome.count += 1;
+            outcome.last_seed = outcome.last_seed.max(seed);
             situations.into_iter().for_each(|situation| *outcome.situations.entry(situation).or_default() += 1);
             for (mark, at) in marks {
                 let (seeds, latest) = outcome.marks.entry(mark).or_default();
@@ -157,15 +205,15 @@ impl<'a> Batch<'a> {
     }
 
     /// Performs the side runs of `seed` if the batch has them, and returns the first failure.
-    fn run_side_runs(&self, seed: u64, results: &Results) -> Option<Failure> {
-        let mut runs = SideRun::of(seed).filter(|_| self.has_side_runs);
-        let (run, violation) = runs.find_map(|run| Some((run, run.run().err()?)))?;
-        results.add_side_failure(seed, &violation, self.replay.side_command(run));
-        Some(Failure { seed, violation: Some(violation), is_nondeterministic: false, side_run: Some(run) })
+    fn run_side_runs(&self, seed: u64, results: &Results, referee: &impl Referee) -> Option<Failure> {
+        let runs = SideRun::of(seed).filter(|_| self.has_side_runs);
+        runs.filter_map(|run| Failure::of_side_run(seed, run)).find_map(|failure| {
+            results.add_side_failure(&failure, &self.replay);
+            referee.uphold(failure)
+        })
     }
 
-    /// Prints the totals, and each failure with the command that reproduces it.
-    pub(crate) fn print(&self, outcome: &Outcome, detail: Detail, out: &mut impl Write) -> io::Result<()> {
+    pub(crate) fn print_totals(&self, outcome: &Outcome, detail: Detail, out: &mut impl Write) -> io::Result<()> {
         match detail {
             Detail::Full => writeln!(out, "seeds {}\n{}", self.seeds, outcome.totals)?,
             Detail::Short => {
@@ -173,18 +221,21 @@ impl<'a> Batch<'a> {
                 verdict::print_headline(outcome.totals.labelled(), out)?;
             }
         }
-        verdict::print_scheduler(self.replay.scheduler, out)?;
-        for Failure { seed, violation, is_nondeterministic, side_run } in &outcome.failures {
+        verdict::print_scheduler(self.replay.scheduler, out)
+    }
+
+    /// Prints each failure with the command that reproduces it.
+    pub(crate) fn print_failures(&self, outcome: &Outcome, out: &mut impl Write) -> io::Result<()> {
+        for failure @ Failure { seed, violation, is_nondeterministic, .. } in &outcome.failures {
             if let Some(violation) = violation {
-                writeln!(out, "seed {seed} FAILED: {violation}")?;
+                writeln!(out, "seed {seed} FAILED: {}", verdict::with_class(violation))?;
             }
             if *is_nondeterministic {
                 writeln!(out, "seed {seed} FAILED: two runs of it differ")?;
                 let setup = self.replay.generate(*seed);
                 determinism::compare_again(|| self.replay.scheduler.run(setup.clone(), true), out)?;
             }
-            let command = side_run.map_or_else(|| self.replay.seed_command(*seed), |run| self.replay.side_command(run));
-            writeln!(out, "again: {command}")?;
+            writeln!(out, "again: {}", failure.command(&self.replay))?;
         }
         Ok(())
     }

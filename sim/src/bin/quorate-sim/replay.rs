@@ -1,7 +1,6 @@
 //! The options that determine a run, and the command that reproduces it.
 
 use std::env;
-use std::io::{self, IsTerminal as _};
 use std::path::Path;
 
 use quorate_sim::swarm::{Choices, Classes, Setup};
@@ -10,6 +9,7 @@ use quorate_sim::{Scheduler, SideRun};
 
 use crate::arguments::{Arguments, ShapeArguments};
 use crate::seeds::Seeds;
+use crate::shard::Shard;
 
 /// The options, other than the seed, that are needed to reproduce a failure.
 #[derive(Clone, Copy, Debug, Default)]
@@ -19,6 +19,7 @@ pub(crate) struct Replay<'a> {
     pub(crate) members: Option<usize>,
     pub(crate) faults: Option<Classes>,
     pub(crate) small_disks: bool,
+    pub(crate) unsafe_no_fsync: bool,
     pub(crate) scheduler: Scheduler,
     pub(crate) check: bool,
     pub(crate) mutant: Option<&'a str>,
@@ -39,14 +40,22 @@ impl<'a> Replay<'a> {
     }
 
     pub(crate) fn of_shape(
-        ShapeArguments { duration, members, faults, small_disks, scheduler }: ShapeArguments,
+        ShapeArguments { duration, members, faults, small_disks, unsafe_no_fsync, scheduler }: ShapeArguments,
     ) -> Self {
-        Self { duration, members, faults, small_disks, scheduler: scheduler.unwrap_or_default(), ..Self::default() }
+        Self {
+            duration,
+            members,
+            faults,
+            small_disks,
+            unsafe_no_fsync,
+            scheduler: scheduler.unwrap_or_default(),
+            ..Self::default()
+        }
     }
 
     pub(crate) fn choices(&self) -> Choices {
         let mut choices = Choices::new(self.duration.map(|seconds| seconds * SECOND), self.members, self.faults);
-        choices.has_small_disks = self.small_disks;
+        (choices.has_small_disks, choices.skips_fsync) = (self.small_disks, self.unsafe_no_fsync);
         choices
     }
 
@@ -57,6 +66,7 @@ impl<'a> Replay<'a> {
             self.members.map(|members| format!(" --members {members}")),
             self.faults.filter(|_| self.schedule.is_none()).map(|faults| format!(" --faults {faults}")),
             self.small_disks.then(|| " --small-disks".to_owned()),
+            self.unsafe_no_fsync.then(|| " --unsafe-no-fsync".to_owned()),
         ];
         flags.into_iter().flatten().collect()
     }
@@ -76,10 +86,20 @@ impl<'a> Replay<'a> {
         self.command(format!("--seeds {seeds}"))
     }
 
+    /// Returns the command that searches `seeds` again.
+    pub(crate) fn search_command(&self, seeds: Seeds, shard: Shard) -> String {
+        let shard = if shard == Shard::WHOLE { String::new() } else { format!(" --shard {shard}") };
+        self.command(format!("search --seeds {seeds}{shard}"))
+    }
+
+    /// Returns the command that runs the schedule file at `path`. The file has all other options.
+    pub(crate) fn schedule_command(&self, seed: u64, path: &Path) -> String {
+        subcommand(&format!("--seed {seed} --schedule {}", quote(path)), self.mutant)
+    }
+
     /// Returns the command that repeats a side run.
     pub(crate) fn side_command(&self, run: SideRun) -> String {
-        let mutant = self.mutant.map(|name| format!(" --mutant {name}")).unwrap_or_default();
-        self.with_program(&(run.arguments() + &mutant))
+        subcommand(&run.arguments(), self.mutant)
     }
 
     fn command(&self, mut flags: String) -> String {
@@ -94,24 +114,38 @@ impl<'a> Replay<'a> {
             flags += " --require-marks";
         }
         if let Some(path) = self.schedule {
-            flags += &format!(" --schedule {}", path.display());
+            flags += &format!(" --schedule {}", quote(path));
         }
         flags += &format!(" --scheduler {}", self.scheduler);
-        self.with_program(&flags)
+        format!("{} {flags}", program(self.mutant.is_some(), self.require_marks))
     }
+}
 
-    fn with_program(&self, flags: &str) -> String {
-        let mut cargo = String::from("cargo run --release -p quorate-sim");
-        if self.mutant.is_some() {
-            cargo += " --features mutants";
-        }
-        if self.require_marks {
-            cargo += " --features marks";
-        }
-        // A person who has started the program without Cargo may have no copy of the repository.
-        match env::args_os().next().filter(|_| io::stdout().is_terminal() && env::var_os("CARGO").is_none()) {
-            Some(program) => format!("{} {flags}", program.display()),
-            None => format!("{cargo} -- {flags}"),
-        }
+/// Returns the command line with these `arguments`, which enables `mutant`.
+pub(crate) fn subcommand(arguments: &str, mutant: Option<&str>) -> String {
+    let flag = mutant.map(|name| format!(" --mutant {name}")).unwrap_or_default();
+    format!("{} {arguments}{flag}", program(mutant.is_some(), false))
+}
+
+/// Returns the words that start this program in the way that it was started. An installed program has no repository.
+fn program(has_mutants: bool, has_marks: bool) -> String {
+    if env::var_os("CARGO_PKG_NAME").is_none_or(|package| package != env!("CARGO_PKG_NAME")) {
+        return quote(Path::new(&env::args_os().next().unwrap_or_else(|| "quorate-sim".into())));
     }
+    let words = [
+        Some("cargo run"),
+        (!cfg!(debug_assertions)).then_some("--release"),
+        Some("-p quorate-sim"),
+        has_mutants.then_some("--features mutants"),
+        has_marks.then_some("--features marks"),
+        Some("--"),
+    ];
+    Vec::from_iter(words.into_iter().flatten()).join(" ")
+}
+
+/// Returns `path` as one word of a shell command.
+pub(crate) fn quote(path: &Path) -> String {
+    let text = path.to_string_lossy();
+    let is_plain = text.chars().all(|it| it.is_alphanumeric() || "/._-+:@".contains(it));
+    if is_plain { text.into_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }

@@ -13,7 +13,7 @@ use std::{fs, io, process, thread};
 use anyhow::Context as _;
 use quorate_sim::check::Violation;
 use quorate_sim::report::{Report, Totals};
-use quorate_sim::time::MILLI;
+use quorate_sim::time::{MILLI, Nanos};
 use quorate_sim::{Oracle, Scheduler};
 use serde_json::{Value, json};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -21,6 +21,7 @@ use signal_hook::iterator::Signals;
 
 use crate::arguments::ResultFiles;
 use crate::output::check_writable;
+use crate::range::Failure;
 use crate::replay::Replay;
 
 /// The signals after which the results so far are written.
@@ -76,15 +77,9 @@ impl Results {
 
     /// Adds the result of a run. A repetition or a variant of a seed replaces that seed's result only if it has failed.
     pub(crate) fn add(&self, replay: &Replay<'_>, report: &Report, took: Duration, is_nondeterministic: bool) {
-        let differs = || (Oracle::Determinism.violation("two runs of it differ"), report.totals.simulated_nanos);
-        let failure = report.violation.clone().or_else(|| is_nondeterministic.then(differs)).map(|(violation, at)| {
-            json!({
-                "oracle": violation.oracle,
-                "message": violation.to_string(),
-                "simulated_ms": at / MILLI,
-                "command": replay.seed_command(report.seed),
-            })
-        });
+        let differs = || (nondeterminism(), report.totals.simulated_nanos);
+        let violation = report.violation.clone().or_else(|| is_nondeterministic.then(differs));
+        let failure = violation.map(|(violation, at)| of_violation(&violation, at, replay.seed_command(report.seed)));
         let collected = &mut *self.lock();
         let is_new = !collected.seeds.contains_key(&report.seed);
         if !self.are_wanted() || (!is_new && failure.is_none()) {
@@ -96,6 +91,7 @@ impl Results {
             "wall_seconds": took.as_secs_f64(),
             "undecided": report.totals.undecided > 0,
             "failure": failure,
+            "suspicions": [],
         });
         collected.seeds.insert(report.seed, result);
         if is_new {
@@ -103,11 +99,18 @@ impl Results {
         }
     }
 
-    /// Marks `seed` as failed, because of a side run that `command` repeats.
-    pub(crate) fn add_side_failure(&self, seed: u64, violation: &Violation, command: String) {
+    /// Marks a seed as failed, because of one of its side runs.
+    pub(crate) fn add_side_failure(&self, failure: &Failure, replay: &Replay<'_>) {
+        if let Some(result) = self.lock().seeds.get_mut(&failure.seed) {
+            result["failure"] = of_violation(&failure.violation(), 0, failure.command(replay));
+        }
+    }
+
+    /// Moves the failure of `seed` to its list of suspicions that do not fail the command.
+    pub(crate) fn tolerate(&self, seed: u64) {
         if let Some(result) = self.lock().seeds.get_mut(&seed) {
-            result["failure"] = failure(violation.oracle, &violation.to_string(), Some(command));
-            result["failure"]["simulated_ms"] = 0.into();
+            let suspicion = result["failure"].take();
+            result["suspicions"].as_array_mut().expect("each result has this list").push(suspicion);
         }
     }
 
@@ -210,13 +213,29 @@ impl Collected {
     }
 }
 
+/// Returns the violation of a seed whose runs differ.
+pub(crate) fn nondeterminism() -> Violation {
+    Oracle::Determinism.violation("two runs of it differ")
+}
+
+fn of_violation(violation: &Violation, at: Nanos, command: String) -> Value {
+    json!({
+        "oracle": violation.oracle,
+        "class": violation.class().to_string(),
+        "message": violation.to_string(),
+        "simulated_ms": at / MILLI,
+        "command": command,
+    })
+}
+
 fn failure(kind: &str, message: &str, command: Option<String>) -> Value {
     json!({ "oracle": kind, "message": message, "command": command })
 }
 
-/// Whether the caller has made this process ignore `signal`, as `nohup` does.
+/// Whether the caller has made this process ignore `signal`, as `nohup` does. Without `/proc` that is unknown, so a
+/// hangup keeps the effect that the caller has chosen.
 fn is_ignored(signal: i32) -> bool {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let Ok(status) = fs::read_to_string("/proc/self/status") else { return signal == SIGHUP };
     let mask = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
     mask.is_some_and(|mask| mask >> (signal - 1) & 1 == 1)
 }
@@ -256,10 +275,11 @@ mod tests {
         assert_eq!(json["counters"]["operations"], 2, "a repetition does not count");
         let failure = &json["seeds"][1]["failure"];
         assert_eq!((&failure["oracle"], &failure["simulated_ms"]), (&json!("lease"), &json!(1_500)));
+        assert_eq!(failure["class"], "contradiction");
         assert!(failure["command"].as_str().unwrap().ends_with(" --seed 7 --members 5 --scheduler madsim"));
 
         let xml = junit::junit(&json);
-        assert!(xml.contains(r#"tests="2" failures="1""#), "{xml}");
+        assert!(xml.contains(r#"tests="2" failures="1""#) && xml.contains("\nclass: contradiction\n"), "{xml}");
         assert!(xml.contains("<failure type=\"lease\" message=\"lease: &quot;a\u{fffd}&quot; &lt; b\">"), "{xml}");
     }
 

@@ -10,7 +10,6 @@ use quorate_sim::causality::{Point, curve_on, plot};
 use quorate_sim::page::page_on;
 use quorate_sim::report::{Recording, Report};
 use quorate_sim::run_plan::RunPlan;
-use quorate_sim::shrink::{Shrunk, shrink_on};
 use quorate_sim::swarm::Choices;
 use quorate_sim::time::{MILLI, SECOND};
 use quorate_sim::{Scheduler, schedule, text_file, timeline};
@@ -20,7 +19,7 @@ use crate::output::check_writable;
 use crate::replay::Replay;
 use crate::results::Results;
 use crate::verdict::{self, Detail};
-use crate::{determinism, marks};
+use crate::{determinism, marks, shrink};
 
 /// Runs `seed`, and returns whether all checks passed.
 pub(crate) fn run(arguments: &Arguments, seed: u64, out: &mut impl Write) -> anyhow::Result<bool> {
@@ -43,7 +42,7 @@ pub(crate) fn run(arguments: &Arguments, seed: u64, out: &mut impl Write) -> any
     verdict::print_scheduler(scheduler, out)?;
     let mut passed = marks::print(arguments.require_marks, detail, out)?;
     if let Some((violation, at)) = &report.violation {
-        writeln!(out, "FAILED at {} ms\n{violation}", at / MILLI)?;
+        writeln!(out, "FAILED at {} ms\n{}", at / MILLI, verdict::with_class(violation))?;
         passed = false;
     }
     let is_nondeterministic =
@@ -61,7 +60,7 @@ pub(crate) fn run(arguments: &Arguments, seed: u64, out: &mut impl Write) -> any
     results.finish(passed)?;
 
     if let Some(path) = &arguments.shrink
-        && let Some((shrunk, small)) = shrink_and_print(scheduler, &setup, &report, path, arguments.shrink_cpu, out)?
+        && let Some((shrunk, small)) = shrink::and_print(scheduler, &setup, &report, path, arguments.shrink_cpu, out)?
     {
         writeln!(out, "again: {}", Replay { schedule: Some(path), ..replay }.seed_command(shrunk.setup.seed))?;
         report.violation = Some(shrunk.violation);
@@ -140,48 +139,6 @@ fn run_and_print(
     write!(out, "{}", report.totals)?;
     writeln!(out, "  wall seconds    {:.3}", took.as_secs_f64())?;
     Ok((report, took))
-}
-
-/// Searches for the smallest schedule that violates the same guarantee, writes it to `path`, and prints its timeline.
-/// Returns `None` if the run did not fail.
-pub(crate) fn shrink_and_print(
-    scheduler: Scheduler,
-    setup: &RunPlan,
-    report: &Report,
-    path: &Path,
-    cpu_seconds_max: f64,
-    out: &mut impl Write,
-) -> anyhow::Result<Option<(Shrunk, RunPlan)>> {
-    let write = |shrunk: &Shrunk, setup: &RunPlan| {
-        let Shrunk { violation: (violation, at), .. } = shrunk;
-        let text = violation.to_string().replace('\n', "\n# ");
-        fs::write(path, format!("{}# breaks after {} ms: {text}\n", setup.to_text_on(Some(scheduler)), at / MILLI))
-    };
-    let mut report_progress = |shrunk: &Shrunk, setup: &RunPlan| {
-        let Shrunk { runs, cpu_seconds, .. } = shrunk;
-        let (events, seconds) = (setup.events(), setup.duration / SECOND);
-        eprintln!("{events} events in {seconds} s, after {runs} runs and {cpu_seconds:.1} CPU s");
-        // Save the best result so far in case the search is interrupted. The final write reports any error.
-        let _ = write(shrunk, setup);
-    };
-    let Some((shrunk, small)) = shrink_on(scheduler, setup.clone(), report, cpu_seconds_max, &mut report_progress)
-    else {
-        writeln!(out, "nothing to shrink: every promise was kept")?;
-        return Ok(None);
-    };
-    write(&shrunk, &small).with_context(|| format!("writing {}", path.display()))?;
-    let Shrunk { violation: (violation, at), events_before, runs, cpu_seconds, .. } = &shrunk;
-    let timeline = scheduler
-        .run_recorded(small.clone(), Recording { timeline: true, ..Recording::default() })
-        .timeline
-        .unwrap_or_default();
-    for line in timeline.lines(*at) {
-        writeln!(out, "{line}")?;
-    }
-    writeln!(out, "{:>12}  BROKEN     {violation}", timeline::seconds(*at))?;
-    let events = small.events();
-    writeln!(out, "{events_before} events came down to {events}, in {runs} runs and {cpu_seconds:.1} CPU s")?;
-    Ok(Some((shrunk, small)))
 }
 
 /// Plots how the probability of the failure grows during the run, and returns the points of the plot.

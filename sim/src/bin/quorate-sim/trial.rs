@@ -3,11 +3,12 @@
 use std::io::{self, Write};
 use std::sync::OnceLock;
 
+use quorate_sim::SideRun;
 use quorate_sim::trials::{self, Trial};
 
 use crate::arguments::TrialArguments;
 use crate::progress::Progress;
-use crate::{mutants, verdict};
+use crate::{mutants, replay, verdict};
 
 /// Whether one word of the `NAMES` argument selects `trial`.
 fn selects(word: &str, trial: &Trial) -> bool {
@@ -59,8 +60,8 @@ pub(crate) fn run(arguments: &TrialArguments, out: &mut impl Write) -> anyhow::R
     });
     progress.finish();
     if let Some((seed, name, violation)) = failure.get() {
-        let mutant = mutant.as_ref().map(|name| format!(" --mutant {name}")).unwrap_or_default();
-        writeln!(out, "seed {seed} FAILED: {violation}\nagain: quorate-sim trial {name} {seed}..{}{mutant}", seed + 1)?;
+        let command = replay::subcommand(&SideRun::Test(name, *seed).arguments(), mutant.as_deref());
+        writeln!(out, "seed {seed} FAILED: {}\nagain: {command}", verdict::with_class(violation))?;
         return Ok(false);
     }
     writeln!(out, "seeds {seeds}: {}", chosen.join(", "))?;

@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal as _, Write};
 
-use quorate_sim::Scheduler;
+use quorate_sim::{Scheduler, Violation};
 
 /// The labels of the counters in the short summary.
 const HEADLINE: [&str; 3] = ["operations", "faults", "leader changes"];
@@ -31,6 +31,11 @@ pub(crate) fn print_headline<'a>(
     let counters = counters.into_iter().filter(|(label, _)| HEADLINE.contains(label));
     let texts: Vec<String> = counters.map(|(label, count)| format!("{count} {label}")).collect();
     writeln!(out, "{} (--verbose shows all counters)", texts.join(", "))
+}
+
+/// Returns the text of `violation`, followed by a line with its class.
+pub(crate) fn with_class(violation: &Violation) -> String {
+    format!("{violation}\nclass: {}. {}", violation.class(), violation.class().meaning())
 }
 
 pub(crate) fn print_scheduler(scheduler: Scheduler, out: &mut impl Write) -> io::Result<()> {

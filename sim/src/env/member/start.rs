@@ -11,7 +11,7 @@ use quorate_core::store::LeaseRecord;
 use quorate_core::{FeatureLevel, Generation, Incarnation, Instant, LogIndex, NodeId, raft, watch};
 use quorate_member::applier;
 use quorate_member::backend::BackendError;
-use quorate_member::boot::{self, BootError, BootOptions, StartOptions, Started, Storage};
+use quorate_member::boot::{self, BootError, BootOptions, StartEvent, StartOptions, Started, Storage};
 use quorate_member::driver::{self, Driver};
 use quorate_member::lifecycle::admission_timeout;
 use quorate_member::log_writer::LogWriter;
@@ -151,8 +151,14 @@ impl Process {
         };
         let boot_id = options.replica.boot_id();
         let mut storage = SimStorage { disk, backends };
+        let mut load_error = None;
+        let observe_start = &mut |event| {
+            if let StartEvent::StatePutAside(reason) = event {
+                load_error = Some(reason);
+            }
+        };
         let Started { wal, mut applier, mut replica, result } =
-            boot::start_within(&mut storage, options, knobs.log_memory_bytes(), is_archived, &mut |_| {})?;
+            boot::start_within(&mut storage, options, knobs.log_memory_bytes(), is_archived, observe_start)?;
         let following = following.map(|it| it.start(&mut replica, &applier.published().view, now));
         let responder = Responder { cluster: CLUSTER, member };
         let settings = Settings {
@@ -211,6 +217,7 @@ impl Process {
             space: SpaceTasks::default(),
             scrub: None,
             boot_result: result,
+            load_error,
         })
     }
 }

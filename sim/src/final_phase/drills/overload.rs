@@ -20,7 +20,6 @@ use crate::env::Env;
 use crate::env::member::CallId;
 use crate::env::recorder::describe_answer;
 use crate::final_phase::probe::Probe;
-use crate::oracles::liveness::stall_timeout;
 use crate::oracles::{Oracle, Oracles, Verdict, Violation};
 use crate::plan::call::Answer;
 use crate::plan::swarm::{Stream, stream};
@@ -85,15 +84,15 @@ impl OverloadDrill {
         probe: &mut Probe,
         now: Nanos,
     ) -> Result<Next, Violation> {
-        if now > oracles.deadline(env, *self.began.get_or_insert(now)) + stall_timeout(env) {
-            return Err(Oracle::Load.violation(format!("the overload drill does not get past {:?}", self.stage)));
+        if now > oracles.deadline(env, *self.began.get_or_insert(now)) + env.stall_timeout {
+            return Err(Oracle::Load.suspicion(format!("the overload drill does not get past {:?}", self.stage)));
         }
         let voters = oracles.probe_targets(env);
         let agreed = agreed_leader(env, &voters);
         if agreed != self.agreed.map(|(agreed, _)| agreed) {
             if let (Stage::Overloaded, Some(((term, leader), _))) = (self.stage, self.agreed) {
                 let text = format!("huge requests alone have cost member {leader} the leadership of term {term}");
-                return Err(Oracle::Load.violation(text));
+                return Err(Oracle::Load.suspicion(text));
             }
             (self.agreed, self.stage, self.lease) = (agreed.map(|agreed| (agreed, now)), Stage::Settling, None);
         }
@@ -217,7 +216,7 @@ impl OverloadDrill {
                     None => format!("is not answered within {} ms", KEEP_ALIVE_TIME_MAX / MILLI),
                 };
                 let text = format!("under load alone, the keep-alive for lease {id} that was sent at {sent} {problem}");
-                Err(Oracle::Lease.violation(text))
+                Err(Oracle::Lease.suspicion(text))
             }
             _ => Ok(()),
         }

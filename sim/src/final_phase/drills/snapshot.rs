@@ -126,7 +126,7 @@ impl SnapshotDrill {
                  {last} of {committed} entries",
                 self.snapshots
             );
-            return Err(Oracle::Load.violation(text));
+            return Err(Oracle::Load.suspicion(text));
         }
         if !may_write || is_writing {
             return Ok(Next::Wait);

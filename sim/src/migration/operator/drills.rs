@@ -123,7 +123,7 @@ impl Scene<'_> {
         }
         if self.now() > failed + FAILOVER_MAX {
             let text = format!("there is no leader ten election timeouts after the failure of member {victim}");
-            return Err(Oracle::Liveness.violation(text));
+            return Err(Oracle::Liveness.suspicion(text));
         }
         // The clients may be silent, and a leader that stays in office commits nothing by itself.
         if let Some(leader) = self.leader().filter(|leader| *leader != victim) {
@@ -137,7 +137,7 @@ impl Scene<'_> {
     fn time_switch(&mut self, began: Nanos, mut puts: Vec<u64>) -> Result<Progress, Violation> {
         if self.now() >= began + PAUSE_MAX {
             if self.checks.switch.at.is_none() || !puts.iter().all(|put| self.operator.puts.has_succeeded(*put)) {
-                return Err(Oracle::Liveness.violation("a planned switch pauses writes for more than a second"));
+                return Err(Oracle::Liveness.suspicion("a planned switch pauses writes for more than a second"));
             }
             self.checks.counts.add(Count::TimedSwitches, 1);
             return Ok(Progress::Done);

@@ -33,7 +33,7 @@ impl Scene<'_> {
         let quorates = voters.iter().filter(|id| self.member(**id).quorate.is_some()).count();
         let may_switch = 2 * quorates > voters.len() && !self.plan.forbids_unplanned_switch;
         if may_switch || longest(true).is_none_or(|etcd| Some(etcd) >= longest(false)) {
-            return Err(Oracle::Liveness.violation(format!("the voters {voters:?} are healthy, but commit nothing")));
+            return Err(Oracle::Liveness.suspicion(format!("the voters {voters:?} are healthy, but commit nothing")));
         }
         self.check_stalemate(&voters)?;
         self.note(|| "stalemate".into());
@@ -64,10 +64,10 @@ impl Scene<'_> {
                 || theirs < site.originals_after
                 || self.checks.log.is_of_quorate(Term(last_term));
             if ours > theirs && !has_cause {
-                return Err(Oracle::Liveness.violation(format!("member {id} does not pass its entries on to etcd")));
+                return Err(Oracle::Liveness.suspicion(format!("member {id} does not pass its entries on to etcd")));
             }
             is_reported |= site.observed.stalemate_reported > Some(self.checks.last_commit.0);
         }
-        if is_reported { Ok(()) } else { Err(Oracle::Liveness.violation("no member reports the stalemate")) }
+        if is_reported { Ok(()) } else { Err(Oracle::Liveness.suspicion("no member reports the stalemate")) }
     }
 }

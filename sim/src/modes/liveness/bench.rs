@@ -17,7 +17,9 @@ use super::flood::{self, Flood};
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::devices::trace::Kind;
 use crate::env::member::Process;
+use crate::env::timeline::TimelineEvent;
 use crate::modes::report::Recording;
+use crate::oracles::class::Tolerance;
 use crate::oracles::{Oracle, Verdict, Violation};
 use crate::plan::call::Answer;
 use crate::plan::script::RequestKind;
@@ -66,7 +68,7 @@ pub(super) struct Bench {
 
 impl Bench {
     /// Creates a cluster of one of the given `sizes`, with one spare machine.
-    pub(super) fn new(seed: u64, sizes: &[usize], log: bool) -> Self {
+    pub(super) fn new(seed: u64, sizes: &[usize], recording: Recording) -> Self {
         let mut rng = stream(seed, Stream::Schedule, STREAM);
         let members = one_of(&mut rng, sizes);
         let churn = Churn { admins: 0, machines: members + 1, pause: SECOND, strict: false, learners_max: 1 };
@@ -92,8 +94,9 @@ impl Bench {
         (setup.late_start, setup.has_former_data) = (None, false);
         setup.policies.auto_compaction = Some(AutoCompaction::Periodic(RETENTION));
         setup.policies.uses_reference = true;
-        let mut world = World::new(Arc::new(setup), Recording { log, ..Recording::default() });
+        let mut world = World::new(Arc::new(setup), recording);
         world.env.is_embedded = true;
+        world.oracles.suspicions.tolerance = Tolerance::Suspicions;
         let (healthy, faults) = ((0..members).collect(), Vec::new());
         Self {
             world,
@@ -108,6 +111,17 @@ impl Bench {
             puts: 0,
             index_limits: Vec::new(),
         }
+    }
+
+    /// Ends all faults, and runs the final checks. They also judge a run whose `scenario` has ended with a suspicion.
+    pub(super) fn finish(&mut self, scenario: Verdict) -> Verdict {
+        if let Err(violation) = scenario {
+            self.world.oracles.suspicions.raise(violation)?;
+            // The final phase ends all other faults.
+            self.index_limits.fill(u64::MAX);
+            self.step()?;
+        }
+        self.world.end_run(self.now)
     }
 
     /// Waits until all members serve.
@@ -133,6 +147,8 @@ impl Bench {
     /// Adds a fault to the report and the trace.
     pub(super) fn note(&mut self, fault: String) {
         self.world.env.trace.event(self.now, Kind::Fault, 0, 0, &[], || fault.clone());
+        let text = format!("arranges this: {fault}");
+        self.world.env.recorder.note(self.now, || TimelineEvent::Fault { text, members: 0, until: self.now });
         self.faults.push(fault);
     }
 
@@ -244,7 +260,7 @@ impl Bench {
             self.step()?;
         }
         let (seconds, leader) = (time_max / SECOND, self.world.env.leader());
-        Err(Oracle::Liveness.violation(format!("{what} has not finished after {seconds} s; the leader is {leader:?}")))
+        Err(Oracle::Liveness.suspicion(format!("{what} has not finished after {seconds} s; the leader is {leader:?}")))
     }
 
     /// Checks that there have been at most `allowed` elections since `term`.
@@ -253,7 +269,7 @@ impl Bench {
         if elections <= allowed {
             return Ok(());
         }
-        Err(Oracle::Load.violation(format!("the faults have caused {elections} elections, but {allowed} are allowed")))
+        Err(Oracle::Load.suspicion(format!("the faults have caused {elections} elections, but {allowed} are allowed")))
     }
 }
 

@@ -42,7 +42,7 @@ pub(super) fn around_leader(bench: &mut Bench) -> Verdict {
         // A client with a TTL of 5 s renews after a third of it.
         let deadline = bench.now + 3 * SECOND;
         if bench.call(leader, RequestKind::KeepAlive(lease.id))?.is_none() || bench.now > deadline {
-            return Err(Oracle::Liveness.violation(format!("member {leader} has not renewed a lease within 3 s")));
+            return Err(Oracle::Liveness.suspicion(format!("member {leader} has not renewed a lease within 3 s")));
         }
         bench.sleep(700 * MILLI)?;
     }

@@ -24,7 +24,7 @@ pub(super) fn behind_firewall(bench: &mut Bench) -> Verdict {
     let opened = bench.world.env.transports.opened;
     bench.sleep(SETTLING_TIME)?;
     if bench.world.env.transports.opened > opened {
-        return Err(Oracle::Liveness.violation("a healthy connection was replaced"));
+        return Err(Oracle::Liveness.suspicion("a healthy connection was replaced"));
     }
     for (direction, is_outgoing) in [("from", true), ("to", false)] {
         let kinds: &[Kind] = one_of(&mut bench.rng, &[&Kind::ALL[..], &[Kind::Urgent], &[Kind::Bulk]]);
@@ -38,7 +38,7 @@ pub(super) fn behind_firewall(bench: &mut Bench) -> Verdict {
     }
     bench.check_elections(term, 0)?;
     if bench.world.env.transports.stalls > 0 {
-        return Err(Oracle::Liveness.violation("a link was reported as stalled, although a detour works"));
+        return Err(Oracle::Liveness.suspicion("a link was reported as stalled, although a detour works"));
     }
     bench.note("all connections die".to_owned());
     bench.world.env.forget_connections(|_, _, _| true);
@@ -52,7 +52,7 @@ fn write_everywhere(bench: &mut Bench, time_max: Nanos) -> Verdict {
         let put = bench.put("firewall", 200);
         if bench.call(member, request(Op::Put(put)))?.is_none() || bench.now > began + time_max {
             let text = format!("member {member} has not completed a write within {} ms", time_max / MILLI);
-            return Err(Oracle::Liveness.violation(text));
+            return Err(Oracle::Liveness.suspicion(text));
         }
     }
     bench.sleep(SETTLING_TIME)

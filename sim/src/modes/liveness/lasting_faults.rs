@@ -57,7 +57,7 @@ fn check_successor(bench: &mut Bench) -> Verdict {
     if machine.sync_delay.max(machine.apply_delay) < HUNG {
         return Ok(());
     }
-    Err(Oracle::Liveness.violation(format!("member {leader} has become the leader, although it hangs")))
+    Err(Oracle::Liveness.suspicion(format!("member {leader} has become the leader, although it hangs")))
 }
 
 /// If all members are equally slow, no other leader would be better, so there must be no election.

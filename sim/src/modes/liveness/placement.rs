@@ -38,7 +38,7 @@ fn without_failures(bench: &mut Bench, when: &str, action: impl FnOnce(&mut Benc
     bench.sleep(flood::TIMEOUT)?;
     match bench.flood.failures - before {
         0 => Ok(()),
-        count => Err(Oracle::Liveness.violation(format!("{count} puts have failed {when}"))),
+        count => Err(Oracle::Liveness.suspicion(format!("{count} puts have failed {when}"))),
     }
 }
 
@@ -92,7 +92,7 @@ fn check_unlocked(bench: &mut Bench, keys: &[String]) -> Verdict {
     for key in keys {
         let read = RangeRequest::new(KeyRange::Key(key.as_bytes().to_vec().into()));
         if !matches!(bench.perform("a read", |_| Op::Range(read.clone()))?, Response::Range(it) if it.count == 0) {
-            return Err(Oracle::Liveness.violation(format!("a leader with slow links has dropped the delete of {key}")));
+            return Err(Oracle::Liveness.suspicion(format!("a leader with slow links has dropped the delete of {key}")));
         }
     }
     Ok(())
@@ -119,7 +119,7 @@ fn overloaded(bench: &mut Bench) -> Verdict {
     let achieved = puts * VALUE_BYTES as u64 / MEASURED_SECONDS;
     // Packet headers and heartbeats take the rest.
     if achieved < rate * 3 / 4 {
-        return Err(Oracle::Liveness.violation(format!("the leader commits {achieved} of {rate} bytes/s")));
+        return Err(Oracle::Liveness.suspicion(format!("the leader commits {achieved} of {rate} bytes/s")));
     }
     unlock(bench, &locks)?;
     // The last delete may still wait for its member's uplink.

@@ -68,7 +68,7 @@ fn leases(bench: &mut Bench) -> Verdict {
         it.call(member, RequestKind::KeepAlive(lease.id))
     })?;
     if wire::message::<pb::LeaseKeepAliveResponse>(reply).ttl != TTL.0 {
-        return Err(Oracle::Liveness.violation(format!("lease {} has expired before it could be renewed", lease.id)));
+        return Err(Oracle::Liveness.suspicion(format!("lease {} has expired before it could be renewed", lease.id)));
     }
     bench.sleep(TTL.0.cast_unsigned() * SECOND)?;
     bench.wait("a lease expiry", |it| holds_on_all(it, |process| process.published().view.lease(lease.id).is_none()))

@@ -111,7 +111,7 @@ impl Transfer {
                 let sent = it.world.env.network.accepted_bytes(from, to) - before;
                 if sent > bytes_max {
                     let text = format!("member {from} has sent {sent} bytes to {to}, for {data_bytes} bytes of data");
-                    return Err(Oracle::Replication.violation(text));
+                    return Err(Oracle::Replication.suspicion(text));
                 }
             }
             Ok(has_arrived(it).then_some(()))

@@ -17,7 +17,7 @@ pub(super) fn outgrown(bench: &mut Bench) -> Verdict {
     bench.note(format!("the index of member {small} may take {LIMIT_BYTES} bytes"));
     let check = |bench: &Bench| match bench.process(small).published().view.index_bytes() {
         bytes if bytes < LIMIT_BYTES / 2 * 3 => Ok(()),
-        bytes => Err(Oracle::Memory.violation(format!("the index of member {small} has {bytes} bytes"))),
+        bytes => Err(Oracle::Memory.suspicion(format!("the index of member {small} has {bytes} bytes"))),
     };
     for number in 0..60 + bench.rng.below(100) {
         bench.perform("a write", |it| Op::Put(it.put(&format!("long/{number:-<600}"), 0)))?;

@@ -12,7 +12,7 @@ use quorate_member::archive::{self, Id, Range, ReadError, Restored, Target, Time
 use quorate_member::backend::Backend as _;
 
 use super::history::{History, KeyChange};
-use super::{Checked, list};
+use super::{Checked, Failure, list};
 use crate::devices::backend::{SimBackend, SimBackends};
 use crate::devices::bucket::Objects;
 use crate::env::situations::{Situation, Situations};
@@ -119,12 +119,12 @@ impl Audit<'_> {
             Target::Time(time) => point.time <= time,
             _ => timeline.ranges().iter().all(|range| range.last.index <= point.index),
         };
-        require!(is_target && point.revision == view.revision(), "{target} is restored as {point:?}");
+        guarantee!(is_target && point.revision == view.revision(), "{target} is restored as {point:?}");
         let all = view.range(&restored.backend.snapshot(), &RangeRequest::new(KeyRange::From(Blob::copy(&[0]))));
         let keys = all.map_err(|error| format!("the keys of {target} cannot be read: {error}"))?.kvs;
         let has_keys =
             |it: &History| point.revision <= it.revision() && it.keys_at(point.revision).into_iter().eq(&keys);
-        require!(self.writers_of(timeline.id()).any(has_keys), "{target} is restored with the keys {keys:?}");
+        guarantee!(self.writers_of(timeline.id()).any(has_keys), "{target} is restored with the keys {keys:?}");
         if self.histories[1..].iter().all(|history| !history.timelines.contains(&timeline.id())) {
             self.check_other_data(point.index, &view)?;
         }
@@ -140,9 +140,9 @@ impl Audit<'_> {
             return Ok(());
         }
         let leases = BTreeSet::from_iter(view.lease_ids());
-        require!(leases == *self.reference.leases(index), "entry {index} is restored with the leases {leases:?}");
+        guarantee!(leases == *self.reference.leases(index), "entry {index} is restored with the leases {leases:?}");
         let compared = self.reference.check_published(0, index, view);
-        Ok(compared.map_err(|violation| format!("a member that is restored would be wrong: {}", violation.text))?)
+        compared.map_err(|it| Failure::contradiction(format!("a member that is restored would be wrong: {}", it.text)))
     }
 
     /// Restores one advertised revision, if there is any.
@@ -153,7 +153,7 @@ impl Audit<'_> {
         if !ranges.is_empty() {
             let (timeline, range) = one_of(self.rng, &ranges);
             let target = Target::Revision(revision_in(&range, self.rng));
-            require!(self.restore(timeline, target)?.is_ok(), "{target} is refused, although it is in {range}");
+            guarantee!(self.restore(timeline, target)?.is_ok(), "{target} is refused, although it is in {range}");
         }
         Ok(())
     }
@@ -241,7 +241,7 @@ impl Audit<'_> {
             result => result?,
         };
         let expected = history.changes.range(since.next()..range.last.revision.next());
-        require!(expected.eq(&seen), "a replay of {range} reports other events than the reference model");
+        guarantee!(expected.eq(&seen), "a replay of {range} reports other events than the reference model");
         Ok(())
     }
 

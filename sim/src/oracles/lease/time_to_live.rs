@@ -29,7 +29,7 @@ use super::{Leases, Lifetime, is_reused, nanos};
 use crate::devices::clock::DRIFT_PPM_MAX;
 use crate::devices::time::{MICRO, Nanos, SECOND};
 use crate::env::member::CallId;
-use crate::oracles::{Oracle, Violation};
+use crate::oracles::{Class, Oracle, Violation};
 
 /// How much longer a lease may live if its revocation was refused. (`core/src/replica/lease_expiry.rs`)
 const REFUSED_RETRY: Nanos = 5 * SECOND;
@@ -259,8 +259,8 @@ impl Leases {
             return fail(format!("it has ended at {:?}", lifetime.ended));
         }
         let remaining = u128::from(reply.ttl.unsigned_abs()) * u128::from(SECOND);
-        if let Err(what) = self.check_remaining(&request, lifetime, now, remaining) {
-            return fail(what);
+        if let Err((class, what)) = self.check_remaining(&request, lifetime, now, remaining) {
+            return fail(what).map_err(|violation| violation.with_class(class));
         }
         let keys = reply.keys.iter().map(|key| Blob::from(key.to_vec())).collect();
         self.time_to_live.keys.push((id, revision, keys));
@@ -274,16 +274,20 @@ impl Leases {
         lifetime: &Lifetime,
         now: Nanos,
         remaining: u128,
-    ) -> Result<(), String> {
+    ) -> Result<(), (Class, String)> {
         let Request { id, sent, until, .. } = *request;
         let min = u128::from(until.saturating_sub(now)) * (MILLION + DRIFT) / MILLION;
         if !is_reused(id) && remaining + u128::from(SECOND + MICRO) < min {
-            return Err(format!("it was guaranteed to live until {until}"));
+            return Err((Class::Contradiction, format!("it was guaranteed to live until {until}")));
         }
         let latest = self.expires_by(id, lifetime, now);
         let max = u128::from(latest.saturating_sub(sent)) * (MILLION - DRIFT) / MILLION;
         let is_possible = remaining == 0 || remaining <= max + u128::from(MICRO);
-        if is_possible { Ok(()) } else { Err(format!("it must have expired by {latest}, even with clock drift")) }
+        if is_possible {
+            return Ok(());
+        }
+        // This bound follows from a model of the leader's timers.
+        Err((Class::Suspicion, format!("it must have expired by {latest}, even with clock drift")))
     }
 
     /// Returns the latest time at which the lease can expire on any leader's clock, if nothing happens after `now`.

@@ -19,7 +19,7 @@ impl Setup {
     #[must_use]
     pub fn budget(&self) -> Option<BudgetSetup> {
         let rng = &mut stream(self.seed, Stream::Setup, 3_000);
-        rng.chance(1, 8).then(|| BudgetSetup {
+        (rng.chance(1, 8) && !self.skips_fsync()).then(|| BudgetSetup {
             bytes: pick(rng, &[(1, 4_000), (2, 16_000), (1, 100_000)]),
             read_time: pick(rng, &[(2, 1), (1, 10)]) * MILLI,
             unread_per_mille: pick(rng, &[(1, 0), (2, 5), (1, 30)]),

@@ -20,6 +20,8 @@ pub struct Choices {
     pub is_migration: bool,
     /// Whether the members must have small disks. Otherwise the seed decides, unless the fault classes are chosen.
     pub has_small_disks: bool,
+    /// Whether the members acknowledge writes without syncing them. Such a run never has small disks.
+    pub skips_fsync: bool,
 }
 
 impl Choices {

@@ -29,6 +29,6 @@ impl Setup {
 
     /// Failover clients do not log in, so runs with users have none.
     fn allows_failover_clients(&self) -> bool {
-        !self.policies.auth && !self.is_migration()
+        !self.policies.auth && !self.is_migration() && !self.skips_fsync()
     }
 }

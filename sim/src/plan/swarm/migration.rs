@@ -1,15 +1,13 @@
 //! The setup of a run that begins with etcd members and migrates them to Quorate.
 
 use super::faults::draw_schedule;
+use super::mode::{MIGRATION_ADMIN_PAUSE, Mode};
 use super::{Churn, Classes, Knobs, Latencies, Setup, Stream, pick, stream};
 use crate::devices::network::{LinkSelector, Quality};
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::plan::migration::{ELECTION_TIMEOUT, HEARTBEAT, Plan};
 use crate::plan::schedule::{Fault, ScheduledFault};
 
-/// The value of [`Churn::pause`] that marks a migration, whose members are changed by a [`Plan`] instead of by
-/// administrators. A field of its own would break the released [`Setup`].
-const BY_PLAN: Nanos = 0;
 /// The number of the random stream.
 const STREAM: usize = 7_000;
 /// The time at which an unfinished migration is cut short. The operator's timeouts fail a run long before that.
@@ -26,7 +24,7 @@ impl Setup {
         let (mut setup, plan, rng) = (Self::draw(seed), Plan::draw(seed), &mut stream(seed, Stream::Setup, STREAM));
         let (machines, learners_max) = (plan.programs.len(), plan.learners_max);
         setup.members = plan.founders as usize;
-        setup.churn = Some(Churn { admins: 0, machines, pause: BY_PLAN, strict: false, learners_max });
+        setup.churn = Some(Churn { admins: 0, machines, pause: MIGRATION_ADMIN_PAUSE, strict: false, learners_max });
         (setup.late_start, setup.has_former_data) = (None, false);
         setup.clocks = (0..machines).map(|_| (rng.below(1_000 * SECOND), 0)).collect();
         setup.wall_clocks.resize(machines, 0);
@@ -60,7 +58,7 @@ impl Setup {
     /// Returns whether this run migrates from etcd.
     #[must_use]
     pub fn is_migration(&self) -> bool {
-        self.churn.is_some_and(|churn| churn.pause == BY_PLAN)
+        self.mode() == Mode::Migration
     }
 
     fn draw_migration_faults(&mut self, plan: &Plan) {
@@ -77,7 +75,7 @@ impl Setup {
         self.duration = span;
         let mut drawn = draw_schedule(self);
         let count = drawn.len() as u64;
-        drawn.retain(|it| self.fits_migration(it.fault) && rng.below(count) <= span / FAULT_INTERVAL);
+        drawn.retain(|it| !self.needs_rebuild_or_upgrade(it.fault) && rng.below(count) <= span / FAULT_INTERVAL);
         let lossy_links = Fault::LossyLinks {
             links: LinkSelector::ALL,
             loss_ppm: pick(rng, &[(1, 0), (1, 5_000), (1, 50_000)]),
@@ -91,16 +89,17 @@ impl Setup {
         self.schedule = lasting.into_iter().chain(drawn).collect();
     }
 
-    /// Returns whether a migration can have `fault`. Only a Quorate leader rebuilds members and raises the feature level.
-    pub(super) fn fits_migration(&self, fault: Fault) -> bool {
+    /// Returns whether `fault` damages a member or changes its feature level. A migration cannot have such a fault, because
+    /// only a Quorate leader rebuilds members and raises the level.
+    pub(super) fn needs_rebuild_or_upgrade(&self, fault: Fault) -> bool {
         match fault {
             Fault::Wipe { .. }
             | Fault::LogBitRot { .. }
             | Fault::LoseState { .. }
             | Fault::Divergence { .. }
-            | Fault::StateBitRot { .. } => false,
-            Fault::Upgrade { level, .. } => level == self.first_level().0,
-            _ => true,
+            | Fault::StateBitRot { .. } => true,
+            Fault::Upgrade { level, .. } => level != self.first_level().0,
+            _ => false,
         }
     }
 

@@ -27,8 +27,10 @@ impl Setup {
             return Self::draw_migration(seed);
         }
         choices.has_small_disks |= choices.faults.is_none() && small_disks::is_drawn(seed);
+        choices.has_small_disks &= !choices.skips_fsync;
         let steady = Self::draw_steady(seed, choices);
-        let is_steady = choices.duration.is_some() || stream(seed, Stream::Setup, STREAM).chance(1, STEADY_ONE_IN);
+        let is_drawn = stream(seed, Stream::Setup, STREAM).chance(1, STEADY_ONE_IN) && !choices.skips_fsync;
+        let is_steady = choices.duration.is_some() || is_drawn;
         let mut setup = if is_steady { steady } else { steady.shortened() };
         if choices.has_small_disks && choices.faults.is_none_or(|faults| faults.disk_full) {
             setup.schedule_disk_pressure(choices.faults.unwrap_or_else(Classes::all));
@@ -36,7 +38,7 @@ impl Setup {
         if !is_steady && setup.keeps_fault() {
             setup.keep_fault();
         }
-        if choices.faults.is_some_and(|faults| !faults.clock) {
+        if choices.faults.is_some_and(|faults| !faults.clock) || choices.skips_fsync {
             // Seeds with v2 clients draw these faults without their class.
             setup.schedule.retain(|it| !matches!(it.fault, Fault::WallClock { .. }));
         }
@@ -72,7 +74,7 @@ impl Setup {
 
         self.duration = pick(rng, &[(2, 6), (2, 10), (1, 16)]) * SECOND;
         if self.keeps_fault() {
-            // The bounds of the promises grow with the election timeout, and must fit into the run.
+            // The others must have time to elect a leader, and to work without the faulty member.
             let election = self.knobs.election.min(500 * MILLI);
             (self.duration, self.knobs.election, self.knobs.heartbeat) = (CALM_FROM, election, election / 5);
         }
@@ -87,7 +89,7 @@ impl Setup {
             Some(_) => self.has_ample_majority(),
             None => stream(self.seed, Stream::Setup, STREAM + 5).chance(1, 4),
         };
-        is_drawn && self.members >= 3 && self.degraded_links.is_empty()
+        is_drawn && self.members >= 3 && self.degraded_links.is_empty() && !self.skips_fsync()
     }
 
     /// Returns the time of an administrator's next request, which is due `at`. In half of the runs that keep a fault, the
@@ -103,7 +105,7 @@ impl Setup {
     }
 
     /// Prolongs the run. The latest fault of one member lasts until the new end, and all others stop at the former end. The
-    /// `promises` oracle then applies for long enough, whatever the run's workload is.
+    /// other members then work without it for long, whatever the run's workload is.
     fn keep_fault(&mut self) {
         let calm = self.duration;
         (self.duration, self.think) = (LASTING_DURATION, 2 * self.think);

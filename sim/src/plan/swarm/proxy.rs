@@ -24,7 +24,7 @@ impl Setup {
     #[must_use]
     pub fn proxy(&self) -> Option<ProxySetup> {
         let rng = &mut stream(self.seed, Stream::Proxy, 1_000);
-        rng.chance(1, 5).then(|| ProxySetup {
+        (rng.chance(1, 5) && !self.skips_fsync()).then(|| ProxySetup {
             clients: rng.next_u64() | rng.next_u64() | pick(rng, &[(1, 0), (1, u64::MAX)]),
             leader_required: rng.next_u64(),
             unread_bytes_max: pick(rng, &[(1, 1_000), (1, 20_000), (2, 4 << 20)]),

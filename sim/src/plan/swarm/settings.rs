@@ -17,6 +17,7 @@ const FAULT_CLASSES: &str = "fault-classes";
 const SCHEDULER: &str = "scheduler";
 const MODE: &str = "mode";
 const DISKS: &str = "disks";
+const FSYNC: &str = "fsync";
 const FUTURE: &str = "reseed";
 /// The duration that the seed has chosen. `--duration` overrides it, and `set duration` overrides both.
 const DEFAULT_DURATION: &str = "default-duration";
@@ -176,9 +177,11 @@ impl Setup {
         });
         let has_small_disks = self.small_disks().is_some();
         lines.extend(has_small_disks.then(|| format!("set {DISKS}=small")));
+        let skips_fsync = self.skips_fsync();
+        lines.extend(skips_fsync.then(|| format!("set {FSYNC}=off")));
         let own = Self::draw_steady(
             self.seed,
-            Choices { members: Some(self.members), has_small_disks, ..Choices::default() },
+            Choices { members: Some(self.members), has_small_disks, skips_fsync, ..Choices::default() },
         );
         if !self.is_migration() && (own.classes, &own.degraded_links) != (self.classes, &self.degraded_links) {
             lines.push(
@@ -243,6 +246,11 @@ impl Setup {
             _ => Err("expected small".into()),
         })?;
         choices.has_small_disks |= disks.is_some();
+        let fsync = lines.take(FSYNC, |value| (value == "off").then_some(()).ok_or("expected off".into()))?;
+        choices.skips_fsync |= fsync.is_some();
+        if choices.skips_fsync && (choices.has_small_disks || choices.is_migration) {
+            return Err("a run without syncs can neither have small disks nor be a migration".into());
+        }
         let mut setup = match choices.is_migration {
             true if choices != Choices::migration() => {
                 return Err("the members, the fault classes and --duration cannot be chosen for a migration".into());

@@ -29,7 +29,8 @@ impl Setup {
     /// Returns the longest pause of a v2 client between two reads or writes, or `None` if the seed has no v2 clients.
     pub(crate) fn v2_pause(&self) -> Option<Nanos> {
         let rng = &mut stream(self.seed, Stream::Workload, STREAM + 1);
-        (is_drawn(self.seed) && !self.is_migration()).then(|| pick(rng, &[(2, 40), (2, 200), (1, 1_000)]) * MILLI)
+        (is_drawn(self.seed) && !self.is_migration() && !self.skips_fsync())
+            .then(|| pick(rng, &[(2, 40), (2, 200), (1, 1_000)]) * MILLI)
     }
 
     /// Returns the feature level of the members' first build. In half of the v2 runs with upgrades, that build lacks v2.

@@ -50,6 +50,46 @@ pub enum BackgroundTask {
 }
 
 impl BackgroundTask {
+    /// Returns the request as text, as close as possible to a command line of etcdctl.
+    pub(crate) fn describe(&self) -> String {
+        match self {
+            Self::Login { name, .. } => format!("login as {name}"),
+            Self::Change(AuthCommand::Enable) => "auth enable".into(),
+            Self::Change(AuthCommand::Disable) => "auth disable".into(),
+            Self::Change(AuthCommand::UserAdd { name, .. }) => format!("user add {name}"),
+            Self::Change(AuthCommand::UserDelete(name)) => format!("user delete {name}"),
+            Self::Change(AuthCommand::UserChangePassword { name, .. }) => format!("user passwd {name}"),
+            Self::Change(AuthCommand::UserGrantRole { name, role }) => format!("user grant-role {name} {role}"),
+            Self::Change(AuthCommand::UserRevokeRole { name, role }) => format!("user revoke-role {name} {role}"),
+            Self::Change(AuthCommand::RoleAdd(role)) => format!("role add {role}"),
+            Self::Change(AuthCommand::RoleDelete(role)) => format!("role delete {role}"),
+            Self::Change(AuthCommand::RoleGrantPermission { role, permission: None }) => {
+                format!("role grant-permission {role}")
+            }
+            Self::Change(AuthCommand::RoleGrantPermission { role, permission: Some(it) }) => {
+                let kind = format!("{:?}", it.allows).to_lowercase();
+                format!("role grant-permission {role} {kind} {:?} {:?}", it.key, it.range_end)
+            }
+            Self::Change(AuthCommand::RoleRevokePermission { role, key, range_end }) => {
+                format!("role revoke-permission {role} {key:?} {range_end:?}")
+            }
+            Self::Change(AuthCommand::OpenSession { name, .. }) => format!("open a session for {name}"),
+            Self::AuthStatus => "auth status".into(),
+            Self::UserGet(name) => format!("user get {name}"),
+            Self::RoleGet(role) => format!("role get {role}"),
+            Self::UserList => "user list".into(),
+            Self::RoleList => "role list".into(),
+            Self::Alarms => "alarm list".into(),
+            Self::Disarm(id) => format!("alarm disarm NOSPACE of ID {id}"),
+            Self::RaiseCorrupt(id) => format!("alarm raise CORRUPT for ID {id}"),
+            Self::ClearCorrupt(id) => format!("alarm disarm CORRUPT of ID {id}"),
+            Self::Leases => "lease list".into(),
+            Self::HashKv(None) => "endpoint hashkv".into(),
+            Self::HashKv(Some(revision)) => format!("endpoint hashkv rev={revision}"),
+            Self::Defragment => "defrag".into(),
+        }
+    }
+
     /// The method and the encoded request.
     ///
     /// # Panics

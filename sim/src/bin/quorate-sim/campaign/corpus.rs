@@ -73,7 +73,12 @@ pub(super) fn check(
         false
     });
     let Some((setup, report, violation)) = failure.into_inner().expect("no holder panics") else { return Ok(true) };
-    writeln!(out, "seed {} FAILED: {violation}\nThis run was a variant of the seed.", setup.seed)?;
+    writeln!(
+        out,
+        "seed {} FAILED: {}\nThis run was a variant of the seed.",
+        setup.seed,
+        crate::verdict::with_class(&violation)
+    )?;
     let path = ledger.page_path(setup.seed).with_extension("schedule");
     let text = RunPlan::from(setup.clone()).complete().to_text_on(Some(scheduler));
     fs::write(&path, text).with_context(|| format!("writing {}", path.display()))?;

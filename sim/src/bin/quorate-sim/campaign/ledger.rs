@@ -54,6 +54,7 @@ impl Ledger {
             // The list itself can be too long for a file name.
             replay.faults.map(|faults| format!("+faults{:016x}", Digest::default().text(&faults.to_string()).get())),
             replay.small_disks.then(|| "+small-disks".to_owned()),
+            replay.unsafe_no_fsync.then(|| "+no-fsync".to_owned()),
             (replay.scheduler == Scheduler::Queue).then(|| "+queue".to_owned()),
         ];
         let directory = root.join(parts.into_iter().flatten().collect::<String>());

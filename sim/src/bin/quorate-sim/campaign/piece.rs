@@ -15,7 +15,7 @@ use super::ledger::Ledger;
 use super::tally::Tally;
 use super::{corpus, plan};
 use crate::arguments::{PieceArguments, ResultFiles};
-use crate::range::{Batch, Outcome};
+use crate::range::{Batch, Outcome, Silent};
 use crate::replay::Replay;
 use crate::results::Results;
 use crate::seeds::Seeds;
@@ -84,7 +84,7 @@ pub(crate) fn run(arguments: &PieceArguments, out: &mut impl Write) -> anyhow::R
     let results = Results::start(files, replay.scheduler, seeds.count())?;
     results.clone().follow_parent()?;
     let all = Batch::new(seeds, replay, jobs);
-    let outcome = all.run(&results, None);
+    let outcome = all.run(&results, &Silent);
     if !check(&all, &outcome, &ledger, detail, out)? {
         return results.finish(false);
     }
@@ -93,7 +93,7 @@ pub(crate) fn run(arguments: &PieceArguments, out: &mut impl Write) -> anyhow::R
         Tally::new(seeds.count(), (cpu_seconds() * 1_000.0).round() as u64, &outcome.totals, marks::counts());
 
     let sample = Batch { seeds: plan::determinism_sample(seeds), replay: Replay { check: true, ..replay }, ..all };
-    if !check(&sample, &sample.run(&results, None), &ledger, detail, out)? {
+    if !check(&sample, &sample.run(&results, &Silent), &ledger, detail, out)? {
         return results.finish(false);
     }
     let variants = corpus::keep_and_vary(&ledger, &all, &outcome)?;
@@ -116,8 +116,9 @@ fn check(
     out: &mut impl Write,
 ) -> anyhow::Result<bool> {
     let Some(first) = outcome.failures.first() else { return Ok(true) };
-    batch.print(outcome, detail, out)?;
+    batch.print_totals(outcome, detail, out)?;
     marks::print(false, detail, out)?;
+    batch.print_failures(outcome, out)?;
     ledger.report_failure(&batch.replay.generate(first.seed), &batch.replay, out)?;
     Ok(false)
 }
@@ -130,8 +131,6 @@ mod tests {
 
     use super::*;
     use crate::range::Failure;
-
-    const AGAIN: &str = "again: cargo run --release -p quorate-sim --";
 
     #[test]
     fn a_failure_ends_with_the_report_and_the_command_of_the_first_seed() {
@@ -152,12 +151,11 @@ mod tests {
             String::from_utf8(out).unwrap()
         };
 
-        let (page, again) =
-            (root.join("code/seed-3.html"), format!("{AGAIN} --seed 3 --duration 10 --scheduler madsim\n"));
+        let (page, again) = (root.join("code/seed-3.html"), format!("again: {}\n", replay.seed_command(3)));
         let text = printed();
         assert!(text.contains("seed 3 FAILED: ") && text.contains("seed 4 FAILED: "), "{text}");
         assert!(text.ends_with(&format!("report: {}\n{again}", page.display())), "{text}");
-        assert!(page.exists());
+        assert!(page.exists() && again.ends_with(" --seed 3 --duration 10 --scheduler madsim\n"));
 
         fs::remove_dir_all(&root).unwrap();
         let text = printed();

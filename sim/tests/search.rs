@@ -1,0 +1,136 @@
+//! Tests of `quorate-sim search`, and of the runs without syncs that let it fail in an ordinary build.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::Value;
+
+use crate::cli::{refused, simulator};
+
+/// Returns a directory whose name needs quotes in a shell.
+fn directory(name: &str) -> PathBuf {
+    std::env::temp_dir().join(format!("quorate-sim-{} {name}'s results", std::process::id()))
+}
+
+/// Searches as an installed program would. Returns the exit code and the output.
+fn search(out: &Path, flags: &str) -> (Option<i32>, String) {
+    let mut command = simulator();
+    let output =
+        command.env_remove("CARGO_PKG_NAME").arg("search").args(flags.split(' ')).arg("--out").arg(out).output();
+    let output = output.unwrap();
+    (output.status.code(), String::from_utf8(output.stdout).unwrap())
+}
+
+/// Runs the command that follows `label` in `text`. Returns its exit code and its output.
+fn follow(text: &str, label: &str, more: &str) -> (Option<i32>, String) {
+    let command = text.lines().find_map(|line| line.strip_prefix(label)).expect(text);
+    let output = Command::new("sh").args(["-c", &format!("{command} {more}")]).output().unwrap();
+    (output.status.code(), String::from_utf8(output.stdout).unwrap())
+}
+
+fn read(out: &Path, name: &str) -> String {
+    fs::read_to_string(out.join(name)).unwrap()
+}
+
+fn json(out: &Path) -> Value {
+    serde_json::from_str(&read(out, "results.json")).unwrap()
+}
+
+#[test]
+fn a_power_cut_without_syncs_loses_a_write_and_the_search_explains_it() {
+    let out = directory("red");
+    let (code, text) = search(&out, "--unsafe-no-fsync --members 1 --faults power --seeds 0..20");
+    assert_eq!(code, Some(1), "{text}");
+    let failure = &text[text.find("FAILED: ").expect(&text)..];
+    for part in
+        ["a contradiction", "No acknowledged write is lost", "write is missing", ": put k", " power for ", "to 2:"]
+    {
+        assert!(failure.contains(part) && read(&out, "summary.md").contains(part), "{part}: {text}");
+    }
+    assert!(failure.lines().count() <= 25 && !text.contains("leader changes"), "{text}");
+    assert!(read(&out, "counters.txt").contains("leader changes"));
+    assert!(read(&out, "report.html").contains(r#""class":"contradiction""#));
+    assert!(read(&out, "junit.xml").contains("class: contradiction"));
+    for label in ["again: ", "again, shrunk: "] {
+        let (code, replayed) = follow(&text, label, "");
+        assert!(
+            code == Some(1) && replayed.contains("write is missing") && replayed.contains("\nclass: contradiction"),
+            "{replayed}"
+        );
+    }
+
+    // The same faults and requests lose nothing if the members sync, or if only their processes die.
+    let schedule = read(&out, "schedule.txt");
+    for edited in [
+        schedule.replace("set fsync=off", ""),
+        schedule.replace(" power member", " kill member").replace(" blackout ", " kill member=0 "),
+    ] {
+        fs::write(out.join("schedule.txt"), &edited).unwrap();
+        assert_eq!(follow(&text, "again, shrunk: ", "").0, Some(0), "{edited}");
+    }
+
+    // A later search leaves no file that describes the former failure.
+    let (code, text) = search(&out, "--unsafe-no-fsync --members 1 --faults kill --seeds 0..3");
+    assert!(
+        code == Some(0) && text.ends_with("PASSED: 3 seeds had no contradiction, and no suspicion that recurs\n"),
+        "{text}"
+    );
+    assert!(!out.join("report.html").exists() && !out.join("schedule.txt").exists());
+    fs::remove_dir_all(out).unwrap();
+}
+
+#[test]
+fn the_seeds_are_fresh_unless_a_commit_chooses_them_and_the_printed_command_repeats_them() {
+    let out = directory("seeds");
+    let seeds = || {
+        Vec::from_iter(
+            json(&out)["seeds"].as_array().unwrap().iter().map(|it| [&it["seed"], &it["trace_hash"]].map(Value::clone)),
+        )
+    };
+    let run = |flags: &str| {
+        let (code, text) =
+            search(&out, &format!("--unsafe-no-fsync --members 1 --faults none --jobs 1 --minutes 0.001{flags}"));
+        assert_eq!(code, Some(0), "{text}");
+        (seeds(), text)
+    };
+    let (fresh, text) = run("");
+    assert_ne!([&run("").0[0], &run("").0[0]], [&fresh[0]; 2]);
+    assert_eq!(run(" --commit 0d62be2").0[0], run(" --commit 0D62BE27aaaa").0[0]);
+    assert_ne!(run(" --commit 0d62be2").0[0], run(" --commit 51eb9c9").0[0]);
+    assert_eq!(follow(&text, "repeat: ", &format!("--out \"{}\"", out.display())).0, Some(0));
+    assert_eq!(seeds(), fresh);
+    fs::remove_dir_all(out).unwrap();
+}
+
+#[test]
+fn invalid_arguments_are_refused_before_the_search() {
+    refused(&["search", "--minutes", "0"], "greater than 0");
+    refused(&["search", "--minutes", "1e300"], "greater than 0");
+    refused(&["search", "--commit", "main"], "at least 7 hexadecimal digits");
+    refused(&["search", "--commit", "0d62be2", "--seeds", "0..1"], "cannot be used with");
+    refused(&["search", "--unsafe-no-fsync", "--small-disks"], "cannot be used with");
+    refused(&["search", "--seeds", "0..2", "--shard", "2/3"], "has none of the seeds");
+    refused(&["search", "--out", "/dev/null/results"], "creating /dev/null/results");
+}
+
+/// C02 makes a client's calls fail only while a member stays cut off, which breaks nothing but a deadline.
+#[cfg(feature = "mutants")]
+#[test]
+fn a_mutant_that_only_a_deadline_detects_fails_the_search_once_it_recurs() {
+    let out = directory("recurring");
+    let (code, text) = search(&out, "--mutant C02 --seeds 0..3000 --jobs 1 --shrink-cpu 2");
+    assert!(code == Some(1) && text.contains("FAILED: a suspicion recurs, with 4 runs in "), "{text}");
+
+    let results = json(&out);
+    let first = results["seeds"].as_array().unwrap().iter().find(|it| it["suspicions"][0].is_object()).unwrap();
+    let (seed, suspicion) = (first["seed"].as_u64().unwrap(), &first["suspicions"][0]);
+    assert!(first["failure"].is_null() && suspicion["class"] == "suspicion", "{first}");
+    let range = format!("{seed}..{}", seed + 1);
+    let (code, text) = search(&out, &format!("--mutant C02 --seeds {range}"));
+    assert!(code == Some(0) && text.contains(suspicion["command"].as_str().unwrap()), "{text}");
+    let xml = read(&out, "junit.xml");
+    assert!(xml.contains(r#"failures="0""#) && xml.contains("class: suspicion"), "{xml}");
+    assert_eq!(simulator().args(["--mutant=C02", "--seeds", &range]).output().unwrap().status.code(), Some(1));
+    fs::remove_dir_all(out).unwrap();
+}
