@@ -5,6 +5,7 @@
 #        ci/console/run.sh format           format the page and its tests
 #        ci/console/run.sh test [PATTERN]   run the tests in headless Chromium, or those whose name matches PATTERN
 #        ci/console/run.sh screenshots DIR  save each page in light mode, in dark mode and at phone width
+#        ci/console/run.sh report HTML PNG  save the verdict and the timeline of a simulator's report
 # Variables: QUORATE           the server to test (default: build target/debug/quorate)
 #            QUORATECTL        the client whose findings the page must show (default: build target/debug/quoratectl)
 #            CONSOLE_KEYS      the number of keys for the paging test (default: 5000)
@@ -38,18 +39,24 @@ lint() {
   return "$status"
 }
 
-# Usage: in_browser ARGUMENT...    Runs Node.js with the server and the browser available.
+# Usage: in_browser ARGUMENT...    Runs Node.js with the browser available.
 in_browser() {
+  need chromium
+  CHROMIUM=$(command -v chromium) node "$@"
+}
+
+# Usage: with_server ARGUMENT...    Runs Node.js with the server, the client and the browser available.
+with_server() {
   need chromium
   [ -n "${QUORATE:-}" ] || QUORATE_BUILD=dev need quorate
   [ -n "${QUORATECTL:-}" ] || QUORATE_BUILD=dev need quoratectl
-  QUORATE=${QUORATE:-$QUORATE_BIN} QUORATECTL=${QUORATECTL:-$QUORATECTL_BIN} CHROMIUM=$(command -v chromium) node "$@"
+  QUORATE=${QUORATE:-$QUORATE_BIN} QUORATECTL=${QUORATECTL:-$QUORATECTL_BIN} in_browser "$@"
 }
 
 browser_tests() {
   local file status=0
   for file in keys values cluster findings leases playground; do
-    in_browser --test-reporter=spec --test-name-pattern="${1:-.}" "$tools/$file.test.js" || status=1
+    with_server --test-reporter=spec --test-name-pattern="${1:-.}" "$tools/$file.test.js" || status=1
   done
   return "$status"
 }
@@ -62,9 +69,10 @@ case ${1:-all} in
   lint) lint ;;
   format) pretty --write ;;
   test) browser_tests "${2:-}" ;;
-  screenshots) in_browser "$tools/screenshots.js" "${2:?name a directory for the screenshots}" ;;
+  screenshots) with_server "$tools/screenshots.js" "${2:?name a directory for the screenshots}" ;;
+  report) in_browser "$tools/report.js" "${2:?name a report}" "${3:?name a file for the screenshot}" ;;
   *)
-    echo "usage: ci/console/run.sh [lint | format | test [PATTERN] | screenshots DIR]" >&2
+    echo "usage: ci/console/run.sh [lint | format | test [PATTERN] | screenshots DIR | report HTML PNG]" >&2
     exit 2
     ;;
 esac

@@ -1,5 +1,4 @@
-// Saves screenshots of each page under `quorate dev`. To update the manual's image, install the font Inter, and run:
-//   pngquant --force --strip --nofs --output docs/images/console.png DIR/playground-light.png
+// Saves screenshots of each page under `quorate dev`. ci/docs/pictures.sh puts one of them into the manual.
 
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';

@@ -1,0 +1,29 @@
+// Saves a screenshot of the verdict and the timeline in a report of the simulator.
+// Usage: node report.js REPORT.html PICTURE.png
+
+import { readFileSync } from 'node:fs';
+
+import { launch, visit } from './browser.js';
+import { startSite } from './servers.js';
+
+/** GitHub shows a README's pictures at about this width, so the text in the picture keeps its size. */
+const WIDTH = 900;
+/** The space below the timeline. It is less than the gap between two cards. */
+const MARGIN = 14;
+
+const [report, path] = process.argv.slice(2);
+const html = readFileSync(report);
+const site = await startSite((_, response) => response.setHeader('content-type', 'text/html').end(html));
+const browser = await launch();
+await visit(
+  browser,
+  `http://127.0.0.1:${site.port}/`,
+  async (page) => {
+    const timeline = await page.locator('section', { has: page.locator('#chart') }).boundingBox();
+    const clip = { x: 0, y: 0, width: WIDTH, height: timeline.y + timeline.height + MARGIN };
+    await page.screenshot({ path, clip, fullPage: true });
+  },
+  { viewport: { width: WIDTH, height: 800 }, deviceScaleFactor: 2 },
+);
+await browser.close();
+site.stop();
