@@ -16,6 +16,11 @@ LINK = re.compile(r"\]\(([^):#]*)(?:#([^)]*))?\)")
 PATH = re.compile(r"(?<![\w./-])(?:core|node|cli|jepsen|sim|fuzz|ci|docs|\.ci|\.cargo|\.github)/[\w./*-]*[\w*/]")
 
 
+def pages() -> list[Path]:
+    """Returns the pages of the manual and those at the root of the repository."""
+    return sorted([*REPOSITORY.glob("*.md"), *REPOSITORY.glob("docs/**/*.md")])
+
+
 def prose(page: Path) -> str:
     """Returns the text of `page` without its code blocks."""
     return CODE_BLOCK.sub("", page.read_text())
@@ -50,8 +55,7 @@ def broken_mentions() -> Iterator[tuple[str, str]]:
 
 def main() -> int:
     """Prints every broken reference, and returns the exit code."""
-    pages = sorted([*REPOSITORY.glob("*.md"), *REPOSITORY.glob("docs/**/*.md")])
-    broken = [(str(page.relative_to(REPOSITORY)), name) for page in pages for name in broken_references(page)]
+    broken = [(str(page.relative_to(REPOSITORY)), name) for page in pages() for name in broken_references(page)]
     broken += broken_mentions()
     for file, name in broken:
         print(f"{file} names {name}, which does not exist")
