@@ -25,6 +25,16 @@ macro_rules! require {
     };
 }
 
+/// Like `require!`, for a condition whose failure is a [`Contradiction`].
+macro_rules! guarantee {
+    ($condition:expr, $($message:tt)+) => {
+        let holds: bool = $condition;
+        if !holds {
+            return Err($crate::components::Contradiction(format!($($message)+)).into());
+        }
+    };
+}
+
 /// Fails the test unless `found` equals `expected`. `what` is a format string.
 macro_rules! same {
     ($what:literal, $found:expr, $expected:expr) => {
@@ -80,12 +90,18 @@ pub(crate) const COMPONENTS: &[(&str, &[Test])] = &[
 /// The result of a test, or of one of its steps. Any error is a violation.
 pub(crate) type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
+/// The error of a check that has found data that is lost, wrong or disclosed.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct Contradiction(pub(crate) String);
+
 /// A test that `quorate-sim trial` can select.
 pub(crate) struct Test<B = Body> {
     pub(crate) name: &'static str,
     /// One sentence that says what the test checks.
     pub(crate) about: &'static str,
-    /// Whether the test checks only what clients see or what disks keep, so that its failure is a contradiction.
+    /// Whether the test checks only what clients see or what disks keep, so that each failure is a contradiction.
+    /// Other tests mark such checks with `guarantee!`.
     pub(crate) proves: bool,
     pub(crate) body: B,
 }
@@ -121,7 +137,10 @@ impl Test {
             Body::Seed(test) => return test(seed),
             Body::CoveredBy(_) => Ok(()),
         };
-        outcome.map_err(|error| self.failure(Oracle::Standalone.violation(error.to_string())))
+        outcome.map_err(|error| {
+            let violation = self.failure(Oracle::Standalone.violation(error.to_string()));
+            if error.is::<Contradiction>() { violation.with_class(Class::Contradiction) } else { violation }
+        })
     }
 }
 

@@ -188,7 +188,7 @@ impl FinalPhase {
             Ok(()) => self.overdue_since = None,
             Err(violation) => self.continue_after(violation, env, oracles, actors, now)?,
         }
-        self.check_bound(now, before)?;
+        self.check_bound(oracles, now, before)?;
         env.stage = match self.phase {
             Phase::MajorityHealed { .. } if now > self.began + LOAD_TIME_MAX => RunStage::Relief,
             phase => phase.stage(),
@@ -341,8 +341,8 @@ impl FinalPhase {
                 let received = actors.changes_received();
                 // A stream through the proxy survives the power cut, so its reader may still be in a long pause.
                 let has_unread = actors.watch_clients.clients.iter().any(|client| client.has_unread());
-                let is_late = has_unread || received > changes_seen || !actors.control_plane.all_caches_are_live();
-                if is_late && now < self.probe.deadline {
+                let is_late = has_unread || !actors.control_plane.all_caches_are_live();
+                if received > changes_seen || (is_late && now < self.probe.deadline) {
                     // Slow readers need more time for many changes.
                     self.phase = Phase::CatchingUp { until: now + 5 * SECOND, leases_until, changes_seen: received };
                 } else {
@@ -411,7 +411,7 @@ impl FinalPhase {
             Some(target) => self.probe.send_step(env, oracles, now, target, step),
             // Voters and learners must match the member records, removed members must be gone, and the cluster must
             // have the highest feature level that all members support.
-            None if late.is_none() && oracles.unfinished_change(env).is_some() => {}
+            None if oracles.unfinished_change(env).is_some() => {}
             None => {
                 oracles.suspicions.tolerate(late.map_or(Ok(()), Err))?;
                 self.end_probing(env, oracles, actors, now, after_power_cut);

@@ -71,7 +71,7 @@ pub use oracle::Oracle;
 pub struct Violation {
     /// The name of the oracle that found the violation. [`Violation::kind`] returns it as an [`Oracle`].
     pub oracle: &'static str,
-    /// A description of what happened. That of a [suspicion](Class::Suspicion) begins with `suspicion: `.
+    /// A description of what happened. That of a [suspicion](Class::Suspicion) ends with ` (suspicion)`.
     pub text: String,
 }
 

@@ -2,7 +2,8 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use serde_json::Value;
 
@@ -43,9 +44,14 @@ fn a_power_cut_without_syncs_loses_a_write_and_the_search_explains_it() {
     let (code, text) = search(&out, "--unsafe-no-fsync --members 1 --faults power --seeds 0..20");
     assert_eq!(code, Some(1), "{text}");
     let failure = &text[text.find("FAILED: ").expect(&text)..];
-    for part in
-        ["a contradiction", "No acknowledged write is lost", "write is missing", ": put k", " power for ", "to 2:"]
-    {
+    for part in [
+        "a contradiction",
+        "No acknowledged write is lost",
+        "write is missing",
+        ": put k",
+        " power for ",
+        "requests to 2",
+    ] {
         assert!(failure.contains(part) && read(&out, "summary.md").contains(part), "{part}: {text}");
     }
     assert!(failure.lines().count() <= 25 && !text.contains("leader changes"), "{text}");
@@ -106,12 +112,40 @@ fn the_seeds_are_fresh_unless_a_commit_chooses_them_and_the_printed_command_repe
 #[test]
 fn invalid_arguments_are_refused_before_the_search() {
     refused(&["search", "--minutes", "0"], "greater than 0");
-    refused(&["search", "--minutes", "1e300"], "greater than 0");
+    refused(&["search", "--minutes", "1e300"], "too large");
     refused(&["search", "--commit", "main"], "at least 7 hexadecimal digits");
     refused(&["search", "--commit", "0d62be2", "--seeds", "0..1"], "cannot be used with");
     refused(&["search", "--unsafe-no-fsync", "--small-disks"], "cannot be used with");
+    refused(&["search", "--unsafe-no-fsync", "--faults", "kill,wipe"], "supports only the faults kill,power,");
     refused(&["search", "--seeds", "0..2", "--shard", "2/3"], "has none of the seeds");
     refused(&["search", "--out", "/dev/null/results"], "creating /dev/null/results");
+}
+
+#[test]
+fn a_search_replaces_no_file_that_it_has_not_written() {
+    let out = directory("foreign");
+    fs::create_dir_all(&out).unwrap();
+    fs::write(out.join("junit.xml"), "mine").unwrap();
+    refused(&["search", "--out", out.to_str().unwrap()], "junit.xml is not from an earlier search");
+    assert_eq!(read(&out, "junit.xml"), "mine");
+    fs::remove_dir_all(out).unwrap();
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the test waits for a real process")]
+fn a_search_that_is_killed_leaves_a_summary_with_its_running_seed() {
+    let out = directory("killed");
+    let mut command = simulator();
+    command.args(["search", "--seeds", "8..9", "--duration", "3600", "--out"]).arg(&out);
+    let mut child = command.stdout(Stdio::null()).spawn().unwrap();
+    let names_seed = || fs::read_to_string(out.join("summary.md")).is_ok_and(|text| text.contains("--seeds 8..9"));
+    for _ in (0..600).take_while(|_| !names_seed()) {
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    child.kill().unwrap();
+    child.wait().unwrap();
+    assert!(names_seed() && read(&out, "summary.md").starts_with("## Simulation did not finish"));
+    fs::remove_dir_all(out).unwrap();
 }
 
 /// C02 makes a client's calls fail only while a member stays cut off, which breaks nothing but a deadline.
@@ -120,7 +154,7 @@ fn invalid_arguments_are_refused_before_the_search() {
 fn a_mutant_that_only_a_deadline_detects_fails_the_search_once_it_recurs() {
     let out = directory("recurring");
     let (code, text) = search(&out, "--mutant C02 --seeds 0..3000 --jobs 1 --shrink-cpu 2");
-    assert!(code == Some(1) && text.contains("FAILED: a suspicion recurs, with 4 runs in "), "{text}");
+    assert!(code == Some(1) && text.contains("FAILED: a suspicion has recurred in 4 of "), "{text}");
 
     let results = json(&out);
     let first = results["seeds"].as_array().unwrap().iter().find(|it| it["suspicions"][0].is_object()).unwrap();

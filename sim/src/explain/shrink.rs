@@ -31,6 +31,9 @@ use crate::plan::{recorded, wire};
 /// Variations in which each candidate is tried, by round.
 const VARIATIONS: [u64; 5] = [1, 2, 5, 12, 30];
 
+/// A run with this many events gets no further round. It is easy to read, and the last rounds take the longest.
+const EVENTS_ENOUGH: usize = 3;
+
 /// The shortest duration of a run: a cluster needs some time to start.
 const DURATION_MIN: Nanos = 2 * SECOND;
 
@@ -215,8 +218,8 @@ fn with_script(scheduler: Scheduler, setup: &RunPlan) -> Vec<RunPlan> {
     vec![explicit, scripted]
 }
 
-/// Identifies a kind of failure by its oracle, its class and, for an assertion, its source location. A missed write stays one,
-/// because it is easier to understand than other anomalies of a history.
+/// Identifies a kind of failure by its oracle, its class and, for an assertion, its source location. Shrinking keeps a missed
+/// write, because it is easier to understand than other anomalies of a history.
 pub(crate) fn signature(violation: &Violation) -> (&'static str, Class, Option<String>) {
     let place = match violation.kind() {
         Some(Oracle::Assertion) => {
@@ -280,6 +283,9 @@ pub fn shrink_on(
             if search.size() >= before || search.is_over() {
                 break;
             }
+        }
+        if search.plan.script.is_some() && search.plan.events() <= EVENTS_ENOUGH {
+            break;
         }
     }
     Some((search.best, search.plan))

@@ -57,7 +57,7 @@ impl FinalPhase {
             }
             _ => {}
         }
-        self.check_bound(now, before)?;
+        self.check_bound(oracles, now, before)?;
         self.step(env, oracles, nemesis, actors, now)
     }
 

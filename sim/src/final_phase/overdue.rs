@@ -28,7 +28,7 @@ impl FinalPhase {
         oracles.suspicions.raise(violation.clone())?;
         match self.phase {
             phase if phase.is_calm() => {
-                if now > *self.overdue_since.get_or_insert(now) + OVERDUE_TIME_MAX {
+                if now > *self.overdue_since.get_or_insert(now) + OVERDUE_TIME_MAX && !is_catching_up(oracles, now) {
                     let late = OVERDUE_TIME_MAX / SECOND;
                     let describe =
                         |text: &str| format!("the cluster has not recovered {late} s after a deadline: {text}");
@@ -55,7 +55,7 @@ impl FinalPhase {
     }
 
     /// Fails a step that does not end, so that every run ends and names its seed.
-    pub(super) fn check_bound(&mut self, now: Nanos, before: Phase) -> Verdict {
+    pub(super) fn check_bound(&mut self, oracles: &Oracles, now: Nanos, before: Phase) -> Verdict {
         if discriminant(&before) != discriminant(&self.phase) {
             self.began = now;
         }
@@ -64,6 +64,12 @@ impl FinalPhase {
         }
         let seconds = STEP_TIME_MAX / SECOND;
         let text = format!("the run does not end: its final phase has been at {:?} for {seconds} s", self.phase);
-        Err(if self.phase.is_calm() { Oracle::Liveness.violation(text) } else { Oracle::Liveness.suspicion(text) })
+        let is_stuck = self.phase.is_calm() && !is_catching_up(oracles, now);
+        Err(if is_stuck { Oracle::Liveness.violation(text) } else { Oracle::Liveness.suspicion(text) })
     }
+}
+
+/// Whether a member has lately worked off a part of a backlog, so that the cluster may be only slow.
+fn is_catching_up(oracles: &Oracles, now: Nanos) -> bool {
+    now <= oracles.catch_ups.latest_step() + OVERDUE_TIME_MAX
 }

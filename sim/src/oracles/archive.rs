@@ -17,6 +17,7 @@ use self::history::History;
 use self::policy::PolicyOracle;
 use super::reference::Reference;
 use super::{Oracle, Oracles, Verdict, Violation};
+use crate::components::Contradiction;
 use crate::devices::bucket::Objects;
 use crate::devices::time::{Nanos, SECOND};
 use crate::env::Env;
@@ -24,16 +25,6 @@ use crate::env::archive::{Archive, StorageRequest};
 use crate::env::situations::{Situation, Situations};
 use crate::plan::swarm::archive::STREAM;
 use crate::plan::swarm::{Setup, Stream};
-
-/// Fails with a [contradiction](Failure::contradiction) unless the condition holds.
-macro_rules! guarantee {
-    ($condition:expr, $($message:tt)+) => {
-        let holds: bool = $condition;
-        if !holds {
-            return Err($crate::oracles::archive::Failure::contradiction(format!($($message)+)));
-        }
-    };
-}
 
 pub(crate) mod audit;
 pub(crate) mod history;
@@ -56,9 +47,8 @@ pub(crate) type Checked<T = ()> = Result<T, Failure>;
 /// a model. An error in reading the archive converts to a contradiction.
 pub(crate) struct Failure(pub(crate) Violation);
 
-impl Failure {
-    /// Returns the failure for data that is lost, wrong or disclosed.
-    pub(crate) fn contradiction(text: String) -> Self {
+impl From<Contradiction> for Failure {
+    fn from(Contradiction(text): Contradiction) -> Self {
         Self(Oracle::Archive.violation(text))
     }
 }
@@ -77,13 +67,13 @@ impl From<&str> for Failure {
 
 impl From<ReadError> for Failure {
     fn from(error: ReadError) -> Self {
-        Self::contradiction(error.to_string())
+        Contradiction(error.to_string()).into()
     }
 }
 
 impl From<Box<dyn Error>> for Failure {
     fn from(error: Box<dyn Error>) -> Self {
-        error.to_string().into()
+        error.downcast::<Contradiction>().map_or_else(|other| other.to_string().into(), |it| (*it).into())
     }
 }
 
@@ -204,7 +194,7 @@ impl ArchiveOracle {
     /// last expired one, according to the latest time that the deleting member's clock has shown.
     fn check_deletion(&mut self, archive: &mut Archive, timeline: Id, name: &str, request: &StorageRequest) -> Checked {
         let (Some(retention), time) = (request.retention, request.wall_clock_max) else {
-            return Err(format!("{name} is deleted, although nothing expires").into());
+            return Err(Contradiction(format!("{name} is deleted, although nothing expires")).into());
         };
         let objects = &mut archive.bucket.objects;
         let expired = dated_states(objects, timeline).filter(|(_, date)| time.since(*date) >= retention);
@@ -216,11 +206,11 @@ impl ArchiveOracle {
         let mut rest = objects.clone();
         rest.0.remove(name);
         let ((bases, before), (bases_left, after)) = (contents(objects, timeline)?, contents(&mut rest, timeline)?);
-        require!(bases_left >= bases.min(2), "deleting {name} leaves too few bases");
+        guarantee!(bases_left >= bases.min(2), "deleting {name} leaves too few bases");
         for range in before.iter().filter(|range| range.last.index > expired || before.last() == Some(range)) {
             let keeps =
                 |it: &Range| it.last.index >= range.last.index && it.first.index <= range.first.index.max(expired);
-            require!(after.iter().any(keeps), "deleting {name} at {time} leaves {after:?} of {range}");
+            guarantee!(after.iter().any(keeps), "deleting {name} at {time} leaves {after:?} of {range}");
         }
         Ok(())
     }
@@ -301,7 +291,7 @@ impl Oracles {
             let reports = env.machines.iter().filter_map(|machine| machine.archive_report());
             for point in reports.filter(|it| it.timeline == Some(timeline.id())).filter_map(|it| it.restorable) {
                 let is_stored = ranges.iter().any(|range| range.last.index >= point.index);
-                require!(is_stored, "{point:?} is reported, but the archive has {ranges:?}");
+                guarantee!(is_stored, "{point:?} is reported, but the archive has {ranges:?}");
             }
         }
         Ok(())

@@ -6,8 +6,8 @@ use std::fmt;
 use super::{Oracle, Verdict, Violation};
 use crate::devices::time::Nanos;
 
-/// The beginning of a suspicion's text. The released [`Violation`] cannot gain a field for its class.
-const SUSPICION_PREFIX: &str = "suspicion: ";
+/// The end of a suspicion's text. The released [`Violation`] cannot gain a field for its class.
+const SUSPICION_SUFFIX: &str = " (suspicion)";
 
 /// What a [`Violation`] proves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,18 +52,18 @@ impl Violation {
     /// Returns what the violation proves.
     #[must_use]
     pub fn class(&self) -> Class {
-        if self.text.starts_with(SUSPICION_PREFIX) { Class::Suspicion } else { Class::Contradiction }
+        if self.text.ends_with(SUSPICION_SUFFIX) { Class::Suspicion } else { Class::Contradiction }
     }
 
     /// Returns what happened, without the class.
     #[must_use]
     pub fn description(&self) -> &str {
-        self.text.strip_prefix(SUSPICION_PREFIX).unwrap_or(&self.text)
+        self.text.strip_suffix(SUSPICION_SUFFIX).unwrap_or(&self.text)
     }
 
     pub(crate) fn with_class(self, class: Class) -> Self {
-        let prefix = if class == Class::Suspicion { SUSPICION_PREFIX } else { "" };
-        Self { text: format!("{prefix}{}", self.description()), ..self }
+        let suffix = if class == Class::Suspicion { SUSPICION_SUFFIX } else { "" };
+        Self { text: format!("{}{suffix}", self.description()), ..self }
     }
 
     /// Returns the same violation with another description, which `describe` derives from the present one.

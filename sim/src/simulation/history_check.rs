@@ -20,9 +20,8 @@ impl World {
         if !self.oracles.checked.is_due(&self.oracles.history.recorded) || self.final_phase.old_images.are_taken() {
             return Ok(());
         }
-        let is_pruned = match self.check_history()? {
+        let is_pruned = match self.check_what_clients_saw()? {
             Some(witness) => {
-                self.check_notifications(self.truth(&witness))?;
                 self.oracles.prune_history(&mut self.env, now, witness, self.actors.oldest_awaited_revision())
             }
             // Later events may make the history decidable.
@@ -37,12 +36,11 @@ impl World {
     /// Completes the totals, and runs the checks that need the end of the history.
     pub(crate) fn check_whole_run(&mut self) -> Verdict {
         self.oracles.collect_totals(&mut self.env);
-        let Some(witness) = self.check_history()? else {
+        let Some(witness) = self.check_what_clients_saw()? else {
             self.env.totals.undecided += 1;
             return Ok(());
         };
         let truth = self.truth(&witness);
-        self.check_notifications(truth)?;
         self.actors.check_complete(&mut self.env, &mut self.oracles, truth, self.final_phase.probe.last_read)
     }
 
@@ -55,10 +53,17 @@ impl World {
         };
         // The run has stopped early, but what its clients have seen so far must still be possible.
         if verdict.as_ref().is_err_and(may_hide_contradiction) && !self.final_phase.is_over() {
-            verdict = catch_panic(|| self.check_history().map(drop)).and(verdict);
+            verdict = catch_panic(|| self.check_what_clients_saw().map(drop)).and(verdict);
         }
         let at = self.contradicted_at.unwrap_or(self.now());
         self.oracles.suspicions.conclude(verdict, at)
+    }
+
+    /// Checks the history and the notifications so far. Returns the history's witness, if the checker has found one.
+    fn check_what_clients_saw(&mut self) -> Result<Option<Witness>, Violation> {
+        let Some(witness) = self.check_history()? else { return Ok(None) };
+        self.check_notifications(self.truth(&witness))?;
+        Ok(Some(witness))
     }
 
     /// Returns an order of operations that explains the history so far, or `None` if the checker reached its limits.

@@ -93,7 +93,7 @@ pub(super) fn explain(trial: Trial, outcome: Outcome) -> Failure {
     print_now(&format!(
         "{}: seed {seed} failed: {}\nPreparing the report. To run only this seed, set {SEEDS_VARIABLE}={seed}",
         test_name(),
-        violation.text.lines().next().unwrap_or_default()
+        violation.description().lines().next().unwrap_or_default()
     ));
     let is_deterministic = if search.outcome.is_abandoned {
         // Each repetition of the failure would leave another thread behind, so later runs stop just before it.

@@ -153,6 +153,17 @@ pub(crate) struct ShapeArguments {
 }
 
 impl ShapeArguments {
+    /// Fails if the runs would lack a fault that the user has named.
+    pub(crate) fn check(self) -> anyhow::Result<()> {
+        let is_unsupported = |faults: Classes| faults != Classes::all() && faults != faults.without_fsync();
+        anyhow::ensure!(
+            !self.unsafe_no_fsync || !self.faults.is_some_and(is_unsupported),
+            "--unsafe-no-fsync supports only the faults {}",
+            Classes::all().without_fsync()
+        );
+        Ok(())
+    }
+
     /// Whether the seeds may have side runs, which would ignore the chosen faults and the lack of syncs.
     pub(crate) fn allows_side_runs(self) -> bool {
         self.faults.is_none() && !self.unsafe_no_fsync
@@ -441,8 +452,8 @@ fn positive_seconds(text: &str) -> Result<f64, &'static str> {
 }
 
 fn positive_minutes(text: &str) -> Result<Duration, &'static str> {
-    let minutes = positive_seconds(text).ok().and_then(|minutes| Duration::try_from_secs_f64(60.0 * minutes).ok());
-    minutes.ok_or("expected a number of minutes greater than 0")
+    let minutes = positive_seconds(text).or(Err("expected a number of minutes greater than 0"))?;
+    Duration::try_from_secs_f64(60.0 * minutes).or(Err("the number of minutes is too large"))
 }
 
 /// Returns the number in the first seven digits of a commit hash, so that its short form gives the same number.

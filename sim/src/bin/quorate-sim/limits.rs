@@ -30,6 +30,11 @@ pub(crate) fn recurs(runs: u64, seeds: u64) -> bool {
     runs >= 4 + seeds / 1_000
 }
 
+/// Returns in how many of this many repetitions of a side run a suspicion must recur. That is one in 20, but at least 3.
+pub(crate) fn repetitions_min(repetitions: usize) -> usize {
+    (repetitions / 20).max(3)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -66,6 +66,11 @@ fn run(arguments: &Arguments, out: &mut impl Write) -> anyhow::Result<bool> {
     if arguments.require_marks {
         marks::ensure_counted()?;
     }
+    match &arguments.command {
+        Some(Command::Search(search)) => search.shape.check()?,
+        Some(Command::Campaign(campaign)) => campaign.shape.check()?,
+        _ => arguments.shape.check()?,
+    }
     match (&arguments.command, arguments.seed, arguments.seeds) {
         (Some(Command::Search(arguments)), ..) => search::run(arguments, out),
         (Some(Command::Campaign(arguments)), ..) => campaign::run(arguments, out),

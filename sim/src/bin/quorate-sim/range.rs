@@ -137,10 +137,10 @@ pub(crate) trait Referee: Sync {
     fn end(&self, _seed: u64) {}
 }
 
-/// Counts each violation, and shows no progress.
-pub(crate) struct Silent;
+/// Counts and prints each violation, but shows no progress.
+pub(crate) struct NoProgress;
 
-impl Referee for Silent {
+impl Referee for NoProgress {
     fn uphold(&self, failure: Failure) -> Option<Failure> {
         print_failure(failure.seed, &failure.violation().to_string());
         Some(failure)

@@ -10,8 +10,8 @@ mod summary;
 mod watchdog;
 
 use std::io::Write;
+use std::process;
 use std::time::Duration;
-use std::{process, thread};
 
 use quorate_sim::trace::Digest;
 
@@ -30,8 +30,10 @@ use summary::{Summary, Verdict};
 
 /// The time limit of a search that has neither `--minutes` nor `--seeds`.
 const DEFAULT_TIME: Duration = Duration::from_secs(600);
-/// A search starts at one of this many multiples of this number, which keeps its seeds short enough to read.
-const STARTS: u64 = 1_000_000;
+/// The number of seeds at which a search can start. More would make the seeds too long to read.
+const STARTS: u64 = 999_999;
+/// The distance between two of those seeds.
+const START_DISTANCE: u64 = 1_000_000;
 /// The seeds that a search may use. No machine can run them all.
 const SEEDS_MAX: u64 = 1_000_000_000_000;
 
@@ -58,14 +60,11 @@ pub(crate) fn run(arguments: &SearchArguments, out: &mut impl Write) -> anyhow::
     out.flush()?;
 
     let judge = Judge::new(batch.replay, &results, planned.map_or_else(Progress::endless, Progress::new));
-    let outcome = thread::scope(|scope| {
-        let _watchdog = watchdog::start(scope, &judge, &directory);
-        batch.run(&results, &judge)
-    });
+    let outcome = watchdog::run(&batch, &results, &judge, &directory);
     let tally = judge.finish();
     directory.write(directory::COUNTERS, counters(&batch, &outcome)?)?;
 
-    // The lowest seed does not depend on the order in which the threads have finished.
+    // A contradiction comes first, and then the lowest seed, whichever thread has finished first.
     let failure = outcome.failures.iter().min_by_key(|failure| failure.violation().class());
     let is_undecided = limits::recurs(outcome.undecided.len() as u64, outcome.count);
     let passed = results.finish(failure.is_none() && !is_undecided)?;
@@ -81,7 +80,9 @@ pub(crate) fn run(arguments: &SearchArguments, out: &mut impl Write) -> anyhow::
         // A job that is canceled while it shrinks the run must still have a summary.
         summary.verdict = Verdict::Failed(Explanation::brief(failure, &batch.replay));
         directory.write(directory::SUMMARY, summary.markdown())?;
-        summary.verdict = Verdict::Failed(Explanation::full(failure, &batch.replay, &directory, arguments.shrink_cpu)?);
+        let explain = || Explanation::full(failure, &batch.replay, &directory, arguments.shrink_cpu);
+        let explanation = watchdog::shrink(&batch.replay, arguments.shrink_cpu, &summary.text(), explain)?;
+        summary.verdict = Verdict::Failed(explanation);
     }
     directory.write(directory::SUMMARY, summary.markdown())?;
     write!(out, "{}", summary.text())?;
@@ -90,7 +91,7 @@ pub(crate) fn run(arguments: &SearchArguments, out: &mut impl Write) -> anyhow::
 
 /// Returns the seeds that `number` selects.
 fn seeds_from(number: u64) -> Seeds {
-    let from = (1 + number % (STARTS - 1)) * STARTS;
+    let from = (1 + number % STARTS) * START_DISTANCE;
     Seeds { from, to: from + SEEDS_MAX }
 }
 

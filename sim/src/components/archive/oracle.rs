@@ -127,7 +127,7 @@ impl Oracle {
         };
         let (first, ranges) = (self.revision_at(*start), timeline.ranges());
         let is_kept = ranges[0].first.revision <= first || self.is_near_crash(first);
-        require!(is_kept, "revision {first} of day {} has expired", start / DAY);
+        guarantee!(is_kept, "revision {first} of day {} has expired", start / DAY);
         for (range, next) in ranges.iter().zip(&ranges[1..]).filter(|(range, _)| range.last.revision >= first) {
             let is_known = timeline.is_known_gap(range.last, next.first) && self.is_near_crash(range.last.revision);
             require!(is_known, "a gap follows {range}");
@@ -213,6 +213,6 @@ fn check_export(timeline: &Timeline, objects: &mut Objects, time: WallTime, revi
     let mut kvs = restored.store.view().range(&restored.backend.snapshot(), &all).map_err(|it| it.to_string())?.kvs;
     kvs.sort_by_key(|kv| kv.mod_revision);
     let expected = ((revision.0 - KEYS + 1).max(2)..=revision.0).map(|it| Blob::copy(it.to_string().as_bytes()));
-    require!(kvs.iter().map(|kv| kv.value.clone()).eq(expected), "{time} is exported as {kvs:?}");
+    guarantee!(kvs.iter().map(|kv| kv.value.clone()).eq(expected), "{time} is exported as {kvs:?}");
     Ok(())
 }

@@ -54,7 +54,7 @@ pub(crate) fn keys(rng: &mut Rng) -> Outcome {
                 Vec::from_iter(cluster.names("").into_iter().filter(|it| holds_data(it) && !earlier.contains(it)));
             let found = Vec::from_iter(added.iter().map(|name| cluster.keys.get(name)));
             let is_right = !found.is_empty() && found.iter().all(|keys| *keys == expected.as_ref());
-            require!(is_right, "{:?} encrypt for {found:?}, and not for {expected:?}", cluster.flags);
+            guarantee!(is_right, "{:?} encrypt for {found:?}, and not for {expected:?}", cluster.flags);
         }
     }
     Ok(())
@@ -117,7 +117,7 @@ fn forget_keys(cluster: &mut Cluster) -> Outcome {
     for _ in 0..200 {
         cluster.run_until(cluster.now + SECOND / 10);
         let is_right = cluster.names("") == objects || cluster.report().encrypted_neighbor == Some(former);
-        require!(is_right, "plaintext is uploaded without a warning");
+        guarantee!(is_right, "plaintext is uploaded without a warning");
     }
     cluster.elect(0);
     cluster.load(2, MINUTE);
@@ -146,7 +146,7 @@ pub(crate) fn retention(rng: &mut Rng) -> Outcome {
     cluster.elect(first);
     let oldest = cluster.names("/base/").remove(0);
     cluster.load(4, 12 * HOUR);
-    require!(!cluster.names(&oldest).is_empty(), "a leader deletes states within its own retention");
+    guarantee!(!cluster.names(&oldest).is_empty(), "a leader deletes states within its own retention");
 
     cluster.flags[first].retention = None;
     restart(&mut cluster, first, rng);

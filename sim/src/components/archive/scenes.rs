@@ -133,7 +133,7 @@ pub(crate) fn step_within_pause(rng: &mut Rng) -> Outcome {
     }
     cluster.load(20, 10 * SECOND);
     let state = state_at(&cluster.timeline(), repeated, &mut cluster.bucket.objects);
-    require!(matches!(state, Err(ReadError::Ambiguous { .. })), "a time that was shown twice gives {state:?}");
+    guarantee!(matches!(state, Err(ReadError::Ambiguous { .. })), "a time that was shown twice gives {state:?}");
     state_at(&cluster.timeline(), earlier, &mut cluster.bucket.objects)?;
     Ok(())
 }
@@ -194,9 +194,9 @@ pub(crate) fn damaged_fork(rng: &mut Rng) -> Outcome {
     copy.bucket.objects.0.extend(original.bucket.objects.0);
 
     let (timeline, objects) = (copy.timeline(), &mut copy.bucket.objects);
-    require!(forks(&timeline, objects)?.len() == 1, "a lost segment hides the fork");
+    guarantee!(forks(&timeline, objects)?.len() == 1, "a lost segment hides the fork");
     let error = restore(&timeline.branch(writer), Target::Latest, objects, &mut SimBackends::new(Rng::new(0), 1)).err();
-    require!(matches!(error, Some(ReadError::Unrestorable { .. })), "the end of a broken branch gives {error:?}");
+    guarantee!(matches!(error, Some(ReadError::Unrestorable { .. })), "the end of a broken branch gives {error:?}");
     Ok(())
 }
 
@@ -239,7 +239,7 @@ pub(crate) fn bases_with_wrong_clock(rng: &mut Rng) -> Outcome {
         cluster.order(Job::Base).ok_or("the order does not end")??;
     }
     cluster.load(1, HOUR);
-    require!(!cluster.names(&oldest).is_empty(), "a clock that has been wrong for five hours expires a base");
+    guarantee!(!cluster.names(&oldest).is_empty(), "a clock that has been wrong for five hours expires a base");
     cluster.load(8, 12 * HOUR);
     require!(cluster.names(&oldest).is_empty(), "a clock that has stayed ahead for four days is not trusted");
     Ok(())
@@ -287,7 +287,7 @@ pub(crate) fn quiet_original(rng: &mut Rng) -> Outcome {
     let report = original.report();
     require!(report.forked == Some(shared) && report.is_current, "the original reports {report:?}");
     let names = original.names("");
-    require!(copy.names("").iter().all(|name| names.contains(name)), "the other side has lost objects");
+    guarantee!(copy.names("").iter().all(|name| names.contains(name)), "the other side has lost objects");
     Ok(())
 }
 
@@ -318,7 +318,7 @@ pub(crate) fn lagging_successor(rng: &mut Rng) -> Outcome {
             let (named, is_doubted) =
                 (state_at(&timeline, time, objects)?, is_dated_by_follower(&timeline, time, objects)?);
             require!(is_doubted == is_inherited, "revision {revision} is doubted: {is_doubted}");
-            require!(is_doubted || named.revision == revision, "the time of revision {revision} gives {named:?}");
+            guarantee!(is_doubted || named.revision == revision, "the time of revision {revision} gives {named:?}");
         }
     }
     Ok(())
@@ -344,7 +344,7 @@ pub(crate) fn previewed_expiry(rng: &mut Rng) -> Outcome {
     cluster.set_clock(cluster.leader, ahead);
     let (before, today) = (cluster.names(""), date(cluster.now, ahead));
     cluster.order(Job::Preview(today)).ok_or("the preview does not end")??;
-    require!(cluster.names("") == before, "the preview has changed the archive");
+    guarantee!(cluster.names("") == before, "the preview has changed the archive");
     let preview = cluster.report().preview;
     cluster.order(Job::Expire(today)).ok_or("the expiry does not end")??;
     let (deleted, first) = (before.len() - cluster.names("").len(), cluster.timeline().bases().next());

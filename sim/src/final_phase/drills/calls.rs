@@ -171,7 +171,7 @@ impl RequiredCalls {
         let (member, failures) = (attempt.member, self.failures);
         let text = format!("attempt {failures} of {required:?} fails on member {member} of a healed cluster: {what}");
         // The run cannot continue, because the remaining calls would have undone the earlier ones, such as AuthEnable.
-        Err(Oracle::Availability.suspicion(text))
+        Err(if may_retry { Oracle::Availability.suspicion(text) } else { Oracle::Availability.violation(text) })
     }
 
     /// Checks the effects of a successful call that no other oracle checks, and keeps the parts of its reply that later

@@ -276,7 +276,7 @@ impl TrialCluster {
                 break;
             }
         }
-        process.broken_rule.check(member).map_err(|violation| violation.text)?;
+        process.broken_rule.check(member).map_err(|violation| violation.description().to_owned())?;
         require!(actions.diverged.is_none(), "the state of member {member} has diverged");
         node.is_excluded |= actions.is_excluded;
         for frame in actions.frames {

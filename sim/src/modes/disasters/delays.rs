@@ -63,7 +63,8 @@ fn read_without_leader(cluster: &mut TrialCluster, follower: usize) -> Outcome {
     let is_idle = |cluster: &TrialCluster| cluster.processes().all(|process| process.requests_waiting() == 0);
     require!(cluster.run_until(TIMEOUT, is_idle)?, "the reads do not time out");
     cluster.nodes[follower].held = None;
-    Ok(memory::check_reads(follower, cluster.process(follower)).map_err(|violation| violation.text)?)
+    Ok(memory::check_reads(follower, cluster.process(follower))
+        .map_err(|violation| violation.description().to_owned())?)
 }
 
 /// A lease's timer ends while the leader waits for the target of a transfer, or for the lease's revocation to be applied.

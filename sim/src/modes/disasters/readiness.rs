@@ -28,7 +28,7 @@ pub(super) fn run(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcome {
         cluster.process(0).status().recovery_state,
         RecoveryState::Bootstrapping
     );
-    memory::check_reads(0, cluster.process(0)).map_err(|violation| violation.text)?;
+    memory::check_reads(0, cluster.process(0)).map_err(|violation| violation.description().to_owned())?;
     cluster.start(2, None)?;
     cluster.await_serving()?;
     cluster.run_for(SECOND)?;

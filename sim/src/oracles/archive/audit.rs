@@ -12,7 +12,8 @@ use quorate_member::archive::{self, Id, Range, ReadError, Restored, Target, Time
 use quorate_member::backend::Backend as _;
 
 use super::history::{History, KeyChange};
-use super::{Checked, Failure, list};
+use super::{Checked, list};
+use crate::components::Contradiction;
 use crate::devices::backend::{SimBackend, SimBackends};
 use crate::devices::bucket::Objects;
 use crate::env::situations::{Situation, Situations};
@@ -121,7 +122,7 @@ impl Audit<'_> {
         };
         guarantee!(is_target && point.revision == view.revision(), "{target} is restored as {point:?}");
         let all = view.range(&restored.backend.snapshot(), &RangeRequest::new(KeyRange::From(Blob::copy(&[0]))));
-        let keys = all.map_err(|error| format!("the keys of {target} cannot be read: {error}"))?.kvs;
+        let keys = all.map_err(|error| Contradiction(format!("the keys of {target} cannot be read: {error}")))?.kvs;
         let has_keys =
             |it: &History| point.revision <= it.revision() && it.keys_at(point.revision).into_iter().eq(&keys);
         guarantee!(self.writers_of(timeline.id()).any(has_keys), "{target} is restored with the keys {keys:?}");
@@ -142,7 +143,9 @@ impl Audit<'_> {
         let leases = BTreeSet::from_iter(view.lease_ids());
         guarantee!(leases == *self.reference.leases(index), "entry {index} is restored with the leases {leases:?}");
         let compared = self.reference.check_published(0, index, view);
-        compared.map_err(|it| Failure::contradiction(format!("a member that is restored would be wrong: {}", it.text)))
+        compared.map_err(|it| {
+            Contradiction(format!("a member that is restored would be wrong: {}", it.description())).into()
+        })
     }
 
     /// Restores one advertised revision, if there is any.
@@ -218,7 +221,10 @@ impl Audit<'_> {
                     result => result?.revision,
                 };
                 let restored = self.restore(timeline, Target::Time(time))?.map(|it| it.point.revision);
-                require!(restored == Ok(named), "{time} in {ranges:?} names revision {named}, but gives {restored:?}");
+                guarantee!(
+                    restored == Ok(named),
+                    "{time} in {ranges:?} names revision {named}, but gives {restored:?}"
+                );
             }
         }
         Ok(())

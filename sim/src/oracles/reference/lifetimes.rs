@@ -88,6 +88,6 @@ impl Lifetime {
             return Ok(());
         }
         Err(Oracle::Lease
-            .suspicion(format!("the log ends lease {id} at {end}, but had granted it until {}", self.until)))
+            .violation(format!("the log ends lease {id} at {end}, but had granted it until {}", self.until)))
     }
 }

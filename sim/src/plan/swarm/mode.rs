@@ -15,7 +15,7 @@ pub(super) const SMALL_DISKS_QUOTA_BYTES: u64 = 64 * MIB + 470;
 /// The administrators' pause in a migration, whose members are changed by a plan instead.
 pub(super) const MIGRATION_ADMIN_PAUSE: Nanos = 0;
 /// The TTL of sessions in a run without syncs, which has no users.
-pub(super) const NO_FSYNC_SESSION_TTL: Duration = Duration::ZERO;
+pub(super) const NO_FSYNC_SESSION_TTL: Duration = Duration::from_micros(470);
 
 /// The kind of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

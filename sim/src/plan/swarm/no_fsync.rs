@@ -8,6 +8,16 @@ use super::policies::Policies;
 use super::{Classes, Mix, Setup};
 use crate::devices::time::MICRO;
 
+impl Classes {
+    /// Returns those of these classes that a run without syncs supports.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_fsync(self) -> Self {
+        let Self { kill, power, pause, partition, lossy_links, clock, transfer, .. } = self;
+        Self { kill, power, pause, partition, lossy_links, clock, transfer, ..Self::default() }
+    }
+}
+
 impl Setup {
     /// Whether the members acknowledge writes without syncing them.
     pub(crate) fn skips_fsync(&self) -> bool {
@@ -29,10 +39,8 @@ impl Setup {
         self.clocks.truncate(self.members);
         self.mix = Mix { puts: 1, ranges: 1, deletes: 0, txns: 0, compactions: 0, leases: 0 };
         self.latencies.sync = MICRO;
-        let Classes { kill, power, pause, partition, lossy_links, clock, transfer, .. } = self.classes;
-        let power = power || !are_faults_chosen;
+        self.classes.power |= !are_faults_chosen;
         let supported = super::draw::supported_classes(self.members, None, &self.policies);
-        self.classes = Classes { kill, power, pause, partition, lossy_links, clock, transfer, ..Classes::default() }
-            .intersection(supported);
+        self.classes = self.classes.without_fsync().intersection(supported);
     }
 }

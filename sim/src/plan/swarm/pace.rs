@@ -105,7 +105,7 @@ impl Setup {
     }
 
     /// Prolongs the run. The latest fault of one member lasts until the new end, and all others stop at the former end. The
-    /// other members then work without it for long, whatever the run's workload is.
+    /// other members then work without it for a long time, whatever the run's workload is.
     fn keep_fault(&mut self) {
         let calm = self.duration;
         (self.duration, self.think) = (LASTING_DURATION, 2 * self.think);

@@ -15,7 +15,7 @@ use super::ledger::Ledger;
 use super::tally::Tally;
 use super::{corpus, plan};
 use crate::arguments::{PieceArguments, ResultFiles};
-use crate::range::{Batch, Outcome, Silent};
+use crate::range::{Batch, NoProgress, Outcome};
 use crate::replay::Replay;
 use crate::results::Results;
 use crate::seeds::Seeds;
@@ -84,7 +84,7 @@ pub(crate) fn run(arguments: &PieceArguments, out: &mut impl Write) -> anyhow::R
     let results = Results::start(files, replay.scheduler, seeds.count())?;
     results.clone().follow_parent()?;
     let all = Batch::new(seeds, replay, jobs);
-    let outcome = all.run(&results, &Silent);
+    let outcome = all.run(&results, &NoProgress);
     if !check(&all, &outcome, &ledger, detail, out)? {
         return results.finish(false);
     }
@@ -93,7 +93,7 @@ pub(crate) fn run(arguments: &PieceArguments, out: &mut impl Write) -> anyhow::R
         Tally::new(seeds.count(), (cpu_seconds() * 1_000.0).round() as u64, &outcome.totals, marks::counts());
 
     let sample = Batch { seeds: plan::determinism_sample(seeds), replay: Replay { check: true, ..replay }, ..all };
-    if !check(&sample, &sample.run(&results, &Silent), &ledger, detail, out)? {
+    if !check(&sample, &sample.run(&results, &NoProgress), &ledger, detail, out)? {
         return results.finish(false);
     }
     let variants = corpus::keep_and_vary(&ledger, &all, &outcome)?;

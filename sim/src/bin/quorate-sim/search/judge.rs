@@ -1,12 +1,10 @@
 //! Decides which violations fail a search: each contradiction, and a suspicion that [recurs](limits::recurs).
 
-#![expect(clippy::disallowed_types, reason = "the wall time of a run is not part of the simulation")]
-
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
-use std::time::{Duration, Instant};
 
-use quorate_sim::{Class, SideRun, Violation};
+use quorate_sim::{Class, SideRun};
 
 use crate::limits;
 use crate::progress::Progress;
@@ -14,17 +12,13 @@ use crate::range::{Failure, Referee};
 use crate::replay::Replay;
 use crate::results::Results;
 
-/// The suspicions of a search. For each kind, it has the description of each run, by the command that repeats the run.
+/// The suspicions of a search.
 #[derive(Debug, Default)]
-pub(super) struct Tally(pub(super) BTreeMap<String, BTreeMap<String, String>>);
-
-impl Tally {
-    /// Adds a suspicion, and returns the number of runs that have had its kind.
-    fn add(&mut self, kind: String, command: String, violation: &Violation) -> u64 {
-        let runs = self.0.entry(kind).or_default();
-        runs.insert(command, violation.description().to_owned());
-        runs.len() as u64
-    }
+pub(super) struct Tally {
+    /// For each kind, the description of each run, by the command that repeats the run.
+    pub(super) runs: BTreeMap<String, BTreeMap<String, String>>,
+    /// For each kind that has recurred, how often it has occurred, such as `4 of 90 seeds`.
+    pub(super) recurrences: BTreeMap<String, String>,
 }
 
 /// Returns the name under which a suspicion is counted. Unrelated false alarms must not add up, so each oracle and each
@@ -40,68 +34,69 @@ pub(super) fn kind(failure: &Failure) -> String {
 
 /// The referee of a search. All threads share one value.
 pub(super) struct Judge<'a> {
-    pub(super) replay: Replay<'a>,
-    pub(super) results: &'a Results,
+    replay: Replay<'a>,
+    results: &'a Results,
     progress: Progress,
-    state: Mutex<State>,
-}
-
-#[derive(Default)]
-struct State {
-    tally: Tally,
     /// The number of seeds that have begun.
-    seeds: u64,
-    /// When each running seed began.
-    running: BTreeMap<u64, Instant>,
+    seeds: AtomicU64,
+    tally: Mutex<Tally>,
 }
 
 impl<'a> Judge<'a> {
     pub(super) fn new(replay: Replay<'a>, results: &'a Results, progress: Progress) -> Self {
-        Self { replay, results, progress, state: Mutex::default() }
+        Self { replay, results, progress, seeds: AtomicU64::new(0), tally: Mutex::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no holder panics")
-    }
-
-    /// Returns a seed that has been running for longer than `limit`.
-    pub(super) fn running_longer_than(&self, limit: Duration) -> Option<u64> {
-        self.lock().running.iter().find(|(_, began)| began.elapsed() > limit).map(|(seed, _)| *seed)
+    fn tally(&self) -> MutexGuard<'_, Tally> {
+        self.tally.lock().expect("no holder panics")
     }
 
     /// Ends the display of the progress, and returns the suspicions.
     pub(super) fn finish(&self) -> Tally {
         self.progress.finish();
-        std::mem::take(&mut self.lock().tally)
+        std::mem::take(&mut self.tally())
     }
 
-    /// Returns whether `failure` is a contradiction or recurs.
-    fn is_decisive(&self, failure: &Failure) -> bool {
-        let violation = failure.violation();
-        if violation.class() == Class::Contradiction {
-            return true;
+    /// Counts a suspicion, and returns whether its kind recurs.
+    fn recurs(&self, suspicion: &Failure) -> bool {
+        let (tally, seeds) = (&mut *self.tally(), self.seeds.load(Ordering::Relaxed));
+        let runs = tally.runs.entry(kind(suspicion)).or_default();
+        runs.insert(suspicion.command(&self.replay), suspicion.violation().description().to_owned());
+        let recurs = limits::recurs(runs.len() as u64, seeds);
+        if recurs {
+            tally.recurrences.entry(kind(suspicion)).or_insert(format!("{} of {seeds} seeds", runs.len()));
         }
-        let state = &mut *self.lock();
-        limits::recurs(state.tally.add(kind(failure), failure.command(&self.replay), &violation), state.seeds)
+        recurs
     }
 
-    /// Repeats a side run with other seeds, because each has only a small share of the search. Returns the first repetition
-    /// that is decisive.
+    /// Repeats a side run that has had a suspicion with other seeds, because each side run has only a small share of the search.
+    /// Returns a repetition that has a contradiction, or with which the suspicion recurs.
     fn repeat(&self, seed: u64, run: SideRun) -> Option<Failure> {
-        let mut failures = run.repetitions().into_iter().filter_map(|run| Failure::of_side_run(seed, run));
-        failures.find(|failure| self.is_decisive(failure))
+        let (repetitions, mut failed) = (run.repetitions(), 0);
+        for (tried, repetition) in (1..).zip(&repetitions) {
+            let Some(failure) = Failure::of_side_run(seed, *repetition) else { continue };
+            failed += 1;
+            if failure.violation().class() == Class::Contradiction {
+                return Some(failure);
+            }
+            if failed >= limits::repetitions_min(repetitions.len()) {
+                self.tally()
+                    .recurrences
+                    .insert(kind(&failure), format!("{failed} of {tried} repetitions of a side run"));
+                return Some(failure);
+            }
+        }
+        None
     }
 }
 
 impl Referee for Judge<'_> {
-    fn begin(&self, seed: u64) {
-        let state = &mut *self.lock();
-        state.seeds += 1;
-        state.running.insert(seed, Instant::now());
+    fn begin(&self, _seed: u64) {
+        self.seeds.fetch_add(1, Ordering::Relaxed);
     }
 
     fn uphold(&self, failure: Failure) -> Option<Failure> {
-        if self.is_decisive(&failure) {
+        if failure.violation().class() == Class::Contradiction || self.recurs(&failure) {
             return self.progress.uphold(failure);
         }
         self.results.tolerate(failure.seed);
@@ -111,7 +106,6 @@ impl Referee for Judge<'_> {
     }
 
     fn end(&self, seed: u64) {
-        self.lock().running.remove(&seed);
         self.progress.end(seed);
     }
 }
@@ -142,13 +136,13 @@ mod tests {
             first_upheld(move |seed| seed.is_multiple_of(period).then(|| failure(seed, Oracle::Lease, text)))
         };
         assert_eq!(each(5_000, "it ended early"), Some(5_000));
-        assert_eq!(each(100, "suspicion: it is late"), Some(400));
-        assert_eq!(each(1_000, "suspicion: it is late"), None);
+        assert_eq!(each(100, "it is late (suspicion)"), Some(400));
+        assert_eq!(each(1_000, "it is late (suspicion)"), None);
     }
 
     #[test]
     fn the_suspicions_of_different_oracles_do_not_add_up() {
         let oracle = |seed: u64| Oracle::ALL.get(usize::try_from(seed).unwrap()).copied();
-        assert_eq!(first_upheld(|seed| Some(failure(seed, oracle(seed)?, "suspicion: it is late"))), None);
+        assert_eq!(first_upheld(|seed| Some(failure(seed, oracle(seed)?, "it is late (suspicion)"))), None);
     }
 }

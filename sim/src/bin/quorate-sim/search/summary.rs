@@ -3,7 +3,7 @@
 use quorate_sim::Class;
 use quorate_sim::time::SECOND;
 
-use super::directory::Directory;
+use super::directory::{Directory, HEADING};
 use super::failure::Explanation;
 use super::judge::Tally;
 use crate::range::Outcome;
@@ -56,7 +56,7 @@ impl Summary<'_> {
         let word = if matches!(self.verdict, Verdict::Passed) { "passed" } else { "failed" };
         let sections = self.failure().into_iter().chain(self.search());
         let sections = sections.map(|(label, lines)| format!("\n**{label}**\n\n{}", indent(&lines, "    ")));
-        format!("## Simulation {word}: {}\n{}", self.headline(), String::from_iter(sections))
+        format!("{HEADING} {word}: {}\n{}", self.headline(), String::from_iter(sections))
     }
 
     fn headline(&self) -> String {
@@ -65,8 +65,8 @@ impl Summary<'_> {
             Verdict::Passed => format!("{seeds} had no contradiction, and no suspicion that recurs"),
             Verdict::Undecided => format!("the checker gave up on too many histories in {seeds}"),
             Verdict::Failed(failure) if failure.violation.class() == Class::Suspicion => {
-                let runs = self.tally.0.get(&failure.kind).map_or(0, |runs| runs.len());
-                format!("a suspicion recurs, with {runs} runs in {seeds}. That is far more often than on correct code")
+                let often = self.tally.recurrences.get(&failure.kind).map_or("several runs", String::as_str);
+                format!("a suspicion has recurred in {often}, which is far more often than on correct code")
             }
             Verdict::Failed(failure) => {
                 format!("seed {} has a contradiction, which is wrong at any speed", failure.seed)
@@ -102,10 +102,13 @@ impl Summary<'_> {
 
     /// Lists the suspicions, each with its command.
     fn suspicions(&self) -> Vec<String> {
-        let all = Vec::from_iter(self.tally.0.iter().flat_map(|(kind, runs)| runs.iter().map(move |run| (kind, run))));
+        let all =
+            Vec::from_iter(self.tally.runs.iter().flat_map(|(kind, runs)| runs.iter().map(move |run| (kind, run))));
         let mut lines = Vec::new();
         for (kind, (command, description)) in all.iter().take(SUSPICIONS_MAX) {
-            lines.push(shorten(&format!("{kind}: {}", description.lines().next().unwrap_or_default())));
+            let first = description.lines().next().unwrap_or_default();
+            // The description of a component test begins with its kind.
+            lines.push(shorten(&format!("{kind}: {}", first.trim_start_matches(&format!("{kind}: ")))));
             lines.push(format!("  {command}"));
         }
         lines.extend((all.len() > SUSPICIONS_MAX).then(|| format!("and {} more", all.len() - SUSPICIONS_MAX)));
