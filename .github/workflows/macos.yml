@@ -20,7 +20,10 @@ jobs:
           cache: false
       - run: cargo build --locked
       - run: ci/docs/first-steps.sh target/debug
-      - run: cargo run --locked -p quorate-sim -- --seeds 0..20 --members 5
-      - run: cargo run --locked -p quorate-sim -- --seed 7 --report run.html
+      - run: cargo run --locked -p quorate-sim -- search --minutes 1
+      - name: The run without fsync must fail
+        run: |
+          cargo run --locked -p quorate-sim -- search --unsafe-no-fsync --members 3 --seeds 20..40 || test $? = 1
+          test -s sim-results/report.html
       # This runs the corrected form of the README's program, because a seed does not always expose the bug on real servers.
       - run: target/debug/quorate dev --chaos --seed 0 -- go -C jepsen/clients/go run ./bugs lock

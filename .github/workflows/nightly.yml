@@ -1,4 +1,4 @@
-# Runs each job of the release and nightly tiers of ci/jobs.toml on its own machine, and a simulator campaign on eight more.
+# Runs each job of the release and nightly tiers of ci/jobs.toml on its own machine, and a search of the simulator on eight more.
 name: nightly
 on:
   schedule:
@@ -6,8 +6,7 @@ on:
   workflow_dispatch:
     inputs:
       seeds:
-        description: "Seeds A..B of the simulator"
-        default: "0..20000"
+        description: "Seeds A..B of the simulator, instead of fresh ones"
 
 permissions:
   contents: read
@@ -74,7 +73,7 @@ jobs:
 
   simulate:
     runs-on: ubuntu-24.04
-    timeout-minutes: 350
+    timeout-minutes: 150
     strategy:
       fail-fast: false
       matrix:
@@ -82,31 +81,16 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/setup
-      # An interrupted shard resumes where it stopped, because the ledger records the finished seeds of each commit.
-      - uses: actions/cache/restore@v4
-        with:
-          path: ledger
-          key: ledger-${{ github.sha }}-${{ matrix.shard }}-${{ github.run_id }}-${{ github.run_attempt }}
-          restore-keys: ledger-${{ github.sha }}-${{ matrix.shard }}-
-      - name: Simulate
-        # Naming the shell enables pipefail, so that tee does not hide a failing seed.
-        shell: bash
+      - name: Search
         env:
           SEEDS: ${{ inputs.seeds }}
-        run: |
-          day=$(($(date +%s) / 86400))
-          ci/sim/campaign.sh "${SEEDS:-$((day * 100000))..$((day * 100000 + 80000))}" --scheduler queue \
-            --shard ${{ matrix.shard }}/${{ strategy.job-total }} --minutes 300 --ledger ledger --require-marks | tee sim.txt
-      # Always save the ledger. Plain actions/cache would not save it if the shard failed or timed out.
-      - uses: actions/cache/save@v4
-        if: always()
-        with:
-          path: ledger
-          key: ledger-${{ github.sha }}-${{ matrix.shard }}-${{ github.run_id }}-${{ github.run_attempt }}
+        run: >
+          cargo run --locked --release -p quorate-sim -- search --minutes 60 --scheduler queue
+          --shard ${{ matrix.shard }}/${{ strategy.job-total }} ${SEEDS:+--seeds "$SEEDS"}
+      - if: always()
+        run: cat sim-results/summary.md >>"$GITHUB_STEP_SUMMARY"
       - uses: actions/upload-artifact@v4
         if: failure()
         with:
-          name: failure-${{ matrix.shard }}
-          path: |
-            sim.txt
-            ledger
+          name: sim-results-${{ matrix.shard }}
+          path: sim-results

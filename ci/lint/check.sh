@@ -65,6 +65,10 @@ ci/lint/disabled-tests.py
 step "links and paths in the manual"
 ci/docs/links.py
 
+step "images"
+need pngcheck
+ci/docs/images.py
+
 # forbid PACKAGE NAMES [FLAGS]: fails if PACKAGE depends on one of NAMES.
 forbid() {
   local package=$1 names=$2
