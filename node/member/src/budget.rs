@@ -17,7 +17,6 @@
 //! This module reads no clock and does no I/O, so the server and the simulator both run it.
 #![allow(clippy::mutable_key_type)] // A client is compared by its ID, which never changes.
 
-mod applier;
 mod backlog;
 mod client;
 mod pool;

@@ -13,7 +13,7 @@
 //!
 //! [`boot`] recovers a member from its disk, and [`lifecycle`] decides when it starts and stops serving clients. [`proxy`] holds
 //! the state machines of the gRPC proxy. [`budget`] bounds the memory that clients can occupy, and gives them fair turns.
-//! `memory` limits the index, and the connections, streams, watchers and leases of clients.
+//! `memory` limits the index, and the connections, streams, watchers and leases of clients. `sizing` derives all limits from the machine.
 //! [`v2`] has the handlers of etcd's v2 API.
 
 #[cfg(not(feature = "mutants"))]
@@ -57,6 +57,9 @@ pub mod rpc;
 pub mod scrub;
 #[cfg(not(feature = "mutants"))]
 pub mod service;
+#[cfg(not(feature = "mutants"))]
+#[doc(hidden)]
+pub mod sizing;
 #[cfg(not(feature = "mutants"))]
 #[doc(hidden)]
 pub mod space;

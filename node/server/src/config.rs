@@ -35,7 +35,7 @@ pub use self::command_line::CommandLine;
 pub(crate) use self::definition::Kind;
 pub use self::help::{FLAGS_TEXT, USAGE_TEXT};
 pub use self::memory_budget::MemoryBudget;
-pub(crate) use self::memory_limit::MemoryLimit;
+pub(crate) use self::memory_limit::{MemoryLimit, sizes};
 pub use self::tls::Tls;
 use crate::auth::JwtOptions;
 pub use crate::compat::config::{Config, Extras, Invocation};

@@ -19,6 +19,7 @@ use quorate_member::lifecycle::Phase;
 use quorate_member::peer::inquiry;
 use quorate_member::scrub::{Finding, Scrub};
 use quorate_member::service::{Settings, WallClock};
+use quorate_member::sizing::Sizing;
 use quorate_member::url::Url;
 use quorate_member::wire::Responder;
 use quorate_storage::conversion::ConversionError;
@@ -161,7 +162,9 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     let Opened { data_dir, mut started, restored, others, helper_urls, epoch } =
         open::member(&config, &connector, is_excluded).await?;
     let config = restored.as_ref().unwrap_or(&config);
-    started.replica.set_snapshot_window(peer::snapshot_window_bytes());
+    let sizing = config.sizing(data_dir.log_options());
+    let sizes = crate::config::sizes(sizing, quorate_system::memory::Memory::of_process());
+    started.replica.set_snapshot_window(sizes.snapshot_window_bytes);
     started.replica.set_leader_priority(config.leader_priority);
     let (stage, following, etcd_outputs) = follow_etcd(config, &mut started);
     // From here on, use the IDs recorded in the log.
@@ -175,17 +178,17 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
 
     let observer =
         Arc::new(Reporter::new(id, Arc::clone(&metrics), Arc::clone(&directory), config.heartbeat, config.slow));
-    let resources = Resources::new(config.budget.bytes());
+    let resources = Resources::new(sizes.budget.reply_bytes);
     let disks = disk_space::Disks::new(config, started.wal.disk_mut().wait_when_full());
     let Started { wal, applier, replica, .. } = started;
-    let memory = MemoryUse::new(config.memory_limit.limits());
+    let memory = MemoryUse::new(sizes.memory);
     let mut applier = applier.limiting_watches(resources.backlogs.clone());
     if let Some(archiver) = &archiver {
         applier = applier.archiving(archiver.backlog.clone());
     }
     let migration = Arc::new(Migration::new(id, config.migration, stage));
     let parts = Parts { replica, wal, applier, peers: directory.network(), observer, epoch };
-    let member = Member::start_following(parts, following, Box::new(sizing::Sizing::new(config).for_applier()));
+    let member = Member::start_following(parts, following, Box::new(sizing::for_applier(sizing)));
     let archive_orders = archiver.as_ref().map(|archiver| archiver.orders.clone());
     let archiving = archiver.map(|archiver| archiver.start(id, member.clone(), &metrics));
     let server = Arc::new_cyclic(|this| Server {
@@ -206,7 +209,7 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
         catch_up: Arc::new(grpc::CatchUp::new(member.gate())),
     });
 
-    let mut background_tasks = spawn_background_tasks(config, &server, &directory, disks);
+    let mut background_tasks = spawn_background_tasks(config, sizing, &server, &directory, disks);
     let rebuild = rebuild::run(member.clone(), Arc::clone(&directory), data_dir.expendable_mark());
     background_tasks.push(task::spawn(rebuild).abort_handle());
     if let Some(incarnation) = lost_incarnation {
@@ -303,6 +306,7 @@ fn peer_trust(config: &MemberConfig) -> peer::Trust {
 /// Starts the tasks that a stop cancels first.
 fn spawn_background_tasks(
     config: &MemberConfig,
+    sizing: Sizing,
     server: &Arc<Server<Rows>>,
     directory: &Arc<Directory>,
     disks: disk_space::Disks,
@@ -315,7 +319,7 @@ fn spawn_background_tasks(
         task::spawn(disk_space::explain_alarms(Arc::clone(server))),
         task::spawn(v2::warn_if_open(Arc::clone(server), config.has_v2)),
         task::spawn(Arc::clone(server).monitor_memory()),
-        task::spawn(sizing::Sizing::new(config).follow_memory(Arc::clone(server))),
+        task::spawn(sizing::follow_memory(sizing, Arc::clone(server))),
         task::spawn(server.resources.evict_stalled_clients()),
     ];
     if let Some(threshold) = config.defragment_threshold_bytes {

@@ -55,11 +55,6 @@ fn queue_bytes_max() -> usize {
 /// The size limit of a stream message. One frame may contain a request of the maximum size, and be packed with others.
 const MESSAGE_BYTES_MAX: usize = codec::MESSAGE_BYTES_MAX + (256 << 20);
 
-/// Returns the memory for the chunks of a snapshot that are in flight. They must fit in the queue of their stream.
-pub(crate) fn snapshot_window_bytes() -> u64 {
-    quorate_system::memory::Memory::of_process().scale(16 << 20)
-}
-
 /// How long a peer whose connection is alive may take to send its hello, or to answer a request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 

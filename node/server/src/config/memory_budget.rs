@@ -1,17 +1,15 @@
 //! The value of `--memory-budget-bytes`.
 
 use quorate_etcd::config_error::ConfigError;
+use quorate_member::sizing::BUDGET_BYTES_MIN as BYTES_MIN;
 use quorate_system::memory::Memory;
 
 use super::flags::Flags;
-
-const BYTES_MIN: u64 = 1 << 20;
-/// The default if the amount of memory is unknown.
-const BYTES_FALLBACK: u64 = 1 << 30;
+use super::memory_limit::limits_of;
 
 /// The size of a member's memory budget. The default depends on the machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct MemoryBudget(Option<u64>);
+pub struct MemoryBudget(pub(crate) Option<u64>);
 
 impl MemoryBudget {
     pub(super) fn from_flags(flags: &Flags) -> Self {
@@ -32,9 +30,6 @@ impl MemoryBudget {
     /// survives a moment above `memory.high`, so the default can reach half of that limit.
     #[must_use]
     pub fn bytes(self) -> u64 {
-        let memory = Memory::of_process();
-        let default =
-            || memory.bytes().zip(memory.hard_bytes()).map_or(BYTES_FALLBACK, |(soft, hard)| (soft / 2).min(hard / 4));
-        self.0.unwrap_or_else(default).max(BYTES_MIN)
+        limits_of(Memory::of_process()).budget_bytes(self.0)
     }
 }

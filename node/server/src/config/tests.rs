@@ -349,8 +349,10 @@ fn large_requests_are_taken_with_a_warning() {
 
 #[test]
 fn the_limit_of_the_index_follows_from_the_memory_limit() {
-    let index_mib =
-        |mib: u64| config(&[&format!("--memory-limit-bytes={}", mib << 20)]).memory_limit.limits().index_bytes >> 20;
+    let index_mib = |mib: u64| {
+        let sizing = config(&[&format!("--memory-limit-bytes={}", mib << 20)]).sizing(Default::default());
+        super::sizes(sizing, quorate_system::memory::Memory::of_process()).memory.index_bytes >> 20
+    };
     assert_eq!([128, 256, 2048, 16_384].map(index_mib), [67, 150, 1315, 13_769]);
     assert!(refusal(&["--memory-limit-bytes=128"], &[]).1.contains("at least 33554432"));
 }

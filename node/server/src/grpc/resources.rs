@@ -33,13 +33,8 @@ pub(crate) struct Resources {
 
 impl Resources {
     pub(crate) fn new(budget_bytes: u64) -> Self {
-        let budget = Budget::new(Self::budget_limits(budget_bytes));
+        let budget = Budget::new(Limits::scaled(budget_bytes, |full_bytes| Memory::of_process().scale(full_bytes)));
         Self { backlogs: Backlogs::new(budget.clone()), budget, workers: Workers::default(), own_client: new_client() }
-    }
-
-    /// Returns the limits of a budget of `budget_bytes` in this process.
-    pub(crate) fn budget_limits(budget_bytes: u64) -> Limits {
-        Limits::scaled(budget_bytes, |full_bytes| Memory::of_process().scale(full_bytes))
     }
 
     /// Returns the client that sent the request with these extensions.

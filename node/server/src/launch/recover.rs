@@ -11,6 +11,7 @@ use quorate_core::{Incarnation, Instant, LogIndex, NodeId, raft, replica, watch}
 use quorate_etcd::initial_cluster::InitialMember;
 use quorate_member::boot::{self, BootError, BootOptions, BootResult, Conflict, StartEvent, StartOptions, Started};
 use quorate_member::lifecycle::admission_timeout;
+use quorate_member::sizing::Sizes;
 use quorate_member::url::Url;
 use quorate_member::{applier, wal};
 use quorate_storage::datadir::DataDir;
@@ -23,7 +24,7 @@ use quorate_tls::Connector;
 use tracing::{info, warn};
 
 use super::{LaunchError, initial_members, texts};
-use crate::config::{ClusterState, MemberConfig};
+use crate::config::{ClusterState, MemberConfig, sizes};
 use crate::peer::join::{self, Joined};
 
 /// Fills the ID in the start options if the flags do not determine it. The member then uses the ID in its log.
@@ -53,15 +54,16 @@ pub(super) async fn recover(
         false => LaunchError::Boot(error),
     };
     let (boot, others) = configured(config, data_dir, connector).await?;
-    let mut options = options(config, data_dir.log_options(), boot, is_excluded)?;
+    let wal = data_dir.log_options();
+    let sizes = sizes(config.sizing(wal), Memory::of_process());
+    let mut options = options(config, wal, &sizes, boot, is_excluded)?;
     if is_excluded {
         data_dir.confirm_expendable()?;
     }
-    let log_memory_bytes = Memory::of_process().scale(super::sizing::LOG_MEMORY_BYTES);
     // A forced member may be a copy, so it gets a timeline of its own. A leftover flag must not cause another one.
     let leaves_timeline = config.archive.is_some() && !data_dir.was_forced_here();
     let start = |options| {
-        boot::start_within(&mut &*data_dir, options, log_memory_bytes, leaves_timeline, &mut log).inspect(|_| {
+        boot::start_within(&mut &*data_dir, options, sizes.log_memory_bytes, leaves_timeline, &mut log).inspect(|_| {
             // A missing mark costs only one more timeline.
             let _ = data_dir.mark_forced(config.forces_new_cluster && config.archive.is_some());
         })
@@ -265,10 +267,16 @@ fn random() -> io::Result<u64> {
     getrandom::u64().map_err(io::Error::other)
 }
 
-fn options(config: &MemberConfig, wal: wal::Options, boot: BootOptions, is_excluded: bool) -> io::Result<StartOptions> {
+fn options(
+    config: &MemberConfig,
+    wal: wal::Options,
+    sizes: &Sizes,
+    boot: BootOptions,
+    is_excluded: bool,
+) -> io::Result<StartOptions> {
     Ok(StartOptions {
-        applier: applier_config(config, boot.member, random()?),
-        replica: replica_config(config, wal, random()?, random()?),
+        applier: applier_config(config, sizes, boot.member, random()?),
+        replica: replica_config(config, sizes, random()?, random()?),
         boot,
         is_excluded,
         begins_with_majority: config.begins_with_majority,
@@ -278,13 +286,13 @@ fn options(config: &MemberConfig, wal: wal::Options, boot: BootOptions, is_exclu
     })
 }
 
-fn applier_config(config: &MemberConfig, member: NodeId, seed: u64) -> applier::Config {
+fn applier_config(config: &MemberConfig, sizes: &Sizes, member: NodeId, seed: u64) -> applier::Config {
     applier::Config {
         member,
         watch: watch::Config {
             progress_interval: config.progress_interval,
             stream_bytes_max: 64 * crate::runtime::TAKEN_BYTES_MIN,
-            ring_bytes_max: Memory::of_process().scale(8 << 20),
+            ring_bytes_max: sizes.ring_bytes,
             history_bytes_max: 1 << 20,
             seed,
         },
@@ -296,7 +304,7 @@ fn applier_config(config: &MemberConfig, member: NodeId, seed: u64) -> applier::
     }
 }
 
-fn replica_config(config: &MemberConfig, wal: wal::Options, seed: u64, boot_id: u64) -> replica::Config {
+fn replica_config(config: &MemberConfig, sizes: &Sizes, seed: u64, boot_id: u64) -> replica::Config {
     replica::Config {
         raft: raft::Config {
             heartbeat: config.heartbeat,
@@ -307,8 +315,7 @@ fn replica_config(config: &MemberConfig, wal: wal::Options, seed: u64, boot_id: 
             // Heartbeats wait behind this many bytes. More would not be faster, because it is a stream's HTTP/2 window.
             inflight_bytes_max: 4 << 20,
             catchup_entries: config.catchup_entries,
-            // Segments are smaller on a small disk.
-            catchup_bytes: (2 * u64::from(wal.segment_bytes)).min(32 << 20),
+            catchup_bytes: sizes.catchup_bytes,
             feature_level_max: FEATURE_LEVEL,
         },
         boot_id: Incarnation(boot_id),
