@@ -27,6 +27,7 @@ use crate::plan::swarm::{Setup, Stream};
 use crate::plan::workload::credentials::Credentials;
 
 pub(crate) mod archive;
+mod conditions;
 pub(crate) mod connections;
 pub(crate) mod damage;
 pub(crate) mod disturbances;
@@ -117,6 +118,8 @@ pub(crate) struct Env {
     pub(crate) huge_entries_until: Nanos,
     /// Until this time, compactions delete no rows.
     pub(crate) compactions_wait_until: Nanos,
+    /// Whether the members measure their indexes. That saves time in the runs in which no memory is ever limited.
+    pub(crate) measures_indexes: bool,
     /// The number of requests that the workloads have sent.
     pub(crate) workload_requests: u64,
     pub(crate) disturbances: Disturbances,
@@ -155,6 +158,7 @@ impl Env {
             is_overloaded: false,
             huge_entries_until: 0,
             compactions_wait_until: 0,
+            measures_indexes: false,
             workload_requests: 0,
             disturbances: Disturbances::new(setup.machines()),
             stall_timeout: RETRY_TIME + ELECTION_TIMEOUTS * setup.knobs.election,

@@ -14,6 +14,7 @@ use crate::devices::time::Nanos;
 use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::event::FaultEnd;
+use crate::env::member::sizes::Memory;
 use crate::env::timeline::{TimedEvent, TimelineEvent};
 use crate::oracles::Oracles;
 use crate::plan::schedule::{Fault, ScheduledFault};
@@ -26,6 +27,7 @@ pub(crate) mod late_frames;
 mod leader_disruption;
 mod leader_isolation;
 mod planned;
+mod remedies;
 pub(crate) mod state_damage;
 pub(crate) mod storage;
 pub(crate) mod stragglers;
@@ -112,6 +114,8 @@ impl Nemesis {
             FaultEnd::BlackHole(from) => {
                 (0..env.machines.len()).for_each(|to| env.network.set_black_hole(from, to, None))
             }
+            FaultEnd::Memory(member) => env.set_memory(now, member, Memory::default()),
+            FaultEnd::Uplink(member) => env.network.limit_uplink(member, None),
             FaultEnd::LeaderIsolation(since) => self.leader_isolation.end(env, now, since),
             FaultEnd::Links(number) => env.network.end_degradation(number),
             FaultEnd::Pause(member, epoch) if env.machines[member].epoch == epoch => env.resume(now, member),

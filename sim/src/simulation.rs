@@ -360,10 +360,11 @@ impl World {
                 }
             }
             Event::Tick => {
-                if env.stage.clients_are_active() {
+                if env.stage.clients_are_active() || env.measures_indexes {
                     env.events.push(now + 100 * MILLI, queue::TICKS, Event::Tick);
                 }
                 env.write_back_when_due(now);
+                env.note_conditions();
                 (0..env.machines.len()).for_each(|member| env.measure_index(now, member));
             }
             Event::Finalize { member } => finalize(env, oracles, now, member),

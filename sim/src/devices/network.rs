@@ -10,6 +10,9 @@ use self::uplink::Uplink;
 use crate::devices::reseed::reseeded;
 use crate::devices::time::{MICRO, Nanos, long_tail};
 
+/// A shorter wait for an uplink is no more than an ordinary delay.
+const UPLINK_DELAY_MIN: Nanos = 20_000_000;
+
 /// How a directed link treats messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Quality {
@@ -155,6 +158,8 @@ pub struct Network {
     links: Vec<Link>,
     /// The uplink of each machine, or `None` if its bandwidth has no limit.
     uplinks: Vec<Option<Uplink>>,
+    /// Whether an uplink has delayed a message by more than [`UPLINK_DELAY_MIN`].
+    pub(crate) has_queued_on_uplink: bool,
     /// The quality of a link without degradations.
     quality: Quality,
     degradations: Vec<Degradation>,
@@ -186,6 +191,7 @@ impl Network {
             members,
             links: (0..members * members).map(link).collect(),
             uplinks: vec![None; members],
+            has_queued_on_uplink: false,
             quality,
             degradations: vec![],
             last_id: 0,
@@ -259,6 +265,7 @@ impl Network {
     pub(crate) fn occupy_uplink(&mut self, now: Nanos, from: usize, to: usize, flow: Flow, bytes: usize) -> Nanos {
         let Some(uplink) = &mut self.uplinks[from] else { return now };
         let departure = uplink.send(now, FLOWS * to + flow.index(), bytes);
+        self.has_queued_on_uplink |= departure > now + UPLINK_DELAY_MIN;
         let free = &mut self.link(from, to).free[flow.index()];
         *free = departure.max(*free);
         departure

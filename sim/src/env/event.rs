@@ -196,6 +196,10 @@ pub(crate) enum FaultEnd {
     Cut(usize, usize),
     /// The links from this machine pass large packets again.
     BlackHole(usize),
+    /// The machine's memory has no limit any more.
+    Memory(usize),
+    /// The machine's uplink has no limit any more.
+    Uplink(usize),
     /// The degradation of links with this number ends.
     Links(u64),
     /// The leader that was isolated at this time is connected again.

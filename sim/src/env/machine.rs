@@ -8,6 +8,7 @@ use super::archive::ArchiverThread;
 use super::connections::Connections;
 use super::damage::StateDamage;
 use super::event::Event;
+use super::member::sizes::Memory;
 use super::member::{Process, following};
 use crate::devices::backend::SimBackends;
 use crate::devices::clock::{Clock, WallClock};
@@ -85,8 +86,9 @@ pub(crate) struct Machine {
     pub(crate) apply_slowdown: u64,
     /// How the process dies when its disk reaches the crash point, and how long it stays down.
     pub(crate) planned_crash: Option<(CrashKind, Nanos)>,
-    /// The memory for the index, once an outage has limited it.
-    pub(crate) index_bytes_max: Option<u64>,
+    pub(crate) memory: Memory,
+    /// The member's `--leader-priority`.
+    pub(crate) priority: u64,
     /// Until this time, the compressed copy of the tables makes no progress.
     pub(crate) copy_stalled_until: Nanos,
     /// Selects other limits for the next starts. See [`Setup::varied_knobs`].
@@ -153,7 +155,8 @@ impl Machine {
             disk_full_until: 0,
             apply_slowdown: 1,
             planned_crash: None,
-            index_bytes_max: None,
+            memory: Memory::default(),
+            priority: 0,
             copy_stalled_until: 0,
             limits_variant: None,
             has_led: false,

@@ -40,6 +40,7 @@ mod frontend;
 mod lifecycle;
 mod outputs;
 mod peers;
+pub(crate) mod sizes;
 mod space;
 mod start;
 pub(crate) mod v2;
@@ -84,6 +85,7 @@ pub(crate) struct BrokenRule(pub(crate) Arc<OnceLock<String>>);
 pub struct Process {
     driver: Driver,
     boot_id: BootId,
+    sizer: sizes::Sizer,
     /// The first protocol rule that a step of the replica has broken.
     pub(crate) broken_rule: BrokenRule,
     /// The adapter for etcd and its queues, in a migration.

@@ -12,6 +12,7 @@ use super::connections::Stop;
 use super::disturbances::Disturbed;
 use super::event::{Event, FaultEnd, queue};
 use super::machine::CrashKind;
+use super::member::sizes::Memory;
 use super::member::{LongTurn, Process};
 use super::situations::Situation;
 use super::timeline::TimelineEvent;
@@ -140,10 +141,26 @@ impl Env {
         }
     }
 
-    /// Reports the size of the index to a member whose memory is limited.
+    /// Changes the memory of a machine.
+    pub(crate) fn set_memory(&mut self, now: Nanos, member: usize, memory: Memory) {
+        self.machines[member].memory = memory;
+        // The leader must know its own index too, to tell whether a snapshot would fit.
+        self.measures_indexes |= memory != Memory::default();
+        self.measure_index(now, member);
+    }
+
+    /// Lets a member follow its memory, once any machine has had a limit.
     pub(crate) fn measure_index(&mut self, now: Nanos, member: usize) {
-        if let Some(limit) = self.machines[member].index_bytes_max {
-            self.with_process(now, member, |process| process.measure_index(limit));
+        if self.measures_indexes {
+            let (memory, local) = (self.machines[member].memory, self.machines[member].clock.read(now));
+            // The end of a shortage takes effect with a measurement of the disk. Small disks have their own timer.
+            let measures_disk = self.setup.small_disks().is_none();
+            self.with_process(now, member, |process| {
+                process.follow_memory(memory);
+                if measures_disk {
+                    process.measure_disk(local);
+                }
+            });
         }
     }
 

@@ -58,6 +58,19 @@ Handover "a slow leader hands over",
 RecoveryAfterHandover "a member leads again after its handover",
 FailoverDuringOutage "failover clients meet an outage",
 AbandonedAttempt "a failover client abandons an attempt",
+Login "a client logs in" = audit.logins,
+Alarm "an alarm is raised" = alarms_raised,
+AutomaticCompaction "the leader compacts automatically" = auto_compactions,
+ControllerList "a controller lists its objects" = caches.lists,
+ProxiedWatch "a watcher is created through the proxy" = proxy.watchers_created,
+Exclusion "a damaged member is excluded" = incarnations_excluded,
+V2Write "a v2 write is applied",
+BudgetWait "a call waits for the memory budget",
+TightMemory "a copy of a member's index would not fit",
+MemoryShortage "a member lacks the memory for its index",
+DiskShortage "a member is short of disk space",
+Volunteering "a member with a priority follows a lower one",
+ThinUplink "a frame waits for a thin uplink",
 UnrepeatedWrite "a failover client's write has an unknown outcome",
 
 // The effects of faults. `nemesis/effects.rs` assigns them to the kinds of fault.
@@ -95,6 +108,57 @@ Straggler "straggler: a majority is healed alone",
 
 FollowerFromDisk "a leader reads entries from its disk for a follower",
 ApplierFromDisk "a member reads entries from its disk to apply them",
+}
+
+/// The situations that show that a feature was active, and not merely enabled. Many bugs need two features at once.
+const FEATURES: &[Situation] = {
+    use Situation::*;
+    &[
+        Login,
+        Alarm,
+        AutomaticCompaction,
+        LockHandover,
+        ControllerList,
+        ProxiedWatch,
+        V2Write,
+        LeaseExpiry,
+        ArchiveUpload,
+        Addition,
+        SnapshotInstall,
+        Readmission,
+        Exclusion,
+        Upgrade,
+        BudgetWait,
+        TightMemory,
+        DiskShortage,
+        Volunteering,
+        ThinUplink,
+        AbandonedAttempt,
+    ]
+};
+
+impl Situation {
+    /// Returns the pairs of features that can be active in one run.
+    pub fn pairs() -> impl Iterator<Item = [Self; 2]> {
+        let with_later =
+            |(position, one): (usize, &'static Self)| FEATURES[position + 1..].iter().map(|other| [*one, *other]);
+        FEATURES
+            .iter()
+            .enumerate()
+            .flat_map(with_later)
+            .filter(|[one, other]| !one.excludes(*other) && !other.excludes(*one))
+    }
+
+    /// Whether the draws keep this feature from `other`. `docs/internals/simulator.md` lists these combinations.
+    fn excludes(self, other: Self) -> bool {
+        use Situation::*;
+        match self {
+            Login => matches!(other, LockHandover | ControllerList | Addition | AbandonedAttempt | Exclusion),
+            DiskShortage => matches!(other, LockHandover | ControllerList | Exclusion),
+            AutomaticCompaction => other == Exclusion,
+            _ => false,
+        }
+    }
 }
 
 /// The situations that a run has reached so far.

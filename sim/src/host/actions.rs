@@ -235,7 +235,7 @@ impl Host<'_> {
                 self.oracles.catch_ups.observe_chunk(now, member, sequence, is_disturbed_since);
                 self.final_phase.drills.observe_chunk(member, sequence);
                 self.final_phase.idle_reads.observe_catch_up(&self.final_phase.probe, now);
-                self.nemesis.transitions.may_disrupt(self.env, now, member, 20);
+                self.nemesis.transitions.observe_chunk(self.env, now, member);
             }
             _ => {}
         }

@@ -176,8 +176,9 @@ impl Host<'_> {
             applied,
             process.published().view.members(),
         ))?;
-        let process = self.env.with_archiver(now, member, process);
+        let mut process = self.env.with_archiver(now, member, process);
         let machine = &mut self.env.machines[member];
+        process.set_leader_priority(machine.priority);
         self.oracles.level.observe_start(id, machine.supported_level);
         let is_state_lost = process.is_state_lost();
         let log_start = process.replica().raft().log_start();
@@ -204,6 +205,7 @@ impl Host<'_> {
             self.oracles.consensus.observe_start(member, LogIndex(0));
         }
         self.env.totals.starts += 1;
+        self.env.measure_index(now, member);
         self.env.start_transport(now, member);
         self.oracles.observe_start(self.env, now, member, id);
         self.oracles.check_published_state(self.env, now, member)?;

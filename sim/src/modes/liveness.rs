@@ -53,6 +53,9 @@ pub struct Report {
 /// Seeds that differ by a multiple of this number have the same scenario.
 pub(super) const SCENARIO_PERIOD: u64 = 16 * placement::ALL.len() as u64;
 
+/// The first seed of each scenario.
+pub(super) const SCENARIO_SEEDS: [u64; 11] = [0, 1, 2, 3, 4, 5, 6, 7, 11, 15, 23];
+
 /// Runs `seed`. With `has_log`, the report includes one line per event.
 #[must_use]
 pub fn run(seed: u64, has_log: bool) -> Report {
@@ -64,7 +67,7 @@ pub fn run(seed: u64, has_log: bool) -> Report {
 /// Runs `seed`, and returns the full report, the cluster's setup and the descriptions of the faults.
 #[must_use]
 pub fn run_recorded(seed: u64, recording: Recording) -> (super::report::Report, Setup, Vec<String>) {
-    // Consecutive seeds take turns, so that every short range has all scenarios.
+    // Consecutive seeds take turns, so that every short range has all scenarios. Add a new one to `SCENARIO_SEEDS` too.
     let (scenario, sizes): (fn(&mut Bench) -> Verdict, &[usize]) = match seed % 8 {
         0 => (lasting_faults::equally_slow, &[1, 2, 3, 3, 5]),
         1 => (slow_links::catch_up, &[3]),

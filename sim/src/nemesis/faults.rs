@@ -12,6 +12,7 @@ use crate::env::Env;
 use crate::env::disturbances::Disturbed;
 use crate::env::event::{Event, FaultEnd, queue};
 use crate::env::machine::CrashKind;
+use crate::env::member::sizes::Memory;
 use crate::oracles::Oracles;
 use crate::oracles::quorum_budget::{may_lose_disk, may_start_over};
 use crate::plan::schedule::Fault;
@@ -219,8 +220,7 @@ pub(crate) fn heal_all(env: &mut Env, now: Nanos) {
         env.cut_stop_short(now, member);
         env.restore_speed(now, member);
         env.resume(now, member);
-        env.machines[member].index_bytes_max.iter_mut().for_each(|limit| *limit = u64::MAX);
-        env.measure_index(now, member);
+        env.set_memory(now, member, Memory::default());
         let machine = &mut env.machines[member];
         machine.disk.heal();
         machine.backends.set_room(None);

@@ -2,12 +2,14 @@
 
 use super::Nemesis;
 use super::storage::{impair_storage, lose_object};
+use crate::devices::network::LinkSelector;
 use crate::devices::time::{MILLI, Nanos};
 use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::disturbances::Disturbed;
 use crate::env::event::{Event, FaultEnd, queue};
 use crate::env::machine::CrashKind;
+use crate::env::member::sizes::Memory;
 use crate::env::timeline::TimelineEvent;
 use crate::oracles::{Oracles, Violation};
 use crate::plan::planned::Planned;
@@ -61,6 +63,26 @@ impl Nemesis {
                 members = 1 << member;
                 env.machines[member].limits_variant = Some(variant);
                 env.kill(now, member, RESTART_TIME, CrashKind::Process);
+            }
+            Planned::Memory { member, mebibytes, span } => {
+                env.set_memory(now, member, Memory { bytes: Some(mebibytes << 20), index_bytes: None });
+                env.events.push(lasts(span), queue::NEMESIS, Event::EndFault(FaultEnd::Memory(member)));
+                members = 1 << member;
+                env.disturbances.record(now, Disturbed::Member(member), until);
+            }
+            Planned::Uplink { member, bandwidth, span } => {
+                env.network.limit_uplink(member, Some(bandwidth));
+                env.events.push(lasts(span), queue::NEMESIS, Event::EndFault(FaultEnd::Uplink(member)));
+                members = 1 << member;
+                env.disturbances.record(now, Disturbed::Links(LinkSelector { from: Some(member), to: None }), until);
+            }
+            Planned::Prioritize { member, priority } => {
+                members = 1 << member;
+                env.machines[member].priority = priority;
+                // A member that is stopping has given up its priority.
+                if env.machines[member].connections.stop.is_none() {
+                    env.with_process(now, member, |process| process.set_leader_priority(priority));
+                }
             }
             Planned::Outage { place, ailment } => {
                 self.stragglers.outage.insert(place, ailment);

@@ -13,6 +13,7 @@ use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::disturbances::{Disturbed, UNTIL_HEALED};
 use crate::env::machine::CrashKind;
+use crate::env::member::sizes::Memory;
 use crate::env::timeline::TimelineEvent;
 use crate::plan::planned::Ailment;
 use crate::plan::schedule::{Fault, Impairment};
@@ -94,9 +95,7 @@ pub(crate) fn afflict(env: &mut Env, now: Nanos, member: usize, ailment: Ailment
             // Near its limit, a member returns after each compaction and fails again, but failover clients expect one outage.
             let tenths = if env.setup.requires_failover() { 0 } else { 9 };
             let index_bytes = machine.process.as_ref().map(|it| it.published().view.index_bytes());
-            machine.index_bytes_max = index_bytes.map(|bytes| bytes / 10 * tenths);
-            // The leader must know its own index, to tell whether a snapshot would fit.
-            env.machines.iter_mut().for_each(|other| _ = other.index_bytes_max.get_or_insert(u64::MAX));
+            env.set_memory(now, member, Memory { bytes: None, index_bytes: index_bytes.map(|it| it / 10 * tenths) });
         }
         Ailment::SlowSyncs => machine.sync_delay = 6 * SECOND,
         Ailment::SlowApplier => machine.apply_delay = 6 * SECOND,

@@ -1,11 +1,12 @@
-//! Injects faults into members that have just joined the cluster, changed their configuration, or stored a snapshot
-//! chunk. These moments are short, so faults at random times rarely hit them.
+//! Injects faults into members that have just joined the cluster, changed their configuration, stored a snapshot chunk
+//! or begun a [remedy](super::remedies). These moments are short, so faults at random times rarely hit them.
 
 use quorate_core::LogIndex;
 use quorate_core::entry::RecoveryState;
 use quorate_core::raft::{Role, Status};
 use quorate_core::rng::Rng;
 
+use super::remedies::{Remedies, Remedy};
 use crate::devices::reseed::reseeded;
 use crate::devices::time::{MICRO, MILLI, Nanos};
 use crate::env::Env;
@@ -25,11 +26,13 @@ pub(crate) struct Transitions {
     until: Nanos,
     /// The stage of each machine's process after its last turn.
     stages: Vec<Option<Stage>>,
+    /// The remedies of each machine's process after its last turn.
+    remedies: Vec<Option<Remedies>>,
 }
 
 impl Transitions {
     pub(crate) fn new(rng: Rng, machines: usize) -> Self {
-        Self { rng, until: 0, stages: vec![None; machines] }
+        Self { rng, until: 0, stages: vec![None; machines], remedies: vec![None; machines] }
     }
 
     pub(crate) fn reseed(&mut self, sample: u64) {
@@ -43,10 +46,14 @@ impl Transitions {
 
     pub(crate) fn observe_start(&mut self, member: usize) {
         self.stages[member] = None;
+        self.remedies[member] = None;
     }
 
     /// Detects a transition after a member's turn. Checks it if it is a readmission, and may disrupt it.
     pub(crate) fn observe_turn(&mut self, env: &mut Env, oracles: &Oracles, now: Nanos, member: usize) -> Verdict {
+        if now < self.until {
+            self.disrupt_remedy(env, now, member);
+        }
         let machine = &env.machines[member];
         let Some(raft) = machine.process.as_ref().map(|process| process.replica().raft()) else { return Ok(()) };
         let stage = (raft.status().recovery_state, raft.config_index());
@@ -61,8 +68,36 @@ impl Transitions {
         Ok(())
     }
 
+    /// If the member has begun a remedy in its last turn, this may hit the member, or the one on which the remedy depends.
+    fn disrupt_remedy(&mut self, env: &mut Env, now: Nanos, member: usize) {
+        let machine = &env.machines[member];
+        let Some(process) = &machine.process else { return };
+        let remedies = Remedies::of(process, machine.clock.read(now));
+        let Some(remedy) = self.remedies[member].replace(remedies).and_then(|it| remedies.begun_since(it)) else {
+            return;
+        };
+        let (partner, one_in) = match remedy {
+            Remedy::Handover(successor) => (env.machine_of(successor), 2),
+            Remedy::Hold => (env.leader(), 4),
+            Remedy::Rotation => (None, 50),
+        };
+        if let Some(leader) = partner.filter(|_| remedy == Remedy::Hold && self.rng.chance(1, 4)) {
+            // The next leader must continue or end the hold.
+            let at = now + MICRO + self.rng.below(env.setup.knobs.election);
+            return strike(env, at, Fault::Transfer { member: leader });
+        }
+        let victim = partner.filter(|_| self.rng.chance(1, 2)).unwrap_or(member);
+        self.may_disrupt(env, now, victim, one_in);
+    }
+
+    /// A member has stored a chunk of a snapshot. This may hit it, or the leader that sends the snapshot.
+    pub(crate) fn observe_chunk(&mut self, env: &mut Env, now: Nanos, member: usize) {
+        let victim = env.leader().filter(|_| now < self.until && self.rng.chance(1, 3)).unwrap_or(member);
+        self.may_disrupt(env, now, victim, 20);
+    }
+
     /// With probability 1/`one_in`, kills or partitions the member immediately or within the time of a sync.
-    pub(crate) fn may_disrupt(&mut self, env: &mut Env, now: Nanos, member: usize, one_in: u64) {
+    fn may_disrupt(&mut self, env: &mut Env, now: Nanos, member: usize, one_in: u64) {
         let Transitions { rng, until, .. } = self;
         if now >= *until || !rng.chance(1, one_in) {
             return;
@@ -74,8 +109,13 @@ impl Transitions {
             1 => Fault::Power { member, down },
             _ => Fault::Partition { side: 1 << member, span },
         };
-        env.situations.note(Situation::DisruptedTransition);
-        env.recorder.record_fault(at, fault);
-        env.events.push(at, queue::NEMESIS, Event::LaterFault(fault));
+        strike(env, at, fault);
     }
+}
+
+/// Schedules `fault`, and records it for the shrinker.
+fn strike(env: &mut Env, at: Nanos, fault: Fault) {
+    env.situations.note(Situation::DisruptedTransition);
+    env.recorder.record_fault(at, fault);
+    env.events.push(at, queue::NEMESIS, Event::LaterFault(fault));
 }

@@ -107,7 +107,9 @@ impl DiskSpace {
             let lasting = disks.filter(|it| it.room == *room && self.has_lasted(it.since, now));
             lasting.count() > self.voters.len() / 2
         };
-        let unsettled = if self.was_any_short { Room::Other } else { Room::Ample };
+        // Without small disks, only memory can be short, and a calm cluster has enough of it.
+        let has_recovered = self.disks.is_empty() && self.has_lasted(0, now);
+        let unsettled = if self.was_any_short && !has_recovered { Room::Other } else { Room::Ample };
         [Room::Ample, Room::Tight].into_iter().find(has_majority).unwrap_or(unsettled)
     }
 
@@ -146,7 +148,7 @@ impl DiskSpace {
                 "steps aside early"
             }
             _ if needs_space && !process.space.has_defragmented => "has never tried to free space",
-            Room::Ample if is_known && (status.is_short || status.state.is_aside()) => {
+            Room::Ample if is_known && (status.is_short || (status.state.is_aside() && !status.lacks_memory)) => {
                 "does not return with an ample disk"
             }
             Room::Tight if is_known && !status.is_short => "ignores a tight disk",
@@ -178,6 +180,8 @@ impl DiskSpace {
 
     /// Notes the leader's voters, and whether the cluster is calm.
     pub(crate) fn observe_cluster(&mut self, env: &Env, now: Nanos) {
+        self.was_any_short |= env.measures_indexes;
+
         let leader = env.leader().and_then(|leader| env.machines[leader].process.as_ref()).map(Process::replica);
         let Some(leader) = leader else { return self.calm_since = now };
         let config = &leader.status().config;

@@ -71,6 +71,9 @@ planned! {
     SlowCompaction "slow-compaction" { span: Span } => "Compactions delete no rows",
     StallCopy "stall-copy" { member: usize, span: Span } => "Member {member} cannot copy its tables",
     Reconfigure "reconfigure" { member: usize, variant: usize } => "Member {member} restarts with other limits",
+    Memory "memory" { member: usize, mebibytes: u64, span: Span } => "Member {member} has {mebibytes} MiB of memory",
+    Uplink "uplink" { member: usize, bandwidth: u64, span: Span } => "Member {member} can send {bandwidth} bytes/s",
+    Prioritize "prioritize" { member: usize, priority: u64 } => "Member {member} gets the priority {priority}",
     // `place` counts the members from the one that leads when the outage begins.
     Outage "outage" { place: usize, ailment: Ailment } => "An outage is planned: {ailment}",
 }
@@ -112,6 +115,11 @@ impl Planned {
             Self::BreakProxy { member } => setup.proxy().is_some() && member < setup.machines(),
             _ if setup.is_migration() => false,
             Self::BlackHole { member, .. } | Self::Reconfigure { member, .. } => member < setup.machines(),
+            Self::Memory { member, mebibytes, .. } => {
+                member < setup.machines() && (32..=1 << 20).contains(&mebibytes) && !setup.skips_fsync()
+            }
+            Self::Uplink { member, bandwidth, .. } => member < setup.machines() && bandwidth >= 1_000,
+            Self::Prioritize { member, .. } => member < setup.machines() && !setup.skips_fsync(),
             Self::StallCopy { member, .. } => member < setup.machines() && setup.small_disks().is_some(),
             Self::Outage { place, .. } => {
                 place < setup.members && setup.churn.is_none() && !setup.policies.restricts_clients()
@@ -155,12 +163,42 @@ pub(crate) fn draw(setup: &Setup) -> Vec<(Nanos, Planned)> {
         member: below(rng, setup.machines()),
         variant: below(rng, 1_000),
     });
+    add(8, 300 * u64::from(classes.slow_apply), &|rng| memory(below(rng, setup.machines()), span(rng), rng));
+    add(9, 300 * u64::from(classes.throttle), &|rng| uplink(below(rng, setup.machines()), span(rng), rng));
+    faults.extend(lasting_conditions(setup).into_iter().map(|condition| (0, condition)));
     if stream(setup.seed, Stream::Extremes, 10).chance(1, 4) {
         faults.push((0, Planned::HugeEntries { span: Span(setup.calm_from()) }));
     }
     faults.retain(|(_, fault)| fault.fits(setup));
     faults.sort_by_key(|(at, _)| *at);
     faults
+}
+
+/// Draws an amount of memory at which the index of a short run may be small, tight or too large.
+fn memory(member: usize, span: Span, rng: &mut Rng) -> Planned {
+    Planned::Memory { member, mebibytes: one_of(rng, &[36, 48, 64, 96, 128, 256]), span }
+}
+
+fn uplink(member: usize, span: Span, rng: &mut Rng) -> Planned {
+    Planned::Uplink { member, bandwidth: one_of(rng, &[5_000, 20_000, 80_000, 400_000]), span }
+}
+
+/// Draws the ways in which the machines differ from the start of the run.
+fn lasting_conditions(setup: &Setup) -> Vec<Planned> {
+    let (rng, classes, span) = (&mut stream(setup.seed, Stream::Schedule, 7_400), setup.classes, Span(setup.duration));
+    let mut conditions = Vec::new();
+    for member in 0..setup.machines() {
+        if classes.transfer && rng.chance(1, 2) {
+            conditions.push(Planned::Prioritize { member, priority: 1 + rng.below(2) });
+        }
+        if classes.slow_apply && rng.chance(1, 3) {
+            conditions.push(memory(member, span, rng));
+        }
+        if classes.throttle && rng.chance(1, 3) {
+            conditions.push(uplink(member, span, rng));
+        }
+    }
+    conditions
 }
 
 /// Gives the largest possible minority an ailment. Without failover clients, the leader becomes slow.

@@ -84,7 +84,13 @@ impl RunPlan {
         // The seed adds only the kinds of faults that it added in the releases that wrote such files.
         let extras = extras.or_else(|| {
             let mut faults = planned::draw(&setup);
-            faults.retain(|(_, it)| !matches!(it, Planned::BlackHole { .. } | Planned::SlowCompaction { .. }));
+            use Planned::{BlackHole, Memory, Prioritize, SlowCompaction, Uplink};
+            faults.retain(|(_, it)| {
+                !matches!(
+                    it,
+                    BlackHole { .. } | SlowCompaction { .. } | Memory { .. } | Uplink { .. } | Prioritize { .. }
+                )
+            });
             Some(Extras { faults, thresholds: Vec::new() })
         });
         Ok((Self { setup, extras }, scheduler))

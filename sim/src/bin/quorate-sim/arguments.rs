@@ -365,6 +365,9 @@ pub(crate) struct TrialArguments {
     /// Print the group, the name and the description of each trial instead of running it
     #[arg(long)]
     pub(crate) list: bool,
+    /// Print the mean CPU time of each trial in microseconds, on one core
+    #[arg(long, conflicts_with = "list")]
+    pub(crate) costs: bool,
     /// Enable this mutant (a deliberately planted bug). Needs a build with `--features mutants`
     #[arg(long, value_name = "NAME")]
     pub(crate) mutant: Option<String>,

@@ -42,6 +42,7 @@ pub(crate) fn run(arguments: &Arguments, seeds: Seeds, out: &mut impl Write) -> 
     let mut passed = marks::print(arguments.require_marks, detail, out)? && outcome.failures.is_empty();
     let require = arguments.require_situations && outcome.failures.is_empty();
     passed &= situations::print(&outcome.situations, count, require, detail, out)?;
+    passed &= outcome.pairs.print(count, require, detail, out)?;
     batch.print_failures(&outcome, out)?;
     if outcome.undecided.len() as u64 > arguments.undecided_max.unwrap_or_else(|| limits::undecided_max(count)) {
         let (undecided, first) = (outcome.undecided.len(), outcome.undecided[0]);
@@ -98,6 +99,7 @@ pub(crate) struct Outcome {
     pub(crate) marks: BTreeMap<AnyMark, (u64, (u64, Nanos))>,
     /// For each situation, the number of seeds in which it occurred.
     pub(crate) situations: BTreeMap<Situation, u64>,
+    pub(crate) pairs: situations::Pairs,
 }
 
 /// A seed that violated a guarantee, was nondeterministic, or both.
@@ -191,6 +193,7 @@ impl<'a> Batch<'a> {
             outcome.undecided.extend((totals.undecided > 0).then_some(seed));
             outcome.count += 1;
             outcome.last_seed = outcome.last_seed.max(seed);
+            outcome.pairs.add(&situations);
             situations.into_iter().for_each(|situation| *outcome.situations.entry(situation).or_default() += 1);
             for (mark, at) in marks {
                 let (seeds, latest) = outcome.marks.entry(mark).or_default();

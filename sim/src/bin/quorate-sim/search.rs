@@ -108,5 +108,6 @@ fn counters(batch: &Batch<'_>, outcome: &Outcome) -> std::io::Result<Vec<u8>> {
     writeln!(text, "{} seeds from {}\n{}", outcome.count, batch.seeds.from, outcome.totals)?;
     marks::print(false, Detail::Full, &mut text)?;
     situations::print(&outcome.situations, outcome.count, false, Detail::Full, &mut text)?;
+    outcome.pairs.print(outcome.count, false, Detail::Full, &mut text)?;
     Ok(text)
 }

@@ -8,6 +8,46 @@ use quorate_sim::run::Situation;
 use crate::limits;
 use crate::verdict::Detail;
 
+/// A range of this many seeds must have each possible pair of features.
+const PAIR_SEEDS_MIN: u64 = 500;
+
+/// The number of seeds in which each pair of features was active.
+#[derive(Debug, Default)]
+pub(crate) struct Pairs(BTreeMap<[Situation; 2], u64>);
+
+impl Pairs {
+    /// Counts a seed that has reached `situations`.
+    pub(crate) fn add(&mut self, situations: &[Situation]) {
+        for pair in Situation::pairs().filter(|pair| pair.iter().all(|feature| situations.contains(feature))) {
+            *self.0.entry(pair).or_default() += 1;
+        }
+    }
+
+    /// Prints the rarest pairs. Returns `false` if `require` is set and a pair is missing from this many `seeds`.
+    pub(crate) fn print(&self, seeds: u64, require: bool, detail: Detail, out: &mut impl Write) -> io::Result<bool> {
+        const SHOWN_MAX: usize = 20;
+        let mut counts = Vec::from_iter(Situation::pairs().map(|pair| (self.0.get(&pair).copied().unwrap_or(0), pair)));
+        counts.sort_unstable();
+        if detail == Detail::Full {
+            writeln!(
+                out,
+                "{} of {} pairs of features were active in one run. The rarest:",
+                self.0.len(),
+                counts.len()
+            )?;
+            for (count, [one, other]) in counts.iter().take(SHOWN_MAX) {
+                writeln!(out, "  {:<52}{count:>8}", format!("{one:?} and {other:?}"))?;
+            }
+        }
+        let mut passed = true;
+        for (_, [one, other]) in counts.iter().filter(|(count, _)| require && seeds >= PAIR_SEEDS_MIN && *count == 0) {
+            writeln!(out, "FAILED: no run of {seeds} seeds had both \"{}\" and \"{}\"", one.label(), other.label())?;
+            passed = false;
+        }
+        Ok(passed)
+    }
+}
+
 /// Prints the number of seeds for each situation. Returns `false` if `require` is set and a situation is too rare among
 /// this many `seeds`.
 pub(crate) fn print(
@@ -33,6 +73,21 @@ pub(crate) fn print(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn features_that_are_active_only_in_different_runs_fail_a_long_range() {
+        let without = |missing: Situation| Vec::from_iter(Situation::ALL.iter().copied().filter(|it| *it != missing));
+        let mut pairs = Pairs::default();
+        pairs.add(&without(Situation::Login));
+        pairs.add(&without(Situation::ArchiveUpload));
+        assert!(pairs.print(499, true, Detail::Short, &mut io::sink()).unwrap());
+        let mut out = Vec::new();
+        assert!(!pairs.print(500, true, Detail::Short, &mut out).unwrap());
+        assert_eq!(
+            String::from_utf8(out).unwrap(),
+            "FAILED: no run of 500 seeds had both \"a client logs in\" and \"an archiver uploads an object\"\n"
+        );
+    }
 
     #[test]
     fn a_rare_situation_fails_only_if_situations_are_required() {

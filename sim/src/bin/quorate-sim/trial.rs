@@ -8,6 +8,7 @@ use quorate_sim::trials::{self, Trial};
 
 use crate::arguments::TrialArguments;
 use crate::progress::Progress;
+use crate::seeds::Seeds;
 use crate::{mutants, replay, verdict};
 
 /// Whether one word of the `NAMES` argument selects `trial`.
@@ -37,9 +38,20 @@ fn choose(names: &str, out: &mut impl Write) -> anyhow::Result<Vec<Trial>> {
     Ok(all.into_iter().filter(|trial| chosen.contains(&trial.name)).collect())
 }
 
+/// Prints the mean CPU time of each trial in microseconds. Returns whether all runs passed.
+fn print_costs(names: &[&'static str], seeds: Seeds, out: &mut impl Write) -> anyhow::Result<bool> {
+    let mut passed = true;
+    for name in names {
+        let began = quorate_sim::run::cpu_seconds();
+        passed &= (seeds.from..seeds.to).all(|seed| trials::run_alone(name, seed).is_ok());
+        writeln!(out, "{name} {:.0}", (quorate_sim::run::cpu_seconds() - began) * 1e6 / seeds.count() as f64)?;
+    }
+    Ok(passed)
+}
+
 /// Lists the trials, or runs them with each seed. Returns whether all checks passed.
 pub(crate) fn run(arguments: &TrialArguments, out: &mut impl Write) -> anyhow::Result<bool> {
-    let TrialArguments { names, seeds, jobs, list, mutant } = arguments;
+    let TrialArguments { names, seeds, jobs, list, costs, mutant } = arguments;
     mutant.as_deref().map(mutants::plant).transpose()?;
     let names = names.as_deref().unwrap_or_default();
     if *list {
@@ -51,6 +63,9 @@ pub(crate) fn run(arguments: &TrialArguments, out: &mut impl Write) -> anyhow::R
     let chosen = Vec::from_iter(choose(names, out)?.iter().map(|trial| trial.name));
     if chosen.is_empty() {
         return Ok(true);
+    }
+    if *costs {
+        return print_costs(&chosen, *seeds, out);
     }
     let (progress, failure) = (Progress::new(seeds.count()), OnceLock::new());
     seeds.run_in_parallel(*jobs, |seed| {

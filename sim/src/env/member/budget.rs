@@ -47,6 +47,7 @@ pub(super) struct SimBudget {
     streams: BTreeMap<StreamId, StreamCharges>,
     /// Each waiting call holds a clone.
     waiting: Arc<()>,
+    has_waited: bool,
     ticks: u64,
     last_tick: Instant,
     /// The first violation of the budget's rules.
@@ -162,8 +163,8 @@ impl Process {
         (limits.stall_timeout, limits.block_timeout) = (Duration::from_millis(100), Duration::from_millis(400));
         let budget = Budget::new(limits);
         let backlogs = Backlogs::new(budget.clone());
-        let message_bytes_max = self.settings.limits.message_bytes_max();
-        self.applier.fit_budget(&limits, message_bytes_max, scale);
+        self.sizer.tiny_budget = Some((limits, scale(applier::FLUSH_BYTES)));
+        self.applier.resize(&self.sizer.sizes());
         self.applier = self.applier.limiting_watches(backlogs.clone());
         self.budget = Some(Box::new(SimBudget {
             setup,
@@ -175,11 +176,17 @@ impl Process {
             unread: Vec::new(),
             streams: BTreeMap::new(),
             waiting: Arc::default(),
+            has_waited: false,
             ticks: 0,
             last_tick: Instant(0),
             violation: None,
         }));
         self
+    }
+
+    /// Whether a call has had to wait for its share of the budget.
+    pub(crate) fn has_waited_for_budget(&self) -> bool {
+        self.budget.as_ref().is_some_and(|budget| budget.has_waited)
     }
 
     /// Builds the reply of a call from `client`, within the budget if there is one.
@@ -202,6 +209,7 @@ impl Process {
     /// Continues with a call if its wait has ended.
     pub(super) fn resume_waiter(&mut self, now: Instant, token: Option<&Token>, mut waiter: Box<Waiter>) -> Replied {
         let budget = self.budget.as_mut().expect("calls wait only for a budget");
+        budget.has_waited = true;
         let Some(decision) = waiter.ticket.decision(None) else {
             if budget.ticks - waiter.since_tick > WAIT_TICKS_MAX {
                 budget.violation = Some(format!("has let a call wait for {WAIT_TICKS_MAX} ticks"));

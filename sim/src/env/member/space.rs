@@ -11,7 +11,6 @@ use quorate_core::rows::DiskUsage;
 use quorate_etcd::snapshot::stream::SnapshotStream;
 use quorate_member::applier::Published;
 use quorate_member::driver::io::Event;
-use quorate_member::memory::Limits;
 use quorate_member::space::{BackupLimit, Monitor};
 
 use super::Process;
@@ -73,12 +72,6 @@ impl Process {
     /// Passes `disk` to the driver, as if it had been measured.
     pub(crate) fn report_disk(&mut self, disk: Measurement) {
         self.events.push(Event::Input(Input::DiskMeasured(disk)));
-    }
-
-    /// Passes a measurement of the index to the driver, for a member whose index may take `index_bytes`.
-    pub(crate) fn measure_index(&mut self, index_bytes: u64) {
-        let index = Limits { memory_bytes: u64::MAX, index_bytes }.index_usage(&self.published.view);
-        self.events.push(Event::Input(Input::IndexMeasured(index)));
     }
 
     /// Whether a backup runs, or a lack of disk space still affects the member.

@@ -17,11 +17,13 @@ use quorate_member::lifecycle::admission_timeout;
 use quorate_member::log_writer::LogWriter;
 use quorate_member::service::watch::Encoder;
 use quorate_member::service::{MemberStatus, Settings, WallClock};
+use quorate_member::sizing::Sizes;
 use quorate_member::wal;
 use quorate_member::wire::{Limits, Responder};
 
 use super::calls::CompactionWaiters;
 use super::peers::Peers;
+use super::sizes::Sizer;
 use super::space::SpaceTasks;
 use super::{BrokenRule, Process, following, lifecycle, v2};
 use crate::devices::backend::SimBackends;
@@ -29,7 +31,6 @@ use crate::devices::disk::SimDisk;
 use crate::plan::addresses::{CLUSTER, initial_member_id, peer_url};
 use crate::plan::swarm::policies::Policies;
 use crate::plan::swarm::{Churn, Knobs};
-use crate::plan::workload::caller::one_of;
 
 /// The options with which a member is started.
 #[derive(Clone, Debug)]
@@ -124,10 +125,12 @@ impl Process {
         let voters = start.voters.clone();
         let active_configs = start.active_configs.clone();
         let incarnation = Incarnation(rng.next_u64());
+        let sizer = Sizer::new(knobs, &mut rng.split(0x1A26E));
+        let sizes = sizer.sizes();
         let watch = watch::Config {
             progress_interval: Duration::from_secs(5),
             stream_bytes_max: knobs.stream_bytes_max,
-            ring_bytes_max: knobs.ring_bytes_max,
+            ring_bytes_max: sizes.ring_bytes,
             history_bytes_max: knobs.history_bytes_max,
             seed: rng.next_u64(),
         };
@@ -146,7 +149,7 @@ impl Process {
                 session_ttl: policies.session_ttl,
                 sessions_since: LogIndex(0),
             },
-            replica: replica_config(start, rng),
+            replica: replica_config(start, &sizes, rng),
             now,
         };
         let boot_id = options.replica.boot_id();
@@ -158,7 +161,7 @@ impl Process {
             }
         };
         let Started { wal, mut applier, mut replica, result } =
-            boot::start_within(&mut storage, options, knobs.log_memory_bytes(), is_archived, observe_start)?;
+            boot::start_within(&mut storage, options, sizes.log_memory_bytes, is_archived, observe_start)?;
         let following = following.map(|it| it.start(&mut replica, &applier.published().view, now));
         let responder = Responder { cluster: CLUSTER, member };
         let settings = Settings {
@@ -171,8 +174,8 @@ impl Process {
             election_timeout: Duration::from_nanos(knobs.election),
             wall_clock: WallClock::default(),
         };
-        applier.unload_above(0);
-        applier.limit_revisions(revision_limits(&mut rng.split(0x1A26E)));
+        applier.resize(&sizes);
+        replica.set_snapshot_window(sizes.snapshot_window_bytes);
         let peers = Peers::new(replica.raft(), &applier.members(), start.voters.clone());
         let status = MemberStatus {
             raft: replica.status().clone(),
@@ -184,6 +187,7 @@ impl Process {
             broken_rule: observe(&mut replica, &applier.leases()),
             driver: Driver::new(replica),
             boot_id,
+            sizer,
             following,
             events: Vec::new(),
             effects: driver::io::Effects::default(),
@@ -222,14 +226,7 @@ impl Process {
     }
 }
 
-/// Draws the limits for each start, so that the members of a cluster apply the same delete in different ways. No watcher is
-/// canceled for the size of a revision, so the oracles expect every event. `member/large-revisions` tests that limit.
-fn revision_limits(rng: &mut Rng) -> watch::RevisionLimits {
-    let small_bytes = one_of(rng, &[250, 1_000, 8 << 20, 8 << 20]);
-    watch::RevisionLimits { small_bytes, pass_bytes: small_bytes * one_of(rng, &[4, 64]), response_bytes: u64::MAX }
-}
-
-fn replica_config(start: &Start<'_>, rng: &mut Rng) -> replica::Config {
+fn replica_config(start: &Start<'_>, sizes: &Sizes, rng: &mut Rng) -> replica::Config {
     let Start { machine, member, knobs, policies, .. } = *start;
     let published = lifecycle::draw_own_record(machine, record(machine, member), rng);
     replica::Config {
@@ -241,7 +238,7 @@ fn replica_config(start: &Start<'_>, rng: &mut Rng) -> replica::Config {
             inflight_messages_max: knobs.inflight_messages_max,
             inflight_bytes_max: knobs.inflight_bytes_max,
             catchup_entries: knobs.catchup_entries,
-            catchup_bytes: knobs.catchup_bytes(),
+            catchup_bytes: sizes.catchup_bytes,
             feature_level_max: start.level,
         },
         boot_id: Incarnation(rng.next_u64()),

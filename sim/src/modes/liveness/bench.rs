@@ -62,8 +62,6 @@ pub(super) struct Bench {
     /// The end of each caller's call. `None` is a timeout.
     answers: BTreeMap<usize, Option<Answer>>,
     puts: u64,
-    /// The limit for the index of each machine, if the members measure their indexes.
-    pub(super) index_limits: Vec<u64>,
 }
 
 impl Bench {
@@ -109,7 +107,6 @@ impl Bench {
             written: Some(0),
             answers: BTreeMap::new(),
             puts: 0,
-            index_limits: Vec::new(),
         }
     }
 
@@ -117,9 +114,6 @@ impl Bench {
     pub(super) fn finish(&mut self, scenario: Verdict) -> Verdict {
         if let Err(violation) = scenario {
             self.world.oracles.suspicions.raise(violation)?;
-            // The final phase ends all other faults.
-            self.index_limits.fill(u64::MAX);
-            self.step()?;
         }
         self.world.end_run(self.now)
     }
@@ -169,8 +163,8 @@ impl Bench {
     fn step(&mut self) -> Verdict {
         self.now += STEP;
         self.world.advance(self.now)?;
-        for (member, bytes) in self.index_limits.iter().enumerate() {
-            self.world.env.with_process(self.now, member, |process| process.measure_index(*bytes));
+        for member in 0..self.world.env.machines.len() {
+            self.world.env.measure_index(self.now, member);
         }
         for (client, answer) in self.world.take_answers() {
             match client {

@@ -5,6 +5,7 @@ use quorate_jepsen::history::Op;
 
 use super::bench::{Bench, PROGRESS_TIME_MAX};
 use crate::devices::time::SECOND;
+use crate::env::member::sizes::Memory;
 use crate::oracles::{Oracle, Verdict};
 
 const LIMIT_BYTES: u64 = 20_000;
@@ -12,7 +13,7 @@ const LIMIT_BYTES: u64 = 20_000;
 /// The other members keep taking writes. The small one stays near its limit, and returns once the keys are compacted.
 pub(super) fn outgrown(bench: &mut Bench) -> Verdict {
     let small = if bench.rng.chance(1, 2) { bench.leader()? } else { bench.served_member() };
-    bench.index_limits = bench.healthy.iter().map(|at| if *at == small { LIMIT_BYTES } else { u64::MAX }).collect();
+    bench.world.env.set_memory(bench.now, small, Memory { bytes: None, index_bytes: Some(LIMIT_BYTES) });
     bench.healthy.retain(|member| *member != small);
     bench.note(format!("the index of member {small} may take {LIMIT_BYTES} bytes"));
     let check = |bench: &Bench| match bench.process(small).published().view.index_bytes() {

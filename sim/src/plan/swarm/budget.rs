@@ -1,7 +1,7 @@
 //! The memory budget of a run: whether members have one, its size, and how slowly clients read.
 
 use super::{Setup, Stream, pick, stream};
-use crate::devices::time::{MILLI, Nanos};
+use crate::devices::time::{MILLI, Nanos, SECOND};
 
 /// The settings of a tiny memory budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,14 +15,16 @@ pub struct BudgetSetup {
 }
 
 impl Setup {
-    /// The members' memory budget, in an eighth of all seeds.
+    /// The members' memory budget, in a fifth of all seeds.
     #[must_use]
     pub fn budget(&self) -> Option<BudgetSetup> {
         let rng = &mut stream(self.seed, Stream::Setup, 3_000);
-        (rng.chance(1, 8) && !self.skips_fsync()).then(|| BudgetSetup {
-            bytes: pick(rng, &[(1, 4_000), (2, 16_000), (1, 100_000)]),
-            read_time: pick(rng, &[(2, 1), (1, 10)]) * MILLI,
-            unread_per_mille: pick(rng, &[(1, 0), (2, 5), (1, 30)]),
+        // The few and small replies of a short run fill only a smaller budget, and only if clients read them more slowly.
+        let scarcity = if self.duration < 20 * SECOND { 4 } else { 1 };
+        (rng.chance(1, 5) && !self.skips_fsync()).then(|| BudgetSetup {
+            bytes: pick(rng, &[(1, 4_000), (2, 16_000), (1, 100_000 / scarcity)]) / scarcity,
+            read_time: pick(rng, &[(2, 1), (1, 10)]) * scarcity * scarcity * MILLI,
+            unread_per_mille: pick(rng, &[(1, 0), (2, 5), (1, 30)]) * scarcity,
         })
     }
 }

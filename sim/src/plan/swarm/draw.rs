@@ -127,7 +127,7 @@ pub(super) fn classes(rng: &mut Rng, seed: u64, churn: Option<&Churn>) -> Classe
         state_bit_rot: stream(seed, Stream::Churn, 1_001).chance(1, 2),
         lose_state: stream(seed, Stream::Churn, 1_002).chance(2, 3),
         isolate_leaders: stream(seed, Stream::Schedule, 1_001).chance(1, 6),
-        disrupt_transitions: stream(seed, Stream::Schedule, 1_002).chance(1, if churn.is_some() { 2 } else { 4 }),
+        disrupt_transitions: stream(seed, Stream::Schedule, 1_002).chance(1, if churn.is_some() { 2 } else { 3 }),
         straggler: stream(seed, Stream::Schedule, 1_000).chance(3, 5),
     }
 }
