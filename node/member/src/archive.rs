@@ -22,6 +22,7 @@ mod reader;
 mod replay;
 mod search;
 mod segments;
+mod successor;
 mod survey;
 mod sweeper;
 mod times;

@@ -15,6 +15,7 @@ use crate::devices::time::{Nanos, SECOND};
 use crate::plan::workload::caller::one_of;
 
 mod cluster;
+pub(super) mod deposed;
 mod oracle;
 pub(super) mod policy;
 pub(super) mod scenes;

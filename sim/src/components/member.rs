@@ -12,7 +12,7 @@ use quorate_core::{Incarnation, LogIndex, NodeId, Term, watch};
 use quorate_member::applier::{Config, Slices};
 
 use super::Body::{CoveredBy, OnStore, Plain};
-use super::archive::{policy, scenes};
+use super::archive::{deposed, policy, scenes};
 use super::{Test, below};
 
 mod admission;
@@ -81,6 +81,10 @@ pub(super) const TESTS: &[Test] = tests! {
     "member/archive-overtaken" => Plain(scenes::quiet_original),
     /// A member that stops as the leader does not take its successor's uploads for a fork.
     "member/archive-stop" => Plain(policy::stopped_leader),
+    /// A leader that is cut off while it searches for the archive's end does not take its successor's uploads for a fork.
+    "member/archive-cut-off" => Plain(deposed::searching_leader),
+    /// A leader that resumes after a long pause takes its successor's work for neither a fork nor a loss.
+    "member/archive-paused" => Plain(deposed::paused_leader),
     /// Several bases within hours do not let a leader's wrong clock expire anything.
     "member/archive-clock" => Plain(scenes::bases_with_wrong_clock),
     /// A time is in doubt exactly if a follower has dated the next change.

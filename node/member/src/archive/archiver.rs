@@ -16,6 +16,7 @@ use super::neighbors::Neighbors;
 use super::object::{Id, Point};
 use super::proposer::Proposer;
 use super::search::Search;
+use super::successor::Uptime;
 use super::turn::Turn;
 use super::writer::{Job, Task, Writer};
 use crate::applier::Published;
@@ -38,6 +39,7 @@ pub struct Archiver<S> {
     rng: Rng,
     duty: Option<Duty<S>>,
     is_stopping: bool,
+    uptime: Uptime,
     report: Option<Report>,
 }
 
@@ -116,6 +118,7 @@ impl<S: Rows + Clone> Archiver<S> {
             rng: Rng::new(seed),
             duty: None,
             is_stopping: false,
+            uptime: Uptime::default(),
             report: None,
         }
     }
@@ -154,11 +157,13 @@ impl<S: Rows + Clone> Archiver<S> {
                 behind: None,
             }),
         };
+        self.uptime.advance(now, &self.config);
         let outbox = Outbox { now, rng: &mut self.rng, replies, requests: Vec::new() };
         let (config, backlog, led) = (&self.config, &self.backlog, self.duty.as_ref().map_or(term, |duty| duty.term));
         // A stopping member may never learn of its successor, because its consensus stops before its archiver does.
-        let is_stopping = self.is_stopping;
-        let mut turn = Turn { config, backlog, state, term: led, leads: leads && !is_stopping, is_stopping, outbox };
+        let (is_stopping, uptime) = (self.is_stopping, self.uptime);
+        let mut turn =
+            Turn { config, backlog, state, term: led, leads: leads && !is_stopping, is_stopping, uptime, outbox };
         // A new or restored cluster is about to leave level 0.
         let awaits_flags =
             declared.as_ref().map_or(level == FeatureLevel(0), |it| !it.is_established && it.timeline.is_none());

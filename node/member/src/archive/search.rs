@@ -2,6 +2,7 @@
 //!
 //! The replicated state names the timeline. Until it does, the leader recognizes its head by the witness.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_core::Instant;
@@ -13,6 +14,7 @@ use super::lane::{Action, Lane, Reply, Trouble, timeout_for};
 use super::listing::Listing;
 use super::object::{HEADS, Head, Id, Point};
 use super::precedent::Precedent;
+use super::successor::LaterState;
 use super::turn::Turn;
 use super::writer::Writer;
 
@@ -34,6 +36,9 @@ pub(super) struct Search {
     round: Round,
     /// The end of the wait for the predecessor's last upload.
     deadline: Option<Instant>,
+    later_state: LaterState,
+    /// The timelines whose heads have named a witness of this cluster. A successor may replace it by an unknown one.
+    recognized: BTreeSet<Id>,
     /// Since when, and for how many rounds, a head has been unreadable.
     unreadable: Option<(Instant, u32)>,
     precedent: Option<Precedent>,
@@ -81,6 +86,8 @@ impl Search {
             setback,
             round,
             deadline,
+            later_state: LaterState::default(),
+            recognized: BTreeSet::new(),
             unreadable,
             precedent,
             listed: None,
@@ -161,7 +168,10 @@ impl Search {
             }
             (timeline, Reply::Object(object)) => {
                 let head = Head::decode(timeline, &object?).ok()?;
-                if timeline == self.fresh || head.witness.is_some_and(|it| witnesses(&turn.state.rows).contains(&it)) {
+                if head.witness.is_some_and(|it| witnesses(&turn.state.rows).contains(&it)) {
+                    self.recognized.insert(timeline);
+                }
+                if timeline == self.fresh || self.recognized.contains(&timeline) {
                     round.follow(head);
                 } else if round.foreign.is_none_or(|other| other.end.time < head.end.time) {
                     round.foreign = Some(head);
@@ -207,6 +217,9 @@ impl Search {
             reach!(TimelineContinued);
             return Some(Writer::continuing(head.timeline, head.end, turn));
         }
+        let latest = turn.point();
+        self.later_state.forget_if_reached(turn);
+        self.later_state.observe(own.iter().map(|head| head.end).find(|end| end.index > latest.index), turn);
         let (since, rounds) = self.unreadable.take().unwrap_or((now, 0));
         if let Some((timeline, reason)) = unreadable {
             self.unreadable = (timeline != self.fresh).then_some((since, rounds + 1));
@@ -224,15 +237,14 @@ impl Search {
         }
         // A timeline that ends before the backlog continues after a gap. If it has states that this cluster has lost, as
         // after a rollback of all disks, then its revisions would get a second meaning.
-        let latest = turn.point();
         let is_in_past = |head: &Head| {
             let is_earlier = head.end.index < latest.index && head.end.revision <= latest.revision;
             is_earlier && turn.backlog.agrees_with(head.end).is_none()
         };
         Some(match own.iter().max_by_key(|head| head.end.time) {
             Some(head) if is_in_past(head) => Writer::continuing(head.timeline, head.end, turn),
-            Some(head) if !turn.leads && head.end.index > latest.index => {
-                self.rest("another leader has archived later states", turn);
+            _ if self.later_state.exists() && !self.later_state.is_fork(turn) => {
+                self.lane.pause(now + turn.config.handover / ROUNDS);
                 return None;
             }
             Some(head) => Writer::leaving(head.timeline, self.fresh, turn),

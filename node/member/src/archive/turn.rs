@@ -6,6 +6,7 @@ use super::Config;
 use super::backlog::Backlog;
 use super::lane::Outbox;
 use super::object::{Id, Point};
+use super::successor::Uptime;
 use crate::applier::Published;
 
 pub(super) struct Turn<'a, S> {
@@ -17,6 +18,7 @@ pub(super) struct Turn<'a, S> {
     /// False while a former or stopping leader finishes its uploads.
     pub(super) leads: bool,
     pub(super) is_stopping: bool,
+    pub(super) uptime: Uptime,
     pub(super) outbox: Outbox<'a>,
 }
 

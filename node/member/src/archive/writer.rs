@@ -11,6 +11,7 @@ use super::merge::Merger;
 use super::object::{Id, Name, Point, WallTime};
 use super::oldest::Oldest;
 use super::segments::Segments;
+use super::successor::{LaterState, Uptime};
 use super::survey::{Findings, Scope, Survey};
 use super::sweeper::Sweeper;
 use super::turn::Turn;
@@ -69,8 +70,10 @@ pub(super) struct Writer<S> {
     pub(super) rehearsal: Expiry,
     /// The timeline that this writer has left because of a fork.
     pub(super) forked: Option<Id>,
-    /// A later state than this member's, and the time at which a survey has found it. Nothing is deleted meanwhile.
-    overtaken: Option<(Point, Instant)>,
+    /// Nothing is deleted while the timeline has a later state than this member's.
+    later_state: LaterState,
+    /// When the expiry has missed a base, unless that loss is already counted.
+    missed_base: Option<Uptime>,
     segments: Segments,
     bases: Bases<S>,
     /// The order for the first base with the current keys. An earlier base may have parts for other keys.
@@ -132,7 +135,8 @@ impl<S: Rows + Clone> Writer<S> {
             oldest: Oldest::default(),
             rehearsal: Expiry::default(),
             forked: None,
-            overtaken: None,
+            later_state: LaterState::default(),
+            missed_base: None,
             segments: Segments::starting_at(end),
             bases: Bases::new((timeline, id)),
             rekey_order: 0,
@@ -221,7 +225,7 @@ impl<S: Rows + Clone> Writer<S> {
     /// Returns the number of the last order that was carried out.
     pub(super) fn finished(&self, job: Job) -> u64 {
         match job {
-            _ if self.overtaken.is_some() => 0,
+            _ if self.later_state.exists() => 0,
             Job::Base if self.awaits(Occasion::Base) || self.bases.orders.1 < self.rekey_order => 0,
             Job::Base => self.bases.orders.1,
             Job::Expire(_) => self.expiry.orders.1,
@@ -236,7 +240,7 @@ impl<S: Rows + Clone> Writer<S> {
 
     pub(super) fn advance(&mut self, turn: &mut Turn<'_, S>) {
         self.receive(turn);
-        self.check_overtaken(turn);
+        self.resolve_doubts(turn);
         self.skip_gap(turn);
         let cursor = self.segments.cursor;
         if !self.awaits(Occasion::Takeover) && !self.awaits(Occasion::Base) {
@@ -259,12 +263,14 @@ impl<S: Rows + Clone> Writer<S> {
         }
         self.merger.advance(turn);
         self.begin_survey(turn);
-        if turn.leads && self.overtaken.is_none() {
+        if turn.leads && !self.later_state.exists() {
             let has_ended = self.expiry.advance(self.timeline, cursor, Some(&mut self.sweeper), turn);
             self.oldest.is_due |= has_ended && self.expiry.preview.objects > 0;
             self.oldest.advance(self.timeline, turn);
             self.rehearsal.advance(self.timeline, cursor, None, turn);
-            self.gaps += u64::from(std::mem::take(&mut self.expiry.has_found_loss));
+            if std::mem::take(&mut self.expiry.has_found_loss) {
+                self.missed_base.get_or_insert(turn.uptime);
+            }
             self.sweeper.send(turn);
         }
     }
@@ -287,9 +293,15 @@ impl<S: Rows + Clone> Writer<S> {
                 *self = Self::leaving(self.timeline, Id(turn.outbox.rng.next_u64()), turn);
                 return;
             }
-            self.overtaken = self.overtaken.or(survey.found.ahead.map(|point| (point, turn.now())));
-            self.check_chain(occasion, survey.scope.point, &survey.found, turn);
-            self.tidy(occasion, survey.scope, survey.found, turn);
+            self.later_state.observe(survey.found.ahead, turn);
+            if survey.found.ahead.is_some() && survey.found.base.is_none() {
+                // A successor may have expired or merged the missing objects. Look again once that is ruled out.
+                self.want(occasion);
+                self.surveys.pause(turn.now() + turn.config.handover);
+            } else {
+                self.check_chain(occasion, survey.scope.point, &survey.found, turn);
+                self.tidy(occasion, survey.scope, survey.found, turn);
+            }
         }
         self.sweeper.receive(turn);
         if self.base.is_some() {
@@ -297,14 +309,11 @@ impl<S: Rows + Clone> Writer<S> {
         }
     }
 
-    /// Leaves the timeline if its later state cannot be this cluster's.
-    fn check_overtaken(&mut self, turn: &mut Turn<'_, S>) {
-        let Some((point, since)) = self.overtaken else { return };
-        if point.index <= turn.state.applied && turn.backlog.agrees_with(point) != Some(false) {
-            // A stopping predecessor has applied that entry sooner.
-            self.overtaken = None;
-        } else if turn.leads && turn.now().since(since) >= turn.config.handover {
-            // A leader with a successor would have stepped down by now.
+    /// Counts a loss, or leaves a forked timeline, once no successor can be the cause.
+    fn resolve_doubts(&mut self, turn: &mut Turn<'_, S>) {
+        self.gaps += u64::from(self.missed_base.take_if(|missed| missed.had_no_successor(turn)).is_some());
+        self.later_state.forget_if_reached(turn);
+        if self.later_state.is_fork(turn) {
             *self = Self::leaving(self.timeline, Id(turn.outbox.rng.next_u64()), turn);
         }
     }

@@ -193,6 +193,13 @@ impl Cluster {
         self.members[self.leader].archiver.stop();
     }
 
+    /// Lets time pass without a turn of any archiver. The requests in flight are delayed too.
+    pub(super) fn pause(&mut self, span: Nanos) {
+        self.now += span;
+        let requests = std::mem::take(&mut self.requests).into_iter();
+        self.requests = requests.map(|((at, number), request)| ((at + span, number), request)).collect();
+    }
+
     /// Orders `job`, and waits for its outcome. Returns `None` if there is none within a minute.
     pub(super) fn order(&mut self, job: Job) -> Option<Result<(), String>> {
         let order = self.members[self.leader].archiver.order(Instant(self.now), job).expect("the leader archives");
