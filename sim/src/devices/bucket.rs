@@ -6,7 +6,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use quorate_core::LogIndex;
 use quorate_core::rng::Rng;
-use quorate_member::archive::{Action, Reply, Source};
+use quorate_member::archive::{Action, Reply, Source, holds_data, wrap_ciphertext};
 
 use crate::devices::time::{MILLI, Nanos, SECOND};
 
@@ -45,9 +45,10 @@ pub(crate) enum Condition {
     WriteOnce,
     /// Listings are empty, and other requests fail.
     Unmounted,
-    /// Some requests fail or get no reply, with or without their effect.
+    /// Some requests fail or get no reply, with or without their effect. Some listings include a foreign file.
     Flaky,
     /// Some requests take effect after their timeout, some puts are dropped, and some listings omit the latest objects.
+    /// Some reads miss their object, or find it damaged.
     Inconsistent,
 }
 
@@ -78,9 +79,13 @@ pub(crate) enum Fate {
     Fails,
     FailsAfterEffect,
     LosesReply,
-    /// A put is acknowledged and dropped, or a listing is stale.
+    /// A put is acknowledged and dropped, a listing is stale, or a read misses its object.
     Misleads,
     FindsNothing,
+    /// A read returns no bytes, as the real storage does for an object that it cannot decompress.
+    FindsDamage,
+    /// A listing includes a file that another program has left.
+    FindsForeignFile,
 }
 
 impl Fate {
@@ -101,6 +106,8 @@ pub(crate) struct Bucket {
     /// The number of requests that were accepted and not yet carried out.
     pending: usize,
     latest_puts: VecDeque<String>,
+    /// The objects that were sent for public keys. They are stored as plaintext, so that the oracles can read them.
+    encrypted: BTreeSet<String>,
 }
 
 impl Bucket {
@@ -128,12 +135,21 @@ impl Bucket {
             (Condition::SlowHeads(delay), _) if action.name().starts_with("heads") => (delay, Fate::Succeeds),
             (Condition::Flaky, 1 | 2) => (0, Fate::FailsAfterEffect),
             (Condition::Flaky, 3) => (0, Fate::LosesReply),
+            (Condition::Flaky, 4 | 5) => (0, Fate::FindsForeignFile),
             (Condition::Inconsistent, 0) => (rng.below(12 * SECOND), Fate::Succeeds),
             (Condition::Inconsistent, 1 | 2) => (0, Fate::Misleads),
+            (Condition::Inconsistent, 3) => (0, Fate::FindsDamage),
             _ => (0, Fate::Succeeds),
         };
         self.pending += 1;
         Some((delay + MILLI + rng.below(2 * MILLI), fate))
+    }
+
+    /// Notes that `action` is sent for public keys. A member has no private key, so it reads such an object as ciphertext.
+    pub(crate) fn encrypt(&mut self, action: &Action) {
+        if matches!(action, Action::Put(name, _) if holds_data(name)) {
+            self.encrypted.insert(action.name().to_owned());
+        }
     }
 
     /// Whether all accepted requests were carried out.
@@ -156,15 +172,29 @@ impl Bucket {
                 self.objects.0.insert(name, object);
                 Reply::Done
             }
-            (Action::Get(name), _) => self.objects.get(&name).map_or_else(Reply::Failed, Reply::Object),
+            (Action::Get(name), _) => match self.objects.get(&name) {
+                Err(reason) => Reply::Failed(reason),
+                Ok(_) if fate == Fate::Misleads => Reply::Object(None),
+                Ok(Some(_)) if fate == Fate::FindsDamage => Reply::Object(Some(Bytes::new())),
+                Ok(Some(object)) if self.encrypted.contains(&name) => {
+                    Reply::Object(Some(wrap_ciphertext(&name, &object)))
+                }
+                Ok(object) => Reply::Object(object),
+            },
             (Action::Page { directory, after, limit }, _) => {
                 let later = self.objects.0.range((Bound::Excluded(after), Bound::Unbounded)).map(|(name, _)| name);
                 let shown = later.filter(|name| fate != Fate::Misleads || !self.latest_puts.contains(name));
-                Reply::Names(shown.take_while(|name| name.starts_with(&directory)).take(limit).cloned().collect())
+                let mut names =
+                    Vec::from_iter(shown.take_while(|name| name.starts_with(&directory)).take(limit).cloned());
+                names.extend(foreign_file(&names, fate));
+                names.sort();
+                names.truncate(limit);
+                Reply::Names(names)
             }
             (Action::List(directory), _) => {
                 let mut names = self.objects.names(&directory);
                 names.retain(|name| fate != Fate::Misleads || !self.latest_puts.contains(name));
+                names.extend(foreign_file(&names, fate));
                 Reply::Names(names)
             }
             (Action::Delete(name), _) => {
@@ -174,4 +204,9 @@ impl Bucket {
         };
         (fate != Fate::LosesReply).then_some(if fate == Fate::FailsAfterEffect { failure } else { reply })
     }
+}
+
+/// Returns the name of a foreign file beside the first of `names`, if the listing has that fate.
+fn foreign_file(names: &[String], fate: Fate) -> Option<String> {
+    names.first().filter(|_| fate == Fate::FindsForeignFile).map(|name| format!("{name}.tmp"))
 }

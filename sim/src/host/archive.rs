@@ -68,6 +68,9 @@ pub(crate) fn run_turn(
             thread.listed_heads_at = now;
         }
         archive.requests.push(action.clone());
+        if !thread.archiver.policy().recipients.is_empty() {
+            archive.bucket.encrypt(&action);
+        }
         let Some((delay, fate)) = archive.bucket.accept(&action, &mut archive.rng) else { continue };
         let request = StorageRequest {
             member,
