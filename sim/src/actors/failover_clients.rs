@@ -21,6 +21,7 @@ use crate::plan::call::Answer;
 
 mod client;
 mod endpoints;
+mod statuses;
 mod watch;
 
 /// The most clients that stay on one member, as `quoratectl` does. One more uses all members in turn, as the proxy does.

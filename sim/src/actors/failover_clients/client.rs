@@ -11,6 +11,7 @@ use quorate_jepsen::history::Op;
 use quorate_member::client::{Call, Kind, Lease, Mode, Outcome};
 
 use super::endpoints::{Attempt, Endpoints};
+use super::statuses::{may_have_run, outcome_of_call};
 use super::watch::Watch;
 use super::{Context, Flaw};
 use crate::devices::time::{Nanos, SECOND};
@@ -124,7 +125,7 @@ impl Job {
         };
         self.attempt = None;
         endpoints.end_attempt(now, attempt, answer.is_err());
-        let outcome = match answer {
+        let error = match answer {
             Ok(reply) => return Some(Ended::Replied(reply)),
             Err(CallError::Status(status))
                 if context.env.setup.policies.restricts_clients()
@@ -139,21 +140,10 @@ impl Job {
             {
                 return Some(Ended::Refused);
             }
-            Err(CallError::Status(status)) => {
-                let outcome = Outcome::of_status(status.code, &status.message);
-                // A second effect is too rare to wait for, so check its cause.
-                let may_have_run =
-                    [Error::Stopped, Error::Timeout, Error::TimeoutLeaderFailed, Error::TimeoutConnectionLost];
-                assert!(
-                    outcome != Outcome::NotExecuted || !may_have_run.map(Into::into).contains(&status),
-                    "a write would be repeated after {status:?}"
-                );
-                outcome
-            }
-            Err(CallError::Refused) => Outcome::NotExecuted,
-            Err(CallError::Broken) => Outcome::Unknown,
+            Err(error) => error,
         };
-        let is_unknown_write = self.work == Work::Put && outcome == Outcome::Unknown;
+        let outcome = outcome_of_call(&error, self.kind, &mut endpoints.rng);
+        let is_unknown_write = self.work == Work::Put && (outcome == Outcome::Unknown || may_have_run(&error));
         context.counts.unknown_writes += u64::from(is_unknown_write);
         context.env.situations.note_if(is_unknown_write, Situation::UnrepeatedWrite);
         let Some(pause) = self.call.failed(outcome).filter(|_| !is_late) else { return Some(Ended::Failed) };
@@ -167,7 +157,7 @@ impl Client {
     pub(super) fn start(env: &mut Env, number: usize, link: usize, mode: Mode, flaw: Option<Flaw>) -> Self {
         let at = env.setup.clients_from + env.client_links[link].rng.below(SECOND);
         let mut client = Self {
-            endpoints: Endpoints::new(number, link, mode, env.machines.len()),
+            endpoints: Endpoints::new(env, number, link, mode),
             watch: Watch::new(),
             wake_at: None,
             is_done: false,

@@ -3,13 +3,17 @@
 use std::collections::BTreeMap;
 
 use quorate_api::etcdserverpb as pb;
+use quorate_core::error::Error;
 use quorate_core::request::{KeyRange, RangeRequest};
+use quorate_core::rng::Rng;
 use quorate_core::{Blob, Instant, Ttl};
 use quorate_jepsen::history::{Op, Response};
 use quorate_member::client::{Action, Balancer, Call, Link, Mode, PROBE_TIMEOUT, Report, probe_request};
 
+use super::statuses::report_of_probe;
 use super::{Context, Flaw};
 use crate::devices::time::{MILLI, Nanos, SECOND};
+use crate::env::Env;
 use crate::env::member::CallId;
 use crate::env::recorder::describe_answer;
 use crate::env::situations::Situation;
@@ -17,6 +21,7 @@ use crate::env::timeline::TimelineEvent;
 use crate::oracles::Violation;
 use crate::plan::call::{Answer, CallError};
 use crate::plan::script::RequestKind;
+use crate::plan::swarm::Stream;
 use crate::plan::wire;
 use crate::plan::workload::client::{ClientRequest, encode_request};
 use crate::plan::workload::operator::Task;
@@ -25,6 +30,8 @@ use crate::plan::workload::operator::Task;
 const DIAL_TIMEOUT: Nanos = 2 * SECOND;
 /// The time in which a member accepts or refuses a connection, or refuses a probe.
 const ROUND_TRIP: Nanos = MILLI;
+/// The first number of the random streams for statuses. The lower numbers belong to the links.
+const STATUS_STREAMS: usize = 1 << 20;
 
 /// An attempt at a call or a watch.
 #[derive(Clone, Copy)]
@@ -47,6 +54,8 @@ pub(super) struct Endpoints {
     pub(super) number: usize,
     /// The client's link in the simulation.
     pub(super) client: usize,
+    /// Draws the statuses of failed requests.
+    pub(super) rng: Rng,
     balancer: Balancer,
     /// The balancer is polled only when it asks for that, so that a missing wake-up shows.
     poll_at: Instant,
@@ -62,10 +71,12 @@ pub(super) struct Endpoints {
 }
 
 impl Endpoints {
-    pub(super) fn new(number: usize, client: usize, mode: Mode, machines: usize) -> Self {
+    pub(super) fn new(env: &Env, number: usize, client: usize, mode: Mode) -> Self {
+        let machines = env.machines.len();
         Self {
             number,
             client,
+            rng: env.setup.stream(Stream::Client, STATUS_STREAMS + number),
             balancer: Balancer::new(mode, machines),
             poll_at: Instant(0),
             choose_at: Instant::FAR,
@@ -138,6 +149,12 @@ impl Endpoints {
         answer: Option<Answer>,
     ) -> Result<bool, Violation> {
         let Some((request, sent)) = self.in_flight.remove(&call) else { return Ok(false) };
+        for (_, check) in self.checks.iter_mut().flatten() {
+            // The client's own timer ends a probe without an answer, so there is no status.
+            if answer.is_none() && matches!(check, Check::Probe(probe) if *probe == call) {
+                *check = Check::Ends(*now, Report::Broken);
+            }
+        }
         let (client, answer) = (self.client, answer.unwrap_or(Err(CallError::Broken)));
         env.recorder.note(*now, || TimelineEvent::RequestEnded { client, call, text: describe_answer(&answer) });
         if let ClientRequest::Op(id, op) = &request {
@@ -173,9 +190,7 @@ impl Endpoints {
                 Check::Ends(_, report) => report,
                 Check::Probe(call) => match self.take_answer(call) {
                     None => continue,
-                    Some(Ok(_)) => Report::Current,
-                    Some(Err(CallError::Status(status))) => Report::of_status(status.code, &status.message),
-                    Some(Err(_)) => Report::Broken,
+                    Some(answer) => report_of_probe(&answer, &mut self.rng),
                 },
             };
             self.checks[endpoint] = None;
@@ -201,7 +216,7 @@ impl Endpoints {
             Action::Connect(_) => Check::Ends(soon, Report::Connected),
             // A probe requires a leader.
             Action::Probe(_) if is_leaderless && !machine.paused && !serializable => {
-                Check::Ends(soon, Report::Unavailable)
+                Check::Ends(soon, report_of_probe(&Err(CallError::Status(Error::NoLeader.into())), &mut self.rng))
             }
             Action::Probe(_) => {
                 let read = RangeRequest { serializable, ..RangeRequest::new(KeyRange::Key(Blob(probe_request().key))) };
