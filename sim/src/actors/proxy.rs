@@ -14,7 +14,7 @@ use quorate_member::proxy::namespace::Namespace;
 use quorate_member::proxy::watch::{ClientId, Config, Input, UpstreamId, Watches};
 
 use self::calls::{PendingCall, break_call};
-use self::streams::{ClientStream, MemberStream, accepts_streams, broken, close_upstream};
+use self::streams::{ClientStream, MemberStream, accepts_streams, close_upstream};
 use super::Actor;
 use crate::devices::reseed::reseeded;
 use crate::devices::time::{MILLI, Nanos};
@@ -41,6 +41,8 @@ const TICK: Nanos = 100 * MILLI;
 pub(crate) struct Proxy {
     setup: ProxySetup,
     rng: Rng,
+    /// Draws the statuses with which streams to members end.
+    statuses: Rng,
     links: Range<usize>,
     process: ProxyProcess,
     /// The process refuses connections until this time.
@@ -92,6 +94,7 @@ impl Actor for Option<Box<Proxy>> {
     fn reseed(&mut self, sample: u64) {
         if let Some(proxy) = self {
             proxy.rng = reseeded(&proxy.rng, sample);
+            proxy.statuses = reseeded(&proxy.statuses, sample);
         }
     }
 
@@ -113,6 +116,7 @@ impl Proxy {
         Some(Box::new(Self {
             setup,
             rng: env.setup.stream(Stream::Proxy, 0),
+            statuses: env.setup.stream(Stream::Proxy, LINKS + 1),
             links,
             process: ProxyProcess::new(&setup, env.setup.knobs.fragment_bytes, 0),
             down_until: 0,
@@ -186,7 +190,7 @@ impl Proxy {
             Planned::RestartProxy { down } => self.restart(env, now, env.setup.duration.min(now + down.0)),
             Planned::BreakProxy { member } => {
                 self.stream_checker.observe_member(now, member, false);
-                self.end_upstreams(env, oracles, now, &broken(), |stream| stream.member == member)?;
+                self.break_upstreams(env, oracles, now, member)?;
             }
             _ => {}
         }

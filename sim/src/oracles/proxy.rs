@@ -41,6 +41,8 @@ pub struct StreamChecker {
     allowed: BTreeMap<(Option<Token>, Bytes, Bytes), Nanos>,
     /// The tokens with which a member has refused a watch.
     refused: BTreeSet<Option<Token>>,
+    /// The tokens with which a member has refused a whole stream, each with that stream's status.
+    refused_streams: Vec<(Option<Token>, Status)>,
     /// Since when the member on each machine has been serving with a leader.
     serving_since: BTreeMap<usize, Nanos>,
 }
@@ -83,6 +85,11 @@ impl StreamChecker {
         } else if response.created {
             self.allowed.insert((token.clone(), create.key.clone(), create.range_end.clone()), now);
         }
+    }
+
+    /// A member has refused the stream that `connect` opened.
+    pub(crate) fn observe_refused_stream(&mut self, connect: &Connect, status: &Status) {
+        self.refused_streams.push((connect.token.clone(), status.clone()));
     }
 
     /// A client has opened a stream.
@@ -151,6 +158,7 @@ impl StreamChecker {
             stream.requires_leader && serving.is_none()
         } else {
             self.refused.contains(&stream.token)
+                || self.refused_streams.contains(&(stream.token.clone(), status.clone()))
         };
         if is_justified {
             return Ok(());

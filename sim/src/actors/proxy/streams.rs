@@ -7,6 +7,8 @@ use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_core::Instant;
 use quorate_core::error::Error;
+use quorate_core::rng::Rng;
+use quorate_member::client::UNREACHABLE;
 use quorate_member::proxy::watch::{ClientId, Connect, Input, Output, UpstreamId, cost};
 use quorate_member::status::{Code, Status};
 
@@ -19,6 +21,7 @@ use crate::env::member::Subscription;
 use crate::oracles::{Oracles, Verdict, Violation};
 use crate::plan::wire;
 use crate::plan::workload::Token;
+use crate::plan::workload::caller::one_of;
 use crate::plan::workload::watcher::progress_request;
 
 pub(crate) struct ClientStream {
@@ -37,9 +40,22 @@ pub(crate) struct MemberStream {
     is_leaderless: bool,
 }
 
-/// The status of a stream whose connection broke.
-pub(crate) fn broken() -> Status {
-    Status::new(Code::Unavailable, "the connection to the member is lost")
+/// Draws the status of a stream that its member or its connection has ended, and that another member would serve.
+fn draw_interruption(rng: &mut Rng) -> Status {
+    match rng.below(6) {
+        0 => Error::Stopped.into(),
+        1 => Error::NotSupportedForLearner.into(),
+        2 => Status::new(Code::Unavailable, UNREACHABLE),
+        3 => Status::new(one_of(rng, &[Code::Cancelled, Code::Unknown, Code::Internal]), "the stream was reset"),
+        _ => Status::new(Code::Unavailable, "the connection to the member is lost"),
+    }
+}
+
+/// Draws the status of a stream that a member has refused, for example because of its token or of a limit.
+fn draw_refusal(rng: &mut Rng) -> Status {
+    use Code::{InvalidArgument, OutOfRange, PermissionDenied, ResourceExhausted, Unauthenticated, Unimplemented};
+    let codes = [InvalidArgument, OutOfRange, PermissionDenied, ResourceExhausted, Unauthenticated, Unimplemented];
+    Status::new(one_of(rng, &codes), "the member refuses the stream")
 }
 
 impl Proxy {
@@ -148,7 +164,8 @@ impl Proxy {
         let Some(&upstream) = self.process.upstream_ids.get(&from) else { return Ok(()) };
         let stream = &self.process.upstreams[&upstream];
         let Event::WatchMessage { bytes, cost, .. } = event else {
-            let status = if stream.is_leaderless { Error::NoLeader.into() } else { broken() };
+            let status =
+                if stream.is_leaderless { Error::NoLeader.into() } else { draw_interruption(&mut self.statuses) };
             return self.end_upstreams(env, oracles, now, &status, |stream| stream.subscription == from);
         };
         if *cost > 0 {
@@ -158,6 +175,16 @@ impl Proxy {
         let response: pb::WatchResponse = wire::message(bytes.clone());
         self.stream_checker.observe_member_response(now, &stream.connect, &response);
         self.step_watches(env, oracles, now, Input::Response(upstream, response))
+    }
+
+    /// Ends all streams to `member`, with an interruption or a refusal.
+    pub(crate) fn break_upstreams(&mut self, env: &mut Env, oracles: &Oracles, now: Nanos, member: usize) -> Verdict {
+        let is_refusal = self.statuses.chance(1, 4);
+        let status = if is_refusal { draw_refusal(&mut self.statuses) } else { draw_interruption(&mut self.statuses) };
+        for stream in self.process.upstreams.values().filter(|stream| is_refusal && stream.member == member) {
+            self.stream_checker.observe_refused_stream(&stream.connect, &status);
+        }
+        self.end_upstreams(env, oracles, now, &status, |stream| stream.member == member)
     }
 
     /// Ends the proxy's streams to members for which `is_affected` is true.
