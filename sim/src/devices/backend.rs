@@ -1,7 +1,7 @@
 //! A simulated backend for a member's applied state. A crash can produce any outcome that the backend's crash contract
 //! allows.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Bound, ControlFlow};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
@@ -13,6 +13,7 @@ use quorate_member::backend::{
 };
 use quorate_member::boot::{Inventory, Stamp};
 
+use crate::devices::disk::DiskOperation;
 use crate::devices::reseed::reseeded;
 use crate::devices::trace::Digest;
 use crate::devices::volume::{Tables, Volume};
@@ -134,6 +135,21 @@ struct Store {
     volume: Option<Volume>,
     /// The generations that were removed. Their files stay until their last reader has finished.
     removed: Vec<Weak<Mutex<GenerationState>>>,
+    /// The operations that fail once.
+    errors: BTreeSet<DiskOperation>,
+    /// An operation has failed, until [`SimBackends::take_failure`].
+    has_failed: bool,
+}
+
+impl Store {
+    /// Fails `operation` before it has any effect, if that is due. The stored data stays intact.
+    fn check(&mut self, operation: DiskOperation) -> Result<(), BackendError> {
+        if !self.errors.remove(&operation) {
+            return Ok(());
+        }
+        self.has_failed = true;
+        Err(BackendError::Failed("the disk has failed".into()))
+    }
 }
 
 type Shared = Arc<Mutex<GenerationState>>;
@@ -158,6 +174,8 @@ impl SimBackends {
             digest: Digest::default(),
             volume: None,
             removed: Vec::new(),
+            errors: BTreeSet::new(),
+            has_failed: false,
         })))
     }
 
@@ -169,6 +187,22 @@ impl SimBackends {
     /// Lets another program take all but `room` bytes of a small disk. With `None`, that program frees its space.
     pub(crate) fn set_room(&self, room: Option<u64>) {
         lock(&self.0).volume.iter_mut().for_each(|volume| volume.set_room(room));
+    }
+
+    /// Makes the next such operation fail. Opening a generation counts as a read, and a flush or the end of a fill as a sync.
+    pub(crate) fn fail_next(&self, operation: DiskOperation) {
+        lock(&self.0).errors.insert(operation);
+    }
+
+    /// Returns whether [`SimBackends::fail_next`] has made an operation fail since the last call.
+    pub(crate) fn take_failure(&self) -> bool {
+        std::mem::take(&mut lock(&self.0).has_failed)
+    }
+
+    /// Ends all faults of the disk.
+    pub(crate) fn heal(&self) {
+        self.set_room(None);
+        lock(&self.0).errors.clear();
     }
 
     /// Gives a small disk more space than any run needs.
@@ -257,12 +291,13 @@ impl SimBackends {
     pub fn wipe(&self) {
         let store = &mut *lock(&self.0);
         (store.generations, store.stamp) = (BTreeMap::new(), None);
+        store.errors.clear();
     }
 
     /// Returns another disk with the same contents.
     #[must_use]
     pub fn copy(&self) -> Self {
-        let mut store = Store { removed: Vec::new(), ..lock(&self.0).clone() };
+        let mut store = Store { removed: Vec::new(), errors: BTreeSet::new(), ..lock(&self.0).clone() };
         for rows in store.generations.values_mut() {
             let copy = lock(rows).clone();
             *rows = Arc::new(Mutex::new(copy));
@@ -354,6 +389,7 @@ impl Backends for SimBackends {
         generation: Generation,
         applied: &dyn Fn(&dyn Rows) -> LogIndex,
     ) -> Result<SimBackend, BackendError> {
+        lock(&self.0).check(DiskOperation::Read)?;
         let found = lock(&self.0).generations.get(&generation).cloned();
         let rows = match found {
             Some(rows) => rows,
@@ -386,6 +422,7 @@ impl Backends for SimBackends {
     }
 
     fn fill(&mut self, generation: Generation) -> Result<SimFilling, BackendError> {
+        lock(&self.0).check(DiskOperation::Write)?;
         let rows = self.empty_generation(false);
         let mut store = lock(&self.0);
         store.generations.insert(generation, rows.clone());
@@ -396,6 +433,7 @@ impl Backends for SimBackends {
 
     fn retain(&mut self, generation: Generation) -> Result<(), BackendError> {
         let store = &mut *lock(&self.0);
+        store.check(DiskOperation::Write)?;
         let others = store.generations.iter().filter(|(id, _)| **id != generation && store.volume.is_some());
         store.removed.extend(others.map(|(_, rows)| Arc::downgrade(rows)));
         store.generations.retain(|kept, _| *kept == generation);
@@ -419,6 +457,7 @@ impl Backend for SimBackend {
 
     fn commit(&mut self, applied: LogIndex, writes: &[RowWrite]) -> Result<(), BackendError> {
         let mut store = lock(&self.store);
+        store.check(DiskOperation::Write)?;
         store.digest.number(applied.0);
         for write in writes {
             assert!(
@@ -437,6 +476,7 @@ impl Backend for SimBackend {
     }
 
     fn flush(&mut self) -> Result<(), BackendError> {
+        lock(&self.store).check(DiskOperation::Sync)?;
         lock(&self.rows).is_flushing = true;
         Ok(())
     }
@@ -459,7 +499,12 @@ impl Backend for SimBackend {
             let bytes = backend.disk_bytes();
             let state = &mut *lock(&backend.rows);
             let (rows, free_bytes) = (state.rows.len(), state.usage.free_bytes.unwrap_or(0));
-            Ok(state.tables.as_mut().map_or(bytes, |tables| tables.defragment(rows, free_bytes)))
+            let Some(tables) = &mut state.tables else { return Ok(bytes) };
+            let bytes_left = tables.defragment(rows, free_bytes);
+            if bytes_left >= bytes && free_bytes < bytes_left {
+                return Err(BackendError::out_of_space("not enough disk space to defragment"));
+            }
+            Ok(bytes_left)
         }))
     }
 }
@@ -482,6 +527,7 @@ impl Filling for SimFilling {
     }
 
     fn row(&mut self, key: &[u8], value: &[u8]) -> Result<(), BackendError> {
+        lock(&self.store).check(DiskOperation::Write)?;
         let key = Blob::copy(key);
         assert!(self.last.as_ref().is_none_or(|last| *last < key), "rows of a snapshot come in ascending order");
         self.last = Some(key.clone());
@@ -496,6 +542,7 @@ impl Filling for SimFilling {
     }
 
     fn finish(self) -> Result<(), BackendError> {
+        lock(&self.store).check(DiskOperation::Sync)?;
         lock(&self.rows).is_complete = true;
         Ok(())
     }

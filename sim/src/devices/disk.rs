@@ -79,10 +79,14 @@ struct DiskState {
     digest: Digest,
     /// Operations that fail once, each with the random stream that decides how.
     errors: BTreeMap<DiskOperation, Rng>,
+    /// Operations that fail once on the directory. Creating, renaming, truncating and removing a file count as writes.
+    directory_errors: BTreeSet<DiskOperation>,
     /// The operation that has failed last, until [`SimDisk::take_failure`].
     failure: Option<DiskOperation>,
     /// Free bytes, if the disk is nearly full.
     room: Option<usize>,
+    /// The room is limited by a quota, which has an error of its own.
+    has_quota: bool,
     /// Overwriting a preallocated file needs room too.
     is_copy_on_write: bool,
     crash_point: Option<CrashPoint>,
@@ -120,6 +124,21 @@ impl DiskState {
         self.digest.number(operation as u64 + 77);
         self.failure = Some(operation);
         Some(rng)
+    }
+
+    /// Fails an operation on the directory before it has any effect, if that is due.
+    fn check_directory(&mut self, operation: DiskOperation) -> io::Result<()> {
+        if !self.directory_errors.remove(&operation) {
+            return Ok(());
+        }
+        self.digest.number(operation as u64 + 87);
+        self.failure = Some(operation);
+        Err(io::Error::other("the disk cannot access the directory"))
+    }
+
+    fn full(&self) -> io::Error {
+        let kind = if self.has_quota { io::ErrorKind::QuotaExceeded } else { io::ErrorKind::StorageFull };
+        io::Error::new(kind, "the disk is full")
     }
 
     fn file(&mut self, name: &str) -> io::Result<&mut File> {
@@ -237,6 +256,16 @@ impl SimDisk {
         self.0.borrow_mut().errors.insert(operation, rng);
     }
 
+    /// Makes the next such operation on the directory fail.
+    pub(crate) fn fail_next_on_directory(&self, operation: DiskOperation) {
+        self.0.borrow_mut().directory_errors.insert(operation);
+    }
+
+    /// Sets whether a lack of room is reported as an exceeded quota.
+    pub(crate) fn set_quota(&self, has_quota: bool) {
+        self.0.borrow_mut().has_quota = has_quota;
+    }
+
     /// Sets the number of free bytes; removing files adds none. `None`: no limit.
     pub fn set_room(&self, room: Option<u64>) {
         self.0.borrow_mut().room = room.map(|bytes| usize::try_from(bytes).expect("a file fits into memory"));
@@ -266,6 +295,7 @@ impl SimDisk {
     pub fn heal(&self) {
         let state = &mut *self.0.borrow_mut();
         state.errors.clear();
+        state.directory_errors.clear();
         (state.room, state.crash_point) = (None, None);
     }
 
@@ -334,12 +364,9 @@ impl SimDisk {
     }
 }
 
-fn full() -> io::Error {
-    io::Error::new(io::ErrorKind::StorageFull, "the disk is full")
-}
-
 impl Disk for SimDisk {
     fn list(&mut self) -> io::Result<Vec<String>> {
+        self.0.borrow_mut().check_directory(DiskOperation::Read)?;
         // A real directory is not sorted either.
         Ok(self.0.borrow().names.keys().rev().cloned().collect())
     }
@@ -367,9 +394,10 @@ impl Disk for SimDisk {
     fn create(&mut self, name: &str, bytes: u64) -> io::Result<()> {
         let state = &mut *self.0.borrow_mut();
         state.begin_change("create")?;
+        state.check_directory(DiskOperation::Write)?;
         let len = usize::try_from(bytes).expect("a file fits into memory");
-        if let Some(room) = &mut state.room {
-            *room = room.checked_sub(len).ok_or_else(full)?;
+        if let Some(room) = state.room {
+            state.room = Some(room.checked_sub(len).ok_or_else(|| state.full())?);
         }
         state.created += 1;
         let (id, mut file) = (state.created, File::default());
@@ -405,7 +433,7 @@ impl Disk for SimDisk {
         let taken = file.current.len() - len;
         state.room = left.map(|left| left.saturating_sub(taken));
         match fits.cmp(&bytes.len()) {
-            Ordering::Less if room < bytes.len() => Err(full()),
+            Ordering::Less if room < bytes.len() => Err(state.full()),
             Ordering::Less => Err(io::Error::other("the disk cannot write this")),
             _ => Ok(()),
         }
@@ -416,6 +444,7 @@ impl Disk for SimDisk {
         state.digest.text(name).number(bytes);
         let len = usize::try_from(bytes).expect("a file fits into memory");
         state.begin_change("truncate")?;
+        state.check_directory(DiskOperation::Write)?;
         let file = state.file(name)?;
         let len = len.min(file.current.len());
         file.change(Change::Resize(len));
@@ -449,6 +478,7 @@ impl Disk for SimDisk {
         let state = &mut *self.0.borrow_mut();
         state.digest.number(1);
         state.begin_change("directory sync")?;
+        state.check_directory(DiskOperation::Sync)?;
         state.durable_names = state.names.clone();
         state.pending.clear();
         state.remove_unnamed_files();
@@ -458,6 +488,7 @@ impl Disk for SimDisk {
     fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
         let state = &mut *self.0.borrow_mut();
         state.begin_change("rename")?;
+        state.check_directory(DiskOperation::Write)?;
         let renamed = state.file(from)?;
         // A recycled file still holds bytes of its former use.
         (renamed.synced, renamed.followed, renamed.logged) = (0, 0, 0);
@@ -474,6 +505,7 @@ impl Disk for SimDisk {
         let state = &mut *self.0.borrow_mut();
         state.file(name)?;
         state.begin_change("remove")?;
+        state.check_directory(DiskOperation::Write)?;
         state.digest.text(name);
         state.change_directory(DirectoryChange::Remove(name.to_owned()));
         Ok(())

@@ -497,7 +497,8 @@ impl Process {
         actions.history.append(&mut effects.history);
         if let Some(job) = effects.defragment.take() {
             self.space.has_defragmented = true;
-            job().map_err(OpenError::Backend)?;
+            // The server only logs a failed defragmentation.
+            _ = job();
         }
         self.send_watch_replies(actions);
         Ok(())

@@ -213,7 +213,10 @@ impl Env {
             Some(DiskOperation::Sync) => self.situations.note(Situation::FailedSync),
             Some(DiskOperation::Write) => self.situations.note(Situation::FailedWrite),
             Some(DiskOperation::Read) => self.situations.note(Situation::FailedRead),
-            None => self.situations.note_if(error.kind() == io::ErrorKind::StorageFull, Situation::DiskFull),
+            None => self.situations.note_if(
+                matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded),
+                Situation::DiskFull,
+            ),
         }
         self.situations.note_if(how.is_some(), Situation::CrashPoint);
         self.totals.disk_failures += u64::from(how.is_none());

@@ -115,6 +115,13 @@ impl Host<'_> {
             }
         };
         let machine = &mut self.env.machines[member];
+        let process = match (process, machine.backends.take_failure()) {
+            (process, false) => process,
+            (Err(BootError::Backend(why)), true) => Err(BootError::Io(io::Error::other(why))),
+            (_, true) => {
+                return Err(Oracle::Backend.violation(format!("member {member} mistakes an error of its backend")));
+            }
+        };
         let is_damaged = machine.is_log_damaged || machine.damage.lost_log_start.is_some();
         let process = match process {
             Ok(process) => match self.env.setup.budget().filter(|_| !self.env.is_embedded) {

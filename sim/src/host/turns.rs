@@ -91,7 +91,13 @@ impl Host<'_> {
         machine.update_archive_clock(now);
         let Some(process) = &mut machine.process else { return Ok(()) };
         let applied_before = process.published().applied;
-        if let Err(error) = process.apply(machine.clock.read(now), inputs_max, self.actions.get_or_insert_default()) {
+        let result = process.apply(machine.clock.read(now), inputs_max, self.actions.get_or_insert_default());
+        if machine.backends.take_failure() {
+            let ignored = || Oracle::Backend.violation(format!("member {member} ignores an error of its backend"));
+            self.env.disk_failed(now, member, &std::io::Error::other(result.err().ok_or_else(ignored)?.to_string()));
+            return Ok(());
+        }
+        if let Err(error) = result {
             if let OpenError::TooNew(reason) = error {
                 let id = machine.id.expect("a running process belongs to a member");
                 return self.stop_outdated_member(now, member, id, &reason);

@@ -1,10 +1,10 @@
 //! Applies the faults that need no state of their own, and heals the cluster.
 
 use quorate_core::FeatureLevel;
-use quorate_core::rng::Rng;
 
 use super::effects::observe_fault;
 use super::state_damage::{diverge, lose_state, rot_state};
+use super::storage::{draw_quota, fail_disk};
 use super::upgrades::install;
 use crate::devices::network::{LinkSelector, Quality};
 use crate::devices::time::Nanos;
@@ -125,12 +125,9 @@ fn act(env: &mut Env, oracles: &mut Oracles, now: Nanos, fault: Fault) -> bool {
             env.machines[member].apply_slowdown *= factor;
             later(env, span, FaultEnd::SlowApply(member, factor));
         }
-        Fault::DiskError { member, operation } => {
-            let machine = &mut env.machines[member];
-            let rng = Rng::new(machine.rng.next_u64());
-            machine.disk.fail_next(operation, rng);
-        }
+        Fault::DiskError { member, operation } => fail_disk(env, now, member, operation),
         Fault::DiskFull { member, room, span } => {
+            draw_quota(env, now, member);
             let machine = &mut env.machines[member];
             // Segments are preallocated, so any other full disk is noticed only when a new segment begins.
             machine.disk.set_copy_on_write(room == 0);
@@ -223,7 +220,7 @@ pub(crate) fn heal_all(env: &mut Env, now: Nanos) {
         env.set_memory(now, member, Memory::default());
         let machine = &mut env.machines[member];
         machine.disk.heal();
-        machine.backends.set_room(None);
+        machine.backends.heal();
         machine.planned_crash = None;
         if machine.id.is_some() && machine.process.is_none() {
             let epoch = machine.epoch;

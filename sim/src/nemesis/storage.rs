@@ -1,11 +1,34 @@
-//! The faults of the archive's storage.
+//! The faults of the archive's storage, and the errors of a member's disk.
+
+use quorate_core::rng::Rng;
 
 use crate::devices::bucket::Condition;
+use crate::devices::disk::DiskOperation;
 use crate::devices::time::{Nanos, SECOND};
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::oracles::Oracles;
 use crate::plan::planned::Storage;
+use crate::plan::swarm::Stream;
+
+/// The number of the random stream that chooses among a disk's errors.
+const ERROR_STREAM: usize = 2_000;
+
+/// Fails the next such operation on a file of the log. The directory or the storage engine may get an error too.
+pub(super) fn fail_disk(env: &mut Env, now: Nanos, member: usize, operation: DiskOperation) {
+    let machine = &mut env.machines[member];
+    machine.disk.fail_next(operation, Rng::new(machine.rng.next_u64()));
+    match env.setup.stream(Stream::Disk, ERROR_STREAM).split(now).below(3) {
+        0 => machine.disk.fail_next_on_directory(operation),
+        1 => machine.backends.fail_next(operation),
+        _ => {}
+    }
+}
+
+/// Chooses whether the member's disk reports a lack of room as an exceeded quota.
+pub(super) fn draw_quota(env: &Env, now: Nanos, member: usize) {
+    env.machines[member].disk.set_quota(env.setup.stream(Stream::Disk, ERROR_STREAM).split(now).chance(1, 2));
+}
 
 /// Gives the storage a condition until the time `until`, or until its next fault.
 pub(super) fn impair_storage(env: &mut Env, oracles: &mut Oracles, condition: Storage, until: Nanos) {

@@ -157,7 +157,8 @@ pub enum Fault {
         /// The duration of the fault.
         span: Nanos,
     },
-    /// The next disk operation of the given kind on a member's log fails.
+    /// The next disk operation of the given kind on a member's log fails. So may the next one on the log's directory, or in
+    /// the storage engine.
     DiskError {
         /// The affected member.
         member: usize,
