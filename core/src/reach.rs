@@ -177,8 +177,7 @@ marks! {
 }
 
 /// The marks that only long campaigns reach. They are reported, but `--require-marks` does not require them.
-pub const RARE: &[Mark] =
-    &[Mark::BootstrapWithoutAll, Mark::SnapshotReceiveTimesOut, Mark::SnapshotOvertakenWhileWritten];
+pub const RARE: &[Mark] = &[Mark::SnapshotReceiveTimesOut];
 
 #[cfg(feature = "marks")]
 static COUNTS: [core::sync::atomic::AtomicU64; AnyMark::ALL.len()] =

@@ -118,7 +118,7 @@ pub(crate) struct Env {
     pub(crate) huge_entries_until: Nanos,
     /// Until this time, compactions delete no rows.
     pub(crate) compactions_wait_until: Nanos,
-    /// Whether the members measure their indexes. That saves time in the runs in which no memory is ever limited.
+    /// Whether the members measure their indexes. It stays false until some memory is limited, which saves time.
     pub(crate) measures_indexes: bool,
     /// The number of requests that the workloads have sent.
     pub(crate) workload_requests: u64,

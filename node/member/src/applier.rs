@@ -578,8 +578,10 @@ impl<B: Backends> Applier<B> {
         let bytes = entries.iter().map(command_bytes).sum();
         self.unflushed.push_back((batch.applied.index, bytes));
         self.unflushed_bytes += bytes;
-        self.flush()?;
+        // The batch is stored even if its flush cannot begin.
+        let flushed = self.flush();
         effects.driver.push(replica::io::Input::Applied { applied: batch.applied, durable: self.backend.durable() });
+        flushed?;
         Ok(())
     }
 

@@ -294,6 +294,11 @@ impl SimBackends {
         store.errors.clear();
     }
 
+    /// Moves all generations out of the member's sight.
+    pub(crate) fn put_aside(&self) {
+        lock(&self.0).generations.clear();
+    }
+
     /// Returns another disk with the same contents.
     #[must_use]
     pub fn copy(&self) -> Self {

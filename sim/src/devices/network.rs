@@ -271,6 +271,10 @@ impl Network {
         departure
     }
 
+    pub(crate) fn has_thin_uplink(&self, machine: usize) -> bool {
+        self.uplinks[machine].is_some()
+    }
+
     /// Limits all traffic from `machine` to its peers to `bandwidth` bytes per second, or ends the limit. Messages that
     /// are already queued keep their times.
     #[doc(hidden)]

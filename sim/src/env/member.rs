@@ -487,7 +487,7 @@ impl Process {
             result = run_turn(&mut self.applier, now, &mut self.applier_inputs, &mut self.applier_effects);
         }
         self.applier_inputs.extend(rest);
-        result?;
+        // The batches before an error are stored, so the oracles must see them.
         if self.applier_effects.compacted.is_some() && !self.is_state_lost() {
             self.space.usage_at_compaction = self.published().rows.disk_usage();
         }
@@ -501,7 +501,7 @@ impl Process {
             _ = job();
         }
         self.send_watch_replies(actions);
-        Ok(())
+        result
     }
 
     /// A read of history ended.

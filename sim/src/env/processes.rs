@@ -308,7 +308,8 @@ impl Env {
         let lost = match crash {
             CrashKind::Process => 0,
             CrashKind::LogBitRot => {
-                machine.is_log_damaged |= machine.disk.corrupt(&mut machine.rng);
+                // Further damage could undo the first, for example by restoring a sector from an equal one.
+                machine.is_log_damaged = machine.is_log_damaged || machine.disk.corrupt(&mut machine.rng);
                 machine.is_normal &= !machine.is_log_damaged;
                 machine.has_new_disk |= machine.is_log_damaged;
                 u64::from(machine.is_log_damaged)

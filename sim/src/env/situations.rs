@@ -59,11 +59,11 @@ RecoveryAfterHandover "a member leads again after its handover",
 FailoverDuringOutage "failover clients meet an outage",
 AbandonedAttempt "a failover client abandons an attempt",
 Login "a client logs in" = audit.logins,
-Alarm "an alarm is raised" = alarms_raised,
+QuotaAlarm "the quota raises an alarm",
 AutomaticCompaction "the leader compacts automatically" = auto_compactions,
 ControllerList "a controller lists its objects" = caches.lists,
 ProxiedWatch "a watcher is created through the proxy" = proxy.watchers_created,
-Exclusion "a damaged member is excluded" = incarnations_excluded,
+Exclusion "a damaged member is excluded",
 V2Write "a v2 write is applied",
 BudgetWait "a call waits for the memory budget",
 TightMemory "a copy of a member's index would not fit",
@@ -115,7 +115,7 @@ const FEATURES: &[Situation] = {
     use Situation::*;
     &[
         Login,
-        Alarm,
+        QuotaAlarm,
         AutomaticCompaction,
         LockHandover,
         ControllerList,
@@ -154,6 +154,7 @@ impl Situation {
         use Situation::*;
         match self {
             Login => matches!(other, LockHandover | ControllerList | Addition | AbandonedAttempt | Exclusion),
+            QuotaAlarm => matches!(other, LockHandover | ControllerList | Exclusion | DiskShortage),
             DiskShortage => matches!(other, LockHandover | ControllerList | Exclusion),
             AutomaticCompaction => other == Exclusion,
             _ => false,
@@ -180,6 +181,11 @@ impl Situations {
 
     pub(crate) fn note_if(&mut self, condition: bool, situation: Situation) {
         self.is_reached[situation as usize] |= condition;
+    }
+
+    /// Whether `situation` has been noted.
+    pub(crate) fn has(&self, situation: Situation) -> bool {
+        self.is_reached[situation as usize]
     }
 
     /// Records that a fault can have `effect` until the time `until`.

@@ -23,10 +23,16 @@ pub(crate) struct LeaderRotation {
 impl LeaderRotation {
     /// Starts the transfers if the reference model has leases. Each leader leads for twice as long as a lease gains
     /// from the change. Returns the time until all leases have expired.
-    pub(crate) fn begin(&mut self, env: &Env, oracles: &Oracles, now: Nanos) -> Nanos {
+    pub(crate) fn begin(&mut self, env: &mut Env, oracles: &Oracles, now: Nanos) -> Nanos {
         let term_span = 2 * lease_gain_max(env);
         if !has_leases(oracles) {
             return 0;
+        }
+        // A member with a priority would take the leadership back, and so extend the leases more often.
+        for member in 0..env.machines.len() {
+            if std::mem::take(&mut env.machines[member].priority) > 0 {
+                env.with_process(now, member, |process| process.set_leader_priority(0));
+            }
         }
         if term_span >= TTL_MAX || oracles.probe_targets(env).len() < 2 {
             return TTL_MAX + SLACK;

@@ -13,6 +13,7 @@ use crate::env::event::{Event, LinkEvent, queue};
 use crate::env::frames::{Summary, describe};
 use crate::env::machine::CrashKind;
 use crate::env::member::Actions;
+use crate::env::situations::Situation;
 use crate::nemesis::former_member::FormerMember;
 use crate::nemesis::stragglers::awaits_admission;
 use crate::oracles::lost_state::is_excluded_by_cluster;
@@ -151,6 +152,7 @@ impl Host<'_> {
             self.oracles.suspicions.raise(Oracle::Exclusion.suspicion(text))?;
         }
         self.env.totals.incarnations_excluded += 1;
+        self.env.situations.note_if(machine.damage.may_be_excluded, Situation::Exclusion);
         self.env.totals.stateless_excluded += u64::from(process.is_state_lost());
         let machine = &mut self.env.machines[member];
         // In half of the cases the member restarts before its peers notice.

@@ -88,7 +88,7 @@ impl Host<'_> {
             let machine = &self.env.machines[member];
             match Process::start_with(
                 &start,
-                Flags::default(),
+                Flags { memory: machine.memory, ..Flags::default() },
                 (&machine.disk, &machine.backends),
                 &mut rng.clone(),
                 machine.following.as_ref(),

@@ -94,10 +94,13 @@ impl Host<'_> {
         let result = process.apply(machine.clock.read(now), inputs_max, self.actions.get_or_insert_default());
         if machine.backends.take_failure() {
             let ignored = || Oracle::Backend.violation(format!("member {member} ignores an error of its backend"));
-            self.env.disk_failed(now, member, &std::io::Error::other(result.err().ok_or_else(ignored)?.to_string()));
+            let error = std::io::Error::other(result.err().ok_or_else(ignored)?.to_string());
+            self.perform_actions(now, member)?;
+            self.env.disk_failed(now, member, &error);
             return Ok(());
         }
         if let Err(error) = result {
+            *self.actions = None; // Its outputs belong to no other member.
             if let OpenError::TooNew(reason) = error {
                 let id = machine.id.expect("a running process belongs to a member");
                 return self.stop_outdated_member(now, member, id, &reason);

@@ -109,7 +109,7 @@ pub(super) fn start_guest(
     let rng = &mut setup.stream(Stream::Process, place(id)).split(now);
     Process::start_with(
         &start,
-        Flags { forces_new_cluster: options.is_some_and(|it| it.is_forced), is_archived: false },
+        Flags { forces_new_cluster: options.is_some_and(|it| it.is_forced), ..Flags::default() },
         (disk, backends),
         rng,
         options,

@@ -64,6 +64,9 @@ impl Nemesis {
                 env.machines[member].limits_variant = Some(variant);
                 env.kill(now, member, RESTART_TIME, CrashKind::Process);
             }
+            // The end of this fault would also end the earlier one.
+            Planned::Memory { member, .. } if env.machines[member].memory != Memory::default() => return Ok(false),
+            Planned::Uplink { member, .. } if env.network.has_thin_uplink(member) => return Ok(false),
             Planned::Memory { member, mebibytes, span } => {
                 env.set_memory(now, member, Memory { bytes: Some(mebibytes << 20), index_bytes: None });
                 env.events.push(lasts(span), queue::NEMESIS, Event::EndFault(FaultEnd::Memory(member)));

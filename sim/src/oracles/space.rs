@@ -130,7 +130,8 @@ impl Space {
         if !is_refused || request.is_used {
             return;
         }
-        if now >= request.arrived + PROPOSAL_TIMEOUT_MIN {
+        // A member answers before its alarm is committed if that takes too long, or if it steps aside.
+        if now >= request.arrived + PROPOSAL_TIMEOUT_MIN || !request.is_disk_ample {
             self.ended.push(Request { until: applied, ..request });
         }
         // This request has raised an alarm. If that was attributed to another one, the alarm of the other one is still

@@ -176,7 +176,7 @@ pub(crate) fn draw(setup: &Setup) -> Vec<(Nanos, Planned)> {
 
 /// Draws an amount of memory at which the index of a short run may be small, tight or too large.
 fn memory(member: usize, span: Span, rng: &mut Rng) -> Planned {
-    Planned::Memory { member, mebibytes: one_of(rng, &[36, 48, 64, 96, 128, 256]), span }
+    Planned::Memory { member, mebibytes: one_of(rng, &[32, 36, 48, 64, 96, 192]), span }
 }
 
 fn uplink(member: usize, span: Span, rng: &mut Rng) -> Planned {

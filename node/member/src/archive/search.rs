@@ -244,6 +244,9 @@ impl Search {
         Some(match own.iter().max_by_key(|head| head.end.time) {
             Some(head) if is_in_past(head) => Writer::continuing(head.timeline, head.end, turn),
             _ if self.later_state.exists() && !self.later_state.is_fork(turn) => {
+                if !turn.leads {
+                    self.setback.note(now, "another leader has archived later states");
+                }
                 self.lane.pause(now + turn.config.handover / ROUNDS);
                 return None;
             }

@@ -399,7 +399,7 @@ impl<S: Rows + Clone> Writer<S> {
                     // Either the predecessor has left a gap without a base, or the storage has lost objects.
                     self.gaps += 1;
                     self.segments.unmarked = found.marked.filter(|marked| marked.index > end.index).or(Some(point));
-                } else if found.bases.is_empty() && found.incomplete.is_empty() && found.ahead.is_none() {
+                } else if found.bases.is_empty() && found.incomplete.is_empty() {
                     // The head promises a state, but not even a part of a base is left.
                     self.gaps += 1;
                 }

@@ -54,7 +54,7 @@ pub(crate) struct Arguments {
     #[arg(long)]
     pub(crate) require_marks: bool,
     /// With `--seeds`, fail if an important situation or the effect of a fault occurs in clearly fewer than one of 20
-    /// seeds. This needs at least 100 seeds
+    /// seeds. This needs at least 100 seeds. With 2,000 or more, also fail if two features are never active in one run
     #[arg(long, conflicts_with = "seed")]
     pub(crate) require_situations: bool,
     /// With `--seeds`, fail if the checker gives up on the histories of more than this many runs. The default is one

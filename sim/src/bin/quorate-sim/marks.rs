@@ -19,9 +19,7 @@ pub(crate) fn counts() -> Vec<(AnyMark, u64)> {
 
 /// Returns whether `--require-marks` requires this mark.
 pub(crate) fn is_required(mark: AnyMark) -> bool {
-    use AnyMark::{HandoverRepeated, LogReadCompacted, ObserverRestarts};
-    let is_rare = matches!(mark, HandoverRepeated | LogReadCompacted | ObserverRestarts);
-    !is_rare && mark.released().is_none_or(|mark| !reach::RARE.contains(&mark))
+    mark != AnyMark::ObserverRestarts && mark.released().is_none_or(|mark| !reach::RARE.contains(&mark))
 }
 
 /// Returns the mark's description, with a note if the mark is not required.

@@ -8,8 +8,8 @@ use quorate_sim::run::Situation;
 use crate::limits;
 use crate::verdict::Detail;
 
-/// A range of this many seeds must have each possible pair of features.
-const PAIR_SEEDS_MIN: u64 = 500;
+/// A range of this many seeds must have each possible pair of features. A shorter one may miss a pair by chance.
+const PAIR_SEEDS_MIN: u64 = 2_000;
 
 /// The number of seeds in which each pair of features was active.
 #[derive(Debug, Default)]
@@ -80,12 +80,12 @@ mod tests {
         let mut pairs = Pairs::default();
         pairs.add(&without(Situation::Login));
         pairs.add(&without(Situation::ArchiveUpload));
-        assert!(pairs.print(499, true, Detail::Short, &mut io::sink()).unwrap());
+        assert!(pairs.print(1_999, true, Detail::Short, &mut io::sink()).unwrap());
         let mut out = Vec::new();
-        assert!(!pairs.print(500, true, Detail::Short, &mut out).unwrap());
+        assert!(!pairs.print(2_000, true, Detail::Short, &mut out).unwrap());
         assert_eq!(
             String::from_utf8(out).unwrap(),
-            "FAILED: no run of 500 seeds had both \"a client logs in\" and \"an archiver uploads an object\"\n"
+            "FAILED: no run of 2000 seeds had both \"a client logs in\" and \"an archiver uploads an object\"\n"
         );
     }
 

@@ -14,7 +14,8 @@ use crate::plan::workload::caller::one_of;
 
 /// A simulated store is about this many times smaller than a real one, so a member with 128 MiB has 17 KB for its index.
 const SHRINKAGE: u64 = 4_096;
-/// With this much memory, buffers have their full size.
+/// Buffers are in proportion to the memory within this range, as `quorate_system::memory::Memory::scale` makes them.
+const SCARCE_BYTES: u64 = 128 << 20;
 const AMPLE_BYTES: u64 = 2 << 30;
 
 /// The memory of a machine. By default, it has no limit.
@@ -40,7 +41,7 @@ pub(super) struct Sizer {
 }
 
 impl Sizer {
-    pub(super) fn new(knobs: &Knobs, rng: &mut Rng) -> Self {
+    pub(super) fn new(knobs: &Knobs, memory: Memory, rng: &mut Rng) -> Self {
         let small_bytes = one_of(rng, &[250, 1_000, 8 << 20, 8 << 20]);
         let pass_bytes = small_bytes * one_of(rng, &[4, 64]);
         Self {
@@ -48,7 +49,7 @@ impl Sizer {
             revisions: RevisionLimits { small_bytes, pass_bytes, response_bytes: u64::MAX },
             always_unloads: rng.chance(3, 4),
             tiny_budget: None,
-            memory: Memory::default(),
+            memory,
         }
     }
 
@@ -62,7 +63,9 @@ impl Sizer {
             message_bytes_max: Limits::default().message_bytes_max(),
             segment_bytes: u32::try_from(knobs.segment_bytes).expect("small segments"),
         };
-        let scale = |full_bytes| bytes.map_or(full_bytes, |bytes| full_bytes * bytes.min(AMPLE_BYTES) / AMPLE_BYTES);
+        let scale = |full_bytes| {
+            bytes.map_or(full_bytes, |bytes| full_bytes * bytes.clamp(SCARCE_BYTES, AMPLE_BYTES) / AMPLE_BYTES)
+        };
         let shrink = |real_bytes| if bytes.is_some() { real_bytes / SHRINKAGE } else { real_bytes };
         let Sizes {
             log_memory_bytes,

@@ -23,7 +23,7 @@ use quorate_member::wire::{Limits, Responder};
 
 use super::calls::CompactionWaiters;
 use super::peers::Peers;
-use super::sizes::Sizer;
+use super::sizes::{Memory, Sizer};
 use super::space::SpaceTasks;
 use super::{BrokenRule, Process, following, lifecycle, v2};
 use crate::devices::backend::SimBackends;
@@ -77,7 +77,12 @@ impl Storage for SimStorage<'_> {
         Ok(self.disk.clone())
     }
 
-    fn state(&mut self, _: NodeId, _: Generation) -> Result<SimBackends, BackendError> {
+    fn state(&mut self, _: NodeId, generation: Generation) -> Result<SimBackends, BackendError> {
+        let mut inventory = self.backends.inventory();
+        inventory.generations.push(generation);
+        if inventory.check_generations().is_err() {
+            self.backends.put_aside();
+        }
         Ok(self.backends.clone())
     }
 
@@ -95,11 +100,12 @@ impl Storage for SimStorage<'_> {
     }
 }
 
-/// Whether a member starts with `--force-new-cluster` and with `--archive`.
+/// Whether a member starts with `--force-new-cluster` and with `--archive`, and the memory that it finds.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Flags {
     pub(crate) forces_new_cluster: bool,
     pub(crate) is_archived: bool,
+    pub(crate) memory: Memory,
 }
 
 impl Process {
@@ -115,7 +121,7 @@ impl Process {
     /// `observe` receives the replica and its leases before the first step.
     pub(crate) fn start_with(
         start: &Start<'_>,
-        Flags { forces_new_cluster, is_archived }: Flags,
+        Flags { forces_new_cluster, is_archived, memory }: Flags,
         (disk, backends): (&SimDisk, &SimBackends),
         rng: &mut Rng,
         following: Option<&following::Options>,
@@ -125,7 +131,7 @@ impl Process {
         let voters = start.voters.clone();
         let active_configs = start.active_configs.clone();
         let incarnation = Incarnation(rng.next_u64());
-        let sizer = Sizer::new(knobs, &mut rng.split(0x1A26E));
+        let sizer = Sizer::new(knobs, memory, &mut rng.split(0x1A26E));
         let sizes = sizer.sizes();
         let watch = watch::Config {
             progress_interval: Duration::from_secs(5),

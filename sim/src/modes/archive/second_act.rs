@@ -169,7 +169,7 @@ impl Ending<'_> {
             now: machine.clock.read(now),
         };
         let disks = (&machine.disk, &machine.backends);
-        let flags = Flags { forces_new_cluster: is_forced, is_archived: true };
+        let flags = Flags { forces_new_cluster: is_forced, is_archived: true, ..Flags::default() };
         let started = Process::start_with(&start, flags, disks, &mut self.rng, None, BrokenRule::attach);
         let mut process = started.map_err(|error| format!("member {member} does not start: {error:?}"))?;
         for other in env.machines.iter_mut().filter_map(|machine| machine.process.as_mut()) {

@@ -197,7 +197,7 @@ impl TrialCluster {
         let Disks { log, state } = &node.disks;
         let mut process = Process::start_with(
             &start,
-            Flags { forces_new_cluster: self.forces_new_cluster, is_archived: false },
+            Flags { forces_new_cluster: self.forces_new_cluster, ..Flags::default() },
             (log, state),
             &mut self.rng,
             None,

@@ -32,8 +32,8 @@ impl Policies {
         let auth = rng.chance(1, 4);
         let long = rng.chance(1, 2);
         let short = Duration::from_millis(pick(rng, &[(1, 500), (2, 3_000), (1, 10_000)]));
-        let quota = pick(rng, &[(1, 3_000), (2, 12_000), (1, 40_000)]);
-        let quota_bytes = rng.chance(1, 6).then_some(quota);
+        let quota = pick(rng, &[(3, 1_500), (2, 3_000), (2, 12_000), (1, 40_000)]);
+        let quota_bytes = rng.chance(1, 5).then_some(quota);
         let period = AutoCompaction::Periodic(Duration::from_millis(pick(rng, &[(1, 300), (2, 3_000), (1, 12_000)])));
         let revisions = AutoCompaction::Revisions {
             keep: pick(rng, &[(1, 1), (1, 20), (2, 200)]),

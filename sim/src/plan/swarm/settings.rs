@@ -142,7 +142,7 @@ impl Setup {
         fields.extend(self.contest.as_mut().map(|it| ("contender-pause", Span(&mut it.pause), pause())));
         fields.extend(self.control_plane.as_mut().map(|it| ("controller-pause", Span(&mut it.pause), pause())));
         fields
-            .extend(self.policies.quota_bytes.as_mut().map(|bytes| ("quota-bytes", Number(bytes), 3_000..=BYTES_MAX)));
+            .extend(self.policies.quota_bytes.as_mut().map(|bytes| ("quota-bytes", Number(bytes), 1_000..=BYTES_MAX)));
         fields.retain(|(name, ..)| !has_small_disks || *name != "quota-bytes");
         fields.retain(|(name, ..)| !is_migration || !FIXED_IN_MIGRATION.contains(name));
         fields

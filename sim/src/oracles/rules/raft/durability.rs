@@ -105,8 +105,6 @@ impl Durability {
                             entry.index <= after.commit.min(durable),
                             "only committed, durable entries are applied",
                         )?;
-                        let has_room = self.backlog_bytes < raft.log_memory_bytes();
-                        require(has_room, "the applier's entries stay within the memory limit")?;
                         self.backlog.push_back((entry.index, size(entry)));
                         self.backlog_bytes += size(entry);
                         self.emitted = entry.index;
@@ -144,7 +142,13 @@ impl Durability {
         let expected = if write <= self.persisted { written } else { before.recovery_state };
         require(after.recovery_state == expected, "a recovery state takes effect when it is durable")?;
         require(self.persisted < self.issued || raft.durable() == after.last, "synced entries count as durable")?;
-        let limit = raft.log_memory_bytes();
+        let (limit, last_bytes) = (raft.log_memory_bytes(), self.backlog.back().map_or(0, |(_, bytes)| *bytes));
+        // A lower limit applies to the entries that follow it.
+        let has_emitted = step.outputs.iter().any(|output| matches!(output, Output::Commit { .. }));
+        require(
+            !has_emitted || self.backlog_bytes - last_bytes < limit,
+            "the applier's entries stay within the memory limit",
+        )?;
         require(
             self.emitted >= after.commit.min(raft.durable())
                 || self.backlog_bytes >= limit
