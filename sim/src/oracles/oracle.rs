@@ -177,7 +177,7 @@ oracles! {
     /// A rolling restart of a healthy cluster fails no call, and no member reports a missing leader.
     Rolling = "rolling" in ["final_phase/rolling_restart.rs"],
     /// A member can store its applied state, and keeps the one that its durable log continues.
-    Backend = "backend" in ["host/turns.rs", "migration/forced.rs", "oracles/storage.rs"],
+    Backend = "backend" in ["host/start.rs", "host/turns.rs", "migration/forced.rs", "oracles/storage.rs"],
     /// A member can decode every frame that another member sends.
     Codec = "codec" in ["host/actions.rs"],
     /// A healed majority makes progress in bounded time, whatever is wrong with the other members. After all are
