@@ -31,8 +31,9 @@ impl WatchHub {
             && at <= self.now
         {
             let watcher = &self.watchers[&id];
-            let since = if watcher.active + self.interval() > self.now { watcher.active } else { self.now };
-            let is_due = since == self.now && self.is_current(watcher) && !self.streams[&id.0].blocks(id.1);
+            let is_idle = watcher.active + self.interval() <= self.now;
+            let since = if is_idle { self.now } else { watcher.active };
+            let is_due = is_idle && self.is_current(watcher) && !self.streams[&id.0].blocks(id.1);
             if is_due {
                 self.send(id.0, Response::to(id.1, self.revision), out);
             }

@@ -172,7 +172,9 @@ fn check_postponement(member: &mut Standalone, rng: &mut Rng) -> Outcome {
     client.now = client.now + (INTERVAL - Duration::from_nanos(early));
     client.step(Input::Wake)?;
     same!("whether a watcher is notified", client.watchers[&WatchId(0)].last_response == client.now, early == 0);
-    Ok(())
+    // That also holds for an event that arrives when the watcher's timer is due.
+    client.now = client.now + 2 * INTERVAL;
+    client.write("a", 1, false)
 }
 
 /// A watcher that is behind advances, although a busy watcher fills the stream whenever the client has read it.
@@ -345,7 +347,9 @@ impl<'a> Client<'a> {
             require!(self.pending(&watcher).starts_with(&revisions), "events are skipped or repeated");
             watcher.next = last + 1;
         } else {
-            require!(self.is_current(&watcher) && watcher.last_response + INTERVAL <= self.now, "progress comes early");
+            require!(self.is_current(&watcher), "progress overtakes the revisions {:?}", self.pending(&watcher));
+            let (last, now) = (watcher.last_response, self.now);
+            require!(last + INTERVAL <= now, "progress comes at {now:?}, too soon after the response at {last:?}");
         }
         self.watchers.insert(id, Watcher { last_response: self.now, ..watcher });
         Ok(())
