@@ -14,7 +14,7 @@ use super::lane::{Action, Lane, Reply, Trouble, timeout_for};
 use super::listing::Listing;
 use super::object::{HEADS, Head, Id, Point};
 use super::precedent::Precedent;
-use super::successor::LaterState;
+use super::successor::{LaterState, Uptime};
 use super::turn::Turn;
 use super::writer::Writer;
 
@@ -34,8 +34,8 @@ pub(super) struct Search {
     /// Why earlier rounds have failed.
     setback: Trouble,
     round: Round,
-    /// The end of the wait for the predecessor's last upload.
-    deadline: Option<Instant>,
+    /// The beginning of the wait for the predecessor's last upload.
+    waits_since: Option<Uptime>,
     later_state: LaterState,
     /// The timelines whose heads have named a witness of this cluster. A successor may replace it by an unknown one.
     recognized: BTreeSet<Id>,
@@ -77,7 +77,7 @@ impl Round {
 
 impl Search {
     pub(super) fn new(fresh: Id) -> Self {
-        let (lane, setback, round, deadline, unreadable, precedent) = Default::default();
+        let (lane, setback, round, waits_since, unreadable, precedent) = Default::default();
         Self {
             fresh,
             has_tried_fresh: false,
@@ -85,7 +85,7 @@ impl Search {
             lane,
             setback,
             round,
-            deadline,
+            waits_since,
             later_state: LaterState::default(),
             recognized: BTreeSet::new(),
             unreadable,
@@ -144,7 +144,7 @@ impl Search {
     }
 
     fn rest<S>(&mut self, reason: &str, turn: &Turn<'_, S>) {
-        self.deadline = None;
+        self.waits_since = None;
         self.setback.note(turn.now(), reason);
         self.lane.pause(turn.now() + turn.config.handover);
     }
@@ -231,7 +231,7 @@ impl Search {
                 self.skips_head = true;
                 return None;
             }
-        } else if has_heads && now < *self.deadline.get_or_insert(now + turn.config.handover) {
+        } else if has_heads && !self.waits_since.get_or_insert(turn.uptime).has_outlasted_handover(turn) {
             self.lane.pause(now + turn.config.handover / ROUNDS);
             return None;
         }

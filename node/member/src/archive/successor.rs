@@ -30,7 +30,12 @@ impl Uptime {
 
     /// Whether this member is now known to have had no successor at the time `self`.
     pub(super) fn had_no_successor<S>(self, turn: &Turn<'_, S>) -> bool {
-        turn.leads && turn.uptime.total >= self.total + turn.config.handover
+        turn.leads && self.has_outlasted_handover(turn)
+    }
+
+    /// Whether the archiver has run for [`Config::handover`] since the time `self`.
+    pub(super) fn has_outlasted_handover<S>(self, turn: &Turn<'_, S>) -> bool {
+        turn.uptime.total >= self.total + turn.config.handover
     }
 }
 
