@@ -11,6 +11,7 @@ use std::fmt::{Debug, Display};
 use quorate_core::rng::Rng;
 
 use self::standalone::Standalone;
+use crate::oracles::class::Contradiction;
 use crate::oracles::{Class, Oracle, Verdict, Violation};
 use crate::plan::swarm::named_stream;
 pub(crate) use crate::plan::workload::caller::below;
@@ -30,7 +31,7 @@ macro_rules! guarantee {
     ($condition:expr, $($message:tt)+) => {
         let holds: bool = $condition;
         if !holds {
-            return Err($crate::components::Contradiction(format!($($message)+)).into());
+            return Err($crate::oracles::class::Contradiction(format!($($message)+)).into());
         }
     };
 }
@@ -89,11 +90,6 @@ pub(crate) const COMPONENTS: &[(&str, &[Test])] = &[
 
 /// The result of a test, or of one of its steps. Any error is a violation.
 pub(crate) type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
-
-/// The error of a check that has found data that is lost, wrong or disclosed.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub(crate) struct Contradiction(pub(crate) String);
 
 /// A test that `quorate-sim trial` can select.
 pub(crate) struct Test<B = Body> {

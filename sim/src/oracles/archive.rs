@@ -17,12 +17,12 @@ use self::history::History;
 use self::policy::PolicyOracle;
 use super::reference::Reference;
 use super::{Oracle, Oracles, Verdict, Violation};
-use crate::components::Contradiction;
 use crate::devices::bucket::Objects;
 use crate::devices::time::{Nanos, SECOND};
 use crate::env::Env;
 use crate::env::archive::{Archive, StorageRequest};
 use crate::env::situations::{Situation, Situations};
+use crate::oracles::class::Contradiction;
 use crate::plan::swarm::archive::STREAM;
 use crate::plan::swarm::{Setup, Stream};
 

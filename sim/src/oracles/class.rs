@@ -72,6 +72,11 @@ impl Violation {
     }
 }
 
+/// The error of a check that has found data that is lost, wrong or disclosed.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct Contradiction(pub(crate) String);
+
 /// The violations after which a run continues.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Tolerance {

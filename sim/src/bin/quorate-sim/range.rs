@@ -211,7 +211,7 @@ impl<'a> Batch<'a> {
     fn run_side_runs(&self, seed: u64, results: &Results, referee: &impl Referee) -> Option<Failure> {
         let runs = SideRun::of(seed).filter(|_| self.has_side_runs);
         runs.filter_map(|run| Failure::of_side_run(seed, run)).find_map(|failure| {
-            results.add_side_failure(&failure, &self.replay);
+            results.add_side_failure(seed, &failure.violation(), failure.command(&self.replay));
             referee.uphold(failure)
         })
     }

@@ -21,7 +21,6 @@ use signal_hook::iterator::Signals;
 
 use crate::arguments::ResultFiles;
 use crate::output::check_writable;
-use crate::range::Failure;
 use crate::replay::Replay;
 
 /// The signals after which the results so far are written.
@@ -100,9 +99,9 @@ impl Results {
     }
 
     /// Marks a seed as failed, because of one of its side runs.
-    pub(crate) fn add_side_failure(&self, failure: &Failure, replay: &Replay<'_>) {
-        if let Some(result) = self.lock().seeds.get_mut(&failure.seed) {
-            result["failure"] = of_violation(&failure.violation(), 0, failure.command(replay));
+    pub(crate) fn add_side_failure(&self, seed: u64, violation: &Violation, command: String) {
+        if let Some(result) = self.lock().seeds.get_mut(&seed) {
+            result["failure"] = of_violation(violation, 0, command);
         }
     }
 

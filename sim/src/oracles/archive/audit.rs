@@ -13,10 +13,10 @@ use quorate_member::backend::Backend as _;
 
 use super::history::{History, KeyChange};
 use super::{Checked, list};
-use crate::components::Contradiction;
 use crate::devices::backend::{SimBackend, SimBackends};
 use crate::devices::bucket::Objects;
 use crate::env::situations::{Situation, Situations};
+use crate::oracles::class::Contradiction;
 use crate::oracles::reference::Reference;
 use crate::plan::workload::caller::one_of;
 

@@ -101,7 +101,7 @@ impl Referee for Judge<'_> {
         }
         self.results.tolerate(failure.seed);
         let repeated = self.repeat(failure.seed, failure.side_run?)?;
-        self.results.add_side_failure(&repeated, &self.replay);
+        self.results.add_side_failure(repeated.seed, &repeated.violation(), repeated.command(&self.replay));
         self.progress.uphold(repeated)
     }
 
