@@ -24,7 +24,7 @@ pub(crate) fn undecided_max(seeds: u64) -> u64 {
 
 /// Returns whether a suspicion that `runs` runs have had in this many seeds recurs far more often than on correct code.
 ///
-/// On correct code, an oracle raises a suspicion in fewer than one of 5,000 seeds. At that rate, about one search in 8,000
+/// On correct code, an oracle raises a suspicion in one of several thousand seeds. At one of 5,000, about one search in 8,000
 /// reaches this limit, however long it is. A bug that shows in one of 200 seeds reaches it after about 1,000 seeds.
 pub(crate) fn recurs(runs: u64, seeds: u64) -> bool {
     runs >= 4 + seeds / 1_000
