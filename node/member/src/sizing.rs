@@ -32,6 +32,12 @@ impl Memory {
         let default = self.bytes.zip(self.hard_bytes).map(|(soft, hard)| (soft / 2).min(hard / 4));
         flag.or(default).unwrap_or(BUDGET_BYTES_FALLBACK).max(BUDGET_BYTES_MIN)
     }
+
+    /// Returns the memory from which the limits of the index follow: the value of its `flag`, or else the memory itself.
+    /// Unknown memory means no limit.
+    fn limit_bytes(self, flag: Option<u64>) -> u64 {
+        flag.or(self.bytes).unwrap_or(u64::MAX).max(MEMORY_BYTES_MIN)
+    }
 }
 
 /// The settings from which the sizes follow, together with the memory. They do not change while a process runs.
@@ -78,8 +84,7 @@ impl Sizing {
     #[must_use]
     pub fn sizes(self, memory: Memory, scale: impl Fn(u64) -> u64) -> Sizes {
         let budget = budget::Limits::scaled(memory.budget_bytes(self.budget_bytes), &scale);
-        let limited_bytes = self.memory_limit_bytes.or(memory.bytes).unwrap_or(u64::MAX);
-        let limits = memory::Limits::new(limited_bytes.max(MEMORY_BYTES_MIN));
+        let limits = memory::Limits::new(memory.limit_bytes(self.memory_limit_bytes));
         Sizes {
             log_memory_bytes: scale(64 << 20),
             catchup_bytes: (2 * u64::from(self.segment_bytes)).min(32 << 20),

@@ -178,7 +178,7 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
 
     let observer =
         Arc::new(Reporter::new(id, Arc::clone(&metrics), Arc::clone(&directory), config.heartbeat, config.slow));
-    let resources = Resources::new(sizes.budget.reply_bytes);
+    let resources = Resources::with_limits(sizes.budget);
     let disks = disk_space::Disks::new(config, started.wal.disk_mut().wait_when_full());
     let Started { wal, applier, replica, .. } = started;
     let memory = MemoryUse::new(sizes.memory);

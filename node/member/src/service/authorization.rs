@@ -12,7 +12,7 @@ use quorate_core::command::Command;
 use quorate_core::error::Error;
 use quorate_core::operation::Operation;
 use quorate_core::replica::io::{Request, Response};
-use quorate_core::store::{Need, View};
+use quorate_core::store::{Auth, Need, View};
 
 pub use super::compat::Next;
 use super::{Access, io};
@@ -60,6 +60,13 @@ pub fn session_author<S>(token: &str, published: &Published<S>, now: Instant) ->
     let mut sessions = published.sessions.lock().expect("no holder panics");
     let name = sessions.user(now, token).ok_or(Error::InvalidAuthToken)?;
     Ok(Author::User { name, revision: auth.revision() })
+}
+
+/// Returns the author of a call that has no token, but a verified certificate with the common name `name`.
+#[doc(hidden)]
+#[must_use]
+pub fn certificate_author(name: &str, auth: &Auth) -> Author {
+    if auth.is_enabled() { Author::User { name: name.to_owned(), revision: auth.revision() } } else { Author::Nobody }
 }
 
 /// The authorization of one call, or of one request of a stream.

@@ -9,7 +9,7 @@ use quorate_core::rows::Rows;
 use quorate_core::store::View;
 use quorate_member::budget::Client;
 use quorate_member::service::Access;
-use quorate_member::service::authorization::{Authorization, Authorizer, session_author};
+use quorate_member::service::authorization::{Authorization, Authorizer, certificate_author, session_author};
 use quorate_member::service::io::Next;
 use quorate_member::status::Status;
 use quorate_member::v2::backup::{authorize_backup, backup_denied};
@@ -134,11 +134,11 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                 }
                 Tokens::None => return Err(Error::InvalidAuthToken),
             },
-            (None, Some(name)) => name.clone(),
-            (None, None) if caller.has_unnamed_certificate => String::new(),
+            (None, Some(name)) => name,
+            (None, None) if caller.has_unnamed_certificate => "",
             (None, None) => return Ok(Author::Nobody),
         };
-        Ok(Author::User { name, revision: auth.revision() })
+        Ok(certificate_author(name, auth))
     }
 
     /// Checks that `caller` has the `access` that a request on a stream needs.

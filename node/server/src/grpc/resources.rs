@@ -33,7 +33,11 @@ pub(crate) struct Resources {
 
 impl Resources {
     pub(crate) fn new(budget_bytes: u64) -> Self {
-        let budget = Budget::new(Limits::scaled(budget_bytes, |full_bytes| Memory::of_process().scale(full_bytes)));
+        Self::with_limits(Limits::scaled(budget_bytes, |full_bytes| Memory::of_process().scale(full_bytes)))
+    }
+
+    pub(crate) fn with_limits(limits: Limits) -> Self {
+        let budget = Budget::new(limits);
         Self { backlogs: Backlogs::new(budget.clone()), budget, workers: Workers::default(), own_client: new_client() }
     }
 
