@@ -81,7 +81,7 @@ impl Actor for Admins {
         let call = CallId { client: link, call: admin.caller.start(|call| Pending { call, task, floor }) };
         let (member, timeout) = (admin.caller.member, admin.request_timeout());
         env.recorder.note(now, || TimelineEvent::RequestSent { client: link, call: call.call, member, text: asked });
-        env.send_call(now, member, call, (rpc, bytes), None, timeout);
+        env.send_call(now, member, call, (rpc, bytes), env.certificate(), timeout);
     }
 
     fn request_ended(

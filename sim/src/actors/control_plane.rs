@@ -330,7 +330,7 @@ impl ControlPlane {
                 (compactor.caller.send(request.clone(), now), compactor.caller.member, compactor.request_timeout())
             }
         };
-        oracles.audit.observe_request(now, client, call, &request, None);
+        oracles.audit.observe_request(now, client, call, &request, env.certificate().as_ref());
         env.send_and_note(now, CallId { client, call }, member, encoded, timeout);
     }
 
@@ -364,7 +364,7 @@ impl ControlPlane {
             .note(now, || TimelineEvent::Watch { client, text: format!("controller {number} -> {member} watches") });
         let subscription = Subscription { client, connection };
         let at = env.request_arrival(now, link);
-        let subscribe = Event::Subscribe { member, subscription, token: None, requests: vec![request] };
+        let subscribe = Event::Subscribe { member, subscription, token: env.certificate(), requests: vec![request] };
         env.events.push(at, queue::client(link, 0), subscribe);
     }
 

@@ -71,6 +71,7 @@ impl Actor for LockClients {
     fn step(&mut self, env: &mut Env, oracles: &mut Oracles, now: Nanos, link: usize, timer: u64) {
         let (is_last, members) = (env.stage.is_final(), oracles.members_to_ask(env));
         let Some(lock_client) = self.lock_client_of(link) else { return };
+        let talks_to_removed_member = |watch: &WatchConnection| is_last && !members.contains(&watch.member);
         let next = match lock_client {
             LockClient::Contender(number) => {
                 let contender = &mut self.contenders[number];
@@ -80,14 +81,20 @@ impl Actor for LockClients {
                 if contender.wants_to_switch() {
                     contender.switch_member(&members);
                 }
-                contender.next(now, is_last)
+                match contender.next(now, is_last) {
+                    Next::Wait(_)
+                        if contender.watch.as_ref().is_some_and(|it| it.connected && talks_to_removed_member(it)) =>
+                    {
+                        Next::OpenWatch
+                    }
+                    next => next,
+                }
             }
             LockClient::Observer(number) => {
                 let observer = &mut self.observers[number];
                 if observer.timer != timer || observer.caller.pending.is_some() {
                     return;
                 }
-                let talks_to_removed_member = |watch: &WatchConnection| is_last && !members.contains(&watch.member);
                 let must_reconnect = observer.watch.as_ref().is_some_and(talks_to_removed_member);
                 if must_reconnect { Next::OpenWatch } else { observer.next(is_last) }
             }
@@ -332,7 +339,7 @@ impl LockClients {
             let encoded = lease_request(&request).expect("not an operation");
             let pending = |call| Pending { call, request: request.clone(), sent: now };
             let (call, member) = (contender.start_call(pending, true), contender.member);
-            oracles.audit.observe_request(now, link, call, &request, None);
+            oracles.audit.observe_request(now, link, call, &request, env.certificate().as_ref());
             env.send_and_note(now, CallId { client: link, call }, member, encoded, 2 * pace);
         }
         env.events.push(now + pace, queue::client(link, 2), Event::RenewLease { link, lease });
@@ -422,7 +429,7 @@ impl LockClients {
                 (observer.caller.send(request.clone(), now), observer.caller.member, observer.request_timeout())
             }
         };
-        oracles.audit.observe_request(now, client, call, &request, None);
+        oracles.audit.observe_request(now, client, call, &request, env.certificate().as_ref());
         env.send_and_note(now, CallId { client, call }, member, encoded, timeout);
     }
 
@@ -497,7 +504,7 @@ impl LockClients {
         let link = self.link_of_lock_client(lock_client);
         let subscription = Subscription { client: link - env.setup.clients, connection };
         let at = env.request_arrival(now, link);
-        let subscribe = Event::Subscribe { member, subscription, token: None, requests: vec![request] };
+        let subscribe = Event::Subscribe { member, subscription, token: env.certificate(), requests: vec![request] };
         env.events.push(at, queue::client(link, 0), subscribe);
         let pause = match lock_client {
             LockClient::Contender(number) => SECOND / 2 + self.contenders[number].think_time(),

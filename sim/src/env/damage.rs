@@ -54,10 +54,4 @@ impl Env {
     pub(crate) fn is_state_lost(&self, member: usize) -> bool {
         self.machines[member].process.as_ref().is_some_and(Process::is_state_lost)
     }
-
-    /// Whether applied states may be damaged in this run. Runs with an operator are exempt, because the `audit` oracle
-    /// does not model the alarms that members raise and clear for damaged states.
-    pub(crate) fn may_damage_states(&self) -> bool {
-        !self.setup.policies.has_operator()
-    }
 }

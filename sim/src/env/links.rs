@@ -16,6 +16,7 @@ use crate::plan::call::{Answer, Rpc};
 use crate::plan::script;
 use crate::plan::swarm::Stream;
 use crate::plan::workload::Token;
+use crate::plan::workload::credentials::ROOT_CERTIFICATE;
 
 /// The link between a client and the members. Messages keep their order in each direction.
 #[derive(Clone, Debug)]
@@ -89,7 +90,13 @@ impl Env {
         self.events.push(now + timeout, queue::client(call.client, 3), Event::RequestTimeout { call });
     }
 
-    /// Sends a request without a token, and adds it to the trace and the timeline.
+    /// Returns the identity of the clients that never log in, such as controllers and administrators. In a run with users,
+    /// they have the root user's certificate.
+    pub(crate) fn certificate(&self) -> Option<Token> {
+        self.setup.policies.auth.then(|| ROOT_CERTIFICATE.into())
+    }
+
+    /// Sends a request with [`Self::certificate`], and adds it to the trace and the timeline.
     pub(crate) fn send_and_note(
         &mut self,
         now: Nanos,
@@ -105,7 +112,7 @@ impl Env {
             let text = script::describe(encoded.0, &encoded.1);
             TimelineEvent::RequestSent { client, call: number, member, text }
         });
-        self.send_call(now, member, call, encoded, None, timeout);
+        self.send_call(now, member, call, encoded, self.certificate(), timeout);
     }
 
     /// Sends `answer` to the client of `call`.

@@ -4,6 +4,8 @@
 //! `quorate-sim --seeds A..B --require-situations` fails if a situation occurs in fewer than one of 20 seeds. To add a
 //! situation, add a line to the table. Either name a counter of [`Totals`] there, or call [`Situations::note`].
 
+mod features;
+
 use super::totals::Totals;
 use crate::devices::time::Nanos;
 
@@ -43,131 +45,79 @@ macro_rules! situations {
 }
 
 situations! {
-LeaderChange "the leader changes" = leader_changes,
-UnknownOutcome "an operation has an unknown outcome" = unknown,
-SnapshotInstall "a member installs a snapshot" = snapshot_installs,
-Readmission "a member is readmitted" = readmissions,
-Addition "a member is added" = members_added,
-Promotion "a learner is promoted" = learners_promoted,
-Removal "a member is removed" = members_removed,
-LeaseExpiry "a lease expires" = leases_expired,
-LockHandover "a lock passes to another holder" = locks.handovers,
-RefusedFencedWrite "a fenced write is refused" = locks.fenced_writes_refused,
-CacheHit "the proxy answers from its cache" = proxy.cache_hits,
-DiskRefusal "a write is refused for lack of disk space",
-SteppedAside "a member steps aside for lack of disk space",
-FinishedBackup "a backup finishes on a small disk",
-CanceledBackup "a backup is canceled for lack of disk space",
-Conversion "a member converts its tables",
-ArchiveUpload "an archiver uploads an object",
-ArchiveTakeover "a new leader continues the archive",
-ArchiveRestore "a state is restored from the archive",
-Handover "a slow leader hands over",
-RecoveryAfterHandover "a member leads again after its handover",
-FailoverDuringOutage "failover clients meet an outage",
-AbandonedAttempt "a failover client abandons an attempt",
-Login "a client logs in" = audit.logins,
-QuotaAlarm "the quota raises an alarm",
-AutomaticCompaction "the leader compacts automatically" = auto_compactions,
-ControllerList "a controller lists its objects" = caches.lists,
-ProxiedWatch "a watcher is created through the proxy" = proxy.watchers_created,
-Exclusion "a damaged member is excluded",
-V2Write "a v2 write is applied",
-BudgetWait "a call waits for the memory budget",
-TightMemory "a copy of a member's index would not fit",
-MemoryShortage "a member lacks the memory for its index",
-DiskShortage "a member is short of disk space",
-Volunteering "a member with a priority follows a lower one",
-ThinUplink "a frame waits for a thin uplink",
-UnrepeatedWrite "a failover client's write has an unknown outcome",
+    LeaderChange "the leader changes" = leader_changes,
+    UnknownOutcome "an operation has an unknown outcome" = unknown,
+    SnapshotInstall "a member installs a snapshot" = snapshot_installs,
+    Readmission "a member is readmitted" = readmissions,
+    Addition "a member is added" = members_added,
+    Promotion "a learner is promoted" = learners_promoted,
+    Removal "a member is removed" = members_removed,
+    LeaseExpiry "a lease expires" = leases_expired,
+    LockHandover "a lock passes to another holder" = locks.handovers,
+    RefusedFencedWrite "a fenced write is refused" = locks.fenced_writes_refused,
+    CacheHit "the proxy answers from its cache" = proxy.cache_hits,
+    DiskRefusal "a write is refused for lack of disk space",
+    SteppedAside "a member steps aside for lack of disk space",
+    FinishedBackup "a backup finishes on a small disk",
+    CanceledBackup "a backup is canceled for lack of disk space",
+    Conversion "a member converts its tables",
+    ArchiveUpload "an archiver uploads an object",
+    ArchiveTakeover "a new leader continues the archive",
+    ArchiveRestore "a state is restored from the archive",
+    Handover "a slow leader hands over",
+    RecoveryAfterHandover "a member leads again after its handover",
+    FailoverDuringOutage "failover clients meet an outage",
+    AbandonedAttempt "a failover client abandons an attempt",
+    Login "a client logs in" = audit.logins,
+    QuotaAlarm "the quota raises an alarm",
+    AutomaticCompaction "the leader compacts automatically" = auto_compactions,
+    ControllerList "a controller lists its objects" = caches.lists,
+    ProxiedWatch "a watcher is created through the proxy" = proxy.watchers_created,
+    Exclusion "a damaged member is excluded",
+    V2Write "a v2 write is applied",
+    BudgetWait "a call waits for the memory budget",
+    TightMemory "a copy of a member's index would not fit",
+    MemoryShortage "a member lacks the memory for its index",
+    DiskShortage "a member is short of disk space",
+    Volunteering "a member with a priority follows a lower one",
+    ThinUplink "a frame waits for a thin uplink",
+    UnrepeatedWrite "a failover client's write has an unknown outcome",
 
-// The effects of faults. `nemesis/effects.rs` assigns them to the kinds of fault.
-Kill "kill: a process dies",
-Upgrade "upgrade: a build is replaced" = upgrades,
-Power "power: a running member loses power",
-Blackout "blackout: running members lose power",
-Wipe "wipe: a disk is lost" = wipes,
-LogBitRot "log-bit-rot: a log is damaged" = logs_with_bit_rot,
-Divergence "divergence: a state diverges" = divergences,
-StateBitRot "state-bit-rot: a scrub reports damage" = states_with_bit_rot,
-LoseState "lose-state: a state is lost" = states_lost,
-Pause "pause: an event is delayed",
-Partition "partition: a frame is dropped",
-Cut "cut: a frame is dropped",
-Loss "lossy-links: a frame is lost",
-Duplication "lossy-links: a frame is duplicated",
-Reordering "lossy-links: a frame can be overtaken",
-Throttle "throttle: a frame is delayed or dropped",
-SlowDisk "slow-disk: a sync is delayed",
-DiskStall "disk-stall: a sync is delayed",
-SlowApply "slow-apply: a batch is delayed",
-FailedSync "fail-sync: a sync fails",
-FailedWrite "fail-write: a write fails",
-FailedRead "fail-read: a read fails",
-DiskFull "disk-full: a write fails",
-CrashPoint "crash-point: a process dies in an operation",
-ClockRate "clock-rate: the timers of a process move",
-WallClock "wall-clock: the v2 API reads a changed clock",
-DisruptedLeader "disrupt-leaders: a leader gets a fault",
-IsolatedLeader "isolate-leaders: a leader is isolated",
-DisruptedTransition "disrupt-transitions: a member gets a fault",
-Transfer "transfer: another member leads",
-Straggler "straggler: a majority is healed alone",
+    // The effects of faults. `nemesis/effects.rs` assigns them to the kinds of fault.
+    Kill "kill: a process dies",
+    Upgrade "upgrade: a build is replaced" = upgrades,
+    Power "power: a running member loses power",
+    Blackout "blackout: running members lose power",
+    Wipe "wipe: a disk is lost" = wipes,
+    LogBitRot "log-bit-rot: a log is damaged" = logs_with_bit_rot,
+    Divergence "divergence: a state diverges" = divergences,
+    StateBitRot "state-bit-rot: a scrub reports damage" = states_with_bit_rot,
+    LoseState "lose-state: a state is lost" = states_lost,
+    Pause "pause: an event is delayed",
+    Partition "partition: a frame is dropped",
+    Cut "cut: a frame is dropped",
+    Loss "lossy-links: a frame is lost",
+    Duplication "lossy-links: a frame is duplicated",
+    Reordering "lossy-links: a frame can be overtaken",
+    Throttle "throttle: a frame is delayed or dropped",
+    SlowDisk "slow-disk: a sync is delayed",
+    DiskStall "disk-stall: a sync is delayed",
+    SlowApply "slow-apply: a batch is delayed",
+    FailedSync "fail-sync: a sync fails",
+    FailedWrite "fail-write: a write fails",
+    FailedRead "fail-read: a read fails",
+    DiskFull "disk-full: a write fails",
+    CrashPoint "crash-point: a process dies in an operation",
+    ClockRate "clock-rate: the timers of a process move",
+    WallClock "wall-clock: the v2 API reads a changed clock",
+    DisruptedLeader "disrupt-leaders: a leader gets a fault",
+    IsolatedLeader "isolate-leaders: a leader is isolated",
+    DisruptedTransition "disrupt-transitions: a member gets a fault",
+    Transfer "transfer: another member leads",
+    Straggler "straggler: a majority is healed alone",
 
-FollowerFromDisk "a leader reads entries from its disk for a follower",
-ApplierFromDisk "a member reads entries from its disk to apply them",
-}
-
-/// The situations that show that a feature was active, and not merely enabled. Many bugs need two features at once.
-const FEATURES: &[Situation] = {
-    use Situation::*;
-    &[
-        Login,
-        QuotaAlarm,
-        AutomaticCompaction,
-        LockHandover,
-        ControllerList,
-        ProxiedWatch,
-        V2Write,
-        LeaseExpiry,
-        ArchiveUpload,
-        Addition,
-        SnapshotInstall,
-        Readmission,
-        Exclusion,
-        Upgrade,
-        BudgetWait,
-        TightMemory,
-        DiskShortage,
-        Volunteering,
-        ThinUplink,
-        AbandonedAttempt,
-    ]
-};
-
-impl Situation {
-    /// Returns the pairs of features that can be active in one run.
-    pub fn pairs() -> impl Iterator<Item = [Self; 2]> {
-        let with_later =
-            |(position, one): (usize, &'static Self)| FEATURES[position + 1..].iter().map(|other| [*one, *other]);
-        FEATURES
-            .iter()
-            .enumerate()
-            .flat_map(with_later)
-            .filter(|[one, other]| !one.excludes(*other) && !other.excludes(*one))
-    }
-
-    /// Whether the draws keep this feature from `other`. `docs/internals/simulator.md` lists these combinations.
-    fn excludes(self, other: Self) -> bool {
-        use Situation::*;
-        match self {
-            Login => matches!(other, LockHandover | ControllerList | Addition | AbandonedAttempt | Exclusion),
-            QuotaAlarm => matches!(other, LockHandover | ControllerList | Exclusion | DiskShortage),
-            DiskShortage => matches!(other, LockHandover | ControllerList | Exclusion),
-            AutomaticCompaction => other == Exclusion,
-            _ => false,
-        }
-    }
+    FollowerFromDisk "a leader reads entries from its disk for a follower",
+    ApplierFromDisk "a member reads entries from its disk to apply them",
 }
 
 /// The situations that a run has reached so far.

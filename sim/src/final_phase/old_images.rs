@@ -106,7 +106,7 @@ impl OldImages {
     fn put_back(&mut self, env: &mut Env, oracles: &mut Oracles, now: Nanos, mut images: Vec<Image>, rng: &mut Rng) {
         let mut followers = oracles.probe_targets(env);
         followers.retain(|member| Some(*member) != env.leader());
-        if followers.is_empty() || !env.may_damage_states() || env.is_embedded {
+        if followers.is_empty() || env.is_embedded {
             return;
         }
         let member = pick(rng, &followers);

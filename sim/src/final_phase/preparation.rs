@@ -100,6 +100,9 @@ impl ProbePreparation {
         }
 
         let says = |error: Error| matches!(&answer, Some(Err(CallError::Status(status))) if *status == error.into());
+        // Stay on a member that has answered a login. Otherwise the logins could take up the turns of all members that serve.
+        let is_login = matches!(task, Task::Background(BackgroundTask::Login { .. }));
+        self.tries -= usize::from(is_login && (matches!(answer, Some(Ok(_))) || says(Error::AuthNotEnabled)));
         match (&task, &answer) {
             (Task::Background(BackgroundTask::Login { .. }), Some(Ok(bytes))) => {
                 let reply: pb::AuthenticateResponse = wire::message(bytes.clone());

@@ -67,18 +67,7 @@ pub fn run(seed: u64, has_log: bool) -> Report {
 /// Runs `seed`, and returns the full report, the cluster's setup and the descriptions of the faults.
 #[must_use]
 pub fn run_recorded(seed: u64, recording: Recording) -> (super::report::Report, Setup, Vec<String>) {
-    // Consecutive seeds take turns, so that every short range has all scenarios. Add a new one to `SCENARIO_SEEDS` too.
-    let (scenario, sizes): (fn(&mut Bench) -> Verdict, &[usize]) = match seed % 8 {
-        0 => (lasting_faults::equally_slow, &[1, 2, 3, 3, 5]),
-        1 => (slow_links::catch_up, &[3]),
-        2 => (slow_links::large_writes, &[2, 3]),
-        3 if seed % 16 == 11 => (dead_connections::behind_firewall, &[3, 5, 7]),
-        3 => (black_hole::around_leader, &[3, 3, 5]),
-        4 => (small_memory::outgrown, &[3, 3, 5]),
-        5 => (small_disk::rebuilt, &[3, 3, 5]),
-        6 => (lasting_faults::faulty_minority, &[3, 3, 3, 4, 5, 5, 7]),
-        _ => (placement::ALL[(seed / 8 % placement::ALL.len() as u64) as usize], &[3, 5, 5, 7]),
-    };
+    let (scenario, sizes) = scenario_of(seed);
     on_own_thread(move || {
         let mut bench = Bench::new(seed, sizes, recording);
         let verdict = catch_panic(|| {
@@ -88,4 +77,35 @@ pub fn run_recorded(seed: u64, recording: Recording) -> (super::report::Report, 
         let setup = Setup::clone(&bench.world.env.setup);
         (super::run::report(bench.world, verdict), setup, bench.faults)
     })
+}
+
+/// Returns the scenario of `seed` and the sizes of its clusters. Consecutive seeds take turns, so that every short range has
+/// all scenarios.
+fn scenario_of(seed: u64) -> (fn(&mut Bench) -> Verdict, &'static [usize]) {
+    match seed % 8 {
+        0 => (lasting_faults::equally_slow, &[1, 2, 3, 3, 5]),
+        1 => (slow_links::catch_up, &[3]),
+        2 => (slow_links::large_writes, &[2, 3]),
+        3 if seed % 16 == 11 => (dead_connections::behind_firewall, &[3, 5, 7]),
+        3 => (black_hole::around_leader, &[3, 3, 5]),
+        4 => (small_memory::outgrown, &[3, 3, 5]),
+        5 => (small_disk::rebuilt, &[3, 3, 5]),
+        6 => (lasting_faults::faulty_minority, &[3, 3, 3, 4, 5, 5, 7]),
+        _ => (placement::ALL[(seed / 8 % placement::ALL.len() as u64) as usize], &[3, 5, 5, 7]),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn the_listed_seeds_run_each_scenario_once() {
+        let address = |seed| scenario_of(seed).0 as usize;
+        let all = BTreeSet::from_iter((0..2 * SCENARIO_PERIOD).map(address));
+        assert_eq!(BTreeSet::from(SCENARIO_SEEDS.map(address)), all);
+        assert_eq!(SCENARIO_SEEDS.len(), all.len());
+    }
 }

@@ -45,7 +45,6 @@ pub(crate) fn diverge(env: &mut Env, oracles: &Oracles, member: usize) -> bool {
         && others_are_reliable
         && is_normal
         && voters.len() >= 3
-        && env.may_damage_states()
         && !is_shrinking(oracles)
         && may_lose_disk(env, &oracles.membership, member)
     {
@@ -76,7 +75,7 @@ pub(crate) fn rot_state(env: &mut Env, oracles: &Oracles, now: Nanos, member: us
         let found = env.machines.iter().filter(|machine| machine.damage.has_bit_rot).count();
         env.machines.len() >= 3 && env.machines.iter().all(remembers) && found < 2
     };
-    if !others_suffice || !env.may_damage_states() {
+    if !others_suffice {
         return false;
     }
     let machine = &mut env.machines[member];
@@ -105,7 +104,7 @@ pub(crate) fn lose_state(env: &mut Env, oracles: &Oracles, now: Nanos, member: u
 pub(crate) fn may_lose_state(env: &Env, oracles: &Oracles, member: usize) -> Option<LogIndex> {
     let machine = &env.machines[member];
     let raft = machine.process.as_ref()?.replica().raft();
-    if !machine.is_sound() || !env.may_damage_states() || is_shrinking(oracles) {
+    if !machine.is_sound() || is_shrinking(oracles) {
         return None;
     }
     if env.setup.churn.is_some() {

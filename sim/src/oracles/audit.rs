@@ -31,6 +31,7 @@ use crate::plan::wire;
 use crate::plan::workload::Token;
 use crate::plan::workload::background_task::BackgroundTask;
 use crate::plan::workload::client::ClientRequest;
+use crate::plan::workload::credentials::{ROOT, ROOT_CERTIFICATE};
 
 /// A call that was not answered yet.
 #[derive(Clone, Debug)]
@@ -229,6 +230,7 @@ impl Audit {
         let session = token.as_ref().map(|token| reference.session(token).filter(|session| session.is_open(*applied)));
         let expected = match session {
             _ if !monitor.enabled => Ok(()),
+            _ if token.as_deref() == Some(ROOT_CERTIFICATE) => monitor.authorize(Some(ROOT), Access::Read(range)),
             Some(None) => Err(Error::InvalidAuthToken),
             Some(Some(session)) => monitor.authorize(Some(&session.user), Access::Read(range)),
             None => monitor.authorize(None, Access::Read(range)),

@@ -186,10 +186,11 @@ impl Oracles {
             match item {
                 Committed::Entries(term, entries) => {
                     self.consensus.check_commit(member, term, &entries)?;
-                    self.membership.check_commit(&entries)?;
                     self.level.check_commit(&entries)?;
                     self.level.check_requested()?;
                     self.check_committed_entries(env, now, &entries)?;
+                    let denied = self.reference.as_ref().map(|reference| &reference.denied_changes);
+                    self.membership.check_commit_except(&entries, denied)?;
                 }
                 Committed::Snapshot(index) => self.consensus.check_snapshot_install(member, index)?,
             }

@@ -51,7 +51,7 @@ pub struct Membership {
     removed: BTreeSet<NodeId>,
     /// The origins of commands that were applied: each takes effect once.
     origins: BTreeSet<Origin>,
-    /// Authentication may deny changes. The rules here do not cover that, so most checks are off.
+    /// Authentication may deny changes, and no reference model reports which. Most checks are then off.
     has_auth: bool,
     next: LogIndex,
     /// The committed configurations; ascending.
@@ -122,6 +122,11 @@ impl Membership {
     /// # Errors
     /// A configuration is not a valid successor of the previous one, or was not committed by its own voters.
     pub fn check_commit(&mut self, entries: &[Entry]) -> Verdict {
+        self.check_commit_except(entries, None)
+    }
+
+    /// Does the work of [`Self::check_commit`]. `denied` has the changes that authentication denies, if they are known.
+    pub(crate) fn check_commit_except(&mut self, entries: &[Entry], denied: Option<&BTreeSet<LogIndex>>) -> Verdict {
         for entry in entries {
             if entry.index != self.next {
                 continue;
@@ -131,7 +136,7 @@ impl Membership {
                 Payload::Config(config) => self.check_configuration((entry.index, entry.term), config)?,
                 Payload::Command(command) => {
                     let proposal: Proposal = codec::decode(command.0.clone()).expect("the store can decode it, too");
-                    self.apply(entry.index, proposal)?;
+                    self.apply(entry.index, proposal, denied)?;
                 }
                 Payload::Empty => {}
             }
@@ -164,11 +169,11 @@ impl Membership {
         voters.iter().filter_map(log).filter(|log| log.holds(index, Some(term))).count()
     }
 
-    fn apply(&mut self, index: LogIndex, proposal: Proposal) -> Verdict {
+    fn apply(&mut self, index: LogIndex, proposal: Proposal, denied: Option<&BTreeSet<LogIndex>>) -> Verdict {
         let Proposal { provenance, operation: Operation::V3(command), .. } = proposal else {
             return Ok(());
         };
-        if matches!(command, Command::Auth(_)) {
+        if matches!(command, Command::Auth(_)) && denied.is_none() {
             self.has_auth = true;
         }
         if !matches!(command, Command::Members(_) | Command::Publish(_)) || !self.origins.insert(provenance.into()) {
@@ -176,6 +181,7 @@ impl Membership {
         }
         let mut records = self.latest().clone();
         match command {
+            _ if denied.is_some_and(|denied| denied.contains(&index)) => {}
             Command::Members(change) => {
                 if let MemberChange::Promote { id, .. } = &change
                     && records.get(id).is_some_and(|member| member.is_learner)

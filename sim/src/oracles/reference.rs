@@ -100,6 +100,8 @@ pub struct Reference {
     pub lifetimes: Lifetimes,
     /// The entries that raise a NOSPACE alarm, and the member that each names.
     no_space_alarms: Vec<(LogIndex, NodeId)>,
+    /// The changes of the membership that authentication has denied.
+    pub(crate) denied_changes: BTreeSet<LogIndex>,
     deduplication: Deduplication,
     /// The state before the first entry. Any member may start without a state.
     empty: State,
@@ -155,6 +157,7 @@ impl Reference {
             v2: V2::default(),
             lifetimes: Lifetimes::default(),
             no_space_alarms: Vec::new(),
+            denied_changes: BTreeSet::new(),
             deduplication: Deduplication::default(),
             empty: empty.clone(),
             states: Sequence::of(0, empty),
@@ -351,7 +354,10 @@ impl Reference {
 
     fn execute(&mut self, author: &Author, command: &Command, at: LogIndex) -> Result {
         let attached = |lease| self.model.kv().attached(lease).cloned().collect();
-        self.monitor.check(author, command, &attached).inspect_err(|_| self.denied += 1)?;
+        self.monitor.check(author, command, &attached).inspect_err(|_| {
+            self.denied += 1;
+            self.denied_changes.extend(matches!(command, Command::Members(_)).then_some(at));
+        })?;
         let alarms = &self.alarms;
         if is_stopped_by_corrupt(command) && alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
             self.stopped += 1;

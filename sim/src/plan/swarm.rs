@@ -82,6 +82,12 @@ pub(crate) fn named_stream(seed: u64, name: &str) -> Rng {
     name.bytes().fold(stream(seed, Stream::Drill, 1_001), |rng, byte| rng.split(byte.into()))
 }
 
+/// Returns whether `seed` has a rare `feature` in addition to those that it draws. One seed in eight is *crowded*, and has
+/// half of these features, because they would otherwise seldom meet.
+fn is_crowded_with(seed: u64, feature: &str) -> bool {
+    named_stream(seed, "crowded").chance(1, 8) && named_stream(seed, feature).chance(1, 2)
+}
+
 /// Maximum number of machines: links are numbered with three bits for each end.
 pub const MACHINES_MAX: usize = 8;
 
@@ -337,7 +343,7 @@ impl Setup {
             policies.quota_bytes = Some(mode::SMALL_DISKS_QUOTA_BYTES);
             policies.uses_reference = true;
         }
-        let (churn, more_clocks) = draw::churn(seed, members, &policies);
+        let (churn, more_clocks) = draw::churn(seed, members);
         let supported = draw::supported_classes(members, churn.as_ref(), &policies);
         let classes = choices.faults.unwrap_or(draw::classes(rng, seed, churn.as_ref())).intersection(supported);
         let election = pick(rng, &[(1, 100), (2, 300), (2, 1_000), (1, 2_000)]) * MILLI;

@@ -132,7 +132,7 @@ impl Endpoints {
     pub(super) fn send(&mut self, context: &mut Context<'_>, link: Link, request: RequestKind) -> u64 {
         let (now, client, call) = (context.now, self.client, self.calls_sent + 1);
         let request = context.oracles.invoke_request(now, client, request);
-        context.oracles.audit.observe_request(now, client, call, &request, None);
+        context.oracles.audit.observe_request(now, client, call, &request, context.env.certificate().as_ref());
         let (member, timeout) = (self.member(link), PROBE_TIMEOUT.as_secs() * SECOND);
         context.env.send_and_note(now, CallId { client, call }, member, encode_request(&request), timeout);
         self.in_flight.insert(call, (request, now));

@@ -82,7 +82,7 @@ impl Watch {
             env.events.push(
                 at,
                 queue::client(link, 0),
-                Event::Subscribe { member, subscription, token: None, requests },
+                Event::Subscribe { member, subscription, token: env.certificate(), requests },
             );
             self.attempt = Some(attempt);
         }

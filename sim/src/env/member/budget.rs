@@ -118,7 +118,7 @@ impl SimBudget {
     pub(super) fn queued(&mut self, id: StreamId, response: &Response) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         let charge = stream.backlog.take(response);
-        let needed = response.bytes().min(self.budget.limits().capacity(Lane::LargeReplies));
+        let needed = response.bytes().min(self.budget.current_limits().capacity(Lane::LargeReplies));
         if !response.events.is_empty() && charge.as_ref().is_none_or(|charge| charge.bytes() < needed) {
             self.violation = Some(format!("queues {needed} bytes of events with the charge {charge:?}"));
         }
@@ -150,20 +150,34 @@ impl SimBudget {
     }
 }
 
+/// Returns the limits of a budget of `bytes`, and the commands between two flushes that suit them.
+fn tiny_limits(bytes: u64) -> (Limits, u64) {
+    // The process has so little memory that its limit for requests equals the budget.
+    let ample = Limits::new(bytes);
+    let scale = |full_bytes: u64| full_bytes * bytes / ample.request_bytes;
+    let mut limits = Limits::scaled(bytes, scale);
+    // A call that the budget refuses is answered outside it, which must not get its client evicted.
+    (limits.small_bytes, limits.free_bytes, limits.free_bytes_max) = (200, 1_000, ample.free_bytes_max);
+    (limits.stall_timeout, limits.block_timeout) = (Duration::from_millis(100), Duration::from_millis(400));
+    (limits, scale(applier::FLUSH_BYTES))
+}
+
 impl Process {
+    /// Halves the budget if the process has lost memory, and restores it otherwise.
+    pub(super) fn resize_budget(&mut self, has_shrunk: bool) {
+        let Some(budget) = &self.budget else { return };
+        let (limits, flush_bytes) = tiny_limits(budget.setup.bytes / if has_shrunk { 2 } else { 1 });
+        budget.budget.resize(&limits);
+        self.sizer.tiny_budget = Some((limits, flush_bytes));
+    }
+
     /// Gives the process a memory budget. Call this before it serves a client.
     #[must_use]
     pub fn with_budget(mut self, setup: BudgetSetup) -> Self {
-        // The process has so little memory that its limit for requests equals the budget.
-        let ample = Limits::new(setup.bytes);
-        let scale = |full_bytes: u64| full_bytes * setup.bytes / ample.request_bytes;
-        let mut limits = Limits::scaled(setup.bytes, scale);
-        // A call that the budget refuses is answered outside it, which must not get its client evicted.
-        (limits.small_bytes, limits.free_bytes, limits.free_bytes_max) = (200, 1_000, ample.free_bytes_max);
-        (limits.stall_timeout, limits.block_timeout) = (Duration::from_millis(100), Duration::from_millis(400));
+        let (limits, flush_bytes) = tiny_limits(setup.bytes);
         let budget = Budget::new(limits);
         let backlogs = Backlogs::new(budget.clone());
-        self.sizer.tiny_budget = Some((limits, scale(applier::FLUSH_BYTES)));
+        self.sizer.tiny_budget = Some((limits, flush_bytes));
         self.applier.resize(&self.sizer.sizes());
         self.applier = self.applier.limiting_watches(backlogs.clone());
         self.budget = Some(Box::new(SimBudget {
@@ -284,7 +298,8 @@ impl Process {
 
     /// Checks that a read that was refused as too large cannot be built within the whole budget, and answers it.
     fn check_too_large(&mut self, now: Instant, token: Option<&Token>, call: Box<dyn AnyCall>) -> Replied {
-        let bytes_max = self.budget.as_ref().expect("it refused the call").budget.limits().reply_bytes_max(COPIES);
+        let bytes_max =
+            self.budget.as_ref().expect("it refused the call").budget.current_limits().reply_bytes_max(COPIES);
         let attempt = call.try_reply(&self.server_state(), &|| self.author(token, now), &mut Allowance::new(bytes_max));
         match attempt {
             Ok(Attempt::Short(_, call)) => self.reply_outside_budget(now, token, call),

@@ -8,7 +8,7 @@ use quorate_core::error::Error;
 use quorate_core::replica::io::{Request, Response};
 use quorate_core::{Instant, RequestId, Revision, Term, replica};
 use quorate_member::rpc;
-use quorate_member::service::authorization::session_author;
+use quorate_member::service::authorization::{certificate_author, session_author};
 use quorate_member::service::call;
 use quorate_member::service::io::{Event, Step};
 use quorate_member::status::Status;
@@ -18,6 +18,7 @@ use super::{Actions, CallId, Process};
 use crate::devices::trace::Digest;
 use crate::plan::call::{AnyCall, Rpc, decoder};
 use crate::plan::workload::Token;
+use crate::plan::workload::credentials::{ROOT, ROOT_CERTIFICATE};
 
 /// A call under way.
 pub(super) struct ActiveCall {
@@ -240,7 +241,11 @@ impl Process {
 
     /// The owner of `token`.
     pub(super) fn author(&self, token: Option<&Token>, now: Instant) -> Result<Author, Error> {
-        token.map_or(Ok(Author::Nobody), |token| session_author(token, &self.published, now))
+        match token.map(|token| &**token) {
+            None => Ok(Author::Nobody),
+            Some(ROOT_CERTIFICATE) => Ok(certificate_author(ROOT, self.published.view.auth())),
+            Some(token) => session_author(token, &self.published, now),
+        }
     }
 }
 

@@ -38,19 +38,23 @@ pub(super) struct Sizer {
     /// The limits of the run's tiny memory budget, with the commands between two flushes that suit them.
     pub(super) tiny_budget: Option<(budget::Limits, u64)>,
     memory: Memory,
+    /// The limits that follow from `memory`. They are needed at every tick.
+    limits: memory::Limits,
 }
 
 impl Sizer {
     pub(super) fn new(knobs: &Knobs, memory: Memory, rng: &mut Rng) -> Self {
         let small_bytes = one_of(rng, &[250, 1_000, 8 << 20, 8 << 20]);
         let pass_bytes = small_bytes * one_of(rng, &[4, 64]);
-        Self {
+        let sizer = Self {
             knobs: *knobs,
             revisions: RevisionLimits { small_bytes, pass_bytes, response_bytes: u64::MAX },
             always_unloads: rng.chance(3, 4),
             tiny_budget: None,
             memory,
-        }
+            limits: memory::Limits::new(u64::MAX),
+        };
+        Self { limits: sizer.sizes().memory, ..sizer }
     }
 
     pub(super) fn sizes(&self) -> Sizes {
@@ -103,17 +107,19 @@ impl Sizer {
 impl Process {
     /// Resizes the process if its `memory` has changed, and reports the size of its index to the driver.
     pub(crate) fn follow_memory(&mut self, memory: Memory) {
-        let has_changed = std::mem::replace(&mut self.sizer.memory, memory) != memory;
-        let sizes = self.sizer.sizes();
-        if has_changed {
+        let before = std::mem::replace(&mut self.sizer.memory, memory);
+        if before != memory {
+            self.resize_budget(memory.bytes.unwrap_or(u64::MAX) < before.bytes.unwrap_or(u64::MAX));
+            let sizes = self.sizer.sizes();
+            self.sizer.limits = sizes.memory;
             self.applier.resize(&sizes);
             self.events.push(Event::Input(Input::LogMemoryChanged(sizes.log_memory_bytes)));
         }
-        self.events.push(Event::Input(Input::IndexMeasured(sizes.memory.index_usage(&self.published.view))));
+        self.events.push(Event::Input(Input::IndexMeasured(self.sizer.limits.index_usage(&self.published.view))));
     }
 
     /// Whether a copy of the index would not fit in the memory, so that the applier limits its batches.
     pub(crate) fn has_tight_memory(&self) -> bool {
-        self.published.view.index_bytes() > self.sizer.sizes().memory.index_bytes / 2
+        self.published.view.index_bytes() > self.sizer.limits.index_bytes / 2
     }
 }

@@ -1,5 +1,7 @@
 //! Checks that an answer is justified by at least one of the states that the member may have had during the call.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::auth::Author;
@@ -18,6 +20,7 @@ use crate::plan::wire;
 use crate::plan::workload::Token;
 use crate::plan::workload::background_task::{BackgroundTask, alarmed, listed, wire_permission};
 use crate::plan::workload::client::ClientRequest;
+use crate::plan::workload::credentials::{ROOT, ROOT_CERTIFICATE};
 
 /// The range of states from which a call may have been answered. Each check returns the reason why an answer is wrong,
 /// and `audit.rs` adds the call's details to make a violation.
@@ -202,7 +205,7 @@ impl Window<'_> {
                 // Clients see an exclusion as a CORRUPT alarm.
                 let shown =
                     |it: &Alarm| if it.excluded().is_some() { Alarm { kind: AlarmKind::Corrupt, ..*it } } else { *it };
-                let is_right = named_alarms(bytes).into_iter().eq(alarms.iter().map(shown));
+                let is_right = named_alarms(bytes).into_iter().eq(BTreeSet::from_iter(alarms.iter().map(shown)));
                 if is_right { Ok(()) } else { Err(format!("the log implies {alarms:?}")) }
             }
             BackgroundTask::Leases => {
@@ -261,12 +264,16 @@ impl Window<'_> {
         })
     }
 
+    /// Whether the state after `at` accepts `token`. A certificate needs no session.
     pub(super) fn session_at(&self, token: &Token, at: LogIndex) -> bool {
-        self.reference.session(token).is_some_and(|session| session.is_open(at))
+        **token == *ROOT_CERTIFICATE || self.reference.session(token).is_some_and(|session| session.is_open(at))
     }
 
     fn user(&self) -> Option<&str> {
-        Some(&self.reference.session(self.call.token.as_ref()?)?.user)
+        match self.call.token.as_deref()? {
+            ROOT_CERTIFICATE => Some(ROOT),
+            token => Some(&self.reference.session(token)?.user),
+        }
     }
 
     fn permits(&self, monitor: &Monitor, command: &Command, at: LogIndex) -> Result<(), Error> {

@@ -1,6 +1,6 @@
 //! The memory budget of a run: whether members have one, its size, and how slowly clients read.
 
-use super::{Setup, Stream, pick, stream};
+use super::{Setup, Stream, is_crowded_with, pick, stream};
 use crate::devices::time::{MILLI, Nanos, SECOND};
 
 /// The settings of a tiny memory budget.
@@ -15,13 +15,14 @@ pub struct BudgetSetup {
 }
 
 impl Setup {
-    /// The members' memory budget, in a fifth of all seeds.
+    /// The members' memory budget, in a quarter of all seeds.
     #[must_use]
     pub fn budget(&self) -> Option<BudgetSetup> {
         let rng = &mut stream(self.seed, Stream::Setup, 3_000);
         // The few and small replies of a short run fill only a smaller budget, and only if clients read them more slowly.
         let scarcity = if self.duration < 20 * SECOND { 4 } else { 1 };
-        (rng.chance(1, 5) && !self.skips_fsync()).then(|| BudgetSetup {
+        let is_drawn = rng.chance(1, 5) || is_crowded_with(self.seed, "budget");
+        (is_drawn && !self.skips_fsync()).then(|| BudgetSetup {
             bytes: pick(rng, &[(1, 4_000), (2, 16_000), (1, 100_000 / scarcity)]) / scarcity,
             read_time: pick(rng, &[(2, 1), (1, 10)]) * scarcity * scarcity * MILLI,
             unread_per_mille: pick(rng, &[(1, 0), (2, 5), (1, 30)]) * scarcity,

@@ -4,7 +4,7 @@ use quorate_core::rng::Rng;
 use quorate_member::applier::Slices;
 
 use super::policies::Policies;
-use super::{Churn, Classes, Contest, ControlPlane, Knobs, MACHINES_MAX, Mix, Setup, Stream, stream};
+use super::{Churn, Classes, Contest, ControlPlane, Knobs, MACHINES_MAX, Mix, Setup, Stream, is_crowded_with, stream};
 use crate::devices::clock::DRIFT_PPM_MAX;
 use crate::devices::network::{LinkSelector, Quality};
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
@@ -27,10 +27,9 @@ pub(super) fn ppm(rng: &mut Rng) -> i64 {
 }
 
 /// How the membership changes, in a third of the seeds; and the clocks of the additional machines.
-pub(super) fn churn(seed: u64, members: usize, policies: &Policies) -> (Option<Churn>, Vec<(u64, i64)>) {
+pub(super) fn churn(seed: u64, members: usize) -> (Option<Churn>, Vec<(u64, i64)>) {
     let rng = &mut stream(seed, Stream::Churn, 0);
-    // Administrators do not log in, so with authentication all their requests would be denied.
-    if !rng.chance(1, 3) || policies.auth {
+    if !rng.chance(1, 3) {
         return (None, Vec::new());
     }
     let churn = Churn {
@@ -43,8 +42,8 @@ pub(super) fn churn(seed: u64, members: usize, policies: &Policies) -> (Option<C
     (Some(churn), (members..churn.machines).map(|_| (rng.below(1_000 * SECOND), ppm(rng))).collect())
 }
 
-/// Clients that contend. There are none with authentication, which would deny their requests, nor with a quota: the
-/// operator frees space by deleting keys, and only contenders may delete theirs.
+/// Clients that contend. There are none with a quota, because the operator frees space by deleting keys, and only
+/// contenders may delete theirs. They are rarer with users, because they leave no room for the operator's CORRUPT alarms.
 pub(super) fn contest(seed: u64, policies: &Policies) -> Option<Contest> {
     let rng = &mut stream(seed, Stream::Contender, 1_000);
     let contest = Contest {
@@ -52,12 +51,11 @@ pub(super) fn contest(seed: u64, policies: &Policies) -> Option<Contest> {
         is_election: rng.chance(1, 2),
         pause: pick(rng, &[(2, 2), (2, 10), (1, 60)]) * MILLI,
     };
-    let is_drawn = rng.chance(2, 3) && !policies.auth && policies.quota_bytes.is_none();
+    let is_drawn = rng.chance(if policies.auth { 1 } else { 2 }, 3) && policies.quota_bytes.is_none();
     is_drawn.then_some(contest)
 }
 
-/// The control plane, in a fifth of all runs. There is none with authentication or a quota, for the same reasons as in
-/// [`contest`].
+/// The control plane, in a quarter of all runs. There is none with a quota, for the same reason as in [`contest`].
 pub(super) fn control_plane(seed: u64, policies: &Policies) -> Option<ControlPlane> {
     let rng = &mut stream(seed, Stream::Controller, 1_000);
     let plane = ControlPlane {
@@ -67,17 +65,15 @@ pub(super) fn control_plane(seed: u64, policies: &Policies) -> Option<ControlPla
         pause: pick(rng, &[(1, 10), (3, 30), (1, 200)]) * MILLI,
         compaction: pick(rng, &[(1, 300), (2, 2_000), (2, 8_000)]) * MILLI,
     };
-    let is_drawn = rng.chance(1, 3) && !policies.auth && policies.quota_bytes.is_none();
+    let is_drawn = rng.chance(1, 3) && policies.quota_bytes.is_none();
     is_drawn.then_some(plane)
 }
 
 /// Returns the fault classes that a cluster with `members` initial members and this workload can have.
 pub(super) fn supported_classes(members: usize, churn: Option<&Churn>, policies: &Policies) -> Classes {
-    // The operator's oracles do not know the alarms that members raise and clear by themselves.
-    let allows_damage = !policies.has_operator();
     // Rebuilding a member needs a majority of other members. Without one, the cluster could make no further changes.
     let is_static = members >= 3 && churn.is_none();
-    let can_rebuild = allows_damage && (is_static || churn.is_some());
+    let can_rebuild = is_static || churn.is_some();
     let machines = churn.map_or(members, |churn| churn.machines);
     Classes {
         wipe: machines >= 3,
@@ -121,7 +117,7 @@ pub(super) fn classes(rng: &mut Rng, seed: u64, churn: Option<&Churn>) -> Classe
         swizzle: rng.chance(1, 4),
         flap: rng.chance(1, 5),
         rolling_restart: rng.chance(1, 5),
-        upgrade: stream(seed, Stream::Upgrade, 1_000).chance(1, 4),
+        upgrade: stream(seed, Stream::Upgrade, 1_000).chance(1, 4) || is_crowded_with(seed, "upgrade"),
         // Always enabled with membership changes, because rebuilds that overlap with joins or removals are rare.
         divergence: churn.is_some() || stream(seed, Stream::Churn, 1_000).chance(2, 3),
         state_bit_rot: stream(seed, Stream::Churn, 1_001).chance(1, 2),

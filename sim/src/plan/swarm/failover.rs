@@ -1,6 +1,6 @@
 //! Decides which runs have failover clients, and which have an outage of a minority.
 
-use super::{Setup, Stream, stream};
+use super::{Setup, Stream, is_crowded_with, stream};
 use crate::devices::time::SECOND;
 use crate::plan::schedule::Fault;
 
@@ -15,7 +15,8 @@ impl Setup {
 
     /// Whether the run has failover clients.
     pub(crate) fn has_failover_clients(&self) -> bool {
-        let is_drawn = stream(self.seed, Stream::Workload, STREAM).chance(1, 6);
+        let is_drawn =
+            stream(self.seed, Stream::Workload, STREAM).chance(1, 6) || is_crowded_with(self.seed, "failover");
         (is_drawn && self.allows_failover_clients()) || self.requires_failover()
     }
 
@@ -27,8 +28,7 @@ impl Setup {
         is_drawn && self.classes.straggler && has_headroom && self.allows_failover_clients()
     }
 
-    /// Failover clients do not log in, so runs with users have none.
     fn allows_failover_clients(&self) -> bool {
-        !self.policies.auth && !self.is_migration() && !self.skips_fsync()
+        !self.is_migration() && !self.skips_fsync()
     }
 }

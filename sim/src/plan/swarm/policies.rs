@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_core::replica::AutoCompaction;
 
-use super::{pick, stream};
+use super::{is_crowded_with, pick, stream};
 use crate::plan::swarm::Stream;
 
 /// Settings of the whole cluster.
@@ -29,18 +29,18 @@ impl Policies {
     /// Draws the policies of `seed`.
     pub(super) fn draw(seed: u64) -> Self {
         let rng = &mut stream(seed, Stream::Policies, 0);
-        let auth = rng.chance(1, 4);
+        let auth = rng.chance(1, 4) || is_crowded_with(seed, "users");
         let long = rng.chance(1, 2);
         let short = Duration::from_millis(pick(rng, &[(1, 500), (2, 3_000), (1, 10_000)]));
         let quota = pick(rng, &[(3, 1_500), (2, 3_000), (2, 12_000), (1, 40_000)]);
-        let quota_bytes = rng.chance(1, 5).then_some(quota);
+        let quota_bytes = (rng.chance(1, 5) || is_crowded_with(seed, "quota")).then_some(quota);
         let period = AutoCompaction::Periodic(Duration::from_millis(pick(rng, &[(1, 300), (2, 3_000), (1, 12_000)])));
         let revisions = AutoCompaction::Revisions {
             keep: pick(rng, &[(1, 1), (1, 20), (2, 200)]),
             interval: Duration::from_millis(pick(rng, &[(1, 100), (2, 2_000)])),
         };
         let mode = if rng.chance(1, 2) { period } else { revisions };
-        let auto_compaction = rng.chance(1, 5).then_some(mode);
+        let auto_compaction = (rng.chance(1, 5) || is_crowded_with(seed, "compaction")).then_some(mode);
         let lease_bursts = rng.chance(1, 8);
         // The reference also executes the v2 commands, and provides the states that an archive must hold.
         let sampled = rng.chance(1, 8) || super::v2::is_drawn(seed) || super::archive::is_drawn(seed);

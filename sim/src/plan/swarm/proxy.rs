@@ -20,11 +20,12 @@ pub struct ProxySetup {
 }
 
 impl Setup {
-    /// The proxy in front of the cluster, in a fifth of all seeds.
+    /// The proxy in front of the cluster, in a quarter of all seeds.
     #[must_use]
     pub fn proxy(&self) -> Option<ProxySetup> {
         let rng = &mut stream(self.seed, Stream::Proxy, 1_000);
-        (rng.chance(1, 5) && !self.skips_fsync()).then(|| ProxySetup {
+        let is_drawn = rng.chance(1, 5) || super::is_crowded_with(self.seed, "proxy");
+        (is_drawn && !self.skips_fsync()).then(|| ProxySetup {
             clients: rng.next_u64() | rng.next_u64() | pick(rng, &[(1, 0), (1, u64::MAX)]),
             leader_required: rng.next_u64(),
             unread_bytes_max: pick(rng, &[(1, 1_000), (1, 20_000), (2, 4 << 20)]),

@@ -287,7 +287,8 @@ impl Contender {
                 Next::Request(Op::Range(ahead))
             }
             Stage::Waiting { .. } => {
-                let reopens_watch = self.rng.chance(1, 6);
+                // After the faults, a watch must stay open for as long as a member with small limits needs to read its history.
+                let reopens_watch = self.rng.chance(1, 6) && !is_last;
                 if self.watch.as_ref().is_none_or(|watch| !watch.connected) || reopens_watch {
                     return Next::OpenWatch;
                 }

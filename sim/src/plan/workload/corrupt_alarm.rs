@@ -23,12 +23,13 @@ pub struct CorruptAlarms {
 }
 
 impl CorruptAlarms {
-    /// Raises alarms in a third of the runs with users or a quota. Only those runs have no contenders, controllers or
-    /// stragglers, whose checks of progress come before the last alarms are cleared.
+    /// Raises alarms in half of the runs with users or a quota, unless they have contenders or controllers. The progress of
+    /// those clients, and of stragglers in other runs, is checked before the last alarms are cleared.
     #[must_use]
     pub fn draw(setup: &Setup) -> Self {
         let mut rng = setup.stream(Stream::Alarm, 0);
-        let is_drawn = rng.chance(1, 3) && setup.policies.restricts_clients() && !setup.is_migration();
+        let has_time = setup.contest.is_none() && setup.control_plane.is_none();
+        let is_drawn = rng.chance(1, 2) && has_time && setup.policies.restricts_clients() && !setup.is_migration();
         let until = if is_drawn { setup.duration.saturating_sub(QUIET_TIME) } else { 0 };
         Self { rng, until, raised: Vec::new() }
     }

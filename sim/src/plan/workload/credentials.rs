@@ -22,6 +22,9 @@ pub const ROOT_PASSWORD: &str = "r00t";
 /// The passwords that a user may have.
 pub const PASSWORDS: [&str; 2] = ["one", "two"];
 
+/// Stands in the place of a token for a client that has the root user's certificate instead.
+pub(crate) const ROOT_CERTIFICATE: &str = "CN=root";
+
 /// The credentials of one client.
 #[derive(Clone, Debug)]
 pub struct Credentials {
