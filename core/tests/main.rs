@@ -4,6 +4,7 @@
 //! pass its module name, for example `--test all replica::`.
 
 mod fuzz_corpus;
+mod handover_scenarios;
 mod operations;
 mod raft_bootstrap;
 mod raft_hostile;
@@ -48,6 +49,8 @@ mod components {
 }
 #[path = "support/history.rs"]
 mod history;
+#[path = "support/links.rs"]
+mod links;
 #[path = "support/scenario.rs"]
 mod scenario;
 #[path = "support/replicas.rs"]

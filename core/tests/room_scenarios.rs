@@ -19,7 +19,7 @@ use quorate_core::replica::space::{IndexUsage, Measurement, Room};
 use quorate_core::request::{DeleteRangeRequest, KeyRange};
 use quorate_core::{Incarnation, NodeId};
 
-use crate::scenario::happen_as_written;
+use crate::scenario::{happen_as_written, in_steps};
 use crate::support::{Cluster, MILLI, RESTORES, SECOND, command, config, put};
 
 #[derive(Default)]
@@ -131,14 +131,11 @@ impl Scene {
 fn scenarios_happen_as_written() {
     happen_as_written("room", |text| {
         let mut scene = Scene::default();
-        let steps = text.split("\n\n").map(|step| {
-            let input = step.split("----").next().unwrap().trim_end();
-            let lines = input.lines().filter(|line| !line.starts_with('#'));
-            lines.flat_map(|line| line.split(", ")).for_each(|command| scene.perform(command));
+        in_steps(text, |commands| {
+            commands.into_iter().for_each(|command| scene.perform(command));
             scene.cluster.run(3 * SECOND);
             scene.describe();
-            format!("{input}\n----\n{}", std::mem::take(&mut scene.output))
-        });
-        Vec::from_iter(steps).join("\n")
+            std::mem::take(&mut scene.output)
+        })
     });
 }
