@@ -42,6 +42,15 @@ const SCRUB_INTERVAL: Duration = Duration::from_millis(150);
 const START_CHANGES: u64 = 11;
 
 impl Env {
+    /// Removes all priorities, so that the leader stays where a final check needs it.
+    pub(crate) fn clear_priorities(&mut self, now: Nanos) {
+        for member in 0..self.machines.len() {
+            if std::mem::take(&mut self.machines[member].priority) > 0 {
+                self.with_process(now, member, |process| process.set_leader_priority(0));
+            }
+        }
+    }
+
     /// Schedules the next turn of each of the member's threads that has work or a deadline.
     pub(crate) fn schedule_turns(&mut self, now: Nanos, member: usize) {
         let latencies = self.setup.latencies;

@@ -29,11 +29,7 @@ impl LeaderRotation {
             return 0;
         }
         // A member with a priority would take the leadership back, and so extend the leases more often.
-        for member in 0..env.machines.len() {
-            if std::mem::take(&mut env.machines[member].priority) > 0 {
-                env.with_process(now, member, |process| process.set_leader_priority(0));
-            }
-        }
+        env.clear_priorities(now);
         if term_span >= TTL_MAX || oracles.probe_targets(env).len() < 2 {
             return TTL_MAX + SLACK;
         }

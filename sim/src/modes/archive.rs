@@ -59,6 +59,7 @@ pub(super) fn follow_run(world: &mut World) -> Verdict {
             (1, Some(second_act::ROLLBACK)),
         ],
     );
+    world.env.clear_priorities(world.now());
     let ending = &mut Ending { now: world.now(), world, rng, second_act: None };
     ending.settle()?;
     if let Some((name, perform)) = scene {

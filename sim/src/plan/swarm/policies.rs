@@ -32,7 +32,8 @@ impl Policies {
         let auth = rng.chance(1, 4) || is_crowded_with(seed, "users");
         let long = rng.chance(1, 2);
         let short = Duration::from_millis(pick(rng, &[(1, 500), (2, 3_000), (1, 10_000)]));
-        let quota = pick(rng, &[(3, 1_500), (2, 3_000), (2, 12_000), (1, 40_000)]);
+        // Users and roles count against the quota, and the final checks cannot delete them.
+        let quota = pick(rng, &[(3, 1_500), (2, 3_000), (2, 12_000), (1, 40_000)]) + if auth { 1_000 } else { 0 };
         let quota_bytes = (rng.chance(1, 5) || is_crowded_with(seed, "quota")).then_some(quota);
         let period = AutoCompaction::Periodic(Duration::from_millis(pick(rng, &[(1, 300), (2, 3_000), (1, 12_000)])));
         let revisions = AutoCompaction::Revisions {
