@@ -46,6 +46,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "protocol/small-writes" => Plain(margin::small_writes),
     /// Full disks of a learner and of a minority of the voters make no put fail.
     "protocol/full-minority" => Plain(margin::full_minority),
+    /// A member that has stepped aside serves again if it is elected, and hands over once a quorum has room.
+    "protocol/aside-leader" => Plain(margin::aside_leader),
     /// An index stays near its limit. A small minority steps aside, a small majority refuses puts, and a compaction or more memory ends both.
     "protocol/index-limit" => Plain(memory::outgrow),
     /// A member without room for two copies is rebuilt once, and only while the others are healthy and the store fits.

@@ -3,6 +3,7 @@
 use quorate_core::command::Command;
 use quorate_core::entry::RecoveryState;
 use quorate_core::error::Error;
+use quorate_core::raft::Body;
 use quorate_core::replica::io::Input;
 use quorate_core::replica::space::{Measurement, Room};
 use quorate_core::request::{
@@ -11,9 +12,9 @@ use quorate_core::request::{
 use quorate_core::rng::Rng;
 use quorate_core::{Incarnation, NodeId};
 
-use super::steps::{ONE, config, put};
+use super::steps::{ONE, THREE, TWO, config, put};
 use crate::components::in_memory::fixtures::{MILLI, SECOND, command, put_request, record, recovered};
-use crate::components::in_memory::replica::Cluster;
+use crate::components::in_memory::replica::{Cluster, body};
 use crate::components::{Outcome, below};
 
 fn guarded(put: PutRequest) -> Command {
@@ -63,5 +64,27 @@ pub(super) fn full_minority(rng: &mut Rng) -> Outcome {
         same!("the answer to a put while a quorum has room", cluster.outcome(id), Some(Ok(())));
     }
     same!("whether the learner has stepped aside", cluster[learner].replica.is_aside(), disk.room == Room::Full);
+    Ok(())
+}
+
+/// A member that has stepped aside wins an election, because the only other voter does not campaign.
+pub(super) fn aside_leader(rng: &mut Rng) -> Outcome {
+    let mut cluster = Cluster::elect(3, SECOND, rng, |_, _| {});
+    cluster.step(TWO, Input::DiskMeasured(Measurement { room: Room::Full, ..Measurement::default() }));
+    cluster.run(3 * SECOND);
+    require!(cluster[TWO].replica.is_aside(), "a full member does not step aside");
+    cluster[THREE].loses = |it| matches!(body(it), Some(Body::PreVote { .. }));
+    cluster.cut_off.insert(ONE);
+    // It lets the others campaign first, and tries to hand over soon after its election.
+    let deadline = cluster.now + 15 * SECOND;
+    while cluster.find_leader().is_none() && cluster.now < deadline {
+        cluster.run(100 * MILLI);
+    }
+    same!("the leader", cluster.find_leader(), Some(TWO));
+    require!(!cluster[TWO].replica.is_aside(), "the leader is out of service");
+    cluster.cut_off.clear();
+    cluster.run(5 * SECOND);
+    require!(cluster.leader() != TWO, "a full member keeps the leadership");
+    same!("the answer to a put", cluster.submit(THREE, put(5_000)), None);
     Ok(())
 }
