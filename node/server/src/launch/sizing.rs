@@ -8,6 +8,7 @@ use quorate_member::applier::Applier;
 use quorate_member::backend::Backends;
 use quorate_member::sizing::Sizing;
 use quorate_system::memory::Memory;
+use tokio::task::spawn_blocking;
 use tracing::info;
 
 use crate::config::sizes;
@@ -31,7 +32,8 @@ pub(super) fn for_applier<B: Backends>(sizing: Sizing) -> impl FnMut(&mut Applie
 pub(super) async fn follow_memory<S: Rows + Send + Sync + 'static>(sizing: Sizing, server: Arc<Server<S>>) {
     let mut sized_for = Memory::of_process();
     loop {
-        let memory = Memory::refresh();
+        // On old kernels, a read of `memory.stat` can take seconds.
+        let memory = spawn_blocking(Memory::refresh).await.unwrap_or(sized_for);
         if std::mem::replace(&mut sized_for, memory) != memory {
             let sizes = sizes(sizing, memory);
             server.memory.resize(sizes.memory);
