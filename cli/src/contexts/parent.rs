@@ -17,6 +17,9 @@ pub(crate) const VARIABLE: &str = "QUORATECTL_PARENT";
 /// The switches that a child needs, besides the cluster's address and the TLS files.
 const SWITCHES: [&str; 3] = ["insecure-discovery", "insecure-skip-tls-verify", "insecure-transport"];
 
+/// The key for the context that the shell had selected, if the parent uses another one.
+const SHELL_CONTEXT: &str = "shell-context";
+
 /// The flags with which a command reaches its cluster, by name.
 #[derive(Clone, Debug)]
 pub(crate) struct Parent(BTreeMap<String, String>);
@@ -48,6 +51,11 @@ impl Parent {
         self.get(CONTEXT_FLAG.name).filter(|name| !name.is_empty())
     }
 
+    /// Returns the context that the parent has removed from the child's variables.
+    pub(super) fn shell_context(&self) -> Option<&str> {
+        self.get(SHELL_CONTEXT)
+    }
+
     pub(crate) fn get(&self, flag: &str) -> Option<&str> {
         self.0.get(flag).map(String::as_str)
     }
@@ -68,16 +76,19 @@ impl Parent {
 
     /// Sets the environment of `child`. The parent has `ignored` these variables, because they describe another cluster.
     pub(crate) fn pass_to(&self, child: &mut Command, ignored: &[String]) {
-        child.env(VARIABLE, serde_json::to_string(&self.0).expect("strings are valid in JSON"));
         for flag in QUORATECTL_FLAGS.iter().filter(|flag| ignored.contains(&variable_of(flag))) {
             match self.get(flag.name) {
                 Some(value) => child.env(variable_of(flag), value),
                 None => child.env_remove(variable_of(flag)),
             };
         }
-        if std::env::var(selection::VARIABLE).ok().as_deref() != self.context() {
+        let mut passed = self.0.clone();
+        let of_shell = std::env::var(selection::VARIABLE).unwrap_or_default().trim().to_owned();
+        if !of_shell.is_empty() && self.context() != Some(&of_shell) {
             child.env_remove(selection::VARIABLE);
+            passed.insert(SHELL_CONTEXT.to_owned(), of_shell);
         }
+        child.env(VARIABLE, serde_json::to_string(&passed).expect("strings are valid in JSON"));
     }
 }
 

@@ -118,6 +118,7 @@ pub(crate) fn apply(args: &mut Args, vars: &BTreeMap<String, String>) -> Result<
     // This check comes first, because a parent's flags would look like the user's own choice.
     if !args.is_given(CONTEXT_FLAG.name) && !names_cluster(args) {
         check_misnamed(vars, chosen(args, vars)?.as_deref())?;
+        check_parent(vars)?;
     }
     if !args.is_given(DOMAIN_FLAG)
         && let Some(parent) = Parent::find(vars)?
@@ -157,6 +158,28 @@ pub(crate) fn apply(args: &mut Args, vars: &BTreeMap<String, String>) -> Result<
         )));
     }
     Ok(Selection::Used(name))
+}
+
+/// Refuses to run a child of `lock` or `watch` that names no cluster, if its parent's cluster is not the current context's. A
+/// script may mean either one, for example to copy each change from one to the other.
+pub(crate) fn check_parent(vars: &BTreeMap<String, String>) -> Result<()> {
+    let Some(parent) = Parent::find(vars)? else { return Ok(()) };
+    let Ok(store) = Store::find(vars) else { return Ok(()) };
+    let current = match of_shell(vars).or(parent.shell_context()) {
+        Some(name) => Some(name.to_owned()),
+        None => store.current()?,
+    };
+    let Some(current) = current.filter(|name| parent.context() != Some(name)) else { return Ok(()) };
+    let mut args = Args::parse(QUORATECTL_FLAGS.iter(), &Vec::<&str>::new()).expect("an empty command line is valid");
+    parent.fill(&mut args)?;
+    if names_address(&args) && store.load(&current).is_ok_and(|settings| is_same_cluster(&args, &settings)) {
+        return Ok(());
+    }
+    let for_parent = parent.context().map_or("the same --endpoints".to_owned(), |name| format!("--context {name}"));
+    Err(Failure::bad_args(format!(
+        "the \"lock\" or \"watch\" that has started this command uses another cluster than the current context: pass \
+         {for_parent} for its cluster, or --context {current}"
+    )))
 }
 
 /// Refuses a variable with which the user has tried to select a cluster other than the `chosen` context.

@@ -49,6 +49,9 @@ pub(super) fn read(tool: Tool, flags: &Args, vars: &BTreeMap<String, String>, wo
     let may_inherit = tool == Tool::Quoratectl
         && ["discovery-srv", "endpoints", "endpoint", "peers"].into_iter().find_map(setting).is_none();
     let parent = if may_inherit { Parent::find(vars)? } else { None };
+    if may_inherit {
+        selection::check_parent(vars)?;
+    }
     if may_inherit && let Ok(Some(name)) = selection::chosen(&Args::default(), vars) {
         return Err(Failure::bad_args(format!(
             "Error: the commands of ETCDCTL_API=2 cannot use the context {name}: pass --endpoints, or unset ETCDCTL_API"

@@ -74,11 +74,17 @@ async fn commands_reach_the_cluster_of_the_chosen_context() {
     symlink("/bin/sh", home.path().join("etcdctl")).unwrap();
     home.check("lock l -- ./etcdctl -c true", 0, "etcdctl ignores the context one");
     let program = env!("CARGO_BIN_EXE_quoratectl");
+    for (prefix, expected, advice) in [
+        ("QUORATECTL_CONTEXT=two --context one".to_owned(), "first", "--context one for its cluster, or --context two"),
+        ("--context two".to_owned(), "second", "--context two for its cluster, or --context one"),
+        (format!("--endpoints {}", two.endpoint), "second", "the same --endpoints for its cluster, or --context one"),
+    ] {
+        assert_eq!(home.run(&format!("{prefix} get k"), 0), format!("k\n{expected}\n"), "{prefix}");
+        home.check(&format!("{prefix} lock l -- {program} get k"), 128, advice);
+    }
     for (prefix, expected) in [
         ("--hex=false".to_owned(), "first"),
         ("QUORATECTL_CONTEXT=two".to_owned(), "second"),
-        ("QUORATECTL_CONTEXT=two --context one".to_owned(), "first"),
-        (format!("--endpoints {}", two.endpoint), "second"),
         (variable.clone(), "second"),
         (format!("{variable} --context one"), "first"),
     ] {

@@ -148,7 +148,7 @@ async fn no_v2_command_follows_an_advertised_url_to_another_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_child_of_a_lock_uses_the_current_context_instead_of_its_parents_cluster() {
+async fn no_child_of_a_lock_chooses_between_the_current_context_and_its_parents_cluster() {
     let home = Home::new();
     let mut server = Server::start(home.path()).await;
     let prod = Tap::start(home.path());
@@ -159,6 +159,10 @@ async fn no_child_of_a_lock_uses_the_current_context_instead_of_its_parents_clus
         home.command(&format!("{lock} {example}")).output().unwrap();
         assert!(prod.text().is_empty(), "{example}");
     }
+    home.check(&format!("{lock} get app/color"), 128, "pass the same --endpoints for its cluster, or --context prod");
+    assert_eq!(home.run(&format!("--endpoints={} get app/color", server.endpoint), 0), "", "a child has written");
+    home.run("context use --none", 0);
+    home.run(&format!("{lock} put app/color green"), 0);
     home.check(&format!("{lock} get app/color"), 0, "green");
     server.stop().await;
 }
