@@ -29,7 +29,7 @@ knobs! {
     WatchUnbatchedRevisions WatchGroup RingAgeMicros RingIdleBytes WalWriteBytes WalReadBytes FlushBytes
     ReclaimPauseMicros SmallTableBytes ConversionRestChecks SpaceRecoveryChecks ListingPieceBytes RangeStreamBytes
     EventPartBytes SharedEvents CachedReplies LogRunBytes KeptEntries RebuildDelayMicros LoadChunkRecords
-    ConversionStalledChecks SentByteWeight
+    ConversionStalledChecks SentByteWeight ChokedPeriods
 }
 
 #[cfg(feature = "knobs")]

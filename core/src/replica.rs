@@ -9,7 +9,7 @@
 //! An *incarnation* is one lifetime of a member's disk. A member gets a new incarnation when it loses or discards its
 //! data. A [`BootId`] identifies one run of the member's process.
 
-use alloc::collections::BTreeMap;
+use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -40,7 +40,9 @@ pub mod space;
 pub mod turn;
 
 mod bottleneck;
+mod client_write;
 mod compactor;
+mod deferred;
 mod etcd;
 mod exclusion;
 mod feature_level;
@@ -48,19 +50,21 @@ mod handover;
 mod keep_alive;
 mod lag;
 mod leader_request;
+mod leading;
 mod lease;
 mod lease_log;
 mod membership;
 mod offer;
+mod pace;
 mod peer;
 mod proposal;
 mod publication;
+mod queue;
 mod read;
 mod results;
 mod snapshot;
 mod state_hash;
 mod traffic;
-mod transfer;
 mod waiting;
 
 pub use crate::compat::{Input, Output, Request, Response};
@@ -73,25 +77,24 @@ pub use proposal::ttl_min;
 pub use snapshot::{TransferReport, TransferStage};
 pub use traffic::Traffic;
 
-use bottleneck::Capacity;
 use compactor::Compactor;
 use etcd::Following;
 use exclusion::Exclusion;
 use feature_level::ClusterLevel;
-use handover::Pace;
-use keep_alive::KeepAlives;
+use handover::Handovers;
 use leader_request::{LeaderRequests, Requester};
+use leading::Leading;
 use lease::Leases;
 use membership::Membership;
 use observer::{Observation, ObserverSlot};
-use offer::UnsyncedWrites;
+use pace::Pace;
 use poll::Polls;
-use priority::Priorities;
+use priority::Candidacy;
 use proposal::Proposals;
 use publication::Publication;
 use read::Reads;
 use results::Results;
-use snapshot::{SnapshotReceiver, SnapshotSender};
+use snapshot::SnapshotReceiver;
 use space::Space;
 use state_hash::StateHashes;
 use waiting::WaitingRequests;
@@ -155,23 +158,21 @@ pub struct Replica {
     raft_outputs: Vec<raft::Output>,
     /// The status from the most recent [`raft::Output::Changed`], or the initial status.
     status: raft::Status,
+    /// When the leader or the term last changed.
+    leader_since: Instant,
+    /// `Some` if and only if this member leads according to `status`.
+    leading: Option<Box<Leading>>,
     /// The index of the last entry that is applied and published.
     applied: LogIndex,
     waiting: WaitingRequests,
     proposals: Proposals,
     results: Results,
-    unsynced: UnsyncedWrites,
     publication: Publication,
     reads: Reads,
     polls: Polls,
     leader_requests: LeaderRequests,
     leases: Leases,
-    keep_alives: KeepAlives,
     membership: Membership,
-    /// The client request for a leadership transfer in progress, and the transfer's target.
-    transfer: Option<(RequestId, NodeId)>,
-    /// The outgoing snapshot transfers, keyed by the receiving follower.
-    senders: BTreeMap<NodeId, SnapshotSender>,
     snapshots_sent: u64,
     /// See [`Replica::set_snapshot_window`].
     snapshot_window_bytes: u64,
@@ -179,8 +180,8 @@ pub struct Replica {
     hashes: StateHashes,
     exclusion: Exclusion,
     pace: Pace,
-    capacity: Capacity,
-    priorities: Priorities,
+    candidacy: Candidacy,
+    handovers: Handovers,
     space: Space,
     turn: turn::Turn,
     /// Whether the replica is inactive, after [`io::Output::Excluded`] or [`io::Output::OtherCluster`].
@@ -199,11 +200,11 @@ pub struct Replica {
 
 crate::at_rest! {
     Replica {
-        temporary: raft_outputs, transfer, senders, receiver, is_excluded;
-        parts: raft, waiting, proposals, results, unsynced, publication, reads, polls, leader_requests, leases,
-            keep_alives, membership, exclusion, pace, capacity, space, level;
-        lasting: config, member, now, status, applied, snapshots_sent, snapshot_window_bytes, hashes, priorities, turn,
-            revision, compactor, following, is_fenced, traffic, observer;
+        temporary: raft_outputs, receiver, is_excluded;
+        parts: raft, leading, waiting, proposals, results, publication, reads, polls, leader_requests, leases, membership,
+            exclusion, pace, handovers, space, level;
+        lasting: config, member, now, status, leader_since, applied, snapshots_sent, snapshot_window_bytes, hashes,
+            candidacy, turn, revision, compactor, following, is_fenced, traffic, observer;
     }
 }
 
@@ -241,6 +242,8 @@ impl Replica {
         Self {
             member,
             now,
+            leader_since: now,
+            leading: None,
             status,
             raft,
             raft_outputs: Vec::new(),
@@ -248,24 +251,20 @@ impl Replica {
             waiting: WaitingRequests::default(),
             proposals: Proposals::new(member, &config),
             results: Results::default(),
-            unsynced: UnsyncedWrites::default(),
             publication: Publication::new(member, &config, &members),
             reads: Reads::default(),
             polls: Polls::default(),
             leader_requests: LeaderRequests::new(),
             leases: Leases::new(&config, leases),
-            keep_alives: KeepAlives::default(),
             membership: Membership::new(members, now),
-            transfer: None,
-            senders: BTreeMap::new(),
             snapshots_sent: 0,
             snapshot_window_bytes: snapshot::WINDOW_BYTES_MIN,
             receiver: None,
             hashes: StateHashes::default(),
             exclusion: Exclusion::new(now),
             pace: Pace::default(),
-            capacity: Capacity::default(),
-            priorities: Priorities::default(),
+            candidacy: Candidacy::default(),
+            handovers: Handovers::new(member, &config),
             space: Space::default(),
             turn: turn::Turn::default(),
             is_excluded: false,
@@ -382,10 +381,7 @@ impl Replica {
             io::Input::SnapshotWritten { snapshot, sequence, generation } => {
                 self.snapshot_written(snapshot, sequence, generation, out);
             }
-            io::Input::StepDown => {
-                let to = self.ranked_successors().first().copied();
-                self.begin_transfer(to, out);
-            }
+            io::Input::StepDown => self.step_down(out),
             io::Input::PeerConnected { from } => self.consensus(raft::Input::PeerConnected { from }, out),
             io::Input::Streams { peer, streams } => {
                 let may_reach_leader = self.remote_leader().is_none_or(|leader| leader == peer);
@@ -406,15 +402,14 @@ impl Replica {
         self.run_membership(out);
         self.run_parked(out);
         self.raise_level(out);
-        self.run_bottleneck(out);
-        self.run_proposers();
+        self.run_deferred(out);
+        self.results.expire(self.now);
         self.flush_proposals(out);
         self.run_polls();
         self.flush_reads(out);
         self.run_keep_alives(out);
         self.run_space(out);
         self.run_handover(out);
-        self.run_priorities(out);
         self.check();
         self.notify(Observation::Outputs(&out[earlier_outputs..]));
     }
@@ -423,7 +418,7 @@ impl Replica {
     /// been lost. If `to` is the leader, the next step resends all unanswered requests, so that lost proposals do not
     /// have to wait for their timeout. A snapshot transfer to `to` checks for lost chunks.
     pub fn stream_opened(&mut self, to: NodeId) {
-        if let Some(sender) = self.senders.get_mut(&to) {
+        if let Some(sender) = self.leading.as_mut().and_then(|leading| leading.senders.get_mut(&to)) {
             sender.stream_opened(self.now);
         }
         if self.remote_leader() == Some(to) {
@@ -437,6 +432,7 @@ impl Replica {
     /// store deduplicates it.
     fn resubmit_requests(&mut self) {
         self.proposals.leader_changed(self.status.leader);
+        self.defer_resubmitted();
         self.publication.leader_changed();
         self.reads.requeue_outstanding();
         self.leader_requests.leader_changed();
@@ -456,14 +452,13 @@ impl Replica {
             self.polls.deadline(),
             self.leader_requests.deadline(),
             self.leases.deadline(),
-            self.keep_alives.deadline(self.applied),
+            self.leading.as_ref().map_or(Instant::FAR, |leading| leading.deadline(self.applied)),
             self.proposals.deadline(),
             self.level.deadline(),
             self.publication.deadline(),
             self.compactor.deadline(),
             self.exclusion_deadline(),
             self.removal_deadline(),
-            self.senders.values().map(SnapshotSender::deadline).min().unwrap_or(Instant::FAR),
             self.receiver_deadline(),
         ]
         .into_iter()
@@ -520,7 +515,7 @@ impl Replica {
     /// clients that have stopped waiting. It is meant for test checkers.
     #[must_use]
     pub fn memory_for_clients(&self) -> (u64, usize) {
-        (self.proposals.bytes() + self.results.deferred_bytes(), self.reads.len())
+        (self.proposals.bytes() + self.deferred().bytes(), self.reads.len())
     }
 
     /// Checks the invariants that are too expensive to check on every step. It takes O(n) time.
@@ -530,6 +525,8 @@ impl Replica {
     pub fn check_deep(&self) {
         self.raft.check_deep();
         self.leases.check_deep();
+        self.proposals.check_deep();
+        self.deferred().check_deep();
         assert!(!self.leases.is_leading() || self.has_applied_own_term(), "lease timers run on an old state");
         self.reads.check_deep(self.applied);
     }
@@ -599,8 +596,9 @@ impl Replica {
             ExtensionMessage::Turn(message) => self.on_turn_message(from, message, out),
             ExtensionMessage::Index(message) => self.on_index_message(from, message, out),
             ExtensionMessage::Poll(message) => self.on_poll_message(from, message, out),
-            ExtensionMessage::Priority(message) => self.on_priority_message(from, message, out),
-            ExtensionMessage::Choked { streak } => self.capacity.on_choked(streak, self.now),
+            ExtensionMessage::Priority(message) => self.on_priority_message(from, message),
+            ExtensionMessage::Choked { streak } => self.on_choked(from, streak),
+            ExtensionMessage::Throughput { bytes_per_second } => self.on_throughput(from, bytes_per_second),
         }
     }
 
@@ -623,7 +621,7 @@ impl Replica {
             io::Request::TryReadIndex => self.try_read_index(id, out),
             io::Request::KeepAlive(lease) => self.on_leader_request(client, LeaderRequest::KeepAlive(lease), out),
             io::Request::TimeToLive(lease) => self.on_leader_request(client, LeaderRequest::TimeToLive(lease), out),
-            io::Request::Transfer(to) => self.start_transfer(id, to, out),
+            io::Request::Transfer(to) => self.move_leader(id, to, out),
         }
     }
 
@@ -688,6 +686,7 @@ impl Replica {
     /// if this member stepped down.
     fn changed(&mut self, status: raft::Status, out: &mut Vec<io::Output>) {
         let before = core::mem::replace(&mut self.status, status.clone());
+        self.follow_role(out);
         if before.leader != status.leader || before.term != status.term {
             if before.leader.is_some() && status.leader != before.leader {
                 self.waiting.leader_lost(self.now);
@@ -696,27 +695,11 @@ impl Replica {
                 self.waiting.leader_found(leader, status.term, self.now);
             }
             self.resubmit_requests();
-            self.priorities.leader_changed(before.role == Role::Leader, self.now);
-            if let (Some((id, to)), Some(leader)) = (self.transfer, status.leader) {
-                self.transfer = None;
-                let result =
-                    if leader == to { Ok(io::Response::Transferred) } else { Err(Error::TimeoutLeaderTransfer) };
-                self.respond(id, result, out);
+            self.leader_since = self.now;
+            self.space.leader_changed();
+            if let Some(leader) = status.leader {
+                self.finish_move(leader, out);
             }
-        }
-        if before.role == Role::Leader && status.role != Role::Leader {
-            self.leases.demote();
-            self.results.demote(self.member);
-            self.capacity.demote();
-            self.decline_keep_alives(out);
-            for (requester, request) in self.reads.take_leader_requests() {
-                self.decline(requester, request, out);
-            }
-            self.stop_excluding();
-            self.stop_sending_snapshots(out);
-        }
-        if (before.role == Role::Leader) != self.leads() {
-            self.restart_pace();
         }
         out.push(io::Output::Changed(status));
     }
@@ -737,7 +720,9 @@ impl Replica {
             }
         }
         self.fail_skipped_proposals(out);
-        self.leases.log.applied(applied.index);
+        if let Some(leading) = &mut self.leading {
+            leading.lease_log.applied(applied.index);
+        }
         for change in &applied.leases {
             self.lease_changed(change, out);
         }
@@ -796,7 +781,7 @@ impl Replica {
         }
         let is_leader_known = self.status.leader.is_some();
         while let Some((id, error)) = self.waiting.remove_timed_out(self.now, is_leader_known) {
-            let is_transfer = self.transfer.take_if(|(waiting, _)| *waiting == id).is_some();
+            let is_transfer = self.handovers.forget(id);
             self.note_stuck_forward(id);
             self.forget(id);
             out.push(refusal(id, if is_transfer { Error::TimeoutLeaderTransfer } else { error }));
@@ -829,6 +814,7 @@ impl Replica {
     fn check(&self) {
         let commit = self.raft.status().commit;
         assert!(self.applied <= commit, "applied {} > commit {commit}", self.applied);
+        assert_eq!(self.leading.is_some(), self.leads(), "only a leader has a leader's state");
         assert!(self.raft_outputs.is_empty(), "{} outputs of consensus were not carried out", self.raft_outputs.len());
     }
 }

@@ -198,6 +198,8 @@ mutants! {
     OvertakeDeferredWrites "R292" "a lease expiry overtakes so many deferred writes that the store takes them for duplicates",
     RefuseAfterOvertakenProposal "R293" "a follower refuses large writes after one was lost, although a later write has already succeeded",
     SendOutdatedSnapshot "R294" "a leader sends a snapshot that became outdated while its follower was loading the previous one",
+    BusyLeaderLeaves "R295" "a leader hands over because writes wait, although none fails",
+    NeverHandBack "R296" "the successor of a choked leader stays although its links are clearly slower",
     SingleVoterSkipsSync "P01" "a single voter commits entries before they are durable",
     SkipMostSyncs "P02" "most syncs of the log are skipped",
     EndLogAtDamage "P03" "a damaged record in the middle of the log is treated as the end of the log",

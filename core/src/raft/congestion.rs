@@ -12,6 +12,8 @@
 //! explains that. The leader then bundles its frames. It also makes no offers, because reads and keep-alives would have
 //! to wait for the offered entries.
 
+use core::time::Duration;
+
 use super::Raft;
 use super::progress::Progress;
 use crate::NodeId;
@@ -40,6 +42,12 @@ impl Raft {
         self.leader.as_ref().and_then(|leader| leader.peers.get(&to)).is_some_and(Progress::is_overloaded)
     }
 
+    /// Returns the shortest round trip to `follower`, rounded up to heartbeats. It is at most an election timeout.
+    pub(crate) fn distance(&self, follower: NodeId) -> Duration {
+        let least_delay = self.leader.as_ref().and_then(|leader| leader.peers.get(&follower)?.least_delay);
+        least_delay.unwrap_or(Duration::MAX).min(self.config.election_timeout)
+    }
+
     /// Returns whether this leader has an active quorum, but none without an overloaded link.
     pub(crate) fn are_links_bottleneck(&self) -> bool {
         !self.is_active_quorum(|id| !self.is_overloaded(id)) && self.is_active_quorum(|_| true)
@@ -48,6 +56,11 @@ impl Raft {
     /// Returns the size of the entries that this leader has committed.
     pub(crate) fn committed_bytes(&self) -> u64 {
         self.leader.as_ref().map_or(0, |leader| leader.committed_bytes)
+    }
+
+    /// Returns the size of the uncommitted entries.
+    pub(crate) fn uncommitted_bytes(&self) -> u64 {
+        self.log.bytes_between(self.commit, self.log.last())
     }
 
     /// Returns the size of the uncommitted entries, apart from the first.

@@ -326,7 +326,7 @@ impl Raft {
     }
 
     /// Returns `wanted` if it can take over the leadership. For `None`, returns the successor with the longest log.
-    pub(crate) fn successor(&self, wanted: Option<NodeId>) -> Option<NodeId> {
+    fn successor(&self, wanted: Option<NodeId>) -> Option<NodeId> {
         let candidates = self.successors().filter(|(id, _)| wanted.is_none_or(|wanted| wanted == *id));
         candidates.max_by_key(|&(id, matched)| (matched, id)).map(|(id, _)| id)
     }

@@ -1,4 +1,4 @@
-//! Raft's part in keeping the leadership away from slow members. The replica's `handover.rs` decides which members are
+//! Raft's part in keeping the leadership away from slow members. The replica's `pace.rs` decides which members are
 //! slow. Nothing here affects safety, because it only delays campaigns and acknowledgements.
 
 use alloc::collections::BTreeSet;

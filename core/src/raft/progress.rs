@@ -72,7 +72,7 @@ pub(super) struct Progress {
     /// Whether a reply has cleared `mark` since the last round started.
     is_mark_answered: bool,
     /// The shortest time from a round in `mark` to the first round after its reply. It reflects the follower's distance.
-    least_delay: Option<Duration>,
+    pub(super) least_delay: Option<Duration>,
     /// A heartbeat round, and the value of `matched` when that round started. It is used to detect a rollback (see
     /// [`super::rollback`]).
     pub(super) matched_before: Option<(u64, LogIndex)>,

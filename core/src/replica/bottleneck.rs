@@ -1,17 +1,20 @@
-//! Bounds the backlog of a leader whose links are the bottleneck, and decides when it hands over for that reason.
+//! Bounds the backlog of a leader whose links are the bottleneck, and measures what those links carry.
 //!
 //! The links are the *bottleneck* while every quorum needs an overloaded one (see `raft/congestion.rs`). The leader then
-//! limits its uncommitted entries to a *window* of what it commits in one *period*, and [defers](super::results) further
+//! limits its uncommitted entries to a *window* of what it commits in one *period*, and [defers](super::deferred) further
 //! writes. A transfer has to deliver only the window, because members submit the deferred writes to the next leader.
 //!
-//! A leader that keeps deferring writes is *choked*. It cannot tell its own link from links that are all too slow. So it
-//! hands over, and tells the others. A successor that soon chokes too stays, each time for twice as long.
+//! A full window only means that the leader is busy. It is *choked* if a new write could not commit within the request timeout.
+
+mod meter;
 
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use self::meter::Meter;
+use super::Replica;
 use super::io::Output;
-use super::{ExtensionMessage, Replica};
+use crate::knob::Knob;
 use crate::{Instant, NodeId, raft};
 
 /// A period is one election timeout, but at least this long.
@@ -20,38 +23,25 @@ const PERIOD_MIN: Duration = Duration::from_secs(1);
 const WINDOW_BYTES_MIN: u64 = 2 * raft::CONGESTED_BYTES_MIN;
 /// A bottleneck is over after this many periods without a sign of it.
 const LINGER_PERIODS: u32 = 5;
+/// After an overload, it lasts for this many periods instead. Followers refuse large writes after a timeout, so the load then
+/// comes in waves, and a whole wave would otherwise enter the log at once.
+const OVERLOAD_LINGER_PERIODS: u32 = 20;
 /// Once a quorum has all entries, a transfer waits this many more periods for its target.
 const DRAIN_PERIODS: u32 = 3;
-/// A leader is choked once it has deferred writes in this many more periods than it has not.
-const CHOKED_PERIODS: u32 = 7;
-/// A handover has not helped if the successor is choked within this many periods.
-const TRIAL_PERIODS: u32 = 30;
-/// Handovers that are further apart than this many periods have separate causes.
-const STREAK_PERIODS: u32 = 600;
-/// The number of periods for which a choked leader stays after one handover that has not helped.
-const STAY_PERIODS: u32 = 300;
-const STAY_DOUBLINGS_MAX: u32 = 4;
+/// A leader is choked once new writes would have failed at the end of this many periods in a row.
+const CHOKED_PERIODS: usize = 4;
 
-/// The state of this leader's links, and the reports of earlier leaders about theirs.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Capacity {
-    /// Always `None` on a follower.
-    bottleneck: Option<Bottleneck>,
-    next_check: Instant,
-    /// The latest [`ExtensionMessage::Choked`] of another leader, and when it arrived.
-    predecessors: Option<(u32, Instant)>,
+/// Returns the period in which a leader measures its links.
+pub(super) fn period(election_timeout: Duration) -> Duration {
+    election_timeout.max(PERIOD_MIN)
 }
 
-crate::at_rest! {
-    Capacity {
-        temporary: bottleneck;
-        lasting: next_check, predecessors;
-    }
-}
-
+/// The measurements of a leader whose links are the bottleneck.
 #[derive(Clone, Debug)]
-struct Bottleneck {
+pub(super) struct Bottleneck {
     last_seen: Instant,
+    /// Whether writes would have failed, here or with the previous leader.
+    is_overload: bool,
     period_began: Instant,
     /// [`raft::Raft::committed_bytes`] when the period began.
     committed_before: u64,
@@ -59,123 +49,142 @@ struct Bottleneck {
     window_bytes: Option<u64>,
     /// The bytes of removals that may still exceed the window. It grows by half of what commits, so the backlog stays bounded.
     removal_allowance: u64,
-    /// Rises with each period that ends with deferred writes, up to [`CHOKED_PERIODS`], and falls with every other.
-    strain: u32,
-    /// Set when the leader is first choked.
-    departure: Option<Departure>,
+    meter: Meter,
+    /// The number of periods in a row at whose end a new write would have failed.
+    failing_periods: usize,
 }
 
-/// The plan of a choked leader.
+/// The leader's writes at the end of a period.
 #[derive(Clone, Copy, Debug)]
-struct Departure {
-    not_before: Instant,
-    /// The number of leaders in a row that were choked, including this one.
-    streak: u32,
+struct Backlog {
+    /// See [`raft::Raft::committed_bytes`].
+    committed_total: u64,
+    is_window_full: bool,
+    /// The bytes that must commit before a new write.
+    bytes: u64,
+    /// Whether the leader lacks the memory for a new write.
+    is_refusing: bool,
 }
 
-impl Capacity {
-    /// Forgets everything, because this member has lost the leadership.
-    pub(super) fn demote(&mut self) {
-        *self = Self::default();
-    }
-
-    /// Handles [`ExtensionMessage::Choked`].
-    pub(super) fn on_choked(&mut self, streak: u32, now: Instant) {
-        self.predecessors = Some((streak, now));
-    }
-
-    pub(super) fn has_bottleneck(&self) -> bool {
-        self.bottleneck.is_some()
+impl Bottleneck {
+    fn new(now: Instant, committed_total: u64, window_bytes: Option<u64>) -> Self {
+        Self {
+            last_seen: now,
+            is_overload: false,
+            period_began: now,
+            committed_before: committed_total,
+            window_bytes,
+            removal_allowance: WINDOW_BYTES_MIN,
+            meter: Meter::default(),
+            failing_periods: 0,
+        }
     }
 
     /// Returns whether a removal of this size may exceed the window, and charges it if so.
     pub(super) fn exceed_window(&mut self, bytes: u64) -> bool {
-        let Some(bottleneck) = self.bottleneck.as_mut().filter(|it| bytes <= it.removal_allowance) else {
-            return false;
-        };
-        bottleneck.removal_allowance -= bytes;
+        let Some(rest) = self.removal_allowance.checked_sub(bytes) else { return false };
+        self.removal_allowance = rest;
         true
     }
 
-    /// Forgets the choked leaders, because a later leader has not been choked.
-    pub(super) fn end_streak(&mut self) {
-        self.predecessors = None;
+    /// Returns the bytes per second that the links can commit, if the leader has been busy for long enough to tell. A choked leader
+    /// has to act, so it uses the samples that it has.
+    pub(super) fn throughput(&self) -> Option<u64> {
+        self.meter.rate().filter(|_| self.meter.is_reliable() || self.is_choked())
     }
 
-    fn departure(&self) -> Option<Departure> {
-        self.bottleneck.as_ref()?.departure
+    /// Returns an upper bound for the throughput of a choked leader, which has waited in vain for its `uncommitted_bytes`.
+    pub(super) fn throughput_max(&self, now: Instant, uncommitted_bytes: u64) -> Option<u64> {
+        uncommitted_bytes.checked_div(self.meter.waited(now).as_secs()).filter(|_| self.is_choked())
     }
 
-    fn plan_departure(&self, now: Instant, period: Duration) -> Departure {
-        let Some((streak, at)) = self.predecessors.filter(|(_, at)| now < *at + period * STREAK_PERIODS) else {
-            return Departure { not_before: now, streak: 1 };
+    /// Returns whether the window was full at the end of the last period.
+    pub(super) fn is_busy(&self) -> bool {
+        self.meter.is_busy()
+    }
+
+    /// Returns whether calls fail, or are about to, because the links cannot carry them.
+    pub(super) fn is_choked(&self) -> bool {
+        self.failing_periods >= Knob::ChokedPeriods.or(CHOKED_PERIODS)
+    }
+
+    fn is_over(&self, now: Instant, period: Duration) -> bool {
+        now >= self.last_seen + period * if self.is_overload { OVERLOAD_LINGER_PERIODS } else { LINGER_PERIODS }
+    }
+
+    fn end_period(&mut self, now: Instant, backlog: Backlog, request_timeout: Duration) {
+        let committed = backlog.committed_total - self.committed_before;
+        self.move_window(now, committed);
+        self.meter.observe(now, committed, backlog.is_window_full, request_timeout);
+        let is_too_long = self.meter.rate().is_some_and(|rate| backlog.bytes >= bytes_in(request_timeout, rate));
+        let is_failing = backlog.is_refusing || is_too_long || self.meter.waited(now) >= request_timeout;
+        self.failing_periods = if backlog.is_window_full && is_failing { self.failing_periods + 1 } else { 0 };
+        self.is_overload |= self.failing_periods > 0;
+        self.period_began = now;
+        self.committed_before = backlog.committed_total;
+    }
+
+    /// Moves the window towards the bytes that this period has committed, or to twice as many if the links seem to have room.
+    fn move_window(&mut self, now: Instant, committed: u64) {
+        let target = committed.max(WINDOW_BYTES_MIN);
+        let was_seen = self.last_seen > self.period_began;
+        self.window_bytes = match self.window_bytes {
+            None => (self.last_seen == now).then_some(target),
+            Some(window) if was_seen => Some(window.midpoint(target)),
+            Some(window) => Some(window.max(target.saturating_mul(2))),
         };
-        let has_helped = streak == 1 && now >= at + period * TRIAL_PERIODS;
-        let periods = if has_helped { 0 } else { STAY_PERIODS << streak.saturating_sub(1).min(STAY_DOUBLINGS_MAX) };
-        Departure { not_before: now + period * periods, streak: streak.saturating_add(1) }
+        self.removal_allowance = (self.removal_allowance + committed / 2).min(target);
     }
 }
 
-impl Bottleneck {
-    /// Moves the window towards the bytes that this period has committed, or to twice as many if the links seem to have room.
-    fn end_period(&mut self, now: Instant, committed_total: u64, defers_writes: bool) {
-        let committed = (committed_total - self.committed_before).max(WINDOW_BYTES_MIN);
-        let was_seen = self.last_seen > self.period_began;
-        self.window_bytes = match self.window_bytes {
-            None => (self.last_seen == now).then_some(committed),
-            Some(window) if was_seen => Some(window.midpoint(committed)),
-            Some(window) => Some(window.max(committed.saturating_mul(2))),
-        };
-        let earned = (committed_total - self.committed_before) / 2;
-        self.removal_allowance = (self.removal_allowance + earned).min(committed);
-        self.strain = match defers_writes && was_seen {
-            true => (self.strain + 1).min(CHOKED_PERIODS),
-            false => self.strain.saturating_sub(1),
-        };
-        self.period_began = now;
-        self.committed_before = committed_total;
-    }
+/// Returns the bytes that commit within `span` at this rate.
+fn bytes_in(span: Duration, bytes_per_second: u64) -> u64 {
+    u64::try_from(u128::from(bytes_per_second) * span.as_millis() / 1_000).unwrap_or(u64::MAX)
 }
 
 impl Replica {
-    /// Measures the links of a leader. It needs no timer, because a leader takes a step at every heartbeat.
-    pub(super) fn run_bottleneck(&mut self, out: &mut Vec<Output>) {
-        if !self.leads() || self.now < self.capacity.next_check {
-            return;
-        }
-        let now = self.now;
-        self.capacity.next_check = now + self.config.raft.heartbeat;
-        let period = self.period();
-        let committed_bytes = self.raft.committed_bytes();
-        let defers_writes = self.is_window_full() && self.results.deferred_bytes() > 0;
+    pub(super) fn bottleneck(&self) -> Option<&Bottleneck> {
+        self.leading.as_ref()?.bottleneck.as_ref()
+    }
+
+    pub(super) fn has_bottleneck(&self) -> bool {
+        self.bottleneck().is_some()
+    }
+
+    /// Returns the bottleneck with which this member begins to lead. The successor of a busy leader starts with that leader's
+    /// window. Otherwise all waiting writes would enter its log at once, and a handover back would have to wait for them.
+    pub(super) fn inherit_bottleneck(&self) -> Option<Bottleneck> {
+        let period = period(self.config.raft.election_timeout);
+        let throughput = self.predecessors_throughput(period * LINGER_PERIODS)?;
+        let window_bytes = bytes_in(period, throughput).max(WINDOW_BYTES_MIN);
+        Some(Bottleneck {
+            is_overload: true,
+            ..Bottleneck::new(self.now, self.raft.committed_bytes(), Some(window_bytes))
+        })
+    }
+
+    /// Measures the links of a leader. Call it about once per heartbeat.
+    pub(super) fn measure_links(&mut self, out: &mut Vec<Output>) {
+        let (now, period) = (self.now, period(self.config.raft.election_timeout));
+        let backlog = Backlog {
+            committed_total: self.raft.committed_bytes(),
+            is_window_full: self.is_window_full(),
+            bytes: self.bytes_in_window() + self.bytes_behind_window(),
+            is_refusing: !self.has_room_for(usize::MAX),
+        };
+        let Some(leading) = &mut self.leading else { return };
         if self.raft.are_links_bottleneck() {
-            let new = Bottleneck {
-                last_seen: now,
-                period_began: now,
-                committed_before: committed_bytes,
-                window_bytes: None,
-                removal_allowance: WINDOW_BYTES_MIN,
-                strain: 0,
-                departure: None,
-            };
-            self.capacity.bottleneck.get_or_insert(new).last_seen = now;
+            leading.bottleneck.get_or_insert_with(|| Bottleneck::new(now, backlog.committed_total, None)).last_seen =
+                now;
         }
-        self.capacity.bottleneck.take_if(|it| now >= it.last_seen + period * LINGER_PERIODS);
-        let departure = self.capacity.plan_departure(now, period);
-        let Some(bottleneck) = &mut self.capacity.bottleneck else { return };
+        leading.bottleneck.take_if(|it| it.is_over(now, period));
+        let Some(bottleneck) = &mut leading.bottleneck else { return };
         if now >= bottleneck.period_began + period {
-            bottleneck.end_period(now, committed_bytes, defers_writes);
-        }
-        if bottleneck.strain == CHOKED_PERIODS {
-            bottleneck.departure.get_or_insert(departure);
+            bottleneck.end_period(now, backlog, self.config.request_timeout);
         }
         if now < bottleneck.last_seen + period * DRAIN_PERIODS {
             self.extend_transfer(out);
         }
-    }
-
-    fn period(&self) -> Duration {
-        self.config.raft.election_timeout.max(PERIOD_MIN)
     }
 
     /// Restarts the timeout of a transfer whose entries wait for the link. A transfer admits no new ones, so that wait ends.
@@ -187,40 +196,14 @@ impl Replica {
         }
     }
 
-    /// Returns whether this leader must ignore priorities, because it has been choked or has just replaced a choked leader.
-    pub(super) fn is_placed_by_links(&self) -> bool {
-        let is_on_trial = |(_, at): (u32, Instant)| self.now < at + self.period() * TRIAL_PERIODS;
-        self.capacity.departure().is_some() || self.capacity.predecessors.is_some_and(is_on_trial)
-    }
-
-    /// Returns whether this leader must defer further writes. The oldest uncommitted entry does not count, so that the links
-    /// stay busy however large the entries are.
+    /// Returns whether this leader must defer further writes.
     pub(super) fn is_window_full(&self) -> bool {
-        let Some(Bottleneck { window_bytes: Some(window), .. }) = self.capacity.bottleneck else { return false };
-        self.raft.bytes_behind_next_commit() + self.proposals.held_bytes() >= window
+        self.bottleneck().and_then(|it| it.window_bytes).is_some_and(|window| self.bytes_in_window() >= window)
     }
 
-    /// Returns whether this member leads, and writes keep arriving faster than its links can carry them.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_choked(&self) -> bool {
-        self.capacity.bottleneck.as_ref().is_some_and(|it| it.strain == CHOKED_PERIODS)
-    }
-
-    /// Returns whether another leader should try. If only one link is overloaded, the follower may be the cause.
-    pub(super) fn must_yield_for_links(&self) -> bool {
-        self.is_choked()
-            && self.level.carries_extensions()
-            && self.capacity.departure().is_some_and(|it| self.now >= it.not_before)
-            && self.raft.successors().filter(|(id, _)| self.raft.is_overloaded(*id)).count() > 1
-    }
-
-    /// Tells the possible successors that this leader leaves because it is choked.
-    pub(super) fn announce_choking(&self, out: &mut Vec<Output>) {
-        let Some(Departure { streak, .. }) = self.capacity.departure() else { return };
-        for (to, _) in self.raft.successors() {
-            out.push(Output::SendExtension { to, message: ExtensionMessage::Choked { streak } });
-        }
+    /// The oldest uncommitted entry does not count, so that the links stay busy however large the entries are.
+    fn bytes_in_window(&self) -> u64 {
+        self.raft.bytes_behind_next_commit() + self.proposals.held_bytes()
     }
 }
 
@@ -228,39 +211,51 @@ impl Replica {
 mod tests {
     use super::*;
 
-    fn bottleneck(now: Instant) -> Bottleneck {
-        Bottleneck {
-            last_seen: now,
-            period_began: now,
-            committed_before: 0,
-            window_bytes: Some(100_000),
-            removal_allowance: 0,
-            strain: 0,
-            departure: None,
-        }
+    const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
+
+    fn bottleneck() -> Bottleneck {
+        Bottleneck { removal_allowance: 0, ..Bottleneck::new(Instant::default(), 0, Some(100_000)) }
+    }
+
+    /// Ends a period in which this many bytes have committed, with a full window and this backlog.
+    fn end_period(bottleneck: &mut Bottleneck, committed: u64, bytes: u64) {
+        let committed_total = bottleneck.committed_before + committed;
+        let backlog = Backlog { committed_total, is_window_full: true, bytes, is_refusing: false };
+        bottleneck.end_period(bottleneck.period_began + PERIOD_MIN, backlog, REQUEST_TIMEOUT);
     }
 
     #[test]
     fn removals_get_half_of_the_throughput_and_can_save_it_for_two_periods() {
-        let mut now = Instant::default();
-        let mut bottleneck = bottleneck(now);
-        for (committed_total, allowance) in [(200_000, 100_000), (400_000, 200_000), (600_000, 200_000)] {
-            now = now + PERIOD_MIN;
-            bottleneck.end_period(now, committed_total, true);
+        let mut bottleneck = bottleneck();
+        for allowance in [100_000, 200_000, 200_000] {
+            end_period(&mut bottleneck, 200_000, 0);
             assert_eq!(bottleneck.removal_allowance, allowance);
         }
-        let mut capacity = Capacity { bottleneck: Some(bottleneck), ..Capacity::default() };
-        assert_eq!([150_000, 50_001, 50_000, 1].map(|bytes| capacity.exceed_window(bytes)), [true, false, true, false]);
+        assert_eq!(
+            [150_000, 50_001, 50_000, 1].map(|bytes| bottleneck.exceed_window(bytes)),
+            [true, false, true, false]
+        );
     }
 
     #[test]
     fn the_window_grows_only_with_the_throughput() {
-        let mut now = Instant::default();
-        let mut bottleneck = bottleneck(now);
-        for (committed_total, window) in [(100_000, 200_000), (200_000, 200_000), (900_000, 1_400_000)] {
-            now = now + PERIOD_MIN;
-            bottleneck.end_period(now, committed_total, true);
+        let mut bottleneck = bottleneck();
+        for (committed, window) in [(100_000, 200_000), (100_000, 200_000), (700_000, 1_400_000)] {
+            end_period(&mut bottleneck, committed, 0);
             assert_eq!(bottleneck.window_bytes, Some(window));
         }
+    }
+
+    #[test]
+    fn a_leader_is_choked_only_while_a_new_write_would_time_out() {
+        let mut bottleneck = bottleneck();
+        (0..20).for_each(|_| end_period(&mut bottleneck, 100_000, 699_999));
+        assert_eq!((bottleneck.throughput(), bottleneck.is_choked()), (Some(100_000), false));
+        for is_choked in [false, false, false, true] {
+            end_period(&mut bottleneck, 100_000, 700_000);
+            assert_eq!(bottleneck.is_choked(), is_choked);
+        }
+        end_period(&mut bottleneck, 100_000, 600_000);
+        assert!(!bottleneck.is_choked());
     }
 }

@@ -72,14 +72,11 @@ const COMPARE_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval at which the leader repeats its request for the hashes at one index, until all voters have replied.
 const ASK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The active alarms, the health of this member's state, and the leader's progress in excluding other members.
+/// The active alarms, the health of this member's state, and the comparisons of hashes.
 #[derive(Clone, Debug)]
 pub(super) struct Exclusion {
     /// The active alarms in this member's applied state.
     alarms: Vec<Alarm>,
-    /// The exclusion alarm that this leader has proposed, with its log index once it is appended. It is cleared when
-    /// that index is applied.
-    proposed: Option<(Option<LogIndex>, Alarm)>,
     /// The result of the latest state hash comparison.
     divergence: Option<Divergence>,
     /// Whether this member's state differs from the majority's or is lost.
@@ -89,12 +86,6 @@ pub(super) struct Exclusion {
     /// Whether a CORRUPT alarm has been raised for this member's damage. If an administrator clears the alarm, the
     /// member does not raise it again.
     is_corrupt_raised: bool,
-    /// The number of leadership transfers that this member has started because of its state. It selects the next
-    /// target.
-    transfers: usize,
-    /// The incarnations that should be excluded, each with the first heartbeat round that began after the problem was
-    /// detected. Only replies to that round or a later one prove that the other voters are still available.
-    pending: BTreeMap<(NodeId, Incarnation), u64>,
     /// The index at which this leader last started a hash comparison.
     compared: LogIndex,
     /// Whether all other voters have sent their hash at `compared`.
@@ -103,14 +94,31 @@ pub(super) struct Exclusion {
     next_comparison: Instant,
     /// The earliest time at which the leader may ask again for the missing hashes at `compared`.
     next_ask: Instant,
-    /// The earliest time for the next alarm proposal or leadership transfer.
+    /// The earliest time for the next alarm proposal.
     next_action: Instant,
 }
 
 crate::at_rest! {
     Exclusion {
-        temporary: proposed, is_diverged, is_damaged, is_corrupt_raised, pending;
-        lasting: alarms, divergence, transfers, compared, is_complete, next_comparison, next_ask, next_action;
+        temporary: is_diverged, is_damaged, is_corrupt_raised;
+        lasting: alarms, divergence, compared, is_complete, next_comparison, next_ask, next_action;
+    }
+}
+
+/// A leader's progress in excluding other members.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Exclusions {
+    /// The exclusion alarm that this leader has proposed, with its log index once it is appended. It is cleared when
+    /// that index is applied.
+    proposed: Option<(Option<LogIndex>, Alarm)>,
+    /// The incarnations that should be excluded, each with the first heartbeat round that began after the problem was
+    /// detected. Only replies to that round or a later one prove that the other voters are still available.
+    pending: BTreeMap<(NodeId, Incarnation), u64>,
+}
+
+crate::at_rest! {
+    Exclusions {
+        temporary: proposed, pending;
     }
 }
 
@@ -118,13 +126,10 @@ impl Exclusion {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             alarms: Vec::new(),
-            proposed: None,
             divergence: None,
             is_diverged: false,
             is_damaged: false,
             is_corrupt_raised: false,
-            transfers: 0,
-            pending: BTreeMap::new(),
             compared: LogIndex(0),
             is_complete: true,
             next_comparison: now,
@@ -136,6 +141,11 @@ impl Exclusion {
     /// Returns whether this member's state differs from the majority's or is lost.
     pub(super) fn is_diverged(&self) -> bool {
         self.is_diverged
+    }
+
+    /// Returns whether this member's state is damaged on disk or is lost.
+    pub(super) fn is_damaged(&self) -> bool {
+        self.is_damaged
     }
 
     /// Returns whether this member has lost its applied state, which is recorded as being both diverged and damaged.
@@ -153,7 +163,7 @@ impl Exclusion {
 enum Action {
     /// Make the replica inactive, because this incarnation is excluded.
     Stop,
-    /// Transfer leadership to another member.
+    /// Leave the leadership. `handover.rs` does that.
     StepDown,
     /// Raise the alarm that excludes an incarnation.
     Exclude(Alarm),
@@ -176,23 +186,36 @@ impl Replica {
     /// Records that all entries up to `index` are applied. `alarms` is the new set of active alarms if the entries
     /// changed it.
     pub(super) fn alarms_applied(&mut self, index: LogIndex, alarms: Option<Vec<Alarm>>, out: &mut Vec<Output>) {
-        let is_decided = self.exclusion.proposed.take_if(|(last, _)| last.is_some_and(|last| last <= index)).is_some();
+        let is_decided = self.leading.as_mut().is_some_and(|leading| {
+            leading.exclusions.proposed.take_if(|(last, _)| last.is_some_and(|last| last <= index)).is_some()
+        });
         if is_decided || alarms.is_some() {
             alarms.into_iter().for_each(|alarms| self.alarms_changed(alarms));
             self.update_target(out);
         }
     }
 
-    /// Drops the pending and proposed exclusions, because this member is no longer the leader.
-    pub(super) fn stop_excluding(&mut self) {
-        self.exclusion.proposed = None;
-        self.exclusion.pending.clear();
+    /// Returns the exclusion alarm that this leader has proposed, until it is applied.
+    fn proposed_exclusion(&self) -> Option<Alarm> {
+        Some(self.leading.as_ref()?.exclusions.proposed?.1)
+    }
+
+    /// Records the exclusion that this leader proposes, and passes the change on to Raft.
+    fn set_proposed_exclusion(&mut self, proposed: Option<(Option<LogIndex>, Alarm)>, out: &mut Vec<Output>) {
+        if let Some(leading) = &mut self.leading {
+            leading.exclusions.proposed = proposed;
+        }
+        self.update_target(out);
+    }
+
+    /// Returns whether this member leads, but its state calls for another leader.
+    pub(super) fn needs_other_leader(&self) -> bool {
+        matches!(self.next_action(), Some(Action::StepDown))
     }
 
     /// Returns the incarnations that are excluded, or that will be excluded once this leader's log is applied.
     pub(super) fn excluded_incarnations(&self) -> BTreeSet<(NodeId, Incarnation)> {
-        let proposed = self.exclusion.proposed.map(|(_, alarm)| alarm);
-        self.exclusion.alarms.iter().copied().chain(proposed).filter_map(Alarm::excluded).collect()
+        self.exclusion.alarms.iter().copied().chain(self.proposed_exclusion()).filter_map(Alarm::excluded).collect()
     }
 
     /// Lets Raft ask for this member's exclusion in its heartbeat replies, for as long as there is a reason.
@@ -203,11 +226,9 @@ impl Replica {
     /// Proposes the alarm that excludes an incarnation. Raft learns of the exclusion first, because the step that
     /// appends the alarm can also append a configuration.
     fn exclude(&mut self, alarm: Alarm, out: &mut Vec<Output>) {
-        self.exclusion.proposed = Some((None, alarm));
-        self.update_target(out);
+        self.set_proposed_exclusion(Some((None, alarm)), out);
         let is_proposed = self.leads() && self.propose_here(Command::RaiseAlarm(alarm), out);
-        self.exclusion.proposed = is_proposed.then(|| (Some(self.raft.status().last), alarm));
-        self.update_target(out);
+        self.set_proposed_exclusion(is_proposed.then(|| (Some(self.raft.status().last), alarm)), out);
     }
 
     /// Records that a snapshot has replaced the applied state, which is therefore no longer diverged or damaged.
@@ -270,13 +291,12 @@ impl Replica {
     /// Updates the incarnations that this leader should exclude. A newly found incarnation is recorded with the next
     /// heartbeat round.
     fn note_pending(&mut self) {
-        if !self.leads() {
-            return;
-        }
+        let diverged = self.diverged_member();
+        let Some(leading) = &mut self.leading else { return };
         let damaged = self.raft.members_with_damaged_state().map(|(member, incarnation, _)| (member, incarnation));
-        let (before, next) = (core::mem::take(&mut self.exclusion.pending), self.raft.next_heartbeat_round());
+        let (before, next) = (core::mem::take(&mut leading.exclusions.pending), self.raft.next_heartbeat_round());
         let since = |it| (it, before.get(&it).copied().unwrap_or(next));
-        self.exclusion.pending = self.diverged_member().into_iter().chain(damaged).map(since).collect();
+        leading.exclusions.pending = diverged.into_iter().chain(damaged).map(since).collect();
     }
 
     /// Returns another member that has diverged, provided that this member's state matches the majority's.
@@ -325,13 +345,13 @@ impl Replica {
     pub(super) fn exclusion_deadline(&self) -> Instant {
         match self.next_action() {
             Some(Action::Stop) => self.now,
+            Some(Action::StepDown) | None => self.comparison_deadline(),
             Some(_) => self.comparison_deadline().min(self.exclusion.next_action),
-            None => self.comparison_deadline(),
         }
     }
 
-    /// Starts a hash comparison if one is due, and takes the next [`Action`]. Alarm proposals and leadership transfers
-    /// are limited to one per election timeout.
+    /// Starts a hash comparison if one is due, and takes the next [`Action`]. Alarm proposals are limited to one per
+    /// election timeout.
     pub(super) fn run_exclusion(&mut self, out: &mut Vec<Output>) {
         if self.now >= self.comparison_deadline() {
             self.exclusion.next_comparison = self.now + COMPARE_INTERVAL;
@@ -347,17 +367,11 @@ impl Replica {
         let Some(action) = self.next_action() else { return };
         match action {
             Action::Stop => return self.end_incarnation(out),
+            Action::StepDown => return,
             _ if self.now < self.exclusion.next_action => return,
             Action::Exclude(alarm) => self.exclude(alarm, out),
             Action::Propose(command) if self.leads() => _ = self.propose_here(command, out),
             Action::Propose(command) => self.proposals.propose_via_leader(command),
-            Action::StepDown => {
-                let to = self.transfer_target();
-                self.exclusion.transfers = self.exclusion.transfers.wrapping_add(1);
-                reach!(LeaderWithoutState if self.exclusion.is_state_lost());
-                reach!(TransferTargetNamed if to.is_some());
-                self.begin_transfer(to, out);
-            }
         }
         self.exclusion.next_action = self.now + self.config.raft.election_timeout;
     }
@@ -390,9 +404,7 @@ impl Replica {
         if self.exclusion.is_damaged && !self.exclusion.is_corrupt_raised && is_needed() {
             return Some(Action::Propose(Command::RaiseAlarm(corrupt(self.member))));
         }
-        if !self.leads() {
-            return None;
-        }
+        let pending = &self.leading.as_ref()?.exclusions.pending;
         match self.exclusion.divergence {
             Some(Divergence::NoMajority) if self.exclusion.alarms.iter().all(|it| it.kind != AlarmKind::Corrupt) => {
                 return Some(Action::Propose(Command::RaiseAlarm(corrupt(NodeId(0)))));
@@ -400,8 +412,7 @@ impl Replica {
             Some(Divergence::Own { .. } | Divergence::NoMajority) => return None,
             Some(Divergence::Other { .. }) | None => {}
         }
-        let pending =
-            self.exclusion.pending.iter().map(|(&(member, it), &since)| (Alarm::excluding(member, it), since));
+        let pending = pending.iter().map(|(&(member, it), &since)| (Alarm::excluding(member, it), since));
         let mut possible = pending.filter(|(alarm, _)| self.may_exclude(*alarm, 0)).peekable();
         if possible.peek().is_some() {
             let (alarm, _) = possible.find(|(alarm, since)| self.is_exclusion_confirmed(*alarm, *since))?;
@@ -420,21 +431,6 @@ impl Replica {
         (is_diverged || is_damaged) && self.may_exclude(alarm, since)
     }
 
-    /// Returns the target for the next leadership transfer. `None` lets Raft choose the voter with the most up-to-date
-    /// log, and is tried first if no other member is known to be damaged.
-    ///
-    /// Later attempts rotate through the other voters that are not known to be damaged. Rotation is necessary because
-    /// some voters may be unable to lead, and because two diverged or damaged members could otherwise transfer
-    /// leadership to each other forever.
-    fn transfer_target(&self) -> Option<NodeId> {
-        let damaged: BTreeSet<NodeId> = self.raft.members_with_damaged_state().map(|(id, ..)| id).collect();
-        let voters = self.status.config.voters.keys().copied().filter(|id| *id != self.member);
-        let (damaged, intact): (Vec<NodeId>, Vec<NodeId>) = voters.partition(|id| damaged.contains(id));
-        let targets: Vec<Option<NodeId>> =
-            damaged.is_empty().then_some(None).into_iter().chain(intact.into_iter().map(Some)).collect();
-        targets.get(self.exclusion.transfers % targets.len().max(1)).copied().flatten()
-    }
-
     /// Returns whether the incarnation in `alarm` can be excluded safely. All of these conditions must hold:
     ///
     /// - No other member is excluded, no exclusion is proposed, and `alarm` is not already active.
@@ -442,7 +438,7 @@ impl Replica {
     /// - The other voters form a quorum, counting only those that replied to heartbeat round `since` or later.
     fn may_exclude(&self, alarm: Alarm, since: u64) -> bool {
         let is_in_the_way = |on: &Alarm| on.excluded().is_some() && (on.member != alarm.member || *on == alarm);
-        let is_only_one = self.exclusion.proposed.is_none() && !self.exclusion.alarms.iter().any(is_in_the_way);
+        let is_only_one = self.proposed_exclusion().is_none() && !self.exclusion.alarms.iter().any(is_in_the_way);
         is_only_one && self.has_applied_own_term() && self.raft.has_quorum_without(alarm.member, since)
     }
 }

@@ -94,8 +94,9 @@ impl KeepAlives {
 impl Replica {
     /// Makes a keep-alive that has just reached this leader hold its lease, unless the lease has already expired.
     pub(super) fn keep_alive_arrived(&mut self, requester: Requester, id: LeaseId) {
-        if self.keep_alives.is_held(id) || !self.leases.expiry.is_expired(self.now, id) {
-            self.keep_alives.hold(requester, id);
+        let Some(leading) = &mut self.leading else { return };
+        if leading.keep_alives.is_held(id) || !self.leases.expiry.is_expired(self.now, id) {
+            leading.keep_alives.hold(requester, id);
         }
     }
 
@@ -108,31 +109,36 @@ impl Replica {
         read_index: LogIndex,
         out: &mut Vec<Output>,
     ) {
-        if !self.leads() {
+        let is_diverged = self.is_diverged();
+        let Some(leading) = &mut self.leading else {
             return self.decline(requester, LeaderRequest::KeepAlive(id), out);
-        }
+        };
         // The timers say nothing about the leases if the state is lost or diverged, or if a snapshot is about to
         // replace it.
-        let needed = if self.is_diverged() || self.applied < self.raft.log_start() {
+        let needed = if is_diverged || self.applied < self.raft.log_start() {
             read_index
         } else {
-            self.leases.log.update(&self.raft, self.applied);
+            leading.lease_log.update(&self.raft, self.applied);
             let exists = self.leases.expiry.granted_ttl(id).is_some();
-            self.leases.log.last_change(id, exists, read_index).unwrap_or(self.applied)
+            leading.lease_log.last_change(id, exists, read_index).unwrap_or(self.applied)
         };
-        add(self.keep_alives.confirmed.entry(needed).or_default(), id, requester);
+        add(leading.keep_alives.confirmed.entry(needed).or_default(), id, requester);
     }
 
     /// Processes the keep-alives whose wait for a quorum, an applied entry or a committed entry is over.
     pub(super) fn run_keep_alives(&mut self, out: &mut Vec<Output>) {
-        while let Some(waiters) = pop_through(&mut self.keep_alives.confirmed, self.applied) {
-            self.leases.log.update(&self.raft, self.applied);
+        while let Some(leading) = &mut self.leading
+            && let Some(waiters) = pop_through(&mut leading.keep_alives.confirmed, self.applied)
+        {
+            leading.lease_log.update(&self.raft, self.applied);
             for (id, requester) in each(waiters) {
                 self.renew(requester, id, out);
             }
         }
         self.clear_checkpoints(out);
-        while let Some(waiters) = pop_through(&mut self.keep_alives.clearing, self.raft.status().commit) {
+        while let Some(leading) = &mut self.leading
+            && let Some(waiters) = pop_through(&mut leading.keep_alives.clearing, self.raft.status().commit)
+        {
             for (id, requester) in each(waiters) {
                 self.finish_keep_alive(requester, self.leases.expiry.granted_ttl(id), out);
             }
@@ -144,10 +150,11 @@ impl Replica {
         if matches!(requester, Requester::Client(client) if !self.waiting.contains(client)) {
             return;
         }
-        let (expiry, keep_alives) = (&mut self.leases.expiry, &mut self.keep_alives);
+        let Some(leading) = &mut self.leading else { return };
+        let (expiry, keep_alives) = (&mut self.leases.expiry, &mut leading.keep_alives);
         let renewal = if keep_alives.is_held(id) { expiry.extend(self.now, id) } else { expiry.renew(self.now, id) };
         let ttl = match renewal {
-            Renewal::Renewed { ttl, clear_checkpoint } => match self.leases.log.last_checkpoint(id) {
+            Renewal::Renewed { ttl, clear_checkpoint } => match leading.lease_log.last_checkpoint(id) {
                 None if !clear_checkpoint => Some(ttl),
                 Some((index, Intent::ClearCheckpoint)) => {
                     return add(keep_alives.clearing.entry(index).or_default(), id, requester);
@@ -171,50 +178,55 @@ impl Replica {
 
     /// Restarts the timer of the lease that `requester` holds, if any, and ends the hold.
     pub(super) fn release_lease(&mut self, requester: Requester) {
-        if let Some(id) = self.keep_alives.release(requester) {
+        if let Some(id) = self.keep_alives().and_then(|it| it.release(requester)) {
             self.leases.expiry.extend(self.now, id);
         }
     }
 
     /// Proposes to clear the checkpoints of renewed leases.
     fn clear_checkpoints(&mut self, out: &mut Vec<Output>) {
-        while !self.keep_alives.to_clear.is_empty() && self.now >= self.keep_alives.blocked_until {
+        let now = self.now;
+        while let Some(KeepAlives { to_clear, blocked_until, .. }) = self.keep_alives()
+            && !to_clear.is_empty()
+            && now >= *blocked_until
+        {
             reach!(CheckpointCleared);
-            let ids: Vec<LeaseId> = self
-                .keep_alives
-                .to_clear
-                .keys()
-                .take(Knob::LeasesPerProposal.or(LEASES_PER_PROPOSAL))
-                .copied()
-                .collect();
-            if self.propose_here(Command::LeaseCheckpoint(ids.iter().map(|&id| (id, None)).collect()), out) {
-                let KeepAlives { to_clear, clearing, .. } = &mut self.keep_alives;
+            let ids = Vec::from_iter(to_clear.keys().take(Knob::LeasesPerProposal.or(LEASES_PER_PROPOSAL)).copied());
+            let is_proposed =
+                self.propose_here(Command::LeaseCheckpoint(ids.iter().map(|&id| (id, None)).collect()), out);
+            let (last, retry) = (self.raft.status().last, now + self.config.raft.heartbeat);
+            let Some(KeepAlives { to_clear, clearing, blocked_until, .. }) = self.keep_alives() else { return };
+            if is_proposed {
                 let renewed = ids.iter().filter_map(|id| to_clear.remove_entry(id));
-                clearing.entry(self.raft.status().last).or_default().extend(renewed);
+                clearing.entry(last).or_default().extend(renewed);
             } else {
                 // Raft rejects proposals during a leadership transfer, which can last for an election timeout.
-                self.keep_alives.blocked_until = self.now + self.config.raft.heartbeat;
+                *blocked_until = retry;
             }
         }
     }
 
+    fn keep_alives(&mut self) -> Option<&mut KeepAlives> {
+        self.leading.as_mut().map(|leading| &mut leading.keep_alives)
+    }
+
     /// Answers the keep-alives that waited for the revocation of the expired lease `id`.
     pub(super) fn lease_revoked(&mut self, id: LeaseId, out: &mut Vec<Output>) {
-        for requester in self.keep_alives.revoking.remove(&id).unwrap_or_default() {
+        for requester in self.keep_alives().and_then(|it| it.revoking.remove(&id)).unwrap_or_default() {
             self.finish_keep_alive(requester, None, out);
         }
     }
 
     /// Processes the keep-alives for the expired lease `id` again, because the store has refused to revoke it.
     pub(super) fn expiry_refused(&mut self, id: LeaseId) {
-        for requester in self.keep_alives.revoking.remove(&id).unwrap_or_default() {
+        for requester in self.keep_alives().and_then(|it| it.revoking.remove(&id)).unwrap_or_default() {
             self.confirm_leader_request(requester, LeaderRequest::KeepAlive(id));
         }
     }
 
     /// Declines all confirmed keep-alives, because this member is no longer the leader.
-    pub(super) fn decline_keep_alives(&mut self, out: &mut Vec<Output>) {
-        let KeepAlives { confirmed, revoking, to_clear, clearing, .. } = core::mem::take(&mut self.keep_alives);
+    pub(super) fn decline_keep_alives(&mut self, keep_alives: KeepAlives, out: &mut Vec<Output>) {
+        let KeepAlives { confirmed, revoking, to_clear, clearing, .. } = keep_alives;
         let waiters = confirmed.into_values().chain(clearing.into_values()).chain([revoking, to_clear]);
         for (id, requester) in waiters.flat_map(each) {
             self.decline(requester, LeaderRequest::KeepAlive(id), out);

@@ -13,6 +13,12 @@ const TOLERANCE_FACTOR: u32 = 4;
 /// The limit on that tolerance. Otherwise a long stall of all members would excuse the one that never recovers.
 const TOLERANCE_MAX: Duration = Duration::from_secs(20);
 
+/// Returns the lag at which a leader hands over. It is at least five seconds, because a short election timeout describes the
+/// network, not the disks.
+pub(super) fn lag_max(election_timeout: Duration) -> Duration {
+    election_timeout.saturating_mul(5).max(Duration::from_secs(5))
+}
+
 /// The lag of one stage.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Lag {

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use super::io::Output;
 use super::lease_expiry::{self, LeaseExpiry};
-use super::lease_log::{Intent, LeaseLog, intents};
+use super::lease_log::{Intent, intents};
 use super::{Config, LeaderReply, Replica};
 use crate::command::Command;
 use crate::knob::Knob;
@@ -16,17 +16,15 @@ use crate::{Instant, LeaseId};
 /// The maximum number of leases in one expiry or checkpoint proposal.
 pub(super) const LEASES_PER_PROPOSAL: usize = 1000;
 
-/// The lease timers, and the lease commands that they do not reflect yet.
+/// The lease timers.
 #[derive(Clone, Debug)]
 pub(super) struct Leases {
     pub(super) expiry: LeaseExpiry,
-    /// The unapplied lease commands. It is empty unless this member is the leader.
-    pub(super) log: LeaseLog,
 }
 
 crate::at_rest! {
     Leases {
-        parts: expiry, log;
+        parts: expiry;
     }
 }
 
@@ -34,7 +32,7 @@ impl Leases {
     pub(super) fn new(config: &Config, leases: &[LeaseRecord]) -> Self {
         let config =
             lease_expiry::Config { grace: config.raft.election_timeout, checkpoint_interval: config.lease_checkpoint };
-        Self { expiry: LeaseExpiry::new(config, leases.iter().cloned()), log: LeaseLog::default() }
+        Self { expiry: LeaseExpiry::new(config, leases.iter().cloned()) }
     }
 
     pub(super) fn restore(&mut self, leases: &[LeaseRecord]) {
@@ -51,7 +49,6 @@ impl Leases {
 
     pub(super) fn demote(&mut self) {
         self.expiry.demote();
-        self.log = LeaseLog::default();
     }
 
     pub(super) fn deadline(&self) -> Instant {
@@ -88,15 +85,14 @@ impl Replica {
         if !self.leads() || self.leases.expiry.deadline() > self.now {
             return;
         }
-        // Otherwise a proposal below could release a revocation after the search for them.
-        self.release_overtaken_writes(super::results::OVERTAKEN_MAX / 2);
         // Delay retries by one heartbeat interval, because an immediate retry would be blocked for the same reason.
         let retry = self.now + self.config.raft.heartbeat;
         let expired = self.leases.expiry.take_expired(self.now, Knob::LeasesPerProposal.or(LEASES_PER_PROPOSAL));
         let revoked = self.pending_revocations(&expired);
         reach!(ExpiryBehindRevocation if !revoked.is_empty());
+        let is_held = |id| self.leading.as_ref().is_some_and(|leading| leading.keep_alives.is_held(id));
         let (postponed, expired): (Vec<_>, Vec<_>) =
-            expired.into_iter().partition(|id| revoked.contains(id) || self.keep_alives.is_held(*id));
+            expired.into_iter().partition(|id| revoked.contains(id) || is_held(*id));
         self.leases.expiry.retry_expired(&postponed, retry);
         if !expired.is_empty() && !self.propose_here(Command::LeaseExpire(expired.clone()), out) {
             self.leases.expiry.retry_expired(&expired, retry);
@@ -120,9 +116,10 @@ impl Replica {
         if ids.is_empty() {
             return BTreeSet::new();
         }
-        self.leases.log.update(&self.raft, self.applied);
+        let Some(leading) = &mut self.leading else { return BTreeSet::new() };
+        leading.lease_log.update(&self.raft, self.applied);
         let queued = self.proposals.held_commands().flat_map(intents);
         let queued: BTreeSet<_> = queued.filter(|(_, intent)| *intent == Intent::Revoke).map(|(id, _)| id).collect();
-        ids.iter().copied().filter(|id| queued.contains(id) || self.leases.log.revokes(*id)).collect()
+        ids.iter().copied().filter(|id| queued.contains(id) || leading.lease_log.revokes(*id)).collect()
     }
 }

@@ -41,10 +41,11 @@ impl UnsyncedWrites {
 impl Replica {
     /// Offers each follower those of its writes that the latest sync has made durable.
     pub(super) fn offer_synced_writes(&mut self, out: &mut Vec<Output>) {
-        if !self.leads() || !self.level.has_offers() || self.proposals.is_saturated {
-            return self.unsynced.0.clear();
+        let Some(leading) = &mut self.leading else { return };
+        let (mut unsynced, durable) = (core::mem::take(&mut leading.unsynced), self.raft.durable());
+        if !self.level.has_offers() || self.proposals.is_saturated {
+            return;
         }
-        let (mut unsynced, durable) = (core::mem::take(&mut self.unsynced), self.raft.durable());
         for (&to, writes) in unsynced.0.iter_mut().filter(|(_, writes)| writes.first <= durable) {
             writes.first = durable.next();
             if let Some(offer) = self.raft.offer(to, writes.boot_id, writes.last) {
@@ -52,7 +53,9 @@ impl Replica {
             }
         }
         unsynced.0.retain(|_, writes| writes.last > durable);
-        self.unsynced = unsynced;
+        if let Some(leading) = &mut self.leading {
+            leading.unsynced = unsynced;
+        }
     }
 
     pub(super) fn send_offer(&mut self, to: NodeId, offer: Offer, read: Option<u64>, out: &mut Vec<Output>) {

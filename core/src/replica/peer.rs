@@ -169,6 +169,12 @@ pub enum ExtensionMessage {
         /// The number of leaders in a row that have done so, including the sender.
         streak: u32,
     },
+    /// Tells the voters how much a busy leader could commit before it handed over.
+    #[doc(hidden)]
+    Throughput {
+        /// The size of the entries that committed per second.
+        bytes_per_second: u64,
+    },
 }
 
 impl ExtensionMessage {

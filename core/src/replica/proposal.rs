@@ -8,13 +8,17 @@
 //! The resubmissions end when the client cancels its call. Otherwise the write could take effect seconds later, and
 //! overwrite the client's next write or take a lock that nobody releases. etcd never applies such a write.
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+mod awaited;
+
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use self::awaited::Awaited;
+use super::client_write::ClientWrite;
 use super::feature_level::check_encoded;
 use super::io::{Output, Response};
-use super::results::OVERTAKEN_MAX;
+use super::queue::{Queue, WAITING_BYTES_MAX, Write};
 use super::{Config, PeerMessage, Replica, raft};
 use crate::auth::Author;
 use crate::command::{Command, Origin, Outcome};
@@ -43,9 +47,6 @@ const BATCH_TIME: Duration = Duration::from_millis(5);
 /// This many bytes of commands add as much to the [`Load`] as one more command.
 const LOAD_BYTES: usize = 8 << 10;
 
-/// The size limit for proposals that clients are waiting for, and separately for queued proposals. New proposals are
-/// rejected once either total reaches the limit.
-pub(super) const WAITING_BYTES_MAX: u64 = 64 << 20;
 /// Commands of at most [`SMALL_COMMAND_BYTES`] may exceed [`WAITING_BYTES_MAX`] by this many bytes, so that a flood of
 /// large commands does not get them rejected.
 const SMALL_RESERVE_BYTES: u64 = 16 << 20;
@@ -64,6 +65,12 @@ const STUCK_TIMEOUTS: u32 = 4;
 struct Held {
     command: Blob,
     meta: Meta,
+}
+
+impl Write for Held {
+    fn bytes(&self) -> u64 {
+        self.command.len() as u64
+    }
 }
 
 /// The metadata of a queued command.
@@ -93,22 +100,12 @@ pub(super) struct Proposals {
     /// The generator for lease IDs.
     rng: Rng,
     ttl_min: Ttl,
-    /// This process's proposals that a client is waiting for, keyed by sequence number.
-    waiting: BTreeMap<u64, (RequestId, Blob)>,
-    /// The sequence number of each request in `waiting`.
-    sequences: BTreeMap<RequestId, u64>,
-    /// The requests in `waiting` whose clients have cancelled. They count against the limits while they may be on their
-    /// way to the leader.
-    abandoned: BTreeSet<RequestId>,
+    awaited: Awaited,
     /// The abandoned requests that were not resubmitted, until they are answered.
     pub(super) dropped: Vec<RequestId>,
-    /// The total size of the commands in `waiting`.
-    waiting_bytes: u64,
     /// The queue of commands for the leader, in order. Commands stay queued between steps if Raft rejected a proposal,
     /// or if the previous batch is not yet committed. The queue is empty while no leader is known.
-    held: VecDeque<Held>,
-    /// The total size of the commands in `held`.
-    held_bytes: u64,
+    held: Queue<Held>,
     /// The metadata of the commands that are being passed to the local Raft instance. It is empty outside that call.
     proposing: Vec<Meta>,
     /// Whether the local Raft instance rejected the latest batch.
@@ -136,8 +133,8 @@ pub(super) struct Proposals {
 
 crate::at_rest! {
     Proposals {
-        temporary: waiting, sequences, abandoned, dropped, waiting_bytes, held, held_bytes, proposing, timed_out,
-            blocked_until, collecting_until, stuck;
+        temporary: dropped, held, proposing, timed_out, blocked_until, collecting_until, stuck;
+        parts: awaited;
         lasting: member, boot_id, sequence, held_max, rng, ttl_min, is_refused, last_proposed, load, is_saturated,
             last_applied;
     }
@@ -152,13 +149,9 @@ impl Proposals {
             held_max: config.held_max,
             rng: Rng::new(config.boot_id().0).split(member.0),
             ttl_min: ttl_min(config.raft.election_timeout),
-            waiting: BTreeMap::new(),
-            sequences: BTreeMap::new(),
-            abandoned: BTreeSet::new(),
+            awaited: Awaited::default(),
             dropped: Vec::new(),
-            waiting_bytes: 0,
-            held: VecDeque::new(),
-            held_bytes: 0,
+            held: Queue::default(),
             proposing: Vec::new(),
             is_refused: false,
             last_proposed: 0,
@@ -187,7 +180,6 @@ impl Proposals {
     }
 
     fn hold(&mut self, command: Blob, meta: Meta) {
-        self.held_bytes += command.len() as u64;
         self.held.push_back(Held { command, meta });
     }
 
@@ -205,7 +197,7 @@ impl Proposals {
 
     /// Returns the total size of the queued commands.
     pub(super) fn held_bytes(&self) -> u64 {
-        self.held_bytes
+        self.held.bytes()
     }
 
     /// Returns the queued commands, in order.
@@ -215,7 +207,7 @@ impl Proposals {
 
     /// Returns the total size of the waiting and the queued commands. A command that is both is counted twice.
     pub(super) fn bytes(&self) -> u64 {
-        self.waiting_bytes + self.held_bytes
+        self.awaited.bytes() + self.held.bytes()
     }
 
     /// Removes an applied proposal and returns its client request. Returns `None` if another process proposed
@@ -231,11 +223,7 @@ impl Proposals {
         }
         self.last_applied = self.last_applied.max(applied);
         self.stuck.take_if(|(sequence, _)| *sequence <= applied);
-        let (id, command) = self.waiting.remove(&applied)?;
-        self.waiting_bytes -= command.len() as u64;
-        self.sequences.remove(&id);
-        self.abandoned.remove(&id);
-        Some(id)
+        self.awaited.remove(applied)
     }
 
     /// Records that a snapshot has replaced entries, which may have included the stuck proposal.
@@ -250,11 +238,8 @@ impl Proposals {
 
     /// Stops submitting the proposal of request `id`, because the request has timed out or was aborted.
     pub(super) fn forget(&mut self, id: RequestId) {
-        let Some(sequence) = self.sequences.remove(&id) else { return };
-        self.abandoned.remove(&id);
-        if let Some((_, command)) = self.waiting.remove(&sequence) {
-            self.waiting_bytes -= command.len() as u64;
-        }
+        let Some(sequence) = self.awaited.sequence(id) else { return };
+        self.awaited.remove(sequence);
         if !self.held.is_empty() {
             self.timed_out.insert(sequence);
         }
@@ -267,7 +252,6 @@ impl Proposals {
         }
         let timed_out = core::mem::take(&mut self.timed_out);
         self.held.retain(|held| held.meta.sequence.is_none_or(|sequence| !timed_out.contains(&sequence)));
-        self.held_bytes = self.held.iter().map(|held| held.command.len() as u64).sum();
     }
 
     /// Returns `commands` to the front of the queue, because the local Raft instance has just rejected them. They are
@@ -282,7 +266,6 @@ impl Proposals {
             self.last_proposed = first - 1;
         }
         for (command, meta) in commands.into_iter().zip(metas).rev() {
-            self.held_bytes += command.len() as u64;
             self.held.push_front(Held { command, meta: Meta { hops: meta.hops.max(1), ..meta } });
         }
     }
@@ -294,41 +277,42 @@ impl Proposals {
         self.collecting_until = None;
         self.stuck = None;
         self.last_proposed = 0;
-        self.held.clear();
-        self.held_bytes = 0;
-        for id in core::mem::take(&mut self.abandoned) {
+        self.held = Queue::default();
+        for id in self.awaited.abandoned() {
             self.forget(id);
             self.dropped.push(id);
         }
         if leader.is_some() {
-            reach!(ProposalRetried if !self.waiting.is_empty());
-            for (&sequence, (_, command)) in &self.waiting {
+            reach!(ProposalRetried if !self.awaited.is_empty());
+            for (sequence, command) in self.awaited.commands() {
                 self.held.push_back(Held { command: command.clone(), meta: Meta::own(sequence) });
             }
-            self.held_bytes = self.waiting_bytes;
         }
     }
 
     /// Queues all proposals that clients are waiting for again, behind the commands that other members have forwarded.
     pub(super) fn resubmit_own(&mut self, leader: Option<NodeId>) {
-        let forwarded = core::mem::take(&mut self.held).into_iter().filter(|held| held.meta.sequence.is_none());
+        let forwarded = self.held.take_all().into_iter().filter(|held| held.meta.sequence.is_none());
         self.leader_changed(leader);
         for held in forwarded.rev() {
-            self.held_bytes += held.command.len() as u64;
             self.held.push_front(held);
         }
     }
 
+    /// Empties the queue, and returns its commands.
+    pub(super) fn take_held(&mut self) -> Vec<Blob> {
+        self.held.take_all().into_iter().map(|held| held.command).collect()
+    }
+
     /// Empties the queue. Returns this process's commands with a sequence number above `last`, and advances `last`.
     pub(super) fn take_own_after(&mut self, last: &mut u64) -> Vec<Blob> {
-        self.held_bytes = 0;
         let is_new = |held: &Held| held.meta.sequence.filter(|it| it > last).map(|it| *last = it).is_some();
-        self.held.drain(..).filter(is_new).map(|held| held.command).collect()
+        self.held.take_all().into_iter().filter(is_new).map(|held| held.command).collect()
     }
 
     /// Stops submitting the proposals with a sequence number up to `last`. Returns their requests.
     pub(super) fn forget_through(&mut self, last: u64) -> Vec<RequestId> {
-        let requests: Vec<RequestId> = self.waiting.range(..=last).map(|(_, (id, _))| *id).collect();
+        let requests = self.awaited.requests_through(last);
         requests.iter().for_each(|id| self.forget(*id));
         requests
     }
@@ -342,11 +326,11 @@ impl Proposals {
     ///
     /// **Invariant:** a process submits its proposals to each leader in sequence-number order, so they enter the log in
     /// that order unless messages are lost. The store relies on this, because it treats a sequence number far below the
-    /// highest one that it has seen as already applied. A member's own reports can overtake its clients' writes while
-    /// the leader [defers](super::results) those, and so can a delete at a transfer. A write that the store then skips times out.
+    /// highest one that it has seen as already applied. A follower's own reports can overtake its clients' writes
+    /// while the leader [defers](super::deferred) those, and so can a delete at a transfer. A write that the store then skips
+    /// times out.
     fn take(&mut self) -> Option<Held> {
         let held = self.held.pop_front()?;
-        self.held_bytes -= held.command.len() as u64;
         if let Some(sequence) = held.meta.sequence {
             assert!(sequence > self.last_proposed, "proposal {sequence} comes after {}", self.last_proposed);
             self.last_proposed = sequence;
@@ -372,19 +356,19 @@ impl Proposals {
     /// Returns the load including the queued commands.
     fn load_with_held(&self, now: Instant) -> Load {
         let mut load = self.load;
-        load.add(now, self.held.len() + usize::try_from(self.held_bytes).unwrap_or(usize::MAX) / LOAD_BYTES);
+        load.add(now, self.held.len() + usize::try_from(self.held.bytes()).unwrap_or(usize::MAX) / LOAD_BYTES);
         load
     }
 
     /// Returns whether the queue has reached its length or size limit.
     fn is_full(&self) -> bool {
-        self.held.len() >= self.held_max || self.held_bytes >= WAITING_BYTES_MAX
+        self.held.len() >= self.held_max || self.held.bytes() >= WAITING_BYTES_MAX
     }
 
-    /// Returns whether a client's command of this size is within the limits of the queue and of the waiting proposals.
-    fn has_room(&self, command_bytes: usize) -> bool {
-        self.held.len() < self.held_max
-            && self.held_bytes.max(self.waiting_bytes) < WAITING_BYTES_MAX + reserve(command_bytes)
+    /// Checks the totals in O(n) time.
+    pub(super) fn check_deep(&self) {
+        self.held.check_deep();
+        self.awaited.check_deep();
     }
 
     /// Returns a new random lease ID.
@@ -423,44 +407,61 @@ impl Replica {
             }
             *lease = self.complete_lease(*lease);
         }
-        if let Some(level) = operation.missing_level(&author, self.level.active()) {
-            return self.park(id, author, operation, level, out);
-        }
-        if operation.finalizes_upgrade() {
-            return self.respond(id, Ok(Response::Outcome(OperationResult::V3(Outcome::Done))), out);
-        }
-        let lag = self.raft.status().commit.0 - self.applied.0;
-        let size = codec::encoded_len(&operation);
-        let is_behind = lag > self.config.apply_lag_max || self.is_backlog_full(size);
-        if is_behind || !self.proposals.has_room(size) {
-            return self.respond(id, Err(Error::TooManyRequests), out);
-        }
-        if self.proposals.stuck.is_some_and(|(_, until)| self.now < until)
-            && size > Knob::SmallCommandBytes.or(SMALL_COMMAND_BYTES)
-        {
-            return self.respond(id, Err(Error::TooManyRequests), out);
-        }
-        let (sequence, bytes) = self.proposals.encode(author, operation);
-        if let Err(error) = check_encoded(&bytes) {
-            return self.respond(id, Err(error), out);
-        }
-        self.proposals.waiting_bytes += bytes.len() as u64;
-        self.proposals.waiting.insert(sequence, (id, bytes.clone()));
-        self.proposals.sequences.insert(id, sequence);
-        // Without a leader, the command need not be queued. All proposals in `waiting` are queued once a leader is
-        // known.
-        if self.is_window_full() || self.defers_own_writes() {
-            self.defer(self.member, bytes);
-        } else if self.status.leader.is_some() {
-            self.proposals.hold(bytes, Meta::own(sequence));
+        match operation.missing_level(&author, self.level.active()) {
+            Some(level) => self.park(ClientWrite::new(id, author, operation), level, out),
+            None => self.admit(ClientWrite::new(id, author, operation), out),
         }
     }
 
+    /// Queues or defers a valid write whose feature level is active, or refuses it if a limit is reached.
+    pub(super) fn admit(&mut self, write: ClientWrite, out: &mut Vec<Output>) {
+        if write.operation().finalizes_upgrade() {
+            return self.respond(write.id(), Ok(Response::Outcome(OperationResult::V3(Outcome::Done))), out);
+        }
+        let lag = self.raft.status().commit.0 - self.applied.0;
+        let is_stuck = self.proposals.stuck.is_some_and(|(_, until)| self.now < until)
+            && write.size() > Knob::SmallCommandBytes.or(SMALL_COMMAND_BYTES);
+        if lag > self.config.apply_lag_max || is_stuck || !self.has_room_for(write.size()) {
+            self.respond(write.id(), Err(Error::TooManyRequests), out);
+        } else if self.is_window_full() || self.defers_own_writes() {
+            self.defer_own(write);
+        } else if let Some((sequence, command)) = self.number(write, out)
+            && self.status.leader.is_some()
+        {
+            // Without a leader, the command need not be queued. All awaited proposals are queued once a leader is known.
+            self.proposals.hold(command, Meta::own(sequence));
+        }
+    }
+
+    /// Returns whether a client's command of this size is within the limits of the queues and of the awaited proposals.
+    pub(super) fn has_room_for(&self, command_bytes: usize) -> bool {
+        let Proposals { held, held_max, awaited, .. } = &self.proposals;
+        let awaited_bytes = awaited.bytes() + self.deferred().bytes_of(self.member);
+        held.len() < *held_max
+            && held.bytes().max(awaited_bytes) < WAITING_BYTES_MAX + reserve(command_bytes)
+            && !self.is_backlog_full(command_bytes)
+    }
+
+    /// Gives `write` the next sequence number, and returns that with the encoded proposal. If its client still waits, each new
+    /// leader gets the proposal from now on. Refuses a proposal that the members could not decode.
+    pub(super) fn number(&mut self, write: ClientWrite, out: &mut Vec<Output>) -> Option<(u64, Blob)> {
+        let (id, author, operation) = write.into_parts();
+        let (sequence, command) = self.proposals.encode(author, operation);
+        if let Err(error) = check_encoded(&command) {
+            self.respond(id, Err(error), out);
+            return None;
+        }
+        if self.waiting.contains(id) {
+            self.proposals.awaited.insert(sequence, id, command.clone());
+        }
+        Some((sequence, command))
+    }
+
     /// Handles [`Input::Abandoned`](super::io::Input::Abandoned). A command that has no proposal yet, such as a membership
-    /// change that waits for the leader's report, never gets one.
+    /// change that waits for the leader's report, never gets one. Only a write that this leader has deferred may still commit.
     pub(super) fn abandon(&mut self, id: RequestId, out: &mut Vec<Output>) {
-        if self.status.leader.is_some() && self.proposals.sequences.contains_key(&id) {
-            self.proposals.abandoned.insert(id);
+        if self.status.leader.is_some() && self.proposals.awaited.sequence(id).is_some() {
+            self.proposals.awaited.abandon(id);
         } else if self.waiting.contains(id) {
             self.respond(id, Err(Error::Timeout), out);
             self.forget(id);
@@ -470,12 +471,8 @@ impl Replica {
     /// Handles the timeout of request `id`. If it is a large forwarded proposal, further large proposals are rejected
     /// until it or a later one is applied. Otherwise retries would fill a slow link's queue until every proposal arrives too late.
     pub(super) fn note_stuck_forward(&mut self, id: RequestId) {
-        let Some(&sequence) = self.proposals.sequences.get(&id) else { return };
-        let is_large = self
-            .proposals
-            .waiting
-            .get(&sequence)
-            .is_some_and(|(_, it)| it.len() > Knob::SmallCommandBytes.or(SMALL_COMMAND_BYTES));
+        let Some(sequence) = self.proposals.awaited.sequence(id) else { return };
+        let is_large = self.proposals.awaited.size(sequence) > Knob::SmallCommandBytes.or(SMALL_COMMAND_BYTES);
         // If a later proposal has been applied, this one was lost and no longer occupies the link.
         let may_be_in_flight = self.proposals.last_applied < sequence && sequence <= self.proposals.last_proposed;
         if is_large && may_be_in_flight && self.remote_leader().is_some() {
@@ -500,15 +497,11 @@ impl Replica {
         if operation.level() > self.level.active() || self.follows_etcd() {
             return false;
         }
-        self.release_overtaken_writes(OVERTAKEN_MAX);
         let (sequence, bytes) = self.proposals.encode(Author::Member, operation);
         self.proposals.hold(bytes, Meta::own(sequence));
         self.propose_held(out);
-        // A rejected command is back at the end of the queue, unless this member also lost leadership in the same step.
-        // Remove it, so that it is not retried.
-        if self.proposals.held.back().is_some_and(|held| held.meta.sequence == Some(sequence)) {
-            self.proposals.held_bytes -= self.proposals.held.pop_back().map_or(0, |held| held.command.len() as u64);
-        }
+        // A rejected command is back in the queue, and must not be retried.
+        self.proposals.held.retain(|held| held.meta.sequence != Some(sequence));
         !self.proposals.is_refused
     }
 
@@ -517,7 +510,7 @@ impl Replica {
     pub(super) fn on_forward(&mut self, from: NodeId, commands: Vec<Blob>, hops: u8) {
         let is_for_another = !self.leads();
         let has_no_way = self.status.leader.is_none_or(|leader| leader == from) || hops >= HOPS_MAX;
-        let held_bytes = self.proposals.held_bytes;
+        let held_bytes = self.proposals.held.bytes();
         let is_full = if is_for_another { self.proposals.is_full() } else { held_bytes >= WAITING_BYTES_MAX };
         if is_full || is_for_another && has_no_way {
             reach!(ForwardDropped);
@@ -549,7 +542,7 @@ impl Replica {
         if self.leads() {
             let raft = self.raft.status();
             let is_small = self.proposals.held.len() < Knob::BatchCommands.or(BATCH_COMMANDS)
-                && self.proposals.held_bytes < BATCH_BYTES;
+                && self.proposals.held.bytes() < BATCH_BYTES;
             let is_heavy = !self.proposals.load_with_held(self.now).is_light(self.now);
             let collects = raft.commit < raft.last && is_small && is_heavy;
             if collects {

@@ -22,7 +22,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use self::follower::Follower;
-use self::leader::Reports;
+pub(super) use self::leader::Reports;
 pub use self::messages::{IndexMessage, SpaceReport, SpaceVerdict};
 pub use self::room::{IndexUsage, Measurement, Room, STEPS_PER_MARGIN};
 use self::room::{Resource, Resources};
@@ -32,7 +32,7 @@ use super::io::{Input, Output};
 use super::{PeerMessage, Replica};
 use crate::operation::Operation;
 use crate::raft::{Body, Message};
-use crate::{Instant, NodeId, Term};
+use crate::{Instant, NodeId};
 
 /// Reports and verdicts expire after this many election timeouts.
 const EXPIRY_TIMEOUTS: u32 = 2;
@@ -66,20 +66,15 @@ pub(super) struct Space {
     /// The latest verdict and its expiry. A short member keeps an expired verdict during an election.
     verdict: Option<(SpaceVerdict, Instant)>,
     small_writes: SmallWrites,
-    /// The current term and leader, and since when they are known.
-    leader: (Term, Option<NodeId>),
-    pub(super) leader_since: Instant,
     /// On the leader, this has its default value.
     follower: Follower,
-    /// On a follower, this is empty.
-    reports: Reports,
 }
 
 crate::at_rest! {
     Space {
         temporary: verdict;
-        parts: small_writes, follower, reports;
-        lasting: own, leader, leader_since;
+        parts: small_writes, follower;
+        lasting: own;
     }
 }
 
@@ -89,9 +84,9 @@ impl Space {
         if self.follower.refusal.is_some() { Room::Full } else { self.own.room() }
     }
 
-    /// Returns whether `follower` has reported to this leader that it lacks room.
-    pub(super) fn has_reported(&self, follower: NodeId) -> bool {
-        self.reports.contains(follower)
+    /// Records a change of the leader or of the term.
+    pub(super) fn leader_changed(&mut self) {
+        self.follower.leader_changed();
     }
 
     pub(super) fn state(&self) -> State {
@@ -170,7 +165,7 @@ impl Replica {
     }
 
     fn is_leader_settled(&self) -> bool {
-        self.now >= self.space.leader_since + self.config.raft.heartbeat.saturating_mul(SETTLING_HEARTBEATS)
+        self.now >= self.leader_since + self.config.raft.heartbeat.saturating_mul(SETTLING_HEARTBEATS)
     }
 
     pub(super) fn space_ttl(&self) -> Duration {
@@ -204,15 +199,9 @@ impl Replica {
 
     /// Acts on the latest measurements, reports and verdict. It needs no timer, because measurements arrive periodically.
     pub(super) fn run_space(&mut self, out: &mut Vec<Output>) {
-        let space = &mut self.space;
-        let leader = (self.status.term, self.status.leader);
-        if space.leader != leader {
-            space.leader = leader;
-            space.leader_since = self.now;
-            space.follower.leader_changed();
-            space.reports = Reports::default();
-        }
-        let is_at_rest = space.verdict.is_none() && space.follower.is_at_rest() && space.reports.is_empty();
+        let space = &self.space;
+        let has_reports = self.leading.as_ref().is_some_and(|leading| !leading.reports.is_empty());
+        let is_at_rest = space.verdict.is_none() && space.follower.is_at_rest() && !has_reports;
         if is_at_rest && space.room() == Room::Enough && self.receiver.is_none() {
             return;
         }
@@ -231,7 +220,6 @@ impl Replica {
             assert!(!self.leads(), "the leader is {state:?}");
             assert_eq!(self.space.room(), Room::Full, "a member with room is {state:?}");
         }
-        assert!(self.leads() || self.space.reports.is_empty(), "a follower holds reports");
         assert!(state.takes_entries() || self.waiting.len() == 0, "requests wait on a member that is {state:?}");
         assert!(self.space.follower.refusal.is_none() || !state.takes_snapshots(), "{state:?} after a refusal");
         assert!(!(self.wants_rebuild() && self.refuses_growth()), "a member that the quorum needs gives up its copy");

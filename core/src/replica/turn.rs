@@ -71,7 +71,7 @@ impl Replica {
     fn grant_turn(&mut self, member: NodeId) -> bool {
         let has_expired = |at: Instant| self.now >= at + self.grant_time().saturating_mul(2);
         let is_free = self.turn.granted.is_none_or(|(holder, at)| holder == member || has_expired(at));
-        let is_granted = self.leads() && has_expired(self.space.leader_since) && is_free;
+        let is_granted = self.leads() && has_expired(self.leader_since) && is_free;
         reach!(TurnRefused if self.leads() && !is_free);
         if is_granted {
             self.turn.granted = Some((member, self.now));

@@ -226,5 +226,5 @@ fn is_slow(env: &Env, member: usize) -> bool {
 }
 
 fn last_handover(env: &Env, member: usize) -> Option<Handover> {
-    env.machines[member].process.as_ref()?.replica().last_handover()
+    env.machines[member].process.as_ref()?.replica().last_handover().filter(|it| it.reason.is_fault())
 }

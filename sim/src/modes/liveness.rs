@@ -13,12 +13,14 @@
 //! | `dead_connections.rs` | a firewall that forgets connections |
 //! | `slow_links.rs` | transfers over links with little bandwidth |
 //! | `placement.rs` | slow uplinks, and a member with a priority |
+//! | `experiments.rs` | unequal links, with and without handovers |
 //! | `small_disk.rs` | a member without room for a second copy of the store |
 //! | `small_memory.rs` | a member whose index outgrows its memory |
 
 mod bench;
 mod black_hole;
 mod dead_connections;
+mod experiments;
 mod flood;
 mod lasting_faults;
 mod placement;
@@ -54,7 +56,7 @@ pub struct Report {
 pub(super) const SCENARIO_PERIOD: u64 = 16 * placement::ALL.len() as u64;
 
 /// The first seed of each scenario.
-pub(super) const SCENARIO_SEEDS: [u64; 11] = [0, 1, 2, 3, 4, 5, 6, 7, 11, 15, 23];
+pub(super) const SCENARIO_SEEDS: [u64; 12] = [0, 1, 2, 3, 4, 5, 6, 7, 11, 15, 23, 31];
 
 /// Runs `seed`. With `has_log`, the report includes one line per event.
 #[must_use]

@@ -157,7 +157,7 @@ impl DiskSpace {
                 "is short although its margin is free"
             }
             Room::Tight if is_spared && self.has_lasted(disk.since, now) && env.leader() == Some(member) => {
-                let is_trying = process.replica().last_handover().is_some();
+                let is_trying = process.replica().last_handover().is_some_and(|it| it.reason.is_fault());
                 if is_trying { return Ok(()) } else { "keeps the leadership with a tight disk" }
             }
             _ if is_spared

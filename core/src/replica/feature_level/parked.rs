@@ -4,27 +4,22 @@
 //! reply, and one of release 0.1.0 cannot read the message. So a request is refused if the level has not risen within half
 //! of the request timeout.
 
-use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::ON_DEMAND_MAX;
-use crate::auth::Author;
 use crate::error::Error;
-use crate::format::codec;
 use crate::operation::Operation;
+use crate::replica::client_write::ClientWrite;
 use crate::replica::io::Output;
-use crate::replica::proposal::WAITING_BYTES_MAX;
+use crate::replica::queue::{Queue, WAITING_BYTES_MAX, Write};
 use crate::replica::{ExtensionMessage, Replica};
-use crate::{FeatureLevel, Instant, RequestId};
+use crate::{FeatureLevel, Instant};
 
 /// The requests that wait for one level.
 #[derive(Clone, Debug)]
 pub(super) struct Parked {
-    /// The requests in order of arrival.
-    requests: VecDeque<ParkedRequest>,
-    /// The total encoded size of their operations.
-    bytes: u64,
+    requests: Queue<ParkedRequest>,
     /// The time at which the leader is asked next.
     ask_at: Instant,
     /// The pause after that attempt. It doubles until another request arrives.
@@ -33,10 +28,14 @@ pub(super) struct Parked {
 
 #[derive(Clone, Debug)]
 struct ParkedRequest {
-    id: RequestId,
-    author: Author,
-    operation: Operation,
+    write: ClientWrite,
     refuse_at: Instant,
+}
+
+impl Write for ParkedRequest {
+    fn bytes(&self) -> u64 {
+        self.write.bytes()
+    }
 }
 
 impl Parked {
@@ -47,33 +46,21 @@ impl Parked {
 
 impl Replica {
     /// Holds a client's request until the cluster has risen to `level`, or refuses it if that cannot happen.
-    pub(in crate::replica) fn park(
-        &mut self,
-        id: RequestId,
-        author: Author,
-        operation: Operation,
-        level: FeatureLevel,
-        out: &mut Vec<Output>,
-    ) {
-        let may_raise = operation.finalizes_upgrade() || level <= ON_DEMAND_MAX;
+    pub(in crate::replica) fn park(&mut self, write: ClientWrite, level: FeatureLevel, out: &mut Vec<Output>) {
+        let may_raise = write.operation().finalizes_upgrade() || level <= ON_DEMAND_MAX;
         if !may_raise || level > self.config.raft.feature_level_max || self.follows_etcd() {
-            return self.respond(id, Err(refusal(&operation, level)), out);
+            return self.respond(write.id(), Err(refusal(write.operation(), level)), out);
         }
         let (now, pause) = (self.now, self.config.read_retry);
-        let parked = self.level.parked.entry(level).or_insert(Parked {
-            requests: VecDeque::new(),
-            bytes: 0,
-            ask_at: now,
-            pause,
-        });
-        if parked.bytes >= WAITING_BYTES_MAX {
-            return self.respond(id, Err(Error::TooManyRequests), out);
+        let parked =
+            self.level.parked.entry(level).or_insert(Parked { requests: Queue::default(), ask_at: now, pause });
+        if parked.requests.bytes() >= WAITING_BYTES_MAX {
+            return self.respond(write.id(), Err(Error::TooManyRequests), out);
         }
-        parked.bytes += codec::encoded_len(&operation) as u64;
         (parked.ask_at, parked.pause) = (parked.ask_at.min(now + pause), pause);
         reach!(RequestParked);
         let refuse_at = now + self.config.request_timeout / 2;
-        parked.requests.push_back(ParkedRequest { id, author, operation, refuse_at });
+        parked.requests.push_back(ParkedRequest { write, refuse_at });
     }
 
     /// Resumes or refuses the parked requests that are due, and asks the leader for the levels that the others need.
@@ -81,12 +68,13 @@ impl Replica {
         for (level, mut parked) in core::mem::take(&mut self.level.parked) {
             let is_active = level <= self.level.active;
             while parked.requests.front().is_some_and(|first| is_active || first.refuse_at <= self.now) {
-                let ParkedRequest { id, author, operation, .. } = parked.requests.pop_front().expect("it has a front");
-                parked.bytes -= codec::encoded_len(&operation) as u64;
+                let ParkedRequest { write, .. } = parked.requests.pop_front().expect("it has a front");
+                let id = write.id();
                 if is_active && self.waiting.contains(id) {
-                    self.propose(id, author, operation, out);
+                    self.admit(write, out);
                 } else {
-                    let error = if self.status.leader.is_some() { refusal(&operation, level) } else { Error::NoLeader };
+                    let error =
+                        if self.status.leader.is_some() { refusal(write.operation(), level) } else { Error::NoLeader };
                     self.respond(id, Err(error), out);
                 }
             }

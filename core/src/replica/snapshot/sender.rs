@@ -5,7 +5,7 @@
 //! follow the chunks on their stream. A receiver of any release acknowledges such a duplicate, unless it is busy storing a
 //! chunk. If a probe is acknowledged before an earlier chunk, that chunk or its acknowledgement was therefore lost.
 
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -139,7 +139,7 @@ impl Replica {
     /// Starts a snapshot transfer to a follower that needs entries which the log no longer has. Does nothing if a
     /// transfer to that follower is in progress.
     pub(in crate::replica) fn send_snapshot(&mut self, to: NodeId, out: &mut Vec<Output>) {
-        if self.senders.contains_key(&to) {
+        if self.is_sending_snapshot(to) {
             return;
         }
         self.announce_snapshot(to, out);
@@ -148,17 +148,26 @@ impl Replica {
         let mut sender = SnapshotSender::new(id, Reporter::sending(to, self.now));
         out.push(sender.reporter.report(TransferStage::Started, self.now));
         sender.advance(to, self.now, out);
-        self.senders.insert(to, sender);
+        self.leading.as_mut().expect("only a leader sends snapshots").senders.insert(to, sender);
+    }
+
+    pub(in crate::replica) fn is_sending_snapshot(&self, to: NodeId) -> bool {
+        self.leading.as_ref().is_some_and(|leading| leading.senders.contains_key(&to))
     }
 
     /// Returns whether a transfer has been waiting for this member's disk for `timeout`.
     pub(in crate::replica) fn is_snapshot_read_stuck(&self, timeout: Duration) -> bool {
-        self.senders.values().filter_map(|sender| sender.read_began).any(|began| self.now >= began + timeout)
+        let senders = self.leading.iter().flat_map(|leading| leading.senders.values());
+        senders.filter_map(|sender| sender.read_began).any(|began| self.now >= began + timeout)
     }
 
     /// Cancels all outgoing snapshot transfers, because this member is no longer the leader.
-    pub(in crate::replica) fn stop_sending_snapshots(&mut self, out: &mut Vec<Output>) {
-        for sender in core::mem::take(&mut self.senders).into_values() {
+    pub(in crate::replica) fn cancel_snapshots(
+        &self,
+        senders: BTreeMap<NodeId, SnapshotSender>,
+        out: &mut Vec<Output>,
+    ) {
+        for sender in senders.into_values() {
             out.extend(sender.end(TransferStage::Failed("this member is no longer the leader"), self.now));
         }
     }
@@ -175,7 +184,8 @@ impl Replica {
     ) {
         let term = self.status.term;
         let config = self.raft.config_at(index);
-        let Some(sender) = self.senders.get_mut(&to).filter(|sender| sender.id == snapshot) else { return };
+        let Some(leading) = &mut self.leading else { return };
+        let Some(sender) = leading.senders.get_mut(&to).filter(|sender| sender.id == snapshot) else { return };
         let Some(config) = config else {
             reach!(SnapshotTooOld);
             // The log has been compacted past the snapshot's index, so the follower could not catch up from this
@@ -193,14 +203,15 @@ impl Replica {
     /// Handles [`crate::replica::ExtensionMessage::SnapshotWindow`].
     pub(in crate::replica) fn on_snapshot_window(&mut self, from: NodeId, snapshot: SnapshotId, bytes: u64) {
         let bytes = bytes.min(self.snapshot_window_bytes);
-        if let Some(sender) = self.senders.get_mut(&from).filter(|sender| sender.id == snapshot) {
+        let Some(leading) = &mut self.leading else { return };
+        if let Some(sender) = leading.senders.get_mut(&from).filter(|sender| sender.id == snapshot) {
             sender.window.offer = Some(bytes);
         }
     }
 
     /// Cancels the snapshot transfer to `to`, and reports the failure to Raft.
     pub(in crate::replica) fn give_up_snapshot(&mut self, to: NodeId, reason: &'static str, out: &mut Vec<Output>) {
-        if let Some(sender) = self.senders.remove(&to) {
+        if let Some(sender) = self.leading.as_mut().and_then(|leading| leading.senders.remove(&to)) {
             out.extend(sender.end(TransferStage::Failed(reason), self.now));
         }
         self.consensus(raft::Input::SnapshotSent { to, index: None }, out);
@@ -215,9 +226,12 @@ impl Replica {
         installed: Option<LogIndex>,
         out: &mut Vec<Output>,
     ) {
-        let Some(sender) = self.senders.get_mut(&from).filter(|sender| sender.id == snapshot) else { return };
+        let Some(leading) = &mut self.leading else { return };
+        let Some(sender) = leading.senders.get_mut(&from).filter(|sender| sender.id == snapshot) else { return };
         if installed.is_some() {
-            out.extend(self.senders.remove(&from).into_iter().flat_map(|it| it.end(TransferStage::Finished, self.now)));
+            out.extend(
+                leading.senders.remove(&from).into_iter().flat_map(|it| it.end(TransferStage::Finished, self.now)),
+            );
             self.hashes.discard(from); // These hashes describe the state that the snapshot replaced.
             self.consensus(raft::Input::SnapshotSent { to: from, index: installed }, out);
             return;
@@ -253,8 +267,9 @@ impl Replica {
 
     /// Sends the probes that are due, and abandons the transfers that have failed.
     pub(in crate::replica) fn retry_snapshots(&mut self, out: &mut Vec<Output>) {
+        let Some(leading) = &mut self.leading else { return };
         let mut failed = Vec::new();
-        for (&to, sender) in self.senders.iter_mut().filter(|(_, sender)| self.now >= sender.deadline()) {
+        for (&to, sender) in leading.senders.iter_mut().filter(|(_, sender)| self.now >= sender.deadline()) {
             let (Some(wait), Some(probe)) = (&mut sender.wait, &sender.probe) else { continue };
             if wait.failures >= FAILURES_MAX || self.now >= wait.began + CHUNK_TIMEOUT {
                 reach!(SnapshotAbandoned);

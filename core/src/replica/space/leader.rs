@@ -11,7 +11,7 @@ use crate::{Instant, NodeId};
 
 /// The followers that lack room.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Reports {
+pub(in crate::replica) struct Reports {
     followers: BTreeMap<NodeId, Expiries>,
     /// When the verdict that no quorum has room is repeated.
     next_announcement: Instant,
@@ -32,7 +32,7 @@ struct Expiries {
 }
 
 impl Reports {
-    pub(super) fn contains(&self, follower: NodeId) -> bool {
+    pub(in crate::replica) fn contains(&self, follower: NodeId) -> bool {
         self.followers.contains_key(&follower)
     }
 
@@ -44,15 +44,13 @@ impl Reports {
 impl Replica {
     /// Handles [`ExtensionMessage::SpaceReport`].
     pub(in crate::replica) fn on_space_report(&mut self, from: NodeId, report: SpaceReport, out: &mut Vec<Output>) {
-        if self.raft.match_index(from).is_none() {
-            return;
-        }
+        let expiry = self.now + self.space_ttl();
+        let Some(leading) = self.leading.as_mut().filter(|_| self.raft.match_index(from).is_some()) else { return };
         if report == SpaceReport::Recovered {
-            self.space.reports.followers.remove(&from);
+            leading.reports.followers.remove(&from);
             return self.raft.set_room(from, false, false);
         }
-        let expiry = self.now + self.space_ttl();
-        let expiries = self.space.reports.followers.entry(from).or_default();
+        let expiries = leading.reports.followers.entry(from).or_default();
         expiries.report = expiry;
         let wants_snapshot = self.now < expiries.snapshot_request;
         self.send_verdict(from, out);
@@ -61,7 +59,7 @@ impl Replica {
         let is_paused = report == SpaceReport::Aside;
         let stays = !is_paused && self.verdict().lacks_room && self.status.config.voters.contains_key(&from);
         self.raft.set_room(from, !stays, is_paused);
-        if is_paused && !wants_snapshot && self.senders.contains_key(&from) {
+        if is_paused && !wants_snapshot && self.is_sending_snapshot(from) {
             self.give_up_snapshot(from, "the follower is short of disk space or memory", out);
         }
     }
@@ -70,7 +68,7 @@ impl Replica {
     pub(super) fn on_want_snapshot(&mut self, from: NodeId, out: &mut Vec<Output>) {
         self.send_index_size(from, out);
         let expiry = self.now + self.space_ttl();
-        let Some(expiries) = self.space.reports.followers.get_mut(&from) else { return };
+        let Some(expiries) = self.leading.as_mut().and_then(|it| it.reports.followers.get_mut(&from)) else { return };
         expiries.snapshot_request = expiry;
         if self.raft.is_paused(from) && self.raft.match_index(from).is_some_and(|matched| matched < self.applied) {
             self.send_snapshot(from, out);
@@ -89,7 +87,8 @@ impl Replica {
     pub(super) fn lead_space(&mut self, out: &mut Vec<Output>) {
         reach!(AsideMemberLeads if self.is_aside());
         self.space.follower = Follower::default();
-        self.space.reports.followers.retain(|follower, expiries| {
+        let Some(leading) = &mut self.leading else { return };
+        leading.reports.followers.retain(|follower, expiries| {
             let has_expired = self.now >= expiries.report;
             if has_expired {
                 reach!(SpaceReportExpired);
@@ -100,15 +99,19 @@ impl Replica {
         let verdict = self.verdict();
         let is_new = verdict.lacks_room != self.space.verdict.is_some_and(|(earlier, _)| earlier.lacks_room);
         self.space.verdict = verdict.lacks_room.then(|| (verdict, self.now + self.space_ttl()));
-        if is_new || verdict.lacks_room && self.now >= self.space.reports.next_announcement {
-            self.space.reports.next_announcement = self.now + self.renewal_interval();
+        let next_announcement = self.now + self.renewal_interval();
+        if let Some(leading) = &mut self.leading
+            && (is_new || verdict.lacks_room && self.now >= leading.reports.next_announcement)
+        {
+            leading.reports.next_announcement = next_announcement;
             self.peers().into_iter().for_each(|to| self.send_verdict(to, out));
         }
     }
 
     fn verdict(&self) -> SpaceVerdict {
         let Self { space, raft, .. } = self;
-        let has_room = |id| if id == self.member { space.room() == Room::Enough } else { !space.has_reported(id) };
+        let has_reported = |id| self.leading.as_ref().is_some_and(|leading| leading.reports.contains(id));
+        let has_room = |id| if id == self.member { space.room() == Room::Enough } else { !has_reported(id) };
         // A new leader keeps its predecessor's verdict until the reports have arrived. A silent voter may be down.
         let is_confirmed = || {
             let heard = raft.recently_active_members();

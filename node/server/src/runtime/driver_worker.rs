@@ -179,10 +179,10 @@ impl DriverWorker {
         if let Some(handover) = self.driver.replica().last_handover().filter(|it| Some(*it) != self.handover) {
             self.handover = Some(handover);
             let (to, reason) = (format!("{:x}", handover.to.0), handover.reason.to_string());
-            if handover.reason == replica::HandoverReason::Priority {
-                info!(to, reason, "transferring leadership");
-            } else {
+            if handover.reason.is_fault() {
                 warn!(to, reason, "transferring leadership because the leader has fallen behind");
+            } else {
+                info!(to, reason, "transferring leadership");
             }
         }
         if !effects.frames.is_empty() {

@@ -2,6 +2,7 @@
 
 use quorate_core::NodeId;
 use quorate_core::raft::succession::Streams;
+use quorate_core::replica::HandoverReason;
 use quorate_core::replica::io::{Input, Output};
 use quorate_core::rng::Rng;
 
@@ -117,6 +118,7 @@ pub(super) fn late_volunteer(rng: &mut Rng) -> Outcome {
     cluster.appoint(THREE)?;
     cluster.run(10 * SECOND);
     cluster.release(TWO);
-    same!("the handover of the former leader", cluster[ONE].replica.last_handover(), None);
+    let last = cluster[ONE].replica.last_handover().map(|it| it.reason);
+    same!("the last handover of the former leader", last, Some(HandoverReason::Requested));
     Ok(())
 }

@@ -169,14 +169,14 @@ impl Bench {
         for (client, answer) in self.world.take_answers() {
             match client {
                 WRITER => self.written = Some(self.now),
-                FLOOD.. => self.flood.end(client - FLOOD, matches!(answer, Some(Ok(_)))),
+                FLOOD.. => self.flood.end(self.now, client - FLOOD, matches!(answer, Some(Ok(_)))),
                 _ => _ = self.answers.insert(client, answer),
             }
         }
         if let Some((client, value_bytes)) = self.flood.begin(self.now) {
             let put = request(Op::Put(self.put(&format!("flood/{client}"), value_bytes)));
             let member = self.served_member();
-            self.world.send_external_request(self.now, FLOOD + client, member, put, flood::TIMEOUT);
+            self.world.send_external_request(self.now, FLOOD + client, member, put, self.flood.timeout());
         }
         if self.written.take_if(|at| self.write_pause.is_some_and(|pause| self.now >= *at + pause)).is_some() {
             let (put, member) = (self.put("background", 0), self.served_member());

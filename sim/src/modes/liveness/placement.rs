@@ -6,19 +6,18 @@ use quorate_core::request::{
 use quorate_jepsen::history::{Op, Response};
 
 use super::bench::{Bench, request};
-use super::{flood, slow_links};
+use super::flood::{LOAD, VALUE_BYTES};
+use super::{experiments, flood, slow_links};
 use crate::devices::network::Network;
 use crate::devices::time::{Nanos, SECOND};
 use crate::nemesis::stragglers;
 use crate::oracles::{Oracle, Verdict};
 use crate::plan::workload::caller::one_of;
 
-pub(super) const ALL: [fn(&mut Bench) -> Verdict; 3] = [slow_leader, overloaded, favourite];
+pub(super) const ALL: [fn(&mut Bench) -> Verdict; 4] = [slow_leader, overloaded, favourite, experiments::unequal_links];
 
-/// Followers refuse values of this size for a while after one has timed out.
-const VALUE_BYTES: usize = 17_000;
-/// The bytes per second that the clients write.
-const LOAD: u64 = VALUE_BYTES as u64 * SECOND / flood::INTERVAL;
+/// With the mildest overload, the backlog needs about 17 s until a new put would reach the request timeout.
+const HANDOVER_TIME_MAX: Nanos = 30 * SECOND;
 
 /// Starts the load, and leaves each of `members` an uplink with which it could lead only a part of that load. Returns the
 /// bytes per second that it could commit.
@@ -52,9 +51,9 @@ fn slow_leader(bench: &mut Bench) -> Verdict {
     for _ in 0..2 {
         let slow = bench.leader()?;
         choke(bench, &[slow]);
-        await_leader(bench, "the handover of a slow leader", 20 * SECOND, |leader| leader != slow)?;
+        await_leader(bench, "the handover of a slow leader", HANDOVER_TIME_MAX, |leader| leader != slow)?;
         bench.sleep(2 * flood::TIMEOUT)?;
-        without_failures(bench, "after the handover", |it| it.sleep(20 * SECOND))?;
+        without_failures(bench, "after the handover", |it| it.sleep(35 * SECOND))?;
         bench.world.env.network.limit_uplink(slow, None);
     }
     let leader = bench.leader()?;
@@ -98,7 +97,7 @@ fn check_unlocked(bench: &mut Bench, keys: &[String]) -> Verdict {
     Ok(())
 }
 
-/// If all uplinks are slow, the second leader stays. It uses its whole link, and an operator can still replace it. As in
+/// If all uplinks are slow, the second leader stays, unless it seems slower by chance and hands back. The leader uses its whole link, and an operator can still replace it. As in
 /// etcd, the deletes that it has received take effect, even if their clients have given up.
 fn overloaded(bench: &mut Bench) -> Verdict {
     const MEASURED_SECONDS: u64 = 30;
@@ -110,11 +109,11 @@ fn overloaded(bench: &mut Bench) -> Verdict {
         bench.perform("a write", |it| Op::Put(it.put(key, 0)))?;
     }
     let rate = choke(bench, &bench.healthy.clone());
-    bench.sleep(30 * SECOND)?;
+    bench.sleep(HANDOVER_TIME_MAX + 20 * SECOND)?;
     let leader = bench.leader()?;
     let before = bench.process(leader).published().view.revision();
     bench.sleep(MEASURED_SECONDS * SECOND)?;
-    bench.check_elections(term, 1)?;
+    bench.check_elections(term, 2)?;
     let puts = bench.process(leader).published().view.revision().0.abs_diff(before.0);
     let achieved = puts * VALUE_BYTES as u64 / MEASURED_SECONDS;
     // Packet headers and heartbeats take the rest.
@@ -156,7 +155,7 @@ fn favourite(bench: &mut Bench) -> Verdict {
         let fault = stragglers::slow_down(&mut bench.world.env, &mut bench.rng, &[favourite], &[3 * SECOND]);
         bench.note(fault);
     }
-    await_leader(bench, "the replacement of a sick favourite", 30 * SECOND, |leader| leader != favourite)?;
+    await_leader(bench, "the replacement of a sick favourite", HANDOVER_TIME_MAX, |leader| leader != favourite)?;
     bench.flood.value_bytes = Some(0);
     bench.sleep(10 * SECOND)?;
     if is_cut_off {

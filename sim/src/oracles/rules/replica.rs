@@ -76,6 +76,8 @@ pub(super) struct ReplicaRules {
     /// The last time at which all entries were synced, and the last time at which all committed ones were applied.
     up_to_date: Option<[Instant; 2]>,
     may_be_slow: bool,
+    /// Whether the member has ever handed over for a fault of its own.
+    has_resigned: bool,
     /// Whether the replica is in a step. Between its steps, only the adapter for etcd calls it.
     is_stepping: bool,
     /// Whether the member refused clients after its previous step.
@@ -192,7 +194,8 @@ impl ReplicaRules {
         let status = replica.raft().status();
         let stages: [(LogIndex, LogIndex); 2] =
             [(replica.raft().durable(), status.last), (replica.applied_index(), status.commit)];
-        self.may_be_slow = replica.last_handover().is_some() || replica.is_aside();
+        self.has_resigned |= replica.last_handover().is_some_and(|it| it.reason.is_fault());
+        self.may_be_slow = self.has_resigned || replica.is_aside();
         for (since, (done, goal)) in self.up_to_date.get_or_insert([now; 2]).iter_mut().zip(stages) {
             *since = if done >= goal { now } else { *since };
             self.may_be_slow |= now >= *since + LAG_MIN;
