@@ -39,7 +39,7 @@ def schedule(options: argparse.Namespace) -> Iterator[tuple[int, Setup, list[Epi
             size = rng.choice(options.members)
             setup = Setup(size, links[turn % len(links)], endpoints[turn % len(endpoints)], rng.getrandbits(32))
             leader, *followers = rng.sample(range(1, size + 1), size)
-            # The catch-up is last in FAULTS, because its large store would slow down the backups of later episodes.
+            # The last two of FAULTS leave a large store, which would slow down the backups of later episodes.
             names = [name for name in FAULTS if name in group]
             yield (
                 number,

@@ -1,18 +1,21 @@
 """The faults of the twin runs. Each one asserts that it had an effect, and leaves the original members running."""
 
 import contextlib
+import http.client
 import os
 import re
 import shutil
 import signal
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
 from network_site import BRIDGE, IPV4, output_of, shell
 from twins_site import Twin
+from twins_symptoms import Record
 
 # The duration of a lasting fault in seconds. It exceeds the leases' TTL, and both servers' timeouts for a silent peer.
 LASTING = 10
@@ -76,6 +79,20 @@ def mtu_black_hole(_: Twin, hosts: list[int], severity: float, directions: int =
     drop("bridge", {BRIDGE: [f"{match} meta length > {mtu}" for match in peer_packets(hosts)[:directions]]}, LASTING)
 
 
+def outgoing_black_hole(twin: Twin, hosts: list[int], severity: float) -> None:
+    """A follower sends large packets only for its clients' writes, and it may have no clients. So this makes one write."""
+
+    def put() -> None:
+        time.sleep(1)
+        with contextlib.suppress(OSError, http.client.HTTPException):
+            twin.call(hosts[0], "kv/put", 1, key=b"large", value=os.urandom(4096))
+
+    with ThreadPoolExecutor(1) as pool:
+        writing = pool.submit(put)
+        mtu_black_hole(twin, hosts, severity, directions=1)
+        writing.result()
+
+
 def drop_connections(twin: Twin, hosts: list[int], _: float) -> None:
     """A firewall forgets the connections that the members have accepted from peers or proxies. New ones work."""
     matches = {}
@@ -102,6 +119,45 @@ def slow_link(_: Twin, hosts: list[int], severity: float) -> None:
         output_of(f"tc -s qdisc show dev {device}; tc qdisc del dev {device} root", host) for host, device in ends
     ]
     assert re.search("qdisc tbf.*\n.*overlimits [1-9]", "".join(counters)), "the slow link delayed no packet"
+
+
+def flapping_link(twin: Twin, hosts: list[int], severity: float) -> None:
+    """The link between a follower and its leader fails again and again, while both reach all others."""
+    ends = [IPV4.format(host) for host in (hosts[0], twin.by_role()[0])]
+    matches = [f"ip saddr {source} ip daddr {destination}" for source, destination in (ends, ends[::-1])]
+    for _ in range(LASTING // 2):
+        drop("bridge", {BRIDGE: matches}, between(0.5, 1.5, severity))
+        time.sleep(1.5)
+
+
+def bulk_load(twin: Twin, hosts: list[int], severity: float) -> None:
+    """The leader has three times the uplink of the others. A bulk load fills it, so that all puts wait for about two seconds."""
+    followers, end = len(twin.founders) - 1, time.monotonic() + 2 * LASTING
+    for host in twin.founders:
+        share = 6 if host in hosts else 2
+        script = f"""tc qdisc add dev eth0 root handle 1: htb
+            tc class add dev eth0 parent 1: classid 1:99 htb rate {followers * share}mbit quantum 1500"""
+        # The peers share the uplink fairly. With one queue, TCP would starve a random follower.
+        for peer in twin.founders:
+            script += f"""
+                tc class add dev eth0 parent 1:99 classid 1:{peer} htb rate {share}mbit ceil {followers * share}mbit quantum 1500
+                tc qdisc add dev eth0 parent 1:{peer} bfifo limit 128k
+                tc filter add dev eth0 parent 1: u32 match ip dst {IPV4.format(peer)} flowid 1:{peer}"""
+        shell(script, host)
+
+    def write(_: int) -> None:
+        while time.monotonic() < end:
+            try:
+                twin.call(hosts[0], "kv/put", key=b"bulk", value=os.urandom(50_000))
+            except (OSError, http.client.HTTPException):
+                twin.journal.records.append(Record(time.time(), "bulk load", "error", ""))
+                time.sleep(0.5)
+
+    clients = int(between(12, 22, severity))
+    with ThreadPoolExecutor(clients) as pool:
+        list(pool.map(write, range(clients)))
+    counters = [output_of("tc -s class show dev eth0; tc qdisc del dev eth0 root", host) for host in twin.founders]
+    assert re.search("overlimits [1-9]", "".join(counters)), "the uplinks delayed no packet"
 
 
 def catch_up(twin: Twin, hosts: list[int], severity: float) -> None:
@@ -211,9 +267,11 @@ FAULTS: dict[str, Callable[[Twin, list[int], float], None]] = {
     "blackout-all": blackout,
     "mtu-follower": mtu_black_hole,
     "mtu-leader": mtu_black_hole,
+    "mtu-outgoing-follower": outgoing_black_hole,
     "mtu-outgoing-leader": partial(mtu_black_hole, directions=1),
     "slow-link-follower": slow_link,
     "slow-link-leader": slow_link,
+    "flapping-link-follower": flapping_link,
     "dead-connections-leader": drop_connections,
     "dead-connections-all": drop_connections,
     "kill-leader": kill,
@@ -225,5 +283,6 @@ FAULTS: dict[str, Callable[[Twin, list[int], float], None]] = {
     "replace-follower": replace,
     "replace-leader": replace,
     "grow-and-shrink": grow_and_shrink,
+    "bulk-load-leader": bulk_load,
     "catch-up-follower": catch_up,
 }

@@ -20,6 +20,7 @@ SIGNIFICANCE = 0.0005
 UNENDING = 9
 # Each member must take a put within this many seconds after a fault has ended. It is the timeout of a request.
 RECOVERY_MAX = 7
+TIMED_OUT = "etcdserver: request timed out"
 
 
 def clearly_more(symptom: Symptom, value: float, baseline: float) -> bool:
@@ -54,10 +55,15 @@ class Pair(NamedTuple):
         leader can match that, so the election may cost half the time of etcd's outage, and a few timeouts.
 
         During such an outage, etcd's contenders make no further call and cannot look for their keys. Ours continue, and may
-        use the former leader, which cannot remove a key any more than a follower of etcd with the same link. `mtu-follower`
-        compares that.
+        use the former leader, which cannot remove a key any more than a follower of etcd with the same link.
+        `mtu-follower` and `mtu-outgoing-follower` compare that.
+
+        The second of those faults has a known difference. Quorate notices that the follower's connection is stuck, and says
+        so in its timeouts. Such errors are therefore compared with both forms of etcd's.
         """
         theirs, outage = self.etcd.get(symptom, 0), self.etcd.get(OUTAGE, 0)
+        if symptom.detail == f"{TIMED_OUT}, possibly due to connection lost":
+            theirs += self.etcd.get(symptom._replace(detail=TIMED_OUT), 0)
         if outage < UNENDING or 2 * self.quorate.get(OUTAGE, 0) > outage:
             return theirs
         if symptom.kind == "abandoned key":

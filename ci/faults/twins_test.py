@@ -54,6 +54,12 @@ class Rule(unittest.TestCase):
         self.assertEqual(Pair({OUTAGE: 11}, {OUTAGE: 7, key: 1}).compare(key), 1)
         self.assertEqual(Pair({OUTAGE: 3}, {OUTAGE: 1, key: 1}).compare(key), 1)
 
+    def test_a_timeout_may_name_a_lost_connection_if_etcd_timed_out_too(self) -> None:
+        plain = Symptom("mutex", "error", "etcdserver: request timed out")
+        lost = plain._replace(detail=f"{plain.detail}, possibly due to connection lost")
+        self.assertEqual(Pair({plain: 2}, {lost: 1}).compare(lost), 0)
+        self.assertEqual(Pair({}, {lost: 1}).compare(lost), 1)
+
     def test_equal_servers_pass(self) -> None:
         self.assertLess(failure_rate(OUTAGE, election, election), 0.0005)
         self.assertLess(failure_rate(ERROR, chance(0.5), chance(0.5)), 0.002)
