@@ -187,7 +187,7 @@ oracles! {
         "final_phase/outage.rs",
         "final_phase/overdue.rs",
         "modes/liveness/bench.rs", "modes/liveness/black_hole.rs", "modes/liveness/dead_connections.rs",
-        "modes/liveness/lasting_faults.rs", "modes/liveness/placement.rs",
+        "modes/liveness/experiments.rs", "modes/liveness/lasting_faults.rs", "modes/liveness/placement.rs",
         "modes/liveness/services.rs",
         "migration/operator.rs",
         "migration/operator/drills.rs",
