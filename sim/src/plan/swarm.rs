@@ -339,11 +339,12 @@ impl Setup {
         let members = pick(rng, &[(10, 1), (5, 2), (54, 3), (5, 4), (18, 5), (4, 6), (4, 7)]);
         let members = choices.members.unwrap_or(members);
         let mut policies = Policies::draw(seed);
+        let (churn, more_clocks) = draw::churn(seed, members);
+        policies.leave_room_for_records(churn.is_some());
         if choices.has_small_disks {
             policies.quota_bytes = Some(mode::SMALL_DISKS_QUOTA_BYTES);
             policies.uses_reference = true;
         }
-        let (churn, more_clocks) = draw::churn(seed, members);
         let supported = draw::supported_classes(members, churn.as_ref(), &policies);
         let classes = choices.faults.unwrap_or(draw::classes(rng, seed, churn.as_ref())).intersection(supported);
         let election = pick(rng, &[(1, 100), (2, 300), (2, 1_000), (1, 2_000)]) * MILLI;

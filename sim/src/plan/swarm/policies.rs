@@ -32,8 +32,7 @@ impl Policies {
         let auth = rng.chance(1, 4) || is_crowded_with(seed, "users");
         let long = rng.chance(1, 2);
         let short = Duration::from_millis(pick(rng, &[(1, 500), (2, 3_000), (1, 10_000)]));
-        // Users and roles count against the quota, and the final checks cannot delete them.
-        let quota = pick(rng, &[(3, 1_500), (2, 3_000), (2, 12_000), (1, 40_000)]) + if auth { 1_000 } else { 0 };
+        let quota = pick(rng, &[(3, 1_500), (2, 3_000), (2, 12_000), (1, 40_000)]);
         let quota_bytes = (rng.chance(1, 5) || is_crowded_with(seed, "quota")).then_some(quota);
         let period = AutoCompaction::Periodic(Duration::from_millis(pick(rng, &[(1, 300), (2, 3_000), (1, 12_000)])));
         let revisions = AutoCompaction::Revisions {
@@ -53,6 +52,12 @@ impl Policies {
             lease_bursts,
             uses_reference: sampled || auth || quota_bytes.is_some() || auto_compaction.is_some() || lease_bursts,
         }
+    }
+
+    /// Raises the quota for the records of users and of changing members, because the final checks cannot delete those.
+    pub(super) fn leave_room_for_records(&mut self, has_churn: bool) {
+        let records_bytes = 1_000 * (u64::from(self.auth) + u64::from(has_churn));
+        self.quota_bytes = self.quota_bytes.map(|bytes| bytes + records_bytes);
     }
 
     /// Whether users or a quota restrict what clients may do.
