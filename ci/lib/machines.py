@@ -4,7 +4,8 @@ Call `need machines`, and run the test through ci/lib/machines/site.sh, which re
 first creates the network with `create_switch` and `create_host` of containers.py.
 
 The machines have no cgroup controllers, so limits on CPU and memory have no effect. Their disks are in memory, except
-for /var/lib/docker, /var/lib/containerd and /var/lib/kubelet. Docker and containerd are installed, but disabled.
+for /var/lib/docker, /var/lib/containerd and /var/lib/kubelet. Docker, containerd, Prometheus and sshd are installed, but
+disabled.
 """
 
 import os

@@ -200,7 +200,7 @@ kubernetes() {
 machine_image() {
   local suite=trixie packages=systemd,systemd-sysv,dbus,iproute2,procps,curl,jq,sudo,python3,rpm,man-db,zsh,fish
   packages+=,docker.io,docker-cli,docker-compose,docker-buildx,containerd,containernetworking-plugins,conntrack
-  packages+=,iptables,nftables,ca-certificates
+  packages+=,iptables,nftables,ca-certificates,openssh-server,prometheus
   local keyring=/usr/share/keyrings/debian-archive-keyring.gpg image
   image=$target/machines/$suite-$(cksum <<<"$packages" | cut -d ' ' -f 1)
   export QUORATE_MACHINE_IMAGE=$image

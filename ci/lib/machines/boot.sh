@@ -21,8 +21,8 @@ if [ ! -e "$disk/changes/etc/hostname" ]; then
     {sys-kernel-{debug,tracing,config},sys-fs-fuse-connections,dev-hugepages}.mount proc-sys-fs-binfmt_misc.{auto,}mount; do
     ln -sf /dev/null "etc/systemd/system/$unit"
   done
-  # A test that needs a container engine enables it.
-  rm -f etc/systemd/system/*.wants/{docker,containerd}.*
+  # A test that needs one of these services enables it.
+  rm -f etc/systemd/system/*.wants/{docker,containerd,prometheus,ssh}.*
 fi
 
 # Images are too large to keep in memory, and a container's overlay cannot write to another overlay.
