@@ -60,6 +60,7 @@ need() {
       etcd-suites)
         from_go ci/etcd/3.7 test -c -o "$target/etcd-suites/e2e.test" go.etcd.io/etcd/tests/v3/e2e
         from_go ci/etcd/3.7 test -c -o "$target/etcd-suites/common.test" -tags e2e go.etcd.io/etcd/tests/v3/common
+        from_go ci/etcd/3.7 test -c -o "$target/etcd-suites/robustness.test" ./robustness
         ;;
       kubernetes) kubernetes "${KUBERNETES_VERSION:-1.34.3}" ;;
       newest-kube-apiserver)

@@ -38,10 +38,10 @@ cargo clippy --workspace --features quorate-sim/grpc --all-targets --locked -- -
 step "scripts"
 ci/lint/scripts.sh
 ci/console/run.sh lint
-[ -z "$(gofmt -l node/tls/testdata/reference)" ] || { echo "node/tls/testdata/reference is not formatted: run gofmt"; exit 1; }
+for module in node/tls/testdata/reference jepsen/clients/go ci/apps/libraries ci/etcd/3.7; do
+  [ -z "$(gofmt -l $module)" ] || { echo "$module is not formatted: run gofmt"; exit 1; }
+done
 from_go node/tls/testdata/reference vet .
-[ -z "$(gofmt -l jepsen/clients/go)" ] || { echo "jepsen/clients/go is not formatted: run gofmt"; exit 1; }
-[ -z "$(gofmt -l ci/apps/libraries)" ] || { echo "ci/apps/libraries is not formatted: run gofmt"; exit 1; }
 
 step "test files"
 # A test file runs only if it is a module of its package's test program, or a test program itself.
