@@ -104,6 +104,7 @@ fill_root() {
   gzip --no-name --best "$share"/man/man1/*
   install -D -m 640 "$sources/default.conf" "$root/etc/quorate/quorate.conf"
   install -D -m 644 node/deploy/quorate.conf "$share/quorate/cluster.conf"
+  install -m 644 node/deploy/monitoring/{alerts.yml,dashboard.json} "$share/quorate/"
   install -D -m 644 LICENSE "$share/doc/quorate/copyright"
   cp --recursive "${manual[@]/#/$archive/}" "$share/doc/quorate/"
   # Keep the first line of the unit's header. The other lines explain how to install the unit by hand.
