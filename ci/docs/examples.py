@@ -44,6 +44,8 @@ from pathlib import Path
 REPOSITORY = Path(__file__).resolve().parents[2]
 PAGES = ["README.md", "docs/getting-started.md", "docs/guides/*.md", "docs/operations/*.md"]
 PAGES += ["docs/reference/configuration.md"]
+# This page needs six machines, so deploy.sh runs it.
+DEPLOYMENT = REPOSITORY / "docs/operations/deploy.md"
 SHELL_LANGUAGES = {"sh", "bash", "shell", "console"}
 NAMESPACE = ["unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
 # Addresses that examples use without naming them in full: the default ones, and those of local clusters.
@@ -284,7 +286,10 @@ def main() -> int:
     # Exit through an exception, so that the servers are stopped.
     for stop in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(stop, lambda number, _frame: sys.exit(128 + number))
-    pages = arguments.page or [page for pattern in PAGES for page in sorted(REPOSITORY.glob(pattern))]
+    if any(page.resolve() == DEPLOYMENT for page in arguments.page or []):
+        parser.error(f"{DEPLOYMENT.name} installs packages and services, so run it with ci/docs/deploy.sh")
+    found = [page for pattern in PAGES for page in sorted(REPOSITORY.glob(pattern))]
+    pages = arguments.page or [page for page in found if page != DEPLOYMENT]
     isolated = not arguments.no_namespace and can_isolate()
     deadline = time.monotonic() + arguments.timeout
     # On a few cores, all pages at once would exceed the time limits of their commands.

@@ -1,0 +1,116 @@
+"""Runs the deployment guide as examples.py runs other pages, and checks the cluster that it leaves. See deploy.sh.
+
+The test provides only what the page lists as its requirements: the machines, SSH, Prometheus and the package.
+"""
+
+import json
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+from containers import create_host, create_switch, run
+from examples import DEPLOYMENT, REPOSITORY, ExampleError, check, parse, script
+from machines import Machine
+from manual import shell
+from polling import wait
+
+SHARED = Path("/run/deploy")
+HOME = Path("/root")
+MEMBERS = {f"m{number}": f"10.0.0.{number}" for number in range(1, 6)}
+PROGRAMS = {"quorate": "QUORATE_BIN", "quoratectl": "QUORATECTL_BIN", "quorate-sim": "SIM_BIN"}
+PAGE_TIMEOUT = 420
+
+
+def on(machine: Machine, commands: str) -> str:
+    return shell(commands, HOME, machine.entrance())
+
+
+def boot(name: str, address: str) -> Machine:
+    create_host(name, address)
+    return Machine(name, SHARED)
+
+
+def build_package() -> None:
+    (programs := SHARED / "programs").mkdir()
+    for name, variable in PROGRAMS.items():
+        (programs / name).symlink_to(os.environ[variable])
+    settings = [f"QUORATE_PROGRAMS={programs}", "QUORATE_PACKAGES=deb", "QUORATE_GZIP=1"]
+    run("env", *settings, "node/deploy/release.sh", str(SHARED))
+
+
+def provide_requirements(admin: Machine, members: list[Machine]) -> None:
+    key = on(admin, "ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519; cat .ssh/id_ed25519.pub").strip()
+    for member in members:
+        on(member, f"echo '{key}' >.ssh/authorized_keys; systemctl start ssh")
+    on(admin, f"ssh-keyscan {' '.join(MEMBERS.values())} >.ssh/known_hosts")
+    on(admin, f"mv {SHARED}/*.deb .; systemctl enable --now prometheus")
+
+
+def follow_page(admin: Machine) -> str:
+    """Runs the page in one shell, and returns a summary."""
+    steps = parse(DEPLOYMENT.read_text())
+    (results := SHARED / "results").mkdir()
+    (results / "page.sh").write_text(script(steps, results))
+    command = [*admin.entrance(), "env", f"--chdir={HOME}", "timeout", str(PAGE_TIMEOUT), "bash", f"{results}/page.sh"]
+    done = subprocess.run(command, stdin=subprocess.DEVNULL, check=False)
+    return check(steps, results, timed_out=done.returncode == 124)
+
+
+def check_settings(admin: Machine, members: list[Machine]) -> None:
+    """Checks the promises of the page that its own commands do not show."""
+    wait("a preferred member leads", lambda: re.search(r"Leader m[12],", on(admin, "quoratectl status")), pause=2)
+    status = json.loads(on(admin, "quoratectl status -w json"))
+    priorities = {member["name"]: member.get("leader_priority", 0) for member in status["members"]}
+    assert priorities == {"m1": 1, "m2": 1, "m3": 0, "m4": 0, "m5": 0}, priorities
+
+    for member in members:
+        variables = on(member, "cat /proc/$(systemctl show --value --property MainPID quorate)/environ").split("\0")
+        assert {"ETCD_INITIAL_CLUSTER_STATE=existing", "ETCD_AUTO_COMPACTION_RETENTION=1h"} <= set(variables), variables
+        on(member, "systemctl is-enabled quorate; ! find /etc/quorate -name '*.key' -perm /077 | grep .")
+
+    # The client port needs a certificate, and the peer port refuses a client's certificate.
+    curl = "curl --silent --cacert pki/ca/{}.crt https://10.0.0.1:{}/version"
+    client = "--cert pki/clients/app/client.crt --key pki/clients/app/client.key"
+    on(admin, f"{curl.format('ca', 2379)} {client}")
+    on(admin, f"! {curl.format('ca', 2379)}")
+    refusal = on(admin, f"! {curl.format('peer-ca', 2380)} {client} --show-error 2>&1")
+    assert "alert" in refusal, f"the connection to the peer port has failed for another reason: {refusal}"
+
+
+def check_failures(admin: Machine, members: list[Machine]) -> None:
+    """Checks that the context works without the preferred members, that an alert notices them, and that they return."""
+    for member in members[:2]:
+        member.cut_power()
+    wait("a put succeeds", lambda: "OK" in on(admin, "quoratectl put app/color green || true"))
+    query = """promtool query instant http://localhost:9090 'count(ALERTS{alertname="QuorateMemberDown"})'"""
+    wait("an alert is pending for both members", lambda: "=> 2 " in on(admin, query), pause=2)
+    for member in members[:2]:
+        member.boot()
+    wait("all members are back", lambda: "is healthy: 5 of 5" in on(admin, "quoratectl status"), pause=2)
+
+
+def main() -> int:
+    os.umask(0o022)
+    create_switch("10.0.0.200")
+    SHARED.mkdir()
+    build_package()
+    admin, members = boot("admin", "10.0.0.100"), [boot(name, address) for name, address in MEMBERS.items()]
+    provide_requirements(admin, members)
+    page = DEPLOYMENT.relative_to(REPOSITORY)
+    try:
+        summary = follow_page(admin)
+        check_settings(admin, members)
+        check_failures(admin, members)
+    except (ExampleError, AssertionError) as error:
+        for member in (member for member in members if member.launcher.poll() is None):
+            print(f"--- {member.name}\n{on(member, 'journalctl --unit quorate --lines 5 --output cat')}")
+        print(f"FAILED {page}: {error}")
+        return 1
+    print(f"ok     {page}: {summary}")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
