@@ -252,7 +252,7 @@ fn known(context: &Context, error: &str) -> Option<String> {
         _ if has("etcdserver: user name is empty") => {
             "Authentication is enabled. Log in with --user NAME.".to_owned()
         }
-        _ if has("etcdserver: authentication failed") => match context.target.used() {
+        _ if has("etcdserver: authentication failed") => match context.target.of_login() {
             Some(name) => format!(
                 "Check the user and the password of the context {name}. To change them, run \"context set {name}\"."
             ),

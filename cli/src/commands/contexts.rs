@@ -179,21 +179,28 @@ pub(super) fn switch(context: &Context) -> Result<()> {
         ([], true) => None,
         _ => return Err(Failure::bad_args("context use expects either a name or --none")),
     };
-    if Parent::find(&context.vars)?.is_some_and(|parent| parent.context() != name) {
-        return Err(Failure::error(format!(
-            "later commands would still use the cluster of the \"lock\" or \"watch\" that has started this one: pass \
-             --context to them, or unset {}",
-            parent::VARIABLE
-        )));
-    }
-    if let Some(variable) = selection::overriding_variable(&context.vars, name)? {
-        return Err(Failure::error(format!(
-            "the current context was not changed, because later commands would still use the cluster in {variable}: \
-             pass --context to them, or unset {variable}"
-        )));
-    }
+    let overriding = selection::overriding_variable(&context.vars, name)?;
+    let is_inherited = Parent::find(&context.vars)?.is_some_and(|parent| parent.context() != name);
     Store::find(&context.vars)?.set_current(name)?;
     say(&name.map_or_else(|| "No context is current.".to_owned(), |name| format!("The current context is {name}.")))?;
+    if let Some(variable) = overriding {
+        let text = format!(
+            "later commands in this shell would still use the cluster in {variable}: pass --context to them, or unset \
+             {variable}"
+        );
+        // Otherwise `context use staging && del k` would delete the key in another cluster.
+        if name.is_some() {
+            return Err(Failure::error(text));
+        }
+        report!("Warning: {text}.");
+    } else if is_inherited {
+        // A warning is enough, because those commands refuse to choose between their parent and a current context.
+        report!(
+            "Warning: this does not switch the other children of the \"lock\" or \"watch\" that has started this \
+             command: pass --context to them, or unset {}.",
+            parent::VARIABLE
+        );
+    }
     if name.is_some() {
         warn_of_variables(context);
     }

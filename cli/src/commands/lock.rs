@@ -48,7 +48,7 @@ pub(super) async fn lock(context: &Context) -> Result<()> {
             let stdin = if context.program.tool == Tool::Etcdctl { Stdio::null() } else { Stdio::inherit() };
             let running = context
                 .target
-                .child(&context.args, OsStr::from_bytes(program))
+                .child(&context.args, &context.vars, OsStr::from_bytes(program))
                 .args(args.iter().map(|word| OsStr::from_bytes(word)))
                 .env("ETCD_LOCK_KEY", OsStr::from_bytes(&entry.key))
                 .env("ETCD_LOCK_REV", entry.revision.to_string())

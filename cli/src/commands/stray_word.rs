@@ -18,9 +18,10 @@ const OTHER_VERBS: &[(&str, &[&str])] = &[
     ("use", &["activate", "select", "switch", "use-context"]),
 ];
 
-/// Fails if `group` is one of Quorate's own. In etcd's groups, scripts expect the help and the exit code 0.
+/// Fails if `group` is one of Quorate's own. In etcd's groups, and after the word `help`, scripts expect the help and the
+/// exit code 0.
 pub(super) fn check(program: &Program, group: &Group, typed: &str) -> Result<()> {
-    if program.tool != Tool::Quoratectl {
+    if program.tool != Tool::Quoratectl || typed == "help" {
         return Ok(());
     }
     let start = format!("{} {}", program.name, group.name);

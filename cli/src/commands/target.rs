@@ -26,6 +26,8 @@ pub(super) struct Target {
     ignored: Vec<String>,
     /// The flags of the command line that select the cluster, as words for a shell.
     selectors: String,
+    /// Whether a flag or a variable has set the user or the password.
+    has_own_login: bool,
     announced: Once,
     /// `watch` starts a child for each event, but warns about etcdctl only once.
     warned: Once,
@@ -37,6 +39,7 @@ impl Default for Target {
             selection: Ok(Selection::None),
             ignored: Vec::new(),
             selectors: String::new(),
+            has_own_login: false,
             announced: Once::new(),
             warned: Once::new(),
         }
@@ -65,7 +68,8 @@ impl Target {
         let selectors =
             given.map(|name| format!(" --{name}={}", secrets::redact(args.string(name)).replace(' ', ""))).collect();
         environment(args, of_group, &applicable)?;
-        Ok(Self { selection: selection::apply(args, vars), ignored, selectors, ..Self::default() })
+        let has_own_login = args.is_given("user") || args.is_given("password");
+        Ok(Self { selection: selection::apply(args, vars), ignored, selectors, has_own_login, ..Self::default() })
     }
 
     /// Fails if the chosen context cannot be used.
@@ -76,6 +80,11 @@ impl Target {
     /// Returns the name of the context that the command uses.
     pub(super) fn used(&self) -> Option<&str> {
         if let Ok(Selection::Used(name)) = &self.selection { Some(name) } else { None }
+    }
+
+    /// Returns the name of the context from which the command has its login.
+    pub(super) fn of_login(&self) -> Option<&str> {
+        self.used().filter(|_| !self.has_own_login)
     }
 
     /// Whether a context is chosen, but the command has other endpoints.
@@ -89,17 +98,22 @@ impl Target {
     }
 
     /// Returns a command for `program`, in which quoratectl uses the cluster of this command by default.
-    pub(super) fn child(&self, args: &Args, program: &OsStr) -> tokio::process::Command {
+    pub(super) fn child(
+        &self,
+        args: &Args,
+        vars: &BTreeMap<String, String>,
+        program: &OsStr,
+    ) -> tokio::process::Command {
         if let Some(name) = self.used()
             && Path::new(program).ends_with("etcdctl")
-            && std::env::var_os("ETCDCTL_ENDPOINTS").is_none_or(|endpoints| endpoints.is_empty())
+            && vars.get("ETCDCTL_ENDPOINTS").is_none_or(String::is_empty)
         {
             self.warned.call_once(|| {
                 report!("Warning: etcdctl ignores the context {name}. Pass it --endpoints, or run quoratectl instead.");
             });
         }
         let mut child = tokio::process::Command::new(program);
-        Parent::new(args, self.used()).pass_to(&mut child, &self.ignored);
+        Parent::new(args, self.used(), vars).pass_to(&mut child, &self.ignored);
         child
     }
 

@@ -218,7 +218,7 @@ async fn run(
     let kv = event.kv.clone().unwrap_or_default();
     let status = context
         .target
-        .child(&context.args, program)
+        .child(&context.args, &context.vars, program)
         .args(args)
         .env("ETCD_WATCH_REVISION", revision.to_string())
         .env("ETCD_WATCH_EVENT_TYPE", go::quote(type_name(event).as_bytes()))

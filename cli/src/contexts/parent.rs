@@ -26,7 +26,7 @@ pub(crate) struct Parent(BTreeMap<String, String>);
 
 impl Parent {
     /// Describes a command that uses `context`. Its variables and its context must have been applied to `args`.
-    pub(crate) fn new(args: &Args, context: Option<&str>) -> Self {
+    pub(crate) fn new(args: &Args, context: Option<&str>, vars: &BTreeMap<String, String>) -> Self {
         let mut flags = BTreeMap::from([(CONTEXT_FLAG.name.to_owned(), context.unwrap_or_default().to_owned())]);
         for name in selection::CLUSTER_FLAGS.into_iter().chain(SWITCHES).filter(|name| args.is_given(name)) {
             flags.insert(name.to_owned(), args.string(name).to_owned());
@@ -36,6 +36,9 @@ impl Parent {
             if let Ok(path) = std::path::absolute(args.string(name)) {
                 flags.insert(name.to_owned(), path.display().to_string());
             }
+        }
+        if let Some(name) = selection::of_shell(vars).filter(|name| context != Some(name)) {
+            flags.insert(SHELL_CONTEXT.to_owned(), name.to_owned());
         }
         Self(flags)
     }
@@ -82,13 +85,10 @@ impl Parent {
                 None => child.env_remove(variable_of(flag)),
             };
         }
-        let mut passed = self.0.clone();
-        let of_shell = std::env::var(selection::VARIABLE).unwrap_or_default().trim().to_owned();
-        if !of_shell.is_empty() && self.context() != Some(&of_shell) {
+        if self.shell_context().is_some() {
             child.env_remove(selection::VARIABLE);
-            passed.insert(SHELL_CONTEXT.to_owned(), of_shell);
         }
-        child.env(VARIABLE, serde_json::to_string(&passed).expect("strings are valid in JSON"));
+        child.env(VARIABLE, serde_json::to_string(&self.0).expect("strings are valid in JSON"));
     }
 }
 

@@ -115,14 +115,15 @@ pub(super) fn of_shell(vars: &BTreeMap<String, String>) -> Option<&str> {
 
 /// Sets the flags that `args` lacks from the chosen context. The variables must have been applied to `args`.
 pub(crate) fn apply(args: &mut Args, vars: &BTreeMap<String, String>) -> Result<Selection> {
-    // This check comes first, because a parent's flags would look like the user's own choice.
+    let parent = if args.is_given(DOMAIN_FLAG) { None } else { Parent::find(vars)? };
+    // These checks come first, because a parent's flags would look like the user's own choice.
     if !args.is_given(CONTEXT_FLAG.name) && !names_cluster(args) {
-        check_misnamed(vars, chosen(args, vars)?.as_deref())?;
-        check_parent(vars)?;
+        if let Some(name) = chosen(args, vars)? {
+            check_misnamed(vars, &name)?;
+        }
+        parent.as_ref().map_or(Ok(()), |parent| check_parent(parent, vars))?;
     }
-    if !args.is_given(DOMAIN_FLAG)
-        && let Some(parent) = Parent::find(vars)?
-    {
+    if let Some(parent) = parent {
         parent.fill(args)?;
     }
     // A script that names its cluster must not get another cluster's TLS settings, or send it that cluster's password.
@@ -162,8 +163,7 @@ pub(crate) fn apply(args: &mut Args, vars: &BTreeMap<String, String>) -> Result<
 
 /// Refuses to run a child of `lock` or `watch` that names no cluster, if its parent's cluster is not the current context's. A
 /// script may mean either one, for example to copy each change from one to the other.
-pub(crate) fn check_parent(vars: &BTreeMap<String, String>) -> Result<()> {
-    let Some(parent) = Parent::find(vars)? else { return Ok(()) };
+pub(crate) fn check_parent(parent: &Parent, vars: &BTreeMap<String, String>) -> Result<()> {
     let Ok(store) = Store::find(vars) else { return Ok(()) };
     let current = match of_shell(vars).or(parent.shell_context()) {
         Some(name) => Some(name.to_owned()),
@@ -183,22 +183,16 @@ pub(crate) fn check_parent(vars: &BTreeMap<String, String>) -> Result<()> {
 }
 
 /// Refuses a variable with which the user has tried to select a cluster other than the `chosen` context.
-fn check_misnamed(vars: &BTreeMap<String, String>, chosen: Option<&str>) -> Result<()> {
+fn check_misnamed(vars: &BTreeMap<String, String>, chosen: &str) -> Result<()> {
     let value = |name: &str| vars.get(name).map(|value| value.trim()).filter(|value| !value.is_empty());
-    let refuse = |wrong: &str, right: &str| {
-        let fallback =
-            if matches!(Parent::find(vars), Ok(Some(_))) { "its parent's cluster" } else { "the default endpoint" };
-        let target = chosen.map_or(fallback.to_owned(), |name| format!("the context {name}"));
-        Err(Failure::bad_args(format!(
-            "{wrong} has no effect, so the command would use {target}: rename the variable to {right}, or unset it"
-        )))
-    };
-    if let Some(wrong) = MISNAMED_CONTEXTS.into_iter().find(|it| value(it).is_some_and(|name| chosen != Some(name))) {
-        return refuse(wrong, VARIABLE);
-    }
-    match MISNAMED_ENDPOINTS.into_iter().find(|name| value(name).is_some()) {
-        Some(wrong) if chosen.is_some() => refuse(wrong, "ETCDCTL_ENDPOINTS"),
-        _ => Ok(()),
+    let context = MISNAMED_CONTEXTS.into_iter().find(|it| value(it).is_some_and(|name| name != chosen));
+    let endpoints = MISNAMED_ENDPOINTS.into_iter().find(|it| value(it).is_some());
+    match context.zip(Some(VARIABLE)).or(endpoints.zip(Some("ETCDCTL_ENDPOINTS"))) {
+        Some((wrong, right)) => Err(Failure::bad_args(format!(
+            "{wrong} has no effect, so the command would use the context {chosen}: rename the variable to {right}, or \
+             unset it"
+        ))),
+        None => Ok(()),
     }
 }
 
@@ -360,6 +354,17 @@ mod tests {
             assert!(select("", &[parent, (name, "other")]).contains("would use the context dns"));
             assert!(select("", &[(name, "other")]).starts_with(&format!("{name} has no effect")));
             assert_eq!(select("--context dns", &[(name, "other")]), "Used(dns) d");
+        }
+    }
+
+    #[test]
+    fn a_misnamed_variable_is_ignored_without_a_current_context() {
+        let directory = tempfile::tempdir().unwrap();
+        for name in MISNAMED_ENDPOINTS.into_iter().chain(MISNAMED_CONTEXTS) {
+            let vars = [("HOME", directory.path().to_str().unwrap()), (name, "other")];
+            let vars = BTreeMap::from(vars.map(|(name, value)| (name.to_owned(), value.to_owned())));
+            let mut args = Args::parse(QUORATECTL_FLAGS.iter(), &[""; 0]).unwrap();
+            assert_eq!(apply(&mut args, &vars), Ok(Selection::None), "{name}");
         }
     }
 

@@ -49,8 +49,8 @@ pub(super) fn read(tool: Tool, flags: &Args, vars: &BTreeMap<String, String>, wo
     let may_inherit = tool == Tool::Quoratectl
         && ["discovery-srv", "endpoints", "endpoint", "peers"].into_iter().find_map(setting).is_none();
     let parent = if may_inherit { Parent::find(vars)? } else { None };
-    if may_inherit {
-        selection::check_parent(vars)?;
+    if let Some(parent) = &parent {
+        selection::check_parent(parent, vars)?;
     }
     if may_inherit && let Ok(Some(name)) = selection::chosen(&Args::default(), vars) {
         return Err(Failure::bad_args(format!(
@@ -92,6 +92,6 @@ pub(super) fn read(tool: Tool, flags: &Args, vars: &BTreeMap<String, String>, wo
         header_timeout: Some(flags.duration("timeout")).filter(|limit| !limit.is_zero()).unwrap_or(Duration::MAX),
         total_timeout: flags.duration("total-timeout"),
         debug: flags.bool("debug"),
-        for_children: Parent::new(&v3, None),
+        for_children: Parent::new(&v3, None, vars),
     })
 }

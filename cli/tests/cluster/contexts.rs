@@ -67,6 +67,8 @@ async fn commands_reach_the_cluster_of_the_chosen_context() {
     assert_eq!(home.run("--context one put k first", 0) + &home.run("put k second --context=two", 0), "OK\nOK\n");
     home.check(&format!("{variable} context use one"), 1, "unset ETCDCTL_ENDPOINTS");
     home.check("QUORATECTL_CONTEXT=two context use one", 1, "unset QUORATECTL_CONTEXT");
+    home.check("context show", 0, "# one (current)");
+    home.check("QUORATECTL_CONTEXT=two context use --none", 0, "unset QUORATECTL_CONTEXT");
     home.check("context --context one", 1, "context use");
     home.check("context show", 1, "no context is current");
     home.run(&format!("{variable} context use two"), 0);
@@ -101,7 +103,11 @@ async fn commands_reach_the_cluster_of_the_chosen_context() {
     {
         home.check(&format!("--context two lock l -- /bin/sh -c +{choice}+{program}+{flag}+get+k"), 0, "first");
     }
-    home.check(&format!("--context two lock l -- {program} context use one"), 1, "pass --context to them");
+    home.check(&format!("--context two lock l -- {program} context use one"), 0, "pass --context to them");
+    let switch = format!("{program}+context+use+two&&{program}+del+k");
+    home.check(&format!("lock l -- /bin/sh -c {switch}"), 128, "--context one for its cluster, or --context two");
+    home.check("context show", 0, "# two (current)");
+    home.run("context use one", 0);
     home.check("context list", 0, &format!("* one   -     {}\n  two ", one.endpoint));
     home.check("context list -w json", 0, r#"{"contexts":[{"name":"one","current":true,"#);
     for (line, expected) in [("get ", "k\n"), ("context use t", "two\n"), ("get --context ", "one\ntwo\n")] {
@@ -172,6 +178,9 @@ async fn a_password_is_saved_only_on_request() {
 
     home.run("context set c --store-password --password secret", 0);
     assert!(home.on_terminal("get k").contains("the password of the context c"));
+    for line in ["--user root:wrong get k", "ETCDCTL_PASSWORD=wrong get k"] {
+        assert!(home.on_terminal(line).contains("Check --user and --password."), "{line}");
+    }
     home.run(&format!("context set c --endpoints unix://other,{}", server.endpoint), 0);
     assert!(is_saved());
     home.check("context set c --endpoints unix://third", 0, "Removed the saved password, because none of the old");
