@@ -5,6 +5,7 @@ pub(crate) mod setup;
 mod waiting;
 
 use std::convert::Infallible;
+use std::sync::Once;
 use std::time::Duration;
 
 pub use quorate_doctor::Cause;
@@ -116,14 +117,15 @@ pub async fn why_none(config: &Config) -> Option<String> {
     Some(texts.join("; "))
 }
 
-/// Calls `tell` once with a diagnosis if no endpoint is usable after one second. The future never completes, so run it
-/// in a `select!` next to a call that has no timeout.
+/// Calls `tell` with a diagnosis if no endpoint is usable after one second, but only once per process. The future never
+/// completes, so run it in a `select!` next to a call that has no timeout.
 pub async fn tell_why_waiting(config: &Config, tell: impl Fn(&str)) -> Infallible {
     const MOMENT: Duration = Duration::from_secs(1);
-    if terminal::is_enabled() {
+    static TOLD: Once = Once::new();
+    if terminal::is_enabled() && !TOLD.is_completed() {
         tokio::time::sleep(MOMENT).await;
         if let Some(why) = why_none(config).await {
-            tell(&format!("Waiting: {why}."));
+            TOLD.call_once(|| tell(&format!("Waiting: {why}.")));
         }
     }
     std::future::pending().await

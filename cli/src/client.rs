@@ -24,11 +24,13 @@ use tonic::{Code, Request, Response, Status};
 use self::dialler::Dialler;
 pub(crate) use self::discovery::Refusal;
 use self::discovery::Scope;
+use crate::cause::tell_why_waiting;
 pub use crate::client_config::Config;
 pub(crate) use crate::client_config::{address, uses_tls};
 use crate::connection::Channel;
 use crate::failure::{Failure, NOT_AUTHENTICATED, rpc_error};
 use crate::json::Object;
+use crate::progress;
 
 /// The maximum number of times that a call is retried after a new login.
 pub(crate) const REFUSALS_MAX: u32 = 10;
@@ -36,6 +38,9 @@ pub(crate) const REFUSALS_MAX: u32 = 10;
 /// How long a connected endpoint may take to answer a step that the command timeout does not limit, such as opening a watch.
 /// The step is then retried on a new connection. Pings do not detect this case, because a proxy may answer them.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// With a longer command timeout, a user would wait too long for the error that explains an unusable endpoint.
+const UNEXPLAINED_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// The list of endpoints is empty.
 #[derive(Debug, thiserror::Error)]
@@ -95,6 +100,8 @@ pub struct Client {
     logging_in: tokio::sync::Mutex<()>,
     /// Whether failed calls are logged on stderr.
     warns: bool,
+    /// Whether a call reports on stderr why it is waiting for an endpoint.
+    explains: bool,
 }
 
 impl fmt::Debug for Client {
@@ -121,6 +128,7 @@ impl Client {
             login: Mutex::default(),
             logging_in: tokio::sync::Mutex::default(),
             warns,
+            explains: false,
         }
     }
 
@@ -166,6 +174,11 @@ impl Client {
         Client { warns: false, ..self }
     }
 
+    /// Makes calls with a long timeout report on stderr why no endpoint is usable.
+    pub(crate) fn explaining(self) -> Client {
+        Client { explains: self.config.command_timeout.is_none_or(|limit| limit > UNEXPLAINED_WAIT_MAX), ..self }
+    }
+
     /// The client's settings.
     pub fn config(&self) -> &Config {
         &self.config
@@ -180,7 +193,12 @@ impl Client {
         // A login is safe to repeat, even if the call is not.
         let mut login = Call::new(Kind::Read, self.config.command_timeout);
         loop {
-            let attempt = self.pool.attempt(progress.call, None).await;
+            let explain = async { Box::pin(tell_why_waiting(&self.config, progress::note)).await };
+            let attempt = tokio::select! {
+                biased;
+                attempt = self.pool.attempt(progress.call, None) => attempt,
+                never = explain, if self.explains => match never {},
+            };
             let status = match self.token(attempt.for_call(login)).await {
                 Ok(token) => return Ok((attempt, token)),
                 Err(status) => status,

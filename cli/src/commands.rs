@@ -32,6 +32,7 @@ mod migrate;
 mod mirror;
 mod move_leader;
 mod offline;
+mod one_member;
 mod program;
 #[cfg(test)]
 mod reference;
@@ -190,7 +191,7 @@ fn client_of(config: Config) -> Result<Client> {
 
 fn authenticated(config: Config) -> Result<Client> {
     let has_user = config.user.is_some();
-    let client = client_of(config)?;
+    let client = client_of(config)?.explaining();
     if has_user {
         // Block here, because commands create their client synchronously.
         tokio::task::block_in_place(|| Handle::current().block_on(client.connect()))?;

@@ -15,6 +15,12 @@ pub(crate) fn hide() {
     IS_HIDDEN.store(true, Ordering::Relaxed);
 }
 
+/// Prints a permanent line to stderr, for code that cannot know whether a spinner is being drawn there.
+pub(crate) fn note(line: &str) {
+    let erase_spinner = if is_read_on(&std::io::stderr()) { "\r\x1b[K" } else { "" };
+    eprintln!("{erase_spinner}{}", crate::escape::on_stderr(line));
+}
+
 /// A progress bar or spinner, which is cleared on drop.
 #[derive(Debug)]
 pub struct Progress(ProgressBar);

@@ -7,28 +7,25 @@ mod schedule;
 
 use std::time::Duration;
 
-use quorate_api::etcdserverpb::{RangeRequest, ResponseHeader, StatusRequest};
-use tonic::{Code, Status};
+use tonic::Code;
 
 use self::schedule::Schedule;
 use crate::client::Client;
-use crate::commands::Context;
+use crate::commands::one_member::{self, CONFIRMATION_TIMEOUT, current_header};
+use crate::commands::{Context, Tool};
 use crate::download::{is_stream, part_of, save_to_file, save_to_stream};
+use crate::escape::report;
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::print::write_stdout;
 use crate::prompt::Fallback;
 use crate::signals::{end_by, interrupted};
-use crate::web;
 
 pub(super) const FLAGS: &[Flag] = &[
     Flag::duration("every", "0s", "save backups into a directory at this interval, until interrupted"),
     Flag::uint("keep", "0", "number of backups to keep with --every or --once (0 keeps all)"),
     Flag::bool("once", "save one backup into a directory as --every does, and exit"),
 ];
-
-/// How long a member may take to confirm that a single snapshot is current.
-const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// `snapshot save`.
 pub(super) async fn save(context: &Context) -> Result<()> {
@@ -46,14 +43,15 @@ pub(super) async fn save(context: &Context) -> Result<()> {
     }
 }
 
-/// Saves the state of one member, whether or not it is current.
+/// Saves the state of one member, whether or not it is current. Under the name etcdctl, the user must choose the member.
 async fn save_file(context: &Context) -> Result<()> {
     let path = context.only_argument("snapshot save expects one argument <filename>")?;
     if context.args.is_given("keep") {
         return Err(Failure::bad_args("--keep requires --every, which sets the interval between backups, or --once"));
     }
-    let client = context.client_without_timeout()?.silent();
-    if client.config().endpoints.len() != 1 {
+    let mut client = context.client_without_timeout()?.silent();
+    let has_choice = client.config().endpoints.len() > 1;
+    if has_choice && context.program.tool != Tool::Quoratectl {
         let text = "snapshot must be requested to one selected node, not multiple";
         return Err(Failure::interrupted(format!("{text} [{}]", client.config().endpoints.join(" "))));
     }
@@ -61,6 +59,10 @@ async fn save_file(context: &Context) -> Result<()> {
     let interrupted = interrupted()?;
     let is_stream = is_stream(path.as_ref());
     let saving = async {
+        if has_choice {
+            client = one_member::choose(&client).await;
+            report!("Saving the snapshot of {}.", client.config().endpoints[0]);
+        }
         match is_stream {
             true => save_to_stream(&client, path.as_ref()).await,
             false => save_to_file(&client, part_of(path.as_ref()), path.as_ref(), None).await,
@@ -101,24 +103,4 @@ async fn warn_unless_current(client: &Client) {
              may lack recent writes."
         );
     }
-}
-
-/// Makes a linearizable read at the only endpoint of `client`. Afterwards, the member has applied every write that was
-/// acknowledged before the call.
-async fn current_header(client: &Client, limit: Duration) -> std::result::Result<ResponseHeader, Status> {
-    let read = async {
-        match client.range(RangeRequest { key: "health".into(), count_only: true, ..RangeRequest::default() }).await {
-            // A learner serves snapshots, but makes linearizable reads only for its health check.
-            Err(status) if status.message().ends_with("rpc not supported for learner") => {
-                let config = client.config();
-                web::get(config, &config.endpoints[0], "/health?exclude=NOSPACE")
-                    .await
-                    .map_err(|error| Status::unavailable(error.to_string()))?;
-                client.status(StatusRequest {}).await.map(|response| response.header)
-            }
-            result => result.map(|response| response.header),
-        }
-    };
-    let header = tokio::time::timeout(limit, read).await.map_err(|_| Status::deadline_exceeded("no response"))??;
-    header.ok_or_else(|| Status::internal("the response has no header"))
 }

@@ -13,7 +13,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::client::{Client, Config};
-use crate::commands::Context;
+use crate::commands::{Context, Tool, one_member};
+use crate::escape::report;
 use crate::failure::{Failure, Result, rpc_error, status_text};
 use crate::flags::Flag;
 use crate::key_range::prefix_range;
@@ -111,7 +112,7 @@ pub(super) async fn perf(context: &Context) -> Result<()> {
     if passed { Ok(()) } else { Err(Failure::silent(1)) }
 }
 
-/// `check datascale`. It measures the memory of the first endpoint.
+/// `check datascale`. It measures the memory of one endpoint, which is the first one under the name etcdctl.
 pub(super) async fn datascale(context: &Context) -> Result<()> {
     let size = size(context)?;
     let (count, clients) = (COUNTS[size], CLIENTS[size]);
@@ -119,11 +120,12 @@ pub(super) async fn datascale(context: &Context) -> Result<()> {
     let client = context.client()?;
     let prefix = context.args.string("prefix");
     refuse_used(&client, prefix, |prefix| format!("etcdctl del --prefix {prefix}")).await?;
-    let before = resident_bytes(&client, "before").await?;
+    let measured = measured_endpoint(context, &client).await?;
+    let before = resident_bytes(&client, &measured, "before").await?;
     let pairs = format!("{count} key-value pairs, 1024 bytes per key-value, {clients} concurrent clients");
     write_stdout(format!("Start data scale check for work load [{pairs}].\n").as_bytes())?;
     let report = run(&client, prefix, load).await;
-    let after = resident_bytes(&client, "after").await;
+    let after = resident_bytes(&client, &measured, "after").await;
     clean_up(context, &client, prefix).await?;
     let report = report?.whole()?;
     let after = after?;
@@ -135,10 +137,21 @@ pub(super) async fn datascale(context: &Context) -> Result<()> {
     write_stdout(format!("PASS: Approximate system memory used : {used:.2} MB.\n").as_bytes())
 }
 
-/// The memory of the first endpoint's process, according to its metrics.
-async fn resident_bytes(client: &Client, when: &str) -> Result<f64> {
+async fn measured_endpoint(context: &Context, client: &Client) -> Result<String> {
+    let Config { endpoints, command_timeout, .. } = client.config();
+    if endpoints.len() == 1 || context.program.tool != Tool::Quoratectl {
+        return Ok(endpoints[0].clone());
+    }
+    let chosen = tokio::time::timeout(command_timeout.unwrap_or(Duration::MAX), one_member::choose(client)).await;
+    let endpoint = chosen.map_err(|_| Failure::error("context deadline exceeded"))?.config().endpoints[0].clone();
+    report!("Measuring the memory of {endpoint}.");
+    Ok(endpoint)
+}
+
+/// The memory of the process at `endpoint`, according to its metrics.
+async fn resident_bytes(client: &Client, endpoint: &str, when: &str) -> Result<f64> {
     const METRIC: &str = "process_resident_memory_bytes";
-    let page = web::get(client.config(), &client.config().endpoints[0], "/metrics").await;
+    let page = web::get(client.config(), endpoint, "/metrics").await;
     let why = match page.map(|page| page.metric(METRIC)) {
         Ok(Some(bytes)) => return Ok(bytes),
         Ok(None) => format!("could not find: {METRIC}"),

@@ -21,12 +21,14 @@ use quorate_system::net;
 
 use crate::commands::offline::{TIMEOUT, open, open_stopped, when_free};
 use crate::commands::{Context, Tool};
+use crate::escape::report;
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::json::{Object, string};
 use crate::logging;
 use crate::progress::Progress;
 use crate::signals::{Noted, end_by};
+use crate::terminal::is_read_on;
 
 pub(super) const RESTORE_FLAGS: &[Flag] = &[
     Flag::uint("bump-revision", "0", "amount to add to the latest revision (requires --mark-compacted)"),
@@ -116,6 +118,9 @@ pub(super) async fn restore(context: &Context) -> Result<()> {
             logging::info("added member", &member);
         }
         logging::info("restored snapshot", &what);
+    }
+    if is_read_on(&std::io::stderr()) {
+        report!("Restored revision {} into {}.", done.revision.0, options.data_dir.display());
     }
     if done.detached > 0 {
         eprintln!("{} keys referred to a lease that does not exist; they were restored without a lease", done.detached);

@@ -231,7 +231,7 @@ pub(crate) static TABLE: &[Command] = &[
         .completes(&[File])
         .of(ALL),
     command(Cluster, "snapshot save", |c| backup::save(c).boxed())
-        .about("Saves a snapshot of an endpoint's data, once or on a schedule")
+        .about("Saves a snapshot of one member's data, once or on a schedule")
         .usage("<filename> | <directory> --every <interval>")
         .example("snapshot save backup.db")
         .flags(backup::FLAGS)

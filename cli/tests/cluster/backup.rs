@@ -1,12 +1,15 @@
 //! Tests `snapshot save` as a process, with single and repeated backups.
 
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
+use std::time::Duration;
 
 use quorate_launcher::programs;
 use rustix::process::Signal;
 
 use super::command::{Going, OnTerminal, quoratectl, run, wait_for};
 use super::server::Server;
+use super::status::{endpoint, start};
 
 fn names(folder: &Path) -> Vec<String> {
     let mut names: Vec<String> =
@@ -69,6 +72,46 @@ async fn a_restore_as_etcdutl_says_what_scripts_wait_for() {
     let log = String::from_utf8(restore.output().unwrap().stderr).unwrap();
     let lines: Vec<&str> = log.lines().filter_map(|line| line.split('\t').nth(2)).collect();
     assert_eq!(lines, ["restoring snapshot", "added member", "restored snapshot"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_reports_its_success_only_on_a_terminal() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(folder.path()).await;
+    let [file, piped, shown] = ["x.db", "piped", "shown"].map(|name| format!("{}/{name}", folder.path().display()));
+    assert_eq!(run(&server.endpoint, &["snapshot", "save", &file]).0, Some(0));
+    let silent = (Some(0), String::new(), String::new());
+    assert_eq!(run(&server.endpoint, &["snapshot", "restore", &file, "--data-dir", &piped]), silent);
+    let restore = quoratectl(&server.endpoint, &["snapshot", "restore", &file, "--data-dir", &shown]);
+    let (code, seen) = OnTerminal::start(restore).finish();
+    assert!(code == 0 && seen.contains(&format!("Restored revision 1 into {shown}.")), "{seen}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_with_several_endpoints_prefers_a_current_member_but_needs_no_quorum() {
+    let (folder, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let directory = folder.path();
+    let [m1, m2, m3] = [start(directory, 1).await, start(directory, 2).await, start(directory, 3).await];
+    let all = [1, 2, 3].map(|number| endpoint(directory, number)).join(",");
+    assert_eq!(run(&endpoint(directory, 3), &["put", "k", "v", "--command-timeout=60s"]).0, Some(0));
+    let file = directory.join("x.db");
+    let words = ["snapshot", "save", file.to_str().unwrap()];
+    let refused = quoratectl(&all, &words).arg0("etcdctl").output().unwrap();
+    assert_eq!(refused.status.code(), Some(5));
+    assert!(refused.stderr.starts_with(b"Error: snapshot must be requested to one selected node, not multiple ["));
+
+    m1.stop(Duration::ZERO).await;
+    m2.stop(Duration::ZERO).await;
+    let (code, _, error) = run(&all, &words);
+    let choice = format!("Saving the snapshot of {}.\nWarning: the member could not confirm", endpoint(directory, 3));
+    assert!(code == Some(0) && error.starts_with(&choice), "{error}");
+    assert_eq!(run(&all, &["get", "k", "--snapshot", file.to_str().unwrap()]).1, "k\nv\n");
+
+    // This server stands for a member on the other side of a partition.
+    let current = Server::start(other.path()).await;
+    let (code, _, error) = run(&format!("{all},{}", current.endpoint), &words);
+    assert_eq!((code, error), (Some(0), format!("Saving the snapshot of {}.\n", current.endpoint)));
+    m3.stop(Duration::ZERO).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -157,19 +200,23 @@ async fn damaged_backups_do_not_count() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_that_waits_says_what_for() {
+async fn a_command_that_waits_for_long_says_what_for() {
     let folder = tempfile::tempdir().unwrap();
     // Nobody listens there any more.
     let socket = folder.path().join("dead.sock");
     drop(std::os::unix::net::UnixListener::bind(&socket).unwrap());
     let (file, errors) = (folder.path().join("x.db"), folder.path().join("errors"));
-    let mut going = Going::with_errors(
-        &format!("unix://{}", socket.display()),
-        &["snapshot", "save", file.to_str().unwrap()],
-        std::fs::File::create(&errors).unwrap().into(),
-    );
-    wait_for(&errors, "dead.sock refuses connections");
-    going.end(Signal::INT);
+    let (one, two) = (format!("unix://{}", socket.display()), format!("unix://{0},unix://{0}", socket.display()));
+    for (endpoints, words) in [
+        (&one, &["snapshot", "save", file.to_str().unwrap()][..]),
+        (&two, &["snapshot", "save", file.to_str().unwrap()]),
+        (&one, &["usage", "--command-timeout=10m"]),
+        (&two, &["del", "k", "--command-timeout=10m"]),
+    ] {
+        let mut going = Going::with_errors(endpoints, words, std::fs::File::create(&errors).unwrap().into());
+        wait_for(&errors, "dead.sock refuses connections");
+        going.end(Signal::INT);
+    }
 }
 
 #[test]

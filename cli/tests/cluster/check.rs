@@ -2,7 +2,7 @@
 
 use rustix::process::Signal;
 
-use super::command::{Going, run};
+use super::command::{Going, run, wait_for};
 use super::server::Server;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -16,6 +16,17 @@ async fn no_key_stays_when_a_check_is_interrupted() {
         let found = run(&server.endpoint, &["get", "t/", "--prefix", "--keys-only", "--limit=1"]);
         assert_eq!((found.0, found.1.as_str()), (Some(0), ""), "{words:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn datascale_measures_a_member_that_serves() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(folder.path()).await;
+    let (endpoints, errors) = (format!("unix://none,{}", server.endpoint), folder.path().join("errors"));
+    let words = ["check", "datascale", "--load", "l"];
+    let mut check = Going::with_errors(&endpoints, &words, std::fs::File::create(&errors).unwrap().into());
+    assert!(check.lines.next().unwrap().unwrap().starts_with("Start data scale check"));
+    wait_for(&errors, &format!("Measuring the memory of {}.", server.endpoint));
 }
 
 #[tokio::test(flavor = "multi_thread")]

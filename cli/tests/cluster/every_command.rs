@@ -5,11 +5,14 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::thread;
+use std::time::Duration;
 
+use futures_util::future::join_all;
 use quorate_cli::commands::{Command, Program};
 
 use super::contexts::Home;
 use super::server::Server;
+use super::status::{endpoint, start};
 
 const PASSWORD: &str = "only-for-this-cluster";
 
@@ -167,6 +170,28 @@ async fn no_child_of_a_lock_chooses_between_the_current_context_and_its_parents_
     server.stop().await;
 }
 
+/// Runs the examples on a new cluster of three, with `count` of its endpoints in the current context. Returns those that fail.
+async fn failing_examples(count: usize) -> Vec<&'static str> {
+    let home = Home::new();
+    let members = join_all([1, 2, 3].map(|number| start(home.path(), number))).await;
+    join_all(members.iter().map(|member| member.ready())).await;
+    let endpoints = Vec::from_iter((1..=count).map(|number| endpoint(home.path(), number))).join(",");
+    home.run(&format!("context set c --endpoints {endpoints} --command-timeout 60s"), 0);
+    home.run("context use c", 0);
+    // `doctor` also fails if the machine is busy.
+    let examples = examples().filter(|example| *example != "doctor");
+    let failing = examples.filter(|example| !home.command(example).output().unwrap().status.success()).collect();
+    join_all(members.into_iter().map(|member| member.stop(Duration::ZERO))).await;
+    failing
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_command_needs_fewer_endpoints_than_those_of_all_members() {
+    let with_one = failing_examples(1).await;
+    assert!(with_one.len() < examples().count() / 2 && !with_one.contains(&"snapshot save backup.db"), "{with_one:?}");
+    assert_eq!(failing_examples(3).await, with_one);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn none_of_our_own_commands_prompts_on_stdout() {
     let home = Home::new();
@@ -187,6 +212,7 @@ fn a_misspelled_command_fails_unless_its_group_is_etcds() {
     for (group, name) in pairs.filter(|(group, _)| commands().all(|command| command.name != *group)) {
         let code = i32::from(!is_in_etcd(|command| command.name.starts_with(group)));
         home.check(&format!("{group} {name}x"), code, &format!("Did you mean \"quoratectl {group} {name}\"?"));
+        assert_eq!(home.run(&format!("{group} help"), 0), home.run(&format!("{group} --help"), 0));
     }
     for verb in ["select", "switch", "use-context"] {
         home.check(&format!("context {verb} staging"), 1, "Did you mean \"quoratectl context use\"?");

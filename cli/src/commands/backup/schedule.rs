@@ -7,11 +7,11 @@ use std::time::{Duration, SystemTime};
 use tonic::Status;
 
 use super::attempts::{Attempts, retry_delays};
-use super::current_header;
 use super::directory::{Directory, DirectoryError, name};
 use crate::cause::why_none;
 use crate::client::{Client, Config};
 use crate::commands::Context;
+use crate::commands::one_member::current_header;
 use crate::download::{DownloadError, Pace, Requirements, save_to_file};
 use crate::escape::report;
 use crate::failure::{Failure, Result, status_text};

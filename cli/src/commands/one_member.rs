@@ -1,0 +1,120 @@
+//! Chooses one of several endpoints, for the commands that work on a single member.
+
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use quorate_api::etcdserverpb::{RangeRequest, ResponseHeader, StatusRequest, StatusResponse};
+use tokio::time::timeout;
+use tonic::Status;
+
+use crate::cause::tell_why_waiting;
+use crate::client::Client;
+use crate::doctor::own_errors;
+use crate::{progress, web};
+
+/// How long a member may take to confirm that it is current.
+pub(super) const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the other members may take after the first member has been rated.
+const GRACE: Duration = Duration::from_secs(3);
+
+/// How suitable a member is. A later variant is better, and so is a higher applied index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Fitness {
+    /// The member has refused to report its status. The command's own call will show the reason.
+    Refusing,
+    /// A CORRUPT alarm names the member.
+    Damaged,
+    /// The member has not confirmed with a quorum that it is current.
+    Unconfirmed {
+        applied_index: u64,
+    },
+    /// The member is current, but reports a problem such as a lack of disk space.
+    Troubled,
+    Healthy,
+}
+
+impl Fitness {
+    fn of(status: &StatusResponse, is_current: bool) -> Self {
+        let own = format!("memberID:{} ", status.header.as_ref().map_or(0, |header| header.member_id));
+        if status.errors.iter().any(|error| error.contains(&own) && error.contains("alarm:CORRUPT")) {
+            Self::Damaged
+        } else if !is_current {
+            Self::Unconfirmed { applied_index: status.raft_applied_index }
+        } else if own_errors(status).next().is_some() {
+            Self::Troubled
+        } else {
+            Self::Healthy
+        }
+    }
+}
+
+/// Returns a client for the most suitable endpoint of `client`. It needs no quorum, but waits until one member responds.
+pub(super) async fn choose(client: &Client) -> Client {
+    let rate = |one: Client| async move {
+        let Ok(status) = one.status(StatusRequest {}).await else { return (Fitness::Refusing, one) };
+        (Fitness::of(&status, current_header(&one, CONFIRMATION_TIMEOUT).await.is_ok()), one)
+    };
+    let mut ratings =
+        FuturesUnordered::from_iter(client.config().endpoints.iter().map(|it| rate(client.at(it).silent())));
+    let mut best = tokio::select! {
+        first = ratings.next() => first.expect("a client has an endpoint"),
+        never = tell_why_waiting(client.config(), progress::note) => match never {},
+    };
+    let improve = async {
+        while best.0 != Fitness::Healthy
+            && let Some(other) = ratings.next().await
+        {
+            if other.0 > best.0 {
+                best = other;
+            }
+        }
+    };
+    // A member that is down never gets a rating.
+    let _ = timeout(GRACE, improve).await;
+    best.1
+}
+
+/// Makes a linearizable read at the only endpoint of `client`. Afterwards, the member has applied every write that was
+/// acknowledged before the call.
+pub(super) async fn current_header(client: &Client, limit: Duration) -> Result<ResponseHeader, Status> {
+    let read = async {
+        match client.range(RangeRequest { key: "health".into(), count_only: true, ..RangeRequest::default() }).await {
+            // A learner serves snapshots, but makes linearizable reads only for its health check.
+            Err(status) if status.message().ends_with("rpc not supported for learner") => {
+                let config = client.config();
+                web::get(config, &config.endpoints[0], "/health?exclude=NOSPACE")
+                    .await
+                    .map_err(|error| Status::unavailable(error.to_string()))?;
+                client.status(StatusRequest {}).await.map(|response| response.header)
+            }
+            result => result.map(|response| response.header),
+        }
+    };
+    let header = timeout(limit, read).await.map_err(|_| Status::deadline_exceeded("no response"))??;
+    header.ok_or_else(|| Status::internal("the response has no header"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn intact_data_counts_most_then_recent_data_and_then_health() {
+        let fitness = |error: &str, is_current, raft_applied_index| {
+            let header = Some(ResponseHeader { member_id: 7, ..Default::default() });
+            let status =
+                StatusResponse { header, errors: vec![error.into()], raft_applied_index, ..Default::default() };
+            Fitness::of(&status, is_current)
+        };
+        let ascending = [
+            fitness("memberID:7 alarm:CORRUPT ", true, 9),
+            fitness("etcdserver: no leader", false, 5),
+            fitness("short of disk space", false, 6),
+            fitness("short of disk space", true, 1),
+            fitness("memberID:77 alarm:CORRUPT ", true, 1),
+        ];
+        assert!(ascending.is_sorted_by(|worse, better| worse < better), "{ascending:?}");
+        assert_eq!(fitness("memberID:7 alarm:NOSPACE ", true, 1), Fitness::Healthy);
+    }
+}
