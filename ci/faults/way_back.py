@@ -188,9 +188,8 @@ class Case:
         variables = launcher.ENVIRONMENT | {
             "PATH": f"{self.root}:{os.environ['PATH']}",
             "ETCDCTL_ENDPOINTS": ",".join(member.url for member in self.members),
+            "BACKUP_DIR": str(self.root),
         }
-        if "snapshot save" in command:
-            variables["ETCDCTL_ENDPOINTS"] = self.members[0].url
         errors.unlink(missing_ok=True)
         shell = ["setsid", "bash", "-o", "pipefail", "-c", command]
         return launcher.spawn(shell, errors, Path(os.devnull), self.root, variables)

@@ -56,6 +56,10 @@ class Cluster:
             self.call(member, command)
         self.written.append(name)
 
+    def is_served(self) -> bool:
+        """Whether every member accepts a write at the first attempt."""
+        return all(self.attempt(member, "put probe value", ROOT).returncode == 0 for member in MEMBERS)
+
     def check(self, members: Sequence[int] = MEMBERS) -> None:
         """Checks that `members` are one cluster that has every key and user, and that refuses anonymous clients."""
         latest = self.written[-1]
@@ -75,6 +79,22 @@ def lost_disk(cluster: Cluster, rng: random.Random) -> None:
     cluster.layout.kill(member)
     cluster.layout.lose_disk(member)
     cluster.layout.rejoin(member)
+
+
+def second_cluster(cluster: Cluster, rng: random.Random) -> None:
+    """The operator skips step 1 of "Lost disk", so the member serves an empty cluster. The final check must notice."""
+    layout, member = cluster.layout, rng.choice(MEMBERS)
+    assert isinstance(layout, Plain)
+    layout.stop_all()
+    layout.lose_disk(member)
+    layout.start(member, f"--initial-cluster={layout.names[member]}=https://{ADDRESSES[member]}:2380")
+    cluster.call(member, "put written elsewhere")
+    others = sorted(set(MEMBERS) - {member})
+    for other in others:
+        layout.start(other)
+    cluster.check(others)
+    assert not layout.is_repaired(), "the final check passes with two clusters"
+    layout.replace_data(member)
 
 
 def replaced_data(cluster: Cluster, rng: random.Random) -> None:
@@ -152,29 +172,43 @@ def refused_export(cluster: Cluster, rng: random.Random) -> None:
     others = sorted(set(MEMBERS) - {member})
     for other in others:
         layout.start(other)
-    # A member without data can join only a running cluster.
+    # "Lost disk" requires that the other members serve.
     cluster.check(others)
     layout.rejoin(member)
 
 
-def grow(cluster: Cluster, layout: Plain, first: int) -> None:
+def add_member(layout: Plain, member: int) -> None:
+    layout.follow("set-aside", member, check=False)
+    step, outputs = layout.manual.step("add-member", layout.words(member)), []
+
+    def is_answered() -> bool:
+        outputs.append(layout.operate(step, check=False))
+        return "etcdserver: unhealthy cluster" not in outputs[-1]
+
+    wait("the cluster accepts a new member", is_answered)
+    printed = dict(re.findall(r'(?m)^ETCD_INITIAL_(CLUSTER\w*)="(.*)"$', outputs[-1]))
+    assert printed, outputs[-1]
+    assert not layout.is_repaired(), "the final check passes before the new member has started"
+    layout.start(member, f"--initial-cluster={printed['CLUSTER']} --initial-cluster-state={printed['CLUSTER_STATE']}")
+    wait("the new member is healthy", lambda: layout.succeeds("quoratectl endpoint health --cluster"))
+
+
+def grow(layout: Plain, first: int) -> None:
     """Adds the other machines to a cluster of one member."""
-    cluster.check([first])
-    entries = [f"{layout.names[first]}=https://{ADDRESSES[first]}:2380"]
-    for member in (member for member in MEMBERS if member != first):
-        url = f"https://{ADDRESSES[member]}:2380"
-        entries.append(f"{layout.names[member]}={url}")
-        layout.follow("set-aside", member, check=False)
-        cluster.call(first, f"member add {layout.names[member]} --peer-urls={url}")
-        layout.start(member, f"--initial-cluster-state=existing --initial-cluster={','.join(entries)}")
-        cluster.call(member, "endpoint health")
+    for member in MEMBERS:
+        if member != first:
+            assert not layout.is_repaired(), "the final check passes although a member is missing"
+            add_member(layout, member)
 
 
 def forced_cluster(cluster: Cluster, rng: random.Random) -> None:
     assert isinstance(cluster.layout, Plain)
     survivor = choose_survivor(cluster, rng)
     cluster.layout.start(survivor, "--force-new-cluster")
-    grow(cluster, cluster.layout, survivor)
+    cluster.check([survivor])
+    members = cluster.layout.operate("quoratectl member list").splitlines()
+    assert [line.split(", ")[2] for line in members] == [cluster.layout.names[survivor]], members
+    grow(cluster.layout, survivor)
 
 
 def salvaged_log(cluster: Cluster, rng: random.Random) -> None:
@@ -193,7 +227,9 @@ def salvaged_log(cluster: Cluster, rng: random.Random) -> None:
     for step in ("salvage-export", "restore-survivor"):
         layout.follow(step, survivor)
     layout.start(survivor)
-    grow(cluster, layout, survivor)
+    cluster.check([survivor])
+    assert "Status: true" in layout.operate("quoratectl auth status")
+    grow(layout, survivor)
 
 
 def lost_cluster(cluster: Cluster, rng: random.Random) -> None:
@@ -296,7 +332,7 @@ def main(tmp: Path, server: Path, name: str, seed: str) -> None:
     layout, rng = LAYOUTS[name](tmp), random.Random(f"{name} {seed}")
     cluster = Cluster(layout)
     drills = [lost_disk, replaced_data, restored_backup, truncated_backup, lost_quorum, refused_export]
-    drills += [forced_cluster, salvaged_log, lost_cluster] if isinstance(layout, Plain) else []
+    drills += [second_cluster, forced_cluster, salvaged_log, lost_cluster] if isinstance(layout, Plain) else []
     drills += [crash, power_cut, reboot] if isinstance(layout, Service) else []
     drills += [partial_restore, docker_restart, docker_power_cut] if isinstance(layout, Compose) else []
     try:
@@ -305,6 +341,9 @@ def main(tmp: Path, server: Path, name: str, seed: str) -> None:
             layout.shell(0, "rm -f ./*.db* ./*.json")
             cluster.write(rng.choice(MEMBERS))
             drill(cluster, rng)
+            if isinstance(layout, Plain):
+                wait("the runbook's final check passes", layout.is_repaired)
+                assert cluster.is_served(), "the final check has passed before all members serve"
             cluster.check()
     except Exception:
         if isinstance(layout, Compose):

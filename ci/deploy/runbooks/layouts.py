@@ -65,8 +65,13 @@ class Layout(ABC):
     def follow(self, step: str, member: int = 0, check: bool = True) -> str:
         return self.shell(member, self.manual.step(self.prefix + step, self.words(member)), check)
 
+    def operate(self, script: str, member: int = 0, check: bool = True) -> str:
+        """Runs commands of the manual with the endpoints of all members."""
+        endpoints = ",".join(f"https://{address}:2379" for address in ADDRESSES)
+        return self.shell(member, f"export ETCDCTL_ENDPOINTS={endpoints}\n{script}", check)
+
     def client(self, member: int) -> list[str]:
-        """Returns the words that run quoratectl against `member`."""
+        """Returns the words that run quoratectl against `member`. Only the test's own writes and checks use them."""
         return ["quoratectl", f"--endpoints={ADDRESSES[member]}:2379"]
 
     def log_in(self, user: str) -> None:
@@ -104,7 +109,7 @@ class Layout(ABC):
         self.follow("replace", member)
 
     def back_up(self, member: int) -> None:
-        self.shell(member, "quoratectl snapshot save backup.db")
+        self.operate("quoratectl snapshot save backup.db", member)
 
     def restore(self, check: bool = True) -> None:
         for member in MEMBERS:
@@ -150,6 +155,15 @@ class Plain(Layout):
     def words(self, member: int) -> dict[str, str]:
         return super().words(member) | {"http": "https", "survivor.db": "backup.db"}
 
+    def succeeds(self, script: str) -> bool:
+        output = self.operate(f"{script.strip()} && echo succeeded", check=False)
+        (self.tmp / "operator.log").write_text(output)
+        return "succeeded" in output.splitlines()
+
+    def is_repaired(self) -> bool:
+        """Runs the final check of recovery.md."""
+        return self.succeeds(self.manual.step("check"))
+
     def start(self, member: int, flags: str = "") -> None:
         command = f"exec {self.manual.step('start', self.words(member)).strip()} {flags}"
         with (self.tmp / f"{self.names[member]}.log").open("a") as log:
@@ -173,6 +187,7 @@ class Plain(Layout):
         self.rejoin(member)
 
     def rejoin(self, member: int) -> None:
+        assert not self.is_repaired(), "the final check passes without a member"
         self.start(member, "--initial-cluster-state=existing")
 
 
