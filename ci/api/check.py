@@ -19,7 +19,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import listing
-from crates import clippy_variables, document
+from crates import clippy_variables, document, document_commit
 from facts import Api, Fact
 
 RELEASED = Path(__file__).resolve().with_name("released.txt")
@@ -66,15 +66,22 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     choice = parser.add_mutually_exclusive_group()
     choice.add_argument("--quick", action="store_true", help="leave out the build with marks and mutants")
-    choice.add_argument("--record", action="store_true", help="if the check passes, add the new API to the listing")
+    choice.add_argument(
+        "--record",
+        nargs="?",
+        const="",
+        metavar="COMMIT",
+        help="check this release or else the working tree, and add its new API to the listing if the check passes",
+    )
     arguments = parser.parse_args()
     gc.disable()  # Collections take most of the time while the JSON is loaded, and free nothing.
     try:
         if arguments.quick:
             # rustdoc needs the metadata of each library. Share it with ci/lint/check.sh instead of compiling it again.
             os.environ.update(clippy_variables())
-        released = listing.parse(RELEASED.read_text(encoding="utf-8-sig"))
-        api = Api(document(RELEASED.parents[2], BUILDS[:1] if arguments.quick else BUILDS))
+        text, root = RELEASED.read_text(encoding="utf-8-sig"), RELEASED.parents[2]
+        released, builds = listing.parse(text), BUILDS[:1] if arguments.quick else BUILDS
+        api = Api(document_commit(root, arguments.record, builds) if arguments.record else document(root, builds))
     except (OSError, ValueError, subprocess.CalledProcessError) as error:
         print(f"cannot check the API: {error}", file=sys.stderr)
         return 2
@@ -84,8 +91,9 @@ def main() -> int:
         print(*found, 'See "Change the Rust API" in docs/internals/contributing.md.', sep="\n")
         return 1
     print(f"all {len(released)} facts about the released API still hold")
-    if arguments.record:
-        RELEASED.write_text(listing.render(record(released, api)), encoding="utf-8")
+    if arguments.record is not None:
+        commits = list(dict.fromkeys(listing.releases(text) + arguments.record.split()))
+        RELEASED.write_text(listing.render(record(released, api), commits), encoding="utf-8")
     return 0
 
 

@@ -3,7 +3,8 @@
 import json
 import os
 import subprocess
-from collections.abc import Iterable, Iterator
+import tempfile
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -120,16 +121,34 @@ def clippy_variables() -> dict[str, str]:
     return {"RUSTC_WORKSPACE_WRAPPER": str(driver), "CLIPPY_ARGS": arguments} if driver.exists() else {}
 
 
-def document(root: Path, builds: list[list[str]]) -> Workspace:
-    """Runs `cargo doc` in `root` with each list of arguments. The last build of each library counts."""
+def metadata_of(root: Path, variables: Mapping[str, str]) -> Json:
     command = ["cargo", "metadata", "--no-deps", "--format-version=1"]
-    metadata = json.loads(subprocess.check_output(command, cwd=root))
+    return json.loads(subprocess.check_output(command, cwd=root, env=variables))
+
+
+def document(root: Path, builds: list[list[str]], variables: Mapping[str, str] = os.environ) -> Workspace:
+    """Runs `cargo doc` in `root` with each list of arguments. The last build of each library counts."""
+    metadata = metadata_of(root, variables)
     names = [it["name"] for package in metadata["packages"] for it in package["targets"] if "lib" in it["kind"]]
     output = Path(metadata["target_directory"]) / "doc"
-    variables = os.environ | {"RUSTDOC": str(Path(__file__).with_name("rustdoc.sh")), "RUSTDOCFLAGS": RUSTDOCFLAGS}
+    variables = {**variables, "RUSTDOC": str(Path(__file__).with_name("rustdoc.sh")), "RUSTDOCFLAGS": RUSTDOCFLAGS}
     for arguments in builds:
         # Cargo does not know about the JSON files, and may skip a library whose HTML page exists.
         for name in names:
             (output / name / "index.html").unlink(missing_ok=True)
         subprocess.check_call(["cargo", "doc", "--quiet", "--no-deps", "--lib", *arguments], cwd=root, env=variables)
     return Workspace(json.loads((output / f"{name}.json").read_bytes()) for name in names)
+
+
+def document_commit(root: Path, commit: str, builds: list[list[str]]) -> Workspace:
+    """Documents a commit of the repository at `root`. It reuses the dependencies in that workspace's target directory."""
+    variables = os.environ | {
+        "CARGO_TARGET_DIR": metadata_of(root, os.environ)["target_directory"],
+        # A wrapper changes the names of our own packages' artefacts, so those of the working tree are not replaced.
+        "RUSTC_WORKSPACE_WRAPPER": "/usr/bin/env",
+    }
+    with tempfile.TemporaryDirectory() as source:
+        tar = subprocess.check_output(["git", "archive", commit], cwd=root)
+        # Without new modification times, Cargo would reuse the build of another commit.
+        subprocess.run(["tar", "--extract", "--touch"], input=tar, cwd=source, check=True)
+        return document(Path(source), builds, variables)

@@ -4,15 +4,22 @@ To keep the text short, `@` stands for the subject, and ` | ` separates the valu
 """
 
 import re
+from collections.abc import Sequence
 from itertools import groupby
 
 from facts import Fact
 
 HEADER = "# The released Rust API. Written by `ci/api/check.py --record`; see docs/internals/contributing.md."
+RELEASES = "# Releases: "
 
 
-def render(facts: set[Fact]) -> str:
-    lines = [HEADER]
+def releases(text: str) -> list[str]:
+    """Returns the commits whose API a listing includes."""
+    return next((line.removeprefix(RELEASES).split() for line in text.splitlines() if line.startswith(RELEASES)), [])
+
+
+def render(facts: set[Fact], commits: Sequence[str] = ()) -> str:
+    lines = [HEADER, RELEASES + " ".join(commits)]
     for subject, about in groupby(sorted(facts), lambda fact: fact.subject):
         lines.append(subject)
         itself = re.compile(rf"(?<![\w:]){re.escape(subject)}(?![\w:])")

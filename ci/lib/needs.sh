@@ -40,6 +40,11 @@ need() {
       quorate-sim) program SIM_BIN quorate-sim ;;
       quorate-sim-marks | quorate-sim-mutants) program SIM_BIN quorate-sim "${name##*-}" ;;
       release-*) released_server "${name#release-}" ;;
+      releases-*)
+        local commits commit
+        commits=$(ci/lib/releases.py "${name#releases-}")
+        for commit in $commits; do released_server "$commit"; done
+        ;;
       go-smoke) from_go jepsen/clients/go build -o "$target/clients/go-smoke" . ;;
       go-bugs | go-cache | go-load | go-lifecycle | go-service | go-reported) from_go jepsen/clients/go build -o "$target/clients/$name" "./${name#go-}" ;;
       go-libraries)

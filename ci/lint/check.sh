@@ -29,7 +29,7 @@ for workspace in fuzz jepsen/clients/rust; do
   cargo metadata --manifest-path $workspace/Cargo.toml --locked --format-version 1 >/dev/null
 done
 
-step "version"
+step "releases"
 ci/lint/versions.py
 
 step "lints"

@@ -1,14 +1,22 @@
 #!/usr/bin/env python3
-"""Checks that each feature level or format has its own version, so that operators can tell incompatible builds apart."""
+"""Checks the source, the changelog, the recorded API and the samples against the list of releases.
+
+Each feature level or format must have its own version, so that operators can tell incompatible builds apart.
+"""
 
 import re
 import sys
 import tomllib
+from collections.abc import Iterator
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-TABLE = "ci/lint/versions.toml"
-# The file that defines each number of the table, and the text before the number.
+sys.path.insert(0, str(ROOT / "ci/lib"))
+sys.dont_write_bytecode = True
+
+from releases import LIST, entries, group
+
+# The file that defines each number of the list, and the text before the number.
 SOURCES = {
     "feature_level": ("core/src/entry.rs", r"const FEATURE_LEVEL: FeatureLevel = FeatureLevel\("),
     "data_format": ("node/storage/src/datadir.rs", r"const FORMAT: u32 = "),
@@ -16,27 +24,77 @@ SOURCES = {
     "encoding": ("core/src/format/codec.rs", r"const VERSION: u8 = "),
     "archive_formats": ("node/member/src/archive/object.rs", r"const \w+: u8 = "),
 }
+SAMPLES = "node/tests/released"
+DATA_TEST = "node/tests/released.rs"
+ARCHIVE_TEST = "cli/tests/cluster/archive/released.rs"
 
 
 def read(path: str) -> str:
     return (ROOT / path).read_text(encoding="utf-8")
 
 
-def problems() -> list[str]:
+def commits(name: str) -> list[str]:
+    return [release.commit for release in group(name)]
+
+
+def source_problems() -> Iterator[str]:
     version = tomllib.loads(read("Cargo.toml"))["workspace"]["package"]["version"]
-    last, entry = list(tomllib.loads(read(TABLE)).items())[-1]
-    if version != last:
-        return [f"the last entry of {TABLE} is {last}: add one for version {version}"]
-    found = []
+    *earlier, last = entries()
+    yield from (f"{LIST} lacks the commit of version {it.version}" for it in earlier if not it.commit)
+    if version != last.version:
+        yield f"the last entry of {LIST} is {last.version}: add one for version {version}"
+        return
     for name, (path, prefix) in SOURCES.items():
-        numbers = [int(number) for number in re.findall(prefix + r"(\d+)", read(path))]
-        if numbers not in (entry[name], [entry[name]]):
-            found.append(
-                f"version {version} has {name} = {entry[name]}, but {path} has {numbers}: "
-                f"raise the version in Cargo.toml, and add an entry to {TABLE}"
+        listed, numbers = getattr(last, name), [int(number) for number in re.findall(prefix + r"(\d+)", read(path))]
+        if numbers not in (listed, [listed]):
+            yield (
+                f"version {version} has {name} = {listed}, but {path} has {numbers}: "
+                f"raise the version in Cargo.toml, and add an entry to {LIST}"
             )
-    return found
+
+
+def changelog_problems() -> Iterator[str]:
+    headings = re.findall(r"(?m)^## (?!Unreleased$)(.*)", read("CHANGELOG.md"))
+    for release in group("all"):
+        # Releases before 0.2.0 are named by commit.
+        starts = (f"{release.version} ({release.commit}, ", f"{release.commit} (")
+        if heading := next((it for it in headings if it.startswith(starts)), None):
+            headings.remove(heading)
+        else:
+            yield f"CHANGELOG.md lacks the heading '## {starts[0]}DATE)'"
+    yield from (f"{LIST} lacks the release '{heading}' of CHANGELOG.md" for heading in headings)
+
+
+def api_problems() -> Iterator[str]:
+    recorded = set(" ".join(re.findall(r"(?m)^# Releases: (.*)", read("ci/api/released.txt"))).split())
+    for commit in commits("api"):
+        if commit not in recorded:
+            yield f"the Rust API of {commit} is not recorded: run ci/api/check.py --record {commit}"
+
+
+def sample_problems() -> Iterator[str]:
+    """Requires each release's samples, and a test that names their directory."""
+    expected = []
+    for release in group("all"):
+        names = ["one-clean", "one-killed", "three"] + ([] if "merged" in release.exempt else ["one-merged"])
+        expected.append((f"format-{release.data_format}-{release.commit}", names, DATA_TEST))
+    expected += [(f"archive-{commit}", ["archive"], ARCHIVE_TEST) for commit in commits("archive")]
+    for directory, names, test in expected:
+        paths = [f"{SAMPLES}/{directory}/{name}.tar.xz" for name in names]
+        yield from (f"the sample {path} is missing" for path in paths if not (ROOT / path).is_file())
+        if f'"{directory}"' not in read(test):
+            yield f"{test} does not open {directory}"
+    unlisted = {path.name for path in (ROOT / SAMPLES).iterdir()} - {directory for directory, _, _ in expected}
+    yield from (f"{SAMPLES}/{name} belongs to no release in {LIST}" for name in sorted(unlisted))
+
+
+def difference_problems() -> Iterator[str]:
+    path = "ci/releases/differences.toml"
+    for difference in tomllib.loads(read(path)).get("difference", []):
+        for commit in sorted(set(difference["releases"]) - set(commits("last-two"))):
+            yield f"{path} names {commit}, which is not one of the last two releases: remove it"
 
 
 if __name__ == "__main__":
-    sys.exit("\n".join(problems()) or None)
+    checks = (source_problems, changelog_problems, api_problems, sample_problems, difference_problems)
+    sys.exit("\n".join(problem for check in checks for problem in check()) or None)

@@ -2,7 +2,7 @@
 """Runs the manual's examples and the CLI's tests of earlier releases with today's quoratectl.
 
 Each runs with today's server, and with the release's own. Every failure must be listed in differences.toml, and every
-listed difference must occur. `accept_corrected_advice` handles one more correction. Tests with #[ignore] do not run.
+listed difference must occur. Tests with #[ignore] do not run.
 QUORATE_BIN and QUORATECTL_BIN name today's programs.
 """
 
@@ -77,26 +77,6 @@ def accept_any_version(source: Path) -> None:
         page.write_text(re.sub(r'"quorate":"[0-9.]+"', '"quorate":"..."', page.read_text()))
 
 
-def accept_corrected_advice(source: Path) -> None:
-    """Ends the output of `quorate dev` in the tutorial of ea0107de before the commands that it suggests.
-
-    They named no endpoints, so they could write to another cluster, and now begin with an `export`. An entry in
-    differences.toml would end the tutorial at this first step, and leave the others untested. Delete this function
-    when ea0107de is no longer one of the last two releases.
-    """
-    page = source / "docs/getting-started.md"
-    advice = r"(?s)(?<=Try these commands in another terminal:\n).*?Press Ctrl-C to stop\.\n"
-    text, count = re.subn(advice, "", page.read_text())
-    assert count == 1, "the tutorial shows the advice in another way"
-    page.write_text(text)
-
-
-def run_pages_in_rounds(source: Path) -> None:
-    """Keeps a release's script from starting all pages at once, which times out on a few cores."""
-    script = source / "ci/docs/examples.py"
-    script.write_text(script.read_text().replace("groups = [pages] if", "groups = [pages[n::3] for n in range(3)] if"))
-
-
 def failures_of(command: list[str], source: Path, pattern: str) -> Failures:
     """Runs a suite. `pattern` matches the name and the output of each failure."""
     variables = os.environ | {"TMPDIR": str(source), "RUST_BACKTRACE": "0"}
@@ -145,9 +125,6 @@ def main() -> int:
             subprocess.run(["tar", "--extract"], input=tar, cwd=source, check=True)
             (source / "bin").mkdir()
             accept_any_version(source)
-            if release.startswith("ea0107de"):
-                accept_corrected_advice(source)
-            run_pages_in_rounds(source)
             build_tests(source, arguments)
             servers = {"current": Path(os.environ["QUORATE_BIN"]), "released": options.servers / f"quorate-{release}"}
             for kind, server in servers.items():

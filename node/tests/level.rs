@@ -35,7 +35,7 @@ pub(crate) async fn finalize(node: &Node, token: &str) -> Result<(), tonic::Code
 
 /// Starts a member with `--force-new-cluster` on a directory of the first release, which has level 1.
 fn forced_from_level_1(folder: &tempfile::TempDir, flags: &[&str]) -> Node {
-    unpack("released/format-1/one-clean.tar.xz", folder.path());
+    unpack("released/format-1-92f2cb0/one-clean.tar.xz", folder.path());
     let mut node = cluster(folder.path(), 1).remove(0);
     node.flag("--data-dir", folder.path().join("m1").to_str().unwrap());
     node.add_flags(&[&["--force-new-cluster"], flags].concat());

@@ -51,7 +51,7 @@ fn plan(file: &Path, data_dir: &Path, wal_dir: Option<PathBuf>) -> Restore {
 #[ignore = "slow: it runs every offline command"]
 fn data_directories_of_quorate_are_read_with_what_is_only_in_their_log() {
     for (archive, expected) in [("one-clean", 4_141_123_786), ("one-killed", 1_101_708_910)] {
-        let (folder, data_dir) = unpacked(&format!("released/format-1/{archive}.tar.xz"));
+        let (folder, data_dir) = unpacked(&format!("released/format-1-92f2cb0/{archive}.tar.xz"));
         let expected = (expected, 764, 25);
         assert_eq!(hash(&data_dir, None), expected);
         defragment(&data_dir).unwrap();
@@ -94,7 +94,7 @@ fn etcds_database_is_rewritten_with_the_same_keys() {
 #[test]
 #[ignore = "slow: it restores many times"]
 fn a_refused_restore_leaves_nothing_and_changes_nothing() {
-    let (folder, data_dir) = unpacked("released/format-1/one-clean.tar.xz");
+    let (folder, data_dir) = unpacked("released/format-1-92f2cb0/one-clean.tar.xz");
     let path = |name: &str| folder.path().join(name);
     fs::write(path("short"), [0; 4096]).unwrap();
     fs::create_dir(path("empty")).unwrap();

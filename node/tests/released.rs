@@ -1,7 +1,7 @@
 //! This version opens the data directories of released versions without losing data, and keeps their feature level.
 //!
-//! `released/format-<n>` was written by the first release of a format, and `released/format-<n>-<commit>` by a later
-//! release. The data consists of 40 keys under `/a/` (half of them overwritten), a compaction at revision 25, 700 keys
+//! `released/format-<n>-<commit>` was written by that release, and `ci/lint/versions.py` checks that none is missing.
+//! The data consists of 40 keys under `/a/` (half of them overwritten), a compaction at revision 25, 700 keys
 //! under `/b/`, a lease, users and a role. There are directories of a member that stopped cleanly, of a member that was
 //! killed, and of three members that were killed. `one-merged` has flushed and merged tables, and a compacted log.
 //! `cli/tests/cluster/archive/released.rs` reads `released/archive-<commit>`.
@@ -69,9 +69,9 @@ async fn check(node: &Node, hash: u32, lease: i64, members: usize) {
 /// A release's directory, its feature level, and the hash and the lease of `one-clean`, `one-killed` and `three`.
 type Release = (&'static str, u32, [(u32, i64); 3]);
 
-const RELEASES: [Release; 5] = [
+const RELEASES: [Release; 7] = [
     (
-        "format-1",
+        "format-1-92f2cb0",
         1,
         [
             (4_141_123_786, 7_083_664_116_812_049_135),
@@ -107,12 +107,30 @@ const RELEASES: [Release; 5] = [
         ],
     ),
     (
-        "format-2",
+        "format-2-ea0107de",
         6,
         [
             (1_544_758_005, 7_083_805_738_514_348_369),
             (1_195_375_191, 7_083_875_553_109_670_000),
             (3_331_378_864, 7_083_613_766_126_759_786),
+        ],
+    ),
+    (
+        "format-2-51eb9c9a",
+        7,
+        [
+            (3_712_432_243, 7_083_619_232_030_129_748),
+            (3_364_249_414, 7_083_626_798_474_494_498),
+            (1_560_995_758, 7_083_659_491_737_611_386),
+        ],
+    ),
+    (
+        "format-2-0d62be27",
+        8,
+        [
+            (533_557_847, 7_083_695_307_660_155_101),
+            (317_988_458, 7_083_830_992_940_244_161),
+            (220_694_918, 7_083_826_448_878_614_039),
         ],
     ),
 ];
@@ -205,16 +223,22 @@ async fn merged_tables_with_v2_keys_open_whole() {
     assert_eq!(v2::keys(&node, "GET /?recursive=true&sorted=true", ""), expected);
 }
 
-/// Release ea0107de wrote these tables in format 2.
+/// All releases with format 2 got the same writes.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: unpacks and reads a large store"]
+#[ignore = "slow: unpacks and reads large stores"]
 async fn merged_compressed_tables_open_whole() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = start_merged("format-2", folder.path());
-    assert_eq!(digest(&node, 0).await, "049394f85994af1edb1ff8fa390d394edf03de57ea41727fa41e2571c82d174b");
-    assert_eq!(digest(&node, 45_000).await, "11e904d4a33daecf99eb3dcc7e2146693a02854a42919104c15dc7ff8f35b59b");
-    assert_eq!(newest_hash(&node).await, (2_324_582_392, 56_002));
-    assert_eq!(active_level(&node).await, 6);
-    let expected: Value = serde_json::from_str(include_str!("released/format-2/one-merged.v2.json")).unwrap();
-    assert_eq!(v2::keys(&node, "GET /?recursive=true&sorted=true", ""), expected);
+    for (release, level, _) in RELEASES.into_iter().filter(|(release, ..)| !release.starts_with("format-1-")) {
+        let folder = tempfile::tempdir().unwrap();
+        let node = start_merged(release, folder.path());
+        let digests = [
+            "049394f85994af1edb1ff8fa390d394edf03de57ea41727fa41e2571c82d174b",
+            "11e904d4a33daecf99eb3dcc7e2146693a02854a42919104c15dc7ff8f35b59b",
+        ];
+        assert_eq!([digest(&node, 0).await, digest(&node, 45_000).await], digests, "{release}");
+        assert_eq!(newest_hash(&node).await, (2_324_582_392, 56_002), "{release}");
+        assert_eq!(active_level(&node).await, level, "{release}");
+        let file = format!("{}/tests/released/{release}/one-merged.v2.json", env!("CARGO_MANIFEST_DIR"));
+        let expected: Value = serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap();
+        assert_eq!(v2::keys(&node, "GET /?recursive=true&sorted=true", ""), expected, "{release}");
+    }
 }

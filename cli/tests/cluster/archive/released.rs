@@ -41,6 +41,11 @@ fn kvs_as_jq_prints_them(json: &str) -> String {
     line + "\n"
 }
 
+/// Unpacks a release's archive. `ci/lint/versions.py` checks that this file names the directory of each release.
+fn sample(directory: &str) -> Golden {
+    Golden::unpack(&format!("../node/tests/released/{directory}/archive.tar.xz"))
+}
+
 /// Restores `out.db`, and starts a member on it.
 async fn start_export(archive: &Golden) -> Server {
     let peer = format!("unix://{}", archive.path("peer.sock").display());
@@ -52,7 +57,7 @@ async fn start_export(archive: &Golden) -> Server {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_archive_of_a_release_restores_its_recorded_states() {
     for (revision, plain_sum, json_sum) in STATES {
-        let archive = Golden::unpack("../node/tests/released/archive-1f126044/archive.tar.xz");
+        let archive = sample("archive-1f126044");
         assert!(archive.ok("archive verify archive").contains("revisions 1 to 49"));
         archive.ok(&format!("archive export archive out.db --revision={revision}"));
         let mut server = start_export(&archive).await;
@@ -70,19 +75,23 @@ async fn the_archive_of_a_release_restores_its_recorded_states() {
     }
 }
 
-/// In the archive of ea0107de, the revisions after 21 are encrypted, and most of them are in merged segments.
+/// These archives hold the same 440 puts. The revisions after 21 are encrypted for `sample.key`, and most of them are in
+/// merged segments.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_encrypted_archive_of_a_release_restores_its_recorded_states() {
-    for (revision, sum) in [
-        (21, "4b7f1a3fd21501a2b272e1033ffd905d144c6234620b643a5c5bb6df2dcf1318"),
-        (32, "bf8111e3584f28c57cf376575843c1655a337e9ab00a16c484b89741fe4d574d"),
-        (441, "b1d20cb95697b18a8c1505bbe0ab4351b7b1116a08acbf1f19d0d6bae85b62aa"),
-    ] {
-        let archive = Golden::unpack("../node/tests/released/archive-ea0107de/archive.tar.xz");
-        archive.ok(&format!("archive export archive out.db --revision={revision} --archive-identity-file=sample.key"));
-        let mut server = start_export(&archive).await;
-        let keys = quoratectl(&server.endpoint, &["get", "", "--from-key"]).output().unwrap().stdout;
-        assert_eq!(format!("{:x}", Sha256::digest(keys)), sum, "revision {revision}");
-        server.stop().await;
+async fn the_encrypted_archives_of_releases_restore_their_recorded_states() {
+    for release in ["archive-ea0107de", "archive-51eb9c9a", "archive-0d62be27"] {
+        for (revision, sum) in [
+            (21, "4b7f1a3fd21501a2b272e1033ffd905d144c6234620b643a5c5bb6df2dcf1318"),
+            (32, "bf8111e3584f28c57cf376575843c1655a337e9ab00a16c484b89741fe4d574d"),
+            (441, "b1d20cb95697b18a8c1505bbe0ab4351b7b1116a08acbf1f19d0d6bae85b62aa"),
+        ] {
+            let archive = sample(release);
+            let identity = "--archive-identity-file=sample.key";
+            archive.ok(&format!("archive export archive out.db --revision={revision} {identity}"));
+            let mut server = start_export(&archive).await;
+            let keys = quoratectl(&server.endpoint, &["get", "", "--from-key"]).output().unwrap().stdout;
+            assert_eq!(format!("{:x}", Sha256::digest(keys)), sum, "{release}, revision {revision}");
+            server.stop().await;
+        }
     }
 }
