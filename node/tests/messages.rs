@@ -175,6 +175,33 @@ fn no_message_names_the_default_directory_if_another_is_used() {
 }
 
 #[test]
+fn a_closed_pipe_does_not_change_the_exit_code() {
+    for (line, code) in [
+        ("--help", 0),
+        ("--version", 0),
+        ("help gateway", 0),
+        ("help dev", 0),
+        ("--nope", 2),
+        ("gateway start --nope", 1),
+        ("dev --nope", 2),
+    ] {
+        let (reader, writer) = std::io::pipe().unwrap();
+        drop(reader);
+        let status = server().args(line.split(' ')).stdout(writer.try_clone().unwrap()).stderr(writer).status();
+        assert_eq!(status.unwrap().code(), Some(code), "{line}");
+    }
+}
+
+#[test]
+fn the_help_lists_the_commands_before_the_flags() {
+    let output = tempfile::NamedTempFile::new().unwrap();
+    let file = || output.as_file().try_clone().unwrap();
+    assert!(server().arg("--help").stdout(file()).stderr(file()).status().unwrap().success());
+    let help = std::fs::read_to_string(&output).unwrap();
+    assert!(help.starts_with("Usage:") && help.contains("--initial-cluster-token"), "{help}");
+}
+
+#[test]
 fn help_is_a_command_and_mistakes_get_suggestions() {
     assert_eq!(run(&["help"], &[]), run(&["--help"], &[]));
     let (code, help, _) = run(&["help", "gateway"], &[]);

@@ -25,7 +25,9 @@ use super::options::{Chaos, Fixture, Options, URL_VARIABLE};
 use super::signals::Signals;
 use super::supervisor::Supervisor;
 use super::tls::Tls;
-use super::{DevError, Inherited, Printer, Started, block_on, listen_for_signals, note, start, until_ready};
+use super::{
+    DevError, Inherited, Printer, Started, block_on, listen_for_signals, note, print_error, start, until_ready,
+};
 
 /// The exit code if the command has passed, but `--require-faults` is not met.
 const UNTESTED: u8 = 123;
@@ -74,7 +76,7 @@ pub(super) fn run(options: &Options, fixture: &Fixture, inherited: &Inherited) -
 
 /// Reports a failure of `quorate dev` itself, and returns its exit code.
 pub(super) fn fail(error: DevError) -> ExitCode {
-    eprintln!("Error: {error}");
+    print_error(format_args!("Error: {error}"));
     FAILED.into()
 }
 

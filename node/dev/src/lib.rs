@@ -6,6 +6,8 @@
 //!
 //! This package is internal to Quorate, and can change in any release.
 #![doc(hidden)]
+// `println!` and `eprintln!` panic on a closed pipe.
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 
 mod chaos;
 mod client;
@@ -24,6 +26,7 @@ mod signals;
 mod supervisor;
 mod tls;
 
+use std::fmt::Display;
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -75,7 +78,7 @@ enum DevError {
 pub fn run(args: &[String], inherited: &Inherited, server: Server) -> Option<ExitCode> {
     server.install();
     if let Err(error) = process::exit_with_parent() {
-        eprintln!("{error}");
+        print_error(error);
         return Some(ExitCode::FAILURE);
     }
     let invocation = match args.split_first()? {
@@ -102,12 +105,12 @@ pub fn run(args: &[String], inherited: &Inherited, server: Server) -> Option<Exi
         }),
         Err(error) => {
             let hint = error.hint().unwrap_or_else(|| "Run \"quorate help dev\" for the actions and flags.".to_owned());
-            eprintln!("Error: {error}\n{hint}");
+            print_error(format_args!("Error: {error}\n{hint}"));
             return Some(ExitCode::from(2));
         }
     };
     Some(ended.unwrap_or_else(|error| {
-        eprintln!("Error: {error}");
+        print_error(format_args!("Error: {error}"));
         ExitCode::FAILURE
     }))
 }
@@ -123,7 +126,12 @@ type Printer = fn(&str);
 
 /// Prints a line to stderr, with a prefix that distinguishes it from the output of the user's command.
 fn note(text: &str) {
-    let _ = io::stderr().write_all(format!("quorate: {text}\n").as_bytes());
+    print_error(format_args!("quorate: {text}"));
+}
+
+/// Prints a line to stderr in one write. A closed stderr is ignored.
+fn print_error(line: impl Display) {
+    let _ = io::stderr().write_all(format!("{line}\n").as_bytes());
 }
 
 /// Prints a line. A closed stdout is ignored, so that the cluster survives `quorate dev | head`.

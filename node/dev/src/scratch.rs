@@ -77,7 +77,7 @@ pub(super) fn run_cleanup() -> ExitCode {
     let _ = io::copy(&mut io::stdin(), &mut io::sink());
     match fs::remove_dir_all(&path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            eprintln!("cannot delete {}: {error}", path.display());
+            super::print_error(format_args!("cannot delete {}: {error}", path.display()));
             ExitCode::FAILURE
         }
         _ => ExitCode::SUCCESS,

@@ -19,6 +19,9 @@
 //! | `migration` | the progress of a migration from a running etcd |
 //! | [`listener`], [`auth`], [`telemetry`] | connections; passwords and tokens; logs, metrics and traces |
 
+// `println!` and `eprintln!` panic on a closed pipe.
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
+
 // Cargo unifies features, so another package in the same build could enable these simulator features of quorate-core.
 const _: () = assert!(!quorate_core::HAS_MUTANTS, "a server is never built with quorate-core's feature `mutants`");
 const _: () = assert!(!quorate_core::reach::COUNTED, "a server is never built with quorate-core's feature `marks`");

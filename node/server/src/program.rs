@@ -28,7 +28,7 @@ use self::failure::Failure;
 use crate::config::{CommandLine, FLAGS_TEXT, MemberConfig};
 use crate::launch::{self, Running};
 use crate::telemetry::logging;
-use crate::terminal::is_called_etcd;
+use crate::terminal::{is_called_etcd, print, print_error};
 use crate::{http, proxy, unit};
 
 /// Runs the program with the arguments and the environment of this process.
@@ -45,7 +45,7 @@ pub fn main() -> ExitCode {
     let (args, env) = match (args, env) {
         (Ok(args), Ok(env)) => (usage::expand(args), env),
         (Err(error), _) | (_, Err(error)) => {
-            eprintln!("{error}");
+            print_error(error);
             return ExitCode::from(2);
         }
     };
@@ -57,16 +57,16 @@ pub fn main() -> ExitCode {
         Ok(CommandLine::Serve(config)) => serve(&config),
         Ok(CommandLine::Version) => {
             let (os, arch) = (std::env::consts::OS, go_arch());
-            println!("etcd Version: {ETCD_VERSION}");
+            print(format_args!("etcd Version: {ETCD_VERSION}"));
             if !is_called_etcd() {
-                println!("Quorate Version: {}", http::QUORATE_VERSION);
+                print(format_args!("Quorate Version: {}", http::QUORATE_VERSION));
             }
-            println!("Git SHA: {}\nGo Version: none\nGo OS/Arch: {os}/{arch}", git_sha());
+            print(format_args!("Git SHA: {}\nGo Version: none\nGo OS/Arch: {os}/{arch}", git_sha()));
             ExitCode::SUCCESS
         }
         Ok(CommandLine::Help) => {
-            println!("{FLAGS_TEXT}");
-            eprintln!("{}", usage::text());
+            print_error(usage::text());
+            print(FLAGS_TEXT);
             ExitCode::SUCCESS
         }
         Err(error) => usage::refuse(&error, &warnings, usage::has_log_format(&args, &env)),

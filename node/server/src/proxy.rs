@@ -13,7 +13,7 @@ use quorate_system::service_manager;
 use quorate_system::signals::{Signals, end_by};
 
 use self::command_line::{Command, Request};
-use crate::terminal::is_called_etcd;
+use crate::terminal::{is_called_etcd, print, print_error};
 
 /// Why a proxy cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -56,13 +56,13 @@ pub fn run(args: &[String]) -> Option<ExitCode> {
     let flags = match command.parse(args) {
         Ok(Request::Start(flags)) => flags,
         Ok(Request::Help(text)) => {
-            println!("{text}");
+            print(text);
             return Some(ExitCode::SUCCESS);
         }
         Err(error) => {
-            eprintln!("Error: {error}\n{}\n{error}", command.usage());
+            print_error(format_args!("Error: {error}\n{}\n{error}", command.usage()));
             if let Some(flag) = command.flag_meant(&error).filter(|_| !is_called_etcd()) {
-                eprintln!("Did you mean --{flag}?");
+                print_error(format_args!("Did you mean --{flag}?"));
             }
             return Some(ExitCode::FAILURE);
         }
@@ -74,7 +74,7 @@ pub fn run(args: &[String]) -> Option<ExitCode> {
         ended
     });
     Some(ended.unwrap_or_else(|error| {
-        eprintln!("{error}");
+        print_error(error);
         ExitCode::FAILURE
     }))
 }

@@ -1,8 +1,18 @@
-//! Decides whether a person reads stderr, and makes text safe for a terminal.
+//! Prints messages, decides whether a person reads stderr, and makes text safe for a terminal.
 
-use std::fmt::Write as _;
-use std::io::{IsTerminal as _, stderr};
+use std::fmt::{Display, Write as _};
+use std::io::{IsTerminal as _, Write as _, stderr, stdout};
 use std::path::Path;
+
+/// Prints a line to stdout. Unlike `println!`, it does not panic on a closed pipe, as in `quorate --help | head`.
+pub(crate) fn print(line: impl Display) {
+    let _ = writeln!(stdout(), "{line}");
+}
+
+/// Prints a line to stderr. Unlike `eprintln!`, it does not panic on a closed pipe.
+pub(crate) fn print_error(line: impl Display) {
+    let _ = writeln!(stderr(), "{line}");
+}
 
 /// Returns whether the program was started through a link or copy named `etcd`.
 pub(crate) fn is_called_etcd() -> bool {

@@ -8,6 +8,8 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
+use crate::terminal::print_error;
+
 /// If the first argument names one of the image's programs, replaces this process with that program. Returns an exit
 /// code if that fails, and `None` for any other argument.
 pub(super) fn run() -> Option<ExitCode> {
@@ -22,9 +24,9 @@ pub(super) fn run() -> Option<ExitCode> {
     match program {
         Ok(program) => {
             let error = Command::new(&program).arg0(&name).args(args).exec();
-            eprintln!("cannot run {}: {error}", program.display());
+            print_error(format_args!("cannot run {}: {error}", program.display()));
         }
-        Err(error) => eprintln!("cannot find the program for {}: {error}", name.display()),
+        Err(error) => print_error(format_args!("cannot find the program for {}: {error}", name.display())),
     }
     Some(ExitCode::FAILURE)
 }

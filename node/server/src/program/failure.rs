@@ -12,7 +12,7 @@ use crate::config::{ClusterState, MemberConfig};
 use crate::launch::{JOIN_REFUSED, LaunchError};
 use crate::telemetry::activity::audit;
 use crate::telemetry::logging::LogOutput;
-use crate::terminal::{escape, is_called_etcd, is_read_by_person};
+use crate::terminal::{escape, is_called_etcd, is_read_by_person, print_error};
 use crate::unit;
 
 /// A reason why the process exits before it serves.
@@ -92,9 +92,9 @@ impl Failure {
         error!(is_fatal = true, cause, error = self.error, advice = advice.as_deref(), "{message}");
         service_manager::set_status(&format!("{}: {}", self.cause, self.error));
         if is_read_by_person() && !config.log_outputs.contains(&LogOutput::Stderr) {
-            config.warnings.iter().for_each(|warning| eprintln!("Warning: {}", escape(warning)));
-            eprintln!("Error: {}\n  {}", self.cause, escape(&self.error));
-            self.advice.iter().for_each(|advice| eprintln!("  Hint: {}", escape(advice)));
+            config.warnings.iter().for_each(|warning| print_error(format_args!("Warning: {}", escape(warning))));
+            print_error(format_args!("Error: {}\n  {}", self.cause, escape(&self.error)));
+            self.advice.iter().for_each(|advice| print_error(format_args!("  Hint: {}", escape(advice))));
         }
     }
 }

@@ -11,7 +11,7 @@ use tracing::{Level, warn};
 use super::units;
 use crate::config::{USAGE_TEXT, table};
 use crate::telemetry::logging::{self, LogFormat};
-use crate::terminal::{escape, is_called_etcd, is_read_by_person};
+use crate::terminal::{escape, is_called_etcd, is_read_by_person, print_error};
 use crate::{proxy, unit};
 
 /// The exit code for a command line that cannot be parsed.
@@ -56,12 +56,12 @@ pub(super) fn refuse(error: &ConfigError, warnings: &[String], has_log_format: b
     let of_value = units::hint(message).filter(|_| !is_called_etcd());
     let hint = hint(message).filter(|_| !is_called_etcd()).or_else(|| of_value.clone());
     if is_read_by_person() && !has_log_format {
-        warnings.for_each(|warning| eprintln!("Warning: {}", escape(&warning)));
-        eprintln!("Error: {}", escape(message));
-        eprintln!("{}", hint.as_deref().unwrap_or("Run \"quorate help\" for the commands and flags."));
+        warnings.for_each(|warning| print_error(format_args!("Warning: {}", escape(&warning))));
+        print_error(format_args!("Error: {}", escape(message)));
+        print_error(hint.as_deref().unwrap_or("Run \"quorate help\" for the commands and flags."));
     } else if *exit_code == EXIT_USAGE {
-        eprintln!("{message}\n{}", text());
-        hint.iter().for_each(|hint| eprintln!("{hint}"));
+        print_error(format_args!("{message}\n{}", text()));
+        hint.iter().for_each(print_error);
     } else {
         logging::start_on_stderr_as(Level::INFO, Some(LogFormat::Json));
         warnings.for_each(|warning| warn!("{warning}"));
