@@ -1,5 +1,6 @@
 //! Measures a file system as this process can use it.
 
+use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::LazyLock;
@@ -40,7 +41,7 @@ impl Capacity {
         let mut free_blocks = disk.f_bavail;
         // On other file systems, such as btrfs or NFS, the difference does not mean that root can write more.
         if disk.f_bfree > free_blocks && is_root() && is_one_of(path, &[EXT4]) {
-            let directory = std::fs::metadata(path).ok().filter(std::fs::Metadata::is_dir);
+            let directory = directory_with_blocks(path);
             let cluster = directory.map_or(1, |it| cluster_blocks(it.len(), it.blocks() * SECTOR_BYTES, disk.f_frsize));
             let reserved = (disk.f_blocks / 50).min(EXT4_RESERVED_CLUSTERS * cluster);
             free_blocks = free_blocks.max(disk.f_bfree.saturating_sub(reserved));
@@ -52,6 +53,14 @@ impl Capacity {
             free_inodes: disk.f_favail,
         })
     }
+}
+
+/// Returns the nearest directory at or above `path` on the same file system that occupies blocks. With `inline_data`,
+/// ext4 stores a small directory in its inode.
+fn directory_with_blocks(path: &Path) -> Option<Metadata> {
+    let (device, path) = (path.metadata().ok()?.dev(), path.canonicalize().ok()?);
+    let mut ancestors = path.ancestors().map_while(|it| it.metadata().ok().filter(|it| it.dev() == device));
+    ancestors.find(|it| it.is_dir() && it.blocks() > 0)
 }
 
 /// Estimates the blocks in an ext4 cluster from the length and the allocated size of a directory, because Linux does not
