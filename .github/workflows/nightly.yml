@@ -18,7 +18,7 @@ jobs:
     outputs:
       jobs: ${{ steps.table.outputs.jobs }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - uses: ./.github/actions/setup
       - id: table
         run: |
@@ -28,7 +28,7 @@ jobs:
         run: |
           . ci/lib/needs.sh
           QUORATE_BUILT=programs need quorate quoratectl quorate-jepsen quorate-load quorate-sim
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: programs
           path: programs
@@ -46,11 +46,11 @@ jobs:
       QUORATE_PROGRAMS: ${{ github.workspace }}/target/programs
       JOB: ${{ matrix.name }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           fetch-depth: 0
       - uses: ./.github/actions/setup
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v7
         with:
           name: programs
           path: target/programs
@@ -64,7 +64,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - uses: ./.github/actions/setup
       - run: |
           . ci/lib/needs.sh
@@ -79,7 +79,7 @@ jobs:
       matrix:
         shard: [0, 1, 2, 3, 4, 5, 6, 7]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - uses: ./.github/actions/setup
       - name: Search
         env:
@@ -89,7 +89,7 @@ jobs:
           --shard ${{ matrix.shard }}/${{ strategy.job-total }} ${SEEDS:+--seeds "$SEEDS"}
       - if: always()
         run: cat sim-results/summary.md >>"$GITHUB_STEP_SUMMARY"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         if: failure()
         with:
           name: sim-results-${{ matrix.shard }}

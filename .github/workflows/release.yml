@@ -22,7 +22,7 @@ jobs:
       ARCH: ${{ matrix.arch }}
       PROFILE_FILE: quorate-${{ matrix.arch }}.profdata
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           persist-credentials: false
       - name: Check that the tag names the version in Cargo.toml
@@ -47,11 +47,11 @@ jobs:
           wait_for "the image to serve" docker exec member quoratectl put greeting hello
           check_commit "$GITHUB_SHA" docker exec member quorate
           docker save --output target/image.tar "quorate:$ARCH"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: release-${{ matrix.arch }}
           path: target/dist
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: image-${{ matrix.arch }}
           path: target/image.tar
@@ -61,11 +61,11 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           persist-credentials: false
       - uses: ./.github/actions/setup
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v7
         with:
           pattern: release-*
           path: target
@@ -76,7 +76,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           # Some jobs build an earlier release from the history.
           fetch-depth: 0
@@ -95,10 +95,10 @@ jobs:
     env:
       GH_TOKEN: ${{ github.token }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v7
         with:
           path: target
       - name: Push the image and the chart

@@ -12,11 +12,11 @@ runs:
       run: |
         rustup toolchain install "$VERSION" --no-self-update --profile minimal --component clippy,rustfmt,llvm-tools
         rustup default "$VERSION"
-    - uses: actions/setup-go@v5
+    - uses: actions/setup-go@v6
       with:
         go-version-file: node/tls/testdata/reference/go.mod
         cache: false
-    - uses: mamba-org/setup-micromamba@v2
+    - uses: mamba-org/setup-micromamba@v3
     - name: Allow user namespaces, which Ubuntu restricts
       shell: bash
       run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
