@@ -61,13 +61,14 @@ def follow_page(admin: Machine) -> str:
 def check_settings(admin: Machine, members: list[Machine]) -> None:
     """Checks the promises of the page that its own commands do not show."""
     wait("a preferred member leads", lambda: re.search(r"Leader m[12],", on(admin, "quoratectl status")), pause=2)
-    status = json.loads(on(admin, "quoratectl status -w json"))
+    (status,) = json.loads(on(admin, "quoratectl status -w json"))["clusters"]
     priorities = {member["name"]: member.get("leader_priority", 0) for member in status["members"]}
     assert priorities == {"m1": 1, "m2": 1, "m3": 0, "m4": 0, "m5": 0}, priorities
 
     for member in members:
         variables = on(member, "cat /proc/$(systemctl show --value --property MainPID quorate)/environ").split("\0")
         assert {"ETCD_INITIAL_CLUSTER_STATE=existing", "ETCD_AUTO_COMPACTION_RETENTION=1h"} <= set(variables), variables
+        assert "unrecognized environment variable" not in (log := on(member, "journalctl --unit quorate")), log
         on(member, "systemctl is-enabled quorate; ! find /etc/quorate -name '*.key' -perm /077 | grep .")
 
     # The client port needs a certificate, and the peer port refuses a client's certificate.
