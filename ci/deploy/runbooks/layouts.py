@@ -198,7 +198,7 @@ class Service(Layout):
 
     def __init__(self, tmp: Path) -> None:
         super().__init__(tmp)
-        self.manual = Manual("service.md")
+        self.manual = Manual("systemd.md")
         # The package gets scripts that run the programs, because compressing the programs takes longer than the test.
         for program in (tmp / "bin").iterdir():
             write_program(tmp / "packaged" / program.name, str(program))
