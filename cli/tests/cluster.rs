@@ -17,6 +17,7 @@ mod login;
 mod member_names;
 mod mirror;
 mod names;
+mod reclaim;
 mod relay;
 mod released;
 mod server;

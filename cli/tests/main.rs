@@ -13,6 +13,7 @@ mod mistakes;
 mod offline;
 mod print;
 mod processes;
+mod reclaim_etcd;
 mod script_differential;
 mod scripts;
 mod v2_backup;

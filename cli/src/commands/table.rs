@@ -477,6 +477,14 @@ pub(crate) static TABLE: &[Command] = &[
         .formats(&[Json, Simple])
         .bytes_from(0)
         .of(OWN),
+    command(Cluster, "reclaim", |c| reclaim::reclaim(c).boxed())
+        .destructive()
+        .about("Discards all history, frees its space, and waits until every member accepts puts")
+        .usage("[options]")
+        .example("reclaim --dry-run")
+        .flags(reclaim::FLAGS)
+        .formats(&[Simple])
+        .of(OWN),
     command(Utility, "check datascale", |c| check::datascale(c).boxed())
         .destructive()
         .about("Measures a server's memory usage for a given number of keys")

@@ -1,4 +1,4 @@
-//! `usage`, and the notes about the largest prefixes that `doctor` prints.
+//! `usage`, and the notes about the largest prefixes that `doctor` and `reclaim` print.
 
 use std::path::Path;
 
@@ -92,12 +92,14 @@ async fn of_cluster(context: &Context, request: UsageRequest) -> Result<UsageRes
     )))
 }
 
-/// Names the largest prefixes and the largest key of a cluster that is short of space. Returns nothing if no member
-/// reports them, for example because the user may not read all keys.
+/// Returns the notes of [`largest`] if the cluster is short of space.
 pub(super) async fn notes(client: &Client, cluster: &Cluster, program: &str) -> Vec<String> {
-    if !cluster.is_short_of_space() {
-        return Vec::new();
-    }
+    if cluster.is_short_of_space() { largest(client, cluster, program).await } else { Vec::new() }
+}
+
+/// Names the largest prefixes and the largest key. Returns nothing if no member reports them, for example because the user
+/// may not read all keys.
+pub(super) async fn largest(client: &Client, cluster: &Cluster, program: &str) -> Vec<String> {
     for answer in cluster.answers().filter(|answer| !answer.status.is_learner) {
         let response = match client.at(&answer.endpoint).silent().usage(SUMMARY).await {
             Ok(response) => response,

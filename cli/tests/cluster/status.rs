@@ -19,7 +19,7 @@ pub(super) async fn start(directory: &Path, number: usize) -> Running {
     start_with(directory, number, &[]).await
 }
 
-async fn start_with(directory: &Path, number: usize, flags: &[&str]) -> Running {
+pub(super) async fn start_with(directory: &Path, number: usize, flags: &[&str]) -> Running {
     let members = [1, 2, 3].map(|n| {
         let (name, peer_url) = (format!("m{n}"), format!("unix://{}/peer{n}.sock", directory.display()));
         Member::new(&name, directory.join(&name), endpoint(directory, n), peer_url)

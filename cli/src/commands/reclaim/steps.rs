@@ -1,0 +1,253 @@
+//! One attempt at each step of `reclaim`. Each attempt examines the members again, because they may step aside or return.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_api::etcdserverpb::alarm_request::AlarmAction;
+use quorate_api::etcdserverpb::{
+    AlarmRequest, AlarmType, CompactionRequest, DefragmentRequest, DeleteRangeRequest, LeaseGrantRequest,
+    StatusRequest, TxnRequest,
+};
+use quorate_api::mvccpb::KeyValue;
+use quorate_member::service::usage::SUMMARY;
+use tonic::{Code, Status};
+
+use super::obstacle::{Attempted, Obstacle};
+use super::say;
+use crate::client::Client;
+use crate::commands::examine::{examine_all, only_cluster};
+use crate::commands::guarded::{guarded, is_too_large};
+use crate::commands::one_member::current_header;
+use crate::doctor::{Answer, Cluster, Member};
+use crate::progress::Progress;
+
+/// The only key that the command writes and deletes.
+const KEY: Bytes = Bytes::from_static(b"__quoratectl/reclaim");
+/// An upper bound for the quota that a put of [`KEY`] needs in addition to its value.
+const PUT_OVERHEAD_BYTES: u64 = 512;
+/// The size of a large put. A cluster without room still accepts puts of about 4 KiB.
+const PROBE_BYTES: u64 = 100_000;
+/// A large put takes at most one part in this many of the quota.
+const PROBE_PART: u64 = 10;
+/// The TTL of the lease that tests whether a member grants leases. It matters only if the command is interrupted.
+const PROBE_TTL_SECONDS: i64 = 60;
+
+/// What the command is about to do.
+pub(super) struct Plan {
+    pub(super) revision: i64,
+    /// etcd and Quorate 0.1.0 do not report the size of their history.
+    pub(super) history_bytes: Option<u64>,
+    /// The names of the members to defragment, in order.
+    pub(super) etcd_members: Vec<String>,
+}
+
+pub(super) struct Steps {
+    client: Arc<Client>,
+    /// The timeout of the calls whose duration grows with the store.
+    long_timeout: Duration,
+}
+
+impl Steps {
+    pub(super) fn new(client: Arc<Client>, limit: Duration) -> Self {
+        Self { long_timeout: limit.max(client.config().command_timeout.unwrap_or_default()), client }
+    }
+
+    pub(super) async fn plan(&self) -> Attempted<Plan> {
+        let cluster = self.examine().await?;
+        let (member, answer) = preferred(&cluster)?;
+        let revision = self.catch_up(member, answer).await?;
+        let _progress = Progress::endless("measuring the history");
+        let history_bytes = match self.patient(answer).usage(SUMMARY).await {
+            Ok(usage) => Some(usage.total.map_or(0, |total| total.history_bytes)),
+            Err(status) if status.code() == Code::Unimplemented => None,
+            Err(status) => return Err(Obstacle::of_call(member, "report its usage", &status)),
+        };
+        let etcd_members = etcd_members(&cluster).map(|(member, _)| member.label()).collect();
+        Ok(Plan { revision, history_bytes, etcd_members })
+    }
+
+    pub(super) async fn compact(&self, revision: i64) -> Attempted<()> {
+        let cluster = self.examine().await?;
+        let (member, answer) = preferred(&cluster)?;
+        self.compact_at(member, answer, revision).await
+    }
+
+    /// Defragments the members that run etcd and are `wanted`, one at a time. Quorate frees its space by itself.
+    pub(super) async fn defragment(&self, compacted: i64, wanted: fn(&Answer) -> bool) -> Attempted<()> {
+        let cluster = super::repeat(self.long_timeout, || self.examine()).await?;
+        for (member, answer) in Vec::from_iter(etcd_members(&cluster)) {
+            if wanted(answer) {
+                // A physical compaction waits only for the member that receives the call, even if the call is a repetition.
+                super::repeat(self.long_timeout, || self.compact_at(member, answer, compacted)).await?;
+                say(&format!("Defragmenting {}.", member.label()))?;
+                let _progress = Progress::endless("defragmenting");
+                let done = self.patient(answer).defragment(DefragmentRequest {}).await;
+                done.map_err(|status| Obstacle::of_call(member, "defragment its database", &status))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes and deletes [`KEY`], and returns the revision afterwards.
+    pub(super) async fn advance_revision(&self) -> Attempted<i64> {
+        let cluster = self.examine().await?;
+        let (member, answer) = preferred(&cluster)?;
+        self.check_quota(member, answer, 0).await?;
+        let client = self.at(answer);
+        let write = async {
+            disarm(&client).await?;
+            // A cluster without room accepts a put for longer if it has a comparison.
+            client.txn(put_if(0, 0)).await?;
+            client.delete_range(DeleteRangeRequest { key: KEY, ..Default::default() }).await
+        };
+        match write.await.map_err(|status| Obstacle::of_call(member, "accept a small put", &status)) {
+            Ok(deleted) => Ok(deleted.header.map_or(0, |header| header.revision)),
+            // The refusal does not name the limit.
+            Err(refusal) if refusal.is_limit => Err(voters(&cluster).find_map(Obstacle::of_member).unwrap_or(refusal)),
+            Err(other) => Err(other),
+        }
+    }
+
+    /// Checks that every voter has room, and accepts a large put and a lease. Returns the part of the quota that is in use.
+    pub(super) async fn probe(&self) -> Attempted<u64> {
+        let cluster = self.examine().await?;
+        let mut used_bytes = 0;
+        for (member, answer) in Vec::from_iter(serving(&cluster)) {
+            used_bytes = used_bytes.max(self.check_quota(member, answer, probe_bytes(answer)).await?);
+        }
+        if let Some(obstacle) = voters(&cluster).find_map(Obstacle::of_member) {
+            return Err(obstacle);
+        }
+        for (member, answer) in Vec::from_iter(serving(&cluster)) {
+            let (client, failed) = (self.at(answer), |what, status| Obstacle::of_call(member, what, &status));
+            disarm(&client).await.map_err(|status| failed("clear the NOSPACE alarm", status))?;
+            try_large_put(&client, probe_bytes(answer)).await.map_err(|status| failed("accept a large put", status))?;
+            try_lease(&client).await.map_err(|status| failed("grant a lease", status))?;
+        }
+        Ok(used_bytes)
+    }
+
+    async fn examine(&self) -> Attempted<Cluster> {
+        let examined = examine_all(&self.client).await.0;
+        let may_pass = examined.clusters.is_empty();
+        only_cluster(examined).map_err(|failure| Obstacle { may_pass, ..failure.into() })
+    }
+
+    /// Waits until `member` has applied all acknowledged writes, and returns its revision.
+    async fn catch_up(&self, member: &Member, answer: &Answer) -> Attempted<i64> {
+        let header = current_header(&self.at(answer), self.long_timeout).await;
+        Ok(header.map_err(|status| Obstacle::of_call(member, "answer a read", &status))?.revision)
+    }
+
+    async fn compact_at(&self, member: &Member, answer: &Answer, revision: i64) -> Attempted<()> {
+        let _progress = Progress::endless("compacting the history");
+        match self.patient(answer).compact(CompactionRequest { revision, physical: true }).await {
+            Err(status) if !status.message().ends_with("required revision has been compacted") => {
+                Err(Obstacle::of_call(member, "finish the compaction", &status))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the part of the quota that is in use. Fails if a value of `bytes` does not fit, because an attempt to put it
+    /// would raise the NOSPACE alarm.
+    async fn check_quota(&self, member: &Member, answer: &Answer, bytes: u64) -> Attempted<u64> {
+        self.catch_up(member, answer).await?;
+        let status = self.at(answer).status(StatusRequest {}).await;
+        let status = status.map_err(|status| Obstacle::of_call(member, "report its status", &status))?;
+        let mut current = answer.clone();
+        (current.status.db_size, current.status.db_size_in_use) = (status.db_size, status.db_size_in_use);
+        match quota_bytes(&current).filter(|_| lacks_quota(&current, bytes)) {
+            Some(quota) => Err(Obstacle::of_quota(member, used_bytes(&current), quota)),
+            None => Ok(used_bytes(&current)),
+        }
+    }
+
+    fn at(&self, answer: &Answer) -> Client {
+        self.client.at(&answer.endpoint)
+    }
+
+    fn patient(&self, answer: &Answer) -> Client {
+        self.at(answer).with_timeout(Some(self.long_timeout))
+    }
+}
+
+/// Returns the members that clients can write through.
+fn voters(cluster: &Cluster) -> impl Iterator<Item = &Member> {
+    cluster.members.iter().filter(|member| !member.is_learner && !member.is_unstarted())
+}
+
+/// Returns the voters that have responded. The leader comes last.
+fn serving(cluster: &Cluster) -> std::vec::IntoIter<(&Member, &Answer)> {
+    let leader = cluster.leader().map(|(id, _)| id);
+    let mut found = Vec::from_iter(voters(cluster).filter_map(|member| Some((member, member.answer.as_ref().ok()?))));
+    found.sort_by_key(|(member, _)| Some(member.id) == leader);
+    found.into_iter()
+}
+
+fn etcd_members(cluster: &Cluster) -> impl Iterator<Item = (&Member, &Answer)> {
+    serving(cluster).filter(|(_, answer)| answer.quorate.is_none())
+}
+
+/// Returns the leader, or another voter if the leader has not responded.
+fn preferred(cluster: &Cluster) -> Attempted<(&Member, &Answer)> {
+    serving(cluster).next_back().ok_or_else(|| Obstacle::passing("no voter responds".to_owned()))
+}
+
+/// Returns the member's quota, unless that is unknown or turned off.
+fn quota_bytes(answer: &Answer) -> Option<u64> {
+    u64::try_from(answer.status.db_size_quota).ok().filter(|bytes| *bytes > 0)
+}
+
+/// Returns the size that counts towards the quota. In etcd, that includes the free pages of its file.
+fn used_bytes(answer: &Answer) -> u64 {
+    let bytes = if answer.quorate.is_some() { answer.status.db_size_in_use } else { answer.status.db_size };
+    bytes.try_into().unwrap_or(0)
+}
+
+fn probe_bytes(answer: &Answer) -> u64 {
+    quota_bytes(answer).map_or(PROBE_BYTES, |quota| PROBE_BYTES.min(quota / PROBE_PART))
+}
+
+fn lacks_quota(answer: &Answer, value_bytes: u64) -> bool {
+    quota_bytes(answer).is_some_and(|quota| used_bytes(answer) + value_bytes + PUT_OVERHEAD_BYTES > quota)
+}
+
+pub(super) fn lacks_quota_for_probe(answer: &Answer) -> bool {
+    lacks_quota(answer, probe_bytes(answer))
+}
+
+/// Clears the NOSPACE alarms, and leaves all others active.
+async fn disarm(client: &Client) -> Result<(), Status> {
+    for alarm in client.alarm(AlarmRequest::default()).await?.alarms {
+        if alarm.alarm() == AlarmType::Nospace {
+            let action = AlarmAction::Deactivate.into();
+            client.alarm(AlarmRequest { action, member_id: alarm.member_id, alarm: alarm.alarm }).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns a transaction that puts a value of `bytes` if [`KEY`] has this `mod_revision`.
+fn put_if(mod_revision: i64, bytes: u64) -> TxnRequest {
+    let state = KeyValue { value: vec![0; bytes as usize].into(), ..Default::default() };
+    let (compare, put) = guarded(&KEY, mod_revision, Some(&state));
+    TxnRequest { compare: vec![compare], success: vec![put], failure: Vec::new() }
+}
+
+/// Sends a put whose comparison never holds. It passes the same limits as any other put, but stores nothing.
+async fn try_large_put(client: &Client, mut bytes: u64) -> Result<(), Status> {
+    loop {
+        match client.txn(put_if(i64::MAX, bytes)).await {
+            // `--max-request-bytes` is lower than the probe.
+            Err(status) if is_too_large(&status) && bytes > 0 => bytes /= 2,
+            result => return result.map(drop),
+        }
+    }
+}
+
+async fn try_lease(client: &Client) -> Result<(), Status> {
+    let lease = client.lease_grant(LeaseGrantRequest { ttl: PROBE_TTL_SECONDS, id: 0 }).await?;
+    client.release(lease.id).await
+}
