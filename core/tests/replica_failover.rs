@@ -231,6 +231,21 @@ fn a_stalled_leader_is_replaced_early_and_a_timeout_does_not_blame_it() {
 }
 
 #[test]
+fn no_follower_waits_for_a_former_leader_that_ignores_a_quorum() {
+    for (size, seed) in (0..RUNS).map(|seed| (3 + seed % 2 * 2, seed)) {
+        let (mut cluster, leader, followers) = connected(size, seed);
+        for follower in &followers {
+            report(&mut cluster, &[leader], *follower, Streams { is_stalled: true, ..Streams::OPEN });
+        }
+        while cluster.find_leader() == Some(leader) {
+            cluster.run(10 * MILLI);
+        }
+        cluster.run(100 * MILLI);
+        assert!(cluster.find_leader().is_some_and(|it| followers.contains(&it)), "{size} members, seed {seed}");
+    }
+}
+
+#[test]
 fn a_timeout_on_a_stalled_follower_reports_the_lost_connection() {
     let (mut cluster, leader, followers) = connected(3, 0);
     cluster.lose(FORWARDS);

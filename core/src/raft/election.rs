@@ -107,8 +107,10 @@ impl Raft {
         self.votes.insert(self.id(), (self.incarnation(), true));
         self.election_deadline = self.now + self.pre_vote_timeout();
         self.query_late_members(out);
-        let body = Body::PreVote { last_index: self.log.last(), last_term: self.log.last_term() };
-        self.request_votes(&body, out);
+        // The request still shows that a leader has resigned. With an empty log, no voter waits for this member to win.
+        let (last_index, last_term) =
+            if self.ignores_quorum() { (LogIndex(0), Term(0)) } else { (self.log.last(), self.log.last_term()) };
+        self.request_votes(&Body::PreVote { last_index, last_term }, out);
         self.tally_votes(out);
     }
 

@@ -47,6 +47,8 @@ pub enum Body {
     },
     /// Asks whether the receiver would vote for the sender in the term after the message's term. (Raft thesis §9.6;
     /// etcd: MsgPreVote)
+    ///
+    /// A sender that cannot win, because too many of its links have stalled, describes its log as empty.
     PreVote {
         /// The index of the sender's last log entry.
         last_index: LogIndex,

@@ -5,6 +5,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use core::cmp::Reverse;
 use core::time::Duration;
 
+use super::quorum::is_quorum;
 use super::{Body, Message, Raft, Role};
 use crate::{Instant, LogIndex, NodeId, Term};
 
@@ -127,6 +128,11 @@ impl Raft {
     /// Returns the peers that are ignored because their links have stalled.
     pub(crate) fn stalled_peers(&self) -> impl Iterator<Item = NodeId> {
         self.succession.streams.iter().filter(|(_, streams)| streams.is_stalled).map(|(id, _)| *id)
+    }
+
+    /// Returns whether every quorum has a peer that is ignored, so that this member cannot win an election.
+    pub(super) fn ignores_quorum(&self) -> bool {
+        !is_quorum(self.log.config(), |voter, _| self.stalled_peers().all(|peer| peer != voter))
     }
 
     /// Returns the peers to which this member has a stream that has not stalled.

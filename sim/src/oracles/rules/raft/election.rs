@@ -80,7 +80,7 @@ impl Election {
                 (after.role != Role::Follower) == self.may_lead(step),
                 "a member campaigns at the adapter's request if, and only if, it is a voter with an intact log",
             )?;
-            check_pre_vote(step, owed)?;
+            check_pre_vote(step, self.succession.can_hear_quorum(step), owed)?;
         }
         // If a timer and a message share a step, the state in which the message was handled is unknown.
         if !step.is_timer_due() {
@@ -159,7 +159,7 @@ impl Election {
                 "a voter campaigns after its timeout or the loss of its quorum, or after four timeouts if it is slow",
             )?;
         }
-        check_pre_vote(step, owed)
+        check_pre_vote(step, self.succession.could_hear_quorum, owed)
     }
 
     fn check_tally(&mut self, step: &Step<'_>, campaigns: bool, owed: &mut Durability) -> Check {
@@ -377,11 +377,11 @@ impl Election {
 }
 
 /// Checks the requests of a member that may have begun a pre-vote in this step.
-fn check_pre_vote(step: &Step<'_>, owed: &mut Durability) -> Check {
+fn check_pre_vote(step: &Step<'_>, can_win: bool, owed: &mut Durability) -> Check {
     if step.after.role != Role::PreCandidate {
         return Ok(());
     }
-    let (last_term, last_index) = step.log_end();
+    let (last_term, last_index) = if can_win { step.log_end() } else { (Term(0), LogIndex(0)) };
     ask_voters(step, &Body::PreVote { last_index, last_term }, owed);
     restored::check_queries(step)
 }

@@ -25,6 +25,8 @@ pub(super) struct Succession {
     streams: BTreeMap<NodeId, Streams>,
     /// The leader whose streams were open in both directions, and until when.
     two_way_until: Option<(NodeId, Instant)>,
+    /// The result of `can_hear_quorum` at the start of the step, when the timers run.
+    pub(super) could_hear_quorum: bool,
 }
 
 impl Succession {
@@ -48,6 +50,13 @@ impl Succession {
         let timeouts = self.streams.iter().filter_map(|(id, it)| Some((id, it.election_timeout?)));
         let rivals = timeouts.filter(|(id, _)| self.winner != Some(**id) && step.config.voters.contains_key(id));
         rivals.map(|(_, it)| it).filter(|it| *it < step.settings.election_timeout).max().unwrap_or_default()
+    }
+
+    /// Returns whether the voters whose links have not stalled are a majority of each set of voters.
+    pub(super) fn can_hear_quorum(&self, step: &Step<'_>) -> bool {
+        let is_heard = |id: &&NodeId| self.streams.get(id).is_none_or(|it| !it.is_stalled);
+        let sets = [&step.after.config.voters, &step.after.config.outgoing];
+        sets.iter().all(|set| set.is_empty() || 2 * set.keys().filter(is_heard).count() > set.len())
     }
 
     /// Returns whether the step shows that a leader which was not lost yet has stepped down.
@@ -98,6 +107,7 @@ impl Succession {
 
     /// Returns the allowed deadlines if the step changes the time at which the leader is lost.
     pub(super) fn observe(&mut self, step: &Step<'_>) -> Option<Range<Instant>> {
+        self.could_hear_quorum = self.can_hear_quorum(step);
         if step.after.term > step.before.term
             || (step.context.is_campaign_requested && step.after.role != Role::Follower)
         {
