@@ -115,13 +115,13 @@ impl Replica {
         };
         let is_in_log = matched >= self.raft.log_start();
         let is_window_full = self.is_window_full();
-        let has_room = self.deferred().bytes() < WAITING_BYTES_MAX.min(self.raft.unsettled_bytes_max() / 2);
         self.results.note_request(origin.member, self.now + self.config.request_timeout);
+        let has_room = || self.deferred().bytes() < WAITING_BYTES_MAX.min(self.raft.unsettled_bytes_max() / 2);
         if is_in_log && !is_window_full && !self.deferred().has_writes_of(origin.member) {
             let index = self.proposals.hold_for_log(command, &self.raft);
             self.results.note_entry(origin.member, index);
             self.leading.iter_mut().for_each(|leading| leading.unsynced.add(origin, index));
-        } else if has_room || (is_in_log && is_window_full) {
+        } else if (is_in_log && is_window_full) || has_room() {
             self.defer(origin.member, Content::Encoded(command));
         }
     }
