@@ -1,5 +1,6 @@
 //! Resizes a running member when its memory changes.
 
+use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,7 +34,9 @@ pub(super) async fn follow_memory<S: Rows + Send + Sync + 'static>(sizing: Sizin
     let mut sized_for = Memory::of_process();
     loop {
         // On old kernels, a read of `memory.stat` can take seconds.
-        let memory = spawn_blocking(Memory::refresh).await.unwrap_or(sized_for);
+        let memory = spawn_blocking(Memory::refresh).await;
+        // The runtime cancels the read when it shuts down.
+        let memory = memory.unwrap_or_else(|error| error.try_into_panic().map_or(sized_for, |it| resume_unwind(it)));
         if std::mem::replace(&mut sized_for, memory) != memory {
             let sizes = sizes(sizing, memory);
             server.memory.resize(sizes.memory);
