@@ -418,6 +418,7 @@ impl Replica {
     /// been lost. If `to` is the leader, the next step resends all unanswered requests, so that lost proposals do not
     /// have to wait for their timeout. A snapshot transfer to `to` checks for lost chunks.
     pub fn stream_opened(&mut self, to: NodeId) {
+        self.hurry_rebuild_notices();
         if let Some(sender) = self.leading.as_mut().and_then(|leading| leading.senders.get_mut(&to)) {
             sender.stream_opened(self.now);
         }
@@ -599,6 +600,7 @@ impl Replica {
             ExtensionMessage::Priority(message) => self.on_priority_message(from, message),
             ExtensionMessage::Choked { streak } => self.on_choked(from, streak),
             ExtensionMessage::Throughput { bytes_per_second } => self.on_throughput(from, bytes_per_second),
+            ExtensionMessage::RebuildForRoom { alarm, is_withdrawn } => self.on_rebuild_notice(alarm, is_withdrawn),
         }
     }
 

@@ -332,7 +332,7 @@ pub enum AlarmKind {
     Corrupt,
     /// The state of this incarnation of the member is damaged or differs from the majority's. The member serves no
     /// clients until it has been rebuilt with a new incarnation, while the other members continue. Clients see this
-    /// alarm as CORRUPT.
+    /// alarm as CORRUPT, unless the member has asked for it in order to make room.
     Excluded(Incarnation),
 }
 

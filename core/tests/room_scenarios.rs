@@ -8,6 +8,7 @@
 //! | `put ID`, `delete ID` | Sends a request. The put is too large for a small write. |
 //! | `outrun` | Commits more entries than the leader keeps. |
 //! | `cut ID`, `heal`, `wait SECONDS` | Cuts a member off, reconnects all, or lets time pass. |
+//! | `damage ID` | Reports that the member's state is damaged on disk. |
 //! | `rebuild ID` | Restarts a member without its data, as its driver does after an exclusion. |
 
 use std::collections::BTreeMap;
@@ -95,6 +96,7 @@ impl Scene {
             "cut" => _ = self.cluster.cut_off.insert(id()),
             "heal" => self.cluster.cut_off.clear(),
             "wait" => self.cluster.run(SECOND * number(1) as u32),
+            "damage" => self.cluster.step(id(), Input::Damaged),
             "rebuild" => self.cluster.rebuild(id(), Incarnation(100)),
             _ => panic!("unknown command: {line}"),
         }
@@ -117,6 +119,7 @@ impl Scene {
                 (member.count(RESTORES) > 0, "has installed a snapshot"),
                 (member.replica.applied_index() < applied, "behind"),
                 (alarms.iter().any(|alarm| alarm.member == *id), "excluded"),
+                (alarms.iter().any(|alarm| !member.replica.is_exclusion_for_room(*alarm)), "reports corruption"),
             ];
             let facts = Vec::from_iter(facts.iter().filter(|(holds, _)| *holds).map(|(_, text)| *text));
             if !facts.is_empty() {

@@ -46,7 +46,7 @@
 //! # No room for a second copy
 //!
 //! A member that [wants a rebuild](Replica::wants_rebuild) sends the same reports as a damaged member, and learns of its
-//! exclusion as a member without a state does.
+//! exclusion as a member without a state does. Clients do not see its alarm (`space/notices.rs`).
 //!
 //! # No majority
 //!
@@ -136,6 +136,11 @@ impl Exclusion {
             next_ask: now,
             next_action: now,
         }
+    }
+
+    /// Returns the active alarms.
+    pub(super) fn alarms(&self) -> &[Alarm] {
+        &self.alarms
     }
 
     /// Returns whether this member's state differs from the majority's or is lost.

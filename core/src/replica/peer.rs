@@ -9,6 +9,7 @@ use super::space::{SpaceReport, SpaceVerdict};
 use crate::blob::Source;
 use crate::entry::Configuration;
 use crate::format::codec;
+use crate::request::Alarm;
 use crate::{Blob, FeatureLevel, Incarnation, LeaseId, LogIndex, NodeId, Term, Ttl, raft};
 
 /// A message from one member to another. It can be lost, duplicated or reordered.
@@ -174,6 +175,14 @@ pub enum ExtensionMessage {
     Throughput {
         /// The size of the entries that committed per second.
         bytes_per_second: u64,
+    },
+    /// Tells a peer that a member has asked for its exclusion only in order to make room.
+    #[doc(hidden)]
+    RebuildForRoom {
+        /// The alarm that would exclude it.
+        alarm: Alarm,
+        /// Whether the member has found since that its state is wrong.
+        is_withdrawn: bool,
     },
 }
 

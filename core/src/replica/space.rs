@@ -9,11 +9,12 @@
 //!   requests that add data, apart from a few small ones. Full members then stay, so that deletes still commit.
 //!
 //! None of this is stored or replicated. Reports and verdicts expire, so each state ends with its cause. Safety does not
-//! depend on it, because Raft sees only lost messages, and a rebuild uses the ordinary exclusion.
+//! depend on it, because Raft sees only lost messages, and a rebuild uses the ordinary exclusion (`notices.rs`).
 
 mod follower;
 mod leader;
 mod messages;
+mod notices;
 mod room;
 mod small_writes;
 mod state;
@@ -24,6 +25,7 @@ use core::time::Duration;
 use self::follower::Follower;
 pub(super) use self::leader::Reports;
 pub use self::messages::{IndexMessage, SpaceReport, SpaceVerdict};
+use self::notices::Notices;
 pub use self::room::{IndexUsage, Measurement, Room, STEPS_PER_MARGIN};
 use self::room::{Resource, Resources};
 use self::small_writes::SmallWrites;
@@ -68,13 +70,14 @@ pub(super) struct Space {
     small_writes: SmallWrites,
     /// On the leader, this has its default value.
     follower: Follower,
+    notices: Notices,
 }
 
 crate::at_rest! {
     Space {
         temporary: verdict;
         parts: small_writes, follower;
-        lasting: own;
+        lasting: own, notices;
     }
 }
 
@@ -199,6 +202,7 @@ impl Replica {
 
     /// Acts on the latest measurements, reports and verdict. It needs no timer, because measurements arrive periodically.
     pub(super) fn run_space(&mut self, out: &mut Vec<Output>) {
+        self.run_rebuild_notices(out);
         let space = &self.space;
         let has_reports = self.leading.as_ref().is_some_and(|leading| !leading.reports.is_empty());
         let is_at_rest = space.verdict.is_none() && space.follower.is_at_rest() && !has_reports;
@@ -210,6 +214,8 @@ impl Replica {
         } else {
             self.follow_space(out);
         }
+        // The notice precedes the first heartbeat reply that asks for the exclusion.
+        self.run_rebuild_notices(out);
         self.update_exclusion_request();
         self.check_space();
     }

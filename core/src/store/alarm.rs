@@ -8,7 +8,7 @@
 //!   not expire.
 //! - **Excluded** is raised when the state of one incarnation of a member is damaged or differs from the majority's
 //!   (see `replica::exclusion`). That member stops serving and is rebuilt, while the other members continue. Clients
-//!   see this alarm as CORRUPT.
+//!   see this alarm as CORRUPT, unless the member has asked for it in order to make room.
 //!
 //! No alarm blocks reads, or changes to alarms, members, and v3 users and roles. NOSPACE and CORRUPT stay active until
 //! an operator clears them. (etcd: Alarm, applierV3Capped, applierV3Corrupt)

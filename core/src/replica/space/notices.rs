@@ -1,0 +1,100 @@
+//! Tells all members which exclusions only make room, so that they do not report those as corruption.
+//!
+//! A rebuild for lack of room raises the same alarm as a diverged or damaged state. A member therefore sends a *notice* to
+//! its peers while it asks for such a rebuild. Once the alarm is active, each member that has the notice repeats it, so a
+//! member that restarts gets it again. Without a notice, an exclusion counts as corruption. A member withdraws its notice
+//! if its state turns out to be wrong after all.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use crate::Instant;
+use crate::replica::io::Output;
+use crate::replica::{ExtensionMessage, Replica};
+use crate::request::Alarm;
+
+/// A notice is kept this long for an alarm that is not active. An alarm that a failed leader has proposed commits by then.
+const LIFETIME: Duration = Duration::from_secs(30);
+/// The pause between two repetitions doubles up to this limit, because release 0.3.0 logs a warning for each.
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// The notices that this member knows.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Notices {
+    by_alarm: BTreeMap<Alarm, Notice>,
+    /// The time at which this member repeats its notices.
+    next_send: Instant,
+    /// The pause that ends at `next_send`.
+    pause: Duration,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Notice {
+    expiry: Instant,
+    /// A withdrawal is repeated like a notice, and no later copy of the notice undoes it.
+    is_withdrawn: bool,
+}
+
+impl Notices {
+    /// Records or renews a notice. A change is passed on without delay.
+    fn record(&mut self, now: Instant, alarm: Alarm, is_withdrawn: bool) {
+        let known = self.by_alarm.get(&alarm).map(|notice| notice.is_withdrawn);
+        let is_withdrawn = is_withdrawn || known == Some(true);
+        self.by_alarm.insert(alarm, Notice { expiry: now + LIFETIME, is_withdrawn });
+        if known != Some(is_withdrawn) {
+            self.hurry(now);
+        }
+    }
+
+    fn hurry(&mut self, now: Instant) {
+        (self.next_send, self.pause) = (now, Duration::ZERO);
+    }
+}
+
+impl Replica {
+    /// Returns whether `alarm` excludes a member that has no room for a second copy, and whose state was not wrong.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn is_exclusion_for_room(&self, alarm: Alarm) -> bool {
+        self.space.notices.by_alarm.get(&alarm).is_some_and(|notice| !notice.is_withdrawn)
+    }
+
+    /// Handles [`ExtensionMessage::RebuildForRoom`].
+    pub(in crate::replica) fn on_rebuild_notice(&mut self, alarm: Alarm, is_withdrawn: bool) {
+        self.space.notices.record(self.now, alarm, is_withdrawn);
+    }
+
+    /// Repeats the notices in the next step, because a peer that has just connected may have restarted.
+    pub(in crate::replica) fn hurry_rebuild_notices(&mut self) {
+        self.space.notices.hurry(self.now);
+    }
+
+    /// Renews and sends this member's own notice and those of active alarms, and lets the others expire.
+    pub(super) fn run_rebuild_notices(&mut self, out: &mut Vec<Output>) {
+        if self.space.notices.by_alarm.is_empty() && !self.wants_rebuild() {
+            return;
+        }
+        let (now, own) = (self.now, Alarm::excluding(self.member, self.raft.identity().incarnation));
+        let is_wrong = self.is_diverged() || self.exclusion.is_damaged();
+        let has_own = self.wants_rebuild() || (is_wrong && self.space.notices.by_alarm.contains_key(&own));
+        if has_own {
+            self.space.notices.record(now, own, is_wrong);
+        }
+        if now < self.space.notices.next_send {
+            return;
+        }
+        let (peers, first_pause) = (self.peers(), self.renewal_interval());
+        let notices = &mut self.space.notices;
+        for (&alarm, notice) in &mut notices.by_alarm {
+            if self.exclusion.alarms().contains(&alarm) || (has_own && alarm == own) {
+                notice.expiry = now + LIFETIME;
+                let message = ExtensionMessage::RebuildForRoom { alarm, is_withdrawn: notice.is_withdrawn };
+                out.extend(peers.iter().map(|&to| Output::SendExtension { to, message: message.clone() }));
+            }
+        }
+        notices.by_alarm.retain(|_, notice| now < notice.expiry);
+        notices.pause = (2 * notices.pause).max(first_pause).min(PAUSE_MAX);
+        notices.next_send = now + notices.pause;
+    }
+}
