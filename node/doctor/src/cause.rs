@@ -11,6 +11,8 @@ pub use self::problem::Problem;
 pub const SHORT_OF_DISK: &str = "short of disk space";
 /// The beginning of a member's description of an index that is too large.
 pub const SHORT_OF_MEMORY: &str = "short of memory";
+/// The beginning of the error of a member that has diverged.
+const DIVERGED: &str = "serves no clients, because its state";
 /// The [`Cause::kind`] of a member that is near a limit of its memory, or has reached it.
 pub const MEMORY: &str = "memory";
 /// The advice for an index that is too large.
@@ -54,6 +56,11 @@ impl Cause {
         match error.starts_with(SHORT_OF_DISK) {
             true => Problem::ShortOfDisk(error.to_owned()).into(),
             false if error.starts_with(SHORT_OF_MEMORY) => Self::new(MEMORY, format!("is {error}"), SHRINK_INDEX),
+            false if error.starts_with(DIVERGED) => Self::new(
+                "excluded",
+                error,
+                "keep the other members running and reachable; they rebuild this one. Then check its memory and disk",
+            ),
             false => Self::new("error", format!("reports: {error}"), "look for the reason in the member's log"),
         }
     }

@@ -457,6 +457,8 @@ mod tests {
             |it: &mut Answer| (it.has_caught_up, it.status.errors) = (false, vec!["short of disk space".into()]);
         assert_eq!(after(short), of_m2("disk-space"));
         assert_eq!(after(|it| it.status.errors = vec!["a new error".into()]), of_m2("error"));
+        let diverged = "serves no clients, because its state is wrong or lost";
+        assert_eq!(after(|it| it.status.errors = vec![diverged.into()]), of_m2("excluded"));
         assert_eq!(after(|it| it.has_caught_up = false), of_m2("lagging"));
         assert_eq!(after(|it| it.took = Duration::from_millis(101)), of_m2("slow-member"));
         assert_eq!(after(|it| it.sync_seconds = Some(0.256)), of_m2("slow-disk"));

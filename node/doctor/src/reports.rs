@@ -44,7 +44,8 @@ impl Setups {
                 if cause.is_wrong_address() && seen.clone().any(|peer| peer.failure.is_none()) {
                     cause.kind = "silent";
                     cause.problem = format!("is connected to its peers, but its client URL {urls} {}", cause.problem);
-                    "unless the member is stopping, correct its --advertise-client-urls or --listen-client-urls"
+                    "repeat this in 10 seconds, because the member may be stopping or stepping aside. If the problem \
+                     persists, correct its --advertise-client-urls or --listen-client-urls"
                         .clone_into(&mut cause.advice);
                 } else if urls.is_empty()
                     && let Some(mistake) = seen.filter(|peer| !peer.may_be_down()).find_map(Peer::cause)

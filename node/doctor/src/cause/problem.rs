@@ -154,7 +154,8 @@ impl From<Problem> for Cause {
                 format!("is running, but its new cluster is waiting for {names}"),
                 format!(
                     "start {names}; if that is done, check that the members have the same --initial-cluster and can \
-                     reach each other's peer URLs"
+                     reach each other's peer URLs. With TLS, each peer certificate must also cover the address from \
+                     which its member connects"
                 ),
             ),
             Problem::NoTls => tls("does not use TLS", "use http:// and remove the certificate flags"),
