@@ -116,7 +116,7 @@ need() {
       node-etcd3) from_npm clients/node jepsen/clients/node ;;
       console-tools) from_npm console ci/console ;;
 
-      chromium | curl | debootstrap | faketime | fish | haproxy | jq | lsof | npm | openssl | pngcheck | prometheus | shellcheck | zsh) from_debian "$name" "$name" ;;
+      chromium | curl | debootstrap | faketime | fish | haproxy | jq | lsof | npm | openssl | pngcheck | prometheus | shellcheck | strace | zsh) from_debian "$name" "$name" ;;
       age) from_debian age-keygen age ;;
       cfssl) from_debian cfssl golang-cfssl ;;
       dig) from_debian dig bind9-dnsutils ;;

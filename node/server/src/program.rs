@@ -130,9 +130,9 @@ fn serve(config: &MemberConfig) -> ExitCode {
     }
     // Use at least two workers, so that the kernel can interleave a large request or a TLS handshake with heartbeats.
     let workers = std::thread::available_parallelism().map_or(2, |cores| cores.get().max(2));
-    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    let mut runtime = crate::runtime::threads::builder();
     // Let idle threads exit soon, because a thread that has read a large range keeps that memory until it exits.
-    runtime.worker_threads(workers).thread_keep_alive(Duration::from_secs(1)).enable_all();
+    runtime.worker_threads(workers).thread_keep_alive(Duration::from_secs(1));
     let runtime = match quorate_system::heap::collecting_runtime(&mut runtime) {
         Ok(runtime) => runtime,
         Err(error) => {

@@ -67,7 +67,7 @@ pub fn run(args: &[String]) -> Option<ExitCode> {
             return Some(ExitCode::FAILURE);
         }
     };
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    let runtime = crate::runtime::threads::builder().build();
     let ended = runtime.map_err(|error| StartError::new(error.to_string())).and_then(|runtime| {
         let ended = runtime.block_on((command.start)(flags));
         runtime.shutdown_background();
