@@ -39,6 +39,7 @@ impl Disks {
 pub(super) async fn monitor<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>, disks: Disks) {
     let (mut monitor, mut before) = (Monitor::default(), SpaceStatus::default());
     loop {
+        monitor.follow(server.catch_up.gate());
         let usage = server.member.published().rows.disk_usage();
         server.metrics.disk_margin.set(usage.margin_bytes.try_into().unwrap_or(i64::MAX));
         server.metrics.disk_inodes.set(usage.inodes.try_into().unwrap_or(i64::MAX));
