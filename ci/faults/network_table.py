@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from network_services import AAAA, PTR, A, HttpProxy
+from network_signals import check_table
 from network_site import (
     BLACK_HOLE,
     BRIDGE,
@@ -374,6 +375,7 @@ TABLE |= {
     for label, family in (("ipv4", IPV4), ("ipv6", IPV6))
     for suffix, security in (("", []), ("-tls", [WILDCARD_TLS]))
 }
+TABLE["signals"] = Environment([check_table], beyond_etcd="most of these states are Quorate's own")
 
 # The environments that run before each merge, slowest first.
 SHORT = [

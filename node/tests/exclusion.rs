@@ -177,7 +177,11 @@ async fn a_member_whose_state_diverges_is_excluded_and_rebuilt() {
     is_silent("Watch", Streams::watch(&nodes[2]).await);
     let login = pb::AuthenticateRequest { name: "root".into(), password: "p".into() };
     is_silent("Authenticate", AuthClient::new(nodes[2].channel().await).authenticate(login).await);
-    maintenance.status(pb::StatusRequest {}).await.unwrap();
+    let errors = maintenance.status(pb::StatusRequest {}).await.unwrap().into_inner().errors;
+    assert!(errors.iter().any(|it| it.starts_with("serves no clients, because its state")), "{errors:?}");
+    let page = |path| try_http_get(nodes[2].client_port, path).unwrap_or_default();
+    assert!(page("/livez").ends_with("ok\n") && page("/readyz/serializable_read").contains("failed"));
+    assert_eq!(page("/version"), "");
     nodes[..2].iter().for_each(Node::resume);
     is_replaced(&mut nodes, 2).await;
     assert!(nodes[2].log().contains("this member's state has diverged, so it no longer serves clients"));

@@ -34,6 +34,8 @@ use quorate_core::replica::Replica;
 use quorate_core::{Instant, LogIndex, RequestId, Term};
 
 mod gate;
+#[doc(hidden)]
+pub mod signals;
 #[cfg(test)]
 mod tests;
 

@@ -4,28 +4,24 @@
 mod browser;
 mod debug;
 mod drain;
+mod health;
 mod metrics;
 mod profile;
 
-use std::fmt::{Display, Write as _};
+use std::fmt::Display;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use axum::Router;
+use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
-use quorate_api::etcdserverpb as pb;
-use quorate_core::error::Error;
-use quorate_core::replica::io::Request::ReadIndex;
 use quorate_core::rows::Rows;
-use quorate_core::store::View;
 use quorate_etcd::peer::http::{version_while_following, version_without_etcd};
-use quorate_member::lifecycle::Phase;
-use quorate_member::service::maintenance::own_alarms;
-use quorate_member::service::{CLUSTER_VERSION, ETCD_VERSION, check_not_diverged};
+use quorate_member::service::{CLUSTER_VERSION, ETCD_VERSION};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::Semaphore;
 
@@ -33,10 +29,10 @@ pub use self::browser::BrowserAccess;
 pub use self::debug::DebugPages;
 pub(crate) use self::debug::profiles;
 pub use crate::compat::{client_routes, plain_router};
-use crate::grpc::{self, Caller, Server};
+use crate::grpc::{self, Server};
 use crate::json_gateway;
-use crate::listener::fallback::{get, plain_text};
-use crate::listener::{CommonName, PLAIN, Routes, not_found};
+use crate::listener::fallback::get;
+use crate::listener::{CommonName, Routes, not_found};
 use crate::migration::Migration;
 
 /// The version of Quorate itself.
@@ -73,7 +69,7 @@ pub fn grpc_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>) -> 
     let explain = move |request: Request| async move {
         let uri = request.uri().clone();
         match uri.path() == "/health" && it.why_out_of_service().is_some() {
-            true => health(&it, &uri).await,
+            true => health::page(&it, &uri).await,
             false => not_found(request).await,
         }
     };
@@ -87,8 +83,8 @@ pub(crate) fn without_grpc(plain: Router, access: &BrowserAccess) -> Router {
 
 /// Returns the plain HTTP routes. Serve them through [`with_grpc`] or [`without_grpc`], which check the requests of browsers.
 pub(crate) fn plain_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, options: &HttpOptions) -> Router {
-    let migration = Arc::clone(&server.migration);
-    let mut router = metrics_router(server).route("/version", get(move || version_for_clients(migration)));
+    let it = Arc::clone(server);
+    let mut router = metrics_router(server).route("/version", get(move || version_for_clients(it)));
     let it = Arc::clone(server);
     let progress = move || async move {
         let published = it.member.published();
@@ -130,21 +126,8 @@ pub fn metrics_router<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>) 
         let certificates = it.metrics.certificates.render().await;
         render(move || metrics::page(&it, &certificates, &headers)).await
     };
-    let mut router = grpc::metering::charge_replies(Router::new().route("/metrics", any(page)), &server.resources);
-    let it = Arc::clone(server);
-    router = router.route("/health", get(move |uri: Uri| async move { health(&it, &uri).await }));
-    for (page, checks) in [("livez", LIVE), ("readyz", READY)] {
-        let it = Arc::clone(server);
-        let all = move |uri: Uri| async move { run_checks(&it, page, checks, &uri).await };
-        router = router.route(&format!("/{page}"), get(all));
-        for check in checks {
-            metrics::count_checks(server, page, check.name());
-            let it = Arc::clone(server);
-            let one = move |uri: Uri| async move { run_checks(&it, page, &[*check], &uri).await };
-            router = router.route(&format!("/{page}/{}", check.name()), get(one));
-        }
-    }
-    router
+    let router = grpc::metering::charge_replies(Router::new().route("/metrics", any(page)), &server.resources);
+    health::routes(router, server)
 }
 
 /// Builds a page on a blocking thread. Pages that read `/proc` need this, because the kernel walks all open files or
@@ -178,8 +161,14 @@ pub async fn version() -> Response {
 }
 
 /// Serves `/version` on the client port. It has etcd's versions while the member follows etcd.
-async fn version_for_clients(migration: Arc<Migration>) -> Response {
-    match migration.versions_for_clients() {
+async fn version_for_clients<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>) -> Response {
+    let follows_etcd = server.migration.follows_etcd();
+    if let Err(error) = server.wait_for_admission(|gate| gate.admit_version(follows_etcd)).await {
+        // The failure of the body closes the connection, or resets the stream of HTTP/2.
+        let failure = tokio_stream::once(Err::<String, _>(std::io::Error::other(error.to_string())));
+        return (StatusCode::SERVICE_UNAVAILABLE, Body::from_stream(failure)).into_response();
+    }
+    match server.migration.versions_for_clients() {
         Some((server, cluster)) => version_page(server, cluster),
         None => version().await,
     }
@@ -202,168 +191,6 @@ fn version_page(server: impl Display, cluster: impl Display) -> Response {
 
 fn json(body: String) -> Response {
     ([(header::CONTENT_TYPE, "application/json")], body).into_response()
-}
-
-/// Why a health check failed.
-#[derive(Debug, thiserror::Error)]
-enum Unhealthy {
-    #[error("{0}")]
-    AwaitingMembers(String),
-    #[error("the member is out of service: {0}")]
-    OutOfService(String),
-    #[error("the member is starting")]
-    Starting,
-    #[error("the member is stopping")]
-    Stopping,
-    #[error("{}", .0.message)]
-    Read(quorate_member::status::Status),
-    #[error("alarm activated: CORRUPT")]
-    Corrupt,
-    #[error("not supported for learner")]
-    Learner,
-}
-
-impl<S: Rows + Send + Sync + 'static> Server<S> {
-    /// Returns the obstacles that keep this member from serving, if there are any.
-    pub(crate) fn why_out_of_service(&self) -> Option<String> {
-        let errors = self.obstacles.borrow().errors().reduce(|all, next| format!("{all}; {next}"));
-        errors.filter(|_| !self.catch_up.gate().is_healthy())
-    }
-
-    /// Reads one key as a health check. Unless `serializable` is set, this requires a quorum.
-    async fn test_read(&self, serializable: bool) -> Result<(), Unhealthy> {
-        if !serializable {
-            if let Some(reason) = self.awaited_members() {
-                return Err(Unhealthy::AwaitingMembers(reason));
-            }
-            if let Some(reason) = self.why_out_of_service() {
-                return Err(Unhealthy::OutOfService(reason));
-            }
-            match self.catch_up.gate().phase() {
-                Phase::Starting => return Err(Unhealthy::Starting),
-                Phase::Serving => {}
-                _ => return Err(Unhealthy::Stopping),
-            }
-            // Request the read index separately, because a learner is healthy although it rejects linearizable reads.
-            // (etcd)
-            self.request(ReadIndex).await.map_err(Unhealthy::Read)?;
-        }
-        // Liveness probes must not restart a member that has found a difference from etcd, or has stopped following it.
-        // After a restart it would serve again until it finds the same problem.
-        if serializable && self.migration.follows_etcd() && self.member.status().is_diverged {
-            return Ok(());
-        }
-        // The anonymous read would be denied, and a denial needs a read index. Liveness must not depend on a quorum.
-        // Nor may it wait while a large snapshot is loaded.
-        let skips_read = |view: &View| view.auth().is_enabled() || view.is_unloaded();
-        if skips_read(&self.member.published().view) {
-            return check_not_diverged(&self.member.status()).map_err(|error| Unhealthy::Read(error.into()));
-        }
-        // Counting needs only the index, so a slow disk does not fail the check even if the key exists.
-        let range =
-            pb::RangeRequest { key: "health".into(), count_only: true, serializable: true, ..Default::default() };
-        match self.call(&Caller::default(), range).await {
-            Ok(_) => Ok(()),
-            // The read failed only because authentication has just been enabled, so the member is healthy. (etcd)
-            Err(status) if status == Error::UserEmpty.into() => Ok(()),
-            Err(status) => Err(Unhealthy::Read(status)),
-        }
-    }
-}
-
-async fn health<S: Rows + Send + Sync + 'static>(server: &Server<S>, uri: &Uri) -> Response {
-    let serializable = query(uri).any(|(name, value)| name == "serializable" && value == "true");
-    let excluded: Vec<&str> = query(uri).filter(|(name, _)| *name == "exclude").map(|(_, value)| value).collect();
-    let alarm = {
-        let snapshot = server.snapshot();
-        let refusal = server.obstacles.borrow().refuses_puts.then_some(pb::AlarmType::Nospace);
-        own_alarms(&snapshot.state()).chain(refusal).map(|alarm| alarm.as_str_name()).find(|it| !excluded.contains(it))
-    };
-    let reason = if let Some(alarm) = alarm {
-        Some(format!("ALARM {alarm}"))
-    } else if !serializable && server.member.status().raft.leader.is_none() {
-        let why = server.awaited_members().or_else(|| server.why_out_of_service());
-        Some(why.map_or("RAFT NO LEADER".into(), |why| format!("RAFT NO LEADER: {why}")))
-    } else {
-        server.test_read(serializable).await.err().map(|error| format!("RANGE ERROR:{error}"))
-    };
-    let content_type = [(header::CONTENT_TYPE, PLAIN)];
-    match reason {
-        None => {
-            server.metrics.health_success.inc();
-            (content_type, r#"{"health":"true","reason":""}"#).into_response()
-        }
-        Some(reason) => {
-            server.metrics.health_failures.inc();
-            let body = format!("{{\"health\":\"false\",\"reason\":{}}}\n", serde_json::Value::from(reason));
-            (StatusCode::SERVICE_UNAVAILABLE, content_type, body).into_response()
-        }
-    }
-}
-
-/// A check of /livez or /readyz.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Check {
-    DataCorruption,
-    SerializableRead,
-    LinearizableRead,
-    NonLearner,
-}
-
-const LIVE: &[Check] = &[Check::SerializableRead];
-const READY: &[Check] = &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
-
-impl Check {
-    fn name(self) -> &'static str {
-        match self {
-            Self::DataCorruption => "data_corruption",
-            Self::SerializableRead => "serializable_read",
-            Self::LinearizableRead => "linearizable_read",
-            Self::NonLearner => "non_learner",
-        }
-    }
-
-    async fn run<S: Rows + Send + Sync + 'static>(self, server: &Server<S>) -> Result<(), Unhealthy> {
-        match self {
-            Self::DataCorruption => {
-                let snapshot = server.snapshot();
-                let corrupt = own_alarms(&snapshot.state()).any(|it| it == pb::AlarmType::Corrupt);
-                if corrupt { Err(Unhealthy::Corrupt) } else { Ok(()) }
-            }
-            Self::SerializableRead => server.test_read(true).await,
-            Self::LinearizableRead => server.test_read(false).await,
-            Self::NonLearner if server.snapshot().state().is_learner() => Err(Unhealthy::Learner),
-            Self::NonLearner => Ok(()),
-        }
-    }
-}
-
-async fn run_checks<S: Rows + Send + Sync + 'static>(
-    server: &Server<S>,
-    page: &str,
-    checks: &[Check],
-    uri: &Uri,
-) -> Response {
-    let excluded: Vec<&str> = query(uri).filter(|(name, _)| *name == "exclude").map(|(_, value)| value).collect();
-    let verbose = query(uri).any(|(name, _)| name == "verbose");
-    let (mut lines, mut failed) = (String::new(), false);
-    for check in checks.iter().filter(|check| !excluded.contains(&check.name())) {
-        let name = check.name();
-        let result = check.run(server).await;
-        metrics::note_check(server, page, name, result.is_ok());
-        let _ = match result {
-            Ok(()) => writeln!(lines, "[+]{name} ok"),
-            Err(error) => {
-                failed = true;
-                writeln!(lines, "[-]{name} failed: {error}")
-            }
-        };
-    }
-    match (failed, verbose) {
-        (true, _) => plain_text(StatusCode::SERVICE_UNAVAILABLE, lines),
-        (false, true) => plain_text(StatusCode::OK, format!("{lines}ok\n")),
-        (false, false) => plain_text(StatusCode::OK, "ok\n"),
-    }
 }
 
 /// The pairs of a query string. No value that is used here needs percent-decoding.

@@ -53,6 +53,7 @@ mod driver_worker;
 mod following;
 mod log_worker;
 mod queue;
+pub(crate) mod threads;
 mod worker;
 mod worker_thread;
 
@@ -436,6 +437,11 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
     /// Calls `read` with the Raft state, between two turns of the driver.
     pub fn with_raft<R>(&self, read: impl FnOnce(&raft::Raft) -> R) -> R {
         self.shared.driver.with(|worker| read(worker.driver.replica().raft()))
+    }
+
+    /// Returns whether `alarm` belongs to a rebuild that only makes room.
+    pub(crate) fn is_exclusion_for_room(&self, alarm: quorate_core::request::Alarm) -> bool {
+        self.shared.driver.with(|worker| worker.driver.replica().is_exclusion_for_room(alarm))
     }
 
     /// Returns whether the driver is meeting its deadlines. Waits for the current turn, so it blocks forever if that is

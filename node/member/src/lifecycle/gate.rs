@@ -86,6 +86,13 @@ impl Gate {
         self.phase == Phase::Serving && !self.is_diverged && !self.is_removed
     }
 
+    /// Whether the member was told to stop.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_stopping(self) -> bool {
+        self.is_stopping
+    }
+
     /// Whether the member withholds the HTTP/2 handshake from gRPC clients. They send calls only to endpoints that have
     /// completed it.
     #[must_use]

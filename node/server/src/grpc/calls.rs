@@ -17,6 +17,7 @@ use quorate_member::lifecycle::admission_timeout;
 use quorate_member::rpc::Rpc;
 use quorate_member::service::call::MethodCall;
 use quorate_member::service::io::{Event, Step};
+use quorate_member::service::maintenance::apply_signals;
 use quorate_member::service::subject::Subject;
 use quorate_member::service::{Method, ServerState, write_reply_too_large};
 use quorate_member::status::{Code, Status};
@@ -317,11 +318,13 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                 }
                 call.try_reply(&state, &|| self.author(caller, &snapshot), allowance)
             })?;
-        if let Progress::Built(built) = &mut progress
-            && let Some(status) = (&mut *built.reply as &mut dyn Any).downcast_mut()
-        {
-            self.migration.present_versions(status);
-            status.errors.extend(self.obstacles.borrow().errors());
+        if let Progress::Built(built) = &mut progress {
+            let reply = &mut *built.reply as &mut dyn Any;
+            apply_signals(reply, state.view, || self.signals(state.view));
+            if let Some(status) = reply.downcast_mut() {
+                self.migration.present_versions(status);
+                status.errors.extend(self.obstacles.borrow().errors());
+            }
         }
         let is_cheap = |bytes| format.is_none_or(|format| format.cost(bytes).is_none());
         match progress {

@@ -1,7 +1,10 @@
-//! Makes calls and streams wait for the member's [`Gate`], which decides when they are served.
+//! Makes calls and streams wait for the member's [`Gate`], which decides when they are served, and collects the facts for
+//! its [`Signals`].
 
 use quorate_core::error::Error;
 use quorate_core::rows::Rows;
+use quorate_core::store::View;
+use quorate_member::lifecycle::signals::{Condition, Signals};
 use quorate_member::lifecycle::{self, Admission, Gate, StreamKind};
 use tokio::sync::watch::Receiver;
 
@@ -35,7 +38,25 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
     /// # Errors
     /// The gate's refusal, or [`Error::Unhealthy`] if the call has waited too long. Clients retry elsewhere after that.
     pub(crate) async fn pass_gate(&self, wants_leader: bool) -> Result<(), Error> {
-        let decide = move |gate: Gate| match gate.admit(wants_leader) {
+        self.wait_for_admission(move |gate| gate.admit(wants_leader)).await
+    }
+
+    /// Returns what this member shows to probes and tools while it has the state `view`.
+    pub(crate) fn signals(&self, view: &View) -> Signals {
+        let refuses_puts = self.obstacles.borrow().refuses_puts;
+        Signals::of(Condition {
+            member: self.settings.responder.member,
+            gate: self.catch_up.gate(),
+            follows_etcd: self.migration.follows_etcd(),
+            refuses_puts,
+            alarms: view.alarms().collect(),
+            is_for_room: &|alarm| self.member.is_exclusion_for_room(alarm),
+        })
+    }
+
+    /// Waits as [`Self::pass_gate`] does, but lets `admit` decide.
+    pub(crate) async fn wait_for_admission(&self, admit: impl Fn(Gate) -> Admission) -> Result<(), Error> {
+        let decide = move |gate: Gate| match admit(gate) {
             Admission::Serve => Some(Ok(())),
             Admission::Refuse(error) => Some(Err(error)),
             Admission::Wait => None,

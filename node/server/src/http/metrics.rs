@@ -8,7 +8,6 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use quorate_core::raft::Role;
 use quorate_core::rows::Rows;
-use quorate_member::service::maintenance::alarms;
 
 use crate::grpc::Server;
 use crate::telemetry::metrics::Metrics;
@@ -62,7 +61,7 @@ fn refresh<S: Rows + Send + Sync + 'static>(server: &Server<S>) {
     metrics.watchers.set(signed(watchers.watchers as u64));
     metrics.slow_watchers.set(signed(watchers.lagging as u64));
     metrics.alarms.reset();
-    for alarm in alarms(state.view.alarms()) {
+    for alarm in server.signals(state.view).listed_alarms {
         let server = format!("{:x}", alarm.member_id);
         metrics.alarms.with_label_values(&[server.as_str(), alarm.alarm().as_str_name()]).set(1);
     }

@@ -2,13 +2,14 @@
 
 use quorate_core::entry::RecoveryState;
 use quorate_core::replica::space::{Measurement, Room};
+use quorate_member::lifecycle::signals::{Condition, Signals};
 
 use super::bench::{Bench, PROGRESS_TIME_MAX};
 use crate::devices::time::SECOND;
 use crate::devices::volume::MIB;
 use crate::env::machine::CrashKind;
 use crate::env::member::Process;
-use crate::oracles::Verdict;
+use crate::oracles::{Oracle, Verdict};
 use crate::plan::workload::caller::one_of;
 
 fn measurement(room: Room, store_bytes: u64) -> Measurement {
@@ -22,7 +23,20 @@ fn measurement(room: Room, store_bytes: u64) -> Measurement {
     }
 }
 
-/// A full member has missed the deletes that shrank the store. It must return although some member loses power meanwhile.
+fn shows_alarm(process: &Process) -> bool {
+    let signals = Signals::of(Condition {
+        member: process.identity().member,
+        gate: process.gate(),
+        follows_etcd: false,
+        refuses_puts: false,
+        alarms: process.published().view.alarms().collect(),
+        is_for_room: &|alarm| process.replica().is_exclusion_for_room(alarm),
+    });
+    signals.absence.is_none() && !signals.listed_alarms.is_empty()
+}
+
+/// A full member has missed the deletes that shrank the store. It must return although some member loses power meanwhile,
+/// and no member may look corrupt.
 pub(super) fn rebuilt(bench: &mut Bench) -> Verdict {
     let members = bench.healthy.clone();
     let small = bench.served_member();
@@ -51,6 +65,12 @@ pub(super) fn rebuilt(bench: &mut Bench) -> Verdict {
                     if is_full { measurement(Room::Full, 400 * MIB) } else { measurement(Room::Enough, 100 * MIB) };
                 process.report_disk(disk);
             });
+        }
+        for member in &members {
+            if env.machines[*member].process.as_ref().is_some_and(shows_alarm) {
+                let text = format!("member {member} serves, but shows an alarm for a rebuild that only makes room");
+                return Err(Oracle::Liveness.suspicion(text));
+            }
         }
         let are_well = members.iter().all(|member| env.machines[*member].process.as_ref().is_some_and(is_well));
         Ok((are_well && power_cut.is_none()).then_some(()))
