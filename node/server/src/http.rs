@@ -132,7 +132,7 @@ pub fn metrics_router<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>) 
 
 /// Builds a page on a blocking thread. Pages that read `/proc` need this, because the kernel walks all open files or
 /// mappings, and may wait for a lock that another thread holds during a page fault.
-async fn render(page: impl FnOnce() -> Response + Send + 'static) -> Response {
+pub(crate) async fn render(page: impl FnOnce() -> Response + Send + 'static) -> Response {
     /// One thread builds all pages, because each thread that has built the metrics keeps 2 to 3 MB of freed memory.
     static POOL: LazyLock<Runtime> =
         LazyLock::new(|| Builder::new_current_thread().max_blocking_threads(1).build().expect("it has no I/O driver"));

@@ -60,16 +60,25 @@ impl MemoryUse {
         self.lease_owners.lock().expect("no holder panics")
     }
 
-    /// Returns the memory of the process if it allocates `more_bytes`. Freed memory is no reason to close connections, so it
-    /// is returned to the system first if it could matter.
-    fn needed_bytes(&self, more_bytes: u64) -> u64 {
-        let measure = || self.meter.anonymous_bytes().unwrap_or(0) + UNMEASURED_BYTES + more_bytes;
-        let bytes = measure();
-        if !self.limits().is_tight(bytes) || !self.holdings.are_large() {
-            return bytes;
+    /// Returns the memory of the process. It reads `/proc`, so it may block the thread.
+    fn process_bytes(&self) -> u64 {
+        self.meter.anonymous_bytes().unwrap_or(0) + UNMEASURED_BYTES
+    }
+
+    /// Returns freed memory to the system if it could matter at `bytes`, because it is no reason to close connections. Returns
+    /// whether the process must be measured again.
+    fn collect_if_tight(&self, bytes: u64) -> bool {
+        let matters = self.limits().is_tight(bytes) && self.holdings.are_large();
+        if matters {
+            heap::collect_all();
         }
-        heap::collect_all();
-        measure()
+        matters
+    }
+
+    /// Returns the memory of the process if it allocates `more_bytes`. This may block the thread.
+    fn needed_bytes(&self, more_bytes: u64) -> u64 {
+        let bytes = self.process_bytes() + more_bytes;
+        if self.collect_if_tight(bytes) { self.process_bytes() + more_bytes } else { bytes }
     }
 
     /// Returns the clients that hold the most.
@@ -96,7 +105,11 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
     pub(crate) async fn monitor_memory(self: Arc<Self>) {
         let (memory, mut swept, mut reported) = (&self.memory, Instant::now(), None);
         loop {
-            let process_bytes = memory.needed_bytes(0);
+            // The collection stays on a network thread, because the allocator releases only the caller's pages.
+            let mut process_bytes = self.measure_process().await;
+            if memory.collect_if_tight(process_bytes) {
+                process_bytes = self.measure_process().await;
+            }
             memory.holdings.measured(self.member.now(), process_bytes);
             let index = memory.limits().index_usage(&self.member.published().view);
             if reported.replace(index) != Some(index) {
@@ -118,6 +131,12 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             let is_tight = memory.holdings.are_large() || index.bytes > index.limit_bytes / 2;
             tokio::time::sleep(if is_tight || is_allocator_slow { SHORT_INTERVAL } else { CHECK_INTERVAL }).await;
         }
+    }
+
+    async fn measure_process(self: &Arc<Self>) -> u64 {
+        let server = Arc::clone(self);
+        // The task is canceled only when the runtime shuts down.
+        tokio::task::spawn_blocking(move || server.memory.process_bytes()).await.unwrap_or(UNMEASURED_BYTES)
     }
 
     /// Frees memory for a reply of `bytes` if clients hold it, because such a reply can be built between two measurements.

@@ -95,10 +95,13 @@ fn answer(health: Result<(), Unhealthy>) -> Response {
 }
 
 async fn proxy_metrics(State(proxy): State<Arc<Proxy>>) -> Response {
-    let cached_replies = proxy.cache().replies();
-    let text = proxy.metrics.render(proxy.watches.savings(), cached_replies, &proxy.resources.budget)
-        + &proxy.certificates.render().await;
-    ([(header::CONTENT_TYPE, metrics::Metrics::CONTENT_TYPE)], text).into_response()
+    let certificates = proxy.certificates.render().await;
+    let page = move || {
+        let cached_replies = proxy.cache().replies();
+        let text = proxy.metrics.render(proxy.watches.savings(), cached_replies, &proxy.resources.budget);
+        ([(header::CONTENT_TYPE, metrics::Metrics::CONTENT_TYPE)], text + &certificates).into_response()
+    };
+    crate::http::render(page).await
 }
 
 /// The metrics of one of the members.
