@@ -23,9 +23,8 @@ pub(super) fn routes<S: Rows + Send + Sync + 'static>(router: Router, server: &A
 
 struct Checks<S>(Arc<Server<S>>);
 
-fn status<S: Rows + Send + Sync + 'static>(server: &Server<S>, gate: Gate) -> ServingStatus {
-    let absence = server.signals_at(gate, Vec::new()).absence;
-    if absence.is_none() { ServingStatus::Serving } else { ServingStatus::NotServing }
+fn status(gate: Gate) -> ServingStatus {
+    if gate.is_healthy() { ServingStatus::Serving } else { ServingStatus::NotServing }
 }
 
 fn answer(status: ServingStatus) -> HealthCheckResponse {
@@ -36,13 +35,13 @@ fn answer(status: ServingStatus) -> HealthCheckResponse {
 impl<S: Rows + Send + Sync + 'static> Health for Checks<S> {
     async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
         match request.get_ref().service.as_str() {
-            "" => Ok(Response::new(answer(status(&self.0, self.0.catch_up.gate())))),
+            "" => Ok(Response::new(answer(status(self.0.catch_up.gate())))),
             _ => Err(Status::not_found("unknown service")),
         }
     }
 
     async fn list(&self, _: Request<HealthListRequest>) -> Result<Response<HealthListResponse>, Status> {
-        let statuses = [(String::new(), answer(status(&self.0, self.0.catch_up.gate())))].into();
+        let statuses = [(String::new(), answer(status(self.0.catch_up.gate())))].into();
         Ok(Response::new(HealthListResponse { statuses }))
     }
 
@@ -50,19 +49,17 @@ impl<S: Rows + Send + Sync + 'static> Health for Checks<S> {
 
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let is_known = request.get_ref().service.is_empty();
-        let status =
-            move |server: &Server<S>, gate| if is_known { status(server, gate) } else { ServingStatus::ServiceUnknown };
+        let status = move |gate| if is_known { status(gate) } else { ServingStatus::ServiceUnknown };
         let wanted = wants_leader(request.metadata().as_ref());
         Ok(Arc::clone(&self.0).run_stream(wanted, 2, |server, sender| {
-            let mut sent = status(&server, server.catch_up.gate());
+            let mut sent = status(server.catch_up.gate());
             sender.try_send(Ok(answer(sent))).expect("nothing was sent yet, and the receiver is still here");
             async move {
                 loop {
                     // A change that ends the stream is reported only as its end, whichever of the two is polled first.
-                    let server = &*server;
                     let changed = server.catch_up.decided(move |gate| {
                         let is_open = gate.interruption(StreamKind::Endless, wanted).is_none();
-                        Some(status(server, gate)).filter(|new| is_open && *new != sent)
+                        Some(status(gate)).filter(|new| is_open && *new != sent)
                     });
                     tokio::select! {
                         Some(new) = changed => sent = new,
