@@ -60,20 +60,20 @@ async fn save_file(context: &Context) -> Result<()> {
     let is_stream = is_stream(path.as_ref());
     let saving = async {
         if has_choice {
-            client = one_member::choose(&client).await;
+            client = one_member::choose(&client).await?;
             report!("Saving the snapshot of {}.", client.config().endpoints[0]);
         }
-        match is_stream {
+        let saved = match is_stream {
             true => save_to_stream(&client, path.as_ref()).await,
             false => save_to_file(&client, part_of(path.as_ref()), path.as_ref(), None).await,
-        }
+        };
+        saved.map_err(|error| Failure::interrupted(error.to_string()))
     };
     let saved = tokio::select! {
         saved = tokio::time::timeout(limit, saving) => saved,
         signal = interrupted => return Err(end_by(signal)),
     };
-    let saved = saved.map_err(|_| Failure::interrupted("context deadline exceeded"))?;
-    let version = saved.map_err(|error| Failure::interrupted(error.to_string()))?;
+    let version = saved.map_err(|_| Failure::interrupted("context deadline exceeded"))??;
     warn_unless_current(&client).await;
     let mut text = format!("Snapshot saved at {path}\n");
     if !version.is_empty() {

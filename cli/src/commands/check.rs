@@ -143,7 +143,7 @@ async fn measured_endpoint(context: &Context, client: &Client) -> Result<String>
         return Ok(endpoints[0].clone());
     }
     let chosen = tokio::time::timeout(command_timeout.unwrap_or(Duration::MAX), one_member::choose(client)).await;
-    let endpoint = chosen.map_err(|_| Failure::error("context deadline exceeded"))?.config().endpoints[0].clone();
+    let endpoint = chosen.map_err(|_| Failure::error("context deadline exceeded"))??.config().endpoints[0].clone();
     report!("Measuring the memory of {endpoint}.");
     Ok(endpoint)
 }

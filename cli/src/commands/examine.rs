@@ -144,11 +144,15 @@ pub(super) async fn examine_all(client: &Arc<Client>) -> (Examined, Records) {
 /// Returns the examined cluster. Fails unless there is exactly one.
 pub(super) fn only_cluster(Examined { mut clusters, unreachable, .. }: Examined) -> Result<Cluster> {
     if clusters.len() > 1 {
-        let text = format!("the endpoints belong to {} clusters: pass only those of one cluster", clusters.len());
-        return Err(Failure::error(text));
+        return Err(several_clusters(clusters.len()));
     }
     let causes = unreachable.iter().map(|(endpoint, cause)| format!("{endpoint} {cause}"));
     clusters.pop().ok_or_else(|| Failure::error(causes.collect::<Vec<_>>().join("; ")))
+}
+
+/// The failure of a command that needs one cluster, but has found this many.
+pub(super) fn several_clusters(count: usize) -> Failure {
+    Failure::error(format!("the endpoints belong to {count} clusters: pass only those of one cluster"))
 }
 
 /// Returns whether an unusable endpoint may be a Quorate member that still serves its report.

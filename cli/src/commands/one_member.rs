@@ -1,16 +1,19 @@
 //! Chooses one of several endpoints, for the commands that work on a single member.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use quorate_api::etcdserverpb::{RangeRequest, ResponseHeader, StatusRequest, StatusResponse};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use crate::cause::tell_why_waiting;
 use crate::client::Client;
+use crate::commands::examine::several_clusters;
 use crate::doctor::own_errors;
+use crate::escape::report;
 use crate::{progress, web};
 
 /// How long a member may take to confirm that it is current.
@@ -50,29 +53,33 @@ impl Fitness {
 }
 
 /// Returns a client for the most suitable endpoint of `client`. It needs no quorum, but waits until one member responds.
-pub(super) async fn choose(client: &Client) -> Client {
+///
+/// # Errors
+/// The endpoints belong to several clusters. A member that has lost its disk may have formed an empty one.
+pub(super) async fn choose(client: &Client) -> crate::failure::Result<Client> {
     let rate = |one: Client| async move {
-        let Ok(status) = one.status(StatusRequest {}).await else { return (Fitness::Refusing, one) };
-        (Fitness::of(&status, current_header(&one, CONFIRMATION_TIMEOUT).await.is_ok()), one)
+        let Ok(status) = one.status(StatusRequest {}).await else { return (Fitness::Refusing, None, one) };
+        let fitness = Fitness::of(&status, current_header(&one, CONFIRMATION_TIMEOUT).await.is_ok());
+        (fitness, status.header.map(|header| header.cluster_id), one)
     };
-    let mut ratings =
+    let mut pending =
         FuturesUnordered::from_iter(client.config().endpoints.iter().map(|it| rate(client.at(it).silent())));
-    let mut best = tokio::select! {
-        first = ratings.next() => first.expect("a client has an endpoint"),
+    let mut ratings = tokio::select! {
+        first = pending.next() => Vec::from_iter(first),
         never = tell_why_waiting(client.config(), progress::note) => match never {},
     };
-    let improve = async {
-        while best.0 != Fitness::Healthy
-            && let Some(other) = ratings.next().await
-        {
-            if other.0 > best.0 {
-                best = other;
-            }
-        }
-    };
     // A member that is down never gets a rating.
-    let _ = timeout(GRACE, improve).await;
-    best.1
+    ratings.extend(pending.take_until(sleep(GRACE)).collect::<Vec<_>>().await);
+    let clusters = BTreeSet::from_iter(ratings.iter().filter_map(|(_, cluster, _)| *cluster)).len();
+    if clusters > 1 {
+        return Err(several_clusters(clusters));
+    }
+    let (fitness, _, best) =
+        ratings.into_iter().max_by_key(|(fitness, ..)| *fitness).expect("a client has an endpoint");
+    if fitness == Fitness::Damaged {
+        report!("Warning: a CORRUPT alarm names the chosen member, but no other member has responded.");
+    }
+    Ok(best)
 }
 
 /// Makes a linearizable read at the only endpoint of `client`. Afterwards, the member has applied every write that was

@@ -88,7 +88,7 @@ async fn a_restore_reports_its_success_only_on_a_terminal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_with_several_endpoints_prefers_a_current_member_but_needs_no_quorum() {
+async fn a_backup_with_several_endpoints_needs_no_quorum_but_one_cluster() {
     let (folder, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let directory = folder.path();
     let [m1, m2, m3] = [start(directory, 1).await, start(directory, 2).await, start(directory, 3).await];
@@ -107,10 +107,11 @@ async fn a_backup_with_several_endpoints_prefers_a_current_member_but_needs_no_q
     assert!(code == Some(0) && error.starts_with(&choice), "{error}");
     assert_eq!(run(&all, &["get", "k", "--snapshot", file.to_str().unwrap()]).1, "k\nv\n");
 
-    // This server stands for a member on the other side of a partition.
-    let current = Server::start(other.path()).await;
-    let (code, _, error) = run(&format!("{all},{}", current.endpoint), &words);
-    assert_eq!((code, error), (Some(0), format!("Saving the snapshot of {}.\n", current.endpoint)));
+    // A member that has lost its disk may form an empty cluster, which looks healthier than the real one.
+    let empty = Server::start(other.path()).await;
+    let (code, _, error) = run(&format!("{all},{}", empty.endpoint), &words);
+    assert!(code != Some(0) && error.contains("the endpoints belong to 2 clusters"), "{error}");
+    assert_eq!(run(&all, &["get", "k", "--snapshot", file.to_str().unwrap()]).1, "k\nv\n");
     m3.stop(Duration::ZERO).await;
 }
 
