@@ -14,7 +14,7 @@ use crate::commands::definition::Argument;
 use crate::commands::{Command, Context, Program};
 use crate::contexts::file;
 use crate::contexts::selection::{applicable, endpoint_variable};
-use crate::doctor::{disk_shortage, memory_shortage};
+use crate::doctor::{disk_shortage, free_space, memory_shortage};
 use crate::flags::{Args, Flag, Word};
 use crate::global;
 use crate::terminal::{self, is_read_on};
@@ -174,9 +174,11 @@ pub(super) async fn of_failure(context: &Context, error: &str) -> Option<String>
         if let Some(cause) = status.errors.iter().find_map(|error| crate::cause::Cause::of_cluster_error(error)) {
             return Some(format!("The cluster {}. Run \"{name} doctor\" to check the members.", cause.problem));
         }
+        let revision = status.header.map(|header| header.revision);
         return Some(format!(
-            "The storage quota is exhausted. Find the largest keys with \"{name} usage\", and delete those that you do \
-             not need. Then run \"{name} reclaim\", which discards all history."
+            "The storage quota is exhausted. To free space, run these commands in order: {}. \"{name} reclaim\" \
+             performs the steps after del. To see which keys use the space, run \"{name} usage\".",
+            free_space(revision)
         ));
     }
     if error.contains("required revision is a future revision") {

@@ -43,7 +43,8 @@ pub(super) async fn reclaim(context: &Context) -> Result<()> {
     let is_dry = context.args.bool("dry-run");
     let history = plan.history_bytes.map_or("all".to_owned(), |bytes| format!("{} of", format_size(bytes)));
     let verb = if is_dry { "Would discard" } else { "Discarding" };
-    say(&format!("{verb} {history} history before revision {}.", plan.revision))?;
+    say(&format!("{verb} {history} history before revision {}, and any that is added meanwhile.", plan.revision))?;
+    plan.missing.iter().for_each(|text| report!("Warning: {text}. The command needs all voters in order to finish."));
     if is_dry {
         return plan.etcd_members.iter().try_for_each(|name| say(&format!("Would defragment {name}.")));
     }

@@ -32,19 +32,28 @@ async fn a_full_cluster_accepts_puts_on_every_member_afterwards() {
     check(&all, "put /shop/1 paid", 0);
     fill(&all, |_| "/jobs/state".to_owned());
 
-    assert_eq!(check(&all, "reclaim --dry-run", 0), "Would discard 801 kB of history before revision 11.\n");
+    assert_eq!(
+        check(&all, "reclaim --dry-run", 0),
+        "Would discard 801 kB of history before revision 11, and any that is added meanwhile.\n"
+    );
     assert!(check(&all, "alarm list", 0).contains("NOSPACE"));
     check(&all, "get /jobs/state --rev=3", 0);
 
     let output = check(&all, "reclaim", 0);
-    assert!(output.starts_with("Discarding 801 kB of history before revision 11.\n"), "{output}");
+    assert!(
+        output.starts_with("Discarding 801 kB of history before revision 11, and any that is added meanwhile.\n"),
+        "{output}"
+    );
     assert!(output.contains("Every member accepts large puts. The store uses 100 kB.\n"), "{output}");
     assert!(!output.contains("Defragmenting"), "{output}");
     for one in &endpoints {
         check(one, &format!("put /jobs/state {}", "v".repeat(100_000)), 0);
     }
+    check(&all, "put __quoratectl/reclaim mine", 0);
+    assert!(check(&all, "reclaim", 1).contains("has another program's value"));
+    assert_eq!(check(&all, "get __quoratectl/reclaim --print-value-only", 0), "mine\n");
     // An interrupted command may have left its key behind.
-    check(&all, "put __quoratectl/reclaim left", 0);
+    assert_eq!(run(&all, &["put", "__quoratectl/reclaim", "written by quoratectl reclaim"]).0, Some(0));
     check(&endpoints[0], "reclaim", 0);
     assert_eq!(check(&all, "get --from-key / --keys-only", 0), "/jobs/state\n\n/shop/1\n\n");
     assert_eq!(check(&all, "lease list", 0), "found 0 leases\n");
@@ -52,6 +61,7 @@ async fn a_full_cluster_accepts_puts_on_every_member_afterwards() {
     let mut members = members.into_iter();
     members.next().unwrap().stop(Duration::ZERO).await;
     let output = check(&all, "reclaim --timeout=5s", 1);
+    assert!(output.contains("Warning: m1 "), "{output}");
     assert!(output.contains("Waiting: m1 ") && output.contains("Error: m1 "), "{output}");
     join_all(members.map(|member| member.stop(Duration::ZERO))).await;
 }

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_api::etcdserverpb::alarm_request::AlarmAction;
+use quorate_api::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quorate_api::etcdserverpb::{
-    AlarmRequest, AlarmType, CompactionRequest, DefragmentRequest, DeleteRangeRequest, LeaseGrantRequest,
-    StatusRequest, TxnRequest,
+    AlarmRequest, AlarmType, CompactionRequest, Compare, DefragmentRequest, LeaseGrantRequest, StatusRequest,
+    TxnRequest,
 };
 use quorate_api::mvccpb::KeyValue;
 use quorate_member::service::usage::SUMMARY;
@@ -20,10 +21,13 @@ use crate::commands::examine::{examine_all, only_cluster};
 use crate::commands::guarded::{guarded, is_too_large};
 use crate::commands::one_member::current_header;
 use crate::doctor::{Answer, Cluster, Member};
+use crate::failure::Failure;
 use crate::progress::Progress;
 
 /// The only key that the command writes and deletes.
 const KEY: Bytes = Bytes::from_static(b"__quoratectl/reclaim");
+/// The value of [`KEY`]. The command deletes no other value.
+const VALUE: Bytes = Bytes::from_static(b"written by quoratectl reclaim");
 /// An upper bound for the quota that a put of [`KEY`] needs in addition to its value.
 const PUT_OVERHEAD_BYTES: u64 = 512;
 /// The size of a large put. A cluster without room still accepts puts of about 4 KiB.
@@ -40,6 +44,8 @@ pub(super) struct Plan {
     pub(super) history_bytes: Option<u64>,
     /// The names of the members to defragment, in order.
     pub(super) etcd_members: Vec<String>,
+    /// Why voters do not serve. The command succeeds only once they do.
+    pub(super) missing: Vec<String>,
 }
 
 pub(super) struct Steps {
@@ -64,7 +70,8 @@ impl Steps {
             Err(status) => return Err(Obstacle::of_call(member, "report its usage", &status)),
         };
         let etcd_members = etcd_members(&cluster).map(|(member, _)| member.label()).collect();
-        Ok(Plan { revision, history_bytes, etcd_members })
+        let missing = missing_voters(&cluster).map(|obstacle| obstacle.text).collect();
+        Ok(Plan { revision, history_bytes, etcd_members, missing })
     }
 
     pub(super) async fn compact(&self, revision: i64) -> Attempted<()> {
@@ -75,7 +82,13 @@ impl Steps {
 
     /// Defragments the members that run etcd and are `wanted`, one at a time. Quorate frees its space by itself.
     pub(super) async fn defragment(&self, compacted: i64, wanted: fn(&Answer) -> bool) -> Attempted<()> {
-        let cluster = super::repeat(self.long_timeout, || self.examine()).await?;
+        let examine = || async {
+            let cluster = self.examine().await?;
+            // etcd blocks during a defragmentation, so the quorum would stall without the missing voter.
+            let missing = missing_voters(&cluster).next().filter(|_| etcd_members(&cluster).any(|(_, it)| wanted(it)));
+            missing.map_or(Ok(cluster), Err)
+        };
+        let cluster = super::repeat(self.long_timeout, examine).await?;
         for (member, answer) in Vec::from_iter(etcd_members(&cluster)) {
             if wanted(answer) {
                 // A physical compaction waits only for the member that receives the call, even if the call is a repetition.
@@ -98,11 +111,14 @@ impl Steps {
         let write = async {
             disarm(&client).await?;
             // A cluster without room accepts a put for longer if it has a comparison.
-            client.txn(put_if(0, 0)).await?;
-            client.delete_range(DeleteRangeRequest { key: KEY, ..Default::default() }).await
+            client.txn(put_if(0, VALUE)).await?;
+            client.txn(delete_own_key()).await
         };
         match write.await.map_err(|status| Obstacle::of_call(member, "accept a small put", &status)) {
-            Ok(deleted) => Ok(deleted.header.map_or(0, |header| header.revision)),
+            Ok(deleted) if deleted.succeeded => Ok(deleted.header.map_or(0, |header| header.revision)),
+            Ok(_) => {
+                Err(Failure::error("the key __quoratectl/reclaim has another program's value: move that key").into())
+            }
             // The refusal does not name the limit.
             Err(refusal) if refusal.is_limit => Err(voters(&cluster).find_map(Obstacle::of_member).unwrap_or(refusal)),
             Err(other) => Err(other),
@@ -130,7 +146,8 @@ impl Steps {
 
     async fn examine(&self) -> Attempted<Cluster> {
         let examined = examine_all(&self.client).await.0;
-        let may_pass = examined.clusters.is_empty();
+        let is_denied = examined.unreachable.iter().any(|(_, cause)| cause.kind == "access");
+        let may_pass = examined.clusters.is_empty() && !is_denied;
         only_cluster(examined).map_err(|failure| Obstacle { may_pass, ..failure.into() })
     }
 
@@ -176,6 +193,11 @@ impl Steps {
 /// Returns the members that clients can write through.
 fn voters(cluster: &Cluster) -> impl Iterator<Item = &Member> {
     cluster.members.iter().filter(|member| !member.is_learner && !member.is_unstarted())
+}
+
+/// Describes each voter that has not responded.
+fn missing_voters(cluster: &Cluster) -> impl Iterator<Item = Obstacle> {
+    voters(cluster).filter(|member| member.answer.is_err()).filter_map(Obstacle::of_member)
 }
 
 /// Returns the voters that have responded. The leader comes last.
@@ -229,9 +251,17 @@ async fn disarm(client: &Client) -> Result<(), Status> {
     Ok(())
 }
 
-/// Returns a transaction that puts a value of `bytes` if [`KEY`] has this `mod_revision`.
-fn put_if(mod_revision: i64, bytes: u64) -> TxnRequest {
-    let state = KeyValue { value: vec![0; bytes as usize].into(), ..Default::default() };
+/// Returns a transaction that deletes [`KEY`] if it has [`VALUE`].
+fn delete_own_key() -> TxnRequest {
+    let (compare, delete) = guarded(&KEY, 0, None);
+    let compare =
+        Compare { target: CompareTarget::Value.into(), target_union: Some(TargetUnion::Value(VALUE)), ..compare };
+    TxnRequest { compare: vec![compare], success: vec![delete], failure: Vec::new() }
+}
+
+/// Returns a transaction that puts `value` if [`KEY`] has this `mod_revision`.
+fn put_if(mod_revision: i64, value: Bytes) -> TxnRequest {
+    let state = KeyValue { value, ..Default::default() };
     let (compare, put) = guarded(&KEY, mod_revision, Some(&state));
     TxnRequest { compare: vec![compare], success: vec![put], failure: Vec::new() }
 }
@@ -239,7 +269,7 @@ fn put_if(mod_revision: i64, bytes: u64) -> TxnRequest {
 /// Sends a put whose comparison never holds. It passes the same limits as any other put, but stores nothing.
 async fn try_large_put(client: &Client, mut bytes: u64) -> Result<(), Status> {
     loop {
-        match client.txn(put_if(i64::MAX, bytes)).await {
+        match client.txn(put_if(i64::MAX, vec![0; bytes as usize].into())).await {
             // `--max-request-bytes` is lower than the probe.
             Err(status) if is_too_large(&status) && bytes > 0 => bytes /= 2,
             result => return result.map(drop),
