@@ -94,7 +94,7 @@ async fn people_are_told_how_to_get_on() {
         (&server.endpoint, &["--cert-file", "a.crt", "get", "a"], "of the server. Did you mean --cert?"),
         (&server.endpoint, &["defrag", "--quota-backend-bytes=1"], "a flag of the server"),
         (&dead, &["get", "a", "--command-timeout=200ms"], "dead.sock refuses connections: start the server"),
-        (&server.endpoint, &put, "Then run \"quoratectl reclaim\""),
+        (&server.endpoint, &put, "in order: del unneeded keys, compaction "),
         (&server.endpoint, &["compaction", "1"], "No action is needed"),
         (&server.endpoint, &["get", "a", "--rev=1"], "Omit --rev to read"),
         (&server.endpoint, &["lease", "grant", "60s"], "a number of seconds: 60."),
