@@ -57,6 +57,8 @@ pub mod rpc;
 pub mod scrub;
 #[cfg(not(feature = "mutants"))]
 pub mod service;
+#[doc(hidden)]
+pub mod signals;
 #[cfg(not(feature = "mutants"))]
 #[doc(hidden)]
 pub mod sizing;

@@ -34,10 +34,8 @@ use quorate_core::replica::Replica;
 use quorate_core::{Instant, LogIndex, RequestId, Term};
 
 mod gate;
-#[doc(hidden)]
-pub mod signals;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use gate::Leadership;
 pub use gate::{Admission, Gate, Phase, StreamKind};

@@ -86,6 +86,11 @@ impl Gate {
         self.phase == Phase::Serving && !self.is_diverged && !self.is_removed
     }
 
+    /// Whether the member's state is wrong or lost.
+    pub(crate) fn is_diverged(self) -> bool {
+        self.is_diverged
+    }
+
     /// Whether the member was told to stop.
     #[doc(hidden)]
     #[must_use]
@@ -148,6 +153,19 @@ impl Gate {
         }
     }
 
+    /// Decides whether to answer `/version`. Some clients take any response for health, so a refusal must close the connection.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn admit_version(self, follows_etcd: bool) -> Admission {
+        match self.phase {
+            _ if self.is_healthy() => Admission::Serve,
+            // `migrate status` identifies a halted member by this page, and then shows its report.
+            _ if self.is_diverged && follows_etcd => Admission::Serve,
+            Phase::Starting => self.admit(false),
+            _ => Admission::Refuse(Error::Stopped),
+        }
+    }
+
     /// Checks whether a client's call, which has had no effect so far, may use consensus.
     ///
     /// # Errors
@@ -195,5 +213,20 @@ mod tests {
         assert_eq!(SERVING.check_in_service(), Ok(()));
         let status = Gate { is_removed: true, ..SERVING }.check_in_service().unwrap_err();
         assert_eq!(Outcome::of_status(status.code, &status.message), Outcome::NotExecuted);
+    }
+
+    #[test]
+    fn only_a_healthy_member_answers_version() {
+        let starting = Gate { phase: Phase::Starting, ..SERVING };
+        assert_eq!(SERVING.admit_version(false), Admission::Serve);
+        assert_eq!(starting.admit_version(false), Admission::Wait);
+        for gate in [
+            Gate { is_aside: true, ..starting },
+            Gate { is_diverged: true, ..SERVING },
+            Gate { is_removed: true, ..SERVING },
+            Gate { phase: Phase::HandingOver, ..SERVING },
+        ] {
+            assert_eq!(gate.admit_version(false), Admission::Refuse(Error::Stopped), "{gate:?}");
+        }
     }
 }

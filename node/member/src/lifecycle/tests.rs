@@ -16,7 +16,7 @@ use crate::driver::io::{Effects, Event};
 const ID: NodeId = NodeId(1);
 const SECOND: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
-pub(super) const SERVING: Gate = Gate {
+pub(crate) const SERVING: Gate = Gate {
     phase: Phase::Serving,
     leadership: Leadership::Known,
     is_diverged: false,

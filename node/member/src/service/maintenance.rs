@@ -1,7 +1,5 @@
 //! Calls for operators, such as status, alarms and defragmentation. (etcd: service Maintenance)
 
-use std::any::Any;
-
 use quorate_api::etcdserverpb as pb;
 use quorate_core::command::{Command, Outcome};
 use quorate_core::error::Error;
@@ -14,7 +12,6 @@ use quorate_core::{NodeId, Revision};
 use super::call::Step;
 use super::reply_size::ITEM_BYTES;
 use super::{Access, CLUSTER_VERSION, DOWNGRADE_VERSION, ETCD_VERSION, Method, ServerState, mismatch};
-use crate::lifecycle::signals::Signals;
 use crate::status::{Code, Status};
 
 impl Method for pb::StatusRequest {
@@ -63,7 +60,7 @@ fn errors(state: &ServerState<'_>) -> Vec<String> {
 }
 
 /// Returns protobuf's text form of an alarm, which leaves out what is 0.
-fn alarm_text(alarm: &pb::AlarmMember) -> String {
+pub(crate) fn alarm_text(alarm: &pb::AlarmMember) -> String {
     match alarm.member_id {
         0 => format!("alarm:{}", alarm.alarm().as_str_name()),
         member => format!("memberID:{member} alarm:{}", alarm.alarm().as_str_name()),
@@ -326,21 +323,4 @@ pub fn own_alarms(state: &ServerState<'_>) -> impl Iterator<Item = pb::AlarmType
 /// Returns whether `alarm` affects the calls of `member`.
 pub(crate) fn concerns(alarm: Alarm, member: NodeId) -> bool {
     alarm.excluded().is_none() || alarm.member == member
-}
-
-/// Removes the alarms of `view` that `signals` does not list from a reply of Alarm or Status, which was built from `view`.
-#[doc(hidden)]
-pub fn apply_signals(reply: &mut dyn Any, view: &View, signals: impl Fn() -> Signals) {
-    let hidden = |signals: &Signals| {
-        Vec::from_iter(alarms(view.alarms()).into_iter().filter(|alarm| !signals.listed_alarms.contains(alarm)))
-    };
-    if let Some(reply) = reply.downcast_mut::<pb::AlarmResponse>() {
-        let hidden = hidden(&signals());
-        reply.alarms.retain(|alarm| !hidden.contains(alarm));
-    } else if let Some(reply) = reply.downcast_mut::<pb::StatusResponse>() {
-        let signals = signals();
-        let hidden = Vec::from_iter(hidden(&signals).iter().map(alarm_text));
-        reply.errors.retain(|error| !hidden.contains(error));
-        reply.errors.extend(signals.status_error.map(str::to_owned));
-    }
 }

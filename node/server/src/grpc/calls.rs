@@ -17,9 +17,9 @@ use quorate_member::lifecycle::admission_timeout;
 use quorate_member::rpc::Rpc;
 use quorate_member::service::call::MethodCall;
 use quorate_member::service::io::{Event, Step};
-use quorate_member::service::maintenance::apply_signals;
 use quorate_member::service::subject::Subject;
 use quorate_member::service::{Method, ServerState, write_reply_too_large};
+use quorate_member::signals::apply_signals;
 use quorate_member::status::{Code, Status};
 use quorate_storage::parallel::{LongRead, Readers};
 

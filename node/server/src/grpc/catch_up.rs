@@ -4,8 +4,8 @@
 use quorate_core::error::Error;
 use quorate_core::rows::Rows;
 use quorate_core::store::View;
-use quorate_member::lifecycle::signals::{Condition, Signals};
 use quorate_member::lifecycle::{self, Admission, Gate, StreamKind};
+use quorate_member::signals::{Condition, Signals};
 use tokio::sync::watch::Receiver;
 
 use super::Server;

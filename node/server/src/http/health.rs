@@ -11,8 +11,8 @@ use quorate_core::error::Error;
 use quorate_core::replica::io::Request::ReadIndex;
 use quorate_core::rows::Rows;
 use quorate_core::store::View;
-use quorate_member::lifecycle::signals::{Absence, Signals};
 use quorate_member::service::check_not_diverged;
+use quorate_member::signals::{Absence, Signals};
 
 use super::{metrics, query};
 use crate::grpc::{Caller, Server};

@@ -2,7 +2,7 @@
 
 use quorate_core::entry::RecoveryState;
 use quorate_core::replica::space::{Measurement, Room};
-use quorate_member::lifecycle::signals::{Condition, Signals};
+use quorate_member::signals::{Condition, Signals};
 
 use super::bench::{Bench, PROGRESS_TIME_MAX};
 use crate::devices::time::SECOND;

@@ -3,13 +3,15 @@
 //! A member that serves passes all checks, even if another member has a problem. A member that cannot serve fails all
 //! readiness checks. It passes the liveness checks, because a restart would not help it.
 
+use std::any::Any;
+
 use quorate_api::etcdserverpb as pb;
 use quorate_core::NodeId;
-use quorate_core::error::Error;
 use quorate_core::request::Alarm;
+use quorate_core::store::View;
 
-use super::{Admission, Gate, Phase};
-use crate::service::maintenance::{alarms, concerns};
+use crate::lifecycle::{Gate, Phase};
+use crate::service::maintenance::{alarm_text, alarms, concerns};
 
 /// The beginning of the error in the status of a member that has diverged. `quoratectl` recognizes it.
 const DIVERGED: &str = "serves no clients, because its state is wrong or lost";
@@ -46,7 +48,8 @@ pub struct Condition<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Signals {
-    /// If set, `/health` and `/readyz` fail. gRPC health follows [`Gate::is_healthy`], which is equivalent.
+    /// If set, `/health` and `/readyz` fail. gRPC health and `/version` need no state, so the gate decides them in the same
+    /// way, with [`Gate::is_healthy`] and [`Gate::admit_version`].
     pub absence: Option<Absence>,
     /// Whether liveness checks read the member's state. A diverged member would fail them, and after the restart it would
     /// serve until it finds the same problem.
@@ -61,26 +64,13 @@ pub struct Signals {
     pub status_error: Option<&'static str>,
 }
 
-impl Gate {
-    /// Decides whether to answer `/version`. Some clients take any response for health, so a refusal must close the connection.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn admit_version(self, follows_etcd: bool) -> Admission {
-        match self.absence() {
-            None => Admission::Serve,
-            // `migrate status` identifies a halted member by this page, and then shows its report.
-            Some(Absence::Diverged) if follows_etcd => Admission::Serve,
-            Some(Absence::Starting) => self.admit(false),
-            Some(Absence::Diverged | Absence::Leaving) => Admission::Refuse(Error::Stopped),
-        }
-    }
-
-    fn absence(self) -> Option<Absence> {
-        match self.phase {
-            _ if self.is_healthy() => None,
-            _ if self.is_diverged => Some(Absence::Diverged),
-            Phase::Starting => Some(Absence::Starting),
-            _ => Some(Absence::Leaving),
+impl Absence {
+    fn of(gate: Gate) -> Option<Self> {
+        match gate.phase() {
+            _ if gate.is_healthy() => None,
+            _ if gate.is_diverged() => Some(Self::Diverged),
+            Phase::Starting => Some(Self::Starting),
+            _ => Some(Self::Leaving),
         }
     }
 }
@@ -96,13 +86,29 @@ impl Signals {
             raised.chain(refuses_puts.then_some(pb::AlarmType::Nospace)).collect()
         };
         Self {
-            absence: gate.absence(),
-            reads_for_liveness: !gate.is_diverged,
+            absence: Absence::of(gate),
+            reads_for_liveness: !gate.is_diverged(),
             listed_alarms: alarms(active.iter().copied()),
             own_alarms: types(&|alarm| concerns(*alarm, member)),
             stopping_alarms: types(&|alarm| alarm.excluded().is_none()),
-            status_error: (gate.is_diverged && !follows_etcd).then_some(DIVERGED),
+            status_error: (gate.is_diverged() && !follows_etcd).then_some(DIVERGED),
         }
+    }
+}
+
+/// Removes the alarms of `view` that `signals` does not list from a reply of Alarm or Status, which was built from `view`.
+pub fn apply_signals(reply: &mut dyn Any, view: &View, signals: impl Fn() -> Signals) {
+    let hidden = |signals: &Signals| {
+        Vec::from_iter(alarms(view.alarms()).into_iter().filter(|alarm| !signals.listed_alarms.contains(alarm)))
+    };
+    if let Some(reply) = reply.downcast_mut::<pb::AlarmResponse>() {
+        let hidden = hidden(&signals());
+        reply.alarms.retain(|alarm| !hidden.contains(alarm));
+    } else if let Some(reply) = reply.downcast_mut::<pb::StatusResponse>() {
+        let signals = signals();
+        let hidden = Vec::from_iter(hidden(&signals).iter().map(alarm_text));
+        reply.errors.retain(|error| !hidden.contains(error));
+        reply.errors.extend(signals.status_error.map(str::to_owned));
     }
 }
 
@@ -146,20 +152,5 @@ mod tests {
         }
         let full = signals(SERVING, &[Alarm { kind: AlarmKind::NoSpace, member: NodeId(2) }]);
         assert_eq!((full.own_alarms, full.stopping_alarms), (vec![Nospace], vec![Nospace]));
-    }
-
-    #[test]
-    fn only_a_healthy_member_answers_version() {
-        let starting = Gate { phase: Phase::Starting, ..SERVING };
-        assert_eq!(SERVING.admit_version(false), Admission::Serve);
-        assert_eq!(starting.admit_version(false), Admission::Wait);
-        for gate in [
-            Gate { is_aside: true, ..starting },
-            Gate { is_diverged: true, ..SERVING },
-            Gate { is_removed: true, ..SERVING },
-            Gate { phase: Phase::HandingOver, ..SERVING },
-        ] {
-            assert_eq!(gate.admit_version(false), Admission::Refuse(Error::Stopped), "{gate:?}");
-        }
     }
 }
