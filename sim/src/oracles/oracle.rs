@@ -188,7 +188,7 @@ oracles! {
         "final_phase/overdue.rs",
         "modes/liveness/bench.rs", "modes/liveness/black_hole.rs", "modes/liveness/dead_connections.rs",
         "modes/liveness/experiments.rs", "modes/liveness/lasting_faults.rs", "modes/liveness/placement.rs",
-        "modes/liveness/services.rs",
+        "modes/liveness/services.rs", "modes/liveness/small_disk.rs",
         "migration/operator.rs",
         "migration/operator/drills.rs",
         "migration/operator/stalemate.rs",
