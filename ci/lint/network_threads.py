@@ -12,8 +12,12 @@ THREAD = "quorate-network"
 # The calls that take a path, and those that only files support. A plain read or write of a file follows one of them,
 # unless another thread has opened the file.
 CALLS = "%file,%fstatfs,pread64,preadv,pwrite64,pwritev,getdents64,fsync,fdatasync,fallocate,ftruncate"
-# The allocator and the cryptography library each check once per process whether such a file exists.
-ONCE = "/sys/devices/system/node/", "/dev/sysgenid"
+HARMLESS = re.compile(
+    # The allocator and the cryptography library each check once per process whether such a file exists.
+    r'"/sys/devices/system/node/|"/dev/sysgenid"'
+    # After a member has stopped serving, its last task closes the storage engine and removes the unix sockets.
+    r'|^fsync\(.*\.jnl>|^unlink\("(?!.*/member/)'
+)
 
 
 def file_calls(lines: Iterable[str]) -> tuple[int, Counter[str]]:
@@ -27,7 +31,7 @@ def file_calls(lines: Iterable[str]) -> tuple[int, Counter[str]]:
             threads += 1
         elif event.startswith("+++"):
             running.discard(thread)
-        elif thread in running and not event.startswith(("<...", "prctl(")) and not any(it in event for it in ONCE):
+        elif thread in running and not event.startswith(("<...", "prctl(")) and not HARMLESS.search(event):
             calls[re.sub(r"\.tmp\w+|0x\w+|\b\d+\b", "N", event.strip())[:160]] += 1
     return threads, calls
 
