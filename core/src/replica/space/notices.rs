@@ -23,6 +23,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, Default)]
 pub(super) struct Notices {
     by_alarm: BTreeMap<Alarm, Notice>,
+    /// The messages that this member is repeating. A change is sent without delay.
+    messages: Vec<ExtensionMessage>,
     /// The time at which this member repeats its notices.
     next_send: Instant,
     /// The pause that ends at `next_send`.
@@ -37,14 +39,10 @@ struct Notice {
 }
 
 impl Notices {
-    /// Records or renews a notice. A change is passed on without delay.
+    /// Records or renews a notice.
     fn record(&mut self, now: Instant, alarm: Alarm, is_withdrawn: bool) {
-        let known = self.by_alarm.get(&alarm).map(|notice| notice.is_withdrawn);
-        let is_withdrawn = is_withdrawn || known == Some(true);
+        let is_withdrawn = is_withdrawn || self.by_alarm.get(&alarm).is_some_and(|notice| notice.is_withdrawn);
         self.by_alarm.insert(alarm, Notice { expiry: now + LIFETIME, is_withdrawn });
-        if known != Some(is_withdrawn) {
-            self.hurry(now);
-        }
     }
 
     fn hurry(&mut self, now: Instant) {
@@ -81,20 +79,29 @@ impl Replica {
         if has_own {
             self.space.notices.record(now, own, is_wrong);
         }
-        if now < self.space.notices.next_send {
-            return;
-        }
-        let (peers, first_pause) = (self.peers(), self.renewal_interval());
-        let notices = &mut self.space.notices;
-        for (&alarm, notice) in &mut notices.by_alarm {
+        let mut messages = Vec::new();
+        for (&alarm, notice) in &mut self.space.notices.by_alarm {
             if self.exclusion.alarms().contains(&alarm) || (has_own && alarm == own) {
                 notice.expiry = now + LIFETIME;
-                let message = ExtensionMessage::RebuildForRoom { alarm, is_withdrawn: notice.is_withdrawn };
-                out.extend(peers.iter().map(|&to| Output::SendExtension { to, message: message.clone() }));
+                messages.push(ExtensionMessage::RebuildForRoom { alarm, is_withdrawn: notice.is_withdrawn });
             }
         }
-        notices.by_alarm.retain(|_, notice| now < notice.expiry);
-        notices.pause = (2 * notices.pause).max(first_pause).min(PAUSE_MAX);
-        notices.next_send = now + notices.pause;
+        self.space.notices.by_alarm.retain(|_, notice| now < notice.expiry);
+        self.send_rebuild_notices(messages, out);
+    }
+
+    fn send_rebuild_notices(&mut self, messages: Vec<ExtensionMessage>, out: &mut Vec<Output>) {
+        if messages != self.space.notices.messages {
+            self.space.notices.hurry(self.now);
+        }
+        if self.now < self.space.notices.next_send {
+            return;
+        }
+        for to in self.peers() {
+            out.extend(messages.iter().map(|message| Output::SendExtension { to, message: message.clone() }));
+        }
+        let pause = (2 * self.space.notices.pause).max(self.renewal_interval()).min(PAUSE_MAX);
+        let notices = &mut self.space.notices;
+        (notices.messages, notices.pause, notices.next_send) = (messages, pause, self.now + pause);
     }
 }
