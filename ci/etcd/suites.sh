@@ -47,6 +47,8 @@ one() {
   local cleanup='TempDir RemoveAll cleanup: .*/member: directory not empty$'
   if grep -q "$cleanup" "$log" && ! grep -qvE "^(=== RUN|--- FAIL|FAIL$)|$cleanup" "$log"; then verdict=PASS; fi
   if [ -n "$subtests" ] && grep -q 'no tests to run' "$log"; then verdict=FAIL; fi
+  # The robustness tests must check the watches and the past reads in most of their scenarios.
+  if [ "$suite" = robustness ] && [ "$(grep -cE '^ +--- SKIP' "$log")" -gt "$(grep -cE '^ +--- PASS' "$log")" ]; then verdict=FAIL; fi
   echo "${verdict:-FAIL} $suite $test" | tee -a "$out/results"
   # In a skipped scenario, only linearizability was checked.
   [ "$suite" != robustness ] || grep -E '^ +--- (FAIL|SKIP)' "$log" || true
