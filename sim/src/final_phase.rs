@@ -135,6 +135,8 @@ pub(crate) struct FinalPhase {
     pub(crate) old_images: OldImages,
     pub(crate) outage: Outage,
     preparation: ProbePreparation,
+    /// The round of probes that continues after a repeated preparation.
+    interrupted_probes: Option<Phase>,
     pub(crate) rolling_restart: RollingRestart,
 }
 
@@ -153,6 +155,7 @@ impl FinalPhase {
             old_images: OldImages::default(),
             outage: Outage::new(setup),
             preparation: ProbePreparation::default(),
+            interrupted_probes: None,
             rolling_restart: RollingRestart::default(),
         }
     }
@@ -279,10 +282,12 @@ impl FinalPhase {
                     && !may_lack_disk_space(env)
                     && oracles.check_archive_caught_up(env, now)?
                 {
-                    self.preparation = ProbePreparation::new(&env.setup.policies, oracles.history.newest_revision);
-                    self.phase = Phase::Preparing;
-                    self.probe.deadline = oracles.deadline(env, now);
+                    self.begin_preparing(env, oracles, now);
                 }
+            }
+            Phase::Preparing if self.preparation.is_over() && self.interrupted_probes.is_some() => {
+                self.phase = self.interrupted_probes.take().expect("the guard has checked it");
+                self.probe.deadline = oracles.deadline(env, now);
             }
             Phase::Preparing if self.preparation.is_over() && env.serves_v2 => {
                 self.probe.deadline = oracles.deadline(env, now + v2::TTL_MAX * SECOND);
@@ -362,6 +367,12 @@ impl FinalPhase {
             Phase::Over => {}
         }
         Ok(())
+    }
+
+    fn begin_preparing(&mut self, env: &Env, oracles: &Oracles, now: Nanos) {
+        self.preparation = ProbePreparation::new(&env.setup.policies, oracles.history.newest_revision);
+        self.phase = Phase::Preparing;
+        self.probe.deadline = oracles.deadline(env, now);
     }
 
     /// Returns the phase that waits for leases to expire, or begins probing if this run does not wait.
@@ -484,6 +495,10 @@ impl FinalPhase {
         let client = env.link_of_probe();
         let text = answer.as_ref().map_or("gives up".into(), describe_answer);
         env.recorder.note(now, || TimelineEvent::RequestEnded { client, call, text });
+        if matches!(self.phase, Phase::Probing { .. }) && self.preparation.is_undone_by(&op, answer.as_ref()) {
+            self.interrupted_probes = Some(self.phase);
+            self.begin_preparing(env, oracles, now);
+        }
         if oracles.history.record_end(env, now, id, &op, answer)? {
             if let Op::Range(_) = op {
                 self.probe.last_read = Some(oracles.history.newest_revision);

@@ -30,6 +30,8 @@ pub(crate) struct ProbePreparation {
     token: Option<Token>,
     pending: Option<(u64, Option<OpId>)>,
     tries: usize,
+    /// Whether a probe's put has had no answer since the preparation, so that the probe has repeated it.
+    has_repeated_puts: bool,
 }
 
 impl ProbePreparation {
@@ -55,6 +57,13 @@ impl ProbePreparation {
 
     pub(crate) fn is_over(&self) -> bool {
         self.tasks.is_empty()
+    }
+
+    /// Observes the end of a probe. Returns whether repeated puts have used up the quota, so that space must be freed again.
+    /// For example, the first put can reveal a divergence, and the simulator then drops that member's replies.
+    pub(crate) fn is_undone_by(&mut self, probe: &Op, answer: Option<&Answer>) -> bool {
+        self.has_repeated_puts |= matches!((probe, answer), (Op::Put(_), None | Some(Err(CallError::Broken))));
+        self.has_repeated_puts && matches!(answer, Some(Err(CallError::Status(it))) if *it == Error::NoSpace.into())
     }
 
     /// Sends the next task, unless a request is in flight.
