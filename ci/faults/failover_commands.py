@@ -68,6 +68,8 @@ DIRECT = [
     [Step("status", "^Leader (?!{victim})")],
     [Step("top --count 1 --interval 100ms", "^Per second on|does not support top", EACH)],
     [Step("doctor", "{victim}", (1, 2))],
+    # A real run would discard the history that the other scripts read.
+    [Step("reclaim --dry-run", "^Would discard")],
     [Step("migrate status", "{victim}", (0, 1, 2))],
     [Step("upgrade finalize", "Nothing to finalize|does not report its feature level", EACH)],
     [Step(f"archive {job}", "without --archive|runs etcd", (1,)) for job in ("base", "expire")],
