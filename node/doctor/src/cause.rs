@@ -17,7 +17,8 @@ const DIVERGED: &str = "serves no clients, because its state";
 pub const MEMORY: &str = "memory";
 /// The advice for an index that is too large.
 pub const SHRINK_INDEX: &str = "compact the history, delete keys or leases, or give the member more memory. After a \
-                                delete, put one small key and compact at that put's revision, or the deleted keys stay in the index";
+                                delete, put one small key and compact at that put's revision, or the deleted keys stay in the index. \
+                                The command reclaim does that";
 /// The [`Cause::kind`] of a member that lacks disk space.
 pub const DISK_SPACE: &str = "disk-space";
 

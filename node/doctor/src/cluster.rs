@@ -292,20 +292,20 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
     }
     let revisions = answers.iter().filter_map(|(_, answer)| Some(answer.status.header.as_ref()?.revision));
     let revision = revisions.max().filter(|revision| *revision > 0);
+    let repair = format!("{}. The command reclaim performs the steps after del", free_space(revision));
     for (id, alarm) in &cluster.alarms {
         let member = cluster.members.iter().find(|member| member.id == *id);
         let subject = member.map_or_else(|| "cluster".to_owned(), Member::label);
         let advice = match alarm.as_str() {
             // Earlier releases also raise the alarm for a full disk.
-            "NOSPACE" if cluster.answers().any(|it| memory_shortage(&it.status).is_some()) => free_space(revision),
+            "NOSPACE" if cluster.answers().any(|it| memory_shortage(&it.status).is_some()) => repair.clone(),
             "NOSPACE" if cluster.answers().filter_map(quota_percent).max().is_some_and(|it| it < QUOTA_PERCENT) => {
                 format!(
                     "the store is below its quota, so check the free space on the member's disk, and run alarm disarm. If the \
-                 alarm returns: {}",
-                    free_space(revision)
+                 alarm returns: {repair}"
                 )
             }
-            "NOSPACE" => free_space(revision),
+            "NOSPACE" => repair.clone(),
             _ => {
                 "if writes still work, wait, because the member is being rebuilt. Otherwise stop writing, run endpoint \
                   hashkv --cluster, and replace the member whose hash differs"
