@@ -33,6 +33,9 @@ test('the page shows members, load, alarms and failures', async (t) => {
     await members[0].call('kv/deleterange', { key: btoa('<i>/large') });
     await press(page, 'Refresh');
     await see(page, '.usage tr', /^<i>\/00 B2.1 KiB$/);
+    await members[0].call('quorate/quota/set', { prefix: btoa('<i>/'), limit_bytes: 8192 });
+    await press(page, 'Refresh');
+    await see(page, '.usage tr', /^<i>\/00 B2.1 KiB8.0 KiB$/);
     await checkAccessibility(page);
     await members[0].call('maintenance/alarm', { action: 'DEACTIVATE', alarm: 'NOSPACE', memberID: header.member_id });
 

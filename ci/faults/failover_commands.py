@@ -68,6 +68,11 @@ DIRECT = [
     [Step("status", "^Leader (?!{victim})")],
     [Step("top --count 1 --interval 100ms", "^Per second on|does not support top", EACH)],
     [Step("doctor", "{victim}", (1, 2))],
+    [
+        Step("quota set /{id}/ 1MiB", "Quota set|runs etcd", (0, 1)),
+        Step("quota list", "/{id}/|runs etcd", (0, 1)),
+        Step("quota remove /{id}/", "Quota removed|runs etcd", (0, 1)),
+    ],
     # A real run would discard the history that the other scripts read.
     [Step("reclaim --dry-run", "^Would discard")],
     [Step("migrate status", "{victim}", (0, 1, 2))],

@@ -34,6 +34,7 @@ mod move_leader;
 mod offline;
 mod one_member;
 mod program;
+mod quota;
 mod reclaim;
 #[cfg(test)]
 mod reference;

@@ -182,7 +182,7 @@ pub const RESTORED_LOG_START: (LogIndex, Term) = (LogIndex(1), Term(1));
 /// The highest feature level that this build supports. Increment it when you add a command or a peer message that
 /// every member must understand, or change the meaning of one.
 /// See [`Operation::level`](crate::operation::Operation::level).
-pub const FEATURE_LEVEL: FeatureLevel = FeatureLevel(8);
+pub const FEATURE_LEVEL: FeatureLevel = FeatureLevel(9);
 
 /// The lowest feature level at which members compress their tables, which is data format 2.
 #[doc(hidden)]

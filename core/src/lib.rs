@@ -177,6 +177,8 @@ mod load;
 pub mod mutant;
 pub mod operation;
 pub mod parallel;
+#[doc(hidden)]
+pub mod quota;
 #[cfg(not(feature = "mutants"))]
 pub mod raft;
 pub mod reach;

@@ -13,7 +13,7 @@ use crate::auth::Author;
 use crate::blob::Source;
 use crate::command::{Command, Origin, Outcome};
 use crate::error::Error;
-use crate::{BootId, FeatureLevel, LogIndex, archive, v2};
+use crate::{BootId, FeatureLevel, LogIndex, archive, quota, v2};
 
 /// A change to the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +26,9 @@ pub enum Operation {
     /// Changes the settings of the continuous backup. Its result is [`Outcome::Done`].
     #[doc(hidden)]
     Archive(Box<archive::Command>),
+    /// Changes the rules of the prefix quotas.
+    #[doc(hidden)]
+    Quota(Box<quota::Command>),
 }
 
 impl Operation {
@@ -37,6 +40,7 @@ impl Operation {
             Self::V3(_) => FeatureLevel(0),
             Self::V2(_) => v2::LEVEL,
             Self::Archive(_) => archive::LEVEL,
+            Self::Quota(_) => quota::LEVEL,
         }
     }
 
@@ -67,6 +71,12 @@ impl From<archive::Command> for Operation {
     }
 }
 
+impl From<quota::Command> for Operation {
+    fn from(command: quota::Command) -> Self {
+        Self::Quota(Box::new(command))
+    }
+}
+
 /// The result of an applied [`Operation`]. It is neither stored nor sent to other members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -77,6 +87,9 @@ pub enum OperationResult {
     V2(Box<v2::Reply>),
     /// The operation took effect, but its result exceeds the [limits](crate::store::Store::limit_replies).
     TooLarge,
+    /// The result of [`Operation::Quota`].
+    #[doc(hidden)]
+    Quota(Result<(), quota::Rejection>),
 }
 
 /// The content of a [`Payload::Command`](crate::entry::Payload::Command).

@@ -46,6 +46,7 @@ mod load;
 mod members;
 mod memory;
 mod operation;
+mod prefix_quota;
 mod quota;
 mod range;
 mod records;
@@ -84,6 +85,8 @@ use crate::{Blob, BootId, FeatureLevel, LeaseId, LogIndex, NodeId, Revision, Ter
 pub use export::ChangeWindow;
 pub use export::{Change, ChangeSize};
 pub use import::{History, Import, ImportError, Imported, import, import_member, import_with_digest, import_with_v2};
+#[doc(hidden)]
+pub use prefix_quota::{GroupSize, Growth};
 #[doc(hidden)]
 pub use tombstones::Tombstones;
 #[doc(hidden)]
@@ -214,6 +217,7 @@ pub struct View {
     feature_level: FeatureLevel,
     v2: Arc<crate::v2::State>,
     archive: Arc<crate::archive::State>,
+    quotas: Arc<crate::quota::Rules>,
     state_hash: StateHash,
     /// Set if the view [lacks its keys and leases](View::is_unloaded), to the memory that they still take in the store.
     unloaded_bytes: Option<u64>,
@@ -296,6 +300,7 @@ impl Store {
             feature_level: FeatureLevel(0),
             v2: Arc::default(),
             archive: Arc::default(),
+            quotas: Arc::default(),
             state_hash: StateHash::NotStarted,
             unloaded_bytes: None,
         };
@@ -463,5 +468,6 @@ impl Store {
         assert_eq!(attached, 0, "keys name a lease that does not know them");
         let stored = crate::v2::State::load(rows).unwrap_or_else(|damage| panic!("{damage}"));
         assert!(stored.rows().eq(self.view.v2.rows()), "the v2 data differs from its rows");
+        assert_eq!(load::quotas(rows).ok().as_ref(), Some(self.view.quotas()), "the rules of the prefix quotas");
     }
 }

@@ -10,8 +10,8 @@
 //!
 //! Each subtree stores the total weight of its entries, so counting a range does not visit the entries. It also stores
 //! the last revision at which any of its weights changed, so a count at a past revision visits only the subtrees that
-//! have changed since. Finally, it stores the earliest [`Item::due`] of its items, so compaction finds the items that
-//! it must change without visiting the others.
+//! have changed since. It sums [`Item::stored_bytes`] in the same way. Finally, it stores the earliest [`Item::due`]
+//! of its items, so compaction finds the items that it must change without visiting the others.
 
 mod finder;
 mod items;
@@ -23,6 +23,7 @@ mod sorted;
 mod sorter;
 mod stamps;
 mod summary;
+mod totals;
 mod words;
 
 use alloc::sync::Arc;
@@ -49,6 +50,11 @@ pub(crate) trait Item: Clone {
     /// The item's contribution to the [`TreeOf::weight`] of a range that contains it.
     fn weight(&self) -> u64 {
         1
+    }
+
+    /// The item's contribution to [`Summary::stored_bytes`], if its key has `key_len` bytes.
+    fn stored_bytes(&self, _key_len: usize) -> u64 {
+        0
     }
 
     /// The revision since which the item has had its current weight.
@@ -211,24 +217,6 @@ impl<L: Items> TreeOf<L> {
         keys.into_iter().flat_map(|keys| (0..keys.len()).map(|at| keys.get(at)))
     }
 
-    /// Returns the total weight of the entries with keys in `from..to`. If `to` is `None`, there is no upper bound.
-    pub(crate) fn weight(&self, from: &[u8], to: Option<&[u8]>) -> u64 {
-        let end = to.map_or_else(|| self.root.summary().weight, |to| self.weight_before(to));
-        end.saturating_sub(self.weight_before(from))
-    }
-
-    /// Returns the [`TreeOf::weight`] of a range as of `revision`. `former` returns an item's weight at that revision,
-    /// and is called only for items whose weight has changed since.
-    pub(crate) fn weight_at(
-        &self,
-        from: &[u8],
-        to: Option<&[u8]>,
-        revision: Revision,
-        former: impl Fn(&L::Item) -> u64,
-    ) -> u64 {
-        self.root.weight_at(Some(from), to, revision, &former)
-    }
-
     /// Returns the lowest [`Item::due`] of all items.
     pub(crate) fn due(&self) -> Revision {
         self.root.summary().due
@@ -245,23 +233,6 @@ impl<L: Items> TreeOf<L> {
                     return Some((leaf.keys.get(at), leaf.items.at(at)));
                 }
                 Node::Inner(inner) => node = &inner.children.iter().find(|child| is_due(child.summary.due))?.node,
-            }
-        }
-    }
-
-    fn weight_before(&self, key: &[u8]) -> u64 {
-        let (mut node, mut weight) = (&*self.root, 0);
-        loop {
-            match node {
-                Node::Leaf(leaf) => {
-                    let (Ok(at) | Err(at)) = leaf.keys.search(key);
-                    return weight + leaf.summaries(0..at).map(|item| item.weight).sum::<u64>();
-                }
-                Node::Inner(inner) => {
-                    let child = inner.child(key);
-                    weight += inner.children[..child].iter().map(|child| child.summary.weight).sum::<u64>();
-                    node = &inner.children[child].node;
-                }
             }
         }
     }
@@ -292,8 +263,8 @@ fn modify<L: Items, R>(
         Node::Leaf(leaf) => {
             let old_bytes = leaf.items.memory_bytes();
             let changed = leaf.items.modify(leaf.keys.search(key).ok()?, |item| {
-                let before = Summary::of(item);
-                (change(item), before, Summary::of(item))
+                let before = Summary::of(key.len(), item);
+                (change(item), before, Summary::of(key.len(), item))
             });
             *tree_bytes = *tree_bytes + leaf.items.memory_bytes() - old_bytes;
             Some(changed)
@@ -326,10 +297,10 @@ fn insert<L: Items>(
         },
         Node::Inner(inner) => {
             let at = inner.child(key);
-            let (child, after) = (&mut inner.children[at], Summary::of(&item));
+            let (child, after) = (&mut inner.children[at], Summary::of(key.len(), &item));
             let (old, split) = insert(Arc::make_mut(&mut child.node), key, item, tree_bytes);
             let Some(Split { key, right }) = split else {
-                child.replace(old.as_ref().map_or(Summary::EMPTY, Summary::of), after);
+                child.replace(old.as_ref().map_or(Summary::EMPTY, |old| Summary::of(key.len(), old)), after);
                 return (old, None);
             };
             child.summary = child.node.summary();
@@ -356,7 +327,7 @@ fn remove<L: Items>(node: &mut Node<L>, key: &[u8], tree_bytes: &mut usize) -> L
             let at = inner.child(key);
             let child = &mut inner.children[at];
             let removed = remove(Arc::make_mut(&mut child.node), key, tree_bytes);
-            child.replace(Summary::of(&removed), Summary::EMPTY);
+            child.replace(Summary::of(key.len(), &removed), Summary::EMPTY);
             match child.node.width() {
                 0 => {
                     *tree_bytes -= child.node.bytes();
@@ -375,7 +346,7 @@ fn remove<L: Items>(node: &mut Node<L>, key: &[u8], tree_bytes: &mut usize) -> L
 
 impl<L: Items> Leaf<L> {
     fn summaries(&self, items: core::ops::Range<usize>) -> impl Iterator<Item = Summary> {
-        items.map(|at| Summary::of(self.items.at(at).borrow()))
+        items.map(|at| Summary::of(self.keys.get(at).len(), self.items.at(at).borrow()))
     }
 
     /// Splits an overfull leaf after an insert at `at`. Ascending inserts leave full leaves behind.
@@ -497,34 +468,6 @@ impl<L: Items> Node<L> {
         }
     }
 
-    /// See [`TreeOf::weight_at`]. A bound is `None` if it excludes nothing in this node.
-    fn weight_at(
-        &self,
-        from: Option<&[u8]>,
-        to: Option<&[u8]>,
-        revision: Revision,
-        former: &impl Fn(&L::Item) -> u64,
-    ) -> u64 {
-        match self {
-            Self::Leaf(leaf) => {
-                let place = |key| leaf.keys.search(key).unwrap_or_else(|at| at);
-                let weight = |item: &L::Item| if item.since() <= revision { item.weight() } else { former(item) };
-                let items = from.map_or(0, place)..to.map_or(leaf.items.len(), place);
-                items.map(|at| weight(leaf.items.at(at).borrow())).sum()
-            }
-            Self::Inner(inner) => {
-                let first = from.map_or(0, |key| inner.child(key));
-                let last = to.map_or(inner.children.len() - 1, |key| inner.child(key));
-                let weight =
-                    |at: usize| match (&inner.children[at], from.filter(|_| at == first), to.filter(|_| at == last)) {
-                        (child, None, None) if child.summary.since <= revision => child.summary.weight,
-                        (child, from, to) => child.node.weight_at(from, to, revision, former),
-                    };
-                (first..=last).map(weight).sum()
-            }
-        }
-    }
-
     fn check_summaries(&self) {
         assert!(self.width() <= self.width_max(), "a node is {} wide", self.width());
         if let Self::Inner(inner) = self {
@@ -533,6 +476,7 @@ impl<L: Items> Node<L> {
                 assert!(child.node.width() > 0, "an empty node was kept");
                 let (stored, found) = (child.summary, child.node.summary());
                 assert_eq!(stored.weight, found.weight, "a subtree's weight is that of its entries");
+                assert_eq!(stored.stored_bytes, found.stored_bytes, "a subtree's size is that of its entries");
                 assert!(stored.since >= found.since, "a weight has changed after {}", stored.since);
                 assert_eq!(stored.oldest, found.oldest, "a subtree knows its oldest item");
                 assert_eq!(stored.due, found.due, "a subtree is due when its first entry is");
@@ -555,6 +499,7 @@ impl<L: Items> Child<L> {
             self.summary = self.node.summary();
         } else {
             self.summary.weight -= before.weight;
+            self.summary.stored_bytes -= before.stored_bytes;
             self.summary = self.summary.and(after);
         }
     }

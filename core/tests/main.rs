@@ -31,6 +31,7 @@ mod store_auth;
 mod store_hash;
 mod store_import;
 mod store_model;
+mod store_quotas;
 mod store_ranges;
 mod store_replies;
 mod store_rows;

@@ -10,7 +10,9 @@ use quorate_core::operation::{Operation, OperationResult, Proposal, Provenance};
 use quorate_core::replica::{Output, Replica, Request, Response, io};
 use quorate_core::rows::MemRows;
 use quorate_core::store::{ReplyLimits, StateHash, Store};
-use quorate_core::{Blob, BootId, Incarnation, Instant, LeaseId, LogIndex, NodeId, RequestId, Term, archive, v2};
+use quorate_core::{
+    Blob, BootId, Incarnation, Instant, LeaseId, LogIndex, NodeId, RequestId, Term, archive, quota, v2,
+};
 
 use crate::support::{Cluster, MILLI, RESTORES, config, put_request, recovered};
 
@@ -38,7 +40,14 @@ fn store() -> Store {
 fn proposals_keep_their_bytes() {
     let revoke = || Operation::V3(Command::LeaseRevoke(LeaseId(1)));
     let flags = archive::Policy { recipients: vec!["k".into()], retention: Some(std::time::Duration::from_secs(9)) };
+    let scope = quota::Scope { prefix: b"p".to_vec(), each: true };
     for (provenance, operation, expected) in [
+        (
+            OWN,
+            quota::Command::Set(quota::Rule { scope: scope.clone(), limit_bytes: 9 }).into(),
+            "01 010203 10 00 0170 01 09 00",
+        ),
+        (OWN, quota::Command::Remove(scope).into(), "01 010203 10 01 0170 01 00"),
         (OWN, archive::Command::Declare(NodeId(4), flags).into(), "01 010203 0f 00 04 01016b 010900 00"),
         (OWN, archive::Command::SetTimeline(Term(5), Some(6)).into(), "01 010203 0f 01 05 0106 00"),
         (OWN, archive::Command::EndEncryption.into(), "01 010203 0f 02 00"),

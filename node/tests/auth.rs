@@ -10,6 +10,7 @@ use quorate_api::etcdserverpb::lease_client::LeaseClient;
 use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
 use quorate_api::quorate::archive::v1::{ArchivePolicyRequest, EndEncryptionRequest};
+use quorate_api::quorate::quota::v1::{ListQuotasRequest, RemoveQuotaRequest, SetQuotaRequest};
 use quorate_api::quorate::upgrade::v1::{FinalizeRequest, LevelsRequest};
 use quorate_api::quorate::usage::v1::UsageRequest;
 use quorate_api::v3electionpb::election_client::ElectionClient;
@@ -251,6 +252,9 @@ fn table() -> Vec<Row> {
         row(FinalizeRequest { level: 1 }, ROOT),
         row(ArchivePolicyRequest {}, ANY_USER),
         row(EndEncryptionRequest {}, ROOT),
+        row(SetQuotaRequest { prefix: "q".into(), each: false, limit_bytes: 1 }, ROOT),
+        row(ListQuotasRequest {}, ROOT),
+        row(RemoveQuotaRequest { prefix: "q".into(), each: false }, ROOT),
         row(UsageRequest::default(), ROOT),
         row(UsageRequest { prefix: "b".into(), ..Default::default() }, READ),
         row(pb::MoveLeaderRequest { target_id: 1 }, [ANONYMOUS, INVALID, DENIED, DENIED, DENIED, BAD_TRANSFEREE]),

@@ -20,7 +20,7 @@ spec:
         {runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532, seccompProfile: {type: RuntimeDefault}}
       containers:
       - name: restore
-        image: registry.example.com/quorate:0.3.0
+        image: registry.example.com/quorate:0.4.0
         securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
         command:
         - quoratectl

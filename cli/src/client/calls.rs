@@ -13,6 +13,10 @@ use quorate_api::quorate::archive::v1::policy_client::PolicyClient;
 use quorate_api::quorate::archive::v1::{
     ArchivePolicyRequest, ArchivePolicyResponse, EndEncryptionRequest, EndEncryptionResponse, JobRequest, JobResponse,
 };
+use quorate_api::quorate::quota::v1::quotas_client::QuotasClient;
+use quorate_api::quorate::quota::v1::{
+    ListQuotasRequest, ListQuotasResponse, RemoveQuotaRequest, RemoveQuotaResponse, SetQuotaRequest, SetQuotaResponse,
+};
 use quorate_api::quorate::traffic::v1::traffic_client::TrafficClient;
 use quorate_api::quorate::traffic::v1::{SampleRequest, SampleResponse};
 use quorate_api::quorate::upgrade::v1::upgrade_client::UpgradeClient;
@@ -149,6 +153,15 @@ calls! {
     /// Returns the space that the keys below a prefix use.
     #[doc(hidden)]
     usage(UsageRequest) -> UsageResponse = UsageClient;
+    /// Adds or changes a prefix quota.
+    #[doc(hidden)]
+    set_quota(SetQuotaRequest) -> SetQuotaResponse = QuotasClient;
+    /// Removes a prefix quota.
+    #[doc(hidden)]
+    remove_quota(RemoveQuotaRequest) -> RemoveQuotaResponse = QuotasClient;
+    /// Lists the prefix quotas with their usage.
+    #[doc(hidden)]
+    list_quotas(ListQuotasRequest) -> ListQuotasResponse = QuotasClient;
     /// Returns the archive's replicated settings.
     #[doc(hidden)]
     archive_policy(ArchivePolicyRequest) -> ArchivePolicyResponse = PolicyClient;

@@ -181,6 +181,17 @@ pub(super) async fn of_failure(context: &Context, error: &str) -> Option<String>
             free_space(revision)
         ));
     }
+    if error.contains(quorate_member::service::overrun::REFUSAL) {
+        let name = context.invocation();
+        let raise = format!("To raise the limit, run \"{name} quota set\".");
+        return Some(match context.command.name {
+            "undo" => format!("{raise} Then repeat this command. Do not compact, because undo needs the history."),
+            _ => format!(
+                "Deleted keys and old revisions count until they are compacted. To see which keys use the space, run \
+                 \"{name} usage PREFIX\". {raise}"
+            ),
+        });
+    }
     if error.contains("required revision is a future revision") {
         return Some(match member_status(context).await.and_then(|status| status.header) {
             Some(header) => format!("The latest revision is {}. Use that revision or an earlier one.", header.revision),

@@ -477,6 +477,30 @@ pub(crate) static TABLE: &[Command] = &[
         .formats(&[Json, Simple])
         .bytes_from(0)
         .of(OWN),
+    command(Cluster, "quota set", |c| quota::set(c).boxed())
+        .destructive()
+        .about("Limits the space that the keys below a prefix can use")
+        .usage("[options] <prefix> <size>")
+        .example("quota set /registry/ 500MiB --each")
+        .flags(quota::FLAGS)
+        .completes(&[Key])
+        .formats(&[Simple])
+        .bytes_from(0)
+        .of(OWN),
+    command(Cluster, "quota list", |c| quota::list(c).boxed())
+        .about("Lists the prefix quotas with their usage")
+        .formats(&[Json, Simple])
+        .of(OWN),
+    command(Cluster, "quota remove", |c| quota::remove(c).boxed())
+        .destructive()
+        .about("Removes a prefix quota")
+        .usage("[options] <prefix>")
+        .example("quota remove /registry/ --each")
+        .flags(quota::FLAGS)
+        .completes(&[Key])
+        .formats(&[Simple])
+        .bytes_from(0)
+        .of(OWN),
     command(Cluster, "reclaim", |c| reclaim::reclaim(c).boxed())
         .destructive()
         .about("Discards all history, frees its space, and waits until every member accepts puts")
@@ -606,6 +630,7 @@ const GROUPS: &[Group] = &[
     Group { name: "kubernetes", about: "Runs a cluster for the Helm chart", flags: &[] },
     Group { name: "lease", about: "Grants, renews and revokes leases", flags: &[] },
     Group { name: "member", about: "Manages cluster membership", flags: &[] },
+    Group { name: "quota", about: "Limits the space of key prefixes", flags: &[] },
     Group { name: "role", about: "Manages roles", flags: &[] },
     Group { name: "snapshot", about: "Saves, inspects and restores snapshots", flags: &[] },
     Group { name: "survivor", about: "Chooses the member to keep after a lost quorum", flags: &[] },

@@ -132,17 +132,21 @@ struct Report(UsageResponse);
 
 impl Show for Report {
     fn simple(&self, style: Style, out: &mut Text) {
+        let Self(usage) = self;
+        let lists = [usage.total.as_slice(), &usage.prefixes, &usage.largest_keys, &usage.most_rewritten_keys];
+        let has_limits = lists.into_iter().flatten().any(|entry| entry.limit_bytes > 0);
         // The name comes last, so that a long name does not move the other columns.
-        let columns = |[total, live, history, keys, revisions, name]: [&str; 6]| {
-            format!("{total:>7} {live:>8} {history:>8} {keys:>9} {revisions:>10}  {name}")
+        let columns = |[total, limit, live, history, keys, revisions, name]: [&str; 7]| {
+            let limit = if has_limits { format!(" {limit:>8}") } else { String::new() };
+            format!("{total:>7}{limit} {live:>8} {history:>8} {keys:>9} {revisions:>10}  {name}")
         };
-        let header = |title| columns(["TOTAL", "LIVE", "HISTORY", "KEYS", "REVISIONS", title]);
+        let header = |title| columns(["TOTAL", "LIMIT", "LIVE", "HISTORY", "KEYS", "REVISIONS", title]);
         let row = |entry: &Entry| {
             let [total, live, history] = [bytes(entry), entry.live_bytes, entry.history_bytes].map(format_size);
+            let limit = if entry.limit_bytes > 0 { format_size(entry.limit_bytes) } else { "-".to_owned() };
             let name = if entry.name.is_empty() { "(all keys)".to_owned() } else { name(entry, style) };
-            columns([&total, &live, &history, &entry.keys.to_string(), &entry.revisions.to_string(), &name])
+            columns([&total, &limit, &live, &history, &entry.keys.to_string(), &entry.revisions.to_string(), &name])
         };
-        let Self(usage) = self;
         out.line(format!("Usage at revision {}.", usage.revision));
         for (subject, bytes) in [("Leases use", usage.lease_bytes), ("The v2 data uses", usage.v2_bytes)] {
             if bytes > 0 {
@@ -153,7 +157,7 @@ impl Show for Report {
         out.line(header("PREFIX"));
         usage.total.iter().chain(&usage.prefixes).for_each(|entry| out.line(row(entry)));
         if usage.omitted_prefixes > 0 {
-            out.line(columns(["", "", "", "", "", &format!("({} more, see --limit)", usage.omitted_prefixes)]));
+            out.line(columns(["", "", "", "", "", "", &format!("({} more, see --limit)", usage.omitted_prefixes)]));
         }
         for (title, keys) in
             [("LARGEST KEYS", &usage.largest_keys), ("MOST REWRITTEN KEYS", &usage.most_rewritten_keys)]
@@ -175,6 +179,7 @@ impl Show for Report {
                 .raw("live_bytes", entry.live_bytes)
                 .raw("history_bytes", entry.history_bytes)
                 .raw("revisions", entry.revisions)
+                .some("limit_bytes", (entry.limit_bytes > 0).then_some(entry.limit_bytes))
                 .build()
         };
         let Self(usage) = self;

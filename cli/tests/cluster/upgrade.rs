@@ -28,6 +28,9 @@ async fn an_upgrade_is_pending_until_it_is_finalized_with_all_members_running() 
     assert!(code == Some(1) && error.contains("cannot finalize") && error.contains(id), "{error}");
     succeeds(&format!("member remove {id}"));
 
+    let (code, _, error) = run(&server.endpoint, &["quota", "set", "/a/", "1MiB"]);
+    assert!(code == Some(1) && error.contains("prefix quotas need feature level 9"), "{error}");
+
     let note = format!("An upgrade from feature level 3 to {FEATURE_LEVEL} is pending");
     let status = succeeds("status");
     assert!(status.contains(" is healthy") && status.contains(&note), "{status}");

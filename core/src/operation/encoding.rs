@@ -17,7 +17,7 @@ use crate::blob::Source;
 use crate::command::{Command, Origin};
 use crate::entry::{Entry, Payload};
 use crate::format::codec;
-use crate::{Blob, LeaseId, archive, v2};
+use crate::{Blob, LeaseId, archive, quota, v2};
 
 const PUT: u8 = 0;
 const LEASE_GRANT: u8 = 4;
@@ -28,6 +28,7 @@ const AUTH: u8 = 13;
 const MEMBERS: u8 = 14;
 const LAST_V3: u8 = MEMBERS;
 const ARCHIVE: u8 = 15;
+const QUOTA: u8 = 16;
 
 impl Encode for Operation {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
@@ -39,6 +40,7 @@ impl Encode for Operation {
                 (PUT, key, value, lease, flags).encode(encoder)
             }
             Self::Archive(command) => (ARCHIVE, command).encode(encoder),
+            Self::Quota(command) => (QUOTA, command).encode(encoder),
         }
     }
 }
@@ -49,6 +51,7 @@ impl Decode<Source> for Operation {
         match tag {
             PUT..=LAST_V3 => Command::decode(decoder).map(from_stored),
             ARCHIVE => <(u8, archive::Command)>::decode(decoder).map(|(_, command)| command.into()),
+            QUOTA => <(u8, quota::Command)>::decode(decoder).map(|(_, command)| command.into()),
             _ => Err(DecodeError::Other("unknown operation")),
         }
     }

@@ -79,6 +79,7 @@ pub(super) enum Effect {
     MemberRemoved,
     V2,
     Archive,
+    Quota,
 }
 
 impl StateHasher {

@@ -26,6 +26,7 @@ use super::{LeaseRecord, Members, Store};
 use crate::auth::local_hash;
 use crate::entry::FEATURE_LEVEL;
 use crate::format::codec;
+use crate::quota::{self, Rules};
 use crate::request::Alarm;
 use crate::{Blob, FeatureLevel, LogIndex, Revision, Term, v2};
 
@@ -45,6 +46,15 @@ pub trait History {
     /// # Errors
     /// If the value cannot be read.
     fn value(&self, revision: Revision, sub: u32) -> Result<Blob, Self::Error>;
+
+    /// Returns the rules of the prefix quotas that were saved with the history.
+    ///
+    /// # Errors
+    /// If the rules cannot be read.
+    #[doc(hidden)]
+    fn quotas(&self) -> Result<Rules, Self::Error> {
+        Ok(Rules::default())
+    }
 }
 
 /// The state to import in addition to the [`History`], and the revision and log position at which the new store
@@ -167,10 +177,14 @@ pub fn import_with_digest<H: History>(
         Ok(())
     })?;
     let (logical_size, hash) = builder.finish(&mut keep);
-    let digest = hash ^ v2.digest();
+    // A member that continues etcd's cluster must have the same state as those that have only followed its log.
+    let quotas = Some(history.quotas()?).filter(|rules| members.is_none() && !rules.all().is_empty());
+    let quotas = quotas.as_ref().map(codec::encode);
+    let digest = hash ^ v2.digest() ^ quotas.as_deref().map_or(0, digest);
     let hash = if members.is_some() { StateHash::NotStarted.into() } else { digest };
 
     let IndexedHistory { store, floor, revision, detached, bump_mark } = &indexed;
+    let levels = [(!v2.is_unused()).then_some(v2::LEVEL), quotas.is_some().then_some(quota::LEVEL)];
     let totals = Totals {
         index: import.index,
         term: import.term,
@@ -178,7 +192,7 @@ pub fn import_with_digest<H: History>(
         floor: *floor,
         keys: store.view.index.len(),
         hash,
-        feature_level: if v2.is_unused() { FeatureLevel(0) } else { v2::LEVEL },
+        feature_level: levels.into_iter().flatten().max().unwrap_or(FeatureLevel(0)),
         logical_size,
     };
     let mut state_rows = Vec::from([(rows::totals(), codec::encode(&totals))]);
@@ -202,6 +216,7 @@ pub fn import_with_digest<H: History>(
         state_rows.push((rows::removed(id), codec::encode(&id)));
     }
     state_rows.extend(bump_mark.map(|revision| (rows::bump_mark(), codec::encode(&revision))));
+    state_rows.extend(quotas.map(|rules| (rows::quotas(), rules)));
     users(&import.auth, &mut state_rows)?;
     state_rows.extend(v2.rows());
     state_rows.sort();

@@ -4,6 +4,7 @@
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
+use super::quota::cost;
 use super::revisions::{Older, Replaced, Rev};
 use crate::request::KeyRange;
 use crate::tree::{Item, Key, NEVER, Numbers, Order, Packed, Run, Selection, Stamp, Summary, TreeOf};
@@ -17,7 +18,7 @@ pub(super) struct Index {
 }
 
 /// The entries of one leaf of the index. An entry typically takes 8 to 20 bytes in this form.
-pub(super) type Entries = Packed<Newest, 9>;
+pub(super) type Entries = Packed<Newest, 10>;
 
 /// A key's entry in the index: its newest revision with metadata, and a handle to its older revisions. It contains no
 /// pointers, because it is copied whenever its leaf of the tree is copied.
@@ -28,6 +29,10 @@ pub(super) struct Newest {
     detail: Detail,
     /// The retained revisions before `last`, except the one in [`Detail::Delete`].
     older: Older,
+    /// The total size of the values in `older`.
+    older_bytes: u64,
+    /// Whether the oldest retained revision is a tombstone. The put that it ends has then been compacted.
+    starts_deleted: bool,
     /// The lowest floor at which the oldest retained revision can be removed.
     due: Revision,
 }
@@ -68,6 +73,14 @@ impl Item for Newest {
         u64::from(!self.last.is_tombstone())
     }
 
+    /// The [logical size](super::quota) of the retained revisions, which omits a tombstone at the floor.
+    #[inline]
+    fn stored_bytes(&self, key_len: usize) -> u64 {
+        let revisions = self.earlier() + 1 - usize::from(self.starts_deleted);
+        let newest_put = self.deleted().unwrap_or(self.last);
+        revisions as u64 * cost(key_len, 0) + self.older_bytes + u64::from(newest_put.value_bytes())
+    }
+
     /// The revision at which the key was created or deleted.
     #[inline]
     fn since(&self) -> Revision {
@@ -84,9 +97,9 @@ impl Item for Newest {
 
 /// The numbers describe the newest put, and a tombstone is the stamp. A delete therefore widens none of the numbers.
 /// Other revisions are stored as their distance from that put, which is 0 or small for most keys.
-impl Numbers<9> for Newest {
+impl Numbers<10> for Newest {
     #[inline]
-    fn to_numbers(&self) -> [u64; 9] {
+    fn to_numbers(&self) -> [u64; 10] {
         let (put, [age, version, lease]) = match self.detail {
             Detail::Put(Meta { create, version, lease }) => {
                 let meta = [self.last.main().0.wrapping_sub(create.0), version, lease.map_or(0, |lease| lease.0)];
@@ -97,9 +110,17 @@ impl Numbers<9> for Newest {
         };
         let [main, sub, size] = put.to_numbers();
         let [position, len] = self.older.to_numbers();
-        // Without older revisions, `due` follows from the rest of the entry.
-        let due = if len == 0 { 0 } else { main.wrapping_sub(self.due.0.cast_unsigned()) };
-        [main, sub, size, age, version, lease, position, len, due]
+        // Without older revisions, the last two numbers follow from the rest of the entry.
+        if len == 0 {
+            return [main, sub, size, age, version, lease, 0, 0, 0, 0];
+        }
+        let due = main.wrapping_sub(self.due.0.cast_unsigned());
+        // The older values of a key usually have about the size of its newest one, so only the difference is stored. Its sign
+        // and `starts_deleted` take the lowest bits.
+        let usual_bytes = len * u64::from(put.value_bytes());
+        let (difference, is_less) = (self.older_bytes.abs_diff(usual_bytes), self.older_bytes < usual_bytes);
+        let older = difference << 2 | u64::from(is_less) << 1 | u64::from(self.starts_deleted);
+        [main, sub, size, age, version, lease, position, len, due, older]
     }
 
     #[inline]
@@ -109,8 +130,8 @@ impl Numbers<9> for Newest {
     }
 
     #[inline]
-    fn from_numbers(numbers: [u64; 9], stamp: Option<Stamp>) -> Self {
-        let [main, sub, size, age, version, lease, position, len, due_age] = numbers;
+    fn from_numbers(numbers: [u64; 10], stamp: Option<Stamp>) -> Self {
+        let [main, sub, size, age, version, lease, position, len, due_age, older] = numbers;
         let put = Rev::from_numbers([main, sub, size]);
         let (last, detail, due_without_older) = match stamp.map(Rev::from_stamp) {
             Some(tombstone) if main == 0 => (tombstone, Detail::Delete(None), due(tombstone, None)),
@@ -125,7 +146,10 @@ impl Numbers<9> for Newest {
             }
         };
         let due = if len == 0 { due_without_older } else { Revision(main.wrapping_sub(due_age).cast_signed()) };
-        Self { last, detail, older: Older::from_numbers([position, len]), due }
+        let (usual_bytes, difference, is_less) = (len * u64::from(put.value_bytes()), older >> 2, older & 2 != 0);
+        let older_bytes = if is_less { usual_bytes - difference } else { usual_bytes + difference };
+        let starts_deleted = if len == 0 { matches!(detail, Detail::Delete(None)) } else { older & 1 != 0 };
+        Self { last, detail, older: Older::from_numbers([position, len]), older_bytes, starts_deleted, due }
     }
 }
 
@@ -166,13 +190,23 @@ impl Newest {
         self.older.len() + usize::from(self.deleted().is_some())
     }
 
-    /// Drops the `count` oldest revisions, which must not include `last`.
-    fn cut(&mut self, count: usize) {
-        if count > self.older.len() {
-            (self.older, self.detail) = (Older::default(), Detail::Delete(None));
+    /// Drops the `oldest` revisions, which must not include `last`. `remaining` begins with the two that follow them, or
+    /// with `last`.
+    fn cut(&mut self, oldest: &[Rev], remaining: &[Rev]) {
+        if oldest.len() > self.older.len() {
+            (self.older, self.older_bytes, self.detail) = (Older::default(), 0, Detail::Delete(None));
         } else {
-            self.older.cut(count);
+            self.older.cut(oldest.len());
+            self.older_bytes -= oldest.iter().map(|rev| u64::from(rev.value_bytes())).sum::<u64>();
         }
+        self.starts_deleted = remaining[0].is_tombstone();
+        self.due = due(remaining[0], remaining.get(1).copied());
+    }
+
+    /// Appends `rev` to the older revisions.
+    fn push_older(&mut self, rev: Rev, through: Revision, replaced: &mut Replaced) {
+        replaced.push(&mut self.older, rev, through);
+        self.older_bytes += u64::from(rev.value_bytes());
     }
 
     /// Makes `next`, which has no older revisions of its own, the newest revision. The index must contain no revision
@@ -180,14 +214,14 @@ impl Newest {
     fn push(&mut self, mut next: Self, through: Revision, replaced: &mut Replaced) {
         assert!(self.last < next.last, "a key's revisions ascend: {:?}, {:?}", self.last, next.last);
         if let Some(put) = self.deleted() {
-            replaced.push(&mut self.older, put, through);
+            self.push_older(put, through, replaced);
         }
         let last = self.last.replaced(self.meta().lease.is_some());
         match &mut next.detail {
-            Detail::Put(_) => replaced.push(&mut self.older, last, through),
+            Detail::Put(_) => self.push_older(last, through, replaced),
             Detail::Delete(put) => *put = Some(last),
         }
-        *self = Self { older: self.older, due: self.due.min(next.last.main()), ..next };
+        *self = Self { last: next.last, detail: next.detail, due: self.due.min(next.last.main()), ..*self };
     }
 
     /// Adds `tombstone` to a live key. Returns the revision that it deletes.
@@ -201,7 +235,8 @@ impl Newest {
     pub(super) fn new(last: Rev, meta: Meta) -> Self {
         let meta = Meta { lease: meta.lease.filter(|lease| lease.0 != 0), ..meta };
         let detail = if last.is_tombstone() { Detail::Delete(None) } else { Detail::Put(meta) };
-        Self { last, detail, older: Older::default(), due: due(last, None) }
+        let starts_deleted = last.is_tombstone();
+        Self { last, detail, older: Older::default(), older_bytes: 0, starts_deleted, due: due(last, None) }
     }
 }
 
@@ -218,6 +253,11 @@ impl Versions<'_> {
 
     pub(super) fn last(&self) -> Rev {
         self.newest.last
+    }
+
+    /// Returns the logical size of the retained revisions, if the key has `key_len` bytes.
+    pub(super) fn stored_bytes(&self, key_len: usize) -> u64 {
+        self.newest.stored_bytes(key_len)
     }
 
     /// Returns the newest revision at or before `main`, if the key existed then.
@@ -374,6 +414,11 @@ impl Index {
         }
     }
 
+    /// Returns the totals of the keys in `from..to`, in O(log n). If `to` is `None`, there is no upper bound.
+    pub(super) fn summary(&self, from: &[u8], to: Option<&[u8]>) -> Summary {
+        self.keys.summary(from, to)
+    }
+
     /// Returns the number of keys in `range` that existed at `revision`. This must be fast, because each page of a
     /// paginated list counts the keys of all remaining pages.
     pub(super) fn count_at(&self, range: &KeyRange, revision: Revision) -> u64 {
@@ -455,15 +500,9 @@ impl Index {
         let mut revisions = self.replaced.oldest(newest.older, count + 2);
         revisions.extend(newest.deleted());
         revisions.push(newest.last);
-        match revisions.get(count) {
-            Some(oldest) => {
-                let due = due(*oldest, revisions.get(count + 1).copied());
-                self.keys.modify(&key, |newest| {
-                    newest.cut(count);
-                    newest.due = due;
-                });
-            }
-            None => _ = self.keys.remove(&key),
+        match revisions.split_at(count) {
+            (_, []) => _ = self.keys.remove(&key),
+            (oldest, remaining) => _ = self.keys.modify(&key, |newest| newest.cut(oldest, remaining)),
         }
         revisions.truncate(count);
         Some((key, revisions))
@@ -501,79 +540,12 @@ impl Index {
             let mut revisions = self.versions(newest).iter();
             let oldest = revisions.next().expect("a key has a revision");
             assert_eq!(newest.due, due(oldest, revisions.next()), "the floor at which {key:?} is due");
+            let counted = self.versions(newest).iter().skip(usize::from(oldest.is_tombstone()));
+            let bytes: u64 = counted.map(|rev| cost(key.len(), rev.value_bytes() as usize)).sum();
+            assert_eq!(newest.stored_bytes(key.len()), bytes, "the size of {key:?}");
         }
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use alloc::format;
-
-    use proptest::prelude::*;
-
-    use super::*;
-    use crate::tree::Items as _;
-
-    /// Numbers of every width, up to `max`.
-    fn any_up_to(max: i64) -> impl Strategy<Value = i64> {
-        prop_oneof![Just(max), (0..=max, 0..63).prop_map(|(number, shift)| number >> shift)]
-    }
-
-    fn any_entry() -> impl Strategy<Value = Newest> {
-        let put = (any_up_to(i64::MAX), any_up_to(i64::MAX), any::<i64>(), 0_usize..1 << 30);
-        let replaced = proptest::option::of((any::<u32>(), 1..=u32::MAX, any_up_to(i64::MAX - 1)));
-        (any_up_to(i64::MAX), any::<u32>(), proptest::option::of(put), replaced).prop_map(
-            |(main, sub, put, replaced)| {
-                let mut entry = match put {
-                    Some((create, version, lease, bytes)) => {
-                        let meta = Meta { create: Revision(create.min(main)), version, lease: Some(LeaseId(lease)) };
-                        Newest::new(Rev::put(Revision(main), sub, bytes), meta)
-                    }
-                    None => Newest::new(Rev::tombstone(Revision(main), sub), Meta::TOMBSTONE),
-                };
-                if let Some((position, len, due)) = replaced {
-                    if put.is_none() && len % 2 == 0 {
-                        let put = Rev::put(Revision(due.min(main).max(1)), position, len as usize >> 2);
-                        entry.detail = Detail::Delete(Some(put.replaced(sub % 2 == 0)));
-                    }
-                    (entry.older, entry.due) =
-                        (Older::from_numbers([position.into(), len.into()]), Revision(due.min(main)));
-                }
-                entry
-            },
-        )
-    }
-
-    #[test]
-    fn a_large_delete_hardly_grows_the_index() {
-        let keys = Vec::from_iter((0..20_000).map(|number| format!("/jobs/{number:09}").into_bytes()));
-        let mut full = Index::default();
-        for (key, main) in keys.iter().zip(2..) {
-            full.put(key, Rev::put(Revision(main), 0, 1), None);
-        }
-        let main = Revision(1_000_000);
-        // A lease can own every key, or one in each leaf.
-        for step in [1, 2, 32] {
-            let mut applied = full.clone();
-            applied.delete_many(keys.iter().step_by(step).map(|key| Key::whole(key)), main, 0, |_, _| {});
-            let mut loaded = full.clone();
-            for (key, sub) in keys.iter().step_by(step).zip(0..) {
-                let tombstone = Rev::tombstone(main, sub);
-                loaded.restore(key, Newest::new(tombstone, Meta::TOMBSTONE), main);
-                assert!(applied.get(key).unwrap().iter().eq([full.live(key).unwrap().0, tombstone]));
-            }
-            for index in [applied, loaded] {
-                index.check_deep(Revision(-1));
-                let bytes = index.memory_bytes();
-                assert!(bytes < full.memory_bytes() + keys.len() as u64, "{bytes} bytes with step {step}");
-            }
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn packing_loses_nothing(entries in proptest::collection::vec(any_entry(), 0..5)) {
-            prop_assert_eq!(format!("{:?}", Entries::of(&entries).unpack()), format!("{entries:?}"));
-        }
-    }
-}
+mod tests;

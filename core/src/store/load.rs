@@ -13,6 +13,7 @@ use super::{LoadError, Store, TooNew, records};
 use crate::blob::Source;
 use crate::format::codec;
 use crate::parallel::Parallel;
+use crate::quota::Rules;
 use crate::request::{Lease, Member};
 use crate::rows::Rows;
 use crate::{Blob, BootId, FeatureLevel, LeaseId, LogIndex, NodeId, v2};
@@ -101,6 +102,7 @@ fn load_rows(
     if let Some(row) = rows.get(&rows::archive()) {
         store.view.archive = Arc::new(decode("the archive's settings", &row)?);
     }
+    store.view.quotas = Arc::new(quotas(rows)?);
     each(rows, Kind::Windows, |key, row| {
         let (member, boot) = rows::parse_window(key).ok_or(Damage::RowKey("a deduplication window"))?;
         store.dedup.restore(member, boot, decode("a deduplication window", &row)?);
@@ -117,6 +119,10 @@ fn load_rows(
         return Err(Damage::KeyCount { found: keys, expected: totals.keys });
     }
     Ok(store)
+}
+
+pub(super) fn quotas(rows: &dyn Rows) -> Result<Rules, Damage> {
+    rows.get(&rows::quotas()).map_or_else(|| Ok(Rules::default()), |row| decode("the prefix quotas", &row))
 }
 
 fn leases(store: &mut Store, rows: &dyn Rows) -> Result<(), Damage> {

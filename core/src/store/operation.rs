@@ -17,7 +17,7 @@ impl Operation {
             Self::V3(command) => Need::Command(command),
             // The v2 API has its own users. As in etcd, the member that receives a request checks their permissions.
             Self::V2(_) => Need::Nothing,
-            Self::Archive(_) => Need::Root,
+            Self::Archive(_) | Self::Quota(_) => Need::Root,
         }
     }
 
@@ -39,7 +39,7 @@ impl Operation {
                 changes: matches!(**command, v2::Command::Write(_) | v2::Command::Tick(_)),
                 grows: command.cost() > 0,
             },
-            Self::Archive(_) => Impact { changes: false, grows: false },
+            Self::Archive(_) | Self::Quota(_) => Impact { changes: false, grows: false },
         }
     }
 }
@@ -78,6 +78,7 @@ impl Builder<'_> {
                 self.archive_command(&command);
                 Ok(OperationResult::V3(Outcome::Done))
             }
+            Operation::Quota(command) => Ok(OperationResult::Quota(self.quota_command(*command))),
         }
     }
 }

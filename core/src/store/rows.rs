@@ -16,6 +16,7 @@
 //! | `0c` `01` member ID | the same ID: the member was removed, and its ID is never reused |
 //! | `0c` `02` | the revision of the [bump mark](super::View::bump_mark) |
 //! | `0c` `03` | the [settings of the continuous backup](crate::archive::State) |
+//! | `0c` `04` | the [rules of the prefix quotas](crate::quota::Rules) |
 //! | `0d`, `0e` | the data of the [v2 API](crate::v2) |
 //! | `10` main sub | a [`Record`]: a put or delete of one key, without the value |
 //! | `20` key main sub | the value of a put, if its key fits in a row key |
@@ -57,6 +58,8 @@ const REMOVED: u8 = 0x01;
 const BUMP_MARK: u8 = 0x02;
 /// The second byte of the row key of the archive's settings, after [`CLUSTER`].
 const ARCHIVE: u8 = 0x03;
+/// The second byte of the row key of the prefix quotas, after [`CLUSTER`].
+const QUOTAS: u8 = 0x04;
 
 /// The global values of the state after the last applied batch.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -272,6 +275,10 @@ pub(super) fn downgrade() -> Blob {
 
 pub(super) fn archive() -> Blob {
     Blob(Bytes::from_static(&[CLUSTER, ARCHIVE]))
+}
+
+pub(super) fn quotas() -> Blob {
+    Blob(Bytes::from_static(&[CLUSTER, QUOTAS]))
 }
 
 pub(super) fn bump_mark() -> Blob {
@@ -536,6 +543,7 @@ mod tests {
             ),
             (downgrade(), "0b"),
             (archive(), "0c 03"),
+            (quotas(), "0c 04"),
             (record(Revision(258), 3), "10 0000000000000102 00000003"),
             (value(b"a\0b", Revision(258), 3), "20 61 00ff 62 0000 0000000000000102 00000003"),
             (value(&vec![b'x'; 65_521], Revision(258), 3), "21 0000000000000102 00000003"),

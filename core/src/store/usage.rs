@@ -8,6 +8,7 @@ use super::import::IndexedHistory;
 use super::index::Index;
 use super::quota::cost;
 use super::{History, Import, View};
+use crate::quota::Rules;
 use crate::request::KeyRange;
 use crate::{Revision, v2};
 
@@ -45,6 +46,8 @@ pub struct Sizes {
     pub lease_bytes: u64,
     /// The logical size of the v2 data.
     pub v2_bytes: u64,
+    /// The rules of the prefix quotas.
+    pub quotas: Arc<Rules>,
 }
 
 impl Sizes {
@@ -52,7 +55,8 @@ impl Sizes {
     #[must_use]
     pub fn of(view: &View) -> Self {
         let (lease_bytes, v2_bytes) = (view.leases.bytes(), view.v2.bytes());
-        Self { index: view.index.clone(), floor: view.floor, revision: view.revision, lease_bytes, v2_bytes }
+        let (index, quotas) = (view.index.clone(), Arc::clone(&view.quotas));
+        Self { index, floor: view.floor, revision: view.revision, lease_bytes, v2_bytes, quotas }
     }
 
     /// Returns the sizes in the store that an import would build. Only the key index is held in memory.
@@ -61,7 +65,7 @@ impl Sizes {
     /// If the history is unreadable or inconsistent.
     pub fn of_import<H: History>(history: &H, import: &Import, v2: v2::State) -> Result<Self, H::Error> {
         let IndexedHistory { store, revision, floor, .. } = IndexedHistory::new(history, import)?;
-        Ok(Self::of(&View { revision, floor, v2: Arc::new(v2), ..store.view }))
+        Ok(Self::of(&View { revision, floor, v2: Arc::new(v2), quotas: Arc::new(history.quotas()?), ..store.view }))
     }
 
     /// Calls `visit` in key order for each key in `range` that counts against the quota, including deleted keys. The

@@ -40,8 +40,9 @@ impl<L: Items> RunBuilder<L> {
     }
 
     fn end_leaf(&mut self) {
-        let summary = self.items.iter().map(Summary::of).fold(Summary::EMPTY, Summary::and);
         let leaf = Leaf { keys: self.keys.take(), items: L::of(&self.items) };
+        let summaries = self.items.iter().enumerate().map(|(at, item)| Summary::of(leaf.keys.get(at).len(), item));
+        let summary = summaries.fold(Summary::EMPTY, Summary::and);
         self.leaves.push(Child { summary, node: Node::Leaf(leaf).into() });
         self.items.clear();
     }

@@ -8,25 +8,28 @@ use crate::Revision;
 pub(crate) struct Summary {
     /// The sum of the weights.
     pub(crate) weight: u64,
+    /// The sum of [`Item::stored_bytes`].
+    pub(crate) stored_bytes: u64,
     /// An upper bound on [`Item::since`].
     pub(crate) since: Revision,
     /// The lowest [`Item::since`] of the items that have a weight, or [`NEVER`] if there is none.
     pub(crate) oldest: Revision,
     /// The lowest [`Item::due`].
-    pub(super) due: Revision,
+    pub(crate) due: Revision,
 }
 
 impl Summary {
-    pub(super) const EMPTY: Self = Self { weight: 0, since: Revision(0), oldest: NEVER, due: NEVER };
+    pub(super) const EMPTY: Self = Self { weight: 0, stored_bytes: 0, since: Revision(0), oldest: NEVER, due: NEVER };
 
-    pub(super) fn of(item: &impl Item) -> Self {
-        let (weight, since) = (item.weight(), item.since());
-        Self { weight, since, oldest: if weight > 0 { since } else { NEVER }, due: item.due() }
+    pub(super) fn of(key_len: usize, item: &impl Item) -> Self {
+        let (weight, stored_bytes, since) = (item.weight(), item.stored_bytes(key_len), item.since());
+        Self { weight, stored_bytes, since, oldest: if weight > 0 { since } else { NEVER }, due: item.due() }
     }
 
     pub(super) fn and(self, other: Self) -> Self {
         Self {
             weight: self.weight + other.weight,
+            stored_bytes: self.stored_bytes + other.stored_bytes,
             since: self.since.max(other.since),
             oldest: self.oldest.min(other.oldest),
             due: self.due.min(other.due),

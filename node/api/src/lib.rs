@@ -67,6 +67,13 @@ pub mod quorate {
     }
 
     #[doc(hidden)]
+    pub mod quota {
+        pub mod v1 {
+            include!("generated/quorate.quota.v1.rs");
+        }
+    }
+
+    #[doc(hidden)]
     pub mod traffic {
         pub mod v1 {
             include!("generated/quorate.traffic.v1.rs");

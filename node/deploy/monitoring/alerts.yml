@@ -51,6 +51,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} has used {{ $value | humanizePercentage }} of its storage quota"
 
+      - alert: QuoratePrefixQuotaNearlyUsed
+        expr: max by (job, each, prefix) (quorate_prefix_quota_used_ratio) > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "keys below {{ $labels.prefix }} in {{ $labels.job }} have used {{ $value | humanizePercentage }} of their quota"
+
       - alert: QuorateMemoryNearLimit
         expr: quorate_memory_held_bytes > 0.8 * quorate_memory_limit_bytes
         for: 1m

@@ -239,6 +239,26 @@ tests:
             exp_annotations:
               summary: "a of quorate has used 90% of its storage quota"
 
+  # QuoratePrefixQuotaNearlyUsed
+  - interval: 1m
+    input_series:
+      - series: 'quorate_prefix_quota_used_ratio{job="quorate",instance="a",each="false",prefix="/jobs/"}'
+        values: '0.5 0.5 0.9x20'
+      - series: 'quorate_prefix_quota_used_ratio{job="quorate",instance="b",each="false",prefix="/jobs/"}'
+        values: '0.5 0.5 0.85x20'
+      - series: 'quorate_prefix_quota_used_ratio{job="quorate",instance="a",each="true",prefix="/registry/"}'
+        values: '0.7x22'
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: QuoratePrefixQuotaNearlyUsed
+        exp_alerts: []
+      - eval_time: 8m
+        alertname: QuoratePrefixQuotaNearlyUsed
+        exp_alerts:
+          - exp_labels: {job: quorate, each: "false", prefix: /jobs/, severity: warning}
+            exp_annotations:
+              summary: "keys below /jobs/ in quorate have used 90% of their quota"
+
   # QuorateSyncSlow
   - interval: 1m
     input_series:

@@ -19,6 +19,7 @@ pub mod expiry;
 pub mod migration;
 mod page;
 mod placement;
+mod quotas;
 #[doc(hidden)]
 pub mod reports;
 #[doc(hidden)]

@@ -7,7 +7,7 @@ use quorate_etcd::go::format_size;
 use crate::cause::{Cause, MEMORY, SHRINK_INDEX};
 use crate::cluster::{Answer, Cluster, Examined, Finding, Member, Records, disk_shortage, memory_shortage};
 use crate::setup::{Peer, Setup};
-use crate::{Page, placement};
+use crate::{Page, placement, quotas};
 
 /// Free inodes are low below this number and below a tenth of all, as in the alert `QuorateInodesLow`.
 const INODES_MIN: f64 = 1000.0;
@@ -28,6 +28,7 @@ pub struct Reported {
     memory: [Option<(f64, f64)>; 2],
     /// Whether the member leads, and its links cannot carry the writes.
     is_choked: bool,
+    quotas: quotas::NearLimit,
 }
 
 impl Setups {
@@ -70,6 +71,12 @@ impl Setups {
                 .chain(reported.slow_links())
             {
                 found.push(Finding { subject: member.label() + &suffix, kind, problem, advice });
+            }
+        }
+        for cluster in &examined.clusters {
+            let reports = self.0.range((cluster.id, 0)..=(cluster.id, u64::MAX));
+            for Cause { kind, problem, advice } in quotas::causes(reports.map(|(_, reported)| &reported.quotas)) {
+                found.push(Finding { subject: format!("cluster{}", examined.suffix(cluster)), kind, problem, advice });
             }
         }
         found
@@ -122,6 +129,7 @@ impl Reported {
             disk,
             memory,
             is_choked,
+            quotas: metrics.map(quotas::near_limit).unwrap_or_default(),
             inodes: metric("quorate_disk_free_inodes").zip(metric("quorate_disk_inodes")),
         }
     }
@@ -203,7 +211,7 @@ mod tests {
     #[test]
     fn memory_is_reported_before_its_limit() {
         let memory = [Some((80e6, 100e6)), Some((41e6, 50e6))];
-        let reported = Reported { setup: Setup::default(), disk: None, inodes: None, is_choked: false, memory };
+        let reported = Reported { memory, ..Reported::new(Setup::default(), None) };
         assert_eq!(
             Vec::from_iter(reported.low_memory(&Answer::default()).map(|it| it.problem)),
             ["is running out of memory: connections, streams and watchers take 41 MB, and the limit is 50 MB"]
@@ -214,15 +222,9 @@ mod tests {
     fn a_low_margin_is_reported_until_the_member_is_short() {
         let mut answer = Answer::default();
         let advice = |free, answer: &Answer| {
-            Reported {
-                setup: Setup::default(),
-                disk: Some((free, 250e6)),
-                inodes: None,
-                is_choked: false,
-                memory: [None; 2],
-            }
-            .low_margin(answer)
-            .map(|it| it.advice)
+            Reported { disk: Some((free, 250e6)), ..Reported::new(Setup::default(), None) }
+                .low_margin(answer)
+                .map(|it| it.advice)
         };
         assert_eq!(advice(250e6, &answer), None);
         assert_eq!(advice(220e6, &answer).unwrap(), "free at least 30 MB on that disk, or enlarge it");

@@ -16,6 +16,7 @@
 //! | | `confState` | the voters, in JSON |
 //! | | `storageVersion` | text, since 3.6 |
 //! | | `quorateIncarnations` | 8 bytes for each voter, big endian; optional, and ignored by etcd |
+//! | | `quorateQuotas` | the rules of the prefix quotas, in Quorate's encoding; optional, and ignored by etcd |
 //!
 //! The buckets `cluster`, `members` and `members_removed` exist but are empty, because a restored cluster gets new
 //! members, as it does with etcd's tools. In etcd's own data directory, the last two list the members by hexadecimal
@@ -63,6 +64,7 @@ mod names {
     pub(super) const CONSISTENT_INDEX: &[u8] = b"consistent_index";
     pub(super) const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
     pub(super) const INCARNATIONS: &[u8] = b"quorateIncarnations";
+    pub(super) const QUOTAS: &[u8] = b"quorateQuotas";
     pub(super) const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
     pub(super) const STORAGE_VERSION: &[u8] = b"storageVersion";
     pub(super) const TERM: &[u8] = b"term";

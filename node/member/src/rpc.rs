@@ -6,6 +6,7 @@ mod row;
 
 use quorate_api::etcdserverpb as pb;
 use quorate_api::quorate::archive::v1 as archive;
+use quorate_api::quorate::quota::v1 as quota;
 use quorate_api::quorate::upgrade::v1 as upgrade;
 use quorate_api::quorate::usage::v1 as usage;
 
@@ -138,6 +139,10 @@ rpcs! {
     Levels(upgrade::LevelsRequest) => READ,
     Finalize(upgrade::FinalizeRequest) => WRITE,
     Usage(usage::UsageRequest) => READ.json(&["quorate/usage"]),
+
+    SetQuota(quota::SetQuotaRequest) => WRITE.json(&["quorate/quota/set"]),
+    RemoveQuota(quota::RemoveQuotaRequest) => WRITE.json(&["quorate/quota/remove"]),
+    ListQuotas(quota::ListQuotasRequest) => READ.json(&["quorate/quota/list"]),
 
     Sample = "/quorate.traffic.v1.Traffic/Sample" => READ.unmeasured(),
 

@@ -17,6 +17,10 @@ pub mod io;
 pub mod kv;
 pub mod lease;
 pub mod maintenance;
+#[doc(hidden)]
+pub mod overrun;
+#[doc(hidden)]
+pub mod quota;
 mod range_stream;
 mod reply_size;
 pub mod subject;
@@ -226,6 +230,12 @@ pub trait Method: prost::Message + Default + 'static {
     /// The number of bytes that the request may add to the state, for the quota. (etcd: quota.Cost)
     fn cost(&self) -> u64 {
         0
+    }
+
+    /// Returns the reason why a prefix quota forbids the request in the state `view`, if it does.
+    #[doc(hidden)]
+    fn overrun(&self, _view: &View) -> Option<overrun::Overrun> {
+        None
     }
 
     /// Describes the request for the slow-request log.

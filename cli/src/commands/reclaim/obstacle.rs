@@ -1,6 +1,7 @@
 //! Why a step of `reclaim` has not succeeded.
 
 use quorate_member::memory::REFUSAL;
+use quorate_member::service::overrun;
 use tonic::Status;
 
 use crate::cause::{DISK_SPACE, MEMORY};
@@ -45,8 +46,12 @@ impl Obstacle {
     pub(super) fn of_call(member: &Member, what: &str, status: &Status) -> Self {
         let is_limit = ["database space exceeded", REFUSAL].iter().any(|text| status.message().contains(text));
         let text = format!("{} did not {what}: {}", member.label(), status_text(status));
-        Self { text, may_pass: is_limit || may_pass(status), is_limit }
+        Self { text, may_pass: is_limit || may_pass(status), is_limit: is_limit || exceeds_prefix_quota(status) }
     }
+}
+
+pub(super) fn exceeds_prefix_quota(status: &Status) -> bool {
+    status.message().starts_with(overrun::REFUSAL)
 }
 
 impl From<Failure> for Obstacle {

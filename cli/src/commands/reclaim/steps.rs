@@ -14,7 +14,7 @@ use quorate_api::mvccpb::KeyValue;
 use quorate_member::service::usage::SUMMARY;
 use tonic::{Code, Status};
 
-use super::obstacle::{Attempted, Obstacle};
+use super::obstacle::{Attempted, Obstacle, exceeds_prefix_quota};
 use super::say;
 use crate::client::Client;
 use crate::commands::examine::{examine_all, only_cluster};
@@ -270,8 +270,8 @@ fn put_if(mod_revision: i64, value: Bytes) -> TxnRequest {
 async fn try_large_put(client: &Client, mut bytes: u64) -> Result<(), Status> {
     loop {
         match client.txn(put_if(i64::MAX, vec![0; bytes as usize].into())).await {
-            // `--max-request-bytes` is lower than the probe.
-            Err(status) if is_too_large(&status) && bytes > 0 => bytes /= 2,
+            // `--max-request-bytes`, or a quota for all keys, has no room for the probe.
+            Err(status) if (is_too_large(&status) || exceeds_prefix_quota(&status)) && bytes > 0 => bytes /= 2,
             result => return result.map(drop),
         }
     }

@@ -32,6 +32,9 @@ pub struct Entry {
     /// The number of puts and deletes that count against the quota.
     #[prost(uint64, tag = "6")]
     pub revisions: u64,
+    /// The lowest limit that a prefix quota sets for exactly these keys, or 0 if there is none.
+    #[prost(uint64, tag = "7")]
+    pub limit_bytes: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UsageResponse {

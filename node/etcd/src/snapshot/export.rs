@@ -14,6 +14,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use quorate_api::{authpb, etcdserverpb as pb, mvccpb};
 use quorate_core::auth::{Permission, local_hash};
+use quorate_core::format::codec;
 use quorate_core::parallel::Parallel;
 use quorate_core::request::{Alarm, AlarmKind};
 use quorate_core::rows::Rows;
@@ -279,6 +280,9 @@ fn buckets(view: &View, position: &RaftPosition, incarnations: &[Incarnation]) -
     insert(names::CONF_STATE, format!(r#"{{"voters":[{voters}],"auto_leave":false}}"#).into_bytes());
     if !incarnations.is_empty() {
         insert(names::INCARNATIONS, incarnations.iter().flat_map(|it| it.0.to_be_bytes()).collect());
+    }
+    if !view.quotas().all().is_empty() {
+        insert(names::QUOTAS, codec::encode(view.quotas()).to_vec());
     }
     if view.compacted().0 > 0 {
         let floor = revision_key(view.compacted(), 0, false);

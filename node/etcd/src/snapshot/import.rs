@@ -6,6 +6,8 @@ use std::collections::BTreeSet;
 use prost::Message as _;
 use quorate_api::{authpb, etcdserverpb as pb, mvccpb};
 use quorate_core::auth::{AuthRevision, local_hash};
+use quorate_core::format::codec;
+use quorate_core::quota::Rules;
 use quorate_core::request::{Alarm, AlarmKind, KeyValue, Lease, Member};
 use quorate_core::store::usage::Sizes;
 use quorate_core::store::{AuthState, Change, History, Import, ImportError, LeaseRecord, Members, User};
@@ -319,6 +321,21 @@ impl<S: Source> History for EtcdFile<S> {
             self.puts.get_or_init(|| Locations::new(puts));
         }
         Ok(())
+    }
+
+    /// Like the [v2 data](EtcdFile::v2), the rules no longer count once etcd has run on the file.
+    fn quotas(&self) -> Result<Rules, SnapshotError> {
+        let mut rules = Rules::default();
+        if !self.has_run_in_etcd()? {
+            self.each(names::META, |key, value| {
+                if key == names::QUOTAS {
+                    let decoded = codec::decode_copying(value).ok().filter(Rules::are_valid);
+                    rules = decoded.ok_or_else(|| malformed(names::META, key, "not a valid list of quotas"))?;
+                }
+                Ok(())
+            })?;
+        }
+        Ok(rules)
     }
 
     fn value(&self, revision: Revision, sub: u32) -> Result<Blob, SnapshotError> {

@@ -8,6 +8,7 @@ use quorate_core::command::{Command, Origin};
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::format::codec;
 use quorate_core::operation::Proposal;
+use quorate_core::quota::{self, Rule, Scope};
 use quorate_core::request::{Alarm, AlarmKind, DeleteRangeRequest, KeyRange, Lease, PutRequest, RangeRequest};
 use quorate_core::rows::{MemRows, RowWrite};
 use quorate_core::store::{Imported, Members, Store, import, import_member};
@@ -381,6 +382,19 @@ fn an_unfinished_compaction_and_a_bumped_revision_count() {
     assert_eq!((done.revision, done.floor, done.keys), (Revision(1000), Revision(1000), 2));
     let (done, _) = restored(&foreign(&keys[..3], &[finished])).unwrap();
     assert_eq!((done.revision, done.floor, done.keys), (Revision(4), Revision(2), 2));
+}
+
+#[test]
+fn only_valid_quotas_are_restored() {
+    let file = |rules: &[u8]| foreign(&[], &[(names::QUOTAS, [&[codec::VERSION], rules].concat())]);
+    let (_, member) = restored(&file(b"\x01\x01a\x01\x09")).unwrap();
+    let rule = Rule { scope: Scope { prefix: b"a".to_vec(), each: true }, limit_bytes: 9 };
+    assert_eq!((member.store.view().quotas().all(), member.store.feature_level()), (&[rule][..], quota::LEVEL));
+    let [cut_off, no_limit, unsorted]: [&[u8]; 3] =
+        [b"\x01\x01a", b"\x01\x01a\x00\x00", b"\x02\x01b\x00\x09\x01a\x00\x09"];
+    for rules in [cut_off, no_limit, unsorted] {
+        assert!(restored(&file(rules)).err().unwrap().to_string().contains("not a valid list of quotas"));
+    }
 }
 
 #[test]

@@ -34,7 +34,7 @@ pub struct Authorizer<'a, F> {
 
 impl<F: Fn() -> Result<Author, Error>> Authorizer<'_, F> {
     /// Returns the caller's identity if it has the permission. `request` is the request for consensus.
-    fn authorize(&self, request: Option<&Request>) -> Result<Author, Error> {
+    pub(super) fn authorize(&self, request: Option<&Request>) -> Result<Author, Error> {
         let author = (self.author)()?;
         let need = match (self.access, request) {
             (Access::Beforehand(need) | Access::State(need), _) => need,

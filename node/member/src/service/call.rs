@@ -151,7 +151,6 @@ impl<M: Method> MethodCall<M> {
         state: &ServerState<'_>,
         author: &dyn Fn() -> Result<Author, Error>,
     ) -> Result<io::Step, Status> {
-        self.admit(state, author)?;
         let (consensus_request, context) = match check_request(std::mem::take(&mut self.request), state) {
             Ok(checked) => checked,
             Err(status) => {
@@ -185,9 +184,36 @@ impl<M: Method> MethodCall<M> {
         }
     }
 
-    /// Whether the request is beyond the quota, as far as this member knows.
-    fn is_beyond_quota(&self, state: &ServerState<'_>, author: &dyn Fn() -> Result<Author, Error>) -> bool {
-        state.is_beyond_quota(self.request.cost()) && self.admit(state, author).is_ok()
+    /// Handles an event that precedes the check of the request. A write is refused only after a read index has
+    /// confirmed that it exceeds a quota.
+    fn start(
+        &mut self,
+        event: io::Event,
+        state: &ServerState<'_>,
+        author: &dyn Fn() -> Result<Author, Error>,
+    ) -> Result<io::Step, Status> {
+        if let io::Event::Answered(Err(status)) = event {
+            return Err(status);
+        }
+        self.admit(state, author)?;
+        match (event, self.request.overrun(state.view)) {
+            // This member may be behind, and history may have been compacted since. Without a read index, a member that
+            // has just started would raise an alarm that stops all writes.
+            (io::Event::Received, overrun) if overrun.is_some() || state.is_beyond_quota(self.request.cost()) => {
+                Ok(io::Step::Request(Request::ReadIndex))
+            }
+            (io::Event::Answered(_), Some(overrun)) if overrun.may_fit_soon => {
+                Ok(io::Step::AwaitCompaction(state.view.compacted()))
+            }
+            // This precedes the store's quota, so that a write that a rule forbids cannot raise the alarm.
+            (_, Some(overrun)) => {
+                // The refusal names other keys, so invalid and unauthorized requests get their usual errors.
+                let (request, context) = std::mem::take(&mut self.request).begin(state)?;
+                Authorizer { access: M::access(&context), view: state.view, author }.authorize(request.as_ref())?;
+                Err(overrun.status)
+            }
+            (_, None) => self.check(state, author),
+        }
     }
 
     fn context(&self) -> Option<&M::Context> {
@@ -204,18 +230,7 @@ impl<M: Method> Call for MethodCall<M> {
         state: &ServerState<'_>,
         author: &dyn Fn() -> Result<Author, Error>,
     ) -> Result<io::Step, Status> {
-        let Some(checked) = &mut self.checked else {
-            // This member may be behind, and history may have been compacted since. Without a read index, a member that
-            // has just started would raise an alarm that stops all writes.
-            let needs_confirmation = matches!(event, io::Event::Received) && self.is_beyond_quota(state, author);
-            if needs_confirmation {
-                return Ok(io::Step::Request(Request::ReadIndex));
-            }
-            if let io::Event::Answered(confirmation) = event {
-                confirmation?;
-            }
-            return self.check(state, author);
-        };
+        let Some(checked) = &mut self.checked else { return self.start(event, state, author) };
         let next = match event {
             io::Event::Answered(_) if checked.is_trying => {
                 checked.is_trying = false;

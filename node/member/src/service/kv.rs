@@ -9,6 +9,7 @@ use quorate_core::request::{KeyRange, RangeRequest, RequestOp, SortOrder, TxnReq
 use quorate_core::store::{Allowance, Need, View};
 
 use super::call::Step;
+use super::overrun::{self, Overrun};
 pub use super::range_stream::RangeStream;
 use super::subject::Subject;
 use super::{Access, Method, ServerState, mismatch, write_reply_too_large};
@@ -79,6 +80,10 @@ impl Method for pb::PutRequest {
         put_cost(self)
     }
 
+    fn overrun(&self, view: &View) -> Option<Overrun> {
+        overrun::of_put(self, view)
+    }
+
     fn access((): &()) -> Access<'_> {
         Access::Command
     }
@@ -140,6 +145,10 @@ impl Method for pb::TxnRequest {
 
     fn cost(&self) -> u64 {
         txn_cost(self)
+    }
+
+    fn overrun(&self, view: &View) -> Option<Overrun> {
+        overrun::of_txn(self, view)
     }
 
     fn is_long(txn: &Self::Context) -> bool {

@@ -320,6 +320,7 @@ fn lists_and_hashes_are_long_calls() {
     }
     assert!(is_long(all(true)) && is_long(pb::HashRequest {}) && is_long(pb::HashKvRequest::default()));
     assert!(is_long(usage::SUMMARY) && !is_long(pb::StatusRequest {}));
+    assert!(is_long(quorate_api::quorate::quota::v1::ListQuotasRequest {}));
     assert!(!AuthenticateCall::new(pb::AuthenticateRequest::default()).is_long());
 }
 

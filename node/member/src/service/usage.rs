@@ -8,6 +8,7 @@ use std::collections::BinaryHeap;
 
 use bytes::Bytes;
 use quorate_api::quorate::usage::v1::{Entry, UsageRequest, UsageResponse};
+use quorate_core::quota::Group;
 use quorate_core::replica::io::{Request, Response};
 use quorate_core::request::KeyRange;
 use quorate_core::store::usage::{Sizes, Usage};
@@ -22,7 +23,7 @@ pub const DEPTH_MAX: u32 = 32;
 /// The maximum length of each list in a reply.
 pub const LIMIT_MAX: u32 = 1_000;
 /// Names in a reply are cut off after this many bytes.
-const NAME_BYTES_MAX: usize = 1_024;
+pub(super) const NAME_BYTES_MAX: usize = 1_024;
 
 /// The request for a summary that fits in one line. Two levels reach the resource types of Kubernetes.
 pub const SUMMARY: UsageRequest = UsageRequest { prefix: Bytes::new(), depth: 2, limit: 5 };
@@ -101,13 +102,15 @@ impl Query {
         });
         prefixes.close_before(&[]);
         let (lease_bytes, v2_bytes) = if self.prefix.is_empty() { (sizes.lease_bytes, sizes.v2_bytes) } else { (0, 0) };
+        let prefix = |name: &[u8], usage| entry(name, usage, sizes.quotas.limit_of(Group::Prefix(name)));
+        let key = |name: &[u8], usage| entry(name, usage, sizes.quotas.limit_of(Group::Key(name)));
         UsageResponse {
             revision: sizes.revision.0,
-            total: Some(entry(&self.prefix, total)),
+            total: Some(prefix(&self.prefix, total)),
             omitted_prefixes: prefixes.count.saturating_sub(self.limit as u64),
-            prefixes: prefixes.ranking.into_entries(),
-            largest_keys: largest.into_entries(),
-            most_rewritten_keys: rewritten.into_entries(),
+            prefixes: prefixes.ranking.into_entries(prefix),
+            largest_keys: largest.into_entries(key),
+            most_rewritten_keys: rewritten.into_entries(key),
             lease_bytes,
             v2_bytes,
         }
@@ -130,6 +133,7 @@ impl Prefixes {
     fn add(&mut self, key: &[u8], usage: Usage, query: &Query) {
         self.close_before(key);
         // A slash directly after the requested prefix ends no level. Otherwise the first level would often be just `/`.
+        // The children of a prefix quota must stay the same as the first of these levels.
         let start = self.open.last().map_or(query.prefix.len() + 1, |(length, _)| *length);
         for slash in (start..key.len()).filter(|at| key[*at] == b'/').take(query.depth - self.open.len()) {
             key[..=slash].clone_into(&mut self.path);
@@ -169,13 +173,13 @@ impl Ranking {
         }
     }
 
-    fn into_entries(self) -> Vec<Entry> {
+    fn into_entries(self, entry: impl Fn(&[u8], Usage) -> Entry) -> Vec<Entry> {
         self.heap.into_sorted_vec().into_iter().map(|(_, name, usage)| entry(&name, usage)).collect()
     }
 }
 
-fn entry(name: &[u8], Usage { keys, live_bytes, history_bytes, revisions }: Usage) -> Entry {
+fn entry(name: &[u8], Usage { keys, live_bytes, history_bytes, revisions }: Usage, limit: Option<u64>) -> Entry {
     let truncated = name.len() > NAME_BYTES_MAX;
     let name = Bytes::copy_from_slice(&name[..name.len().min(NAME_BYTES_MAX)]);
-    Entry { name, truncated, keys, live_bytes, history_bytes, revisions }
+    Entry { name, truncated, keys, live_bytes, history_bytes, revisions, limit_bytes: limit.unwrap_or(0) }
 }

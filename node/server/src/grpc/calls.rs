@@ -126,8 +126,8 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         result
     }
 
-    /// Returns whether decoding and checking a request of `bytes` takes too long for a network thread. A put's key and
-    /// value are neither copied nor read. The permission check of `LeaseLeases` visits every lease.
+    /// Returns whether decoding and checking a request of `bytes` takes too long for a network thread. A put's value is
+    /// neither copied nor read. The permission check of `LeaseLeases` visits every lease.
     pub(super) fn is_heavy(&self, method: usize, bytes: usize) -> bool {
         use quorate_api::etcdserverpb::{LeaseLeasesRequest, PutRequest};
         let is_large = bytes as u64 > self.resources.budget.limits().small_bytes;

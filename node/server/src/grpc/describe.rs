@@ -8,7 +8,9 @@ use quorate_api::authpb::Permission;
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::alarm_request::AlarmAction;
 use quorate_api::etcdserverpb::request_op::Request;
+use quorate_api::quorate::quota::v1::{RemoveQuotaRequest, SetQuotaRequest};
 use quorate_api::quorate::upgrade::v1::FinalizeRequest;
+use quorate_core::quota::PREFIX_BYTES_MAX;
 use quorate_core::request::KeyRange;
 use quorate_member::client;
 use quorate_member::rpc::Rpc;
@@ -77,6 +79,7 @@ fn add_data(record: &mut Record, request: &dyn Any) {
 
 fn add_cluster(record: &mut Record, request: &dyn Any) {
     let member = |id: u64| format!("{id:x}");
+    let prefix = |bytes: &[u8]| bytes[..bytes.len().min(PREFIX_BYTES_MAX)].escape_ascii().to_string();
     by_type! { it = request;
         pb::MemberAddRequest => {
             record.set("peer_urls", peer_urls(&it.peer_ur_ls));
@@ -101,6 +104,15 @@ fn add_cluster(record: &mut Record, request: &dyn Any) {
             record.set("version", &*it.version);
         },
         FinalizeRequest => record.set("level", it.level),
+        SetQuotaRequest => {
+            record.set("prefix", prefix(&it.prefix));
+            record.set("each", it.each);
+            record.set("limit_bytes", it.limit_bytes);
+        },
+        RemoveQuotaRequest => {
+            record.set("prefix", prefix(&it.prefix));
+            record.set("each", it.each);
+        },
     }
 }
 

@@ -46,6 +46,7 @@ fn refresh<S: Rows + Send + Sync + 'static>(server: &Server<S>) {
     metrics.auth_revision.set(signed(state.view.auth().revision().0));
     if !state.view.is_unloaded() {
         metrics.keys.set(signed(state.view.keys()));
+        metrics.quotas.refresh(state.view);
     }
     let index = (state.view.index_bytes(), server.memory.limits().index_bytes);
     for (holder, (held, limit)) in [("index", index), ("clients", server.memory.holdings.usage())] {

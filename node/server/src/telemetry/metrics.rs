@@ -4,6 +4,7 @@ pub(crate) mod archive;
 mod calls;
 pub(crate) mod certificates;
 mod process;
+mod quotas;
 pub(crate) mod refusals;
 
 use std::collections::BTreeMap;
@@ -64,6 +65,7 @@ macro_rules! metrics {
             methods: BTreeMap<&'static str, Arc<MethodMetrics>>,
             requests: Vec<Option<RequestMetrics>>,
             pub(crate) certificates: certificates::Certificates,
+            pub(crate) quotas: quotas::Quotas,
             /// Call counts by client library version.
             pub client_versions: ClientVersions,
             $(#[doc = $help] pub $field: kind!($kind),)*
@@ -77,6 +79,7 @@ macro_rules! metrics {
                     methods: new.methods(methods, detail),
                     requests: new.requests(methods),
                     certificates: certificates::Certificates::default(),
+                    quotas: quotas::Quotas::new(&new),
                     client_versions: ClientVersions::new(&new),
                     $($field: new.$kind($name, $help.trim_start() $(, $more)*),)*
                     registry,

@@ -225,6 +225,11 @@ mod tests {
             ("version", json!(r#"{"quorate":"2"}"#), "cluster versions"),
             ("metrics", json!(certificate), "m2 certificate"),
             ("metrics", json!("quorate_disk_free_bytes 1\nquorate_disk_needed_bytes 9"), "m2 disk-margin"),
+            (
+                "metrics",
+                json!(r#"quorate_prefix_quota_used_ratio{each="true",prefix="/"} 0.9"#),
+                "cluster prefix-quota",
+            ),
             ("metrics", json!("quorate_archive_is_writer 0"), "m1 archive, m3 archive"),
             ("setup", json!(r#"{"peers":[{"id":"3","failure":"tls"}]}"#), "m2 peer"),
             ("health", json!(r#"{"reason":"short of disk space"}"#), "m2 disk-space"),

@@ -53,6 +53,7 @@
  * @property {string} [keys]
  * @property {string} [live_bytes]
  * @property {string} [history_bytes]
+ * @property {string} [limit_bytes] The limit of a quota for exactly these keys.
  */
 
 /**

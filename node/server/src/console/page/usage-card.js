@@ -46,7 +46,8 @@ export function usageCard(monitor, signal) {
 
 /** @param {UsageEntry[]} entries */
 function table(entries) {
-  const row = (/** @type {UsageEntry} */ { name = '', truncated, keys, live_bytes, history_bytes }) => {
+  const hasLimits = entries.some((it) => it.limit_bytes);
+  const row = (/** @type {UsageEntry} */ { name = '', truncated, keys, live_bytes, history_bytes, limit_bytes }) => {
     const prefix = atob(name);
     const label = h('code', {}, escapeKey(prefix), truncated && '…');
     return h(
@@ -55,8 +56,9 @@ function table(entries) {
       h('th', { scope: 'row' }, prefix ? h('a', { href: keysLink(prefix) }, label) : 'All keys'),
       h('td', {}, integer(keys)),
       [live_bytes, history_bytes].map((bytes) => h('td', {}, size(Number(bytes ?? 0)))),
+      hasLimits && h('td', {}, limit_bytes ? size(Number(limit_bytes)) : '–'),
     );
   };
-  const titles = ['Prefix', 'Keys', 'Live', 'History'].map((it) => h('th', {}, it));
+  const titles = ['Prefix', 'Keys', 'Live', 'History', ...(hasLimits ? ['Limit'] : [])].map((it) => h('th', {}, it));
   return h('table', {}, h('thead', {}, h('tr', {}, titles)), h('tbody', {}, entries.map(row)));
 }

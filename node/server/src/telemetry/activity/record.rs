@@ -178,6 +178,9 @@ impl Record {
                 (v2::Reply::Auth(Ok(_)), _) => self.result = Verdict::Ok,
                 _ => self.result = Verdict::Failed,
             },
+            Ok(Response::Outcome(OperationResult::Quota(result))) => {
+                self.result = if result.is_ok() { Verdict::Ok } else { Verdict::Failed };
+            }
             Err(status) if !is_indefinite(status) => self.result = Verdict::Failed,
             _ => {}
         }

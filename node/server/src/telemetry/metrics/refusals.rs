@@ -29,6 +29,7 @@ limits! {
     LeaseTtl = "lease_ttl",
     Learners = "learners",
     Quota = "quota",
+    PrefixQuota = "prefix_quota",
     TooManyRequests = "too_many_requests",
     ReplyBytes = "reply_bytes",
     WriteReplyBytes = "write_reply_bytes",
@@ -48,6 +49,8 @@ static COUNTS: [AtomicU64; LABELS.len()] = [const { AtomicU64::new(0) }; LABELS.
 /// A part of each limit's error message.
 static MESSAGES: LazyLock<Vec<(String, Limit)>> = LazyLock::new(|| {
     vec![
+        // This comes first, because the message includes a key.
+        (quorate_member::service::overrun::REFUSAL.to_owned(), Limit::PrefixQuota),
         (Error::RequestTooLarge.to_string(), Limit::RequestBytes),
         ("grpc: received message larger than max".to_owned(), Limit::RequestBytes),
         ("Error, decoded message length too large".to_owned(), Limit::RequestBytes),

@@ -1,0 +1,40 @@
+//! Finds the prefixes that are near the limits of their quotas.
+
+use std::collections::BTreeMap;
+
+use crate::Page;
+use crate::cause::Cause;
+
+/// A prefix is near its limit above this share, as in the alert `QuoratePrefixQuotaNearlyUsed`.
+const SHARE_MAX: f64 = 0.8;
+
+/// The used share of each quota that is near its limit, by the words that name its keys.
+pub(crate) type NearLimit = BTreeMap<String, f64>;
+
+/// Reads a member's `metrics`.
+pub(crate) fn near_limit(metrics: &Page) -> NearLimit {
+    let parse = |line: &str| {
+        let (labels, share) = line.strip_prefix("quorate_prefix_quota_used_ratio{each=\"")?.rsplit_once("\"} ")?;
+        let (each, prefix) = labels.split_once("\",prefix=\"")?;
+        // The prefix is already escaped, and Prometheus's format escapes it again.
+        let prefix = prefix.replace("\\\"", "\"").replace("\\\\", "\\");
+        let keys = format!("{}\"{prefix}\"", if each == "true" { "a child of " } else { "the prefix " });
+        Some((keys, share.trim().parse().ok().filter(|share: &f64| *share > SHARE_MAX)?))
+    };
+    metrics.text.lines().filter_map(parse).collect()
+}
+
+/// Returns one problem for each quota that any of a cluster's members has `reported`.
+pub(crate) fn causes<'a>(reported: impl Iterator<Item = &'a NearLimit>) -> impl Iterator<Item = Cause> {
+    let mut shares = BTreeMap::new();
+    for (keys, share) in reported.flatten() {
+        shares.entry(keys).and_modify(|highest| *highest = share.max(*highest)).or_insert(*share);
+    }
+    shares.into_iter().map(|(keys, share)| {
+        Cause::new(
+            "prefix-quota",
+            format!("has used {}% of the quota for {keys}", (share * 100.0) as u32),
+            "run quota list and usage to find the keys. Delete some and compact, or raise the limit with quota set",
+        )
+    })
+}
