@@ -25,6 +25,7 @@ mod readiness;
 pub(super) mod rebuild;
 mod refusals;
 mod stop;
+mod tenants;
 
 /// The code of a trial, which follows about one in `one_in` runs.
 #[derive(Clone, Copy)]
@@ -52,6 +53,8 @@ pub(super) const TRIALS: &[Test<Disaster>] = tests! {
     "stop" => OnCluster { one_in: 8, run: stop::run },
     /// A new cluster waits for all of its members, and an excluded member stops serving.
     "member/readiness" => OnCluster { one_in: 8, run: readiness::run },
+    /// Prefix quotas stop a noisy tenant at its limits, never refuse a quiet one, and count the bytes that a model counts.
+    "tenants": proves => OnCluster { one_in: 8, run: tenants::run },
 };
 
 /// Runs the trials that the seed chooses, at the end of a run.

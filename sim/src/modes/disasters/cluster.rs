@@ -31,6 +31,8 @@ const TURNS_MAX: usize = 6;
 /// The time within which a cluster must do anything that it can do at all.
 pub(super) const TIMEOUT: Nanos = 60 * SECOND;
 
+type Answers = BTreeMap<u64, Result<Bytes, Status>>;
+
 /// A member's disks.
 pub(super) struct Disks {
     pub(super) log: SimDisk,
@@ -79,8 +81,10 @@ pub(in crate::modes) struct TrialCluster {
     pub(super) level: FeatureLevel,
     policies: Policies,
     rng: Rng,
-    /// The answer to the one call in progress.
-    answer: Option<Result<Bytes, Status>>,
+    /// The number of calls so far.
+    calls: u64,
+    /// The answers that nobody has taken yet, by the number of their call.
+    answers: Answers,
 }
 
 impl TrialCluster {
@@ -107,7 +111,8 @@ impl TrialCluster {
             level: FEATURE_LEVEL,
             policies: Policies { quota_bytes: None, auto_compaction: None, ..setup.policies },
             rng: Rng::new(rng.next_u64()),
-            answer: None,
+            calls: 0,
+            answers: Answers::new(),
         }
     }
 
@@ -271,7 +276,7 @@ impl TrialCluster {
                 process.apply(now, usize::MAX, &mut actions)?;
             }
             actions.history.drain(..).for_each(|read| process.history_read(read.run()));
-            self.answer = self.answer.take().or(finish_call(process, now, &mut actions));
+            finish_calls(process, now, &mut actions, &mut self.answers);
             if !has_work(process) {
                 break;
             }
@@ -290,12 +295,23 @@ impl TrialCluster {
         Ok(())
     }
 
-    /// Sends a request to a member.
-    pub(super) fn begin_call(&mut self, member: usize, rpc: Rpc, request: &impl Method) {
-        let (now, id, mut actions) = (Instant(self.now), CallId { client: 0, call: 0 }, Actions::default());
-        let process = self.process(member);
+    /// Sends a request to a member, and returns the number of the call.
+    pub(super) fn begin_call(&mut self, member: usize, rpc: Rpc, request: &impl Method) -> u64 {
+        self.calls += 1;
+        let (now, id, mut actions) = (Instant(self.now), CallId { client: 0, call: self.calls }, Actions::default());
+        let process = self.nodes[member].process.as_mut().expect("the trial has started this member");
         process.begin_call(now, id, rpc, None, request.encode_to_vec().into(), &mut actions);
-        self.answer = finish_call(process, now, &mut actions);
+        finish_calls(process, now, &mut actions, &mut self.answers);
+        id.call
+    }
+
+    /// Waits for the answer to a call. Returns `None` if there is none in time.
+    pub(super) fn await_answer<R: prost::Message + Default>(
+        &mut self,
+        call: u64,
+    ) -> Outcome<Option<Result<R, Status>>> {
+        self.run_until(TIMEOUT, |cluster| cluster.answers.contains_key(&call))?;
+        Ok(self.answers.remove(&call).map(|answer| answer.map(crate::plan::wire::message)))
     }
 
     /// Sends a request to a member, and waits for the answer.
@@ -305,10 +321,8 @@ impl TrialCluster {
         rpc: Rpc,
         request: &M,
     ) -> Outcome<Result<M::Reply, Status>> {
-        self.begin_call(member, rpc, request);
-        self.run_until(TIMEOUT, |cluster| cluster.answer.is_some())?;
-        let answer = self.answer.take().ok_or_else(|| format!("member {member} does not answer a {rpc:?}"))?;
-        Ok(answer.map(crate::plan::wire::message))
+        let call = self.begin_call(member, rpc, request);
+        Ok(self.await_answer(call)?.ok_or_else(|| format!("member {member} does not answer a {rpc:?}"))?)
     }
 
     /// Puts a new value of 8 bytes under one of a few keys of 2 bytes.
@@ -339,10 +353,13 @@ impl TrialCluster {
     }
 }
 
-/// Continues the call in progress, and returns its answer if it has ended.
-fn finish_call(process: &mut Process, now: Instant, actions: &mut Actions) -> Option<Result<Bytes, Status>> {
-    match actions.resumed_calls.pop().map(|call| process.finish(now, call)) {
-        Some(CallProgress::Answered(answer)) => Some(answer),
-        _ => actions.answers.pop().map(|(_, answer)| answer),
+/// Continues the calls in progress, and adds the results of those that have ended to `answers`.
+fn finish_calls(process: &mut Process, now: Instant, actions: &mut Actions, answers: &mut Answers) {
+    for resumed in actions.resumed_calls.drain(..) {
+        let id = resumed.call();
+        if let CallProgress::Answered(answer) = process.finish(now, resumed) {
+            answers.insert(id.call, answer);
+        }
     }
+    answers.extend(actions.answers.drain(..).map(|(id, answer)| (id.call, answer)));
 }
