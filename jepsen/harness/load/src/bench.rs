@@ -7,11 +7,13 @@ use bytes::Bytes;
 use clap::Args;
 use quorate_api::etcdserverpb::PutRequest;
 use quorate_api::etcdserverpb::kv_client::KvClient;
+use quorate_api::quorate::quota::v1::SetQuotaRequest;
+use quorate_api::quorate::quota::v1::quotas_client::QuotasClient;
 use quorate_cli::failure::Failure;
 use quorate_core::rng::Rng;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
-use tonic::transport::Endpoint;
+use tonic::transport::{Channel, Endpoint};
 
 use crate::Setup;
 use crate::cluster::Cluster;
@@ -47,6 +49,9 @@ pub(crate) struct Flags {
     /// Operations to measure
     #[arg(long, value_enum, value_delimiter = ',', default_value = "put,txn,get,sget,watch")]
     ops: Vec<Op>,
+    /// Number of prefix quotas to set on Quorate. The first two apply to every put
+    #[arg(long, default_value_t = 0)]
+    quotas: usize,
     /// Number of measurements of each server. The servers alternate
     #[arg(long, default_value_t = 5)]
     runs: usize,
@@ -81,6 +86,9 @@ pub(crate) async fn bench(flags: &Flags) -> Result<(), Failure> {
                 let dir = flags.setup.dir.join(format!("{server}-{members}-{run}"));
                 let cluster = Cluster::start(&flags.setup, binary, members, &dir).await?;
                 fill(&cluster.endpoints(), KEYS).await?;
+                if server == "quorate" {
+                    set_quotas(&cluster.endpoints()[0], flags.quotas).await?;
+                }
                 for &cell in cells.iter().filter(|cell| cell.0 == members) {
                     let (_, clients, op) = cell;
                     let sample = measure(&cluster, op, clients, time).await?;
@@ -144,14 +152,26 @@ pub(crate) fn value(rng: &mut Rng) -> Bytes {
     value.into()
 }
 
+async fn connect(endpoint: &str) -> Result<Channel, Failure> {
+    let endpoint = Endpoint::from_shared(format!("http://{endpoint}")).map_err(|e| Failure::error(e.to_string()))?;
+    endpoint.timeout(HANG_TIMEOUT).connect().await.map_err(|e| Failure::bad_connection(e.to_string()))
+}
+
+/// Sets `count` quotas that refuse nothing.
+async fn set_quotas(endpoint: &str, count: usize) -> Result<(), Failure> {
+    let mut client = QuotasClient::new(connect(endpoint).await?);
+    for number in 0..count {
+        let prefix = if number < 2 { "bench/".into() } else { format!("bench/{number:09}/").into() };
+        client.set_quota(SetQuotaRequest { prefix, each: number % 2 == 1, limit_bytes: 1 << 40 }).await?;
+    }
+    Ok(())
+}
+
 /// Writes keys 0 to `count`.
 async fn fill(endpoints: &[String], count: u64) -> Result<(), Failure> {
     let mut channels = Vec::new();
     for endpoint in endpoints {
-        let endpoint =
-            Endpoint::from_shared(format!("http://{endpoint}")).map_err(|e| Failure::error(e.to_string()))?;
-        channels
-            .push(endpoint.timeout(HANG_TIMEOUT).connect().await.map_err(|e| Failure::bad_connection(e.to_string()))?);
+        channels.push(connect(endpoint).await?);
     }
     let tasks: Vec<_> = (0..FILLERS)
         .map(|i| {
