@@ -47,7 +47,9 @@ fn compare(view: &View, rng: &mut Rng) {
     let scope = Scope { prefix: name(rng, 3)[1..].to_vec(), each: rng.chance(3, 4) };
     let expected = scan(view, &scope);
     for ((name, is_key), bytes) in &expected {
-        let size = view.size_of(if *is_key { Group::Key(name) } else { Group::Prefix(name) });
+        let group = if *is_key { Group::Key(name) } else { Group::Prefix(name) };
+        let size = view.size_of(group);
+        assert!(!view.is_well_within(group, size.bytes - 1) && view.is_well_within(group, size.bytes / 3 * 4 + 4));
         assert!(size.bytes == *bytes || size.is_shrinking && size.bytes > *bytes, "{name:?}: {size:?}, not {bytes}");
         assert!(view.is_compacting() || !size.is_shrinking);
     }

@@ -414,9 +414,9 @@ impl Index {
         }
     }
 
-    /// Returns the totals of the keys in `from..to`, in O(log n). If `to` is `None`, there is no upper bound.
-    pub(super) fn summary(&self, from: &[u8], to: Option<&[u8]>) -> Summary {
-        self.keys.summary(from, to)
+    /// Returns the totals of the keys in `from..to`, in O(log n). See [`TreeOf::summary`].
+    pub(super) fn summary(&self, from: &[u8], to: Option<&[u8]>, slack: u64) -> Summary {
+        self.keys.summary(from, to, slack)
     }
 
     /// Returns the number of keys in `range` that existed at `revision`. This must be fast, because each page of a

@@ -44,8 +44,15 @@ impl View {
     /// Returns the size of `group`, in O(log n).
     #[must_use]
     pub fn size_of(&self, group: Group<'_>) -> GroupSize {
-        let summary = self.index.summary(group.name(), group.end().as_deref());
+        let summary = self.index.summary(group.name(), group.end().as_deref(), 0);
         GroupSize { bytes: summary.stored_bytes, is_shrinking: summary.due <= self.floor }
+    }
+
+    /// Returns true only if the size of `group` is at most `bytes`. It may return false from three quarters of that on, but is
+    /// several times faster than [`View::size_of`].
+    #[must_use]
+    pub fn is_well_within(&self, group: Group<'_>, bytes: u64) -> bool {
+        self.index.summary(group.name(), group.end().as_deref(), bytes / 8).stored_bytes <= bytes
     }
 
     /// Returns the effect of putting a value of `value_len` bytes. `None` stands for the key's current value.

@@ -25,8 +25,11 @@ impl<L: Items> TreeOf<L> {
     }
 
     /// Returns the summary of the entries with keys in `from..to`. If `to` is `None`, there is no upper bound.
-    pub(crate) fn summary(&self, from: &[u8], to: Option<&[u8]>) -> Summary {
-        self.root.summary_within(Some(from), to)
+    ///
+    /// At each end of the range, it may include other entries with less than `slack` [stored bytes](Summary::stored_bytes).
+    /// That saves the lower levels of the search.
+    pub(crate) fn summary(&self, from: &[u8], to: Option<&[u8]>, slack: u64) -> Summary {
+        self.root.summary_within(Some(from), to, slack)
     }
 
     fn weight_before(&self, key: &[u8]) -> u64 {
@@ -77,7 +80,7 @@ impl<L: Items> Node<L> {
     }
 
     /// See [`TreeOf::summary`]. A bound is `None` if it excludes nothing in this node.
-    fn summary_within(&self, from: Option<&[u8]>, to: Option<&[u8]>) -> Summary {
+    fn summary_within(&self, from: Option<&[u8]>, to: Option<&[u8]>, slack: u64) -> Summary {
         match self {
             Self::Leaf(leaf) => {
                 let place = |key| leaf.keys.search(key).unwrap_or_else(|at| at);
@@ -87,10 +90,12 @@ impl<L: Items> Node<L> {
             Self::Inner(inner) => {
                 let first = from.map_or(0, |key| inner.child(key));
                 let last = to.map_or(inner.children.len() - 1, |key| inner.child(key));
-                let summary = |at: usize| match (from.filter(|_| at == first), to.filter(|_| at == last)) {
-                    (None, None) => inner.children[at].summary,
-                    (from, to) => inner.children[at].node.summary_within(from, to),
-                };
+                let summary =
+                    |at: usize| match (&inner.children[at], from.filter(|_| at == first), to.filter(|_| at == last)) {
+                        (child, None, None) => child.summary,
+                        (child, ..) if child.summary.stored_bytes < slack => child.summary,
+                        (child, from, to) => child.node.summary_within(from, to, slack),
+                    };
                 (first..=last).map(summary).fold(Summary::EMPTY, Summary::and)
             }
         }

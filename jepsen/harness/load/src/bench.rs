@@ -157,12 +157,13 @@ async fn connect(endpoint: &str) -> Result<Channel, Failure> {
     endpoint.timeout(HANG_TIMEOUT).connect().await.map_err(|e| Failure::bad_connection(e.to_string()))
 }
 
-/// Sets `count` quotas that refuse nothing.
+/// Sets `count` quotas that a short run does not reach.
 async fn set_quotas(endpoint: &str, count: usize) -> Result<(), Failure> {
     let mut client = QuotasClient::new(connect(endpoint).await?);
     for number in 0..count {
         let prefix = if number < 2 { "bench/".into() } else { format!("bench/{number:09}/").into() };
-        client.set_quota(SetQuotaRequest { prefix, each: number % 2 == 1, limit_bytes: 1 << 40 }).await?;
+        let each = number % 2 == 1;
+        client.set_quota(SetQuotaRequest { prefix, each, limit_bytes: if each { 10 << 20 } else { 1 << 30 } }).await?;
     }
     Ok(())
 }

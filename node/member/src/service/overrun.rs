@@ -4,9 +4,11 @@ use std::cell::LazyCell;
 use std::collections::BTreeMap;
 
 use quorate_api::etcdserverpb as pb;
+use quorate_api::etcdserverpb::request_op::Request;
 use quorate_core::quota::{Group, Rule};
 use quorate_core::store::{GroupSize, Growth, View};
 
+use super::Method as _;
 use crate::status::{Code, Status};
 
 /// Existing keys can be updated until their group uses this many times its limit. Kubernetes updates an object in order to
@@ -41,7 +43,7 @@ struct Demand<'a> {
 }
 
 pub(super) fn of_put(put: &pb::PutRequest, view: &View) -> Option<Overrun> {
-    find(growths_by_put(put, view), view)
+    find(Meter { view, bytes_max: put_bytes_max(put) }.put(put), view)
 }
 
 /// Checks both branches, because the branch is chosen only when the txn is applied.
@@ -49,7 +51,7 @@ pub(super) fn of_txn(txn: &pb::TxnRequest, view: &View) -> Option<Overrun> {
     if view.quotas().all().is_empty() {
         return None;
     }
-    find(growths_by_txn(txn, view).into_iter(), view)
+    find(Meter { view, bytes_max: txn_bytes_max(txn) }.txn(txn).into_iter(), view)
 }
 
 /// Returns an overrun by `growths`, and prefers one that waiting cannot end.
@@ -59,32 +61,56 @@ fn find<'a>(growths: impl Iterator<Item = ((&'a Rule, Group<'a>), Growth)>, view
     Some(Overrun { status: demand.refusal(), may_fit_soon: demand.may_fit_soon() })
 }
 
-fn growths_by_put<'a>(
-    put: &'a pb::PutRequest,
+/// Returns an upper bound for the growth by `put` that needs no lookup.
+fn put_bytes_max(put: &pb::PutRequest) -> u64 {
+    if put.ignore_value { u64::MAX } else { put.cost() }
+}
+
+fn txn_bytes_max(txn: &pb::TxnRequest) -> u64 {
+    let bytes_max = |op: &pb::RequestOp| match &op.request {
+        Some(Request::RequestPut(put)) => put_bytes_max(put),
+        Some(Request::RequestTxn(txn)) => txn_bytes_max(txn),
+        _ => 0,
+    };
+    txn.success.iter().chain(&txn.failure).map(bytes_max).fold(0, u64::saturating_add)
+}
+
+/// Measures the growth by one request. It skips the groups that clearly have room, so most writes need no exact lookup.
+#[derive(Clone, Copy)]
+struct Meter<'a> {
     view: &'a View,
-) -> impl Iterator<Item = ((&'a Rule, Group<'a>), Growth)> {
-    // A key without a rule needs no lookup.
-    let growth = LazyCell::new(|| view.growth_by_put(&put.key, (!put.ignore_value).then_some(put.value.len())));
-    view.quotas().matching(&put.key).map(move |rule| ((rule, rule.scope.group_of(&put.key)), *growth))
+    /// An upper bound for the growth by the whole request.
+    bytes_max: u64,
 }
 
-fn growths_by_txn<'a>(txn: &'a pb::TxnRequest, view: &'a View) -> Growths<'a> {
-    let mut growths = growths_by_branch(&txn.success, view);
-    merge(&mut growths, growths_by_branch(&txn.failure, view), u64::max);
-    growths
-}
-
-fn growths_by_branch<'a>(ops: &'a [pb::RequestOp], view: &'a View) -> Growths<'a> {
-    use pb::request_op::Request;
-    let mut growths = Growths::new();
-    for request in ops.iter().filter_map(|op| op.request.as_ref()) {
-        match request {
-            Request::RequestPut(put) => merge(&mut growths, growths_by_put(put, view), u64::saturating_add),
-            Request::RequestTxn(txn) => merge(&mut growths, growths_by_txn(txn, view), u64::saturating_add),
-            Request::RequestRange(_) | Request::RequestDeleteRange(_) => {}
-        }
+impl<'a> Meter<'a> {
+    fn put(self, put: &'a pb::PutRequest) -> impl Iterator<Item = ((&'a Rule, Group<'a>), Growth)> {
+        let Self { view, bytes_max } = self;
+        let may_be_full = move |(rule, group): &(&Rule, Group<'_>)| {
+            rule.limit_bytes.checked_sub(bytes_max).is_none_or(|bytes| !view.is_well_within(*group, bytes))
+        };
+        let growth = LazyCell::new(|| view.growth_by_put(&put.key, (!put.ignore_value).then_some(put.value.len())));
+        let groups = view.quotas().matching(&put.key).map(|rule| (rule, rule.scope.group_of(&put.key)));
+        groups.filter(may_be_full).map(move |limited| (limited, *growth))
     }
-    growths
+
+    fn txn(self, txn: &'a pb::TxnRequest) -> Growths<'a> {
+        let mut growths = self.branch(&txn.success);
+        merge(&mut growths, self.branch(&txn.failure), u64::max);
+        growths
+    }
+
+    fn branch(self, ops: &'a [pb::RequestOp]) -> Growths<'a> {
+        let mut growths = Growths::new();
+        for request in ops.iter().filter_map(|op| op.request.as_ref()) {
+            match request {
+                Request::RequestPut(put) => merge(&mut growths, self.put(put), u64::saturating_add),
+                Request::RequestTxn(txn) => merge(&mut growths, self.txn(txn), u64::saturating_add),
+                Request::RequestRange(_) | Request::RequestDeleteRange(_) => {}
+            }
+        }
+        growths
+    }
 }
 
 fn merge<K: Ord>(
