@@ -54,7 +54,7 @@ pub(super) const TRIALS: &[Test<Disaster>] = tests! {
     /// A new cluster waits for all of its members, and an excluded member stops serving.
     "member/readiness" => OnCluster { one_in: 8, run: readiness::run },
     /// Prefix quotas stop a noisy tenant at its limits, never refuse a quiet one, and count the bytes that a model counts.
-    "tenants": proves => OnCluster { one_in: 8, run: tenants::run },
+    "tenants": proves => OnCluster { one_in: 2, run: tenants::run },
 };
 
 /// Runs the trials that the seed chooses, at the end of a run.

@@ -1,7 +1,7 @@
 //! The trial of the prefix quotas: a noisy and a quiet tenant share a cluster whose rules, history and members keep changing.
 //!
-//! Writes arrive in bursts. An accepted write must fit into the state before its burst, so a tenant exceeds a limit only by
-//! its writes in flight. A refused write must not fit into the state after its burst.
+//! Writes arrive in bursts. An accepted write must fit into a state that its member may have had before the burst, so a tenant
+//! exceeds a limit only by its writes in flight. A refused write must not fit into the state after its burst.
 
 mod model;
 
@@ -42,17 +42,19 @@ struct Trial<'a> {
     cluster: &'a mut TrialCluster,
     rng: &'a mut Rng,
     model: Model,
+    /// The earlier states in which a member may still be.
+    stale: Vec<Model>,
 }
 
 pub(super) fn run(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcome {
     cluster.bootstrap(MEMBERS)?;
-    let mut trial = Trial { cluster, rng, model: Model::default() };
+    let mut trial = Trial { cluster, rng, model: Model::default(), stale: Vec::new() };
     trial.settle()?;
     trial.change_rule(0)?;
     for _ in 0..ROUNDS {
         trial.settle()?;
-        let stale = trial.disturb()?;
-        trial.burst(stale.as_ref())?;
+        trial.disturb()?;
+        trial.burst()?;
         trial.compare_usage()?;
     }
     trial.settle()?;
@@ -73,11 +75,12 @@ impl Trial<'_> {
             Some(published.applied) >= last && published.view.feature_level() >= quorate_core::quota::LEVEL
         };
         require!(self.cluster.run_until(TIMEOUT, |it| it.processes().all(is_current))?, "a member stays behind");
+        self.stale.clear();
         Ok(())
     }
 
-    /// Changes the rules, the history or a member. If a member is left behind, this returns the state that it knows.
-    fn disturb(&mut self) -> Outcome<Option<Model>> {
+    /// Changes the rules, the history or a member. It may leave members behind.
+    fn disturb(&mut self) -> Outcome {
         let leader = self.cluster.leader()?;
         let follower = (leader + 1 + below(self.rng, 2)) % MEMBERS;
         match self.rng.below(12) {
@@ -91,19 +94,13 @@ impl Trial<'_> {
             }
             2 | 3 => {
                 self.cluster.steps.push(format!("the applier of member {follower} stalls"));
-                let stale = self.model.clone();
                 self.cluster.nodes[follower].stall = Stall::Always;
-                (0..2).try_for_each(|_| self.change(leader))?;
-                return Ok(Some(stale));
+                return (0..2).try_for_each(|_| self.change(leader));
             }
-            4..=6 => {
-                let stale = self.model.clone();
-                self.change(leader)?;
-                return Ok(Some(stale));
-            }
+            4..=6 => return self.change(leader),
             _ => {}
         }
-        self.settle().map(|()| None)
+        self.settle()
     }
 
     fn restart(&mut self) -> Outcome {
@@ -116,6 +113,7 @@ impl Trial<'_> {
 
     /// Makes a change that no quota may refuse.
     fn change(&mut self, member: usize) -> Outcome {
+        self.stale.push(self.model.clone());
         match self.rng.below(4) {
             0 => self.change_rule(member),
             1 => self.delete(member),
@@ -164,18 +162,18 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// Sends writes at the same time, and checks their results. A member that is behind knows at least the `stale` state.
-    fn burst(&mut self, stale: Option<&Model>) -> Outcome {
-        let (before, writes) = (self.model.clone(), self.draw_writes(stale.is_some()));
+    /// Sends writes at the same time, and checks their results.
+    fn burst(&mut self) -> Outcome {
+        let (before, writes) = (self.model.clone(), self.draw_writes());
         let calls = Vec::from_iter(writes.iter().map(|write| self.send(write)));
         // A stalled applier continues once its member has had the time to answer from its old state.
-        self.cluster.run_for(self.cluster.knobs.heartbeat * u64::from(stale.is_some()))?;
+        self.cluster.run_for(self.cluster.knobs.heartbeat * u64::from(!self.stale.is_empty()))?;
         self.cluster.nodes.iter_mut().for_each(|node| node.stall = Stall::Never);
         let mut refused = Vec::new();
         for (write, call) in writes.iter().zip(calls) {
             match self.receive(write, call)? {
                 Ok(revision) => {
-                    let fits = before.allows(&write.puts) || stale.is_some_and(|stale| stale.allows(&write.puts));
+                    let fits = self.stale.iter().chain([&before]).any(|state| state.allows(&write.puts));
                     require!(fits, "{write:?} exceeds one of {:?}", before.rules);
                     write.puts.iter().for_each(|put| self.model.put(put, revision));
                 }
@@ -191,13 +189,13 @@ impl Trial<'_> {
     }
 
     /// Draws one write of the quiet tenant, and some of the noisy one. No two of them share a key.
-    fn draw_writes(&mut self, may_be_stale: bool) -> Vec<Write> {
+    fn draw_writes(&mut self) -> Vec<Write> {
         let quiet = Put { key: one_of(self.rng, &QUIET_KEYS).to_owned(), bytes: Some(0) };
         let mut writes = vec![Write { member: below(self.rng, MEMBERS), puts: vec![quiet] }];
         let (live, mut puts) = (self.model.live_keys(), BTreeMap::new());
         for _ in 0..one_of(self.rng, &[1, 1, 3, 8]) {
             let key = format!("/t/noisy/{}{}", one_of(self.rng, &["a/", "a/", "b/", "a_"]), self.rng.below(5));
-            let keeps_value = !may_be_stale && live.contains(&key) && self.rng.chance(1, 4);
+            let keeps_value = self.stale.is_empty() && live.contains(&key) && self.rng.chance(1, 4);
             let bytes = if self.rng.chance(1, 3) { 0 } else { below(self.rng, 300) };
             puts.insert(key, (!keeps_value).then_some(bytes));
         }
