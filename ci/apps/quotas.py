@@ -56,7 +56,8 @@ def request(path: str, body: Any, method: str = "POST") -> None:
 
 def create_widget(name: str) -> None:
     metadata = {"name": name, "finalizers": ["example.com/cleanup"]}
-    request(WIDGETS, {"apiVersion": "example.com/v1", "kind": "Widget", "metadata": metadata, "data": "x" * OBJECT_BYTES})
+    widget = {"apiVersion": "example.com/v1", "kind": "Widget", "metadata": metadata, "data": "x" * OBJECT_BYTES}
+    request(WIDGETS, widget)
 
 
 def widgets() -> Any:
