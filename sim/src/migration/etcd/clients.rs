@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::auth::Author;
+use quorate_core::auth::{Author, ROOT};
 use quorate_core::command::Command;
 use quorate_core::error::Error;
 use quorate_core::operation::Operation;
@@ -82,8 +82,8 @@ impl Etcd {
             _ => return self.respond(id, Err(Error::FeatureLevelTooLow), cx),
         };
         // etcd's own members disagree about a txn that fails only because of a range that some of them skip.
-        let may_fail =
-            |op: &RequestOp| matches!(op, RequestOp::Range(it) if it.revision.is_some() || author != Author::Nobody);
+        let may_be_denied = matches!(&author, Author::User { name, .. } if name != ROOT);
+        let may_fail = |op: &RequestOp| matches!(op, RequestOp::Range(it) if it.revision.is_some() || may_be_denied);
         let is_supported = match &command {
             Command::Txn(txn) => {
                 !cx.plan.drops_unawaited_ranges() || !txn.success.iter().chain(&txn.failure).any(may_fail)
