@@ -138,7 +138,9 @@ fn write_log(env: &Env, disk: &SimDisk, log: &Recovered) {
     boot::create_log_of(disk.clone(), options, log).expect("the disk is empty and does not fail");
 }
 
+/// Writes `rows` to an empty disk. Faults of the disk end first, because an interrupted conversion is not simulated.
 fn write_rows(mut backends: SimBackends, generation: Generation, rows: &(dyn Rows + Sync)) {
+    backends.heal();
     let mut filling = backends.fill(generation).expect("the backend does not fail");
     all_rows(rows).iter().for_each(|(key, value)| filling.row(key, value).expect("the backend does not fail"));
     filling.finish().expect("the backend does not fail");
