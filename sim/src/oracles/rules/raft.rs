@@ -32,6 +32,8 @@ pub(super) struct RaftRules {
     settings: Config,
     /// The configuration after the previous step.
     config: Configuration,
+    /// The configuration in the latest report. A configuration that is adopted from etcd is reported by the next step.
+    reported_config: Configuration,
     /// The step in progress.
     current: Option<(Instant, Input, Before)>,
     /// The context of the latest step.
@@ -51,6 +53,7 @@ impl RaftRules {
             sampler: rare_inputs::Sampler::new(settings.seed),
             settings,
             config: raft.status().config.clone(),
+            reported_config: raft.status().config.clone(),
             current: None,
             context: Context::default(),
             first_commit: LogIndex(0),
@@ -105,15 +108,20 @@ impl RaftRules {
             format!("{rule}: at {now:?}, {input} leads from {before:?} to {after:?} with {outputs}")
         })?;
         self.sampler.observe(&step);
-        self.config = if step.reports_change() { after.config.clone() } else { config };
+        if step.reports_change() {
+            self.reported_config.clone_from(&after.config);
+        }
+        let may_differ = step.reports_change() || step.before.config_index != raft.config_index();
+        self.config = if may_differ { after.config.clone() } else { config };
         Ok(())
     }
 
     fn check(&mut self, step: &Step<'_>) -> Check {
         let Step { before, after, .. } = step;
+        let may_have_new_config = before.has_etcds_config || before.config_index != step.raft.config_index();
         let is_same = (before.term, before.role, before.leader, before.recovery_state)
             == (after.term, after.role, after.leader, after.recovery_state)
-            && (before.config_index == step.raft.config_index() || *step.config == after.config);
+            && (!may_have_new_config || self.reported_config == after.config);
         require(is_same || step.reports_change(), "each change of the status is reported")?;
         require(
             !before.has_etcds_config || step.records().next().is_some() || *step.config == after.config,
