@@ -108,7 +108,7 @@ impl Raft {
         self.elapsed += 1;
         if self.leads() {
             self.tick_leader();
-        } else if self.elapsed >= self.timeout {
+        } else if self.elapsed >= self.timeout && self.voters.contains(&self.id) {
             self.elapsed = 0;
             self.campaign(Kind::PreVote, b"");
         }
