@@ -209,6 +209,10 @@ impl Actors {
         self.iter().all(Actor::is_idle)
     }
 
+    pub(crate) fn proxy_awaits_member(&self) -> bool {
+        self.proxy.as_ref().is_some_and(|proxy| proxy.awaits_member())
+    }
+
     pub(crate) fn changes_received(&self) -> usize {
         self.iter().map(Actor::changes_received).sum()
     }

@@ -48,7 +48,8 @@ impl FinalPhase {
             Phase::CatchingUp { until, changes_seen, .. } if now >= until => {
                 let is_late = actors.changes_received() > changes_seen || !actors.control_plane.all_caches_are_live();
                 let is_reading = actors.watch_clients.clients.iter().any(|client| client.connected && client.reading);
-                if (is_late || is_reading) && now < self.probe.deadline {
+                // The proxy waits longer for each silent member, so its watchers may be behind without receiving anything.
+                if (is_late || is_reading || actors.proxy_awaits_member()) && now < self.probe.deadline {
                     self.await_watchers(env, actors, now);
                 } else {
                     (0..env.machines.len()).try_for_each(|member| oracles.check_rows(env, member))?;

@@ -9,7 +9,7 @@ use quorate_core::Instant;
 use quorate_core::error::Error;
 use quorate_core::rng::Rng;
 use quorate_member::client::UNREACHABLE;
-use quorate_member::proxy::watch::{ClientId, Connect, Input, Output, UpstreamId, cost};
+use quorate_member::proxy::watch::{ClientId, Connect, Input, NEVER, Output, UpstreamId, cost};
 use quorate_member::status::{Code, Status};
 
 use super::{LINKS, Proxy};
@@ -38,6 +38,8 @@ pub(crate) struct MemberStream {
     connect: Connect,
     /// The member had no leader when the stream was opened, so the stream ends with that error.
     is_leaderless: bool,
+    /// The member has sent a response.
+    is_answered: bool,
 }
 
 /// Draws the status of a stream that its member or its connection has ended, and that another member would serve.
@@ -162,12 +164,13 @@ impl Proxy {
         event: &Event,
     ) -> Verdict {
         let Some(&upstream) = self.process.upstream_ids.get(&from) else { return Ok(()) };
-        let stream = &self.process.upstreams[&upstream];
+        let stream = self.process.upstreams.get_mut(&upstream).expect("each listed upstream is open");
         let Event::WatchMessage { bytes, cost, .. } = event else {
             let status =
                 if stream.is_leaderless { Error::NoLeader.into() } else { draw_interruption(&mut self.statuses) };
             return self.end_upstreams(env, oracles, now, &status, |stream| stream.subscription == from);
         };
+        stream.is_answered = true;
         if *cost > 0 {
             let read = Event::WatchBytesRead { member: stream.member, subscription: from, bytes: *cost };
             send_upstream(env, now, from, read);
@@ -175,6 +178,12 @@ impl Proxy {
         let response: pb::WatchResponse = wire::message(bytes.clone());
         self.stream_checker.observe_member_response(now, &stream.connect, &response);
         self.step_watches(env, oracles, now, Input::Response(upstream, response))
+    }
+
+    /// Returns whether a member has yet to answer a watch whose events a client needs.
+    pub(crate) fn awaits_member(&self) -> bool {
+        let mut upstreams = self.process.upstreams.values();
+        upstreams.any(|stream| !stream.is_answered && stream.connect.create.start_revision != NEVER)
     }
 
     /// Ends all streams to `member`, with an interruption or a refusal.
@@ -276,7 +285,7 @@ impl Proxy {
             send_upstream(env, now, subscription, Event::Subscribe { member, subscription, token, requests });
         }
         self.process.upstream_ids.insert(subscription, upstream);
-        let stream = MemberStream { member, requires_leader, subscription, connect, is_leaderless };
+        let stream = MemberStream { member, requires_leader, subscription, connect, is_leaderless, is_answered: false };
         self.process.upstreams.insert(upstream, stream);
     }
 
