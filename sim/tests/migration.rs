@@ -29,6 +29,20 @@ fn a_few_seeds_pass_and_reach_every_important_situation() {
 
 #[test]
 #[ignore = "slow: simulates several runs"]
+fn rare_situations_pass() {
+    for (seed, situation) in [
+        (29, "root's locks on an etcd that skips the ranges of txns"),
+        (227, "a conversion on a backend that has been failing"),
+        (648, "a configuration that is adopted from etcd between two steps"),
+        (32_300_000_569, "a proxy that awaits a silent member at the end"),
+        (32_300_001_101, "an etcd learner whose leader has gone"),
+    ] {
+        assert_eq!(run(seed, false).violation, None, "seed {seed}, with {situation}");
+    }
+}
+
+#[test]
+#[ignore = "slow: simulates several runs"]
 fn a_seed_gives_the_same_run_with_and_without_a_log() {
     for seed in 0..3 {
         let (plain, logged) = (run(seed, false), run(seed, true));
