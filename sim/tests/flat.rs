@@ -1,4 +1,5 @@
-//! The memory that a run needs does not grow with its duration.
+//! The memory that a run needs does not grow with its duration, as long as its history is compacted and its members
+//! recover.
 
 use quorate_sim::run::run;
 use quorate_sim::swarm::Setup;
@@ -7,9 +8,10 @@ use quorate_sim::time::SECOND;
 #[test]
 #[ignore = "slow: simulates a long run"]
 fn a_long_run_keeps_no_more_operations_than_a_short_one() {
-    // The second one has a control plane.
-    for seed in [3, 5] {
-        let report = run(Setup::draw_with(seed, Some(900 * SECOND)), false);
+    let setups = [3, 10].map(|seed| (seed, Setup::draw_with(seed, Some(900 * SECOND))));
+    assert!(setups.iter().any(|(_, setup)| setup.control_plane.is_some()), "no seed has a control plane");
+    for (seed, setup) in setups {
+        let report = run(setup, false);
         assert_eq!(report.violation, None, "seed {seed}");
         let totals = report.totals;
         assert!(totals.operations > 80_000, "seed {seed} did something: {totals}");
