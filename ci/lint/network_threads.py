@@ -31,14 +31,15 @@ def file_calls(lines: Iterable[str]) -> tuple[int, Counter[str]]:
             threads += 1
         elif event.startswith("+++"):
             running.discard(thread)
-        elif thread in running and not event.startswith(("<...", "prctl(")) and not HARMLESS.search(event):
+        elif thread in running and not event.startswith(("<...", "---", "prctl(")) and not HARMLESS.search(event):
             calls[re.sub(r"\.tmp\w+|0x\w+|\b\d+\b", "N", event.strip())[:160]] += 1
     return threads, calls
 
 
 def main() -> int:
     with tempfile.NamedTemporaryFile("r", errors="replace") as trace:
-        options = ["--follow-forks", "--seccomp-bpf", "--decode-fds=path", "--signal=none", "-q"]
+        # Signals stay in the trace. Without them, strace omits the end of a killed thread, whose ID is later reused.
+        options = ["--follow-forks", "--seccomp-bpf", "--decode-fds=path", "-q"]
         command = ["strace", *options, f"--trace={CALLS},prctl", f"--output={trace.name}", *sys.argv[1:]]
         status = subprocess.run(command, check=False).returncode
         threads, calls = file_calls(trace)
