@@ -194,9 +194,11 @@ class Case:
     def errors_of(self, command: str) -> list[str]:
         """Runs a command. The result is empty if it succeeds."""
         errors = self.root / "errors"
+        # `reclaim` waits for two compactions and then for free space. Each of those is a step.
+        steps = 3 if "reclaim" in command else 1
         process = self.spawn(command, errors)
         try:
-            code = process.wait(STEP_TIMEOUT)
+            code = process.wait(steps * STEP_TIMEOUT)
         finally:
             end(process)
         text = errors.read_text()
