@@ -35,7 +35,7 @@ test('the page shows members, load, alarms and failures', async (t) => {
     await see(page, '.usage tr', /^<i>\/00 B2.1 KiB$/);
     await members[0].call('quorate/quota/set', { prefix: btoa('<i>/'), limit_bytes: 8192 });
     await press(page, 'Refresh');
-    await see(page, '.usage tr', /^<i>\/00 B2.1 KiB8.0 KiB$/);
+    await see(page, '.usage tr', /^<i>\/00 B2.1 KiB8 KiB$/);
     await checkAccessibility(page);
     await members[0].call('maintenance/alarm', { action: 'DEACTIVATE', alarm: 'NOSPACE', memberID: header.member_id });
 
