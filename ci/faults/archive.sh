@@ -13,7 +13,7 @@ need quorate quoratectl namespaces
 script=ci/faults/archive.py
 case $* in
   providers*) script=ci/faults/archive_providers.py; shift; need openssl ;;
-  upgrade*) script=ci/faults/archive_upgrade.py release=${2:-1f126044}; need "release-$release"; set -- "$target/releases/quorate-$release" ;;
+  upgrade*) script=ci/faults/archive_upgrade.py release=${2:-$(ci/lib/releases.py last)}; need "release-$release"; set -- "$target/releases/quorate-$release" ;;
   *minio*) need minio curl ;;
   *) need seaweedfs curl age ;;
 esac

@@ -39,12 +39,8 @@ need() {
       quorate-load) program QUORATE_LOAD_BIN quorate-load ;;
       quorate-sim) program SIM_BIN quorate-sim ;;
       quorate-sim-marks | quorate-sim-mutants) program SIM_BIN quorate-sim "${name##*-}" ;;
+      last-release) released_server "$(ci/lib/releases.py last)" ;;
       release-*) released_server "${name#release-}" ;;
-      releases-*)
-        local commits commit
-        commits=$(ci/lib/releases.py "${name#releases-}")
-        for commit in $commits; do released_server "$commit"; done
-        ;;
       go-smoke) from_go jepsen/clients/go build -o "$target/clients/go-smoke" . ;;
       go-bugs | go-cache | go-load | go-lifecycle | go-service | go-reported) from_go jepsen/clients/go build -o "$target/clients/$name" "./${name#go-}" ;;
       go-libraries)
@@ -109,6 +105,7 @@ need() {
         from_pypi clients/python-etcd -r ci/apps/python-etcd/requirements.txt
         ;;
       python-etcd3) from_pypi clients/venv-python -r jepsen/clients/python/requirements.txt ;;
+      protoc) from_pypi clients/venv-rust -r jepsen/clients/rust/requirements.txt ;;
       python-etcd3gw) from_pypi clients/etcd3gw etcd3gw==2.8.0 ;;
       python-linters) from_pypi lint/venv -r ci/lint/requirements.txt ;;
       tree-sitter) from_pypi tree-sitter -r ci/sim/mechanical/requirements.txt ;;
@@ -279,8 +276,8 @@ from_npm() {
 # rust_clients COMMAND ARGUMENT...: runs Cargo on the programs that use the etcd-client crate. All commands select the same
 # targets, so that the dependencies have the same features and are compiled once.
 rust_clients() {
-  from_pypi clients/venv-rust -r jepsen/clients/rust/requirements.txt
-  PROTOC=$(command -v protoc) cargo "$1" --locked --workspace --all-targets --target-dir "$target/clients/rust" \
+  need protoc
+  cargo "$1" --locked --workspace --all-targets --target-dir "$target/clients/rust" \
     --manifest-path jepsen/clients/rust/Cargo.toml "${@:2}"
 }
 

@@ -4,7 +4,7 @@
 import argparse
 import tomllib
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 
 LIST = "ci/releases/list.toml"
@@ -21,15 +21,13 @@ class Release:
     encoding: int
     archive_formats: list[int]
     commit: str = ""
-    exempt: list[str] = field(default_factory=list)
+    has_merged_sample: bool = True
 
 
 GROUPS: dict[str, Callable[[list[Release]], list[Release]]] = {
     "all": lambda releases: releases,
-    "api": lambda releases: [it for it in releases if "api" not in it.exempt],
     "archive": lambda releases: [it for it in releases if it.archive_formats],
-    "last-two": lambda releases: releases[-2:],
-    "upgrade": lambda releases: [it for it in releases if "upgrade" not in it.exempt],
+    "last": lambda releases: releases[-1:],
 }
 
 

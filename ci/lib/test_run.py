@@ -186,15 +186,13 @@ class Runner(unittest.TestCase):
             self.assertIn(message, self.expect(2, rows, argument))
         self.assertIn("how to provide 'luck'", self.expect(1, row("a", "true", 'needs = ["luck"]'), "a"))
 
-    def test_the_real_table_and_the_released_names_lead_to_scripts(self) -> None:
+    def test_the_real_table_leads_to_scripts(self) -> None:
         for job in table.load(REPOSITORY / "ci/jobs.toml"):
             subprocess.run(["bash", "-n", "-c", job.command], check=True)
             self.assertRegex(job.description, r"^[A-Z].*\.$", f"{job.name} needs a sentence as its description")
             self.assertEqual(bool(job.size), "$size" in job.command, job.name)
             for path in re.findall(r"\bci/[\w/.-]+", job.command):
                 self.assertTrue((REPOSITORY / path).exists(), path)
-        for link in (REPOSITORY / "ci").iterdir():
-            self.assertTrue(link.exists(), link)
 
 
 if __name__ == "__main__":

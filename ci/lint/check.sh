@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Checks formatting, lints, documentation and the dependency rules. To run the tests, use `cargo test --workspace`.
 #   ci/lint/check.sh            everything
-#   ci/lint/check.sh --quick    all but the steps that compile the workspace or the Go clients a second time
+#   ci/lint/check.sh --quick    all but the steps that compile the workspace with other features, or the Go clients
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
 . ci/lib/needs.sh
@@ -34,6 +34,10 @@ ci/lint/versions.py
 
 step "lints"
 cargo clippy --workspace --features quorate-sim/grpc --all-targets --locked -- -D warnings
+
+step "documentation"
+document() { RUSTDOCFLAGS="-D warnings --cfg madsim" cargo doc --no-deps --locked "$@"; }
+document --workspace --features quorate-sim/grpc
 
 step "scripts"
 ci/lint/scripts.sh
@@ -131,9 +135,8 @@ if ! $is_quick; then
   # The program quorate-jepsen has no mutants, so it is not linted again.
   cargo clippy -p quorate-sim -p quorate-jepsen --no-default-features --features marks,mutants --all-targets --locked -- -D warnings
 
-  # ci/api/check.py reports the warnings of the libraries too, but not those of the programs.
-  step "documentation"
-  RUSTDOCFLAGS="-D warnings --cfg madsim" cargo doc --workspace --features quorate-sim/grpc --no-deps --locked
+  step "documentation with mutants"
+  document -p quorate-core -p quorate-sim --features quorate-sim/grpc,marks,mutants
 
   step "Go benchmarks"
   # `go vet` would analyse all dependencies first. A build reuses the packages that ci/apps/clients.sh compiles.

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks the source, the changelog, the recorded API and the samples against the list of releases.
+"""Checks the source, the changelog and the samples against the list of releases.
 
 Each feature level or format must have its own version, so that operators can tell incompatible builds apart.
 """
@@ -65,18 +65,11 @@ def changelog_problems() -> Iterator[str]:
     yield from (f"{LIST} lacks the release '{heading}' of CHANGELOG.md" for heading in headings)
 
 
-def api_problems() -> Iterator[str]:
-    recorded = set(" ".join(re.findall(r"(?m)^# Releases: (.*)", read("ci/api/released.txt"))).split())
-    for commit in commits("api"):
-        if commit not in recorded:
-            yield f"the Rust API of {commit} is not recorded: run ci/api/check.py --record {commit}"
-
-
 def sample_problems() -> Iterator[str]:
     """Requires each release's samples, and a test that names their directory."""
     expected = []
     for release in group("all"):
-        names = ["one-clean", "one-killed", "three"] + ([] if "merged" in release.exempt else ["one-merged"])
+        names = ["one-clean", "one-killed", "three"] + (["one-merged"] if release.has_merged_sample else [])
         expected.append((f"format-{release.data_format}-{release.commit}", names, DATA_TEST))
     expected += [(f"archive-{commit}", ["archive"], ARCHIVE_TEST) for commit in commits("archive")]
     for directory, names, test in expected:
@@ -90,11 +83,10 @@ def sample_problems() -> Iterator[str]:
 
 def difference_problems() -> Iterator[str]:
     path = "ci/releases/differences.toml"
-    for difference in tomllib.loads(read(path)).get("difference", []):
-        for commit in sorted(set(difference["releases"]) - set(commits("last-two"))):
-            yield f"{path} names {commit}, which is not one of the last two releases: remove it"
+    if [tomllib.loads(read(path))["release"]] != commits("last"):
+        yield f"{path} is not about the last release: replace its commit, and remove its entries"
 
 
 if __name__ == "__main__":
-    checks = (source_problems, changelog_problems, api_problems, sample_problems, difference_problems)
+    checks = (source_problems, changelog_problems, sample_problems, difference_problems)
     sys.exit("\n".join(problem for check in checks for problem in check()) or None)

@@ -1,4 +1,4 @@
-//! The paths that were public before `quorate-node` was split into packages. `ci/api/check.py` checks them.
+//! The paths that were public before `quorate-node` was split into packages.
 
 pub use quorate_etcd::{bolt, etcd_dir, snapshot};
 pub use quorate_member::{applier, backend, boot, disk, driver, log_writer, quorum_info, status, url, wal, wire};

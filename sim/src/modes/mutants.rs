@@ -95,8 +95,8 @@ pub const ABSENT: &[(&str, &str)] = &[
     ),
     (
         "K10",
-        "the only time in core is a monotonic core/src/time.rs::Instant: core is no_std and has no clock (ci/check.sh). The \
-         sim/src/devices/clock.rs::WallClock of each simulated machine is wrong and jumps",
+        "the only time in core is a monotonic core/src/time.rs::Instant: core is no_std and has no clock \
+         (ci/lint/check.sh). The sim/src/devices/clock.rs::WallClock of each simulated machine is wrong and jumps",
     ),
     (
         "P20",

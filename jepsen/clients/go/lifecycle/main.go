@@ -1,4 +1,4 @@
-// Lifecycle measures each operation in the life of a filled store, with etcd's Go client. `ci/bench.sh lifecycle` runs it:
+// Lifecycle measures each operation in the life of a filled store, with etcd's Go client. `ci/etcd/bench.sh lifecycle` runs it:
 //
 //	lifecycle --dir DIR [--etcd FILE --etcdutl FILE] [--quorate FILE --quoratectl FILE] [FLAGS]
 //

@@ -33,7 +33,7 @@ pub enum Error {
     /// A process did not become ready, or did not exit, in time.
     #[error("timed out after {timeout:?} waiting for {name} ({reason}): see {}", log.display())]
     Timeout { name: String, timeout: Duration, reason: String, log: PathBuf },
-    /// `ci/etcd.sh` failed.
+    /// `ci/lib/etcd.sh` failed.
     #[error("cannot build {program} 3.7:\n{stderr}")]
     BuildEtcd { program: String, stderr: String },
 }

@@ -45,7 +45,7 @@ fn find_or_build(
 
 fn build(program: &str) -> Result<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
-    let script = root.join("ci/etcd.sh");
+    let script = root.join("ci/lib/etcd.sh");
     let output = Command::new(&script).args(["3.7", program]).output();
     let output = output.map_err(|error| Error::Start { program: script, error })?;
     if !output.status.success() {

@@ -21,7 +21,7 @@ pub fn command(program: impl AsRef<OsStr>) -> Command {
 /// Returns the path of `etcd`, `etcdctl` or `etcdutl` in the directory that `QUORATE_ETCD` names. It may have any version.
 pub fn etcd(program: &str) -> PathBuf {
     crate::etcd::configured(program)
-        .unwrap_or_else(|| panic!("this test needs {program}: set QUORATE_ETCD=$(ci/etcd.sh)"))
+        .unwrap_or_else(|| panic!("this test needs {program}: set QUORATE_ETCD=$(ci/lib/etcd.sh)"))
 }
 
 /// Returns the path of `etcd`, `etcdctl` or `etcdutl` of one minor version, such as `3.7`.
@@ -35,6 +35,6 @@ pub fn etcd_release(version: &str, program: &str) -> PathBuf {
     };
     let listed = env::var_os("QUORATE_ETCD_VERSIONS").map(|all| Path::new(&all).join(version).join(program));
     listed.into_iter().chain(crate::etcd::configured(program)).find(has_version).unwrap_or_else(|| {
-        panic!("this test needs {program} {version}: set QUORATE_ETCD=$(ci/etcd.sh {version}) or QUORATE_ETCD_VERSIONS")
+        panic!("this test needs {program} {version}: set QUORATE_ETCD=$(ci/lib/etcd.sh {version}) or QUORATE_ETCD_VERSIONS")
     })
 }

@@ -201,7 +201,7 @@ pub(crate) enum Command {
     /// output is the command that reproduces the failure. A campaign also fails if it tested too little, because rare
     /// events were too infrequent or the checker gave up on too many histories.
     ///
-    /// `ci/sim.sh` builds the simulator with `--features marks` and runs this command.
+    /// `ci/sim/campaign.sh` builds the simulator with `--features marks` and runs this command.
     #[command(args_override_self = true)]
     Campaign(CampaignArguments),
     /// Run one piece of a campaign. Only `campaign` starts this command

@@ -160,7 +160,7 @@ fn cluster_version(etcd: &Path) -> anyhow::Result<String> {
 mod tests {
     use super::*;
 
-    /// `ci/move.sh` gives five members to the seeds that leave 2 when divided by 3.
+    /// `ci/migration/online.sh` gives five members to the seeds that leave 2 when divided by 3.
     #[test]
     fn any_thirty_seeds_go_back_from_every_step_of_both_sizes() {
         for (first, voters) in (0..120).flat_map(|first| [(first, 3), (first, 5)]) {

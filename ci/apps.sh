@@ -1,1 +1,0 @@
-apps/run.sh

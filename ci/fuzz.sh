@@ -1,1 +1,0 @@
-faults/fuzz.sh

@@ -1,1 +1,0 @@
-faults/kill9.sh

@@ -1,1 +1,0 @@
-apps/python-etcd.sh
