@@ -12,6 +12,8 @@ use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::auth_client::AuthClient;
 use quorate_api::etcdserverpb::lease_client::LeaseClient;
 use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
+use quorate_api::quorate::quota::v1::ListQuotasRequest;
+use quorate_api::quorate::quota::v1::quotas_client::QuotasClient;
 use quorate_core::entry::FEATURE_LEVEL;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
@@ -69,7 +71,7 @@ async fn check(node: &Node, hash: u32, lease: i64, members: usize) {
 /// A release's directory, its feature level, and the hash and the lease of `one-clean`, `one-killed` and `three`.
 type Release = (&'static str, u32, [(u32, i64); 3]);
 
-const RELEASES: [Release; 7] = [
+const RELEASES: [Release; 8] = [
     (
         "format-1-92f2cb0",
         1,
@@ -131,6 +133,15 @@ const RELEASES: [Release; 7] = [
             (533_557_847, 7_083_695_307_660_155_101),
             (317_988_458, 7_083_830_992_940_244_161),
             (220_694_918, 7_083_826_448_878_614_039),
+        ],
+    ),
+    (
+        "format-2-fc3f1ddb",
+        9,
+        [
+            (273_821_233, 7_083_698_754_661_232_411),
+            (3_266_277_862, 7_083_669_589_819_643_794),
+            (3_229_390_092, 7_083_657_536_716_799_083),
         ],
     ),
 ];
@@ -241,4 +252,15 @@ async fn merged_compressed_tables_open_whole() {
         let expected: Value = serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap();
         assert_eq!(v2::keys(&node, "GET /?recursive=true&sorted=true", ""), expected, "{release}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: unpacks a large store"]
+async fn prefix_quotas_keep_their_limits_and_their_usage() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = start_merged("format-2-fc3f1ddb", folder.path());
+    let reply = QuotasClient::new(node.channel().await).list_quotas(ListQuotasRequest {}).await.unwrap().into_inner();
+    let rules: Vec<_> =
+        reply.quotas.iter().map(|it| (&it.prefix[..], it.each, it.limit_bytes, it.used_bytes)).collect();
+    assert_eq!(rules, [(&b"/k/"[..], false, 1 << 30, 124_457_924), (&b"/tenants/"[..], true, 3 << 20, 0)]);
 }

@@ -35,6 +35,8 @@ pub fn etcd_release(version: &str, program: &str) -> PathBuf {
     };
     let listed = env::var_os("QUORATE_ETCD_VERSIONS").map(|all| Path::new(&all).join(version).join(program));
     listed.into_iter().chain(crate::etcd::configured(program)).find(has_version).unwrap_or_else(|| {
-        panic!("this test needs {program} {version}: set QUORATE_ETCD=$(ci/lib/etcd.sh {version}) or QUORATE_ETCD_VERSIONS")
+        panic!(
+            "this test needs {program} {version}: set QUORATE_ETCD=$(ci/lib/etcd.sh {version}) or QUORATE_ETCD_VERSIONS"
+        )
     })
 }

@@ -323,7 +323,8 @@ fn no_change_is_longer_than_its_bound() {
 #[test]
 #[ignore = "needs etcdutl"]
 fn etcdutl_accepts_free_pages_and_long_leaves() {
-    let directory = std::env::var_os("QUORATE_ETCD").expect("this test needs etcdutl: set QUORATE_ETCD=$(ci/lib/etcd.sh)");
+    let directory =
+        std::env::var_os("QUORATE_ETCD").expect("this test needs etcdutl: set QUORATE_ETCD=$(ci/lib/etcd.sh)");
     let mut etcdutl = std::process::Command::new(std::path::Path::new(&directory).join("etcdutl"));
     let mut member = Member::new();
     for n in 0..6000 {
