@@ -27,7 +27,7 @@ jobs:
         shell: bash
         run: |
           ci/run --json merge | jq --raw-output '.[] | select(.root).name' |
-            xargs sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" ci/run faults-short
+            xargs sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" ci/run faults:merge
 
   server-tests:
     runs-on: ubuntu-24.04

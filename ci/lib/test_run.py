@@ -82,6 +82,18 @@ class Runner(unittest.TestCase):
         for flags, seeds in (([], "300..400"), (["--reduced"], "6..8"), (["--size=5"], "15..20")):
             self.assertIn(f"\n{seeds}\n", self.expect(0, rows, "a", "--day=3", *flags))
 
+    def test_an_earlier_tier_runs_a_job_with_its_own_size_and_fixed_seeds(self) -> None:
+        fields = 'size = { full = 100, reduced = 10 }\nvariables = { WORD = "long" }\n'
+        fields += 'merge = { size = 2, variables = { WORD = "short" } }\nrelease = { day = 1 }'
+        rows = row("a", 'echo "$WORD $(seeds "$size")"', fields, tier="nightly")
+        for name, expected in (
+            ("merge", "short 0..2"),
+            ("a:merge", "short 0..2"),
+            ("--tier=release", "long 100..200"),
+            ("a", "long 300..400"),
+        ):
+            self.assertEqual(re.findall(r"(?m)^\w+ \d+\.\.\d+$", self.expect(0, rows, name, "--day=3")), [expected])
+
     def test_the_time_limit_kills_every_process(self) -> None:
         self.assertIn("FAILED: timed out", self.expect(1, row("a", ORPHAN + "sleep 300", minutes=0.1), "a"))
         self.assertTrue(self.orphan_has_ended())
@@ -181,6 +193,8 @@ class Runner(unittest.TestCase):
             (row("a", "true", "need = []"), "a", "'need'"),
             (row("a", "true", "size = { full = 1 }"), "a", "size must have"),
             (row("a", "true", "description = 1"), "a", "description must be"),
+            (row("a", "true", "release = {}"), "a", "release must be an earlier tier"),
+            (row("a", "true", 'merge = { command = "x" }', tier="nightly"), "a", "the same command"),
             (row("a", "true") * 2, "a", "line 6"),
         ):
             self.assertIn(message, self.expect(2, rows, argument))
