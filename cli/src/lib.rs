@@ -11,6 +11,7 @@ pub mod client;
 mod client_config;
 pub mod commands;
 mod compat;
+pub mod confirm;
 pub mod connection;
 mod contexts;
 pub mod doctor;
