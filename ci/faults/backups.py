@@ -122,15 +122,16 @@ class Run:
         self.cluster.set_fault(victim, fault)
         self.check((victim + 1) % len(MEMBERS))
         if fault == "cut":
-            saved = self.cluster.call(victim, "snapshot", "save", str(self.root / "single.db"))
-            assert saved.returncode == 0, saved.stderr
-            assert "may lack recent writes" in saved.stderr, "no warning about a snapshot without a quorum"
+            save = ["snapshot", "save", str(self.root / "single.db"), "--replace"]
+            assert self.cluster.call(victim, *save).returncode != 0, "a snapshot without a quorum counts as current"
+            saved = self.cluster.call(victim, *save, "--consistency=s")
+            assert "one member's view" in saved.stdout, saved.stderr
         self.cluster.set_fault(victim, None)
 
     def replace_cluster(self, restores: bool) -> None:
         backup = self.root / "single.db" if restores else None
         if backup:
-            self.cluster.call(0, "snapshot", "save", str(backup)).check_returncode()
+            self.cluster.call(0, "snapshot", "save", str(backup), "--replace").check_returncode()
             self.check(0)
         self.stop()
         self.cluster.kill()

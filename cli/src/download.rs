@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_api::etcdserverpb::SnapshotResponse;
-use quorate_etcd::snapshot::{FileStatus, has_checksum, status as read};
+use quorate_etcd::snapshot::{EtcdFile, FileStatus, has_checksum, status as read};
 use quorate_storage::file_disk::sync_dir;
 use quorate_storage::snapshot_file::{DiskFile, FileError};
 use tokio::time::{Instant, timeout};
@@ -104,30 +104,76 @@ pub(crate) async fn save_to_file(
     path: &Path,
     requirements: Option<Requirements>,
 ) -> Result<String, DownloadError> {
-    if path.is_dir() {
-        return Err(DownloadError::IsDirectory(path.to_owned()));
-    }
-    let mut part = Part::create(part)?;
-    let version = receive(client, &mut part.file, requirements.map(|it| it.pace)).await?;
-    part.file.sync_all().map_err(DownloadError::Sync)?;
+    let mut draft = Draft::create(part, path)?;
+    let version = draft.fill(client, requirements.map(|it| it.pace)).await?;
     if let Some(Requirements { revision, .. }) = requirements {
-        // Downgrade the lock, because the verification takes a shared lock of its own.
-        part.file.try_lock_shared().map_err(|error| DownloadError::Relock(error.into()))?;
-        let path = part.path.clone();
+        draft.verify(revision).await?;
+    }
+    draft.publish().map(|()| version)
+}
+
+/// A snapshot under a temporary name. Its target is untouched until [`Draft::publish`].
+pub(crate) struct Draft<'a> {
+    part: Part,
+    target: &'a Path,
+}
+
+impl<'a> Draft<'a> {
+    /// Creates the temporary file `part`.
+    pub(crate) fn create(part: PathBuf, target: &'a Path) -> Result<Self, DownloadError> {
+        if target.is_dir() {
+            return Err(DownloadError::IsDirectory(target.to_owned()));
+        }
+        Ok(Self { part: Part::create(part)?, target })
+    }
+
+    /// Downloads the snapshot, and returns the server's storage version. Without a `pace`, the download is attended.
+    pub(crate) async fn fill(&mut self, client: &Client, pace: Option<Pace>) -> Result<String, DownloadError> {
+        let version = receive(client, &mut self.part.file, pace).await?;
+        self.part.file.sync_all().map_err(DownloadError::Sync)?;
+        Ok(version)
+    }
+
+    /// Checks that the snapshot can be restored, and has at least `revision`.
+    pub(crate) async fn verify(&self, revision: Option<i64>) -> Result<(), DownloadError> {
+        let path = self.share()?;
         // A new store has revision 1, which its file does not record.
         let found = tokio::task::spawn_blocking(move || check_file(&path)).await??.revision.max(1);
-        if let Some(expected) = revision.filter(|expected| found < *expected) {
-            return Err(DownloadError::Outdated { found, expected });
+        match revision {
+            Some(expected) if found < expected => Err(DownloadError::Outdated { found, expected }),
+            _ => Ok(()),
         }
     }
-    std::fs::rename(&part.path, path).map_err(|error| DownloadError::Rename {
-        from: part.path.clone(),
-        to: path.to_owned(),
-        error,
-    })?;
-    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    sync_dir(directory).map_err(|error| DownloadError::SyncDirectory(directory.to_owned(), error))?;
-    Ok(version)
+
+    /// Checks that the target is missing, is not a readable snapshot, or is an earlier state of the same history.
+    pub(crate) async fn check_target(&self) -> Result<(), DownloadError> {
+        let (new, old) = (self.share()?, self.target.to_owned());
+        let compare = move || {
+            if !old.exists() {
+                return Ok(());
+            }
+            let (new_file, old_file) = (DiskFile::open(&new)?, DiskFile::open(&old)?);
+            match EtcdFile::open(new_file).and_then(|new| new.discontinuity_since(&EtcdFile::open(old_file)?)) {
+                Ok(Some(reason)) => Err(DownloadError::WouldReplace(old, reason)),
+                Ok(None) | Err(_) => Ok(()),
+            }
+        };
+        tokio::task::spawn_blocking(compare).await?
+    }
+
+    /// Downgrades the lock, because a reader takes a shared lock of its own. Returns the path to read.
+    fn share(&self) -> Result<PathBuf, DownloadError> {
+        self.part.file.try_lock_shared().map_err(|error| DownloadError::Relock(error.into()))?;
+        Ok(self.part.path.clone())
+    }
+
+    /// Renames the snapshot to its target, replacing any existing file.
+    pub(crate) fn publish(self) -> Result<(), DownloadError> {
+        let (from, to) = (self.part.path.clone(), self.target.to_owned());
+        std::fs::rename(&from, &to).map_err(|error| DownloadError::Rename { from, to, error })?;
+        let directory = self.target.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        sync_dir(directory).map_err(|error| DownloadError::SyncDirectory(directory.to_owned(), error))
+    }
 }
 
 /// Verifies the checksum of a snapshot file, and reads every key and value in it.

@@ -109,7 +109,7 @@ class Layout(ABC):
         self.follow("replace", member)
 
     def back_up(self, member: int) -> None:
-        self.operate("quoratectl snapshot save backup.db", member)
+        self.operate("quoratectl snapshot save backup.db --replace", member)
 
     def restore(self, check: bool = True) -> None:
         for member in MEMBERS:
@@ -285,6 +285,8 @@ class Compose(Layout):
         self.shell(member, f"docker compose rm --stop --force {name}; docker volume rm {self.work.name}_{name}")
 
     def back_up(self, member: int) -> None:
+        # The file may be from before an earlier drill's restore.
+        self.shell(member, "rm -f backup.db")
         self.follow("backup", member)
 
     def restore(self, check: bool = True) -> None:

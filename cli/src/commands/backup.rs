@@ -5,27 +5,48 @@ mod directory;
 mod retention;
 mod schedule;
 
+use std::path::Path;
 use std::time::Duration;
 
 use tonic::Code;
 
 use self::schedule::Schedule;
+use crate::cause::tell_why_waiting;
 use crate::client::Client;
 use crate::commands::one_member::{self, CONFIRMATION_TIMEOUT, current_header};
 use crate::commands::{Context, Tool};
-use crate::download::{is_stream, part_of, save_to_file, save_to_stream};
+use crate::download::{DownloadError, Draft, is_stream, part_of, save_to_stream};
 use crate::escape::report;
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::print::write_stdout;
 use crate::prompt::Fallback;
 use crate::signals::{end_by, interrupted};
+use crate::{go, progress};
 
 pub(super) const FLAGS: &[Flag] = &[
+    Flag::string(
+        "consistency",
+        "l",
+        "l saves only a state that is confirmed as current; s saves one member's view without a quorum",
+    ),
     Flag::duration("every", "0s", "save backups into a directory at this interval, until interrupted"),
     Flag::uint("keep", "0", "number of backups to keep with --every or --once (0 keeps all)"),
     Flag::bool("once", "save one backup into a directory as --every does, and exit"),
+    Flag::bool("replace", "replace an existing backup even if it has newer or unrelated data"),
 ];
+
+/// How long a member may take to confirm that it is current. It leaves time for an election.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The checks of a single backup.
+#[derive(Clone, Copy)]
+struct Checks {
+    /// The member must confirm with a quorum that it is current.
+    is_confirmed: bool,
+    /// The snapshot must continue the history of the backup that it replaces.
+    protects_target: bool,
+}
 
 /// `snapshot save`.
 pub(super) async fn save(context: &Context) -> Result<()> {
@@ -35,16 +56,25 @@ pub(super) async fn save(context: &Context) -> Result<()> {
             context.only_argument(&format!("snapshot save {flag} expects one argument <directory>"))?,
         )
     };
+    let is_serializable = match context.args.string("consistency") {
+        "l" => false,
+        "s" => true,
+        other => return Err(Failure::bad_feature(format!("unknown consistency flag {}", go::quote(other.as_bytes())))),
+    };
     match (context.args.is_given("every"), context.args.bool("once")) {
+        (true, false) | (false, true) if is_serializable || context.args.bool("replace") => {
+            Err(Failure::bad_args("--consistency s and --replace cannot be used with --every or --once"))
+        }
         (true, true) => Err(Failure::bad_args("--every and --once cannot be used together")),
         (true, false) => schedule("--every")?.run().await,
         (false, true) => schedule("--once")?.run_once().await,
-        (false, false) => save_file(context).await,
+        (false, false) => save_file(context, is_serializable).await,
     }
 }
 
-/// Saves the state of one member, whether or not it is current. Under the name etcdctl, the user must choose the member.
-async fn save_file(context: &Context) -> Result<()> {
+/// Saves the state of one member. Under the name etcdctl, the user must choose the member, and nothing is checked unless
+/// `--consistency` is given.
+async fn save_file(context: &Context, is_serializable: bool) -> Result<()> {
     let path = context.only_argument("snapshot save expects one argument <filename>")?;
     if context.args.is_given("keep") {
         return Err(Failure::bad_args("--keep requires --every, which sets the interval between backups, or --once"));
@@ -55,6 +85,11 @@ async fn save_file(context: &Context) -> Result<()> {
         let text = "snapshot must be requested to one selected node, not multiple";
         return Err(Failure::interrupted(format!("{text} [{}]", client.config().endpoints.join(" "))));
     }
+    let is_checked = context.program.tool == Tool::Quoratectl || context.args.is_given("consistency");
+    let checks = Checks {
+        is_confirmed: is_checked && !is_serializable,
+        protects_target: is_checked && !context.args.bool("replace"),
+    };
     let limit = client.config().command_timeout.unwrap_or(Duration::MAX);
     let interrupted = interrupted()?;
     let is_stream = is_stream(path.as_ref());
@@ -63,21 +98,22 @@ async fn save_file(context: &Context) -> Result<()> {
             client = one_member::choose(&client).await?;
             report!("Saving the snapshot of {}.", client.config().endpoints[0]);
         }
-        let saved = match is_stream {
-            true => save_to_stream(&client, path.as_ref()).await,
-            false => save_to_file(&client, part_of(path.as_ref()), path.as_ref(), None).await,
-        };
-        saved.map_err(|error| Failure::interrupted(error.to_string()))
+        download(&client, path.as_ref(), checks).await.map_err(|error| Failure::interrupted(error.to_string()))
     };
     let saved = tokio::select! {
         saved = tokio::time::timeout(limit, saving) => saved,
         signal = interrupted => return Err(end_by(signal)),
     };
     let version = saved.map_err(|_| Failure::interrupted("context deadline exceeded"))??;
-    warn_unless_current(&client).await;
+    if !is_checked {
+        warn_unless_current(&client).await;
+    }
     let mut text = format!("Snapshot saved at {path}\n");
     if !version.is_empty() {
         text += &format!("Server version {version}\n");
+    }
+    if is_serializable {
+        text += "This is one member's view, and may lack acknowledged writes\n";
     }
     if is_stream {
         // Report on stderr, because the snapshot may have been written to stdout.
@@ -87,13 +123,45 @@ async fn save_file(context: &Context) -> Result<()> {
     write_stdout(text.as_bytes())
 }
 
+/// Writes a snapshot to `path`, and returns the server's storage version.
+async fn download(client: &Client, path: &Path, checks: Checks) -> std::result::Result<String, DownloadError> {
+    let draft = (!is_stream(path)).then(|| Draft::create(part_of(path), path)).transpose()?;
+    let revision = if checks.is_confirmed { Some(current_revision(client).await?) } else { None };
+    let Some(mut draft) = draft else { return save_to_stream(client, path).await };
+    let version = draft.fill(client, None).await?;
+    if checks.is_confirmed || checks.protects_target {
+        // A proxy may send the two calls to different members, so the file itself must have the revision.
+        draft.verify(revision).await?;
+    }
+    if checks.protects_target {
+        draft.check_target().await?;
+    }
+    draft.publish().map(|()| version)
+}
+
+/// Waits for a connection, and returns a revision that includes every acknowledged write.
+async fn current_revision(client: &Client) -> std::result::Result<i64, DownloadError> {
+    tokio::select! {
+        connected = client.connect() => connected?,
+        never = tell_why_waiting(client.config(), progress::note) => match never {},
+    };
+    match current_header(client, QUORUM_TIMEOUT).await {
+        Ok(header) => Ok(header.revision),
+        Err(status)
+            if matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument) =>
+        {
+            Err(status.into())
+        }
+        Err(status) => Err(DownloadError::Unconfirmed(status)),
+    }
+}
+
 /// Keeps the password prompt out of a snapshot that may be written to stdout.
 pub(super) fn prompt(args: &Args) -> Option<Fallback> {
     args.positional().iter().any(|path| is_stream(path.as_ref())).then_some(Fallback::Silent)
 }
 
-/// Warns if the member cannot confirm that it is current. That is not an error, because a snapshot is most needed when
-/// the quorum is lost.
+/// Warns if the member cannot confirm that it is current. etcdctl succeeds in that case.
 async fn warn_unless_current(client: &Client) {
     if let Err(status) = current_header(client, CONFIRMATION_TIMEOUT).await
         && matches!(status.code(), Code::DeadlineExceeded | Code::Unavailable)

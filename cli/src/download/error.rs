@@ -3,6 +3,8 @@
 use std::io;
 use std::path::PathBuf;
 
+use quorate_etcd::snapshot::Discontinuity;
+use quorate_storage::snapshot_file::FileError;
 use tonic::Status;
 
 use super::Pace;
@@ -26,6 +28,20 @@ pub(crate) enum DownloadError {
     Stalled(Pace),
     #[error("the snapshot has revision {found}, but the cluster had already reached {expected}")]
     Outdated { found: i64, expected: i64 },
+    #[error(
+        "the member could not confirm with a quorum that its data is current ({}). If the quorum is lost, pass \
+         --consistency s to save this member's view",
+        status_text(.0)
+    )]
+    Unconfirmed(Status),
+    #[error(
+        "{} may have data that the new snapshot lacks, because {}. The cluster may have been rebuilt or restored, or this \
+         member lags. Choose another file name, or pass --replace",
+        .0.display(), .1
+    )]
+    WouldReplace(PathBuf, Discontinuity),
+    #[error("could not compare the snapshot with the existing file ({0}). To replace that file, pass --replace")]
+    Compare(#[from] FileError),
     #[error("the snapshot ended {0} bytes too early")]
     Truncated(u64),
     #[error("sha256 checksum not found [bytes: {0}]")]
