@@ -7,6 +7,7 @@ mod archived;
 mod file;
 mod plan;
 mod report;
+mod restored;
 mod run;
 
 use std::path::Path;
@@ -200,6 +201,7 @@ async fn resume(
             "the plan was saved at revision {checked}, but the cluster is only at revision {head}"
         )));
     }
+    restored::check(history, scope.span, &plan, head).await?;
     if !history.is_retained(checked).await? {
         if archive.is_given() {
             return archived::read(archive, history, scope, Some(plan)).await;
