@@ -127,13 +127,6 @@ async fn a_survivor_goes_on_alone_and_grows_again() {
         assert_eq!((after.cluster_id, after.member_id), (before.cluster_id, before.member_id));
         survivor.terminate();
     }
-    // The flag is taken away.
-    let mut survivor = {
-        let flags = survivor.flags();
-        let mut again = survivor;
-        again.replace_flags(flags.into_iter().filter(|flag| flag != "--force-new-cluster").collect());
-        again
-    };
     survivor.start();
     survivor.wait_ready(4);
     let mut new = joiner(folder.path(), 4);
@@ -144,6 +137,26 @@ async fn a_survivor_goes_on_alone_and_grows_again() {
     new.wait_ready(1);
     assert_eq!(count(&new).await, 20);
     assert_eq!(members(&new).await.len(), 2);
+
+    // The leftover flag does not remove the new member, however often the survivor restarts.
+    survivor.terminate();
+    for _ in 0..2 {
+        survivor.start();
+        assert_eq!(survivor.wait_end(Duration::from_secs(30)), Some(1));
+    }
+    assert!(survivor.log().contains("member/forced"), "{}", survivor.log());
+    survivor.add_flags(&["--force-new-cluster=false"]);
+    survivor.start();
+    survivor.wait_ready(5);
+    assert_eq!(members(&survivor).await.len(), 2);
+
+    // After a start without the flag, it acts again.
+    new.kill();
+    survivor.kill();
+    survivor.add_flags(&["--force-new-cluster"]);
+    survivor.start();
+    survivor.wait_ready(6);
+    assert_eq!(members(&survivor).await.len(), 1);
 }
 
 /// A client ends its watch for good when it is told that there is no leader, so a member that starts must not say that.

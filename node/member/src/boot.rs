@@ -62,7 +62,7 @@ mod restorable;
 #[cfg(test)]
 mod tests;
 
-use alone::{check_has_data, check_may_be_new, go_on_alone};
+use alone::{check_has_data, check_may_be_new, go_on_alone, has_others};
 pub use conflict::{Conflict, Inventory, Stamp};
 use conflict::{check_owner, last_index};
 pub use log::{BootOptions, BootResult, OpenedLog, create_log_of, create_restored_log, discard_log, open_log};
@@ -106,6 +106,18 @@ pub trait Storage {
 
     /// Stores `stamp` outside the log, for [`Inventory::stamp`]. If that fails, the previous stamp remains.
     fn stamp(&mut self, _stamp: Stamp) {}
+
+    /// Returns whether `--force-new-cluster` is *spent*, so that it must not remove members.
+    ///
+    /// # Errors
+    /// The file system failed.
+    fn is_force_spent(&mut self) -> io::Result<bool>;
+
+    /// Durably sets the result of [`Storage::is_force_spent`].
+    ///
+    /// # Errors
+    /// The file system failed.
+    fn set_force_spent(&mut self, is_spent: bool) -> io::Result<()>;
 }
 
 /// The options of [`start`].
@@ -183,6 +195,12 @@ pub enum BootError {
     /// The log shows that this member was removed from its cluster.
     #[error("the member has been permanently removed from the cluster")]
     Removed,
+    /// The start has `--force-new-cluster`, but the flag is [spent](Storage::is_force_spent) and there are other members.
+    #[error(
+        "--force-new-cluster is left over from an earlier recovery. It would remove the other members, and lose the \
+         writes that only they have"
+    )]
+    ForceSpent,
     /// The log alone does not show that the other members can restore this member. Ask them for their active
     /// configurations, and call [`start`] again with the result.
     #[error("{0}")]
@@ -197,7 +215,7 @@ impl BootError {
             Self::Damage(damage) => !matches!(damage, Damage::Newer { .. }),
             Self::State(_) | Self::AskOthers(_) => true,
             Self::Io(_) => self.conflict().is_some_and(Conflict::may_be_restored),
-            Self::Backend(_) | Self::TooNew(_) | Self::Removed => false,
+            Self::Backend(_) | Self::TooNew(_) | Self::Removed | Self::ForceSpent => false,
         }
     }
 
@@ -343,6 +361,9 @@ fn recover<S: Storage>(
     let mut config = options.replica;
     config.publish.iter_mut().for_each(|record| record.id = boot.member);
     if options.forces_new_cluster && opened.result == BootResult::Opened {
+        if storage.is_force_spent()? && has_others(&opened.recovered, &applier.members(), applier.applied()) {
+            return Err(BootError::ForceSpent);
+        }
         let own = config.publish.as_ref().expect("a member that is forced to go on alone says who it is");
         // These commands need their own boot ID, because the replica also numbers its proposals from 1. The spare
         // incarnation is random at every start, and unused because the log already exists.
@@ -351,6 +372,8 @@ fn recover<S: Storage>(
             go_on_alone(&mut opened, &applier.published().view, applier.applied(), own, boot_id, leaves_timeline)?;
         report(StartEvent::Forced(others));
     }
+    // After a crash before this line, the flag acts again. That loses nothing, because the member has not served yet.
+    storage.set_force_spent(options.forces_new_cluster)?;
     let OpenedLog { wal, recovered, result } = opened;
     let commit = recovered.hard_state.commit.min(wal.last_index());
     storage.stamp(Stamp { incarnation: recovered.identity.incarnation, segment: wal.segment(), commit });

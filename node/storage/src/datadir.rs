@@ -10,6 +10,8 @@
 //! <data-dir>/member/kv/<generation>/ the applied state (see crate::fjall)
 //! <data-dir>/member/kv.damaged-<n>/  an unused applied state, kept for an operator to inspect and remove
 //! <data-dir>/member/expendable/      exists if a rebuild may delete the data to make room, instead of moving it aside
+//! <data-dir>/member/forced           exists while `--force-new-cluster` is spent (see forced.rs)
+//! <data-dir>/member/differs          text: how the state of a migrating member differs from etcd's
 //! <data-dir>/member/removed          exists if the member was removed from its cluster, and prevents a restart
 //! <data-dir>/member/restored-cluster text: the members that a restore has created, until the state lists them
 //! <data-dir>/member/lock             an empty file, locked by the process that uses the directory and never removed
@@ -18,7 +20,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt as _};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -30,6 +32,7 @@ use quorate_system::memory::Memory;
 use tracing::warn;
 
 use self::choice::check_no_etcd_data;
+pub use self::difference::DifferenceMark;
 #[doc(hidden)]
 pub use self::expendable::ExpendableMark;
 pub(crate) use self::lock::FlockGuard;
@@ -41,7 +44,9 @@ use crate::format_file::{self, TITLE};
 
 mod alone;
 pub(crate) mod choice;
+mod difference;
 mod expendable;
+mod forced;
 mod inventory;
 mod lock;
 mod log_dir;
@@ -278,31 +283,6 @@ impl DataDir {
         self.member.join("kv")
     }
 
-    /// Returns whether the previous start had `--force-new-cluster`, and the directory has not been copied since.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn was_forced_here(&self) -> bool {
-        fs::read_to_string(self.member.join("forced")).is_ok_and(|mark| self.place().is_ok_and(|place| place == mark))
-    }
-
-    /// Records whether this start has `--force-new-cluster`.
-    ///
-    /// # Errors
-    /// The mark cannot be written, or there is none to remove.
-    #[doc(hidden)]
-    pub fn mark_forced(&self, is_forced: bool) -> io::Result<()> {
-        let mark = self.member.join("forced");
-        if is_forced { fs::write(mark, self.place()?) } else { fs::remove_file(mark) }
-    }
-
-    /// Returns a text that differs for a copy of this directory, unless the whole machine was cloned.
-    fn place(&self) -> io::Result<String> {
-        let (metadata, path) = (self.member.metadata()?, self.member.canonicalize()?);
-        let created = metadata.created().ok().and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
-        let machine = fs::read_to_string("/etc/machine-id").unwrap_or_default();
-        Ok(format!("{} {} {} {machine}", path.display(), metadata.ino(), created.unwrap_or_default().as_nanos()))
-    }
-
     /// Moves all applied state aside and returns its new path, or `None` if there is no state.
     ///
     /// # Errors
@@ -404,6 +384,14 @@ impl Storage for &DataDir {
 
     fn stamp(&mut self, stamp: Stamp) {
         self.write_stamp(stamp);
+    }
+
+    fn is_force_spent(&mut self) -> io::Result<bool> {
+        self.forced_mark().try_exists()
+    }
+
+    fn set_force_spent(&mut self, is_spent: bool) -> io::Result<()> {
+        self.mark_forced(is_spent)
     }
 }
 

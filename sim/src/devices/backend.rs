@@ -128,6 +128,7 @@ impl GenerationState {
 struct Store {
     generations: BTreeMap<Generation, Shared>,
     stamp: Option<Stamp>,
+    is_force_spent: bool,
     rng: Rng,
     flush_batches: u64,
     digest: Digest,
@@ -169,6 +170,7 @@ impl SimBackends {
         Self(Arc::new(Mutex::new(Store {
             generations: BTreeMap::new(),
             stamp: None,
+            is_force_spent: false,
             rng,
             flush_batches,
             digest: Digest::default(),
@@ -290,7 +292,7 @@ impl SimBackends {
     /// The disk is replaced by an empty one.
     pub fn wipe(&self) {
         let store = &mut *lock(&self.0);
-        (store.generations, store.stamp) = (BTreeMap::new(), None);
+        (store.generations, store.stamp, store.is_force_spent) = (BTreeMap::new(), None, false);
         store.errors.clear();
     }
 
@@ -321,6 +323,16 @@ impl SimBackends {
     /// Stores the stamp of the log durably.
     pub fn set_stamp(&self, stamp: Stamp) {
         lock(&self.0).stamp = Some(stamp);
+    }
+
+    /// Returns whether `--force-new-cluster` is spent.
+    pub(crate) fn is_force_spent(&self) -> bool {
+        lock(&self.0).is_force_spent
+    }
+
+    /// Durably sets whether `--force-new-cluster` is spent.
+    pub(crate) fn set_force_spent(&self, is_spent: bool) {
+        lock(&self.0).is_force_spent = is_spent;
     }
 
     /// Damages all generations, so that none can be opened any more.

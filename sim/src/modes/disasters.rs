@@ -55,6 +55,8 @@ pub(super) const TRIALS: &[Test<Disaster>] = tests! {
     "member/readiness" => OnCluster { one_in: 8, run: readiness::run },
     /// Prefix quotas stop a noisy tenant at its limits, never refuse a quiet one, and count the bytes that a model counts.
     "tenants": proves => OnCluster { one_in: 2, run: tenants::run },
+    /// A leftover `--force-new-cluster` removes no member and loses no write, and a second recovery is still possible.
+    "leftover": proves => OnCluster { one_in: 12, run: rebuild::with_leftover_flag },
 };
 
 /// Runs the trials that the seed chooses, at the end of a run.

@@ -3,6 +3,9 @@
 //!
 //! The member appends a configuration in which it is the only voter, followed by commands that remove the other
 //! members' records. As the only voter, it then commits these entries and all earlier ones.
+//!
+//! The flag acts once, because it is easily left in a unit file. A start with the flag *spends* it, and only a start
+//! without it makes it usable again. While it is spent, a member that has other members refuses to start with it.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -14,9 +17,10 @@ use quorate_core::format::codec;
 use quorate_core::operation::{Operation, Proposal, Provenance};
 use quorate_core::reach;
 use quorate_core::request::{Member, MemberChange};
-use quorate_core::store::View;
+use quorate_core::store::{Members, View};
 use quorate_core::{BootId, LogIndex, NodeId, archive};
 
+use super::conflict::members_after;
 use super::{BootError, BootOptions, OpenedLog, last_index};
 use crate::disk::Disk;
 
@@ -48,6 +52,20 @@ pub(super) fn check_has_data(log: &Recovered) -> Result<(), BootError> {
     if is_empty || log.identity.recovery_state == RecoveryState::Recovering { Err(NoData.into()) } else { Ok(()) }
 }
 
+/// Returns whether the cluster has another member at the end of `log`. `members` are the records at index `applied`.
+pub(super) fn has_others(log: &Recovered, members: &Members, applied: LogIndex) -> bool {
+    let members = members_after(log, members, applied);
+    let configured = latest_config(&log.entries).unwrap_or(&log.config).members().map(|(id, _)| id);
+    members.iter().map(|member| member.id).chain(configured).any(|id| id != log.identity.member)
+}
+
+fn latest_config(entries: &[Entry]) -> Option<&Configuration> {
+    entries.iter().rev().find_map(|entry| match &entry.payload {
+        Payload::Config(config) => Some(config),
+        Payload::Empty | Payload::Command(_) => None,
+    })
+}
+
 /// Makes the owner of `opened` the only member, and returns the IDs of the other members. Does nothing if it is already
 /// the only member and its peer URLs are unchanged, unless it `leaves_timeline`. It could then be a copy that would continue
 /// and prune the timeline of the original.
@@ -72,12 +90,8 @@ pub(super) fn go_on_alone<D: Disk>(
     // Either shows that the cluster has the feature level for the archive's commands.
     let may_have_timeline =
         view.archive().timeline.is_some() || unapplied.clone().any(|it| is_about_archive(&it.payload));
-    let latest = entries.iter().rev().find_map(|entry| match &entry.payload {
-        Payload::Config(config) => Some(config),
-        Payload::Empty | Payload::Command(_) => None,
-    });
     reach!(ForcedWithUnappliedMember if added.iter().any(|id| members.get(*id).is_none()));
-    let latest = latest.unwrap_or(config);
+    let latest = latest_config(entries).unwrap_or(config);
     let known = members.iter().map(|member| member.id).chain(added).chain(latest.members().map(|(id, _)| id));
     let others: BTreeSet<NodeId> = known.filter(|other| *other != id && !members.is_removed(*other)).collect();
     let alone = Configuration { voters: [(id, identity.incarnation)].into(), ..Configuration::default() };

@@ -166,6 +166,20 @@ pub(super) fn last_index(log: &Recovered) -> LogIndex {
     log.entries.last().map_or(log.start_index, |entry| entry.index)
 }
 
+/// Returns the member records at the end of `log`. `members` are the records at index `applied`.
+pub(super) fn members_after(log: &Recovered, members: &Members, applied: LogIndex) -> Members {
+    let mut members = members.clone();
+    for entry in log.entries.iter().filter(|entry| entry.index > applied) {
+        // The applier reports a command that cannot be decoded.
+        if let Payload::Command(bytes) = &entry.payload
+            && let Ok(Proposal { operation: Operation::V3(command), .. }) = codec::decode(bytes.0.clone())
+        {
+            members.apply(&command);
+        }
+    }
+    members
+}
+
 /// Checks that `log` does not belong to a different member than `configured`, the record that the command line describes.
 /// Otherwise two processes would vote as one member. `members` are the records at index `applied`.
 ///
@@ -180,15 +194,7 @@ pub(super) fn check_owner(
     if members.get(id).is_some_and(|own| own.name == configured.name) {
         return Ok(());
     }
-    let mut members = members.clone();
-    for entry in log.entries.iter().filter(|entry| entry.index > applied) {
-        // The applier reports a command that cannot be decoded.
-        if let Payload::Command(bytes) = &entry.payload
-            && let Ok(Proposal { operation: Operation::V3(command), .. }) = codec::decode(bytes.0.clone())
-        {
-            members.apply(&command);
-        }
-    }
+    let members = members_after(log, members, applied);
     let is_configured = |member: &Member| {
         member.name == configured.name && member.peer_urls.iter().any(|url| configured.peer_urls.contains(url))
     };

@@ -270,6 +270,7 @@ mod prepared {
     struct Prepared {
         disk: CrashDisk,
         state: State,
+        is_force_spent: bool,
     }
 
     impl Storage for Prepared {
@@ -284,6 +285,13 @@ mod prepared {
         }
         fn put_state_aside(&mut self) -> Result<(), BackendError> {
             unreachable!()
+        }
+        fn is_force_spent(&mut self) -> io::Result<bool> {
+            Ok(self.is_force_spent)
+        }
+        fn set_force_spent(&mut self, is_spent: bool) -> io::Result<()> {
+            self.is_force_spent = is_spent;
+            Ok(())
         }
     }
 
@@ -317,7 +325,7 @@ mod prepared {
                 let writes = store.execute(entry, &rows).writes;
                 rows.write(&writes);
             }
-            Self { disk: wal.into_disk(), state: State(rows) }
+            Self { disk: wal.into_disk(), state: State(rows), is_force_spent: false }
         }
 
         /// Starts the member, and returns what became of its log and the members that a forced start removed.
@@ -396,7 +404,7 @@ mod prepared {
 
     #[test]
     fn a_member_without_its_clusters_data_cannot_be_forced() {
-        let without_log = || Prepared { disk: CrashDisk::default(), state: State::default() };
+        let without_log = || Prepared { disk: CrashDisk::default(), state: State::default(), is_force_spent: false };
         let mut recovering = Prepared::new(vec![bootstrap()], 1, 0);
         let (mut wal, log) = wal::Wal::open(&mut recovering.disk, OPTIONS).unwrap();
         let identity = quorate_core::entry::Identity { recovery_state: RecoveryState::Recovering, ..log.identity };

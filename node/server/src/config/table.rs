@@ -335,7 +335,8 @@ pub(crate) const GROUPS: &[Group] = &[
         "These flags can lose data. Read docs/operations/recovery.md before you force a new cluster.", &[
         served("force-new-cluster", Bool, "false",
             "Remove all other members, and start as a one-member cluster with this member's data. Stop the other \
-             members first, and remove the flag afterwards."),
+             members first, and remove the flag afterwards. The flag acts once: a member that has gained other \
+             members since then refuses to start with it."),
         served("unsafe-no-fsync", Bool, "false",
             "Do not sync the write-ahead log to disk. A power failure can lose acknowledged writes."),
     ]),

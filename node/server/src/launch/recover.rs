@@ -62,12 +62,8 @@ pub(super) async fn recover(
     }
     // A forced member may be a copy, so it gets a timeline of its own. A leftover flag must not cause another one.
     let leaves_timeline = config.archive.is_some() && !data_dir.was_forced_here();
-    let start = |options| {
-        boot::start_within(&mut &*data_dir, options, sizes.log_memory_bytes, leaves_timeline, &mut log).inspect(|_| {
-            // A missing mark costs only one more timeline.
-            let _ = data_dir.mark_forced(config.forces_new_cluster && config.archive.is_some());
-        })
-    };
+    let start =
+        |options| boot::start_within(&mut &*data_dir, options, sizes.log_memory_bytes, leaves_timeline, &mut log);
     let reason = match start(options.clone()) {
         Err(BootError::AskOthers(reason)) => *reason,
         result => return Ok((result.map_err(refusal)?, others)),

@@ -57,6 +57,14 @@ impl Failure {
                 );
                 ("this member was removed from its cluster", Some(advice))
             }
+            LaunchError::Boot(BootError::ForceSpent) => {
+                let advice = format!(
+                    "Remove the flag, and start again. If the quorum is lost again and you mean to remove the other \
+                     members, delete {} instead.",
+                    config.data_dir.join("member/forced").display()
+                );
+                ("refusing to force a new cluster again", Some(advice))
+            }
             LaunchError::Boot(BootError::TooNew(_)) => ("the data needs a newer version of Quorate", None),
             LaunchError::DataDir(_) | LaunchError::Boot(_) => (DATA_DIR, None),
             LaunchError::Takeover(_) => ("cannot convert etcd's data", None),

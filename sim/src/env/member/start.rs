@@ -98,6 +98,15 @@ impl Storage for SimStorage<'_> {
     fn stamp(&mut self, stamp: boot::Stamp) {
         self.backends.set_stamp(stamp);
     }
+
+    fn is_force_spent(&mut self) -> io::Result<bool> {
+        Ok(self.backends.is_force_spent())
+    }
+
+    fn set_force_spent(&mut self, is_spent: bool) -> io::Result<()> {
+        self.backends.set_force_spent(is_spent);
+        Ok(())
+    }
 }
 
 /// Whether a member starts with `--force-new-cluster` and with `--archive`, and the memory that it finds.

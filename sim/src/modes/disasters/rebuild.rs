@@ -7,11 +7,11 @@ use quorate_core::rng::Rng;
 use quorate_core::rows::MemRows;
 use quorate_core::store::{Store, applied_index};
 use quorate_member::backend::{Backend as _, Backends as _, Filling as _};
-use quorate_member::boot::{BootOptions, create_restored_log};
+use quorate_member::boot::{BootError, BootOptions, create_restored_log};
 use quorate_member::survivor::{Condition, NoChoice, Survivor, choose};
 use quorate_member::wal;
 
-use super::cluster::{Disks, TrialCluster};
+use super::cluster::{Disks, TIMEOUT, TrialCluster};
 use super::damage::Damage;
 use super::disaster::{OBSERVATION, prepare, try_start};
 use super::{Outcome, backup, below};
@@ -74,6 +74,49 @@ pub(super) fn from_survivor(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcom
         "the flag changes the log of a sole member"
     );
     Ok(())
+}
+
+/// Grows a forced cluster while the flag stays set. The flag must not remove the new members or drop their writes, however
+/// often the member restarts. After a start without the flag, the member must be able to survive another lost quorum.
+pub(super) fn with_leftover_flag(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcome {
+    let start = |cluster: &mut TrialCluster, is_forced| {
+        cluster.steps.push(format!("member 0 starts {} the flag", if is_forced { "with" } else { "without" }));
+        cluster.forces_new_cluster = is_forced;
+        let started = cluster.start(0, None);
+        cluster.forces_new_cluster = false;
+        started
+    };
+    // The flag has no effect at a first start, but is left over all the same.
+    if rng.chance(1, 2) {
+        cluster.provision(1);
+    } else {
+        cluster.bootstrap(1)?;
+        cluster.stop_all()?;
+    }
+    start(cluster, true)?;
+    cluster.await_serving()?;
+    cluster.write(1)?;
+    (0..2).try_for_each(|_| cluster.grow())?;
+    cluster.run_for(OBSERVATION)?;
+    cluster.stop(0)?;
+    cluster.run_until(TIMEOUT, |cluster| cluster.leader().is_ok())?;
+    cluster.write(2)?;
+    for _ in 0..=rng.below(3) {
+        let started = start(cluster, true);
+        require!(matches!(started, Err(BootError::ForceSpent)), "a leftover flag gives {started:?}");
+        cluster.nodes[0].disks.log.power_cut(rng);
+        cluster.stop(0)?;
+    }
+    start(cluster, false)?;
+    cluster.await_serving()?;
+    cluster.run_for(OBSERVATION)?;
+    cluster.check_data()?;
+
+    cluster.stop_all()?;
+    start(cluster, true)?;
+    cluster.await_serving()?;
+    cluster.write(1)?;
+    cluster.check_data()
 }
 
 /// Summarizes a stopped member, after applying its whole log.
