@@ -142,13 +142,25 @@ pub fn has_moved_from_etcd(replica: &Replica) -> bool {
 impl Adapter {
     /// Makes `replica` follow etcd, before its first step. `state_hash` is the hash of its applied state.
     ///
-    /// Returns `None` if the member's log does not come from etcd, or if the member has seen the switch.
+    /// `difference` is the last [`Verdict::difference`] before the restart.
+    ///
+    /// Returns `None` if the member's log does not come from etcd, or if the member has seen the switch without a
+    /// difference. With a difference, the first turn repeats the switch, which asks for a rebuild.
     #[must_use]
     #[doc(hidden)]
-    pub fn start(config: Config, replica: &mut Replica, state_hash: StateHash, now: Instant) -> Option<Self> {
+    pub fn start(
+        config: Config,
+        replica: &mut Replica,
+        state_hash: StateHash,
+        difference: Option<&str>,
+        now: Instant,
+    ) -> Option<Self> {
         replica.start_following(state_hash, incarnation);
+        // A rebuilt member has a new incarnation, and no longer has the state that differed.
+        let difference = difference.filter(|_| has_moved_from_etcd(replica) && !replica.is_state_lost());
+        replica.fence(difference.is_some(), &mut Vec::new());
         let lost = "its applied state is lost; remove the member from the cluster, and add it again";
-        replica.follows_etcd().then(|| Self {
+        (replica.follows_etcd() || difference.is_some()).then(|| Self {
             config,
             peers: Peers::new(now),
             contexts: Contexts::default(),
@@ -156,7 +168,7 @@ impl Adapter {
             relay: Relay::default(),
             throttle: Throttle::default(),
             stalemate: None,
-            comparison: Comparison::new(now),
+            comparison: Comparison::resume(difference, now),
             halted: replica.is_state_lost().then(|| lost.to_owned()),
             status: Status::default(),
             memory_archive: MemoryArchive::default(),
@@ -203,6 +215,9 @@ impl Adapter {
         if self.status.is_switched {
             inputs.clear();
             return driver.run_turn(now, events, effects);
+        }
+        if !driver.replica().follows_etcd() {
+            inputs.clear(); // The member has restarted after the switch.
         }
         let (earlier_frames, earlier_stalemate) = (effects.frames.len(), self.stalemate);
         let turn = &mut Turn { now, driver, effects, out };

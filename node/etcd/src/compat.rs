@@ -41,7 +41,7 @@ impl Adapter {
     /// Returns `None` if the member's log does not come from etcd, or if the member has seen the switch.
     #[must_use]
     pub fn new(config: Config, replica: &mut Replica, state_hash: u64, now: Instant) -> Option<Self> {
-        Self::start(config, replica, state_hash.into(), now)
+        Self::start(config, replica, state_hash.into(), None, now)
     }
 
     /// Runs [`Driver::turn`] with `events`, and processes `inputs`. Appends the results to `effects` and `out`.

@@ -166,7 +166,7 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     let sizes = crate::config::sizes(sizing, quorate_system::memory::Memory::of_process());
     started.replica.set_snapshot_window(sizes.snapshot_window_bytes);
     started.replica.set_leader_priority(config.leader_priority);
-    let (stage, following, etcd_outputs) = follow_etcd(config, &mut started);
+    let (stage, following, etcd_outputs) = follow_etcd(config, &data_dir, &mut started)?;
     // From here on, use the IDs recorded in the log.
     let Identity { cluster, member: id, .. } = *started.replica.raft().identity();
     if restored.is_some() && started.applier.members().get(id).is_some() {
@@ -244,13 +244,21 @@ async fn check_peers(config: &MemberConfig) -> Result<Connector, LaunchError> {
 type EtcdOutputs = (mpsc::UnboundedReceiver<adapter::io::Output>, Arc<Archive>);
 
 /// Returns the stage of the migration from etcd. While the member follows etcd, also returns the adapter and its outputs.
-fn follow_etcd(config: &MemberConfig, started: &mut Recovered) -> (Stage, Option<Following>, Option<EtcdOutputs>) {
+fn follow_etcd(
+    config: &MemberConfig,
+    data_dir: &DataDir,
+    started: &mut Recovered,
+) -> io::Result<(Stage, Option<Following>, Option<EtcdOutputs>)> {
     let state_hash = started.applier.published().view.state_hash();
-    let (stage, adapter) = from_etcd::follow(config, &mut started.replica, state_hash);
+    let mut difference = data_dir.difference_mark()?;
+    let (stage, adapter) = from_etcd::follow(config, &mut started.replica, state_hash, difference.get());
+    if adapter.is_none() {
+        difference.set(None)?;
+    }
     let syncs = !config.is_unsafe_without_fsync;
     let archive = Arc::new(Archive::open(&config.data_dir, config.wal_dir.as_deref(), syncs, &started.replica));
-    let (following, outputs) = adapter.map(|adapter| Following::new(adapter, &archive)).unzip();
-    (stage, following, outputs.map(|outputs| (outputs, archive)))
+    let (following, outputs) = adapter.map(|adapter| Following::new(adapter, &archive, difference)).unzip();
+    Ok((stage, following, outputs.map(|outputs| (outputs, archive))))
 }
 
 /// Creates the metrics, and opens the audit log if there is one.

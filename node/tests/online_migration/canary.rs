@@ -141,7 +141,7 @@ async fn assert_only_etcd_serves(etcd: &Node, canary: &Node) {
 async fn a_canary_does_not_serve_while_its_state_differs() {
     let program = Program::configured();
     let mut cluster = Cluster::start(&program, 1, &SHORT_TIMEOUTS).await;
-    let (canary, _) = cluster.add_canary(&["--learner-serves-all"]).await;
+    let (mut canary, _) = cluster.add_canary(&["--learner-serves-all"]).await;
     let etcd = &mut cluster.nodes[0];
     let (original, changed) = ("the original value", "a different value!");
     wait_equal(&canary, retry(etcd, "", put("key", original)).await.header.unwrap().revision).await;
@@ -165,6 +165,15 @@ async fn a_canary_does_not_serve_while_its_state_differs() {
     canary.wait_log(detail);
     assert_eq!(metric(&canary, "state_matches"), 0);
     assert_only_etcd_serves(etcd, &canary).await;
+
+    // Without etcd, no comparison can find the difference again.
+    etcd.stop_etcd();
+    canary.kill();
+    canary.start();
+    wait_migration("it has forgotten the difference", &canary, |page| page["comparison"]["result"] == "different")
+        .await;
+    etcd.start_etcd(&program.path);
+    retry(etcd, "", get("key")).await;
 
     // It still follows the log, so it serves again once a compaction has removed the difference.
     let overwritten = write(etcd, "", "key").await;

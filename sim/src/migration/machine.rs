@@ -201,6 +201,7 @@ impl Scene<'_> {
         let options = machine.following.get_or_insert_with(|| following::Options {
             adapter,
             is_forced: false,
+            difference: None,
             history_bytes: plan.is_large.then_some(LARGE_BYTES),
             archive: SimDisk::new(),
             archive_bytes: if Extremes::draw(&self.env.setup).has_large_requests { LARGE_BYTES } else { ARCHIVE_BYTES },

@@ -249,6 +249,10 @@ impl Scene<'_> {
         if self.checks.state.differing.is_some() && !is_noticed {
             self.call_put(id, MARKER);
         }
+        if is_noticed && self.checks.state.fenced.replace(id).is_none() {
+            self.kill(id, false, POLL);
+            return Progress::After(2 * POLL);
+        }
         self.checks.counts.add(Count::Differences, u64::from(is_noticed));
         Progress::once(is_noticed)
     }

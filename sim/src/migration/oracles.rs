@@ -183,6 +183,9 @@ impl Checks {
     /// Checks a Quorate member after a turn. (The first half of invariant 5)
     pub(crate) fn check_member(&self, id: NodeId, following: Option<&Status>, gate: Gate) -> Verdict {
         match following {
+            _ if gate.is_healthy() && self.state.fenced == Some(id) => {
+                Err(Oracle::Translation.violation(format!("member {id} has forgotten that its state differs")))
+            }
             None if self.switch.at.is_none() => {
                 Err(Oracle::Switch.violation(format!("member {id} answers 410 before the switch")))
             }

@@ -117,12 +117,18 @@ impl Scene<'_> {
         // An excluded member that crashes before it has discarded its log starts with the wrong state again.
         let is_discarded = || process.replica().raft().identity().incarnation != incarnation(CLUSTER, id);
         self.checks.state.differing.take_if(|differing| *differing == id && is_discarded());
+        self.checks.state.fenced.take_if(|fenced| *fenced == id && is_discarded());
         let Some(following) = &mut process.following else { return Ok(()) };
         let (outputs, records) = (std::mem::take(&mut following.outputs), std::mem::take(&mut following.records));
         self.operator.puts.collect_answers(now, id, following, &mut self.oracles.history.recorded);
         if self.checks.state.differing == Some(id) {
             process.mistranslate(&Blob::from(MARKER));
         }
+        let is_equal =
+            |it: &Output| matches!(it, Output::Changed(status) if matches!(status.verdict, adapter::Verdict::Equal(_)));
+        let is_repaired =
+            outputs.iter().any(is_equal) || records.iter().any(|it| matches!(it, Record::Snapshot { .. }));
+        self.checks.state.fenced.take_if(|fenced| *fenced == id && is_repaired);
         check_actions(self.checks, now, id, process, actions)?;
         self.checks.log.check_records(&records, process.replica().raft())?;
         for record in records {
@@ -157,6 +163,9 @@ impl Scene<'_> {
             Output::Changed(status) => {
                 self.env.trace.event(self.now(), Kind::Member, place(id), 0, &[], || format!("{status:?}"));
                 self.checks.check_status(id, &status)?;
+                if let Some(options) = &mut self.env.machines[place(id)].following {
+                    options.difference = status.verdict.difference().map(str::to_owned);
+                }
             }
             // An etcd sends its snapshot again if it hears nothing, and stalemates are read from the adapter.
             Output::SnapshotAck { .. } | Output::Stalemate(_) => {}

@@ -59,7 +59,7 @@ pub(crate) enum Step {
     MuteAtSwitch(Role),
     /// Kills all etcd members, and restarts them after this time.
     KillEtcds(Nanos),
-    /// Makes the state of this Quorate member differ, and waits until the member has noticed.
+    /// Makes the state of this Quorate member differ, waits until the member has noticed, and restarts it.
     Differ(NodeId),
     /// Writes an entry that cannot be translated, and waits until all Quorate members have halted.
     WriteUntranslatable,

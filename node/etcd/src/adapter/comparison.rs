@@ -31,13 +31,24 @@ const MEMBER_TIMEOUTS: u32 = 10;
 /// The result of the last comparison with etcd's state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Verdict {
-    /// No comparison has finished since the member started or installed a snapshot.
+    /// No comparison has finished since the member started without a known difference, or installed a snapshot.
     #[default]
     Unknown,
     /// An etcd has the same history up to this revision.
     Equal(Revision),
     /// The states differ, as the text describes. The member acknowledges entries, but neither serves nor campaigns.
     Different(String),
+}
+
+impl Verdict {
+    /// Returns the description of a difference. The caller must store it durably, for [`Adapter::start`].
+    #[must_use]
+    pub fn difference(&self) -> Option<&str> {
+        match self {
+            Self::Different(text) => Some(text),
+            Self::Unknown | Self::Equal(_) => None,
+        }
+    }
 }
 
 /// The ID of each member, and whether it is a learner.
@@ -82,7 +93,7 @@ struct Round {
 }
 
 impl Comparison {
-    pub(super) fn new(now: Instant) -> Self {
+    fn new(now: Instant) -> Self {
         Self {
             history: Verdict::Unknown,
             confirmed: None,
@@ -93,6 +104,13 @@ impl Comparison {
             members_due: now,
             budget: HashBudget::default(),
         }
+    }
+
+    /// Continues with a `difference` from before a restart. It lasts until both the history and the members are equal,
+    /// because it may be in either.
+    pub(super) fn resume(difference: Option<&str>, now: Instant) -> Self {
+        let verdict = difference.map(|text| Verdict::Different(text.to_owned()));
+        Self { history: verdict.clone().unwrap_or_default(), members_verdict: verdict, ..Self::new(now) }
     }
 
     /// Forgets the results after a snapshot. The time that etcd has spent on them still counts.

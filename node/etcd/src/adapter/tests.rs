@@ -67,7 +67,7 @@ impl Member {
     fn following(term: u64) -> Self {
         let (mut replica, now) = (empty_replica(), Instant(0));
         let config = Config { forbids_unplanned_switch: true, learners_max: 1 };
-        let adapter = Adapter::start(config, &mut replica, StateHash::NotStarted, now).unwrap();
+        let adapter = Adapter::start(config, &mut replica, StateHash::NotStarted, None, now).unwrap();
         let mut member = Self { adapter, driver: Driver::new(replica), archive: MemoryArchive::default(), now };
         let program = Program::Etcd { server: Version::OLDEST, cluster: Some(Version::OLDEST) };
         let answer = Some(Answer::Version(program));

@@ -242,15 +242,20 @@ impl Joining {
     }
 }
 
-/// Makes `replica` follow etcd if it has not seen the switch. `state_hash` is the hash of its applied state.
-pub(super) fn follow(config: &MemberConfig, replica: &mut Replica, state_hash: StateHash) -> (Stage, Option<Adapter>) {
+/// Makes `replica` follow etcd if it has not seen the switch. See [`Adapter::start`].
+pub(super) fn follow(
+    config: &MemberConfig,
+    replica: &mut Replica,
+    state_hash: StateHash,
+    difference: Option<&str>,
+) -> (Stage, Option<Adapter>) {
     // `etcdctl member add` does not print --max-learners, but etcd's limit is at least the number of its learners.
     let learners = u32::try_from(replica.status().config.learners.len()).unwrap_or(u32::MAX);
     let config = adapter::Config {
         forbids_unplanned_switch: config.migration.forbids_unplanned_switch,
         learners_max: config.learners_max.max(learners),
     };
-    match Adapter::start(config, replica, state_hash, quorate_core::Instant::default()) {
+    match Adapter::start(config, replica, state_hash, difference, quorate_core::Instant::default()) {
         Some(adapter) => (Stage::Following, Some(adapter)),
         None if !adapter::has_moved_from_etcd(replica) => (Stage::Native, None),
         None if !state_hash.has_started() && replica.has_v2_data() => (Stage::WithV2Data, None),

@@ -29,6 +29,8 @@ pub(crate) struct Options {
     /// The disk for the originals of etcd's entries.
     pub(crate) archive: SimDisk,
     pub(crate) archive_bytes: u64,
+    /// The stored difference from etcd's state.
+    pub(crate) difference: Option<String>,
 }
 
 /// The adapter of a process, and its queues.
@@ -58,7 +60,7 @@ impl Options {
 
     pub(super) fn start(&self, replica: &mut Replica, view: &View, now: Instant) -> Box<Following> {
         Box::new(Following {
-            adapter: Adapter::start(self.adapter, replica, view.state_hash(), now),
+            adapter: Adapter::start(self.adapter, replica, view.state_hash(), self.difference.as_deref(), now),
             history_bytes: self.history_bytes,
             inputs: Vec::new(),
             outputs: Vec::new(),

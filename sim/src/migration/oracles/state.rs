@@ -33,6 +33,8 @@ pub(crate) struct State {
     pub(crate) members: Arc<Members>,
     /// The Quorate member that stores a wrong value for [`MARKER`], until it starts as a new incarnation.
     pub(crate) differing: Option<NodeId>,
+    /// The differing member, from its restart until its state is equal or replaced. It must not serve.
+    pub(crate) fenced: Option<NodeId>,
     summaries: BTreeMap<LogIndex, Summary>,
     /// The hash of the history for a revision and a compacted revision.
     hashes: BTreeMap<(Revision, Revision), u32>,
