@@ -145,7 +145,7 @@ def check_new_directory() -> None:
         with running([member], [source]):
             source.call(member, "snapshot", "save", f"{turn}.db")
         [member] = cluster(f"restored-{turn}", 1)
-        run(*destination.client, "snapshot", "restore", f"{turn}.db", *member.identity)
+        run(*destination.client, "snapshot", "restore", f"{turn}.db", "--bump-revision=0", *member.identity)
     with running([member], [AMD64]):
         assert state(member) == expected, "the data has changed in a restore"
     print("ok: each architecture restores the other's backup")

@@ -72,8 +72,9 @@ class LocalCluster:
             shutil.rmtree(member.data, ignore_errors=True)
 
     def restore(self, snapshot: Path) -> None:
+        """Restores every member at the snapshot's own revision."""
         for member in self.members:
-            quoratectl("snapshot", "restore", snapshot, *member.identity)
+            quoratectl("snapshot", "restore", snapshot, "--bump-revision=0", *member.identity)
 
     def start(self, *flags: str) -> None:
         """Starts the members that are down, and waits until all serve."""

@@ -44,7 +44,7 @@ fn plan(file: &Path, data_dir: &Path, wal_dir: Option<PathBuf>) -> Restore {
     let url = "http://localhost:2380";
     let initial_cluster = InitialCluster::parse("m1", &format!("m1={url}"), "etcd-cluster", url).unwrap();
     let (file, data_dir) = (file.to_owned(), data_dir.to_owned());
-    Restore { file, data_dir, wal_dir, skip_hash_check: false, bump: 0, initial_cluster }
+    Restore { file, data_dir, wal_dir, skip_hash_check: false, skip_log: false, bump: Some(0), initial_cluster }
 }
 
 #[test]
@@ -67,13 +67,33 @@ fn data_directories_of_quorate_are_read_with_what_is_only_in_their_log() {
 }
 
 #[test]
+fn a_restore_from_a_killed_etcd_has_the_writes_that_are_only_in_its_log() {
+    for version in ["3.4.13", "3.7.1"] {
+        let (folder, data_dir) = unpacked(&format!("etcd/etcd-{version}.tar.xz"));
+        let revision = |source: &Path, target: &str, skip_log| {
+            let options =
+                Restore { skip_hash_check: true, skip_log, ..plan(source, &folder.path().join(target), None) };
+            restore(&options, &mut go_on).map(|done| done.revision.0).map_err(|error| error.to_string())
+        };
+        assert_eq!(revision(&data_dir, "from-directory", false), Ok(367), "{version}");
+        assert_eq!(revision(&etcd_database(&data_dir), "from-database", false), Ok(367), "{version}");
+        assert_eq!(hash(&data_dir, None).1, 367);
+
+        fs::remove_dir_all(data_dir.join("member/wal")).unwrap();
+        assert!(revision(&data_dir, "refused", false).unwrap_err().contains("--skip-log"));
+        assert!(revision(&data_dir, "without-log", true).unwrap() < 367);
+        assert_eq!(names(folder.path()).iter().filter(|name| name.starts_with('.')).count(), 0);
+    }
+}
+
+#[test]
 fn etcds_database_is_rewritten_with_the_same_keys() {
     let (_folder, data_dir) = unpacked("etcd/etcd-3.7.1.tar.xz");
     let database = etcd_database(&data_dir);
     // As etcdutl 3.7.1 prints them.
     let expected = [(None, (2_347_609_869, 357, 100)), (Some(200), (1_848_142_543, 200, 100))];
-    let check = || expected.map(|(revision, expected)| assert_eq!(hash(&data_dir, revision), expected));
-    let version = || EtcdFile::open(open(&data_dir).unwrap()).unwrap().storage_version().unwrap();
+    let check = || expected.map(|(revision, expected)| assert_eq!(hash(&database, revision), expected));
+    let version = || EtcdFile::open(open(&database).unwrap()).unwrap().storage_version().unwrap();
     check();
     let before = fs::metadata(&database).unwrap().len();
     defragment(&data_dir).unwrap();

@@ -94,7 +94,8 @@ fn plan_with_token(node: &Node, file: &Path, token: &str) -> Restore {
         data_dir: node.data_dir(),
         wal_dir: None,
         skip_hash_check: false,
-        bump: 0,
+        skip_log: false,
+        bump: Some(0),
         initial_cluster,
     }
 }
@@ -284,7 +285,7 @@ async fn a_watch_may_start_at_the_revision_that_a_restore_has_bumped() {
     save(&nodes[0], &file).await;
     nodes[0].kill();
     fs::remove_dir_all(nodes[0].data_dir()).unwrap();
-    let done = restore(&Restore { bump: 1000, ..plan(&nodes[0], &file) }, &mut go_on).unwrap();
+    let done = restore(&Restore { bump: Some(1000), ..plan(&nodes[0], &file) }, &mut go_on).unwrap();
     assert_eq!((done.revision.0, done.floor.0), (1002, 1002));
     nodes[0].start();
     nodes[0].wait_ready(2);

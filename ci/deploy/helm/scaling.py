@@ -109,7 +109,6 @@ def lose_everything_and_restore(cluster: Cluster) -> None:
     job = Path("ci/deploy/helm/restore-job.yaml").read_text()
     job = re.sub(r"backup-\w+-\w+\.db", max(backups.glob("*.db")).name, job)
     job = re.sub(r"/quorate:\S+", "/quorate:next", job)
-    job = job.replace("- restore\n", "- restore\n        - --bump-revision=1000000000\n")
     run("kubectl", "create", "--filename=-", stdin=job)
     run("kubectl", "wait", "--for=condition=complete", "job/quorate-restore", WAIT[1])
     run("kubectl", "delete", "job/quorate-restore")

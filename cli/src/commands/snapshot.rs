@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::ControlFlow;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use futures_util::future::join_all;
 use quorate_etcd::config_error::ConfigError;
@@ -14,9 +14,9 @@ use quorate_etcd::snapshot::status as read;
 use quorate_member::service::cluster::cluster_id;
 use quorate_member::survivor::Survivor;
 use quorate_member::url::{Address, Url};
+use quorate_storage::offline;
 use quorate_storage::restore::{Restore, RestoreError, restore_with};
 use quorate_storage::room::Shortage;
-use quorate_storage::{conversion, offline};
 use quorate_system::net;
 
 use crate::commands::offline::{TIMEOUT, open, open_stopped, when_free};
@@ -31,7 +31,11 @@ use crate::signals::{Noted, end_by};
 use crate::terminal::is_read_on;
 
 pub(super) const RESTORE_FLAGS: &[Flag] = &[
-    Flag::uint("bump-revision", "0", "amount to add to the latest revision (requires --mark-compacted)"),
+    Flag::uint(
+        "bump-revision",
+        "0",
+        "amount to add to the revision; if omitted, quoratectl chooses it and etcdutl adds nothing",
+    ),
     Flag::string("data-dir", "", "data directory to create (<name>.etcd if omitted)"),
     Flag::string("initial-advertise-peer-urls", "http://localhost:2380", "this member's peer URLs"),
     Flag::string(
@@ -45,28 +49,27 @@ pub(super) const RESTORE_FLAGS: &[Flag] = &[
         "token that distinguishes the restored cluster from other clusters",
     ),
     Flag::uint("initial-memory-map-size", "10737418240", "ignored; accepted for compatibility with etcdutl"),
-    Flag::bool("mark-compacted", "mark all earlier revisions as compacted (requires --bump-revision)"),
+    Flag::bool(
+        "mark-compacted",
+        "mark all earlier revisions as compacted, which every bump does; etcdutl requires it with --bump-revision",
+    ),
     Flag::string("name", "default", "this member's name in the cluster"),
     Flag::bool("skip-hash-check", "skip the checksum check (needed for a db file copied from etcd's data directory)"),
+    Flag::bool(
+        "skip-log",
+        "do not read a data directory's write-ahead log, which may have the last acknowledged writes",
+    ),
     TIMEOUT,
     Flag::string("wal-dir", "", "directory to create for the write-ahead log (inside the data directory if omitted)"),
 ];
 
 pub(super) const STATUS_FLAGS: &[Flag] = &[TIMEOUT];
 
-/// etcd commits its database every 100 ms. Later writes are only in its write-ahead log, which a restore does not read.
-const FOLDER_WARNING: &str = "Warning: only the database in this etcd data directory is read, not the write-ahead log. \
-If etcd was killed or crashed, its last acknowledged writes are missing. To include them, start etcd again, then stop it \
-cleanly or take a snapshot.";
-
-/// `snapshot restore`. Warns if the source is a data directory, because recent writes may then be missing.
+/// `snapshot restore`.
 pub(super) async fn restore(context: &Context) -> Result<()> {
     let file = PathBuf::from(context.only_argument("snapshot restore requires exactly one argument")?);
     let args = &context.args;
-    let bump = args.uint("bump-revision");
-    if (bump > 0) != args.bool("mark-compacted") {
-        return Err(Failure::bad_args("--mark-compacted required if --revision-bump > 0"));
-    }
+    let bump = bump(context)?;
     let name = args.string("name");
     let data_dir = match args.string("data-dir") {
         "" => PathBuf::from(format!("{name}.etcd")),
@@ -75,17 +78,8 @@ pub(super) async fn restore(context: &Context) -> Result<()> {
     let wal_dir = Some(args.string("wal-dir")).filter(|given| !given.is_empty()).map(PathBuf::from);
     let initial_cluster = initial_cluster(args).await.map_err(|refusal| Failure::error(refusal.to_string()))?;
     let skip_hash_check = args.bool("skip-hash-check");
-    if offline::data_dir_of_state(&file).is_some() {
-        eprintln!("Warning: only the applied state is read, not the write-ahead log, so recent writes may be missing.");
-    } else if is_etcd_folder(&file) {
-        eprintln!("{FOLDER_WARNING}");
-    }
-    if conversion::has_v2_data(&file, None) {
-        eprintln!(
-            "Warning: etcd's v2 data is not restored. To keep it, start quorate on a copy of the directory, with \
-             --force-new-cluster."
-        );
-    }
+    // etcdutl reads only the file that it is given.
+    let skip_log = args.bool("skip-log") || (context.program.tool != Tool::Quoratectl && !file.is_dir());
     // Scripts wait for these lines.
     let is_logged = context.program.tool != Tool::Quoratectl;
     let what = Object::new()
@@ -96,7 +90,7 @@ pub(super) async fn restore(context: &Context) -> Result<()> {
         logging::info("restoring snapshot", &what);
     }
     let members = initial_cluster.members.clone();
-    let options = Restore { file, data_dir, wal_dir, skip_hash_check, bump, initial_cluster };
+    let options = Restore { file, data_dir, wal_dir, skip_hash_check, skip_log, bump, initial_cluster };
     let progress = Progress::bytes();
     let noted = Noted::new()?;
     let mut show = |written, total| {
@@ -128,6 +122,21 @@ pub(super) async fn restore(context: &Context) -> Result<()> {
     Ok(())
 }
 
+/// Returns the bump that the flags ask for, or `None` if the restore chooses it.
+fn bump(context: &Context) -> Result<Option<u64>> {
+    // Differs from etcd: etcdutl keeps the revision by default, so clients with a cache miss changes.
+    let is_explicit = |flag| context.args.is_given(flag) || context.program.tool != Tool::Quoratectl;
+    let amount = is_explicit("bump-revision").then(|| context.args.uint("bump-revision"));
+    let compacts = is_explicit("mark-compacted").then(|| context.args.bool("mark-compacted"));
+    match (amount, compacts) {
+        (Some(amount), Some(compacts)) if (amount > 0) != compacts => {
+            Err(Failure::bad_args("--mark-compacted required if --revision-bump > 0"))
+        }
+        (None, Some(false)) => Ok(Some(0)),
+        (amount, _) => Ok(amount),
+    }
+}
+
 /// Tells the operator that the disk is too small to run the restored member.
 pub(super) fn warn_of_shortage(shortage: &Shortage) {
     eprintln!("Warning: {shortage} before you start the member on this disk, or it will not accept writes.");
@@ -157,10 +166,6 @@ async fn initial_cluster(args: &Args) -> std::result::Result<InitialCluster, Con
 async fn addresses(url: &Url) -> Vec<SocketAddr> {
     let Address::Tcp { host, port } = url.address() else { return Vec::new() };
     net::resolve(host, *port).await.unwrap_or_default()
-}
-
-fn is_etcd_folder(path: &Path) -> bool {
-    path.is_dir() && !offline::is_quorate(path)
 }
 
 /// `snapshot status`.

@@ -10,6 +10,7 @@ use rustix::process::Signal;
 use super::command::{Going, OnTerminal, quoratectl, run, wait_for};
 use super::server::Server;
 use super::status::{endpoint, start};
+use super::undo::Shell;
 
 fn names(folder: &Path) -> Vec<String> {
     let mut names: Vec<String> =
@@ -82,13 +83,14 @@ async fn a_restore_reports_its_success_only_on_a_terminal() {
     assert_eq!(run(&server.endpoint, &["snapshot", "save", &file]).0, Some(0));
     let silent = (Some(0), String::new(), String::new());
     assert_eq!(run(&server.endpoint, &["snapshot", "restore", &file, "--data-dir", &piped]), silent);
-    let restore = quoratectl(&server.endpoint, &["snapshot", "restore", &file, "--data-dir", &shown]);
+    let restore =
+        quoratectl(&server.endpoint, &["snapshot", "restore", &file, "--data-dir", &shown, "--bump-revision=0"]);
     let (code, seen) = OnTerminal::start(restore).finish();
     assert!(code == 0 && seen.contains(&format!("Restored revision 1 into {shown}.")), "{seen}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_with_several_endpoints_needs_no_quorum_but_one_cluster() {
+async fn a_backup_without_a_quorum_needs_a_flag_and_one_cluster() {
     let (folder, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let directory = folder.path();
     let [m1, m2, m3] = [start(directory, 1).await, start(directory, 2).await, start(directory, 3).await];
@@ -103,8 +105,12 @@ async fn a_backup_with_several_endpoints_needs_no_quorum_but_one_cluster() {
     m1.stop(Duration::ZERO).await;
     m2.stop(Duration::ZERO).await;
     let (code, _, error) = run(&all, &words);
-    let choice = format!("Saving the snapshot of {}.\nWarning: the member could not confirm", endpoint(directory, 3));
-    assert!(code == Some(0) && error.starts_with(&choice), "{error}");
+    assert!(code == Some(5) && error.contains("--consistency s") && !file.exists(), "{error}");
+    let warned = quoratectl(&endpoint(directory, 3), &words).arg0("etcdctl").output().unwrap();
+    assert!(warned.status.success() && warned.stderr.starts_with(b"Warning: the member could not confirm"));
+    let (code, output, error) = run(&all, &[&words[..], &["--consistency=s"]].concat());
+    assert_eq!((code, error), (Some(0), format!("Saving the snapshot of {}.\n", endpoint(directory, 3))));
+    assert!(output.contains("one member's view"), "{output}");
     assert_eq!(run(&all, &["get", "k", "--snapshot", file.to_str().unwrap()]).1, "k\nv\n");
 
     // A member that has lost its disk may form an empty cluster, which looks healthier than the real one.
@@ -113,6 +119,72 @@ async fn a_backup_with_several_endpoints_needs_no_quorum_but_one_cluster() {
     assert!(code != Some(0) && error.contains("the endpoints belong to 2 clusters"), "{error}");
     assert_eq!(run(&all, &["get", "k", "--snapshot", file.to_str().unwrap()]).1, "k\nv\n");
     m3.stop(Duration::ZERO).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_backup_of_a_cluster_that_has_restarted_empty_replaces_nothing_unasked() {
+    let [lost, empty] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (file, servers) =
+        (lost.path().join("x.db"), [Server::start(lost.path()).await, Server::start(empty.path()).await]);
+    let [lost, empty] = servers.each_ref().map(|server| Shell(&server.endpoint));
+    let (save, get) = (format!("snapshot save {}", file.display()), format!("get k --snapshot {}", file.display()));
+    lost.ok(&format!("{save}; put k old; {save}"));
+    empty.fails(&save, 5, "--replace");
+    empty.fails(&format!("{save} --consistency=s"), 5, "--replace");
+    empty.ok("put k 1; put k new");
+    empty.fails(&save, 5, "--replace");
+    assert_eq!(lost.ok(&get), "k\nold\n");
+    assert_eq!(empty.ok(&format!("{save} --replace; {get}")), "k\nnew\n");
+}
+
+fn revision_of(shell: Shell, path: &str) -> i64 {
+    let status: serde_json::Value =
+        serde_json::from_str(&shell.ok(&format!("snapshot status {path} -w json"))).unwrap();
+    status["revision"].as_i64().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_reuses_no_revision_unless_a_flag_asks_for_that() {
+    let folder = tempfile::tempdir().unwrap();
+    let (server, base) = (Server::start(folder.path()).await, folder.path().display());
+    let shell = Shell(&server.endpoint);
+    shell.ok(&format!("put k v; snapshot save {base}/x.db"));
+    let line = |target: &str, flags: &str| format!("snapshot restore {base}/x.db --data-dir={base}/{target}{flags}");
+    let restore = |target: &str, flags: &str| {
+        shell.ok(&line(target, flags));
+        revision_of(shell, &format!("{base}/{target}"))
+    };
+    let (first, second) = (restore("first", ""), restore("second", ""));
+    assert!(1_000_000_000 < first && first + 1_000 < second && second < 1 << 53, "{first} {second}");
+    assert_eq!(restore("kept", " --bump-revision=0"), 2);
+    assert_eq!(restore("uncompacted", " --mark-compacted=false"), 2);
+    assert_eq!(restore("chosen", " --bump-revision=10"), 12);
+
+    // Several members must agree, and cannot use the clock.
+    let pair = " --initial-cluster=default=http://localhost:2380,other=http://localhost:2381";
+    assert_eq!(restore("one-of-two", pair), 1_000_000_002);
+    restore("written", &format!("{pair} --bump-revision=1000000005"));
+    shell.fails(&line("written/restored", pair), 1, "--bump-revision 3000000000");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_undo_plan_from_before_a_restore_is_refused() {
+    for flag in ["--mark-compacted", "--bump-revision=1000", "--bump-revision=0"] {
+        let folder = tempfile::tempdir().unwrap();
+        let (mut server, base) = (Server::start(folder.path()).await, folder.path().display());
+        let (endpoint, peer) = (server.endpoint.clone(), format!("unix://{base}/peer.sock"));
+        let (shell, undo) = (Shell(&endpoint), format!("undo a/ --revisions=3 --plan={base}/plan"));
+        shell.ok(&format!("snapshot save {base}/x.db; put a/1 discarded; del a/1; {undo}"));
+        server.stop().await;
+        std::fs::rename(folder.path().join("data"), folder.path().join("old")).unwrap();
+        let cluster = format!("--initial-cluster=default={peer} --initial-advertise-peer-urls={peer}");
+        shell.ok(&format!("snapshot restore {base}/x.db --data-dir={base}/data {cluster} {flag}"));
+        server.resume().await;
+        shell.ok("put b 1; put b 2; put b 3");
+        let (code, _, error) = shell.run(&format!("{undo} --apply --accept-compacted"));
+        assert!(code == Some(1) && error.contains("has been restored"), "{flag}: {error}");
+        server.stop().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

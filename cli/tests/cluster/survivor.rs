@@ -62,8 +62,9 @@ async fn a_stopped_member_is_compared_and_exported_without_any_change() {
     fails("survivor compare saved.db", "is not the output of");
     assert_eq!(succeeds("snapshot export copy -"), fs::read(path("saved.db")).unwrap());
     assert_eq!(succeeds("snapshot status copy"), succeeds("snapshot status saved.db"));
-    succeeds("snapshot restore saved.db --data-dir from-file");
-    succeeds("snapshot restore copy --data-dir from-directory");
+    succeeds("snapshot restore saved.db --data-dir from-file --bump-revision 0");
+    succeeds("snapshot restore copy/member/kv --data-dir from-directory --bump-revision 0");
+    assert_eq!(succeeds("hashkv from-directory"), succeeds("hashkv copy"));
     assert_eq!(succeeds("hashkv from-file"), succeeds("hashkv copy"));
     assert_ne!(succeeds("hashkv copy/member/kv"), succeeds("hashkv from-directory"));
     assert_eq!(changes(&path("copy")), before);

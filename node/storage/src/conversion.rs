@@ -43,8 +43,10 @@ pub use crate::datadir::is_etcd;
 use crate::datadir::{DataDir, DataDirError, unused_name, when_free};
 use crate::file_disk::sync_dir;
 use crate::fjall::{FjallBackends, Options};
+use crate::offline::{OfflineError, Reading, Stopped};
 use crate::restore::{UNNAMED, name_state};
 use crate::room::{Room, Shortage};
+use crate::scratch::Scratch;
 use crate::snapshot_file::{DiskFile, FileError};
 
 // The released names.
@@ -205,15 +207,44 @@ pub(crate) fn peek_database(path: &Path) -> Option<EtcdFile<DiskFile>> {
 #[must_use]
 pub fn has_v2_data(path: &Path, wal_dir: Option<&Path>) -> bool {
     let paths = Paths::of(path, wal_dir);
-    // Only the databases of etcd 3.6 and later name a version, and those have no v2 API.
+    // This saves reading the log of etcd 3.6 and later.
     let info = peek(path).filter(|info| info.storage_version.is_empty());
-    let Some(log) = info.and_then(|info| paths.read_log(info.applied).ok()) else { return false };
-    log.writes_v2_data() || paths.read_snapshot(log.snapshot).is_ok_and(|((_, v2), _)| !v2.state().is_empty())
+    info.is_some_and(|info| paths.read_log(info.applied).is_ok_and(|log| paths.has_v2_data(&info, &log)))
 }
 
 /// Reads the log of etcd's data directory at `path`, if the directory is waiting for a conversion.
 pub(crate) fn peek_log(path: &Path) -> Option<WrittenLog> {
     Paths::of(path, None).read_log(peek(path)?.applied).ok()
+}
+
+/// Returns etcd's data in its directory `member` as a database that includes all entries of its log. etcd commits its
+/// database only every 100 ms, so after a crash the last acknowledged writes are only in the log. Temporary files go to
+/// the directory `near` if possible, and etcd's files are not changed.
+pub(crate) fn open_with_log(member: &Path, near: Option<&Path>) -> Result<DiskFile, OfflineError> {
+    /// The default of etcd's `--bcrypt-cost`.
+    const BCRYPT_COST: u32 = 10;
+    let path = member.join("snap/db");
+    let database = EtcdFile::open(DiskFile::open(&path)?)?;
+    let scratch = Scratch::new(near)?;
+    let paths = Paths { member: member.to_owned(), ..Paths::of(scratch.path(), None) };
+    let unreadable = |reason: Reason| {
+        OfflineError::Io(io::Error::other(format!(
+            "cannot replay etcd's write-ahead log in {}, which may have the last acknowledged writes: {reason}. If etcd \
+             ran with --wal-dir, link that path to the log. To do without those writes, pass --skip-log to `snapshot \
+             restore`, or {} to another command",
+            member.join("wal").display(),
+            path.display()
+        )))
+    };
+    let Found { received, info, log } = paths.read(&database).map_err(unreadable)?;
+    // The v2 data is never in the database.
+    if received.is_none() && log.last <= info.applied && !paths.has_v2_data(&info, &log) {
+        return Ok(DiskFile::open(&path)?);
+    }
+    let Replay { learners_max, ttl_min, .. } = Replay::default();
+    let flags = Flags { bcrypt_cost: BCRYPT_COST, learners_max, ttl_min };
+    paths.make(&database, flags, &AtomicU64::new(0)).map_err(unreadable)?;
+    Stopped::open(&paths.new, Reading::default())?.to_file(near)
 }
 
 /// Returns whether a running etcd has locked its database in the data directory at `path`.
@@ -412,6 +443,13 @@ impl Paths {
             return Err(two_logs(wal_dir));
         }
         log
+    }
+
+    /// Returns whether the snapshot file of `log` has v2 keys, users or roles, or `log` writes some after it.
+    fn has_v2_data(&self, info: &DatabaseInfo, log: &WrittenLog) -> bool {
+        let is_in_snapshot = || self.read_snapshot(log.snapshot).is_ok_and(|((_, v2), _)| !v2.state().is_empty());
+        // Only the databases of etcd 3.6 and later name a version, and those have no v2 API.
+        info.storage_version.is_empty() && (log.writes_v2_data() || is_in_snapshot())
     }
 
     /// Returns whether the newest snapshot file has v2 data, which would be lost without the missing file of entry `index`.

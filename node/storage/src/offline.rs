@@ -12,6 +12,7 @@ use quorate_member::backend::{Backend as _, BackendError, Backends as _};
 use quorate_member::wal::WalError;
 use rustix::process::geteuid;
 
+use crate::conversion;
 use crate::datadir::{DataDir, DataDirError};
 use crate::file_disk::sync_dir;
 use crate::fjall::{FjallBackends, Options};
@@ -95,7 +96,7 @@ pub fn data_dir_of_state(path: &Path) -> Option<PathBuf> {
 }
 
 /// Opens `path` as an etcd database, without verifying a snapshot's checksum. The path may be a snapshot file, a data
-/// directory of etcd or Quorate, or Quorate's applied state without its log ([`data_dir_of_state`]).
+/// directory of etcd or Quorate with its log, or Quorate's applied state without its log ([`data_dir_of_state`]).
 ///
 /// # Errors
 /// See [`OfflineError`].
@@ -104,7 +105,7 @@ pub fn open(path: &Path) -> Result<DiskFile, OfflineError> {
         true if is_quorate(path) || data_dir_of_state(path).is_some() => {
             Stopped::open(path, Reading::default())?.to_file(None)
         }
-        true => Ok(DiskFile::open(&etcd_database(path))?),
+        true => conversion::open_with_log(&path.join("member"), None),
         false => Ok(DiskFile::open(path)?),
     }
 }

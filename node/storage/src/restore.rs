@@ -19,12 +19,15 @@ use quorate_etcd::snapshot::{EtcdFile, SnapshotError};
 use quorate_member::backend::{BackendError, Backends as _, Filling as _};
 use quorate_member::boot::{BootError, BootOptions, create_restored_log};
 
+use crate::conversion;
 use crate::datadir::{DataDir, DataDirError, RESTORING};
 use crate::file_disk::sync_dir;
 use crate::fjall::{FjallBackends, Options};
 use crate::offline::{self, OfflineError, Reading, Stopped};
 use crate::room::{Room, Shortage};
 use crate::snapshot_file::{Check, DiskFile, FileError};
+
+mod bump;
 
 /// A restore reports its progress in about this many steps, because a report costs as much as writing a small row.
 const PROGRESS_STEPS: u64 = 10_000;
@@ -40,8 +43,10 @@ pub struct Restore {
     pub wal_dir: Option<PathBuf>,
     /// Accept a file without a checksum, or with a wrong one.
     pub skip_hash_check: bool,
-    /// See [`quorate_core::store::Import::bump`].
-    pub bump: u64,
+    /// Read only the database of a data directory, although its log may have later acknowledged writes.
+    pub skip_log: bool,
+    /// See [`quorate_core::store::Import::bump`]. With `None`, the restore chooses a revision that no client has seen.
+    pub bump: Option<u64>,
     /// The new cluster. At a member's first start, it takes the place of `--initial-cluster` and its token.
     pub initial_cluster: InitialCluster,
 }
@@ -55,12 +60,30 @@ pub enum RestoreError {
     /// The directory for the log exists. (etcd's text)
     #[error("wal-dir {0:?} exists")]
     WalDir(PathBuf),
+    /// The default bump would reuse revisions of the data that the restore replaces.
+    #[error(
+        "{} has reached revision {reached}, probably after an earlier restore, so its clients would miss changes. \
+         Restore every member with --bump-revision {needed}", data_dir.display()
+    )]
+    RevisionReused {
+        /// The data directory that the target will replace.
+        data_dir: PathBuf,
+        /// Its revision.
+        reached: i64,
+        /// A sufficient bump.
+        needed: u64,
+    },
     /// The cluster configuration is invalid.
     #[error(transparent)]
     Cluster(#[from] ConfigError),
     /// The file cannot be opened or fails its checksum.
     #[error(transparent)]
     File(#[from] FileError),
+    /// Quorate's data directory cannot be read together with its log.
+    #[error(
+        "{0}. If only the log is lost or damaged, --skip-log restores the rest, which may lack acknowledged writes"
+    )]
+    Unreadable(OfflineError),
     /// The source data directory cannot be read.
     #[error(transparent)]
     Offline(#[from] OfflineError),
@@ -177,20 +200,42 @@ fn is_missing(path: &Path) -> bool {
 
 /// Opens the source. Its checksum is verified while it is being read, unless there is none to verify.
 fn open(options: &Restore) -> Result<(DiskFile, Option<Check>), RestoreError> {
-    let file = match options.file.is_dir() {
-        false if !options.skip_hash_check => {
-            let file = DiskFile::open(&options.file)?;
-            let check = file.start_check(&options.file)?;
+    let (path, near) = (&options.file, options.data_dir.ancestors().find(|path| !is_missing(path)));
+    let quorate = match offline::is_quorate(path) {
+        true if options.skip_log => Some(path.join("member/kv")),
+        true => Some(path.clone()),
+        false => offline::data_dir_of_state(path).map(|whole| if options.skip_log { path.clone() } else { whole }),
+    };
+    if let Some(quorate) = quorate {
+        let source = Stopped::open(&quorate, Reading::default()).map_err(|error| match error {
+            error if error.is_locked() || options.skip_log => RestoreError::from(error),
+            error => RestoreError::Unreadable(error),
+        })?;
+        source.check_restorable(false)?;
+        return Ok((source.to_file(near)?, None));
+    }
+    let file = match etcd_member(path) {
+        Some(member) if !options.skip_log => conversion::open_with_log(&member, near)?,
+        Some(member) if path.is_dir() => DiskFile::open(&member.join("snap/db"))?,
+        _ if options.skip_hash_check => DiskFile::open(path)?,
+        _ => {
+            let file = DiskFile::open(path)?;
+            let check = file.start_check(path)?;
             return Ok((file, Some(check)));
         }
-        true if offline::is_quorate(&options.file) || offline::data_dir_of_state(&options.file).is_some() => {
-            let source = Stopped::open(&options.file, Reading::default())?;
-            source.check_restorable(false)?;
-            source.to_file(options.data_dir.ancestors().find(|path| !is_missing(path)))?
-        }
-        _ => offline::open(&options.file)?,
     };
     Ok((file, None))
+}
+
+/// Returns etcd's `member` directory if `path` is a data directory or the database in one. `member` may have been renamed.
+fn etcd_member(path: &Path) -> Option<PathBuf> {
+    if path.is_dir() {
+        return Some(path.join("member"));
+    }
+    let database =
+        [std::path::absolute(path), path.canonicalize()].into_iter().flatten().find(|it| it.ends_with("snap/db"))?;
+    let member = database.ancestors().nth(2)?;
+    (member.ends_with("member") || member.join("wal").exists()).then(|| member.to_owned())
 }
 
 fn make(
@@ -205,7 +250,7 @@ fn make(
         data_dir.keep_log_in(wal_dir)?;
     }
     let mut plan = file.import(RESTORED_LOG_START.0, RESTORED_LOG_START.1)?;
-    plan.bump = options.bump;
+    plan.bump = options.bump.map_or_else(|| bump::choose(file, plan.floor, options), Ok)?;
     let mut filling = FjallBackends::new(&data_dir.kv(), Options::default())?.fill(UNNAMED)?;
     if compresses {
         filling.compress()?;
@@ -224,6 +269,8 @@ fn make(
     filling.finish()?;
     data_dir.set_restored_cluster(&options.initial_cluster)?;
     let InitialCluster { cluster, member, ref members } = options.initial_cluster;
+    // A flag from an earlier recovery would split this member from the others.
+    data_dir.mark_forced(members.len() > 1)?;
     let (incarnation, placeholder) = name_state(&data_dir, cluster, imported.hash)?;
     let voters = members.iter().map(|member| member.id).collect();
     let boot = BootOptions { cluster, member, voters, incarnation, joins: false, active_configs: None };

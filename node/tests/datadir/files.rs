@@ -47,6 +47,8 @@ pub(super) fn restore_for(node: &Node, backup: &Path, data_dir: &Path) -> Result
     let members = flag(node, "--initial-cluster");
     let initial_cluster = InitialCluster::parse(&node.name, &members, "etcd-cluster", &node.peer_url()).unwrap();
     let (file, data_dir) = (backup.to_owned(), data_dir.to_owned());
-    let options = Restore { file, data_dir, wal_dir: None, skip_hash_check: true, bump: 0, initial_cluster };
+    let skip_log = backup.ends_with("member/kv");
+    let options =
+        Restore { file, data_dir, wal_dir: None, skip_hash_check: true, skip_log, bump: Some(0), initial_cluster };
     restore(&options, &mut |_, _| ControlFlow::Continue(())).map(drop)
 }

@@ -28,7 +28,11 @@ use crate::flags::Flag;
 use crate::print::write_stdout;
 
 pub(in crate::commands) const FLAGS: &[Flag] = &[
-    Flag::uint("bump-revision", "0", "amount to add to the latest revision; earlier revisions are marked as compacted"),
+    Flag::uint(
+        "bump-revision",
+        "0",
+        "amount to add to the revision, which is then marked as compacted (chosen if omitted)",
+    ),
     Flag::string("data-dir", "/data/quorate", "data directory to create on the volume of the first pod"),
     DOMAIN,
     Flag::bool("replace", "move existing data aside, and print the ConfigMap that makes the other pods join"),
@@ -53,7 +57,8 @@ pub(in crate::commands) fn restore(context: &Context) -> Result<()> {
 fn restore_file(context: &Context, set: &str, file: &str) -> Result<()> {
     let pods = Pods::new(context, set)?;
     let data_dir = Path::new(context.args.string("data-dir"));
-    let (source, bump) = (Path::new(file), context.args.uint("bump-revision"));
+    let source = Path::new(file);
+    let bump = context.args.is_given("bump-revision").then(|| context.args.uint("bump-revision"));
     if context.args.bool("replace") {
         require_stopped(data_dir)?;
         let cluster = create(&pods, source, data_dir, bump)?;
@@ -105,7 +110,7 @@ fn require_stopped(data_dir: &Path) -> Result<()> {
 
 /// Creates `data_dir` under another name and then renames it, so that it never exists without its token. Existing data
 /// is moved aside only when its replacement is complete. Returns the new cluster's ID.
-fn create(pods: &Pods, file: &Path, data_dir: &Path, bump: u64) -> Result<ClusterId> {
+fn create(pods: &Pods, file: &Path, data_dir: &Path, bump: Option<u64>) -> Result<ClusterId> {
     let staged = staged(data_dir);
     if staged.exists() {
         fs::remove_dir_all(&staged).map_err(failure_at(&staged))?;
@@ -130,7 +135,7 @@ fn create(pods: &Pods, file: &Path, data_dir: &Path, bump: u64) -> Result<Cluste
 }
 
 /// Restores `file` into `staged` with a new token, and returns the new cluster's ID.
-fn stage(pods: &Pods, file: &Path, staged: &Path, bump: u64) -> Result<ClusterId> {
+fn stage(pods: &Pods, file: &Path, staged: &Path, bump: Option<u64>) -> Result<ClusterId> {
     let (name, url, token) = (pods.name(0), pods.peer_url(0), new_token());
     let initial_cluster = InitialCluster::parse(&name, &format!("{name}={url}"), &token, &url)
         .map_err(|error| Failure::error(error.to_string()))?;
@@ -139,6 +144,7 @@ fn stage(pods: &Pods, file: &Path, staged: &Path, bump: u64) -> Result<ClusterId
         data_dir: staged.to_owned(),
         wal_dir: None,
         skip_hash_check: false,
+        skip_log: false,
         bump,
         initial_cluster,
     };
@@ -158,11 +164,11 @@ mod tests {
         let (file, data_dir) = (directory.path().join("backup.db"), directory.path().join("quorate"));
         let pods = Pods { set: "quorate".to_owned(), domain: "quorate-members.default.svc".to_owned() };
         fs::write(&file, "not a backup").unwrap();
-        assert!(create(&pods, &file, &data_dir, 0).is_err());
+        assert!(create(&pods, &file, &data_dir, None).is_err());
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
 
         fs::create_dir_all(data_dir.join("member")).unwrap();
-        assert!(create(&pods, &file, &data_dir, 0).is_err());
+        assert!(create(&pods, &file, &data_dir, None).is_err());
         let failure = require_empty(&data_dir).unwrap_err();
         assert!(format!("{failure:?}").contains("already has data"), "{failure:?}");
         assert!(data_dir.join("member").exists());

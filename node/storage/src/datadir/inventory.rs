@@ -80,7 +80,7 @@ impl DataDir {
         let (log, state, stamp) = (self.log_path(), self.kv(), self.member.join(STAMP));
         let (log, state, stamp) = (log.display(), state.display(), stamp.display());
         let salvage = format!(
-            "Otherwise restore a backup into a new directory. Without a backup, `quoratectl snapshot restore {state}` \
+            "Otherwise restore a backup into a new directory. Without a backup, `quoratectl snapshot restore --skip-log {state}` \
              saves the applied state, which may lack recent writes"
         );
         let own = self.inventory().ok().and_then(|inventory| inventory.own_generation());

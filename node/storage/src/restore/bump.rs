@@ -1,0 +1,71 @@
+//! Chooses the revision of a restored store. It must be above every revision that a client has seen, so that a watch
+//! which resumes finds its revision compacted, and the client lists its keys again.
+//!
+//! A fixed bump is not enough if a backup is restored twice, because both restores would start at the same revision. A
+//! single member therefore uses the clock. Several members are restored separately and must agree, so they use a fixed
+//! bump, and refuse it if the data that they replace has already passed it.
+
+use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use quorate_core::Revision;
+use quorate_core::store::History as _;
+use quorate_etcd::snapshot::EtcdFile;
+
+use super::{Restore, RestoreError};
+use crate::offline::{Reading, Stopped};
+use crate::snapshot_file::DiskFile;
+
+/// More revisions than a cluster creates between a backup and its restore: 1,000 writes per second for 11 days.
+const MARGIN: u64 = 1_000_000_000;
+
+/// Returns the amount to add to the revision of `file`, which is compacted at `floor`.
+pub(super) fn choose(file: &EtcdFile<DiskFile>, floor: Revision, options: &Restore) -> Result<u64, RestoreError> {
+    let mut revision = floor.0.max(1);
+    file.changes(&mut |change| {
+        revision = revision.max(change.kv.mod_revision.0);
+        Ok(())
+    })?;
+    if options.initial_cluster.members.len() == 1 {
+        return Ok(up_to_clock(revision, SystemTime::now()));
+    }
+    match replaced(&options.data_dir) {
+        Some((data_dir, reached)) if reached > revision.saturating_add_unsigned(MARGIN) => {
+            // A round number is the same on members that have stopped a few revisions apart.
+            let needed = reached.abs_diff(revision).next_multiple_of(MARGIN) + MARGIN;
+            Err(RestoreError::RevisionReused { data_dir, reached, needed })
+        }
+        _ => Ok(MARGIN),
+    }
+}
+
+/// Returns the bump that raises `revision` to the Unix time in microseconds, which grows faster than any store's revision.
+/// That number is below 2^53, so JSON parsers that use floating point still read it exactly.
+fn up_to_clock(revision: i64, now: SystemTime) -> u64 {
+    let now = now.duration_since(UNIX_EPOCH).ok().and_then(|time| i64::try_from(time.as_micros()).ok());
+    now.filter(|now| *now > revision).map_or(MARGIN, |now| now.abs_diff(revision))
+}
+
+/// Returns the data directory that `target` will replace, and its revision, if it has readable data. The runbooks restore
+/// into a directory inside it, or beside it if it is called `member`.
+fn replaced(target: &Path) -> Option<(PathBuf, i64)> {
+    let parent = std::path::absolute(target).ok()?.parent()?.to_owned();
+    [parent.join("member"), parent].into_iter().find_map(|data_dir| {
+        let data = Stopped::open(&data_dir, Reading { wal_dir: None, salvages: true }).ok()?;
+        Some((data_dir, data.survivor().revision.0))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn the_revision_rises_even_if_the_clock_is_behind_it() {
+        let now = UNIX_EPOCH + Duration::from_secs(5_000);
+        assert_eq!(up_to_clock(7, now), 5_000_000_000 - 7);
+        assert_eq!(up_to_clock(5_000_000_000, now), MARGIN);
+    }
+}
