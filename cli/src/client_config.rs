@@ -53,6 +53,24 @@ pub(crate) fn uses_tls(endpoint: &str, is_secure: bool) -> bool {
     address(endpoint, is_secure).is_ok_and(|(url, _)| url.scheme_str() == Some("https"))
 }
 
+/// Whether `endpoint` is reached over the network without TLS. `is_secure` decides for an endpoint without a scheme.
+pub(crate) fn is_plain_tcp(endpoint: &str, is_secure: bool) -> bool {
+    address(endpoint, is_secure).is_ok_and(|(url, socket)| socket.is_none() && url.scheme_str() == Some("http"))
+}
+
+/// Whether `endpoint` has the form `USER:PASSWORD@HOST`. The path of a socket may also contain `@`.
+pub(crate) fn has_user(endpoint: &str) -> bool {
+    endpoint.contains('@') && !matches!(address(endpoint, false), Ok((_, Some(_))))
+}
+
+/// Returns `endpoint` without any user name and password, for messages.
+pub(crate) fn redacted(endpoint: &str) -> String {
+    match endpoint.rsplit_once('@') {
+        Some((_, host)) if has_user(endpoint) => format!("<redacted>@{host}"),
+        _ => endpoint.to_owned(),
+    }
+}
+
 /// Parses `endpoint` into a URL and, for a Unix socket, its path.
 pub(crate) fn address(endpoint: &str, is_secure: bool) -> Result<(Uri, Option<PathBuf>), AddressError> {
     let endpoint = endpoint.trim();

@@ -72,7 +72,7 @@ use crate::flags::{Args, Flag, Kind, Word};
 use crate::print::{Format, Printer, Style, write_stdout};
 use crate::prompt::{self, Fallback};
 use crate::terminal::{self, Colour};
-use crate::{escape, global, v2};
+use crate::{escape, global, shell, v2};
 use api_version::Route;
 use find::{Found, find};
 use target::Target;
@@ -145,8 +145,7 @@ impl Context {
         let (program, flag) = (&self.program.name, global::CONTEXT_FLAG.name);
         match self.args.is_given(flag).then(|| self.args.string(flag)) {
             None => format!("{program}{}", self.target.selectors()),
-            Some("") => format!("{program} --{flag} ''"),
-            Some(name) => format!("{program} --{flag} {name}"),
+            Some(name) => format!("{program} --{flag} {}", shell::word(name)),
         }
     }
 
@@ -228,16 +227,10 @@ pub async fn run(name: &str, args: Vec<Word>, mut vars: BTreeMap<String, String>
     }
     let Err(Failed { failure, advice }) = try_run(program, args, vars).await else { return 0 };
     if let Some(message) = failure.message {
-        eprintln!(
-            "{} {}",
-            Colour::Red.on_stderr("Error:"),
-            escape::on_stderr(&quorate_system::secrets::redact(&message))
-        );
+        Colour::Red.report("Error:", &quorate_system::secrets::redact(&message));
     }
     match advice.as_deref().map(escape::lines) {
-        Some(advice) if terminal::is_read_on(&std::io::stderr()) => {
-            eprintln!("{} {advice}", Colour::Cyan.on_stderr("Hint:"));
-        }
+        Some(advice) if terminal::is_read_on(&std::io::stderr()) => Colour::Cyan.report("Hint:", &advice),
         Some(suggestion) => eprintln!("{suggestion}"),
         None => {}
     }

@@ -4,7 +4,7 @@ use std::io::{self, BufRead as _, IsTerminal as _, Read as _};
 
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
-use crate::{escape, terminal};
+use crate::terminal;
 
 /// The flag that answers the question in advance. A command that calls [`ask`] must have it.
 pub const YES: Flag = Flag::bool("yes", "do not ask for confirmation").or('y');
@@ -29,7 +29,8 @@ pub fn ask(args: &Args, consequence: &str) -> Result<()> {
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Err(Failure::error(format!("{consequence}. Nothing was changed. To confirm, add --yes")));
     }
-    eprint!("{} {}.\nContinue? [y/N] ", terminal::Colour::Red.on_stderr("Warning:"), escape::lines(consequence));
+    terminal::Colour::Red.report("Warning:", &format!("{consequence}."));
+    eprint!("Continue? [y/N] ");
     let mut answer = String::new();
     let read = io::stdin().lock().take(ANSWER_BYTES_MAX).read_line(&mut answer);
     match (read, answer.trim().to_lowercase().as_str()) {

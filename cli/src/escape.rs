@@ -1,5 +1,9 @@
-//! Escapes control characters in names. Any client of a cluster may have chosen a name, and a terminal would execute
+//! Escapes control characters. Any client of a cluster may have chosen a name or a value, and a terminal would execute
 //! the escape sequences in it.
+//!
+//! All text for a terminal passes through [`lines`]: on stdout in [`write_stdout`](crate::print::write_stdout), and on
+//! stderr in this module's `eprint!` and `eprintln!`. Newlines pass, so format a name with [`name`], which keeps it from
+//! forging a line.
 
 use std::fmt::Write as _;
 
@@ -7,14 +11,33 @@ pub(crate) use quorate_values::is_control;
 
 use crate::terminal::is_read_on;
 
+/// Replaces the standard macro, and escapes control characters if a person reads stderr.
+macro_rules! eprint {
+    ($($format:tt)*) => { std::eprint!("{}", $crate::escape::on_stderr(&format!($($format)*))) };
+}
+
+/// Replaces the standard macro, and escapes control characters if a person reads stderr.
+macro_rules! eprintln {
+    ($($format:tt)*) => { std::eprintln!("{}", $crate::escape::on_stderr(&format!($($format)*))) };
+}
+
 /// `name` with control characters, and bytes that are not UTF-8, written as escapes such as `\n` and `\x1b`.
 pub(crate) fn name(name: impl AsRef<[u8]>) -> String {
-    let mut text = String::new();
-    for chunk in name.as_ref().utf8_chunks() {
+    escape(name.as_ref(), &[])
+}
+
+/// `text`, escaped as a [`name`] except for newlines and tabs.
+pub(crate) fn lines(text: impl AsRef<[u8]>) -> String {
+    escape(text.as_ref(), &['\n', '\t'])
+}
+
+fn escape(bytes: &[u8], kept: &[char]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {
             // Writing to a string cannot fail.
             let _ = match c {
-                _ if !is_control(c) => text.write_char(c),
+                _ if !is_control(c) || kept.contains(&c) => text.write_char(c),
                 '\0'..='\x7f' => write!(text, "{}", (c as u8).escape_ascii()),
                 _ => write!(text, "\\u{:04x}", u32::from(c)),
             };
@@ -22,12 +45,6 @@ pub(crate) fn name(name: impl AsRef<[u8]>) -> String {
         text.extend(chunk.invalid().escape_ascii().map(char::from));
     }
     text
-}
-
-/// `text` with its control characters escaped, except for newlines and tabs.
-pub(crate) fn lines(text: &str) -> String {
-    let line = |line: &str| line.split('\t').map(name).collect::<Vec<_>>().join("\t");
-    text.split('\n').map(line).collect::<Vec<_>>().join("\n")
 }
 
 /// `json` with the same meaning, but with `\u` escapes for the control characters that JSON allows in strings.
@@ -45,11 +62,8 @@ pub(crate) fn on_stderr(message: &str) -> String {
     if is_read_on(&std::io::stderr()) { lines(message) } else { message.to_owned() }
 }
 
-/// Writes a line to stderr, with control characters escaped if a person reads it.
-macro_rules! report {
-    ($($format:tt)*) => { eprintln!("{}", $crate::escape::on_stderr(&format!($($format)*))) };
-}
-pub(crate) use report;
+/// Another name for this module's `eprintln!`.
+pub(crate) use eprintln as report;
 
 #[cfg(test)]
 mod tests {

@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_system::dns::{Offer, offers};
-use quorate_system::secrets::shown_value;
+use quorate_system::secrets::{redact, shown_value};
 use quorate_tls::{Connector, Files, TlsError, TlsVersion, Trust};
 use tokio::runtime::Handle;
 
 use crate::client::Config;
+use crate::client_config::{has_user, is_plain_tcp, redacted};
 use crate::escape::report;
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag, Kind};
@@ -133,10 +134,12 @@ fn show(args: &Args) {
             // Keep secrets out of logs.
             ("password" | "auth-jwt-token", _) if args.is_given(flag.name) => "********".to_owned(),
             ("user", _) => args.string("user").split(':').next().unwrap_or_default().to_owned(),
-            (name, Kind::Strings) => format!("[{}]", args.strings(name).join(",")),
+            (name, Kind::Strings) => {
+                format!("[{}]", Vec::from_iter(args.strings(name).iter().map(|it| redacted(it))).join(","))
+            }
             (name, _) => args.string(name).to_owned(),
         };
-        eprintln!("{}={value}", variable_of(flag));
+        eprintln!("{}={}", variable_of(flag), redact(&value));
     }
 }
 
@@ -167,6 +170,9 @@ pub(crate) fn config_asking(tool: Tool, args: &Args, ask: &dyn Fn() -> Result<St
         // Block on the DNS lookup, because commands create their client synchronously.
         domain => tokio::task::block_in_place(|| Handle::current().block_on(discover(args, domain)))?,
     };
+    if tool == Tool::Quoratectl {
+        check_endpoints(args, &endpoints)?;
+    }
     let (mut connector, is_secure) = tls(tool, args, &endpoints)?;
     if !args.bool("insecure-discovery") && !args.string("discovery-srv").is_empty() {
         connector = connector.expecting(args.string("discovery-srv"));
@@ -189,6 +195,26 @@ pub(crate) fn config_asking(tool: Tool, args: &Args, ask: &dyn Fn() -> Result<St
         connector,
         is_secure,
     })
+}
+
+/// Refuses an endpoint that has a password, which errors would quote, or that has no TLS although a flag asks for it.
+// Differs from etcd: etcdctl ignores the TLS flags for an `http://` endpoint.
+fn check_endpoints(args: &Args, endpoints: &[String]) -> Result<()> {
+    if let Some(endpoint) = endpoints.iter().find(|endpoint| has_user(endpoint)) {
+        return Err(Failure::bad_args(format!(
+            "the endpoint {} must not name a user: pass --user",
+            redacted(endpoint)
+        )));
+    }
+    let consent = if args.string("discovery-srv").is_empty() { "insecure-transport" } else { "insecure-discovery" };
+    let has_consent = args.is_given(consent) && args.bool(consent);
+    match endpoints.iter().find(|endpoint| is_plain_tcp(endpoint, true)) {
+        Some(endpoint) if is_secure(args) && !has_consent => Err(Failure::bad_args(format!(
+            "TLS is configured, but {endpoint} would get passwords and data in plain text: use https://, or allow that \
+             with --{consent}"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// Looks up the endpoints in the SRV records of `domain`. With `--insecure-discovery=false`, it drops the endpoints
@@ -310,6 +336,22 @@ mod tests {
         for raw in [&["--cert="][..], &["--cacert", "/no/such"], &["--cert", "f"]] {
             assert_eq!(config(Tool::Etcdctl, &with(raw, &[]).unwrap()).unwrap_err().code, 128, "{raw:?}");
         }
+    }
+
+    #[test]
+    fn plain_text_needs_consent_once_a_flag_asks_for_tls() {
+        let check = |line: &str| {
+            let args = with(&Vec::from_iter(line.split(' ')), &[]).unwrap();
+            check_endpoints(&args, &args.strings("endpoints")).map_err(|failure| failure.message.unwrap())
+        };
+        for tls in ["--cacert=ca", "--cert=c", "--insecure-transport=false", "--insecure-skip-tls-verify"] {
+            let refusal = check(&format!("{tls} --endpoints=https://a:1,HTTP://b:1")).unwrap_err();
+            assert!(refusal.contains("HTTP://b:1") && refusal.ends_with("--insecure-transport"), "{refusal}");
+            assert_eq!(check(&format!("{tls} --endpoints=https://a:1,b:1,unix://c")), Ok(()));
+        }
+        assert_eq!(check("--cacert=ca --endpoints=http://a:1 --insecure-transport"), Ok(()));
+        assert_eq!(check("--endpoints=http://a:1"), Ok(()));
+        assert!(!check("--endpoints=https://root:secret@a:1").unwrap_err().contains("secret"));
     }
 
     #[test]

@@ -4,6 +4,10 @@
 //! Start with [`commands::run`], which runs a command line, and `commands/table.rs`, which defines the commands.
 //! Commands call the cluster through a [`client::Client`] and format the responses with a [`print::Printer`].
 
+// This module comes first, so that its `eprint!` and `eprintln!` replace the standard macros in all others.
+#[macro_use]
+mod escape;
+
 mod atomic_file;
 pub mod cause;
 mod child;
@@ -16,7 +20,6 @@ pub mod connection;
 mod contexts;
 pub mod doctor;
 pub mod download;
-mod escape;
 pub mod failure;
 mod global;
 mod history;
@@ -34,6 +37,7 @@ pub mod progress;
 pub mod prompt;
 mod script;
 pub mod session;
+mod shell;
 pub mod signals;
 pub mod table;
 pub mod terminal;

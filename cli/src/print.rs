@@ -8,6 +8,7 @@ mod member;
 mod snapshot;
 mod watch;
 
+use std::borrow::Cow;
 use std::fmt::Display;
 
 use prost::Message;
@@ -113,7 +114,7 @@ pub struct Printer {
 }
 
 impl Printer {
-    /// The bytes that `response` is shown as. If a person reads stdout, control characters in names are escaped.
+    /// The bytes that `response` is shown as. If a person reads stdout, control characters are escaped.
     ///
     /// # Errors
     /// The response does not support this format.
@@ -130,8 +131,8 @@ impl Printer {
                 json.map(|json| (json + "\n").into_bytes())
             }
             Format::Fields => response.fields(self.style, &mut text).then_some(text.bytes),
-            Format::Table => response.table(self.style).map(String::into_bytes),
-            Format::Protobuf => response.protobuf(),
+            Format::Table => response.table(self.style).map(|table| for_stdout(table.as_bytes()).into_owned()),
+            Format::Protobuf => response.protobuf().map(|message| for_stdout(&message).into_owned()),
         };
         shown.ok_or_else(|| Failure::bad_feature(format!("{} not supported as output format", self.format.name())))
     }
@@ -141,20 +142,32 @@ impl Printer {
     /// # Errors
     /// The response does not support this format, or writing to stdout fails.
     pub fn show(&self, response: &impl Show) -> Result<()> {
-        write_stdout(&self.render(response)?)
+        write_styled(&self.render(response)?)
     }
 }
 
-/// Writes `bytes` to stdout and flushes it. If stdout is a closed pipe, the process exits with SIGPIPE.
+/// Returns `bytes` with their control characters escaped if a person reads stdout, and otherwise unchanged.
+fn for_stdout(bytes: &[u8]) -> Cow<'_, [u8]> {
+    if is_read_on(&std::io::stdout()) { escape::lines(bytes).into_bytes().into() } else { bytes.into() }
+}
+
+/// Writes `bytes` to stdout and flushes it. For a person, control characters other than newlines and tabs are escaped.
+/// If stdout is a closed pipe, the process exits with SIGPIPE.
 ///
 /// # Errors
 /// Writing fails for another reason.
 pub fn write_stdout(bytes: &[u8]) -> Result<()> {
-    try_write_stdout(bytes).map_err(|error| stdout_failure(&error))
+    write_styled(&for_stdout(bytes))
 }
 
-/// Writes `bytes` to stdout and flushes it. It never exits, so the caller can clean up before [`stdout_failure`].
-pub(crate) fn try_write_stdout(bytes: &[u8]) -> std::io::Result<()> {
+/// Writes text with our own escape sequences, such as colours, to stdout. The caller must have escaped all other text.
+/// If stdout is a closed pipe, the process exits with SIGPIPE.
+pub(crate) fn write_styled(bytes: &[u8]) -> Result<()> {
+    try_write_styled(bytes).map_err(|error| stdout_failure(&error))
+}
+
+/// Writes as [`write_styled`] does, but never exits, so the caller can clean up before [`stdout_failure`].
+pub(crate) fn try_write_styled(bytes: &[u8]) -> std::io::Result<()> {
     use std::io::Write;
     let mut stdout = std::io::stdout().lock();
     stdout.write_all(bytes).and_then(|()| stdout.flush())
@@ -181,7 +194,7 @@ pub struct Text {
 impl Text {
     /// Adds a line. For a person, control characters in it are escaped.
     pub fn line(&mut self, line: impl AsRef<[u8]>) {
-        if self.is_escaped { self.verbatim(escape::name(line)) } else { self.verbatim(line) }
+        if self.is_escaped { self.styled(escape::name(line)) } else { self.styled(line) }
     }
 
     /// Adds a line that starts with a tab.
@@ -190,8 +203,13 @@ impl Text {
         self.line(line);
     }
 
-    /// Adds a value or a table as it is, and a newline.
-    pub(crate) fn verbatim(&mut self, line: impl AsRef<[u8]>) {
+    /// Adds a value or a table, and a newline. For a person, control characters other than newlines and tabs are escaped.
+    pub(crate) fn lines(&mut self, text: impl AsRef<[u8]>) {
+        if self.is_escaped { self.styled(escape::lines(text)) } else { self.styled(text) }
+    }
+
+    /// Adds a line that may have colours. The caller must have escaped all other text in it.
+    pub(crate) fn styled(&mut self, line: impl AsRef<[u8]>) {
         self.bytes.extend_from_slice(line.as_ref());
         self.bytes.push(b'\n');
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
+use crate::escape;
 use crate::terminal::is_read_on;
 
 static IS_HIDDEN: AtomicBool = AtomicBool::new(false);
@@ -17,8 +18,15 @@ pub(crate) fn hide() {
 
 /// Prints a permanent line to stderr, for code that cannot know whether a spinner is being drawn there.
 pub(crate) fn note(line: &str) {
-    let erase_spinner = if is_read_on(&std::io::stderr()) { "\r\x1b[K" } else { "" };
-    eprintln!("{erase_spinner}{}", crate::escape::on_stderr(line));
+    erase();
+    eprintln!("{line}");
+}
+
+/// Erases any bar or spinner. Its next tick draws it again, below the lines that have been printed meanwhile.
+pub(crate) fn erase() {
+    if is_read_on(&std::io::stderr()) {
+        std::eprint!("\r\x1b[K");
+    }
 }
 
 /// A progress bar or spinner, which is cleared on drop.
@@ -66,7 +74,7 @@ impl Progress {
 
     /// Sets the message next to the bar.
     pub fn say(&self, message: impl Into<Cow<'static, str>>) {
-        self.0.set_message(message);
+        self.0.set_message(escape::name(message.into().as_bytes()));
     }
 
     /// Hides the bar while `print` writes to the same terminal.
@@ -76,11 +84,10 @@ impl Progress {
 
     /// Prints a permanent line to stderr, even if stderr is not a terminal.
     pub fn note(&self, line: &str) {
-        let line = crate::escape::on_stderr(line);
         if self.0.is_hidden() {
             eprintln!("{line}");
         } else {
-            self.0.println(line);
+            self.0.println(escape::lines(line));
         }
     }
 }

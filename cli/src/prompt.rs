@@ -17,7 +17,7 @@ use signal_hook::low_level::emulate_default_handler;
 use crate::failure::{Failure, Result};
 use crate::print::{stdout_failure, write_stdout};
 use crate::signals::is_handled_by_command;
-use crate::terminal;
+use crate::{escape, terminal};
 
 /// Where a prompt appears if stdin is not a terminal.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -40,6 +40,7 @@ pub fn password(prompt: &str) -> Result<String> {
 
 /// Asks for a password once. Except under the name etcdctl, a person sees the prompt even if stdout is redirected.
 pub(crate) fn ask(prompt: &str, fallback: Fallback) -> Result<String> {
+    let prompt = &if terminal::is_enabled() { escape::name(prompt) } else { prompt.to_owned() };
     let stdin = io::stdin();
     if stdin.is_terminal() {
         let keyboard = File::from(stdin.as_fd().try_clone_to_owned().map_err(|error| failed(&error.to_string()))?);

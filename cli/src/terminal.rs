@@ -5,6 +5,8 @@ use std::fmt::Display;
 use std::io::{IsTerminal, stderr, stdout};
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::escape;
+
 static ENABLED: AtomicBool = AtomicBool::new(false);
 
 /// Enables progress, colour and hints on terminals.
@@ -34,12 +36,13 @@ pub enum Colour {
 }
 
 impl Colour {
-    /// Colours `text` if stderr is a terminal and colour is enabled.
-    pub fn on_stderr(self, text: impl Display) -> String {
-        self.paint(text, &stderr())
+    /// Writes a line to stderr that starts with `label`, which has this colour on a terminal.
+    pub fn report(self, label: &str, message: &str) {
+        std::eprintln!("{} {}", self.paint(label, &stderr()), escape::on_stderr(message));
     }
 
-    /// Colours `text` if stdout is a terminal and colour is enabled.
+    /// Colours `text` if stdout is a terminal and colour is enabled. [`write_stdout`](crate::print::write_stdout) would
+    /// escape the colour, so write the result with `try_write_styled` or `Text::styled`.
     pub fn on_stdout(self, text: impl Display) -> String {
         self.paint(text, &stdout())
     }
@@ -48,7 +51,7 @@ impl Colour {
     fn paint(self, text: impl Display, stream: &impl IsTerminal) -> String {
         let is_unwanted = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         match is_read_on(stream) && !is_unwanted {
-            true => format!("\x1b[{}m{text}\x1b[0m", self as u8),
+            true => format!("\x1b[{}m{}\x1b[0m", self as u8, escape::lines(text.to_string())),
             false => text.to_string(),
         }
     }

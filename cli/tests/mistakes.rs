@@ -52,7 +52,11 @@ fn client_tls() {
         .names(&format!("$c0 {CA}"), "it has --cert-file, but no https:// URL", "!remove the certificate flags")
         .start(&[0], 1, &format!("{SERVER_FILES} {https}"))
         .names("$c0", "requires TLS", "--cacert")
-        .names(&format!("http://$c0 {CA}"), "certificate flags have no effect", "use https:// in --endpoints")
+        .names(
+            &format!("http://$c0 {CA} --insecure-transport"),
+            "certificate flags have no effect",
+            "use https:// in --endpoints",
+        )
         .names("$c0 --cacert=$dir/other/clients/root/ca.crt", "untrusted certificate authority", "--cacert")
         .names(&format!("$c0 {CA}"), "requires a client certificate", "--cert and --key")
         .names(&format!("$c0 {CA} {stranger}"), "rejects the client certificate", "--cert and --key");

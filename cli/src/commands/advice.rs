@@ -15,6 +15,7 @@ use crate::commands::{Command, Context, Program};
 use crate::contexts::file;
 use crate::contexts::selection::{applicable, endpoint_variable};
 use crate::doctor::{disk_shortage, free_space, memory_shortage};
+use crate::escape;
 use crate::flags::{Args, Flag, Word};
 use crate::global;
 use crate::terminal::{self, is_read_on};
@@ -223,7 +224,8 @@ pub(super) async fn of_failure(context: &Context, error: &str) -> Option<String>
     {
         causes.push((endpoint.clone(), cause));
     }
-    let lines: Vec<String> = causes.iter().map(|(endpoint, cause)| format!("{endpoint} {cause}.")).collect();
+    let lines: Vec<String> =
+        causes.iter().map(|(endpoint, cause)| escape::name(format!("{endpoint} {cause}."))).collect();
     match lines.is_empty() {
         true if is_late => {
             let name = context.invocation();
@@ -329,7 +331,7 @@ async fn member_names(context: &Context) -> Option<String> {
         return Some("Run \"member list\" for the members' names and IDs.".to_owned());
     };
     list.members.sort_by(|a, b| a.name.cmp(&b.name));
-    let names = list.members.iter().map(|member| match (member.name.as_str(), member.is_learner) {
+    let names = list.members.iter().map(|member| match (escape::name(&member.name).as_str(), member.is_learner) {
         ("", _) => format!("{:x} (not started, so it has no name yet)", member.id),
         (name, true) => format!("{name} (a learner)"),
         (name, false) => name.to_owned(),

@@ -17,7 +17,7 @@ use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::history::{Change, Difference, Differences, Filter, History, Keys, Replay, Revisions, Scan, Span};
 use crate::json::Object;
-use crate::print::{Format, kv_json, shown, stdout_failure, try_write_stdout, write_stdout};
+use crate::print::{Format, kv_json, shown, stdout_failure, try_write_styled, write_styled};
 use crate::terminal::is_read_on;
 use crate::{escape, go};
 
@@ -70,7 +70,7 @@ pub(super) async fn history(context: &Context) -> Result<()> {
     let (history, mut is_empty) = (History::new(context.client()?, keys), true);
     let mut print = |change: &Change, time: Option<WallTime>| {
         is_empty = false;
-        try_write_stdout(change_line(context, decoder, change, is_dated.then_some(time)).as_bytes())
+        try_write_styled(change_line(context, decoder, change, is_dated.then_some(time)).as_bytes())
     };
     let archive = &mut archive::LazyArchive::new(args, &history.client).await;
     let span = if args.is_given(ARCHIVE.name) || period.has_times() {
@@ -127,7 +127,7 @@ pub(super) async fn diff(context: &Context) -> Result<()> {
     let span = retained(&history, revisions).await?;
     let (mut differences, mut is_empty) = (Differences::new(&history, span), true);
     while let Some(difference) = differences.next().await? {
-        write_stdout(difference_line(context, decoder, &difference).as_bytes())?;
+        write_styled(difference_line(context, decoder, &difference).as_bytes())?;
         is_empty = false;
     }
     if is_empty {
@@ -233,5 +233,5 @@ fn line(
         let values = if values.is_empty() { String::new() } else { format!("  {}", values.join(" -> ")) };
         format!("{}{change}  {}{values}", start.1, escape::name(shown(key, style)))
     };
-    line + "\n"
+    escape::on_stdout(&line) + "\n"
 }

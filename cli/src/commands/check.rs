@@ -18,7 +18,7 @@ use crate::escape::report;
 use crate::failure::{Failure, Result, rpc_error, status_text};
 use crate::flags::Flag;
 use crate::key_range::prefix_range;
-use crate::print::write_stdout;
+use crate::print::{write_stdout, write_styled};
 use crate::progress::Progress;
 use crate::signals::{end_by, interrupted};
 use crate::terminal::Colour;
@@ -107,7 +107,7 @@ pub(super) async fn perf(context: &Context) -> Result<()> {
     let (lines, passed) = verdict(&report, RATES[size]);
     for line in lines {
         let colour = if line.starts_with("PASS") { Colour::Green } else { Colour::Red };
-        write_stdout(format!("{}\n", colour.on_stdout(line)).as_bytes())?;
+        write_styled(format!("{}\n", colour.on_stdout(line)).as_bytes())?;
     }
     if passed { Ok(()) } else { Err(Failure::silent(1)) }
 }

@@ -210,11 +210,11 @@ fn fit(label: &str, text: &str) -> Vec<String> {
 impl Show for Diagnosis {
     fn simple(&self, style: Style, out: &mut Text) {
         if is_read_on(&std::io::stdout()) {
-            return self.for_terminal().iter().for_each(|line| out.verbatim(line));
+            return self.for_terminal().iter().for_each(|line| out.styled(line));
         }
         match self.findings.len() {
             0 => out.line(self.all_clear()),
-            _ => out.verbatim(self.table(style).unwrap_or_default().trim_end()),
+            _ => out.lines(self.table(style).unwrap_or_default().trim_end()),
         }
         self.notes.iter().for_each(|note| out.line(note));
     }

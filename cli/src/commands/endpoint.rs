@@ -14,7 +14,6 @@ use crate::failure::{Failure, Result, status_text};
 use crate::flags::Flag;
 use crate::go;
 use crate::print::{Hashes, Health, HealthList, Statuses, alarm_name, write_stdout};
-use crate::terminal::is_read_on;
 use crate::web;
 
 pub(super) const CLUSTER: Flag = Flag::bool("cluster", "use the endpoints of all members in the cluster");
@@ -94,7 +93,6 @@ pub(super) async fn metrics(context: &Context) -> Result<()> {
             Ok(page) => {
                 let heading = if endpoints.len() > 1 { format!("# endpoint {endpoint}\n") } else { String::new() };
                 let text = heading + &page.text;
-                let text = if is_read_on(&std::io::stdout()) { escape::lines(&text) } else { text };
                 write_stdout(text.as_bytes())?;
             }
             Err(why) => {

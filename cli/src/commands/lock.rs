@@ -74,10 +74,10 @@ async fn warn_if_lost<T>(session: &Session, name: &[u8], program: &[u8], running
         () = session.lost(), if terminal::is_enabled() => {}
     }
     let (name, program) = (escape::name(name), escape::name(program));
-    let warning = Colour::Red.on_stderr("Warning:");
-    eprintln!(
-        "{warning} the lease of lock {name} has expired: another client can acquire the lock while {program} is still running"
+    let text = format!(
+        "the lease of lock {name} has expired: another client can acquire the lock while {program} is still running"
     );
+    Colour::Red.report("Warning:", &text);
     running.await
 }
 

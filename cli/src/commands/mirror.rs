@@ -99,8 +99,9 @@ fn destination_config(context: &Context, endpoint: &str) -> Result<Config> {
         set(name, args.string(name))?;
     }
     for name in ["cacert", "cert", "insecure-transport", "key", "password", "user"] {
-        let value = args.string(&format!("dest-{name}"));
-        if !value.is_empty() {
+        let flag = format!("dest-{name}");
+        let value = args.string(&flag);
+        if args.is_given(&flag) && !value.is_empty() {
             set(name, value)?;
         }
     }
@@ -109,7 +110,11 @@ fn destination_config(context: &Context, endpoint: &str) -> Result<Config> {
         set("password", &prompt::password("Destination Password: ")?)?;
     }
     set("endpoints", endpoint)?;
-    Ok(Config { command_timeout: Some(Duration::from_secs(10)), ..global::config(context.program.tool, &global)? })
+    let config = global::config(context.program.tool, &global).map_err(|failure| Failure {
+        message: failure.message.map(|text| text.replace("--insecure-transport", "--dest-insecure-transport")),
+        ..failure
+    })?;
+    Ok(Config { command_timeout: Some(Duration::from_secs(10)), ..config })
 }
 
 struct Mirror<'a> {

@@ -1,5 +1,7 @@
 //! The commands, flags and usage errors of each program.
 
+use quorate_system::secrets;
+
 use crate::commands::find::Found;
 use crate::commands::table::TABLE;
 use crate::commands::{Command, GLOBAL_FLAGS, Program, Tool, help};
@@ -9,7 +11,12 @@ use crate::flags::Flag;
 impl Program {
     /// Prints a usage error and `help` as etcd's tools do, and returns the failure to exit with.
     pub(super) fn refuse(&self, error: &str, help: &str) -> Failure {
-        eprintln!("Error: {error}\n{help}");
+        // The rest of such a word may be a password, as in `-uroot:secret`.
+        let error = match error.split_once(" in -") {
+            Some((start, _)) if self.tool == Tool::Quoratectl && start.starts_with("unknown shorthand") => start,
+            _ => error,
+        };
+        eprintln!("Error: {}\n{help}", secrets::redact(error));
         match self.tool {
             // etcdutl prints the error a second time.
             Tool::Etcdutl => Failure::error(error),

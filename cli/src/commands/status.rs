@@ -268,7 +268,7 @@ impl Row {
 
 impl Show for Overview<'_> {
     fn simple(&self, _style: Style, out: &mut Text) {
-        self.lines().iter().for_each(|line| out.verbatim(line));
+        self.lines().iter().for_each(|line| out.line(line));
     }
 
     fn json(&self, _style: Style) -> Option<String> {

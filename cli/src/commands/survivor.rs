@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use crate::commands::Context;
 use crate::commands::offline::{TIMEOUT, WAL_DIR, open_stopped};
+use crate::escape;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::json::{Object, list, string};
@@ -26,7 +27,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 pub(super) fn report(context: &Context) -> Result<()> {
     let path = context.only_argument("survivor report requires a data directory")?;
     let survivor = open_stopped(context, path, context.args.string("wal-dir"), true)?.survivor();
-    write_stdout(format!("{}\n", to_json(&survivor).build()).as_bytes())
+    write_stdout(format!("{}\n", escape::json(&to_json(&survivor).build())).as_bytes())
 }
 
 /// `survivor compare`.

@@ -7,14 +7,15 @@ use std::sync::Once;
 
 use quorate_system::secrets;
 
+use crate::client_config::redacted;
 use crate::commands::{Command, Tool, table};
-use crate::contexts::file::has_user;
 use crate::contexts::parent::Parent;
 use crate::contexts::selection::{self, Selection};
 use crate::escape::{self, report};
 use crate::failure::Result;
 use crate::flags::Args;
 use crate::global::environment;
+use crate::shell;
 use crate::terminal::{Colour, is_read_on};
 
 /// The origin of a command's connection settings.
@@ -65,8 +66,8 @@ impl Target {
         let applicable = selection::applicable(args, vars);
         let ignored = vars.keys().filter(|name| !applicable.contains_key(*name)).cloned().collect();
         let given = selection::CLUSTER_FLAGS.into_iter().filter(|name| args.is_given(name));
-        let selectors =
-            given.map(|name| format!(" --{name}={}", secrets::redact(args.string(name)).replace(' ', ""))).collect();
+        let value = |name| shell::word(&secrets::redact(args.string(name)).replace(' ', ""));
+        let selectors = given.map(|name| format!(" --{name}={}", value(name))).collect();
         environment(args, of_group, &applicable)?;
         let has_own_login = args.is_given("user") || args.is_given("password");
         Ok(Self { selection: selection::apply(args, vars), ignored, selectors, has_own_login, ..Self::default() })
@@ -119,11 +120,7 @@ impl Target {
 
     /// Names the context on a terminal, before `status` or a destructive command connects.
     pub(super) fn announce(&self, args: &Args) {
-        let redact = |endpoint: String| match endpoint.rsplit_once('@') {
-            Some((_, host)) if has_user(&endpoint) => format!("<redacted>@{host}"),
-            _ => endpoint,
-        };
-        let endpoints = Vec::from_iter(args.strings("endpoints").into_iter().map(redact));
+        let endpoints = Vec::from_iter(args.strings("endpoints").iter().map(|endpoint| redacted(endpoint)));
         let place = match (args.string("discovery-srv"), &endpoints[..]) {
             ("", [first, more @ ..]) if !more.is_empty() => format!("{first} and {} more", more.len()),
             ("", endpoints) => endpoints.concat(),
@@ -135,7 +132,7 @@ impl Target {
             Ok(Selection::None) | Err(_) => return,
         };
         if is_read_on(&std::io::stderr()) {
-            self.announced.call_once(|| eprintln!("{} {}", Colour::Cyan.on_stderr("Context:"), escape::name(text)));
+            self.announced.call_once(|| Colour::Cyan.report("Context:", &escape::name(text)));
         }
     }
 

@@ -16,9 +16,10 @@ use self::keyboard::Keyboard;
 use crate::client::Client;
 use crate::commands::examine::{client_for_learners, examine_all, only_cluster};
 use crate::commands::{Context, client_of};
+use crate::escape;
 use crate::failure::{Failure, Result, status_text};
 use crate::flags::Flag;
-use crate::print::{Format, write_stdout};
+use crate::print::{Format, write_styled};
 use crate::progress::Progress;
 use crate::terminal::is_read_on;
 
@@ -72,11 +73,12 @@ pub(super) async fn top(context: &Context) -> Result<()> {
             }
             drop(progress.take());
             if samples.is_empty() {
-                return Err(Failure::error(format!("no member reports its traffic: {}", missing.join("; "))));
+                let problems = escape::name(missing.join("; "));
+                return Err(Failure::error(format!("no member reports its traffic: {problems}")));
             }
             let text = context.printer.render(&Frame::new(&samples, missing, sort, or_all("limit")))?;
             let separator: &[u8] = if is_text && number > 0 { b"\n" } else { b"" };
-            write_stdout(&[if redraws { CLEAR_SCREEN } else { separator }, &text, footer].concat())?;
+            write_styled(&[if redraws { CLEAR_SCREEN } else { separator }, &text, footer].concat())?;
         }
         Ok(())
     };

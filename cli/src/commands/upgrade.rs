@@ -11,6 +11,7 @@ use crate::client::Client;
 use crate::commands::examine::{client_for_learners, examine_all, only_cluster};
 use crate::commands::{Context, client_of};
 use crate::doctor::{Cluster, Member};
+use crate::escape;
 use crate::failure::{Failure, Result, status_text};
 use crate::json::Object;
 use crate::print::{Show, Style, Text};
@@ -179,7 +180,7 @@ impl Levels {
 
     /// Explains why the step was not taken.
     fn refusal(&self, cluster: &Cluster) -> String {
-        let named = |member: &Member| Some(format!("{} {}", member.label(), self.obstacle(member)?));
+        let named = |member: &Member| Some(escape::name(format!("{} {}", member.label(), self.obstacle(member)?)));
         let obstacles: Vec<String> = cluster.members.iter().filter_map(named).collect();
         if obstacles.is_empty() {
             return "the leader did not confirm the upgrade in time: try again".to_owned();

@@ -6,7 +6,7 @@ use std::ops::Range;
 use quorate_system::argv::closest;
 use toml::de::{DeTable, DeValue};
 
-use crate::client::address;
+use crate::client_config::{address, has_user};
 use crate::flags::{Args, Flag, Kind};
 use crate::global::GLOBAL_FLAGS;
 use crate::{go, password_command};
@@ -150,11 +150,6 @@ fn read(flag: &Flag, value: &DeValue<'_>) -> Result<String, Problem> {
         "user" if args.string(flag.name).contains(':') => Err(Problem::PasswordInUser),
         name => Ok(args.string(name).to_owned()),
     }
-}
-
-/// Whether `endpoint` has the form `USER:PASSWORD@HOST`. The path of a socket may also contain `@`.
-pub(crate) fn has_user(endpoint: &str) -> bool {
-    endpoint.contains('@') && !matches!(address(endpoint, false), Ok((_, Some(_))))
 }
 
 fn check(settings: &Settings) -> Result<(), Problem> {

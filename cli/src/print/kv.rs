@@ -14,7 +14,7 @@ impl Text {
         if !style.value_only {
             self.line(shown(&kv.key, style));
         }
-        self.verbatim(shown(&kv.value, style));
+        self.lines(shown(&kv.value, style));
     }
 
     /// Adds all fields of a key-value pair, with `prefix` before each field name.

@@ -5,10 +5,10 @@ use quorate_api::etcdserverpb::{
     ResponseHeader,
 };
 
-use crate::go;
 use crate::json::{self, Object};
 use crate::print::{Show, Style, Text, encode, header_json, id};
 use crate::table::Table;
+use crate::{go, shell, terminal};
 
 impl Show for MemberListResponse {
     fn simple(&self, _style: Style, out: &mut Text) {
@@ -119,9 +119,12 @@ impl Show for MemberAdded {
             initial.extend(member.peer_ur_ls.iter().map(|url| format!("{name}={url}")));
         }
         out.line("");
-        out.line(format!("ETCD_NAME={}", go::quote(self.name.as_bytes())));
-        out.line(format!("ETCD_INITIAL_CLUSTER=\"{}\"", initial.join(",")));
-        out.line(format!("ETCD_INITIAL_ADVERTISE_PEER_URLS=\"{}\"", self.peer_urls.join(",")));
+        // Differs from etcd: a shell that sources etcdctl's lines runs any `$(...)` in a member's name.
+        let quote =
+            |text: &str| if terminal::is_enabled() { shell::double_quoted(text) } else { go::quote(text.as_bytes()) };
+        out.line(format!("ETCD_NAME={}", quote(&self.name)));
+        out.line(format!("ETCD_INITIAL_CLUSTER={}", quote(&initial.join(","))));
+        out.line(format!("ETCD_INITIAL_ADVERTISE_PEER_URLS={}", quote(&self.peer_urls.join(","))));
         out.line("ETCD_INITIAL_CLUSTER_STATE=\"existing\"");
     }
 

@@ -29,7 +29,7 @@ impl Show for WatchEvents {
             }
             let kv = event.kv.clone().unwrap_or_default();
             out.line(shown(&kv.key, style));
-            out.verbatim(shown(&kv.value, style));
+            out.lines(shown(&kv.value, style));
         }
     }
 

@@ -25,7 +25,6 @@ use crate::failure::{Failure, Result};
 use crate::history::{Change, History, Scan, Span, is_denied};
 use crate::print::stdout_failure;
 use crate::progress::Progress;
-use crate::terminal::is_read_on;
 
 /// A healthy archive is at most this far behind its cluster, with the default time between uploads.
 const LAG_MAX: Duration = Duration::from_secs(10);
@@ -111,7 +110,7 @@ fn list_part(
     span: Span,
     print: &mut Print<'_>,
 ) -> Result<()> {
-    let (mut printed, error, has_bar) = (span.base, OnceCell::new(), is_read_on(&io::stderr()));
+    let (mut printed, error) = (span.base, OnceCell::new());
     let clock = RefCell::new(Clock::default());
     let mut observe = |view: &View, rows: &dyn Rows, revisions: Vec<RevisionEvents>| {
         // After damage, the replay repeats revisions.
@@ -126,10 +125,7 @@ fn list_part(
             }
             if change.revision > known && error.get().is_none() {
                 printed = change.revision;
-                if has_bar {
-                    // Erase the progress bar. Its next tick draws it below the new line.
-                    eprint!("\r\x1b[2K");
-                }
+                crate::progress::erase();
                 if let Err(failed) = (print.change)(&change, clock.borrow().time_of(change.revision)) {
                     error.get_or_init(|| failed);
                 }

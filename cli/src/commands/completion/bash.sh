@@ -52,7 +52,11 @@ _FUNCTION() {
     line=${line%%$'\t'*}
     line=${line#"$kept"}
     case $quote in
-      \") line=${line//\\/\\\\} line=${line//\"/\\\"} line=${line//\$/\\\$} line=${line//\`/\\\`} ;;
+      \")
+        line=${line//\\/\\\\} line=${line//\"/\\\"} line=${line//\$/\\\$} line=${line//\`/\\\`}
+        # Bash expands its history within double quotes, and would keep a backslash there.
+        line=${line//!/\"\\!\"}
+        ;;
       \') line=${line//\'/\'\\\'\'} ;;
       *) printf -v line %q "$line" ;;
     esac

@@ -9,7 +9,8 @@ Register-ArgumentCompleter -Native -CommandName 'PROGRAM' -ScriptBlock {
     $flag = if ($word -match '^-[^=]*=') { $Matches[0] } else { '' }
     $lines | Select-Object -SkipLast 1 | ForEach-Object {
         $value, $about = $_ -split "`t", 2
-        $text = if ($value -match '[\s''"`$;,|&<>(){}@#]') { "'" + $value.Replace("'", "''") + "'" } else { $value }
+        # PowerShell also takes the typographic quotation marks for quotes.
+        $text = if ($value -match '[^\w./:=-]') { "'" + ($value -replace '[''\u2018-\u201b]', '$0$0') + "'" } else { $value }
         if (-not $about) { $about = $value }
         [System.Management.Automation.CompletionResult]::new("$flag$text", $value, 'ParameterValue', $about)
     }

@@ -11,6 +11,7 @@ use crate::contexts::store::Store;
 use crate::global::{CONTEXT_FLAG, variable_of};
 use crate::migration::plan::{Plan, Stage, Step, WayBack};
 use crate::migration::{Disk, Facts, Member};
+use crate::shell;
 
 /// The global flags that a printed command needs in order to connect. The password and the token are never printed.
 const CONNECTION_FLAGS: [&str; 6] = ["cacert", "cert", "insecure-skip-tls-verify", "insecure-transport", "key", "user"];
@@ -31,10 +32,10 @@ pub(super) struct Shell {
 
 impl Shell {
     pub(super) fn new(context: &Context) -> Self {
-        let mut program = quote(&context.program.name);
+        let mut program = shell::word(&context.program.name);
         let name = context.target.used();
         if name.is_some() || context.target.is_bypassed() || context.args.is_given(CONTEXT_FLAG.name) {
-            program += &format!(" --context {}", quote(name.unwrap_or_default()));
+            program += &format!(" --context {}", shell::word(name.unwrap_or_default()));
         }
         let saved = name.and_then(|name| Store::find(&context.vars).ok()?.load(name).ok()).unwrap_or_default();
         let ignores_variables = name.is_some() && has_cluster_variable(&context.vars);
@@ -45,7 +46,7 @@ impl Shell {
             if context.args.is_given(flag.name) && !has_variable && !is_saved {
                 let value = context.args.string(flag.name);
                 let value = if flag.name == "user" { value.split(':').next().unwrap_or_default() } else { value };
-                program += &format!(" --{}={}", flag.name, quote(value));
+                program += &format!(" --{}={}", flag.name, shell::word(value));
             }
         }
         Self { program, has_context: name.is_some() }
@@ -57,18 +58,12 @@ impl Shell {
         let usable = facts.voters().filter(|member| member.lag.is_ok());
         let member = usable.min_by_key(|member| facts.leader != Some(member.id));
         let program = &self.program;
-        Part::Command(match member.map(|member| quote(&member.endpoint)) {
+        Part::Command(match member.map(|member| shell::word(&member.endpoint)) {
             Some(endpoint) if self.has_context => format!("{program} --endpoints {endpoint} {words}"),
             Some(endpoint) => format!("ETCDCTL_ENDPOINTS={endpoint} {program} {words}"),
             None => format!("{program} {words}"),
         })
     }
-}
-
-/// Quotes a word for a POSIX shell if it needs that.
-fn quote(word: &str) -> String {
-    let is_plain = !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:,=@".contains(c));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
 fn text(text: impl Into<String>) -> Part {
@@ -151,7 +146,10 @@ pub(super) fn back(facts: &Facts, plan: &Plan<'_>, shell: &Shell) -> Vec<Part> {
         WayBack::Rejoin(voter @ Member { name, peer_urls, .. }) => vec![
             text(format!("Make sure that all other voters are running. Stop quorate on {name}, and run:")),
             remove(voter),
-            shell.command(facts, &format!("member add {} --peer-urls={}", quote(name), quote(&peer_urls.join(",")))),
+            shell.command(
+                facts,
+                &format!("member add {} --peer-urls={}", shell::word(name), shell::word(&peer_urls.join(","))),
+            ),
             text("If a command reports an unhealthy cluster, repeat it every few seconds until it succeeds."),
             text(format!(
                 "Move the data directory of {name} aside, and any --wal-dir. Start etcd empty, with the variables that \
@@ -177,13 +175,13 @@ pub(super) fn back(facts: &Facts, plan: &Plan<'_>, shell: &Shell) -> Vec<Part> {
 /// Describes the way back after the switch.
 fn restore(facts: &Facts, shell: &Shell) -> Vec<Part> {
     let urls = facts.voters().flat_map(|member| member.peer_urls.iter().map(|url| format!("{}={url}", member.name)));
-    let cluster = quote(&urls.collect::<Vec<_>>().join(","));
+    let cluster = shell::word(&urls.collect::<Vec<_>>().join(","));
     let restore = |Member { name, peer_urls, .. }: &Member| {
         Part::Command(format!(
             "etcdutl snapshot restore back.db --data-dir=etcd-restored --name={} --initial-advertise-peer-urls={} \
              --initial-cluster={cluster}",
-            quote(name),
-            quote(&peer_urls.join(","))
+            shell::word(name),
+            shell::word(&peer_urls.join(","))
         ))
     };
     let mut parts = vec![
@@ -198,18 +196,4 @@ fn restore(facts: &Facts, shell: &Shell) -> Vec<Part> {
     parts.extend(facts.voters().map(restore));
     parts.push(text("If you use --wal-dir, first move that directory aside, and pass the flag to etcdutl too."));
     parts
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_from_the_cluster_stay_one_word() {
-        assert_eq!(quote("m1=https://a.example:2380,b"), "m1=https://a.example:2380,b");
-        assert_eq!(
-            ["", "a b", "it's $x", "http://[::1]:2380"].map(quote),
-            ["''", "'a b'", r"'it'\''s $x'", "'http://[::1]:2380'"]
-        );
-    }
 }

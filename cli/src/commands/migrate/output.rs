@@ -146,7 +146,7 @@ fn with_parts(object: Object, parts: &[Part]) -> String {
 
 impl Show for Output<'_> {
     fn simple(&self, _style: Style, out: &mut Text) {
-        self.lines().iter().for_each(|line| out.verbatim(line));
+        self.lines().iter().for_each(|line| out.line(line));
     }
 
     fn json(&self, _style: Style) -> Option<String> {

@@ -149,7 +149,7 @@ impl Frame {
 
 impl Show for Frame {
     fn simple(&self, _style: Style, out: &mut Text) {
-        self.lines().iter().for_each(|line| out.verbatim(line));
+        self.lines().iter().for_each(|line| out.line(line));
     }
 
     fn json(&self, _style: Style) -> Option<String> {

@@ -26,7 +26,7 @@ use crate::commands::{Context, values};
 use crate::failure::{Failure, Result, status_text};
 use crate::flags::{Args, Flag};
 use crate::history::is_same;
-use crate::print::{stdout_failure, try_write_stdout};
+use crate::print::{stdout_failure, try_write_styled};
 use crate::progress::Progress;
 use crate::prompt::Fallback;
 use crate::{escape, go, session};
@@ -88,7 +88,7 @@ pub(crate) async fn import(context: &Context) -> Result<()> {
     let summary = import.report.summary(policy);
     if !import.print(&summary)? {
         // Stderr may be the same closed pipe.
-        let _ = io::stderr().write_all(summary.as_bytes());
+        let _ = io::stderr().write_all(escape::on_stderr(&summary).as_bytes());
     }
     Ok(())
 }
@@ -233,7 +233,7 @@ impl Import<'_> {
     /// Writes to stdout, and returns whether it still has a reader. Without one, as after `| head`, a real run continues,
     /// because the pipeline would report success for half an import.
     fn print(&self, lines: &str) -> Result<bool> {
-        match try_write_stdout(lines.as_bytes()) {
+        match try_write_styled(lines.as_bytes()) {
             Ok(()) => Ok(true),
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe && !self.is_dry_run => Ok(false),
             Err(error) => Err(stdout_failure(&error)),

@@ -100,7 +100,7 @@ impl Show for Report<'_> {
                 let reason = if action == Action::Skip { format!("  ({})", reason(step)) } else { String::new() };
                 out.line(format!("{word:8}  {}{reason}", escape::name(shown(&step.key, style))));
                 let diff = self.diffs.get(&step.key).filter(|_| action != Action::Skip);
-                diff.into_iter().flat_map(|diff| diff.lines()).for_each(|line| out.verbatim(line));
+                diff.into_iter().flat_map(|diff| diff.lines()).for_each(|line| out.styled(line));
             }
         }
         out.line(format!("{}: {}.", if self.is_applied { "Done" } else { "Plan" }, totals.join(", ")));
