@@ -319,3 +319,29 @@ fn a_host_with_a_domain_is_a_member_wherever_it_stands() {
     assert!(command.current_dir(&folder).output().unwrap().status.success());
     assert!(["e2.example.com", "e3.lan"].iter().all(|name| folder.path().join("pki/members").join(name).exists()));
 }
+
+#[test]
+fn a_revoked_certificate_stays_revoked_after_a_renewal() {
+    let shell = Shell::after("quoratectl cert create pki --client ann,bob");
+    let serial = |user: &str| shell.ok(&format!("openssl x509 -in pki/clients/{user}/client.crt -noout -serial"));
+    let (serials, before) = (["ann", "bob"].map(serial), shell.files());
+    assert_ne!(serials[0], serials[1]);
+    shell.ok("printf '[ca]\\ndefault_ca=own\\n[own]\\ndatabase=index\\ndefault_md=sha256\\n' >config; touch index
+         ca='openssl ca -config config -cert pki/ca/ca.crt -keyfile pki/ca/ca.key'
+         $ca -revoke pki/clients/ann/client.crt; $ca -gencrl -crldays 1 -out pki/ca/revoked.pem");
+    let output = shell.ok("quoratectl cert renew pki --days 30");
+    assert!(output.contains("pki/clients/ann/client.crt is revoked"), "{output}");
+    let is_renewed = |name: &str| shell.files()[name] != before[name];
+    assert_eq!(["./pki/clients/ann/client.crt", "./pki/clients/bob/client.crt"].map(is_renewed), [false, true]);
+
+    // A list that only the members have also applies to the renewed certificate.
+    shell.ok("rm pki/ca/revoked.pem; quoratectl cert renew pki --days 30");
+    assert_eq!(["ann", "bob"].map(serial), serials);
+}
+
+#[test]
+fn a_replaced_key_is_not_readable_by_all_users() {
+    let shell = Shell::after("umask 0; quoratectl cert create pki --client ann; chmod 666 pki/clients/ann/client.key");
+    shell.ok("umask 0; quoratectl cert create pki --client ann --replace");
+    assert_eq!(shell.path("pki/clients/ann/client.key").metadata().unwrap().mode() & 0o777, 0o600);
+}

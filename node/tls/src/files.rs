@@ -299,6 +299,11 @@ pub(crate) fn private_key(path: &Path, pem: &[u8]) -> Result<Arc<dyn rustls::sig
 /// The serial numbers of revoked certificates in the list at `path`, PEM or DER.
 pub(crate) fn revoked(path: Option<&PathBuf>, contents: &Contents) -> Result<BTreeSet<Vec<u8>>, TlsError> {
     let (Some(path), Some(bytes)) = (path, contents.get(3)) else { return Ok(BTreeSet::new()) };
+    revoked_serials(path, bytes)
+}
+
+/// The serial numbers in `bytes`, the content of the file of revocation lists at `path`.
+pub(crate) fn revoked_serials(path: &Path, bytes: &[u8]) -> Result<BTreeSet<Vec<u8>>, TlsError> {
     let malformed = || unusable(path, &"x509: malformed crl");
     let mut lists = blocks(path, bytes)?;
     lists.retain(|block| !block.label.ends_with("CERTIFICATE") && !block.label.ends_with("KEY"));

@@ -131,6 +131,14 @@ pub fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     files::read(path)
 }
 
+/// Returns the serial numbers that the certificate revocation lists (CRLs) at `path` name, as in [`Cert::serial`].
+///
+/// # Errors
+/// The file cannot be read, is too long, or is malformed.
+pub fn revoked(path: &Path) -> Result<Vec<String>, TlsError> {
+    Ok(files::revoked_serials(path, &read(path)?)?.iter().map(|serial| hex(serial)).collect())
+}
+
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

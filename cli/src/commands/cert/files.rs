@@ -1,5 +1,6 @@
 //! Finds certificates and keys in directories, and writes them atomically.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, fchown};
@@ -54,21 +55,42 @@ pub(super) fn read_key(path: &Path) -> Result<Key, TlsError> {
 /// Returns `path` if it is not a directory, and otherwise the certificate files below it, sorted. Hidden entries and
 /// links to directories are skipped.
 pub(super) fn find(path: &Path) -> Result<Vec<PathBuf>, CertError> {
-    if !path.is_dir() {
-        return Ok(vec![path.to_owned()]);
+    if path.is_dir() { search(path, is_certificate) } else { Ok(vec![path.to_owned()]) }
+}
+
+/// Returns the serial numbers that the certificate revocation lists (CRLs) below `directory` name.
+pub(super) fn revoked(directory: &Path) -> Result<BTreeSet<String>, CertError> {
+    let mut serials = BTreeSet::new();
+    for path in search(directory, is_revocation_list)? {
+        serials.extend(pki::revoked(&path)?);
     }
+    Ok(serials)
+}
+
+fn search(path: &Path, is_wanted: fn(&Path) -> bool) -> Result<Vec<PathBuf>, CertError> {
     let mut found = Vec::new();
     for entry in fs::read_dir(path).map_err(failed("read", path))? {
         let entry = entry.map_err(failed("read", path))?;
         if entry.file_name().as_encoded_bytes().starts_with(b".") {
             continue;
         }
-        if entry.file_type().is_ok_and(|kind| kind.is_dir()) || is_certificate(&entry.path()) {
-            found.extend(find(&entry.path())?);
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            found.extend(search(&entry.path(), is_wanted)?);
+        } else if is_wanted(&entry.path()) {
+            found.push(entry.path());
         }
     }
     found.sort();
     Ok(found)
+}
+
+fn has_extension(path: &Path, wanted: &str) -> bool {
+    path.extension().is_some_and(|it| it.eq_ignore_ascii_case(wanted))
+}
+
+fn is_revocation_list(path: &Path) -> bool {
+    let has_list = |text: Vec<u8>| String::from_utf8_lossy(&text).contains("-----BEGIN X509 CRL-----");
+    path.is_file() && (has_extension(path, "crl") || has_extension(path, "pem") && pki::read(path).is_ok_and(has_list))
 }
 
 fn is_certificate(path: &Path) -> bool {
@@ -76,7 +98,7 @@ fn is_certificate(path: &Path) -> bool {
         let text = String::from_utf8_lossy(&text);
         text.contains("-----BEGIN") && !text.contains("CERTIFICATE-----")
     };
-    let has_extension = |wanted: &str| path.extension().is_some_and(|it| it.eq_ignore_ascii_case(wanted));
+    let has_extension = |wanted: &str| has_extension(path, wanted);
     path.is_file()
         && (["crt", "cer", "cert"].into_iter().any(has_extension)
             || has_extension("pem") && !pki::read(path).is_ok_and(is_other_pem))
@@ -130,7 +152,10 @@ impl Batch {
         self.paths.push(target);
         if let Some(old) = old {
             fchown(&file, Some(old.uid()), Some(old.gid())).map_err(failed("keep the owner of", path))?;
-            file.set_permissions(old.permissions()).map_err(failed("keep the mode of", path))?;
+            // A group may have been given the old key on purpose, but a new key is never for all users.
+            if access == Access::Everyone || old.mode() & 0o007 == 0 {
+                file.set_permissions(old.permissions()).map_err(failed("keep the mode of", path))?;
+            }
         }
         file.write_all(text).and_then(|()| file.sync_all()).map_err(failed("write", path))
     }

@@ -1,8 +1,10 @@
 //! `cert renew`: signs certificates again, with a new validity period.
 //!
-//! Keys do not change, so a running member never reads a mismatched pair. A certificate authority (CA) also keeps its
-//! serial number. Its old and new certificates therefore verify the same chains, and can be distributed in any order.
+//! Keys do not change, so a running member never reads a mismatched pair. Serial numbers do not change either, so a
+//! revocation covers both certificates of a key. The old and the new certificate of a certificate authority (CA) verify
+//! the same chains, and can be distributed in any order.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use quorate_tls::pki::{Authority, Cert, Rejection};
@@ -35,7 +37,8 @@ pub(crate) fn run(context: &Context) -> Result<(), Failure> {
 
     let _lock = files::lock(directory.as_ref())?;
     let (ca_files, cas) = find_cas(directory.as_ref())?.into_iter().unzip();
-    let mut renewal = Renewal { cas, validity, due, extended: Vec::new() };
+    let revoked = files::revoked(directory.as_ref())?;
+    let mut renewal = Renewal { cas, validity, due, revoked, extended: Vec::new() };
     let mut targets = Vec::new();
     if args.bool("ca") {
         renewal.extend_cas()?;
@@ -43,7 +46,7 @@ pub(crate) fn run(context: &Context) -> Result<(), Failure> {
     }
     targets.extend(files::find_all(if paths.is_empty() { args.positional() } else { paths })?);
     let trusted = renewal.trusted(&[files::find(directory.as_ref())?, targets.clone()].concat())?;
-    let (mut batch, mut lines, mut seen) = (Batch::default(), String::new(), std::collections::BTreeSet::new());
+    let (mut batch, mut lines, mut seen) = (Batch::default(), String::new(), BTreeSet::new());
     for path in targets.iter().filter(|path| seen.insert(*path)) {
         lines += &renewal.renew_file(path, &trusted, &mut batch)?;
     }
@@ -76,6 +79,8 @@ struct Renewal {
     validity: Validity,
     /// Only certificates that expire before this Unix time are renewed. `None` renews all.
     due: Option<i64>,
+    /// The serial numbers in the revocation lists of the directory.
+    revoked: BTreeSet<String>,
     /// The new certificates of the CAs.
     extended: Vec<Cert>,
 }
@@ -161,6 +166,13 @@ impl Renewal {
     fn replacement(&self, path: &Path, old: &Cert) -> Result<Option<Cert>, CertError> {
         if old.is_ca || !self.is_due(old) {
             return Ok(self.newer(old).cloned());
+        }
+        if self.revoked.contains(&old.serial) {
+            eprintln!(
+                "{} is revoked, so it is not renewed. To replace it, run \"cert create --replace\".",
+                path.display()
+            );
+            return Ok(None);
         }
         let unknown = || CertError::UnknownIssuer(path.to_owned(), old.issuer.clone());
         let (signer, issuer) = self.issuer(old).ok_or_else(unknown)?;

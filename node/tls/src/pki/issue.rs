@@ -142,12 +142,14 @@ impl Authority {
         params.use_authority_key_identifier_extension = !key_id.is_empty();
         let mut issuer = CertificateParams::default();
         issuer.key_identifier_method = KeyIdMethod::PreSpecified(key_id.to_vec());
+        // The first byte keeps the number positive and its encoding minimal.
+        params.serial_number = Some([&[1], &random::<15>()?[..]].concat().into());
         let pair = KeyPair::generate()?;
         let template = params.signed_by(&pair, &Issuer::new(issuer, &pair))?;
         Ok((self.sign(&Cert::parse(template.der())?, validity)?, pair.serialize_pem()))
     }
 
-    /// Signs a certificate with the subject, public key and extensions of `template`. A CA also keeps its serial number.
+    /// Signs a certificate with the serial number, subject, public key and extensions of `template`.
     /// An authority key identifier that does not fit this CA is replaced.
     ///
     /// # Errors
@@ -157,17 +159,13 @@ impl Authority {
             ALGORITHMS.iter().filter_map(|(scheme, id)| Some((self.key.0.choose_scheme(&[*scheme])?, id)));
         let (signer, algorithm) = signers.next().ok_or(IssueError::KeyType)?;
         let algorithm = element(SEQUENCE, &[algorithm]);
-        let [version, old_serial, rest] = split(&template.der).expect("the template is well-formed");
+        let [version, serial, rest] = split(&template.der).expect("the template is well-formed");
         let ca = self.cert.parsed();
         let repaired =
             if template.parsed().may_refer_to(&ca) { None } else { with_issuer_key_id(rest, ca.extensions.key_id) };
         let rest = repaired.as_deref().unwrap_or(rest);
-        // Any certificate that a CA has ever signed may contain the CA's serial number, which must then match.
-        let serial = match template.is_ca {
-            true => element(INTEGER, &[old_serial]),
-            // The first byte keeps the number positive and its encoding minimal.
-            false => element(INTEGER, &[&[1], &random::<15>()?]),
-        };
+        // A revocation names the serial number, and so may any certificate that a CA has ever signed.
+        let serial = element(INTEGER, &[serial]);
         let validity = element(SEQUENCE, &[&time(*validity.start()), &time(*validity.end())]);
         let signed = element(SEQUENCE, &[version, &serial, &algorithm, ca.subject(), &validity, rest]);
         let signature = element(BIT_STRING, &[&[0], &signer.sign(&signed)?]);
