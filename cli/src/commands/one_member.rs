@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use quorate_api::etcdserverpb::{RangeRequest, ResponseHeader, StatusRequest, StatusResponse};
+use quorate_api::etcdserverpb::{MemberListRequest, RangeRequest, ResponseHeader, StatusRequest, StatusResponse};
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
@@ -100,6 +100,12 @@ pub(super) async fn current_header(client: &Client, limit: Duration) -> Result<R
     };
     let header = timeout(limit, read).await.map_err(|_| Status::deadline_exceeded("no response"))??;
     header.ok_or_else(|| Status::internal("the response has no header"))
+}
+
+/// Whether the member that `client` uses can confirm with a quorum that it is current. This needs no permission.
+pub(super) async fn is_current(client: &Client) -> bool {
+    let limit = client.config().command_timeout.map_or(CONFIRMATION_TIMEOUT, |it| it.min(CONFIRMATION_TIMEOUT));
+    matches!(timeout(limit, client.member_list(MemberListRequest { linearizable: true })).await, Ok(Ok(_)))
 }
 
 #[cfg(test)]

@@ -4,13 +4,16 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use futures_util::StreamExt as _;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 
 use crate::cause::Cause;
+use crate::client::Client;
 use crate::commands::examine::{Records, catch_up, examine_all};
 use crate::commands::setup::fetch_setups;
 use crate::commands::upgrade::{Build, Converting, Levels, Step};
-use crate::commands::{Context, client_of};
+use crate::commands::{Context, client_of, one_member};
 use crate::doctor::{Answer, Cluster, Examined, Member, own_errors};
 use crate::failure::{Failure, Result};
 use crate::json::{self, Object};
@@ -36,7 +39,9 @@ pub(super) async fn status(context: &Context) -> Result<()> {
     let upgrades = join_all(examined.clusters.iter().map(|cluster| Levels::fetch(&client, cluster)));
     let mut caught_up = examined.clusters.clone();
     let catching_up = join_all(caught_up.iter_mut().map(|cluster| catch_up(&client, cluster)));
-    let (upgrades, setups, _) = tokio::join!(upgrades, fetch_setups(client.config(), &examined), catching_up);
+    let confirming = join_all(examined.clusters.iter().map(|cluster| is_confirmed(&client, cluster)));
+    let (upgrades, setups, confirmations, _) =
+        tokio::join!(upgrades, fetch_setups(client.config(), &examined), confirming, catching_up);
     examined.clusters = caught_up;
     setups.refine(&mut examined, &records);
     let program = context.invocation();
@@ -48,12 +53,22 @@ pub(super) async fn status(context: &Context) -> Result<()> {
             row.leader_priority = setups.leader_priority(cluster.id, row.id);
         }
     }
+    for (summary, is_confirmed) in overview.clusters.iter_mut().zip(confirmations) {
+        summary.is_unconfirmed = !is_confirmed;
+    }
     let findings = setups.findings(&examined).into_iter().map(|it| format!("{} {}.", it.subject, it.problem));
     overview.warnings = findings.chain(setups.notes(&examined)).collect();
     drop(progress);
     context.printer.show(&overview)?;
     let is_available = !overview.clusters.is_empty() && overview.clusters.iter().all(|it| it.leader.is_some());
     if is_available { Ok(()) } else { Err(Failure::silent(1)) }
+}
+
+/// Whether a quorum confirms the state of a member. A member that was cut off names its former leader for a while.
+async fn is_confirmed(client: &Client, cluster: &Cluster) -> bool {
+    let led = cluster.answers().filter(|answer| answer.status.leader != 0);
+    let clients = Vec::from_iter(led.map(|answer| client.at(&answer.endpoint).silent()));
+    FuturesUnordered::from_iter(clients.iter().map(one_member::is_current)).any(std::future::ready).await
 }
 
 /// The output of `status`.
@@ -73,6 +88,8 @@ struct Summary {
     leader: Option<String>,
     term: u64,
     revision: i64,
+    /// Whether the members that respond may all be behind the cluster.
+    is_unconfirmed: bool,
     alarms: BTreeSet<String>,
     /// Why writes fail, phrased to follow "The cluster".
     problem: Option<String>,
@@ -138,6 +155,7 @@ impl Summary {
             leader: (leader != 0).then(|| label.unwrap_or_else(|| format!("{leader:x}"))),
             term,
             revision: revisions.max().unwrap_or(0),
+            is_unconfirmed: false,
             alarms: cluster.alarms_in_status(),
             problem: cluster.write_failure().map(|cause| cause.problem),
             rows: cluster.members.iter().map(row).collect(),
@@ -161,10 +179,14 @@ impl Summary {
             (responding, members) => format!("{responding} of {members} members respond"),
         };
         let leader = self.leader.as_ref().map_or_else(|| "No leader".to_owned(), |name| format!("Leader {name}"));
-        vec![
+        let mut heading = vec![
             format!("Cluster {id:x} is {}: {responding}.", self.state()),
             format!("{leader}, term {term}, revision {revision}."),
-        ]
+        ];
+        if self.is_unconfirmed {
+            heading.push("This is each member's own view, and may be out of date: no quorum confirms it.".to_owned());
+        }
+        heading
     }
 
     /// Lists the members that have a priority, starting with the highest.
@@ -192,6 +214,7 @@ impl Summary {
             .raw("leader", leader)
             .raw("term", self.term)
             .raw("revision", self.revision)
+            .flag("unconfirmed", self.is_unconfirmed)
             .raw("alarms", json::list(self.alarms.iter().map(|alarm| json::string(alarm))))
             .raw("members", json::list(self.rows.iter().map(Row::json)))
             .some("problem", self.problem.as_deref().map(json::string))

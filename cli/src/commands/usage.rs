@@ -6,11 +6,11 @@ use quorate_api::quorate::usage::v1::{Entry, UsageRequest, UsageResponse};
 use quorate_etcd::snapshot::EtcdFile;
 use quorate_member::service::usage::{DEPTH_MAX, LIMIT_MAX, Query, SUMMARY};
 use tokio::task::JoinSet;
-use tonic::Code;
+use tonic::{Code, Status};
 
 use crate::client::Client;
 use crate::commands::offline::{TIMEOUT, open};
-use crate::commands::{Context, snapshot_keys};
+use crate::commands::{Context, one_member, snapshot_keys};
 use crate::doctor::Cluster;
 use crate::escape;
 use crate::failure::{Failure, Result};
@@ -41,17 +41,17 @@ pub(super) async fn usage(context: &Context) -> Result<()> {
     };
     let (depth, limit) = (number("depth", DEPTH_MAX)?, number("limit", LIMIT_MAX)?);
     let request = UsageRequest { prefix: prefix.into(), depth, limit };
-    let response = if context.args.is_given("snapshot") {
-        of_file(context, request)?
+    let report = if context.args.is_given("snapshot") {
+        Report { usage: of_file(context, request)?, is_unconfirmed: false }
     } else {
         let names_file = str::from_utf8(&request.prefix).is_ok_and(|name| Path::new(name).is_file());
         let result = of_cluster(context, request).await;
-        if names_file && !result.as_ref().is_ok_and(|usage| !usage.largest_keys.is_empty()) {
+        if names_file && !result.as_ref().is_ok_and(|report| !report.usage.largest_keys.is_empty()) {
             eprintln!("The argument is a key prefix. To read a snapshot file, use --snapshot FILE.");
         }
         result?
     };
-    context.printer.show(&Report(response))
+    context.printer.show(&report)
 }
 
 fn of_file(context: &Context, request: UsageRequest) -> Result<UsageResponse> {
@@ -63,10 +63,10 @@ fn of_file(context: &Context, request: UsageRequest) -> Result<UsageResponse> {
     Ok(Query::new(request).expect("the flags were checked").run(&sizes))
 }
 
-async fn of_cluster(context: &Context, request: UsageRequest) -> Result<UsageResponse> {
+async fn of_cluster(context: &Context, request: UsageRequest) -> Result<Report> {
     let client = context.client()?.silent();
     let _progress = Progress::endless("counting the keys");
-    match client.usage(request.clone()).await {
+    match ask(&client, request.clone()).await {
         Err(status) if status.code() == Code::Unimplemented => {}
         answer => return Ok(answer?),
     }
@@ -74,7 +74,7 @@ async fn of_cluster(context: &Context, request: UsageRequest) -> Result<UsageRes
     let mut calls = JoinSet::new();
     for endpoint in &client.config().endpoints {
         let (one, request) = (client.at(endpoint), request.clone());
-        calls.spawn(async move { one.usage(request).await });
+        calls.spawn(async move { ask(&one, request).await });
     }
     while let Some(answer) = calls.join_next().await {
         match answer.expect("a call does not panic") {
@@ -90,6 +90,11 @@ async fn of_cluster(context: &Context, request: UsageRequest) -> Result<UsageRes
         "the server cannot report its usage, because it runs etcd or an older version of Quorate: run \
          \"{name} snapshot save FILE\", and then \"{name} usage --snapshot FILE\""
     )))
+}
+
+async fn ask(client: &Client, request: UsageRequest) -> std::result::Result<Report, Status> {
+    let is_unconfirmed = !one_member::is_current(client).await;
+    Ok(Report { usage: client.usage(request).await?, is_unconfirmed })
 }
 
 /// Returns the notes of [`largest`] if the cluster is short of space.
@@ -128,11 +133,15 @@ fn name(entry: &Entry, style: Style) -> String {
 }
 
 /// The output of `usage`.
-struct Report(UsageResponse);
+struct Report {
+    usage: UsageResponse,
+    /// Whether the member may be behind the cluster.
+    is_unconfirmed: bool,
+}
 
 impl Show for Report {
     fn simple(&self, style: Style, out: &mut Text) {
-        let Self(usage) = self;
+        let usage = &self.usage;
         let lists = [usage.total.as_slice(), &usage.prefixes, &usage.largest_keys, &usage.most_rewritten_keys];
         let has_limits = lists.into_iter().flatten().any(|entry| entry.limit_bytes > 0);
         // The name comes last, so that a long name does not move the other columns.
@@ -148,6 +157,9 @@ impl Show for Report {
             columns([&total, &limit, &live, &history, &entry.keys.to_string(), &entry.revisions.to_string(), &name])
         };
         out.line(format!("Usage at revision {}.", usage.revision));
+        if self.is_unconfirmed {
+            out.line("This is one member's view, and may be out of date: no quorum has confirmed it.");
+        }
         for (subject, bytes) in [("Leases use", usage.lease_bytes), ("The v2 data uses", usage.v2_bytes)] {
             if bytes > 0 {
                 out.line(format!("{subject} {} in addition to the keys.", format_size(bytes)));
@@ -182,9 +194,10 @@ impl Show for Report {
                 .some("limit_bytes", (entry.limit_bytes > 0).then_some(entry.limit_bytes))
                 .build()
         };
-        let Self(usage) = self;
+        let usage = &self.usage;
         let object = Object::new()
             .raw("revision", usage.revision)
+            .flag("unconfirmed", self.is_unconfirmed)
             .some("total", usage.total.as_ref().map(entry))
             .raw("prefixes", json::list(usage.prefixes.iter().map(entry)))
             .raw("omitted_prefixes", usage.omitted_prefixes)

@@ -70,6 +70,34 @@ async fn a_cluster_is_described_while_it_forms_serves_and_loses_a_member() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_member_without_a_quorum_fails_or_says_that_it_may_be_out_of_date() {
+    let directory = tempfile::tempdir().unwrap();
+    let (directory, first) = (directory.path(), endpoint(directory.path(), 1));
+    let (m1, m2, m3) = (start(directory, 1).await, start(directory, 2).await, start(directory, 3).await);
+    run_until(&first, &["status"], " is healthy: 3 of 3 members respond.\n");
+    for command in ["usage", "status"] {
+        let (code, output, _) = run(&first, &[command, "-w", "json"]);
+        assert!(code == Some(0) && !output.contains("unconfirmed"), "{output}");
+    }
+
+    tokio::join!(m2.stop(Duration::ZERO), m3.stop(Duration::ZERO));
+    for (command, format, expected) in [
+        ("status", "json", r#""unconfirmed":true"#),
+        ("usage", "json", r#""unconfirmed":true"#),
+        ("status", "simple", "own view, and may be out of date"),
+        ("usage", "simple", "one member's view, and may be out of date"),
+    ] {
+        let output = run(&first, &[command, "-w", format]).1;
+        assert!(output.contains(expected), "{output}");
+    }
+    for group in ["lease", "quota", "member", "alarm"] {
+        let (code, output, _) = run(&first, &[group, "list", "--command-timeout=2s"]);
+        assert!(code != Some(0) && output.is_empty(), "{group}: {output}");
+    }
+    m1.stop(Duration::ZERO).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_highest_priority_is_shown_and_takes_the_leadership_back() {
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();

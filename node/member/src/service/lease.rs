@@ -4,7 +4,7 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::command::{Command, Outcome};
 use quorate_core::operation::OperationResult::V3;
 use quorate_core::replica::io::{Request, Response};
-use quorate_core::store::{Allowance, Need, View};
+use quorate_core::store::{Allowance, Need};
 use quorate_core::{LeaseId, Revision};
 
 use super::{Access, Method, ServerState, mismatch};
@@ -113,16 +113,13 @@ impl Method for pb::LeaseLeasesRequest {
     type Context = ();
     const PATH: &'static str = "/etcdserverpb.Lease/LeaseLeases";
 
-    fn tries_read_index((): &(), _: &View) -> bool {
-        true
-    }
-
     fn access((): &()) -> Access<'_> {
         Access::State(Need::ReadLeases)
     }
 
     fn begin(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
-        Ok((None, ()))
+        // Differs from etcd: a member of etcd lists its own leases, however long it has been cut off.
+        Ok((Some(Request::ReadIndex), ()))
     }
 
     fn reply_within(

@@ -63,16 +63,12 @@ impl Method for ListQuotasRequest {
         true
     }
 
-    fn tries_read_index((): &(), _: &View) -> bool {
-        true
-    }
-
     fn access((): &()) -> Access<'_> {
         Access::State(Need::Root)
     }
 
     fn begin(self, _: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
-        Ok((None, ()))
+        Ok((Some(Request::ReadIndex), ()))
     }
 
     fn finish((): (), _: Option<Response>, state: &ServerState<'_>) -> Result<ListQuotasResponse, Status> {

@@ -45,7 +45,7 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
         [false, true].into_iter().try_for_each(|serves_all| check_role(member, is_learner, serves_all, rng))?;
     }
     check_late_divergence(member, pb::StatusRequest {}, None)?;
-    check_late_divergence(member, pb::LeaseLeasesRequest {}, Some(Error::Stopped))?;
+    check_late_divergence(member, pb::HashKvRequest::default(), Some(Error::Stopped))?;
     check_v2_quota(member, rng)
 }
 

@@ -71,11 +71,8 @@ fn check_future_revisions(state: &ServerState<'_>) -> Check {
             "a local read tries a read index if, and only if, its revision is in the future",
         )?;
     }
-    require(
-        tries_read_index(pb::LeaseLeasesRequest {}, state)
-            && tries_read_index(pb::HashKvRequest { revision: 0 }, state),
-        "the list of leases and the newest hash try a read index",
-    )
+    require(needs_read_index(pb::LeaseLeasesRequest {}, state), "the list of leases needs a read index")?;
+    require(tries_read_index(pb::HashKvRequest { revision: 0 }, state), "the newest hash tries a read index")
 }
 
 /// Checks the first steps of some calls on a voter without authentication.

@@ -1,7 +1,7 @@
 // Reads the versions of a key. The API has no call for that, so each version is read at the revision before the next.
 // Only a deletion must be searched for.
 
-import { ApiError, Code, call } from './api.js';
+import { ApiError, Code, call, reads } from './api.js';
 import { preview } from './bytes.js';
 import { findDeletion } from './deletions.js';
 
@@ -17,7 +17,8 @@ const VERSIONS_PER_LOAD = 8;
  * @param {{revision?: bigint, keysOnly?: boolean, signal?: AbortSignal}} options
  */
 export async function readKey(key, { revision = 0n, keysOnly = false, signal } = {}) {
-  const range = { key: btoa(key), revision: String(revision), keys_only: keysOnly, serializable: true };
+  const serializable = reads.areLocal || revision > 0n;
+  const range = { key: btoa(key), revision: String(revision), keys_only: keysOnly, serializable };
   return (await call('kv/range', range, { signal })).kvs?.[0];
 }
 

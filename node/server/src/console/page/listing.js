@@ -1,6 +1,6 @@
 // Reads one page of the keys under a prefix. The cost depends on the size of the page, and not on the number of keys.
 
-import { call } from './api.js';
+import { call, reads } from './api.js';
 import { prefixRange } from './bytes.js';
 
 /** @import {Bytes, KeyValue} from './types.js' */
@@ -52,8 +52,8 @@ export async function readPage({ prefix, from, isGrouped }, signal, progress) {
   while (found.length <= ROWS_PER_PAGE) {
     // The size of the last group is known only once the row after it has been read.
     if (found.length > 1) progress?.(firstRows(found.length - 1));
-    // Serializable reads also work while the cluster has no quorum.
-    const options = { limit: ROWS_PER_PAGE + 1, keys_only: true, serializable: true, revision };
+    const serializable = reads.areLocal || !!revision;
+    const options = { limit: ROWS_PER_PAGE + 1, keys_only: true, serializable, revision };
     const reply = await call('kv/range', { key: btoa(start), range_end: btoa(range.end), ...options }, { signal });
     revision ??= reply.header.revision;
     reply.kvs?.forEach((kv, index) => {

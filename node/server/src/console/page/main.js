@@ -1,6 +1,6 @@
 // The entry point. It draws the navigation bar, and shows the view that the address names.
 
-import { ApiError, request } from './api.js';
+import { ApiError, reads, request } from './api.js';
 import { clusterView } from './cluster-view.js';
 import { byId, h, patch } from './dom.js';
 import { keysView } from './keys-view.js';
@@ -96,10 +96,11 @@ async function start(config) {
       ),
     );
     const server = config.playground ? '"quorate dev"' : 'the member that serves this page';
-    const isStale = page.name === 'keys' && cluster && !cluster.leader;
+    const cause = cluster && (cluster.leader ? cluster.status?.isLearner && 'This is a learner' : 'No leader is known');
+    reads.areLocal = !!cause;
     const text = problem
       ? `The call to ${server} failed: ${problem}. Retrying…`
-      : isStale && 'No leader is known. The keys may be out of date, and writes will fail.';
+      : cause && `${cause}. This page is one member's view and may be out of date. Writes will fail.`;
     patch(banner, shown?.name !== 'login' && text && notice(problem ? 'bad' : 'warn', text));
   }
 

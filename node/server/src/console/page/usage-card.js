@@ -25,7 +25,7 @@ export function usageCard(monitor, signal) {
     const options = { timeout: 30_000, signal: AbortSignal.any([signal, loading.signal]) };
     try {
       const { total, prefixes = [], revision } = await call('quorate/usage', { depth: 2, limit: 10 }, options);
-      const note = `At revision ${integer(revision)}. Each prefix includes the prefixes below it.`;
+      const note = `One member's view at revision ${integer(revision)}. Each prefix includes the prefixes below it.`;
       patch(content, table([total, ...prefixes]), h('footer', { class: 'muted' }, note));
     } catch (thrown) {
       if (options.signal.aborted) return;

@@ -65,7 +65,7 @@ pub(super) fn members() -> Group {
 /// which a call counts as unanswered.
 pub(super) fn lagging() -> Group {
     let watch = |start: &str| create(&json!({"key": "a", "range_end": "z", "start_revision": start, "prev_kv": true}));
-    let local = ["Lease/LeaseLeases", "Maintenance/HashKV"].map(|method| plain(method).at(LAGGING));
+    let local = [plain("Maintenance/HashKV").at(LAGGING)];
     let [enable, cancel] = downgrades();
     let mut probes = vec![
         enable
