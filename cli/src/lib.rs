@@ -39,6 +39,7 @@ mod script;
 pub mod session;
 mod shell;
 pub mod signals;
+mod small_json;
 pub mod table;
 pub mod terminal;
 mod v2;

@@ -101,3 +101,21 @@ fn an_endless_page_is_refused() {
     let (code, _, error) = run(&format!("unix://{}", socket.display()), &words);
     assert_eq!((code, error.contains("longer than the limit")), (Some(1), true), "{error}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unrelated_json_file_is_refused_before_it_is_in_memory() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(folder.path()).await;
+    run(&server.endpoint, &["put", "k", "v"]);
+    let file = folder.path().join("other.json");
+    // The end is missing, so a reader that gets there reports another error.
+    std::fs::write(&file, format!("{{\"items\":[{}", "{\"a\":1},".repeat(100_000))).unwrap();
+    let file = file.to_str().unwrap();
+    for (words, expected) in [
+        (&["import", file][..], "more than 100000 values"),
+        (&["undo", "k", "--revisions=2", "--plan", file], "it is not a plan"),
+    ] {
+        let (code, _, error) = run(&server.endpoint, words);
+        assert!(code != Some(0) && error.contains(expected), "{error}");
+    }
+}

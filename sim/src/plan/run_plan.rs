@@ -70,7 +70,7 @@ impl RunPlan {
         choices: Choices,
         text: &str,
     ) -> Result<(Self, Scheduler), String> {
-        let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
+        let text = crate::plan::schedule::normalize(text)?;
         let is_extra = |line: &str| {
             let is_fault = line.split_whitespace().nth(1).is_some_and(|name| Planned::NAMES.contains(&name));
             line == COMPLETE || line.starts_with(THRESHOLD) || (is_fault && !line.starts_with('#'))

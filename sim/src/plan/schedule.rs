@@ -8,6 +8,7 @@ use crate::devices::time::{MICRO, Nanos};
 mod explain;
 pub(crate) mod file;
 
+pub(crate) use file::normalize;
 pub use file::{FILE_BYTES_MAX, ParseError, ScheduleFile, parse};
 
 /// The way in which a [straggler](Fault::Straggler) is impaired.

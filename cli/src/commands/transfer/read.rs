@@ -19,6 +19,7 @@ use super::spool::Spool;
 use super::{Entry, FORMAT, keys, preamble};
 use crate::commands::guarded::is_kubernetes_object;
 use crate::progress::Progress;
+use crate::small_json::Budget;
 use crate::{escape, go};
 
 const FOREIGN: &str = "expected the first line of an export, or the output of \"get -w json\"";
@@ -265,12 +266,12 @@ impl<'de> Visitor<'de> for &mut Parser<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> std::result::Result<(), A::Error> {
-        let (mut fields, mut has_kvs) = (Map::new(), false);
+        let (mut fields, mut has_kvs, budget) = (Map::new(), false, Budget::default());
         while let Some(name) = access.next_key::<String>()? {
             if name == "kvs" {
                 has_kvs = true;
                 access.next_value_seed(Pairs(&mut *self))?;
-            } else if fields.insert(name.clone(), access.next_value()?).is_some() {
+            } else if fields.insert(name.clone(), access.next_value_seed(&budget)?).is_some() {
                 return Err(de::Error::custom(format!("the field {name:?} appears for the second time")));
             }
         }

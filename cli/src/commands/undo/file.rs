@@ -3,13 +3,14 @@
 //! Each line has a checksum of its fields, because a damaged value would otherwise be written to the cluster.
 
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, BufWriter, Write as _};
+use std::io::{self, BufRead as _, BufReader, BufWriter, Read, Write as _};
 use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use quorate_api::mvccpb::KeyValue;
 use quorate_core::format::crc32c::Crc32c;
+use serde::de::DeserializeSeed as _;
 use serde_json::Value;
 
 use super::TIMES;
@@ -17,9 +18,14 @@ use super::plan::{Plan, Scope, State, Step};
 use crate::failure::Failure;
 use crate::history::{Filter, Keys, Span};
 use crate::json::{self, Object};
+use crate::small_json::Budget;
 use crate::{atomic_file, go};
 
 const FORMAT: &str = "quoratectl undo plan 1";
+/// The largest plan. All of its steps are held in memory.
+const FILE_BYTES_MAX: u64 = 512 << 20;
+/// The longest line, which has one key and its value in base64.
+const LINE_BYTES_MAX: u64 = 64 << 20;
 
 /// Why a file is refused.
 #[derive(Debug, thiserror::Error)]
@@ -36,6 +42,8 @@ enum Error {
     Damaged(usize),
     #[error("it has {0} keys instead of {1}, so it is incomplete or has been edited")]
     Count(usize, usize),
+    #[error("it exceeds the limit of {} MiB, or of {} MiB for one line", FILE_BYTES_MAX >> 20, LINE_BYTES_MAX >> 20)]
+    TooLarge,
     #[error("{0}")]
     Scope(String),
 }
@@ -48,11 +56,16 @@ pub(super) fn save(path: &Path, scope: &Scope, plan: &Plan) -> Result<(), Failur
 }
 
 fn write(file: &mut File, scope: &Scope, plan: &Plan) -> io::Result<()> {
-    let mut out = BufWriter::new(file);
-    let header = || header_line(scope, plan.checked, plan.steps.len());
-    writeln!(out, "{}", header().raw("crc32c", checksum(header())).build())?;
-    for step in &plan.steps {
-        writeln!(out, "{}", step_line(step).raw("crc32c", checksum(step_line(step))).build())?;
+    let (mut out, mut total) = (BufWriter::new(file), 0);
+    let header = header_line(scope, plan.checked, plan.steps.len());
+    for line in std::iter::once(header).chain(plan.steps.iter().map(step_line)) {
+        let line = line.clone().raw("crc32c", checksum(line)).build() + "\n";
+        total += line.len() as u64;
+        // A plan that cannot be read again must not be applied.
+        if total >= FILE_BYTES_MAX || line.len() as u64 >= LINE_BYTES_MAX {
+            return Err(io::Error::other(format!("{}: undo narrower prefixes, or omit --plan", Error::TooLarge)));
+        }
+        out.write_all(line.as_bytes())?;
     }
     out.flush()
 }
@@ -121,9 +134,8 @@ fn read(path: &Path, objection: impl Fn(&Scope) -> Option<String>) -> Result<(Sc
         [0xef, 0xbb, 0xbf, ..] => file.consume(3),
         _ => {}
     }
-    let or_io = |error: serde_json::Error, other| if error.is_io() { Error::Io(error.into()) } else { other };
-    let mut lines = serde_json::Deserializer::from_reader(file).into_iter::<Value>();
-    let first = lines.next().ok_or(Error::Empty)?.map_err(|error| or_io(error, Error::Foreign))?;
+    let mut file = file.take(FILE_BYTES_MAX);
+    let first = next_line(&mut file, Error::Foreign)?.ok_or(Error::Empty)?;
     if first["format"] != FORMAT {
         return Err(Error::Foreign);
     }
@@ -132,13 +144,28 @@ fn read(path: &Path, objection: impl Fn(&Scope) -> Option<String>) -> Result<(Sc
         return Err(Error::Scope(reason));
     }
     let mut steps: Vec<Step> = Vec::new();
-    for (number, line) in (2..).zip(lines) {
-        let line = line.map_err(|error| or_io(error, Error::Damaged(number)))?;
+    for number in 2.. {
+        let Some(line) = next_line(&mut file, Error::Damaged(number))? else { break };
         let fits = |it: &Step| scope.keys.contains(&it.key) && steps.last().is_none_or(|last| last.key < it.key);
         let step = parse_step(&line).filter(fits).ok_or(Error::Damaged(number))?;
         steps.push(step);
     }
     if steps.len() == keys { Ok((scope, Plan { steps, checked })) } else { Err(Error::Count(steps.len(), keys)) }
+}
+
+/// Reads the next object, which a formatter may have spread over several lines. Fails with `invalid` if it is malformed.
+fn next_line(file: &mut io::Take<impl Read>, invalid: Error) -> Result<Option<Value>, Error> {
+    let mut line = file.by_ref().take(LINE_BYTES_MAX);
+    let mut json = serde_json::Deserializer::from_reader(&mut line);
+    let parsed = match json.end() {
+        Ok(()) => Ok(None),
+        Err(error) if error.is_io() => Err(error),
+        Err(_) => Budget::default().deserialize(&mut json).map(Some),
+    };
+    if line.limit() == 0 || file.limit() == 0 {
+        return Err(Error::TooLarge);
+    }
+    parsed.map_err(|error| if error.is_io() { Error::Io(error.into()) } else { invalid })
 }
 
 /// Returns the arguments of [`header_line`], or `None` if the line is damaged.

@@ -12,6 +12,9 @@ use quorate_jepsen::linearize::{Call, Independent, Spec, kv, lock, queue, regist
 use super::Log;
 use crate::verdict::Anomaly;
 
+/// The most values that the `:key` and `:value` fields of a history may have together, because all stay in memory.
+const VALUES_MAX: usize = 10_000_000;
+
 /// A call as it appears in the file.
 struct Op<'a> {
     process: i64,
@@ -59,7 +62,7 @@ fn search<S: Spec<Op: Clone>>(
 /// Pairs invocations with their completions. Failed calls had no effect, and reads without a response carry no
 /// information.
 fn calls(lines: &[String]) -> anyhow::Result<Vec<Call<Op<'_>>>> {
-    let (mut calls, mut pending) = (Vec::new(), BTreeMap::new());
+    let (mut calls, mut pending, mut values) = (Vec::new(), BTreeMap::new(), 0);
     for (line, at) in lines.iter().zip(0..).filter(|(line, _)| !line::is_blank(line)) {
         let number = at + 1;
         let read = line::parse(line).map_err(|error| anyhow!("line {number} {error}"))?;
@@ -74,6 +77,8 @@ fn calls(lines: &[String]) -> anyhow::Result<Vec<Call<Op<'_>>>> {
             Edn::Str(name) | Edn::Symbol(name) if name == "nemesis" => continue,
             other => bail!("line {number}: the process {other} is neither an integer nor a keyword"),
         };
+        values += ["key", "value"].into_iter().filter_map(field).map(line::count).sum::<usize>();
+        ensure!(values <= VALUES_MAX, "line {number}: the calls of the history have more than {VALUES_MAX} values");
         let value = field("value").cloned().unwrap_or(Edn::Nil);
         if kind == "invoke" {
             let Some(Edn::Key(function)) = field("f") else { bail!("line {number} has no :f") };

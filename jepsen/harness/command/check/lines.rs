@@ -7,9 +7,9 @@ use anyhow::{Context as _, ensure};
 /// The maximum length of a line. A read of a set with a million elements takes about 7 MB.
 const LINE_BYTES_MAX: usize = 32 << 20;
 /// The maximum size of a history that is checked in memory. The history of a run is checked while it is read instead.
-const HISTORY_BYTES_MAX: usize = 1 << 30;
+const HISTORY_BYTES_MAX: usize = 256 << 20;
 /// The maximum number of lines in a history that is checked in memory.
-const HISTORY_LINES_MAX: usize = 10_000_000;
+const HISTORY_LINES_MAX: usize = 2_000_000;
 
 /// Returns the lines of `input`, without trailing white space.
 pub(super) fn read(mut input: impl BufRead) -> impl Iterator<Item = anyhow::Result<String>> {
@@ -36,7 +36,7 @@ pub(super) fn collect(lines: impl Iterator<Item = anyhow::Result<String>>) -> an
     for line in lines {
         let line = line?;
         bytes += line.len();
-        ensure!(bytes <= HISTORY_BYTES_MAX, "the history is larger than {} GiB", HISTORY_BYTES_MAX >> 30);
+        ensure!(bytes <= HISTORY_BYTES_MAX, "the history is larger than {} MiB", HISTORY_BYTES_MAX >> 20);
         ensure!(all.len() < HISTORY_LINES_MAX, "the history has more than {HISTORY_LINES_MAX} lines");
         all.push(line);
     }

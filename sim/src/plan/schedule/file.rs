@@ -12,7 +12,9 @@ use crate::devices::time::{MICRO, MICROS_EXPECTED, Nanos, SECOND, parse_micros};
 use crate::plan::script::{self, ActionKind, ClientAction};
 
 /// Maximum size of a schedule file. The script of a simulated minute takes a few megabytes.
-pub const FILE_BYTES_MAX: u64 = 256 << 20;
+pub const FILE_BYTES_MAX: u64 = 64 << 20;
+/// Maximum number of lines. Even an empty line takes memory while the file is parsed.
+const LINES_MAX: usize = 1_000_000;
 /// Maximum length of a line: several times the largest request, which is written in hex.
 const LINE_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of `name=value` fields of a fault: more than any fault has.
@@ -62,6 +64,18 @@ pub struct ScheduleFile {
     pub faults: Vec<ScheduledFault>,
     /// The script: what clients do.
     pub client_actions: Vec<ClientAction>,
+}
+
+/// Returns `text` without a byte order mark, and with `\n` as its only line ending.
+///
+/// # Errors
+/// It has too many lines.
+pub(crate) fn normalize(text: &str) -> Result<String, String> {
+    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
+    match text.lines().nth(LINES_MAX) {
+        Some(_) => Err(format!("the file has more than the limit of {LINES_MAX} lines")),
+        None => Ok(text),
+    }
 }
 
 /// Parses a schedule file, which has one setting, fault or client action on each line.
@@ -464,6 +478,12 @@ impl FromStr for ScheduledFault {
 mod tests {
     use super::*;
     use crate::plan::swarm::Setup;
+
+    #[test]
+    fn lines_are_counted_whatever_their_ending() {
+        assert_eq!(normalize(&"\r\n".repeat(LINES_MAX)).unwrap(), "\n".repeat(LINES_MAX));
+        assert!(normalize(&"\r".repeat(LINES_MAX + 1)).unwrap_err().contains("limit of 1000000 lines"));
+    }
 
     #[test]
     fn a_schedule_survives_being_printed_and_parsed() {

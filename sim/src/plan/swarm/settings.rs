@@ -219,7 +219,7 @@ impl Setup {
         mut choices: Choices,
         text: &str,
     ) -> Result<(Self, Scheduler), String> {
-        let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
+        let text = crate::plan::schedule::normalize(text)?;
         let mut lines = SetLines::new(&text);
         let members = lines.take(MEMBERS, |value| match (value.parse(), choices.members) {
             (Ok(members), Some(chosen)) if members != chosen => Err(format!("it contradicts --members {chosen}")),
