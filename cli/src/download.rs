@@ -12,6 +12,7 @@ use quorate_api::etcdserverpb::SnapshotResponse;
 use quorate_etcd::snapshot::{EtcdFile, FileStatus, has_checksum, status as read};
 use quorate_storage::file_disk::sync_dir;
 use quorate_storage::snapshot_file::{DiskFile, FileError};
+use quorate_system::private;
 use tokio::time::{Instant, timeout};
 
 pub(crate) use self::error::DownloadError;
@@ -46,6 +47,8 @@ impl Part {
         if !is_same.unwrap_or(false) {
             return Err(DownloadError::JustSaved(path));
         }
+        // A file that an earlier process left behind may have other permissions.
+        private::restrict_if_possible(&file);
         file.set_len(0).map_err(refuse)?;
         Ok(Part { path, file })
     }
@@ -92,7 +95,7 @@ pub fn is_stream(path: &Path) -> bool {
 
 /// Writes a snapshot to `path`, for which [`is_stream`] is true. Returns the server's storage version, which may be empty.
 pub(crate) async fn save_to_stream(client: &Client, path: &Path) -> Result<String, DownloadError> {
-    let file = OpenOptions::new().write(true).open(path);
+    let file = OpenOptions::new().write(true).open(path).inspect(|file| private::restrict_if_possible(file));
     receive(client, &mut file.map_err(|error| DownloadError::Open(path.to_owned(), error))?, None).await
 }
 

@@ -173,6 +173,12 @@ pub(crate) fn try_write_styled(bytes: &[u8]) -> std::io::Result<()> {
     stdout.write_all(bytes).and_then(|()| stdout.flush())
 }
 
+/// Returns stdout for a snapshot or an export. If the shell has redirected it to a file, that file becomes private.
+pub(crate) fn private_stdout() -> std::io::StdoutLock<'static> {
+    quorate_system::private::restrict_if_possible(std::io::stdout());
+    std::io::stdout().lock()
+}
+
 /// Describes a failed write to stdout. If stdout is a closed pipe, the process exits with SIGPIPE.
 pub(crate) fn stdout_failure(error: &std::io::Error) -> Failure {
     if error.kind() == std::io::ErrorKind::BrokenPipe {

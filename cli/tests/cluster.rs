@@ -17,6 +17,7 @@ mod login;
 mod member_names;
 mod mirror;
 mod names;
+mod private_files;
 mod quota;
 mod reclaim;
 mod relay;

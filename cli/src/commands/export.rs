@@ -58,7 +58,7 @@ pub(super) fn check_target(target: &str) -> Result<()> {
 /// Writes a snapshot to `target`. A file has the name `part` at first, so that `target` is either complete or missing.
 pub(super) fn write_to(target: &str, part: &Path, contents: Contents<'_>) -> Result<()> {
     let written = match target {
-        STDOUT => contents(&mut io::stdout().lock()),
+        STDOUT => contents(&mut crate::print::private_stdout()),
         file => atomic_file::create(Path::new(file), part, |file| contents(file)),
     };
     written.map_err(|error| Failure::error(format!("write {target}: {}", go::system_error(&error))))

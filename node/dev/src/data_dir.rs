@@ -51,13 +51,15 @@ impl DataDir {
     }
 
     fn lock(path: &Path, size: usize) -> Result<Self, Problem> {
-        fs::create_dir_all(path)?;
+        quorate_system::private::create_directory(path)?;
         let lock = File::open(path)?;
         lock.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => Problem::Locked,
             TryLockError::Error(error) => error.into(),
         })?;
         let is_new = recorded_size(path, Some(size))?.is_none();
+        // Only now is it known that the directory has nothing but a cluster's files.
+        quorate_system::private::restrict_if_possible(&lock);
         if is_new {
             fs::write(path.join(SIZE_FILE), format!("{size}\n"))?;
             File::open(path.join(SIZE_FILE))?.sync_all()?;

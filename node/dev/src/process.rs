@@ -122,7 +122,7 @@ impl Member {
     pub(super) fn start(&self, program: &Path, size: usize, lifeline: Stdio) -> io::Result<()> {
         let mut state = self.state();
         assert!(state.child.is_none(), "{} is already running", self.name);
-        let log = File::options().create(true).append(true).open(&self.log)?;
+        let log = quorate_system::private::options().create(true).append(true).open(&self.log)?;
         let log_offset = log.metadata()?.len();
         let peers: Vec<String> = (0..size).map(|it| format!("{}={}", member_name(it), network::peer_url(it))).collect();
         let (client_url, peer_url) = (self.client_url(), network::peer_url(self.index));

@@ -3,11 +3,11 @@
 //! The members serve TLS themselves. The relay of `--chaos` has the same keys, so it can decrypt a client's connection,
 //! recognize its calls, and encrypt them again for the member.
 
-use std::fs::{self, DirBuilder};
-use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::fs;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
+use quorate_system::private;
 use quorate_tls::TlsVersion::{Tls12, Tls13};
 use quorate_tls::pki::{Authority, Profile};
 use quorate_tls::{Acceptor, Connector, Files, Stream, Trust};
@@ -73,7 +73,7 @@ fn named(files: &Files, names: [&'static str; 3]) -> Vec<(&'static str, String)>
 
 /// Writes the files. The CA's key is discarded, so the relay's client certificate is the only one that clients can have.
 fn create(directory: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    private::create_directory(directory)?;
     let now = OffsetDateTime::now_utc().unix_timestamp();
     let validity = now - DAY_SECONDS..=now + 3650 * DAY_SECONDS;
     let (ca, _) = Authority::generate("quorate dev", validity.clone()).map_err(io::Error::other)?;
@@ -83,7 +83,7 @@ fn create(directory: &Path) -> io::Result<()> {
     {
         let (cert, key) = ca.issue(profile, name, hosts, validity.clone()).map_err(io::Error::other)?;
         fs::write(directory.join(format!("{file}.crt")), cert.to_pem())?;
-        fs::write(directory.join(format!("{file}.key")), key)?;
+        private::create(&directory.join(format!("{file}.key")))?.write_all(key.as_bytes())?;
     }
     // This file marks the set as complete, so it appears last and at once.
     fs::write(directory.join("ca.new"), ca.cert().to_pem())?;

@@ -36,6 +36,7 @@ use quorate_etcd::snapshot::{EtcdFile, SnapshotError};
 use quorate_member::backend::{BackendError, Backends as _, Filling as _};
 use quorate_member::boot::create_log_of;
 use quorate_member::wal::WalError;
+use quorate_system::private;
 use quorate_system::service_manager::{self, State};
 use tracing::{info, warn};
 
@@ -325,6 +326,7 @@ impl Paths {
 
     /// Puts Quorate's directory into the place of etcd's, which has been renamed.
     fn finish(&self) -> io::Result<()> {
+        private::restrict_if_possible(fs::File::open(&self.original)?);
         let mut mark = fs::File::create(self.original.join(MARK))?;
         mark.write_all(MARK_TEXT.as_bytes())?;
         mark.sync_all()?;

@@ -20,7 +20,6 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -29,6 +28,7 @@ use quorate_member::backend::BackendError;
 use quorate_member::boot::{Inventory, Stamp, Storage};
 use quorate_member::wal;
 use quorate_system::memory::Memory;
+use quorate_system::private;
 use tracing::warn;
 
 use self::choice::check_no_etcd_data;
@@ -150,7 +150,7 @@ impl DataDir {
         let is_there = |folder: &&Path| folder.as_os_str().is_empty() || folder.exists();
         let above: Vec<&Path> = path.ancestors().skip(1).collect();
         let first = above.iter().position(is_there).unwrap_or(0);
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&member).map_err(io(&member))?;
+        private::create_directory(&member).map_err(io(&member))?;
         let lock = Lock::take(path, &member)?;
         match fs::read_to_string(member.join("format")) {
             Ok(text) => {
@@ -163,6 +163,8 @@ impl DataDir {
             }
             Err(error) => return Err(io(&member.join("format"))(error)),
         }
+        // The storage engine's files follow the umask, so this directory keeps them private, also after a `cp -r`.
+        private::restrict_if_possible(File::open(&member).map_err(io(&member))?);
         // If they existed, the process that made them may have been killed before it synced them.
         for folder in [&member, path] {
             sync_dir(folder).map_err(io(folder))?;
@@ -177,7 +179,7 @@ impl DataDir {
             }
         }
         let wal_lock = match fs::read_link(member.join("wal")).map(|target| member.join(target)) {
-            Ok(folder) if folder.exists() => Some(Lock::take(&folder, &folder)?),
+            Ok(folder) if folder.exists() => Some(log_dir::lock_private(&folder)?),
             _ => None,
         };
         Ok(Self { member, syncs_log: true, _lock: lock, wal_lock })

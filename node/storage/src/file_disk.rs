@@ -2,7 +2,7 @@
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::fs::{self, File, OpenOptions};
-use std::os::unix::fs::{FileExt, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{FileExt, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,6 +11,7 @@ use std::{io, thread};
 
 use quorate_member::disk::Disk;
 use quorate_member::space::margin_bytes;
+use quorate_system::private;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 
@@ -60,7 +61,7 @@ impl FileDisk {
     /// # Errors
     /// The directory cannot be created.
     pub fn new(folder: &Path) -> io::Result<Self> {
-        fs::create_dir_all(folder)?;
+        private::create_directory(folder)?;
         sync_dir(folder.parent().unwrap_or(folder))?;
         Ok(Self {
             folder: folder.to_owned(),
@@ -188,7 +189,7 @@ impl Disk for FileDisk {
     fn create(&mut self, name: &str, bytes: u64) -> io::Result<()> {
         let path = self.folder.join(name);
         let file =
-            self.with_space(|_| OpenOptions::new().read(true).write(true).create(true).truncate(true).open(&path))?;
+            self.with_space(|_| private::options().read(true).write(true).create(true).truncate(true).open(&path))?;
         if bytes > 0 {
             // Allocating in advance is a precaution, so it must not make the member short of space.
             let fits = Capacity::of(&self.folder)
@@ -285,7 +286,7 @@ impl Disk for FileDisk {
 /// Replaces the file `name` in `folder`. A crash leaves either the old contents or `text`.
 pub(crate) fn write_atomically(folder: &Path, name: &str, text: &str) -> io::Result<()> {
     let temporary = folder.join(format!("{name}.tmp"));
-    let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
+    let file = private::options().write(true).create(true).truncate(true).open(&temporary)?;
     file.write_all_at(text.as_bytes(), 0)?;
     file.sync_all()?;
     fs::rename(temporary, folder.join(name))

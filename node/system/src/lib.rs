@@ -19,6 +19,7 @@ pub mod net;
 #[doc(hidden)]
 pub mod platform;
 pub mod priority;
+pub mod private;
 #[doc(hidden)]
 pub mod process;
 #[doc(hidden)]

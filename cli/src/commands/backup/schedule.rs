@@ -72,7 +72,7 @@ impl Schedule {
         if every < INTERVAL_MIN {
             return Err(Failure::bad_args("--every must be at least one second"));
         }
-        std::fs::create_dir_all(path)
+        quorate_system::private::create_directory(path.as_ref())
             .map_err(|error| Failure::error(format!("could not create {path} ({})", go::system_error(&error))))?;
         let keep = Some(usize::try_from(args.uint("keep")).unwrap_or(usize::MAX)).filter(|keep| *keep > 0);
         let config = context.client()?.config().clone();

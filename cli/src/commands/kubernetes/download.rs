@@ -9,11 +9,12 @@ use quorate_storage::snapshot_file::DiskFile;
 use super::failure_at;
 use crate::commands::Context;
 use crate::failure::{Failure, Result};
+use crate::print::private_stdout;
 
 /// `kubernetes download`.
 pub(in crate::commands) fn download(context: &Context) -> Result<()> {
     let path = Path::new(context.only_argument("kubernetes download expects one argument <filename>")?);
-    let mut stdout = io::stdout().lock();
+    let mut stdout = private_stdout();
     if stdout.is_terminal() {
         return Err(Failure::bad_args("redirect the output to a file, and do not pass --tty to kubectl exec"));
     }

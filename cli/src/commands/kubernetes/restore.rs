@@ -118,7 +118,7 @@ fn create(pods: &Pods, file: &Path, data_dir: &Path, bump: Option<u64>) -> Resul
     let cluster = if file == Path::new(STDIN) {
         // A snapshot is not read sequentially, and the volume is the only writable place in the container.
         let copy = staged.with_extension("stdin");
-        let copied = File::create(&copy).and_then(|mut copy| io::copy(&mut io::stdin(), &mut copy));
+        let copied = quorate_system::private::create(&copy).and_then(|mut copy| io::copy(&mut io::stdin(), &mut copy));
         let cluster = copied.map_err(failure_at(&copy)).and_then(|_| stage(pods, &copy, &staged, bump));
         // The next restore overwrites a copy that is left behind.
         let _ = fs::remove_file(&copy);

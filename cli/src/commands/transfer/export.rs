@@ -97,7 +97,7 @@ pub(crate) fn export(context: &Context) -> Result<()> {
     }
     let mut export = Export::open(context, selected)?;
     let (count, leased) = match target {
-        STDOUT => export.write(&mut io::stdout().lock()).map_err(|error| match error {
+        STDOUT => export.write(&mut crate::print::private_stdout()).map_err(|error| match error {
             Error::Read(failure) => failure,
             Error::Write(error) => stdout_failure(&error),
         })?,

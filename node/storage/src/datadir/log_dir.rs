@@ -11,11 +11,13 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, symlink};
+use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use quorate_member::wal::{self, Inspected, WalError};
 use tracing::warn;
+
+use quorate_system::private;
 
 use super::choice::{Choice, History};
 use super::{DataDir, DataDirError, Lock, names, unused_name};
@@ -30,7 +32,7 @@ impl DataDir {
     pub fn keep_log_in(&mut self, folder: &Path) -> Result<(), DataDirError> {
         let io = |error| DataDirError::Io { path: folder.to_owned(), error };
         let wal = self.member.join("wal");
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(io)?;
+        private::create_directory(folder).map_err(io)?;
         let target = folder.canonicalize().map_err(io)?;
         let inode = |path: &Path| fs::metadata(path).map(|metadata| (metadata.dev(), metadata.ino()));
         if inode(&wal).ok() == Some(inode(&target).map_err(io)?) {
@@ -40,7 +42,7 @@ impl DataDir {
         if !wal.is_symlink() && wal.canonicalize().is_ok_and(|wal| target.starts_with(wal)) {
             return Err(DataDirError::refusal(folder, format!("--wal-dir must not be inside {}", wal.display())));
         }
-        let lock = Lock::take(&target, &target)?;
+        let lock = lock_private(&target)?;
         let source = self.log_path();
         let has_log = !segments(&source).map_err(io)?.is_empty();
         if has_log {
@@ -108,6 +110,17 @@ fn is_copy(source: &Path, target: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
+/// Locks the log's directory outside the data directory, and makes its segments private. The directory keeps its
+/// permissions, because it may be a mount point that other programs use too.
+pub(super) fn lock_private(folder: &Path) -> Result<Lock, DataDirError> {
+    let io = |error| DataDirError::Io { path: folder.to_owned(), error };
+    let lock = Lock::take(folder, folder)?;
+    for name in segments(folder).map_err(io)? {
+        private::restrict_if_possible(File::open(folder.join(name)).map_err(io)?);
+    }
+    Ok(lock)
+}
+
 fn are_identical(a: &Path, b: &Path) -> io::Result<bool> {
     let open = |path| File::open(path).map(|file| BufReader::with_capacity(1 << 20, file));
     let (mut a, mut b) = (open(a)?, open(b)?);
@@ -129,7 +142,7 @@ fn copy_missing(source: &Path, target: &Path) -> io::Result<()> {
         if copy.exists() {
             File::open(&copy)?.sync_all()?; // `cp` does not sync.
         } else {
-            fs::copy(source.join(&name), &temporary)?;
+            io::copy(&mut File::open(source.join(&name))?, &mut private::create(&temporary)?)?;
             File::open(&temporary)?.sync_all()?;
             fs::rename(&temporary, &copy)?;
         }

@@ -2,13 +2,12 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, FileTypeExt as _, MetadataExt as _};
+use std::os::unix::fs::{FileExt as _, FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-use crate::telemetry::logging::rotation::{self, RotatingFile, Rotation};
+use quorate_system::private;
 
-/// Only the member's user may read a new file, because the names of keys may be confidential.
-const MODE: u32 = 0o600;
+use crate::telemetry::logging::rotation::{self, RotatingFile, Rotation};
 
 /// Where the audit log is written.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,13 +65,15 @@ enum Output {
 impl Output {
     fn open(Options { path, rotation }: &Options) -> io::Result<Self> {
         if fs::symlink_metadata(path).is_ok_and(|found| !found.is_file()) {
-            return rotation::open(path, MODE).map(Self::Fixed);
+            return rotation::open(path).inspect(|file| private::restrict_if_possible(file)).map(Self::Fixed);
         }
         // The directory may be the data directory, which is private only if it is created that way.
         if let Some(directory) = path.parent() {
-            fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+            private::create_directory(directory)?;
         }
-        let file = RotatingFile::open_with_mode(path, *rotation, MODE)?;
+        // The names of keys may be confidential. Later files get the permissions of this one.
+        private::restrict_if_possible(rotation::open(path)?);
+        let file = RotatingFile::open(path, *rotation)?;
         Ok(Self::Rotating { file, is_cut: last_byte(path).is_some_and(|byte| byte != b'\n') })
     }
 

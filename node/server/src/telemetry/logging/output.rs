@@ -70,7 +70,7 @@ impl LogOutput {
             Self::File(path, rotation) => {
                 let file = match rotation {
                     Some(rotation) => RotatingFile::open(path, *rotation).map(|file| Sink::Rotating(Mutex::new(file))),
-                    None => File::options().append(true).create(true).open(path).map(Sink::File),
+                    None => super::rotation::open(path).map(Sink::File),
                 };
                 file.map_err(|error| OpenError::File { path: path.clone(), error })?
             }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use quorate_system::private;
 use serde::Deserialize;
 use serde_json::Value;
 use time::format_description::BorrowedFormatItem;
@@ -64,7 +65,7 @@ impl Rotation {
 pub(crate) struct RotatingFile {
     file: File,
     bytes: u64,
-    /// The permissions of new files, before the umask.
+    /// The permissions of new files, before the umask. They are those of the first file.
     mode: u32,
     names: Names,
     rotation: Rotation,
@@ -74,16 +75,11 @@ pub(crate) struct RotatingFile {
 
 impl RotatingFile {
     /// Opens the file at `path` for appending. Creates the file and its directory if necessary.
-    pub(super) fn open(path: &Path, rotation: Rotation) -> io::Result<Self> {
-        Self::open_with_mode(path, rotation, 0o666)
-    }
-
-    /// Opens the file as [`RotatingFile::open`] does. New files get the permissions `mode`.
-    pub(crate) fn open_with_mode(path: &Path, rotation: Rotation, mode: u32) -> io::Result<Self> {
+    pub(crate) fn open(path: &Path, rotation: Rotation) -> io::Result<Self> {
         let names = Names::new(path)?;
         fs::create_dir_all(&names.directory)?;
-        let file = open(path, mode)?;
-        let bytes = file.metadata()?.len();
+        let file = open(path)?;
+        let (bytes, mode) = file.metadata().map(|found| (found.len(), found.mode()))?;
         // The local offset is only available while the process has a single thread, so fall back to UTC.
         let local = || UtcOffset::current_local_offset().unwrap_or(UtcOffset::UTC);
         let offset = if rotation.localtime { local() } else { UtcOffset::UTC };
@@ -117,7 +113,7 @@ impl RotatingFile {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
         fs::rename(&path, old)?;
-        self.file = open(&path, self.mode)?;
+        self.file = File::options().append(true).create(true).mode(self.mode).open(&path)?;
         self.bytes = 0;
         self.tidy();
         Ok(())
@@ -139,9 +135,9 @@ impl RotatingFile {
     }
 }
 
-/// Opens `path` for appending. A new file gets the permissions `mode`.
-pub(crate) fn open(path: &Path, mode: u32) -> io::Result<File> {
-    File::options().append(true).create(true).mode(mode).open(path)
+/// Opens `path` for appending. A new file is private, because a log names keys and users.
+pub(crate) fn open(path: &Path) -> io::Result<File> {
+    private::options().append(true).create(true).open(path)
 }
 
 /// The names of a log file and of its old versions: `etcd.log` and `etcd-2026-01-31T23-59-59.000.log`, which may be
