@@ -12,6 +12,7 @@ in which `...` matches any text. Every command must succeed. HTML comments in th
     <!-- test: varies -->           in the next block, ignore numbers, IDs, table borders and the order of lines
     <!-- test: prints TEXT -->      the last command of the next block must print TEXT; its shown output is an example
     <!-- test: fails -->            the last command of the next block must exit with a code other than 0
+    <!-- test: types PASSWORD -->   the commands of the next `console` block get PASSWORD at their prompts
     <!-- test: file NAME -->        save the next block as NAME
     <!-- test: run COMMAND -->      run a command that the reader does not see
     <!-- test: needs COMMAND -->    if COMMAND fails, skip the rest of the page; with QUORATE_CI=1, fail instead
@@ -98,6 +99,9 @@ def block_steps(line: int, language: str, body: str, markers: dict[str, str]) ->
         for found in COMMAND_AND_OUTPUT.finditer(body)
     ]
     steps[-1].fails = "fails" in markers
+    if "types" in markers:
+        for step in steps:
+            step.command = f"{{ {step.command}\n}} < <(yes {shlex.quote(markers['types'])} | head -n 2)"
     if "prints" in markers:
         steps[-1].output, steps[-1].varies = f"...{markers['prints']}...\n", False
     return steps
@@ -135,7 +139,7 @@ def parse(text: str) -> list[Step]:
         kind, _, argument = found["marker"].partition(" ")
         if kind in ("run", "needs") and argument:
             steps.append(Step(line, argument, is_prerequisite=kind == "needs"))
-        elif kind in (("skip,", "runbook", "file", "terminal", "prints") if argument else ("varies", "fails")):
+        elif kind in (("skip,", "runbook", "file", "terminal", "prints", "types") if argument else ("varies", "fails")):
             markers[kind] = argument
         else:
             raise ExampleError(f"line {line}: malformed marker: {found['marker']}")
@@ -162,7 +166,8 @@ def matches(step: Step, actual: str) -> bool:
     """Returns whether `actual` is the output that the page shows for `step`."""
     if step.output is None:
         return True
-    shown, actual = step.output.strip(), actual.strip()
+    # A prompt ends with a space.
+    shown, actual = step.output.strip(), actual.replace(": \n", ":\n").strip()
     if step.varies:
         return stable_lines(shown) == stable_lines(actual)
     return re.fullmatch(".*".join(map(re.escape, shown.split("..."))), actual, re.DOTALL) is not None
