@@ -45,18 +45,18 @@ def check_logins() -> None:
 def authenticate(cluster: Cluster) -> None:
     cluster.password = "first"
     with cluster.undisturbed(3, "enabling authentication"):
-        follow("store-password", {"PASSWORD": cluster.password})
+        follow("store-password", {"$password": cluster.password})
         # `change_password` needs a scaler that connected to every member before authentication was enabled.
         run("kubectl", "rollout", "restart", "deployment/quorate-scaler")
         wait_for_scaler()
         cluster.wait_for_log("quorate-scaler", "has 3 healthy members")
-        follow("enable-authentication", {"PASSWORD": cluster.password})
+        follow("enable-authentication", {"$password": cluster.password})
         cluster.call(0, "auth/user/add", name="app", password="secret")
     check_logins()
 
 
 def change_password(cluster: Cluster) -> None:
-    follow("change-password", {"PASSWORD": "second"})
+    follow("change-password", {"$password": "second"})
     cluster.password = "second"
     with cluster.undisturbed(3, "storing a new password"):
         # This makes the scaler log in to one member, and checks that a member can restart with an outdated password.
@@ -65,7 +65,7 @@ def change_password(cluster: Cluster) -> None:
         cluster.wait_for_log("quorate-scaler", "refused the login")
         assert "authentication failed" in follow("replace-volume", check=False)
         assert is_ready(cluster.get("pods/quorate-1")), "a failed check has deleted the pod"
-        follow("store-password", {"PASSWORD": cluster.password})
+        follow("store-password", {"$password": cluster.password})
     check_logins()
 
 

@@ -52,8 +52,8 @@ fn search<S: Spec<Op: Clone>>(
 ) -> anyhow::Result<Option<Anomaly>> {
     let translated = calls.iter().map(|&Call { ref op, invoked, returned }| {
         let line = returned.unwrap_or(invoked) + 1;
-        let op =
-            translate(op).with_context(|| format!("line {line}: cannot check :{} of {}", op.function, op.value))?;
+        let op = translate(op)
+            .with_context(|| format!("line {line}: cannot check :{} of {:.200}", op.function, op.value.to_string()))?;
         Ok(Call { op, invoked, returned })
     });
     log.search(spec, &translated.collect::<anyhow::Result<Vec<_>>>()?)
