@@ -18,7 +18,7 @@ use quorate_archive::{Access, Download, Location};
 use quorate_member::archive::{Fork, Id, Point, ReadError, Source, Timeline, ciphertext_of, read_timelines};
 
 pub(super) use self::check::{CHECK_FLAGS, check};
-pub(super) use self::export::{EXPORT_FLAGS, doubts, export};
+pub(super) use self::export::{EXPORT_FLAGS, clock_note, export};
 pub(super) use self::inspect::{INSPECT_FLAGS, VERIFY_FLAGS, list, overview, verify};
 pub(super) use self::jobs::{EXPIRE_FLAGS, base, end_encryption, expire};
 pub(super) use self::moment::parse as parse_time;
@@ -113,8 +113,16 @@ impl Archive {
         let timeline = self.best(all)?;
         let is_users_choice = self.timeline.or(self.writer).is_some();
         for other in all.iter().filter(|other| !is_users_choice && other.id() != timeline.id()) {
+            if Some(timeline.id()) != self.own && end(other).map(|it| it.time) >= end(&timeline).map(|it| it.time) {
+                return Err(Failure::error(format!(
+                    "the newer timeline {} has no complete base. To use the older one, add --timeline {}{}",
+                    other.id(),
+                    timeline.id(),
+                    overview(all)
+                )));
+            }
             if self.skipped.insert(other.id()) {
-                eprintln!("Warning: using timeline {}, because {}.", timeline.id(), why_skipped(other, &timeline));
+                eprintln!("Warning: using timeline {}, because {}.", timeline.id(), why_skipped(other));
             }
         }
         Ok(timeline)
@@ -228,15 +236,13 @@ fn settings(url: &str, args: &Args) -> Result<(Location, Access)> {
     Ok((location, access))
 }
 
-/// Explains why a command reads the timeline `used` instead of `other`.
-fn why_skipped(other: &Timeline, used: &Timeline) -> String {
+/// Explains why a command reads another timeline instead of `other`.
+fn why_skipped(other: &Timeline) -> String {
     let id = other.id();
     if is_restorable(other) || other.listing_error().is_some() {
         return format!("this cluster writes it. Timeline {id} was not searched; \"archive list\" shows its range");
     }
-    // The dates may be wrong, so an older timeline is named too.
-    let age = if end(other).map(|it| it.time) >= end(used).map(|it| it.time) { "newer" } else { "other" };
-    format!("the {age} timeline {id} has no complete base")
+    format!("timeline {id} has no complete base")
 }
 
 /// Returns the newest state that was archived, whether or not it is restorable.

@@ -146,13 +146,11 @@ fn each_revision_and_time_has_the_recorded_keys() {
 }
 
 #[test]
-fn a_time_just_before_a_restart_gets_a_warning() {
-    for (second, is_warned) in [("09", false), ("10", true), ("11", false)] {
-        let (is_ok, _, error) =
-            Golden::new().run(&format!("archive export archive out.db --time=2026-12-29T15:52:{second}Z"));
-        assert!(is_ok, "{error}");
-        assert_eq!(error.contains("the leader changed or restarted after revision"), is_warned, "{second}: {error}");
-    }
+fn the_newest_state_needs_an_intact_head() {
+    let golden = Golden::new();
+    fs::write(golden.path("archive/heads").join(TIMELINE), "damaged").unwrap();
+    golden.fails("archive export archive out.db", "later changes may be lost");
+    golden.assert_exports(&format!("--revision={LAST}"), LAST);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -228,12 +226,21 @@ async fn a_lost_timeline_is_reported_beside_that_of_an_empty_cluster() {
     let golden = Golden::new();
     fs::remove_dir_all(golden.path("archive").join(TIMELINE)).unwrap();
     let flag = format!("--archive={}", golden.path("archive").display());
+    let mut server = Server::start(golden.0.path()).await;
+    server.stop().await;
     let mut server = Server::start_with(golden.0.path(), "unix", &[flag]).await;
     assert_eq!(run(&server.endpoint, &["archive", "base"]).0, Some(0));
     server.stop().await;
     let (is_ok, _, error) = golden.run("archive verify archive");
     assert!(!is_ok && error.contains("the newest state, revision 12 "), "{error}");
     assert!(golden.run("archive export archive out.db").2.contains(&format!("{TIMELINE} has no complete base")));
+
+    // Without its base, the newer timeline must not give way to an older one.
+    let (older, newer) = (Golden::new(), entries(&golden.path("archive/heads")));
+    let newer = newer.iter().find(|head| !head.ends_with(TIMELINE)).unwrap();
+    fs::copy(newer, older.path("archive/heads").join(newer.file_name().unwrap())).unwrap();
+    older.fails("archive export archive out.db", &format!("add --timeline {TIMELINE}"));
+    older.assert_exports(&format!("--timeline={TIMELINE}"), LAST);
 }
 
 #[test]

@@ -42,8 +42,7 @@ pub use lane::{Action, Reply, Request, Ticket, timeout_for};
 pub use object::dated_states;
 pub use object::{Id, Point, WallTime, ciphertext_of, holds_data, wrap_ciphertext};
 pub use reader::{
-    Fork, Problem, ReadError, Source, forks, is_dated_by_follower, read_timelines, restore, restore_observed, state_at,
-    verify,
+    Fork, Problem, ReadError, Source, forks, read_timelines, restore, restore_observed, state_at, verify,
 };
 pub use replay::{Observer, Restored};
 pub use writer::{Job, Task};

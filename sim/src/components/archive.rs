@@ -125,7 +125,10 @@ fn perform(event: Event, cluster: &mut Cluster, oracle: &mut Oracle, rng: &mut R
             cluster.write();
             oracle.writes.push(cluster.now);
         }
-        Event::Election => cluster.elect(below(rng, MEMBERS)),
+        Event::Election => {
+            cluster.elect(below(rng, MEMBERS));
+            oracle.elections.push(cluster.now);
+        }
         Event::Restart => {
             let member = below(rng, MEMBERS);
             cluster.restart(member);

@@ -63,6 +63,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "member/archive-steps" => Plain(scenes::merged_clock_step),
     /// A time that the clocks have shown twice is refused, even if the dates of the changes keep increasing.
     "member/archive-pauses" => Plain(scenes::step_within_pause),
+    /// A time between a step of the clock and its correction is refused, even if it was shown only once.
+    "member/archive-corrections" => Plain(scenes::corrected_clock),
     /// A known gap does not hide the loss of the base that follows it.
     "member/archive-gaps" => Plain(scenes::damage_after_gap),
     /// States after a fork are refused, and a cluster that notices the fork leaves the timeline.

@@ -6,7 +6,7 @@ use std::path::Path;
 use quorate_core::Revision;
 use quorate_core::rows::Rows;
 use quorate_etcd::snapshot::{Export, RaftPosition};
-use quorate_member::archive::{Point, ReadError, Restored, Target, Timeline, is_dated_by_follower, restore};
+use quorate_member::archive::{Point, ReadError, Restored, Target, Timeline, restore};
 use quorate_member::backend::Backend as _;
 use quorate_storage::fjall::FjallBackend;
 use quorate_storage::offline::write_snapshot;
@@ -48,6 +48,9 @@ pub(crate) fn export(context: &Context) -> Result<()> {
     let mut archive = Archive::open(url, &context.args)?;
     let all = archive.all_timelines()?;
     let timeline = archive.choose(&all)?;
+    if target == Target::Latest {
+        check_end(&timeline)?;
+    }
 
     let directory = Path::new(file).parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let workspace = Workspace::new((file != STDOUT).then_some(directory))?;
@@ -58,15 +61,12 @@ pub(crate) fn export(context: &Context) -> Result<()> {
         }
         _ => explain(error, &timeline),
     })?;
-    let doubts = doubts(&timeline, target, restored.point, &mut archive)?;
     drop(archive);
     write_to(file, &workspace.path().join("snapshot"), &|out| write(&restored, out))?;
 
     if let Target::Time(time) = target {
         eprintln!("--time is {time}, when the cluster was at revision {}.", restored.point.revision);
-    }
-    for doubt in doubts {
-        eprintln!("Warning: {doubt}.");
+        clock_note(&timeline, restored.point).iter().for_each(|note| eprintln!("{note}"));
     }
     if let Some(problem) = restored.bypassed.first() {
         eprintln!(
@@ -88,43 +88,35 @@ pub(crate) fn export(context: &Context) -> Result<()> {
     context.printer.show(&summary)
 }
 
-/// Returns the reasons why `point` may not be the state that the user means by `target`.
-pub(crate) fn doubts(timeline: &Timeline, target: Target, point: Point, archive: &mut Archive) -> Result<Vec<String>> {
-    let (mut doubts, is_time) = (Vec::new(), matches!(target, Target::Time(_)));
-    if is_time && timeline.changes_writer_at(point) {
-        doubts.push(format!(
-            "the leader changed or restarted after revision {}. After a crash, the next revisions have the time of the \
-             restart, although they may be older. To include them, use a later time or --revision",
-            point.revision
-        ));
-    } else if let Target::Time(time) = target
-        && is_dated_by_follower(timeline, time, archive).map_err(failure)?
-    {
-        doubts.push(format!(
-            "the changes after revision {} have the times at which a follower applied them, because their leader did not \
-             upload them. They may be older than {time}. To include them, use a later time or --revision",
-            point.revision
-        ));
-    }
+/// Returns a note on the nearest step of the clock, for a `point` that was selected by its time. The reader has already
+/// refused the times that such a step makes ambiguous, but cannot know which of the two clocks was right.
+pub(crate) fn clock_note(timeline: &Timeline, point: Point) -> Option<String> {
     let distance = |(from, _): &(Point, Point)| from.index.0.abs_diff(point.index.0);
-    if let Some((from, to)) = timeline.clock_steps().into_iter().min_by_key(distance).filter(|_| is_time) {
-        doubts.push(format!(
-            "the dates jump after revision {}, between {} and {}, so a leader's clock was wrong, or a leader crashed or \
-             stalled. Check that revision {} is the one that you want",
-            from.revision, from.time.min(to.time), from.time.max(to.time), point.revision
-        ));
-    }
-    if target == Target::Latest {
-        doubts.extend(timeline.head_problem().map(|problem| format!("later changes may be lost: {problem}")));
+    let (from, to) = timeline.clock_steps().into_iter().min_by_key(distance)?;
+    Some(format!(
+        "Times are those of the leader's clock. The dates jump after revision {}, between {} and {}, because a clock was \
+         set, or a leader crashed or stalled.",
+        from.revision,
+        from.time.min(to.time),
+        from.time.max(to.time)
+    ))
+}
+
+/// Fails if the last restorable state of `timeline` may not be the newest one that the cluster has archived.
+fn check_end(timeline: &Timeline) -> Result<()> {
+    let doubt = match (timeline.head_problem(), &timeline.ranges()[..]) {
+        (Some(problem), [.., last]) => Some((format!("later changes may be lost: {problem}"), *last)),
         // A copy of the cluster that continues after a gap shares no index with the original, so no entries differ.
-        if let [.., earlier, last] = timeline.ranges()[..]
-            && earlier.last.time > last.first.time
-        {
-            doubts
-                .push(format!("{earlier} overlap {last} in time, so one of them may come from a copy of the cluster"));
-        }
-    }
-    Ok(doubts)
+        (_, [.., earlier, last]) if earlier.last.time > last.first.time => Some((
+            format!("{earlier} overlap {last} in time, so one of them may come from a copy of the cluster"),
+            *last,
+        )),
+        _ => None,
+    };
+    doubt.map_or(Ok(()), |(doubt, range)| {
+        let revision = range.last.revision;
+        Err(Failure::error(format!("{doubt}\nTo export the last restorable state anyway, use --revision {revision}.")))
+    })
 }
 
 fn target(args: &Args) -> Result<Target> {

@@ -92,8 +92,9 @@ pub(super) fn list(
                 "revisions {} to {end} have been compacted, and are not in the archive's timeline {id}",
                 position + 1
             );
-            if period.revisions.first.is_some() {
-                return Err(Failure::error(gap));
+            // Without a start, the listing begins at the oldest revision that is left.
+            if period.has_start() || position > span.base {
+                return Err(Failure::error(format!("{gap}. To list the later changes, use --revisions {}..", end + 1)));
             }
             eprintln!("Warning: {gap}.");
             position = end;

@@ -1,12 +1,12 @@
 //! The changes that `--revisions`, `--since` and `--until` select. Only the archive knows the time of a revision.
 
-use quorate_member::archive::{ReadError, Target, WallTime, state_at};
+use quorate_member::archive::{ReadError, WallTime, state_at};
 use time::format_description::well_known::Rfc3339;
 use time::{Duration, OffsetDateTime};
 use tokio::task::block_in_place;
 
 use super::archived::Lag;
-use crate::commands::archive::{Archive, LazyArchive, doubts, failure, parse_time};
+use crate::commands::archive::{Archive, LazyArchive, clock_note, failure, parse_time};
 use crate::failure::{Failure, Result};
 use crate::flags::Args;
 use crate::history::{History, Revisions, Span};
@@ -53,6 +53,11 @@ impl Period {
     /// Whether the archive is needed to find the revisions.
     pub(crate) fn has_times(&self) -> bool {
         self.since.or(self.until).is_some()
+    }
+
+    /// Whether the user has named the start, by a revision or a time.
+    pub(crate) fn has_start(&self) -> bool {
+        self.revisions.first.is_some() || self.since.is_some()
     }
 
     /// Returns the latest revision of `span` that has come from a time.
@@ -148,10 +153,8 @@ impl Moment {
                 }
                 (Err(error), ..) => return Err(failure(error)),
             };
-            for doubt in doubts(&timeline, Target::Time(time), point, archive)? {
-                eprintln!("Warning: --{flag}: {}.", reword(&doubt));
-            }
             eprintln!("--{flag} is {time}, when the cluster was at revision {}.", point.revision);
+            clock_note(&timeline, point).iter().for_each(|note| eprintln!("{note}"));
             return Ok(point.revision.0);
         }
     }

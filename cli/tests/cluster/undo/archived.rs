@@ -90,6 +90,10 @@ async fn the_timeline_of_another_cluster_is_refused() {
     let mut first = String::new();
     // The first two clusters have the same IDs.
     for (number, flag) in [(1, flag.as_str()), (2, &flag), (3, "--initial-cluster-token=other")] {
+        if number == 2 {
+            // The archive would keep this cluster from being founded.
+            Server::start(directory.path()).await.stop().await;
+        }
         let mut server = Server::start_with(directory.path(), "unix", &[flag.to_owned()]).await;
         let shell = Shell(&server.endpoint);
         let newest = timeline(shell, &url, number.min(2));
@@ -132,11 +136,10 @@ async fn history_reports_a_gap_and_cleans_up_after_a_closed_pipe() {
     shell.ok("del a; put a 3; compaction 5; put a 4");
 
     let gap = "revisions 2 to 3 have been compacted, and are not in the archive";
-    for line in [&history, &format!("{history} --since=-1d")] {
-        let (code, output, warning) = shell.run(line);
-        assert_eq!((code, &output[..]), (Some(0), "4  deleted  a\n5  created  a\n6  changed  a\n"), "{warning}");
-        assert!(warning.contains(gap), "{warning}");
-    }
+    let (code, output, warning) = shell.run(&history);
+    assert_eq!((code, &output[..]), (Some(0), "4  deleted  a\n5  created  a\n6  changed  a\n"), "{warning}");
+    assert!(warning.contains(gap), "{warning}");
+    shell.fails(&format!("{history} --since=-1d"), 1, "use --revisions 4..");
     shell.fails(&format!("{history} --revisions=2.."), 1, gap);
     assert_eq!(shell.ok(&format!("{history} --revisions=5")), "5  created  a\n");
 

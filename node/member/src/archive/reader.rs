@@ -9,11 +9,9 @@ use quorate_core::format::codec;
 use quorate_core::{FeatureLevel, Generation, LogIndex, Revision};
 
 use super::catalog::{Range, Target, Timeline};
-use super::object::{
-    Batch, Damage, HEADS, Head, Id, Name, Point, WallTime, decode_part, decode_segment, follower_mark,
-};
+use super::object::{Batch, Damage, HEADS, Head, Id, Name, Point, WallTime, decode_part, decode_segment};
 use super::replay::{Observer, ReplayError, Restored};
-use super::times::{Meaning, crossings};
+use super::times::{Meaning, crossings, follower_dated};
 use crate::backend::{BackendError, Backends, Filling as _};
 
 /// Reads the storage of an archive. The caller does not repeat a failed request, so the implementation retries first.
@@ -94,7 +92,8 @@ pub enum ReadError {
     Forked(Fork),
     /// The dates in the archive do not show which state the cluster had at this time.
     #[error(
-        "the time {time} is ambiguous, because a clock was set, the leaders' clocks differed, or a leader crashed\n\
+        "the time {time} is ambiguous, because a clock was set, the leaders' clocks differed, or a leader did not upload \
+         its last changes\n\
          candidates:{}",
         lines(&Vec::from_iter(candidates.iter().map(|it| format!("revision {} ({})", it.revision, it.time))))
     )]
@@ -178,21 +177,6 @@ pub fn restore<B: Backends>(
 /// See [`ReadError`].
 pub fn state_at(timeline: &Timeline, time: WallTime, source: &mut dyn Source) -> Result<Point, ReadError> {
     Reader::new(timeline, source).locate_time(time).map(|(point, ..)| point)
-}
-
-/// Returns whether only a follower has dated the first change after `time`. That change may then have preceded the time.
-///
-/// # Errors
-/// The source has failed.
-pub fn is_dated_by_follower(timeline: &Timeline, time: WallTime, source: &mut dyn Source) -> Result<bool, ReadError> {
-    let (mut reader, mut marks) = (Reader::new(timeline, source), Vec::new());
-    for segment in timeline.pieces.iter().filter(|piece| Target::Time(time).is_within(piece)) {
-        let result = reader.read_segment(*segment);
-        let batches = reader.tolerate_damage(result)?.unwrap_or_default();
-        let next = batches.iter().find(|(end, _)| end.time > time);
-        marks.extend(next.map(|(end, _)| batches.contains(&follower_mark(*end))));
-    }
-    Ok(!marks.is_empty() && !marks.contains(&false))
 }
 
 /// Compares the entries that several writers have uploaded, and returns the forks.
@@ -320,7 +304,7 @@ impl<'a> Reader<'a> {
 
     /// Returns the fields of [`Meaning::State`].
     fn locate_time(&mut self, time: WallTime) -> Result<(Point, Name, Target), ReadError> {
-        let (target, mut found) = (Target::Time(time), Vec::new());
+        let (target, mut found, mut late) = (Target::Time(time), Vec::new(), Vec::new());
         let reached =
             self.timeline.pieces.iter().rfind(|piece| piece.start().time <= time).map(|piece| piece.end.index);
         let fork = self.forks()?.into_iter().filter(|fork| Some(fork.index) <= reached).min_by_key(|fork| fork.index);
@@ -328,16 +312,43 @@ impl<'a> Reader<'a> {
             // Damage to an earlier segment may have cut this one off.
             if self.timeline.pieces.binary_search(&segment).is_ok() {
                 let result = self.read_segment(segment);
-                found.extend(crossings(segment, &self.tolerate_damage(result)?.unwrap_or_default(), time));
+                let Some(batches) = self.tolerate_damage(result)? else { continue };
+                found.extend(crossings(segment, &batches, time));
+                late.push(self.last_dated_late(segment, batches, time)?);
             }
         }
         match (self.listed.interpret(&self.timeline, time, &found), fork) {
             (Meaning::State(point, piece, stop), fork) if fork.is_none_or(|fork| point.index < fork.index) => {
-                Ok((point, piece, stop))
+                // One leader's date is enough, even if a follower has uploaded the same change.
+                match late.into_iter().min().flatten().filter(|last| last.revision > point.revision) {
+                    Some(last) => Err(ReadError::Ambiguous { time, candidates: vec![point, last] }),
+                    None => Ok((point, piece, stop)),
+                }
             }
             (_, Some(fork)) => Err(ReadError::Forked(fork)),
             (Meaning::Ambiguous(candidates), _) => Err(ReadError::Ambiguous { time, candidates }),
             _ => Err(self.unrestorable(target)),
+        }
+    }
+
+    /// Returns the last state that may have preceded `time` although it has a later date, because only a follower has dated
+    /// it. `batches` are those of `segment`, in which the dates pass that time.
+    fn last_dated_late(
+        &mut self,
+        mut segment: Name,
+        mut batches: Vec<Batch>,
+        time: WallTime,
+    ) -> Result<Option<Point>, ReadError> {
+        let mut last = None;
+        loop {
+            last = follower_dated(&batches, time).or(last);
+            let is_open = last.is_some_and(|last| last.index == segment.end.index);
+            let continues = |next: &&Name| next.is_segment() && next.start().link() == segment.end.link();
+            let Some(&next) = self.timeline.pieces.iter().find(continues).filter(|_| is_open) else { return Ok(last) };
+            let result = self.read_segment(next);
+            // The changes in a damaged segment are unknown, so any of them may have preceded the time.
+            let Some(read) = self.tolerate_damage(result)? else { return Ok(Some(next.end)) };
+            (segment, batches) = (next, read);
         }
     }
 

@@ -3,8 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use quorate_core::entry::Entry;
+use quorate_core::format::codec;
+
 use super::catalog::{Target, Timeline};
-use super::object::{Batch, CLOCK_TOLERANCE, Link, Name, Point, WallTime};
+use super::object::{Batch, CLOCK_TOLERANCE, Link, Name, Point, WallTime, follower_mark};
 
 /// The meaning of a time.
 pub(super) enum Meaning {
@@ -29,6 +32,19 @@ pub(super) fn crossings(segment: Name, batches: &[Batch], time: WallTime) -> imp
     let pairs = [segment.start()].into_iter().chain(ends.clone()).zip(ends);
     let passing = pairs.filter(move |(before, after)| (before.time..after.time).contains(&time));
     passing.map(move |(before, after)| Crossing { segment, before, after })
+}
+
+/// Returns the end of the consecutive batches after `time` that a follower has dated, if the first one is such a batch. A
+/// follower may lag, so its dates are only upper bounds.
+pub(super) fn follower_dated(batches: &[Batch], time: WallTime) -> Option<Point> {
+    let groups = Vec::from_iter(batches.chunk_by(|one, next| one.0 == next.0));
+    let is_marked = |group: &[Batch]| group[1..].contains(&follower_mark(group[0].0));
+    let entries = |group: &[Batch]| codec::decode::<Vec<Entry>>(group[0].1.0.clone()).unwrap_or_default();
+    // Releases up to ea0107de write no marks, but a leader's first segment ends in its own term.
+    let led = groups.iter().rfind(|group| !is_marked(group)).and_then(|group| entries(group).pop()).map(|it| it.term);
+    let is_inherited = |group: &[Batch]| is_marked(group) || entries(group).first().map(|it| it.term) < led;
+    let later = groups.into_iter().skip_while(|group| group[0].0.time <= time);
+    later.take_while(|group| is_inherited(group)).last().map(|group| group[0].0)
 }
 
 impl Timeline {
@@ -65,6 +81,20 @@ impl Timeline {
         steps
     }
 
+    /// Returns the states at the two steps around `point`, if the later step may be the correction of the earlier one. The
+    /// dates between them may be wrong even where they are unique.
+    fn wrong_clock_around(&self, point: Point) -> Option<[Point; 2]> {
+        let steps = self.clock_steps();
+        let earlier = steps.iter().filter(|(from, _)| from.index < point.index).max_by_key(|(from, _)| from.index)?;
+        let later = steps.iter().filter(|(from, _)| from.index > point.index).min_by_key(|(from, _)| from.index)?;
+        let undoes = |back: &(Point, Point), forward: &(Point, Point)| {
+            // A pause between two changes makes a step forward look longer, and a step back shorter.
+            let (back, forward) = (back.0.time.since(back.1.time), forward.1.time.since(forward.0.time));
+            !back.is_zero() && !forward.is_zero() && back <= forward + CLOCK_TOLERANCE
+        };
+        (undoes(earlier, later) || undoes(later, earlier)).then_some([earlier.0, later.0])
+    }
+
     /// Decides the meaning of `time`. `usable` is this timeline without its damaged objects, and has the `crossings`.
     pub(super) fn interpret(&self, usable: &Self, time: WallTime, crossings: &[Crossing]) -> Meaning {
         let last_before = self.points().filter(|point| point.time <= time).max();
@@ -89,6 +119,7 @@ impl Timeline {
             let earlier = reversals.iter().map(|(from, _)| from).filter(|from| from.index <= before.index);
             let later = reversals.iter().map(|(_, to)| to).filter(|to| to.index >= after.index);
             candidates.extend(earlier.chain(later).filter(is_within));
+            candidates.extend(self.wrong_clock_around(*before).into_iter().flatten());
         }
         candidates.sort_by_key(|point| point.revision);
         candidates.dedup_by_key(|point| point.revision);

@@ -47,6 +47,8 @@ pub(super) struct Oracle {
     pub(super) writes: Vec<Nanos>,
     /// The time of each crash, and the number of writes before it.
     pub(super) restarts: Vec<(Nanos, usize)>,
+    /// The time of each election that no crash has caused.
+    pub(super) elections: Vec<Nanos>,
     pub(super) wrong_clocks: Vec<WrongClock>,
     /// The number of objects that each day was allowed to add, and the number at the end of the previous day.
     allowances: Vec<usize>,
@@ -144,6 +146,13 @@ impl Oracle {
         self.restarts.iter().any(|(_, writes)| is_near(*writes))
     }
 
+    /// Whether the leader may have changed before it could upload `revision`. A storage fault lasts for up to five hours.
+    fn may_be_inherited(&self, revision: Revision) -> bool {
+        let Some(&time) = self.writes.get(revision.0 as usize - 2) else { return false };
+        let mut changes = self.elections.iter().chain(self.restarts.iter().map(|(at, _)| at));
+        changes.any(|at| (time..time + 6 * HOUR).contains(at))
+    }
+
     /// Whether `revision` was current at `moment`. Clocks that differ by a second count as one.
     fn is_state_at(&self, moment: Nanos, revision: Revision) -> bool {
         (self.revision_at(moment.saturating_sub(SECOND))..=self.revision_at(moment + SECOND)).contains(&revision)
@@ -186,7 +195,7 @@ impl Oracle {
                 let has_wrong_dates = self.wrong_clocks.iter().any(|clock| clock.period.end + DAY > oldest);
                 let is_inside = timeline.ranges().iter().any(|it| it.first.time <= time && time <= it.last.time);
                 let has_reason = has_wrong_dates || !is_inside || self.is_near_crash(expected) || !objects.1.is_empty();
-                require!(has_reason, "revision {expected}: {error}");
+                require!(has_reason || self.may_be_inherited(expected.next()), "revision {expected}: {error}");
                 return Ok(());
             }
             Err(error) => return Err(error.into()),

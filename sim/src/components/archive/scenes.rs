@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_core::rng::Rng;
 use quorate_member::archive::{
-    Config, Job, ReadError, Target, Task, Timeline, forks, is_dated_by_follower, read_timelines, restore, state_at,
+    Config, Job, ReadError, Target, Task, Timeline, forks, read_timelines, restore, state_at,
 };
 
 use super::cluster::{Cluster, MEMBERS, date};
@@ -120,6 +120,20 @@ pub(crate) fn merged_clock_step(rng: &mut Rng) -> Outcome {
     cluster.load(1, 2 * HOUR);
     require!(cluster.names("/log/").len() < 10, "nothing was merged");
     require!(!cluster.timeline().clock_steps().is_empty(), "the step of the clock is invisible");
+    Ok(())
+}
+
+pub(crate) fn corrected_clock(rng: &mut Rng) -> Outcome {
+    let (mut cluster, ahead) = (aged(0, rng.next_u64()), if rng.chance(1, 2) { 60 } else { -60 });
+    cluster.load(20, 5 * SECOND);
+    cluster.set_clock(cluster.leader, ahead);
+    cluster.load(60, 5 * SECOND);
+    let during = date(cluster.now - 150 * SECOND, 0);
+    cluster.set_clock(cluster.leader, 0);
+    cluster.load(40, 5 * SECOND);
+    let state = state_at(&cluster.timeline(), during, &mut cluster.bucket.objects);
+    guarantee!(matches!(state, Err(ReadError::Ambiguous { .. })), "a time under a wrong clock gives {state:?}");
+    state_at(&cluster.timeline(), date(cluster.now - MINUTE, 0), &mut cluster.bucket.objects)?;
     Ok(())
 }
 
@@ -315,10 +329,12 @@ pub(crate) fn lagging_successor(rng: &mut Rng) -> Outcome {
         cluster.load(1, pause);
         let (timeline, objects) = (cluster.timeline(), &mut cluster.bucket.objects);
         for &(time, revision, is_inherited) in &moments {
-            let (named, is_doubted) =
-                (state_at(&timeline, time, objects)?, is_dated_by_follower(&timeline, time, objects)?);
-            require!(is_doubted == is_inherited, "revision {revision} is doubted: {is_doubted}");
-            guarantee!(is_doubted || named.revision == revision, "the time of revision {revision} gives {named:?}");
+            let named = state_at(&timeline, time, objects);
+            if is_inherited && matches!(named, Err(ReadError::Ambiguous { .. })) {
+                continue;
+            }
+            let named = named?;
+            guarantee!(named.revision == revision, "the time of revision {revision} gives {named:?}");
         }
     }
     Ok(())
