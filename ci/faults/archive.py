@@ -199,7 +199,8 @@ class Scenario:
         """Runs a new cluster until a merged segment has replaced its small ones, and restores a state from within it."""
         former = timelines(self.storage.objects())
         self.cluster = LocalCluster(self.tmp / "merging", 3, PORT)
-        self.start_members("--archive-interval=100ms", retention=3600, base_interval=3600)
+        flags = ["--archive-interval=100ms", "--initial-cluster-token=merging"]
+        self.start_members(*flags, retention=3600, base_interval=3600)
         self.cluster.wait_until_archived(1)
         (timeline,) = timelines(self.storage.objects()) - former
 

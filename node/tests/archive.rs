@@ -2,13 +2,14 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use quorate_api::etcdserverpb as pb;
 use quorate_archive::{Access, Download};
 use quorate_member::archive::{Source as _, read_timelines};
 
 use crate::auth::{secured, token, with};
-use crate::process::{Node, cluster, http_get, run, wait_for};
+use crate::process::{Node, add, cluster, http_get, joiner, run, wait_for};
 
 const PUBLIC_KEY: &str = "age1w3yumte47nv0vhgwrtuxm4gcj5qttpq5z7axl92mwrrky2prfg7q7ju6r6";
 
@@ -87,8 +88,11 @@ async fn no_object_contains_a_token_or_a_password() {
 async fn an_unwritable_archive_is_reported_and_does_not_stop_writes() {
     let folder = tempfile::tempdir().unwrap();
     let archive = folder.path().join("archive");
+    let mut node = started(&archive);
+    node.terminate();
+    fs::remove_dir_all(&archive).unwrap();
     fs::write(&archive, "Unlike permissions, a file in the way also stops root.").unwrap();
-    let node = started(&archive);
+    node.start_and_wait();
     wait_at_least(&node, "failures_total", 2).await;
     let revision = put(&node, "").await;
     wait_at_least(&node, "restorable_age_seconds", 1).await;
@@ -99,6 +103,107 @@ async fn an_unwritable_archive_is_reported_and_does_not_stop_writes() {
     assert!(metric(&node, "uploaded_bytes_total") > 0);
     node.wait_log("the archive works again");
     assert_eq!(node.log().matches("cannot update the archive").count(), 1);
+}
+
+fn lose_disk(node: &mut Node) {
+    node.kill();
+    fs::remove_dir_all(node.data_dir()).unwrap();
+}
+
+/// Starts a cluster of three, in which member `n` archives to `archives[n]`, and waits until it has written a key.
+async fn three(folder: &Path, archives: [&str; 3]) -> Vec<Node> {
+    let mut nodes = cluster(folder, 3);
+    for (node, archive) in nodes.iter_mut().zip(archives) {
+        node.flag("--archive", folder.join(archive).to_str().unwrap());
+        node.start();
+    }
+    nodes.iter_mut().for_each(|node| node.wait_ready(1));
+    let revision = put(&nodes[0], "").await;
+    wait_for("archiving", &nodes[0], async || nodes.iter().any(|it| metric(it, "restorable_revision") >= revision))
+        .await;
+    nodes
+}
+
+async fn has_key(node: &Node) -> bool {
+    let request = pb::RangeRequest { key: "key".into(), ..Default::default() };
+    node.kv().await.range(request).await.unwrap().into_inner().count == 1
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_member_founds_no_cluster_that_its_archive_has_or_may_have() {
+    let folder = tempfile::tempdir().unwrap();
+    let (archive, away) = (folder.path().join("archive"), folder.path().join("away"));
+    let mut node = started(&archive);
+    wait_at_least(&node, "restorable_revision", put(&node, "").await).await;
+    lose_disk(&mut node);
+    fs::rename(&archive, &away).unwrap();
+    fs::write(&archive, "A file stands for an outage.").unwrap();
+    node.start();
+    node.wait_log("cannot be read");
+    // A link replaces the file at once, because a missing directory is an empty archive.
+    std::os::unix::fs::symlink(&away, folder.path().join("link")).unwrap();
+    fs::rename(folder.path().join("link"), &archive).unwrap();
+    assert_eq!(node.wait_end(Duration::from_secs(60)), Some(1));
+    node.wait_log("`quoratectl archive export`");
+    assert!(!node.data_dir().exists());
+
+    node.flag("--initial-cluster-token", "another");
+    node.start_and_wait();
+    assert!(!has_key(&node).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn empty_members_wait_for_one_that_has_data() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut nodes = three(folder.path(), ["archive"; 3]).await;
+    lose_disk(&mut nodes[0]);
+    nodes[1..].iter_mut().for_each(Node::kill);
+    nodes[0].start();
+    nodes[0].wait_log("has this cluster's history");
+    nodes[1..].iter_mut().for_each(Node::start);
+    nodes.iter_mut().for_each(|node| node.wait_ready(2));
+    assert!(has_key(&nodes[0]).await);
+
+    nodes.iter_mut().for_each(lose_disk);
+    nodes.iter_mut().for_each(Node::start);
+    nodes.iter().for_each(|node| node.wait_log("has this cluster's history"));
+    assert!(nodes.iter().all(|node| !node.data_dir().exists()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_first_member_of_a_grown_cluster_is_rebuilt() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut first = started(&folder.path().join("archive"));
+    wait_at_least(&first, "restorable_revision", put(&first, "").await).await;
+    let mut others = [2, 3].map(|n| joiner(folder.path(), n));
+    for node in &mut others {
+        add(&first, node, false).await;
+        node.start_and_wait();
+        node.wait_counts();
+    }
+    lose_disk(&mut first);
+    first.start_and_wait();
+    assert!(has_key(&first).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn followers_report_an_archive_that_they_do_not_share() {
+    let folder = tempfile::tempdir().unwrap();
+    let nodes = three(folder.path(), ["a", "b", "c"]).await;
+    for follower in nodes.iter().filter(|node| metric(node, "is_writer") == 0) {
+        wait_at_least(follower, "failing_seconds{task=\"lookup\"}", 1).await;
+        follower.wait_log("cannot find the leader's uploads");
+    }
+}
+
+#[test]
+fn the_name_of_a_download_does_not_turn_the_archive_on() {
+    let parse = |value: &str| {
+        let env = [("ETCD_ARCHIVE".to_owned(), value.to_owned())].into();
+        quorate_server::config::CommandLine::parse(&["--archive-interval=1ms".to_owned()], &env)
+    };
+    // The interval is checked only if there is an archive.
+    assert!(parse("etcd-v3.5.21-linux-amd64.tar.gz").is_ok() && parse("/mnt/backup.tar.gz/").is_err());
 }
 
 #[test]

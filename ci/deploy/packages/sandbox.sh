@@ -87,10 +87,13 @@ advises --memory-mlock LimitMEMLOCK=infinity
 archive=/mnt/quorate-archive
 mkdir $archive
 for fault in stale hung; do
+  # Only the first start needs the archive.
+  works --archive=$archive
   systemctl stop quorate
   python3 /run/test/ci/deploy/packages/dead_mount.py $archive $fault &
   wait_for "the $fault mount" grep "^dead $archive " /proc/mounts
-  works --archive=$archive
+  restart || fail "the member does not start with a $fault archive mount"
+  wait_for "a write" quoratectl put kept still
   kill $!
   umount --lazy --no-canonicalize $archive
   mount -t tmpfs -o uid=quorate,mode=700 tmpfs $archive

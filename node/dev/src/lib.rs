@@ -203,7 +203,13 @@ fn start(options: &Options, timeline: Arc<Mutex<Timeline>>, print: Printer) -> R
             member.add_tls().map_err(no_port)?;
         }
     }
-    let flags: Vec<String> = tls.iter().flat_map(Tls::member_flags).chain(options.member_flags.clone()).collect();
+    let mut flags = Vec::from_iter(tls.iter().flat_map(Tls::member_flags));
+    // A temporary cluster is empty on purpose, so it must not have the ID of an earlier one in the same archive.
+    if data_dir.is_none() && options.member_flags.iter().any(|flag| flag.starts_with("--archive=")) {
+        let token = getrandom::u64().map_err(|error| DevError::Io("choose a token", std::io::Error::other(error)))?;
+        flags.push(format!("--initial-cluster-token=dev-{token:x}"));
+    }
+    flags.extend(options.member_flags.clone());
     let cluster = Arc::new(Cluster::start(program, members, data_dir, scratch, &flags)?);
     let injector = Injector::new(&cluster, relay, timeline, options.plan.clone());
 

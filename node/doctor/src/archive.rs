@@ -163,11 +163,15 @@ fn diagnose(members: &[Seen]) -> Vec<Finding> {
         return Vec::new();
     }
     let findings = members.iter().flat_map(|member| {
-        let others = [lag(member), gap(member), fork(member), plaintext(member), other_place(member, members)]
-            .into_iter()
-            .flatten();
+        let finding = |(problem, advice)| Finding { subject: member.name.clone(), kind: "archive", problem, advice };
+        // A refusal to upload plaintext also shows as a lag and a failure, whose advice would mislead.
+        if let (Some((problem, advice)), Part::Writer { revision: 0, .. }) = (plaintext(member), member.part) {
+            return vec![finding((problem, advice.to_owned()))];
+        }
+        let place = other_place(member, members).or_else(|| unshared(member));
+        let others = [lag(member), gap(member), fork(member), plaintext(member), place].into_iter().flatten();
         let problems = others.map(|(problem, advice)| (problem, advice.to_owned())).chain(failures(member));
-        problems.map(|(problem, advice)| Finding { subject: member.name.clone(), kind: "archive", problem, advice })
+        problems.map(finding).collect()
     });
     findings.collect()
 }
@@ -214,8 +218,17 @@ fn fork(member: &Seen) -> Option<(String, &'static str)> {
 
 fn plaintext(member: &Seen) -> Option<(String, &'static str)> {
     let timeline = member.label("encrypted_neighbor", "id")?;
-    let problem = format!("uploads plaintext to the archive, beside the encrypted timeline {timeline}");
+    let problem = match member.label("timeline", "id") {
+        Some(_) => format!("uploads plaintext to the archive, beside the encrypted timeline {timeline}"),
+        None => format!("archives nothing, because it would upload plaintext beside the encrypted timeline {timeline}"),
+    };
     Some((problem, "restart the members with --archive-recipients; if you want plaintext, use another --archive"))
+}
+
+fn unshared(member: &Seen) -> Option<(String, &'static str)> {
+    let time = Some(member.duration("failing_seconds{task=\"lookup\"}")).filter(|time| !time.is_zero())?;
+    let problem = format!("has not found the leader's uploads in its own archive for {}", go::format_duration(time));
+    Some((problem, "check that all members mount the same storage and can read it; this member's log has the error"))
 }
 
 /// Compares the member's `--archive` with the most common one. In a tie, the leader's counts.
@@ -292,6 +305,12 @@ mod tests {
             (631, "interval_seconds 600", "", "a has not archived the changes of the last 10m31s"),
             (0, r#"failing_seconds{task="head"} 20"#, "", ""),
             (0, r#"failing_seconds{task="head"} 21"#, "", "a has failed to replace the archive's head for 21s"),
+            (
+                0,
+                "",
+                r#"failing_seconds{task="lookup"} 3"#,
+                "b has not found the leader's uploads in its own archive for 3s",
+            ),
             (0, "gap_age_seconds 0", "gap_age_seconds 3601", ""),
             (0, "", "gap_age_seconds 5", "b found a gap in the archive 5s ago, so some revisions are lost"),
             (0, one.as_str(), one.as_str(), ""),

@@ -8,10 +8,13 @@ mod archiver;
 mod backlog;
 mod base;
 mod catalog;
+mod claims;
 mod expiry;
+mod founding;
 mod head;
 mod lane;
 mod listing;
+mod lookup;
 mod merge;
 mod neighbors;
 mod object;
@@ -36,8 +39,9 @@ pub use archiver::{Archiver, Order, Report};
 pub use backlog::Backlog;
 pub use catalog::{Range, Target, Timeline};
 pub use expiry::Preview;
+pub use founding::{FirstStart, Obstacle, first_start};
 pub(crate) use head::forced_boot;
-pub use lane::{Action, Reply, Request, Ticket, timeout_for};
+pub use lane::{Action, COLD_STORAGE, Reply, Request, Ticket, timeout_for};
 #[doc(hidden)]
 pub use object::dated_states;
 pub use object::{Id, Point, WallTime, ciphertext_of, holds_data, wrap_ciphertext};
@@ -68,6 +72,8 @@ pub struct Config {
     pub check_interval: Duration,
     /// How long each state stays restorable. With `None`, nothing is deleted or merged. The cluster's policy can extend it.
     pub retention: Option<Duration>,
+    /// Whether the operator has chosen `retention`. A mere default never shortens the cluster's retention.
+    pub is_retention_chosen: bool,
     /// How long a new leader waits for its predecessor's last upload. It must exceed the time that a deposed leader needs
     /// to step down.
     pub handover: Duration,
@@ -87,6 +93,7 @@ impl Config {
             base_pause: Duration::from_secs(60),
             check_interval: HOUR,
             retention: Some(7 * 24 * HOUR),
+            is_retention_chosen: true,
             handover: 3 * election_timeout,
         }
     }

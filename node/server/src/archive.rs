@@ -10,11 +10,10 @@ use std::time::{Duration, Instant, SystemTime};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use quorate_archive::{Access, Bucket, Location};
-use quorate_core::NodeId;
 use quorate_core::auth::Author;
 use quorate_core::raft::Role;
-use quorate_core::replica;
-use quorate_member::archive::{self, Backlog, Config, Reply, Request, Ticket, WallTime};
+use quorate_core::{ClusterId, NodeId, replica};
+use quorate_member::archive::{self, Action, Backlog, Config, Reply, Request, Ticket, WallTime};
 use quorate_storage::fjall::FjallSnapshot;
 use quorate_system::memory::Memory;
 use tokio::sync::watch;
@@ -33,6 +32,9 @@ pub(crate) type Archiver = archive::Archiver<FjallSnapshot>;
 
 /// The time that an abandoned archiver gets to finish its turn and release the member's rows.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The timeout of a request before the member has started. A versioned bucket may answer slowly.
+const READ_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The values of the `--archive` flags.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,14 +83,31 @@ impl Prepared {
         Ok(Self { backlog, orders, open_orders, options: Options { config, ..options.clone() }, seed, bucket })
     }
 
-    /// Starts the thread.
+    pub(crate) fn location(&self) -> &Location {
+        &self.options.location
+    }
+
+    /// Makes one attempt at a listing or a small read, before the thread has started.
+    pub(crate) async fn read(&self, action: Action) -> Reply {
+        run_within(READ_TIMEOUT, &self.bucket, action).await
+    }
+
+    /// Starts the thread. `clusters` has the cluster ID in the log, and the one that follows from the flags.
     ///
     /// # Panics
     /// If the system cannot start a thread or a runtime.
-    pub(crate) fn start(self, id: NodeId, member: Member<FjallSnapshot>, metrics: &Metrics) -> Archiving {
+    pub(crate) fn start(
+        self,
+        id: NodeId,
+        clusters: [ClusterId; 2],
+        member: Member<FjallSnapshot>,
+        metrics: &Metrics,
+    ) -> Archiving {
         let Options { location, access, config } = &self.options;
         let metrics = ArchiveMetrics::register(metrics, location, config, &access.recipients);
-        let archiver = Archiver::new(id, *config, access.recipients.keys().to_vec(), self.backlog.clone(), self.seed);
+        let (mut clusters, recipients) = (clusters.to_vec(), access.recipients.keys().to_vec());
+        clusters.dedup();
+        let archiver = Archiver::new(id, clusters, *config, recipients, self.backlog.clone(), self.seed);
         let monitor = Monitor::new(location, archiver.policy(), metrics);
         let (sender, mut stage) = watch::channel(Stage::Running);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -130,7 +149,8 @@ impl Prepared {
             if let Some(command) = archiver.take_proposal() {
                 proposals.push(member.submit(replica::io::Request::CommandBy(Author::Member, command.into())));
             }
-            monitor.observe_policy(archiver.policy());
+            monitor.observe_policy(archiver.policy(), archiver.flags());
+            monitor.observe_lookup(archiver.failed_lookup(member.now()));
             monitor.observe(archiver.report(), bucket.uploaded_bytes());
             open_orders.advance(member.now(), status.raft.role == Role::Leader, &mut archiver);
             if has_stopped && archiver.has_finished() {
@@ -169,8 +189,12 @@ impl Archiving {
 }
 
 async fn carry_out(bucket: Bucket, request: Request) -> (Ticket, Reply) {
-    let reply = timeout(request.timeout, bucket.run(request.action)).await;
-    (request.ticket, reply.unwrap_or_else(|_| Reply::Failed("the storage has not answered in time".into())))
+    (request.ticket, run_within(request.timeout, &bucket, request.action).await)
+}
+
+async fn run_within(time: Duration, bucket: &Bucket, action: Action) -> Reply {
+    let reply = timeout(time, bucket.run(action)).await;
+    reply.unwrap_or_else(|_| Reply::Failed("the storage has not answered in time".into()))
 }
 
 fn wall_time() -> WallTime {

@@ -115,6 +115,8 @@ pub struct MemberConfig {
     pub(crate) state: ClusterState,
     /// Whether a majority of the initial members is enough to bootstrap a new cluster.
     pub(crate) begins_with_majority: bool,
+    /// Whether the start has found that the cluster exists, although `state` calls it new. No flag sets this.
+    pub(crate) rejoins: bool,
     /// The rank of this member as a leader.
     pub(crate) leader_priority: u64,
     /// Whether this member restarts as a one-member cluster with its data. (etcd: `--force-new-cluster`)

@@ -13,6 +13,7 @@ use quorate_core::entry::Identity;
 use quorate_core::request::Member as MemberInfo;
 use quorate_etcd::adapter;
 use quorate_etcd::initial_cluster::InitialMember;
+use quorate_member::archive::FirstStart;
 use quorate_member::backend::{Backend, BackendError};
 use quorate_member::boot::{BootError, Started};
 use quorate_member::lifecycle::Phase;
@@ -52,6 +53,7 @@ use crate::telemetry::metrics::certificates::Source;
 use crate::telemetry::spans::Spans;
 use crate::v2::{self, V2};
 
+mod archived;
 mod configure;
 mod disk_space;
 mod founding;
@@ -102,6 +104,9 @@ pub enum LaunchError {
     /// The cluster to join is unreachable or does not match the configuration.
     #[error("{0}")]
     Join(String),
+    /// The member has no data, and its archive does not show that the cluster is new.
+    #[error("{0}")]
+    Archived(String),
     /// This member was removed from its cluster.
     #[error("server is stopping: the member has been permanently removed from the cluster")]
     Removed,
@@ -153,14 +158,20 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     let authenticator = Authenticator::new(config.bcrypt_cost, tokens(config)?);
     config.audit.iter().try_for_each(audit::Options::check).map_err(io::Error::other)?;
     let archiver = config.archive.as_ref().map(Prepared::new).transpose()?;
-    let config = open::discover(config, is_excluded).await?;
+    let mut config = open::discover(config, is_excluded).await?;
     let connector = check_peers(&config).await?;
+    if let Some(archiver) = &archiver
+        && archived::check(&config, archiver, &connector).await? == FirstStart::Rejoin
+    {
+        config.to_mut().rejoins = true;
+    }
     let ports = Ports::bind(&config).await?;
     let spans = config.spans.as_ref().map(Spans::new).transpose().map_err(LaunchError::Spans)?;
 
     service_manager::set_status("opening the data directory, or joining the cluster");
     let Opened { data_dir, mut started, restored, others, helper_urls, epoch } =
         open::member(&config, &connector, is_excluded).await?;
+    let flagged_cluster = config.cluster;
     let config = restored.as_ref().unwrap_or(&config);
     let sizing = config.sizing(data_dir.log_options());
     let sizes = crate::config::sizes(sizing, quorate_system::memory::Memory::of_process());
@@ -190,7 +201,7 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     let parts = Parts { replica, wal, applier, peers: directory.network(), observer, epoch };
     let member = Member::start_following(parts, following, Box::new(sizing::for_applier(sizing)));
     let archive_orders = archiver.as_ref().map(|archiver| archiver.orders.clone());
-    let archiving = archiver.map(|archiver| archiver.start(id, member.clone(), &metrics));
+    let archiving = archiver.map(|archiver| archiver.start(id, [cluster, flagged_cluster], member.clone(), &metrics));
     let server = Arc::new_cyclic(|this| Server {
         this: this.clone(),
         resources,

@@ -19,6 +19,7 @@ pub(super) mod deposed;
 mod oracle;
 pub(super) mod policy;
 pub(super) mod scenes;
+pub(super) mod storage;
 
 const MINUTE: Nanos = 60 * SECOND;
 const HOUR: Nanos = 60 * MINUTE;

@@ -12,7 +12,7 @@ use quorate_core::{Incarnation, LogIndex, NodeId, Term, watch};
 use quorate_member::applier::{Config, Slices};
 
 use super::Body::{CoveredBy, OnStore, Plain};
-use super::archive::{deposed, policy, scenes};
+use super::archive::{deposed, policy, scenes, storage};
 use super::{Test, below};
 
 mod admission;
@@ -89,7 +89,7 @@ pub(super) const TESTS: &[Test] = tests! {
     "member/archive-paused" => Plain(deposed::paused_leader),
     /// Several bases within hours do not let a leader's wrong clock expire anything.
     "member/archive-clock" => Plain(scenes::bases_with_wrong_clock),
-    /// A time is in doubt exactly if a follower has dated the next change.
+    /// A time gives its own revision, or is refused because only a follower has dated the next change.
     "member/archive-lag" => Plain(scenes::lagging_successor),
     /// A slow or unreadable head neither stops the archive nor ends its timeline.
     "member/archive-heads" => Plain(scenes::slow_head),
@@ -99,10 +99,16 @@ pub(super) const TESTS: &[Test] = tests! {
     "member/archive-keys" => Plain(policy::keys),
     /// When an upgrade is finalized, the timeline keeps the keys of its writer.
     "member/archive-finalization" => Plain(policy::finalization),
-    /// A restored leader without keys uploads no plaintext beside an encrypted timeline while a voter is missing, and warns later.
+    /// A restored leader without keys uploads no plaintext beside an encrypted timeline.
     "member/archive-late-member" => Plain(policy::late_member),
     /// A shorter retention applies once all voters have it.
     "member/archive-retention" => Plain(policy::retention),
+    /// Members that restart without `--archive-retention` keep the cluster's longer retention.
+    "member/archive-default-retention" => Plain(policy::forgotten_retention),
+    /// An empty member bootstraps its cluster only if the archive shows that it has no history.
+    "member/archive-founding" => Plain(storage::empty_member),
+    /// A follower reports an archive that lacks the leader's uploads, with few requests, and only as long as that lasts.
+    "member/archive-unshared" => Plain(storage::unshared),
     /// A cluster keeps its timeline through a crash loop, and after the loss of its head. Lost bases count as a gap.
     "member/archive-timeline" => Plain(policy::timeline),
     /// The driver does not spin while it waits for its peers.

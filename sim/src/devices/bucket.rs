@@ -6,7 +6,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use quorate_core::LogIndex;
 use quorate_core::rng::Rng;
-use quorate_member::archive::{Action, Reply, Source, holds_data, wrap_ciphertext};
+use quorate_member::archive::{Action, COLD_STORAGE, Reply, Source, holds_data, wrap_ciphertext};
 
 use crate::devices::time::{MILLI, Nanos, SECOND};
 
@@ -68,7 +68,7 @@ impl Source for Objects {
     }
 
     fn get(&mut self, name: &str) -> Result<Option<Bytes>, String> {
-        if self.1.contains(name) { Err("it is in cold storage".into()) } else { Ok(self.0.get(name).cloned()) }
+        if self.1.contains(name) { Err(COLD_STORAGE.into()) } else { Ok(self.0.get(name).cloned()) }
     }
 }
 

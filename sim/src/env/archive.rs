@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate_core::archive::Policy;
+use quorate_core::entry::Identity;
 use quorate_core::rng::Rng;
 use quorate_core::{BootId, Instant};
 use quorate_member::applier::Published;
@@ -148,11 +149,12 @@ impl Env {
         let Some(archive) = &mut self.archive else { return process };
         let (machine, clocks) = (&mut self.machines[member], Clocks::default());
         let (backlog, epoch) = (clocks.backlog(archive.settings.backlog_bytes), machine.epoch);
-        let (id, flags) = (process.replica().raft().identity().member, archive.settings.flags(member));
+        let Identity { member: id, cluster, .. } = *process.replica().raft().identity();
+        let (flags, seed) = (archive.settings.flags(member), archive.rng.next_u64());
         let mut config = archive.settings.config;
         config.retention = flags.retention;
         machine.archiver = Some(Box::new(ArchiverThread {
-            archiver: Archiver::new(id, config, flags.recipients.clone(), backlog.clone(), archive.rng.next_u64()),
+            archiver: Archiver::new(id, vec![cluster], config, flags.recipients.clone(), backlog.clone(), seed),
             flags,
             backlog: backlog.clone(),
             epoch,

@@ -66,6 +66,7 @@ pub(super) fn follow_run(world: &mut World) -> Verdict {
         ending.note(format!("tests the archive with {name}"));
         perform(ending).map_err(|Failure(it)| it.redescribed(|text| format!("with {name}: {text}")))?;
     }
+    ending.wait("a follower's lookup", |ending| Ok(!ending.has_failed_lookup()))?;
     ending.world.oracles.check_reports(&mut ending.world.env)?;
     Ok(ending.audit().check()?)
 }
@@ -119,6 +120,13 @@ impl Ending<'_> {
     /// Returns the report of the leader's archiver.
     fn report(&self) -> Checked<Report> {
         Ok(self.world.env.archive_report().cloned().ok_or("the leader does not archive")?)
+    }
+
+    /// Whether a voter reports that it does not find the leader's uploads.
+    fn has_failed_lookup(&self) -> bool {
+        let machines = self.voters().into_iter().map(|member| &self.world.env.machines[member]);
+        let mut archivers = machines.filter_map(|it| Some((&it.archiver.as_ref()?.archiver, it.clock.read(self.now))));
+        archivers.any(|(archiver, now)| archiver.failed_lookup(now).is_some())
     }
 
     /// Adds a step to the trace and the timeline.

@@ -130,7 +130,7 @@ async fn a_leftover_force_flag_continues_the_timeline_unless_the_data_is_a_copy(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn doctor_reports_plaintext_beside_an_encrypted_timeline_and_vanished_objects() {
+async fn no_plaintext_is_uploaded_beside_an_encrypted_timeline_and_vanished_objects_are_reported() {
     let [former, restored] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let archive = former.path().join("archive");
     let key = age::pq::Identity::generate().to_public();
@@ -141,9 +141,13 @@ async fn doctor_reports_plaintext_beside_an_encrypted_timeline_and_vanished_obje
 
     let mut server = Server::start_with(restored.path(), "unix", &flags[..1]).await;
     expect(&server, "put key value", 0, "OK");
+    expect(&server, "archive base", 1, "restart the members with --archive-recipients");
+    expect(&server, "doctor -w json", 1, "archives nothing, because it would upload plaintext");
+    server.stop().await;
+    assert_eq!(fs::read_dir(archive.join("heads")).unwrap().count(), 1);
+
+    let mut server = Server::start_with(restored.path(), "unix", &flags).await;
     expect(&server, "archive base", 0, "Stored");
-    expect(&server, "doctor -w json", 1, "beside the encrypted timeline");
-    expect(&server, &format!("history key --since=-1d {}", flags[0]), 0, "was not searched");
     server.stop().await;
 
     fs::remove_dir_all(archive).unwrap();

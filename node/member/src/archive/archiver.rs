@@ -6,12 +6,13 @@ use quorate_core::archive::{Command, LEVEL, Policy};
 use quorate_core::raft::Role;
 use quorate_core::rng::Rng;
 use quorate_core::rows::Rows;
-use quorate_core::{FeatureLevel, Instant, NodeId, Term};
+use quorate_core::{ClusterId, FeatureLevel, Instant, NodeId, Term};
 
 use super::Config;
 use super::backlog::Backlog;
 use super::expiry::Preview;
 use super::lane::{Outbox, Reply, Request, Ticket, Trouble};
+use super::lookup::Lookup;
 use super::neighbors::Neighbors;
 use super::object::{Id, Point};
 use super::proposer::Proposer;
@@ -31,6 +32,7 @@ const ORDER_PATIENCE: Duration = Duration::from_secs(15);
 pub struct Archiver<S> {
     config: Config,
     member: NodeId,
+    clusters: Vec<ClusterId>,
     flags: Policy,
     /// The settings in effect. They are this member's own until the cluster has a policy.
     policy: Policy,
@@ -38,6 +40,8 @@ pub struct Archiver<S> {
     backlog: Backlog,
     rng: Rng,
     duty: Option<Duty<S>>,
+    /// It exists while this member follows a leader that has recorded a timeline.
+    lookup: Option<Lookup>,
     is_stopping: bool,
     uptime: Uptime,
     report: Option<Report>,
@@ -93,7 +97,7 @@ pub struct Report {
     pub forked: Option<Id>,
     /// The result of the latest [`Job::Preview`].
     pub preview: Preview,
-    /// An encrypted timeline in the same archive, if this leader uploads plaintext.
+    /// An encrypted timeline in the same archive, if this leader has no keys. It then starts no timeline.
     pub encrypted_neighbor: Option<Id>,
 }
 
@@ -103,20 +107,29 @@ impl<S: Rows + Clone> Archiver<S> {
     /// How long a stopping member waits for [`Archiver::has_finished`].
     pub const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-    /// Creates the archiver of `member`, whose flags have these sorted `recipients`. `seed` must be random, because it
-    /// names timelines.
+    /// Creates the archiver of `member`, whose flags have these sorted `recipients`. `clusters` has the cluster's ID, and
+    /// the ID that the flags would give to a new cluster, if that differs. `seed` must be random, because it names timelines.
     #[must_use]
-    pub fn new(member: NodeId, config: Config, recipients: Vec<String>, backlog: Backlog, seed: u64) -> Self {
+    pub fn new(
+        member: NodeId,
+        clusters: Vec<ClusterId>,
+        config: Config,
+        recipients: Vec<String>,
+        backlog: Backlog,
+        seed: u64,
+    ) -> Self {
         let policy = Policy { recipients, retention: config.retention };
         Self {
             config,
             member,
+            clusters,
             flags: policy.clone(),
             policy,
             proposer: Proposer::default(),
             backlog,
             rng: Rng::new(seed),
             duty: None,
+            lookup: None,
             is_stopping: false,
             uptime: Uptime::default(),
             report: None,
@@ -136,6 +149,9 @@ impl<S: Rows + Clone> Archiver<S> {
         // The declaration counts before it is applied. Otherwise a member that was restarted with new flags would use the
         // old ones for a moment.
         let (recorded, level) = (state.view.archive(), state.view.feature_level());
+        if let Some(policy) = recorded.policy.as_ref().filter(|_| !self.config.is_retention_chosen) {
+            self.flags.retention = policy.at_least(&self.flags).retention;
+        }
         let declaration = Command::Declare(self.member, self.flags.clone());
         let declared = (level >= LEVEL).then(|| state.view.archive_after(&declaration));
         if let Some(policy) = declared.as_ref().and_then(|it| it.policy.as_ref()) {
@@ -162,13 +178,30 @@ impl<S: Rows + Clone> Archiver<S> {
         let (config, backlog, led) = (&self.config, &self.backlog, self.duty.as_ref().map_or(term, |duty| duty.term));
         // A stopping member may never learn of its successor, because its consensus stops before its archiver does.
         let (is_stopping, uptime) = (self.is_stopping, self.uptime);
-        let mut turn =
-            Turn { config, backlog, state, term: led, leads: leads && !is_stopping, is_stopping, uptime, outbox };
+        let clusters = &self.clusters;
+        let mut turn = Turn {
+            config,
+            clusters,
+            backlog,
+            state,
+            term: led,
+            leads: leads && !is_stopping,
+            is_stopping,
+            uptime,
+            outbox,
+        };
         // A new or restored cluster is about to leave level 0.
         let awaits_flags =
             declared.as_ref().map_or(level == FeatureLevel(0), |it| !it.is_established && it.timeline.is_none());
         let has_keys = !self.policy.recipients.is_empty();
         self.report = self.duty.as_mut().map(|duty| duty.advance(awaits_flags, has_keys, &mut turn));
+
+        let follows = status.raft.role != Role::Leader && status.raft.leader.is_some() && !status.is_diverged;
+        let sought = turn.timeline().filter(|_| follows && self.duty.is_none()).map(|id| (id, backlog.term_start()));
+        self.lookup.take_if(|lookup| Some((lookup.timeline, lookup.goal)) != sought);
+        if let Some((timeline, goal)) = sought {
+            self.lookup.get_or_insert_with(|| Lookup::new(timeline, goal, &turn)).advance(&mut turn);
+        }
 
         let timeline = self.report.as_ref().and_then(|report| report.timeline).filter(|_| leads);
         // The leader declares first, so that the timeline keeps the keys of its writer.
@@ -198,6 +231,19 @@ impl<S: Rows + Clone> Archiver<S> {
     #[must_use]
     pub fn policy(&self) -> &Policy {
         &self.policy
+    }
+
+    /// Returns the settings that this member asks for.
+    #[must_use]
+    pub fn flags(&self) -> &Policy {
+        &self.flags
+    }
+
+    /// If this member follows and does not find the leader's uploads in its own archive, returns for how long, and why.
+    #[must_use]
+    pub fn failed_lookup(&self, now: Instant) -> Option<(Duration, &str)> {
+        let trouble = self.lookup.as_ref()?.trouble()?;
+        trouble.duration(now).zip(trouble.reason())
     }
 
     /// Returns a command to submit in the member's own name. Call it after each turn. The result is not needed.
@@ -242,6 +288,9 @@ impl<S: Rows + Clone> Archiver<S> {
                 None => "the leader or its timeline has changed: try again".into(),
             }));
         };
+        if let Some(reason) = self.duty.as_ref().and_then(Duty::hold).and_then(Trouble::reason) {
+            return Some(Err(reason.into()));
+        }
         if writer.finished(order.job) >= order.number {
             let task = match order.job {
                 Job::Base => Task::Base,
@@ -278,8 +327,14 @@ impl<S: Rows + Clone> Duty<S> {
             self.search.retry(writer.timeline, writer.trouble(Task::Head).reason().unwrap_or_default(), turn);
         }
         self.writer = self.writer.take().or_else(|| self.search.advance(awaits_flags && !has_keys, turn));
-        let encrypted_neighbor = self.check_neighbors(has_keys, turn);
-        self.writer.iter_mut().for_each(|writer| writer.advance(turn));
+        self.check_neighbors(has_keys, turn);
+        let is_held = self.hold().is_some();
+        match &mut self.writer {
+            Some(writer) if is_held => writer.wait(turn),
+            Some(writer) => writer.advance(turn),
+            None => {}
+        }
+        let encrypted_neighbor = self.neighbors.as_ref().and_then(Neighbors::encrypted).or(self.search.encrypted());
         let (now, age) = (turn.now(), self.age(turn));
         let report = |troubles: &[(Task, &Trouble)]| Report {
             age,
@@ -289,7 +344,7 @@ impl<S: Rows + Clone> Duty<S> {
             ..Report::default()
         };
         let Some(writer) = self.writer.as_ref().filter(|writer| writer.head.is_founded) else {
-            return report(&[(Task::Listing, self.search.trouble())]);
+            return report(&[(Task::Listing, self.hold().unwrap_or(self.search.trouble()))]);
         };
         let Writer { timeline, restorable, gaps, base, forked, .. } = *writer;
         let (oldest, preview) = (writer.oldest.point, writer.rehearsal.preview);
@@ -309,18 +364,18 @@ impl<S: Rows + Clone> Duty<S> {
         }
     }
 
-    /// Returns [`Report::encrypted_neighbor`], and holds a new timeline back until that is known.
-    fn check_neighbors(&mut self, has_keys: bool, turn: &mut Turn<'_, S>) -> Option<Id> {
+    fn check_neighbors(&mut self, has_keys: bool, turn: &mut Turn<'_, S>) {
         self.neighbors.take_if(|_| has_keys || self.writer.is_none());
-        let writer = self.writer.as_mut()?;
-        if has_keys {
-            writer.head.is_held = false;
-            return None;
+        if let Some(writer) = self.writer.as_ref().filter(|_| !has_keys) {
+            let neighbors = self.neighbors.get_or_insert_with(|| Neighbors::new(self.search.listed.take()));
+            neighbors.advance(writer.timeline, !writer.has_uploaded(), turn);
         }
-        let neighbors = self.neighbors.get_or_insert_with(|| Neighbors::new(self.search.listed.take(), turn.now()));
-        neighbors.advance(writer.timeline, turn);
-        writer.head.is_held = neighbors.is_awaited(turn.now());
-        neighbors.encrypted
+    }
+
+    /// Returns the trouble of the check for encrypted timelines, while that check keeps a new timeline from beginning.
+    fn hold(&self) -> Option<&Trouble> {
+        let is_new = self.writer.as_ref().is_some_and(|writer| !writer.has_uploaded());
+        self.neighbors.as_ref().filter(|it| is_new && !it.allow_plaintext()).map(Neighbors::trouble)
     }
 
     /// See [`Report::age`]. It grows with the monotonic clock, so that a step of the wall clock hides no outage.

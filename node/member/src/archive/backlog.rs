@@ -123,6 +123,11 @@ impl Backlog {
         matches!(self.lock().term, (last, since) if last == term && since <= applied)
     }
 
+    /// Returns the end of the first batch of the latest term, or 0 if no batch was recorded.
+    pub(super) fn term_start(&self) -> LogIndex {
+        self.lock().term.1
+    }
+
     /// Whether this member has passed through the state at `point`. `None` if the point is outside the backlog.
     pub(super) fn agrees_with(&self, point: Point) -> Option<bool> {
         let queue = self.lock();

@@ -30,8 +30,6 @@ pub(super) struct HeadWriter {
     pub(super) lane: Lane,
     /// Whether the timeline has a head. Nothing else is written before that.
     pub(super) is_founded: bool,
-    /// Whether the first head must wait for a check of the other timelines.
-    pub(super) is_held: bool,
     /// The end in the head that was sent last, unless a new head is due.
     end: Option<Point>,
     /// The witnesses at that time.
@@ -71,7 +69,6 @@ impl HeadWriter {
             self.witnesses = witnesses(&turn.state.rows);
             let patience = *self.patience.get_or_insert(turn.now() + turn.config.handover);
             begins = !self.witnesses.is_empty() || patience <= turn.now();
-            begins &= self.is_founded || !self.is_held;
         }
         if begins {
             let head = Head { timeline, end, witness: self.witnesses.last().copied() };

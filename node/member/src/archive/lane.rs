@@ -20,6 +20,9 @@ const HEAD_DOUBLINGS_MAX: u32 = 4;
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(4);
 
+/// S3's name for the refusal to read an object in cold storage. The reason in [`Reply::Failed`] then contains it.
+pub const COLD_STORAGE: &str = "InvalidObjectState";
+
 /// Matches a [`Reply`] to its [`Request`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ticket(u64);
@@ -80,6 +83,10 @@ pub enum Reply {
     Names(Vec<String>),
     /// The operation failed for this reason. It may still take effect.
     Failed(String),
+}
+
+pub(super) fn is_in_cold_storage(reply: &Reply) -> bool {
+    matches!(reply, Reply::Failed(reason) if reason.contains(COLD_STORAGE))
 }
 
 /// Returns the time that a transfer of this many bytes may take.

@@ -102,6 +102,11 @@ impl Search {
         }
     }
 
+    /// Returns the encrypted timeline that keeps the search from ending, if there is one.
+    pub(super) fn encrypted(&self) -> Option<Id> {
+        self.precedent.as_ref().filter(|it| it.is_encrypted).map(|it| it.timeline)
+    }
+
     /// Returns the writer once the search has ended. A leader `may_lack_keys` if it has none, and another voter may have some.
     pub(super) fn advance<S: Rows + Clone>(
         &mut self,

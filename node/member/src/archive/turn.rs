@@ -1,6 +1,6 @@
 //! The inputs and outputs of one turn of the archiver.
 
-use quorate_core::{Instant, Term};
+use quorate_core::{ClusterId, Instant, Term};
 
 use super::Config;
 use super::backlog::Backlog;
@@ -11,6 +11,8 @@ use crate::applier::Published;
 
 pub(super) struct Turn<'a, S> {
     pub(super) config: &'a Config,
+    /// The IDs under which empty members could found this cluster again.
+    pub(super) clusters: &'a [ClusterId],
     pub(super) backlog: &'a Backlog,
     pub(super) state: &'a Published<S>,
     /// The term in which this member leads, or has led.

@@ -4,6 +4,7 @@ use quorate_core::rows::Rows;
 use quorate_core::{Instant, LogIndex};
 
 use super::base::Bases;
+use super::claims::Claims;
 use super::expiry::Expiry;
 use super::head::HeadWriter;
 use super::lane::{Lane, Trouble};
@@ -29,7 +30,7 @@ pub enum Task {
     Base,
     /// Finding, listing and checking the timeline.
     Listing,
-    /// Replacing the head.
+    /// Replacing the head, and recording the cluster's ID.
     Head,
     /// Uploading a merged segment.
     Merge,
@@ -74,6 +75,7 @@ pub(super) struct Writer<S> {
     later_state: LaterState,
     /// When the expiry has missed a base, unless that loss is already counted.
     missed_base: Option<Uptime>,
+    claims: Claims,
     segments: Segments,
     bases: Bases<S>,
     /// The order for the first base with the current keys. An earlier base may have parts for other keys.
@@ -137,6 +139,7 @@ impl<S: Rows + Clone> Writer<S> {
             forked: None,
             later_state: LaterState::default(),
             missed_base: None,
+            claims: Claims::default(),
             segments: Segments::starting_at(end),
             bases: Bases::new((timeline, id)),
             rekey_order: 0,
@@ -162,7 +165,8 @@ impl<S: Rows + Clone> Writer<S> {
             Task::Base => self.bases.trouble(),
             Task::Listing if self.surveys.is_failing() => &self.surveys.trouble,
             Task::Listing => &self.oldest.lane.trouble,
-            Task::Head => &self.head.lane.trouble,
+            Task::Head if self.head.lane.is_failing() => &self.head.lane.trouble,
+            Task::Head => &self.claims.lane.trouble,
             Task::Merge if self.merger.lane.is_failing() => &self.merger.lane.trouble,
             Task::Merge => &self.merge_setback,
             Task::Deletion if self.expiry.lane.is_failing() => &self.expiry.lane.trouble,
@@ -235,7 +239,18 @@ impl<S: Rows + Clone> Writer<S> {
 
     /// Whether the storage has the published state.
     pub(super) fn is_current(&self, turn: &Turn<'_, S>) -> bool {
-        self.base.is_some() && self.segments.cursor.index == turn.state.applied && !self.head.is_busy()
+        let is_busy = self.head.is_busy() || self.claims.is_busy();
+        self.base.is_some() && self.segments.cursor.index == turn.state.applied && !is_busy
+    }
+
+    /// Whether the cluster has used this archive, in this timeline or in the one that it has just left.
+    pub(super) fn has_uploaded(&self) -> bool {
+        self.head.is_founded || self.forked.is_some()
+    }
+
+    /// Takes the place of [`Writer::advance`] while a new timeline may not begin. It will begin at a later state.
+    pub(super) fn wait(&mut self, turn: &Turn<'_, S>) {
+        self.segments = Segments::starting_at(turn.backlog.as_applied(turn.point()));
     }
 
     pub(super) fn advance(&mut self, turn: &mut Turn<'_, S>) {
@@ -257,6 +272,7 @@ impl<S: Rows + Clone> Writer<S> {
         if !self.head.is_founded {
             return;
         }
+        self.claims.advance(self.timeline, turn);
         self.segments.send((self.timeline, self.id), self.awaited_base(), turn);
         if self.may_send_base() {
             self.bases.send(turn);

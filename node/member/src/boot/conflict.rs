@@ -113,7 +113,8 @@ impl Conflict {
 impl Inventory {
     /// Whether a member without a log must assume that it had one. A member that `joins` never bootstraps a cluster, so
     /// only an applied state, which it would replace, matters for it.
-    pub(super) fn implies_log(&self, joins: bool) -> bool {
+    #[must_use]
+    pub fn implies_log(&self, joins: bool) -> bool {
         !self.generations.is_empty() || (!joins && (self.stamp.is_some() || self.has_leftovers))
     }
 

@@ -16,8 +16,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) struct Monitor {
     archive: String,
     metrics: ArchiveMetrics,
-    /// This member's flags, and the settings that were last in effect.
-    flags: Policy,
+    /// The settings that were last in effect.
     policy: Policy,
     forked: Option<Id>,
     encrypted_neighbor: Option<Id>,
@@ -29,6 +28,7 @@ pub(super) struct Monitor {
     is_failing: bool,
     last_failure_warning: Option<Instant>,
     last_gap_warning: Option<Instant>,
+    last_lookup_warning: Option<Instant>,
 }
 
 impl Monitor {
@@ -36,7 +36,6 @@ impl Monitor {
         Self {
             archive: location.to_string(),
             metrics,
-            flags: flags.clone(),
             policy: flags.clone(),
             forked: None,
             encrypted_neighbor: None,
@@ -46,6 +45,7 @@ impl Monitor {
             is_failing: false,
             last_failure_warning: None,
             last_gap_warning: None,
+            last_lookup_warning: None,
         }
     }
 
@@ -54,20 +54,31 @@ impl Monitor {
     }
 
     /// Logs each change of the settings in effect.
-    pub(super) fn observe_policy(&mut self, policy: &Policy) {
+    pub(super) fn observe_policy(&mut self, policy: &Policy, flags: &Policy) {
         if *policy == self.policy {
             return;
         }
         self.policy.clone_from(policy);
         let (recipients, retention_seconds) =
             (policy.recipients.join(","), policy.retention.unwrap_or_default().as_secs());
-        if *policy == self.flags {
+        if policy == flags {
             info!(recipients, retention_seconds, "the archive's policy now matches this member's flags");
         } else {
             warn!(
                 recipients,
                 retention_seconds,
                 "the archive keeps the cluster's policy, which differs from this member's flags; see `quoratectl doctor`"
+            );
+        }
+    }
+
+    /// Processes the duration and the reason of a follower's `failure` to find the leader's uploads.
+    pub(super) fn observe_lookup(&mut self, failure: Option<(Duration, &str)>) {
+        self.metrics.lookup.set(failure.map_or(0, |(time, _)| time.as_secs().max(1).cast_signed()));
+        if let Some((_, error)) = failure.filter(|_| may_warn(&mut self.last_lookup_warning)) {
+            warn!(
+                archive = self.archive,
+                error, "cannot find the leader's uploads in the archive; check that all members share its storage"
             );
         }
     }
@@ -88,12 +99,13 @@ impl Monitor {
             );
             (self.forked, self.metrics.last_fork) = (Some(forked), Some(Instant::now()));
         }
-        let neighbor = report.and_then(|report| report.encrypted_neighbor);
+        // Without a timeline, the report's error has the refusal to upload.
+        let neighbor = timeline.and(report).and_then(|report| report.encrypted_neighbor);
         if let Some(timeline) = neighbor.filter(|_| neighbor != self.encrypted_neighbor) {
             warn!(
                 archive,
                 encrypted_timeline = timeline.to_string(),
-                "uploading plaintext beside an encrypted timeline; restart the members with --archive-recipients"
+                "continuing a plaintext timeline beside an encrypted one; restart the members with --archive-recipients"
             );
         }
         self.encrypted_neighbor = neighbor;

@@ -54,6 +54,7 @@ macro_rules! config {
                 migration: extras.migration,
                 // Newer settings have their defaults.
                 peer_source: None,
+                rejoins: false,
                 leader_priority: 0,
                 audit: None,
                 archive: None,

@@ -16,11 +16,20 @@ const DURATION_MIN: Duration = Duration::from_secs(1);
 /// The archiver looks for changes only this often.
 const INTERVAL_MIN: Duration = Archiver::TICK;
 
+const DOWNLOAD_SUFFIXES: [&str; 3] = [".tar.gz", ".tgz", ".zip"];
+
 /// Returns `None` without `--archive`.
 pub(super) fn options(flags: &Flags, warnings: &mut Vec<String>) -> Result<Option<Options>, ConfigError> {
     if flags.text("archive").is_empty() {
         let unused = flags.given().filter(|flag| flag.name.starts_with("archive-"));
         warnings.extend(unused.map(|flag| format!("--{} has no effect without --archive", flag.name)));
+        return Ok(None);
+    }
+    // Scripts that install etcd keep the name of its download in `ETCD_ARCHIVE`.
+    if DOWNLOAD_SUFFIXES.iter().any(|suffix| flags.text("archive").ends_with(suffix)) {
+        warnings.push(
+            "ignoring --archive or ETCD_ARCHIVE, because it names a compressed file; if it is a directory, add a final /".into(),
+        );
         return Ok(None);
     }
     let location =
@@ -29,6 +38,7 @@ pub(super) fn options(flags: &Flags, warnings: &mut Vec<String>) -> Result<Optio
     let mut config = Config::new(Duration::from_millis(flags.uint("election-timeout")));
     config.base_interval = flags.duration("archive-base-interval");
     config.retention = Some(flags.duration("archive-retention")).filter(|retention| !retention.is_zero());
+    config.is_retention_chosen = flags.is_set("archive-retention");
     config.segment_interval = flags.duration("archive-interval");
     if config.segment_interval < INTERVAL_MIN {
         return Err(ConfigError::invalid(format!(

@@ -77,6 +77,7 @@ impl MemberConfig {
             discovery: bootstrap.discovery,
             member: bootstrap.member,
             state: bootstrap.state,
+            rejoins: false,
             leader_priority: flags.uint("leader-priority"),
             begins_with_majority: flags.bool("initial-cluster-majority"),
             forces_new_cluster: flags.bool("force-new-cluster"),

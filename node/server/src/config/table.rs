@@ -268,7 +268,8 @@ pub(crate) const GROUPS: &[Group] = &[
             "The time between two uploads of changes, at least `100ms`. A longer interval saves requests, but more \
              writes are lost if every member is lost."),
         served("archive-retention", Days, "7d",
-            "How long each state stays restorable. With 0, nothing is deleted or merged."),
+            "How long each state stays restorable. With 0, nothing is deleted or merged. Without this flag, a \
+             cluster that has a longer retention keeps it."),
         served("archive-base-interval", Days, "24h",
             "The time between two full copies of the store. A shorter interval makes restores faster and the archive \
              larger."),

@@ -2,8 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use quorate_member::url::{Address, Url};
 use tokio::task::JoinSet;
 use tracing::info;
@@ -93,6 +96,13 @@ impl Ports {
         }
         client_servers
     }
+}
+
+/// Listens on the peer ports for up to `time`, and returns whether anything has connected.
+pub(super) async fn is_dialed(config: &MemberConfig, time: Duration) -> Result<bool, LaunchError> {
+    let listeners = listen(&config.listen_peer_urls, &config.peer_tls, config.reuses_ports).await?;
+    let mut accepting = FuturesUnordered::from_iter(listeners.iter().map(|(listener, _)| listener.await_caller()));
+    Ok(matches!(tokio::time::timeout(time, accepting.next()).await, Ok(Some(()))))
 }
 
 /// Returns the routes of the client ports and of the HTTP ports, each with the name of its traffic in the log.

@@ -175,7 +175,8 @@ async fn configured(
         member: config.member.unwrap_or(ID_FROM_LOG),
         voters: initial.iter().map(|member| member.id).collect(),
         incarnation: Incarnation(random()?),
-        joins,
+        // Traces of a lost log need the stricter checks of a member that does not join.
+        joins: joins || (config.rejoins && !data_dir.inventory()?.implies_log(false)),
         active_configs: None,
     };
     Ok((boot, others))

@@ -96,6 +96,11 @@ impl Listener {
         }
     }
 
+    /// Waits for a connection, and closes it.
+    pub(crate) async fn await_caller(&self) {
+        self.accept().await;
+    }
+
     pub(super) async fn accept(&self) -> (Accepted, RemoteAddress) {
         match self {
             Self::Tcp(listener) => {

@@ -79,6 +79,7 @@ impl Failure {
                               cluster instead, set --initial-cluster-state=new.";
                 ("cannot join the cluster", Some(advice.to_owned()))
             }
+            LaunchError::Archived(_) => ("refusing to start an empty cluster", None),
             LaunchError::Auth(_) => ("cannot load the keys of --auth-token", None),
             LaunchError::Spans(_) => ("cannot use --distributed-tracing-address", None),
         };

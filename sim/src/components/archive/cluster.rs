@@ -17,16 +17,17 @@ use quorate_core::rng::Rng;
 use quorate_core::rows::{MemRows, Rows};
 use quorate_core::store::Store;
 use quorate_core::store::io::Applied;
-use quorate_core::{Blob, FeatureLevel, Incarnation, Instant, LogIndex, NodeId};
+use quorate_core::{Blob, ClusterId, FeatureLevel, Incarnation, Instant, LogIndex, NodeId};
 use quorate_member::applier::Published;
 use quorate_member::applier::io::Recorder as _;
 use quorate_member::archive::{Action, Archiver, Backlog, Config, Job, Reply, Report, Request, Ticket, WallTime};
 
 use crate::components::standalone::{ID, Standalone, put};
-use crate::devices::bucket::{Bucket, Condition, Fate};
+use crate::devices::bucket::{Bucket, Condition, Fate, Objects};
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::env::archive::Clocks;
 
+pub(super) const CLUSTER: ClusterId = ClusterId(1);
 pub(super) const MEMBERS: usize = 3;
 pub(super) const KEYS: i64 = 8;
 /// A restarted member replays up to this many entries.
@@ -48,6 +49,8 @@ pub(super) struct Cluster {
     pub(super) now: Nanos,
     pub(super) leader: usize,
     pub(super) bucket: Bucket,
+    /// A member whose requests reach these objects instead, as if the shared storage were not mounted.
+    pub(super) stray: Option<(usize, Objects)>,
     pub(super) costs: Costs,
     /// Since when the storage's present condition has refused the present leader's puts into each directory. `None` stands for
     /// its listings and deletions.
@@ -127,6 +130,7 @@ impl Cluster {
             now,
             leader,
             bucket,
+            stray: None,
             costs,
             refused_since,
             flags: std::array::from_fn(|_| Policy { recipients: Vec::new(), retention: config.retention }),
@@ -177,7 +181,8 @@ impl Cluster {
         self.durable.1.iter().for_each(|(entry, applied)| backlog.record(std::slice::from_ref(entry), applied));
         let (mut config, flags) = (self.config, self.flags[member].clone());
         config.retention = flags.retention;
-        let archiver = Archiver::new(id(member), config, flags.recipients, backlog.clone(), self.rng.next_u64());
+        let archiver =
+            Archiver::new(id(member), vec![CLUSTER], config, flags.recipients, backlog.clone(), self.rng.next_u64());
         Member { archiver, backlog, clocks, ahead, boot: Incarnation(self.rng.next_u64()), knows_leader: true }
     }
 
@@ -285,9 +290,27 @@ impl Cluster {
             self.now = at;
             self.costs.head_versions +=
                 usize::from(fate.changes_objects(&action) && action.name().starts_with("heads/"));
+            self.swap_storage(member);
             let reply = self.bucket.carry_out(action, fate);
+            self.swap_storage(member);
             self.run_turn(member, reply.map(|reply| (ticket, reply)));
         }
+    }
+
+    fn swap_storage(&mut self, member: usize) {
+        if let Some((_, objects)) = self.stray.as_mut().filter(|(stray, _)| *stray == member) {
+            std::mem::swap(objects, &mut self.bucket.objects);
+        }
+    }
+
+    /// Lets `seconds` pass with turns for the followers too, and returns the members whose lookups then fail.
+    pub(super) fn run_followers(&mut self, seconds: u64) -> Vec<usize> {
+        self.members.iter_mut().for_each(|member| member.knows_leader = true);
+        for _ in 0..seconds {
+            (0..MEMBERS).for_each(|member| self.run_turn(member, None));
+            self.run_until(self.now + SECOND);
+        }
+        (0..MEMBERS).filter(|it| self.members[*it].archiver.failed_lookup(Instant(self.now)).is_some()).collect()
     }
 
     fn tick(&mut self) {

@@ -97,7 +97,7 @@ pub(crate) fn late_member(rng: &mut Rng) -> Outcome {
     }
     let mut forgetful = starting([""; MEMBERS], rng);
     forgetful.bucket.objects = encrypted.bucket.objects.clone();
-    forget_keys(&mut forgetful)?;
+    forget_keys(&mut forgetful, rng)?;
     plain.load(2, MINUTE);
     require!(plain.report().encrypted_neighbor.is_none(), "a plain timeline counts as encrypted");
     require!(plain.report().is_current, "an unencrypted archive waits for the last member: {:?}", plain.report());
@@ -107,25 +107,28 @@ pub(crate) fn late_member(rng: &mut Rng) -> Outcome {
     finalize_with(&mut encrypted, "key")
 }
 
-/// No member of `cluster` has keys, and its bucket has an encrypted timeline. Each leader must report that timeline, from
-/// before the first upload until it is deleted.
-fn forget_keys(cluster: &mut Cluster) -> Outcome {
-    let former = cluster.timeline().id();
-    let objects = cluster.names("");
+/// No member of `cluster` has keys, and its bucket has an encrypted timeline. No leader may upload anything until that
+/// timeline is deleted, even if it cannot read the timeline for a while.
+fn forget_keys(cluster: &mut Cluster, rng: &mut Rng) -> Outcome {
+    let (former, objects) = (cluster.timeline().id(), cluster.names(""));
     cluster.raise_level(LEVEL);
-    cluster.write();
-    for _ in 0..200 {
-        cluster.run_until(cluster.now + SECOND / 10);
-        let is_right = cluster.names("") == objects || cluster.report().encrypted_neighbor == Some(former);
-        guarantee!(is_right, "plaintext is uploaded without a warning");
+    for leader in 0..MEMBERS {
+        let faults = [Condition::Healthy, Condition::Flaky, Condition::Down, Condition::Unreadable("/base/")];
+        cluster.bucket.condition = one_of(rng, &faults);
+        cluster.elect(leader);
+        cluster.load(2, MINUTE);
+        cluster.bucket.condition = Condition::Healthy;
+        cluster.load(1, MINUTE);
+        guarantee!(cluster.names("") == objects, "plaintext is uploaded beside an encrypted timeline");
+        let report = cluster.report();
+        require!(report.encrypted_neighbor == Some(former) && report.error.is_some(), "the leader has {report:?}");
     }
-    cluster.elect(0);
+    require!(cluster.order(Job::Base).is_some_and(|it| it.is_err()), "an order for a base is not refused");
+    cluster.bucket.objects.0.clear();
     cluster.load(2, MINUTE);
     let report = cluster.report();
-    require!(report.is_current && report.encrypted_neighbor == Some(former), "the next leader has {report:?}");
-    cluster.bucket.objects.0.retain(|name, _| !objects.contains(name));
-    cluster.load(2, MINUTE);
-    require!(cluster.report().encrypted_neighbor.is_none(), "a deleted timeline is still reported");
+    let has_begun = report.is_current && report.gaps == 0 && report.encrypted_neighbor.is_none();
+    require!(has_begun, "after the deletion of the encrypted timeline, the leader has {report:?}");
     Ok(())
 }
 
@@ -153,6 +156,20 @@ pub(crate) fn retention(rng: &mut Rng) -> Outcome {
     cluster.load(1, MINUTE);
     let refusal = cluster.refusal_of(Job::Expire(date(cluster.now, 0))).unwrap_or_default();
     require!(refusal.contains("--archive-retention is 0"), "an expiry without a retention gives {refusal:?}");
+    Ok(())
+}
+
+pub(crate) fn forgotten_retention(rng: &mut Rng) -> Outcome {
+    let mut cluster = finalized(4, rng);
+    let oldest = cluster.names("/base/").remove(0);
+    cluster.config.is_retention_chosen = false;
+    for member in 0..MEMBERS {
+        cluster.flags[member].retention = Some(Duration::from_secs(360));
+        restart(&mut cluster, member, rng);
+        cluster.load(1, HOUR);
+    }
+    cluster.order(Job::Expire(date(cluster.now, 0))).ok_or("the expiry does not end")??;
+    guarantee!(!cluster.names(&oldest).is_empty(), "the default of an omitted flag has shortened the retention");
     Ok(())
 }
 

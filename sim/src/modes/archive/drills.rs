@@ -157,7 +157,13 @@ fn no_load(ending: &mut Ending<'_>, timeline: &Timeline) -> Checked {
     let is_idle = committed == ending.world.oracles.consensus.last_committed();
     let uploads = puts(ending, "/").len();
     let reads = ending.archive().requests.iter().filter(|action| matches!(action, Action::Get(_))).count();
-    require!(!is_idle || (uploads == 1 && reads <= 4), "an idle cluster sends {uploads} puts and {reads} gets");
+    // Each follower may miss the head until it is replaced.
+    let lookups_max = 2 + 9_000 / ending.archive().settings.config.handover.as_millis();
+    let reads_max = 4 + (ending.env().machines.len() as u128 - 1) * lookups_max;
+    require!(
+        !is_idle || (uploads == 1 && reads as u128 <= reads_max),
+        "an idle cluster sends {uploads} puts and {reads} gets"
+    );
     Ok(())
 }
 
@@ -249,10 +255,11 @@ fn late_mount(ending: &mut Ending<'_>, timeline: &Timeline) -> Checked {
     ending.archive().bucket.condition = Condition::Unmounted;
     ending.start_all();
     ending.run_with_load(8 * SECOND)?;
-    // Each attempt lists the heads and writes one, and is followed by a pause.
+    // Each attempt lists the heads and writes one, and is followed by a pause. Each follower reads a head as often.
     let attempts_max = 2 + 8_400 / ending.archive().settings.config.handover.as_millis();
     let requests = ending.archive().requests.len();
-    require!(requests as u128 <= 2 * attempts_max, "{requests} requests are sent");
+    let requests_max = (1 + ending.env().machines.len() as u128) * attempts_max;
+    require!(requests as u128 <= requests_max, "{requests} requests are sent");
     require!(puts(ending, "heads/").len() == puts(ending, "/").len(), "data is sent before a head is stored");
     // A mount between a listing and the next put is not noticed.
     ending.wait("a pause", |ending| Ok(ending.archive().bucket.is_idle()))?;

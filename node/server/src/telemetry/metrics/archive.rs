@@ -12,6 +12,8 @@ use super::{Metrics, Registrar};
 pub(crate) struct ArchiveMetrics {
     pub(crate) failures: IntCounter,
     failing: [(Task, IntGauge); Task::ALL.len()],
+    /// The time for which this follower has not found the leader's uploads.
+    pub(crate) lookup: IntGauge,
     gaps: IntCounter,
     gap_age: IntGauge,
     last_gap: Option<Instant>,
@@ -75,6 +77,7 @@ impl ArchiveMetrics {
         let label = |name, help, label| Label { gauges: new.gauges(name, help, &[label]), value: None };
         Self {
             failing: Task::ALL.map(|task| (task, failing.with_label_values(&[task_name(task)]))),
+            lookup: failing.with_label_values(&["lookup"]),
             gap_age: new.gauge("quorate_archive_gap_age_seconds", "Time since this member counted a gap, or 0."),
             last_gap: None,
             fork_age: new.gauge("quorate_archive_fork_age_seconds", "Time since this member found a fork, or 0."),
@@ -88,7 +91,7 @@ impl ArchiveMetrics {
             timeline: label("quorate_archive_timeline", "The timeline that this member writes.", "id"),
             encrypted_neighbor: label(
                 "quorate_archive_encrypted_neighbor",
-                "An encrypted timeline beside which this member uploads plaintext.",
+                "An encrypted timeline in the archive, if this member is the writer and has no keys.",
                 "id",
             ),
             failures: new.counter("quorate_archive_failures_total", "Number of failed requests to the archive."),

@@ -1,0 +1,72 @@
+//! Keeps members that have lost their disks from founding their cluster again, empty, while its data is in the archive.
+
+use quorate_core::ClusterId;
+
+use super::claims::{claim_name, claims_directory};
+use super::lane::{Action, Reply, is_in_cold_storage};
+use super::object::{HEADS, Head, Id};
+
+/// How a member without data starts, if its flags describe a new cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FirstStart {
+    /// The archive has no history of the cluster, so the member may bootstrap it.
+    Bootstrap,
+    /// The cluster is running. The member starts as recovering, so that it cannot bootstrap even if the others then fail.
+    Rejoin,
+    /// The member must not start yet.
+    Blocked(Obstacle),
+}
+
+/// Why a member may not bootstrap its cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// This timeline is the cluster's history.
+    History(Id),
+    /// This timeline may be the cluster's history. Releases up to 0.4.0 do not record a timeline's cluster.
+    Unclaimed(Id),
+    /// The archive cannot be read, for this reason.
+    Unreadable(String),
+}
+
+/// Decides how a member of `cluster` starts without data. `storage` carries out one request. `is_running` looks for other
+/// members that have the cluster's data, and is called only if the archive does not show that the cluster is new.
+pub async fn first_start(
+    cluster: ClusterId,
+    storage: impl AsyncFnMut(Action) -> Reply,
+    is_running: impl AsyncFnOnce() -> bool,
+) -> FirstStart {
+    let obstacle = match find_history(cluster, storage).await {
+        Ok(None) => return FirstStart::Bootstrap,
+        Ok(Some(history)) => history,
+        Err(reason) => Obstacle::Unreadable(reason),
+    };
+    if is_running().await { FirstStart::Rejoin } else { FirstStart::Blocked(obstacle) }
+}
+
+async fn find_history(
+    cluster: ClusterId,
+    mut storage: impl AsyncFnMut(Action) -> Reply,
+) -> Result<Option<Obstacle>, String> {
+    let (heads, mut unclaimed) = (names(storage(Action::List(HEADS.to_owned())).await)?, None);
+    for timeline in heads.iter().filter_map(|name| Head::timeline_of(name)) {
+        let claims = names(storage(Action::List(claims_directory(timeline))).await)?;
+        let is_own = claims.contains(&claim_name(timeline, cluster));
+        // No cluster can continue or restore a timeline in cold storage, so its operator has retired it.
+        if (!is_own && !claims.is_empty()) || is_in_cold_storage(&storage(Action::Get(Head::name(timeline))).await) {
+            continue;
+        }
+        if is_own {
+            return Ok(Some(Obstacle::History(timeline)));
+        }
+        unclaimed = Some(Obstacle::Unclaimed(timeline));
+    }
+    Ok(unclaimed)
+}
+
+fn names(reply: Reply) -> Result<Vec<String>, String> {
+    match reply {
+        Reply::Names(names) => Ok(names),
+        Reply::Failed(reason) => Err(reason),
+        Reply::Done | Reply::Object(_) => unreachable!("a listing returns names"),
+    }
+}
