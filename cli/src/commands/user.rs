@@ -11,6 +11,7 @@ use crate::escape;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::print::{Changed, Role, User, write_stdout};
+use crate::program::Tool;
 use crate::prompt;
 
 const INTERACTIVE: Flag = Flag::on("interactive", "prompt for the password (if false, read it from stdin)");
@@ -34,6 +35,9 @@ pub(super) async fn add(context: &Context) -> Result<()> {
         ("", None) => (word, ask(context, word)?),
         (password, _) => (word, password.to_owned()),
     };
+    if !no_password {
+        refuse_empty(context, &password, "pass --no-password for a user who has only a certificate")?;
+    }
     let options = Some(UserAddOptions { no_password });
     let request = AuthUserAddRequest { name: name.to_owned(), password, options, ..Default::default() };
     let response = context.client()?.user_add(request).await?;
@@ -44,9 +48,18 @@ pub(super) async fn add(context: &Context) -> Result<()> {
 pub(super) async fn passwd(context: &Context) -> Result<()> {
     let name = context.only_argument("user passwd command requires user name as its argument")?;
     let password = ask(context, name)?;
+    refuse_empty(context, &password, "the password was not changed")?;
     let request = AuthUserChangePasswordRequest { name: name.to_owned(), password, ..Default::default() };
     let response = context.client()?.user_change_password(request).await?;
     context.printer.show(&Changed::new("Password updated".to_owned(), response.header, &response))
+}
+
+/// An empty password usually comes from an unset variable or an empty file. etcdctl sends it, and the user cannot log in.
+fn refuse_empty(context: &Context, password: &str, advice: &str) -> Result<()> {
+    if password.is_empty() && context.program.tool == Tool::Quoratectl {
+        return Err(Failure::bad_args(format!("the password is empty, and nobody can log in with it; {advice}")));
+    }
+    Ok(())
 }
 
 fn ask(context: &Context, name: &str) -> Result<String> {

@@ -55,6 +55,10 @@ async fn arguments_keep_their_bytes_or_are_refused() {
     assert_eq!((code, error.contains("the token contains control characters")), (Some(2), true), "{error}");
     let (code, error) = run_with(&server.endpoint, &["user", "add", "ann", "--interactive=false"], file("two words\n"));
     assert_eq!((code, error.contains("white space")), (Some(128), true), "{error}");
+    for words in [&["user", "add", "ann:"][..], &["user", "passwd", "ann", "--interactive=false"]] {
+        let (code, error) = run_with(&server.endpoint, words, file(""));
+        assert_eq!((code, error.contains("the password is empty")), (Some(128), true), "{error}");
+    }
 }
 
 #[test]

@@ -154,7 +154,15 @@ mod tests {
         let too_long = authenticator.hash(&"x".repeat(73)).await.unwrap_err();
         assert_eq!(too_long, Status::new(Code::Unknown, "bcrypt: password length exceeds 72 bytes"));
         assert!(authenticator.hash(&"x".repeat(72)).await.is_ok());
-        assert!(authenticator.hash("").await.is_ok(), "an empty password is one (etcd)");
+    }
+
+    #[tokio::test]
+    async fn the_empty_password_does_not_match_its_stored_hash() {
+        let authenticator = Authenticator::new(4, Tokens::Simple);
+        let hash = authenticator.hash("").await.unwrap();
+        for password in [String::new(), "\0".into(), "\0".repeat(72) + "x"] {
+            assert!(!authenticator.matches(password, hash.clone()).await.unwrap());
+        }
     }
 
     /// Passwords of users that were imported from etcd still match.

@@ -73,7 +73,7 @@ fn expect_done(answer: Option<&Response>) {
 
 impl Method for pb::AuthUserAddRequest {
     type Reply = pb::AuthUserAddResponse;
-    /// The password to hash, unless the user shall have none.
+    /// The password to hash, unless the user shall have none or the command already has the client's own hash.
     type Context = Option<String>;
     const PATH: &'static str = "/etcdserverpb.Auth/UserAdd";
 
@@ -88,10 +88,12 @@ impl Method for pb::AuthUserAddRequest {
     fn begin(mut self, state: &ServerState<'_>) -> Result<(Option<Request>, Self::Context), Status> {
         let password = take(&mut self.password);
         request::check_size(self.encoded_len(), state.settings.limits)?;
-        // Unlike a password change, this call ignores `hashedPassword` and accepts the empty password. (etcd)
+        // Differs from etcd, which ignores `hashedPassword` and hashes the empty password.
+        let hash = if password.is_empty() { supplied_hash(&self.hashed_password) } else { None };
         let no_password = self.options.is_some_and(|options| options.no_password);
-        let command = AuthCommand::UserAdd { name: self.name, password: None, no_password };
-        Ok((Some(Request::Command(Command::Auth(command).into())), (!no_password).then_some(password)))
+        let command = AuthCommand::UserAdd { name: self.name, password: hash.filter(|_| !no_password), no_password };
+        let needs_hash = !no_password && !password.is_empty();
+        Ok((Some(Request::Command(Command::Auth(command).into())), needs_hash.then_some(password)))
     }
 
     fn finish(
