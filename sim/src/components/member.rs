@@ -25,6 +25,7 @@ mod links;
 mod log;
 pub(crate) mod log_model;
 mod logins;
+mod remedies;
 pub(crate) mod segments;
 mod startup;
 
@@ -117,6 +118,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "exercise/admission": proves => OnStore(admission::exercise),
     /// Logins and writes are retried while users change, and a session lasts for one TTL after its last use.
     "exercise/logins": proves => OnStore(logins::exercise),
+    /// A full prefix quota leaves a small room for the write with which Kubernetes begins a compaction.
+    "exercise/remedies": proves => OnStore(|mut member, _| remedies::check_compactor(&mut member)),
     /// Locks, campaigns and `Observe` agree with a model of the queue, while clients leave and history is compacted.
     "exercise/elections": proves => OnStore(elections::exercise),
     "member/conversion" => CoveredBy("node/member/src/boot/tests.rs"),

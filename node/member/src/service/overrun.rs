@@ -19,6 +19,12 @@ pub const UPDATE_FACTOR: u64 = 2;
 /// The beginning of a refusal's text.
 pub const REFUSAL: &str = "prefix quota exceeded";
 
+/// Kubernetes writes a revision to this key before it compacts up to that revision, and skips the compaction if the write fails.
+pub const COMPACTOR_KEY: &str = "compact_rev_key";
+
+/// The room that a full quota leaves for [`COMPACTOR_KEY`]. It holds hundreds of revisions, and each compaction frees them.
+const COMPACTOR_BYTES: u64 = 32 << 10;
+
 /// Names in a refusal are cut off after this many bytes, because its text is sent in a header.
 const NAME_BYTES_MAX: usize = 256;
 
@@ -91,7 +97,26 @@ impl<'a> Meter<'a> {
         };
         let growth = LazyCell::new(|| view.growth_by_put(&put.key, (!put.ignore_value).then_some(put.value.len())));
         let groups = view.quotas().matching(&put.key).map(|rule| (rule, rule.scope.group_of(&put.key)));
-        groups.filter(may_be_full).map(move |limited| (limited, *growth))
+        let is_limited = move |(rule, group): &(&Rule, Group<'_>)| !self.is_exempt(put, rule, *group);
+        groups.filter(may_be_full).filter(is_limited).map(move |limited| (limited, *growth))
+    }
+
+    /// Returns whether `put` begins a compaction by Kubernetes, which a full quota needs, and there is room left for it.
+    fn is_exempt(self, put: &pb::PutRequest, rule: &Rule, group: Group<'_>) -> bool {
+        /// The length of the highest revision in decimal.
+        const REVISION_BYTES_MAX: usize = 19;
+        let Some(namespace) = put.key.strip_suffix(COMPACTOR_KEY.as_bytes()) else { return false };
+        if put.ignore_value || put.value.len() > REVISION_BYTES_MAX {
+            return false;
+        }
+        // One key per group has room of its own, however full the group is. Clients can invent any number of
+        // namespaces, so the keys in those share the room above the group's limit.
+        let (counted, limit_bytes) = if namespace.is_empty() || namespace == group.name() {
+            (Group::Key(&put.key), 0)
+        } else {
+            (group, rule.limit_bytes.saturating_mul(UPDATE_FACTOR))
+        };
+        self.view.size_of(counted).bytes.saturating_add(self.bytes_max) <= limit_bytes.saturating_add(COMPACTOR_BYTES)
     }
 
     fn txn(self, txn: &'a pb::TxnRequest) -> Growths<'a> {
