@@ -129,6 +129,22 @@ async fn a_watch_whose_client_has_gone_is_dropped() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_stream_ends_when_its_client_loses_the_permission() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = with_v2(cluster(directory.path(), 1), &["--bcrypt-cost=4"]);
+    started(&mut nodes, 1);
+    let mut stream = send(&nodes[0], "GET /v2/keys/a?wait=true&stream=true", "");
+    let guest = r#"{"role":"guest","permissions":{"kv":{"write":["/*"]}}}"#;
+    send(&nodes[0], "PUT /v2/auth/roles/guest", guest);
+    send(&nodes[0], "PUT /v2/auth/users/root", r#"{"user":"root","password":"r"}"#);
+    send(&nodes[0], "PUT /v2/auth/enable", "");
+    keys(&nodes[0], "PUT /a", "value=secret");
+    let mut body = String::new();
+    stream.read_to_string(&mut body).unwrap();
+    assert_eq!(serde_json::from_str::<Value>(&body).unwrap()["errorCode"], 110);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_stop_does_not_complete_a_watch() {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = with_v2(cluster(folder.path(), 1), &[]);

@@ -363,6 +363,7 @@ mutants! {
     KeepSessionsOfDeletedUser "U21" "a deleted user's sessions stay valid for the next user with that name",
     ShortenSpanByNestedPermission "U22" "a permission inside a wider permission of the same role truncates the wider one",
     LoginWithoutReadIndex "U23" "a login checks the password against the member's local state, however stale that state is",
+    AuthorizeStreamsOnce "U24" "an open stream is not checked again when users or roles change",
     AcceptStaleAnswers "J01" "a response may be older than a revision that was known before the call",
     IgnoreRangeAnswers "J02" "the responses to ranges are not compared",
     AcceptAnyRefusal "J03" "every rejection counts as justified",

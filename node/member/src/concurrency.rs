@@ -34,7 +34,8 @@ pub enum Step<R> {
     Call(Request),
     /// Replace the recipe's watcher, and continue as for [`Step::AwaitChanges`].
     Watch(pb::WatchCreateRequest),
-    /// Wait until the watcher has events or is canceled; then [`Event::Watched`]. A stopping member ends the wait.
+    /// Wait until the watcher has events or is canceled; then [`Event::Watched`]. A stopping member ends the wait,
+    /// and so does the loss of a permission.
     AwaitChanges,
     /// Check that the client may read the watcher's keys; then [`Event::Ready`].
     Authorize,
@@ -62,6 +63,11 @@ pub trait Recipe {
 
     /// Handles the result of the last step, and returns the next step or the status for the client.
     fn advance(&mut self, result: Result<Event, Status>) -> Result<Step<Self::Reply>, Status>;
+
+    /// Returns the key that the client has put into a queue. It may wait only while it has the permission to write that key.
+    fn queued_key(&self) -> Option<bytes::Bytes> {
+        None
+    }
 
     /// Returns the transaction to run if the call ends now, because it failed or its client left. It must finish
     /// before the client gets the error. Otherwise it could delete the key with which a retry has acquired the lock.

@@ -12,6 +12,7 @@ pub mod authorization;
 pub mod call;
 pub mod cluster;
 mod compat;
+pub mod grant;
 #[doc(hidden)]
 pub mod io;
 pub mod kv;

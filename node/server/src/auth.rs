@@ -80,7 +80,7 @@ impl Authenticator {
         hash: String,
         revision: AuthRevision,
     ) -> Result<Token, Status> {
-        if !self.matches(password.to_owned(), hash).await? {
+        if !self.matches(password.to_owned(), hash.clone()).await? {
             return Err(Error::AuthFailed.into());
         }
         match &self.tokens {
@@ -88,15 +88,20 @@ impl Authenticator {
             Tokens::Simple => Ok(Token::Session(secret()?)),
             Tokens::Jwt(jwt) => {
                 let text = "auth: token signing attempted with verify-only key";
-                jwt.sign(user, revision).map(Token::Signed).ok_or_else(|| Status::new(Code::Unknown, text))
+                jwt.sign(user, revision, &hash).map(Token::Signed).ok_or_else(|| Status::new(Code::Unknown, text))
             }
         }
     }
 
-    /// Whether `password` has this hash. A malformed hash matches nothing.
+    /// Whether `password` has this hash. A malformed hash matches nothing, and neither does the empty password, whose
+    /// hash etcd and earlier releases may have stored.
     pub(crate) async fn matches(&self, password: String, hash: String) -> Result<bool, Status> {
         /// etcd ignores anything after this many bytes, such as the line break in the output of `htpasswd`.
         const HASH_BYTES: usize = 60;
+        // bcrypt repeats a password and its terminating zero byte, so a password of zero bytes equals the empty one.
+        if password.bytes().take(PASSWORD_BYTES_MAX).all(|byte| byte == 0) {
+            return Ok(false);
+        }
         let verify = move || hash.get(..HASH_BYTES).is_some_and(|hash| bcrypt::verify(password, hash).unwrap_or(false));
         self.run_blocking(verify).await
     }

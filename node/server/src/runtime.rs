@@ -525,6 +525,12 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         self.shared.status.clone()
     }
 
+    /// Returns a stream that has an item after each published change of users or roles, from now on.
+    pub(crate) fn auth_changes(&self) -> impl futures_util::Stream<Item = ()> + use<S> {
+        let changes = self.shared.read_side.auth.subscribe();
+        futures_util::stream::unfold(changes, |mut changes| async { changes.changed().await.ok().zip(Some(changes)) })
+    }
+
     /// Subscribes to the v2 data. A state is published before it arrives here.
     pub(crate) fn v2_changes(&self) -> tokio::sync::watch::Receiver<Arc<quorate_core::v2::State>> {
         self.shared.read_side.v2.subscribe()

@@ -24,6 +24,7 @@ use quorate_member::driver::{self, Driver};
 use quorate_member::log_writer::LogWriter;
 use quorate_member::quorum_info::QuorumInfo;
 use quorate_member::scrub::Scrub;
+use quorate_member::service::grant::AuthVersion;
 use quorate_member::service::watch::Encoder;
 use quorate_member::service::{MemberStatus, ServerState, Settings, WallClock};
 use quorate_member::status::Status;
@@ -53,8 +54,8 @@ use calls::{ActiveCall, CompactionWaiters};
 pub use calls::{CallProgress, ResumedCall};
 pub use start::Start;
 pub(crate) use start::{Flags, SimStorage, initial_member};
-pub use watches::WatchDecision;
 use watches::{Outbox, WatchRequests};
+pub use watches::{WatchDecision, WatchDelivery};
 pub(crate) use work::LongTurn;
 
 pub use crate::plan::addresses::{CLUSTER, initial_member_id, machine_of_url, peer_url};
@@ -121,6 +122,8 @@ pub struct Process {
     streams: BTreeMap<StreamId, Subscription>,
     stream_ids: BTreeMap<Subscription, StreamId>,
     outboxes: BTreeMap<StreamId, Outbox>,
+    /// The users and roles against which the watch streams were last checked.
+    checked_auth: Option<AuthVersion>,
     /// Requests of watch streams that are not authorized yet.
     watch_requests: BTreeMap<StreamId, WatchRequests>,
     opened: u64,
@@ -500,7 +503,7 @@ impl Process {
             // The server only logs a failed defragmentation.
             _ = job();
         }
-        self.send_watch_replies(actions);
+        self.send_watch_replies(now, actions);
         result
     }
 

@@ -102,11 +102,17 @@ impl Host<'_> {
                 self.answer(now, member, call, answer, None)?;
             }
         }
-        if !actions.used_tokens.is_empty() || !actions.watch_decisions.is_empty() {
+        if !actions.used_tokens.is_empty()
+            || !actions.watch_decisions.is_empty()
+            || !actions.watch_deliveries.is_empty()
+        {
             self.oracles.record_watch_decisions(self.env, now, member, actions)?;
         }
         if !actions.watch.is_empty() {
             self.send_watch_messages(now, member, &mut actions.watch);
+        }
+        for subscription in actions.revoked_streams.drain(..) {
+            self.env.break_stream(now, subscription);
         }
         if !actions.history.is_empty() {
             for read in actions.history.drain(..) {

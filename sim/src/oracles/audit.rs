@@ -1,6 +1,7 @@
 //! `audit`: checks authorization, the quota, and responses that the sequential model does not cover.
 //! - A request succeeds only if the users and roles allowed it at some point during the call. It is denied only if they
 //!   did not allow it at some point.
+//! - No event is delivered to a caller who has lost the permission to read it, or whose password has changed.
 //! - A login fails only if the password is wrong, and a session does not expire while it is in use.
 //! - Responses and errors about users, roles, alarms and leases agree with the log.
 //! - A put fails with "database space exceeded" exactly if the NOSPACE alarm was active or the member's state exceeded
@@ -15,17 +16,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::error::Error;
-use quorate_core::request::{AlarmKind, RequestOp};
+use quorate_core::request::{AlarmKind, KeyRange, RequestOp};
 use quorate_core::{Instant, LogIndex};
 use quorate_jepsen::auth::Access;
 use quorate_jepsen::history::Op;
 use quorate_member::status::Status;
 use window::Window;
 
-use super::reference::Reference;
+use super::reference::{Reference, Session};
 use super::{Class, Oracle, Verdict};
 use crate::devices::time::Nanos;
-use crate::env::member::WatchDecision;
+use crate::env::member::{WatchDecision, WatchDelivery};
 pub use crate::env::totals::AuditCounters as Counters;
 use crate::plan::wire;
 use crate::plan::workload::Token;
@@ -82,6 +83,28 @@ pub struct Audit {
     hashes: BTreeMap<(i64, i64), (u32, usize)>,
     /// Counters of the checked requests.
     pub counters: Counters,
+}
+
+/// Checks that the client of a watch stream may read the events that a member sends to it.
+///
+/// # Errors
+/// The client has lost its access.
+pub fn check_delivery(reference: &Reference, member: usize, delivery: &WatchDelivery) -> Verdict {
+    let WatchDelivery { token, keys, applied } = delivery;
+    let session = token.as_ref().and_then(|token| reference.session(token));
+    let has_password =
+        |it: &&Session| reference.password_hash(&it.user, *applied).is_some_and(|hash| it.had_hash(hash));
+    let user = match token.as_deref() {
+        Some(ROOT_CERTIFICATE) => Some(ROOT),
+        _ => session.filter(has_password).map(|session| session.user.as_str()),
+    };
+    let monitor = reference.monitor(*applied);
+    match keys.iter().find(|key| monitor.authorize(user, Access::Read(&KeyRange::Key((*key).clone()))).is_err()) {
+        Some(key) => Err(Oracle::Audit.violation(format!(
+            "member {member} sent an event of {key:?} to {token:?}, which has lost its access by entry {applied}"
+        ))),
+        None => Ok(()),
+    }
 }
 
 impl Audit {

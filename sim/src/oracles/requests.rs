@@ -9,6 +9,7 @@ use quorate_jepsen::history::Op;
 use quorate_member::status::Status;
 
 use super::audit::Arrival;
+use super::audit::check_delivery;
 use super::lease::{Requester, is_reused};
 use super::{Oracles, Verdict, memory};
 use crate::devices::time::Nanos;
@@ -140,7 +141,7 @@ impl Oracles {
     }
 
     /// Records the tokens that a member has looked up for watch streams, and checks the watches that it allowed or
-    /// refused.
+    /// refused, and the events that it sent.
     pub(crate) fn record_watch_decisions(
         &mut self,
         env: &Env,
@@ -154,6 +155,11 @@ impl Oracles {
         }
         for decision in actions.watch_decisions.drain(..) {
             self.check_watch_decision(member, &decision)?;
+        }
+        // A member without a correct state sends nothing.
+        let reference = self.reference.as_ref().filter(|_| !env.is_diverged(member) && !env.is_state_lost(member));
+        for delivery in actions.watch_deliveries.drain(..) {
+            reference.map_or(Ok(()), |reference| check_delivery(reference, member, &delivery))?;
         }
         Ok(())
     }

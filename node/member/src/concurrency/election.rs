@@ -42,6 +42,10 @@ impl Recipe for Campaign {
         Ok(step.unwrap_or(Step::Reply(CampaignResponse { header: queued.header, leader: Some(leader) })))
     }
 
+    fn queued_key(&self) -> Option<bytes::Bytes> {
+        Some(self.0.key())
+    }
+
     fn cleanup(&self) -> Option<pb::TxnRequest> {
         self.0.cleanup()
     }

@@ -47,6 +47,10 @@ impl Recipe for Lock {
         Ok(Step::Reply(LockResponse { header, key: queued.key() }))
     }
 
+    fn queued_key(&self) -> Option<bytes::Bytes> {
+        Some(self.queued.key())
+    }
+
     fn cleanup(&self) -> Option<pb::TxnRequest> {
         self.queued.cleanup()
     }

@@ -7,7 +7,7 @@
 use std::mem;
 
 use quorate_core::Instant;
-use quorate_core::auth::Author;
+use quorate_core::auth::{AuthRevision, Author};
 use quorate_core::command::Command;
 use quorate_core::error::Error;
 use quorate_core::operation::Operation;
@@ -15,6 +15,7 @@ use quorate_core::replica::io::{Request, Response};
 use quorate_core::store::{Auth, Need, View};
 
 pub use super::compat::Next;
+use super::grant::hash_of;
 use super::{Access, io};
 use crate::applier::Published;
 use crate::status::Status;
@@ -28,7 +29,7 @@ pub struct Authorizer<'a, F> {
     pub access: Access<'a>,
     /// The published state.
     pub view: &'a View,
-    /// Identifies the caller and renews its session. Fails with [`Error::InvalidAuthToken`].
+    /// Identifies the caller and renews its session. Fails if its token is no longer valid.
     pub author: F,
 }
 
@@ -62,6 +63,22 @@ pub fn session_author<S>(token: &str, published: &Published<S>, now: Instant) ->
     Ok(Author::User { name, revision: auth.revision() })
 }
 
+/// Returns the author of a call with a valid JWT that was issued to `name` at `revision`. `is_for_password` returns
+/// whether it was issued for the password with the given hash.
+///
+/// # Errors
+/// [`Error::AuthOldRevision`] if the user may have been deleted or given a new password since.
+pub fn signed_author(
+    (name, revision): (&str, AuthRevision),
+    is_for_password: impl FnOnce(&str) -> bool,
+    auth: &Auth,
+) -> Result<Author, Error> {
+    if revision < auth.revision() && !hash_of(name, auth).is_some_and(is_for_password) {
+        return Err(Error::AuthOldRevision);
+    }
+    Ok(Author::User { name: name.to_owned(), revision })
+}
+
 /// Returns the author of a call that has no token, but a verified certificate with the common name `name`.
 #[doc(hidden)]
 #[must_use]
@@ -88,7 +105,7 @@ pub struct Authorization {
 enum Awaited {
     /// The call's own request.
     Request,
-    /// A read index: the published state may be behind, and it refuses the caller or the request raises the feature level.
+    /// A read index: the published state may be behind, and it refuses the caller or must not be trusted.
     Confirmation,
     /// A read index: the command was refused with this when it was applied, because users or roles had changed. This
     /// member does not know that change yet.
@@ -116,7 +133,7 @@ impl Authorization {
             return io::Next::Request(Request::ReadIndex); // The state that is read authorizes the caller.
         }
         match authorizer.authorize(self.request.as_ref()) {
-            Ok(author) if !self.raises_level(&author, authorizer.view) => self.authorized(author),
+            Ok(author) if !self.needs_current_state(&author, authorizer.view) => self.authorized(author),
             _ => {
                 self.awaited = Awaited::Confirmation;
                 io::Next::Request(Request::ReadIndex)
@@ -174,10 +191,16 @@ impl Authorization {
         self.next_request()
     }
 
-    /// Returns whether the request raises the feature level. That happens before its command is applied and cannot be
-    /// undone, so an outdated permission must not allow it.
-    fn raises_level(&self, author: &Author, view: &View) -> bool {
-        matches!(&self.request, Some(Request::Command(it)) if it.missing_level(author, view.feature_level()).is_some())
+    /// Returns whether an outdated state must not allow the request, because the check at apply time is not enough:
+    /// - The feature level is raised before the command is applied, and that cannot be undone.
+    /// - For an administrative command, that check looks only at the author's roles, and misses a password change.
+    fn needs_current_state(&self, author: &Author, view: &View) -> bool {
+        use Command::{DeleteRange, LeaseGrant, LeaseRevoke, Put, Txn};
+        let Some(Request::Command(operation)) = &self.request else { return false };
+        let is_for_keys =
+            matches!(operation, Operation::V3(Put(_) | DeleteRange(_) | Txn(_) | LeaseGrant(_) | LeaseRevoke(_)));
+        let is_administrative = view.auth().is_enabled() && !is_for_keys;
+        is_administrative || operation.missing_level(author, view.feature_level()).is_some()
     }
 
     fn authorized(&mut self, author: Author) -> io::Next {
@@ -216,7 +239,6 @@ impl Authorization {
 mod tests {
     use std::cell::Cell;
 
-    use quorate_core::auth::AuthRevision;
     use quorate_core::rows::MemRows;
     use quorate_core::store::Store;
     use quorate_core::{LeaseId, NodeId};

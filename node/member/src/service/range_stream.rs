@@ -9,6 +9,7 @@ use quorate_core::replica::io::Request;
 use quorate_core::request::{KeyRange, RangeRequest, RangeResult, SortOrder, SortTarget};
 use quorate_core::store::{Allowance, Need, Shortfall, View};
 
+use super::grant::Grant;
 use super::{Access, Method, ServerState, Settings, check_loaded, check_not_diverged};
 use crate::status::{Code, Status};
 use crate::wire::{request, response};
@@ -32,6 +33,7 @@ pub struct RangeStream {
     /// The count of the whole range, known from the first chunk.
     count: i64,
     finished: bool,
+    grant: Grant,
 }
 
 impl RangeStream {
@@ -57,7 +59,10 @@ impl RangeStream {
         }
         let read_index = (!request.serializable).then_some(Request::ReadIndex);
         let bytes_max = settings.limits.request_bytes_max;
-        Ok((read_index, Self { request, now: None, chunk, bytes_max, sent: 0, count: 0, finished: false }))
+        Ok((
+            read_index,
+            Self { request, now: None, chunk, bytes_max, sent: 0, count: 0, finished: false, grant: Grant::default() },
+        ))
     }
 
     /// Whether to send [`Request::TryReadIndex`] if [`RangeStream::begin`] has returned no request. Ignore its result.
@@ -81,7 +86,8 @@ impl RangeStream {
     }
 
     /// Returns the next message, or `None` after the last. Only the last message has a header, `more` and `count`. The
-    /// first call authorizes `author` and fixes the revision for the whole stream.
+    /// first call authorizes `author` and fixes the revision for the whole stream. A later call fails if that author has
+    /// lost its access.
     ///
     /// # Errors
     /// The errors of `KV.Range`. A compaction may overtake a slow reader.
@@ -111,9 +117,7 @@ impl RangeStream {
         }
         check_not_diverged(state.status)?;
         check_loaded(state.view)?;
-        if self.now.is_none() {
-            state.view.authorize_call(author, &Need::Read(&self.request.range))?;
-        }
+        self.grant.check(state.view, || Ok(author.clone()), [Need::Read(&self.request.range)])?;
         Ok(self.read(state, allowance)?.map(|result| Some(self.message(result, state))))
     }
 

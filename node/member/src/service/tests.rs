@@ -187,8 +187,8 @@ fn a_stream_is_authorized_by_the_state_that_it_reads() {
     let now = member.author("reader");
     let refused = member.with_state(|state| late.next(&now, state));
     assert_eq!(refused.err(), Some(Error::PermissionDenied.into()), "revoked before the first read");
-    let rest = member.with_state(|state| early.next(&reader, state)).unwrap().unwrap().range_response.unwrap();
-    assert_eq!(rest.kvs.len(), 20, "a stream under way reads one revision and is authorized once");
+    let rest = member.with_state(|state| early.next(&reader, state));
+    assert_eq!(rest.err(), Some(Error::PermissionDenied.into()), "revoked during the stream");
     let anonymous = check_snapshot(&Author::Nobody, &member.published(), &member.status);
     assert_eq!(anonymous.err(), Some(Error::UserEmpty));
 }

@@ -17,7 +17,7 @@ use quorate_core::{Blob, Revision, StreamId, Term, WatchId};
 
 #[doc(hidden)]
 pub use self::stream::Encode;
-pub use self::stream::{REPLIES_AHEAD, Stream};
+pub use self::stream::{ACCESS_ENDED, REPLIES_AHEAD, Stream};
 use crate::status::Status;
 use crate::wire::Responder;
 

@@ -9,6 +9,7 @@ use quorate_core::replica::io::Response;
 use quorate_core::v2::{self, AuthChange, User, Watch};
 
 use super::io::{Event, Step};
+use super::keys::{DENIED, Reader};
 use super::reply::Failure;
 use super::route::{Need, Operation, Route};
 use super::summary::{self, Summary};
@@ -37,6 +38,8 @@ enum Awaited {
 pub struct Call {
     route: Route,
     credentials: Credentials,
+    /// The hash that the client's password has matched.
+    matched_hash: Option<String>,
     wall_clock: i64,
     awaited: Awaited,
 }
@@ -46,7 +49,7 @@ impl Call {
     #[must_use]
     pub fn new(request: Request, limits: &Limits) -> Self {
         let (route, Request { credentials, wall_clock, .. }) = (Route::of(&request, limits), request);
-        Self { route, credentials, wall_clock, awaited: Awaited::Result }
+        Self { route, credentials, matched_hash: None, wall_clock, awaited: Awaited::Result }
     }
 
     /// Returns whether the request reads keys, and is not a watch.
@@ -98,7 +101,10 @@ impl Call {
                 _ => self.authenticate(state),
             },
             (Event::Answered(answer), Awaited::Read) => answer.and_then(|_| self.authenticate(state)),
-            (Event::PasswordChecked(true), Awaited::Password(user)) => self.authorize(Some(&user), state),
+            (Event::PasswordChecked(true), Awaited::Password(user)) => {
+                self.matched_hash = Some(user.password.clone());
+                self.authorize(Some(&user), state)
+            }
             (Event::PasswordChecked(_), _) => Ok(self.deny()),
             (Event::Hashed(hash), _) => {
                 if let Operation::ChangeUsers(AuthChange::PutUser { password, .. }) = &mut self.route.operation {
@@ -143,9 +149,8 @@ impl Call {
     }
 
     fn deny(&mut self) -> Step {
-        const TEXT: &str = "Insufficient credentials";
         self.route.names_cluster = matches!(self.route.need, Need::Keys(_));
-        Step::Reply(if self.route.names_cluster { Failure::new(110, TEXT).into() } else { Reply::error(401, TEXT) })
+        Step::Reply(if self.route.names_cluster { Failure::new(110, DENIED).into() } else { Reply::error(401, DENIED) })
     }
 
     /// Begins the operation of an authorized client.
@@ -160,7 +165,15 @@ impl Call {
                 keys::read(path, *is_recursive, self.wall_clock, state)
             }
             Operation::Keys(keys::Operation::Watch { path, is_recursive, from, is_stream }) => {
-                keys::watch(Watch::new(state.view.v2(), path.clone(), *is_recursive, *from), *is_stream, state)
+                let Need::Keys(access) = &self.route.need else { unreachable!("a watch needs access to keys") };
+                let user = match &self.credentials {
+                    Credentials::Certificate(name) => Some(name.clone()),
+                    // A password is not compared while authentication is disabled.
+                    Credentials::Basic(name, _) => self.matched_hash.is_some().then(|| name.clone()),
+                    Credentials::None | Credentials::Malformed => None,
+                };
+                let reader = Reader { user, hash: self.matched_hash.take(), access: access.clone() };
+                keys::watch(Watch::new(state.view.v2(), path.clone(), *is_recursive, *from), *is_stream, reader, state)
             }
             Operation::ChangeMembers(change) => return change.prepare(state).map(Step::Request),
             Operation::ChangeUsers(AuthChange::PutUser { password: Some(password), .. }) => {

@@ -2,13 +2,16 @@
 
 use std::time::Duration;
 
-use quorate_core::v2::{Access, Action, Event, Expiry, KeyError, Method, Path, State, TTL_MAX, Watch, Write};
+use quorate_core::v2::{Access, Action, Auth, Event, Expiry, KeyError, Method, Path, State, TTL_MAX, Watch, Write};
 
 use super::form::{Form, FormError};
 use super::reply::Failure;
 use super::{Body, ListingBody, Reply, Request, body_bytes_max, json};
 use crate::service::ServerState;
 use crate::wire::Limits;
+
+/// The reason in the reply to a client that lacks a permission.
+pub(super) const DENIED: &str = "Insufficient credentials";
 
 /// A valid request for keys.
 #[derive(Clone, Debug)]
@@ -127,8 +130,8 @@ pub(super) fn read(path: &Path, is_recursive: bool, wall_clock: i64, state: &Ser
 }
 
 /// Answers a watch with its headers.
-pub(super) fn watch(watch: Result<Watch, KeyError>, is_stream: bool, state: &ServerState<'_>) -> Reply {
-    found(watch.map(|watch| Body::Watch(WatchBody { watch, is_stream })), state)
+pub(super) fn watch(watch: Result<Watch, KeyError>, is_stream: bool, reader: Reader, state: &ServerState<'_>) -> Reply {
+    found(watch.map(|watch| Body::Watch(WatchBody { watch, is_stream, reader: Box::new(reader) })), state)
 }
 
 fn found(body: Result<Body, KeyError>, state: &ServerState<'_>) -> Reply {
@@ -162,6 +165,28 @@ pub struct WatchBody {
     /// that comes back.
     pub watch: Watch,
     is_stream: bool,
+    reader: Box<Reader>,
+}
+
+/// The client of a watch, which is authorized again before each event.
+#[derive(Clone, Debug)]
+pub(super) struct Reader {
+    /// `None` for a guest.
+    pub(super) user: Option<String>,
+    /// The hash that the client's password has matched, unless the client has a certificate.
+    pub(super) hash: Option<String>,
+    pub(super) access: Access,
+}
+
+impl Reader {
+    fn is_allowed(&self, auth: &Auth) -> bool {
+        if !auth.is_enabled() {
+            return true;
+        }
+        let user = self.user.as_ref().and_then(|name| auth.user(name).ok());
+        let has_password = |hash: &String| user.as_ref().is_some_and(|user| user.password == *hash);
+        self.hash.as_ref().is_none_or(has_password) && auth.allows(user.as_ref(), &self.access)
+    }
 }
 
 /// The next thing to do with the body of a watch.
@@ -178,6 +203,9 @@ pub enum WatchProgress {
 impl WatchBody {
     /// Takes the next event from `state`. `wall_clock` is in Unix nanoseconds.
     pub fn poll(&mut self, state: &State, wall_clock: i64) -> WatchProgress {
+        if !self.reader.is_allowed(state.auth()) {
+            return WatchProgress::End(if self.is_stream { Failure::new(110, DENIED).line() } else { String::new() });
+        }
         match (self.watch.poll(state), self.is_stream) {
             (Ok(None), _) => WatchProgress::Wait,
             (Ok(Some(event)), true) => WatchProgress::Send(json::event(&event, wall_clock)),

@@ -1,8 +1,9 @@
 //! JSON Web Tokens (JWT). Each token contains a user name and the auth revision at which it was issued. (etcd:
 //! `--auth-token jwt,...`)
 //!
-//! Any change to users or roles ends the access of older tokens to keys, so their clients must authenticate again. As in
-//! etcd, administrative calls check only the user's current roles until the token expires.
+//! Any change to users or roles ends the access of older tokens to keys, so their clients must authenticate again. For
+//! other calls, a token lasts until it expires or its user's password changes. It carries a fingerprint of the password's
+//! hash for that purpose, in a claim that etcd ignores.
 
 mod token;
 
@@ -10,11 +11,14 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, SystemTime};
 
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use jsonwebtoken::jwk::Jwk;
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header};
-use quorate_core::auth::AuthRevision;
+use quorate_core::auth::{AuthRevision, local_hash};
 use quorate_tls::pem::{self, Block};
 use serde_json::json;
+use sha2::{Digest as _, Sha256};
 
 use self::token::decode;
 
@@ -94,6 +98,8 @@ pub struct Signed {
     revision: AuthRevision,
     /// The expiry time, in Unix seconds.
     expires: Option<u64>,
+    /// The [`fingerprint`] of the user's password hash at the login. Tokens of other issuers have none.
+    fingerprint: Option<String>,
 }
 
 impl Signed {
@@ -103,6 +109,17 @@ impl Signed {
         let is_valid = self.expires.is_none_or(|expires| jsonwebtoken::get_current_timestamp() < expires);
         is_valid.then_some((&*self.name, self.revision))
     }
+
+    /// Returns whether the token was issued for the password with this hash.
+    #[must_use]
+    pub fn is_for_password(&self, hash: &str) -> bool {
+        self.fingerprint.as_ref().is_some_and(|known| *known == fingerprint(hash))
+    }
+}
+
+/// Identifies a password hash. It does not help to guess the password, because the hash's random salt stays secret.
+fn fingerprint(hash: &str) -> String {
+    BASE64_URL_SAFE_NO_PAD.encode(&Sha256::digest(local_hash::unmark(hash))[..12])
 }
 
 /// How often the key files are checked for changes.
@@ -122,12 +139,13 @@ impl Jwt {
         Ok(Self { options, keys })
     }
 
-    /// Issues a token for `user`. Returns `None` if this member has no signing key.
+    /// Issues a token for `user`, whose password has `hash`. Returns `None` if this member has no signing key.
     #[must_use]
-    pub fn sign(&self, user: &str, revision: AuthRevision) -> Option<String> {
+    pub fn sign(&self, user: &str, revision: AuthRevision, hash: &str) -> Option<String> {
         let keys = self.keys();
         let exp = jsonwebtoken::get_current_timestamp() + self.options.ttl.as_secs();
-        let claims = json!({ "username": user, "revision": revision.0, "exp": exp });
+        let claims =
+            json!({ "username": user, "revision": revision.0, "exp": exp, "quorate_login": fingerprint(hash) });
         jsonwebtoken::encode(&Header::new(self.options.method), &claims, keys.sign.as_ref()?).ok()
     }
 
@@ -138,7 +156,12 @@ impl Jwt {
         if claims.begins.is_some_and(|begins| jsonwebtoken::get_current_timestamp() < begins) {
             return None;
         }
-        let signed = Signed { name: claims.username, revision: AuthRevision(claims.revision), expires: claims.expires };
+        let signed = Signed {
+            name: claims.username,
+            revision: AuthRevision(claims.revision),
+            expires: claims.expires,
+            fingerprint: claims.fingerprint,
+        };
         signed.user().is_some().then_some(signed)
     }
 
@@ -325,7 +348,7 @@ mod tests {
             METHODS.iter().map(|(method, key)| Jwt::new(parse(&options(method, key)).unwrap()).unwrap()).collect();
         for (n, jwt) in jwts.iter().enumerate() {
             let (method, _) = METHODS[n];
-            let token = jwt.sign("alice", AuthRevision(7)).unwrap();
+            let token = jwt.sign("alice", AuthRevision(7), "hash").unwrap();
             let signed = jwt.verify(&token);
             assert_eq!(signed.as_ref().and_then(Signed::user), Some(("alice", AuthRevision(7))), "{method}");
             let (signed, signature) = token.rsplit_once('.').unwrap();
@@ -342,10 +365,11 @@ mod tests {
         let mut options = parse(&options("RS256", "rsa")).unwrap();
         options.ttl = Duration::ZERO;
         let jwt = Jwt::new(options).unwrap();
-        let token = jwt.sign("alice", AuthRevision(7)).unwrap();
+        let token = jwt.sign("alice", AuthRevision(7), "hash").unwrap();
         assert_eq!(jwt.verify(&token), None);
         // Also if it was verified before it expired.
-        let checked = Signed { name: "alice".to_owned(), revision: AuthRevision(7), expires: Some(1) };
+        let checked =
+            Signed { name: "alice".to_owned(), revision: AuthRevision(7), expires: Some(1), fingerprint: None };
         assert_eq!(checked.user(), None);
     }
 
@@ -356,7 +380,7 @@ mod tests {
             let text = format!("sign-method={method},priv-key={}", file(&format!("{key}.pem")).display());
             let one = Jwt::new(parse(&text).unwrap()).unwrap();
             for (signer, verifier) in [(&one, &both), (&both, &one)] {
-                assert!(verifier.verify(&signer.sign("alice", AuthRevision(7)).unwrap()).is_some(), "{method}");
+                assert!(verifier.verify(&signer.sign("alice", AuthRevision(7), "hash").unwrap()).is_some(), "{method}");
             }
         }
     }
@@ -434,9 +458,9 @@ mod tests {
     fn a_member_with_only_the_public_key_verifies_and_does_not_sign() {
         let text = format!("sign-method=RS256,pub-key={}", file("rsa.pub.pem").display());
         let verifier = Jwt::new(parse(&text).unwrap()).unwrap();
-        assert_eq!(verifier.sign("alice", AuthRevision(7)), None);
+        assert_eq!(verifier.sign("alice", AuthRevision(7), "hash"), None);
         let signer = Jwt::new(parse(&options("RS256", "rsa")).unwrap()).unwrap();
-        assert!(verifier.verify(&signer.sign("alice", AuthRevision(7)).unwrap()).is_some());
+        assert!(verifier.verify(&signer.sign("alice", AuthRevision(7), "hash").unwrap()).is_some());
     }
 
     #[test]
@@ -446,7 +470,7 @@ mod tests {
         std::fs::write(&secret, "one").unwrap();
         let text = format!("sign-method=HS256,priv-key={}", secret.display());
         let jwt = Jwt::new(parse(&text).unwrap()).unwrap();
-        let old = jwt.sign("alice", AuthRevision(7)).unwrap();
+        let old = jwt.sign("alice", AuthRevision(7), "hash").unwrap();
         assert!(jwt.verify(&old).is_some());
         std::fs::write(&secret, "another").unwrap();
         let written = std::time::Instant::now();
@@ -454,10 +478,10 @@ mod tests {
             assert!(written.elapsed() < 60 * CHECK_INTERVAL, "the old key is still in use");
             std::thread::sleep(Duration::from_millis(10));
         }
-        assert!(jwt.verify(&jwt.sign("alice", AuthRevision(8)).unwrap()).is_some());
+        assert!(jwt.verify(&jwt.sign("alice", AuthRevision(8), "hash").unwrap()).is_some());
         std::fs::remove_file(&secret).unwrap();
         std::thread::sleep(CHECK_INTERVAL + Duration::from_millis(100));
-        assert!(jwt.sign("alice", AuthRevision(8)).is_some(), "the last keys stay");
+        assert!(jwt.sign("alice", AuthRevision(8), "hash").is_some(), "the last keys stay");
     }
 
     #[test]

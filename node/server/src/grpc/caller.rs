@@ -1,15 +1,20 @@
 //! Identifies the caller of a request by token or client certificate, and checks its permissions.
 
+use std::pin::pin;
 use std::sync::OnceLock;
 
 use axum::http::Extensions;
+use futures_util::StreamExt as _;
 use quorate_core::auth::Author;
 use quorate_core::error::Error;
 use quorate_core::rows::Rows;
-use quorate_core::store::View;
+use quorate_core::store::{Need, View};
 use quorate_member::budget::Client;
 use quorate_member::service::Access;
-use quorate_member::service::authorization::{Authorization, Authorizer, certificate_author, session_author};
+use quorate_member::service::authorization::{
+    Authorization, Authorizer, certificate_author, session_author, signed_author,
+};
+use quorate_member::service::grant::Grant;
 use quorate_member::service::io::Next;
 use quorate_member::status::Status;
 use quorate_member::v2::backup::{authorize_backup, backup_denied};
@@ -118,7 +123,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
     /// Resolves `caller` to a user, based on the state in `snapshot`.
     ///
     /// # Errors
-    /// [`Error::InvalidAuthToken`].
+    /// [`Error::InvalidAuthToken`], or [`Error::AuthOldRevision`] for a JWT from before a password change.
     pub(super) fn author(&self, caller: &Caller, snapshot: &StateSnapshot<'_, S>) -> Result<Author, Error> {
         let auth = snapshot.published.view.auth();
         if !auth.is_enabled() {
@@ -129,8 +134,9 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                 Tokens::Simple => return session_author(token, &snapshot.published, self.member.now()),
                 Tokens::Jwt(jwt) => {
                     let signed = caller.signed.get_or_init(|| jwt.verify(token)).as_ref();
-                    let (name, revision) = signed.and_then(Signed::user).ok_or(Error::InvalidAuthToken)?;
-                    return Ok(Author::User { name: name.to_owned(), revision });
+                    let signed = signed.ok_or(Error::InvalidAuthToken)?;
+                    let user = signed.user().ok_or(Error::InvalidAuthToken)?;
+                    return signed_author(user, |hash| signed.is_for_password(hash), auth);
                 }
                 Tokens::None => return Err(Error::InvalidAuthToken),
             },
@@ -160,6 +166,25 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             };
             let Next::Request(request) = next else { return Ok(()) };
             answer = Some(self.request(request).await);
+        }
+    }
+
+    /// Checks that the stream with `grant` still has `needs` in the published state.
+    pub(super) fn check_grant(&self, caller: &Caller, grant: &mut Grant, needs: &[Need<'_>]) -> Result<(), Error> {
+        let snapshot = self.snapshot();
+        grant.check(&snapshot.published.view, || self.author(caller, &snapshot), needs.iter().copied())
+    }
+
+    /// Waits until the stream with `grant` has lost one of `needs`, and returns the reason.
+    pub(super) async fn revoked(&self, caller: &Caller, grant: &mut Grant, needs: &[Need<'_>]) -> Error {
+        let mut changes = pin!(self.member.auth_changes());
+        loop {
+            if let Err(error) = self.check_grant(caller, grant, needs) {
+                return error;
+            }
+            if changes.next().await.is_none() {
+                return Error::Stopped;
+            }
         }
     }
 

@@ -12,13 +12,16 @@ use quorate_api::v3electionpb::{
 use quorate_api::v3lockpb::lock_server::{Lock, LockServer};
 use quorate_api::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use quorate_api::{etcdserverpb as pb, mvccpb};
+use quorate_core::Blob;
 use quorate_core::error::Error;
-use quorate_core::request::KeyRange;
+use quorate_core::request::{DeleteRangeRequest, KeyRange};
 use quorate_core::rows::Rows;
+use quorate_core::store::Need;
 use quorate_member::budget::Client;
 use quorate_member::concurrency::{self, Campaign, Event, Observe, Recipe, Step};
 use quorate_member::lifecycle::{Phase, StreamKind};
 use quorate_member::rpc::Rpc;
+use quorate_member::service::grant::Grant;
 use quorate_member::service::watch;
 use quorate_member::status::Status;
 use quorate_member::wire::response::key_value;
@@ -157,8 +160,10 @@ impl<S: Rows + Send + Sync + 'static, R: Recipe> Call<S, R> {
         loop {
             result = match recipe.advance(result)? {
                 Step::Call(request) => call(server, caller, request).await,
-                Step::Watch(create) => watcher.insert(Watcher::new(server, create)).changes(server).await,
-                Step::AwaitChanges => watcher.as_mut().expect("the recipe has a watcher").changes(server).await,
+                Step::Watch(create) => {
+                    watcher.insert(Watcher::new(server, create, recipe.queued_key())).changes(server, caller).await
+                }
+                Step::AwaitChanges => watcher.as_mut().expect("the recipe has a watcher").changes(server, caller).await,
                 Step::Authorize => {
                     let keys = &watcher.as_ref().expect("the recipe has a watcher").keys;
                     server.authorize_read(Rpc::Observe, caller, keys).await.map(|()| Event::Ready)
@@ -196,24 +201,30 @@ async fn call<S: Rows + Send + Sync + 'static>(
 struct Watcher<S: Send + Sync + 'static> {
     stream: WatchStream<S>,
     keys: KeyRange,
+    /// The request with which the client would leave its queue.
+    release: Option<DeleteRangeRequest>,
+    grant: Grant,
     /// The size of the response that the recipe is handling.
     unread: u64,
 }
 
 impl<S: Rows + Send + Sync + 'static> Watcher<S> {
-    fn new(server: &Server<S>, create: pb::WatchCreateRequest) -> Self {
+    fn new(server: &Server<S>, create: pb::WatchCreateRequest, queued_key: Option<bytes::Bytes>) -> Self {
         let request = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
         let (stream, keys) = (server.member.watch(), watch::keys(&request).expect("the request creates a watcher"));
         stream.send(watch::input(stream.id, request).expect("the request creates a watcher"));
-        Self { stream, keys, unread: 0 }
+        let release = queued_key.map(|key| DeleteRangeRequest { range: KeyRange::Key(Blob(key)), prev_kv: false });
+        Self { stream, keys, release, grant: Grant::default(), unread: 0 }
     }
 
-    /// Waits until the watcher has events or is canceled.
-    async fn changes(&mut self, server: &Server<S>) -> Result<Event, Status> {
+    /// Waits until the watcher has events or is canceled. Fails once `caller` has lost its access.
+    async fn changes(&mut self, server: &Server<S>, caller: &Caller) -> Result<Event, Status> {
+        let needs = [Need::Read(&self.keys), self.release.as_ref().map_or(Need::Nothing, Need::Delete)];
         let response = loop {
             self.stream.taken(std::mem::take(&mut self.unread));
             let response = tokio::select! {
                 why = server.interrupted(StreamKind::Endless, false) => return Err(why.into()),
+                why = server.revoked(caller, &mut self.grant, &needs) => return Err(why.into()),
                 response = self.stream.next() => response.ok_or(Error::Stopped)?,
             };
             self.unread = response.bytes();
@@ -221,6 +232,7 @@ impl<S: Rows + Send + Sync + 'static> Watcher<S> {
                 break response;
             }
         };
+        server.check_grant(caller, &mut self.grant, &needs)?;
         let events = response.events.iter().map(|delivered| mvccpb::Event {
             r#type: if delivered.event.deleted { EventType::Delete } else { EventType::Put }.into(),
             kv: Some(key_value(delivered.event.kv.clone())),

@@ -25,6 +25,7 @@ use quorate_member::lifecycle::StreamKind;
 use quorate_member::rpc::Rpc;
 use quorate_member::service::Access;
 use quorate_member::service::call::Attempt;
+use quorate_member::service::grant::Grant;
 use quorate_member::service::kv::RangeStream;
 use quorate_member::space;
 use quorate_member::status::{Code, Status};
@@ -228,6 +229,8 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         let _timer = self.metrics.backend_snapshot.start_timer();
         let snapshot = self.snapshot();
         let author = self.author(caller, &snapshot)?;
+        let mut grant = Grant::default();
+        grant.check(&snapshot.published.view, || Ok(author.clone()), [Need::Root])?;
         let super::StateSnapshot { status, published, .. } = snapshot;
         self.authorize_v2_backup(caller, &published.view).await?;
         let pinned = Arc::clone(&published);
@@ -262,6 +265,8 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
             Ok(())
         };
         tokio::select! {
+            biased;
+            why = self.revoked(caller, &mut grant, &[Need::Root]) => Err(why.into()),
             end = send => end,
             why = self.backup_canceled(&pinned) => Err(why),
         }

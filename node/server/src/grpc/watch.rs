@@ -1,6 +1,7 @@
 //! The `Watch` method. Each stream runs a loop that relays messages between the client and the watch hub.
 
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Instant;
@@ -9,6 +10,7 @@ use axum::Router;
 use axum::extract::Request;
 use axum::routing::post;
 use bytes::Bytes;
+use futures_util::StreamExt as _;
 use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::Term;
@@ -98,11 +100,15 @@ impl Output {
 }
 
 impl<S: Rows + Send + Sync + 'static> Server<S> {
-    /// Returns the error for a create request that the caller is not authorized to make. As in etcd, a watcher is
-    /// authorized only when it is created.
+    /// Returns the error for a create request that the caller is not authorized to make.
     async fn refusal(&self, caller: &Caller, request: &pb::WatchRequest) -> Option<Status> {
         let keys = watch::keys(request)?;
         self.authorize_read(Rpc::Watch, caller, &keys).await.err()
+    }
+
+    fn check_access(&self, caller: &Caller, stream: &mut Stream) -> Result<(), Status> {
+        let snapshot = self.snapshot();
+        stream.check_access(&snapshot.published.view, || self.author(caller, &snapshot))
     }
 
     fn hold_watcher(&self, caller: &Caller, bytes: usize) -> Result<Hold, Status> {
@@ -127,6 +133,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
         let (mut batch, mut has_more_requests) = (Batch::default(), true);
         // A sample may begin after the token has expired, so the client is identified at its first request.
         let mut identity = None;
+        let mut auth_changes = pin!(self.member.auth_changes().fuse());
         loop {
             let reads_request =
                 has_more_requests && output.stream.accepts_requests(hub.backlog() + batch.responses.len());
@@ -141,6 +148,9 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                         let hold = |bytes| refusal.map_or_else(|| self.hold_watcher(caller, bytes), Err);
                         if let Some(input) = output.stream.admit(request, |bytes| Ok(Box::new(hold(bytes)?))) {
                             hub.send(input);
+                        }
+                        if let Err(status) = self.check_access(caller, &mut output.stream) {
+                            return status;
                         }
                     }
                     // The client sends no more requests, but still reads.
@@ -167,7 +177,15 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                 }
                 slot = frames.reserve(), if !batch.responses.is_empty() => {
                     let Ok(slot) = slot else { return canceled() };
-                    let (term, batch) = (self.member.published().view.term(), std::mem::take(&mut batch));
+                    let term = {
+                        // The hub's responses follow the publication of their state, so this state is at least as new.
+                        let view = &self.member.published().view;
+                        if let Err(status) = output.stream.check_access(view, || self.author(caller, &self.snapshot())) {
+                            return status;
+                        }
+                        view.term()
+                    };
+                    let batch = std::mem::take(&mut batch);
                     let bytes = batch.bytes;
                     let frame;
                     (frame, output) = match output.format.cost(bytes) {
@@ -187,6 +205,9 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
                     hub.taken(bytes);
                     delivery.finish();
                 }
+                Some(()) = auth_changes.next() => if let Err(status) = self.check_access(caller, &mut output.stream) {
+                    return status;
+                },
                 () = retry => hub.send(Input::Taken(hub.id, 0)),
                 () = frames.closed() => return canceled(),
             }

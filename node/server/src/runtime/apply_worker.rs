@@ -12,6 +12,7 @@ use quorate_member::applier::io::Output;
 use quorate_member::applier::{self, Applier, HistoryRead, OpenError, Published};
 use quorate_member::backend::{Backend, BackendError, Backends};
 use quorate_member::driver::io::Event;
+use quorate_member::service::grant::AuthVersion;
 use tokio::sync::{mpsc, oneshot};
 use tracing::{info, warn};
 
@@ -33,6 +34,8 @@ pub(super) struct ReadSide<S> {
     pub(super) compacted: tokio::sync::watch::Sender<Revision>,
     /// The v2 data of the published state.
     pub(super) v2: tokio::sync::watch::Sender<Arc<v2::State>>,
+    /// Notified after a state with other users or roles is published.
+    pub(super) auth: tokio::sync::watch::Sender<()>,
     /// Callers waiting for the next verification.
     pub(super) verifying: Mutex<Vec<oneshot::Sender<Result<(), BackendError>>>>,
     /// Callers waiting for the next defragmentation.
@@ -53,6 +56,7 @@ impl<S> ReadSide<S> {
             watchers: Mutex::new(applier.watchers()),
             compacted: tokio::sync::watch::Sender::new(Revision(-1)),
             v2: tokio::sync::watch::Sender::new(Arc::clone(applier.published().view.v2())),
+            auth: tokio::sync::watch::Sender::new(()),
             verifying: Mutex::default(),
             defragmenting: Mutex::default(),
         }
@@ -153,9 +157,13 @@ where
             match applied {
                 Output::Publish(published) => {
                     let (v2, is_unloaded) = (Arc::clone(published.view.v2()), published.view.is_unloaded());
+                    let auth = AuthVersion::of(&published.view);
                     let old = mem::replace(&mut *read_side.published.write().expect("no holder panics"), published);
                     if !Arc::ptr_eq(old.view.v2(), &v2) {
                         read_side.v2.send_replace(v2);
+                    }
+                    if auth != AuthVersion::of(&old.view) {
+                        read_side.auth.send_replace(());
                     }
                     if is_unloaded != old.view.is_unloaded() {
                         read_side.is_unloaded.store(is_unloaded, Ordering::Release);

@@ -9,10 +9,12 @@ use quorate_core::command::Command;
 use quorate_core::error::Error;
 use quorate_core::replica::io::{Request, Response};
 use quorate_core::rng::Rng;
+use quorate_core::store::Need;
 use quorate_core::{Instant, LogIndex};
 use quorate_member::service::DOWNGRADE_VERSION;
 use quorate_member::service::authenticate::AuthenticateCall;
 use quorate_member::service::call::{Call, MethodCall, Token};
+use quorate_member::service::grant::Grant;
 use quorate_member::service::io::{Event, Step};
 use quorate_member::status::Status;
 
@@ -31,6 +33,7 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
         let token = (changes < 10).then(|| format!("secret.{}", member.status.applied));
         same!("a login during {changes} changes", found, token.ok_or(Error::AuthOldRevision.into()));
     }
+    check_grant(&mut member)?;
     check_supplied_hashes(&mut member)?;
     member.author = Author::Nobody;
     for action in 0..4 {
@@ -52,6 +55,34 @@ pub(super) fn enable_auth(member: &mut Standalone) -> Outcome {
         succeeds("enabling authentication", member.apply(Author::Member, Command::Auth(change)))?;
     }
     member.author = Author::User { name: ROOT.into(), revision: member.store.view().auth().revision() };
+    Ok(())
+}
+
+/// A stream outlives its token and unrelated changes, but neither its user's role, nor its password, nor its user.
+fn check_grant(member: &mut Standalone) -> Outcome {
+    let (name, role) = (|| "admin".to_owned(), || ROOT.to_owned());
+    let add = |password| AuthCommand::UserAdd { name: name(), password: Some(hash_of(password)), no_password: false };
+    let (promote, delete) =
+        (AuthCommand::UserGrantRole { name: name(), role: role() }, AuthCommand::UserDelete(name()));
+    let change_password = AuthCommand::UserChangePassword { name: name(), password: Some(hash_of("new")) };
+    let apply = |member: &mut Standalone, changes: &[AuthCommand]| {
+        changes.iter().try_for_each(|change| member.apply(Author::Member, Command::Auth(change.clone())).map(drop))
+    };
+    for (changes, expected) in [
+        (vec![AuthCommand::RoleAdd("unrelated".into())], Ok(())),
+        (vec![AuthCommand::UserRevokeRole { name: name(), role: role() }], Err(Error::PermissionDenied)),
+        (vec![change_password], Err(Error::InvalidAuthToken)),
+        (vec![delete.clone(), add("new"), promote.clone()], Err(Error::InvalidAuthToken)),
+    ] {
+        succeeds("adding a user", apply(member, &[add("old"), promote.clone()]))?;
+        let (mut grant, view) = (Grant::default(), member.store.view());
+        let author = Author::User { name: name(), revision: view.auth().revision() };
+        succeeds("opening a stream", grant.check(&view, || Ok(author), [Need::Root]))?;
+        succeeds("changing users", apply(member, &changes))?;
+        let expired = || Err(Error::AuthFailed);
+        same!("a stream after {changes:?}", grant.check(&member.store.view(), expired, [Need::Root]), expected);
+        succeeds("deleting the user", apply(member, std::slice::from_ref(&delete)))?;
+    }
     Ok(())
 }
 

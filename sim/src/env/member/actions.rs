@@ -9,7 +9,7 @@ use quorate_member::applier::HistoryRead;
 use quorate_member::driver;
 use quorate_member::status::Status;
 
-use super::{CallId, ResumedCall, Subscription, WatchDecision};
+use super::{CallId, ResumedCall, Subscription, WatchDecision, WatchDelivery};
 use crate::devices::backend::SimSnapshot;
 use crate::plan::workload::Token;
 
@@ -36,6 +36,10 @@ pub struct Actions {
     pub used_tokens: Vec<Token>,
     /// The watches that were allowed or refused.
     pub watch_decisions: Vec<WatchDecision>,
+    /// The events behind `watch`.
+    pub watch_deliveries: Vec<WatchDelivery>,
+    /// The watch streams that end, because their clients have lost their access.
+    pub revoked_streams: Vec<Subscription>,
     /// Reads of history, each for a task of its own.
     pub history: Vec<HistoryRead<SimSnapshot>>,
     /// Answers to [`Process::transfer`](super::Process::transfer).

@@ -226,6 +226,7 @@ impl Process {
             streams: BTreeMap::new(),
             stream_ids: BTreeMap::new(),
             outboxes: BTreeMap::new(),
+            checked_auth: None,
             watch_requests: BTreeMap::new(),
             opened: 0,
             budget: None,

@@ -12,9 +12,10 @@ use quorate_core::replica;
 use quorate_core::request::KeyRange;
 use quorate_core::store::Need;
 use quorate_core::watch::Response;
-use quorate_core::{Instant, LogIndex, RequestId, StreamId};
+use quorate_core::{Blob, Instant, LogIndex, RequestId, StreamId};
 use quorate_member::applier;
 use quorate_member::service::authorization::{Authorization, Authorizer};
+use quorate_member::service::grant::AuthVersion;
 use quorate_member::service::io::Next;
 use quorate_member::service::{Access, watch};
 use quorate_member::status::Status;
@@ -74,6 +75,17 @@ pub struct WatchDecision {
     pub applied: LogIndex,
 }
 
+/// The events that a member sends on one stream at one time.
+#[derive(Clone, Debug)]
+pub struct WatchDelivery {
+    /// The client's token.
+    pub token: Option<Token>,
+    /// The keys of the events.
+    pub keys: Vec<Blob>,
+    /// The member's state at that time.
+    pub applied: LogIndex,
+}
+
 impl Process {
     /// A message of a watch stream arrived.
     pub fn watch(
@@ -110,7 +122,7 @@ impl Process {
         let range = watch::keys(&request).expect("only creates wait");
         let refusal = authorization.resume(answer, &self.authorizer(now, token.as_ref(), &range)).err();
         actions.used_tokens.extend(token);
-        self.answer_watch(stream, request, refusal, actions);
+        self.answer_watch(now, stream, request, refusal, actions);
         self.serve_watches(now, stream, actions);
     }
 
@@ -133,7 +145,7 @@ impl Process {
                 requests.confirmation = confirmation;
                 return requests.queue.push_front(request);
             }
-            self.answer_watch(stream, request, None, actions);
+            self.answer_watch(now, stream, request, None, actions);
         }
     }
 
@@ -149,6 +161,7 @@ impl Process {
 
     fn answer_watch(
         &mut self,
+        now: Instant,
         stream: StreamId,
         request: pb::WatchRequest,
         refused: Option<Status>,
@@ -161,12 +174,41 @@ impl Process {
             actions.watch_decisions.push(WatchDecision { token, range, refused: refused.clone(), applied });
         }
         self.send_to_hub(stream, request, refused.as_ref());
+        self.check_access(now, stream, actions);
+    }
+
+    /// Closes `stream` if its client has lost its access.
+    fn check_access(&mut self, now: Instant, stream: StreamId, actions: &mut Actions) {
+        let Some(mut outbox) = self.outboxes.remove(&stream) else { return };
+        let token = self.watch_requests[&stream].token.as_ref();
+        let access = outbox.stream.check_access(&self.published.view, || {
+            actions.used_tokens.extend(token.cloned());
+            self.author(token, now)
+        });
+        self.outboxes.insert(stream, outbox);
+        if access.is_err() {
+            let subscription = self.streams[&stream];
+            self.unsubscribe(subscription);
+            actions.revoked_streams.push(subscription);
+        }
     }
 
     /// Sends what waits to the clients that have read everything before.
-    pub(super) fn send_watch_replies(&mut self, actions: &mut Actions) {
-        let term = self.published.view.term();
+    pub(super) fn send_watch_replies(&mut self, now: Instant, actions: &mut Actions) {
+        let auth = Some(AuthVersion::of(&self.published.view));
+        if std::mem::replace(&mut self.checked_auth, auth) != auth {
+            for stream in Vec::from_iter(self.outboxes.keys().copied()) {
+                self.check_access(now, stream, actions);
+            }
+        }
+        let (term, applied) = (self.published.view.term(), self.published.applied);
         for (stream, outbox) in self.outboxes.iter_mut().filter(|(_, it)| it.unread == 0 && !it.waiting.is_empty()) {
+            if self.published.view.auth().is_enabled() {
+                let events = outbox.waiting.iter().take(RESPONSES_AHEAD).flat_map(|response| &response.events);
+                let keys = events.map(|delivered| delivered.event.kv.key.clone()).collect();
+                let token = self.watch_requests[stream].token.clone();
+                actions.watch_deliveries.push(WatchDelivery { token, keys, applied });
+            }
             for response in outbox.waiting.drain(..outbox.waiting.len().min(RESPONSES_AHEAD)) {
                 outbox.unread += response.bytes();
                 let Ok(()) = outbox.stream.write(&mut self.encoder, term, response, |length, encode| {

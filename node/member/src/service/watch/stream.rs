@@ -13,15 +13,23 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 
 use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
+use quorate_core::auth::Author;
+use quorate_core::error::Error;
+use quorate_core::request::KeyRange;
+use quorate_core::store::{Need, View};
 use quorate_core::watch::{Delivered, Input, Response};
 use quorate_core::{Revision, StreamId, Term, WatchId};
 
 use super::events::{Envelope, append_part};
 use super::{Encoder, WatchReply, input};
-use crate::status::Status;
+use crate::service::grant::Grant;
+use crate::status::{Code, Status};
 
 /// At most about this many replies are encoded before the connection has taken them.
 pub const REPLIES_AHEAD: usize = 16;
+
+/// The beginning of the status of a stream whose client has lost its access.
+pub const ACCESS_ENDED: &str = "users or roles have changed, and the watch must be authorized again";
 
 /// No request is read while this many replies are waiting. The hub always answers requests, so a client that sends them
 /// without reading could otherwise exhaust the member's memory.
@@ -33,14 +41,23 @@ pub type Encode<'a> = &'a mut dyn FnMut(&mut Vec<u8>);
 /// Accounts for the memory of a watcher until it is dropped.
 type Guard = Box<dyn Debug + Send + Sync + UnwindSafe + RefUnwindSafe>;
 
+/// A watcher that the client was allowed to create.
+#[derive(Debug)]
+struct Admitted {
+    /// `None` for an empty range, which the hub refuses.
+    keys: Option<KeyRange>,
+    _memory: Guard,
+}
+
 /// The state of one watch stream.
 #[derive(Debug)]
 pub struct Stream {
     id: StreamId,
-    /// The creates that the hub has not answered yet, oldest first, each with its memory or the reason to refuse it.
-    creates: VecDeque<Result<Guard, String>>,
-    /// The memory of the open watchers.
-    holds: BTreeMap<WatchId, Guard>,
+    /// The creates that the hub has not answered yet, oldest first. An error is the reason to refuse one.
+    creates: VecDeque<Result<Admitted, String>>,
+    /// The open watchers.
+    holds: BTreeMap<WatchId, Admitted>,
+    grant: Grant,
     /// The revision in the header of each watcher's last response.
     announced: BTreeMap<WatchId, Revision>,
     /// Encoded replies that the connection has not taken yet.
@@ -57,6 +74,7 @@ impl Stream {
             id,
             creates: VecDeque::new(),
             holds: BTreeMap::new(),
+            grant: Grant::default(),
             announced: BTreeMap::new(),
             replies: VecDeque::new(),
             response_bytes: 0,
@@ -86,7 +104,7 @@ impl Stream {
         let bytes = request.encoded_len();
         let mut input = input(self.id, request)?;
         if let Input::Create(_, create) = &mut input {
-            let decision = decide(bytes);
+            let decision = decide(bytes).map(|memory| Admitted { keys: create.range.clone(), _memory: memory });
             if decision.is_err() {
                 // The hub refuses a create without a range, in its turn. `fill` replaces the hub's reason.
                 create.range = None;
@@ -94,6 +112,20 @@ impl Stream {
             self.creates.push_back(decision.map_err(|refusal| refusal.to_go_string()));
         }
         Some(input)
+    }
+
+    /// Checks that the client may still read the keys of all its watchers. Call this after each request, whenever users or
+    /// roles have changed, and before responses are encoded. `view` must be at least as new as those responses.
+    ///
+    /// # Errors
+    /// The status that ends the stream. etcd's Go client would close a canceled watcher without an error. After
+    /// `Unavailable`, it logs in again and resumes its watchers, and reports the refusal of each one that it has lost.
+    pub fn check_access(&mut self, view: &View, author: impl FnOnce() -> Result<Author, Error>) -> Result<(), Status> {
+        let watchers = self.holds.values().chain(self.creates.iter().flatten());
+        let needs = watchers.filter_map(|watcher| watcher.keys.as_ref()).map(Need::Read);
+        self.grant
+            .check(view, author, needs)
+            .map_err(|error| Status::new(Code::Unavailable, format!("{ACCESS_ENDED}: {error}")))
     }
 
     /// Encodes the hub's next responses, taken from `responses`, until enough replies are waiting.

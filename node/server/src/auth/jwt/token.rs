@@ -18,7 +18,7 @@ const LAST_SECOND: f64 = (i64::MAX - 62_135_596_800) as f64;
 const BASE64: GeneralPurpose =
     GeneralPurpose::new(&base64::alphabet::URL_SAFE, NO_PAD.with_decode_allow_trailing_bits(true));
 
-/// The claims that etcd reads. Times are in seconds since 1970.
+/// The claims that a member reads. Times are in seconds since 1970.
 pub(super) struct Claims {
     pub(super) username: String,
     pub(super) revision: u64,
@@ -26,6 +26,8 @@ pub(super) struct Claims {
     pub(super) expires: Option<u64>,
     /// The first second at which the token is valid.
     pub(super) begins: Option<u64>,
+    /// Identifies the password with which the user logged in. etcd does not have this claim.
+    pub(super) fingerprint: Option<String>,
 }
 
 /// The claims of `token`, if it is well-formed and `key` has signed it with `method`.
@@ -46,6 +48,7 @@ pub(super) fn decode(token: &str, key: &DecodingKey, method: Algorithm) -> Optio
         revision: claims.get("revision")?.as_f64()? as u64,
         expires: time(claims.get("exp"))?,
         begins: time(claims.get("nbf"))?,
+        fingerprint: claims.get("quorate_login").and_then(Value::as_str).map(str::to_owned),
     })
 }
 
