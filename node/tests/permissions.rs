@@ -59,8 +59,6 @@ enum Effect {
     WritesV2,
     ReadsV3,
     WritesV3,
-    /// As in etcd, a namespace does not apply to elections.
-    ReadsElection,
     TakesBackup,
     /// No reply other than a backup may contain a password hash.
     ReadsHash,
@@ -170,8 +168,7 @@ impl Site {
             (Effect::WritesV2, serves_v2 && may_use_v2),
             (Effect::ReadsV3, serves_v3 && may_use_v3),
             (Effect::WritesV3, serves_v3 && may_use_v3),
-            (Effect::ReadsElection, (serves_v3 || port == Port::NamespaceProxy) && may_use_v3),
-            (Effect::TakesBackup, (serves_v3 || port == Port::NamespaceProxy) && may_back_up),
+            (Effect::TakesBackup, serves_v3 && may_back_up),
         ];
         effects.into_iter().filter_map(|(effect, applies)| applies.then_some(effect)).collect()
     }
@@ -190,11 +187,7 @@ impl Site {
                 let (_, body) = client.send(*protocol, route).await;
                 let secrets = [(V2_SECRET, Effect::ReadsV2), (V3_SECRET, Effect::ReadsV3), (HASH, Effect::ReadsHash)];
                 let found = secrets.into_iter().filter(|(secret, _)| client::reveals(&body, secret));
-                effects.extend(found.map(|(_, effect)| match effect {
-                    _ if route.is_backup() => Effect::TakesBackup,
-                    Effect::ReadsV3 if route.reads_election() => Effect::ReadsElection,
-                    _ => effect,
-                }));
+                effects.extend(found.map(|(_, effect)| if route.is_backup() { Effect::TakesBackup } else { effect }));
             }
         }
         let deleted = self.v2(&format!("DELETE /v2/keys/{TARGET}"), "").await;

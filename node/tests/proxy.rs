@@ -1,6 +1,7 @@
 //! The proxies in front of real members: `gateway` and `grpc-proxy`.
 
 mod guarantees;
+mod namespace;
 
 use std::path::Path;
 use std::time::Duration;
@@ -217,6 +218,8 @@ fn bad_flags_end_a_proxy_with_their_names_and_values() {
         (&["grpc-proxy", "start", "--auto-tls", "--listen-cipher-suites=X"], "unexpected TLS cipher suite \"X\""),
         (&["grpc-proxy", "start", "--cert=no", "--key=no"], "open no: no such file or directory"),
         (&["grpc-proxy", "start", "--endpoints=ftp://a:1"], "has an unsupported scheme"),
+        (&["grpc-proxy", "start", "--client-crl-file=crl"], "--client-crl-file needs --trusted-ca-file"),
+        (&["grpc-proxy", "start", "--cacert=ca", "--endpoints=http://127.0.0.1:1"], "use https:// in --endpoints"),
         (&["grpc-proxy", "start", "--metrics-addr=here"], "--metrics-addr=here: must be an http or https URL"),
     ];
     for (args, text) in cases {

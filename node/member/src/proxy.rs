@@ -2,6 +2,7 @@
 //! simulator puts them in front of simulated members.
 
 pub mod cache;
+pub mod confinement;
 pub mod namespace;
 #[doc(hidden)]
 pub mod share;

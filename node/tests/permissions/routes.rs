@@ -45,10 +45,6 @@ impl Route {
         self.calls("/Snapshot")
     }
 
-    pub(super) fn reads_election(&self) -> bool {
-        self.calls("/Leader") || self.calls("/Observe")
-    }
-
     /// Returns whether the reply may be a stream that the server never ends.
     pub(super) fn is_endless(&self) -> bool {
         self.calls("/Watch") || self.calls("/Observe")

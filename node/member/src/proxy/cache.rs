@@ -1,6 +1,6 @@
 //! The proxy's cache of range replies. Only serializable ranges are answered from it, because those may be stale.
 //!
-//! - A reply is served only to callers with the token that a member gave it to.
+//! - Ranges with a token bypass the cache, because only a member knows whether their permission has been revoked.
 //! - A change through this proxy removes the replies that it may have outdated. Any other change is seen after
 //!   [`AGE_MAX`] at the latest.
 //! - Ranges at a given revision are never cached, because the proxy does not learn of every compaction.
@@ -36,7 +36,8 @@ const SETTLING_TIME: Duration = Duration::from_secs(1);
 pub struct Cache {
     /// Serializable reads never show an older revision than an earlier reply of this proxy.
     is_ordered: bool,
-    entries: BTreeMap<Key, Entry>,
+    /// The replies by their encoded request.
+    entries: BTreeMap<Vec<u8>, Entry>,
     bytes: usize,
     /// The limit on `bytes`, if it is not [`BYTES_MAX`].
     bytes_max: Option<usize>,
@@ -47,9 +48,6 @@ pub struct Cache {
     /// When the last change without a known revision ended.
     unsettled_since: Option<Instant>,
 }
-
-/// The caller's token, and its encoded request.
-type Key = (Option<Token>, Vec<u8>);
 
 #[derive(Debug)]
 struct Entry {
@@ -72,7 +70,7 @@ pub enum Lookup {
 /// A range that a member has to answer.
 #[derive(Debug)]
 pub struct Read {
-    token: Option<Token>,
+    has_token: bool,
     request: pb::RangeRequest,
     asked_at: Instant,
     /// [`Cache::newest`] when the client asked.
@@ -176,11 +174,12 @@ impl Cache {
             now.since(entry.asked_at) < AGE_MAX && !(self.is_ordered && revision(&entry.reply) < self.newest)
         };
         if request.serializable
-            && let Some(entry) = self.entries.get(&(token.clone(), request.encode_to_vec())).filter(is_usable)
+            && token.is_none()
+            && let Some(entry) = self.entries.get(&request.encode_to_vec()).filter(is_usable)
         {
             return Lookup::Hit(entry.reply.clone());
         }
-        Lookup::Miss(Read { token, request, asked_at: now, newest: self.newest })
+        Lookup::Miss(Read { has_token: token.is_some(), request, asked_at: now, newest: self.newest })
     }
 
     /// Takes a member's reply to `read`. Returns `None` if the client gets that reply, or another read to send if the
@@ -200,17 +199,17 @@ impl Cache {
         self.newest = self.newest.max(revision(reply));
         let settling = if read.request.serializable { SETTLING_TIME } else { Duration::ZERO };
         let is_settled = self.unsettled_since.is_none_or(|since| read.asked_at > since + settling);
-        if is_settled && read.request.revision <= 0 && revision(reply) >= self.written {
+        if is_settled && !read.has_token && read.request.revision <= 0 && revision(reply) >= self.written {
             self.insert(read, reply);
         }
         None
     }
 
-    fn insert(&mut self, Read { token, mut request, asked_at, .. }: Read, reply: &pb::RangeResponse) {
-        let bytes = reply.encoded_len() + request.encoded_len() + token.as_ref().map_or(0, |token| token.len());
+    fn insert(&mut self, Read { mut request, asked_at, .. }: Read, reply: &pb::RangeResponse) {
+        let bytes = reply.encoded_len() + request.encoded_len();
         // A linearizable reply serves serializable requests, too.
         request.serializable = true;
-        let key = (token, request.encode_to_vec());
+        let key = request.encode_to_vec();
         if let Some(old) = self.entries.get(&key) {
             if revision(&old.reply) > revision(reply) {
                 return;

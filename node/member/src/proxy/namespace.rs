@@ -17,14 +17,25 @@ impl Namespace {
         Self(prefix.as_bytes().to_vec())
     }
 
-    fn is_empty(&self) -> bool {
+    /// Returns whether no namespace is set.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
+    pub(super) fn contains(&self, key: &[u8]) -> bool {
+        key.starts_with(&self.0)
+    }
+
+    /// Adds the prefix to the beginning of a client's keys, which may be empty.
+    pub(super) fn enter_prefix(&self, prefix: &mut Bytes) {
+        *prefix = [&self.0, &prefix[..]].concat().into();
+    }
+
     /// Adds the prefix to a client's key. An empty key stays empty, so that the member rejects it.
-    fn enter_key(&self, key: &mut Bytes) {
+    pub(super) fn enter_key(&self, key: &mut Bytes) {
         if !self.is_empty() && !key.is_empty() {
-            *key = [&self.0, &key[..]].concat().into();
+            self.enter_prefix(key);
         }
     }
 
@@ -56,7 +67,7 @@ impl Namespace {
 
     /// Keeps only the keys of a lease that are in the namespace, and removes their prefix.
     pub fn leave_keys(&self, keys: &mut Vec<Bytes>) {
-        keys.retain(|key| key.starts_with(&self.0));
+        keys.retain(|key| self.contains(key));
         keys.iter_mut().for_each(|key| self.leave_key(key));
     }
 
@@ -78,7 +89,7 @@ impl Namespace {
     /// Adds the prefix to the prefix of `request`, which may be empty.
     #[doc(hidden)]
     pub fn enter_usage(&self, request: &mut UsageRequest) {
-        request.prefix = [&self.0, &request.prefix[..]].concat().into();
+        self.enter_prefix(&mut request.prefix);
     }
 
     /// Removes the prefix from all names in `reply`.

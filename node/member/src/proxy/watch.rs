@@ -1,4 +1,4 @@
-//! The proxy's watch streams: clients that watch the same keys share one watch on a member.
+//! The proxy's watch streams: clients that watch the same keys with the same token share one watch on a member.
 //!
 //! The proxy opens three kinds of streams to members, which are called *upstreams*:
 //! - a *feed* carries the events of one key range for any number of watchers (`feed.rs`);
@@ -9,6 +9,7 @@
 //! - A watcher gets every event that it wants once, in order and in whole revisions, whichever members serve it.
 //! - A progress notification follows all events up to its revision, and precedes all later events (`progress.rs`).
 //! - Creations are answered in the order of their requests, and only a member decides whether one is allowed.
+//! - A watcher gets only events that a member has sent for the client's own token.
 //! - The failure of a member ends no client's stream, unless the client's token is no longer accepted.
 
 mod client;

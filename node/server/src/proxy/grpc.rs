@@ -1,6 +1,7 @@
 //! `grpc-proxy start`: a proxy that understands the etcd API. It shares one watch among clients that watch the same
 //! keys, merges keep-alives for the same lease, and serves serializable ranges from a cache.
 
+mod confined;
 mod forward;
 mod http;
 mod keep_alive;
@@ -129,10 +130,10 @@ async fn start(flags: Args) -> Result<ExitCode, StartError> {
         task::spawn(Arc::clone(&proxy).stay_registered(url, registry));
     }
     if let Some(interval) = options.sync_interval {
-        task::spawn(sync_endpoints(Arc::clone(&proxy), interval));
+        task::spawn(sync_endpoints(Arc::clone(&proxy), interval, options.dial.is_secure));
     }
     if let Some((listener, security)) = metrics_listener {
-        let routes = http::routes().fallback(not_found).with_state(Arc::clone(&proxy));
+        let routes = http::routes(true).fallback(not_found).with_state(Arc::clone(&proxy));
         info!("gRPC proxy server metrics URL serving");
         tokio::spawn(listener::serve(listener, security, Tuning::default(), routes));
     }
@@ -167,7 +168,7 @@ fn routes(proxy: &Arc<Proxy>, options: &Options) -> Routes {
     if options.logs_calls {
         grpc = grpc.layer(from_fn(forward::log_call));
     }
-    let mut plain = http::routes();
+    let mut plain = http::routes(proxy.namespace.is_empty());
     if options.has_profiles {
         plain = plain.merge(profiles().with_state(()));
     }
@@ -176,7 +177,7 @@ fn routes(proxy: &Arc<Proxy>, options: &Options) -> Routes {
 }
 
 /// Periodically updates the endpoints from the cluster's member list. (etcd: `--endpoints-auto-sync-interval`)
-async fn sync_endpoints(proxy: Arc<Proxy>, interval: Duration) {
+async fn sync_endpoints(proxy: Arc<Proxy>, interval: Duration, requires_tls: bool) {
     loop {
         tokio::time::sleep(interval).await;
         match own_call(proxy.cluster_members(&MetadataMap::new(), pb::MemberListRequest { linearizable: true })).await {
@@ -184,7 +185,8 @@ async fn sync_endpoints(proxy: Arc<Proxy>, interval: Duration) {
                 // Skip members without a name, which have not started yet, and learners, which reject most requests.
                 let members = reply.members.into_iter();
                 let members = members.filter(|member| !member.name.is_empty() && !member.is_learner);
-                let endpoints: Vec<String> = members.flat_map(|member| member.client_ur_ls).collect();
+                let urls = members.flat_map(|member| member.client_ur_ls);
+                let endpoints: Vec<String> = urls.filter(|url| !(requires_tls && url.starts_with("http://"))).collect();
                 if let Err(error) = proxy.upstream.set_endpoints(&endpoints) {
                     warn!(error = error.to_string(), "a member has a client URL that cannot be used");
                 }

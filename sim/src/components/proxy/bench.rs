@@ -87,9 +87,9 @@ impl Proxy {
         it
     }
 
-    /// Opens a stream with its own token. Clients with odd numbers require a leader.
+    /// Opens a stream. All streams have the same token, so they can share feeds. Clients with odd numbers require a leader.
     fn open(&mut self, id: u64) -> &mut Self {
-        let token = Some(id.to_string().into());
+        let token = Some("token".into());
         self.step(Input::Open { client: ClientId(id), token, requires_leader: id % 2 == 1 })
     }
 

@@ -72,12 +72,16 @@ fn a_write_removes_what_it_may_have_changed() {
 }
 
 #[test]
-fn only_recent_replies_about_the_latest_revision_serve_serializable_reads_with_the_same_token() {
+fn only_recent_replies_about_the_latest_revision_serve_serializable_reads_without_a_token() {
     let mut cache = Cache::default();
     cache.fill(0, linearizable("a"), 5);
     assert_eq!((cache.hit(9, request("a", "")), cache.hit(10, request("a", ""))), (Some(5), None));
     assert_eq!(cache.hit(0, linearizable("a")), None);
     assert!(matches!(cache.lookup(at(0), Some("".into()), request("a", "")), Lookup::Miss(_)));
+    let Lookup::Miss(read) = cache.lookup(at(0), Some("t".into()), request("b", "")) else { panic!("a hit") };
+    let header = Some(pb::ResponseHeader { revision: 5, ..Default::default() });
+    assert!(cache.finish(read, &pb::RangeResponse { header, ..Default::default() }).is_none());
+    assert_eq!(cache.replies(), 1);
     let past = pb::RangeRequest { revision: 3, ..request("a", "") };
     cache.fill(0, past.clone(), 5);
     assert_eq!(cache.hit(0, past), None);

@@ -48,8 +48,9 @@ impl Client {
 impl Watches {
     pub(super) fn begin_creation(&mut self, id: ClientId, request: pb::WatchCreateRequest, newest: i64) {
         self.last_probe += 1;
+        let token = self.client(id).token.clone();
         self.client(id).creation = Some(Creation {
-            range: Range::new(&self.config.namespace, &request),
+            range: Range::new(&self.config.namespace, &request, token),
             request,
             newest: newest.max(self.newest.revision),
             upstream: None,

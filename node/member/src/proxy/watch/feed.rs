@@ -44,26 +44,28 @@ const REFUSALS_MAX: u32 = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct FeedId(u64);
 
-/// The keys of a feed as members know them, and whether its events carry previous values.
+/// The keys of a feed as members know them, whether its events carry previous values, and the token that
+/// authorizes it. Watchers with different tokens share no feed, because a member ends only the feed of a revoked token.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Range {
     key: Bytes,
     end: Bytes,
     prev_kv: bool,
+    token: Option<Token>,
 }
 
 impl Range {
-    pub(super) fn new(namespace: &Namespace, create: &pb::WatchCreateRequest) -> Self {
+    pub(super) fn new(namespace: &Namespace, create: &pb::WatchCreateRequest, token: Option<Token>) -> Self {
         // Unlike in other requests, an empty key is the first key.
         let mut key = if create.key.is_empty() { Bytes::from_static(&[0]) } else { create.key.clone() };
         let mut end = create.range_end.clone();
         namespace.enter_range(&mut key, &mut end);
-        Self { key, end, prev_kv: create.prev_kv }
+        Self { key, end, prev_kv: create.prev_kv, token }
     }
 
     /// The request that watches this range on a member.
     pub(super) fn request(&self, start_revision: i64) -> pb::WatchCreateRequest {
-        let Self { key, end: range_end, prev_kv } = self.clone();
+        let Self { key, end: range_end, prev_kv, .. } = self.clone();
         pb::WatchCreateRequest { key, range_end, prev_kv, start_revision, progress_notify: true, ..Default::default() }
     }
 }
@@ -109,7 +111,6 @@ pub(super) struct Feed {
 #[derive(Debug)]
 struct Connection {
     upstream: UpstreamId,
-    token: Option<Token>,
     requires_leader: bool,
     opened_at: Instant,
     is_created: bool,
@@ -191,31 +192,26 @@ impl Watches {
         self.feeds[&id].watchers.iter().copied().collect()
     }
 
-    fn disconnect_feed(&mut self, id: FeedId) -> Option<Connection> {
+    fn disconnect_feed(&mut self, id: FeedId) {
         let connection = self.feed(id).connection.take();
-        self.disconnect(connection.as_ref().map(|connection| connection.upstream));
-        connection
+        self.disconnect(connection.map(|connection| connection.upstream));
     }
 
     /// Continues a feed on the next member, from the first revision that one of its watchers needs.
     fn connect_feed(&mut self, id: FeedId) {
         self.disconnect_feed(id);
         let watchers = self.watchers_of(id);
-        let next = watchers.iter().map(|&watcher| self.watcher(watcher).resume()).min();
-        // The newest stream is the most likely to have a token that is still valid.
-        let (Some(next), Some(&(newest, _))) = (next, watchers.last()) else { unreachable!("a feed has watchers") };
-        let token = self.client(newest).token.clone();
+        let next = watchers.iter().map(|&watcher| self.watcher(watcher).resume()).min().expect("a feed has watchers");
         let feed = self.feed(id);
         (feed.next, feed.turn) = (next, feed.turn + 1);
         // A member reports no progress before it has reached the start revision. So start one revision early, or else
         // progress requests would stay unanswered until the next write.
         let create = feed.range.request((next - 1).max(feed.compacted).max(1));
         let requires_leader = feed.leaderless < LEADERLESS_MEMBERS_MAX;
-        let connect = Connect { turn: feed.turn, token: token.clone(), requires_leader, create };
+        let connect = Connect { turn: feed.turn, token: feed.range.token.clone(), requires_leader, create };
         let upstream = self.connect(Purpose::Feed(id), connect);
         self.feed(id).connection = Some(Connection {
             upstream,
-            token,
             requires_leader,
             opened_at: self.now,
             is_created: false,
@@ -267,21 +263,16 @@ impl Watches {
         self.connect_feed_later(id);
     }
 
-    /// Retries a feed that a member has refused. If that does not help, ends the streams that have the refused token.
+    /// Retries a feed that a member has refused. If that does not help, ends the streams of its watchers.
     fn feed_refused(&mut self, id: FeedId, status: &Status) {
         let feed = self.feed(id);
         feed.refusals += 1;
         if feed.refusals < REFUSALS_MAX {
             return self.connect_feed_later(id);
         }
-        let token = self.disconnect_feed(id).and_then(|connection| connection.token);
-        let clients = self.feeds[&id].watchers.iter().map(|&(client, _)| client);
-        let refused: BTreeSet<ClientId> = clients.filter(|client| self.clients[client].token == token).collect();
+        let refused: BTreeSet<ClientId> = feed.watchers.iter().map(|&(client, _)| client).collect();
         for client in refused {
             self.end_client(client, status.clone());
-        }
-        if self.feeds.contains_key(&id) {
-            self.connect_feed(id);
         }
     }
 

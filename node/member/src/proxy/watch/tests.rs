@@ -50,13 +50,13 @@ fn brief(reply: &WatchReply) -> String {
 }
 
 impl Scenario {
-    /// Clients 1 and 2 have streams with tokens "1" and "2". Client 1 requires a leader.
+    /// Clients 1 and 2 have streams with the same token, and client 3 has another one. Client 1 requires a leader.
     fn new() -> Self {
         let config = Config { namespace: Namespace::default(), fragment_bytes: 1 << 20, unread_bytes_max: 2_000 };
         let (watches, upstreams) = (Watches::new(config, Instant(0)), BTreeMap::new());
         let mut it = Self { watches, now: Instant(0), upstreams, received: Vec::new(), unread: 0, has_leader: true };
-        for n in [1, 2] {
-            it.step(Input::Open { client: ClientId(n), token: Some(n.to_string().into()), requires_leader: n == 1 });
+        for (n, token) in [(1, "a"), (2, "a"), (3, "b")] {
+            it.step(Input::Open { client: ClientId(n), token: Some(token.into()), requires_leader: n == 1 });
         }
         it
     }
@@ -226,16 +226,16 @@ fn a_feed_prefers_members_with_a_leader_but_does_not_need_one() {
 #[test]
 fn a_refused_token_ends_only_the_streams_that_have_it() {
     let mut it = Scenario::new();
-    it.create(1, "k", 0, 5);
-    let feed = it.create(2, "k", 0, 5);
+    let allowed = it.create(1, "k", 0, 5);
+    let feed = it.create(3, "k", 0, 5);
     it.end(feed, Error::Stopped);
+    it.send(allowed, events(&[6]));
     for _ in 0..3 {
         it.wait(100);
         it.send(it.last().0, pb::WatchResponse { canceled: true, cancel_reason: "expired".into(), ..created(5) });
     }
-    assert_eq!(it.last().1.token, Some("1".into()));
-    it.send(it.last().0, events(&[6]));
-    it.expect(&["2 ends: expired", "1/0 [6]"]);
+    it.send(allowed, events(&[7]));
+    it.expect(&["1/0 [6]", "3 ends: expired", "1/0 [7]"]);
 }
 
 #[test]

@@ -16,23 +16,29 @@ use quorate_member::budget::Charge;
 use quorate_member::client::{Call, Kind, Outcome};
 use quorate_member::proxy::Token;
 use quorate_member::proxy::cache::{Change, revision_of_reply};
+use quorate_member::proxy::confinement::inspect;
 use quorate_member::rpc::{Rpc, Shape};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 use tower_service::Service as _;
 use tracing::info;
 
-use super::Proxy;
 use super::kv::PendingChange;
 use super::messages::{Messages, PREFIX_BYTES};
 use super::upstream::Attempt;
+use super::{Proxy, confined};
 use crate::grpc::{is_grpc, unknown};
 use crate::timeouts::limit_silence;
 
 /// Sends a gRPC request to a member, and its reply to the client.
 pub(super) async fn forward(State(proxy): State<Arc<Proxy>>, request: Request) -> Response {
     let Some(rpc) = called_rpc(&request) else { return unknown(request).await };
-    // A sample describes one member, and names keys outside the proxy's namespace.
+    match inspect(&proxy.namespace, rpc) {
+        Ok(None) => {}
+        Ok(Some(call)) => return Box::pin(confined::serve(proxy, call, request)).await,
+        Err(refusal) => return Status::from(refusal).into_http(),
+    }
+    // A sample describes one member.
     if rpc == Rpc::Sample {
         return Status::failed_precondition("the gRPC proxy does not serve top: connect to a member").into_http();
     }

@@ -18,11 +18,14 @@ use super::Proxy;
 use crate::listener::PLAIN;
 use crate::telemetry::metrics;
 
-/// (etcd: `/health` is the cluster's, `/proxy/health` the proxy's, and so are the metrics)
-pub(super) fn routes() -> Router<Arc<Proxy>> {
+/// Returns the routes of one listener. A member's metrics name prefixes and describe the whole store, so the clients of a
+/// namespace do not get them.
+pub(super) fn routes(has_member_metrics: bool) -> Router<Arc<Proxy>> {
+    const REFUSAL: &str = "with --namespace, the metrics of members are served only on --metrics-addr\n";
+    let metrics = if has_member_metrics { get(member_metrics) } else { get(async || (StatusCode::FORBIDDEN, REFUSAL)) };
     Router::new()
         .route("/health", get(health))
-        .route("/metrics", get(member_metrics))
+        .route("/metrics", metrics)
         .route("/proxy/health", get(proxy_health))
         .route("/proxy/metrics", get(proxy_metrics))
 }

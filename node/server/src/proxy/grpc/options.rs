@@ -131,6 +131,11 @@ fn acceptor(flags: &Args, warnings: &mut Vec<String>) -> Result<Option<Acceptor>
         warnings.push(format!("ignoring unsupported cipher suites: {}", missing.join(", ")));
     }
     let crl = Some(flags.string("client-crl-file")).filter(|path| !path.is_empty()).map(PathBuf::from);
+    if crl.is_some() && flags.string("trusted-ca-file").is_empty() {
+        return Err(StartError::new(
+            "--client-crl-file needs --trusted-ca-file, because clients are otherwise not verified",
+        ));
+    }
     let options = TlsOptions { cipher_suites, crl, ..TlsOptions::versions(min, max) };
     let refuse = |error: TlsError| StartError::new(format!("failed to create TLS listener: {error}"));
     let mut files = files(flags, ["cert-file", "key-file", "trusted-ca-file"]);
@@ -176,6 +181,12 @@ fn dial(flags: &Args, endpoints: &[String]) -> Result<Dial, StartError> {
         return Err(StartError::new(format!("cert has non empty Common Name ({name}): {cert}")));
     }
     let is_secure = files != Files::default() || skips_verify;
+    if let Some(endpoint) = endpoints.iter().find(|endpoint| is_secure && endpoint.starts_with("http://")) {
+        let text = format!(
+            "the TLS flags for members have no effect on {endpoint}: use https:// in --endpoints, or remove them"
+        );
+        return Err(StartError::new(text));
+    }
     let connector = if is_secure || endpoints.iter().any(|endpoint| endpoint.starts_with("https://")) {
         let trust = if skips_verify { Trust::Anyone } else { Trust::Verified };
         Connector::for_proxy(&files, trust).map_err(refuse)?
