@@ -3,6 +3,7 @@
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
 
+use quorate_cli::session::guard;
 use quorate_system::argv;
 
 /// etcdctl's exit code for invalid arguments.
@@ -13,6 +14,12 @@ fn main() -> ExitCode {
     let mut args = std::env::args_os();
     let program = args.next().unwrap_or_default().to_string_lossy().into_owned();
     let name = program.rsplit('/').next().filter(|name| !name.is_empty()).unwrap_or("quoratectl").to_owned();
+    if name == guard::NAME {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        // The guard prints nothing, because `lock` reports its failure.
+        let result = runtime.and_then(|runtime| runtime.block_on(guard::run(&Vec::from_iter(args))));
+        return if result.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+    }
     let args = args.map(OsStringExt::into_vec).collect();
     let mut vars = match argv::variables(std::env::vars_os(), "ETCDCTL_") {
         Ok(vars) => vars,

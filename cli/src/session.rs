@@ -2,6 +2,9 @@
 //!
 //! The keys have the form that etcd's own clients use (`<name>/<lease in hex>`), so that all clients share the queues.
 
+mod deadlines;
+pub mod guard;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,9 +18,11 @@ use quorate_api::etcdserverpb::{
 };
 use quorate_api::mvccpb::event::EventType;
 use quorate_client::renew_when_due;
-use quorate_member::client::Lease;
+use quorate_member::client::{Lease, backoff};
 use tokio::sync::watch;
+use tonic::Status;
 
+use self::deadlines::Deadlines;
 use crate::client::Client;
 use crate::failure::{Failure, Result, status_text};
 use crate::watcher::Watcher;
@@ -28,7 +33,8 @@ pub struct Session {
     client: Arc<Client>,
     /// The lease.
     pub lease: i64,
-    lost: watch::Receiver<bool>,
+    /// Changes with each renewal, and closes when the lease has ended or may have expired.
+    deadlines: watch::Receiver<Deadlines>,
 }
 
 impl Session {
@@ -39,32 +45,56 @@ impl Session {
     pub async fn open(client: Arc<Client>, ttl: i64) -> Result<Session> {
         let asked = quorate_client::now();
         let granted = client.lease_grant(LeaseGrantRequest { ttl, id: 0 }).await?;
-        let (sender, lost) = watch::channel(false);
         let (renewing_client, lease) = (Arc::clone(&client), granted.id);
         let mut schedule = Lease::new(asked, granted.ttl);
+        let (sender, deadlines) = watch::channel(Deadlines::of(&schedule, granted.ttl));
         tokio::spawn(async move {
             let renew = || renewing_client.keep_alive_once(lease);
-            let held = async { while renew_when_due(&mut schedule, Duration::ZERO, renew).await.is_some() {} };
+            let held = async {
+                while let Some(renewed) = renew_when_due(&mut schedule, Duration::ZERO, renew).await {
+                    sender.send_replace(Deadlines::of(&schedule, renewed.ttl));
+                }
+            };
             tokio::select! {
-                // The lease has expired or may have expired, so another client may hold the lock.
-                () = held => drop(sender.send(true)),
+                () = held => {}
                 () = sender.closed() => {}
             }
         });
-        Ok(Session { client, lease, lost })
+        Ok(Session { client, lease, deadlines })
     }
 
-    /// Waits until the lease is lost.
+    /// Returns a receiver of the deadlines after each renewal. It closes when the lease is lost.
+    pub(crate) fn deadlines(&self) -> watch::Receiver<Deadlines> {
+        self.deadlines.clone()
+    }
+
+    /// Whether the last successful renewal is so old that the lease is about to expire, or already has.
+    pub(crate) fn is_overdue(&self) -> bool {
+        deadlines::now() >= self.deadlines.borrow().kill
+    }
+
+    /// Waits until the lease has ended, or is about to expire.
     pub async fn lost(&self) {
-        let mut lost = self.lost.clone();
-        let _ = lost.wait_for(|lost| *lost).await;
+        let mut renewals = self.deadlines();
+        loop {
+            let deadline = renewals.borrow_and_update().kill;
+            tokio::select! {
+                biased;
+                renewed = renewals.changed() => if renewed.is_err() { return },
+                () = deadlines::sleep_until(deadline) => return,
+            }
+        }
     }
 
-    /// Revokes the lease, which deletes every key attached to it.
+    /// Revokes the lease, which deletes every key attached to it. An overdue lease is left to expire, because a call to an
+    /// unreachable cluster would delay the news of its loss.
     ///
     /// # Errors
     /// The server rejects a request, or no endpoint responds before the timeout.
     pub async fn close(self) -> Result<()> {
+        if self.is_overdue() {
+            return Ok(());
+        }
         self.client.release(self.lease).await.map_err(Failure::from)
     }
 }
@@ -137,25 +167,45 @@ impl QueueEntry {
             wait_for_delete(client, kv.key, queue.header.map_or(0, |h| h.revision) + 1).await?;
         }
     }
+
+    /// Returns the cluster's current revision, or `None` if this entry no longer exists.
+    pub(crate) async fn confirm(&self, client: &Client) -> std::result::Result<Option<i64>, Status> {
+        let response = client.range(read(&self.key)).await?;
+        let exists = response.kvs.first().is_some_and(|kv| kv.create_revision == self.revision);
+        Ok(exists.then(|| response.header.map_or(0, |header| header.revision)))
+    }
+
+    /// Waits until this entry is deleted. It outlasts failed calls, because only the lease limits an outage.
+    pub(crate) async fn deleted(&self, client: &Arc<Client>) {
+        let (mut checked, mut failures) = (self.revision, 0);
+        while wait_for_delete(client, self.key.clone(), checked + 1).await != Ok(true) {
+            match self.confirm(client).await {
+                Ok(Some(revision)) => checked = revision,
+                Ok(None) => return,
+                Err(_) => {}
+            }
+            tokio::time::sleep(backoff(failures)).await;
+            failures = failures.saturating_add(1);
+        }
+    }
 }
 
-/// Waits until `key` is deleted at or after `revision`.
-async fn wait_for_delete(client: &Arc<Client>, key: Bytes, revision: i64) -> Result<()> {
+/// Waits until `key` is deleted at or after `revision`. Returns false if a compaction may have hidden the deletion.
+async fn wait_for_delete(client: &Arc<Client>, key: Bytes, revision: i64) -> Result<bool> {
     let (watcher, mut responses) = Watcher::start_persistent(client.clone());
     watcher.create(WatchCreateRequest { key, start_revision: revision, ..Default::default() }).await;
     while let Some((_, response)) = responses.recv().await {
         if response.canceled {
             return match response.compact_revision {
                 0 => Err(Failure::error(response.cancel_reason)),
-                // The history was compacted, so a deletion may have been missed. The caller reads the queue again.
-                _ => Ok(()),
+                _ => Ok(false),
             };
         }
         if response.events.iter().any(|event| event.r#type() == EventType::Delete) {
-            return Ok(());
+            return Ok(true);
         }
     }
-    Err(Failure::error(status_text(&tonic::Status::unavailable("lost watcher waiting for delete"))))
+    Err(Failure::error(status_text(&Status::unavailable("lost watcher waiting for delete"))))
 }
 
 /// A linearizable read of `key`.

@@ -3,11 +3,15 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use quorate_system::process::ProcessInfo;
 use quorate_system::signals::Signals;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::flag::register_usize;
+use signal_hook::iterator::SignalsInfo;
+use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 use signal_hook::low_level::emulate_default_handler;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
 
 use crate::failure::{Failure, Result};
 
@@ -35,9 +39,7 @@ pub fn interrupted() -> Result<impl Future<Output = SignalKind>> {
 
 /// Works like [`interrupted`], but also completes after a hangup, unless the process ignores that as under `nohup`.
 pub(crate) fn ended() -> Result<impl Future<Output = SignalKind>> {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
-    let is_handled = ignored.is_some_and(|mask| mask & (1 << (SIGHUP - 1)) == 0);
+    let is_handled = may_handle_hangup();
     let hangups = is_handled.then(|| signal(SignalKind::hangup())).transpose();
     let (hangups, interrupted) = (hangups.map_err(|error| Failure::error(error.to_string()))?, interrupted()?);
     IS_HANGUP_HANDLED.store(is_handled, Ordering::Relaxed);
@@ -47,6 +49,44 @@ pub(crate) fn ended() -> Result<impl Future<Output = SignalKind>> {
             Some(()) = async move { hangups?.recv().await } => SignalKind::hangup(),
         }
     })
+}
+
+/// Whether the process is known not to ignore SIGHUP.
+fn may_handle_hangup() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    ignored.is_some_and(|mask| mask & (1 << (SIGHUP - 1)) == 0)
+}
+
+/// A signal that this process has received.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Received {
+    pub(crate) number: i32,
+    /// Whether it is the terminal's Ctrl-C, which all processes of the group receive.
+    pub(crate) is_typed: bool,
+}
+
+/// Installs handlers for the signals of [`ended`], and returns a receiver of each one that arrives.
+pub(crate) fn each() -> Result<mpsc::Receiver<Received>> {
+    /// Linux's `si_code` for a signal that no process has sent.
+    const SI_KERNEL: i32 = 0x80;
+    let has_hangup = may_handle_hangup();
+    let numbers = [SIGINT, SIGTERM].into_iter().chain(has_hangup.then_some(SIGHUP));
+    let mut signals = SignalsInfo::<WithRawSiginfo>::new(numbers).map_err(|error| Failure::error(error.to_string()))?;
+    IS_HANDLED.store(true, Ordering::Relaxed);
+    IS_HANGUP_HANDLED.store(has_hangup, Ordering::Relaxed);
+    let (sender, receiver) = mpsc::channel(1);
+    std::thread::spawn(move || {
+        signals.forever().try_for_each(|info| {
+            let is_typed = info.si_signo == SIGINT
+                && match cfg!(target_os = "linux") {
+                    true => info.si_code == SI_KERNEL,
+                    false => ProcessInfo::own().is_some_and(|own| own.is_in_foreground),
+                };
+            sender.blocking_send(Received { number: info.si_signo, is_typed })
+        })
+    });
+    Ok(receiver)
 }
 
 /// Records SIGINT and SIGTERM instead of exiting, for synchronous code that polls for them.

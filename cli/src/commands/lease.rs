@@ -4,7 +4,7 @@ use quorate_api::etcdserverpb::{LeaseGrantRequest, LeaseLeasesRequest, LeaseRevo
 use quorate_client::renew_when_due;
 use quorate_member::client::Lease;
 
-use crate::commands::Context;
+use crate::commands::{Context, Tool};
 use crate::failure::{Failure, Result, status_text};
 use crate::flags::Flag;
 use crate::go;
@@ -46,7 +46,7 @@ pub(super) async fn list(context: &Context) -> Result<()> {
     context.printer.show(&response)
 }
 
-/// `lease keep-alive`. Renews the lease every third of its TTL. Stops when the lease is gone, or when no renewal has
+/// `lease keep-alive`. Renews the lease every third of its TTL. Fails when the lease is gone, or when no renewal has
 /// succeeded for a full TTL plus the command timeout.
 pub(super) async fn keep_alive(context: &Context) -> Result<()> {
     let id = lease_id(context.only_argument("lease keep-alive command needs lease ID as argument")?)?;
@@ -67,7 +67,10 @@ pub(super) async fn keep_alive(context: &Context) -> Result<()> {
     if context.printer.format == Format::Simple {
         write_stdout(format!("lease {id:016x} expired or revoked.\n").as_bytes())?;
     }
-    Ok(())
+    match context.program.tool {
+        Tool::Etcdctl => Ok(()),
+        _ => Err(Failure::error(format!("lease {id:016x} has ended, or could not be renewed in time"))),
+    }
 }
 
 fn lease_id(text: &str) -> Result<i64> {

@@ -1,24 +1,20 @@
 //! `lock` and `elect`.
 
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt as _;
-use std::process::Stdio;
+mod program;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_api::etcdserverpb::{RangeRequest, RangeResponse, WatchCreateRequest};
-use tokio::signal::unix::SignalKind;
 
-use crate::child::{exit_code, exit_text, start_text};
+use self::program::Held;
 use crate::client::Client;
 use crate::commands::{Context, Tool};
-use crate::escape;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::session::{QueueEntry, Session, read};
-use crate::signals::interrupted;
-use crate::terminal::{self, Colour};
+use crate::signals::{self, interrupted};
 use crate::watcher::Watcher;
 
 pub(super) const LOCK_FLAGS: &[Flag] = &[Flag::int("ttl", "10", "TTL of the lock's lease, in seconds")];
@@ -26,6 +22,8 @@ pub(super) const ELECT_FLAGS: &[Flag] = &[Flag::bool("listen", "observe the elec
 
 /// The session's TTL in an election, in seconds.
 const ELECTION_TTL: i64 = 60;
+/// etcdctl's message for a lost lease.
+const EXPIRED: &str = "session expired";
 
 /// `lock`. A command that runs under the lock inherits stdin, except under the name etcdctl, which gives it no stdin.
 pub(super) async fn lock(context: &Context) -> Result<()> {
@@ -34,51 +32,15 @@ pub(super) async fn lock(context: &Context) -> Result<()> {
     };
     let client = Arc::new(context.client()?);
     let session = Session::open(client.clone(), context.args.int("ttl")).await?;
-    let mut interrupted = Box::pin(interrupted()?);
-    let entry = match acquire(&client, &session, name, b"", &mut interrupted).await {
-        Ok(entry) => entry,
-        Err(failure) => return session.close().await.and(Err(failure)),
-    };
-    let held = match exec.split_first() {
-        None => match context.printer.show(&client.range(read(&entry.key)).await?) {
-            Ok(()) => hold(&session, interrupted).await,
-            failed => failed,
-        },
-        Some((program, args)) => {
-            let stdin = if context.program.tool == Tool::Etcdctl { Stdio::null() } else { Stdio::inherit() };
-            let running = context
-                .target
-                .child(&context.args, &context.vars, OsStr::from_bytes(program))
-                .args(args.iter().map(|word| OsStr::from_bytes(word)))
-                .env("ETCD_LOCK_KEY", OsStr::from_bytes(&entry.key))
-                .env("ETCD_LOCK_REV", entry.revision.to_string())
-                .stdin(stdin)
-                .status();
-            match warn_if_lost(&session, name, program, running).await {
-                Ok(status) if status.success() => Ok(()),
-                Ok(status) => Err(Failure { code: exit_code(status), message: Some(exit_text(status)) }),
-                Err(error) => Err(Failure::error(start_text(&String::from_utf8_lossy(program), &error))),
-            }
+    let held = async {
+        if exec.is_empty() {
+            return hold(context, &client, &session, name, b"").await;
         }
+        let mut signals = signals::each()?;
+        let entry = acquire(&client, &session, name, b"", signals.recv()).await?;
+        Held { context, client: &client, session: &session, entry: &entry }.run(exec, &mut signals).await
     };
-    let closed = session.close().await;
-    held.and(closed)
-}
-
-/// Waits for `program` to exit. Warns if the lock is lost in the meantime, because the exit status does not show that.
-async fn warn_if_lost<T>(session: &Session, name: &[u8], program: &[u8], running: impl Future<Output = T>) -> T {
-    let mut running = std::pin::pin!(running);
-    tokio::select! {
-        biased;
-        ended = &mut running => return ended,
-        () = session.lost(), if terminal::is_enabled() => {}
-    }
-    let (name, program) = (escape::name(name), escape::name(program));
-    let text = format!(
-        "the lease of lock {name} has expired: another client can acquire the lock while {program} is still running"
-    );
-    Colour::Red.report("Warning:", &text);
-    running.await
+    held.await.and(session.close().await)
 }
 
 /// Joins the queue for `name` and waits until its entry is the oldest.
@@ -87,7 +49,7 @@ async fn acquire(
     session: &Session,
     name: &[u8],
     value: &[u8],
-    interrupted: impl Future<Output = SignalKind>,
+    interrupted: impl Future,
 ) -> Result<QueueEntry> {
     let acquired = async {
         let entry = QueueEntry::join(client, session, name, value).await?;
@@ -96,16 +58,30 @@ async fn acquire(
     };
     tokio::select! {
         entry = acquired => entry,
-        () = session.lost() => Err(Failure::error("session expired")),
+        () = session.lost() => Err(Failure::error(EXPIRED)),
         _ = interrupted => Err(Failure::error("context canceled")),
     }
 }
 
-/// Keeps the session until a signal arrives.
-async fn hold(session: &Session, interrupted: impl Future<Output = SignalKind>) -> Result<()> {
+/// Waits for its turn in the queue for `name`, prints its key, and keeps that until a signal arrives.
+async fn hold(context: &Context, client: &Arc<Client>, session: &Session, name: &[u8], value: &[u8]) -> Result<()> {
+    let mut interrupted = Box::pin(interrupted()?);
+    let entry = acquire(client, session, name, value, &mut interrupted).await?;
+    let shown = async { context.printer.show(&client.range(read(&entry.key)).await?) };
+    let deleted = async {
+        shown.await?;
+        // etcdctl keeps running without its key.
+        if context.program.tool == Tool::Etcdctl {
+            std::future::pending::<()>().await;
+        }
+        entry.deleted(client).await;
+        Err(Failure::error(format!("{EXPIRED}: the key was deleted, so another client may have taken over")))
+    };
     tokio::select! {
+        biased;
+        () = session.lost() => Err(Failure::error(EXPIRED)),
+        failed = deleted => failed,
         _ = interrupted => Ok(()),
-        () = session.lost() => Err(Failure::error("session expired")),
     }
 }
 
@@ -124,16 +100,8 @@ pub(super) async fn elect(context: &Context) -> Result<()> {
 async fn campaign(context: &Context, name: &[u8], proposal: &[u8]) -> Result<()> {
     let client = Arc::new(context.client()?);
     let session = Session::open(client.clone(), ELECTION_TTL).await?;
-    let mut interrupted = Box::pin(interrupted()?);
-    let led = match acquire(&client, &session, name, proposal, &mut interrupted).await {
-        Ok(entry) => match context.printer.show(&client.range(read(&entry.key)).await?) {
-            Ok(()) => hold(&session, interrupted).await,
-            failed => failed,
-        },
-        Err(failure) => Err(failure),
-    };
-    let closed = session.close().await;
-    led.and(closed)
+    let led = hold(context, &client, &session, name, proposal).await;
+    led.and(session.close().await)
 }
 
 /// Prints the leader, which is the election's oldest key, whenever it changes or is written. Runs until interrupted.

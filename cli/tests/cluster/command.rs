@@ -43,9 +43,13 @@ impl Going {
         Going { child, lines }
     }
 
+    pub(crate) fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).unwrap();
+    }
+
     /// Sends `signal` and waits for the end: its exit code, or the signal's number below zero.
     pub(crate) fn end(&mut self, signal: Signal) -> i32 {
-        kill_process(Pid::from_child(&self.child), signal).unwrap();
+        self.signal(signal);
         self.wait()
     }
 

@@ -1,25 +1,144 @@
 //! Tests the `lock` command.
 
 use std::fs::File;
+use std::path::Path;
+use std::time::{Duration, Instant};
 
-use super::command::{Going, run, wait_for};
+use rustix::process::{Pid, Signal, test_kill_process};
+
+use super::command::{Going, OnTerminal, quoratectl, run, wait_for};
 use super::server::Server;
+use super::undo::{Shell, on_quorate};
+
+/// A program that ignores SIGTERM, as does its daemon. It prints its lock's key, its parent, and both process IDs.
+const STUBBORN: &str = "trap '' TERM; daemon=$(sleep 120 >/dev/null 2>&1 & echo $!); \
+                        echo $ETCD_LOCK_KEY $PPID $$ $daemon; exec sleep 120";
+
+/// A `lock` command that runs [`STUBBORN`].
+struct Holder {
+    lock: Going,
+    key: String,
+    guard: Pid,
+    processes: [Pid; 2],
+    errors: tempfile::NamedTempFile,
+}
+
+impl Holder {
+    fn start(endpoint: &str, ttl: &str) -> Self {
+        let errors = tempfile::NamedTempFile::new().unwrap();
+        let words = ["lock", "l", "--ttl", ttl, "--command-timeout=60s", "--", "sh", "-c", STUBBORN];
+        let mut lock = Going::with_errors(endpoint, &words, File::create(&errors).unwrap().into());
+        let line = lock.lines.next().unwrap().unwrap();
+        let words = Vec::from_iter(line.split(' '));
+        let pid = |at: usize| Pid::from_raw(words[at].parse().unwrap()).unwrap();
+        Self { lock, key: words[0].to_owned(), guard: pid(1), processes: [pid(2), pid(3)], errors }
+    }
+
+    fn is_running(&self) -> bool {
+        self.processes.iter().any(|pid| test_kill_process(*pid).is_ok())
+    }
+
+    fn fails_with(mut self, text: &str) {
+        assert_eq!((self.lock.wait(), self.is_running()), (1, false));
+        let errors = std::fs::read_to_string(&self.errors).unwrap();
+        assert!(errors.contains(text), "{errors}");
+    }
+}
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lock_that_is_lost_while_its_program_runs_is_not_passed_over() {
+async fn a_holder_that_is_cut_off_stops_its_program() {
     let folder = tempfile::tempdir().unwrap();
     let mut server = Server::start(folder.path()).await;
-    let errors = folder.path().join("errors");
-    let end = folder.path().join("end");
-    let program = format!("echo locked; until [ -e {} ]; do sleep 0.1; done", end.display());
-    let words = ["lock", "l", "--ttl=1", "--", "sh", "-c", &program];
-    let mut lock = Going::with_errors(&server.endpoint, &words, File::create(&errors).unwrap().into());
-    assert_eq!(lock.lines.next().unwrap().unwrap(), "locked");
+    let holder = Holder::start(&server.endpoint, "4");
     server.stop().await;
-    wait_for(&errors, "the lease of lock l has expired");
-    server.resume().await;
-    std::fs::write(end, "").unwrap();
-    assert_eq!(lock.wait(), 0);
+    holder.fails_with("the lock is lost, because its lease was not renewed in time, so sh was stopped");
+}
+
+#[test]
+fn the_program_of_a_paused_holder_ends_before_the_next_holder_starts() {
+    let scenario = |shell: Shell| {
+        let holder = Holder::start(shell.0, "4");
+        holder.lock.signal(Signal::STOP);
+        shell.ok("lock l true");
+        assert!(!holder.is_running());
+        holder.lock.signal(Signal::CONT);
+        holder.fails_with("the lock is lost");
+    };
+    on_quorate(scenario, &[]);
+}
+
+#[test]
+fn a_revoked_lease_or_a_deleted_key_ends_every_kind_of_holder() {
+    let scenario = |shell: Shell| {
+        let removals: [fn(&str) -> String; 2] =
+            [|key| format!("del {key}"), |key| format!("lease revoke {}", &key[2..])];
+        for removal in removals {
+            let holder = Holder::start(shell.0, "600");
+            shell.ok(&removal(&holder.key));
+            holder.fails_with("its key was deleted");
+            for words in [["lock", "l", "--ttl=600"], ["elect", "l", "me"]] {
+                let mut holder = Going::start(shell.0, &words);
+                shell.ok(&removal(&holder.lines.next().unwrap().unwrap()));
+                assert_eq!(holder.wait(), 1);
+            }
+        }
+        shell.fails("lease keep-alive 1", 1, "has ended");
+    };
+    on_quorate(scenario, &[]);
+}
+
+#[test]
+fn a_program_outlives_neither_its_holder_nor_its_guard() {
+    let scenario = |shell: Shell| {
+        let holder = Holder::start(shell.0, "600");
+        rustix::process::kill_process(holder.guard, Signal::KILL).unwrap();
+        holder.fails_with("the program was killed");
+
+        let (mut holder, began) = (Holder::start(shell.0, "600"), Instant::now());
+        holder.lock.end(Signal::KILL);
+        while holder.is_running() {
+            assert!(began.elapsed() < Duration::from_secs(60), "the program is still running");
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    };
+    on_quorate(scenario, &[]);
+}
+
+#[test]
+fn a_signal_reaches_the_program_which_keeps_the_lock_until_it_ends() {
+    let scenario = |shell: Shell| {
+        for signal in [Signal::TERM, Signal::INT] {
+            let folder = tempfile::tempdir().unwrap();
+            let [got, end] = ["got", "end"].map(|name| folder.path().join(name));
+            let quoted = |path: &Path| format!("'{}'", path.display());
+            let program = format!(
+                "trap \"echo yes >{}\" TERM INT; echo locked; \
+                 for _ in $(seq 600); do [ -e {} ] && exit 7; sleep 0.1; done",
+                quoted(&got),
+                quoted(&end)
+            );
+            let mut lock = Going::start(shell.0, &["lock", "l", "--", "sh", "-c", &program]);
+            lock.lines.next().unwrap().unwrap();
+            lock.signal(signal);
+            wait_for(&got, "yes");
+            assert_ne!(shell.ok("get l/ --prefix"), "");
+            std::fs::write(end, "").unwrap();
+            assert_eq!((lock.wait(), shell.ok("get l/ --prefix")), (7, String::new()));
+        }
+    };
+    on_quorate(scenario, &[]);
+}
+
+#[test]
+fn a_program_reads_the_terminal_and_outlasts_the_ttl() {
+    let scenario = |shell: Shell| {
+        let words = ["lock", "l", "--ttl=4", "--", "sh", "-c", "read -r word; sleep 5; echo got $word"];
+        let mut lock = OnTerminal::start(quoratectl(shell.0, &words));
+        lock.type_in("this\n");
+        let (code, seen) = lock.finish();
+        assert!(code == 0 && seen.contains("got this"), "{seen}");
+    };
+    on_quorate(scenario, &[]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
