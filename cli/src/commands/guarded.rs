@@ -7,6 +7,9 @@ use quorate_api::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, Request
 use quorate_api::mvccpb::KeyValue;
 use tonic::Status;
 
+use crate::flags::Flag;
+
+pub(super) const ACCEPT_SKIPPED: Flag = Flag::bool("accept-skipped", "succeed even if some keys are skipped");
 /// The maximum number of consecutive retries of a write.
 pub(super) const RETRIES_MAX: u32 = 8;
 /// The size limit for the keys and values in one transaction. etcd accepts requests of up to 1.5 MiB by default.

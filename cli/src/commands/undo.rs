@@ -17,6 +17,7 @@ use self::report::Report;
 use self::run::Run;
 use crate::commands::archive::LazyArchive;
 use crate::commands::changes::{self, Period};
+use crate::commands::guarded::ACCEPT_SKIPPED;
 use crate::commands::values::{self, Decoder};
 use crate::commands::{Context, archive};
 use crate::failure::{Failure, Result};
@@ -26,6 +27,7 @@ use crate::progress::Progress;
 
 pub(super) const FLAGS: &[Flag] = &[
     Flag::bool("accept-compacted", "use a saved plan even if the changes since then have been compacted"),
+    ACCEPT_SKIPPED,
     Flag::bool("apply", "write the changes instead of only printing them"),
     changes::ARCHIVE,
     archive::CA_FILE,
@@ -124,7 +126,14 @@ pub(super) async fn undo(context: &Context) -> Result<()> {
     if let Some(hint) = hint {
         eprintln!("{hint}");
     }
-    Ok(())
+    match run.plan.skipped().count() {
+        count @ 1.. if is_applied && !args.bool(ACCEPT_SKIPPED.name) => Err(Failure::error(format!(
+            "the undo has skipped {count} of its {} keys, and has finished the others. If that is what you want, add \
+             --accept-skipped",
+            run.plan.steps.len()
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// Returns the period to undo. A second run must select the same revisions, or it would also undo the writes in between.

@@ -109,7 +109,7 @@ pub(crate) fn export(context: &Context) -> Result<()> {
     eprintln!("Exported {} at revision {}.", keys(count), export.revision);
     if leased > 0 {
         eprintln!(
-            "{} {} a lease. import skips a key whose lease no longer exists, unless you add --leases=grant or \
+            "{} {} a lease. import fails if a lease no longer exists, unless you add --leases=grant or \
              --leases=drop.",
             keys(leased),
             if leased == 1 { "has" } else { "have" }

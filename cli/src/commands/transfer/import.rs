@@ -19,9 +19,9 @@ use tonic::{Code, Status};
 use super::leases::{Leases, Policy};
 use super::read::{self, Contents, Selection};
 use super::report::{Action, Report, Step};
-use super::{Entry, preamble};
+use super::{Entry, keys, preamble};
 use crate::client::{Client, may_pass};
-use crate::commands::guarded::{RETRIES_MAX, TXN_BYTES, guarded, is_too_large};
+use crate::commands::guarded::{ACCEPT_SKIPPED, RETRIES_MAX, TXN_BYTES, guarded, is_too_large};
 use crate::commands::{Context, values};
 use crate::failure::{Failure, Result, status_text};
 use crate::flags::{Args, Flag};
@@ -32,10 +32,11 @@ use crate::prompt::Fallback;
 use crate::{escape, go, session};
 
 pub(crate) const FLAGS: &[Flag] = &[
+    ACCEPT_SKIPPED,
     Flag::string("dest-prefix", "", "new prefix for the keys, in place of the exported prefix or of --prefix"),
     Flag::bool("dry-run", "show the changes as line diffs, and write nothing"),
     Flag::bool("keys-only", "omit the diffs from a dry run"),
-    Flag::string("leases", "keep", "for a key with a lease: keep (skip it if the lease is missing), grant or drop"),
+    Flag::string("leases", "keep", "for a key with a lease: keep (the lease must exist), grant or drop"),
     Flag::uint("max-txn-ops", "128", "maximum number of keys per transaction; Kubernetes objects default to 1"),
     Flag::bool("overwrite", "replace keys that exist with another value or lease"),
     Flag::string("prefix", "", "import only the file's keys with this prefix"),
@@ -76,6 +77,10 @@ pub(crate) async fn import(context: &Context) -> Result<()> {
         is_dry_run,
         has_sent_write: false,
     };
+    let needs_all_keys = !is_dry_run && !args.bool(ACCEPT_SKIPPED.name);
+    if needs_all_keys {
+        import.leases.check(&import.client, &spool.leases).await?;
+    }
     let progress = Progress::counting(spool.count, "keys");
     let entries = spool.into_entries().map_err(|error| spool_failure(&error))?;
     let result = import.run(entries, if is_single { 1 } else { max_keys }, &progress).await;
@@ -90,7 +95,14 @@ pub(crate) async fn import(context: &Context) -> Result<()> {
         // Stderr may be the same closed pipe.
         let _ = io::stderr().write_all(escape::on_stderr(&summary).as_bytes());
     }
-    Ok(())
+    match import.report.skipped() {
+        count @ 1.. if needs_all_keys => Err(Failure::error(format!(
+            "the import has skipped {}, and has finished the others. To replace existing keys, add --overwrite. If the \
+             result is what you want, add --accept-skipped",
+            keys(count)
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// Moves the password prompt to the terminal if stdin starts with the file, instead of a line with the password.

@@ -95,6 +95,11 @@ impl<'a> Report<'a> {
         lines
     }
 
+    /// Returns the number of skipped keys.
+    pub(super) fn skipped(&self) -> u64 {
+        self.totals[Action::SkipExisting.total()]
+    }
+
     /// Returns the totals, and what has happened to leases.
     pub(super) fn summary(&self, policy: Policy) -> String {
         let totals = TOTALS.into_iter().zip(self.totals);
@@ -127,7 +132,7 @@ impl<'a> Report<'a> {
             };
             lines.push(format!("A key whose lease does not exist is skipped. If {remedy}."));
         }
-        if self.totals[Action::SkipExisting.total()] > self.ended {
+        if self.skipped() > self.ended {
             lines.push("To replace existing keys, add --overwrite.".to_owned());
         }
         if self.is_dry_run {

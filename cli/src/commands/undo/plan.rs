@@ -94,6 +94,13 @@ impl Plan {
         self.steps.iter().filter(|step| step.state == State::Pending)
     }
 
+    /// Returns the steps that cannot be undone, although the user has asked for them.
+    pub(super) fn skipped(&self) -> impl Iterator<Item = &Step> {
+        let is_skipped =
+            |state| matches!(state, State::Changed(_) | State::DeletedAgain(_) | State::LeaseEnded | State::TooLarge);
+        self.steps.iter().filter(move |step| is_skipped(step.state))
+    }
+
     pub(super) fn has_kubernetes_objects(&self) -> bool {
         self.steps
             .iter()

@@ -69,7 +69,9 @@ pub(super) fn existing_keys_are_replaced_only_on_request(shell: Shell) {
     assert!(shell.ok(&format!("{import} --dry-run --overwrite")).starts_with(plan));
     assert_eq!(shell.ok("get a/ --prefix"), "a/2\nmine\na/3\nthree\n");
     let skipped = "skipped      a/2  (exists with another value)\nDone: 1 created, 1 unchanged, 1 skipped.\n";
-    assert!(shell.ok(&import).starts_with(skipped));
+    let (code, output, error) = shell.run(&import);
+    assert!(code == Some(1) && output.starts_with(skipped) && error.contains("--accept-skipped"), "{output}{error}");
+    shell.ok(&format!("{import} --accept-skipped"));
     assert_eq!(shell.ok("get a/2"), "a/2\nmine\n");
     let json = shell.ok(&format!("{import} --overwrite -w json"));
     assert!(json.contains("{\"key\":\"YS8y\",\"action\":\"overwrite\"}\n"), "{json}");
@@ -95,7 +97,11 @@ pub(super) fn leases_are_kept_granted_or_dropped(shell: Shell) {
     assert!(shell.ok(&format!("del a/lock; {import}")).contains("1 key had a lease. Each key is deleted when"));
     assert!(attached().contains("[a/lock]"));
 
-    let skipped = shell.ok(&format!("lease revoke {lease}; {import}"));
+    shell.ok(&format!("lease revoke {lease}"));
+    shell.fails(&import, 1, "Nothing was written. To grant it again, add --leases=grant");
+    shell.fails(&format!("{without_ttls} --leases=grant"), 1, "Nothing was written. To import");
+    let without_ttls = without_ttls + " --accept-skipped";
+    let skipped = shell.ok(&format!("{import} --accept-skipped"));
     assert!(skipped.contains(&format!("a/lock  (lease {lease} does not exist)\nDone: 1 skipped.")), "{skipped}");
     assert!(skipped.contains("add --leases=grant") && shell.ok(&without_ttls).ends_with("add --leases=drop.\n"));
     shell.ok(&format!("{import} --leases=grant --dry-run"));
@@ -103,7 +109,7 @@ pub(super) fn leases_are_kept_granted_or_dropped(shell: Shell) {
     assert_eq!(shell.ok(&format!("{import} --leases=grant; {import} --leases=grant")), "Done: 1 unchanged.\n");
     assert!(attached().contains("TTL(600s)") && attached().contains("[a/lock]"));
 
-    assert!(shell.ok(&format!("{import} --leases=drop")).contains("exists with another lease"));
+    assert!(shell.ok(&format!("{import} --leases=drop --accept-skipped")).contains("exists with another lease"));
     shell.ok(&format!("{import} --leases=drop --overwrite; lease revoke {lease}"));
     assert_eq!(shell.ok("get a/lock"), "a/lock\nheld\n");
 }
@@ -228,7 +234,7 @@ fn an_import_retries_a_lost_write_without_replacing_a_newer_key() {
         request.deliver();
         request.disconnect_client();
         assert_eq!(going.lines.next().unwrap().unwrap(), "skipped      a/2  (exists with another value)");
-        assert_eq!(going.wait(), 0);
+        assert_eq!(going.wait(), 1);
         assert_eq!(shell.ok("get a/ --prefix"), "a/1\nthe-largest-value\na/2\nmine\na/3\nthree\n");
     };
     on_quorate(scenario, &[]);

@@ -45,7 +45,7 @@ async fn compacted_changes_are_undone_and_later_ones_are_kept() {
     }
     shell.ok("user add root:pw; user grant-role root root; user add u:pw; role add r; user grant-role u r");
     shell.ok("role grant-permission r readwrite a/ --prefix; auth enable");
-    let apply = format!("{undo} --archive={url} --apply --user=u:pw");
+    let apply = format!("{undo} --archive={url} --apply --accept-skipped --user=u:pw");
     assert_eq!(
         shell.ok(&format!("{apply}; get a/ --prefix --user=u:pw")),
         "a/1\nold\na/2\nlater\na/4\nold\na/6\nold\n"
@@ -71,7 +71,7 @@ async fn a_change_that_is_compacted_during_the_replay_is_kept() {
             shell.ok(lines);
         }
     });
-    let output = quoratectl(&relay, &["undo", "a/", "--revisions=4", "--apply", &flag])
+    let output = quoratectl(&relay, &["undo", "a/", "--revisions=4", "--apply", "--accept-skipped", &flag])
         .args(["--command-timeout=60s", "--dial-timeout=60s", "--keepalive-time=1h"])
         .env("TMPDIR", temporary.path())
         .output()

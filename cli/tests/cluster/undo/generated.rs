@@ -141,7 +141,10 @@ impl<'a> Case<'a> {
         // Each key has at most one concurrent write. `in_flight.rs` tests a put and a delete during one transaction.
         let (mut unwritten, mut killed) = (self.keys.clone(), 0);
         for run in 0..=KILLS {
-            let line = format!("{undo} --apply --command-timeout=60s --max-txn-ops={}", 1 + self.rng.below(3));
+            let line = format!(
+                "{undo} --apply --accept-skipped --command-timeout=60s --max-txn-ops={}",
+                1 + self.rng.below(3)
+            );
             let mut command =
                 tokio::process::Command::from(quoratectl(self.shell.0, &line.split(' ').collect::<Vec<_>>()));
             let head = self.head().await;

@@ -45,7 +45,7 @@ fn overtaken(shell: Shell, undo: &str, meanwhile: &str) -> String {
             shell.ok(&lines);
         }
     });
-    Shell(&relay).ok(&format!("{undo} --apply --dial-timeout=60s --keepalive-time=1h"))
+    Shell(&relay).ok(&format!("{undo} --apply --accept-skipped --dial-timeout=60s --keepalive-time=1h"))
 }
 
 #[test]
@@ -95,7 +95,8 @@ fn a_revoked_lease_stops_only_its_own_keys() {
 fn start_undo(shell: Shell) -> (Going, Relay) {
     shell.ok(&format!("put a/1 old; put a/2 {HELD}; put a/3 old; del a/ --prefix"));
     let relay = Relay::start(directory(shell), HELD);
-    let words = ["undo", "a/", "--revisions=5", "--apply", "--max-txn-ops=1", "--command-timeout=60s"];
+    let words =
+        ["undo", "a/", "--revisions=5", "--apply", "--accept-skipped", "--max-txn-ops=1", "--command-timeout=60s"];
     (Going::start(&relay.endpoint, &words), relay)
 }
 
@@ -119,7 +120,11 @@ fn a_killed_undo_resumes_and_its_delayed_write_has_no_effect() {
         let (mut undo, relay) = start_undo(shell);
         let mut request = relay.held();
         undo.end(Signal::KILL);
-        assert!(shell.ok("del a/1; undo a/ --revisions=5 --apply").ends_with("Done: 2 restored, 1 skipped.\n"));
+        assert!(
+            shell
+                .ok("del a/1; undo a/ --revisions=5 --apply --accept-skipped")
+                .ends_with("Done: 2 restored, 1 skipped.\n")
+        );
         shell.ok("put a/2 later");
         request.deliver();
         assert_eq!(shell.ok("get a/ --prefix"), "a/2\nlater\na/3\nold\n");

@@ -55,7 +55,10 @@ fn times_work_in_an_idle_cluster_and_are_resolved_once() {
         let (_, _, notes) = shell.run(&format!("{other} --pattern --since={since} b/c --until=now"));
         assert!(notes.contains("Z, when the cluster was at revision 3."), "{notes}");
 
-        assert_eq!(shell.ok(&format!("put a/2 later; {undo} --apply; get a/ --prefix")), "a/1\nold\na/2\nlater\n");
+        assert_eq!(
+            shell.ok(&format!("put a/2 later; {undo} --apply --accept-skipped; get a/ --prefix")),
+            "a/1\nold\na/2\nlater\n"
+        );
     });
 }
 
