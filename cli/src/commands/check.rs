@@ -36,6 +36,9 @@ pub(super) const DATASCALE_FLAGS: &[Flag] =
 /// The timeout for each cleanup call: deleting the test's keys, compacting and defragmenting.
 const CLEANUP: Duration = Duration::from_secs(30);
 
+/// Each key of a test has at least this many zeros after the prefix, because its number is padded.
+const LEADING_ZEROS: usize = 200;
+
 /// The workload of a test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Load {
@@ -161,7 +164,7 @@ async fn resident_bytes(client: &Client, endpoint: &str, when: &str) -> Result<f
     Err(Failure::silent(1))
 }
 
-/// Fails if `prefix` already has keys, because the cleanup deletes all keys with that prefix.
+/// Fails if `prefix` already has keys, as etcdctl does.
 async fn refuse_used(client: &Client, prefix: &str, deletion: impl Fn(&str) -> String) -> Result<()> {
     let (key, range_end) = prefix_range(prefix.as_bytes());
     let request = RangeRequest { key, range_end, limit: 1, keys_only: true, ..Default::default() };
@@ -178,7 +181,8 @@ async fn refuse_used(client: &Client, prefix: &str, deletion: impl Fn(&str) -> S
 async fn clean_up(context: &Context, client: &Client, prefix: &str) -> Result<()> {
     let config = Config { command_timeout: Some(CLEANUP), ..client.config().clone() };
     let client = Client::create(config)?;
-    let (key, range_end) = prefix_range(prefix.as_bytes());
+    // Other clients may have written keys with the prefix during the test.
+    let (key, range_end) = prefix_range(format!("{prefix}{}", "0".repeat(LEADING_ZEROS)).as_bytes());
     let deleted = client.delete_range(DeleteRangeRequest { key, range_end, prev_kv: false }).await;
     let deleted = deleted.map_err(|status| {
         let why = status_text(&status);
