@@ -20,6 +20,7 @@ mod fault;
 mod find;
 mod guarded;
 mod help;
+mod ignored;
 mod kubernetes;
 mod kv;
 mod lease;
@@ -68,7 +69,7 @@ use tokio::runtime::Handle;
 
 use crate::client::{Client, Config};
 use crate::failure::{Failure, Result};
-use crate::flags::{Args, Flag, Kind, Word};
+use crate::flags::{Args, Word};
 use crate::print::{Format, Printer, Style, write_stdout};
 use crate::prompt::{self, Fallback};
 use crate::terminal::{self, Colour};
@@ -258,6 +259,11 @@ async fn try_run(program: Program, raw: Vec<Word>, vars: BTreeMap<String, String
     if let (Found::Group(group), Some(typed), false) = (&found, args.positional().first(), args.bool("help")) {
         stray_word::check(&program, group, typed)?;
     }
+    // An empty word, or any word after `--`, is not taken for a command.
+    if let (Found::Nothing, Some(typed), Tool::Quoratectl) = (&found, args.positional().first(), program.tool) {
+        let more = format!("Run '{} --help' for usage.", program.name);
+        return Err(program.refuse(&format!("unknown command {typed:?} for {:?}", program.name), &more).into());
+    }
     let is_context_group = matches!(&found, Found::Group(group) if group.name == "context");
     if is_context_group && args.is_given(global::CONTEXT_FLAG.name) && !args.bool("help") {
         let advice = format!("Did you mean \"{} context use\"?", program.name);
@@ -269,8 +275,12 @@ async fn try_run(program: Program, raw: Vec<Word>, vars: BTreeMap<String, String
         _ => return Ok(write_stdout(help::text(&program, &found).as_bytes())?),
     };
     find::check_text_arguments(command, args.words())?;
-    if command.has_strict_values {
-        check_values(&Vec::from_iter(flags()), &rest)?;
+    if program.tool == Tool::Quoratectl {
+        if command.has_strict_values {
+            ignored::check_values(&Vec::from_iter(flags()), &rest)?;
+        }
+        ignored::check_arguments(command, &args)?;
+        ignored::check_variables(command, &args, &vars)?;
     }
     let mut style = Style { hex: false, value_only: false };
     let mut target = Target::default();
@@ -292,23 +302,4 @@ async fn try_run(program: Program, raw: Vec<Word>, vars: BTreeMap<String, String
         None => None,
     };
     Err(Failed { failure, advice })
-}
-
-/// Refuses a separate value that starts with `--`. Otherwise `--dest-prefix $EMPTY --dry-run` would write keys.
-fn check_values(flags: &[&Flag], words: &[Word]) -> Result<()> {
-    let mut words = words.iter().map(|word| String::from_utf8_lossy(word));
-    while let Some(word) = words.next().filter(|word| word != "--") {
-        let is_named = |flag: &Flag| {
-            word.strip_prefix("--") == Some(flag.name) || flag.short.is_some_and(|short| word == format!("-{short}"))
-        };
-        if let Some(flag) = flags.iter().find(|flag| flag.kind != Kind::Bool && is_named(flag))
-            && words.next().is_some_and(|value| value.starts_with("--"))
-        {
-            return Err(Failure::bad_args(format!(
-                "{word} needs a value, but a flag follows it. If the value starts with \"--\", write --{}=VALUE",
-                flag.name
-            )));
-        }
-    }
-    Ok(())
 }

@@ -86,6 +86,10 @@ async fn prepare(
     works_in_v3: bool,
 ) -> Result<Option<(Handler, Client)>> {
     command.check_arguments(line.words.len())?;
+    // etcdctl ignores further arguments, so `set k hello world` stores `hello`.
+    if program.tool == Tool::Quoratectl && line.words.len() > *command.arguments.count.end() {
+        return Err(Failure::bad_args(format!("Error:  too many arguments for {}, or an unknown flag", line.command)));
+    }
     let (handler, syncs) = match command.action {
         Action::Synced(handler) => (handler, !line.flags.bool("no-sync")),
         Action::Direct(handler) => (handler, false),

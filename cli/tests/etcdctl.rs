@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use quorate_launcher::{Member, Process, http_get, programs};
 
-use crate::processes::quoratectl;
+use crate::processes::{as_etcdctl, quoratectl};
 
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -113,7 +113,7 @@ fn compare(version: &str, lines: impl Iterator<Item = String>) {
     let (theirs, ours) = (Etcd::start(&etcd), Etcd::start(&etcd));
     let mut different = Vec::new();
     for line in lines {
-        let (expected, actual) = (run(&etcdctl, &theirs.endpoint, &line), run(quoratectl(), &ours.endpoint, &line));
+        let (expected, actual) = (run(&etcdctl, &theirs.endpoint, &line), run(as_etcdctl(), &ours.endpoint, &line));
         if expected != actual {
             different.push(format!("{line}\n  etcdctl:    {expected:?}\n  quoratectl: {actual:?}"));
         }

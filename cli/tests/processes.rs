@@ -1,7 +1,8 @@
 //! Runs quoratectl against members in separate processes. Each member is a copy of this test program.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
+use std::sync::LazyLock;
 
 use quorate_launcher::{Process, programs, test_program};
 use quorate_server::config::CommandLine;
@@ -68,4 +69,17 @@ pub(crate) fn ctl(endpoints: &str, args: &[&str]) -> Output {
 /// Returns the path of quoratectl.
 pub(crate) fn quoratectl() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_quoratectl"))
+}
+
+/// Returns the path of a link to quoratectl that is named `etcdctl`.
+pub(crate) fn as_etcdctl() -> &'static Path {
+    static LINK: LazyLock<PathBuf> = LazyLock::new(|| {
+        let link = Path::new(env!("CARGO_TARGET_TMPDIR")).join("etcdctl");
+        // An earlier run may have left a link to another profile's binary.
+        let new = link.with_extension(std::process::id().to_string());
+        std::os::unix::fs::symlink(quoratectl(), &new).unwrap();
+        std::fs::rename(new, &link).unwrap();
+        link
+    });
+    &LINK
 }

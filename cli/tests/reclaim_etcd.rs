@@ -51,7 +51,7 @@ fn etcd_is_defragmented_with_the_leader_last() {
     assert!(code == 1 && output.contains("--quota-backend-bytes is 2.0 MB. To find the largest prefixes"), "{output}");
 
     assert_eq!(run(&all, "del /jobs/ --prefix").0, 0);
-    let (code, output) = run(&all, "reclaim");
+    let (code, output) = run(&all, "reclaim --yes");
     assert!(code == 0 && output.contains("Defragmenting m2.\nDefragmenting m3.\nDefragmenting m1.\n"), "{output}");
     assert_eq!(run(&all, "get --from-key / --keys-only").1, "/shop/1\n\n");
     for member in &members {

@@ -15,7 +15,7 @@ use tokio::io::AsyncWriteExt as _;
 
 use self::generate::{LAST_KEY, Script};
 use self::recorder::{Recorder, Sent};
-use crate::processes::{command, quoratectl};
+use crate::processes::{as_etcdctl, command};
 
 #[derive(Debug, PartialEq)]
 enum Outcome {
@@ -56,7 +56,7 @@ async fn compare(arguments: &[&str], generate: fn(u64) -> Script) {
     let (mut different, mut accepted) = (Vec::new(), 0);
     for seed in crate::seeds(0..100) {
         let Script { text, is_lossy } = generate(seed);
-        let (theirs, ours) = tokio::join!(run(etcdctl, arguments, &text), run(quoratectl(), arguments, &text));
+        let (theirs, ours) = tokio::join!(run(etcdctl, arguments, &text), run(as_etcdctl(), arguments, &text));
         accepted += usize::from(matches!(ours, Outcome::Sent(_)));
         let is_right = if is_lossy { matches!(ours, Outcome::Refused(Some(3 | 4 | 128))) } else { ours == theirs };
         if !is_right {

@@ -33,6 +33,8 @@ pub struct Command {
     pub(super) arguments: &'static [Argument],
     /// The position from which arguments may be any bytes. All other arguments must be UTF-8.
     pub(super) bytes_from: Option<usize>,
+    /// The number of arguments beyond which quoratectl fails. It is set where the handler ignores further ones, as etcd's do.
+    pub(super) arguments_max: Option<usize>,
     /// The values that completion offers for `--write-out`.
     pub(super) formats: &'static [Format],
     /// Whether the command can lose data, access or availability. It then names its context on a terminal.
@@ -57,6 +59,7 @@ pub(super) const fn command(section: Section, name: &'static str, handler: Handl
         handler,
         arguments: &[],
         bytes_from: None,
+        arguments_max: None,
         formats: &[Fields, Json, Protobuf, Simple],
         is_destructive: false,
         has_strict_values: false,
@@ -116,6 +119,10 @@ impl Command {
 
     pub(super) const fn bytes_from(self, position: usize) -> Self {
         Self { bytes_from: Some(position), ..self }
+    }
+
+    pub(super) const fn at_most(self, arguments: usize) -> Self {
+        Self { arguments_max: Some(arguments), ..self }
     }
 
     /// Whether etcd's tools lack this command.

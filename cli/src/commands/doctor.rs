@@ -47,6 +47,12 @@ pub(super) async fn doctor(context: &Context) -> Result<()> {
         let value = context.args.string("max-backup-age");
         context.misuse(&format!("invalid argument {value:?} for \"--max-backup-age\" flag: {error}"))
     })?;
+    if context.args.is_given("max-backup-age") && context.args.string("backups").is_empty() {
+        return Err(Failure::bad_args("--max-backup-age needs the directory of the backups: add --backups DIR"));
+    }
+    if context.args.is_given("backups") && context.args.string("backups").is_empty() {
+        return Err(Failure::bad_args("--backups is empty, so no backup would be checked"));
+    }
     let client = Arc::new(client_of(context.config()?)?.silent());
     let progress = Progress::endless("checking the members");
     let (mut examined, records) = examine_all(&client).await;

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use crate::client::Client;
-use crate::commands::{Context, client_of};
+use crate::commands::{Context, Tool, client_of};
 use crate::escape::{self, report};
 use crate::failure::{Failure, Result, status_text};
 use crate::flags::Flag;
@@ -26,7 +26,8 @@ pub(super) async fn health(context: &Context) -> Result<()> {
     // Do not log in yet, because an endpoint that rejects the user must be reported as unhealthy.
     let client = client_of(context.config()?)?;
     let mut checks = JoinSet::new();
-    for endpoint in endpoints(context, &client).await? {
+    let (endpoints, has_all) = endpoints(context, &client).await?;
+    for endpoint in endpoints {
         let one = client.at(&endpoint);
         checks.spawn(async move {
             let start = Instant::now();
@@ -42,7 +43,7 @@ pub(super) async fn health(context: &Context) -> Result<()> {
         list.0.iter().filter_map(Health::error_line).for_each(|line| report!("{line}"));
     }
     context.printer.show(&list)?;
-    match list.0.iter().all(|h| h.error.is_none()) {
+    match has_all && list.0.iter().all(|h| h.error.is_none()) {
         true => Ok(()),
         false => Err(Failure::error("unhealthy cluster")),
     }
@@ -87,7 +88,8 @@ pub(super) async fn hash(context: &Context) -> Result<()> {
 /// `endpoint metrics`. Prints each endpoint's `/metrics` page.
 pub(super) async fn metrics(context: &Context) -> Result<()> {
     let client = context.client()?;
-    let (endpoints, mut failed) = (endpoints(context, &client).await?, false);
+    let (endpoints, has_all) = endpoints(context, &client).await?;
+    let mut failed = !has_all;
     for endpoint in &endpoints {
         match web::get(client.config(), endpoint, "/metrics").await {
             Ok(page) => {
@@ -114,8 +116,9 @@ where
     F: Future<Output = std::result::Result<T, Status>>,
 {
     let client = context.client()?;
-    let (mut found, mut failure) = (Vec::new(), None);
-    for endpoint in endpoints(context, &client).await? {
+    let (endpoints, has_all) = endpoints(context, &client).await?;
+    let (mut found, mut failure) = (Vec::new(), (!has_all).then(|| "a member has not started".to_owned()));
+    for endpoint in endpoints {
         match call(client.at(&endpoint)).await {
             Ok(answer) => found.push((endpoint, answer)),
             Err(status) => {
@@ -131,8 +134,9 @@ where
 /// `defrag`.
 pub(super) async fn defrag(context: &Context) -> Result<()> {
     let client = context.client()?;
-    let mut failed = false;
-    for endpoint in endpoints(context, &client).await? {
+    let (endpoints, has_all) = endpoints(context, &client).await?;
+    let mut failed = !has_all;
+    for endpoint in endpoints {
         let start = Instant::now();
         let result = client.at(&endpoint).defragment(DefragmentRequest {}).await;
         let took = go::format_duration(start.elapsed());
@@ -154,10 +158,11 @@ pub(super) async fn defrag(context: &Context) -> Result<()> {
     if failed { Err(Failure::silent(1)) } else { Ok(()) }
 }
 
-/// The endpoints given or, with `--cluster`, those of all members.
-async fn endpoints(context: &Context, client: &Client) -> Result<Vec<String>> {
+/// The endpoints given or, with `--cluster`, those of all members. Also returns false if it has reported a member without
+/// an endpoint, which etcdctl omits silently.
+async fn endpoints(context: &Context, client: &Client) -> Result<(Vec<String>, bool)> {
     if !context.args.bool("cluster") {
-        return Ok(client.config().endpoints.clone());
+        return Ok((client.config().endpoints.clone(), true));
     }
     let members = client.discover(MemberListRequest { linearizable: true }).await;
     let members = members.map_err(|s| {
@@ -167,5 +172,9 @@ async fn endpoints(context: &Context, client: &Client) -> Result<Vec<String>> {
     for skipped in members.iter().flat_map(|member| &member.client_ur_ls).filter(|url| !urls.contains(url)) {
         report!("Warning: skipping {skipped}, because the credentials would be sent to it without TLS.");
     }
-    Ok(urls)
+    let unstarted =
+        members.iter().filter(|member| member.client_ur_ls.is_empty() && context.program.tool == Tool::Quoratectl);
+    let unstarted = Vec::from_iter(unstarted.map(|member| member.id));
+    unstarted.iter().for_each(|id| report!("Member {id:x} has no endpoint, because it has not started yet."));
+    Ok((urls, unstarted.is_empty()))
 }

@@ -3,7 +3,7 @@
 use crate::commands::definition::{Group, Section};
 use crate::commands::find::Found;
 use crate::commands::{Command, Context, Program, Tool, table};
-use crate::failure::Result;
+use crate::failure::{Failure, Result};
 use crate::flags::{Flag, help_lines};
 use crate::global::HELP_FLAG;
 use crate::print::write_stdout;
@@ -126,7 +126,7 @@ pub(super) fn of(context: &Context) -> Result<()> {
         (None, None) if name.is_empty() => all(program),
         (None, None) => {
             eprint!("Unknown help topic [`{name}`]\n{}", all(program));
-            return Ok(());
+            return if program.tool == Tool::Quoratectl { Err(Failure::silent(1)) } else { Ok(()) };
         }
     };
     write_stdout(text.as_bytes())

@@ -12,11 +12,10 @@ use crate::commands::values::{DECODE, Decoder, MANAGED_FIELDS};
 use crate::commands::{Context, del_preview};
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
-use crate::go;
 use crate::key_range::prefix_range;
 use crate::print::{Format, Printer};
 use crate::script::{INPUT_MAX, read_value};
-use crate::terminal::is_read_on;
+use crate::{confirm, go, terminal};
 
 pub(super) const PUT_FLAGS: &[Flag] = &[
     Flag::bool("ignore-lease", "keep the key's current lease"),
@@ -51,29 +50,19 @@ pub(super) const DEL_FLAGS: &[Flag] = &[
     Flag::bool("from-key", "delete all keys greater than or equal to the given key"),
     Flag::bool("prefix", "delete all keys with the given prefix"),
     Flag::bool("prev-kv", "show the deleted key-value pairs"),
-    Flag::bool("range", "delete a range of keys without the warning and the 2-second delay"),
+    Flag::bool("range", "delete the keys from <key> up to [range_end] without asking for confirmation"),
 ];
 
 /// The flags of `del` outside a transaction.
-pub(super) const DEL_COMMAND_FLAGS: &[Flag] = &joined::<{ DEL_FLAGS.len() + 1 }>(DEL_FLAGS, &[del_preview::FLAG]);
+pub(super) const DEL_COMMAND_FLAGS: &[Flag] =
+    &joined::<{ DEL_FLAGS.len() + 2 }>(DEL_FLAGS, &[del_preview::FLAG, confirm::YES]);
 
 /// `put`.
 pub(super) async fn put(context: &Context) -> Result<()> {
     let limit = context.args.int("max-request-bytes").max(INPUT_MAX as i64).unsigned_abs();
     let request = put_request(&context.args, || read_value(limit))?;
-    warn_of_extra_arguments(&context.args);
     let response = context.client()?.put(request).await?;
     context.printer.show(&response)
-}
-
-/// Warns on a terminal that `put` and `get` ignore arguments after the second, as etcdctl does.
-fn warn_of_extra_arguments(args: &Args) {
-    if let (Some(extra), true) = (args.words().get(2), is_read_on(&std::io::stderr())) {
-        eprintln!(
-            "Warning: {} and any later arguments are ignored. Put quotes around text with spaces.",
-            go::quote(extra)
-        );
-    }
 }
 
 /// Builds the request for `put`. Calls `stdin` to read the value if the arguments have none.
@@ -83,7 +72,7 @@ pub(super) fn put_request(args: &Args, stdin: impl FnOnce() -> Result<Vec<u8>>) 
         [_, _, ..] if args.bool("ignore-value") => {
             return Err(Failure::bad_args("put command needs only 1 argument when 'ignore-value' is set"));
         }
-        // As in etcdctl, further words are ignored, here and in `get`.
+        // Under the name etcdctl, further words are ignored, here and in `get`.
         [key, value, ..] => (key, value.clone()),
         [key] if args.bool("ignore-value") => (key, Vec::new()),
         [key] => match stdin()? {
@@ -108,7 +97,6 @@ pub(super) fn put_request(args: &Args, stdin: impl FnOnce() -> Result<Vec<u8>>) 
 pub(super) async fn get(context: &Context) -> Result<()> {
     let (args, mut printer) = (&context.args, context.printer);
     let request = range_request(args)?;
-    warn_of_extra_arguments(args);
     if request.count_only && printer.format != Format::Fields {
         return Err(Failure::bad_args("--count-only is only for `--write-out=fields`"));
     }
@@ -191,13 +179,36 @@ pub(super) async fn del(context: &Context) -> Result<()> {
         return del_preview::show(context, request).await;
     }
     tokio::time::sleep(warn_of_range(&context.args)).await;
-    let response = context.client()?.delete_range(request).await?;
-    context.printer.show(&response)
+    let client = context.client()?;
+    if let Some(keys) = unnamed_keys(&context.args).filter(|_| !confirm::is_given(&context.args)) {
+        let DeleteRangeRequest { key, range_end, .. } = request.clone();
+        let counted =
+            client.silent_twin().range(RangeRequest { key, range_end, count_only: true, ..Default::default() }).await;
+        // The user may have permission only to write.
+        let count = counted.map(|response| format!(" ({} at present)", response.count)).unwrap_or_default();
+        confirm::ask(&context.args, &format!("this deletes {keys}{count}"))?;
+    }
+    context.printer.show(&client.delete_range(request).await?)
 }
 
-/// Warns if `del` is given a range without `--range`. Returns how long to wait so that the user can cancel.
+/// Describes the keys of a `del` whose arguments may be a mistake: an unset variable, or two keys that form a range.
+pub(super) fn unnamed_keys(args: &Args) -> Option<String> {
+    match args.words() {
+        [key] if key.is_empty() && (args.bool("prefix") || args.bool("from-key")) => {
+            Some("all keys in the store, because the key is empty".to_owned())
+        }
+        [key, end] if !end.is_empty() && !args.bool("range") => {
+            Some(format!("the whole range of keys from {} up to {}", go::quote(key), go::quote(end)))
+        }
+        _ => None,
+    }
+}
+
+/// Under the name etcdctl, warns of a range without `--range`. Returns how long to wait so that the user can cancel.
 pub(super) fn warn_of_range(args: &Args) -> Duration {
-    let ([key, end], false) = (args.words(), args.bool("range")) else { return Duration::ZERO };
+    let ([key, end], false) = (args.words(), args.bool("range") || terminal::is_enabled()) else {
+        return Duration::ZERO;
+    };
     eprintln!(
         "Warning: Keys between {} and {} will be deleted. Please interrupt the command within next 2 seconds to cancel. \
          You can provide `--range` flag to avoid the delay.",

@@ -1,5 +1,6 @@
 //! `make-mirror`: copies keys to another cluster, and then every change to them.
 
+mod conflict;
 mod destination;
 
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_api::etcdserverpb::{
-    LeaseGrantRequest, LeaseTimeToLiveRequest, RangeRequest, StatusRequest, StatusResponse, WatchCreateRequest,
+    LeaseGrantRequest, LeaseTimeToLiveRequest, StatusRequest, StatusResponse, WatchCreateRequest,
 };
 use quorate_api::mvccpb::Event;
 use quorate_api::mvccpb::event::EventType;
@@ -17,11 +18,11 @@ use self::destination::{Change, Destination, FENCE};
 use crate::cause::tell_why_waiting;
 use crate::client::{ANSWER_TIMEOUT, Client, Config};
 use crate::commands::{Context, GLOBAL_FLAGS};
+use crate::confirm;
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::global;
 use crate::key_range::prefix_range;
-use crate::pages::Pages;
 use crate::print::write_stdout;
 use crate::progress::Progress;
 use crate::prompt;
@@ -39,6 +40,7 @@ pub(super) const FLAGS: &[Flag] = &[
     Flag::bool("no-dest-prefix", "remove --prefix from the keys at the destination"),
     Flag::string("prefix", "", "mirror only keys with this prefix"),
     Flag::int("rev", "0", "skip the initial copy and mirror changes starting at this revision"),
+    confirm::YES,
 ];
 
 /// How often etcdctl prints how many changes have been copied.
@@ -73,7 +75,7 @@ pub(super) async fn mirror(context: &Context) -> Result<()> {
     };
     let revision = args.int("rev") - 1;
     tokio::select! {
-        end = mirror.run(&source, revision) => end,
+        end = mirror.run(args, &source, revision) => end,
         end = report(&mirror.copied) => end,
         never = tell_why_waiting(source.config(), |why| mirror.progress.note(why)) => match never {},
     }
@@ -130,11 +132,17 @@ struct Mirror<'a> {
 
 impl Mirror<'_> {
     /// Mirrors the changes after `revision`. If `revision` is not positive, copies all keys first.
-    async fn run(&self, source: &Arc<Client>, revision: i64) -> Result<()> {
+    async fn run(&self, args: &Args, source: &Arc<Client>, revision: i64) -> Result<()> {
         if self.replacement.starts_with(&self.prefix) && self.is_at(source).await {
             let text = "the source and the destination are the same cluster, so mirrored keys would be mirrored again: \
                         use a --dest-prefix that does not begin with --prefix";
             return Err(Failure::bad_args(text));
+        }
+        if revision <= 0
+            && !confirm::is_given(args)
+            && let Some(consequence) = self.conflict(source).await?
+        {
+            self.progress.suspend(|| confirm::ask(args, &consequence))?;
         }
         let revision = if revision > 0 { revision } else { self.copy_keys(source).await? };
         let (key, range_end) = prefix_range(self.prefix.as_bytes());
@@ -177,9 +185,7 @@ impl Mirror<'_> {
 
     /// Copies all keys as of one revision, which it returns.
     async fn copy_keys(&self, source: &Client) -> Result<i64> {
-        let (key, range_end) = prefix_range(self.prefix.as_bytes());
-        // The lock lets each attempt of `read` borrow the pages.
-        let pages = tokio::sync::Mutex::new(Pages::new(source, RangeRequest { key, range_end, ..Default::default() }));
+        let pages = conflict::pages(source, &self.prefix);
         while let Some(page) = read(source, || async { pages.lock().await.next().await }).await? {
             let puts = page.into_iter().map(|kv| Change { key: self.renamed(&kv.key), value: Some(kv.value) });
             self.write(puts.collect()).await?;

@@ -83,6 +83,10 @@ fn exists(path: &Path) -> Result<()> {
 
 /// `defrag` of etcdctl and quoratectl, which works offline if `--data-dir` is given.
 pub(super) async fn defrag_anywhere(context: &Context) -> Result<()> {
+    if context.program.tool == Tool::Quoratectl && context.args.is_given("data-dir") && context.args.bool(CLUSTER.name)
+    {
+        return Err(Failure::bad_args("--data-dir defragments one stopped member, so it excludes --cluster"));
+    }
     if context.args.is_given("data-dir") { defrag(context) } else { endpoint::defrag(context).await }
 }
 

@@ -15,6 +15,7 @@ use self::steps::Steps;
 use crate::client::Client;
 use crate::commands::examine::{examine_all, only_cluster};
 use crate::commands::{Context, client_of, usage};
+use crate::confirm;
 use crate::escape::{self, report};
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
@@ -24,6 +25,7 @@ use crate::print::write_stdout;
 pub(super) const FLAGS: &[Flag] = &[
     Flag::bool("dry-run", "only show how much history would be discarded"),
     Flag::duration("timeout", "10m0s", "time limit for each step, such as the wait for the members' free space"),
+    confirm::YES,
 ];
 
 /// How long the first contact may take. A member that runs out of room closes its client ports for up to 7 s.
@@ -42,6 +44,14 @@ pub(super) async fn reclaim(context: &Context) -> Result<()> {
     let plan = repeat(limit.min(CONTACT_TIMEOUT), || steps.plan()).await.map_err(|it| Failure::error(it.text))?;
     let is_dry = context.args.bool("dry-run");
     let history = plan.history_bytes.map_or("all".to_owned(), |bytes| format!("{} of", format_size(bytes)));
+    if !is_dry && !plan.is_at_limit {
+        let consequence = format!(
+            "the cluster is not at a limit of its quota, disk or memory. This discards {history} history before revision \
+             {}, which \"undo\" and lagging watchers need",
+            plan.revision
+        );
+        confirm::ask(&context.args, &consequence)?;
+    }
     let verb = if is_dry { "Would discard" } else { "Discarding" };
     say(&format!("{verb} {history} history before revision {}, and any that is added meanwhile.", plan.revision))?;
     plan.missing.iter().for_each(|text| report!("Warning: {text}. The command needs all voters in order to finish."));

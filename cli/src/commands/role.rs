@@ -8,7 +8,9 @@ use quorate_api::etcdserverpb::{
     AuthRoleRevokePermissionRequest,
 };
 
-use crate::commands::Context;
+use crate::commands::definition::joined;
+use crate::commands::{Context, Tool};
+use crate::confirm;
 use crate::failure::{Failure, Result};
 use crate::flags::{Flag, Word};
 use crate::key_range::prefix_end;
@@ -18,6 +20,8 @@ pub(super) const RANGE_FLAGS: &[Flag] = &[
     Flag::bool("prefix", "apply to all keys with the given prefix"),
     Flag::bool("from-key", "apply to all keys greater than or equal to the given key"),
 ];
+
+pub(super) const GRANT_FLAGS: &[Flag] = &joined::<{ RANGE_FLAGS.len() + 1 }>(RANGE_FLAGS, &[confirm::YES]);
 
 /// `role add`.
 pub(super) async fn add(context: &Context) -> Result<()> {
@@ -58,6 +62,10 @@ pub(super) async fn grant_permission(context: &Context) -> Result<()> {
         return Err(Failure::bad_args(format!("invalid permission type: {kind}")));
     };
     let (key, range_end) = range(context, keys)?;
+    if keys[0].is_empty() && !range_end.is_empty() {
+        let consequence = format!("this grants the role {name} {kind} access to all keys, because the key is empty");
+        confirm::ask(&context.args, &consequence)?;
+    }
     let perm = Some(Permission { perm_type: kind_number.into(), key, range_end });
     let request = AuthRoleGrantPermissionRequest { name: name.clone(), perm };
     let response = context.client()?.role_grant_permission(request).await?;
@@ -91,6 +99,10 @@ fn range(context: &Context, keys: &[Word]) -> Result<(Bytes, Bytes)> {
     let (prefix, from_key) = (context.args.bool("prefix"), context.args.bool("from-key"));
     let all = Bytes::from_static(&[0]);
     match keys {
+        // etcdctl ignores the end key.
+        [key, _, ..] if key.is_empty() && context.program.tool == Tool::Quoratectl => {
+            Err(Failure::bad_args("an empty key cannot have an endkey argument"))
+        }
         [key, ..] if key.is_empty() => {
             let end = if prefix || from_key { all.clone() } else { Bytes::new() };
             Ok((all, end))

@@ -4,7 +4,6 @@ use quorate_system::argv::closest;
 
 use crate::commands::definition::Group;
 use crate::commands::{Program, Tool};
-use crate::escape::report;
 use crate::failure::Result;
 
 /// Commands, and the verbs that other tools have for them.
@@ -18,8 +17,7 @@ const OTHER_VERBS: &[(&str, &[&str])] = &[
     ("use", &["activate", "select", "switch", "use-context"]),
 ];
 
-/// Fails if `group` is one of Quorate's own. In etcd's groups, and after the word `help`, scripts expect the help and the
-/// exit code 0.
+/// Fails, except after the word `help`. Under the names of etcd's tools, scripts expect the help and the exit code 0.
 pub(super) fn check(program: &Program, group: &Group, typed: &str) -> Result<()> {
     if program.tool != Tool::Quoratectl || typed == "help" {
         return Ok(());
@@ -31,11 +29,7 @@ pub(super) fn check(program: &Program, group: &Group, typed: &str) -> Result<()>
         Some(name) => format!("Did you mean \"{start} {name}\"?"),
         None => format!("Its commands are: {}.", names.join(", ")),
     };
-    if program.subcommands(group.name).all(|(_, command)| command.is_own()) {
-        return Err(program.refuse(&error, &advice));
-    }
-    report!("Warning: {error}, so nothing was done. {advice}");
-    Ok(())
+    Err(program.refuse(&error, &advice))
 }
 
 fn meant(names: &[&'static str], typed: &str) -> Option<&'static str> {

@@ -20,6 +20,7 @@ const OWN: &[Tool] = &[Tool::Quoratectl];
 /// The commands of all three programs. Help and suggestions list their first words in this order, which is etcdctl's.
 pub(crate) static TABLE: &[Command] = &[
     command(Keys, "get", |c| kv::get(c).boxed())
+        .at_most(2)
         .about("Reads a key or a range of keys")
         .usage("[options] <key> [range_end]")
         .example("get --prefix app/")
@@ -27,6 +28,7 @@ pub(crate) static TABLE: &[Command] = &[
         .completes(&[Key, Key])
         .bytes_from(0),
     command(Keys, "put", |c| kv::put(c).boxed())
+        .at_most(2)
         .destructive()
         .about("Writes a key, reading the value from stdin if it is omitted")
         .usage("[options] <key> <value>")
@@ -35,6 +37,7 @@ pub(crate) static TABLE: &[Command] = &[
         .completes(&[Key])
         .bytes_from(0),
     command(Keys, "del", |c| kv::del(c).boxed())
+        .strict_values()
         .destructive()
         .about("Deletes a key or a range of keys")
         .usage("[options] <key> [range_end]")
@@ -57,6 +60,7 @@ pub(crate) static TABLE: &[Command] = &[
     command(Cluster, "alarm disarm", |c| maintenance::disarm(c).boxed()).destructive().about("Clears all alarms"),
     command(Cluster, "alarm list", |c| maintenance::alarms(c).boxed()).about("Lists active alarms"),
     command(Cluster, "defrag", |c| offline::defrag_anywhere(c).boxed())
+        .at_most(0)
         .destructive()
         .about("Defragments members to release unused disk space")
         .example("defrag --cluster")
@@ -67,19 +71,23 @@ pub(crate) static TABLE: &[Command] = &[
         .flags(offline::DEFRAG_FLAGS)
         .of(&[Tool::Etcdutl]),
     command(Cluster, "endpoint hashkv", |c| endpoint::hash(c).boxed())
+        .at_most(0)
         .about("Shows a hash of each endpoint's key-value history")
         .example("endpoint hashkv --cluster")
         .flags(endpoint::HASH_FLAGS)
         .formats(&[Fields, Json, Simple, Table]),
     command(Cluster, "endpoint health", |c| endpoint::health(c).boxed())
+        .at_most(0)
         .about("Checks the health of each endpoint")
         .example("endpoint health --cluster")
         .flags(endpoint::CLUSTER_FLAGS)
         .formats(&[Fields, Json, Simple, Table]),
     command(Cluster, "endpoint metrics", |c| endpoint::metrics(c).boxed())
+        .at_most(0)
         .about("Shows each endpoint's Prometheus metrics")
         .flags(endpoint::CLUSTER_FLAGS),
     command(Cluster, "endpoint status", |c| endpoint::status(c).boxed())
+        .at_most(0)
         .about("Shows the status of each endpoint")
         .example("endpoint status --cluster -w table")
         .flags(endpoint::CLUSTER_FLAGS)
@@ -92,6 +100,7 @@ pub(crate) static TABLE: &[Command] = &[
         .completes(&[Member])
         .formats(&[Json, Protobuf, Simple]),
     command(Keys, "watch", |c| watch::watch(c).boxed())
+        .at_most(2)
         .about("Watches a key or a range of keys for changes")
         .usage("[options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]")
         .example("watch --prefix app/")
@@ -147,6 +156,7 @@ pub(crate) static TABLE: &[Command] = &[
         .bytes_from(0)
         .of(OWN),
     command(Keys, "undo", |c| undo::undo(c).boxed())
+        .strict_values()
         .destructive()
         .about("Reverses the changes that a range of revisions made to a prefix")
         .usage("<prefix> --revisions <A..B> [options]")
@@ -157,6 +167,7 @@ pub(crate) static TABLE: &[Command] = &[
         .bytes_from(0)
         .of(OWN),
     command(Utility, "version", |c| ready(help::version(&c.program)).boxed())
+        .at_most(0)
         .about("Shows version information")
         .of(ALL),
     command(Keys, "lease grant", |c| lease::grant(c).boxed())
@@ -169,7 +180,7 @@ pub(crate) static TABLE: &[Command] = &[
         .example("lease keep-alive 32695410dcc0ca06")
         .flags(lease::KEEP_ALIVE_FLAGS)
         .completes(&[Lease]),
-    command(Keys, "lease list", |c| lease::list(c).boxed()).about("Lists all leases"),
+    command(Keys, "lease list", |c| lease::list(c).boxed()).at_most(0).about("Lists all leases"),
     command(Keys, "lease revoke", |c| lease::revoke(c).boxed())
         .destructive()
         .about("Revokes a lease and deletes its keys")
@@ -190,6 +201,7 @@ pub(crate) static TABLE: &[Command] = &[
         .flags(member::ADD_FLAGS)
         .formats(&[Json, Protobuf, Simple]),
     command(Cluster, "member list", |c| member::list(c).boxed())
+        .at_most(0)
         .about("Lists all members")
         .example("member list -w table")
         .flags(member::LIST_FLAGS)
@@ -316,6 +328,7 @@ pub(crate) static TABLE: &[Command] = &[
         .formats(&[Fields, Json, Simple, Table])
         .of(OFFLINE),
     command(Cluster, "migrate", |c| ready(offline::migrate(c)).boxed())
+        .at_most(0)
         .about("Migrates an etcd data directory to another storage version")
         .example("migrate --data-dir m1.etcd --target-version 3.6")
         .flags(offline::MIGRATE_FLAGS)
@@ -342,6 +355,8 @@ pub(crate) static TABLE: &[Command] = &[
         .formats(&[Json, Simple])
         .of(OWN),
     command(Utility, "make-mirror", |c| mirror::mirror(c).boxed())
+        .destructive()
+        .strict_values()
         .about("Mirrors keys to another cluster until interrupted")
         .usage("[options] <destination>")
         .example("make-mirror --prefix app/ 10.1.0.1:2379")
@@ -422,14 +437,16 @@ pub(crate) static TABLE: &[Command] = &[
         .example("role get reader")
         .completes(&[Role]),
     command(Authentication, "role grant-permission", |c| role::grant_permission(c).boxed())
+        .at_most(4)
         .about("Grants a role access to a key or a range of keys")
         .usage("[options] <role name> <permission type> <key> [endkey]")
         .example("role grant-permission --prefix reader read app/")
-        .flags(role::RANGE_FLAGS)
+        .flags(role::GRANT_FLAGS)
         .completes(&[Role, OneOf(&["read", "readwrite", "write"]), Key, Key])
         .bytes_from(1),
     command(Authentication, "role list", |c| role::list(c).boxed()).about("Lists all roles"),
     command(Authentication, "role revoke-permission", |c| role::revoke_permission(c).boxed())
+        .at_most(3)
         .destructive()
         .about("Revokes a permission from a role")
         .usage("<role name> <key> [endkey]")
@@ -502,6 +519,7 @@ pub(crate) static TABLE: &[Command] = &[
         .bytes_from(0)
         .of(OWN),
     command(Cluster, "reclaim", |c| reclaim::reclaim(c).boxed())
+        .strict_values()
         .destructive()
         .about("Discards all history, frees its space, and waits until every member accepts puts")
         .usage("[options]")
@@ -510,12 +528,14 @@ pub(crate) static TABLE: &[Command] = &[
         .formats(&[Simple])
         .of(OWN),
     command(Utility, "check datascale", |c| check::datascale(c).boxed())
+        .at_most(0)
         .destructive()
         .about("Measures a server's memory usage for a given number of keys")
         .usage("[options]")
         .example("check datascale --load m")
         .flags(check::DATASCALE_FLAGS),
     command(Utility, "check perf", |c| check::perf(c).boxed())
+        .at_most(0)
         .destructive()
         .about("Checks the cluster's write throughput and latency for 60 seconds")
         .usage("[options]")
@@ -561,6 +581,7 @@ pub(crate) static TABLE: &[Command] = &[
         .formats(&[Simple])
         .of(OWN),
     command(Cluster, "downgrade cancel", |c| maintenance::downgrade(c, Cancel).boxed())
+        .at_most(0)
         .about("Cancels a cluster downgrade")
         .formats(&[Json, Protobuf, Simple]),
     command(Cluster, "downgrade enable", |c| maintenance::downgrade(c, Enable).boxed())
@@ -608,7 +629,9 @@ pub(crate) static TABLE: &[Command] = &[
         .completes(&[OneOf(fault::ACTIONS), OneOf(fault::NAMES)])
         .formats(&[Json, Simple])
         .of(OWN),
-    command(Utility, "options", |c| ready(help::options(&c.program)).boxed()).about("Lists the global flags"),
+    command(Utility, "options", |c| ready(help::options(&c.program)).boxed())
+        .at_most(0)
+        .about("Lists the global flags"),
     command(Utility, "help", |c| ready(help::of(c)).boxed())
         .about("Shows help for a command")
         .usage("[command]")

@@ -13,9 +13,10 @@ use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::print::write_stdout;
 use crate::script::{self, INPUT_MAX, Script};
-use crate::{go, terminal, words};
+use crate::{confirm, go, terminal, words};
 
-pub(super) const FLAGS: &[Flag] = &[Flag::bool("interactive", "prompt for each block of the transaction").or('i')];
+pub(super) const FLAGS: &[Flag] =
+    &[Flag::bool("interactive", "prompt for each block of the transaction").or('i'), confirm::YES];
 
 /// The largest number of comparisons or requests in a block. A server accepts 128 by default.
 const BLOCK_LINES_MAX: usize = 100_000;
@@ -28,16 +29,19 @@ pub(super) async fn txn(context: &Context) -> Result<()> {
     let client = context.client()?;
     // An escape such as `\xff` takes four bytes of the script for one byte of the request.
     let limit = INPUT_MAX.max(client.config().max_request_bytes.saturating_mul(4));
-    let request = tokio::task::spawn_blocking(move || read_stdin(limit, prompts))
+    let (request, unnamed) = tokio::task::spawn_blocking(move || read_stdin(limit, prompts))
         .await
         .map_err(|e| Failure::error(e.to_string()))??;
+    if !unnamed.is_empty() {
+        confirm::ask(&context.args, &format!("this transaction can delete {}", unnamed.join(", and ")))?;
+    }
     let response = client.txn(request).await?;
     context.printer.show(&response)
 }
 
 /// Reads the transaction on stdin. Text after its end is refused, because an extra empty line has then moved requests
 /// into the wrong block.
-fn read_stdin(limit: usize, prompts: bool) -> Result<TxnRequest> {
+fn read_stdin(limit: usize, prompts: bool) -> Result<(TxnRequest, Vec<String>)> {
     let mut script = Script::on_stdin(limit);
     let request = read(&mut script, prompts).map_err(|failure| match failure.message.as_deref() {
         // The first line is etcdctl's message.
@@ -56,16 +60,22 @@ fn read_stdin(limit: usize, prompts: bool) -> Result<TxnRequest> {
     }
 }
 
-/// Reads the three blocks.
-fn read(script: &mut Script<impl BufRead>, prompts: bool) -> Result<TxnRequest> {
+/// Reads the three blocks. Also returns the [`kv::unnamed_keys`] of their deletions.
+fn read(script: &mut Script<impl BufRead>, prompts: bool) -> Result<(TxnRequest, Vec<String>)> {
+    let mut unnamed = Vec::new();
+    let mut operation = |line: &[u8]| operation(line, &mut unnamed);
     let compare = block(script, prompts.then_some("compares"), compare)?;
-    let success = block(script, prompts.then_some("success requests (get, put, del)"), operation)?;
-    let failure = block(script, prompts.then_some("failure requests (get, put, del)"), operation)?;
-    Ok(TxnRequest { compare, success, failure })
+    let success = block(script, prompts.then_some("success requests (get, put, del)"), &mut operation)?;
+    let failure = block(script, prompts.then_some("failure requests (get, put, del)"), &mut operation)?;
+    Ok((TxnRequest { compare, success, failure }, unnamed))
 }
 
 /// Parses lines up to the next empty line.
-fn block<T>(script: &mut Script<impl BufRead>, prompt: Option<&str>, parse: fn(&[u8]) -> Result<T>) -> Result<Vec<T>> {
+fn block<T>(
+    script: &mut Script<impl BufRead>,
+    prompt: Option<&str>,
+    mut parse: impl FnMut(&[u8]) -> Result<T>,
+) -> Result<Vec<T>> {
     if let Some(prompt) = prompt {
         write_stdout(format!("{prompt}:\n").as_bytes())?;
     }
@@ -156,8 +166,8 @@ fn quoted(text: &str) -> Option<Quoted<'_>> {
     }
 }
 
-/// Reads a `get`, `put` or `del` with its flags.
-fn operation(line: &[u8]) -> Result<RequestOp> {
+/// Reads a `get`, `put` or `del` with its flags. Adds the [`kv::unnamed_keys`] of a `del` to `unnamed`.
+fn operation(line: &[u8], unnamed: &mut Vec<String>) -> Result<RequestOp> {
     let invalid = || Failure::invalid_input(format!("invalid txn request: {}", script::shown(line)));
     let mut words = words::try_split(line).map_err(|error| Failure::invalid_input(error.to_string()))?;
     if words.len() < 2 {
@@ -192,6 +202,7 @@ fn operation(line: &[u8]) -> Result<RequestOp> {
             let args = args(kv::DEL_FLAGS)?;
             let request = kv::delete_request(&args)?;
             std::thread::sleep(kv::warn_of_range(&args));
+            unnamed.extend(kv::unnamed_keys(&args));
             Request::RequestDeleteRange(request)
         }
     };
@@ -207,11 +218,11 @@ mod tests {
     }
 
     fn operation(line: &str) -> Result<RequestOp> {
-        super::operation(line.as_bytes())
+        super::operation(line.as_bytes(), &mut Vec::new())
     }
 
     fn read(input: &mut impl BufRead, prompts: bool) -> Result<TxnRequest> {
-        super::read(&mut Script::new(input, INPUT_MAX), prompts)
+        super::read(&mut Script::new(input, INPUT_MAX), prompts).map(|(request, _)| request)
     }
 
     #[test]

@@ -6,7 +6,7 @@ use quorate_api::etcdserverpb::{
     AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest,
 };
 
-use crate::commands::Context;
+use crate::commands::{Context, Tool};
 use crate::escape;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
@@ -28,6 +28,9 @@ pub(super) const GET_FLAGS: &[Flag] = &[Flag::bool("detail", "show the permissio
 pub(super) async fn add(context: &Context) -> Result<()> {
     let (args, word) = (&context.args, context.only_argument("user add command requires user name as its argument")?);
     let no_password = args.bool("no-password");
+    if no_password && args.is_given("new-user-password") && context.program.tool == Tool::Quoratectl {
+        return Err(Failure::bad_args("--no-password and --new-user-password exclude each other"));
+    }
     let (name, password) = match (args.string("new-user-password"), word.split_once(':')) {
         _ if no_password => (word, String::new()),
         ("", Some(("", _))) => return Err(Failure::bad_args("empty user name is not allowed")),

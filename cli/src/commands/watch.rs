@@ -11,9 +11,9 @@ use quorate_api::mvccpb::Event;
 use tokio::sync::mpsc;
 
 use crate::child::{exit_text, start_text};
-use crate::commands::Context;
 use crate::commands::definition::joined;
 use crate::commands::values::{DECODE, Decoder, MANAGED_FIELDS};
+use crate::commands::{Context, Tool};
 use crate::escape::report;
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
@@ -47,6 +47,11 @@ struct Wanted {
 pub(super) async fn watch(context: &Context) -> Result<()> {
     let interactive = context.args.bool("interactive");
     let wanted = match interactive {
+        true if context.program.tool == Tool::Quoratectl && has_own_watch(&context.args) => {
+            return Err(Failure::bad_args(
+                "with --interactive, give the keys, flags and program of each watch on its line",
+            ));
+        }
         true => None,
         false => Some(wanted(&context.args, &context.vars)?),
     };
@@ -76,6 +81,11 @@ pub(super) async fn watch(context: &Context) -> Result<()> {
             },
         }
     }
+}
+
+/// Whether the command line describes a watch, which `--interactive` ignores.
+fn has_own_watch(args: &Args) -> bool {
+    !args.words().is_empty() || FLAGS.iter().any(|flag| flag.name != "interactive" && args.is_given(flag.name))
 }
 
 /// Reads lines from stdin on a dedicated thread, because reading stdin blocks.

@@ -1,5 +1,7 @@
 //! Checks the rules that hold for all commands, by running the example of each row in the command table.
 
+mod accidents;
+
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
@@ -206,26 +208,25 @@ async fn none_of_our_own_commands_prompts_on_stdout() {
 }
 
 #[test]
-fn a_misspelled_command_fails_unless_its_group_is_etcds() {
+fn a_misspelled_command_fails() {
     let home = Home::new();
     let pairs = commands().filter_map(|command| command.name.split_once(' '));
     for (group, name) in pairs.filter(|(group, _)| commands().all(|command| command.name != *group)) {
-        let code = i32::from(!is_in_etcd(|command| command.name.starts_with(group)));
-        home.check(&format!("{group} {name}x"), code, &format!("Did you mean \"quoratectl {group} {name}\"?"));
+        home.check(&format!("{group} {name}x"), 1, &format!("Did you mean \"quoratectl {group} {name}\"?"));
         assert_eq!(home.run(&format!("{group} help"), 0), home.run(&format!("{group} --help"), 0));
     }
     for verb in ["select", "switch", "use-context"] {
         home.check(&format!("context {verb} staging"), 1, "Did you mean \"quoratectl context use\"?");
     }
     home.check("context staging", 1, "Its commands are: delete, list, set, show, use.");
-    home.check("migrate statsu", 1, "migrate");
+    home.check("migrate statsu", 128, "migrate");
     home.check("context", 0, "Available Commands");
 }
 
 #[test]
-fn none_of_our_own_commands_ignores_a_stray_word() {
+fn no_command_ignores_a_stray_word() {
     let takes_no_words = |command: &&Command| ["", "[options]"].contains(&command.usage);
-    for command in commands().filter(takes_no_words).filter(|command| !is_in_etcd(|it| it.name == command.name)) {
+    for command in commands().filter(takes_no_words) {
         Home::new().run(&format!("--endpoints=unix://none {} staging", command.name), 128);
     }
 }

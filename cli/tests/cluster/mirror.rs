@@ -78,7 +78,8 @@ async fn a_write_whose_reply_is_lost_is_applied_once() {
     let (server, relay) = (Server::start(folder.path()).await, Relay::start(folder.path(), HELD));
     run(&server.endpoint, &["put", "a/1", "first"]);
     run(&server.endpoint, &["put", "b/1", "from another client"]);
-    let _mirror = Going::start(&server.endpoint, &["make-mirror", "--prefix=a/", "--dest-prefix=b/", &relay.endpoint]);
+    let _mirror =
+        Going::start(&server.endpoint, &["make-mirror", "--prefix=a/", "--dest-prefix=b/", "--yes", &relay.endpoint]);
     wait_for(&server.endpoint, "b/1", "first");
     run(&server.endpoint, &["put", "a/2", HELD]);
     let mut request = relay.held();
@@ -102,7 +103,7 @@ async fn a_delayed_write_does_not_recreate_a_deleted_key() {
     wait_for(&copy.endpoint, "key", HELD);
     // The deletion of the source's own fence must not be mirrored.
     run(&source.endpoint, &["put", "__quoratectl/mirror-fence", "x"]);
-    run(&source.endpoint, &["del", "", "--prefix"]);
+    run(&source.endpoint, &["del", "", "--prefix", "--yes"]);
     run(&source.endpoint, &["put", "last", "1"]);
     wait_for(&copy.endpoint, "last", "1");
     request.deliver();
@@ -118,7 +119,7 @@ async fn a_mirror_that_may_only_write_its_keys_runs_until_an_outcome_is_unknown(
     let setup = "put a/1 one,user add root:pw,user add w:pw,role add w,role grant-permission w write b/ --prefix,\
                  user grant-role w w,auth enable";
     setup.split(',').for_each(|line| assert_eq!(run(&server.endpoint, &words(line)).0, Some(0), "{line}"));
-    let mirror = words("--user=root:pw make-mirror --dest-user=w:pw --prefix=a/ --dest-prefix=b/");
+    let mirror = words("--user=root:pw make-mirror --dest-user=w:pw --yes --prefix=a/ --dest-prefix=b/");
     let mut mirror = Going::start(&server.endpoint, &[&mirror[..], &[&relay.endpoint]].concat());
     let mut watch = Going::start(&server.endpoint, &words("--user=root:pw watch b/1 --rev=1"));
     assert_eq!(watch.lines.nth(2).unwrap().unwrap(), "one");

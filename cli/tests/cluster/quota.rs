@@ -52,7 +52,7 @@ async fn a_full_prefix_is_reported_and_stops_no_other() {
     assert!(shell.run("quota set /r/ 500").2.contains("2.1 kB are already in use"));
     shell.fails("lock /r/lock true", 1, "prefix quota exceeded");
     // This quota has no room for the large put with which `reclaim` tests a member.
-    shell.ok("quota set __quoratectl/ 300; reclaim");
+    shell.ok("quota set __quoratectl/ 300; reclaim --yes");
 }
 
 #[tokio::test(flavor = "multi_thread")]

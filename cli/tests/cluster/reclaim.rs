@@ -50,17 +50,17 @@ async fn a_full_cluster_accepts_puts_on_every_member_afterwards() {
         check(one, &format!("put /jobs/state {}", "v".repeat(100_000)), 0);
     }
     check(&all, "put __quoratectl/reclaim mine", 0);
-    assert!(check(&all, "reclaim", 1).contains("has another program's value"));
+    assert!(check(&all, "reclaim --yes", 1).contains("has another program's value"));
     assert_eq!(check(&all, "get __quoratectl/reclaim --print-value-only", 0), "mine\n");
     // An interrupted command may have left its key behind.
     assert_eq!(run(&all, &["put", "__quoratectl/reclaim", "written by quoratectl reclaim"]).0, Some(0));
-    check(&endpoints[0], "reclaim", 0);
+    check(&endpoints[0], "reclaim --yes", 0);
     assert_eq!(check(&all, "get --from-key / --keys-only", 0), "/jobs/state\n\n/shop/1\n\n");
     assert_eq!(check(&all, "lease list", 0), "found 0 leases\n");
 
     let mut members = members.into_iter();
     members.next().unwrap().stop(Duration::ZERO).await;
-    let output = check(&all, "reclaim --timeout=5s", 1);
+    let output = check(&all, "reclaim --yes --timeout=5s", 1);
     assert!(output.contains("Warning: m1 "), "{output}");
     assert!(output.contains("Waiting: m1 ") && output.contains("Error: m1 "), "{output}");
     join_all(members.map(|member| member.stop(Duration::ZERO))).await;
@@ -94,6 +94,6 @@ async fn only_root_reclaims_and_a_low_request_limit_does_not_matter() {
     }
     assert!(!ctl("reclaim --user=ann:p --timeout=0s", 1).contains("Discarding"));
     ctl("get k --rev=2 --user=root:p", 0);
-    ctl("reclaim --user=root:p", 0);
+    ctl("reclaim --yes --user=root:p", 0);
     assert!(ctl("get k --rev=2 --user=root:p", 1).contains("has been compacted"));
 }

@@ -131,8 +131,10 @@ fn later_changes_and_ended_leases_are_skipped(shell: Shell) {
     assert!(shell.ok("undo a/ --revisions=6..8 --max-txn-ops=2").contains("several transactions"));
     assert!(shell.ok("undo b/ --revisions=6..8 --apply").starts_with("Nothing to undo"));
     let apply = "undo a/ --revisions=6..8 --apply";
-    assert!(shell.ok(apply).ends_with("Done: 1 restored, 1 reverted, 1 deleted, 2 skipped.\n"));
-    assert!(shell.ok(apply).ends_with("Done: 3 already undone, 2 skipped.\n"));
+    let (code, output, error) = shell.run(apply);
+    assert!(output.ends_with("Done: 1 restored, 1 reverted, 1 deleted, 2 skipped.\n"), "{output}");
+    assert!(code == Some(1) && error.contains("skipped 2 of its 5 keys"), "{error}");
+    assert!(shell.ok(&format!("{apply} --accept-skipped")).ends_with("Done: 3 already undone, 2 skipped.\n"));
     let written =
         format!("11  created  a/live  \"old\" (lease {live})\n11  deleted  a/new\n11  changed  a/set  \"old\"\n");
     assert_eq!(shell.ok("history a/ --prefix --revisions=11.."), written);
@@ -148,7 +150,11 @@ fn a_saved_plan_outlasts_a_compaction(shell: Shell) {
     assert!(shell.ok(&format!("compaction 8; {undo}")).contains("Plan: 3 to restore, 1 to skip."));
     shell.ok("put a/2 later; compaction 9");
     shell.fails(&format!("{undo} --apply"), 1, "add --accept-compacted");
-    assert!(shell.ok(&format!("{undo} --apply --accept-compacted")).ends_with("Done: 2 restored, 2 skipped.\n"));
+    assert!(
+        shell
+            .ok(&format!("{undo} --apply --accept-compacted --accept-skipped"))
+            .ends_with("Done: 2 restored, 2 skipped.\n")
+    );
     assert_eq!(shell.ok("get a/ --prefix"), "a/1\nold\na/2\nlater\na/empty\n\n");
 
     shell.fails(&undo.replacen("a/", "b/", 1), 1, "it is for the prefix \"a/\" and the revisions 6..6");
@@ -181,7 +187,8 @@ fn a_saved_plan_outlasts_a_compaction(shell: Shell) {
 fn requests_shrink_to_the_limits(shell: Shell) {
     let large = "x".repeat(1000);
     shell.ok(&format!("put a/1 {large}; put a/2 {large}; put a/3 3; put a/4 4; put a/5 5; del a/ --prefix"));
-    let output = shell.ok("undo a/ --revisions=7 --apply --max-request-bytes=500 --max-recv-bytes=1500");
+    let output =
+        shell.ok("undo a/ --revisions=7 --apply --accept-skipped --max-request-bytes=500 --max-recv-bytes=1500");
     assert!(output.contains("a/2  (too large") && output.ends_with("Done: 3 restored, 2 skipped.\n"), "{output}");
     assert_eq!(shell.ok("undo a/ --revisions=7 --apply; diff a/ --revisions=7.."), "");
 }
@@ -235,7 +242,10 @@ fn a_plan_keeps_its_keys_its_end_and_its_mode(shell: Shell) {
         shell.fails(&other, 1, "it is for --pattern \"a/*\" and the revisions 4..5, --until \"now\"");
     }
     assert!(shell.ok(&undo.replace(" --until=now", "5")).contains("a/3  (kept by --no-delete)"));
-    assert_eq!(shell.ok(&format!("{undo} --apply; get a/ --prefix")), "a/1\nold\na/2\nlater\na/3\nnew\n");
+    assert_eq!(
+        shell.ok(&format!("{undo} --apply --accept-skipped; get a/ --prefix")),
+        "a/1\nold\na/2\nlater\na/3\nnew\n"
+    );
 }
 
 fn a_user_needs_only_the_prefix(shell: Shell) {
@@ -245,7 +255,7 @@ fn a_user_needs_only_the_prefix(shell: Shell) {
     shell.ok("auth enable");
     shell.fails("--user=u:pw history b", 1, "permission denied");
     if is_etcd_3_4 && shell.run("--user=u:pw history a/1").2.contains("must be able to read all keys") {
-        shell.ok("--user=root:pw role grant-permission r read  --prefix");
+        shell.ok("--user=root:pw role grant-permission r read  --prefix --yes");
     }
     assert_eq!(shell.ok("--user=u:pw history a/1 --keys-only"), "2  created  a/1\n3  deleted  a/1\n");
     shell.fails("--user=u:pw undo a/ --revisions=3 --apply", 1, "permission denied\nThe undo is incomplete");
@@ -278,10 +288,10 @@ fn bad_arguments_are_refused_before_connecting() {
         ("history a --pattern --prefix", 128, "omit --prefix"),
         ("diff --kubernetes-namespace=shop", 128, "needs one prefix"),
         ("diff a --pattern --kubernetes-namespace=shop", 128, "not both"),
-        ("undo a --revisions=2 --kubernetes-namespace --apply", 128, "not the name"),
+        ("undo a --revisions=2 --kubernetes-namespace=--apply", 128, "not the name"),
         ("undo a --revisions=2 --max-txn-ops=0", 128, "at least 1"),
         ("undo a --revisions=2 --plan=", 128, "--plan FILE"),
-        ("undo a --revisions=2 --plan --apply", 128, "--plan FILE"),
+        ("undo a --revisions=2 --plan --apply", 128, "--plan needs a value"),
         ("undo a --revisions=2 --apply -w table", 4, "not supported"),
     ] {
         Shell(&endpoint).fails(line, code, error);

@@ -7,7 +7,7 @@ use std::path::Path;
 use quorate_launcher::programs;
 
 use super::{Outcome, closed_url, run_with};
-use crate::processes::{Cluster, quoratectl};
+use crate::processes::{Cluster, as_etcdctl, quoratectl};
 
 /// Command lines in the format of [`super::COMMANDS`]. Their output does not depend on the cluster's addresses.
 const COMMANDS: &str = include_str!("v2.txt");
@@ -36,7 +36,7 @@ fn quoratectl_prints_what_etcdctl_prints() {
     let mut different = Vec::new();
     for (line, theirs) in lines {
         let line = format!("{LONG_TIMEOUTS} {line}");
-        let (expected, actual) = (run_v2(&etcdctl, theirs, &line), run_v2(quoratectl(), &ours, &line));
+        let (expected, actual) = (run_v2(&etcdctl, theirs, &line), run_v2(as_etcdctl(), &ours, &line));
         if expected != actual {
             different.push(format!("{line}\n  etcdctl:    {expected:?}\n  quoratectl: {actual:?}"));
         }

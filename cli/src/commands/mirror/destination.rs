@@ -127,7 +127,7 @@ impl<'a> Destination<'a> {
     }
 
     /// Repeats `call` for as long as it fails with a status that `is_repeated` accepts.
-    async fn until_answered<T, F: Future<Output = Result<T, Status>>>(
+    pub(super) async fn until_answered<T, F: Future<Output = Result<T, Status>>>(
         &self,
         is_repeated: fn(&Status) -> bool,
         call: impl Fn() -> F,

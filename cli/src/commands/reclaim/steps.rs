@@ -46,6 +46,8 @@ pub(super) struct Plan {
     pub(super) etcd_members: Vec<String>,
     /// Why voters do not serve. The command succeeds only once they do.
     pub(super) missing: Vec<String>,
+    /// Whether the store has outgrown a quota, a disk or a member's memory.
+    pub(super) is_at_limit: bool,
 }
 
 pub(super) struct Steps {
@@ -71,7 +73,7 @@ impl Steps {
         };
         let etcd_members = etcd_members(&cluster).map(|(member, _)| member.label()).collect();
         let missing = missing_voters(&cluster).map(|obstacle| obstacle.text).collect();
-        Ok(Plan { revision, history_bytes, etcd_members, missing })
+        Ok(Plan { revision, history_bytes, etcd_members, missing, is_at_limit: is_at_limit(&cluster) })
     }
 
     pub(super) async fn compact(&self, revision: i64) -> Attempted<()> {
@@ -188,6 +190,13 @@ impl Steps {
     fn patient(&self, answer: &Answer) -> Client {
         self.at(answer).with_timeout(Some(self.long_timeout))
     }
+}
+
+fn is_at_limit(cluster: &Cluster) -> bool {
+    cluster.alarms_in_status().contains("NOSPACE")
+        || cluster.answers().any(lacks_quota_for_probe)
+        || cluster.write_failure().is_some_and(|cause| cause.kind == "puts-refused")
+        || cluster.members.iter().filter_map(Obstacle::of_member).any(|obstacle| obstacle.is_limit)
 }
 
 /// Returns the members that clients can write through.
