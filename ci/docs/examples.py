@@ -12,7 +12,7 @@ in which `...` matches any text. Every command must succeed. HTML comments in th
     <!-- test: varies -->           in the next block, ignore numbers, IDs, table borders and the order of lines
     <!-- test: prints TEXT -->      the last command of the next block must print TEXT; its shown output is an example
     <!-- test: fails -->            the last command of the next block must exit with a code other than 0
-    <!-- test: types PASSWORD -->   the commands of the next `console` block get PASSWORD at their prompts
+    <!-- test: types WORD... -->    each command of the next `console` block gets these answers at its prompts
     <!-- test: file NAME -->        save the next block as NAME
     <!-- test: run COMMAND -->      run a command that the reader does not see
     <!-- test: needs COMMAND -->    if COMMAND fails, skip the rest of the page; with QUORATE_CI=1, fail instead
@@ -100,8 +100,9 @@ def block_steps(line: int, language: str, body: str, markers: dict[str, str]) ->
     ]
     steps[-1].fails = "fails" in markers
     if "types" in markers:
+        answers = shlex.quote("\n".join(markers["types"].split()))
         for step in steps:
-            step.command = f"{{ {step.command}\n}} < <(yes {shlex.quote(markers['types'])} | head -n 2)"
+            step.command = f"{{ {step.command}\n}} <<<{answers}"
     if "prints" in markers:
         steps[-1].output, steps[-1].varies = f"...{markers['prints']}...\n", False
     return steps
