@@ -60,6 +60,8 @@ _FUNCTION() {
       \') line=${line//\'/\'\\\'\'} ;;
       *) printf -v line %q "$line" ;;
     esac
+    # Readline closes the quote only if the word does not already end with that character.
+    [[ -n $quote && $line == *"$quote" ]] && line+=$quote
     COMPREPLY+=("$line")
   done
   # A prefix is not the end of a key.
