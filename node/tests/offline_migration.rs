@@ -140,6 +140,26 @@ async fn members_go_on_with_the_log_that_they_had_in_etcd() {
     assert_eq!(put(&nodes[2], "/newer").await, 369);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_differed_from_etcd_is_rebuilt_if_it_restarts_after_the_switch() {
+    let _addresses = ADDRESSES.lock().await;
+    let folder = tempfile::tempdir().unwrap();
+    unpack("etcd/etcd-3.7.1-three.tar.xz", folder.path());
+    let mut nodes = released(folder.path(), 3, PORT);
+    nodes.iter_mut().for_each(Node::start);
+    nodes.iter_mut().for_each(|node| node.wait_ready(1));
+    put(&nodes[2], "/new").await;
+    nodes[2].terminate();
+    let mark = member(&nodes[2]).join("differs");
+    fs::write(&mark, "another hash").unwrap();
+
+    nodes[2].start();
+    nodes[2].wait_log("starting over as a recovering member");
+    nodes[2].wait_ready(2);
+    assert_eq!(put(&nodes[2], "/newer").await, 369);
+    assert!(!mark.exists());
+}
+
 /// (etcd: --wal-dir)
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_in_a_folder_of_its_own_is_converted() {
