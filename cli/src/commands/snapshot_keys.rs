@@ -21,7 +21,7 @@ use crate::progress::Progress;
 
 pub(super) const REV: Flag = Flag::int("rev", "0", "revision to read at (0 means the latest)");
 pub(super) const SKIP_HASH_CHECK: Flag =
-    Flag::bool("skip-hash-check", "read the file of --snapshot even if its checksum is wrong");
+    Flag::bool("skip-hash-check", "read the file of --snapshot even if its checksum is wrong or missing");
 pub(super) const SNAPSHOT: Flag =
     Flag::string("snapshot", "", "read this snapshot file of Quorate or etcd instead of contacting the cluster");
 
@@ -154,7 +154,7 @@ fn compare(target: SortTarget, a: &KeyValue, b: &KeyValue) -> Ordering {
     }
 }
 
-/// Verifies the checksum of `--snapshot`, because a damaged value would look like data. Warns if that is not possible.
+/// Verifies the checksum of `--snapshot`, because a damaged value would look like data. A data directory has none.
 pub(super) fn verify(args: &Args, progress: &Progress) -> Result<()> {
     /// The size of a database without a checksum is a multiple of this.
     const SECTOR_BYTES: u64 = 512;
@@ -165,7 +165,7 @@ pub(super) fn verify(args: &Args, progress: &Progress) -> Result<()> {
         if !path.join("member/snap/db").is_file() || path.join("member/kv").exists() {
             return Ok(());
         }
-        "etcd's database has no checksum. Its log is not read, so the latest writes may be missing"
+        "etcd's database has no checksum"
     } else if args.bool(SKIP_HASH_CHECK.name) {
         "--skip-hash-check is set"
     } else {
@@ -173,7 +173,7 @@ pub(super) fn verify(args: &Args, progress: &Progress) -> Result<()> {
             Ok(_) => return Ok(()),
             Err(FileError::Checksum { .. }) => return refuse("its checksum is wrong"),
             Err(FileError::Unchecked) if path.metadata().is_ok_and(|it| it.len() % SECTOR_BYTES == 0) => {
-                "it has no checksum"
+                return refuse("it has no checksum, like a file that was cut off or copied from etcd's data directory");
             }
             Err(FileError::Unchecked) => return refuse("bytes were added or cut off, so its checksum cannot be found"),
             Err(error) => return Err(Failure::error(error.to_string())),

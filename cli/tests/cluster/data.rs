@@ -161,7 +161,8 @@ fn a_snapshot_answers_as_the_server_did(shell: Shell) {
         assert!(code == Some(1) && error.contains("bytes were added or cut off"), "{line}: {error}");
         std::fs::write(&file, &bytes[..bytes.len() - 32]).unwrap();
         let (code, _, error) = offline(line);
-        assert!(code == Some(0) && error.contains("because it has no checksum"), "{line}: {error}");
+        assert!(code == Some(1) && error.contains("it has no checksum"), "{line}: {error}");
+        assert_eq!(offline(&format!("{line} --skip-hash-check")).0, Some(0), "{line}");
     }
     for damaged in [&bytes[..9000], b"text"] {
         std::fs::write(&file, damaged).unwrap();
