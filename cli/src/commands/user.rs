@@ -11,7 +11,6 @@ use crate::escape;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::print::{Changed, Role, User, write_stdout};
-use crate::program::Tool;
 use crate::prompt;
 
 const INTERACTIVE: Flag = Flag::on("interactive", "prompt for the password (if false, read it from stdin)");
