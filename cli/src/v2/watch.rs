@@ -17,6 +17,7 @@ use crate::child::start_text;
 use crate::escape::report;
 use crate::failure::{Failure, Result};
 use crate::signals::{end_by, interrupted};
+use crate::terminal;
 
 /// The error code for an index that is no longer in the server's history.
 const INDEX_CLEARED: u64 = 401;
@@ -117,8 +118,10 @@ impl<'a> Watcher<'a> {
                         self.next_index = Some(event.modified_index().saturating_add(1));
                         return Ok(event);
                     }
-                    // The user asked for no particular index, so continue from the present as etcdctl does.
-                    Err(Error::Keys { code: INDEX_CLEARED, .. }) if self.next_index.is_none() && began.is_some() => {
+                    // etcdctl continues from the present if the user has asked for no particular index.
+                    Err(Error::Keys { code: INDEX_CLEARED, .. })
+                        if self.next_index.is_none() && began.is_some() && !terminal::is_enabled() =>
+                    {
                         eprintln!("Warning: the watch was interrupted and may have missed changes.");
                         began = None;
                     }
