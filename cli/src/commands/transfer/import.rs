@@ -274,7 +274,11 @@ impl Import<'_> {
         self.has_sent_write = true;
         match self.client.txn(TxnRequest { compare, success, failure: Vec::new() }).await {
             Err(status) if steps.len() == 1 && is_too_large(&status) => {
-                self.put_unguarded(&steps[0].wanted).await?;
+                // A plain put could replace a concurrent write.
+                match self.overwrites {
+                    true => self.put_unguarded(&steps[0].wanted).await?,
+                    false => steps[0].action = Action::SkipTooLarge,
+                }
                 Ok(Some(steps))
             }
             response => Ok(response?.succeeded.then_some(steps)),
@@ -284,12 +288,7 @@ impl Import<'_> {
     /// Writes a key that is so close to the request limit that no comparison fits beside it.
     async fn put_unguarded(&self, kv: &KeyValue) -> std::result::Result<(), Status> {
         let put = PutRequest { key: kv.key.clone(), value: kv.value.clone(), lease: kv.lease, ..Default::default() };
-        self.client.put(put).await?;
-        eprintln!(
-            "Warning: {} is too large for a transaction, so it was written without a check for a concurrent write.",
-            escape::name(&kv.key)
-        );
-        Ok(())
+        self.client.put(put).await.map(drop)
     }
 
     async fn decide(&mut self, entry: &Entry, current: Option<KeyValue>) -> std::result::Result<Step, Status> {

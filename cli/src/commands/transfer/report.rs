@@ -19,6 +19,8 @@ pub(super) enum Action {
     /// The key has another value or lease, and `--overwrite` is missing.
     SkipExisting,
     SkipEndedLease,
+    /// No comparison fits in a request beside the value, and `--overwrite` is missing.
+    SkipTooLarge,
 }
 
 /// The name of each total, and its past tense.
@@ -32,7 +34,7 @@ impl Action {
             Self::Create => 0,
             Self::Overwrite => 1,
             Self::None => 2,
-            Self::SkipExisting | Self::SkipEndedLease => 3,
+            Self::SkipExisting | Self::SkipEndedLease | Self::SkipTooLarge => 3,
         }
     }
 
@@ -78,6 +80,7 @@ impl<'a> Report<'a> {
             }
             Action::SkipExisting => "exists with another value".to_owned(),
             Action::SkipEndedLease => format!("lease {:016x} does not exist", entry.lease),
+            Action::SkipTooLarge => "too large to check for a concurrent write; add --overwrite".to_owned(),
             _ => String::new(),
         };
         if printer.format == Format::Json {

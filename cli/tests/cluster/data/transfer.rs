@@ -134,7 +134,9 @@ pub(super) fn the_largest_value_that_put_accepts_can_be_imported(shell: Shell) {
     let largest = lengths[lengths.partition_point(|length| put(*length)) - 1];
     assert!(put(largest));
     let (_file, import) = import_of(shell.ok("export a/"));
-    assert_eq!(shell.ok(&format!("del a/1; {import}; get a/1 --print-value-only")).trim().len(), largest);
+    shell.ok("del a/1");
+    shell.fails(&import, 1, "add --overwrite");
+    assert_eq!(shell.ok(&format!("{import} --overwrite; get a/1 --print-value-only")).trim().len(), largest);
 }
 
 #[test]
