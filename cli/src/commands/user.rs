@@ -6,7 +6,7 @@ use quorate_api::etcdserverpb::{
     AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest,
 };
 
-use crate::commands::Context;
+use crate::commands::{Context, Tool};
 use crate::escape;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
