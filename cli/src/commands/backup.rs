@@ -5,6 +5,7 @@ mod directory;
 mod retention;
 mod schedule;
 
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -123,8 +124,18 @@ async fn save_file(context: &Context, is_serializable: bool) -> Result<()> {
     write_stdout(text.as_bytes())
 }
 
+/// Whether `path` is a terminal that a person reads. A pipe is not opened, because its reader would then see an end.
+fn is_terminal(path: &Path) -> bool {
+    path.metadata().is_ok_and(|found| found.file_type().is_char_device())
+        && std::fs::File::options().write(true).open(path).is_ok_and(|device| crate::terminal::is_read_on(&device))
+}
+
 /// Writes a snapshot to `path`, and returns the server's storage version.
 async fn download(client: &Client, path: &Path, checks: Checks) -> std::result::Result<String, DownloadError> {
+    if is_terminal(path) {
+        let error = std::io::Error::other("a snapshot is binary: redirect the output, or give a file name");
+        return Err(DownloadError::Open(path.to_owned(), error));
+    }
     let draft = (!is_stream(path)).then(|| Draft::create(part_of(path), path)).transpose()?;
     let revision = if checks.is_confirmed { Some(current_revision(client).await?) } else { None };
     let Some(mut draft) = draft else { return save_to_stream(client, path).await };

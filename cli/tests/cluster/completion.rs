@@ -135,7 +135,7 @@ async fn complete_quoted_keys(shell: &str) {
     let folder = tempfile::tempdir().unwrap();
     let server = Server::start(folder.path()).await;
     symlink(env!("CARGO_BIN_EXE_quoratectl"), folder.path().join("quoratectl")).unwrap();
-    for key in ["back\\slash", "col:on", "my key", "plain/one", "two/1", "two/2"] {
+    for key in ["back\\slash", "col:on", "my key", "plain/one", "say!!", "two/1", "two/2"] {
         assert_eq!(run(&server.endpoint, &["put", key, "1"]).0, Some(0));
     }
     let cases = [
@@ -152,6 +152,11 @@ async fn complete_quoted_keys(shell: &str) {
     ];
     let found = press_tab(shell, &server.endpoint, folder.path(), &cases.map(|(line, _)| line));
     assert_eq!(found, cases.map(|(_, expected)| expected));
+    if shell == "bash" {
+        // Within double quotes, Bash would replace `!!` with the previous command.
+        let found = press_tab(shell, &server.endpoint, folder.path(), &["quoratectl get \"sa"]);
+        assert_eq!(found, ["quoratectl get \"say\"\\!\"\"\\!\"\""]);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -63,6 +63,8 @@ async fn values_cannot_control_a_terminal_and_stay_exact_in_a_pipe() {
         let is_raw = seen.contains("\x1b]") || seen.contains(['\x07', '\u{9b}', '\u{202e}']);
         assert_eq!((code, is_raw), (0, false), "{line}: {seen:?}");
     }
+    let (code, seen) = OnTerminal::start(quoratectl(&server.endpoint, &["snapshot", "save", "/dev/stdout"])).finish();
+    assert!(code != 0 && seen.contains("a snapshot is binary"), "{seen:?}");
     let get = ["get", "k", "--print-value-only"];
     let seen = OnTerminal::start(quoratectl(&server.endpoint, &get)).finish().1;
     assert_eq!(seen, "ok\\x1b]52;c;aGk=\\x07\\u009b\\u202e\\r\r\n\tend\r\n");

@@ -81,7 +81,7 @@ fn check_file(file: &Path, flags: &Flags) -> anyhow::Result<Option<Anomaly>> {
         if line.is_empty() {
             continue;
         }
-        let entry = Entry::parse(&line).with_context(|| format!("line {number} is damaged: {line}"))?;
+        let entry = Entry::parse(&line).with_context(|| format!("line {number} is damaged: {line:.200}"))?;
         if let Some(anomaly) = verdict.add(&entry).with_context(|| format!("line {number}"))? {
             return Ok(Some(anomaly));
         }
