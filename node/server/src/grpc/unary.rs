@@ -22,7 +22,7 @@ use super::any_call::{AnyCall, decode};
 use super::calls::{Answer, Incoming};
 use super::format::Format;
 use super::status::transport_error;
-use super::{Caller, Server, describe, exchange, method_index, wants_leader};
+use super::{Caller, Server, describe, exchange, method_index, txn_ops, wants_leader};
 use crate::listener::deadline::Deadline;
 use crate::telemetry::activity::record::Record;
 use crate::telemetry::metrics::MethodMetrics;
@@ -135,7 +135,13 @@ impl<S: Rows + Send + Sync + 'static> Unary<S> {
         admitted?;
         let (is_anonymous, learner_serves_all) = (caller.is_anonymous(), server.migration.flags.learner_serves_all);
         let recorded = server.activity.is_observed().then_some(rpc);
-        let decode = move || decode(request, is_anonymous, learner_serves_all, recorded);
+        let ops_max = server.settings.limits.txn_ops_max;
+        let decode = move || {
+            if rpc == Rpc::Txn {
+                txn_ops::check(&request, ops_max)?;
+            }
+            decode(request, is_anonymous, learner_serves_all, recorded)
+        };
         let (call, subject, record) = match server.is_heavy(method, bytes) {
             true => server.offload(&caller, Cost::Short, move |_, _| decode()).await?,
             false => decode(),

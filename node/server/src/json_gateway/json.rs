@@ -7,7 +7,6 @@ use std::sync::Arc;
 use axum::body::{Body, Bytes};
 use bytes::Buf;
 use futures_util::stream;
-use prost_reflect::prost::Message as _;
 use prost_reflect::{MessageDescriptor, MethodDescriptor};
 use quorate_member::budget::{Client, Cost};
 use quorate_member::status::{Code, Status};
@@ -16,6 +15,7 @@ use serde::de::DeserializeSeed as _;
 use super::message::MessageReader;
 use super::writer::{MessageWriter, Pieces};
 use crate::grpc::{Format, charged};
+use crate::telemetry::metrics::refusals::Limit;
 use crate::workers::Workers;
 
 /// A message of up to this many bytes is converted on the network thread.
@@ -35,7 +35,9 @@ impl Converter {
     /// Converts a request to protobuf.
     pub(super) async fn decode(&self, text: Bytes) -> Result<Bytes, Status> {
         let input = self.method.input();
-        self.run(text.len(), move || decode(&input, &text)).await
+        self.run(text.len(), move || decode(&input, &text))
+            .await
+            .inspect_err(|status| Limit::count_error(&status.message))
     }
 
     /// Converts a reply to JSON.
@@ -81,14 +83,16 @@ pub(super) fn decode(descriptor: &MessageDescriptor, text: &[u8]) -> Result<Byte
     if text.iter().all(u8::is_ascii_whitespace) {
         return Ok(Bytes::new());
     }
-    let message = MessageReader(descriptor).deserialize(&mut serde_json::Deserializer::from_slice(text));
+    let mut input = serde_json::Deserializer::from_slice(text);
+    input.disable_recursion_limit(); // The reader has its own limit, which is that of gRPC.
+    let message = MessageReader::new(descriptor).deserialize(&mut input);
     let message = message.map_err(|error| {
         let (line, column) = (error.line(), error.column());
         let text = error.to_string();
         let reason = text.split_once(" at line ").map_or(text.as_str(), |(reason, _)| reason);
         Status::new(Code::InvalidArgument, format!("proto: (line {line}:{column}): {reason}"))
     })?;
-    Ok(message.encode_to_vec().into())
+    Ok(message.into())
 }
 
 /// Appends a reply of `method` to `text` as JSON. Each reply of a stream is one line.

@@ -1,5 +1,7 @@
-//! Parses a message from JSON by the rules of Go's protojson, as etcd configures it. Unknown fields and unknown enum
+//! Converts a message from JSON to protobuf by the rules of Go's protojson, as etcd configures it. Unknown fields and unknown enum
 //! names are skipped. A field or oneof that is set twice is an error.
+//!
+//! Each field is encoded as soon as it has been read, because a tree of the message would need 50 times the size of its text.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -8,33 +10,50 @@ use axum::body::Bytes;
 use base64::Engine as _;
 use base64::alphabet;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
-use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, Value};
+use prost::encoding;
+use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor, Value};
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Number;
 
-/// Reads an object as a message of this type.
-pub(super) struct MessageReader<'a>(pub(super) &'a MessageDescriptor);
+/// The maximum nesting of messages. The protobuf decoder has the same limit.
+const DEPTH_MAX: u32 = 100;
+
+/// Reads an object as a message of one type, and returns its encoding.
+pub(super) struct MessageReader<'a> {
+    descriptor: &'a MessageDescriptor,
+    /// The number of messages around this one.
+    depth: u32,
+}
+
+impl<'a> MessageReader<'a> {
+    pub(super) fn new(descriptor: &'a MessageDescriptor) -> Self {
+        Self { descriptor, depth: 0 }
+    }
+}
 
 impl<'de> DeserializeSeed<'de> for MessageReader<'_> {
-    type Value = DynamicMessage;
+    type Value = Vec<u8>;
 
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<DynamicMessage, D::Error> {
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Vec<u8>, D::Error> {
         deserializer.deserialize_map(self)
     }
 }
 
 impl<'de> Visitor<'de> for MessageReader<'_> {
-    type Value = DynamicMessage;
+    type Value = Vec<u8>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "an object for {}", self.0.name())
+        write!(f, "an object for {}", self.descriptor.name())
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<DynamicMessage, A::Error> {
-        let mut message = DynamicMessage::new(self.0.clone());
-        let mut seen = Vec::new();
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Vec<u8>, A::Error> {
+        if self.depth > DEPTH_MAX {
+            return Err(A::Error::custom("recursion limit reached"));
+        }
+        let (mut message, mut seen, mut choices) = (Vec::new(), Vec::new(), Vec::new());
         while let Some(name) = fields.next_key::<Cow<'_, str>>()? {
-            let field = self.0.get_field_by_json_name(&name).or_else(|| self.0.get_field_by_name(&name));
+            let field =
+                self.descriptor.get_field_by_json_name(&name).or_else(|| self.descriptor.get_field_by_name(&name));
             let Some(field) = field else {
                 fields.next_value::<IgnoredAny>()?;
                 continue;
@@ -43,26 +62,47 @@ impl<'de> Visitor<'de> for MessageReader<'_> {
                 return Err(A::Error::custom(format!("duplicate field {name:?}")));
             }
             seen.push(field.number());
-            let Parsed::Value(value) =
-                fields.next_value_seed(FieldReader { field: &field, is_list: field.is_list() })?
-            else {
-                continue;
-            };
-            if let Some(choice) = field.containing_oneof()
-                && choice.fields().any(|other| message.has_field(&other))
-            {
-                let text = format!("error parsing {name:?}, oneof {} is already set", choice.full_name());
-                return Err(A::Error::custom(text));
+            let reader = FieldReader { field: &field, is_list: field.is_list(), depth: self.depth };
+            match fields.next_value_seed(reader)? {
+                Parsed::Value(value) if !field.supports_presence() && value.is_default_for_field(&field) => {}
+                Parsed::Value(value) => encode(&field, value, &mut message),
+                Parsed::List(elements) => message.extend(elements),
+                Parsed::Null | Parsed::Unknown => continue,
             }
-            message.set_field(&field, value);
+            if let Some(choice) = field.containing_oneof() {
+                if choices.contains(&choice) {
+                    let text = format!("error parsing {name:?}, oneof {} is already set", choice.full_name());
+                    return Err(A::Error::custom(text));
+                }
+                choices.push(choice);
+            }
         }
         Ok(message)
+    }
+}
+
+/// Appends `value` to `message`. A nested message is passed as its bytes. The API has no fixed-size or zigzag integers.
+fn encode(field: &FieldDescriptor, value: Value, message: &mut Vec<u8>) {
+    let number = field.number();
+    match value {
+        Value::Bool(value) => encoding::bool::encode(number, &value, message),
+        Value::I32(value) | Value::EnumNumber(value) => encoding::int32::encode(number, &value, message),
+        Value::I64(value) => encoding::int64::encode(number, &value, message),
+        Value::U32(value) => encoding::uint32::encode(number, &value, message),
+        Value::U64(value) => encoding::uint64::encode(number, &value, message),
+        Value::F32(value) => encoding::float::encode(number, &value, message),
+        Value::F64(value) => encoding::double::encode(number, &value, message),
+        Value::String(value) => encoding::string::encode(number, &value, message),
+        Value::Bytes(value) => encoding::bytes::encode(number, &value, message),
+        Value::Message(_) | Value::List(_) | Value::Map(_) => unreachable!("the reader builds no tree"),
     }
 }
 
 /// The result of parsing a field's value.
 enum Parsed {
     Value(Value),
+    /// The encoded elements of a list.
+    List(Vec<u8>),
     /// `null`, which leaves the field as it is.
     Null,
     /// An enum value that this version does not know: skipped.
@@ -73,6 +113,8 @@ enum Parsed {
 struct FieldReader<'a> {
     field: &'a FieldDescriptor,
     is_list: bool,
+    /// The depth of the message that has the field.
+    depth: u32,
 }
 
 impl FieldReader<'_> {
@@ -93,10 +135,10 @@ impl FieldReader<'_> {
         });
         let value = match self.field.kind() {
             _ if self.is_list => None,
-            Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => integer.and_then(|it| it.try_into().ok()).map(Value::I32),
-            Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => integer.and_then(|it| it.try_into().ok()).map(Value::I64),
-            Kind::Uint32 | Kind::Fixed32 => integer.and_then(|it| it.try_into().ok()).map(Value::U32),
-            Kind::Uint64 | Kind::Fixed64 => integer.and_then(|it| it.try_into().ok()).map(Value::U64),
+            Kind::Int32 => integer.and_then(|it| it.try_into().ok()).map(Value::I32),
+            Kind::Int64 => integer.and_then(|it| it.try_into().ok()).map(Value::I64),
+            Kind::Uint32 => integer.and_then(|it| it.try_into().ok()).map(Value::U32),
+            Kind::Uint64 => integer.and_then(|it| it.try_into().ok()).map(Value::U64),
             Kind::Double => number.as_f64().map(Value::F64),
             Kind::Float => number.as_f64().map(|it| Value::F32(it as f32)),
             _ => None,
@@ -166,20 +208,22 @@ impl<'de> Visitor<'de> for FieldReader<'_> {
             return Err(self.invalid("["));
         }
         let mut list = Vec::new();
-        while let Some(element) = elements.next_element_seed(FieldReader { field: self.field, is_list: false })? {
+        while let Some(element) = elements.next_element_seed(FieldReader { is_list: false, ..self })? {
             match element {
-                Parsed::Value(value) => list.push(value),
+                Parsed::Value(value) => encode(self.field, value, &mut list),
+                Parsed::List(_) => unreachable!("an element is not a list"),
                 Parsed::Null => return Err(self.invalid("null")),
                 Parsed::Unknown => {}
             }
         }
-        Ok(Parsed::Value(Value::List(list)))
+        Ok(Parsed::List(list))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, fields: A) -> Result<Parsed, A::Error> {
         match self.field.kind() {
             Kind::Message(descriptor) if !self.is_list => {
-                MessageReader(&descriptor).visit_map(fields).map(|message| Parsed::Value(Value::Message(message)))
+                let message = MessageReader { descriptor: &descriptor, depth: self.depth + 1 }.visit_map(fields)?;
+                Ok(Parsed::Value(Value::Bytes(message.into())))
             }
             _ => Err(self.invalid("{")),
         }
@@ -216,7 +260,7 @@ fn bytes(text: &str) -> Option<Bytes> {
 
 #[cfg(test)]
 mod tests {
-    use prost_reflect::DescriptorPool;
+    use prost_reflect::{DescriptorPool, DynamicMessage};
 
     use super::*;
 
@@ -224,7 +268,8 @@ mod tests {
     fn read(message: &str, text: &str) -> Result<String, String> {
         let pool = DescriptorPool::decode(quorate_api::DESCRIPTORS).unwrap();
         let descriptor = pool.get_message_by_name(&format!("etcdserverpb.{message}")).unwrap();
-        let message = MessageReader(&descriptor).deserialize(&mut serde_json::Deserializer::from_str(text));
+        let message = MessageReader::new(&descriptor).deserialize(&mut serde_json::Deserializer::from_str(text));
+        let message = message.map(|bytes| DynamicMessage::decode(descriptor, &bytes[..]).unwrap());
         message.map(|it| serde_json::to_string(&it).unwrap()).map_err(|error| error.to_string())
     }
 
