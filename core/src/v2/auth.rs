@@ -207,12 +207,6 @@ impl Auth {
         self.records.get(&rows::auth_key(&AuthRecord::Enabled(true))).is_some()
     }
 
-    /// Returns whether a client without credentials has access to any key.
-    #[must_use]
-    pub fn is_open(&self) -> bool {
-        !self.is_enabled() || self.role(GUEST).is_ok_and(|guest| !guest.is_empty())
-    }
-
     /// Returns the user with this name.
     ///
     /// # Errors

@@ -3,6 +3,7 @@
 //! A [`Call`] takes a [`Request`] to its [`Reply`]. The caller performs each step that the call returns, and reports
 //! the result as an event. [`quorate_core::v2`] holds the data.
 
+mod access;
 #[doc(hidden)] // Internal to Quorate's packages.
 pub mod backup;
 mod call;

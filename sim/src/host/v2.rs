@@ -108,7 +108,7 @@ impl Host<'_> {
                 process.v2.calls -= 1;
                 self.reply_v2(now, member, *it, reply)?;
             }
-            step => unreachable!("a request for keys without credentials needs no {step:?}"),
+            step => unreachable!("a request for keys with a certificate needs no {step:?}"),
         }
         Ok(())
     }
@@ -151,8 +151,9 @@ impl Host<'_> {
         if self.is_v2_cut_off(now, member, open.id) {
             return Ok(());
         }
-        let state = Arc::clone(self.process_of(member).published().view.v2());
-        let (line, next) = match open.body.poll(&state, wall_clock) {
+        let published = self.process_of(member).published();
+        let (state, progress) = (Arc::clone(published.view.v2()), open.body.poll(&published.view, wall_clock));
+        let (line, next) = match progress {
             WatchProgress::Send(line) => (Some(parse(&line)), Some(Task::Poll(number))),
             WatchProgress::End(line) => (Some(parse(&line)), None),
             WatchProgress::Wait => (None, Some(Task::Wait(number))),

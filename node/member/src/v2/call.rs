@@ -6,10 +6,10 @@ use quorate_core::error::Error;
 use quorate_core::operation::OperationResult;
 use quorate_core::replica;
 use quorate_core::replica::io::Response;
-use quorate_core::v2::{self, AuthChange, User, Watch};
+use quorate_core::v2::{self, AuthChange, Watch};
 
+use super::access::{self, Client};
 use super::io::{Event, Step};
-use super::keys::{DENIED, Reader};
 use super::reply::Failure;
 use super::route::{Need, Operation, Route};
 use super::summary::{self, Summary};
@@ -23,8 +23,8 @@ use crate::wire::Limits;
 enum Awaited {
     /// The read index of a linearizable read.
     Read,
-    /// The comparison of the password with this user's.
-    Password(User),
+    /// The comparison of the password by which the client would prove this identity.
+    Password(Client),
     /// A read index, because the member's state may be older than the deletions that made room.
     Quota,
     /// The NOSPACE alarm.
@@ -38,8 +38,6 @@ enum Awaited {
 pub struct Call {
     route: Route,
     credentials: Credentials,
-    /// The hash that the client's password has matched.
-    matched_hash: Option<String>,
     wall_clock: i64,
     awaited: Awaited,
 }
@@ -49,7 +47,7 @@ impl Call {
     #[must_use]
     pub fn new(request: Request, limits: &Limits) -> Self {
         let (route, Request { credentials, wall_clock, .. }) = (Route::of(&request, limits), request);
-        Self { route, credentials, matched_hash: None, wall_clock, awaited: Awaited::Result }
+        Self { route, credentials, wall_clock, awaited: Awaited::Result }
     }
 
     /// Returns whether the request reads keys, and is not a watch.
@@ -101,11 +99,8 @@ impl Call {
                 _ => self.authenticate(state),
             },
             (Event::Answered(answer), Awaited::Read) => answer.and_then(|_| self.authenticate(state)),
-            (Event::PasswordChecked(true), Awaited::Password(user)) => {
-                self.matched_hash = Some(user.password.clone());
-                self.authorize(Some(&user), state)
-            }
-            (Event::PasswordChecked(_), _) => Ok(self.deny()),
+            (Event::PasswordChecked(true), Awaited::Password(client)) => self.authorize(client, state),
+            (Event::PasswordChecked(_), _) => Ok(self.deny(state)),
             (Event::Hashed(hash), _) => {
                 if let Operation::ChangeUsers(AuthChange::PutUser { password, .. }) = &mut self.route.operation {
                     *password = Some(hash?);
@@ -124,37 +119,34 @@ impl Call {
     }
 
     fn authenticate(&mut self, state: &ServerState<'_>) -> Result<Step, Status> {
-        let auth = state.view.v2().auth();
         match &self.credentials {
-            _ if !auth.is_enabled() || matches!(self.route.need, Need::Nothing) => self.start(state),
-            Credentials::None => self.authorize(None, state),
-            Credentials::Certificate(name) => self.authorize(auth.user(name).ok().as_ref(), state),
-            Credentials::Basic(name, password) => {
-                let Ok(user) = auth.user(name) else { return Ok(self.deny()) };
+            Credentials::Certificate(name) => self.authorize(Client::Certificate(name.clone()), state),
+            Credentials::None => self.authorize(Client::Guest, state),
+            _ if !access::is_protected(state.view) || matches!(self.route.need, Need::Nothing) => {
+                self.start(Client::Guest, state)
+            }
+            Credentials::Basic(name, password) if !password.is_empty() => {
+                let Some(user) = access::user(name, state.view) else { return Ok(self.deny(state)) };
                 let step = Step::CheckPassword { password: password.clone(), hash: user.password.clone() };
-                self.awaited = Awaited::Password(user);
+                self.awaited = Awaited::Password(Client::Password { name: name.clone(), hash: user.password });
                 Ok(step)
             }
-            Credentials::Malformed => Ok(self.deny()),
+            Credentials::Basic(..) | Credentials::Malformed => Ok(self.deny(state)),
         }
     }
 
-    fn authorize(&mut self, user: Option<&User>, state: &ServerState<'_>) -> Result<Step, Status> {
-        let is_allowed = match &self.route.need {
-            Need::Nothing => true,
-            Need::Root => user.is_some_and(User::is_root),
-            Need::Keys(access) => state.view.v2().auth().allows(user, access),
-        };
-        if is_allowed { self.start(state) } else { Ok(self.deny()) }
+    fn authorize(&mut self, client: Client, state: &ServerState<'_>) -> Result<Step, Status> {
+        if client.is_allowed(&self.route.need, state.view) { self.start(client, state) } else { Ok(self.deny(state)) }
     }
 
-    fn deny(&mut self) -> Step {
+    fn deny(&mut self, state: &ServerState<'_>) -> Step {
+        let text = access::denial(state.view);
         self.route.names_cluster = matches!(self.route.need, Need::Keys(_));
-        Step::Reply(if self.route.names_cluster { Failure::new(110, DENIED).into() } else { Reply::error(401, DENIED) })
+        Step::Reply(if self.route.names_cluster { Failure::new(110, text).into() } else { Reply::error(401, text) })
     }
 
     /// Begins the operation of an authorized client.
-    fn start(&mut self, state: &ServerState<'_>) -> Result<Step, Status> {
+    fn start(&mut self, client: Client, state: &ServerState<'_>) -> Result<Step, Status> {
         check_not_diverged(state.status)?;
         Ok(Step::Reply(match &mut self.route.operation {
             Operation::Refuse(reply) => reply.clone(),
@@ -165,15 +157,8 @@ impl Call {
                 keys::read(path, *is_recursive, self.wall_clock, state)
             }
             Operation::Keys(keys::Operation::Watch { path, is_recursive, from, is_stream }) => {
-                let Need::Keys(access) = &self.route.need else { unreachable!("a watch needs access to keys") };
-                let user = match &self.credentials {
-                    Credentials::Certificate(name) => Some(name.clone()),
-                    // A password is not compared while authentication is disabled.
-                    Credentials::Basic(name, _) => self.matched_hash.is_some().then(|| name.clone()),
-                    Credentials::None | Credentials::Malformed => None,
-                };
-                let reader = Reader { user, hash: self.matched_hash.take(), access: access.clone() };
-                keys::watch(Watch::new(state.view.v2(), path.clone(), *is_recursive, *from), *is_stream, reader, state)
+                let watch = Watch::new(state.view.v2(), path.clone(), *is_recursive, *from);
+                keys::watch(watch, *is_stream, (client, self.route.need.clone()), state)
             }
             Operation::ChangeMembers(change) => return change.prepare(state).map(Step::Request),
             Operation::ChangeUsers(AuthChange::PutUser { password: Some(password), .. }) => {

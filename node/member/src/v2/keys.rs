@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use quorate_core::v2::{Access, Action, Auth, Event, Expiry, KeyError, Method, Path, State, TTL_MAX, Watch, Write};
+use quorate_core::store::View;
+use quorate_core::v2::{Access, Action, Event, Expiry, KeyError, Method, Path, TTL_MAX, Watch, Write};
 
+use super::access::{self, Client};
 use super::form::{Form, FormError};
 use super::reply::Failure;
+use super::route::Need;
 use super::{Body, ListingBody, Reply, Request, body_bytes_max, json};
 use crate::service::ServerState;
 use crate::wire::Limits;
-
-/// The reason in the reply to a client that lacks a permission.
-pub(super) const DENIED: &str = "Insufficient credentials";
 
 /// A valid request for keys.
 #[derive(Clone, Debug)]
@@ -130,8 +130,13 @@ pub(super) fn read(path: &Path, is_recursive: bool, wall_clock: i64, state: &Ser
 }
 
 /// Answers a watch with its headers.
-pub(super) fn watch(watch: Result<Watch, KeyError>, is_stream: bool, reader: Reader, state: &ServerState<'_>) -> Reply {
-    found(watch.map(|watch| Body::Watch(WatchBody { watch, is_stream, reader: Box::new(reader) })), state)
+pub(super) fn watch(
+    watch: Result<Watch, KeyError>,
+    is_stream: bool,
+    permission: (Client, Need),
+    state: &ServerState<'_>,
+) -> Reply {
+    found(watch.map(|watch| Body::Watch(WatchBody { watch, is_stream, permission: Box::new(permission) })), state)
 }
 
 fn found(body: Result<Body, KeyError>, state: &ServerState<'_>) -> Reply {
@@ -165,28 +170,8 @@ pub struct WatchBody {
     /// that comes back.
     pub watch: Watch,
     is_stream: bool,
-    reader: Box<Reader>,
-}
-
-/// The client of a watch, which is authorized again before each event.
-#[derive(Clone, Debug)]
-pub(super) struct Reader {
-    /// `None` for a guest.
-    pub(super) user: Option<String>,
-    /// The hash that the client's password has matched, unless the client has a certificate.
-    pub(super) hash: Option<String>,
-    pub(super) access: Access,
-}
-
-impl Reader {
-    fn is_allowed(&self, auth: &Auth) -> bool {
-        if !auth.is_enabled() {
-            return true;
-        }
-        let user = self.user.as_ref().and_then(|name| auth.user(name).ok());
-        let has_password = |hash: &String| user.as_ref().is_some_and(|user| user.password == *hash);
-        self.hash.as_ref().is_none_or(has_password) && auth.allows(user.as_ref(), &self.access)
-    }
+    /// The client, and the permission that it needs for each event.
+    permission: Box<(Client, Need)>,
 }
 
 /// The next thing to do with the body of a watch.
@@ -201,10 +186,12 @@ pub enum WatchProgress {
 }
 
 impl WatchBody {
-    /// Takes the next event from `state`. `wall_clock` is in Unix nanoseconds.
-    pub fn poll(&mut self, state: &State, wall_clock: i64) -> WatchProgress {
-        if !self.reader.is_allowed(state.auth()) {
-            return WatchProgress::End(if self.is_stream { Failure::new(110, DENIED).line() } else { String::new() });
+    /// Takes the next event from `view`, unless the client has lost its permission. `wall_clock` is in Unix nanoseconds.
+    pub fn poll(&mut self, view: &View, wall_clock: i64) -> WatchProgress {
+        let (state, (client, need)) = (view.v2(), &*self.permission);
+        if !client.is_allowed(need, view) {
+            let line = self.is_stream.then(|| Failure::new(110, access::denial(view)).line());
+            return WatchProgress::End(line.unwrap_or_default());
         }
         match (self.watch.poll(state), self.is_stream) {
             (Ok(None), _) => WatchProgress::Wait,

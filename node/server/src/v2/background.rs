@@ -54,10 +54,10 @@ pub(crate) async fn run<S: Rows + Send + Sync + 'static>(api: Arc<V2<S>>) {
 pub(crate) async fn warn_if_open<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>, is_served: bool) {
     server.member.reached(Phase::Serving).await;
     let published = server.member.published();
-    if is_served && published.view.auth().is_enabled() && published.view.v2().auth().is_open() {
+    if is_served && published.view.auth().is_enabled() && !published.view.v2().auth().is_enabled() {
         warn!(
-            "the v2 API is open to clients without credentials, although v3 authentication is enabled; enable v2 \
-             authentication and remove its role `guest` as docs/guides/v2.md shows, or remove --enable-v2"
+            "the v2 API serves only v3's administrators, because only v3 authentication is enabled; set up v2 users \
+             as docs/guides/v2.md shows, or remove --enable-v2"
         );
     }
     if published.view.v2().auth().is_enabled() && !published.view.auth().is_enabled() {

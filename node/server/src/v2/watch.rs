@@ -68,7 +68,7 @@ impl<S: Rows + Send + Sync + 'static> Open<S> {
     async fn next(&mut self) -> Result<(String, bool), Error> {
         let V2 { server, watches, .. } = &*self.api;
         while server.catch_up.gate().interruption(StreamKind::Endless, false).is_none() {
-            match self.body.poll(server.member.published().view.v2(), wall_clock()) {
+            match self.body.poll(&server.member.published().view, wall_clock()) {
                 WatchProgress::Send(line) => return Ok((line, true)),
                 WatchProgress::End(text) => return Ok((text, false)),
                 WatchProgress::Wait => {}

@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use quorate_core::auth::{AuthCommand, Author};
 use quorate_core::command::Command;
 use quorate_core::request::{Alarm, AlarmKind};
 use quorate_core::rng::Rng;
 use quorate_member::v2::backup::authorize_backup;
-use quorate_member::v2::{Credentials, Request};
+use quorate_member::v2::{Body, Credentials, Request, WatchProgress};
 use serde_json::{Value, json};
 
 use crate::components::Outcome;
@@ -50,10 +51,42 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
             check_access(&mut member, &model, draw_credentials(rng), rng)?;
         }
     }
+    check_with_v3_authentication(&mut member, &model, rng)?;
     let before = member.store.view().v2().bytes();
     member.store.check_deep(&member.rows);
     member.restore(rng)?;
     same!("the size of the v2 data after a restore", member.store.view().v2().bytes(), before);
+    Ok(())
+}
+
+/// Enables v3 authentication, which must shut out guests, also from their open watches.
+fn check_with_v3_authentication(member: &mut Standalone, model: &Model, rng: &mut Rng) -> Outcome {
+    let watch = member.call_v2(http("GET", "/v2/keys/a?wait=true&stream=true", "")).reply.body;
+    let add =
+        |name: &str| AuthCommand::UserAdd { name: name.into(), password: Some(hash_of("one")), no_password: false };
+    let grant = AuthCommand::UserGrantRole { name: "root".into(), role: "root".into() };
+    for command in [add("root"), add("ann"), grant, AuthCommand::Enable] {
+        same!("whether {command:?} succeeds", member.apply(Author::Member, command.clone()).is_ok(), true);
+    }
+    if let Body::Watch(mut watch) = watch {
+        let progress = watch.poll(&member.store.view(), 0);
+        same!("whether a guest's watch ends: {progress:?}", matches!(progress, WatchProgress::End(_)), true);
+    }
+    for _ in 0..10 {
+        let credentials = draw_credentials(rng);
+        let is_allowed = match &credentials {
+            _ if model.is_enabled => model.roles_of(&credentials).is_some_and(|roles| {
+                let patterns = roles.into_iter().filter_map(|role| model.roles.get(role));
+                patterns.flat_map(|it| items(&it["kv"]["read"])).any(|pattern| pattern == "/*")
+            }),
+            Credentials::Certificate(name) => name == "root",
+            Credentials::Basic(name, password) => name == "root" && password == "one",
+            Credentials::None | Credentials::Malformed => false,
+        };
+        let request = Request { credentials, ..http("GET", "/v2/keys/c", "") };
+        same!("whether {request:?} is allowed", member.call_v2(request.clone()).reply.status != 401, is_allowed);
+    }
+    same!("the status of a guest's list of users", member.call_v2(http("GET", "/v2/auth/users", "")).reply.status, 401);
     Ok(())
 }
 
@@ -128,8 +161,6 @@ fn check_access(member: &mut Standalone, model: &Model, credentials: Credentials
     let backup = authorize_backup(credentials.clone(), &view);
     let may_back_up = backup.is_ok_and(|check| check.is_none_or(|it| it.hash == hash_of(&it.password)));
     same!("whether {credentials:?} gets a backup", may_back_up, model.is_administrator(&credentials));
-    let is_open = !model.is_enabled || model.roles.get("guest").is_some_and(has_patterns);
-    same!("whether guests have any access", view.v2().auth().is_open(), is_open);
     let (method, right) = one_of(rng, &[("GET", "read"), ("HEAD", "read"), ("PUT", "write"), ("DELETE", "write")]);
     let ((written, path), is_recursive) = (one_of(rng, &PATHS), rng.chance(1, 3));
     let grants = |role: &str, needs_prefix: bool| {

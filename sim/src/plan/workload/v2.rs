@@ -150,7 +150,9 @@ impl Op {
         };
         let form = parameters.into_iter().flatten().collect::<Vec<_>>().join("&");
         let (method, path) = (method.to_owned(), format!("/v2/keys{path}"));
-        let request = Request { method, path, wall_clock, ..Request::default() };
+        // Guests have no access while v3 authentication is enabled.
+        let credentials = quorate_member::v2::Credentials::Certificate("root".into());
+        let request = Request { method, path, wall_clock, credentials, ..Request::default() };
         match &request.method[..] {
             "GET" | "DELETE" => Request { query: form, ..request },
             _ => Request { content_type: "application/x-www-form-urlencoded".into(), body: form.into(), ..request },
