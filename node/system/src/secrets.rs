@@ -3,7 +3,7 @@
 use std::path::Path;
 
 /// The text that takes the place of a secret.
-const HIDDEN: &str = "<redacted>";
+pub const HIDDEN: &str = "<redacted>";
 const AWS_SECRET_CHARS: usize = 40;
 /// A run of this many letters and digits is unlikely to be a word.
 const TOKEN_CHARS_MIN: usize = 16;
@@ -25,12 +25,13 @@ fn is_base64(c: char) -> bool {
     c.is_ascii_alphanumeric() || matches!(c, '+' | '/')
 }
 
-/// Returns `message` without the private keys and AWS secrets that it quotes.
+/// Returns `message` without the private keys, AWS secrets and credentials of URLs that it quotes.
 #[must_use]
 pub fn redact(message: &str) -> String {
     if let Some((before, key)) = message.split_once("PRIVATE KEY-----") {
         return format!("{}{HIDDEN}{}", redact(before), redact(key.rsplit_once("KEY-----").map_or("", |(_, it)| it)));
     }
+    let message: String = message.split_inclusive(char::is_whitespace).map(without_user_info).collect();
     let is_border = |c: char| !is_base64(c) && !"-_.".contains(c);
     let pieces = message.split_inclusive(is_border).flat_map(|piece| {
         let word = piece.trim_end_matches(is_border);
@@ -39,6 +40,12 @@ pub fn redact(message: &str) -> String {
         [if is_aws_secret || has_age_key(word) { HIDDEN } else { word }, &piece[word.len()..]]
     });
     pieces.collect()
+}
+
+/// Hides the `user:password` in `SCHEME://user:password@host`. A password may contain any character but white space.
+fn without_user_info(word: &str) -> String {
+    let parts = word.rsplit_once('@').and_then(|(before, host)| Some((before.split_once("://")?.0, host)));
+    parts.map_or_else(|| word.to_owned(), |(scheme, host)| format!("{scheme}://{HIDDEN}@{host}"))
 }
 
 /// Returns the value of the unknown setting `name`, unless either suggests a secret.
@@ -76,6 +83,7 @@ mod tests {
             ("invalid value \"age-secret-key-1abc\" for é", "invalid value \"<redacted>\" for é"),
             (&format!("open id:{}: no", "aB/3".repeat(10)), "open id:<redacted>: no"),
             ("-----BEGIN PRIVATE KEY-----\nabc\n-----END PRIVATE KEY-----: no", "-----BEGIN <redacted>: no"),
+            ("no port: https://ann:a/b@c@host and a@b", "no port: https://<redacted>@host and a@b"),
             ("it starts with AGE-SECRET-KEY-", "it starts with AGE-SECRET-KEY-"),
             (&"a3".repeat(20), &"a3".repeat(20)),
         ] {

@@ -9,6 +9,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
 use quorate_core::raft::Role;
 use quorate_core::rows::Rows;
+use quorate_system::secrets::{HIDDEN, redact};
 use serde_json::{Value, json};
 
 use super::{profile, query, render};
@@ -71,9 +72,24 @@ async fn cpu_profile(uri: Uri) -> Response {
     }
 }
 
-/// Returns the process's arguments. Startup has already rejected arguments that are not UTF-8.
+/// Returns the process's arguments without their secrets, because the debug pages need no login.
 fn command_line() -> Vec<String> {
-    std::env::args_os().map(|arg| arg.to_string_lossy().into_owned()).collect()
+    without_secrets(std::env::args_os().map(|arg| arg.to_string_lossy().into_owned()))
+}
+
+fn without_secrets(args: impl Iterator<Item = String>) -> Vec<String> {
+    /// The flags whose values can be credentials.
+    const SECRET: [&str; 5] =
+        ["discovery", "discovery-password", "discovery-proxy", "discovery-token", "discovery-user"];
+    let is_secret = |flag: &str| flag.starts_with('-') && SECRET.contains(&flag.trim_start_matches('-'));
+    let mut follows_secret_flag = false;
+    let shown = |arg: String| match (std::mem::replace(&mut follows_secret_flag, is_secret(&arg)), arg.split_once('='))
+    {
+        (true, _) => HIDDEN.to_owned(),
+        (false, Some((flag, _))) if is_secret(flag) => format!("{flag}={HIDDEN}"),
+        (false, _) => redact(&arg),
+    };
+    args.map(shown).collect()
 }
 
 /// Serves `/debug/vars` like Go's expvar in etcd, omitting the memory statistics that have no equivalent here.
@@ -117,4 +133,18 @@ fn memory() -> Value {
     };
     let (allocated, resident) = (bytes("RssAnon"), bytes("VmRSS"));
     json!({ "Alloc": allocated, "HeapAlloc": allocated, "HeapInuse": allocated, "HeapSys": bytes("VmData"), "Sys": resident })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_command_line_shows_no_credentials() {
+        let args = "quorate -discovery-user=a:b --discovery-password c=d --name m --config=http://a:b@host";
+        assert_eq!(
+            without_secrets(args.split(' ').map(str::to_owned)).join(" "),
+            "quorate -discovery-user=<redacted> --discovery-password <redacted> --name m --config=http://<redacted>@host"
+        );
+    }
 }
