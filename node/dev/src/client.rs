@@ -1,13 +1,16 @@
-//! HTTP requests to loopback ports: from the parent to the members, and from `quorate dev ACTION` to the parent.
+//! HTTP requests on this machine: from the parent to the members, and from `quorate dev ACTION` to the parent.
 
 use std::io;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use hyper_util::rt::TokioIo;
 use quorate_system::{net, task};
+use quorate_tls::Stream;
 use serde_json::Value;
+use tokio::net::UnixStream;
 
 /// A member that does not answer a probe within this time counts as unhealthy.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -17,6 +20,13 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The size limit of a response that is read into memory.
 const BODY_BYTES_MAX: usize = 8 << 20;
+
+/// A server that listens without TLS.
+pub(super) enum Address {
+    /// A port on the loopback address.
+    Port(u16),
+    Socket(PathBuf),
+}
 
 /// Why `quorate dev ACTION` has failed.
 #[derive(Debug, thiserror::Error)]
@@ -33,10 +43,14 @@ pub(super) enum CommandError {
 }
 
 /// Sends `request` on a new connection. Dropping the future or the response's body closes the connection.
-pub(super) async fn send(port: u16, mut request: Request<Body>) -> io::Result<Response<Body>> {
-    let host = HeaderValue::from_str(&format!("127.0.0.1:{port}")).expect("an address is a valid header value");
-    request.headers_mut().insert(header::HOST, host);
-    let stream = net::dial("127.0.0.1", port).await?;
+pub(super) async fn send(address: Address, mut request: Request<Body>) -> io::Result<Response<Body>> {
+    let (host, stream): (_, Stream) = match address {
+        Address::Port(port) => (format!("127.0.0.1:{port}"), Box::new(net::dial("127.0.0.1", port).await?)),
+        Address::Socket(path) => ("127.0.0.1".to_owned(), Box::new(UnixStream::connect(path).await?)),
+    };
+    request
+        .headers_mut()
+        .insert(header::HOST, HeaderValue::from_str(&host).expect("an address is a valid header value"));
     let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream));
     let (mut sender, connection) = handshake.await.map_err(io::Error::other)?;
     // The request or the body reports any error of the connection.
@@ -45,48 +59,48 @@ pub(super) async fn send(port: u16, mut request: Request<Body>) -> io::Result<Re
 }
 
 /// Sends a request without a body, and returns the status and the text of the response.
-async fn fetch(port: u16, method: Method, path: &str, timeout: Duration) -> io::Result<(StatusCode, String)> {
+async fn fetch(address: Address, method: Method, path: &str, timeout: Duration) -> io::Result<(StatusCode, String)> {
     let request = Request::builder().method(method).uri(path).body(Body::empty()).map_err(io::Error::other)?;
-    exchange(port, request, timeout).await
+    exchange(address, request, timeout).await
 }
 
 /// Sends `request`, and returns the status and the text of the response.
-async fn exchange(port: u16, request: Request<Body>, timeout: Duration) -> io::Result<(StatusCode, String)> {
+async fn exchange(address: Address, request: Request<Body>, timeout: Duration) -> io::Result<(StatusCode, String)> {
     let exchange = async {
-        let (head, body) = send(port, request).await?.into_parts();
+        let (head, body) = send(address, request).await?.into_parts();
         let body = axum::body::to_bytes(body, BODY_BYTES_MAX).await.map_err(io::Error::other)?;
         Ok((head.status, String::from_utf8_lossy(&body).into_owned()))
     };
     tokio::time::timeout(timeout, exchange).await?
 }
 
-/// Calls `method`, such as `kv/put`, on the JSON gateway of the member on `port`.
-pub(super) async fn call(port: u16, method: &str, token: Option<&str>, body: &Value) -> io::Result<Value> {
+/// Calls `method`, such as `kv/put`, on the JSON gateway of the member at `address`.
+pub(super) async fn call(address: Address, method: &str, token: Option<&str>, body: &Value) -> io::Result<Value> {
     let mut request = Request::post(format!("/v3/{method}"));
     if let Some(token) = token {
         request = request.header(header::AUTHORIZATION, token);
     }
     let request = request.body(Body::from(body.to_string())).map_err(io::Error::other)?;
-    let (status, text) = exchange(port, request, CALL_TIMEOUT).await?;
+    let (status, text) = exchange(address, request, CALL_TIMEOUT).await?;
     let reply: Value = serde_json::from_str(&text)?;
     if status.is_success() { Ok(reply) } else { Err(io::Error::other(reply["message"].as_str().unwrap_or(&text))) }
 }
 
-/// Returns whether the member on `port` serves clients and can reach a quorum.
-pub(super) async fn is_ready(port: u16) -> bool {
-    let response = fetch(port, Method::GET, "/readyz/linearizable_read", PROBE_TIMEOUT).await;
+/// Returns whether the member at `address` serves clients and can reach a quorum.
+pub(super) async fn is_ready(address: Address) -> bool {
+    let response = fetch(address, Method::GET, "/readyz/linearizable_read", PROBE_TIMEOUT).await;
     response.is_ok_and(|(status, _)| status.is_success())
 }
 
-/// Returns whether the member on `port` considers itself the leader.
-pub(super) async fn is_leader(port: u16) -> bool {
-    let response = fetch(port, Method::GET, "/metrics", PROBE_TIMEOUT).await;
+/// Returns whether the member at `address` considers itself the leader.
+pub(super) async fn is_leader(address: Address) -> bool {
+    let response = fetch(address, Method::GET, "/metrics", PROBE_TIMEOUT).await;
     response.is_ok_and(|(_, metrics)| metrics.lines().any(|line| line == "etcd_server_is_leader 1"))
 }
 
 /// Asks the parent that serves the console on `port` to run the action at `path`, and returns its report.
 pub(super) async fn command(port: u16, path: &str) -> Result<String, CommandError> {
-    let response = fetch(port, Method::POST, path, COMMAND_TIMEOUT).await;
+    let response = fetch(Address::Port(port), Method::POST, path, COMMAND_TIMEOUT).await;
     let (status, body) = response.map_err(|error| CommandError::Unreachable { port, error })?;
     let body: Value = serde_json::from_str(&body).unwrap_or_default();
     let message = body["message"].as_str().ok_or(CommandError::OtherProgram(port))?.to_owned();

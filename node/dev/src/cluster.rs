@@ -97,12 +97,15 @@ impl Cluster {
         data_dir: Option<DataDir>,
         scratch: Scratch,
         flags: &[String],
+        has_tls: bool,
     ) -> Result<Self, DevError> {
         let network = std::env::set_current_dir(scratch.path()).and_then(|()| Network::start(ports.len()));
         let network = network.map_err(|error| DevError::Io("create the sockets between the members", error))?;
         let mut cluster = Self { members: Vec::new(), network, program, acting: Mutex::default(), data_dir, scratch };
-        let members =
-            ports.into_iter().enumerate().map(|(index, port)| Member::new(index, port, cluster.data_path(), flags));
+        let members = ports
+            .into_iter()
+            .enumerate()
+            .map(|(index, port)| Member::new(index, port, cluster.data_path(), flags, has_tls));
         cluster.members = members.collect();
         for member in &cluster.members {
             cluster.start_member(member).map_err(|error| DevError::Io("start a member", error))?;
@@ -210,7 +213,7 @@ impl Cluster {
             return Err(ActionError::OnlyMember);
         }
         let others = self.responsive_members().filter(|(_, other)| other.name() != member.name());
-        let probes: Vec<_> = others.map(|(_, other)| client::is_ready(other.port())).collect();
+        let probes: Vec<_> = others.map(|(_, other)| client::is_ready(other.address())).collect();
         let healthy = join_all(probes).await.into_iter().filter(|is_ready| *is_ready).count();
         let needed = self.members.len() / 2 + 1;
         if healthy < needed {
@@ -232,7 +235,7 @@ impl Cluster {
         while Instant::now() < deadline {
             let candidates: Vec<(usize, &Member)> = self.responsive_members().collect();
             for (index, member) in candidates {
-                if client::is_leader(member.port()).await {
+                if client::is_leader(member.address()).await {
                     return Ok(index);
                 }
             }

@@ -87,9 +87,9 @@ pub(super) fn cluster_size(path: &Path, wanted: Option<usize>) -> Result<usize, 
 
 /// Returns the size of the cluster in the directory, or `None` if the directory is missing or empty.
 fn recorded_size(path: &Path, wanted: Option<usize>) -> Result<Option<usize>, Problem> {
-    let text = match fs::read_to_string(path.join(SIZE_FILE)) {
+    let text = match quorate_system::bounded::read(&path.join(SIZE_FILE), 1) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-        text => text?,
+        bytes => String::from_utf8_lossy(&bytes?).into_owned(),
     };
     // The file is empty if an earlier start was killed while it wrote the file.
     if text.is_empty() {

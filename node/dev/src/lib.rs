@@ -199,9 +199,6 @@ fn start(options: &Options, timeline: Arc<Mutex<Timeline>>, print: Printer) -> R
             let listener = member.intercept().map_err(no_port)?;
             task::spawn(Arc::clone(&relay).serve(listener, index, member.port, tls.clone()));
         }
-        if tls.is_some() {
-            member.add_tls().map_err(no_port)?;
-        }
     }
     let mut flags = Vec::from_iter(tls.iter().flat_map(Tls::member_flags));
     // A temporary cluster is empty on purpose, so it must not have the ID of an earlier one in the same archive.
@@ -210,10 +207,11 @@ fn start(options: &Options, timeline: Arc<Mutex<Timeline>>, print: Printer) -> R
         flags.push(format!("--initial-cluster-token=dev-{token:x}"));
     }
     flags.extend(options.member_flags.clone());
-    let cluster = Arc::new(Cluster::start(program, members, data_dir, scratch, &flags)?);
+    let cluster = Arc::new(Cluster::start(program, members, data_dir, scratch, &flags, tls.is_some())?);
     let injector = Injector::new(&cluster, relay, timeline, options.plan.clone());
 
-    task::spawn((Server::get().serve_console)(console.listener, routes::router(&cluster, &injector, print)));
+    let routes = routes::router(&cluster, &injector, print, options.tls == Some(tls::Mode::Mutual));
+    task::spawn((Server::get().serve_console)(console.listener, routes));
     Ok(Started { cluster, injector, tls, console_port: console.port, is_new })
 }
 
@@ -228,7 +226,7 @@ async fn until_ready(cluster: &Cluster, is_new: bool, print: Printer) -> Result<
     let mut noticed = began;
     // A member publishes its endpoint before it is ready. The second round makes every member apply those entries.
     for member in cluster.members().iter().chain(cluster.members()) {
-        while member.is_running() && !client::is_ready(member.port()).await {
+        while member.is_running() && !client::is_ready(member.address()).await {
             for exit in cluster.reap() {
                 if is_new || !cluster.members().iter().any(|member| member.is_running()) {
                     return Err(DevError::MemberExited(exit));

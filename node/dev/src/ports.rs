@@ -43,8 +43,6 @@ pub(super) struct Reservation {
     pub(super) advertised: u16,
     /// `None` if [`Reservation::hand_over`] had to close it.
     socket: Option<TcpSocket>,
-    /// The port on which the member serves TLS. Only the parent then uses `port`.
-    pub(super) secure: Option<Box<Self>>,
 }
 
 impl Reservation {
@@ -59,20 +57,10 @@ impl Reservation {
         if is_portable() {
             self.socket = None;
         }
-        if let Some(secure) = &mut self.secure {
-            secure.hand_over();
-        }
     }
 
     fn listen(self) -> io::Result<TcpListener> {
         self.socket.expect("no member has this port").listen(BACKLOG)
-    }
-
-    /// Makes the member serve TLS on its port, and adds a free port without TLS.
-    pub(super) fn add_tls(&mut self) -> io::Result<()> {
-        let plain = Self { advertised: self.advertised, ..bind(Ipv4Addr::LOCALHOST, 0)? };
-        self.secure = Some(Box::new(std::mem::replace(self, plain)));
-        Ok(())
     }
 }
 
@@ -127,7 +115,7 @@ fn bind_address(host: Ipv4Addr, port: u16) -> io::Result<Reservation> {
     socket.set_reuseaddr(true)?;
     socket.bind(SocketAddr::from((host, port)))?;
     let port = socket.local_addr()?.port();
-    Ok(Reservation { host, port, advertised: port, socket: Some(socket), secure: None })
+    Ok(Reservation { host, port, advertised: port, socket: Some(socket) })
 }
 
 /// Returns the command that shows which program listens on `port`.

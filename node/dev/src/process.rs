@@ -15,6 +15,7 @@ use quorate_system::process::signal_on_parent_exit;
 use rustix::process::{Pid, Signal};
 use serde_json::Value;
 
+use super::client::Address;
 use super::network;
 use super::ports::Reservation;
 
@@ -24,6 +25,10 @@ const PARENT_VARIABLE: &str = "QUORATE_DEV_PARENT";
 /// The election timeout in milliseconds. An election begins within twice this time, so with the usual 1000 ms a reopened
 /// cluster could need more than two seconds to start.
 const ELECTION_TIMEOUT_MS: &str = "750";
+
+/// The socket through which the parent reaches a member that serves TLS. It is in the member's working directory, which
+/// only the user can enter.
+const SOCKET: &str = "client:2379";
 
 /// Returns the name of the member with this index.
 pub(super) fn member_name(index: usize) -> String {
@@ -48,6 +53,7 @@ pub(super) struct Member {
     index: usize,
     name: String,
     port: Reservation,
+    has_tls: bool,
     data_dir: PathBuf,
     log: PathBuf,
     /// The flags that all members have in common.
@@ -75,20 +81,23 @@ pub(super) struct Status {
 
 impl Member {
     /// Returns a stopped member that keeps its data and its log in `directory`.
-    pub(super) fn new(index: usize, mut port: Reservation, directory: &Path, flags: &[String]) -> Self {
+    pub(super) fn new(index: usize, mut port: Reservation, directory: &Path, flags: &[String], has_tls: bool) -> Self {
         port.hand_over();
         let name = member_name(index);
         let (data_dir, log) = (directory.join(format!("{name}.etcd")), directory.join(format!("{name}.log")));
-        Self { index, name, port, data_dir, log, flags: flags.to_vec(), state: Mutex::default() }
+        Self { index, name, port, has_tls, data_dir, log, flags: flags.to_vec(), state: Mutex::default() }
     }
 
     pub(super) fn name(&self) -> &str {
         &self.name
     }
 
-    /// Returns the port on which the process listens without TLS.
-    pub(super) fn port(&self) -> u16 {
-        self.port.port
+    /// Returns the address at which the process listens without TLS.
+    pub(super) fn address(&self) -> Address {
+        match self.has_tls {
+            true => Address::Socket(network::working_directory(self.index).join(SOCKET)),
+            false => Address::Port(self.port.port),
+        }
     }
 
     /// Returns the address for clients. With `--chaos`, it belongs to the relay.
@@ -97,7 +106,7 @@ impl Member {
     }
 
     pub(super) fn client_url(&self) -> String {
-        format!("{}://{}", if self.port.secure.is_some() { "https" } else { "http" }, self.endpoint())
+        format!("{}://{}", if self.has_tls { "https" } else { "http" }, self.endpoint())
     }
 
     pub(super) fn data_dir(&self) -> &Path {
@@ -126,8 +135,12 @@ impl Member {
         let log_offset = log.metadata()?.len();
         let peers: Vec<String> = (0..size).map(|it| format!("{}={}", member_name(it), network::peer_url(it))).collect();
         let (client_url, peer_url) = (self.client_url(), network::peer_url(self.index));
-        let secure_url = self.port.secure.as_ref().map(|secure| format!(",https://{}:{}", secure.host, secure.port));
-        let listen_urls = format!("http://{}:{}{}", self.port.host, self.port(), secure_url.unwrap_or_default());
+        let Reservation { host, port, .. } = &self.port;
+        let listen_urls = if self.has_tls {
+            format!("https://{host}:{port},unix://{SOCKET}")
+        } else {
+            format!("http://{host}:{port}")
+        };
         let mut command = Command::new(program);
         command
             .args(["--name", &self.name, "--data-dir"])
@@ -135,7 +148,6 @@ impl Member {
             .args(["--listen-client-urls", &listen_urls, "--advertise-client-urls", &client_url])
             .args(["--listen-peer-urls", &peer_url, "--initial-advertise-peer-urls", &peer_url])
             .args(["--initial-cluster", &peers.join(","), "--election-timeout", ELECTION_TIMEOUT_MS])
-            // This flag also makes the member refuse requests from other web sites.
             .arg("--enable-console")
             .args(&self.flags)
             .current_dir(network::working_directory(self.index))

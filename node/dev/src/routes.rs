@@ -17,16 +17,25 @@ use super::chaos::{ControlError, Injector};
 use super::cluster::{Action, ActionError, Cluster};
 use super::{Printer, client};
 
-/// Returns the routes that act on `cluster`, and report each action with `print`.
-pub(super) fn router(cluster: &Arc<Cluster>, injector: &Arc<Injector>, print: Printer) -> Router {
+/// Returns the routes that act on `cluster`, and report each action with `print`. If the cluster `requires_certificates`,
+/// the relay passes only the calls that describe the members, because the console's port asks for no certificate.
+pub(super) fn router(
+    cluster: &Arc<Cluster>,
+    injector: &Arc<Injector>,
+    print: Printer,
+    requires_certificates: bool,
+) -> Router {
+    let calls = ["auth/status", "cluster/member/list", "maintenance/status"].into_iter();
+    let router =
+        calls.fold(Router::new(), |router, call| router.route(&format!("/members/{{name}}/v3/{call}"), post(relay)));
     let pages = ["health", "metrics", "migration", "setup", "version"].into_iter();
     pages
-        .fold(Router::new(), |router, page| router.route(&format!("/members/{{name}}/{page}"), get(relay)))
+        .fold(router, |router, page| router.route(&format!("/members/{{name}}/{page}"), get(relay)))
         .route("/playground", get(state))
         .route("/playground/recover", post(recover))
         .route("/playground/members/{name}/{action}", post(act))
         .route("/playground/faults/{name}/{action}", post(control))
-        .route("/members/{name}/v3/{*path}", post(relay))
+        .route("/members/{name}/v3/{*path}", if requires_certificates { post(refuse) } else { post(relay) })
         .layer(Extension(print))
         .layer(Extension(Arc::clone(injector)))
         .with_state(Arc::clone(cluster))
@@ -130,13 +139,18 @@ async fn relay(State(cluster): State<Arc<Cluster>>, request: Request) -> Respons
             || name == "grpc-timeout"
             || name.as_str().starts_with("grpc-metadata-")
     });
-    match client::send(member.port(), request).await {
+    match client::send(member.address(), request).await {
         Ok(response) => {
             let (head, body) = response.into_parts();
             (head.status, only(&head.headers, |name| name == header::CONTENT_TYPE), body).into_response()
         }
         Err(error) => unavailable(format!("cannot reach {name}: {error}")),
     }
+}
+
+async fn refuse() -> Response {
+    let text = "the console has no client certificate: use quoratectl, or start the cluster with --tls instead of --client-cert-auth";
+    error_response(StatusCode::FORBIDDEN, Code::FailedPrecondition, text.to_owned())
 }
 
 /// Returns the headers whose names pass `is_kept`.

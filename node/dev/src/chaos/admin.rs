@@ -137,7 +137,7 @@ impl<'a> Admin<'a> {
     async fn call(&self, method: &str, request: Value) -> io::Result<Value> {
         let member = &self.cluster.members()[self.member];
         tokio::select! {
-            reply = client::call(member.port(), method, self.token.as_deref(), &request) => reply,
+            reply = client::call(member.address(), method, self.token.as_deref(), &request) => reply,
             // Clients may be waiting for this fault, so it must not wait for the end of another one.
             () = poll(|| !self.cluster.is_responsive(self.member)) => {
                 Err(io::Error::other(format!("another fault has hit {}", member.name())))

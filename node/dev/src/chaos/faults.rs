@@ -200,7 +200,7 @@ impl<'a> Injection<'a> {
             let (index, is_leader) = match self.aim_at_member() {
                 None => (self.cluster.leader().await?, true),
                 Some(index) => {
-                    (index, self.cluster.is_responsive(index) && client::is_leader(members[index].port()).await)
+                    (index, self.cluster.is_responsive(index) && client::is_leader(members[index].address()).await)
                 }
             };
             let has_stayed = self.watches().iter().any(|watch| watch.member == index && watches.contains(watch));
@@ -354,7 +354,7 @@ async fn find_unhealthy(cluster: &Cluster) -> Option<usize> {
     let size = cluster.members().len();
     for index in 0..size {
         let has_quorum = (0..size).filter(|it| cluster.is_responsive(*it)).count() > size / 2;
-        if has_quorum && cluster.is_responsive(index) && !client::is_ready(cluster.members()[index].port()).await {
+        if has_quorum && cluster.is_responsive(index) && !client::is_ready(cluster.members()[index].address()).await {
             return Some(index);
         }
     }

@@ -48,6 +48,14 @@ pub(super) fn parse(args: &Args) -> Result<Vec<String>, UsageError> {
         }
         flags.push(word.to_owned());
     }
-    (Server::get().check_flags)(&flags).map_err(UsageError::MemberFlags)?;
+    // Some flags are valid only together with the TLS flags that the members will get. No file is read here.
+    let (is_mutual, mut checked) = (args.bool("client-cert-auth"), flags.clone());
+    if is_mutual || args.bool("tls") {
+        let urls =
+            ["--listen-client-urls", "--advertise-client-urls"].map(|flag| format!("{flag}=https://127.0.0.1:1"));
+        let files = ["--cert-file", "--key-file"].into_iter().chain(is_mutual.then_some("--trusted-ca-file"));
+        checked.splice(..0, urls.into_iter().chain(files.map(|flag| format!("{flag}=file"))));
+    }
+    (Server::get().check_flags)(&checked).map_err(UsageError::MemberFlags)?;
     Ok(flags)
 }
