@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use quorate_member::service::quota::HIDDEN_PREFIX;
+
 use crate::Page;
 use crate::cause::Cause;
 
@@ -18,7 +20,12 @@ pub(crate) fn near_limit(metrics: &Page) -> NearLimit {
         let (each, prefix) = labels.split_once("\",prefix=\"")?;
         // The prefix is already escaped, and Prometheus's format escapes it again.
         let prefix = prefix.replace("\\\"", "\"").replace("\\\\", "\\");
-        let keys = format!("{}\"{prefix}\"", if each == "true" { "a child of " } else { "the prefix " });
+        let keys = match (each == "true", prefix == HIDDEN_PREFIX) {
+            (true, true) => "a child of a prefix".to_owned(),
+            (false, true) => "a prefix".to_owned(),
+            (true, false) => format!("a child of \"{prefix}\""),
+            (false, false) => format!("the prefix \"{prefix}\""),
+        };
         Some((keys, share.trim().parse().ok().filter(|share: &f64| *share > SHARE_MAX)?))
     };
     metrics.text.lines().filter_map(parse).collect()

@@ -14,6 +14,9 @@ use super::usage::NAME_BYTES_MAX;
 use super::{Access, Method, ServerState, mismatch};
 use crate::status::{Code, Status};
 
+/// The text that takes the place of a prefix in the metrics, if their readers may not know it.
+pub const HIDDEN_PREFIX: &str = "<hidden>";
+
 impl Method for SetQuotaRequest {
     type Reply = SetQuotaResponse;
     type Context = ();

@@ -4,7 +4,7 @@ pub(crate) mod archive;
 mod calls;
 pub(crate) mod certificates;
 mod process;
-mod quotas;
+pub(crate) mod quotas;
 pub(crate) mod refusals;
 
 use std::collections::BTreeMap;

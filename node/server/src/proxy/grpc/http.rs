@@ -17,6 +17,7 @@ use tonic::{Code, Status};
 use super::Proxy;
 use crate::listener::PLAIN;
 use crate::telemetry::metrics;
+use crate::telemetry::metrics::quotas::Quotas;
 
 /// Returns the routes of one listener. A member's metrics name prefixes and describe the whole store, so the clients of a
 /// namespace do not get them.
@@ -107,10 +108,14 @@ async fn proxy_metrics(State(proxy): State<Arc<Proxy>>) -> Response {
     crate::http::render(page).await
 }
 
-/// The metrics of one of the members.
+/// The metrics of one of the members, without the quotas, whose prefixes the proxy's clients may not be allowed to read.
 async fn member_metrics(State(proxy): State<Arc<Proxy>>) -> Response {
     match proxy.upstream.get("/metrics").await {
-        Ok(body) => ([(header::CONTENT_TYPE, metrics::Metrics::CONTENT_TYPE)], body).into_response(),
+        Ok(body) => {
+            let text = String::from_utf8_lossy(&body);
+            let text: String = text.split_inclusive('\n').filter(|line| !line.contains(Quotas::METRIC)).collect();
+            ([(header::CONTENT_TYPE, metrics::Metrics::CONTENT_TYPE)], text).into_response()
+        }
         Err(error) => (StatusCode::BAD_GATEWAY, error.to_string()).into_response(),
     }
 }
