@@ -15,12 +15,12 @@ use crate::runtime::{Member, WatchStream};
 
 /// Returns the routes of a client port that serves both gRPC and plain HTTP.
 pub fn client_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, options: &HttpOptions) -> Routes {
-    http::with_grpc(server, http::plain_routes(server, options), &options.browser_access)
+    http::with_grpc(server, http::plain_routes(server, options))
 }
 
 /// Returns only the plain HTTP routes. (etcd: `--listen-client-http-urls`)
 pub fn plain_router<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, options: &HttpOptions) -> Router {
-    http::without_grpc(http::plain_routes(server, options), &options.browser_access)
+    http::without_grpc(http::plain_routes(server, options))
 }
 
 // Release 3284556 had these auto traits, which private fields have since removed.

@@ -1,4 +1,4 @@
-//! The web console: a page that is embedded in the binary, and the checks that keep other web sites away from it.
+//! The web console: a page that is embedded in the binary.
 //!
 //! The page calls the JSON gateway and `/metrics` with the user's own login, so this module serves no cluster data
 //! apart from the members' client URLs and, after a login, the archive's policy. The page's source is in
@@ -8,7 +8,6 @@ mod compute;
 mod decode;
 mod doctor;
 mod files;
-mod guard;
 #[cfg(test)]
 mod tests;
 
@@ -22,13 +21,11 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, ready};
 use quorate_core::rows::Rows;
 use quorate_doctor::archive::Policy;
-use quorate_member::service::cluster::members;
 use quorate_member::status::Status;
-use quorate_member::url::{Address, Url};
 
 use crate::config::MemoryBudget;
 use crate::grpc::{Caller, Resources, Server};
-use crate::http::BrowserAccess;
+use crate::listener::browser::{self, ClientUrls};
 use crate::listener::{Routes, fallback, not_found};
 
 /// The future of [`doctor::policy`].
@@ -38,10 +35,7 @@ type PolicyRead = BoxFuture<'static, Result<Policy, Status>>;
 struct Site {
     /// Whether the server has the playground and the relay of `quorate dev`.
     has_playground: bool,
-    /// Returns the current client URLs of all members.
-    client_urls: Box<dyn Fn() -> Vec<String> + Send + Sync>,
-    /// The additional origins and host names that the operator allows. Here, `*` matches nothing.
-    access: BrowserAccess,
+    client_urls: ClientUrls,
     resources: Resources,
     /// Reads the archive's policy as the given user. It fails if that user must log in first.
     policy: Box<dyn Fn(Caller) -> PolicyRead + Send + Sync>,
@@ -50,12 +44,12 @@ struct Site {
 impl Site {
     /// Returns the origins of the members' client URLs. The page may call them, and their pages may call this server.
     fn member_origins(&self) -> Vec<String> {
-        (self.client_urls)().iter().filter_map(|url| origin(url)).collect()
+        browser::origins(&(self.client_urls)())
     }
 
-    /// Adds the page to `router`, and puts all routes behind the guard.
+    /// Adds the page to `router`.
     fn serve(self: &Arc<Self>, router: Router) -> Router {
-        guard::protect(router.merge(files::routes(self)).merge(decode::route(self)).merge(doctor::route(self)), self)
+        router.merge(files::routes(self)).merge(decode::route(self)).merge(doctor::route(self))
     }
 }
 
@@ -63,33 +57,23 @@ impl Site {
 pub(crate) fn member_routes<S: Rows + Send + Sync + 'static>(
     routes: Routes,
     server: &Arc<Server<S>>,
-    access: &BrowserAccess,
+    client_urls: ClientUrls,
 ) -> Routes {
     let resources = server.resources.clone();
-    let (server, reader) = (Arc::clone(server), Arc::clone(server));
+    let reader = Arc::clone(server);
     let policy = Box::new(move |caller| {
         let server = Arc::clone(&reader);
         async move { doctor::policy(&server, &caller).await }.boxed()
     });
-    let client_urls = move || members(&server.snapshot().state()).into_iter().flat_map(|it| it.client_urls).collect();
-    let site = Arc::new(Site {
-        has_playground: false,
-        client_urls: Box::new(client_urls),
-        access: access.clone(),
-        resources,
-        policy,
-    });
+    let site = Arc::new(Site { has_playground: false, client_urls, resources, policy });
     Routes { http2: site.serve(routes.http2), http1: site.serve(routes.http1) }
 }
 
-/// Adds the console to `routes`, which are the playground and the relay of `quorate dev`. Other web sites cannot call
-/// the resulting routes, provided that only POST requests change anything.
+/// Adds the console to `routes`, which are the playground and the relay of `quorate dev`.
 pub(crate) fn playground_router(routes: Router) -> Router {
-    let access = BrowserAccess { origins: Vec::new(), hosts: Vec::new() };
     let site = Arc::new(Site {
         has_playground: true,
-        client_urls: Box::new(Vec::new),
-        access,
+        client_urls: Arc::new(Vec::new),
         resources: Resources::new(MemoryBudget::default().bytes()),
         policy: Box::new(no_policy),
     });
@@ -101,17 +85,4 @@ pub(crate) fn playground_router(routes: Router) -> Router {
 /// The parent of `quorate dev` is not a member, so it cannot read the policy.
 fn no_policy(_: Caller) -> PolicyRead {
     ready(Ok(Policy::Unknown("the console of quorate dev cannot read them".to_owned()))).boxed()
-}
-
-/// Returns the origin of `url` as browsers write it, or `None` if a content security policy cannot name it. That
-/// excludes Unix sockets, IPv6 addresses, and host names with characters that have a meaning in a policy.
-fn origin(url: &str) -> Option<String> {
-    let url: Url = url.parse().ok()?;
-    let Address::Tcp { host, port } = url.address() else { return None };
-    if host.is_empty() || !host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte)) {
-        return None;
-    }
-    let (scheme, default_port) = if url.is_secure() { ("https", 443) } else { ("http", 80) };
-    let origin = format!("{scheme}://{}", host.to_ascii_lowercase());
-    Some(if *port == default_port { origin } else { format!("{origin}:{port}") })
 }

@@ -1,9 +1,7 @@
 //! The plain HTTP endpoints that share the client port with gRPC: `/health`, `/livez`, `/readyz`, `/version`,
 //! `/migration` and `/metrics`.
 
-mod browser;
 mod debug;
-mod drain;
 mod health;
 mod metrics;
 mod profile;
@@ -15,8 +13,8 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::http::{HeaderMap, StatusCode, Uri, header};
-use axum::middleware::{Next, from_fn_with_state};
+use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use quorate_core::rows::Rows;
@@ -25,12 +23,13 @@ use quorate_member::service::{CLUSTER_VERSION, ETCD_VERSION};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::Semaphore;
 
-pub use self::browser::BrowserAccess;
 pub use self::debug::DebugPages;
 pub(crate) use self::debug::profiles;
 pub use crate::compat::{client_routes, plain_router};
 use crate::grpc::{self, Server};
 use crate::json_gateway;
+pub use crate::listener::browser::BrowserAccess;
+use crate::listener::drain::DrainedBody;
 use crate::listener::fallback::get;
 use crate::listener::{CommonName, Routes, not_found};
 use crate::migration::Migration;
@@ -51,15 +50,10 @@ pub struct HttpOptions {
 
 /// Returns the routes of a client port that serves both gRPC and plain HTTP.
 ///
-/// gRPC is served over HTTP/2 only. Otherwise a web page could call it, because browsers can send HTTP/1.1 requests
-/// with any path and content type, and only `--host-whitelist` would block them.
-pub(crate) fn with_grpc<S: Rows + Send + Sync + 'static>(
-    server: &Arc<Server<S>>,
-    plain: Router,
-    access: &BrowserAccess,
-) -> Routes {
-    let http2 = grpc::router(Arc::clone(server)).merge(browser::guard(plain.clone(), access));
-    Routes { http2, http1: without_grpc(plain, access) }
+/// gRPC is served over HTTP/2 only.
+pub(crate) fn with_grpc<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, plain: Router) -> Routes {
+    let http2 = grpc::router(Arc::clone(server)).merge(plain.clone().layer(from_fn(serve_like_go)));
+    Routes { http2, http1: without_grpc(plain) }
 }
 
 /// Returns only the gRPC routes, for use when plain HTTP has separate listeners.
@@ -77,11 +71,17 @@ pub fn grpc_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>) -> 
 }
 
 /// Returns the routes of a port that serves only `plain`. (etcd: `--listen-client-http-urls`)
-pub(crate) fn without_grpc(plain: Router, access: &BrowserAccess) -> Router {
-    browser::guard(plain.fallback(not_found), access)
+pub(crate) fn without_grpc(plain: Router) -> Router {
+    plain.fallback(not_found).layer(from_fn(serve_like_go))
 }
 
-/// Returns the plain HTTP routes. Serve them through [`with_grpc`] or [`without_grpc`], which check the requests of browsers.
+/// Answers `OPTIONS` on every path, and reads the rest of a body that the handler has left, as etcd does.
+async fn serve_like_go(request: Request, next: Next) -> Response {
+    let request = request.map(|body| Body::new(DrainedBody(body)));
+    if request.method() == Method::OPTIONS { StatusCode::OK.into_response() } else { next.run(request).await }
+}
+
+/// Returns the plain HTTP routes. Serve them through [`with_grpc`] or [`without_grpc`].
 pub(crate) fn plain_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, options: &HttpOptions) -> Router {
     let it = Arc::clone(server);
     let mut router = metrics_router(server).route("/version", get(move || version_for_clients(it)));

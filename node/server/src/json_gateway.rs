@@ -10,7 +10,7 @@ mod json;
 mod message;
 mod paths;
 mod split;
-pub(crate) mod websocket;
+mod websocket;
 mod writer;
 
 use std::convert::Infallible;

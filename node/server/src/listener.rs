@@ -2,8 +2,10 @@
 //!
 //! gRPC, the JSON gateway and plain HTTP all use these listeners.
 
+pub(crate) mod browser;
 mod cork;
 pub(crate) mod deadline;
+pub(crate) mod drain;
 pub(crate) mod fallback;
 mod gate;
 mod normalize;
@@ -49,6 +51,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
 use tracing::warn;
 
+use self::browser::Guard;
 use self::cork::Corked;
 pub(crate) use self::fallback::{PLAIN, not_found};
 use self::gate::ConnectionGate;
@@ -96,7 +99,7 @@ enum ClientCertificate {
     Unnamed,
 }
 
-/// The TLS settings of a listener.
+/// The TLS settings of a listener, and its guard against other web sites.
 #[derive(Clone)]
 pub struct Security {
     tls: Option<Acceptor>,
@@ -108,6 +111,7 @@ pub struct Security {
     endpoint: &'static str,
     /// Whether [`Tuning::client_ping_min`] applies to connections with TLS too.
     limits_pings_over_tls: bool,
+    guard: Arc<Guard>,
 }
 
 impl Security {
@@ -123,7 +127,20 @@ impl Security {
     #[must_use]
     pub fn new(tls: Option<Acceptor>, allows_plain: bool, has_user_certs: bool) -> Self {
         assert!(tls.is_some() || allows_plain, "a listener serves something");
-        Self { tls, allows_plain, has_user_certs, endpoint: "client", limits_pings_over_tls: true }
+        Self {
+            tls,
+            allows_plain,
+            has_user_certs,
+            endpoint: "client",
+            limits_pings_over_tls: true,
+            guard: Arc::default(),
+        }
+    }
+
+    /// Replaces the default guard, which allows no other origin.
+    #[must_use]
+    pub(crate) fn guarded_by(self, guard: Guard) -> Self {
+        Self { guard: Arc::new(guard), ..self }
     }
 
     /// Sets the kind of port that log lines name: `client` (the default) or `peer`.
@@ -408,6 +425,7 @@ impl Connections {
         let successor = Successor::default();
         let service = Connection {
             routes: self.routes.clone(),
+            guard: Arc::clone(&self.security.guard),
             info,
             client: client.clone(),
             certificate,
@@ -493,6 +511,7 @@ fn builder(tuning: &Tuning, streams: Streams) -> Builder<Streams> {
 /// Answers the requests of one connection.
 struct Connection {
     routes: Routes,
+    guard: Arc<Guard>,
     info: ConnectionInfo,
     client: Client,
     certificate: Option<ClientCertificate>,
@@ -521,24 +540,28 @@ impl hyper::service::Service<hyper::Request<hyper::body::Incoming>> for Connecti
             request.extensions_mut().insert(self.successor.clone());
         }
         let mut router = if is_http2 { self.routes.http2.clone() } else { self.routes.http1.clone() };
+        if self.guard.applies_to(&request) {
+            let response = self.guard.serve(router, request.map(Body::new), self.info.is_secure);
+            return ResponseFuture::Boxed { response: Box::pin(response) };
+        }
         match deadline::timeout(request.headers()) {
             None => match deadline::refuse_malformed(request.headers()) {
-                Some(refusal) => ResponseFuture::WithDeadline { response: Box::pin(std::future::ready(refusal)) },
+                Some(refusal) => ResponseFuture::Boxed { response: Box::pin(std::future::ready(refusal)) },
                 None => ResponseFuture::Unlimited { response: tower_service::Service::call(&mut router, request) },
             },
-            Some(limit) => ResponseFuture::WithDeadline {
-                response: Box::pin(deadline::call(router, request.map(Body::new), limit)),
-            },
+            Some(limit) => {
+                ResponseFuture::Boxed { response: Box::pin(deadline::call(router, request.map(Body::new), limit)) }
+            }
         }
     }
 }
 
 pin_project! {
-    /// The response to a request. Only those with a deadline are boxed.
+    /// The response to a request. Only those with a deadline, and those for browsers, are boxed.
     #[project = Projected]
     enum ResponseFuture {
         Unlimited { #[pin] response: RouteFuture<Infallible> },
-        WithDeadline { response: Pin<Box<dyn Future<Output = Response> + Send>> },
+        Boxed { response: Pin<Box<dyn Future<Output = Response> + Send>> },
     }
 }
 
@@ -548,7 +571,7 @@ impl Future for ResponseFuture {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         match self.project() {
             Projected::Unlimited { response } => response.poll(context),
-            Projected::WithDeadline { response } => response.as_mut().poll(context).map(Ok),
+            Projected::Boxed { response } => response.as_mut().poll(context).map(Ok),
         }
     }
 }

@@ -10,14 +10,12 @@ fn api() -> Router {
     Router::new().route("/action", post(async || "done"))
 }
 
-fn member(origins: &[&str], hosts: &[&str]) -> Router {
+fn member() -> Router {
     let texts = |texts: &[&str]| texts.iter().map(|&text| text.to_owned()).collect::<Vec<_>>();
     let urls = texts(&["http://A.example:2379", "https://b.example:443", "http://127.0.0.1:22379", "unix://socket"]);
-    let access = BrowserAccess { origins: texts(origins), hosts: texts(hosts) };
     Arc::new(Site {
         has_playground: false,
-        client_urls: Box::new(move || urls.clone()),
-        access,
+        client_urls: Arc::new(move || urls.clone()),
         resources: crate::grpc::Resources::new(32 << 20),
         policy: Box::new(no_policy),
     })
@@ -25,12 +23,9 @@ fn member(origins: &[&str], hosts: &[&str]) -> Router {
 }
 
 /// Sends a request such as `GET /console/`, and returns the status, the headers and the body.
-async fn send(router: &Router, line: &str, host: &str, origin: Option<&str>) -> (u16, HeaderMap, String) {
+async fn send(router: &Router, line: &str) -> (u16, HeaderMap, String) {
     let (method, path) = line.split_once(' ').unwrap();
-    let mut request = Request::builder().method(method).uri(path).header("host", host);
-    if let Some(origin) = origin {
-        request = request.header("origin", origin);
-    }
+    let request = Request::builder().method(method).uri(path);
     let (head, body) = router.clone().call(request.body(Body::empty()).unwrap()).await.unwrap().into_parts();
     let body = body.collect().await.unwrap().to_bytes();
     (head.status.as_u16(), head.headers, String::from_utf8(body.to_vec()).unwrap())
@@ -41,7 +36,7 @@ async fn every_file_of_the_page_is_served_with_the_policy() {
     let router = playground_router(api());
     for entry in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/console/page")).unwrap() {
         let name = entry.unwrap().file_name().into_string().unwrap();
-        let (status, headers, _) = send(&router, &format!("GET /console/{name}"), "localhost:1", None).await;
+        let (status, headers, _) = send(&router, &format!("GET /console/{name}")).await;
         assert_eq!(status, 200, "add {name} to FILES");
         assert_ne!(headers["content-type"], "application/octet-stream", "{name}");
         let policy = headers["content-security-policy"].to_str().unwrap();
@@ -49,73 +44,26 @@ async fn every_file_of_the_page_is_served_with_the_policy() {
         assert!(policy.contains("frame-ancestors 'none'") && !policy.contains("unsafe"), "{policy}");
     }
     for path in ["/", "/console"] {
-        assert_eq!(send(&router, &format!("GET {path}"), "localhost:1", None).await.1["location"], "/console/");
+        assert_eq!(send(&router, &format!("GET {path}")).await.1["location"], "/console/");
     }
-    assert!(send(&router, "GET /console/", "localhost:1", None).await.2.starts_with("<!doctype html>"));
-    assert!(send(&router, "GET /console/config.json", "localhost:1", None).await.2.contains(r#""playground":true"#));
-    assert_eq!(send(&router, "GET /console/missing.js", "localhost:1", None).await.0, 404);
+    assert!(send(&router, "GET /console/").await.2.starts_with("<!doctype html>"));
+    assert!(send(&router, "GET /console/config.json").await.2.contains(r#""playground":true"#));
+    assert_eq!(send(&router, "GET /console/missing.js").await.0, 404);
 }
 
 #[tokio::test]
 async fn the_policy_of_a_member_allows_the_client_urls_of_its_cluster() {
-    let (_, headers, config) = send(&member(&["*"], &["*"]), "GET /console/config.json", "localhost:1", None).await;
+    let (_, headers, config) = send(&member(), "GET /console/config.json").await;
     let policy = headers["content-security-policy"].to_str().unwrap();
     assert!(policy.ends_with("connect-src 'self' http://a.example:2379 https://b.example http://127.0.0.1:22379"));
     assert!(config.contains(r#""playground":false"#), "{config}");
-    for url in ["http://*:1", "http://a;script-src:1", "http://a,b:1", "http://[::1]:1", "http://:1", "a"] {
-        assert_eq!(origin(url), None, "{url}");
-    }
-}
-
-#[tokio::test]
-async fn the_playground_refuses_other_sites() {
-    let router = playground_router(api());
-    for (host, origin, expected) in [
-        ("127.0.0.1:1", None, 200),
-        ("127.0.0.1:1", Some("http://127.0.0.1:1"), 200),
-        ("localhost:9", Some("http://localhost:9"), 200),
-        ("[::1]:1", Some("http://[::1]:1"), 200),
-        ("127.0.0.1:1", Some("http://127.0.0.1:2"), 403),
-        ("127.0.0.1:1", Some("https://other.example"), 403),
-        ("127.0.0.1:1", Some("null"), 403),
-        ("other.example:1", Some("http://other.example:1"), 421),
-        ("localhost.other.example:1", None, 421),
-        ("", None, 421),
-    ] {
-        let (status, headers, _) = send(&router, "POST /action", host, origin).await;
-        assert_eq!(status, expected, "{host} {origin:?}");
-        assert!(!headers.contains_key("access-control-allow-origin"));
-        assert_eq!(headers["x-frame-options"], "DENY");
-    }
-}
-
-#[tokio::test]
-async fn a_member_accepts_only_the_pages_of_its_cluster_and_listed_sites() {
-    let (default, listed) = (member(&["*"], &["*"]), member(&["https://tool.example"], &["proxy.example"]));
-    for (router, host, origin, expected) in [
-        (&default, "any.example:1", None, 200),
-        (&default, "a.example:2379", Some("http://a.example:2379"), 200),
-        (&default, "10.0.0.1:2379", Some("https://b.example"), 200),
-        (&default, "127.0.0.1:2379", Some("http://localhost:22379"), 200),
-        (&default, "a.example:2379", Some("http://a.example:8080"), 403),
-        (&default, "a.example:2379", Some("https://tool.example"), 403),
-        (&default, "a.example:2379", Some("*"), 403),
-        (&default, "proxy.example", Some("https://proxy.example"), 421),
-        (&listed, "a.example:2379", Some("https://tool.example"), 200),
-        (&listed, "proxy.example", Some("https://proxy.example"), 200),
-    ] {
-        assert_eq!(send(router, "POST /action", host, origin).await.0, expected, "{host} {origin:?}");
-    }
-    assert_eq!(send(&default, "GET /console/", "any.example:1", None).await.0, 421);
-    let (_, headers, _) = send(&listed, "POST /action", "a.example:2379", Some("https://b.example")).await;
-    assert_eq!(headers["access-control-allow-origin"], "https://b.example");
 }
 
 #[tokio::test]
 async fn values_are_decoded_and_compared_within_limits() {
     let decode = async |body: String| {
-        let request = Request::post("/console/decode").header("host", "localhost:1").body(Body::from(body)).unwrap();
-        let (head, body) = member(&[], &[]).call(request).await.unwrap().into_parts();
+        let request = Request::post("/console/decode").body(Body::from(body)).unwrap();
+        let (head, body) = member().call(request).await.unwrap().into_parts();
         let body = body.collect().await.unwrap().to_bytes();
         (head.status.as_u16(), serde_json::from_slice::<serde_json::Value>(&body).unwrap_or_default())
     };
@@ -129,16 +77,11 @@ async fn values_are_decoded_and_compared_within_limits() {
     assert!(reply["is_cut"] == true && reply["text"] == "日".repeat((256 << 10) / 3));
     assert_eq!(decode(r#"{"value":"?"}"#.into()).await.0, 400);
     assert_eq!(decode(" ".repeat(13 << 20)).await.0, 400);
-    assert_eq!(
-        send(&member(&[], &[]), "POST /console/decode", "localhost:1", Some("http://other.example")).await.0,
-        403
-    );
 }
 
 #[tokio::test]
 async fn stalled_uploads_do_not_delay_other_requests() {
-    let post =
-        |path, body: Body| member(&[], &[]).call(Request::post(path).header("host", "localhost:1").body(body).unwrap());
+    let post = |path, body: Body| member().call(Request::post(path).body(body).unwrap());
     let stalled = || Body::from_stream(futures_util::stream::pending::<std::io::Result<Vec<u8>>>());
     let paths = ["/console/decode", "/console/doctor"].repeat(2);
     let uploads = futures_util::future::select_all(paths.into_iter().map(|path| Box::pin(post(path, stalled()))));
@@ -150,10 +93,8 @@ async fn stalled_uploads_do_not_delay_other_requests() {
 }
 
 #[tokio::test]
-async fn the_checks_refuse_other_sites_and_malformed_requests() {
-    let router = member(&["*"], &["*"]);
-    assert_eq!(send(&router, "POST /console/doctor", "localhost:1", Some("https://other.example")).await.0, 403);
-    assert_eq!(send(&router, "POST /console/doctor", "other.example:1", None).await.0, 421);
+async fn the_checks_refuse_malformed_requests() {
+    let router = member();
     let visit = r#"{"id":"1","name":"","client_urls":[],"is_learner":false}"#;
     for (body, expected) in [
         (format!("[{visit}]"), "was added but has never started"),
@@ -162,7 +103,7 @@ async fn the_checks_refuse_other_sites_and_malformed_requests() {
         ("[{}]".to_owned(), "missing field"),
         (" ".repeat(2 << 20), "larger than 1 MiB"),
     ] {
-        let request = Request::post("/console/doctor").header("host", "localhost:1").body(Body::from(body)).unwrap();
+        let request = Request::post("/console/doctor").body(Body::from(body)).unwrap();
         let text = router.clone().call(request).await.unwrap().into_body().collect().await.unwrap().to_bytes();
         assert!(String::from_utf8_lossy(&text).contains(expected), "{text:?}");
     }
@@ -175,8 +116,8 @@ async fn the_decoder_stays_within_the_memory_budget() {
     for (items, expected) in [(10, r#""format":"yaml""#), (100_000, r#""format":"json""#), (2_000_000, "memory budget")]
     {
         let body = format!(r#"{{"value":"{}"}}"#, BASE64_STANDARD.encode(object(items)));
-        let request = Request::post("/console/decode").header("host", "localhost:1").body(Body::from(body)).unwrap();
-        let text = member(&[], &[]).call(request).await.unwrap().into_body().collect().await.unwrap().to_bytes();
+        let request = Request::post("/console/decode").body(Body::from(body)).unwrap();
+        let text = member().call(request).await.unwrap().into_body().collect().await.unwrap().to_bytes();
         assert!(String::from_utf8_lossy(&text).contains(expected), "{items} items");
     }
 }

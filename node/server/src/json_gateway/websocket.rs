@@ -39,7 +39,7 @@ const BEARER: &str = "Bearer";
 type Socket = WebSocketStream<TokioIo<Upgraded>>;
 
 /// Returns whether a request with these headers asks for a WebSocket.
-pub(crate) fn is_requested(headers: &HeaderMap) -> bool {
+pub(super) fn is_requested(headers: &HeaderMap) -> bool {
     lists(headers, header::UPGRADE, "websocket") && lists(headers, header::CONNECTION, "upgrade")
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use axum::Router;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use quorate_member::service::cluster::members;
 use quorate_member::url::{Address, Url};
 use tokio::task::JoinSet;
 use tracing::info;
@@ -14,6 +15,7 @@ use tracing::info;
 use super::{LaunchError, Rows, setup};
 use crate::config::{MemberConfig, Tls};
 use crate::grpc::Server;
+use crate::listener::browser::{ClientUrls, Guard};
 use crate::listener::{self, Listener, Routes, Security, Tuning};
 use crate::peer::Directory;
 use crate::telemetry::metrics::Metrics;
@@ -65,10 +67,15 @@ impl Ports {
             servers.spawn(listener::serve_peers(listener, security, peer_routes.clone()));
         }
         let mut client_servers = JoinSet::new();
+        let guard = Guard::of_member(&config.plain.browser_access, client_urls(server));
+        if !self.metrics.is_empty() {
+            server.metrics.quotas.hide_prefixes();
+        }
         let routes = client_routes(config, server, v2, directory, !self.http.is_empty());
         for ((traffic, routes), listeners) in routes.into_iter().zip([self.client, self.http]) {
             for (listener, security) in listeners {
-                let (address, security) = (listener.address(), security.with_http(traffic != "grpc"));
+                let address = listener.address();
+                let security = security.with_http(traffic != "grpc").guarded_by(guard.clone().for_clients());
                 if security.is_plain() {
                     let readable = format!("serving client traffic without TLS address={address}");
                     info!(
@@ -92,6 +99,7 @@ impl Ports {
         }
         for (listener, security) in self.metrics {
             info!(address = listener.address(), "serving metrics");
+            let security = security.guarded_by(guard.clone());
             servers.spawn(listener::serve(listener, security, Tuning::default(), http::metrics_router(server)));
         }
         client_servers
@@ -113,20 +121,25 @@ fn client_routes(
     directory: &Arc<Directory>,
     has_http_ports: bool,
 ) -> [(&'static str, Routes); 2] {
-    let (mut plain, access) = (http::plain_routes(server, &config.plain), &config.plain.browser_access);
+    let mut plain = http::plain_routes(server, &config.plain);
     plain = plain.merge(setup::route(config, server, directory));
     if config.has_v2 {
         plain = plain.merge(v2::routes(v2));
     }
     let with_console = |routes| match config.has_console {
-        true => console::member_routes(routes, server, access),
+        true => console::member_routes(routes, server, client_urls(server)),
         false => routes,
     };
     let client = match has_http_ports {
         true => ("grpc", http::grpc_routes(server)),
-        false => ("grpc+http", with_console(http::with_grpc(server, plain.clone(), access))),
+        false => ("grpc+http", with_console(http::with_grpc(server, plain.clone()))),
     };
-    [client, ("http", with_console(http::without_grpc(plain, access).into()))]
+    [client, ("http", with_console(http::without_grpc(plain).into()))]
+}
+
+fn client_urls(server: &Arc<Server<Rows>>) -> ClientUrls {
+    let server = Arc::clone(server);
+    Arc::new(move || members(&server.snapshot().state()).into_iter().flat_map(|member| member.client_urls).collect())
 }
 
 /// Binds the addresses of `urls`. An address that is listed with both schemes serves both.

@@ -7,6 +7,7 @@ use quorate_dev::Server;
 use tokio::net::TcpListener;
 
 use crate::config::CommandLine;
+use crate::listener::browser::Guard;
 use crate::listener::{self, Security, Tuning};
 use crate::{console, json_gateway, task};
 
@@ -31,5 +32,6 @@ fn check_flags(flags: &[String]) -> Result<(), String> {
 }
 
 fn serve_console(listener: TcpListener, routes: Router) -> task::Boxed {
-    listener::serve(listener, Security::new(None, true, false), Tuning::default(), console::playground_router(routes))
+    let security = Security::new(None, true, false).guarded_by(Guard::of_playground());
+    listener::serve(listener, security, Tuning::default(), console::playground_router(routes))
 }

@@ -18,7 +18,7 @@ const BYTES_MAX: usize = 1 << 20;
 ///
 /// hyper resets the stream of a request that is answered before its whole body was read. HTTP/2 allows that, but curl
 /// before version 8 loses the response if it is still sending.
-pub(super) struct DrainedBody(pub(super) Body);
+pub(crate) struct DrainedBody(pub(crate) Body);
 
 impl HttpBody for DrainedBody {
     type Data = Bytes;

@@ -1,0 +1,236 @@
+//! Refuses the requests that a browser sends on behalf of another web site. Every listener applies this guard.
+//! (etcd: `--cors`, `--host-whitelist`)
+//!
+//! A browser names the page in an `Origin` header on every POST, every WebSocket handshake and every cross-origin request
+//! whose response a script may read. A site can also make its own name resolve to this server (DNS rebinding). Its page
+//! then has this server's origin, so the guard checks the host name too.
+//!
+// Differs from etcd: no other origin is allowed by default, and a refused request has no effect.
+
+#[cfg(test)]
+mod tests;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::http::uri::Authority;
+use axum::http::{self, HeaderMap, HeaderName, HeaderValue, StatusCode, Version, header};
+use axum::response::Response;
+use quorate_member::url::{Address, Url};
+use tower_service::Service as _;
+
+use super::drain::DrainedBody;
+use super::fallback::plain_text;
+
+static FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+
+/// The headers of a response that a page of another origin may read.
+const CORS_HEADERS: [(HeaderName, &str); 4] = [
+    (header::ACCESS_CONTROL_ALLOW_METHODS, "POST, GET, OPTIONS, PUT, DELETE"),
+    (header::ACCESS_CONTROL_ALLOW_HEADERS, "accept, content-type, authorization"),
+    // The console compares the members' clocks.
+    (header::ACCESS_CONTROL_EXPOSE_HEADERS, "date"),
+    (header::ACCESS_CONTROL_MAX_AGE, "600"),
+];
+
+/// The origins and host names that the operator has listed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BrowserAccess {
+    /// Origins of the pages that may call this server. `*` allows all. (etcd: `--cors`)
+    pub origins: Vec<String>,
+    /// Host names that requests without TLS may use for this server. `*` allows all, but not for browsers.
+    /// (etcd: `--host-whitelist`)
+    pub hosts: Vec<String>,
+}
+
+/// Returns the current client URLs of all members.
+pub(crate) type ClientUrls = Arc<dyn Fn() -> Vec<String> + Send + Sync>;
+
+/// Decides which pages may call a listener. The default allows only the listener's own origin, at an IP address or
+/// `localhost`.
+#[derive(Clone, Default)]
+pub(crate) struct Guard {
+    access: BrowserAccess,
+    /// The members' origins are allowed, because the console of one member calls all others. `None` on a listener to which
+    /// a member's flags do not apply.
+    client_urls: Option<ClientUrls>,
+    audience: Audience,
+}
+
+/// The clients of a listener.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Audience {
+    #[default]
+    Any,
+    /// HTTP clients that must use a host name from [`BrowserAccess::hosts`], whether they are browsers or not.
+    ListedHosts,
+    /// Every client counts as a browser.
+    Browsers,
+}
+
+/// Why a request is refused.
+#[derive(Debug, thiserror::Error)]
+enum Refusal {
+    #[error("The host name {0:?} is not allowed for this server, to prevent DNS rebinding (CVE-2018-5702).")]
+    Host(String),
+    #[error("A page from {0:?} may not call this server.")]
+    Origin(String),
+}
+
+impl Guard {
+    /// Returns the guard of a member's metrics ports.
+    pub(crate) fn of_member(access: &BrowserAccess, client_urls: ClientUrls) -> Self {
+        Self { access: access.clone(), client_urls: Some(client_urls), audience: Audience::Any }
+    }
+
+    /// Returns the guard of a member's client ports. There, a list of host names applies to all HTTP clients, as in etcd.
+    pub(crate) fn for_clients(self) -> Self {
+        let hosts = &self.access.hosts;
+        let is_restricted = !hosts.is_empty() && !hosts.iter().any(|host| host == "*");
+        Self { audience: if is_restricted { Audience::ListedHosts } else { Audience::Any }, ..self }
+    }
+
+    /// Returns the guard of the port on which `quorate dev` serves its console.
+    pub(crate) fn of_playground() -> Self {
+        Self { audience: Audience::Browsers, ..Self::default() }
+    }
+
+    /// Returns whether `request` must go through [`Guard::serve`].
+    pub(super) fn applies_to<B>(&self, request: &http::Request<B>) -> bool {
+        self.is_from_browser(request) || (self.audience == Audience::ListedHosts && !is_grpc(request))
+    }
+
+    /// Refuses `request`, or passes it to `router`.
+    pub(super) fn serve(
+        &self,
+        mut router: Router,
+        request: Request,
+        is_secure: bool,
+    ) -> impl Future<Output = Response> + Send + use<> {
+        let verdict = self.check(&request, is_secure).map_err(|refusal| self.explain(&refusal));
+        async move {
+            let origin = match verdict {
+                Ok(origin) => origin,
+                Err((status, text)) => {
+                    drop(DrainedBody(request.into_body()));
+                    return plain_text(status, text);
+                }
+            };
+            let Ok(mut response) = router.call(request).await;
+            if let Some(origin) = origin {
+                let headers = response.headers_mut();
+                headers.extend(CORS_HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value))));
+                headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+                headers.append(header::VARY, HeaderValue::from_static("origin"));
+            }
+            response
+        }
+    }
+
+    /// Returns the other origin that may read the response, if there is one.
+    fn check(&self, request: &Request, is_secure: bool) -> Result<Option<HeaderValue>, Refusal> {
+        let (headers, authority) = (request.headers(), authority(request));
+        let host = authority.as_ref().map_or("", |it| it.host().trim_matches(['[', ']']));
+        let is_listed_host = self.access.hosts.iter().any(|listed| listed != "*" && listed.eq_ignore_ascii_case(host));
+        // With TLS, the client has already checked the host name against the certificate.
+        if !is_secure && self.audience == Audience::ListedHosts && !is_listed_host {
+            return Err(Refusal::Host(host.to_owned()));
+        }
+        if self.access.origins.iter().any(|listed| listed == "*") {
+            return Ok(Some(HeaderValue::from_static("*")));
+        }
+        let (origin, text) = (headers.get(header::ORIGIN), text(headers, &header::ORIGIN));
+        if self.access.origins.iter().any(|listed| listed.trim_end_matches('/').eq_ignore_ascii_case(text)) {
+            return Ok(origin.cloned());
+        }
+        let members = self.client_urls.as_ref().map_or_else(Vec::new, |urls| origins(&urls()));
+        if !is_secure && !is_listed_host && !is_own_host(host, &members) {
+            return Err(Refusal::Host(host.to_owned()));
+        }
+        match origin {
+            None if is_embedded_by_other_site(headers) => Err(Refusal::Origin("another site".to_owned())),
+            None => Ok(None),
+            Some(_) if authority.as_ref().is_some_and(|it| is_same_origin(text, it, is_secure)) => Ok(None),
+            Some(_) if members.iter().any(|it| loopback_by_name(it) == loopback_by_name(text)) => Ok(origin.cloned()),
+            Some(_) => Err(Refusal::Origin(text.to_owned())),
+        }
+    }
+
+    /// Returns the status and the text of the response to a refused request.
+    fn explain(&self, refusal: &Refusal) -> (StatusCode, String) {
+        let (status, advice) = match (refusal, self.client_urls.is_some()) {
+            (Refusal::Host(_), true) => (StatusCode::MISDIRECTED_REQUEST, " Use TLS, or add it to --host-whitelist."),
+            (Refusal::Host(_), false) => (StatusCode::MISDIRECTED_REQUEST, " Use localhost or an IP address."),
+            (Refusal::Origin(_), true) => (StatusCode::FORBIDDEN, " To allow it, add its origin to --cors."),
+            (Refusal::Origin(_), false) => (StatusCode::FORBIDDEN, ""),
+        };
+        (status, format!("{refusal}{advice}\n"))
+    }
+
+    fn is_from_browser<B>(&self, request: &http::Request<B>) -> bool {
+        let headers = request.headers();
+        // A GET to a page's own origin over plain HTTP can lack all other signs. PowerShell has a browser's prefix too.
+        let has_browser_agent = headers.get(header::USER_AGENT).is_some_and(|agent| {
+            agent.as_bytes().starts_with(b"Mozilla/") && !agent.to_str().is_ok_and(|it| it.contains("PowerShell/"))
+        });
+        has_browser_agent
+            || [&header::ORIGIN, &header::REFERER, &FETCH_SITE].into_iter().any(|name| headers.contains_key(name))
+            || self.audience == Audience::Browsers
+            || request.uri().path().starts_with("/console/")
+    }
+}
+
+/// Returns the origins of `urls` as browsers write them. It omits those that a content security policy cannot name: Unix
+/// sockets, IPv6 addresses, and host names with characters that have a meaning in a policy.
+pub(crate) fn origins(urls: &[String]) -> Vec<String> {
+    let origin = |url: &String| {
+        let url: Url = url.parse().ok()?;
+        let Address::Tcp { host, port } = url.address() else { return None };
+        if host.is_empty() || !host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte)) {
+            return None;
+        }
+        let (scheme, default_port) = if url.is_secure() { ("https", 443) } else { ("http", 80) };
+        let origin = format!("{scheme}://{}", host.to_ascii_lowercase());
+        Some(if *port == default_port { origin } else { format!("{origin}:{port}") })
+    };
+    urls.iter().filter_map(origin).collect()
+}
+
+fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> &'a str {
+    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}
+
+fn is_grpc<B>(request: &http::Request<B>) -> bool {
+    request.version() == Version::HTTP_2
+        && text(request.headers(), &header::CONTENT_TYPE).starts_with("application/grpc")
+}
+
+/// Returns whether another site's page loads the URL as an image, a script or similar. Following a link is allowed.
+fn is_embedded_by_other_site(headers: &HeaderMap) -> bool {
+    matches!(text(headers, &FETCH_SITE), "cross-site" | "same-site")
+        && headers.get("sec-fetch-dest").is_none_or(|destination| destination != "document")
+}
+
+/// Returns the host and port that the request is addressed to. HTTP/2 has them in the URI, and HTTP/1.1 in a header.
+fn authority(request: &Request) -> Option<Authority> {
+    request.uri().authority().cloned().or_else(|| text(request.headers(), &header::HOST).parse().ok())
+}
+
+/// Returns whether `host` is a name that no other site can use.
+fn is_own_host(host: &str, member_origins: &[String]) -> bool {
+    let advertised = member_origins.iter().filter_map(|origin| origin.split_once("://")?.1.split(':').next());
+    host.parse::<IpAddr>().is_ok() || advertised.chain(["localhost"]).any(|name| name.eq_ignore_ascii_case(host))
+}
+
+fn is_same_origin(origin: &str, authority: &Authority, is_secure: bool) -> bool {
+    // An `https` origin is also valid on a plain connection, because a proxy may have terminated TLS.
+    let rest = origin.strip_prefix("https://").or_else(|| origin.strip_prefix("http://").filter(|_| !is_secure));
+    rest.is_some_and(|rest| rest.eq_ignore_ascii_case(authority.as_str()))
+}
+
+/// Replaces the address 127.0.0.1 in `origin` with `localhost`, because users type either one.
+fn loopback_by_name(origin: &str) -> String {
+    origin.replace("://127.0.0.1:", "://localhost:")
+}
