@@ -34,7 +34,8 @@ def measure_round(directory: Path, is_archived: bool, options: argparse.Namespac
     """Returns the puts per second of a new cluster, and its microseconds of CPU time per put."""
     archive, server = directory / "archive", directory / "server"
     archive.mkdir(parents=True)
-    flags = [f"--archive={archive}", f"--archive-recipients={options.recipients}"] if is_archived else []
+    encryption = [f"--archive-recipients={options.recipients}"] if options.recipients else []
+    flags = [f"--archive={archive}", *encryption] if is_archived else []
     server.write_text(f'#!/bin/sh\nexec {shlex.join([os.environ["QUORATE_BIN"], *flags])} "$@"\n')
     server.chmod(0o755)
     command = [os.environ["QUORATE_LOAD_BIN"], "bench", f"--quorate={server}", f"--dir={directory}/data", "--members=3"]

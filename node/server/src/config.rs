@@ -17,6 +17,7 @@ mod host;
 mod legacy;
 mod memory_budget;
 mod memory_limit;
+mod protection;
 pub(crate) mod table;
 mod tls;
 mod yaml;

@@ -41,7 +41,11 @@ pub fn main() -> ExitCode {
     // An idle member's heap is small and scattered, so huge pages would quadruple its memory use.
     platform::set_huge_pages_disabled(true);
     let args = argv::args(std::env::args_os().skip(1));
-    let env = argv::variables(std::env::vars_os(), "ETCD_");
+    let env = argv::variables(std::env::vars_os(), "ETCD_").map(|mut env| {
+        // These variables set nothing, but the parser refuses one that asks for protection.
+        env.extend(argv::variables(std::env::vars_os(), "QUORATE_").unwrap_or_default());
+        env
+    });
     let (args, env) = match (args, env) {
         (Ok(args), Ok(env)) => (usage::expand(args), env),
         (Err(error), _) | (_, Err(error)) => {

@@ -2,7 +2,7 @@
 
 use rustls::CipherSuite;
 
-/// Cipher suites of TLS 1.2 that may be used. Those of TLS 1.3 are always offered, as in Go. (etcd: `--cipher-suites`)
+/// Cipher suites that may be used. A list without any suite of TLS 1.3 allows all of those. (etcd: `--cipher-suites`)
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CipherSuites(Option<Vec<CipherSuite>>);
 
@@ -49,7 +49,11 @@ impl CipherSuites {
 
     /// Whether `suite` may be used.
     pub(crate) fn contain(&self, suite: rustls::SupportedCipherSuite) -> bool {
-        suite.tls13().is_some() || self.0.as_ref().is_none_or(|some| some.contains(&suite.suite()))
+        let Some(listed) = &self.0 else { return true };
+        let all = rustls::crypto::aws_lc_rs::DEFAULT_CIPHER_SUITES;
+        // Differs from etcd: Go ignores the listed suites of TLS 1.3.
+        let lists_tls13 = all.iter().any(|it| it.tls13().is_some() && listed.contains(&it.suite()));
+        listed.contains(&suite.suite()) || (suite.tls13().is_some() && !lists_tls13)
     }
 
     /// Whether any suite of TLS 1.2 may be used.
@@ -89,6 +93,11 @@ mod tests {
         assert!(parse(&[]).unwrap().0.allow_tls12());
         assert!(parse(&["TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305"]).unwrap().0.allow_tls12());
         assert!(!parse(&["TLS_AES_128_GCM_SHA256"]).unwrap().0.allow_tls12());
+        let count = |names| {
+            let suites = parse(names).unwrap().0;
+            rustls::crypto::aws_lc_rs::DEFAULT_CIPHER_SUITES.iter().filter(|it| suites.contain(**it)).count()
+        };
+        assert_eq!((count(&["TLS_AES_256_GCM_SHA384"]), count(&["TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305"])), (1, 4));
         let (suites, weak) = parse(&["TLS_RSA_WITH_RC4_128_SHA"]).unwrap();
         assert!(!suites.allow_tls12() && weak == ["TLS_RSA_WITH_RC4_128_SHA"]);
         assert_eq!(parse(&["TLS_NONE"]).unwrap_err(), "unexpected TLS cipher suite \"TLS_NONE\"");

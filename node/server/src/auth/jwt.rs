@@ -56,7 +56,8 @@ impl JwtOptions {
                 "pub-key" => public_key.replace(PathBuf::from(value)).is_some(),
                 "priv-key" => private_key.replace(PathBuf::from(value)).is_some(),
                 "ttl" => ttl.replace(duration(value).ok_or(INVALID)?).is_some(),
-                _ => false, // etcd ignores unknown options.
+                // Differs from etcd, which ignores the option, and so turns a misspelt `ttl` into the default.
+                _ => return Err(format!("{INVALID}: unknown option {name:?}")),
             };
             if twice {
                 return Err(INVALID.to_owned());

@@ -1,14 +1,14 @@
 //! The values of the `--archive` flags.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_archive::{Access, Recipients};
 use quorate_etcd::config_error::ConfigError;
 use quorate_member::archive::Config;
 
-use super::flags::Flags;
+use super::flags::{Flags, unquoted};
 use crate::archive::{Archiver, Options};
 
 /// Shorter durations are mistakes. For example, a configuration file reads a number without a unit as nanoseconds.
@@ -16,20 +16,49 @@ const DURATION_MIN: Duration = Duration::from_secs(1);
 /// The archiver looks for changes only this often.
 const INTERVAL_MIN: Duration = Archiver::TICK;
 
-const DOWNLOAD_SUFFIXES: [&str; 3] = [".tar.gz", ".tgz", ".zip"];
+/// Returns `env` without `ETCD_ARCHIVE` if that names a package of etcd, as it does in many install scripts.
+///
+/// # Errors
+/// The value could also be meant as the place of an archive.
+pub(super) fn without_package(
+    env: &BTreeMap<String, String>,
+    warnings: &mut Vec<String>,
+) -> Result<BTreeMap<String, String>, ConfigError> {
+    const VARIABLE: &str = "ETCD_ARCHIVE";
+    let mut env = env.clone();
+    let value = env.get(VARIABLE).map_or("", |value| unquoted(value.trim())).to_owned();
+    let (path, scheme) = (Path::new(&value), value.split_once("://").map(|(scheme, _)| scheme.to_ascii_lowercase()));
+    let is_package = !matches!(scheme.as_deref(), Some("s3" | "file")) && (is_package_name(path) || path.is_file());
+    if !is_package && (value.is_empty() || scheme.is_some() || path.is_absolute()) {
+        return Ok(env);
+    }
+    // A directory without etcd's program is not an unpacked package, and may hold backups.
+    if !is_package || (path.is_dir() && !path.join("etcd").is_file()) {
+        return Err(ConfigError::invalid(format!(
+            "{VARIABLE}={value} may be a package of etcd or the place of backups: unset the variable, or write the \
+             place as file:///DIRECTORY"
+        )));
+    }
+    warnings.push(format!("ignoring {VARIABLE}={value}, because it names a package and not the place of backups"));
+    env.remove(VARIABLE);
+    Ok(env)
+}
+
+fn is_package_name(path: &Path) -> bool {
+    const ENDINGS: [&str; 9] = [".bz2", ".deb", ".gz", ".rpm", ".tar", ".tgz", ".xz", ".zip", ".zst"];
+    let name = path.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
+    let version = name.strip_prefix("etcd-").unwrap_or_default().trim_start_matches('v');
+    ENDINGS.iter().any(|ending| name.ends_with(ending)) || version.starts_with("3.") || name.contains("-linux-a")
+}
 
 /// Returns `None` without `--archive`.
 pub(super) fn options(flags: &Flags, warnings: &mut Vec<String>) -> Result<Option<Options>, ConfigError> {
     if flags.text("archive").is_empty() {
+        if !flags.text("archive-recipients").is_empty() {
+            return Err(ConfigError::invalid("--archive-recipients needs --archive, or nothing is backed up"));
+        }
         let unused = flags.given().filter(|flag| flag.name.starts_with("archive-"));
         warnings.extend(unused.map(|flag| format!("--{} has no effect without --archive", flag.name)));
-        return Ok(None);
-    }
-    // Scripts that install etcd keep the name of its download in `ETCD_ARCHIVE`.
-    if DOWNLOAD_SUFFIXES.iter().any(|suffix| flags.text("archive").ends_with(suffix)) {
-        warnings.push(
-            "ignoring --archive or ETCD_ARCHIVE, because it names a compressed file; if it is a directory, add a final /".into(),
-        );
         return Ok(None);
     }
     let location =
@@ -73,7 +102,7 @@ pub(super) fn options(flags: &Flags, warnings: &mut Vec<String>) -> Result<Optio
 /// the command line, and a flag without a value takes the next flag as its value. Returns a warning, if there is one.
 ///
 /// # Errors
-/// Such a key is clearly meant for the archive, and the archive would not be encrypted at all.
+/// Such a key is clearly meant for the archive, or `--archive-recipients` is empty.
 pub(super) fn check_recipients(
     options: &Options,
     args: &[String],
@@ -89,10 +118,12 @@ pub(super) fn check_recipients(
     let used = options.access.recipients.keys();
     let unused_in = |text: &str| Recipients::find_in(text).keys().iter().find(|key| !used.contains(key)).cloned();
     let misplaced = unused_in(&text);
-    let is_fatal = used.is_empty() && misplaced.is_some();
+    let is_fatal = misplaced.is_some();
     let Some(key) = misplaced.or_else(|| unused_in(&foreign.join(" "))) else {
         let is_blank = used.is_empty() && text.to_lowercase().replace('_', "-").contains("archive-recipients");
-        return Ok(is_blank.then(|| "--archive-recipients is empty, so this member asks for no encryption".to_owned()));
+        let text =
+            "--archive-recipients is empty, so the archive would not be encrypted: pass a key, or remove the setting";
+        return if is_blank { Err(ConfigError::invalid(text)) } else { Ok(None) };
     };
     let advice = if flags.is_file {
         "list all keys under one archive-recipients in the configuration file, which overrides flags and variables"

@@ -7,7 +7,7 @@ use quorate_etcd::config_error::ConfigError;
 use quorate_system::secrets::{has_private_key, redact};
 
 use super::from_flags::{BCRYPT_COST, REQUEST_BYTES_MAX};
-use super::{DefaultHost, HoldsMember, MemberConfig, archive, file, flags, legacy, tls};
+use super::{DefaultHost, HoldsMember, MemberConfig, archive, file, flags, legacy, protection, tls};
 
 /// The action that the command line requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,13 +52,17 @@ impl CommandLine {
             flags::Action::Version => return Ok(Self::Version),
             flags::Action::Serve => {}
         }
+        let env = &archive::without_package(env, warnings)?;
         let file = match flags.text("config-file") {
             "" => env.get("ETCD_CONFIG_FILE").map_or("", |path| path.trim()),
             path => path,
         };
         let config_file = Some(PathBuf::from(file)).filter(|path| path != Path::new(""));
         match &config_file {
-            Some(path) => flags = file::read(path, warnings)?,
+            Some(path) => {
+                let command_line = std::mem::replace(&mut flags, file::read(path, warnings)?);
+                flags.skip_overridden(command_line, env);
+            }
             None => {
                 legacy::check_command_line(&flags)?;
                 flags.parse_env(env, warnings)?;
@@ -67,6 +71,7 @@ impl CommandLine {
         warnings.extend(flags.without_effect());
         let config = legacy::apply(&mut flags).and_then(|deprecation| {
             warnings.extend(deprecation);
+            protection::check(&flags)?;
             let config = MemberConfig::from_flags(&flags, holds_member, default_host)?;
             legacy::check_discovery(&flags, holds_member(&config.data_dir, config.wal_dir.as_deref()))?;
             Ok(config)
@@ -87,6 +92,7 @@ impl CommandLine {
         if let Some(options) = &config.archive {
             warnings.extend(archive::check_recipients(options, args, env, &flags)?);
         }
+        tls::check(&config, &flags)?;
         config.budget.check()?;
         config.memory_limit.check()?;
         config.config_file = config_file;

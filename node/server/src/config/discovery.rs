@@ -39,6 +39,14 @@ pub(super) fn discovery(flags: &Flags) -> Result<Option<Discovery>, ConfigError>
     let file = |name: &str| Some(PathBuf::from(flags.text(name))).filter(|path| !path.as_os_str().is_empty());
     let files =
         Files { cert: file("discovery-cert"), key: file("discovery-key"), trusted_ca: file("discovery-cacert") };
+    if endpoints.iter().any(|endpoint| endpoint.contains('@')) {
+        return Err(ConfigError::invalid("--discovery-endpoints takes no credentials: pass them in --discovery-user"));
+    }
+    let is_secure = files != Files::default() || !flags.bool("discovery-insecure-transport");
+    if let Some(endpoint) = endpoints.iter().find(|it| is_secure && it.to_ascii_lowercase().starts_with("http://")) {
+        let text = format!("the discovery flags ask for TLS, but {endpoint} would not use it: use an https URL");
+        return Err(ConfigError::invalid(text));
+    }
     let user = flags.text("discovery-user");
     let user = match (user.split_once(':'), flags.text("discovery-password")) {
         _ if user.is_empty() => None,
@@ -52,7 +60,7 @@ pub(super) fn discovery(flags: &Flags) -> Result<Option<Discovery>, ConfigError>
         request_timeout: flags.duration("discovery-request-timeout"),
         keepalive_time: flags.duration("discovery-keepalive-time"),
         keepalive_timeout: flags.duration("discovery-keepalive-timeout"),
-        is_secure: files != Files::default() || !flags.bool("discovery-insecure-transport"),
+        is_secure,
         files,
         trust: if flags.bool("discovery-insecure-skip-tls-verify") { Trust::Anyone } else { Trust::Verified },
         user,

@@ -13,7 +13,7 @@ use quorate_system::secrets::shown_value;
 use super::definition::Kind;
 use super::flags::{Flags, ValueError};
 use super::table::find;
-use super::yaml::{Node, YamlError, parse};
+use super::yaml::{Node, Parsed, YamlError, parse};
 
 /// The size limit of the file in MiB. It is also the limit of a ConfigMap in Kubernetes.
 const MEBIBYTES_MAX: u32 = 1;
@@ -80,7 +80,7 @@ enum FileError {
     #[error("expected keys with values, such as \"name: m1\", but found {0:?}")]
     RootIsText(String),
     #[error("{key}: expected {expected}, but found {found}")]
-    WrongType { key: String, expected: &'static str, found: Node },
+    WrongType { key: String, expected: &'static str, found: String },
     #[error("{key}: invalid value {value:?}: {reason}")]
     InvalidValue { key: String, value: String, reason: ValueError },
 }
@@ -99,7 +99,7 @@ pub(super) fn read(path: &Path, warnings: &mut Vec<String>) -> Result<Flags, Con
 }
 
 fn from_bytes(bytes: &[u8], warnings: &mut Vec<String>) -> Result<Flags, FileError> {
-    let (root, of_syntax) = parse(bytes)?;
+    let Parsed { root, warnings: of_syntax, dropped } = parse(bytes)?;
     warnings.extend(of_syntax.into_iter().map(|warning| format!("config file: {warning}")));
     let mut reader = Reader { flags: Flags::default(), warnings };
     reader.flags.is_file = true;
@@ -113,6 +113,7 @@ fn from_bytes(bytes: &[u8], warnings: &mut Vec<String>) -> Result<Flags, FileErr
         Node::List(_) => return Err(FileError::RootIsList),
         Node::Scalar(text) => return Err(FileError::RootIsText(shown_value("", &text).chars().take(40).collect())),
     }
+    dropped.iter().for_each(|node| reader.skip("", node, "which is repeated or in a later document"));
     Ok(reader.flags)
 }
 
@@ -132,7 +133,10 @@ impl Reader<'_> {
                 match value {
                     Node::Null => {}
                     Node::Map(entries) => self.read(&inner, entries)?,
-                    value => return Err(FileError::WrongType { key, expected: "a map", found: value.clone() }),
+                    value => {
+                        let found = shown_value(&key, &value.to_string()).to_owned();
+                        return Err(FileError::WrongType { key, expected: "a map", found });
+                    }
                 }
                 continue;
             }
@@ -153,6 +157,7 @@ impl Reader<'_> {
                 }
                 None if WITHOUT_EFFECT.contains(&key.as_str()) => {}
                 None => {
+                    self.skip(&key, value, "which is unknown or misplaced");
                     let value = value.to_string();
                     let value = shown_value(&key, &value);
                     self.warnings.push(match SECTIONS.iter().find(|(_, name)| *name == key) {
@@ -163,6 +168,45 @@ impl Reader<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Notes that `node`, which is at `path`, is not read.
+    fn skip(&mut self, path: &str, node: &Node, reason: &str) {
+        let value = match node {
+            Node::Null => return,
+            Node::Scalar(text) => text.clone(),
+            Node::List(items) => {
+                // A dash before a key turns its section into a list.
+                items.iter().filter(|it| matches!(it, Node::Map(_))).for_each(|map| self.skip(path, map, reason));
+                Vec::from_iter(items.iter().map(Node::to_string)).join(",")
+            }
+            Node::Map(entries) => {
+                let inner = |key: &str| format!("{path}.{}", key.to_ascii_lowercase());
+                return entries.iter().for_each(|(key, it)| self.skip(inner(key).trim_start_matches('.'), it, reason));
+            }
+        };
+        let (section, key) = path.rsplit_once('.').unwrap_or(("", path));
+        let of_peers = format!("peer-{key}");
+        let name = match flag(path) {
+            Some((name, _)) => name,
+            None if section.contains("peer") && !key.contains("peer") => &of_peers,
+            None => key,
+        };
+        self.flags.skip(name, &value, format!("the key {path}, {reason},"));
+    }
+}
+
+/// Returns the path of the key that sets the flag `name`.
+pub(super) fn key_of(name: &str) -> &str {
+    SECTIONS.iter().find(|(_, flag)| *flag == name).map_or(name, |(path, _)| path)
+}
+
+/// Converts YAML's words for true and false to command-line syntax. Other texts stay as they are.
+pub(super) fn yaml_boolean(text: &str) -> String {
+    match text.to_ascii_lowercase().as_str() {
+        "y" | "yes" | "on" => "true".to_owned(),
+        "n" | "no" | "off" => "false".to_owned(),
+        _ => text.to_owned(),
     }
 }
 
@@ -178,7 +222,7 @@ fn flag(path: &str) -> Option<(&'static str, Kind)> {
 
 /// Converts the value of `key` to command-line syntax. Returns `None` if the flag keeps its default.
 fn text(key: &str, value: &Node, kind: Kind) -> Result<Option<String>, FileError> {
-    let wrong_type = |expected| FileError::WrongType { key: key.to_owned(), expected, found: value.clone() };
+    let wrong_type = |expected| FileError::WrongType { key: key.to_owned(), expected, found: value.to_string() };
     let text = match value {
         Node::Null => return Ok(None),
         Node::Scalar(text) => text.clone(),
@@ -193,11 +237,7 @@ fn text(key: &str, value: &Node, kind: Kind) -> Result<Option<String>, FileError
     };
     Ok(match kind {
         Kind::Urls if text.is_empty() => None,
-        Kind::Bool => Some(match text.to_ascii_lowercase().as_str() {
-            "y" | "yes" | "on" => "true".to_owned(),
-            "n" | "no" | "off" => "false".to_owned(),
-            _ => text,
-        }),
+        Kind::Bool => Some(yaml_boolean(&text)),
         Kind::Int | Kind::Uint | Kind::Uint32 => Some(whole_number(&text).unwrap_or(text)),
         // A plain number counts nanoseconds. Differs from etcd: a duration such as `10m` is also accepted.
         Kind::Duration | Kind::Days => Some(whole_number(&text).map_or(text, |number| format!("{number}ns"))),

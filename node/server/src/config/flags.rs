@@ -13,6 +13,7 @@ use quorate_system::secrets::shown_value;
 
 use super::definition::{Flag, Kind, Support};
 use super::gates::{self, GateError};
+use super::protection::Skipped;
 use super::table::find;
 
 /// Why a flag cannot have a value. Except for `NegativeDuration`, the messages are those of Go and etcd.
@@ -69,6 +70,8 @@ pub(super) struct Flags {
     pub(super) is_file: bool,
     /// The text of that file without its comments, including the keys that were ignored.
     pub(super) file_text: String,
+    /// The settings that ask for protection, but were not read.
+    pub(super) skipped: Vec<Skipped>,
 }
 
 impl Flags {
@@ -102,7 +105,10 @@ impl Flags {
                 (Some(value), _) => value,
                 (None, Kind::Bool | Kind::Any) => "true".to_owned(),
                 (None, _) => match rest.next() {
-                    Some(value) => value.clone(),
+                    Some(value) => {
+                        self.skip_if_flag(name, value);
+                        value.clone()
+                    }
                     None => return Err(ConfigError::usage(format!("flag needs an argument: -{name}"))),
                 },
             };
@@ -114,6 +120,37 @@ impl Flags {
         self.action()
     }
 
+    /// Notes that the setting `name` was not read. `source` describes it in an error message.
+    pub(super) fn skip(&mut self, name: &str, value: &str, source: String) {
+        self.skipped.extend(Skipped::new(name, value, source));
+    }
+
+    /// Notes a flag that has become the `value` of the flag `name`, as happens after an unset shell variable.
+    fn skip_if_flag(&mut self, name: &str, value: &str) {
+        let Some(flag) = value.strip_prefix("--") else { return };
+        let (flag, value) = flag.split_once('=').unwrap_or((flag, "true"));
+        self.skip(flag, value, format!("--{flag}, which is read as the missing value of --{name},"));
+    }
+
+    /// Notes that a configuration file overrides the flags in `command_line`, and all variables.
+    pub(super) fn skip_overridden(&mut self, command_line: Self, env: &BTreeMap<String, String>) {
+        for (name, value) in &command_line.given {
+            self.skip(name, value, format!("--{name}, which the configuration file overrides,"));
+        }
+        self.skipped.extend(command_line.skipped);
+        for (variable, value) in env {
+            self.skip_variable(variable, value, "which the configuration file overrides");
+        }
+    }
+
+    fn skip_variable(&mut self, variable: &str, value: &str, reason: &str) {
+        // An install script may keep the name of a release's package in QUORATE_ARCHIVE.
+        let misnamed = || variable.strip_prefix("QUORATE_").filter(|name| *name != "ARCHIVE");
+        if let Some(name) = variable.strip_prefix("ETCD_").or_else(misnamed) {
+            self.skip(name, unquoted(value.trim()), format!("the variable {variable}, {reason},"));
+        }
+    }
+
     /// Sets a flag, whose name must be in the table.
     ///
     /// # Errors
@@ -123,6 +160,10 @@ impl Flags {
         // Trim the value, because files written on Windows leave a carriage return. A password keeps its spaces.
         let value = if name == "discovery-password" { value.trim_end_matches(['\r', '\n']) } else { value.trim() };
         check(flag, value)?;
+        // A later flag may override an earlier one on purpose, but a second revocation list is meant as an addition.
+        if let Some(earlier) = self.given.get(name).filter(|_| self.is_file || name.ends_with("crl-file")).cloned() {
+            self.skip(name, &earlier, format!("the first of several values of {name}"));
+        }
         // `age` takes one flag for each recipient, so a repeated flag must not drop the earlier keys.
         let earlier = self.given.get(name).filter(|earlier| name == "archive-recipients" && !earlier.is_empty());
         self.given.insert(flag.name, earlier.map_or_else(|| value.to_owned(), |earlier| format!("{earlier},{value}")));
@@ -159,10 +200,14 @@ impl Flags {
         warnings: &mut Vec<String>,
     ) -> Result<(), ConfigError> {
         const KNOWN: [&str; 3] = ["ETCD_UNSUPPORTED_ARCH", "ETCD_VERIFY", "ETCD_VERSION"];
+        for (variable, value) in env.iter().filter(|(name, _)| name.starts_with("QUORATE_")) {
+            self.skip_variable(variable, value, "whose name does not begin with ETCD_");
+        }
         for (variable, value) in env.range("ETCD_".to_owned()..).take_while(|(name, _)| name.starts_with("ETCD_")) {
             let name = variable["ETCD_".len()..].to_lowercase().replace('_', "-");
             let Some(flag) = find(&name).filter(|_| name != "version") else {
                 if !KNOWN.contains(&variable.as_str()) {
+                    self.skip_variable(variable, value, "which is unknown");
                     warnings
                         .push(format!("unrecognized environment variable {variable}={}", shown_value(variable, value)));
                 }
@@ -219,6 +264,10 @@ impl Flags {
 
     pub(super) fn is_set(&self, name: &str) -> bool {
         self.given.contains_key(name)
+    }
+
+    pub(super) fn differs_from_default(&self, name: &str) -> bool {
+        self.text(name) != find(name).expect("the flag is in the table").default
     }
 
     pub(super) fn text(&self, name: &str) -> &str {
@@ -287,7 +336,7 @@ fn check(flag: &Flag, value: &str) -> Result<(), ValueError> {
 }
 
 /// Removes quotation marks around a value, because `docker run --env-file` passes them through.
-fn unquoted(value: &str) -> &str {
+pub(super) fn unquoted(value: &str) -> &str {
     let inner = |mark: char| value.strip_prefix(mark)?.strip_suffix(mark);
     inner('"').or_else(|| inner('\'')).unwrap_or(value)
 }

@@ -94,9 +94,9 @@ impl MemberConfig {
             )?,
             scrub_interval: zero_as(flags.duration("corrupt-check-time"), SCRUB_INTERVAL),
             limits: limits(flags),
-            auth_token: auth_token(flags.text("auth-token"))?,
+            auth_token: auth_token(flags)?,
             auth_token_ttl: Duration::from_secs(zero_as(flags.uint("auth-token-ttl"), AUTH_TOKEN_TTL)),
-            bcrypt_cost: bcrypt_cost(flags.uint("bcrypt-cost")),
+            bcrypt_cost: bcrypt_cost(flags.uint("bcrypt-cost"))?,
             progress_interval: progress_interval(flags.duration("watch-progress-notify-interval")),
             slow: slow_limits(flags),
             // As in etcd, any other value means `basic`.
@@ -157,21 +157,30 @@ fn limits(flags: &flags::Flags) -> Limits {
     }
 }
 
-fn auth_token(text: &str) -> Result<AuthToken, ConfigError> {
-    match text {
+fn auth_token(flags: &flags::Flags) -> Result<AuthToken, ConfigError> {
+    match flags.text("auth-token") {
         "" => Ok(AuthToken::None),
         "simple" => Ok(AuthToken::Simple),
         other => {
             let options =
                 other.strip_prefix("jwt,").ok_or_else(|| ConfigError::invalid("auth: invalid auth options"))?;
             let options = JwtOptions::parse(options, |text| flags::parse_duration(text).ok());
-            options.map(AuthToken::Jwt).map_err(ConfigError::invalid)
+            let (options, ttl) = (options.map_err(ConfigError::invalid)?, flags.uint("auth-token-ttl"));
+            if ![0, AUTH_TOKEN_TTL].contains(&ttl) && ttl < options.ttl.as_secs() {
+                let text = format!("--auth-token-ttl does not limit a JWT: add ttl={ttl}s to --auth-token instead");
+                return Err(ConfigError::invalid(text));
+            }
+            Ok(AuthToken::Jwt(options))
         }
     }
 }
 
-fn bcrypt_cost(cost: u64) -> u32 {
-    u32::try_from(cost).ok().filter(|cost| (4..=31).contains(cost)).unwrap_or(BCRYPT_COST)
+fn bcrypt_cost(cost: u64) -> Result<u32, ConfigError> {
+    match u32::try_from(cost) {
+        Ok(..4) => Ok(BCRYPT_COST),
+        Ok(cost @ ..=31) => Ok(cost),
+        _ => Err(ConfigError::invalid("--bcrypt-cost can be at most 31")),
+    }
 }
 
 fn progress_interval(interval: Duration) -> Duration {
@@ -264,6 +273,9 @@ fn spans(flags: &flags::Flags) -> Result<Option<spans::Options>, ConfigError> {
     if !flags.bool("enable-distributed-tracing") {
         return Ok(None);
     }
+    if flags.text("distributed-tracing-address").contains('@') {
+        return Err(ConfigError::invalid("--distributed-tracing-address takes no credentials: pass only HOST:PORT"));
+    }
     let rate = flags.int("distributed-tracing-sampling-rate");
     let sampling_rate = u32::try_from(rate).ok().filter(|&rate| rate <= 1_000_000).ok_or_else(|| {
         ConfigError::invalid(format!("--distributed-tracing-sampling-rate={rate} is not between 0 and 1000000"))
@@ -315,6 +327,9 @@ fn audit_options(flags: &flags::Flags) -> Result<Option<audit::Options>, ConfigE
     let rotation = Rotation::parse(flags.text("audit-log-rotation-config-json"))
         .map_err(|error| ConfigError::invalid(format!("--audit-log-rotation-config-json: {error}")))?;
     match flags.text("audit-log") {
+        "" if flags.differs_from_default("audit-log-rotation-config-json") => {
+            Err(ConfigError::invalid("--audit-log-rotation-config-json needs --audit-log, or nothing is audited"))
+        }
         "" => Ok(None),
         "-" | "stdout" | "stderr" => Err(ConfigError::invalid("--audit-log takes a path, such as /dev/stdout")),
         path => Ok(Some(audit::Options { path: path.into(), rotation })),

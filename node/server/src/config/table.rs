@@ -30,7 +30,7 @@ pub(crate) const GROUPS: &[Group] = &[
              in the data directory."),
         served("config-file", Text, "",
             "A YAML or JSON file that contains the configuration. If this flag is set, all other flags and \
-             environment variables are ignored."),
+             environment variables are ignored. The server does not start if one of those asks for protection."),
         served("version", Bool, "false",
             "Print the version and exit."),
     ]),
@@ -145,13 +145,14 @@ pub(crate) const GROUPS: &[Group] = &[
         served("enable-v2", Bool, "false",
             "Serve etcd's v2 API under `/v2`. See docs/guides/v2.md."),
         served("enable-console", Bool, "false",
-            "Serve the web console under `/console/`. Web pages can then call the server only if a member serves them \
-             or --cors lists their origin, even if --cors is `*`."),
-        served("cors", Text, "*",
-            "Comma-separated origins of the web pages that can call the server (CORS). `*` allows all origins."),
+            "Serve the web console under `/console/`."),
+        served("cors", Text, "",
+            "Comma-separated origins of the web pages that can call the server (CORS), in addition to the members' \
+             client URLs. `*` allows every web site to read and change the data."),
         served("host-whitelist", Text, "*",
             "Comma-separated host names that an HTTP request without TLS can use to address this server, as a \
-             protection against DNS rebinding. `*` allows all names."),
+             protection against DNS rebinding. With `*`, a browser must use an IP address, `localhost` or the name \
+             in a member's client URL, and other clients can use any name."),
     ]),
     group("Client TLS", "See docs/operations/security.md for examples.", &[
         served("cert-file", Text, "",
@@ -160,7 +161,7 @@ pub(crate) const GROUPS: &[Group] = &[
             "The PEM file with the private key for --cert-file."),
         served("client-cert-auth", Bool, "false",
             "Require a valid certificate from every client. If authentication is enabled, the certificate's common \
-             name identifies the user."),
+             name identifies the user. Requires --trusted-ca-file."),
         served("trusted-ca-file", Text, "",
             "The PEM file with the certificate authorities (CAs) that sign client certificates. Setting it makes \
              client certificates mandatory."),
@@ -179,7 +180,7 @@ pub(crate) const GROUPS: &[Group] = &[
         served("peer-key-file", Text, "",
             "The PEM file with the private key for --peer-cert-file."),
         served("peer-client-cert-auth", Bool, "false",
-            "Require a valid certificate from every member that connects."),
+            "Require a valid certificate from every member that connects. Requires --peer-trusted-ca-file."),
         served("peer-trusted-ca-file", Text, "",
             "The PEM file with the CAs that sign the members' certificates. Setting it makes certificates mandatory \
              on the peer URLs."),
@@ -207,8 +208,11 @@ pub(crate) const GROUPS: &[Group] = &[
         served("tls-max-version", Text, "",
             "The newest allowed TLS version: `TLS1.2` or `TLS1.3`. The default is TLS 1.3."),
         served("cipher-suites", Text, "",
-            "Comma-separated cipher suites for TLS 1.2, by their Go names. By default, all supported suites are \
-             allowed."),
+            "Comma-separated cipher suites, by their Go names. By default, all supported suites are allowed. A list \
+             without a suite of TLS 1.3 restricts only TLS 1.2."),
+        served("allow-plaintext-urls", Bool, "false",
+            "Start although `http` URLs bypass the TLS flags, for example while a cluster moves to TLS. Anybody who \
+             reaches those URLs needs no certificate. etcd does not have this flag."),
         served("self-signed-cert-validity", Uint, "1",
             "How many years a certificate from --auto-tls or --peer-auto-tls is valid."),
     ]),
@@ -219,7 +223,7 @@ pub(crate) const GROUPS: &[Group] = &[
         served("auth-token-ttl", Uint, "300",
             "The number of seconds after which an unused simple token expires."),
         served("bcrypt-cost", Uint, "10",
-            "The bcrypt cost for hashing passwords, from 4 to 31. Any other value is replaced by the default, with \
+            "The bcrypt cost for hashing passwords, from 4 to 31. A lower value is replaced by the default, with \
              a warning."),
     ]),
     group("Discovery",

@@ -269,8 +269,9 @@ fn the_environment_adds_flags_and_must_not_contradict_them() {
 }
 
 #[test]
-fn certificates_without_https_are_warned_about() {
-    let config = config(&["--name=n", "--cert-file=c", "--key-file=k", "--peer-client-cert-auth"]);
+fn certificates_without_https_are_warned_about_if_they_are_allowed() {
+    let peer = ["--peer-client-cert-auth", "--peer-trusted-ca-file=ca"];
+    let config = config(&["--name=n", "--cert-file=c", "--key-file=k", peer[0], peer[1], "--allow-plaintext-urls"]);
     assert_eq!(
         config.warnings,
         [

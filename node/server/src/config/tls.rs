@@ -1,5 +1,6 @@
 //! Reads and validates the TLS flags of the client port and the peer port.
 
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use quorate_etcd::config_error::ConfigError;
@@ -205,28 +206,101 @@ fn self_signed_flags(
     Ok(Some(SelfSigned { directory, hosts, years }))
 }
 
+/// The client port or the peer port.
+struct Side<'a> {
+    tls: &'a Tls,
+    /// The beginning of the names of its flags.
+    prefix: &'static str,
+    /// The URLs that serve data. Metrics URLs are not among them, because probes cannot present a certificate.
+    urls: Vec<&'a Url>,
+    has_secure_metrics: bool,
+}
+
+impl<'a> Side<'a> {
+    fn both(config: &'a MemberConfig) -> [Self; 2] {
+        let urls = config.listen_client_urls.iter().chain(&config.listen_client_http_urls).collect();
+        let has_secure_metrics = config.listen_metrics_urls.iter().any(Url::is_secure);
+        let clients = Self { tls: &config.client_tls, prefix: "", urls, has_secure_metrics };
+        let urls = config.listen_peer_urls.iter().collect();
+        [clients, Self { tls: &config.peer_tls, prefix: "peer-", urls, has_secure_metrics: false }]
+    }
+
+    fn has_secure_url(&self) -> bool {
+        self.urls.iter().any(|url| url.is_secure())
+    }
+
+    /// Returns the reason why the certificates of the other side would not be checked as the flags ask, if there is one.
+    fn unverified(&self) -> Option<String> {
+        let Self { tls: Tls { files, options, endpoint, .. }, prefix, .. } = self;
+        if files.trusted_ca.is_some() {
+            return self.tls.self_signed.is_some().then(|| {
+                format!(
+                    "--{prefix}auto-tls verifies no certificates, so --{prefix}trusted-ca-file would be ignored: use \
+                     --{prefix}cert-file and --{prefix}key-file instead"
+                )
+            });
+        }
+        let flag = match options.allowed {
+            _ if self.tls.client_cert_auth => format!("{prefix}client-cert-auth"),
+            _ if options.crl.is_some() => format!("{endpoint}-crl-file"),
+            AllowedNames::Common(_) => format!("{endpoint}-cert-allowed-cn"),
+            AllowedNames::Host(_) => format!("{endpoint}-cert-allowed-hostname"),
+            AllowedNames::Any => return None,
+        };
+        Some(format!("--{flag} needs --{prefix}trusted-ca-file, with the CAs that sign the {endpoint} certificates"))
+    }
+
+    /// Returns the reason why a URL without TLS defeats the flags, if one does.
+    fn unencrypted(&self) -> Option<String> {
+        let Self { tls, prefix, .. } = self;
+        let mut plain = self.urls.iter().filter(|url| !url.is_secure());
+        if tls.verifies_clients() {
+            // Beside a URL with TLS, one for this machine alone is a deliberate exception.
+            let url = plain.find(|url| !self.has_secure_url() || !is_local(url))?;
+            return Some(format!("--{prefix}trusted-ca-file requires certificates, but {url} would serve anybody"));
+        }
+        let flag = if tls.self_signed.is_some() { "auto-tls" } else { "cert-file" };
+        let is_unused = !tls.is_empty() && !self.has_secure_url() && !self.has_secure_metrics;
+        plain.next().filter(|_| is_unused).map(|url| format!("--{prefix}{flag} is set, but {url} would not use TLS"))
+    }
+}
+
+/// Returns whether only programs on this machine can connect to `url`.
+fn is_local(url: &Url) -> bool {
+    match url.address() {
+        Address::Tcp { host, .. } => host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()),
+        Address::Unix(_) => true,
+    }
+}
+
+/// Refuses TLS flags that would not protect the member.
+pub(super) fn check(config: &MemberConfig, flags: &Flags) -> Result<(), ConfigError> {
+    let sides = Side::both(config);
+    if let Some(reason) = sides.iter().find_map(Side::unverified) {
+        return Err(ConfigError::invalid(reason));
+    }
+    let has_tls = sides.iter().any(|side| side.has_secure_url() || side.has_secure_metrics);
+    let unused_version = (!has_tls && config.client_tls.options.min == TlsVersion::Tls13)
+        .then(|| "--tls-min-version is set, but no URL uses TLS".to_owned());
+    match sides.iter().find_map(Side::unencrypted).or(unused_version) {
+        Some(reason) if !flags.bool("allow-plaintext-urls") => Err(ConfigError::invalid(format!(
+            "{reason}: listen on https URLs, or pass --allow-plaintext-urls if you mean it"
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// Returns warnings about TLS flags that have no effect in this configuration.
 pub(super) fn warnings(config: &MemberConfig, flags: &Flags) -> Vec<String> {
-    let sides = [
-        (&config.client_tls, &config.listen_client_urls, "--client-cert-auth"),
-        (&config.peer_tls, &config.listen_peer_urls, "--peer-client-cert-auth"),
-    ];
     let mut warnings = Vec::new();
-    for (tls, urls, flag) in sides {
+    for Side { tls, prefix, urls, .. } in Side::both(config) {
         for url in urls.iter().filter(|url| !url.is_secure()) {
             if !tls.files.is_empty() {
                 warnings.push(format!("key and cert files are present and ignored because {url} is not an https URL"));
             }
             if tls.client_cert_auth {
-                warnings.push(format!("{flag} is ignored because {url} is not an https URL"));
+                warnings.push(format!("--{prefix}client-cert-auth is ignored because {url} is not an https URL"));
             }
-        }
-        if !tls.verifies_clients() && (tls.options.allowed != AllowedNames::Any || tls.options.crl.is_some()) {
-            let endpoint = tls.endpoint;
-            warnings.push(format!("the allowed names and the CRL of the {endpoint} port are ignored without {flag}"));
-        }
-        if tls.self_signed.is_some() && tls.client_cert_auth {
-            warnings.push(format!("{flag} is ignored because the certificate is self-signed"));
         }
     }
     for (flag, tls) in [("auto-tls", &config.client_tls), ("peer-auto-tls", &config.peer_tls)] {

@@ -80,12 +80,22 @@ enum Open {
     Map { entries: BTreeMap<String, Node>, key: Option<String>, merged: Vec<Node> },
 }
 
-/// Parses a file in UTF-8, or in UTF-16 with a byte order mark. Returns its first document, and warnings about parts of
-/// the file that have no effect.
+/// The content of a file.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Parsed {
+    /// The first document.
+    pub(super) root: Node,
+    /// Warnings about the parts of the file that have no effect.
+    pub(super) warnings: Vec<String>,
+    /// Those parts, each as a document: the later documents, and the earlier values of repeated keys.
+    pub(super) dropped: Vec<Node>,
+}
+
+/// Parses a file in UTF-8, or in UTF-16 with a byte order mark.
 ///
 /// # Errors
 /// Any part of the file is not valid YAML, or the file exceeds a limit.
-pub(super) fn parse(bytes: &[u8]) -> Result<(Node, Vec<String>), YamlError> {
+pub(super) fn parse(bytes: &[u8]) -> Result<Parsed, YamlError> {
     // Text copied from a web page can contain non-breaking spaces, which YAML does not treat as whitespace.
     let text = decode(bytes)?.replace('\u{a0}', " ");
     // The parser would treat a NUL as the end of the file, and silently drop the rest.
@@ -103,7 +113,7 @@ pub(super) fn parse(bytes: &[u8]) -> Result<(Node, Vec<String>), YamlError> {
     let mut anchors: BTreeMap<usize, Node> = BTreeMap::new();
     let mut open: Vec<(usize, Open)> = Vec::new();
     let (mut total, mut root, mut warnings) = (Size::default(), None, Vec::new());
-    let mut document_line = 1;
+    let (mut document_line, mut dropped) = (1, Vec::new());
     for event in Parser::new_from_str(&text) {
         let (event, span) = event.map_err(failed)?;
         let line = span.start.line();
@@ -149,15 +159,22 @@ pub(super) fn parse(bytes: &[u8]) -> Result<(Node, Vec<String>), YamlError> {
         }
         match open.last_mut() {
             Some((_, parent)) => {
-                warnings.extend(parent.add(node).map_err(at)?.map(|warning| format!("line {line}: {warning}")))
+                let Some(earlier) = parent.add(node).map_err(at)? else { continue };
+                warnings
+                    .extend(parent.key().map(|key| format!("line {line}: duplicate key {key}, using the last value")));
+                let keys = open.iter().rev().filter_map(|(_, it)| it.key());
+                dropped.push(keys.fold(earlier, |node, key| Node::Map([(key.clone(), node)].into())));
             }
             None if root.is_none() => root = Some(node),
             None if node == Node::Null => {}
-            None => warnings
-                .push(format!("line {document_line}: ignoring this YAML document, because only the first is read")),
+            None => {
+                warnings
+                    .push(format!("line {document_line}: ignoring this YAML document, because only the first is read"));
+                dropped.push(node);
+            }
         }
     }
-    Ok((root.unwrap_or(Node::Null), warnings))
+    Ok(Parsed { root: root.unwrap_or(Node::Null), warnings, dropped })
 }
 
 impl Size {
@@ -215,23 +232,27 @@ fn scalar(text: &str, style: ScalarStyle) -> Node {
 }
 
 impl Open {
-    /// Adds the next item, key or value. Returns a warning if `node` is a key that the map already has.
-    fn add(&mut self, node: Node) -> Result<Option<String>, Problem> {
+    /// Adds the next item, key or value. If `node` is a key that the map already has, returns its earlier value.
+    fn add(&mut self, node: Node) -> Result<Option<Node>, Problem> {
         match self {
             Self::List(items) => items.push(node),
             Self::Map { entries, key, merged } => match (key.take(), node) {
                 (Some(name), node) if name == "<<" => merged.push(node),
                 (Some(name), node) => drop(entries.insert(name, node)),
                 (None, Node::Scalar(name)) => {
-                    let warning =
-                        entries.contains_key(&name).then(|| format!("duplicate key {name}, using the last value"));
+                    let earlier = entries.remove(&name);
                     *key = Some(name);
-                    return Ok(warning);
+                    return Ok(earlier);
                 }
                 (None, node) => return Err(Problem::InvalidKey(node)),
             },
         }
         Ok(None)
+    }
+
+    /// Returns the key whose value is being parsed.
+    fn key(&self) -> Option<&String> {
+        if let Self::Map { key, .. } = self { key.as_ref() } else { None }
     }
 
     fn close(self) -> Result<Node, Problem> {
@@ -289,7 +310,9 @@ mod tests {
 
     fn map(text: &str) -> BTreeMap<String, String> {
         match parse(text.as_bytes()) {
-            Ok((Node::Map(entries), _)) => entries.into_iter().map(|(key, value)| (key, value.to_string())).collect(),
+            Ok(Parsed { root: Node::Map(entries), .. }) => {
+                entries.into_iter().map(|(key, value)| (key, value.to_string())).collect()
+            }
             other => panic!("{text:?}: {other:?}"),
         }
     }
@@ -316,8 +339,8 @@ mod tests {
         let (little, big): (Vec<_>, Vec<_>) = utf16.map(|unit| (unit.to_le_bytes(), unit.to_be_bytes())).unzip();
         assert_eq!(parse(&little.concat()), parse(b"a: 1\nb: x y"));
         assert_eq!(parse(&big.concat()), parse(b"a: 1\nb: x y"));
-        assert_eq!(parse(b""), Ok((Node::Null, vec![])));
-        assert_eq!(parse(b"# nothing\n"), Ok((Node::Null, vec![])));
+        assert_eq!(parse(b"").unwrap().root, Node::Null);
+        assert_eq!(parse(b"# nothing\n").unwrap().root, Node::Null);
     }
 
     #[test]
@@ -342,7 +365,7 @@ mod tests {
             assert!(refusal.starts_with(&format!("line {line}: ")), "{text:?}: {refusal}");
         }
         assert_eq!(parse(b"\xff\xfea\0:\0 \x001\x002"), Err(YamlError::InvalidUtf16));
-        let warnings = |text: &str| parse(text.as_bytes()).unwrap().1;
+        let warnings = |text: &str| parse(text.as_bytes()).unwrap().warnings;
         assert_eq!(
             warnings("a: 1\n---\nb: 2\n"),
             ["line 2: ignoring this YAML document, because only the first is read"]

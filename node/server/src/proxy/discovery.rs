@@ -22,6 +22,10 @@ pub(super) struct Discovered {
 /// Returns the endpoints in the SRV records of `--discovery-srv`, if that flag is set. Unless `--insecure-discovery` is
 /// set, each endpoint must present a certificate signed by a trusted CA. `ca` is the name of the flag for the CA file.
 pub(super) async fn discover(flags: &Args, ca: &str) -> Result<Vec<Discovered>, StartError> {
+    // Both proxies log their endpoints.
+    if flags.strings("endpoints").iter().any(|endpoint| endpoint.contains('@')) {
+        return Err(StartError::new("--endpoints takes no credentials, because each client logs in for itself"));
+    }
     let (domain, suffix) = (flags.string("discovery-srv"), flags.string("discovery-srv-name"));
     if domain.is_empty() {
         return Ok(vec![]);

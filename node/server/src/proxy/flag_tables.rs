@@ -91,7 +91,7 @@ pub(crate) const GRPC_PROXY: &[Group] = &[
         Flag::string("client-crl-file", "",
             "The file with the certificate revocation list (CRL) for client certificates."),
         Flag::strings("listen-cipher-suites", "",
-            "Comma-separated cipher suites for TLS 1.2, by their Go names."),
+            "Comma-separated cipher suites, by their Go names. A list without a suite of TLS 1.3 restricts only TLS 1.2."),
         Flag::string("tls-min-version", "TLS1.2",
             "The oldest allowed TLS version: `TLS1.2` or `TLS1.3`."),
         Flag::string("tls-max-version", "",

@@ -37,6 +37,13 @@ pub(super) const COMMAND: Command =
 
 async fn start(flags: Args) -> Result<ExitCode, StartError> {
     logging::start_on_stderr(tracing::Level::INFO);
+    let verifies = !flags.string("discovery-srv").is_empty() && !flags.bool("insecure-discovery");
+    if !verifies && !flags.string("trusted-ca-file").is_empty() {
+        return Err(StartError::new(
+            "--trusted-ca-file verifies only the endpoints from --discovery-srv, without --insecure-discovery: remove it, \
+             and require client certificates on the members",
+        ));
+    }
     let discovered = discover(&flags, "trusted-ca-file").await?;
     let mut endpoints: Vec<Endpoint> = discovered
         .into_iter()

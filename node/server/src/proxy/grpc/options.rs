@@ -141,6 +141,9 @@ fn acceptor(flags: &Args, warnings: &mut Vec<String>) -> Result<Option<Acceptor>
     let mut files = files(flags, ["cert-file", "key-file", "trusted-ca-file"]);
     if files == Files::default() {
         if !flags.bool("auto-tls") {
+            if min == TlsVersion::Tls13 {
+                return Err(StartError::new("--tls-min-version needs --cert-file and --key-file, or --auto-tls"));
+            }
             return Ok(None);
         }
         files = self_signed_files(flags)?;
