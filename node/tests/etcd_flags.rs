@@ -94,10 +94,19 @@ fn accept(form: Form, name: &str, value: &str) -> Result<Config, String> {
     let pairs = [("client-cert-file", "client-key-file"), ("discovery-token", "discovery-endpoints")];
     let both_ways = pairs.into_iter().flat_map(|(one, other)| [(one, other), (other, one)]);
     let partner = both_ways.filter_map(|(one, other)| Some(format!("{}{other}", name.strip_suffix(one)?))).next();
-    let mut settings = vec![("advertise-client-urls", "http://localhost:2379")];
+    let mut settings = vec![("advertise-client-urls", "http://localhost:2379"), ("allow-plaintext-urls", "true")];
     settings.extend(partner.as_deref().map(|partner| (partner, value)));
     if name.contains("distributed-tracing-") {
         settings.push(("enable-distributed-tracing", "true"));
+    }
+    if ["cert-auth", "allowed-", "crl-file"].iter().any(|part| name.contains(part)) {
+        let authority = match (form, name.starts_with("peer-")) {
+            (Form::Key, true) => "peer-transport-security.trusted-ca-file",
+            (Form::Key, false) => "client-transport-security.trusted-ca-file",
+            (_, true) => "peer-trusted-ca-file",
+            (_, false) => "trusted-ca-file",
+        };
+        settings.push((authority, "ca.crt"));
     }
     settings.push((name, value));
     let config = parse(form, &settings)?;

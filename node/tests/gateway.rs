@@ -259,7 +259,7 @@ fn cors_and_host_whitelist_limit_browsers() {
     assert!(status == 200 && head.contains("access-control-allow-origin: http://good.example"), "{head}");
     assert!(head.contains("access-control-allow-methods: post, get, options, put, delete"), "{head}");
     let (status, head) = call("GET /health", "Origin: http://evil.example\r\n");
-    assert!(status == 200 && !head.contains("access-control"), "{head}");
+    assert!(status == 403 && !head.contains("access-control"), "{head}");
     let stream = TcpStream::connect(("127.0.0.1", node.client_port)).unwrap();
     write!(&stream, "GET /version HTTP/1.1\r\nHost: rebound.example:2379\r\n\r\n").unwrap();
     assert_eq!(self::head(&mut BufReader::new(stream)).0, 421);
@@ -278,22 +278,75 @@ fn cors_and_host_whitelist_limit_browsers() {
     let node = started(&folder, &["--enable-grpc-gateway=false"]);
     assert_eq!(post(&node, "/v3/kv/range", "{}"), (404, "404 page not found\n".to_owned()));
     let (_, head) = self::head(&mut send(&node, "GET /health", "", ""));
-    assert!(head.contains("access-control-allow-origin: *"), "{head}");
+    assert!(!head.contains("access-control"), "{head}");
 }
 
 #[test]
-fn only_a_member_with_the_console_serves_it_and_refuses_other_sites() {
+fn only_a_member_with_the_console_serves_it() {
     let other_site = "Origin: http://other.example\r\n";
-    for (flags, page, from_other_site) in [(&[][..], 404, 200), (&["--enable-console=true"][..], 200, 403)] {
+    for (flags, page) in [(&[][..], 404), (&["--enable-console=true"][..], 200)] {
         let folder = tempfile::tempdir().unwrap();
         let node = started(&folder, flags);
         let (status, headers) = head(&mut send(&node, "GET /console/", "", ""));
         assert_eq!(status, page, "{flags:?}");
         assert_eq!(headers.contains(&format!(":{}", node.client_port)), page == 200, "the policy names the member");
         let status = |headers| head(&mut send(&node, "POST /v3/maintenance/status", headers, "")).0;
-        assert_eq!(status(other_site), from_other_site, "{flags:?}");
+        assert_eq!(status(other_site), 403, "{flags:?}");
         assert_eq!((status(""), status("Origin: http://localhost\r\n")), (200, 200), "{flags:?}");
     }
+}
+
+#[test]
+fn every_port_refuses_other_sites_by_default() {
+    let (folder, metrics) = (tempfile::tempdir().unwrap(), process::free_port());
+    let node = started(&folder, &["--enable-v2", &format!("--listen-metrics-urls=http://127.0.0.1:{metrics}")]);
+    for (port, request) in [
+        (node.client_port, "POST /v3/kv/range"),
+        (node.client_port, "GET /v2/keys"),
+        (node.client_port, "GET /debug/vars"),
+        (metrics, "GET /metrics"),
+        (node.peer_port, "GET /version"),
+    ] {
+        for (headers, expected) in [
+            ("Host: any.example", 200),
+            ("Host: localhost\r\nOrigin: https://other.example", 403),
+            ("Host: rebound.example\r\nOrigin: http://rebound.example", 421),
+            ("Host: rebound.example\r\nUser-Agent: Mozilla/5.0", 421),
+        ] {
+            let stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
+            write!(&stream, "{request} HTTP/1.1\r\n{headers}\r\nContent-Length: 14\r\n\r\n{{\"key\":\"YQ==\"}}")
+                .unwrap();
+            assert_eq!(head(&mut BufReader::new(stream)).0, expected, "{request} {headers}");
+        }
+    }
+}
+
+#[test]
+fn transactions_have_the_limits_of_grpc() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = started(&folder, &[]);
+    let nested = |levels| {
+        let (open, close) = (r#"{"success":[{"request_txn":"#.repeat(levels), "}]}".repeat(levels));
+        post(&node, "/v3/kv/txn", &format!(r#"{open}{{"success":[{{"request_put":{{"key":"YQ=="}}}}]}}{close}"#))
+    };
+    assert_eq!(nested(48).0, 200);
+    assert!(nested(10_000).1.contains("recursion limit reached"));
+    let many = post(&node, "/v3/kv/txn", &format!(r#"{{"compare":[{}{{}}]}}"#, "{},".repeat(200_000)));
+    assert!(many.1.contains("too many operations"), "{many:?}");
+}
+
+#[test]
+fn the_metrics_name_the_prefix_of_a_quota_only_without_authentication() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = started(&folder, &["--bcrypt-cost=4"]);
+    let call = |method: &str, body| assert_eq!(post(&node, &format!("/v3/{method}"), body).0, 200, "{method}");
+    call("quorate/quota/set", r#"{"prefix":"L3RlbmFudC8=","limit_bytes":1000}"#);
+    assert!(post(&node, "/metrics", "").1.contains(r#"prefix="/tenant/""#));
+    call("auth/user/add", r#"{"name":"root","password":"secret"}"#);
+    call("auth/user/grant", r#"{"user":"root","role":"root"}"#);
+    call("auth/enable", "");
+    let metrics = post(&node, "/metrics", "").1;
+    assert!(!metrics.contains("tenant") && metrics.contains(r#"prefix="<hidden>""#), "{metrics}");
 }
 
 #[test]

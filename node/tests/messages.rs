@@ -127,7 +127,7 @@ fn warnings_precede_a_refused_configuration_and_a_hint_follows_it() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let misplaced = "config file: ignoring misplaced key cert-file";
     for (mistake, error, hint) in [
-        ("listen-client-urls: https://127.0.0.1:1\nadvertise-client-urls: https://127.0.0.1:1", "must be provided", ""),
+        ("listen-client-urls: https://127.0.0.1:1\nadvertise-client-urls: https://127.0.0.1:1", "would be ignored", ""),
         ("quota-backend-bytes: 8GB", "invalid value", "write 8000000000"),
     ] {
         std::fs::write(&file, format!("cert-file: a.crt\n{mistake}\n")).unwrap();

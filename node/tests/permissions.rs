@@ -141,7 +141,8 @@ impl Site {
         let name = match caller {
             Caller::WrongPassword => return client::basic("root:wrong"),
             Caller::V2User => return client::basic("user:v2"),
-            Caller::V2Root => return client::basic("root:v2"),
+            Caller::V2Root if self.has_v2_auth => return client::basic("root:v2"),
+            Caller::V2Root => return client::basic("root:root-password"),
             Caller::V3User if self.has_v3_auth => "nothing",
             Caller::V3Root if self.has_v3_auth => "root",
             _ => return String::new(),
@@ -160,7 +161,7 @@ impl Site {
     fn expected(&self, port: Port, caller: Caller) -> BTreeSet<Effect> {
         let serves_v2 = matches!(port, Port::Client | Port::Http | Port::TcpGateway);
         let serves_v3 = serves_v2 || matches!(port, Port::Grpc | Port::GrpcProxy);
-        let may_use_v2 = !self.has_v2_auth || caller == Caller::V2Root;
+        let may_use_v2 = !(self.has_v2_auth || self.has_v3_auth) || caller == Caller::V2Root;
         let may_use_v3 = !self.has_v3_auth || caller == Caller::V3Root;
         let may_back_up = if self.has_v3_auth { may_use_v3 } else { may_use_v2 };
         let effects = [

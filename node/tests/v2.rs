@@ -182,8 +182,8 @@ async fn a_stream_that_falls_behind_ends_with_an_error() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn v3_authentication_does_not_protect_v2_and_the_log_says_so() {
-    const WARNING: &str = "the v2 API is open";
+async fn v3_authentication_shuts_out_guests_and_the_log_says_so() {
+    const WARNING: &str = "the v2 API serves only";
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = with_v2(cluster(folder.path(), 1), &["--bcrypt-cost=4"]);
     started(&mut nodes, 1);
@@ -192,10 +192,10 @@ async fn v3_authentication_does_not_protect_v2_and_the_log_says_so() {
     nodes[0].terminate();
     started(&mut nodes, 2);
     nodes[0].wait_log(WARNING);
-    assert_eq!(keys(&nodes[0], "PUT /a", "value=1")["action"], "set");
+    assert_eq!(keys(&nodes[0], "PUT /a", "value=1")["errorCode"], 110);
 
     // The members are shared, so v2 must not be a way around v3's authentication.
     let mut refusal = String::new();
     send(&nodes[0], "DELETE /v2/members/1", "").read_to_string(&mut refusal).unwrap();
-    assert!(refusal.contains("user name is empty"), "{refusal}");
+    assert!(refusal.contains("Insufficient credentials"), "{refusal}");
 }

@@ -72,7 +72,7 @@ impl Socket {
 test_both_servers!(watches_and_keep_alives_are_streams_in_both_directions);
 async fn watches_and_keep_alives_are_streams_in_both_directions(program: &Path) {
     let server = Listening::member(program, "http", &[]).await;
-    let mut watch = Socket::open(&server, "/v3/watch", "Origin: http://elsewhere.example\r\n").await;
+    let mut watch = Socket::open(&server, "/v3/watch", "Origin: http://localhost\r\n").await;
     assert_eq!(watch.ask(WATCH_K).await["result"]["created"], true);
     // A reply that is larger than every buffer on its way.
     let put = pb::PutRequest { key: "k".into(), value: vec![0; 900_000].into(), ..Default::default() };

@@ -12,6 +12,8 @@ use super::command::Going;
 use super::server::Server;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// The peer URL of a [`Server`] has no TLS.
+const PLAIN_PEERS: &str = "--allow-plaintext-urls";
 const AS_ROOT: &str =
     "--cacert pki/clients/root/ca.crt --cert pki/clients/root/client.crt --key pki/clients/root/client.key";
 const NEW_KEY: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
@@ -236,7 +238,8 @@ fn certs_sh_keeps_its_ca() {
 #[ignore = "needs OpenSSL 3"]
 async fn doctor_reports_each_certificate_of_a_running_member_until_it_is_renewed() {
     let shell = Shell::after("quoratectl cert create pki m --client root,app --ca-days 9");
-    let server = Server::start_with(shell.0.path(), "unixs", &shell.member_flags("m")).await;
+    let flags = [shell.member_flags("m"), vec![PLAIN_PEERS.to_owned()]].concat();
+    let server = Server::start_with(shell.0.path(), "unixs", &flags).await;
     let findings = |expected: &[&str]| shell.await_findings(&server.endpoint, expected);
     findings(&["has a certificate", "m/ca.crt", "m/peer.crt", "m/peer-ca.crt", "root/client.crt", "root/ca.crt"]);
     shell.ok("quoratectl cert renew pki --ca");
@@ -285,8 +288,11 @@ async fn members_and_clients_send_their_intermediate_ca() {
     assert_eq!(shell.ok(create).matches("Added the intermediate CA").count(), 1);
     shell.ok("quoratectl cert renew pki");
     // Both sides trust only the root.
-    let flags =
-        [shell.member_flags("m"), vec![format!("--trusted-ca-file={}", shell.path("root.crt").display())]].concat();
+    let flags = [
+        shell.member_flags("m"),
+        vec![format!("--trusted-ca-file={}", shell.path("root.crt").display()), PLAIN_PEERS.to_owned()],
+    ]
+    .concat();
     let server = Server::start_with(shell.0.path(), "unixs", &flags).await;
     shell.ok(&format!("quoratectl --endpoints {} {AS_ROOT} --cacert root.crt put a b", server.endpoint));
 }

@@ -102,6 +102,7 @@ async fn check_that_no_password_reaches(tap: &Tap, second: &Home, scheme: &str, 
         cluster.clone(),
         format!("--cert-file={one}/tls/members/m1/server.crt"),
         format!("--key-file={one}/tls/members/m1/server.key"),
+        "--allow-plaintext-urls".to_owned(),
     ];
     let m2 = ["--name=m2".to_owned(), cluster, format!("--advertise-client-urls={}", tap.endpoint)];
     let (mut m1, mut m2) =

@@ -47,3 +47,13 @@ async fn a_reopened_cluster_keeps_its_certificates() {
         assert_eq!(request(dev.ports[0], "GET /version", "", "").0, 400);
     }
 }
+
+#[test]
+fn with_client_certificates_no_plain_port_serves_values() {
+    let dev = Dev::start(&["--members", "1", "--client-cert-auth", "--member-flags=--client-cert-allowed-cn=root"]);
+    let call = |method: &str| request(dev.console, &format!("POST /members/m1/v3/{method}"), "", r#"{"key":"YQ=="}"#).0;
+    assert_eq!(["maintenance/status", "kv/range", "watch"].map(call), [200, 403, 403]);
+    if let Ok(args) = std::fs::read_to_string(format!("/proc/{}/cmdline", dev.member("m1")["pid"])) {
+        assert!(!args.contains("http://"), "{args}");
+    }
+}

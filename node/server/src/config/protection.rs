@@ -77,9 +77,15 @@ impl Skipped {
     /// Describes the skipped setting `name`, which may be misspelt. Returns `None` unless it asks for protection.
     pub(super) fn new(name: &str, value: &str, source: String) -> Option<Self> {
         let flag = flag_meant(name).filter(|flag| FLAGS.contains(&flag.name))?;
-        let asks = !value.is_empty() && !is_same(flag, value, flag.default) && boolean(value) != Some(false);
-        let turns_off = flag.default == "true" && boolean(value) == Some(false);
-        (asks || turns_off).then(|| Self { flag: flag.name, value: value.to_owned(), source })
+        let is_value = match flag.kind {
+            Kind::Bool => boolean(value).is_some(),
+            _ => !value.is_empty() && boolean(value) != Some(false),
+        };
+        (is_value && !is_same(flag, value, flag.default)).then(|| Self {
+            flag: flag.name,
+            value: value.to_owned(),
+            source,
+        })
     }
 }
 
