@@ -66,7 +66,11 @@ fn check_with_v3_authentication(member: &mut Standalone, model: &Model, rng: &mu
         |name: &str| AuthCommand::UserAdd { name: name.into(), password: Some(hash_of("one")), no_password: false };
     let grant = AuthCommand::UserGrantRole { name: "root".into(), role: "root".into() };
     for command in [add("root"), add("ann"), grant, AuthCommand::Enable] {
-        same!("whether {command:?} succeeds", member.apply(Author::Member, command.clone()).is_ok(), true);
+        same!(
+            "whether {command:?} succeeds",
+            member.apply(Author::Member, Command::Auth(command.clone())).is_ok(),
+            true
+        );
     }
     if let Body::Watch(mut watch) = watch {
         let progress = watch.poll(&member.store.view(), 0);
