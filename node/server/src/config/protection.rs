@@ -115,7 +115,7 @@ fn flag_meant(name: &str) -> Option<&'static Flag> {
         return of_side("trusted-ca-file", "peer-trusted-ca-file");
     }
     let telling = || TELLING_PARTS.iter().find(|(part, ..)| letters.contains(part)).and_then(|it| of_side(it.1, it.2));
-    find(&name).or_else(misspelt).or_else(telling)
+    find(&name).or_else(telling).or_else(misspelt)
 }
 
 fn is_same(flag: &Flag, one: &str, other: &str) -> bool {
