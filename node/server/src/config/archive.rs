@@ -28,7 +28,8 @@ pub(super) fn without_package(
     let mut env = env.clone();
     let value = env.get(VARIABLE).map_or("", |value| unquoted(value.trim())).to_owned();
     let (path, scheme) = (Path::new(&value), value.split_once("://").map(|(scheme, _)| scheme.to_ascii_lowercase()));
-    let is_package = !matches!(scheme.as_deref(), Some("s3" | "file")) && (is_package_name(path) || path.is_file());
+    let is_place = matches!(scheme.as_deref(), Some("s3" | "file")) || value.ends_with('/');
+    let is_package = !is_place && (is_package_name(path) || path.is_file());
     if !is_package && (value.is_empty() || scheme.is_some() || path.is_absolute()) {
         return Ok(env);
     }
