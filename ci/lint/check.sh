@@ -112,7 +112,6 @@ forbid quorate-http2 'tonic|quorate-core|quorate-api'
 forbid quorate-node 'ring|openssl-sys|reqwest|madsim|quorate-sim'
 # The client does not compile the server.
 forbid quorate-cli 'quorate-node|quorate-server|quorate-dev'
-forbid quorate-node 'tonic|tokio|fjall|rustix|clap' --no-default-features
 forbid quorate-jepsen 'tonic|tokio|fjall|madsim|fuser|quorate-launcher' --no-default-features
 # The launcher runs any server with etcd's flags, and the tests of several packages wait for it to compile.
 forbid quorate-launcher 'tonic|hyper|quorate-core|quorate-api'

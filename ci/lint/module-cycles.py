@@ -7,7 +7,7 @@ The check compares modules that have the same parent. Each counts together with 
 Below the top of a crate, only subdirectories are compared, because the files beside them often implement one type
 together. In the directories of `LAYERED`, the files are compared too.
 
-Tests are exempt, and so are the re-exports that keep the items of a `compat` module at their released paths.
+Tests are exempt.
 """
 
 import re
@@ -33,7 +33,7 @@ COMMENT_OR_LITERAL = re.compile(
 # These patterns rely on rustfmt's indentation to find the end of an item.
 TEST_ITEM = re.compile(r"^( *)#\[cfg\(test\)\]\n\1[^;{]*(?:;|\{[^\n]*\};?$|\{.*?^\1\})", re.MULTILINE | re.DOTALL)
 MODULE = re.compile(r"^(?:pub\S* )?mod (\w+)(?:;| \{$(.*?)^\})", re.MULTILINE | re.DOTALL)
-USE_OR_PATH = re.compile(r"\b(pub )?use ([^;]+);|\b((?:crate|super)(?:::\w+)+)")
+USE_OR_PATH = re.compile(r"\buse ([^;]+);|\b((?:crate|super)(?:::\w+)+)")
 
 
 @dataclass
@@ -76,9 +76,9 @@ class Crate:
         """Adds the module `name` and all modules below it."""
         code = TEST_ITEM.sub("", COMMENT_OR_LITERAL.sub("", source))
         module = self.modules[name] = Module(file, [], {})
-        for public, tree, path in USE_OR_PATH.findall(MODULE.sub("", code)):
+        for tree, path in USE_OR_PATH.findall(MODULE.sub("", code)):
             leaves = list(expand(tree or path))
-            module.paths += [leaf for _, leaf in leaves if not (public and "compat" in leaf)]
+            module.paths += [leaf for _, leaf in leaves]
             if tree:
                 module.imports.update(leaves)
         for child, body in MODULE.findall(code):

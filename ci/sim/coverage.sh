@@ -24,8 +24,6 @@ simulated=(
   node/etcd/src/{adapter,adapter.rs,archive.rs,peer/proposal,peer/proposal.rs}
   node/etcd/src/etcd_dir/{followed,request,txn}.rs
 )
-# These modules keep the released Rust API for other programs. The server and the simulator use the current types.
-released='/src/(.*/)?compat(\.rs$|/)'
 list=ci/sim/coverage/uncovered.txt
 root=$(pwd -P) build=$target/sim-coverage
 sim=$build/release/quorate-sim
@@ -79,7 +77,7 @@ run_seeds() {
 
 # Writes the coverage so far, by line and by function.
 measure() {
-  local arguments=(-instr-profile "$out/profile" -ignore-filename-regex "$released" "$sim" "${simulated[@]/#/$root/}")
+  local arguments=(-instr-profile "$out/profile" "$sim" "${simulated[@]/#/$root/}")
   llvm-profdata merge -sparse "$out"/runs/*.profraw -o "$out/profile" &&
     llvm-cov show -show-instantiations=false -show-branches=count "${arguments[@]}" >"$out/lines.txt" &&
     llvm-cov export -format=lcov -skip-functions "${arguments[@]}" |

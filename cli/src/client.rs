@@ -45,7 +45,7 @@ const UNEXPLAINED_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The list of endpoints is empty.
 #[derive(Debug, thiserror::Error)]
 #[error("etcdclient: no available endpoints")]
-pub(crate) struct NoEndpoints;
+pub struct NoEndpoints;
 
 impl From<NoEndpoints> for Failure {
     fn from(error: NoEndpoints) -> Self {
@@ -112,7 +112,10 @@ impl fmt::Debug for Client {
 
 impl Client {
     /// Creates a client, which connects on its first call. An invalid endpoint is treated as unreachable.
-    pub(crate) fn create(config: Config) -> Result<Client, NoEndpoints> {
+    ///
+    /// # Errors
+    /// The list of endpoints is empty.
+    pub fn create(config: Config) -> Result<Client, NoEndpoints> {
         if config.endpoints.is_empty() { Err(NoEndpoints) } else { Ok(Self::with(config, true)) }
     }
 

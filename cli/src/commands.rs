@@ -60,7 +60,6 @@ mod watch;
 
 use std::collections::BTreeMap;
 
-pub use crate::compat::COMMANDS;
 pub use crate::global::{GLOBAL_FLAGS, environment};
 pub use crate::program::{Program, Tool};
 pub use definition::{Command, Section};

@@ -43,7 +43,10 @@ pub struct Pings {
 
 impl Channel {
     /// Connects, and waits for the SETTINGS frame that an HTTP/2 server must send first.
-    pub(crate) async fn connect(mut connector: Connector, url: http::Uri, pings: Pings) -> Result<Self, ConnectError> {
+    ///
+    /// # Errors
+    /// The reason for the failure, in grpc-go's words.
+    pub async fn connect(mut connector: Connector, url: http::Uri, pings: Pings) -> Result<Self, ConnectError> {
         let socket = connector.call(url.clone()).await.map_err(|error| {
             let address = url.authority().map_or("", http::uri::Authority::as_str).to_owned();
             ConnectError::Dial { address, error }

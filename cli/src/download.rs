@@ -22,7 +22,6 @@ use crate::client::Client;
 use crate::progress::Progress;
 
 pub use crate::atomic_file::part_of;
-pub use crate::compat::{Care, download, stream, verify};
 
 /// A locked temporary file, which is deleted on drop.
 #[derive(Debug)]

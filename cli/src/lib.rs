@@ -14,7 +14,6 @@ mod child;
 pub mod client;
 mod client_config;
 pub mod commands;
-mod compat;
 pub mod confirm;
 pub mod connection;
 mod contexts;
@@ -52,10 +51,6 @@ pub use quorate_etcd::{go, pflag as flags};
 
 #[doc(hidden)]
 pub use self::contexts::VARIABLES as CONTEXT_VARIABLES;
-
-// The released path of `logging`.
-#[doc(hidden)]
-pub use self::logging as log;
 
 /// The etcd version that this release is compatible with.
 pub const ETCD_VERSION: &str = "3.7.5";

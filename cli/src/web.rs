@@ -19,8 +19,6 @@ use crate::go;
 
 pub use quorate_doctor::Page;
 
-pub use crate::compat::fetch;
-
 /// The size limit of a page. A page of metrics has less than 1 MB.
 const PAGE_MAX: usize = 32 << 20;
 

@@ -8,7 +8,6 @@ use bincode::{Decode, Encode};
 
 use crate::auth::AuthCommand;
 use crate::blob::Source;
-pub use crate::compat::Envelope;
 use crate::request::{
     Alarm, DeleteRangeRequest, DeleteRangeResult, Lease, Member, MemberChange, PutRequest, PutResult, TxnRequest,
     TxnResult,

@@ -166,7 +166,6 @@ pub mod archive;
 pub mod auth;
 pub mod blob;
 pub mod command;
-mod compat;
 pub mod entry;
 pub mod error;
 #[cfg(not(feature = "mutants"))]

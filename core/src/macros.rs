@@ -4,11 +4,11 @@
 #[macro_export]
 macro_rules! reach {
     ($mark:ident) => {
-        $crate::reach::AnyMark::$mark.hit()
+        $crate::reach::Mark::$mark.hit()
     };
     ($mark:ident if $condition:expr) => {
         if $crate::reach::COUNTED && $condition {
-            $crate::reach::AnyMark::$mark.hit();
+            $crate::reach::Mark::$mark.hit();
         }
     };
 }

@@ -30,18 +30,17 @@
 #[cfg(feature = "mutants")]
 use core::sync::atomic::{AtomicU16, Ordering};
 
-/// Defines [`AnyMutant`] from the generated list.
+/// Defines [`Mutant`] from the generated list.
 macro_rules! mutants {
     ($($name:ident $id:literal $text:literal,)*) => {
         /// A deliberate bug that can be switched on in a build with the `mutants` feature.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         #[repr(u16)]
-        #[doc(hidden)]
-        pub enum AnyMutant {
+        pub enum Mutant {
             $(#[doc = concat!($id, ": ", $text)] $name,)*
         }
 
-        impl AnyMutant {
+        impl Mutant {
             /// All mutants.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
@@ -61,16 +60,13 @@ macro_rules! mutants {
 }
 
 mod list;
-mod released;
 
-#[doc(hidden)]
-pub use list::AnyMutant;
-pub use released::Mutant;
+pub use list::Mutant;
 
 /// Whether mutants can be switched on in this build.
 pub const PLANTABLE: bool = crate::HAS_MUTANTS;
 
-impl AnyMutant {
+impl Mutant {
     /// Returns whether this mutant is in a checker or an oracle rather than in the product.
     #[must_use]
     pub fn is_in_checker(self) -> bool {
@@ -100,35 +96,20 @@ static PLANTED_IN_CHECKER: AtomicU16 = AtomicU16::new(NONE);
 /// Switches on `mutant` for the whole process, and switches off the mutant of the previous call.
 #[cfg(feature = "mutants")]
 pub fn plant(mutant: Option<Mutant>) {
-    plant_any(mutant.map(AnyMutant::from));
-}
-
-/// Switches on `mutant` as [`plant`] does, also if it is newer than [`Mutant`].
-#[cfg(feature = "mutants")]
-#[doc(hidden)]
-pub fn plant_any(mutant: Option<AnyMutant>) {
     PLANTED.store(mutant.map_or(NONE, |mutant| mutant as u16), Ordering::SeqCst);
 }
 
 /// Switches on a mutant in a checker, and switches off the mutant of the previous call. The mutant of [`plant`] stays on.
 #[cfg(feature = "mutants")]
 pub fn plant_in_checker(mutant: Option<Mutant>) {
-    PLANTED_IN_CHECKER.store(mutant.map_or(NONE, |mutant| AnyMutant::from(mutant) as u16), Ordering::SeqCst);
-}
-
-/// Returns whether `mutant` is switched on.
-#[cfg(feature = "mutants")]
-#[must_use]
-pub fn is_on(mutant: Mutant) -> bool {
-    is_on_any(mutant.into())
+    PLANTED_IN_CHECKER.store(mutant.map_or(NONE, |mutant| mutant as u16), Ordering::SeqCst);
 }
 
 /// Returns whether `mutant` is switched on. The word `PLANTED` in a table expands to a call of this function.
 #[cfg(feature = "mutants")]
 #[must_use]
-#[doc(hidden)]
 #[inline]
-pub fn is_on_any(mutant: AnyMutant) -> bool {
+pub fn is_on(mutant: Mutant) -> bool {
     [&PLANTED, &PLANTED_IN_CHECKER].iter().any(|switch| switch.load(Ordering::Relaxed) == mutant as u16)
 }
 

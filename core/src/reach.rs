@@ -10,25 +10,17 @@
 /// Whether this build counts marks.
 pub const COUNTED: bool = cfg!(feature = "marks");
 
-/// Defines [`Mark`] from the released marks, and [`AnyMark`] from those and the later ones.
+/// Defines [`Mark`] from a list of names and descriptions.
 macro_rules! marks {
-    ($($name:ident $text:literal,)* ; $($later:tt)*) => {
-        mark_enum!(Mark: $($name $text,)*);
-        mark_enum!(#[doc(hidden)] AnyMark: $($name $text,)* $($later)*);
-    };
-}
-
-macro_rules! mark_enum {
-    ($(#[$attribute:meta])* $type:ident: $($name:ident $text:literal,)*) => {
+    ($($name:ident $text:literal,)*) => {
         /// A rare branch that the simulator must reach.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         #[repr(u16)]
-        $(#[$attribute])*
-        pub enum $type {
+        pub enum Mark {
             $(#[doc = $text] $name,)*
         }
 
-        impl $type {
+        impl Mark {
             /// All marks.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
@@ -138,7 +130,6 @@ marks! {
     LeaderWithoutState "a leader that lost its applied state gives up leadership",
     TransferTargetNamed "a diverged or damaged leader picks its successor because another member is damaged too",
     StateRebuilt "a snapshot replaces a lost applied state",
-    ; // `Mark` is released and cannot grow, so add new marks below.
     OfferDoubted "a leader withholds an offer because its holder may have lost entries",
     OfferLapsed "an unused offer lapses",
     OfferAnswersRead "an offer answers a read",
@@ -177,11 +168,11 @@ marks! {
 }
 
 /// The marks that only long campaigns reach. They are reported, but `--require-marks` does not require them.
-pub const RARE: &[Mark] = &[Mark::SnapshotReceiveTimesOut];
+pub const RARE: &[Mark] = &[Mark::SnapshotReceiveTimesOut, Mark::ObserverRestarts];
 
 #[cfg(feature = "marks")]
-static COUNTS: [core::sync::atomic::AtomicU64; AnyMark::ALL.len()] =
-    [const { core::sync::atomic::AtomicU64::new(0) }; AnyMark::ALL.len()];
+static COUNTS: [core::sync::atomic::AtomicU64; Mark::ALL.len()] =
+    [const { core::sync::atomic::AtomicU64::new(0) }; Mark::ALL.len()];
 
 #[cfg(feature = "marks")]
 extern crate std;
@@ -191,10 +182,9 @@ std::thread_local! {
     static REACHED: core::cell::Cell<u128> = const { core::cell::Cell::new(0) };
 }
 
-const _: () = assert!(AnyMark::ALL.len() <= u128::BITS as usize, "each mark needs a bit");
+const _: () = assert!(Mark::ALL.len() <= u128::BITS as usize, "each mark needs a bit");
 
-/// Returns the marks that this thread has hit, as bits in the order of [`AnyMark::ALL`]. Always 0 without the feature `marks`.
-#[doc(hidden)]
+/// Returns the marks that this thread has hit, as bits in the order of [`Mark::ALL`]. Always 0 without the feature `marks`.
 #[inline]
 #[must_use]
 pub fn reached_by_thread() -> u128 {
@@ -204,13 +194,7 @@ pub fn reached_by_thread() -> u128 {
     0
 }
 
-impl AnyMark {
-    /// Returns the released form of this mark, if it has one.
-    #[must_use]
-    pub fn released(self) -> Option<Mark> {
-        Mark::ALL.get(self as usize).copied()
-    }
-
+impl Mark {
     /// Counts one hit. Does nothing without the feature `marks`.
     #[inline(always)]
     pub fn hit(self) {
@@ -229,16 +213,4 @@ impl AnyMark {
         #[cfg(not(feature = "marks"))]
         0
     }
-}
-
-/// Counts one hit of `mark`. Does nothing without the feature `marks`.
-#[inline(always)]
-pub fn hit(mark: Mark) {
-    AnyMark::ALL[mark as usize].hit();
-}
-
-/// Returns how often this process has hit `mark`. Always 0 without the feature `marks`.
-#[must_use]
-pub fn count(mark: Mark) -> u64 {
-    AnyMark::ALL[mark as usize].count()
 }

@@ -67,7 +67,6 @@ mod state_hash;
 mod traffic;
 mod waiting;
 
-pub use crate::compat::{Input, Output, Request, Response};
 pub use compactor::AutoCompaction;
 pub use handover::{Handover, HandoverReason};
 pub use peer::{

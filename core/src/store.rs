@@ -67,7 +67,6 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 pub use crate::auth::SessionChange;
-pub use crate::compat::{Applied, Batch};
 pub use allowance::{Allowance, PAIR_BYTES, ReplyLimits, Shortfall};
 pub use auth::{Auth, AuthState, Need, User};
 pub use hash::StateHash;

@@ -1,20 +1,20 @@
-//! Tests the bytes of operations, and that the current and the released types describe the same behavior.
+//! Tests the bytes of operations, and how the store and the replica treat them.
 
 use proptest::prelude::*;
 use quorate_core::auth::Author;
-use quorate_core::command::{Command, Envelope, Origin, Outcome};
+use quorate_core::command::{Command, Origin, Outcome};
 use quorate_core::entry::{Entry, Payload, RecoveryState};
 use quorate_core::error::Error;
 use quorate_core::format::codec;
 use quorate_core::operation::{Operation, OperationResult, Proposal, Provenance};
-use quorate_core::replica::{Output, Replica, Request, Response, io};
+use quorate_core::replica::{Replica, io};
 use quorate_core::rows::MemRows;
 use quorate_core::store::{ReplyLimits, StateHash, Store};
 use quorate_core::{
     Blob, BootId, Incarnation, Instant, LeaseId, LogIndex, NodeId, RequestId, Term, archive, quota, v2,
 };
 
-use crate::support::{Cluster, MILLI, RESTORES, config, put_request, recovered};
+use crate::support::{config, put_request, recovered};
 
 const OWN: Provenance = Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(2), sequence: 3 });
 const TICK: v2::Command = v2::Command::Tick(v2::Tick { after: 0, elapsed: 5, index: 6, wall_clock: 7 });
@@ -69,24 +69,11 @@ fn proposals_keep_their_bytes() {
 
 proptest! {
     #[test]
-    fn a_v2_proposal_has_the_bytes_of_an_envelope(length in prop_oneof![230..260_usize, 65_520..65_540_usize]) {
+    fn a_v2_proposal_has_the_bytes_of_a_put_of_the_empty_key(length in prop_oneof![230..260_usize, 65_520..65_540_usize]) {
         let command = create_role(&"r".repeat(length));
-        let envelope = Envelope { origin: OWN.into(), command: (&command).into(), author: Author::Nobody };
-        prop_assert_eq!(codec::encode(&Proposal::new(OWN, command, Author::Nobody)), codec::encode(&envelope));
+        let stored = (Origin::from(OWN), put("", codec::encode(&command)), Author::Nobody);
+        prop_assert_eq!(codec::encode(&Proposal::new(OWN, command, Author::Nobody)), codec::encode(&stored));
     }
-}
-
-#[test]
-fn released_origins_keep_their_meaning() {
-    let index = LogIndex(9);
-    let origins = [
-        OWN.into(),
-        Origin::in_etcd(index),
-        Origin::followed(index, None),
-        Origin::followed(index, Some((BootId(2), 3))),
-    ];
-    assert_eq!(origins.map(Origin::is_in_etcd), [false, true, true, true]);
-    assert_eq!(origins.map(Origin::is_followed), [false, false, true, true]);
 }
 
 #[test]
@@ -110,45 +97,11 @@ fn the_state_hash_starts_with_the_first_entry_of_a_quorate_leader() {
 }
 
 #[test]
-fn a_result_that_is_too_large_is_done_in_the_released_types() {
-    let (entry, rows, mut stores) = (first_entry(OWN, create_role("r")), MemRows::default(), [store(), store()]);
-    stores.iter_mut().for_each(|store| store.limit_replies(ReplyLimits { each: 0, batch: 0, ..ReplyLimits::NONE }));
-    assert_eq!(stores[0].execute(&entry, &rows).applied.results, [(OWN, Ok(OperationResult::TooLarge))]);
-    assert_eq!(stores[1].apply(&entry, &rows).applied.results, [(OWN.into(), Ok(Outcome::Done))]);
-}
-
-#[test]
-fn the_released_types_carry_a_v2_command_and_its_reply() {
-    let mut cluster = Cluster::with(3, config).elected();
-    cluster.run(1000 * MILLI);
-    let at = cluster.follower();
-    let id = cluster.ask(at, Request::Command((&TICK).into()).into());
-    cluster.run(1000 * MILLI);
-    let answer = cluster.answer(id).cloned().map(|result| result.map(Response::from));
-    let Some(Ok(Response::Outcome(outcome))) = answer else { panic!("the tick has failed") };
-    assert_eq!(outcome.to_v2(), Some(v2::Reply::Ticked(true)));
-}
-
-#[test]
-fn the_released_outputs_express_writes_reads_and_snapshots() {
-    let mut cluster = Cluster::with(3, |member| {
-        let mut config = config(member);
-        config.raft.catchup_entries = 1;
-        config
-    })
-    .elected();
-    let (leader, lagging) = (cluster.leader(), cluster.follower());
-    cluster.cut_off.insert(lagging);
-    cluster.ask_all(leader, vec![Request::Command(put("k", "v".into())).into(); 10]);
-    cluster.run(1000 * MILLI);
-    cluster.cut_off.clear();
-    let read = cluster.ask(lagging, Request::ReadIndex.into());
-    cluster.run(2000 * MILLI);
-    assert!(cluster.has_succeeded(read) && cluster[lagging].count(RESTORES) == 1);
-    let outputs = cluster.members.into_values().flat_map(|member| member.journal).map(|(_, output)| output);
-    for output in outputs.filter(|it| !matches!(it, io::Output::SendExtension { .. } | io::Output::Transfer(_))) {
-        assert_eq!(io::Output::from(Output::from(output.clone())), output);
-    }
+fn a_v2_reply_can_be_too_large() {
+    let mut store = store();
+    store.limit_replies(ReplyLimits { each: 0, batch: 0, ..ReplyLimits::NONE });
+    let batch = store.execute(&first_entry(OWN, create_role("r")), &MemRows::default());
+    assert_eq!(batch.applied.results, [(OWN, Ok(OperationResult::TooLarge))]);
 }
 
 fn replica(state: RecoveryState) -> Replica {

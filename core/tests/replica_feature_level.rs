@@ -4,7 +4,7 @@ use quorate_core::command::Command;
 use quorate_core::error::Error;
 use quorate_core::format::codec;
 use quorate_core::replica::io::Request;
-use quorate_core::replica::{self, Config, ExtensionMessage, PeerMessage};
+use quorate_core::replica::{Config, ExtensionMessage, PeerMessage};
 use quorate_core::request::{Member as Info, MemberChange};
 use quorate_core::{FeatureLevel, Incarnation, NodeId};
 
@@ -174,15 +174,4 @@ fn older_builds_cannot_mistake_a_request_for_a_level_for_another_message() {
     assert_eq!(message.to_frame()[1..], [0x80, 0, 4]);
     assert!(codec::decode::<PeerMessage>(message.to_frame()).is_err());
     assert_eq!(ExtensionMessage::from_frame(message.to_frame()), Some(message));
-}
-
-#[test]
-fn the_released_interface_raises_the_level_without_a_request() {
-    let mut cluster = upgraded([3; 3]);
-    let (leader, now) = (cluster.leader(), cluster.now);
-    let mut outputs = Vec::new();
-    cluster[leader].replica.step(now, replica::Input::Wake, &mut outputs);
-    // The outputs are lost. The next write makes the raise durable too.
-    assert_eq!(cluster.result(leader, put("k", "v")), Ok(()));
-    assert_eq!(cluster.levels(), [3; 3]);
 }

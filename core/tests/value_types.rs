@@ -69,7 +69,7 @@ fn marks_and_mutants_have_distinct_names_and_a_description() {
 
 #[test]
 fn a_build_without_the_features_counts_no_marks_and_has_no_mutants() {
-    assert!(reach::COUNTED || Mark::ALL.iter().all(|mark| reach::count(*mark) == 0));
+    assert!(reach::COUNTED || Mark::ALL.iter().all(|mark| mark.count() == 0));
     assert!(Mutant::ALL.iter().all(|it| !mutant::is_on(*it)));
 }
 

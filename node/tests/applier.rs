@@ -249,15 +249,3 @@ fn a_build_that_is_too_old_stops_and_leaves_the_data_to_a_newer_one() {
     drop(old);
     assert_eq!(open(2, feature_level_max).unwrap().applied(), index);
 }
-
-#[test]
-fn the_released_turn_publishes_and_reports_an_entry() {
-    let folder = tempfile::tempdir().unwrap();
-    let backends = FjallBackends::new(folder.path(), Options::default()).unwrap();
-    let mut applier = Applier::open(config(), backends, Generation(1)).unwrap();
-    let mut effects = quorate_member::applier::Effects::default();
-    let mut inputs = VecDeque::from([Input::Apply(vec![put(LogIndex(1), 10)])]);
-    applier.turn(quorate_core::Instant(1), &mut inputs, &mut effects).unwrap();
-    assert_eq!(effects.published.unwrap().applied, LogIndex(1));
-    assert!(matches!(&effects.driver[..], [replica::Input::Applied { applied, .. }] if applied.index == LogIndex(1)));
-}

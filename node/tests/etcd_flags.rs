@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_launcher::programs;
-use quorate_server::config::{Config, Invocation};
+use quorate_server::config::{CommandLine, MemberConfig};
 use serde_json::Value;
 
 use crate::process::{cluster, run};
@@ -61,7 +61,7 @@ fn sample(name: &str, go_type: &str) -> &'static str {
 }
 
 /// Parses `settings`, given in `form`. The result does not name its configuration file, so that forms can be compared.
-fn parse(form: Form, settings: &[(&str, &str)]) -> Result<Config, String> {
+fn parse(form: Form, settings: &[(&str, &str)]) -> Result<MemberConfig, String> {
     let file = tempfile::NamedTempFile::new().unwrap();
     let (mut args, mut env) = (Vec::new(), BTreeMap::new());
     let mut keys = serde_json::json!({});
@@ -82,15 +82,18 @@ fn parse(form: Form, settings: &[(&str, &str)]) -> Result<Config, String> {
         std::fs::write(file.path(), keys.to_string()).unwrap();
         args.push(format!("--config-file={}", file.path().display()));
     }
-    match Invocation::parse(&args, &env) {
-        Ok(Invocation::Serve(config)) => Ok(Config { config_file: None, ..*config }),
+    match CommandLine::parse(&args, &env) {
+        Ok(CommandLine::Serve(mut config)) => {
+            config.config_file = None;
+            Ok(*config)
+        }
         Ok(other) => panic!("{other:?}"),
         Err(error) => Err(error.message),
     }
 }
 
 /// Parses one setting together with the settings that it needs. Fails if the server does not know the name.
-fn accept(form: Form, name: &str, value: &str) -> Result<Config, String> {
+fn accept(form: Form, name: &str, value: &str) -> Result<MemberConfig, String> {
     let pairs = [("client-cert-file", "client-key-file"), ("discovery-token", "discovery-endpoints")];
     let both_ways = pairs.into_iter().flat_map(|(one, other)| [(one, other), (other, one)]);
     let partner = both_ways.filter_map(|(one, other)| Some(format!("{}{other}", name.strip_suffix(one)?))).next();
@@ -117,8 +120,9 @@ fn accept(form: Form, name: &str, value: &str) -> Result<Config, String> {
     }
 }
 
-fn without_warnings(config: Config) -> Config {
-    Config { warnings: Vec::new(), ..config }
+fn without_warnings(mut config: MemberConfig) -> MemberConfig {
+    config.warnings.clear();
+    config
 }
 
 #[test]

@@ -2,7 +2,6 @@
 //!
 //! The tests form one binary, because compiling and linking take longer than most tests. To run the tests of one file,
 //! pass its module name, for example `--test all members::`.
-#![cfg(feature = "server")]
 
 mod applier;
 mod archive;

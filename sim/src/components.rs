@@ -3,8 +3,7 @@
 //! A test compares the component with an independent model, or states one of its promises. `cargo test` runs each test
 //! with a few seeds, and `quorate-sim trial` with any number of them.
 //!
-//! To add a test, add it to `TESTS` in the file of its component. The names are released, so a deleted test keeps its
-//! entry, with [`Body::CoveredBy`].
+//! To add a test, add it to `TESTS` in the file of its component.
 
 use std::fmt::{Debug, Display};
 
@@ -111,8 +110,6 @@ pub(crate) enum Body {
     OnStore(fn(Standalone, &mut Rng) -> Outcome),
     /// Receives the seed, for example to run a whole simulation.
     Seed(fn(u64) -> Verdict),
-    /// The test no longer exists. This is the name of the test that covers its subject, or the path of a Cargo test.
-    CoveredBy(&'static str),
 }
 
 impl<B> Test<B> {
@@ -131,7 +128,6 @@ impl Test {
             Body::Plain(test) => test(rng),
             Body::OnStore(test) => test(Standalone::new(), rng),
             Body::Seed(test) => return test(seed),
-            Body::CoveredBy(_) => Ok(()),
         };
         outcome.map_err(|error| {
             let violation = self.failure(Oracle::Standalone.violation(error.to_string()));

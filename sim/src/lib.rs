@@ -48,7 +48,6 @@
 //   modes        the ways to run simulations, one for each command
 //   explain      shrinks and displays failed runs
 //   api          `Cluster` and `Chaos`, for testing other projects
-//   compat       released interfaces that the simulator itself does not use
 //
 // How to add:
 // - a fault: follow the steps in `plan/planned.rs`.
@@ -72,7 +71,6 @@ compile_error!(
 mod actors;
 #[cfg(madsim)]
 mod api;
-mod compat;
 #[macro_use]
 mod components;
 mod devices;
@@ -107,7 +105,7 @@ pub use oracles::{Class, Oracle, Violation};
 pub use plan::schedule::{Fault, Impairment, ScheduledFault};
 pub use plan::scheduler::Scheduler;
 
-// The rest is public for the `quorate-sim` program and for released paths, and is left out of the documentation.
+// The rest is public for the `quorate-sim` program, and is left out of the documentation.
 #[doc(hidden)]
 pub mod check {
     pub use crate::oracles::*;
@@ -121,12 +119,11 @@ pub mod wire {
 
 #[doc(hidden)]
 pub use self::{
-    compat::world,
     components::explore,
     devices::{backend, clock, disk, network, time, trace},
     env::{member, timeline},
     explain::{causality, page, shrink, story},
-    modes::{failover, liveness, migrate, migrate as moving, report, run, side_runs::SideRun, trials},
+    modes::{failover, liveness, migrate, report, run, side_runs::SideRun, trials},
     plan::{call, run_plan, schedule, script, swarm, text_file, workload},
 };
 #[cfg(feature = "mutants")]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_core::knob::Knob;
-use quorate_core::reach::{self, AnyMark};
+use quorate_core::reach::{self, Mark};
 
 use crate::actors::Actors;
 use crate::actors::failover_clients::FailoverClients;
@@ -59,7 +59,7 @@ pub(crate) struct World {
     /// The current simulated second, and the number of events in it so far.
     events_this_second: (Nanos, u64),
     /// The coverage marks that [`World::run`] has reached, each with the time of its first hit.
-    pub(crate) first_hits: Vec<(AnyMark, Nanos)>,
+    pub(crate) first_hits: Vec<(Mark, Nanos)>,
     /// When a client received the answer that contradicts the history. The check itself runs later.
     contradicted_at: Option<Nanos>,
 }
@@ -189,7 +189,7 @@ impl World {
     /// Records the marks in the bit set `new`.
     fn record_first_hits(&mut self, now: Nanos, new: u128) {
         if new != 0 {
-            let marks = AnyMark::ALL.iter().filter(|mark| new >> **mark as u16 & 1 == 1);
+            let marks = Mark::ALL.iter().filter(|mark| new >> **mark as u16 & 1 == 1);
             self.first_hits.extend(marks.map(|mark| (*mark, now)));
         }
     }

@@ -3,7 +3,7 @@
 
 use std::sync::Mutex;
 
-use quorate_core::mutant::{AnyMutant, Mutant, plant, plant_any, plant_in_checker};
+use quorate_core::mutant::{Mutant, plant, plant_in_checker};
 use quorate_sim::explore::{Scenario, explore};
 use quorate_sim::run::run;
 use quorate_sim::swarm::Setup;
@@ -49,9 +49,9 @@ fn the_linearizability_checker_notices_a_read_that_misses_an_early_commit() {
     const FIRST: u64 = 22;
     let _turn = TURN.lock();
     quorate_sim::ignore_rules();
-    plant_any(Some(AnyMutant::ReadIgnoresEarlyCommit));
+    plant(Some(Mutant::ReadIgnoresEarlyCommit));
     let is_noticed = (FIRST..FIRST + SEEDS_MAX).any(|seed| noticed_by(seed, 10) == Some("history"));
-    plant_any(None);
+    plant(None);
     assert!(is_noticed);
 }
 
@@ -59,19 +59,19 @@ fn the_linearizability_checker_notices_a_read_that_misses_an_early_commit() {
 fn clients_notice_each_broken_condition_of_polls() {
     let _turn = TURN.lock();
     for (bug, name) in [
-        (AnyMutant::PollCountsEarlierAnswers, "late-ballots"),
-        (AnyMutant::PollCountsFormerProcess, "former-ballots"),
-        (AnyMutant::ClaimBeforeOwnTerm, "early-claim"),
-        (AnyMutant::ClaimDuringOffer, "shrunk-claim"),
-        (AnyMutant::ClaimDuringChange, "joint-claim"),
-        (AnyMutant::PollCountsLaterTerm, "five-deposed"),
-        (AnyMutant::PollCountsLostDisk, "wiped-ballot"),
-        (AnyMutant::PollWithoutQuorum, "five-deposed"),
+        (Mutant::PollCountsEarlierAnswers, "late-ballots"),
+        (Mutant::PollCountsFormerProcess, "former-ballots"),
+        (Mutant::ClaimBeforeOwnTerm, "early-claim"),
+        (Mutant::ClaimDuringOffer, "shrunk-claim"),
+        (Mutant::ClaimDuringChange, "joint-claim"),
+        (Mutant::PollCountsLaterTerm, "five-deposed"),
+        (Mutant::PollCountsLostDisk, "wiped-ballot"),
+        (Mutant::PollWithoutQuorum, "five-deposed"),
     ] {
         let scenario = Scenario::prepared().into_iter().find(|it| it.name == name).unwrap();
-        plant_any(Some(bug));
+        plant(Some(bug));
         let failure = explore(&scenario, 0, (0, 1)).failure;
-        plant_any(None);
+        plant(None);
         assert!(failure.is_some_and(|(violation, _)| violation.text.contains("answers Readable")), "{bug:?}");
     }
 }

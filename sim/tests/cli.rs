@@ -325,14 +325,7 @@ fn a_failed_side_run_has_a_command_that_repeats_it() {
 }
 
 #[test]
-fn the_name_of_a_former_trial_leads_to_the_test_that_covers_it() {
-    let output_of = |name| {
-        let output = run(&["trial", name, "0..1"]);
-        assert_eq!(output.status.code(), Some(0), "{name}");
-        String::from_utf8_lossy(&output.stdout).into_owned()
-    };
-    assert_eq!(output_of("member/segments"), "seeds 0..1: log\nPASSED: no violation was found\n");
-    assert_eq!(output_of("exercise/tree"), "exercise/tree is now covered by `cargo test`, in core/src/tree/tests.rs\n");
+fn an_unknown_trial_is_refused() {
     refused(&["trial", "store,nothing"], "no trial begins with \"nothing\"");
 }
 

@@ -2,7 +2,7 @@
 //! may run at the same time.
 
 use quorate_core::mutant::{self, Mutant};
-use quorate_sim::mutants::{Effort, Ledger, matrix};
+use quorate_sim::mutants::{Effort, FirstSeeds, Ledger, matrix};
 
 #[test]
 fn a_mutant_is_killed_and_removed_again() {
@@ -10,7 +10,7 @@ fn a_mutant_is_killed_and_removed_again() {
     let mut out = Vec::new();
     let mut ledger = Ledger::open(None).unwrap();
     assert!(
-        matrix(&[Mutant::ApplyDuplicates], effort, &mut ledger, &mut out).unwrap(),
+        matrix(&[Mutant::ApplyDuplicates], &FirstSeeds::default(), effort, &mut ledger, &mut out).unwrap(),
         "{}",
         String::from_utf8_lossy(&out)
     );

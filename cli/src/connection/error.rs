@@ -9,7 +9,7 @@ use super::root_cause;
 
 /// Why an endpoint's address is invalid. The strings are the address.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum AddressError {
+pub enum AddressError {
     #[error("dial tcp: address {0}: unsupported scheme")]
     Scheme(String),
     #[error("dial tcp: address {0}: missing port in address")]
@@ -23,7 +23,7 @@ pub(crate) enum AddressError {
 /// Why a connection could not be established.
 #[derive(Debug, thiserror::Error)]
 #[error("connection error: desc = \"{}: {}\"", self.stage(), self.detail())]
-pub(crate) enum ConnectError {
+pub enum ConnectError {
     Address(#[from] AddressError),
     /// The dial timeout elapsed.
     TimedOut,

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_launcher::Member;
-use quorate_server::config::{CommandLine, Invocation, MemberConfig};
-use quorate_server::launch::{Running, launch, launch_member};
+use quorate_server::config::{CommandLine, MemberConfig};
+use quorate_server::launch::{Running, launch_member};
 
 pub(crate) struct Server {
     /// What `--endpoints` takes.
@@ -42,18 +42,4 @@ impl Server {
     pub(crate) async fn stop(&mut self) {
         self.running.take().expect("it runs").stop(Duration::ZERO).await;
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_member_starts_from_the_released_configuration() {
-    let folder = tempfile::tempdir().unwrap();
-    let url = |name: &str| format!("unix://{}/{name}.sock", folder.path().display());
-    let member = Member::new("default", folder.path().join("data"), url("client"), url("peer"));
-    let Ok(Invocation::Serve(config)) = Invocation::parse(&member.arguments_alone(), &BTreeMap::new()) else {
-        panic!("the flags are valid")
-    };
-    let running = launch(&config, false).await.unwrap();
-    tokio::time::timeout(Duration::from_secs(30), running.ready()).await.expect("it elects itself");
-    assert_eq!(super::command::run(&member.client_url, &["put", "k", "v"]).1, "OK\n");
-    running.stop(Duration::ZERO).await;
 }

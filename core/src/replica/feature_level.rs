@@ -81,8 +81,6 @@ pub(super) fn check_encoded(proposal: &Blob) -> Result<(), Error> {
 pub(super) struct ClusterLevel {
     /// The level in this member's applied state.
     active: FeatureLevel,
-    /// See [`Replica::raise_level_eagerly`].
-    is_eager: bool,
     /// The requests of this member's clients that wait for each level.
     parked: BTreeMap<FeatureLevel, Parked>,
     /// The levels that members have asked this leader for.
@@ -95,7 +93,7 @@ pub(super) struct ClusterLevel {
 crate::at_rest! {
     ClusterLevel {
         temporary: parked, wanted;
-        lasting: active, is_eager, proposed;
+        lasting: active, proposed;
     }
 }
 
@@ -126,20 +124,14 @@ impl ClusterLevel {
         self.active >= FOLLOWERS_READ_INDEX
     }
 
-    /// Returns whether this member may send [`super::ExtensionMessage::Offer`]. The interface of release 0.1.0 cannot
-    /// carry it.
+    /// Returns whether this member may send [`super::ExtensionMessage::Offer`].
     pub(super) fn has_offers(&self) -> bool {
-        self.active >= OFFERS && !self.is_eager
-    }
-
-    /// Returns false for the interface of release 0.1.0, which drops every [`super::ExtensionMessage`].
-    pub(super) fn carries_extensions(&self) -> bool {
-        !self.is_eager
+        self.active >= OFFERS
     }
 
     /// Returns whether this member may send [`super::ExtensionMessage::Poll`].
     pub(super) fn has_polls(&self) -> bool {
-        self.carries_extensions() && self.active >= POLLS
+        self.active >= POLLS
     }
 
     /// Returns whether this member may send [`super::ExtensionMessage::Priority`].
@@ -153,12 +145,6 @@ impl ClusterLevel {
 }
 
 impl Replica {
-    /// Makes this member raise the level whenever it leads and all members support a higher one. The interface of release
-    /// 0.1.0 needs this, because it cannot carry a follower's request for a level.
-    pub(crate) fn raise_level_eagerly(&mut self) {
-        self.level.is_eager = true;
-    }
-
     /// Handles a member's request for `level`. Only a leader takes note of it.
     pub(super) fn on_want_level(&mut self, level: FeatureLevel) {
         if let Some(round) = self.raft.next_round() {
@@ -178,11 +164,8 @@ impl Replica {
             return;
         }
         let current = self.level.proposed.filter(|(at, _)| *at == term).map_or(self.level.active, |(_, level)| level);
-        let target = if current == NEW_CLUSTER || self.level.is_eager {
-            self.raft.feature_level_supported_by_all()
-        } else {
-            self.confirmed_level()
-        };
+        let target =
+            if current == NEW_CLUSTER { self.raft.feature_level_supported_by_all() } else { self.confirmed_level() };
         if let Some(level) = target.filter(|level| *level > current)
             && self.propose_here(Command::RaiseFeatureLevel(level), out)
         {

@@ -175,8 +175,7 @@ impl Replica {
             succession: raft.priority(id),
             matched,
         });
-        // Without the news, the successor could not judge an experiment.
-        let bottleneck = leading.bottleneck.as_ref().filter(|_| self.level.carries_extensions());
+        let bottleneck = leading.bottleneck.as_ref();
         let [log_lag, apply_lag, commit_lag] = self.pace.lags(*now, config.election_timeout);
         let needs_other_leader = self.needs_other_leader();
         Some(Facts {

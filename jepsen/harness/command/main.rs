@@ -25,7 +25,6 @@ enum Command {
     /// Sends the same requests to a real etcd and to Quorate, and compares every field of every response
     Differential(differential::Flags),
     /// Stops a real etcd after a random script, and compares Quorate's conversion with etcd's own restart
-    #[command(alias = "takeover")]
     Conversion(differential::conversion::Flags),
     /// Injects faults into a cluster while clients use it, and checks that the responses are linearizable
     Run(run::Flags),

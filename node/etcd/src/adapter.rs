@@ -48,8 +48,6 @@ use self::relay::Relay;
 pub use self::relay::Stalemate;
 use self::throttle::Throttle;
 pub use self::unrelated::is_left_behind;
-use crate::archive::memory::MemoryArchive;
-pub use crate::compat::{Input, Output};
 use crate::etcd_dir::incarnation;
 use crate::peer::{Program, Question, Version};
 
@@ -93,8 +91,6 @@ pub struct Adapter {
     halted: Option<String>,
     /// The status as of the last turn.
     status: Status,
-    /// Only [`Adapter::turn`] uses it.
-    pub(crate) memory_archive: MemoryArchive,
 }
 
 /// The driver and the buffers of one turn.
@@ -171,7 +167,6 @@ impl Adapter {
             comparison: Comparison::resume(difference, now),
             halted: replica.is_state_lost().then(|| lost.to_owned()),
             status: Status::default(),
-            memory_archive: MemoryArchive::default(),
         })
     }
 

@@ -13,6 +13,7 @@
 #[cfg(test)]
 mod tests;
 
+#[cfg(test)]
 pub(crate) mod memory;
 
 use std::collections::VecDeque;

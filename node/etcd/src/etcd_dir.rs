@@ -38,12 +38,6 @@ pub use wal_reader::{LogError, LogReader, WrittenLog, sequence};
 
 pub use crate::raftpb::RawEntry;
 
-// The released names.
-#[doc(hidden)]
-pub use self::{
-    Conversion as Takeover, convert as takeover, convert_with as takeover_with, convert_with_v2 as takeover_with_v2,
-};
-
 use std::collections::BTreeSet;
 
 use quorate_core::command::Command;

@@ -19,7 +19,6 @@ pub mod adapter;
 #[doc(hidden)]
 pub mod archive;
 pub mod bolt;
-mod compat;
 pub mod config_error;
 pub mod etcd_dir;
 pub mod go;

@@ -17,9 +17,5 @@ pub use conversion_wait::{ConversionWait, Decision};
 pub use obstacle::{Majority, Obstacle, Survey, VOTERS_MIN};
 pub use question::{Answer, Question};
 
-// The released name.
-#[doc(hidden)]
-pub use ConversionWait as TakeoverWait;
-
 #[cfg(test)]
 mod tests;

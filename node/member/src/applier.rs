@@ -31,7 +31,6 @@ pub(crate) use self::read::read_chunk;
 use self::reclaim::{Reclaim, Usage};
 use self::transfer::SnapshotReader;
 use crate::backend::{Backend, BackendError, Backends};
-pub use crate::compat::applier::{Effects, Output};
 use crate::space;
 
 /// The settings of an [`Applier`].

@@ -15,7 +15,6 @@ use quorate_core::replica::io::{Input, Output, Request};
 use quorate_core::replica::{ExtensionMessage, PeerMessage, Replica};
 use quorate_core::{Instant, NodeId, RequestId};
 
-pub use crate::compat::driver::{Effects, Event};
 use crate::lifecycle::{Gate, Lifecycle, START_READ};
 
 /// A message for a peer. It may be lost; on one link and lane, frames should mostly keep their order.

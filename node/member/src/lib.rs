@@ -29,7 +29,6 @@ pub mod budget;
 #[cfg(not(feature = "mutants"))]
 #[doc(hidden)]
 pub mod client;
-mod compat;
 #[cfg(not(feature = "mutants"))]
 mod compression;
 #[cfg(not(feature = "mutants"))]

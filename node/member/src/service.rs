@@ -11,7 +11,6 @@ pub mod authenticate;
 pub mod authorization;
 pub mod call;
 pub mod cluster;
-mod compat;
 pub mod grant;
 #[doc(hidden)]
 pub mod io;
@@ -40,9 +39,9 @@ use quorate_core::replica::io::{Request, Response};
 use quorate_core::request::{Alarm, AlarmKind, Member};
 use quorate_core::rows::Rows;
 use quorate_core::store::{Allowance, Need, View};
-use quorate_core::{LogIndex, Revision, raft, replica};
+use quorate_core::{LogIndex, Revision, raft};
 
-use self::call::Step;
+use self::io::Step;
 pub use self::reply_size::{reply_too_large, write_reply_too_large};
 use self::subject::Subject;
 use crate::applier::Published;
@@ -208,9 +207,6 @@ impl ServerState<'_> {
 }
 
 /// A unary call, named by its request message.
-///
-/// A method must implement [`Method::begin`] and [`Method::finish`], or else their forms in release 0.1.0,
-/// [`Method::prepare`] and [`Method::reply`]. Each pair calls the other by default.
 pub trait Method: prost::Message + Default + 'static {
     /// The reply message.
     type Reply: prost::Message + Default + 'static;
@@ -248,10 +244,7 @@ pub trait Method: prost::Message + Default + 'static {
     ///
     /// # Errors
     /// The status with which etcd would reject the request.
-    #[doc(hidden)]
-    fn begin(self, state: &ServerState<'_>) -> Result<(Option<Request>, Self::Context), Status> {
-        self.prepare(state).map(|(request, context)| (request.map(Into::into), context))
-    }
+    fn begin(self, state: &ServerState<'_>) -> Result<(Option<Request>, Self::Context), Status>;
 
     /// The permission that the caller needs. There is no default, so that no method can omit it by accident.
     fn access(context: &Self::Context) -> Access<'_>;
@@ -301,28 +294,8 @@ pub trait Method: prost::Message + Default + 'static {
     ///
     /// # Panics
     /// If `answer` belongs to a different kind of request.
-    #[doc(hidden)]
-    fn finish(
-        context: Self::Context,
-        answer: Option<Response>,
-        state: &ServerState<'_>,
-    ) -> Result<Self::Reply, Status> {
-        Self::reply(context, answer.map(Into::into), state)
-    }
-
-    /// The form of [`Method::begin`] in release 0.1.0.
-    fn prepare(self, state: &ServerState<'_>) -> Result<(Option<replica::Request>, Self::Context), Status> {
-        self.begin(state).map(|(request, context)| (request.map(Into::into), context))
-    }
-
-    /// The form of [`Method::finish`] in release 0.1.0.
-    fn reply(
-        context: Self::Context,
-        answer: Option<replica::Response>,
-        state: &ServerState<'_>,
-    ) -> Result<Self::Reply, Status> {
-        Self::finish(context, answer.map(Into::into), state)
-    }
+    fn finish(context: Self::Context, answer: Option<Response>, state: &ServerState<'_>)
+    -> Result<Self::Reply, Status>;
 }
 
 /// The permission that a call needs when authentication is enabled, and the state that it is checked against.

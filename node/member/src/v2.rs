@@ -25,7 +25,6 @@ pub use self::json::{ListingBody, timestamp};
 pub use self::keys::{WatchBody, WatchProgress};
 pub use self::reply::{Body, Reply};
 pub use self::route::{Report, is_route};
-pub use crate::compat::v2::{Event, Step};
 
 /// An HTTP request for a path for which [`is_route`] holds.
 #[derive(Clone, Debug, Default)]

@@ -8,8 +8,8 @@ use quorate_core::entry::{Configuration, FEATURE_LEVEL, HardState, Identity, Rec
 use quorate_core::format::codec;
 use quorate_core::replica::{Config, PeerMessage, Replica};
 use quorate_core::{ClusterId, Generation, Incarnation, Instant, LogIndex, NodeId, Term, raft};
+use quorate_member::driver::Driver;
 use quorate_member::driver::io::{Effects, Event};
-use quorate_member::driver::{self as released, Driver};
 use quorate_member::lifecycle::Phase;
 use quorate_member::quorum_info::QuorumInfo;
 
@@ -55,17 +55,6 @@ fn heartbeat() -> Bytes {
     let body = raft::Body::Heartbeat { round: 1, commit: LogIndex(0) };
     let message = raft::Message { term: Term(1), incarnation: Incarnation(2), is_normal: true, body };
     codec::encode(&PeerMessage::Raft(message)).into()
-}
-
-#[test]
-fn the_released_turn_has_the_effects_of_the_current_one() {
-    let [mut old, mut new] = [(); 2].map(|()| Driver::new(replica(RecoveryState::Normal)));
-    let (mut found, mut expected) = (released::Effects::default(), Effects::default());
-    old.turn(Instant(0), &mut vec![released::Event::Frame(NodeId(2), heartbeat())], &mut found);
-    new.run_turn(Instant(0), &mut vec![Event::Frame(NodeId(2), heartbeat())], &mut expected);
-    assert!(!expected.records.is_empty() && !expected.status_changes.is_empty(), "{expected:?}");
-    assert_eq!((found.frames, found.records), (expected.frames, expected.records));
-    assert_eq!(found.status_changes, expected.status_changes);
 }
 
 #[test]

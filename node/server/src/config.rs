@@ -39,7 +39,6 @@ pub use self::memory_budget::MemoryBudget;
 pub(crate) use self::memory_limit::{MemoryLimit, sizes};
 pub use self::tls::Tls;
 use crate::auth::JwtOptions;
-pub use crate::compat::config::{Config, Extras, Invocation};
 use crate::http::HttpOptions;
 use crate::listener::Tuning;
 pub use crate::migration::MigrationFlags;
@@ -107,7 +106,7 @@ pub struct MemberConfig {
     /// The token that distinguishes this cluster from others with the same URLs.
     pub(crate) initial_cluster_token: String,
     /// How to discover the initial members. Until discovery completes, `initial_cluster` contains only this member.
-    pub(crate) discovery: Option<Discovery>,
+    pub discovery: Option<Discovery>,
     /// The ID of this member, or `None` if only the member's data determines it.
     pub(crate) member: Option<NodeId>,
     /// The ID of the cluster.
@@ -139,7 +138,7 @@ pub struct MemberConfig {
     /// How much history automatic compaction keeps, or `None` if it is disabled.
     pub(crate) auto_compaction: Option<AutoCompaction>,
     /// How often the checksums of the data on disk are verified.
-    pub(crate) scrub_interval: Duration,
+    pub scrub_interval: Duration,
     /// The size limits of requests.
     pub(crate) limits: Limits,
     /// The type of authentication token.
@@ -193,9 +192,9 @@ pub struct MemberConfig {
     /// The destinations of log lines.
     pub(crate) log_outputs: Vec<LogOutput>,
     /// The file that this configuration was read from, if any. (etcd: `--config-file`)
-    pub(crate) config_file: Option<PathBuf>,
+    pub config_file: Option<PathBuf>,
     /// Warnings to log once logging has started.
-    pub(crate) warnings: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 /// The default storage quota, which is the same as etcd's.

@@ -25,7 +25,6 @@ use tokio::sync::Semaphore;
 
 pub use self::debug::DebugPages;
 pub(crate) use self::debug::profiles;
-pub use crate::compat::{client_routes, plain_router};
 use crate::grpc::{self, Server};
 use crate::json_gateway;
 pub use crate::listener::browser::BrowserAccess;

@@ -37,7 +37,6 @@ use tracing::{error, info, warn};
 use crate::archive::{Archiving, Prepared};
 use crate::auth::v2::Passwords;
 use crate::auth::{Authenticator, Jwt, Tokens};
-pub use crate::compat::config::{launch, launch_with_extras};
 use crate::config::{AuthToken, MemberConfig};
 use crate::grpc::{self, MemoryUse, Resources, Server, SlowRequests};
 use crate::migration::archive::Archive;

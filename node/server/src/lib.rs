@@ -5,7 +5,6 @@
 //!
 //! | modules | purpose |
 //! |---|---|
-//! | `compat` | released items that the server no longer uses |
 //! | [`program`] | the process: arguments, signals and exit codes |
 //! | [`launch`], [`proxy`] | start and stop a member or a proxy |
 //! | [`config`] | parse and validate flags, environment variables and the configuration file |
@@ -28,7 +27,6 @@ const _: () = assert!(!quorate_core::reach::COUNTED, "a server is never built wi
 
 mod archive;
 pub mod auth;
-mod compat;
 pub mod config;
 mod console;
 pub mod grpc;

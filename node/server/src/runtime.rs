@@ -83,13 +83,7 @@ pub trait Observer: Send + Sync + 'static {
     /// A log write took `write`, and its sync took `sync`. `written_bytes` is the total written since startup.
     fn synced(&self, write: Duration, sync: Duration, written_bytes: u64);
     /// The applier finished a turn. `counts` describes its work, and `reports` are its messages to the driver.
-    #[doc(hidden)]
-    fn applier_reported(&self, took: Duration, counts: &applier::Figures, reports: &[replica::io::Input]) {
-        let released = reports.iter().filter(|it| !matches!(it, replica::io::Input::SnapshotOutOfSpace));
-        self.applied(took, counts, &Vec::from_iter(released.cloned().map(Into::into)));
-    }
-    /// The form of [`Observer::applier_reported`] in release 0.1.0, which that method calls by default.
-    fn applied(&self, _took: Duration, _counts: &applier::Figures, _reports: &[replica::Input]) {}
+    fn applier_reported(&self, took: Duration, counts: &applier::Figures, reports: &[replica::io::Input]);
     /// A snapshot transfer has started, is still running, or has ended.
     #[doc(hidden)]
     fn transfer_reported(&self, _report: &replica::TransferReport) {}
@@ -321,11 +315,6 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
             self.shared.driver.flush();
         }
         answered.await.unwrap_or(Err(Error::Stopped))
-    }
-
-    /// Calls [`Member::submit`] with the types of release 0.1.0.
-    pub async fn request(&self, request: replica::Request) -> Result<replica::Response, Error> {
-        self.submit(request.into()).await.map(Into::into)
     }
 
     /// Reports that a peer has opened a stream to this member.

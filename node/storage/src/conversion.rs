@@ -50,10 +50,6 @@ use crate::room::{Room, Shortage};
 use crate::scratch::Scratch;
 use crate::snapshot_file::{DiskFile, FileError};
 
-// The released names.
-#[doc(hidden)]
-pub use self::{ConversionError as TakeoverError, convert as take_over, convert_with as take_over_with};
-
 /// The error of a failed conversion. etcd's data directory is unchanged.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot take over etcd's data directory {}, which is unchanged: {reason}", path.display())]

@@ -18,7 +18,6 @@
 
 use std::fs;
 use std::ops::ControlFlow;
-use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -464,11 +463,3 @@ impl FjallSnapshot {
         panic!("{UNREADABLE}: {}: {error}", self.handle.shared().folder.path.display())
     }
 }
-
-// Release 3284556 had these auto traits, which private fields have since removed.
-impl UnwindSafe for FjallBackends {}
-impl RefUnwindSafe for FjallBackends {}
-impl UnwindSafe for FjallFilling {}
-impl RefUnwindSafe for FjallFilling {}
-impl UnwindSafe for FjallSnapshot {}
-impl RefUnwindSafe for FjallSnapshot {}

@@ -31,7 +31,3 @@ pub mod room;
 #[doc(hidden)]
 pub mod scratch;
 pub mod snapshot_file;
-
-// The released name.
-#[doc(hidden)]
-pub use conversion as takeover;

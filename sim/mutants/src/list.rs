@@ -1,6 +1,6 @@
-//! Generates the list from which quorate-core defines its `AnyMutant` enum.
+//! Generates the list from which quorate-core defines its `Mutant` enum.
 //!
-//! The list is checked in because `AnyMutant` is also available without the `mutants` feature, when this package is not built.
+//! The list is checked in because `Mutant` is also available without the `mutants` feature, when this package is not built.
 
 use std::collections::BTreeMap;
 

@@ -56,7 +56,7 @@ pub struct Entry {
     pub table: String,
     /// The mutant's ID, such as `R01`.
     pub id: String,
-    /// The mutant's variant of `quorate_core::mutant::AnyMutant`.
+    /// The mutant's variant of `quorate_core::mutant::Mutant`.
     pub name: String,
     /// A one-line description of the bug, unless the mutant's entry in another table has it.
     pub description: Option<String>,
@@ -75,7 +75,7 @@ pub struct Edit {
     pub table: String,
     /// The mutant's ID, such as `R01`.
     pub id: String,
-    /// The mutant's variant of `quorate_core::mutant::AnyMutant`.
+    /// The mutant's variant of `quorate_core::mutant::Mutant`.
     pub name: String,
     /// The path of the source file, relative to the workspace root.
     pub file: String,
@@ -106,7 +106,7 @@ impl Edit {
         let found = snippet::find(text, &self.original);
         let [range] = &found[..] else { return Err(Problem::Overlap(found.len())) };
         let core = if self.file.starts_with("core/") { "crate" } else { "::quorate_core" };
-        let switch = format!("{core}::mutant::is_on_any({core}::mutant::AnyMutant::{})", self.name);
+        let switch = format!("{core}::mutant::is_on({core}::mutant::Mutant::{})", self.name);
         snippet::replace(text, range.clone(), &snippet::split_at_word(&self.replacement, SWITCH).join(&switch));
         Ok(())
     }
@@ -210,10 +210,10 @@ mod tests {
     #[test]
     fn the_switch_needs_no_import() {
         let edits = [("a", "!PLANTED")];
-        assert_eq!(mutate("core/src/x.rs", "a", &edits).0, "!crate::mutant::is_on_any(crate::mutant::AnyMutant::M0)");
+        assert_eq!(mutate("core/src/x.rs", "a", &edits).0, "!crate::mutant::is_on(crate::mutant::Mutant::M0)");
         assert_eq!(
             mutate("sim/src/x.rs", "a", &edits).0,
-            "!::quorate_core::mutant::is_on_any(::quorate_core::mutant::AnyMutant::M0)"
+            "!::quorate_core::mutant::is_on(::quorate_core::mutant::Mutant::M0)"
         );
     }
 

@@ -1,6 +1,6 @@
 //! Tests of the memory budget, and of the turns on worker threads.
 
-use super::Body::{CoveredBy, OnStore, Plain};
+use super::Body::{OnStore, Plain};
 use super::Test;
 
 mod lanes;
@@ -20,5 +20,4 @@ pub(super) const TESTS: &[Test] = tests! {
     "budget/leases" => OnStore(leaks::leases),
     /// A watcher holds memory from its creation to its cancellation, and a refusal leaves its stream open.
     "budget/watchers" => Plain(leaks::watchers),
-    "exercise/pressure" => CoveredBy("budget/eviction"),
 };

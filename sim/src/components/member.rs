@@ -11,7 +11,7 @@ use quorate_core::rng::Rng;
 use quorate_core::{Incarnation, LogIndex, NodeId, Term, watch};
 use quorate_member::applier::{Config, Slices};
 
-use super::Body::{CoveredBy, OnStore, Plain};
+use super::Body::{OnStore, Plain};
 use super::archive::{deposed, policy, scenes, storage};
 use super::{Test, below};
 
@@ -122,12 +122,6 @@ pub(super) const TESTS: &[Test] = tests! {
     "exercise/remedies": proves => OnStore(|mut member, _| remedies::check_compactor(&mut member)),
     /// Locks, campaigns and `Observe` agree with a model of the queue, while clients leave and history is compacted.
     "exercise/elections": proves => OnStore(elections::exercise),
-    "member/conversion" => CoveredBy("node/member/src/boot/tests.rs"),
-    "member/defragmentation" => CoveredBy("node/member/src/applier/reclaim.rs"),
-    "member/hello" => CoveredBy("node/member/src/peer/tests.rs"),
-    "member/records" => CoveredBy("core/tests/wal_golden.rs"),
-    "member/segments" => CoveredBy("log"),
-    "member/stamp" => CoveredBy("disaster"),
 };
 
 /// The ID of the member under test.

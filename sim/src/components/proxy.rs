@@ -1,6 +1,6 @@
 //! Tests of the gRPC proxy.
 
-use super::Body::{CoveredBy, OnStore, Plain};
+use super::Body::{OnStore, Plain};
 use super::Test;
 
 mod bench;
@@ -18,6 +18,4 @@ pub(super) const TESTS: &[Test] = tests! {
     "exercise/namespace": proves => OnStore(namespace::exercise),
     /// Without memory for its reply, a proxied read is abandoned and repeated, but a write keeps its reply.
     "proxy/share" => Plain(share::run),
-    "front/balancer" => CoveredBy("node/member/src/client/tests.rs"),
-    "front/cache" => CoveredBy("node/member/src/proxy/cache/tests.rs"),
 };

@@ -2,7 +2,7 @@
 
 use quorate_core::rng::Rng;
 
-use crate::components::Body::{CoveredBy, Plain};
+use crate::components::Body::Plain;
 use crate::components::{Outcome, Test};
 
 mod bootstrap;
@@ -22,22 +22,6 @@ pub(super) const TESTS: &[Test] = tests! {
     "raft/new-cluster" => Plain(|rng| repeat(3, strangers::new_cluster, rng)),
     /// An empty or restored member starts, waits or recovers as a model predicts.
     "protocol/bootstrap" => Plain(|rng| repeat(20, bootstrap::decide, rng)),
-    "raft/held-replies" => CoveredBy("core/tests/replica_lag.rs"),
-    "raft/text" => CoveredBy("core/tests/raft_scenarios.rs"),
-    "raft/backoff" => CoveredBy("core/tests/replica_lag.rs"),
-    "raft/full-log" => CoveredBy("core/tests/replica_lag.rs"),
-    "raft/restored-cluster" => CoveredBy("core/tests/raft_bootstrap/restores.rs"),
-    "raft/follower" => CoveredBy("protocol/small-runs"),
-    "raft/campaign" => CoveredBy("protocol/small-runs"),
-    "raft/vote" => CoveredBy("protocol/small-runs"),
-    "raft/window" => CoveredBy("protocol/small-runs"),
-    "raft/snapshot" => CoveredBy("protocol/small-runs"),
-    "raft/incarnations" => CoveredBy("protocol/small-runs"),
-    "raft/promotion" => CoveredBy("protocol/small-runs"),
-    "raft/removal" => CoveredBy("protocol/small-runs"),
-    "raft/rollback" => CoveredBy("core/tests/raft_scenarios.rs"),
-    "raft/activity" => CoveredBy("core/tests/raft_scenarios.rs"),
-    "raft/compaction" => CoveredBy("core/tests/raft_scenarios.rs"),
 };
 
 fn repeat(times: u32, trial: fn(&mut Rng) -> Outcome, rng: &mut Rng) -> Outcome {

@@ -1,6 +1,6 @@
 //! The tests of the replica, which create races and delays that whole runs rarely reach.
 
-use super::Body::{CoveredBy, Plain, Seed};
+use super::Body::{Plain, Seed};
 use super::Test;
 
 mod bottleneck;
@@ -109,23 +109,4 @@ pub(super) const TESTS: &[Test] = tests! {
     "raft/switch" => Plain(|rng| (0..8).try_for_each(|_| switch::campaign(rng))),
     /// While large entries delay a follower's heartbeats, urgent messages take the other stream.
     "raft/congestion" => Plain(requests::congest),
-    "protocol/sole-member" => CoveredBy("core/tests/raft_bootstrap.rs"),
-    "protocol/hung-leader" => CoveredBy("core/tests/replica_lag.rs"),
-    "protocol/slow-leader" => CoveredBy("core/tests/replica_lag.rs"),
-    "protocol/hung-follower" => CoveredBy("core/tests/replica_lag.rs"),
-    "protocol/no-commit" => CoveredBy("core/tests/replica_lag.rs"),
-    "protocol/handover-schedule" => CoveredBy("core/tests/replica_lag.rs"),
-    "protocol/stalemate" => CoveredBy("core/tests/replica_lag.rs"),
-    "protocol/feature-level" => CoveredBy("core/tests/replica_feature_level.rs"),
-    "protocol/chunk-size" => CoveredBy("core/tests/replica_snapshot.rs"),
-    "protocol/unexpected-chunk" => CoveredBy("core/tests/replica_snapshot_receiver.rs"),
-    "protocol/lease-timer" => CoveredBy("core/src/replica/lease_expiry.rs"),
-    "protocol/hash" => CoveredBy("core/tests/replica_races.rs"),
-    "protocol/comparison" => CoveredBy("core/tests/replica_exclusion.rs"),
-    "protocol/defective-leader" => CoveredBy("core/tests/replica_exclusion.rs"),
-    "protocol/corrupt" => CoveredBy("core/tests/replica_exclusion.rs"),
-    "protocol/publication" => CoveredBy("core/tests/replica.rs"),
-    "protocol/read-order" => CoveredBy("protocol/small-runs"),
-    "protocol/early-commit" => CoveredBy("protocol/small-runs"),
-    "protocol/transfer" => CoveredBy("protocol/small-runs"),
 };

@@ -1,6 +1,6 @@
 //! Tests of the store, which compare it with sequential models.
 
-use super::Body::{CoveredBy, OnStore};
+use super::Body::OnStore;
 use super::Test;
 
 pub(super) mod backup;
@@ -38,12 +38,4 @@ pub(super) const TESTS: &[Test] = tests! {
     "exercise/large-deletes" => OnStore(large_deletes::exercise),
     /// Entries of etcd's log follow etcd's rules for logins, revocations, passwords and the v2 index.
     "exercise/etcd-entries": proves => OnStore(etcd_entries::exercise),
-    "exercise/allowances" => CoveredBy("core/tests/store_ranges.rs"),
-    "exercise/batches" => CoveredBy("core/tests/store_replies.rs"),
-    "exercise/bulk" => CoveredBy("core/tests/store_rows/reads.rs"),
-    "exercise/lists" => CoveredBy("core/tests/store_rows.rs"),
-    "exercise/records" => CoveredBy("exercise/integrity"),
-    "exercise/tree" => CoveredBy("core/src/tree/tests.rs"),
-    "exercise/user-sizes" => CoveredBy("core/tests/store_auth.rs"),
-    "rows" => CoveredBy("exercise/integrity"),
 };

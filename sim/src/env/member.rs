@@ -253,10 +253,6 @@ impl Process {
     }
 
     /// Submits a request to the driver.
-    pub fn ask(&mut self, request: replica::Request) -> RequestId {
-        self.submit(request.into())
-    }
-
     pub(crate) fn submit(&mut self, request: replica::io::Request) -> RequestId {
         self.requests += 1;
         self.events.push(driver::io::Event::Request(RequestId(self.requests), request));
@@ -430,7 +426,7 @@ impl Process {
             self.v2.answered.push(v2::Task::answered(call, answer));
         } else if let Some(to) = self.transfers.remove(&id) {
             let statuses = [&self.status.raft].into_iter().chain(&self.effects.status_changes).cloned().collect();
-            actions.transfers.push(TransferAnswer { to, answer: answer.map(Into::into), statuses });
+            actions.transfers.push(TransferAnswer { to, answer, statuses });
         } else {
             self.watch_confirmed(now, id, answer.map_err(Status::from), actions);
         }

@@ -17,8 +17,6 @@ macro_rules! situations {
         #[non_exhaustive]
         pub enum Situation {
             $(#[doc = $label] $name,)*
-            /// No run reaches this any more, so it is not in [`Self::ALL`]. The name is released.
-            PromiseDuringFault,
         }
 
         impl Situation {
@@ -30,14 +28,12 @@ macro_rules! situations {
             pub fn label(self) -> &'static str {
                 match self {
                     $(Self::$name => $label,)*
-                    Self::PromiseDuringFault => "a healthy majority must serve while another member is faulty",
                 }
             }
 
             fn is_counted_in(self, totals: &Totals) -> bool {
                 match self {
                     $(Self::$name => [$(totals.$($counter).+)?].iter().any(|count: &u64| *count > 0),)*
-                    Self::PromiseDuringFault => false,
                 }
             }
         }

@@ -173,14 +173,14 @@ impl Host<'_> {
         &mut self,
         now: Nanos,
         member: usize,
-        input: replica::Input,
+        input: replica::io::Input,
         changes: &mut Vec<RevisionEvents>,
     ) -> Verdict {
         match input {
-            replica::Input::Applied { applied, .. } => {
+            replica::io::Input::Applied { applied, .. } => {
                 self.env
                     .trace
-                    .event(now, Kind::Backend, member, applied.hash, &[], || format!("state {}", applied.index));
+                    .event(now, Kind::Backend, member, applied.hash.into(), &[], || format!("state {}", applied.index));
                 let status = self.env.machines[member].process.as_ref().map(Process::status);
                 let term = status.filter(|status| status.role == Role::Leader).map(|status| status.term);
                 self.oracles.leases.observe_applied(member, term, &applied);
@@ -213,7 +213,8 @@ impl Host<'_> {
                     self.oracles.leases.check_change(change, now)?;
                 }
             }
-            replica::Input::Restored { index, hash, .. } => {
+            replica::io::Input::Restored { index, hash, .. } => {
+                let hash = u64::from(hash);
                 self.env.trace.event(now, Kind::Backend, member, hash, &[], || format!("restored {index}"));
                 self.env.totals.snapshot_installs += 1;
                 self.oracles.deep_checks.observe_restore(member);
@@ -235,7 +236,7 @@ impl Host<'_> {
                     hash,
                 )?;
             }
-            replica::Input::SnapshotWritten { sequence, .. } => {
+            replica::io::Input::SnapshotWritten { sequence, .. } => {
                 let has_load = matches!(self.env.stage, RunStage::Faults | RunStage::Healing);
                 let is_disturbed_since = |since| has_load || self.env.disturbances.has_fault_since(since);
                 self.oracles.catch_ups.observe_chunk(now, member, sequence, is_disturbed_since);

@@ -12,7 +12,7 @@ use quorate_core::format::codec;
 use quorate_core::operation::{Proposal, Provenance};
 use quorate_core::raft::{self, Role};
 use quorate_core::replica::Replica;
-use quorate_core::store::Applied;
+use quorate_core::store::io::Applied;
 use quorate_core::{BootId, LogIndex, NodeId, Term};
 use quorate_etcd::adapter::{self, Status};
 use quorate_etcd::etcd_dir::{RawEntry, Rules, translate};

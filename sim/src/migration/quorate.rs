@@ -201,7 +201,7 @@ fn check_actions(checks: &mut Checks, now: Nanos, id: NodeId, process: &Process,
     if !actions.applied.is_empty() {
         checks.state.check_changes(id, &actions.changes)?;
         checks.state.check(id, process.published())?;
-        let has_restored = actions.applied.iter().any(|it| matches!(it, replica::Input::Restored { .. }));
+        let has_restored = actions.applied.iter().any(|it| matches!(it, replica::io::Input::Restored { .. }));
         checks
             .counts
             .add(Count::Snapshots, u64::from(has_restored && !process.published().view.state_hash().has_started()));

@@ -3,7 +3,7 @@
 
 use std::io::{self, Write};
 
-use quorate_core::mutant::{self, AnyMutant, Mutant};
+use quorate_core::mutant::{self, Mutant};
 
 use crate::modes::run::cpu_seconds;
 use crate::modes::{liveness, migrate, trials};
@@ -20,13 +20,6 @@ pub use ledger::{Ledger, Try};
 #[must_use]
 pub fn find(id: &str) -> Option<Mutant> {
     Mutant::ALL.iter().copied().find(|mutant| mutant.id().eq_ignore_ascii_case(id))
-}
-
-/// Returns the mutant with this ID, also if it is newer than [`Mutant`].
-#[doc(hidden)]
-#[must_use]
-pub fn find_any(id: &str) -> Option<AnyMutant> {
-    AnyMutant::ALL.iter().copied().find(|mutant| mutant.id().eq_ignore_ascii_case(id))
 }
 
 /// How long to try.
@@ -121,35 +114,13 @@ const BY_TEST: &str = "test:";
 /// [`Try::oracle`] if a run of the liveness mode has killed the mutant.
 const BY_LIVENESS: &str = "liveness-mode";
 
-/// Tries to kill each of `mutants` and writes a line for each. Returns whether all were killed.
+/// Tries to kill each of `mutants` and writes a line for each. Returns whether all were killed. The search for a mutant
+/// that is listed in `first_seeds` starts at its listed seed.
 ///
 /// # Errors
 /// The ledger cannot be written, or `out`.
-pub fn matrix(mutants: &[Mutant], effort: Effort, ledger: &mut Ledger, out: &mut impl Write) -> io::Result<bool> {
-    matrix_from(mutants, &FirstSeeds::default(), effort, ledger, out)
-}
-
-/// Like [`matrix`], but the search for a mutant that is listed in `first_seeds` starts at its listed seed.
-///
-/// # Errors
-/// See [`matrix`].
-pub fn matrix_from(
+pub fn matrix(
     mutants: &[Mutant],
-    first_seeds: &FirstSeeds,
-    effort: Effort,
-    ledger: &mut Ledger,
-    out: &mut impl Write,
-) -> io::Result<bool> {
-    matrix_of_any(&Vec::from_iter(mutants.iter().copied().map(AnyMutant::from)), first_seeds, effort, ledger, out)
-}
-
-/// Runs [`matrix_from`] for mutants that may be newer than [`Mutant`].
-///
-/// # Errors
-/// See [`matrix`].
-#[doc(hidden)]
-pub fn matrix_of_any(
-    mutants: &[AnyMutant],
     first_seeds: &FirstSeeds,
     effort: Effort,
     ledger: &mut Ledger,
@@ -158,7 +129,7 @@ pub fn matrix_of_any(
     writeln!(out, "{:<7}{:<14}{:>8}{:>8}{:>11}  mistake", "mutant", "killed by", "seeds", "CPU s", "seed")?;
     let (mut alive, mut all_kills) = (0, Vec::new());
     for &mutant in mutants {
-        let effort = Effort { from: first_seeds.of_any(mutant).unwrap_or(effort.from), ..effort };
+        let effort = Effort { from: first_seeds.of(mutant).unwrap_or(effort.from), ..effort };
         let tries = row(mutant, effort, ledger)?;
         let mut kills: Vec<&Try> = tries.iter().filter(|made| made.oracle.is_some()).collect();
         kills.sort_by(|one, two| one.cpu_seconds.total_cmp(&two.cpu_seconds));
@@ -187,7 +158,7 @@ pub fn matrix_of_any(
         out.flush()?;
     }
     writeln!(out, "{} of {} killed", mutants.len() - alive, mutants.len())?;
-    if mutants.len() == AnyMutant::ALL.iter().filter(|mutant| !mutant.is_in_checker()).count() {
+    if mutants.len() == Mutant::ALL.iter().filter(|mutant| !mutant.is_in_checker()).count() {
         writeln!(out, "cannot be planted:")?;
         for (row, reason) in ABSENT {
             writeln!(out, "{row:<7}{reason}")?;
@@ -200,7 +171,7 @@ pub fn matrix_of_any(
 }
 
 /// The tries to kill `mutant`, until one fails or the time for all of them is over.
-fn row(mutant: AnyMutant, effort: Effort, ledger: &mut Ledger) -> io::Result<Vec<Try>> {
+fn row(mutant: Mutant, effort: Effort, ledger: &mut Ledger) -> io::Result<Vec<Try>> {
     let mut tries = Vec::new();
     for number in 0..effort.tries {
         let left = effort.cpu_seconds_max - spent(&tries);
@@ -238,12 +209,12 @@ fn required_clean_time(mut kills: Vec<(f64, &str)>) -> String {
 }
 
 /// Runs seeds from `first` on with `mutant` planted, until a run or a component test fails, or `cpu_seconds_max` are over.
-fn attempt(scheduler: Scheduler, mutant: AnyMutant, number: u64, first: u64, cpu_seconds_max: f64) -> Try {
+fn attempt(scheduler: Scheduler, mutant: Mutant, number: u64, first: u64, cpu_seconds_max: f64) -> Try {
     let began = cpu_seconds();
     let mut made = Try { mutant: mutant.id().into(), number, oracle: None, seeds: 0, seed: first, cpu_seconds: 0.0 };
     for (seed, is_whole_run) in search_order(first) {
         made.oracle = killer(|is_planted| {
-            mutant::plant_any(is_planted.then_some(mutant));
+            mutant::plant(is_planted.then_some(mutant));
             if is_whole_run {
                 failing_oracle(scheduler, mutant, seed)
             } else {
@@ -255,7 +226,7 @@ fn attempt(scheduler: Scheduler, mutant: AnyMutant, number: u64, first: u64, cpu
             break;
         }
     }
-    mutant::plant_any(None);
+    mutant::plant(None);
     made
 }
 
@@ -273,7 +244,7 @@ fn search_order(first: u64) -> impl Iterator<Item = (u64, bool)> {
 }
 
 /// Runs `seed` in the mode that reaches `mutant`, and returns the oracle that reports a violation.
-fn failing_oracle(scheduler: Scheduler, mutant: AnyMutant, seed: u64) -> Option<String> {
+fn failing_oracle(scheduler: Scheduler, mutant: Mutant, seed: u64) -> Option<String> {
     let is_about_migration = mutant.id().starts_with('M');
     let violation = if is_about_migration {
         migrate::run(seed, false).violation
@@ -313,7 +284,8 @@ mod tests {
         }
         let mutants: Vec<Mutant> = rows.iter().map(|(mutant, _)| *mutant).collect();
         let mut out = Vec::new();
-        let good = matrix(&mutants, effort, &mut ledger, &mut out).expect("a vector takes everything");
+        let good =
+            matrix(&mutants, &FirstSeeds::default(), effort, &mut ledger, &mut out).expect("a vector takes everything");
         (good, String::from_utf8(out).expect("text"))
     }
 
@@ -367,7 +339,10 @@ mod tests {
         let oracle = Some(format!("{BY_TEST}exercise/duplicates"));
         let made = Try { mutant: mutant.id().into(), number: 0, oracle, seeds: 8, seed: 3, cpu_seconds: 2.0 };
         ledger.add(effort, made).expect("in memory");
-        assert!(matrix(&[mutant], effort, &mut ledger, &mut out).expect("a vector takes everything"));
+        assert!(
+            matrix(&[mutant], &FirstSeeds::default(), effort, &mut ledger, &mut out)
+                .expect("a vector takes everything")
+        );
         let row = String::from_utf8(out).expect("text").lines().nth(1).expect("a row").to_owned();
         assert_eq!(Vec::from_iter(row.split_whitespace().take(5)), ["A15", "test", "8", "2.0", "3"]);
         assert!(row.ends_with(" (trial exercise/duplicates)"), "{row}");

@@ -2,7 +2,7 @@
 //!
 //! The released functions of this module use [`Scheduler::Queue`]. The methods of [`Scheduler`] offer both schedulers.
 
-use quorate_core::reach::AnyMark;
+use quorate_core::reach::Mark;
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::devices::time::Nanos;
@@ -39,7 +39,7 @@ pub fn run_recorded(setup: Setup, recording: Recording) -> Report {
 }
 
 /// The coverage marks that a run has reached, each with the simulated time of its first hit.
-pub type FirstHits = Vec<(AnyMark, Nanos)>;
+pub type FirstHits = Vec<(Mark, Nanos)>;
 
 /// Runs `setup`, and also returns its marks and the situations that it has reached.
 ///

@@ -1,7 +1,7 @@
 //! Finds and runs the tests that `quorate-sim trial` selects by name: component tests, disasters and whole runs.
 
 use super::disasters;
-use crate::components::Body::{CoveredBy, Plain, Seed};
+use crate::components::Body::{Plain, Seed};
 use crate::components::{COMPONENTS, Test};
 use crate::oracles::Verdict;
 use crate::oracles::panics::{catch_panic, on_own_thread};
@@ -35,15 +35,13 @@ pub struct Trial {
     pub name: &'static str,
     /// One sentence that says what the trial checks.
     pub about: &'static str,
-    /// If the trial no longer exists, the name of the trial that covers its subject, or the path of a Cargo test.
-    pub covered_by: Option<&'static str>,
 }
 
 impl Trial {
     /// Whether the trial tests one component, without a cluster.
     #[must_use]
     pub fn is_component_test(&self) -> bool {
-        self.covered_by.is_none() && COMPONENTS.iter().any(|(component, _)| *component == self.group)
+        COMPONENTS.iter().any(|(component, _)| *component == self.group)
     }
 }
 
@@ -55,24 +53,17 @@ fn tests() -> impl Iterator<Item = (&'static str, &'static Test)> {
 
 /// Returns all trials, group by group.
 pub fn catalogue() -> impl Iterator<Item = Trial> {
-    let tests = tests().map(|(group, test)| {
-        let covered_by = if let CoveredBy(other) = test.body { Some(other) } else { None };
-        Trial { group, name: test.name, about: test.about.trim(), covered_by }
-    });
-    tests.chain(disasters::TRIALS.iter().map(|trial| Trial {
-        group: "disasters",
-        name: trial.name,
-        about: trial.about.trim(),
-        covered_by: None,
-    }))
+    let tests = tests().map(|(group, test)| (group, test.name, test.about));
+    let disasters = disasters::TRIALS.iter().map(|trial| ("disasters", trial.name, trial.about));
+    tests.chain(disasters).map(|(group, name, about)| Trial { group, name, about: about.trim() })
 }
 
-/// Returns the names of all trials, including those that another test now covers.
+/// Returns the names of all trials.
 pub fn names() -> impl Iterator<Item = &'static str> {
     catalogue().map(|trial| trial.name)
 }
 
-/// Runs the trial `name`, or the trial that now covers its subject, with the inputs of `seed`.
+/// Runs the trial `name` with the inputs of `seed`.
 ///
 /// # Errors
 /// It has failed.
@@ -82,7 +73,6 @@ pub fn run_alone(name: &'static str, seed: u64) -> Verdict {
 
 fn run(name: &str, seed: u64) -> Verdict {
     match tests().find(|(_, test)| test.name == name) {
-        Some((_, Test { body: CoveredBy(other), .. })) => run(other, seed),
         Some((_, test)) => test.run(seed),
         None => disasters::TRIALS.iter().filter(|it| it.name == name).try_for_each(|it| disasters::run_alone(it, seed)),
     }

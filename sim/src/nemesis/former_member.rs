@@ -11,11 +11,12 @@
 use std::error::Error;
 
 use quorate_core::auth::Author;
-use quorate_core::command::{Command, Envelope, Origin};
+use quorate_core::command::{Command, Origin};
 use quorate_core::entry::{
     Configuration, Entry, FEATURE_LEVEL, HardState, Identity, Payload, Recovered, RecoveryState,
 };
 use quorate_core::format::codec;
+use quorate_core::operation::Proposal;
 use quorate_core::request::PutRequest;
 use quorate_core::rng::Rng;
 use quorate_core::{Blob, Generation, Incarnation, Instant, LogIndex, NodeId, Term};
@@ -176,7 +177,7 @@ fn former_log(rng: &mut Rng, member: NodeId, voters: &[NodeId]) -> Recovered {
         let (key, value) = (Blob::from(format!("k{:03}", index % 20).into_bytes()), Blob::from("former"));
         let put = PutRequest { key, value, lease: None, prev_kv: false, ignore_value: false, ignore_lease: false };
         let origin = Origin { member, incarnation, sequence: index };
-        Payload::Command(codec::encode(&Envelope { origin, command: Command::Put(put), author: Author::Nobody }))
+        Payload::Command(codec::encode(&Proposal::new(origin.into(), Command::Put(put), Author::Nobody)))
     };
     let length = 1 + rng.below(300);
     let entries: Vec<Entry> = (1..=length)

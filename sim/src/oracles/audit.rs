@@ -378,9 +378,10 @@ pub(super) fn cost(op: &Op) -> u64 {
 #[cfg(test)]
 mod tests {
     use quorate_core::auth::{AuthCommand, Author};
-    use quorate_core::command::{Command, Envelope, Origin};
+    use quorate_core::command::{Command, Origin};
     use quorate_core::entry::{Entry, Payload};
     use quorate_core::format::codec;
+    use quorate_core::operation::Proposal;
     use quorate_core::{Incarnation, NodeId, Term};
     use quorate_jepsen::auth::Monitor;
     use quorate_jepsen::history::OpId;
@@ -404,8 +405,8 @@ mod tests {
         let login = AuthCommand::OpenSession { name: root(), revision: monitor.revision(), secret: "s".into() };
         for (index, command) in (1..).zip(users.into_iter().chain([login])) {
             let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index };
-            let envelope = Envelope { origin, command: Command::Auth(command), author: Author::Nobody };
-            let payload = Payload::Command(codec::encode(&envelope));
+            let proposal = Proposal::new(origin.into(), Command::Auth(command), Author::Nobody);
+            let payload = Payload::Command(codec::encode(&proposal));
             reference.check_commit(0, &[Entry { term: Term(1), index: LogIndex(index), payload }]).unwrap();
         }
         assert_eq!(reference.session(TOKEN).map(|session| session.opened), Some(LogIndex(4)));

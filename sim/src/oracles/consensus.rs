@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 use quorate_core::entry::Entry;
 use quorate_core::raft::{MatchIndex, Raft, Role, Status};
-use quorate_core::store::Applied;
+use quorate_core::store::io::Applied;
 use quorate_core::{LogIndex, NodeId, Term};
 
 use super::sequence::Sequence;
@@ -229,7 +229,7 @@ impl Consensus {
         for (index, hash) in &applied.hashes {
             self.check_state(member, *index, *hash)?;
         }
-        self.check_state(member, applied.index, applied.hash)
+        self.check_state(member, applied.index, applied.hash.into())
     }
 
     /// Checks a snapshot at `index` that a member has installed. Its log now starts after that index.

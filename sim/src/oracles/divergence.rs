@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use quorate_core::LogIndex;
-use quorate_core::store::Applied;
+use quorate_core::store::io::Applied;
 
 use super::catch_up::CatchUps;
 use super::consensus::Consensus;
@@ -51,7 +51,7 @@ impl Divergence {
             return false;
         }
         // A member may be the first to apply every entry, so only an earlier state of it can be compared.
-        let state = (applied.index, applied.hash);
+        let state = (applied.index, u64::from(applied.hash));
         let first = *env.machines[member].damage.first_suspect.get_or_insert(state);
         if [first, state].iter().any(|(index, hash)| consensus.state_hash_at(*index) == Some(*hash)) {
             // Either the tampered entry had no effect, or the member has started from a snapshot whose installation was
@@ -73,7 +73,7 @@ impl Divergence {
             return false;
         }
         env.machines[member].damage.was_observed = true;
-        self.diverged_states.insert((applied.index, applied.hash));
+        self.diverged_states.insert(state);
         true
     }
 

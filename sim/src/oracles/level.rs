@@ -154,8 +154,9 @@ impl Level {
 #[cfg(test)]
 mod tests {
     use quorate_core::auth::Author;
-    use quorate_core::command::{Envelope, Origin};
+    use quorate_core::command::Origin;
     use quorate_core::entry::Configuration;
+    use quorate_core::operation::Proposal;
     use quorate_core::{Incarnation, Term};
 
     use super::*;
@@ -167,7 +168,7 @@ mod tests {
     fn raise(index: u64, level: u32) -> Entry {
         let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index };
         let command = Command::RaiseFeatureLevel(FeatureLevel(level));
-        entry(index, Payload::Command(codec::encode(&Envelope { origin, command, author: Author::Member })))
+        entry(index, Payload::Command(codec::encode(&Proposal::new(origin.into(), command, Author::Member))))
     }
 
     fn config(index: u64, voters: &[u64], learners: &[u64]) -> Entry {

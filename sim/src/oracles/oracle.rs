@@ -253,9 +253,6 @@ oracles! {
     Determinism = "determinism" in ["bin/quorate-sim/results.rs"],
     /// In every small run, clients see one linearizable history, and all members serve soon after the last fault.
     SmallRuns = "small-runs" in ["components/explore.rs"],
-    /// While faults last, a healthy majority elects a leader and serves its clients, and healthy members catch up.
-    /// No run reports this name, because [`Oracle::Liveness`] checks the promise.
-    Promises = "promises" in [],
     /// After the faults and the load, a member keeps no hold, waiter, reservation, refusal or back-off.
     Rest = "rest" in ["oracles/rest.rs"],
 }

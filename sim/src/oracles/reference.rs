@@ -15,10 +15,12 @@ use quorate_core::command::{Command, Origin, Outcome};
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::error::Error;
 use quorate_core::format::codec;
+use quorate_core::operation::OperationResult::{self, V3};
 use quorate_core::operation::{Operation, Proposal};
 use quorate_core::replica::AutoCompaction;
 use quorate_core::request::{Alarm, AlarmKind, RequestOp, ResponseOp, TxnRequest, TxnResult};
-use quorate_core::store::{Applied, View};
+use quorate_core::store::View;
+use quorate_core::store::io::Applied;
 use quorate_core::v2::Reply;
 use quorate_core::{Blob, Incarnation, LeaseId, LogIndex, NodeId, Revision};
 use quorate_jepsen::auth::Monitor;
@@ -37,7 +39,7 @@ mod rows;
 pub use lifetimes::Lifetimes;
 
 /// The result of a command.
-type Result = std::result::Result<Outcome, Error>;
+type Result<T = Outcome> = std::result::Result<T, Error>;
 
 /// Password hashes by user; `None` for a user without a password.
 type Passwords = BTreeMap<String, Option<String>>;
@@ -108,7 +110,7 @@ pub struct Reference {
     /// The state after each entry.
     states: Sequence<State>,
     /// The results of commands.
-    results: BTreeMap<Origin, (LogIndex, Result)>,
+    results: BTreeMap<Origin, (LogIndex, Result<OperationResult>)>,
     /// When each revision was committed.
     committed_at: Sequence<Nanos>,
     /// The keys of each lease, from an entry on.
@@ -313,7 +315,7 @@ impl Reference {
                     #[deny(clippy::wildcard_enum_match_arm)]
                     let result = match operation {
                         Operation::V3(command) if provenance.is_in_etcd() => {
-                            self.execute_as_etcd(now, &author, command, entry.index)?
+                            self.execute_as_etcd(now, &author, command, entry.index)?.map(V3)
                         }
                         Operation::V3(command) => {
                             let before = self.model.compacted();
@@ -334,14 +336,14 @@ impl Reference {
                                     format!("entry {}: a member was denied its own command: {command:?}", entry.index);
                                 return Err(Oracle::Reference.violation(text));
                             }
-                            result
+                            result.map(V3)
                         }
                         Operation::V2(command) => {
                             let is_on = |kind| self.alarms.iter().any(|alarm| alarm.kind == kind);
                             self.v2.execute(now, &command, (is_on(AlarmKind::Corrupt), is_on(AlarmKind::NoSpace)))?
                         }
                         // The archive's oracle checks the effects.
-                        Operation::Archive(_) => Ok(Outcome::Done),
+                        Operation::Archive(_) => Ok(V3(Outcome::Done)),
                         other => return Err(Oracle::Reference.violation(format!("the model lacks {other:?}"))),
                     };
                     self.results.insert(origin, (entry.index, result));
@@ -533,8 +535,9 @@ impl Reference {
         {
             return fail(format!("alarms are {found:?}, not {alarms:?}"));
         }
-        for (origin, result) in &applied.results {
-            let Some((index, expected)) = self.results.get(origin) else {
+        for (provenance, result) in &applied.results {
+            let origin = Origin::from(*provenance);
+            let Some((index, expected)) = self.results.get(&origin) else {
                 return fail(format!("the result of {origin:?} is {result:?}, but the log has no such command"));
             };
             self.compared += 1;
@@ -669,22 +672,22 @@ fn may_put(command: &Command) -> bool {
     }
 }
 
-fn is_same_result(given: &Result, expected: &Result) -> bool {
+fn is_same_result(given: &Result<OperationResult>, expected: &Result<OperationResult>) -> bool {
     match (given, expected) {
-        (Ok(Outcome::Txn(given)), Ok(Outcome::Txn(expected))) => {
+        (Ok(V3(Outcome::Txn(given))), Ok(V3(Outcome::Txn(expected)))) => {
             without_nested_revisions(given.clone()) == without_nested_revisions(expected.clone())
         }
         // The oracle `membership` checks the results of membership changes.
-        (Ok(Outcome::Members(_)) | Err(_), Ok(Outcome::Done)) if is_membership(given) => true,
+        (_, Ok(V3(Outcome::Done))) if is_membership(given) => true,
         // The oracle `v2` checks the results of v2 writes.
-        (Ok(given), Ok(Outcome::Done)) if matches!(given.to_v2(), Some(Reply::Written(..))) => true,
+        (Ok(OperationResult::V2(given)), Ok(V3(Outcome::Done))) => matches!(**given, Reply::Written(..)),
         _ => given == expected,
     }
 }
 
-fn is_membership(given: &Result) -> bool {
+fn is_membership(given: &Result<OperationResult>) -> bool {
     match given {
-        Ok(outcome) => matches!(outcome, Outcome::Members(_)),
+        Ok(result) => matches!(result, V3(Outcome::Members(_))),
         Err(error) => matches!(
             error,
             Error::MemberExists

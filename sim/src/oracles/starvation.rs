@@ -52,9 +52,6 @@ impl Starvation {
         self.members.remove(&member);
     }
 
-    /// Does nothing, because a snapshot does not excuse a timeout. It exists for callers of release 0.1.0.
-    pub fn observe_restore(&mut self, _member: usize, _last: RequestId) {}
-
     /// Records that the leader of `term` has answered request `id`. `last` is its newest request. If this ends a round,
     /// returns a time such that all work due before it must be finished.
     pub(crate) fn observe_response(
@@ -80,17 +77,6 @@ impl Starvation {
         }
         rounds.begun.push_back((now, last));
         rounds.long_ago().map(|(since, _)| since)
-    }
-
-    /// Calls `observe_response` with the types of release 0.1.0.
-    pub fn observe_answer(
-        &mut self,
-        now: Nanos,
-        leader: (usize, Term),
-        ids: (RequestId, RequestId),
-        response: &quorate_core::replica::Response,
-    ) -> Option<Nanos> {
-        self.observe_response(now, leader, ids, &response.clone().into())
     }
 
     /// Checks a failure of request `id`, which needs only a quorum to succeed.

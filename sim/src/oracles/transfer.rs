@@ -3,7 +3,7 @@
 
 use quorate_core::error::Error;
 use quorate_core::raft::{Role, Status};
-use quorate_core::replica::Response;
+use quorate_core::replica::io::Response;
 
 use super::{Oracle, Verdict};
 pub use crate::env::member::TransferAnswer;

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use quorate_core::command::Outcome;
 use quorate_core::error::Error;
 use quorate_core::format::codec;
+use quorate_core::operation::OperationResult;
 use quorate_core::store::View;
 use quorate_core::v2::{self, Reply};
 use quorate_core::{Blob, Term};
@@ -79,13 +80,13 @@ impl V2 {
         now: Nanos,
         command: &v2::Command,
         (is_corrupt, has_no_space): (bool, bool),
-    ) -> Result<Result<Outcome, Error>, Violation> {
+    ) -> Result<Result<OperationResult, Error>, Violation> {
         self.last_commit = now;
         if is_corrupt {
             return Ok(Err(Error::Corrupt));
         }
         if let v2::Command::Tick(tick) = command {
-            return Ok(Ok(Outcome::from(&Reply::Ticked(self.tick(now, tick)?))));
+            return Ok(Ok(OperationResult::V2(Box::new(Reply::Ticked(self.tick(now, tick)?)))));
         }
         let proposal = self.proposals.get_mut(&codec::encode(command));
         let Some(Proposal { sent: Sent { op: op @ Op::Write(_), at, .. }, result: result @ None }) = proposal else {
@@ -96,7 +97,7 @@ impl V2 {
         let answer = Arc::make_mut(&mut self.model).write(write, *at);
         self.events.extend(answer.iter().filter(|_| !write.is_refresh).map(|event| (self.model.index, event.clone())));
         (*result, self.is_used, self.stable) = (Some((answer, self.model.index)), true, None);
-        Ok(Ok(Outcome::Done))
+        Ok(Ok(OperationResult::V3(Outcome::Done)))
     }
 
     /// Executes a tick, and returns whether it took effect.

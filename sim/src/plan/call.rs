@@ -8,7 +8,7 @@ use quorate_core::error::Error;
 use quorate_core::store::Allowance;
 use quorate_member::rpc::{self, Handler};
 use quorate_member::service::authenticate::AuthenticateCall;
-use quorate_member::service::call::{Attempt, Call, Event, MethodCall, Step};
+use quorate_member::service::call::{Attempt, Call, MethodCall};
 use quorate_member::service::{Method, ServerState, io};
 use quorate_member::status::{Code, Status};
 
@@ -60,22 +60,16 @@ pub type Answer = Result<Bytes, CallError>;
 
 /// A [`Call`] with an encoded reply.
 pub trait AnyCall {
-    /// See [`Call::step`].
+    /// See [`Call::advance`].
     ///
     /// # Errors
     /// The status that ends the call.
-    fn step(&mut self, event: Event, state: &ServerState<'_>, author: &AuthorLookup<'_>) -> Result<Step, Status>;
-
-    /// See [`Call::advance`].
-    #[doc(hidden)]
     fn advance(
         &mut self,
         event: io::Event,
         state: &ServerState<'_>,
         author: &AuthorLookup<'_>,
-    ) -> Result<io::Step, Status> {
-        self.step(event.into(), state, author).map(Into::into)
-    }
+    ) -> Result<io::Step, Status>;
 
     /// See [`Call::password`].
     fn password(&self) -> &str;
@@ -112,10 +106,6 @@ pub trait AnyCall {
 pub type AuthorLookup<'a> = dyn Fn() -> Result<Author, Error> + 'a;
 
 impl<C: Call<Reply: prost::Message> + 'static> AnyCall for C {
-    fn step(&mut self, event: Event, state: &ServerState<'_>, author: &AuthorLookup<'_>) -> Result<Step, Status> {
-        Call::step(self, event, state, author)
-    }
-
     fn advance(
         &mut self,
         event: io::Event,
@@ -144,14 +134,6 @@ impl<C: Call<Reply: prost::Message> + 'static> AnyCall for C {
             Attempt::Short(shortfall, call) => Attempt::Short(shortfall, Box::new(call)),
         })
     }
-}
-
-/// Decodes a request into a call. `is_anonymous` is true if the client sent no token.
-///
-/// # Errors
-/// Returns gRPC's status for a malformed message.
-pub fn decode_call(rpc: Rpc, request: Bytes, is_anonymous: bool) -> Result<Box<dyn AnyCall>, Status> {
-    decoder(rpc.into())(request, is_anonymous)
 }
 
 /// Decodes a request into a call. The second argument is true if the client sent no token.

@@ -272,7 +272,7 @@ fn check_seeds(shell: Shell, archive: Option<&str>, seeds: Range<u64>) {
         is_secure: false,
     };
     tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let (client, mut killed) = (Arc::new(Client::new(config).unwrap()), 0);
+        let (client, mut killed) = (Arc::new(Client::create(config).unwrap()), 0);
         for seed in seeds.clone() {
             let case = Case::new(shell, client.clone(), seed).await;
             killed += timeout(TIMEOUT, case.check(archive)).await.unwrap_or_else(|_| panic!("seed {seed} hangs"));

@@ -337,7 +337,7 @@ impl Cluster {
             user: None,
             token: None,
         };
-        Client::new(config).map(Client::silent).map_err(Failure::error)
+        Client::create(config).map(Client::silent).map_err(|error| Failure::error(error.to_string()))
     }
 
     /// Returns each member's `host:port` for clients.

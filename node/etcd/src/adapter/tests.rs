@@ -7,6 +7,7 @@ use quorate_core::{ClusterId, Generation, Incarnation, LogIndex, Term, raft};
 
 use super::io::{Input, Output};
 use super::*;
+use crate::archive::memory::MemoryArchive;
 use crate::etcd_dir::RawEntry;
 use crate::peer::{Answer, Kind, Message};
 
@@ -218,23 +219,4 @@ fn a_forced_member_cannot_remove_a_member_that_follows_etcd() {
     assert!(!effects.is_removed);
     driver.run_turn(now, &mut notice(), &mut effects);
     assert!(effects.is_removed, "the driver alone accepts the notice");
-}
-
-#[test]
-fn the_released_turn_follows_etcd_and_passes_on_entries() {
-    let (mut replica, now) = (empty_replica(), Instant(0));
-    let config = Config { forbids_unplanned_switch: true, learners_max: 1 };
-    let (mut adapter, mut driver) = (Adapter::new(config, &mut replica, 0, now).unwrap(), Driver::new(replica));
-    let mut turn = |now, mut inputs: Vec<super::Input>| {
-        let (mut effects, mut out) = (quorate_member::driver::Effects::default(), Vec::new());
-        adapter.turn(now, &mut driver, (&mut Vec::new(), &mut inputs), (&mut effects, &mut out));
-        out
-    };
-    let answer = Some(Answer::Version(Program::Etcd { server: Version::OLDEST, cluster: Some(Version::OLDEST) }));
-    turn(now, vec![super::Input::Answer { from: NodeId(LEADER), question: Question::Version, answer }]);
-    turn(now, vec![super::Input::Message(Message { commit: LAST, ..append(4, (0, 0), &[1, 1, 1, 2, 2, 4]) })]);
-    let later = now + 10 * ELECTION_TIMEOUT;
-    turn(later, Vec::new());
-    let out = turn(later, vec![super::Input::Message(pre_vote(CANDIDATE, 4, (2, 4)))]);
-    assert!(out.iter().any(|it| matches!(it, super::Output::Send(message) if message.entries.len() == 2)), "{out:?}");
 }

@@ -16,7 +16,6 @@ use quorate_core::command::{Command, Origin};
 use quorate_core::request::{AlarmKind, Member};
 
 use super::Version;
-pub use crate::compat::encode;
 use crate::etcd_dir::replicated::{Attributes, Header, MemberAttributes, Proposal, Replicated};
 
 /// Returns whether a cluster whose oldest etcd has `version` applies `command` as Quorate does.

@@ -14,7 +14,6 @@ use quorate_core::operation::Operation;
 use quorate_core::replica::io::{Request, Response};
 use quorate_core::store::{Auth, Need, View};
 
-pub use super::compat::Next;
 use super::grant::hash_of;
 use super::{Access, io};
 use crate::applier::Published;

@@ -15,7 +15,6 @@ use quorate_core::replica::io::{Request, Response};
 use quorate_core::store::{Allowance, Need, Shortfall};
 
 use super::authorization::{Authorization, Authorizer};
-pub use super::compat::{Event, Step};
 use super::io::{self, Next};
 use super::{Access, Method, ServerState, admit_without_index, check_not_diverged, reply_size, waits_for_index};
 use crate::status::Status;
@@ -30,28 +29,12 @@ pub trait Call {
     ///
     /// # Errors
     /// The status that ends the call.
-    #[doc(hidden)]
     fn advance(
         &mut self,
         event: io::Event,
         state: &ServerState<'_>,
         author: &dyn Fn() -> Result<Author, Error>,
-    ) -> Result<io::Step, Status> {
-        self.step(event.into(), state, author).map(Into::into)
-    }
-
-    /// The form of [`Call::advance`] in release 0.1.0. Each calls the other by default, so a call must implement one.
-    ///
-    /// # Errors
-    /// The status that ends the call.
-    fn step(
-        &mut self,
-        event: Event,
-        state: &ServerState<'_>,
-        author: &dyn Fn() -> Result<Author, Error>,
-    ) -> Result<Step, Status> {
-        self.advance(event.into(), state, author).map(Into::into)
-    }
+    ) -> Result<io::Step, Status>;
 
     /// The password in the request, if it has one.
     fn password(&self) -> &str;
@@ -251,21 +234,6 @@ impl<M: Method> Call for MethodCall<M> {
         Ok(checked.follow(next))
     }
 
-    /// Skips [`Request::TryReadIndex`], which the released types cannot express.
-    fn step(
-        &mut self,
-        event: Event,
-        state: &ServerState<'_>,
-        author: &dyn Fn() -> Result<Author, Error>,
-    ) -> Result<Step, Status> {
-        match self.advance(event.into(), state, author)? {
-            io::Step::Request(Request::TryReadIndex) => {
-                self.step(Event::Answered(Err(Error::Timeout.into())), state, author)
-            }
-            step => Ok(step.into()),
-        }
-    }
-
     fn password(&self) -> &str {
         self.context().and_then(M::password).unwrap_or_default()
     }
@@ -336,7 +304,7 @@ impl<M: Method> Checked<M> {
             Next::HashPassword => io::Step::HashPassword,
             Next::Done(answer) => {
                 self.answer = answer;
-                self.context.as_ref().map_or(io::Step::Reply, |context| M::before_reply(context).into())
+                self.context.as_ref().map_or(io::Step::Reply, |context| M::before_reply(context))
             }
         }
     }

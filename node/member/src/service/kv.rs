@@ -8,7 +8,7 @@ use quorate_core::replica::io::{Request, Response};
 use quorate_core::request::{KeyRange, RangeRequest, RequestOp, SortOrder, TxnRequest};
 use quorate_core::store::{Allowance, Need, View};
 
-use super::call::Step;
+use super::io::Step;
 use super::overrun::{self, Overrun};
 pub use super::range_stream::RangeStream;
 use super::subject::Subject;
@@ -61,12 +61,6 @@ impl Method for pb::RangeRequest {
     }
 }
 
-/// Returns whether the result of a put, a delete or a txn was too large. The released types report that as
-/// [`Outcome::Done`].
-fn is_too_large(result: &OperationResult) -> bool {
-    matches!(result, OperationResult::TooLarge | V3(Outcome::Done))
-}
-
 impl Method for pb::PutRequest {
     type Reply = pb::PutResponse;
     type Context = ();
@@ -98,7 +92,7 @@ impl Method for pb::PutRequest {
             Some(Response::Outcome(V3(Outcome::Put(result)))) => {
                 Ok(response::put(state.header(result.revision), result))
             }
-            Some(Response::Outcome(result)) if is_too_large(&result) => Err(write_reply_too_large()),
+            Some(Response::Outcome(OperationResult::TooLarge)) => Err(write_reply_too_large()),
             other => mismatch(other.as_ref()),
         }
     }
@@ -127,7 +121,7 @@ impl Method for pb::DeleteRangeRequest {
             Some(Response::Outcome(V3(Outcome::DeleteRange(result)))) => {
                 Ok(response::delete_range(state.header(result.revision), result))
             }
-            Some(Response::Outcome(result)) if is_too_large(&result) => Err(write_reply_too_large()),
+            Some(Response::Outcome(OperationResult::TooLarge)) => Err(write_reply_too_large()),
             other => mismatch(other.as_ref()),
         }
     }
@@ -197,7 +191,7 @@ impl Method for pb::TxnRequest {
         let result = match (read, answer) {
             (Some(txn), None | Some(Response::Readable)) => state.view.txn(state.rows, &txn)?,
             (None, Some(Response::Outcome(V3(Outcome::Txn(result))))) => result,
-            (None, Some(Response::Outcome(result))) if is_too_large(&result) => return Err(write_reply_too_large()),
+            (None, Some(Response::Outcome(OperationResult::TooLarge))) => return Err(write_reply_too_large()),
             (_, other) => mismatch(other.as_ref()),
         };
         Ok(response::txn(state.header(result.revision), result))

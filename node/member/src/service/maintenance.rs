@@ -9,7 +9,7 @@ use quorate_core::request::{Alarm, AlarmKind};
 use quorate_core::store::{Allowance, KvHash, Need, View};
 use quorate_core::{NodeId, Revision};
 
-use super::call::Step;
+use super::io::Step;
 use super::reply_size::ITEM_BYTES;
 use super::{Access, CLUSTER_VERSION, DOWNGRADE_VERSION, ETCD_VERSION, Method, ServerState, mismatch};
 use crate::status::{Code, Status};

@@ -351,7 +351,6 @@ fn a_range_stream_halves_its_chunks_while_they_are_too_large() {
 
 mod allowance;
 mod disk;
-mod released;
 
 #[test]
 fn a_read_is_never_answered_from_a_state_without_its_index() {

@@ -222,7 +222,6 @@ pub(crate) enum Command {
     /// Each seed migrates a cluster of model etcd members under load, or begins a migration and goes back. The
     /// summary counts how often the runs reached each important situation. These seeds are unrelated to those of the
     /// other commands.
-    #[command(alias = "move")]
     Migration(MigrationArguments),
     /// Require progress while faults stay
     ///

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use quorate_core::reach::{self, AnyMark};
+use quorate_core::reach::{self, Mark};
 
 use crate::verdict::Detail;
 
@@ -13,22 +13,22 @@ pub(crate) fn ensure_counted() -> anyhow::Result<()> {
 }
 
 /// Returns how often this process has reached each mark. The list is empty if this build does not count marks.
-pub(crate) fn counts() -> Vec<(AnyMark, u64)> {
-    AnyMark::ALL.iter().filter(|_| reach::COUNTED).map(|mark| (*mark, mark.count())).collect()
+pub(crate) fn counts() -> Vec<(Mark, u64)> {
+    Mark::ALL.iter().filter(|_| reach::COUNTED).map(|mark| (*mark, mark.count())).collect()
 }
 
 /// Returns whether `--require-marks` requires this mark.
-pub(crate) fn is_required(mark: AnyMark) -> bool {
-    mark != AnyMark::ObserverRestarts && mark.released().is_none_or(|mark| !reach::RARE.contains(&mark))
+pub(crate) fn is_required(mark: Mark) -> bool {
+    !reach::RARE.contains(&mark)
 }
 
 /// Returns the mark's description, with a note if the mark is not required.
-pub(crate) fn describe(mark: AnyMark) -> String {
+pub(crate) fn describe(mark: Mark) -> String {
     format!("{}{}", mark.text(), if is_required(mark) { "" } else { " (may be missed)" })
 }
 
 /// Prints how many marks were reached, unless `counts` is empty.
-pub(crate) fn print_reached(counts: &[(AnyMark, u64)], out: &mut impl Write) -> io::Result<()> {
+pub(crate) fn print_reached(counts: &[(Mark, u64)], out: &mut impl Write) -> io::Result<()> {
     if counts.is_empty() {
         return Ok(());
     }

@@ -12,8 +12,8 @@ mod enabled {
     use std::path::Path;
 
     use anyhow::Context as _;
-    use quorate_core::mutant::AnyMutant;
-    use quorate_sim::mutants::{Effort, FirstSeeds, Ledger, matrix_of_any};
+    use quorate_core::mutant::Mutant;
+    use quorate_sim::mutants::{Effort, FirstSeeds, Ledger, matrix};
     use quorate_sim::text_file;
 
     use crate::arguments::MutantsArguments;
@@ -25,20 +25,20 @@ mod enabled {
         Ok(text_file::read(File::open(path)?, FIRST_SEEDS_BYTES_MAX)?.parse()?)
     }
 
-    fn find(name: &str) -> anyhow::Result<AnyMutant> {
-        quorate_sim::mutants::find_any(name).with_context(|| format!("unknown mutant {name}"))
+    fn find(name: &str) -> anyhow::Result<Mutant> {
+        quorate_sim::mutants::find(name).with_context(|| format!("unknown mutant {name}"))
     }
 
     /// Enables the mutant with this ID for the whole process.
     pub(crate) fn plant(name: &str) -> anyhow::Result<()> {
-        quorate_core::mutant::plant_any(Some(find(name)?));
+        quorate_core::mutant::plant(Some(find(name)?));
         Ok(())
     }
 
     /// Prints the kill matrix, and returns whether every mutant was detected.
     pub(crate) fn run(arguments: &MutantsArguments, out: &mut impl Write) -> anyhow::Result<bool> {
         let MutantsArguments { names, from, first_seeds, tries, cpu, ledger, scheduler } = arguments;
-        let mut chosen = names.iter().map(|name| find(name)).collect::<anyhow::Result<Vec<AnyMutant>>>()?;
+        let mut chosen = names.iter().map(|name| find(name)).collect::<anyhow::Result<Vec<Mutant>>>()?;
         if let Some(mutant) = chosen.iter().find(|mutant| mutant.is_in_checker()) {
             anyhow::bail!(
                 "{} is a bug in a checker, so no seed can detect it: run `{}` to see the tests that do",
@@ -47,7 +47,7 @@ mod enabled {
             );
         }
         if chosen.is_empty() {
-            chosen = AnyMutant::ALL.iter().copied().filter(|mutant| !mutant.is_in_checker()).collect();
+            chosen = Mutant::ALL.iter().copied().filter(|mutant| !mutant.is_in_checker()).collect();
         }
         let first_seeds = match first_seeds {
             Some(path) => read_first_seeds(path).with_context(|| format!("reading {}", path.display()))?,
@@ -57,7 +57,7 @@ mod enabled {
         let context = || format!("opening the ledger {}", path.unwrap_or(Path::new("")).display());
         let mut ledger = Ledger::open_on(*scheduler, path).with_context(context)?;
         let effort = Effort { from: *from, tries: *tries, cpu_seconds_max: *cpu };
-        let passed = matrix_of_any(&chosen, &first_seeds, effort, &mut ledger, out)?;
+        let passed = matrix(&chosen, &first_seeds, effort, &mut ledger, out)?;
         crate::verdict::print_scheduler(*scheduler, out)?;
         Ok(passed)
     }

@@ -7,7 +7,7 @@ use std::io::{self, Write};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use quorate_core::reach::AnyMark;
+use quorate_core::reach::Mark;
 use quorate_sim::SideRun;
 use quorate_sim::check::Violation;
 use quorate_sim::report::Totals;
@@ -96,7 +96,7 @@ pub(crate) struct Outcome {
     /// The highest of those seeds.
     pub(crate) last_seed: u64,
     /// For each coverage mark, the number of seeds that reached it, and the highest of them with the time of its hit.
-    pub(crate) marks: BTreeMap<AnyMark, (u64, (u64, Nanos))>,
+    pub(crate) marks: BTreeMap<Mark, (u64, (u64, Nanos))>,
     /// For each situation, the number of seeds in which it occurred.
     pub(crate) situations: BTreeMap<Situation, u64>,
     pub(crate) pairs: situations::Pairs,

@@ -1,6 +1,6 @@
 //! The `trial` subcommand: lists and runs component tests, disasters and the runs of one feature.
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::sync::OnceLock;
 
 use quorate_sim::SideRun;
@@ -13,29 +13,17 @@ use crate::{mutants, replay, verdict};
 
 /// Whether one word of the `NAMES` argument selects `trial`.
 fn selects(word: &str, trial: &Trial) -> bool {
-    trial.name.starts_with(word)
-        || (word == trial.group && trial.covered_by.is_none())
-        || (word == "components" && trial.is_component_test())
+    trial.name.starts_with(word) || word == trial.group || (word == "components" && trial.is_component_test())
 }
 
-/// Returns the trials that `names` selects. A trial that no longer exists selects the one that covers its subject. If
-/// that is a Cargo test, this function prints its path instead.
-fn choose(names: &str, out: &mut impl Write) -> anyhow::Result<Vec<Trial>> {
+/// Returns the trials that `names` selects.
+fn choose(names: &str) -> anyhow::Result<Vec<Trial>> {
     let all = Vec::from_iter(trials::catalogue());
     if let Some(unknown) = names.split(',').find(|word| !all.iter().any(|trial| selects(word, trial))) {
-        let existing = Vec::from_iter(all.iter().filter(|it| it.covered_by.is_none()).map(|it| it.name));
+        let existing = Vec::from_iter(all.iter().map(|it| it.name));
         anyhow::bail!("no trial begins with {unknown:?}. The trials are: {}", existing.join(", "));
     }
-    let mut chosen = Vec::new();
-    for trial in all.iter().filter(|trial| names.split(',').any(|word| selects(word, trial))) {
-        match trial.covered_by {
-            Some(path) if !all.iter().any(|other| other.name == path) => {
-                writeln!(out, "{} is now covered by `cargo test`, in {path}", trial.name)?;
-            }
-            successor => chosen.push(successor.unwrap_or(trial.name)),
-        }
-    }
-    Ok(all.into_iter().filter(|trial| chosen.contains(&trial.name)).collect())
+    Ok(all.into_iter().filter(|trial| names.split(',').any(|word| selects(word, trial))).collect())
 }
 
 /// Prints the mean CPU time of each trial in microseconds. Returns whether all runs passed.
@@ -55,15 +43,12 @@ pub(crate) fn run(arguments: &TrialArguments, out: &mut impl Write) -> anyhow::R
     mutant.as_deref().map(mutants::plant).transpose()?;
     let names = names.as_deref().unwrap_or_default();
     if *list {
-        for Trial { group, name, about, .. } in choose(names, &mut io::sink())? {
+        for Trial { group, name, about, .. } in choose(names)? {
             writeln!(out, "{group:<9} {name:<26} {about}")?;
         }
         return Ok(true);
     }
-    let chosen = Vec::from_iter(choose(names, out)?.iter().map(|trial| trial.name));
-    if chosen.is_empty() {
-        return Ok(true);
-    }
+    let chosen = Vec::from_iter(choose(names)?.iter().map(|trial| trial.name));
     if *costs {
         return print_costs(&chosen, *seeds, out);
     }

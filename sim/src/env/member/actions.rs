@@ -47,7 +47,7 @@ pub struct Actions {
     /// The changes of the Raft status.
     pub changed: Vec<raft::Status>,
     /// The applier's reports to consensus.
-    pub applied: Vec<replica::Input>,
+    pub applied: Vec<replica::io::Input>,
     /// The changes of each new revision.
     pub changes: Vec<RevisionEvents>,
     /// The entries and snapshots that were passed to the applier, in order.
@@ -74,7 +74,7 @@ pub struct TransferAnswer {
     /// The member that was to lead.
     pub to: NodeId,
     /// The answer.
-    pub answer: Result<replica::Response, Error>,
+    pub answer: Result<replica::io::Response, Error>,
     /// Each status that the member had during the turn in which it answered.
     pub statuses: Vec<raft::Status>,
 }

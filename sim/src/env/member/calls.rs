@@ -1,7 +1,5 @@
 //! Clients' unary calls inside a member, driven as `quorate_server::grpc` drives them.
 
-use std::cell::OnceCell;
-
 use bytes::Bytes;
 use quorate_core::auth::Author;
 use quorate_core::error::Error;
@@ -16,7 +14,7 @@ use quorate_member::status::Status;
 use super::budget::{Replied, Waiter};
 use super::{Actions, CallId, Process};
 use crate::devices::trace::Digest;
-use crate::plan::call::{AnyCall, Rpc, decoder};
+use crate::plan::call::{AnyCall, decoder};
 use crate::plan::workload::Token;
 use crate::plan::workload::credentials::{ROOT, ROOT_CERTIFICATE};
 
@@ -36,8 +34,8 @@ pub struct ResumedCall {
 
 /// The point at which a call resumes.
 enum Next {
-    /// Consensus' answer to this request, and its released form once [`ResumedCall::answer`] has needed it.
-    Answer(Box<dyn AnyCall>, RequestId, Result<Response, Error>, OnceCell<Result<replica::Response, Error>>),
+    /// Consensus' answer to this request.
+    Answer(Box<dyn AnyCall>, RequestId, Result<Response, Error>),
     /// A step without consensus.
     Step(Box<dyn AnyCall>, Step),
     /// A wait for memory.
@@ -80,7 +78,7 @@ impl CompactionWaiters {
 impl ResumedCall {
     /// A call that consensus has answered.
     pub(super) fn answered(call: ActiveCall, id: RequestId, answer: Result<Response, Error>) -> Self {
-        Self { id: call.id, token: call.token, next: Next::Answer(call.call, id, answer, OnceCell::new()) }
+        Self { id: call.id, token: call.token, next: Next::Answer(call.call, id, answer) }
     }
 
     /// A call that continues with `step`.
@@ -88,23 +86,16 @@ impl ResumedCall {
         Self { id: call.id, token: call.token, next: Next::Step(call.call, step) }
     }
 
-    /// The request that consensus has answered, if any, and the answer.
-    #[must_use]
-    pub fn answer(&self) -> Option<(RequestId, &Result<replica::Response, Error>)> {
-        let Next::Answer(_, id, answer, released) = &self.next else { return None };
-        Some((*id, released.get_or_init(|| answer.clone().map(Into::into))))
-    }
-
     /// Returns the request that consensus has answered, if any, and the response.
     pub(crate) fn response(&self) -> Option<(RequestId, &Result<Response, Error>)> {
-        let Next::Answer(_, id, answer, _) = &self.next else { return None };
+        let Next::Answer(_, id, answer) = &self.next else { return None };
         Some((*id, answer))
     }
 
     /// Whether consensus has confirmed that a read is linearizable.
     #[must_use]
     pub fn may_read(&self) -> bool {
-        matches!(self.next, Next::Answer(_, _, Ok(Response::Readable), _))
+        matches!(self.next, Next::Answer(_, _, Ok(Response::Readable)))
     }
 
     /// Returns the term in which the reply was built, if the call has a reply that is waiting for memory.
@@ -120,20 +111,7 @@ impl ResumedCall {
 }
 
 impl Process {
-    /// A client's request arrived.
-    pub fn call(
-        &mut self,
-        now: Instant,
-        id: CallId,
-        rpc: Rpc,
-        token: Option<Token>,
-        request: Bytes,
-        actions: &mut Actions,
-    ) {
-        self.begin_call(now, id, rpc.into(), token, request, actions);
-    }
-
-    /// Does the work of [`Self::call`] for any method in the member's table.
+    /// Begins the call for a client's request.
     pub(crate) fn begin_call(
         &mut self,
         now: Instant,
@@ -159,7 +137,7 @@ impl Process {
     pub fn finish(&mut self, now: Instant, resumed: ResumedCall) -> CallProgress {
         let ResumedCall { id, token, next } = resumed;
         let (mut call, mut step) = match next {
-            Next::Answer(call, _, answer, _) => {
+            Next::Answer(call, _, answer) => {
                 let mut call = ActiveCall { id, token, call };
                 let step = self.step(now, &mut call, Event::Answered(answer.map_err(Status::from)));
                 (call, step)

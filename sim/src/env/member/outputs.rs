@@ -29,10 +29,6 @@ impl Process {
                         outbox.waiting.push_back(response);
                     }
                 }
-                // `Actions` has the released inputs, which lack this one.
-                Output::Report(input @ replica::io::Input::SnapshotOutOfSpace) => {
-                    self.events.push(driver::io::Event::Input(input));
-                }
                 Output::Report(input) => {
                     if let replica::io::Input::Applied { applied, .. } = &input {
                         let (index, published) = (applied.index, self.published.applied);
@@ -48,7 +44,7 @@ impl Process {
                         // Such a result was never built, so there is nothing to compare with the reference.
                         applied.results.retain(|(_, result)| !matches!(result, Ok(OperationResult::TooLarge)));
                     }
-                    actions.applied.push(report.into());
+                    actions.applied.push(report);
                     self.events.push(driver::io::Event::Input(input));
                 }
                 Output::Compacted(revision) => actions.resumed_calls.extend(self.compaction_waiters.release(revision)),

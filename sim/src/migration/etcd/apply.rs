@@ -5,10 +5,10 @@
 
 use quorate_core::auth::Author;
 use quorate_core::command::Command;
-use quorate_core::operation::OperationResult;
 use quorate_core::replica::{self, io::Response};
 use quorate_core::request::{MemberChange, RequestOp};
-use quorate_core::store::{Applied, Members};
+use quorate_core::store::Members;
+use quorate_core::store::io::Applied;
 use quorate_core::{LogIndex, Term};
 use quorate_etcd::etcd_dir::RawEntry;
 
@@ -43,13 +43,13 @@ impl Etcd {
         }
         self.frontend.queue_entry((LogIndex(entry.index), Term(entry.term)), (command, author), awaited.is_some());
         self.run_applier(cx);
-        let Some(replica::Input::Applied { mut applied, .. }) = self.actions.applied.drain(..).next() else {
+        let Some(replica::io::Input::Applied { mut applied, .. }) = self.actions.applied.drain(..).next() else {
             unreachable!("the applier reports each batch");
         };
         self.raft.applied = entry.index;
         self.check_applied(entry, &applied, cx)?;
         if let (Some(request), Some((_, result))) = (awaited, applied.results.pop()) {
-            let answer = result.map(|outcome| Response::Outcome(OperationResult::V3(outcome)));
+            let answer = result.map(Response::Outcome);
             self.frontend.respond(cx.local, request, answer, &mut self.actions);
         }
         self.track_leases(&applied, cx.local);

@@ -3,7 +3,7 @@
 //! A cluster survives these faults, but they take effect only in combinations that a random schedule rarely produces.
 
 use quorate_api::etcdserverpb as pb;
-use quorate_core::replica::Request;
+use quorate_core::replica::io::Request;
 use quorate_core::rng::Rng;
 use quorate_member::rpc::Rpc;
 
@@ -57,7 +57,7 @@ fn read_without_leader(cluster: &mut TrialCluster, follower: usize) -> Outcome {
     cluster.steps.push(format!("member {follower} receives reads, but no frames"));
     cluster.nodes[follower].held = Some(Vec::new());
     for _ in 0..6 {
-        cluster.process(follower).ask(Request::ReadIndex);
+        cluster.process(follower).submit(Request::ReadIndex);
         cluster.run_for(SECOND / 2)?;
     }
     let is_idle = |cluster: &TrialCluster| cluster.processes().all(|process| process.requests_waiting() == 0);

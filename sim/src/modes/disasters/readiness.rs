@@ -3,7 +3,7 @@
 use quorate_core::Instant;
 use quorate_core::command::Command;
 use quorate_core::entry::RecoveryState;
-use quorate_core::replica::Request;
+use quorate_core::replica::io::Request;
 use quorate_core::request::Alarm;
 use quorate_core::rng::Rng;
 use quorate_member::peer::Identity;
@@ -41,7 +41,7 @@ pub(super) fn run(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcome {
     }
     let follower = (leader + 1) % 3;
     let Identity { member, incarnation, .. } = cluster.process(follower).identity();
-    cluster.process(leader).ask(Request::Command(Command::RaiseAlarm(Alarm::excluding(member, incarnation))));
+    cluster.process(leader).submit(Request::Command(Command::RaiseAlarm(Alarm::excluding(member, incarnation)).into()));
     require!(cluster.run_until(TIMEOUT, |it| it.nodes[follower].is_excluded)?, "a member ignores its exclusion");
     require!(!cluster.serves(follower), "an excluded member serves");
     Ok(())

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-use quorate_core::mutant::{AnyMutant, Mutant};
+use quorate_core::mutant::Mutant;
 
 use crate::modes::run::FROM_MAX;
 
@@ -26,10 +26,6 @@ impl FirstSeeds {
     /// Returns the first seed for `mutant`, if the table lists it.
     #[must_use]
     pub fn of(&self, mutant: Mutant) -> Option<u64> {
-        self.of_any(mutant.into())
-    }
-
-    pub(super) fn of_any(&self, mutant: AnyMutant) -> Option<u64> {
         self.0.get(mutant.id()).copied()
     }
 }
@@ -47,7 +43,7 @@ impl FromStr for FirstSeeds {
                 [id, seed] => (id, seed),
                 _ => return Err(error("expected a mutant and a seed")),
             };
-            let mutant = super::find_any(id).ok_or(error("unknown mutant"))?;
+            let mutant = super::find(id).ok_or(error("unknown mutant"))?;
             let seed = seed.parse().ok().filter(|seed| *seed <= FROM_MAX).ok_or(error("expected a seed below 2^63"))?;
             if seeds.insert(mutant.id(), seed).is_some() {
                 return Err(error("the mutant is listed twice"));

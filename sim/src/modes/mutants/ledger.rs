@@ -6,7 +6,7 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::str::FromStr;
 
-use quorate_core::mutant::AnyMutant;
+use quorate_core::mutant::Mutant;
 
 use super::Effort;
 use crate::devices::trace::Digest;
@@ -143,7 +143,7 @@ impl Ledger {
         Ok(Self { scheduler: Scheduler::Queue, build, lines, file: Some(file) })
     }
 
-    pub(super) fn find(&self, effort: Effort, mutant: AnyMutant, number: u64) -> Option<Try> {
+    pub(super) fn find(&self, effort: Effort, mutant: Mutant, number: u64) -> Option<Try> {
         let is_it = |line: &&Line| {
             (line.from, line.cpu_seconds_max) == (effort.from, effort.cpu_seconds_max)
                 && (line.made.mutant.as_str(), line.made.number) == (mutant.id(), number)
@@ -204,16 +204,16 @@ mod tests {
     fn a_try_counts_only_for_its_build_first_seed_and_time_limit() {
         let path = ledger("keys", "");
         Ledger::read(&path, 1).expect("a new one").add(EFFORT, made()).expect("room");
-        let find = |build: u64, effort: Effort, mutant: AnyMutant, number: u64| {
+        let find = |build: u64, effort: Effort, mutant: Mutant, number: u64| {
             Ledger::read(&path, build).expect("one's own").find(effort, mutant, number)
         };
-        assert_eq!(find(1, EFFORT, AnyMutant::CommitOlderTermByCount, 2), Some(made()));
-        assert_eq!(find(1, Effort { tries: 9, ..EFFORT }, AnyMutant::CommitOlderTermByCount, 2), Some(made()));
-        assert_eq!(find(2, EFFORT, AnyMutant::CommitOlderTermByCount, 2), None);
-        assert_eq!(find(1, Effort { from: 8, ..EFFORT }, AnyMutant::CommitOlderTermByCount, 2), None);
-        assert_eq!(find(1, Effort { cpu_seconds_max: 0.2, ..EFFORT }, AnyMutant::CommitOlderTermByCount, 2), None);
-        assert_eq!(find(1, EFFORT, AnyMutant::SendVoteBeforeDurable, 2), None);
-        assert_eq!(find(1, EFFORT, AnyMutant::CommitOlderTermByCount, 1), None);
+        assert_eq!(find(1, EFFORT, Mutant::CommitOlderTermByCount, 2), Some(made()));
+        assert_eq!(find(1, Effort { tries: 9, ..EFFORT }, Mutant::CommitOlderTermByCount, 2), Some(made()));
+        assert_eq!(find(2, EFFORT, Mutant::CommitOlderTermByCount, 2), None);
+        assert_eq!(find(1, Effort { from: 8, ..EFFORT }, Mutant::CommitOlderTermByCount, 2), None);
+        assert_eq!(find(1, Effort { cpu_seconds_max: 0.2, ..EFFORT }, Mutant::CommitOlderTermByCount, 2), None);
+        assert_eq!(find(1, EFFORT, Mutant::SendVoteBeforeDurable, 2), None);
+        assert_eq!(find(1, EFFORT, Mutant::CommitOlderTermByCount, 1), None);
         fs::remove_file(path).expect("just written");
     }
 
@@ -226,7 +226,7 @@ mod tests {
             assert_eq!(read.lines.len(), 1);
             read.add(EFFORT, Try { number: 0, ..made() }).expect("room");
             let again = Ledger::read(&path, 1).expect("nothing is torn any more");
-            assert_eq!(again.find(EFFORT, AnyMutant::CommitOlderTermByCount, 0).map(|made| made.seed), Some(200_013));
+            assert_eq!(again.find(EFFORT, Mutant::CommitOlderTermByCount, 0).map(|made| made.seed), Some(200_013));
             fs::remove_file(path).expect("just written");
         }
     }

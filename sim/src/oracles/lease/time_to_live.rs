@@ -21,7 +21,8 @@ use std::collections::BTreeMap;
 
 use quorate_api::etcdserverpb as pb;
 use quorate_core::request::KeyRange;
-use quorate_core::store::{Applied, LeaseChange};
+use quorate_core::store::LeaseChange;
+use quorate_core::store::io::Applied;
 use quorate_core::{Blob, Incarnation, LeaseId, NodeId, Revision, Term, Ttl};
 use quorate_jepsen::model::Kv;
 

@@ -129,9 +129,10 @@ fn count(rows: &dyn Rows) -> Counts {
 #[cfg(test)]
 mod tests {
     use quorate_core::auth::Author;
-    use quorate_core::command::{Command, Envelope, Origin};
+    use quorate_core::command::{Command, Origin};
     use quorate_core::entry::{Entry, Payload};
     use quorate_core::format::codec;
+    use quorate_core::operation::Proposal;
     use quorate_core::rows::{MemRows, RowWrite};
     use quorate_core::{Incarnation, NodeId, Term};
 
@@ -144,7 +145,7 @@ mod tests {
         let mut reference = Reference::new(None, false);
         for (index, command) in (1..).zip([put("1"), put("22"), Command::Compact { revision: Revision(3) }]) {
             let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index };
-            let payload = Payload::Command(codec::encode(&Envelope { origin, command, author: Author::Nobody }));
+            let payload = Payload::Command(codec::encode(&Proposal::new(origin.into(), command, Author::Nobody)));
             reference.check_commit(0, &[Entry { term: Term(1), index: LogIndex(index), payload }]).unwrap();
         }
         reference

@@ -5,9 +5,9 @@ use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::error::Error;
 use quorate_core::replica::io::Request;
-use quorate_member::service::call::{Event, Step};
+use quorate_member::service::ServerState;
+use quorate_member::service::io::{Event, Step};
 use quorate_member::service::kv::RangeStream;
-use quorate_member::service::{ServerState, io};
 use quorate_member::status::{Code, Status};
 
 use super::{AnyCall, AuthorLookup};
@@ -28,28 +28,17 @@ impl StreamedRange {
 }
 
 impl AnyCall for StreamedRange {
-    fn step(&mut self, event: Event, state: &ServerState<'_>, _: &AuthorLookup<'_>) -> Result<Step, Status> {
+    fn advance(&mut self, event: Event, state: &ServerState<'_>, _: &AuthorLookup<'_>) -> Result<Step, Status> {
+        if self.is_trying {
+            return Ok(Step::Reply);
+        }
         if let Event::Answered(answer) = event {
             return answer.map(|_| Step::Reply);
         }
-        let (request, stream) = RangeStream::start(std::mem::take(&mut self.request), state.settings)?;
+        let (request, stream) = RangeStream::begin(std::mem::take(&mut self.request), state.settings)?;
+        self.is_trying = request.is_none() && stream.tries_read_index(state.view);
         self.stream = Some(stream);
-        Ok(request.map_or(Step::Reply, Step::Request))
-    }
-
-    fn advance(
-        &mut self,
-        event: io::Event,
-        state: &ServerState<'_>,
-        author: &AuthorLookup<'_>,
-    ) -> Result<io::Step, Status> {
-        if self.is_trying {
-            return Ok(io::Step::Reply);
-        }
-        let is_new = self.stream.is_none();
-        let step = self.step(event.into(), state, author)?;
-        self.is_trying = is_new && step == Step::Reply && self.stream.iter().any(|it| it.tries_read_index(state.view));
-        Ok(if self.is_trying { io::Step::Request(Request::TryReadIndex) } else { step.into() })
+        Ok(request.or(self.is_trying.then_some(Request::TryReadIndex)).map_or(Step::Reply, Step::Request))
     }
 
     fn password(&self) -> &str {

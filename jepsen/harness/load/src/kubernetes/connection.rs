@@ -20,7 +20,7 @@ impl Connection {
     pub(crate) async fn open(endpoint: &str) -> Result<Self, Failure> {
         let url = format!("http://{endpoint}").parse().map_err(|e| Failure::bad_args(format!("{endpoint}: {e}")))?;
         let pings = Pings { interval: Duration::from_secs(30), timeout: Duration::from_secs(10) };
-        let channel = Channel::open(quorate_tls::Connector::plain(), url, pings);
+        let channel = Channel::connect(quorate_tls::Connector::plain(), url, pings);
         let channel = bounded(async { channel.await.map_err(std::io::Error::other) }).await;
         channel.map(Self).map_err(|error| Failure::bad_connection(format!("{endpoint}: {error}")))
     }

@@ -5,7 +5,7 @@ use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::select;
 use quorate_core::auth::{AuthCommand, AuthRevision, Author, Permission};
-use quorate_core::command::{Envelope, Origin};
+use quorate_core::command::Origin;
 use quorate_core::request::{
     AlarmKind, Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyRange, Lease, Member, PutRequest,
     RangeRequest, RequestOp, SortOrder, SortTarget, TxnRequest,
@@ -16,7 +16,7 @@ use super::following::{BOOT_ID, VERSIONS, applied, rules};
 use super::*;
 use crate::etcd_dir::replicated::Replicated;
 use crate::peer::Version;
-use crate::peer::proposal::{encode, encode_command, is_supported};
+use crate::peer::proposal::{encode_command, is_supported};
 
 fn any_key() -> impl Strategy<Value = Blob> {
     select(&["a", "b", "c"][..]).prop_map(Blob::from)
@@ -315,11 +315,4 @@ fn the_id_of_a_request_begins_with_its_member_and_is_never_zero() {
     };
     assert_eq!(id(0x1234_abcd, 0xffff_0000_0000_0010, 2), 0xabcd_0000_0000_0012);
     assert_eq!(id(0x1_0000, u64::MAX, 1), 1);
-}
-
-#[test]
-fn a_released_envelope_is_encoded_like_its_parts() {
-    let (origin, command, author) = (Log::new("3.6.0").next_origin(), Command::LeaseRevoke(LeaseId(1)), user("u", 1));
-    let expected = encode_command(origin, &command, &author, VERSIONS[0]).unwrap();
-    assert_eq!(encode(&Envelope { origin, command, author }, VERSIONS[0]), Some(expected));
 }

@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use quorate_core::reach::AnyMark;
+use quorate_core::reach::Mark;
 use quorate_core::rng::Rng;
 use quorate_sim::run_plan::RunPlan;
 use quorate_sim::swarm::Setup;
@@ -29,7 +29,7 @@ const SEEDS_PER_VARIANT: u64 = 5;
 pub(super) fn keep_and_vary(ledger: &Ledger, batch: &Batch<'_>, outcome: &Outcome) -> anyhow::Result<Vec<Setup>> {
     let directory = ledger.directory.join("kept");
     let mut rare = Vec::new();
-    for mark in AnyMark::ALL {
+    for mark in Mark::ALL {
         let (path, reached) = (directory.join(mark.name()), outcome.marks.get(mark));
         if let Some((_, (seed, at))) = reached {
             let written = fs::create_dir_all(&directory)
@@ -102,8 +102,8 @@ mod tests {
             let seeds = Seeds { from, to: from + 10 };
             let batch = Batch::new(seeds, Replay::default(), 1);
             let mut outcome = Outcome::default();
-            outcome.marks.insert(AnyMark::AppendRefused, (9, (from, 5)));
-            outcome.marks.extend(rare.map(|hit| (AnyMark::TornTail, (1, hit))));
+            outcome.marks.insert(Mark::AppendRefused, (9, (from, 5)));
+            outcome.marks.extend(rare.map(|hit| (Mark::TornTail, (1, hit))));
             let variants = keep_and_vary(&ledger, &batch, &outcome).unwrap();
             variants.iter().map(|setup| (setup.seed, setup.future.unwrap())).collect::<Vec<_>>()
         };

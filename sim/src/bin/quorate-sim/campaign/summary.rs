@@ -112,7 +112,7 @@ impl Summary {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::reach::{self, AnyMark};
+    use quorate_core::reach::{self, Mark};
     use quorate_sim::report::Totals;
     use quorate_sim::time::SECOND;
 
@@ -203,21 +203,21 @@ mod tests {
 
     #[test]
     fn a_missed_mark_fails_only_a_complete_campaign_that_requires_it() {
-        let missing = |missed: AnyMark| {
+        let missing = |missed: Mark| {
             let mut summary = summary(&[("0..50", rare(0))]);
-            summary.total.marks = AnyMark::ALL.iter().map(|mark| (*mark, u64::from(*mark != missed))).collect();
+            summary.total.marks = Mark::ALL.iter().map(|mark| (*mark, u64::from(*mark != missed))).collect();
             summary
         };
-        let required = *AnyMark::ALL.iter().find(|mark| marks::is_required(**mark)).unwrap();
+        let required = *Mark::ALL.iter().find(|mark| marks::is_required(**mark)).unwrap();
         let line = format!("mark never reached: {}: {}\n", required.name(), required.text());
-        let ending = format!("{line}{} of {} marks reached\n", AnyMark::ALL.len() - 1, AnyMark::ALL.len());
+        let ending = format!("{line}{} of {} marks reached\n", Mark::ALL.len() - 1, Mark::ALL.len());
         for require_marks in [false, true] {
             let (passed, text) = printed(&missing(required), require_marks);
             assert_eq!(passed, !require_marks);
             assert!(text.ends_with(&ending), "{text}");
         }
 
-        let (passed, text) = printed(&missing(AnyMark::ALL[reach::RARE[0] as usize]), true);
+        let (passed, text) = printed(&missing(Mark::ALL[reach::RARE[0] as usize]), true);
         assert!(passed && text.contains(" (may be missed)\n"), "{text}");
         let (passed, text) = printed(&Summary { seeds_left: 1, ..missing(required) }, true);
         assert!(passed && !text.contains("never reached"), "{text}");

@@ -1,6 +1,6 @@
 //! The numbers that a campaign keeps for each piece.
 
-use quorate_core::reach::AnyMark;
+use quorate_core::reach::Mark;
 use quorate_sim::report::Totals;
 use quorate_sim::time::SECOND;
 
@@ -22,11 +22,11 @@ pub(super) struct Tally {
     /// The counters that have a lower limit, from [`Totals::rare`].
     pub(super) rare_events: Vec<(&'static str, u64)>,
     /// How often each coverage mark was reached. Empty if this build does not count marks.
-    pub(super) marks: Vec<(AnyMark, u64)>,
+    pub(super) marks: Vec<(Mark, u64)>,
 }
 
 impl Tally {
-    pub(super) fn new(seeds: u64, cpu_millis: u64, totals: &Totals, marks: Vec<(AnyMark, u64)>) -> Self {
+    pub(super) fn new(seeds: u64, cpu_millis: u64, totals: &Totals, marks: Vec<(Mark, u64)>) -> Self {
         let (counters, rare_events) = (totals.labelled(), totals.rare().to_vec());
         let simulated_seconds = totals.simulated_nanos / SECOND;
         Self {

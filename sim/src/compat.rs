@@ -1,3 +1,0 @@
-//! Released interfaces that the simulator itself does not use.
-
-pub mod world;
