@@ -105,7 +105,7 @@ fn kubernetes_objects_are_decoded_and_compared(shell: Shell) {
 
     let on_terminal = |words: &[&str]| OnTerminal::start(quoratectl(shell.0, words)).finish().1;
     assert!(on_terminal(&["get", WEB]).contains("kind: Deployment"));
-    assert!(on_terminal(&["get", WEB, "--decode=false"]).contains("k8s\0"));
+    assert!(on_terminal(&["get", WEB, "--decode=false"]).contains(r"k8s\x00"));
     assert!(on_terminal(&["diff", WEB, "--revisions=3"]).contains("\x1b[32m+  replicas: 5"));
 
     shell.ok("put t \x1b[2J\nb; put t \x1b[2J\nb; del t; put t c");
