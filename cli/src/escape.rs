@@ -62,9 +62,6 @@ pub(crate) fn on_stderr(message: &str) -> String {
     if is_read_on(&std::io::stderr()) { lines(message) } else { message.to_owned() }
 }
 
-/// Another name for this module's `eprintln!`.
-pub(crate) use eprintln as report;
-
 #[cfg(test)]
 mod tests {
     use super::*;

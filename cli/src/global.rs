@@ -11,7 +11,6 @@ use tokio::runtime::Handle;
 
 use crate::client::Config;
 use crate::client_config::{has_user, is_plain_tcp, redacted};
-use crate::escape::report;
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag, Kind};
 use crate::json::Object;
@@ -120,7 +119,7 @@ pub(crate) fn variable_of(flag: &Flag) -> String {
 
 fn log(level: &str, text: &str, variable: &str) {
     if is_read_on(&std::io::stderr()) {
-        report!("Warning: {text}: {variable}");
+        eprintln!("Warning: {text}: {variable}");
         return;
     }
     let object = Object::new().string("level", level).string("ts", &crate::logging::timestamp());

@@ -22,7 +22,6 @@ mod watch;
 
 use std::collections::BTreeMap;
 
-use crate::escape::report;
 use crate::failure::{Failure, Result};
 use crate::program::{Program, Tool};
 use client::Client;
@@ -71,7 +70,7 @@ pub(crate) async fn run(
     };
     let Err(failure) = result else { return Some(0) };
     if let Some(message) = failure.message {
-        report!("{message}");
+        eprintln!("{message}");
     }
     Some(failure.code)
 }

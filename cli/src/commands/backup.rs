@@ -17,7 +17,6 @@ use crate::client::Client;
 use crate::commands::one_member::{self, CONFIRMATION_TIMEOUT, current_header};
 use crate::commands::{Context, Tool};
 use crate::download::{DownloadError, Draft, is_stream, part_of, save_to_stream};
-use crate::escape::report;
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::print::write_stdout;
@@ -97,7 +96,7 @@ async fn save_file(context: &Context, is_serializable: bool) -> Result<()> {
     let saving = async {
         if has_choice {
             client = one_member::choose(&client).await?;
-            report!("Saving the snapshot of {}.", client.config().endpoints[0]);
+            eprintln!("Saving the snapshot of {}.", client.config().endpoints[0]);
         }
         download(&client, path.as_ref(), checks).await.map_err(|error| Failure::interrupted(error.to_string()))
     };

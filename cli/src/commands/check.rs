@@ -14,7 +14,6 @@ use tokio::time::Instant;
 
 use crate::client::{Client, Config};
 use crate::commands::{Context, Tool, one_member};
-use crate::escape::report;
 use crate::failure::{Failure, Result, rpc_error, status_text};
 use crate::flags::Flag;
 use crate::key_range::prefix_range;
@@ -147,7 +146,7 @@ async fn measured_endpoint(context: &Context, client: &Client) -> Result<String>
     }
     let chosen = tokio::time::timeout(command_timeout.unwrap_or(Duration::MAX), one_member::choose(client)).await;
     let endpoint = chosen.map_err(|_| Failure::error("context deadline exceeded"))??.config().endpoints[0].clone();
-    report!("Measuring the memory of {endpoint}.");
+    eprintln!("Measuring the memory of {endpoint}.");
     Ok(endpoint)
 }
 

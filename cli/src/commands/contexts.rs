@@ -8,7 +8,7 @@ use crate::contexts::file::{self, Settings};
 use crate::contexts::parent::{self, Parent};
 use crate::contexts::store::{Store, absolute};
 use crate::contexts::{ContextError, selection};
-use crate::escape::{self, report};
+use crate::escape;
 use crate::failure::{Failure, Result};
 use crate::flags::{Flag, Kind};
 use crate::json::{self, Object};
@@ -41,10 +41,10 @@ pub(super) fn set(context: &Context) -> Result<()> {
     let is_new = store.update(name, &changes)?;
     say(&format!("{} the context {name} in {}.", if is_new { "Created" } else { "Updated" }, path.display()))?;
     for line in removed {
-        report!("{line}");
+        eprintln!("{line}");
     }
     if omits_password {
-        report!(
+        eprintln!(
             "The password was not saved, so commands ask for it. To change that, see --password-command and --store-password."
         );
     }
@@ -192,10 +192,10 @@ pub(super) fn switch(context: &Context) -> Result<()> {
         if name.is_some() {
             return Err(Failure::error(text));
         }
-        report!("Warning: {text}.");
+        eprintln!("Warning: {text}.");
     } else if is_inherited {
         // A warning is enough, because those commands refuse to choose between their parent and a current context.
-        report!(
+        eprintln!(
             "Warning: this does not switch the other children of the \"lock\" or \"watch\" that has started this \
              command: pass --context to them, or unset {}.",
             parent::VARIABLE
@@ -212,7 +212,7 @@ fn warn_of_variables(context: &Context) {
     let is_set = |name: &String| context.vars.get(name).is_some_and(|value| !value.is_empty());
     let names = Vec::from_iter(file::flags().map(global::variable_of).filter(is_set)).join(" ");
     if !names.is_empty() {
-        report!("Warning: variables override the current context in this shell. To remove them, run: unset {names}");
+        eprintln!("Warning: variables override the current context in this shell. To remove them, run: unset {names}");
     }
 }
 
@@ -231,11 +231,11 @@ pub(super) fn list(context: &Context) -> Result<()> {
     let mut names = store.names()?;
     names.extend(current.clone().filter(|current| !names.contains(current)));
     let load =
-        |name: &String| Entry::load(&store, name, current.as_deref()).inspect_err(|it| report!("Error: {it}")).ok();
+        |name: &String| Entry::load(&store, name, current.as_deref()).inspect_err(|it| eprintln!("Error: {it}")).ok();
     let entries = Vec::from_iter(names.iter().filter_map(load));
     let is_complete = entries.len() == names.len();
     if names.is_empty() {
-        report!(
+        eprintln!(
             "There are no contexts. Create one with \"{} context set NAME --endpoints URL\".",
             context.program.name
         );

@@ -9,7 +9,7 @@ use tonic::{Code, Status};
 
 use crate::client::Client;
 use crate::commands::{Context, Tool, client_of};
-use crate::escape::{self, report};
+use crate::escape;
 use crate::failure::{Failure, Result, status_text};
 use crate::flags::Flag;
 use crate::go;
@@ -40,7 +40,7 @@ pub(super) async fn health(context: &Context) -> Result<()> {
         list.0.push(check.map_err(|e| Failure::error(e.to_string()))?);
     }
     if context.printer.format == crate::print::Format::Simple {
-        list.0.iter().filter_map(Health::error_line).for_each(|line| report!("{line}"));
+        list.0.iter().filter_map(Health::error_line).for_each(|line| eprintln!("{line}"));
     }
     context.printer.show(&list)?;
     match has_all && list.0.iter().all(|h| h.error.is_none()) {
@@ -98,7 +98,7 @@ pub(super) async fn metrics(context: &Context) -> Result<()> {
                 write_stdout(text.as_bytes())?;
             }
             Err(why) => {
-                report!("Failed to get the metrics of endpoint {endpoint} ({why})");
+                eprintln!("Failed to get the metrics of endpoint {endpoint} ({why})");
                 failed = true;
             }
         }
@@ -123,7 +123,7 @@ where
             Ok(answer) => found.push((endpoint, answer)),
             Err(status) => {
                 let why = status_text(&status);
-                report!("Failed to get the {what} of endpoint {endpoint} ({why})");
+                eprintln!("Failed to get the {what} of endpoint {endpoint} ({why})");
                 failure = Some(why);
             }
         }
@@ -150,7 +150,7 @@ pub(super) async fn defrag(context: &Context) -> Result<()> {
             }
             Err(status) => {
                 let why = status_text(&status);
-                report!("Failed to defragment etcd member[{endpoint}]. took {took}. ({why})");
+                eprintln!("Failed to defragment etcd member[{endpoint}]. took {took}. ({why})");
                 failed = true;
             }
         }
@@ -170,11 +170,11 @@ async fn endpoints(context: &Context, client: &Client) -> Result<(Vec<String>, b
     })?;
     let urls = Vec::from_iter(members.iter().flat_map(|member| client.urls_of(member)));
     for skipped in members.iter().flat_map(|member| &member.client_ur_ls).filter(|url| !urls.contains(url)) {
-        report!("Warning: skipping {skipped}, because the credentials would be sent to it without TLS.");
+        eprintln!("Warning: skipping {skipped}, because the credentials would be sent to it without TLS.");
     }
     let unstarted =
         members.iter().filter(|member| member.client_ur_ls.is_empty() && context.program.tool == Tool::Quoratectl);
     let unstarted = Vec::from_iter(unstarted.map(|member| member.id));
-    unstarted.iter().for_each(|id| report!("Member {id:x} has no endpoint, because it has not started yet."));
+    unstarted.iter().for_each(|id| eprintln!("Member {id:x} has no endpoint, because it has not started yet."));
     Ok((urls, unstarted.is_empty()))
 }

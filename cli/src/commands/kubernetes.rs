@@ -34,7 +34,6 @@ pub(super) use self::start::{FLAGS as START_FLAGS, start};
 use self::plan::{Member, Membership, Ordinal, PODS_MAX};
 use crate::client::{Client, Config};
 use crate::commands::Context;
-use crate::escape::report;
 use crate::failure::{Failure, Result, status_text};
 use crate::flags::Flag;
 
@@ -130,7 +129,7 @@ struct Log {
 impl Log {
     fn write(&mut self, message: String) {
         if message != self.last {
-            report!("{} {message}", crate::logging::timestamp());
+            eprintln!("{} {message}", crate::logging::timestamp());
             self.last = message;
         }
     }

@@ -13,7 +13,6 @@ use crate::cause::tell_why_waiting;
 use crate::client::Client;
 use crate::commands::examine::several_clusters;
 use crate::doctor::own_errors;
-use crate::escape::report;
 use crate::{progress, web};
 
 /// How long a member may take to confirm that it is current.
@@ -77,7 +76,7 @@ pub(super) async fn choose(client: &Client) -> crate::failure::Result<Client> {
     let (fitness, _, best) =
         ratings.into_iter().max_by_key(|(fitness, ..)| *fitness).expect("a client has an endpoint");
     if fitness == Fitness::Damaged {
-        report!("Warning: a CORRUPT alarm names the chosen member, but no other member has responded.");
+        eprintln!("Warning: a CORRUPT alarm names the chosen member, but no other member has responded.");
     }
     Ok(best)
 }

@@ -8,7 +8,7 @@ use tonic::{Code, Status};
 
 use crate::client::Client;
 use crate::commands::Context;
-use crate::escape::{self, report};
+use crate::escape;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::go::format_size;
@@ -33,10 +33,10 @@ pub(super) async fn set(context: &Context) -> Result<()> {
     let text = format!("Quota set for {keys}: new keys up to {limit}, and updates up to {}.", format_size(ceiling));
     context.printer.show(&Done(text))?;
     if let Some(used) = used_bytes(&client, prefix, each).await.filter(|used| *used >= limit_bytes) {
-        report!("Warning: {} are already in use there, so new keys are refused from now on.", format_size(used));
+        eprintln!("Warning: {} are already in use there, so new keys are refused from now on.", format_size(used));
     }
     if let Some(total) = store_quota(&client).await.filter(|total| ceiling >= *total) {
-        report!(
+        eprintln!(
             "Warning: these keys can still use up the store's quota of {}, which would stop all clients.",
             format_size(total)
         );

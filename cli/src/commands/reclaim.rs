@@ -16,7 +16,7 @@ use crate::client::Client;
 use crate::commands::examine::{examine_all, only_cluster};
 use crate::commands::{Context, client_of, usage};
 use crate::confirm;
-use crate::escape::{self, report};
+use crate::escape;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::go::format_size;
@@ -54,7 +54,7 @@ pub(super) async fn reclaim(context: &Context) -> Result<()> {
     }
     let verb = if is_dry { "Would discard" } else { "Discarding" };
     say(&format!("{verb} {history} history before revision {}, and any that is added meanwhile.", plan.revision))?;
-    plan.missing.iter().for_each(|text| report!("Warning: {text}. The command needs all voters in order to finish."));
+    plan.missing.iter().for_each(|text| eprintln!("Warning: {text}. The command needs all voters in order to finish."));
     if is_dry {
         return plan.etcd_members.iter().try_for_each(|name| say(&format!("Would defragment {name}.")));
     }
@@ -84,7 +84,7 @@ async fn repeat<T, F: Future<Output = Attempted<T>>>(limit: Duration, step: impl
         match step().await {
             Err(obstacle) if obstacle.may_pass && began.elapsed() < limit => {
                 if began.elapsed() >= next_note {
-                    report!("Waiting: {}.", obstacle.text);
+                    eprintln!("Waiting: {}.", obstacle.text);
                     next_note = began.elapsed() + NOTE_INTERVAL;
                 }
                 sleep(RETRY_PAUSE).await;

@@ -21,7 +21,6 @@ use quorate_system::net;
 
 use crate::commands::offline::{TIMEOUT, open, open_stopped, when_free};
 use crate::commands::{Context, Tool};
-use crate::escape::report;
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::json::{Object, string};
@@ -114,7 +113,7 @@ pub(super) async fn restore(context: &Context) -> Result<()> {
         logging::info("restored snapshot", &what);
     }
     if is_read_on(&std::io::stderr()) {
-        report!("Restored revision {} into {}.", done.revision.0, options.data_dir.display());
+        eprintln!("Restored revision {} into {}.", done.revision.0, options.data_dir.display());
     }
     if done.detached > 0 {
         eprintln!("{} keys referred to a lease that does not exist; they were restored without a lease", done.detached);

@@ -11,7 +11,7 @@ use crate::client_config::redacted;
 use crate::commands::{Command, Tool, table};
 use crate::contexts::parent::Parent;
 use crate::contexts::selection::{self, Selection};
-use crate::escape::{self, report};
+use crate::escape;
 use crate::failure::Result;
 use crate::flags::Args;
 use crate::global::environment;
@@ -110,7 +110,9 @@ impl Target {
             && vars.get("ETCDCTL_ENDPOINTS").is_none_or(String::is_empty)
         {
             self.warned.call_once(|| {
-                report!("Warning: etcdctl ignores the context {name}. Pass it --endpoints, or run quoratectl instead.");
+                eprintln!(
+                    "Warning: etcdctl ignores the context {name}. Pass it --endpoints, or run quoratectl instead."
+                );
             });
         }
         let mut child = tokio::process::Command::new(program);

@@ -14,7 +14,6 @@ use crate::child::{exit_text, start_text};
 use crate::commands::definition::joined;
 use crate::commands::values::{DECODE, Decoder, MANAGED_FIELDS};
 use crate::commands::{Context, Tool};
-use crate::escape::report;
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::key_range::prefix_range;
@@ -120,10 +119,10 @@ async fn command(context: &Context, watcher: &Watcher, execs: &mut Vec<Vec<OsStr
     let line = script::shown(bytes);
     let has_key_variable = context.vars.get("ETCDCTL_WATCH_KEY").is_some_and(|key| !key.is_empty());
     match words.first().map(Vec::as_slice) {
-        None => report!("Invalid command: {line} (watch and progress supported)"),
+        None => eprintln!("Invalid command: {line} (watch and progress supported)"),
         Some(b"progress") => watcher.progress().await,
         Some(b"watch") if words.len() < 2 && !has_key_variable => {
-            report!("Invalid command {line} (command type or key is not provided)");
+            eprintln!("Invalid command {line} (command type or key is not provided)");
         }
         Some(b"watch") => {
             let args = Args::parse(FLAGS, &words[1..]).map_err(Failure::bad_args)?;
@@ -138,12 +137,12 @@ async fn command(context: &Context, watcher: &Watcher, execs: &mut Vec<Vec<OsStr
                     watcher.create(wanted.request).await;
                 }
                 Err(Failure { message: Some(why), .. }) if why == PREFIX_WITH_END || lacks_only_the_key => {
-                    report!("Invalid command {line} ({why})");
+                    eprintln!("Invalid command {line} ({why})");
                 }
                 Err(failure) => return Err(failure),
             }
         }
-        Some(_) => report!("Invalid command {line} (only support watch)"),
+        Some(_) => eprintln!("Invalid command {line} (only support watch)"),
     }
     Ok(())
 }
@@ -195,7 +194,7 @@ async fn show(context: &Context, decoder: Decoder, response: WatchResponse, exec
             }
             (reason, _) => reason,
         };
-        report!("watch was canceled ({reason})");
+        eprintln!("watch was canceled ({reason})");
     }
     let revision = response.header.as_ref().map_or(0, |h| h.revision);
     let quiet = response.events.is_empty() && !response.canceled && !response.created;

@@ -7,7 +7,6 @@ use super::client::{Client, MEMBERS_PATH, Member};
 use super::http::Request;
 use super::line::Line;
 use super::print::{say, text};
-use crate::escape::report;
 use crate::failure::{Failure, Result};
 use crate::go;
 use crate::peer_urls::parse_peer_urls;
@@ -72,7 +71,7 @@ pub(super) async fn remove(program: &Program, line: &Line, client: &mut Client) 
         members.map_err(|error| Failure::error(format!("Error while verifying ID against known members: {error}")))?;
     for member in members.iter().filter(|member| member.name == id) {
         let example = format!("{} member remove {}", program.name, member.id);
-        report!("Found a member named {id}; if this is correct, please use its ID, eg:\n\t{example}");
+        eprintln!("Found a member named {id}; if this is correct, please use its ID, eg:\n\t{example}");
     }
     if !members.iter().any(|member| member.id == id) {
         return Err(Failure::error(format!("Couldn't find a member in the cluster with an ID of {id}.")));

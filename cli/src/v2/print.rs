@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::escape::{self, report};
+use crate::escape;
 use crate::failure::Result;
 use crate::json::{self, Object};
 use crate::print::write_stdout;
@@ -61,7 +61,7 @@ impl Event {
             }
             _ => {
                 // As in etcdctl, this is not a failure, because the request has already succeeded.
-                report!("Unsupported output format: {format}");
+                eprintln!("Unsupported output format: {format}");
                 return Ok(());
             }
         };

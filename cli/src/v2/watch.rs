@@ -14,7 +14,6 @@ use super::keys;
 use super::line::Line;
 use super::print::{Event, say};
 use crate::child::start_text;
-use crate::escape::report;
 use crate::failure::{Failure, Result};
 use crate::signals::{end_by, interrupted};
 use crate::terminal;
@@ -53,7 +52,7 @@ pub(super) async fn exec_watch(line: &Line, client: &mut Client) -> Result<()> {
         loop {
             let event = watcher.next(client).await.map_err(Error::failure)?;
             if event.is_directory() {
-                report!("Ignored dir {} change", event.key());
+                eprintln!("Ignored dir {} change", event.key());
                 continue;
             }
             let mut child = tokio::process::Command::new(OsStr::from_bytes(&command[0]));

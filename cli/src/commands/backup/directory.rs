@@ -14,7 +14,6 @@ use time::{OffsetDateTime, PrimitiveDateTime};
 
 use super::retention::{self, Plan};
 use crate::download::check_file;
-use crate::escape::report;
 use crate::go::system_error;
 use crate::logging::timestamp;
 
@@ -111,7 +110,7 @@ impl Directory {
             );
             let written = std::fs::write(&pin, format!("{text}\n")).and_then(|()| sync_dir(&self.path));
             written.map_err(|error| DirectoryError::Pin(pin, error))?;
-            report!("{} {text}", timestamp());
+            eprintln!("{} {text}", timestamp());
         }
         Ok(())
     }
@@ -137,7 +136,7 @@ impl Directory {
         }
         let verified = check_file(path);
         if let Err(why) = &verified {
-            report!("{} {} is not a valid backup and is ignored: {why}.", timestamp(), path.display());
+            eprintln!("{} {} is not a valid backup and is ignored: {why}.", timestamp(), path.display());
         }
         self.verified.insert(path.to_owned(), Verified { stamp, is_valid: verified.is_ok(), successor: None });
         verified.is_ok()

@@ -13,7 +13,6 @@ use crate::client::{Client, Config};
 use crate::commands::Context;
 use crate::commands::one_member::current_header;
 use crate::download::{DownloadError, Pace, Requirements, save_to_file};
-use crate::escape::report;
 use crate::failure::{Failure, Result, status_text};
 use crate::go;
 use crate::logging::timestamp;
@@ -119,7 +118,10 @@ impl Schedule {
             };
             let wait = self.every.min(delay);
             let text = go::format_duration(Duration::from_secs(wait.as_secs()));
-            report!("{} The backup failed: {why}. Older backups are kept. The next attempt is in {text}.", timestamp());
+            eprintln!(
+                "{} The backup failed: {why}. Older backups are kept. The next attempt is in {text}.",
+                timestamp()
+            );
             tokio::time::sleep(wait).await;
         }
         unreachable!("the delays are endless")
@@ -130,7 +132,7 @@ impl Schedule {
         while let Some((index, pace)) = attempts.next() {
             let endpoint = &self.config.endpoints[index];
             if let Some(reason) = reasons.last() {
-                report!("{} {reason}. Trying {endpoint}.", timestamp());
+                eprintln!("{} {reason}. Trying {endpoint}.", timestamp());
             }
             let result = self.attempt(endpoint, pace).await;
             match &result {

@@ -11,7 +11,6 @@ use super::files::{self, Access, Batch, CertFile};
 use super::names::{self, NameError};
 use super::{CA_DAYS, CertError, DAYS, Validity};
 use crate::commands::Context;
-use crate::escape::report;
 use crate::failure::Failure;
 use crate::flags::{Args, Flag};
 use crate::print::write_stdout;
@@ -49,7 +48,7 @@ pub(crate) fn run(context: &Context) -> Result<(), Failure> {
     let mut creation = Creation { directory, validity, replaces, batch: Batch::default(), report: String::new() };
     let client_ca = creation.ca("ca.crt", "Quorate client CA")?;
     if let Some(top) = client_ca.chain(now).pop().filter(|top| !top.is_root()) {
-        report!(
+        eprintln!(
             "Warning: ca.crt does not contain the root CA, which most clients that use OpenSSL require. Append the chain \
              of \"{}\" to the CA file of those clients.",
             top.issuer
@@ -58,7 +57,7 @@ pub(crate) fn run(context: &Context) -> Result<(), Failure> {
     if !members.is_empty() {
         let peer_ca = creation.ca("peer-ca.crt", "Quorate peer CA")?;
         if let Some(shared) = client_ca.chain(now).into_iter().find(|ca| peer_ca.trusted.contains(ca)) {
-            report!(
+            eprintln!(
                 "Warning: members will accept a client's certificate from a peer, because peer-ca.crt contains the CA \
                  \"{}\". Use a separate CA for peers, or set --peer-cert-allowed-cn.",
                 shared.subject
@@ -141,7 +140,7 @@ impl Ca {
             LOOPBACK.into_iter().partition(|host| chain.iter().all(|ca| ca.permits(host)));
         if !omitted.is_empty() {
             let (file, hosts) = (self.file_name, omitted.join(", "));
-            report!("Warning: because of the name constraints in {file}, its certificates do not cover {hosts}.");
+            eprintln!("Warning: because of the name constraints in {file}, its certificates do not cover {hosts}.");
         }
         permitted.into_iter().map(str::to_owned).collect()
     }

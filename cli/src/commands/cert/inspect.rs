@@ -7,7 +7,6 @@ use quorate_tls::{Timestamp, TlsError};
 
 use super::files::{self, CertFile};
 use crate::commands::Context;
-use crate::escape::report;
 use crate::expiry;
 use crate::failure::{Failure, Result};
 use crate::json::{self, Object};
@@ -20,7 +19,7 @@ pub(crate) fn run(context: &Context) -> Result<()> {
         return Err(Failure::bad_args("cert inspect expects at least one file or directory"));
     }
     let paths = files::find_all(context.args.positional())?;
-    let read = paths.iter().map(|path| CertFile::read(path).inspect_err(|error| report!("Error: {error}")));
+    let read = paths.iter().map(|path| CertFile::read(path).inspect_err(|error| eprintln!("Error: {error}")));
     let files: Vec<CertFile> = read.flatten().collect();
     let cas: Vec<Cert> = files.iter().flat_map(|file| &file.certs).filter(|cert| cert.is_ca).cloned().collect();
     let (mut entries, now) = (Vec::new(), expiry::now());

@@ -12,7 +12,6 @@ use quorate_tls::pki::{Authority, Cert, Rejection};
 use super::files::{self, Access, Batch, CertFile};
 use super::{CA_DAYS, CertError, DAYS, Validity, seconds};
 use crate::commands::Context;
-use crate::escape::report;
 use crate::expiry;
 use crate::failure::Failure;
 use crate::flags::Flag;
@@ -53,7 +52,7 @@ pub(crate) fn run(context: &Context) -> Result<(), Failure> {
     batch.commit()?;
     for ca in renewal.cas.iter().map(Authority::cert).filter(|ca| renewal.newer(ca).is_none()) {
         if let Some(warning) = expiry::warning(ca.not_after, renewal.validity.now) {
-            report!(
+            eprintln!(
                 "Warning: the CA \"{}\" {warning}. Extend it with --ca, or ask its issuer to renew it.",
                 ca.subject
             );
@@ -112,7 +111,7 @@ impl Renewal {
         });
         for old in due {
             let Some((signer, issuer)) = self.issuer(&old) else {
-                report!("Warning: the CA \"{}\" can only be extended by its issuer \"{}\".", old.subject, old.issuer);
+                eprintln!("Warning: the CA \"{}\" can only be extended by its issuer \"{}\".", old.subject, old.issuer);
                 continue;
             };
             let end = self.validity.ca_end;
@@ -149,7 +148,7 @@ impl Renewal {
                     return Err(CertError::Rejected(path.to_owned(), why.into()));
                 }
                 // A cluster may be working with this certificate, and a refusal would let it expire.
-                report!("Warning: {} is {why}.", path.display());
+                eprintln!("Warning: {} is {why}.", path.display());
             }
             text = old.replace_in(&text, &new);
             if Cert::from_pem(path, &text)?.contains(old) {
