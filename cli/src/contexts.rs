@@ -15,7 +15,6 @@ use crate::failure::Failure;
 use crate::go::system_error;
 
 /// The variables that contexts depend on, apart from `ETCDCTL_*`.
-#[doc(hidden)]
 pub const VARIABLES: [&str; 8] = [
     selection::VARIABLE,
     parent::VARIABLE,

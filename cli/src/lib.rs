@@ -49,7 +49,6 @@ pub mod words;
 use quorate_doctor::expiry;
 pub use quorate_etcd::{go, pflag as flags};
 
-#[doc(hidden)]
 pub use self::contexts::VARIABLES as CONTEXT_VARIABLES;
 
 /// The etcd version that this release is compatible with.

@@ -185,5 +185,4 @@ pub const RESTORED_LOG_START: (LogIndex, Term) = (LogIndex(1), Term(1));
 pub const FEATURE_LEVEL: FeatureLevel = FeatureLevel(9);
 
 /// The lowest feature level at which members compress their tables, which is data format 2.
-#[doc(hidden)]
 pub const COMPRESSED_TABLES: FeatureLevel = FeatureLevel(6);

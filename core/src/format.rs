@@ -2,6 +2,5 @@
 //! write-ahead log.
 
 pub mod codec;
-#[doc(hidden)]
 pub mod crc32c;
 pub mod wal;

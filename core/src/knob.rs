@@ -9,6 +9,7 @@ macro_rules! knobs {
     ($($name:ident)*) => {
         /// A threshold. The constant that it replaces has the description.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        #[allow(missing_docs)]
         pub enum Knob {
             $($name,)*
         }

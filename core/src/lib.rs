@@ -160,7 +160,6 @@ extern crate std;
 mod macros;
 
 #[cfg(not(feature = "mutants"))]
-#[doc(hidden)]
 pub mod archive;
 #[cfg(not(feature = "mutants"))]
 pub mod auth;
@@ -170,13 +169,11 @@ pub mod entry;
 pub mod error;
 #[cfg(not(feature = "mutants"))]
 pub mod format;
-#[doc(hidden)]
 pub mod knob;
 mod load;
 pub mod mutant;
 pub mod operation;
 pub mod parallel;
-#[doc(hidden)]
 pub mod quota;
 #[cfg(not(feature = "mutants"))]
 pub mod raft;
@@ -185,7 +182,6 @@ pub mod reach;
 pub mod replica;
 pub mod request;
 mod reserved;
-#[doc(hidden)]
 pub mod rest;
 pub mod rng;
 pub mod rows;

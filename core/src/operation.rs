@@ -24,10 +24,8 @@ pub enum Operation {
     /// Changes the data of the v2 API.
     V2(Box<v2::Command>),
     /// Changes the settings of the continuous backup. Its result is [`Outcome::Done`].
-    #[doc(hidden)]
     Archive(Box<archive::Command>),
     /// Changes the rules of the prefix quotas.
-    #[doc(hidden)]
     Quota(Box<quota::Command>),
 }
 
@@ -88,7 +86,6 @@ pub enum OperationResult {
     /// The operation took effect, but its result exceeds the [limits](crate::store::Store::limit_replies).
     TooLarge,
     /// The result of [`Operation::Quota`].
-    #[doc(hidden)]
     Quota(Result<(), quota::Rejection>),
 }
 

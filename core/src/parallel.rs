@@ -8,7 +8,6 @@ pub trait Parallel {
     fn map<I: Send, O: Send>(&self, inputs: Vec<I>, job: &(dyn Fn(I) -> O + Sync)) -> Vec<O>;
 
     /// Returns the memory that the jobs of loading a store may use for keys that are not in the index yet.
-    #[doc(hidden)]
     fn staging_bytes(&self) -> usize {
         usize::MAX
     }

@@ -89,7 +89,6 @@ impl Config {
 mod congestion;
 mod election;
 mod etcd;
-#[doc(hidden)]
 pub mod eviction;
 mod fitness;
 mod former_cluster;
@@ -98,20 +97,16 @@ mod log;
 mod membership;
 pub mod message;
 mod name;
-#[doc(hidden)]
 pub mod offer;
-#[doc(hidden)]
 pub mod poll;
 mod progress;
 mod quorum;
 mod read_index;
 mod recovery;
 mod replication;
-#[doc(hidden)]
 pub mod restored;
 mod rollback;
 mod snapshot;
-#[doc(hidden)]
 pub mod succession;
 
 pub(crate) use congestion::CONGESTED_BYTES_MIN;
@@ -503,7 +498,6 @@ impl Raft {
     }
 
     /// Returns this member's vote in the current term, which may not be durable yet.
-    #[doc(hidden)]
     #[must_use]
     pub fn vote(&self) -> Option<NodeId> {
         self.vote

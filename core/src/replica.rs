@@ -28,15 +28,10 @@ use crate::{BootId, FeatureLevel, Incarnation, Instant, LogIndex, NodeId, Reques
 
 pub mod io;
 pub mod lease_expiry;
-#[doc(hidden)]
 pub mod observer;
-#[doc(hidden)]
 pub mod poll;
-#[doc(hidden)]
 pub mod priority;
-#[doc(hidden)]
 pub mod space;
-#[doc(hidden)]
 pub mod turn;
 
 mod bottleneck;
@@ -223,7 +218,6 @@ impl Replica {
     }
 
     /// Creates a replica whose log consists of `prefix` and the later entries of `recovered`, and has a memory limit.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_prefix(
         mut config: Config,
@@ -310,7 +304,6 @@ impl Replica {
     }
 
     /// Lets a member that restarts ask for pre-votes early, because all others may have restarted too.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_early_election(mut self) -> Self {
         self.raft.advance_election();
@@ -469,7 +462,6 @@ impl Replica {
     /// Returns whether `message` should take the bulk stream to `to`. In addition to [`PeerMessage::is_bulk`], that holds
     /// for urgent messages that would otherwise wait behind entries on a slow link.
     #[must_use]
-    #[doc(hidden)]
     pub fn takes_bulk_stream(&self, to: NodeId, message: &PeerMessage) -> bool {
         match message {
             PeerMessage::Raft(raft::Message { body: raft::Body::Heartbeat { round, .. }, .. }) => {

@@ -38,42 +38,35 @@ pub trait Rows {
     }
 
     /// Estimates the number of deleted rows that a scan of `from..to` would step over. It never waits for the disk.
-    #[doc(hidden)]
     fn deleted_between(&self, _from: &[u8], _to: &[u8]) -> usize {
         0
     }
 
     /// Calls `job` with these rows and each number in `0..count`, possibly on several threads. Returns the results in order.
-    #[doc(hidden)]
     fn run_jobs(&self, count: usize, job: &Job<'_>) -> Vec<Box<dyn Any + Send>> {
         (0..count).map(|number| job(&self, number)).collect()
     }
 
     /// Whether the caller has gone, so that a long read may stop with any result. Once true, it stays true.
-    #[doc(hidden)]
     fn is_abandoned(&self) -> bool {
         false
     }
 
     /// Returns the backend's latest use of its disk, however old this snapshot is. It never waits for the disk.
-    #[doc(hidden)]
     fn disk_usage(&self) -> DiskUsage {
         DiskUsage::default()
     }
 
     /// Returns the bytes on disk that the backend cannot free while this snapshot exists. It never waits for the disk.
-    #[doc(hidden)]
     fn kept_bytes(&self) -> u64 {
         0
     }
 
     /// Tells the backend how to proceed with its [`Conversion`], until the next call. It never waits for the disk.
-    #[doc(hidden)]
     fn convert(&self, _step: ConversionStep) {}
 }
 
 /// A job of [`Rows::run_jobs`].
-#[doc(hidden)]
 pub type Job<'a> = dyn Fn(&dyn Rows, usize) -> Box<dyn Any + Send> + Sync + 'a;
 
 /// Calls [`Rows::run_jobs`] with a job that has a typed result.
@@ -87,7 +80,6 @@ pub(crate) fn map_jobs<T: Any + Send>(
 }
 
 /// A backend's use of its disk.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskUsage {
     /// The free space on the file system, if it is known.
@@ -116,7 +108,6 @@ pub struct DiskUsage {
 
 /// A backend's conversion to compressed tables. It copies all rows, and then switches to the copy in one atomic step.
 /// A crash before that step discards the copy.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Conversion {
     /// The latest argument of [`Rows::convert`].
@@ -128,7 +119,6 @@ pub struct Conversion {
 }
 
 /// An instruction to a backend whose tables are not compressed yet.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ConversionStep {
     /// Write nothing that an earlier release cannot read.

@@ -55,7 +55,6 @@ mod rows;
 mod select;
 mod tombstones;
 mod txn;
-#[doc(hidden)]
 pub mod usage;
 mod v2;
 mod value_parts;
@@ -80,15 +79,11 @@ use crate::request::{Alarm, KeyValue, Lease};
 use crate::rows::{RowWrite, Rows};
 use crate::{Blob, BootId, FeatureLevel, LeaseId, LogIndex, NodeId, Revision, Term, Ttl};
 
-#[doc(hidden)]
 pub use export::ChangeWindow;
 pub use export::{Change, ChangeSize};
 pub use import::{History, Import, ImportError, Imported, import, import_member, import_with_digest, import_with_v2};
-#[doc(hidden)]
 pub use prefix_quota::{GroupSize, Growth};
-#[doc(hidden)]
 pub use tombstones::Tombstones;
-#[doc(hidden)]
 pub use value_parts::ValueParts;
 
 /// Members compare their state hashes at log indexes that are multiples of this number.
@@ -238,7 +233,6 @@ pub fn applied_index(rows: &dyn Rows) -> LogIndex {
 }
 
 /// Returns the feature level of a state if this is its first row, and `None` for any other row.
-#[doc(hidden)]
 #[must_use]
 pub fn level_in_first_row(key: &[u8], value: &crate::Blob) -> Option<FeatureLevel> {
     load::level_in_first_row(key, value)
@@ -246,7 +240,6 @@ pub fn level_in_first_row(key: &[u8], value: &crate::Blob) -> Option<FeatureLeve
 
 /// Returns the latest processes of each member whose proposals were applied to a backend. The process with the most
 /// recent proposal is the last. A restore from a snapshot file forgets them all.
-#[doc(hidden)]
 #[must_use]
 pub fn recent_boots(rows: &dyn Rows) -> Vec<BootId> {
     load::recent_boots(rows)
@@ -279,7 +272,6 @@ impl Store {
     ///
     /// # Errors
     /// See [`Store::load`].
-    #[doc(hidden)]
     pub fn load_offline(rows: &(dyn Rows + Sync)) -> Result<Self, LoadError> {
         load::load(None, FEATURE_LEVEL, rows, &Sequential)
     }
@@ -338,7 +330,6 @@ impl Store {
     /// Limits the size of the events that the range deletes and lease revocations of one batch produce. Those that exceed
     /// it appear in [`io::Batch::tombstones`] instead. This affects neither the rows nor the state hash. By default, there
     /// is no limit.
-    #[doc(hidden)]
     pub fn limit_deletes(&mut self, bytes: u64) {
         self.delete_bytes_max = bytes;
     }

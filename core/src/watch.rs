@@ -51,9 +51,7 @@ mod ring;
 mod stream;
 mod watcher;
 
-#[doc(hidden)]
 pub use catchup::WatchedKeys;
-#[doc(hidden)]
 pub use large::{RevisionLimits, Unserved};
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -202,7 +200,6 @@ pub struct Delivered {
 
 impl Delivered {
     /// Returns the revision of the event.
-    #[doc(hidden)]
     #[must_use]
     pub fn revision(&self) -> Revision {
         self.event.kv.mod_revision

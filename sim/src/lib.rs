@@ -105,19 +105,19 @@ pub use oracles::{Class, Oracle, Violation};
 pub use plan::schedule::{Fault, Impairment, ScheduledFault};
 pub use plan::scheduler::Scheduler;
 
-// The rest is public for the `quorate-sim` program, and is left out of the documentation.
-#[doc(hidden)]
+// The rest is public only for the `quorate-sim` program.
+
+/// The oracles.
 pub mod check {
     pub use crate::oracles::*;
 }
 
-#[doc(hidden)]
+/// The protobuf form of the simulated clients' requests.
 pub mod wire {
     pub use crate::plan::recorded::*;
     pub use crate::plan::wire::*;
 }
 
-#[doc(hidden)]
 pub use self::{
     components::explore,
     devices::{backend, clock, disk, network, time, trace},
@@ -127,5 +127,4 @@ pub use self::{
     plan::{call, run_plan, schedule, script, swarm, text_file, workload},
 };
 #[cfg(feature = "mutants")]
-#[doc(hidden)]
 pub use self::{modes::mutants, oracles::rules::ignore_rules};

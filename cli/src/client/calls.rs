@@ -145,28 +145,20 @@ calls! {
     /// Transfers leadership to another member. (etcd: MoveLeader)
     move_leader(MoveLeaderRequest) -> MoveLeaderResponse = MaintenanceClient;
     /// Returns one member's feature levels.
-    #[doc(hidden)]
     levels(LevelsRequest) -> LevelsResponse = UpgradeClient;
     /// Raises the cluster's feature level.
-    #[doc(hidden)]
     finalize(FinalizeRequest) -> FinalizeResponse = UpgradeClient;
     /// Returns the space that the keys below a prefix use.
-    #[doc(hidden)]
     usage(UsageRequest) -> UsageResponse = UsageClient;
     /// Adds or changes a prefix quota.
-    #[doc(hidden)]
     set_quota(SetQuotaRequest) -> SetQuotaResponse = QuotasClient;
     /// Removes a prefix quota.
-    #[doc(hidden)]
     remove_quota(RemoveQuotaRequest) -> RemoveQuotaResponse = QuotasClient;
     /// Lists the prefix quotas with their usage.
-    #[doc(hidden)]
     list_quotas(ListQuotasRequest) -> ListQuotasResponse = QuotasClient;
     /// Returns the archive's replicated settings.
-    #[doc(hidden)]
     archive_policy(ArchivePolicyRequest) -> ArchivePolicyResponse = PolicyClient;
     /// Stops encrypting the archive.
-    #[doc(hidden)]
     end_encryption(EndEncryptionRequest) -> EndEncryptionResponse = PolicyClient;
 }
 

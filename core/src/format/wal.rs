@@ -43,11 +43,8 @@ mod recovery;
 mod replayed;
 mod segment;
 
-#[doc(hidden)]
 pub use frames::SegmentBytes;
-#[doc(hidden)]
 pub use positions::{Position, Run};
-#[doc(hidden)]
 pub use recovery::Salvage;
 pub use recovery::{Damage, LogContents, Recovery, SalvagedLog};
 pub use segment::{Layout, Segment};

@@ -74,7 +74,6 @@ pub(crate) fn stored_v2(command: &Command) -> Option<v2::Command> {
 
 impl Entry {
     /// Returns the entry without the secret of a login token. The secret affects neither the rows nor the state hash.
-    #[doc(hidden)]
     #[must_use]
     pub fn without_secret(&self) -> Cow<'_, Self> {
         if let Payload::Command(bytes) = &self.payload

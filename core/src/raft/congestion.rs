@@ -37,7 +37,6 @@ impl Progress {
 impl Raft {
     /// Returns whether this member leads, and its link to `to` is overloaded.
     #[must_use]
-    #[doc(hidden)]
     pub fn is_overloaded(&self, to: NodeId) -> bool {
         self.leader.as_ref().and_then(|leader| leader.peers.get(&to)).is_some_and(Progress::is_overloaded)
     }

@@ -122,7 +122,6 @@ impl EvictedPrefix {
 
 impl Raft {
     /// Returns the term at `index`, even if that entry is evicted or is the last compacted one.
-    #[doc(hidden)]
     #[must_use]
     pub fn term_at(&self, index: LogIndex) -> Option<Term> {
         self.log.term(index)
@@ -130,13 +129,11 @@ impl Raft {
 
     /// Returns the entries after `index` that are in memory, in order. They include all unapplied entries that concern
     /// members, leases or etcd's v2 data.
-    #[doc(hidden)]
     pub fn entries_after(&self, index: LogIndex) -> impl DoubleEndedIterator<Item = &Entry> {
         self.log.entries_after(index)
     }
 
     /// Returns the limit on the size of the settled entries in memory.
-    #[doc(hidden)]
     #[must_use]
     pub fn log_memory_bytes(&self) -> u64 {
         self.eviction.memory_bytes
@@ -147,14 +144,12 @@ impl Raft {
     }
 
     /// Returns the size of the settled entries that have not been passed to the applier yet.
-    #[doc(hidden)]
     #[must_use]
     pub fn unemitted_bytes(&self) -> u64 {
         self.log.bytes_between(self.emitted, self.settled)
     }
 
     /// Returns the evicted entry that `reader` would have received in the latest step, if there is one.
-    #[doc(hidden)]
     #[must_use]
     pub fn awaited_by(&self, reader: Reader) -> Option<LogIndex> {
         self.eviction.wanted.iter().find(|(other, _)| *other == reader).map(|(_, read)| read.first)
@@ -179,7 +174,6 @@ impl Raft {
     }
 
     /// Returns the start time of the oldest unanswered read for a follower.
-    #[doc(hidden)]
     #[must_use]
     pub fn oldest_read_for_follower(&self) -> Option<Instant> {
         let reads = self.eviction.pending.iter().filter(|(reader, _)| **reader != Reader::Applier);

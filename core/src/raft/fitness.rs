@@ -93,7 +93,6 @@ impl Raft {
     }
 
     /// Returns whether this member leads, and may count on `follower` to store further entries.
-    #[doc(hidden)]
     #[must_use]
     pub fn can_take_entries(&self, follower: NodeId) -> bool {
         let progress = self.leader.as_ref().and_then(|leader| leader.peers.get(&follower));
@@ -101,7 +100,6 @@ impl Raft {
     }
 
     /// Returns whether this leader sends only heartbeats to `follower`, because that member lacks disk space.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_paused(&self, follower: NodeId) -> bool {
         self.leader.as_ref().and_then(|leader| leader.peers.get(&follower)).is_some_and(|it| it.is_paused)

@@ -22,7 +22,6 @@ const KEPT_FOR_RESULTS_BYTES_MIN: u64 = 8 << 20;
 impl Raft {
     /// Returns the index after which compaction keeps the entries, because other members must apply them to get the
     /// results of their proposals.
-    #[doc(hidden)]
     #[must_use]
     pub fn kept_for_results(&self) -> Option<LogIndex> {
         self.kept_for_results

@@ -98,13 +98,11 @@ impl Succession {
 
 impl Raft {
     /// Makes the next step handle a change of the streams between this member and `peer`.
-    #[doc(hidden)]
     pub fn report_streams(&mut self, peer: NodeId, streams: Streams) {
         self.succession.report = Some((peer, streams));
     }
 
     /// Returns the report that the next step will handle.
-    #[doc(hidden)]
     #[must_use]
     pub fn reported_streams(&self) -> Option<(NodeId, Streams)> {
         self.succession.report
@@ -119,7 +117,6 @@ impl Raft {
     }
 
     /// Returns whether the leader of this term is alive, but is ignored because its link has stalled.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_leader_stalled(&self) -> bool {
         self.succession.leader.and_then(|id| self.succession.streams.get(&id)).is_some_and(|streams| streams.is_stalled)
@@ -158,7 +155,6 @@ impl Raft {
     }
 
     /// Returns the time at which the leader of this term is lost without a suspicion.
-    #[doc(hidden)]
     #[must_use]
     pub fn leader_timeout(&self) -> Option<Instant> {
         self.succession.contact.map(|contact| contact.timeout)

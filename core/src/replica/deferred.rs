@@ -155,7 +155,6 @@ impl Replica {
     }
 
     /// Returns whether this leader has deferred writes of its own clients.
-    #[doc(hidden)]
     #[must_use]
     pub fn defers_own_writes(&self) -> bool {
         self.deferred().has_writes_of(self.member)
@@ -163,7 +162,6 @@ impl Replica {
 
     /// Returns whether this leader lacks the memory for another command of this size. The commands that wait for the window
     /// count as if they were in the log.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_backlog_full(&self, command_bytes: usize) -> bool {
         let queued_bytes = if self.is_window_full() { self.deferred().bytes() } else { 0 };

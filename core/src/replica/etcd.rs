@@ -47,7 +47,6 @@ impl Replica {
     /// switch. `state_hash` is the hash of its applied state.
     ///
     /// A member with v2 data never follows etcd, because it could not translate the entries that change this data.
-    #[doc(hidden)]
     pub fn start_following(&mut self, state_hash: StateHash, derive: DeriveIncarnation) {
         let identity = self.raft.identity();
         let is_from_etcd = identity.incarnation == derive(identity.cluster, identity.member)
@@ -95,7 +94,6 @@ impl Replica {
     ///
     /// Returns false and does nothing while a committed change of members is not applied. The configuration could then
     /// be two changes behind that of an etcd, and their quorums would not have to overlap.
-    #[doc(hidden)]
     pub fn try_switch(&mut self, now: Instant, is_transfer: bool, out: &mut Vec<Output>) -> bool {
         self.handle(now, super::io::Input::Wake, out);
         let is_config_recent = match self.unapplied_member_changes()[..] {
@@ -111,7 +109,6 @@ impl Replica {
     }
 
     /// Sets whether this member refuses clients because it cannot vouch for its state. A snapshot ends the refusal.
-    #[doc(hidden)]
     pub fn fence(&mut self, is_fenced: bool, out: &mut Vec<Output>) {
         if is_fenced && !self.is_fenced {
             self.refuse_waiting(out);

@@ -47,7 +47,6 @@ const PROVENANCE_BYTES_MAX: usize = 32;
 
 impl Operation {
     /// Returns the level to which a cluster at level `active` must rise for this request of `author`, if any.
-    #[doc(hidden)]
     #[must_use]
     pub fn missing_level(&self, author: &Author, active: FeatureLevel) -> Option<FeatureLevel> {
         let is_long = || codec::encoded_len(&(self, author)) + PROVENANCE_BYTES_MAX > SHORT_BYTES_MAX;

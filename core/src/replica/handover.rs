@@ -52,13 +52,11 @@ impl Handovers {
 impl Replica {
     /// Returns this process's latest attempt to transfer the leadership. It is meant for logging.
     #[must_use]
-    #[doc(hidden)]
     pub fn last_handover(&self) -> Option<Handover> {
         self.handovers.last
     }
 
     /// Returns whether this member leads, and calls keep failing because its links cannot carry the writes.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_choked(&self) -> bool {
         self.has_bottleneck() && self.handovers.policy.was_choked(self.now)

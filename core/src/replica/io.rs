@@ -85,7 +85,6 @@ pub enum Input {
     },
     /// The streams between this member and a peer have changed. Without these reports, only the election timeout reveals
     /// a dead leader.
-    #[doc(hidden)]
     Streams {
         /// The peer.
         peer: NodeId,
@@ -102,7 +101,6 @@ pub enum Input {
         write: WriteId,
     },
     /// Entries have been read from the write-ahead log, as requested by [`Output::ReadLog`].
-    #[doc(hidden)]
     LogRead {
         /// The request.
         read: LogRead,
@@ -165,20 +163,15 @@ pub enum Input {
     /// incarnation once the other voters form a quorum without it.
     Damaged,
     /// The disk has been measured. A driver that knows its free space reports it several times per second.
-    #[doc(hidden)]
     DiskMeasured(super::space::Measurement),
     /// The size of the index has changed.
-    #[doc(hidden)]
     IndexMeasured(super::space::IndexUsage),
     /// The log may now keep this many bytes of committed entries in memory.
-    #[doc(hidden)]
     LogMemoryChanged(u64),
     /// The disk had no space for the chunk of an [`Output::WriteSnapshot`].
-    #[doc(hidden)]
     SnapshotOutOfSpace,
     /// The client of this command has cancelled its call. The command is not submitted to another leader, but may still
     /// take effect. The request is still answered, with a timeout if the command is dropped.
-    #[doc(hidden)]
     Abandoned(RequestId),
     /// A timer is due, because `now` has reached [`Replica::deadline`].
     Wake,
@@ -211,7 +204,6 @@ pub enum Output {
     },
     /// Read entries from the write-ahead log, and then report [`Input::LogRead`]. Only a replica from
     /// [`Replica::with_prefix`] requests this.
-    #[doc(hidden)]
     ReadLog(LogRead),
     /// Apply entries in order, and then report [`Input::Applied`].
     Apply {

@@ -281,7 +281,6 @@ impl Replica {
     }
 
     /// Returns whether this member knows that it was removed from the cluster.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_removed(&self) -> bool {
         self.membership.removed_at.is_some()

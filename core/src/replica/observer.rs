@@ -58,13 +58,11 @@ impl Clone for ObserverSlot {
 
 impl Replica {
     /// Reports all later steps to `observer`.
-    #[doc(hidden)]
     pub fn set_observer(&mut self, observer: Box<dyn Observer>) {
         self.observer.0 = Some(observer);
     }
 
     /// Returns when this member will propose the expiry of lease `id`, or `None` if it runs no timer for that lease.
-    #[doc(hidden)]
     #[must_use]
     pub fn lease_timer(&self, id: LeaseId) -> Option<Instant> {
         self.leases.expiry.timer(id)

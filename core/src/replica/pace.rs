@@ -153,7 +153,6 @@ impl Replica {
 
     /// Returns whether this member leads a quorum that answers heartbeats, but commits no entries.
     #[must_use]
-    #[doc(hidden)]
     pub fn is_commit_stalled(&self) -> bool {
         let Self { raft, pace, config, .. } = self;
         let has_waited = pace.commit.waited(self.now) >= lag_max(config.raft.election_timeout);

@@ -113,7 +113,6 @@ impl PeerMessage {
 
     /// Returns whether `frame` is a [`Self::LeaderRequest`] or a [`Self::LeaderReply`]. The transport keeps these apart
     /// from large frames, so that leases are renewed even if entries are stuck.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_for_leases(frame: &[u8]) -> bool {
         // The first byte is the version of the encoding.
@@ -136,13 +135,10 @@ pub enum ExtensionMessage {
         bytes: u64,
     },
     /// Tells the leader that the sender lacks room, or has recovered.
-    #[doc(hidden)]
     SpaceReport(SpaceReport),
     /// Tells a follower whether a quorum has room.
-    #[doc(hidden)]
     SpaceVerdict(SpaceVerdict),
     /// Lets a follower commit entries before the leader does. It needs feature level 5.
-    #[doc(hidden)]
     Offer {
         /// The entries and the receiver.
         offer: raft::offer::Offer,
@@ -150,34 +146,26 @@ pub enum ExtensionMessage {
         read: Option<u64>,
     },
     /// Tells a follower by how many bytes compression makes a snapshot smaller than its logical size.
-    #[doc(hidden)]
     SnapshotSaving(u64),
     /// Requests or grants the turn to convert the tables.
-    #[doc(hidden)]
     Turn(super::turn::TurnMessage),
     /// Asks for a snapshot or for the size of the leader's index, or reports that size.
-    #[doc(hidden)]
     Index(super::space::IndexMessage),
     /// Confirms a follower's reads in one round trip. It needs feature level 8.
-    #[doc(hidden)]
     Poll(super::poll::PollMessage),
     /// Moves the leadership to a higher priority. It needs feature level 8.
-    #[doc(hidden)]
     Priority(super::priority::PriorityMessage),
     /// Tells the voters that their leader hands over because its links cannot carry the writes.
-    #[doc(hidden)]
     Choked {
         /// The number of leaders in a row that have done so, including the sender.
         streak: u32,
     },
     /// Tells the voters how much a busy leader could commit before it handed over.
-    #[doc(hidden)]
     Throughput {
         /// The size of the entries that committed per second.
         bytes_per_second: u64,
     },
     /// Tells a peer that a member has asked for its exclusion only in order to make room.
-    #[doc(hidden)]
     RebuildForRoom {
         /// The alarm that would exclude it.
         alarm: Alarm,
@@ -247,7 +235,6 @@ pub struct MembersReport {
 /// A follower's answer to a snapshot chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(hidden)]
 pub enum ChunkAck {
     /// The chunk with this sequence number is stored.
     Stored(u64),

@@ -82,7 +82,6 @@ impl Candidacy {
 
 impl Replica {
     /// Sets this member's priority as a leader. The default is 0, which is the lowest.
-    #[doc(hidden)]
     pub fn set_leader_priority(&mut self, priority: u64) {
         self.candidacy.priority = priority;
     }

@@ -564,7 +564,6 @@ impl Replica {
 
     /// Returns whether the driver should pass commands in even during a log write, because this member is a lightly
     /// loaded follower.
-    #[doc(hidden)]
     #[must_use]
     pub fn forwards_at_once(&self) -> bool {
         self.remote_leader().is_some() && self.proposals.load.is_light(self.now)

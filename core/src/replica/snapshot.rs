@@ -109,7 +109,6 @@ impl SnapshotReceiver {
 
 impl Replica {
     /// Sets the memory for the unacknowledged chunks of each snapshot transfer. One chunk may exceed it.
-    #[doc(hidden)]
     pub fn set_snapshot_window(&mut self, bytes: u64) {
         self.snapshot_window_bytes = bytes.max(WINDOW_BYTES_MIN);
     }

@@ -117,7 +117,6 @@ impl Space {
 impl Replica {
     /// Returns the consequences of its disk space and its memory for this member.
     #[must_use]
-    #[doc(hidden)]
     pub fn space_status(&self) -> SpaceStatus {
         let Space { own, follower, .. } = &self.space;
         let refused_for = follower.refusal.map(|refusal| refusal.lacking);
@@ -133,7 +132,6 @@ impl Replica {
 
     /// Returns whether this member has stepped aside for lack of disk space or memory.
     #[must_use]
-    #[doc(hidden)]
     pub fn is_aside(&self) -> bool {
         self.space.state().is_aside()
     }
@@ -141,7 +139,6 @@ impl Replica {
     /// Returns whether this member has asked for its exclusion, in order to make room for the leader's store. It takes no
     /// entries, so its driver must ask the other members whether it has been excluded.
     #[must_use]
-    #[doc(hidden)]
     pub fn wants_rebuild(&self) -> bool {
         self.space.state() == State::Rebuilding
     }

@@ -36,7 +36,6 @@ pub(super) struct Turn {
 impl Replica {
     /// Returns whether this member may convert its tables at `now`.
     #[must_use]
-    #[doc(hidden)]
     pub fn has_turn(&self, now: Instant) -> bool {
         now < self.turn.until
     }

@@ -71,7 +71,6 @@ impl Allowance {
     }
 
     /// Returns the bytes that this attempt may use.
-    #[doc(hidden)]
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.limit

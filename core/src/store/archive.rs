@@ -11,14 +11,12 @@ use crate::format::codec;
 
 impl View {
     /// Returns the settings of the continuous backup.
-    #[doc(hidden)]
     #[must_use]
     pub fn archive(&self) -> &State {
         &self.archive
     }
 
     /// Returns the settings that the continuous backup would have after `command`.
-    #[doc(hidden)]
     #[must_use]
     pub fn archive_after(&self, command: &Command) -> State {
         self.archive.after(command, &Vec::from_iter(self.members.iter()))

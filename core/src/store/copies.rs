@@ -16,7 +16,6 @@ const LEAF_COPY_BYTES: u64 = 512;
 impl View {
     /// Returns whether the range deletes and lease revocations in `entries` may copy more than `bytes` of this view's index.
     /// Both branches of a txn count.
-    #[doc(hidden)]
     #[must_use]
     pub fn deletes_copy_more_than(&self, entries: &[Entry], bytes: u64) -> bool {
         let mut copies = Copies { view: self, bytes: 0, bytes_max: bytes };

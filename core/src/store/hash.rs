@@ -36,7 +36,6 @@ impl StateHash {
 impl View {
     /// Returns the hash of this state.
     #[must_use]
-    #[doc(hidden)]
     pub fn state_hash(&self) -> StateHash {
         self.state_hash
     }

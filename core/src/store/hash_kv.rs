@@ -46,7 +46,6 @@ impl View {
     ///
     /// # Panics
     /// If its row is damaged.
-    #[doc(hidden)]
     #[must_use]
     pub fn bump_mark(&self, rows: &dyn Rows) -> Option<Revision> {
         rows.get(&rows::bump_mark()).map(|row| codec::decode_copying(&row).expect("the import has encoded it"))

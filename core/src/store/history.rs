@@ -61,7 +61,6 @@ impl View {
     ///
     /// # Panics
     /// See [`View::history`].
-    #[doc(hidden)]
     pub fn history_of(
         &self,
         rows: &dyn Rows,
@@ -156,7 +155,6 @@ impl View {
     ///
     /// # Panics
     /// If a row is missing, which means that the backend is corrupt.
-    #[doc(hidden)]
     pub fn events_of(&self, rows: &dyn Rows, revision: Revision, is_wanted: &dyn Fn(&Event) -> bool) -> Vec<Event> {
         let mut events = Vec::new();
         self.outline(rows, revision, &mut |mut event, _| {

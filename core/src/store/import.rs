@@ -51,7 +51,6 @@ pub trait History {
     ///
     /// # Errors
     /// If the rules cannot be read.
-    #[doc(hidden)]
     fn quotas(&self) -> Result<Rules, Self::Error> {
         Ok(Rules::default())
     }
@@ -151,7 +150,6 @@ pub fn import_with_v2<H: History>(
 ///
 /// # Errors
 /// Any error from `history` or `write`, or [`ImportError`] if the input is inconsistent.
-#[doc(hidden)]
 pub fn import_with_digest<H: History>(
     history: &H,
     import: &Import,

@@ -22,7 +22,6 @@ pub struct Batch {
     pub writes: Vec<RowWrite>,
     /// The deletes that exceed [`super::Store::limit_deletes`]. They must be committed atomically with `writes`. `events`
     /// lists their revisions, but only with the other changes, if there are any.
-    #[doc(hidden)]
     pub tombstones: Option<Tombstones>,
     /// The changes for [`Sessions`](crate::auth::Sessions), in log order.
     pub sessions: Vec<SessionChange>,

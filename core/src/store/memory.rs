@@ -6,7 +6,6 @@ use super::lease::Leases;
 use super::{Store, View};
 use crate::LeaseId;
 
-#[doc(hidden)]
 impl View {
     /// Estimates the memory of the key index, the leases and the v2 data, in O(log n).
     #[must_use]
@@ -58,7 +57,6 @@ impl View {
 impl Store {
     /// Frees the keys and leases of a store that is about to be replaced. Its members, users and alarms remain readable.
     /// Nothing may be applied or compacted afterwards.
-    #[doc(hidden)]
     pub fn unload(&mut self) {
         self.view = View { unloaded_bytes: Some(0), ..self.view().without_index() };
     }

@@ -33,7 +33,6 @@ pub struct Growth {
     pub creates: bool,
 }
 
-#[doc(hidden)]
 impl View {
     /// Returns the rules of the prefix quotas.
     #[must_use]

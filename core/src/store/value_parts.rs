@@ -28,7 +28,6 @@ pub(super) fn scan_cost(bytes: u32) -> u64 {
 }
 
 /// Consecutive ranges that together hold the rows of all values. The last has the values of very long keys.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct ValueParts {
     finder: Finder,

@@ -26,7 +26,6 @@ impl View {
     }
 
     /// Returns the term of the last applied entry.
-    #[doc(hidden)]
     #[must_use]
     pub fn term(&self) -> Term {
         self.term

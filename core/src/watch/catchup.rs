@@ -51,7 +51,6 @@ impl WatchedKeys {
 
 impl WatchHub {
     /// Returns the keys whose events the history read in progress must return. No watcher joins a read after its start.
-    #[doc(hidden)]
     #[must_use]
     pub fn history_keys(&self) -> WatchedKeys {
         let (mut index, mut watchers) = (Index::new(0), BTreeMap::new());

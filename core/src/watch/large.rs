@@ -61,7 +61,6 @@ pub struct Unserved {
 
 impl Response {
     /// Whether the response cancels a watcher because its events exceed [`RevisionLimits::response_bytes`].
-    #[doc(hidden)]
     #[must_use]
     pub fn cancels_for_size(&self) -> bool {
         self.compact_revision.is_some() && !self.cancel_reason.is_empty()
@@ -167,7 +166,6 @@ impl WatchedKeys {
 
 impl WatchHub {
     /// Limits the memory for one revision. The driver must then use [`WatchHub::publish_large`] and [`WatchedKeys::read`].
-    #[doc(hidden)]
     pub fn limit_revisions(&mut self, limits: RevisionLimits) {
         self.limits = limits;
     }
@@ -175,7 +173,6 @@ impl WatchHub {
     /// Publishes the revisions of `batch` up to the last large one, and removes their events from it. The next input must
     /// be [`Input::Published`](super::Input::Published) with the remaining events. `view` and `rows` must be the state
     /// directly after the batch.
-    #[doc(hidden)]
     pub fn publish_large(
         &mut self,
         now: Instant,
@@ -207,7 +204,6 @@ impl WatchHub {
     }
 
     /// Takes watchers out of the history read in progress, because its result lacks their events.
-    #[doc(hidden)]
     pub fn leave_out(&mut self, unserved: Unserved, out: &mut Vec<Output>) {
         self.set_aside(unserved, WatcherState::Reading, out);
     }

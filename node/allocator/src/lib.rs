@@ -5,7 +5,6 @@
 
 use std::ffi::{c_int, c_long};
 
-#[doc(hidden)]
 pub use mimalloc::MiMalloc as Allocator;
 
 // Values of `mi_option_t` in `mimalloc.h`. The Rust bindings do not have them.
@@ -22,7 +21,6 @@ const PAGE_FULL_RETAIN: c_int = 36;
 /// stays in use until the allocating thread runs again.
 ///
 /// Call this before the process starts a thread, because mimalloc does not synchronize its options.
-#[doc(hidden)]
 #[expect(unsafe_code)]
 pub fn release_promptly(memory_bytes: u64) {
     unsafe extern "C" {
@@ -42,7 +40,6 @@ pub fn release_promptly(memory_bytes: u64) {
 
 /// Gives up the calling thread's empty pages, and returns the process's free memory to the system. Unless `is_immediate` is
 /// set, recently freed memory is kept for reuse.
-#[doc(hidden)]
 #[expect(unsafe_code)]
 pub fn collect(is_immediate: bool) {
     unsafe extern "C" {

@@ -10,7 +10,6 @@
 #![allow(clippy::all, clippy::pedantic, unreachable_pub, reason = "generated")]
 
 #[cfg(feature = "grpc")]
-#[doc(hidden)]
 pub mod encoded;
 
 /// The descriptors of every package that clients see, as an encoded `FileDescriptorSet`.
@@ -53,7 +52,6 @@ pub mod grpc {
 
 /// Quorate's own packages.
 pub mod quorate {
-    #[doc(hidden)]
     pub mod archive {
         pub mod v1 {
             include!("generated/quorate.archive.v1.rs");
@@ -66,28 +64,24 @@ pub mod quorate {
         }
     }
 
-    #[doc(hidden)]
     pub mod quota {
         pub mod v1 {
             include!("generated/quorate.quota.v1.rs");
         }
     }
 
-    #[doc(hidden)]
     pub mod traffic {
         pub mod v1 {
             include!("generated/quorate.traffic.v1.rs");
         }
     }
 
-    #[doc(hidden)]
     pub mod upgrade {
         pub mod v1 {
             include!("generated/quorate.upgrade.v1.rs");
         }
     }
 
-    #[doc(hidden)]
     pub mod usage {
         pub mod v1 {
             include!("generated/quorate.usage.v1.rs");

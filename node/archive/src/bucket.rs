@@ -17,7 +17,6 @@ use crate::threads::Threads;
 
 /// The storage of one archive. It is cheap to clone.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Bucket {
     pub(crate) storage: Storage,
     keys: Arc<Keys>,
@@ -36,7 +35,6 @@ pub(crate) enum Storage {
 /// Why the settings of an archive cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-#[non_exhaustive]
 pub struct OpenError(pub(crate) String);
 
 impl Bucket {
@@ -61,7 +59,6 @@ impl Bucket {
     }
 
     /// Returns a clone that encrypts for these public keys instead. If one of them is invalid, its puts fail.
-    #[doc(hidden)]
     #[must_use]
     pub fn encrypting_for(&self, recipients: &[String]) -> Self {
         Self { keys: Arc::new(Keys::public(Recipients(recipients.to_vec()))), ..self.clone() }

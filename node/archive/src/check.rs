@@ -24,7 +24,6 @@ const SMALL_BYTES: usize = 100;
 
 /// A test of an archive's settings. It does not touch the objects of any timeline.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Check {
     bucket: Bucket,
     /// The full name of the temporary directory.
@@ -38,7 +37,6 @@ pub struct Check {
 
 /// The result of one part of a [`Check`].
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Step {
     /// The capability that was tested.
     pub name: &'static str,

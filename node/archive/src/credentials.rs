@@ -16,7 +16,6 @@ const PROFILE_DEFAULT: &str = "default";
 
 /// The settings for encryption, and for connections to S3.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Access {
     /// A file in the format of `~/.aws/credentials`, which replaces the keys in the environment. It is read again for each
     /// request, so its keys can be rotated.

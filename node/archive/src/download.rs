@@ -26,7 +26,6 @@ const BACKOFF: Duration = Duration::from_millis(250);
 
 /// A blocking [`Source`]. It has its own runtime, so it must be used and dropped outside async code.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Download {
     bucket: Bucket,
     runtime: Runtime,
@@ -50,7 +49,6 @@ impl Download {
     }
 
     /// Returns whether any base or segment that was read so far is stored without encryption.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_read_plaintext(&self) -> bool {
         self.bucket.has_plaintext.load(Ordering::Relaxed)

@@ -19,7 +19,6 @@ type Identity = Box<dyn age::Identity + Send + Sync>;
 
 /// A set of public keys, which is parsed from a comma-separated list. If it is empty, nothing is encrypted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Recipients(pub(crate) Vec<String>);
 
 impl Recipients {
@@ -30,7 +29,6 @@ impl Recipients {
     }
 
     /// Returns the [fingerprint](Self::fingerprint) of these sorted keys.
-    #[doc(hidden)]
     #[must_use]
     pub fn fingerprint_of(keys: &[String]) -> Option<String> {
         let digest = Md5::digest(keys.join(","));
@@ -38,14 +36,12 @@ impl Recipients {
     }
 
     /// Returns the keys, sorted and in lower case.
-    #[doc(hidden)]
     #[must_use]
     pub fn keys(&self) -> &[String] {
         &self.0
     }
 
     /// Returns the valid public keys that appear anywhere in `text`.
-    #[doc(hidden)]
     #[must_use]
     pub fn find_in(text: &str) -> Self {
         let words = text.split(|c: char| !c.is_ascii_alphanumeric()).map(str::to_lowercase);

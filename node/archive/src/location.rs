@@ -13,7 +13,6 @@ const ENDPOINT_VARIABLES: [&str; 2] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"
 
 /// A path, `file:///directory`, or `s3://bucket/prefix?endpoint=URL&region=NAME`. It never holds a secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Location {
     text: String,
     pub(crate) place: Place,
@@ -80,7 +79,6 @@ impl S3Address {
 /// Why a text is not a [`Location`]. The message does not quote the text, because that may contain a secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-#[non_exhaustive]
 pub struct LocationError(&'static str);
 
 const UNKNOWN_FORM: LocationError = LocationError("expected a path, file:///DIRECTORY or s3://BUCKET/PREFIX");
@@ -90,7 +88,6 @@ const HAS_SECRET: LocationError =
 
 impl Location {
     /// Returns a name for the place, with which members' settings can be compared. It omits the options for access.
-    #[doc(hidden)]
     #[must_use]
     pub fn place_name(&self, variable: &dyn Fn(&str) -> Option<String>) -> String {
         match &self.place {

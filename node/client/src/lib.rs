@@ -1,6 +1,5 @@
 //! Runs the failover policy of `quorate_member::client` on tokio, for `quoratectl` and the proxies. This package is internal
 //! to Quorate, and its interface may change in any release.
-#![doc(hidden)]
 
 pub mod grpc;
 mod lease;

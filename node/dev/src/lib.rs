@@ -5,7 +5,6 @@
 //! runs tasks, because the kernel kills a member when the thread that started it exits (on Linux).
 //!
 //! This package is internal to Quorate, and can change in any release.
-#![doc(hidden)]
 // `println!` and `eprintln!` panic on a closed pipe.
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 

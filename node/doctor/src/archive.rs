@@ -92,6 +92,7 @@ impl Seen {
 
 /// Why a member's metrics could not be read.
 #[derive(Clone, Copy, Debug)]
+#[allow(missing_docs)]
 pub enum NoMetrics {
     TimedOut,
     Failed,

@@ -45,14 +45,12 @@ impl Cause {
     }
 
     /// Diagnoses a member that has no client URLs.
-    #[doc(hidden)]
     pub fn of_missing_urls() -> Self {
         let advice = "start the member; if it is running, its log shows what it is waiting for";
         Self::new("silent", "has not published any client URLs", advice)
     }
 
     /// Diagnoses an entry of `errors` in a member's status.
-    #[doc(hidden)]
     pub fn of_own_error(error: &str) -> Self {
         match error.starts_with(SHORT_OF_DISK) {
             true => Problem::ShortOfDisk(error.to_owned()).into(),
@@ -67,31 +65,26 @@ impl Cause {
     }
 
     /// Diagnoses an entry of `errors` in a member's status that describes the whole cluster.
-    #[doc(hidden)]
     pub fn of_cluster_error(error: &str) -> Option<Self> {
         Problem::of_writes(error).map(Self::from)
     }
 
     /// Whether nothing listens at the address.
-    #[doc(hidden)]
     pub fn is_refusal(&self) -> bool {
         [Problem::ConnectionRefused, Problem::MissingSocket].map(Self::from).contains(self)
     }
 
     /// Whether the address certainly does not lead to a client port.
-    #[doc(hidden)]
     pub fn is_wrong_address(&self) -> bool {
         self.is_refusal() || [Problem::UnresolvedHost, Problem::NotClientPort].map(Self::from).contains(self)
     }
 
     /// Diagnoses a server's error message. Returns `None` if the message is not recognised.
-    #[doc(hidden)]
     pub fn of_reply(message: &str) -> Option<Self> {
         Problem::of_reply(message).map(Self::from)
     }
 
     /// The generic diagnosis, which quotes `detail`.
-    #[doc(hidden)]
     pub fn unknown(detail: &str) -> Self {
         Self::new("unreachable", format!("does not respond: {detail}"), "check the address and the server's log")
     }

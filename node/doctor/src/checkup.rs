@@ -8,6 +8,7 @@ use crate::cluster::{Examined, Finding, Records, diagnose};
 use crate::reports::Setups;
 
 /// Everything that the checks need. A new field makes the compiler name each caller that must collect it.
+#[allow(missing_docs)]
 pub struct Checkup {
     pub examined: Examined,
     pub records: Records,
@@ -21,6 +22,7 @@ pub struct Checkup {
 }
 
 /// The result of a [`Checkup`].
+#[allow(missing_docs)]
 pub struct Outcome {
     pub findings: Vec<Finding>,
     /// Facts that need no action.
@@ -30,6 +32,7 @@ pub struct Outcome {
 }
 
 impl Checkup {
+    /// Runs all checks on the collected replies.
     pub fn run(self) -> Outcome {
         let Self { mut examined, records, setups, certificates, own_certificates, archives, now } = self;
         setups.refine(&mut examined, &records);

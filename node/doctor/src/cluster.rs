@@ -116,7 +116,6 @@ impl Examined {
 
 impl Answer {
     /// Takes the disk's latency from `/metrics`, and the quota if the status lacks it.
-    #[doc(hidden)]
     pub fn read_metrics(&mut self, page: &Page) {
         self.sync_seconds = quantile(&page.text, "etcd_disk_wal_fsync_duration_seconds", 0.99);
         if self.status.db_size_quota == 0 {
@@ -125,7 +124,6 @@ impl Answer {
     }
 
     /// Takes Quorate's version from the text of `/version`.
-    #[doc(hidden)]
     pub fn read_version(&mut self, text: &str) {
         let version = text.split_once("\"quorate\":\"").and_then(|(_, rest)| rest.split('"').next());
         self.quorate = version.map(str::to_owned);
@@ -134,13 +132,11 @@ impl Answer {
 
 impl Cluster {
     /// The states of the members that responded.
-    #[doc(hidden)]
     pub fn answers(&self) -> impl Iterator<Item = &Answer> + Clone {
         self.members.iter().filter_map(|member| member.answer.as_ref().ok())
     }
 
     /// The leader's ID, which is 0 if there is none, and the term. Returns `None` if no member responded.
-    #[doc(hidden)]
     pub fn leader(&self) -> Option<(u64, u64)> {
         // A member that is cut off may still report the leader of an earlier term.
         let latest = self.answers().map(|answer| &answer.status).max_by_key(|it| (it.leader != 0, it.raft_term))?;
@@ -148,7 +144,6 @@ impl Cluster {
     }
 
     /// The most serious reason why writes fail although there is a leader and no alarm.
-    #[doc(hidden)]
     pub fn write_failure(&self) -> Option<Cause> {
         // Only the leader knows that nothing commits, and it reports that first.
         let mut statuses = Vec::from_iter(self.answers().map(|answer| &answer.status));
@@ -157,20 +152,17 @@ impl Cluster {
     }
 
     /// Whether the NOSPACE alarm is active, or a member is close to its quota.
-    #[doc(hidden)]
     pub fn is_short_of_space(&self) -> bool {
         self.alarms_in_status().contains("NOSPACE")
             || self.answers().filter_map(quota_percent).any(|percent| percent >= QUOTA_PERCENT)
     }
 
     /// The names of the alarms that the members report in their status.
-    #[doc(hidden)]
     pub fn alarms_in_status(&self) -> BTreeSet<String> {
         self.reported_alarms().into_iter().map(|(_, name)| name).collect()
     }
 
     /// The member ID and name of each alarm in the most recent status. Unlike the Alarm call, this needs no leader.
-    #[doc(hidden)]
     pub fn reported_alarms(&self) -> Vec<(u64, String)> {
         let latest = self.answers().max_by_key(|answer| answer.status.raft_applied_index);
         let alarm = |error: &String| {
@@ -182,19 +174,16 @@ impl Cluster {
 }
 
 /// The member's own description of its lack of disk space, which names the directory and the missing bytes.
-#[doc(hidden)]
 pub fn disk_shortage(status: &StatusResponse) -> Option<&String> {
     status.errors.iter().find(|error| error.starts_with(SHORT_OF_DISK))
 }
 
 /// Returns the member's description of an index that is too large for its memory.
-#[doc(hidden)]
 pub fn memory_shortage(status: &StatusResponse) -> Option<&String> {
     status.errors.iter().find(|error| error.starts_with(SHORT_OF_MEMORY))
 }
 
 /// Describes the errors in a member's status, apart from alarms, a missing leader and [`Cluster::write_failure`].
-#[doc(hidden)]
 pub fn own_errors(status: &StatusResponse) -> impl Iterator<Item = Cause> {
     let errors = status.errors.iter().filter(|error| !error.contains("alarm:") && *error != "etcdserver: no leader");
     errors.filter(|error| Cause::of_cluster_error(error).is_none()).map(|error| Cause::of_own_error(error))
@@ -202,13 +191,11 @@ pub fn own_errors(status: &StatusResponse) -> impl Iterator<Item = Cause> {
 
 impl Member {
     /// Whether the member was added, and nothing shows that it has been started.
-    #[doc(hidden)]
     pub fn is_unstarted(&self) -> bool {
         self.name.is_empty() && matches!(self.answer, Err(Cause { kind: "unreachable" | "silent", .. }))
     }
 
     /// The member's name, or its ID if it has no name yet.
-    #[doc(hidden)]
     pub fn label(&self) -> String {
         if self.name.is_empty() { format!("{:x}", self.id) } else { self.name.clone() }
     }

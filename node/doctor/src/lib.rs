@@ -3,26 +3,17 @@
 //!
 //! The server passes on data that a browser has sent, so no input may cause a panic.
 
-#[doc(hidden)]
 pub mod archive;
-#[doc(hidden)]
 pub mod cause;
-#[doc(hidden)]
 pub mod certificates;
-#[doc(hidden)]
 pub mod checkup;
-#[doc(hidden)]
 pub mod cluster;
-#[doc(hidden)]
 pub mod expiry;
-#[doc(hidden)]
 pub mod migration;
 mod page;
 mod placement;
 mod quotas;
-#[doc(hidden)]
 pub mod reports;
-#[doc(hidden)]
 pub mod setup;
 
 pub use self::cause::Cause;

@@ -17,6 +17,7 @@ pub const STALEMATE: &str = "stalemate";
 
 /// The parsed page.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[allow(missing_docs)]
 pub struct Report {
     pub member: u64,
     pub phase: Phase,
@@ -38,6 +39,7 @@ pub struct Report {
 
 /// The program that a member runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
 pub enum Program {
     Etcd(Version),
     /// Quorate, with its version if that is known.
@@ -57,6 +59,7 @@ pub enum Phase {
 
 /// The result of the member's last comparison with etcd's state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[allow(missing_docs)]
 pub enum Comparison {
     #[default]
     Unknown,

@@ -116,6 +116,7 @@ impl Setups {
 }
 
 impl Reported {
+    /// Combines a member's setup with the figures on its page of metrics.
     pub fn new(setup: Setup, metrics: Option<&Page>) -> Self {
         let metric = |name: &str| metrics?.metric(name);
         // Release ea0107de has no margin, and leaves service as soon as it lacks the needed bytes.

@@ -9,6 +9,7 @@ pub const OTHER_CLUSTER: &str = "other-cluster";
 
 /// The parsed page. Texts are empty if the member withholds them because authentication is enabled.
 #[derive(Clone, Debug, Default)]
+#[allow(missing_docs)]
 pub struct Setup {
     pub data_dir: String,
     /// One client URL of each member of the cluster.
@@ -23,6 +24,7 @@ pub struct Setup {
 
 /// The result of the member's latest attempt to dial another member.
 #[derive(Clone, Debug)]
+#[allow(missing_docs)]
 pub struct Peer {
     pub id: u64,
     pub name: String,

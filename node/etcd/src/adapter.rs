@@ -20,7 +20,6 @@ mod campaign;
 mod comparison;
 mod hash_budget;
 mod inbound;
-#[doc(hidden)]
 pub mod io;
 mod outbound;
 mod peers;
@@ -143,7 +142,6 @@ impl Adapter {
     /// Returns `None` if the member's log does not come from etcd, or if the member has seen the switch without a
     /// difference. With a difference, the first turn repeats the switch, which asks for a rebuild.
     #[must_use]
-    #[doc(hidden)]
     pub fn start(
         config: Config,
         replica: &mut Replica,
@@ -179,7 +177,6 @@ impl Adapter {
 
     /// Returns the stalemate that keeps the cluster from electing a leader, as of the last turn.
     #[must_use]
-    #[doc(hidden)]
     pub fn stalemate(&self) -> Option<Stalemate> {
         self.stalemate
     }
@@ -199,7 +196,6 @@ impl Adapter {
     }
 
     /// Runs [`Driver::run_turn`] with `events`, and processes `inputs`. Appends the results to `effects` and `out`.
-    #[doc(hidden)]
     pub fn run_turn(
         &mut self,
         now: Instant,

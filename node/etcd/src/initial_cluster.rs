@@ -67,7 +67,6 @@ pub fn initial_members(text: &str, token: &str) -> Result<Vec<InitialMember>, Co
 ///
 /// # Errors
 /// An entry is malformed, or two members share a URL.
-#[doc(hidden)]
 pub fn existing_members(text: &str, token: &str) -> Result<Vec<InitialMember>, ConfigError> {
     parse_members(text, token, true)
 }
@@ -108,7 +107,6 @@ pub fn are_equal_once_resolved(urls: &[Url], others: &[Url]) -> bool {
 }
 
 /// Returns whether two TCP URLs differ at most in their hosts.
-#[doc(hidden)]
 #[must_use]
 pub fn may_be_equal(url: &Url, other: &Url) -> bool {
     let addresses = (url.address(), other.address());
@@ -117,7 +115,6 @@ pub fn may_be_equal(url: &Url, other: &Url) -> bool {
 }
 
 /// Implements [`are_equal_once_resolved`] with the caller's resolver.
-#[doc(hidden)]
 pub fn are_equal_with(urls: &[Url], others: &[Url], resolve: impl Fn(&Url) -> Vec<SocketAddr>) -> bool {
     let is_equal = |url: &Url, other: &Url| {
         url == other || may_be_equal(url, other) && resolve(url).iter().any(|address| resolve(other).contains(address))
@@ -134,7 +131,6 @@ pub fn own_member(cluster: &[InitialMember], name: &str, advertised: &[Url]) -> 
 }
 
 /// Implements [`own_member`] with the caller's comparison of URLs.
-#[doc(hidden)]
 pub fn own_member_with(
     cluster: &[InitialMember],
     name: &str,

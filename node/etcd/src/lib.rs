@@ -16,7 +16,6 @@
 
 #[cfg(not(feature = "mutants"))]
 pub mod adapter;
-#[doc(hidden)]
 pub mod archive;
 pub mod bolt;
 pub mod config_error;

@@ -345,13 +345,11 @@ impl Args {
     }
 
     /// Returns whether the positional argument at `index` is the first one after a use of the flag `name`.
-    #[doc(hidden)]
     pub fn follows(&self, index: usize, name: &str) -> bool {
         self.places.iter().any(|&(flag, at)| flag == name && at == index)
     }
 
     /// Returns the flag whose value directly precedes the positional argument at `index`.
-    #[doc(hidden)]
     pub fn flag_before(&self, index: usize) -> Option<&str> {
         self.places.iter().rfind(|(_, at)| *at == index && self.dash != Some(index)).map(|(flag, _)| *flag)
     }

@@ -32,13 +32,11 @@ mod migration;
 mod status;
 pub mod stream;
 
-#[doc(hidden)]
 pub use checksum::Checksum;
 pub use checksum::{CHECKSUM_BYTES, has_checksum};
 pub use export::{Export, RaftPosition};
 pub use hash::HashError;
 pub use import::{EtcdFile, SnapshotError};
-#[doc(hidden)]
 pub use lineage::Discontinuity;
 pub use migration::{STORAGE_VERSION_MAX, STORAGE_VERSION_MIN, StorageVersion};
 pub use status::{FileStatus, status};

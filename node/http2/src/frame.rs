@@ -1,4 +1,5 @@
 //! The parts of HTTP/2's framing that Quorate reads and writes itself. (RFC 9113)
+#![allow(missing_docs, reason = "the names are those of the RFC")]
 
 /// The bytes that an HTTP/2 client sends first.
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

@@ -4,7 +4,6 @@
 //! The applier is synchronous. The server's `runtime` runs it on a dedicated thread, because a backend occasionally
 //! stalls writes and consensus must not wait for that. The simulator calls the same [`Applier::run_turn`].
 
-#[doc(hidden)]
 pub mod io;
 mod read;
 mod reclaim;
@@ -349,7 +348,6 @@ impl<B: Backends> Applier<B> {
     }
 
     /// Passes each applied batch to `recorder`, before it is published.
-    #[doc(hidden)]
     #[must_use]
     pub fn archiving(mut self, recorder: impl io::Recorder + 'static) -> Self {
         self.recorder.insert(Box::new(recorder)).restart(&self.store);
@@ -395,7 +393,6 @@ impl<B: Backends> Applier<B> {
     /// Returns the size of the database for etcd's `dbSize`: the uncompressed size of the tables, but at most the highest
     /// logical size since the start or the latest defragmentation. etcd's file has that size, and its alerts rely on it.
     /// The tables exceed it only by deleted rows that need no operator and do not count towards the quota.
-    #[doc(hidden)]
     #[must_use]
     pub fn database_bytes(&self) -> u64 {
         let tables = self.backend.disk_bytes() + self.published.rows.disk_usage().saved_bytes;
@@ -403,7 +400,6 @@ impl<B: Backends> Applier<B> {
     }
 
     /// Flushes after `bytes` of commands instead of [`FLUSH_BYTES`]. The log keeps unflushed commands in memory.
-    #[doc(hidden)]
     pub fn flush_after(&mut self, bytes: u64) {
         // The log also keeps them on the disk, which may be small.
         let disk = self.published().rows.disk_usage();
@@ -413,7 +409,6 @@ impl<B: Backends> Applier<B> {
     /// Frees an index of more than `bytes` before a snapshot is loaded. The turn then publishes an
     /// [unloaded](View::is_unloaded) state, and ends with [`Input::Restore`] still at the front of its inputs. The caller
     /// lets readers release the earlier states, and runs another turn.
-    #[doc(hidden)]
     pub fn unload_above(&mut self, bytes: u64) {
         self.kept_index_bytes_max = bytes;
     }
@@ -460,7 +455,6 @@ impl<B: Backends> Applier<B> {
     /// # Errors
     /// The backend failed, a snapshot was not a valid state, or the cluster is too new for this build. The member must
     /// stop.
-    #[doc(hidden)]
     pub fn run_turn(
         &mut self,
         now: Instant,
@@ -475,7 +469,6 @@ impl<B: Backends> Applier<B> {
     ///
     /// # Errors
     /// See [`Applier::run_turn`].
-    #[doc(hidden)]
     pub fn run_inputs(
         &mut self,
         now: Instant,
@@ -672,7 +665,6 @@ impl<B: Backends> Applier<B> {
     ///
     /// # Errors
     /// The backend failed.
-    #[doc(hidden)]
     pub fn run_compaction(&mut self, effects: &mut io::Effects<Snap<B>>) -> Result<(), OpenError> {
         if !self.has_work() {
             return Ok(());

@@ -42,7 +42,6 @@ pub use expiry::Preview;
 pub use founding::{FirstStart, Obstacle, first_start};
 pub(crate) use head::forced_boot;
 pub use lane::{Action, COLD_STORAGE, Reply, Request, Ticket, timeout_for};
-#[doc(hidden)]
 pub use object::dated_states;
 pub use object::{Id, Point, WallTime, ciphertext_of, holds_data, wrap_ciphertext};
 pub use reader::{
@@ -53,7 +52,6 @@ pub use writer::{Job, Task};
 
 /// The settings of an [`Archiver`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Config {
     /// The time between two segments. The first change after a longer pause is uploaded at once.
     pub segment_interval: Duration,

@@ -32,7 +32,6 @@ pub trait Backend {
     ///
     /// # Errors
     /// See [`Backend::commit`].
-    #[doc(hidden)]
     fn commit_batch(&mut self, batch: &Batch) -> Result<(), BackendError> {
         let Some(tombstones) = &batch.tombstones else { return self.commit(batch.applied.index, &batch.writes) };
         self.commit(batch.applied.index, &Vec::from_iter(tombstones.writes().chain(batch.writes.iter().cloned())))
@@ -49,7 +48,6 @@ pub trait Backend {
     fn flush(&mut self) -> Result<(), BackendError>;
 
     /// Reports the memory that the index leaves, or `None` if that is ample. A backend may then buffer fewer writes.
-    #[doc(hidden)]
     fn set_spare_memory(&mut self, _bytes: Option<u64>) {}
 
     /// Approximate bytes used on disk.
@@ -75,7 +73,6 @@ pub trait Backend {
 
 /// Returns whether a commit that fills the write buffer must wait, because `queued` full buffers are not flushed yet.
 /// This bounds the memory of a member whose disk is slower than its clients.
-#[doc(hidden)]
 #[must_use]
 pub fn must_wait_for_flush(queued: u64) -> bool {
     const QUEUED_MAX: u64 = 3;
@@ -132,7 +129,6 @@ pub trait Filling: Send {
     ///
     /// # Errors
     /// The disk failed.
-    #[doc(hidden)]
     fn compress(&mut self) -> Result<(), BackendError> {
         Ok(())
     }
@@ -167,14 +163,12 @@ impl BackendError {
     const OUT_OF_SPACE: &str = "; the disk is full";
 
     /// Returns the error for a write that has failed with `cause` because the disk is full.
-    #[doc(hidden)]
     #[must_use]
     pub fn out_of_space(cause: &str) -> Self {
         Self::Failed(format!("{cause}{}", Self::OUT_OF_SPACE))
     }
 
     /// Whether [`BackendError::out_of_space`] has created this error.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_out_of_space(&self) -> bool {
         matches!(self, Self::Failed(text) if text.ends_with(Self::OUT_OF_SPACE))

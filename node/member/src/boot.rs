@@ -271,7 +271,6 @@ pub fn start<S: Storage>(
 /// Starts a member as [`start`] does, but with a [memory limit](quorate_core::raft::eviction) for its log. The caller must
 /// carry out the driver's [reads of the log](crate::driver::io::Effects::log_reads). With `leaves_timeline`, a forced
 /// start begins a new timeline in the archive even if it changes nothing else.
-#[doc(hidden)]
 pub fn start_within<S: Storage>(
     storage: &mut S,
     options: StartOptions,

@@ -55,7 +55,6 @@ fn most_of(capacity: u64) -> u64 {
 
 /// The sizes and timeouts of a [`Budget`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Limits {
     /// The budget for replies and watch events that are being built or have not been sent.
     pub reply_bytes: u64,
@@ -99,7 +98,6 @@ impl Limits {
 
     /// Returns the server's limits for a budget of `reply_bytes` in a process with limited memory. `scale` returns the
     /// size in that process of a buffer that has the given size if memory is ample.
-    #[doc(hidden)]
     #[must_use]
     pub fn scaled(reply_bytes: u64, scale: impl Fn(u64) -> u64) -> Self {
         let full = Self::new(reply_bytes);
@@ -243,7 +241,6 @@ impl Budget {
     }
 
     /// Returns the limits after the latest [`Budget::resize`].
-    #[doc(hidden)]
     #[must_use]
     pub fn current_limits(&self) -> Limits {
         Limits {
@@ -255,7 +252,6 @@ impl Budget {
     }
 
     /// Adopts those of `limits` that depend on the member's memory. Existing charges stay, even if they no longer fit.
-    #[doc(hidden)]
     pub fn resize(&self, limits: &Limits) {
         self.with(|state| {
             self.0.reply_bytes.store(limits.reply_bytes, Ordering::Relaxed);

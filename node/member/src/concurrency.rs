@@ -20,6 +20,7 @@ use crate::status::{Code, Status};
 
 /// A call that a recipe makes with its client's credentials.
 #[derive(Clone, Debug, PartialEq)]
+#[allow(missing_docs)]
 pub enum Request {
     Range(pb::RangeRequest),
     Delete(pb::DeleteRangeRequest),
@@ -47,6 +48,7 @@ pub enum Step<R> {
 
 /// The result of the last [`Step`].
 #[derive(Clone, Debug, PartialEq)]
+#[allow(missing_docs)]
 pub enum Event {
     /// The call has arrived, or a step without a result has succeeded.
     Ready,
@@ -59,6 +61,7 @@ pub enum Event {
 
 /// A call of the Lock or Election service.
 pub trait Recipe {
+    /// The reply message.
     type Reply: prost::Message;
 
     /// Handles the result of the last step, and returns the next step or the status for the client.

@@ -4,7 +4,6 @@
 //! simulator calls the same [`Driver::run_turn`] and carries them out on its models.
 
 mod bundles;
-#[doc(hidden)]
 pub mod io;
 
 use std::time::Duration;
@@ -68,7 +67,6 @@ impl Driver {
     }
 
     /// See [`Replica::set_leader_priority`].
-    #[doc(hidden)]
     pub fn set_leader_priority(&mut self, priority: u64) {
         self.replica.set_leader_priority(priority);
     }
@@ -111,7 +109,6 @@ impl Driver {
     /// Processes all `events` at time `now` and appends the results to `effects`.
     ///
     /// All records of a turn need one write and one sync. All requests of a turn form one proposal and one read round.
-    #[doc(hidden)]
     pub fn run_turn(&mut self, now: Instant, events: &mut Vec<io::Event>, effects: &mut io::Effects) {
         let mut abandoned = Vec::new();
         for event in events.drain(..) {
@@ -155,7 +152,6 @@ impl Driver {
 
     /// Calls `step` with the replica between two turns, and appends the outputs that it produces to `effects`. The
     /// adapter for etcd's protocol uses it.
-    #[doc(hidden)]
     pub fn step_replica<R>(
         &mut self,
         now: Instant,

@@ -19,7 +19,6 @@
 #[cfg(not(feature = "mutants"))]
 pub mod applier;
 #[cfg(not(feature = "mutants"))]
-#[doc(hidden)]
 pub mod archive;
 pub mod backend;
 #[cfg(not(feature = "mutants"))]
@@ -27,12 +26,10 @@ pub mod boot;
 #[cfg(not(feature = "mutants"))]
 pub mod budget;
 #[cfg(not(feature = "mutants"))]
-#[doc(hidden)]
 pub mod client;
 #[cfg(not(feature = "mutants"))]
 mod compression;
 #[cfg(not(feature = "mutants"))]
-#[doc(hidden)]
 pub mod concurrency;
 pub mod disk;
 pub mod driver;
@@ -41,7 +38,6 @@ pub mod lifecycle;
 #[cfg(not(feature = "mutants"))]
 pub mod log_writer;
 #[cfg(not(feature = "mutants"))]
-#[doc(hidden)]
 pub mod memory;
 #[cfg(not(feature = "mutants"))]
 pub mod peer;
@@ -49,24 +45,18 @@ pub mod peer;
 pub mod proxy;
 #[cfg(not(feature = "mutants"))]
 pub mod quorum_info;
-#[doc(hidden)]
 pub mod rpc;
 #[cfg(not(feature = "mutants"))]
-#[doc(hidden)]
 pub mod scrub;
 #[cfg(not(feature = "mutants"))]
 pub mod service;
-#[doc(hidden)]
 pub mod signals;
 #[cfg(not(feature = "mutants"))]
-#[doc(hidden)]
 pub mod sizing;
 #[cfg(not(feature = "mutants"))]
-#[doc(hidden)]
 pub mod space;
 pub mod status;
 #[cfg(not(feature = "mutants"))]
-#[doc(hidden)]
 pub mod survivor;
 pub mod url;
 #[cfg(not(feature = "mutants"))]

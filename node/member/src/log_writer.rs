@@ -77,7 +77,6 @@ impl<D: Disk> LogWriter<D> {
     ///
     /// # Errors
     /// The disk failed, or a record is damaged.
-    #[doc(hidden)]
     pub fn read(&mut self, read: LogRead) -> io::Result<Input> {
         let mut entries = Vec::new();
         self.wal.read_entries(read.first, read.last, |entry| entries.push(entry))?;
@@ -85,7 +84,6 @@ impl<D: Disk> LogWriter<D> {
     }
 
     /// Whether records have been appended and not synced yet.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_syncing(&self) -> bool {
         self.syncing.is_some()

@@ -1,11 +1,8 @@
 //! The rules of the streams between members that need no network: the handshake, whom a member dials, which stream
 //! a frame takes, what a member answers when it is asked, and how long members wait.
 
-#[doc(hidden)]
 pub mod inquiry;
-#[doc(hidden)]
 pub mod link;
-#[doc(hidden)]
 pub mod roster;
 
 use std::time::Duration;

@@ -4,7 +4,6 @@
 pub mod cache;
 pub mod confinement;
 pub mod namespace;
-#[doc(hidden)]
 pub mod share;
 pub mod watch;
 

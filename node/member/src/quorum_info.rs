@@ -60,7 +60,6 @@ impl QuorumInfo {
 
     /// Whether a member with this `status` and `view` tells a peer that [it is excluded](Self::is_excluded). A member whose
     /// own state is diverged or still empty does not.
-    #[doc(hidden)]
     #[must_use]
     pub fn reports_excluded(
         &self,

@@ -23,7 +23,7 @@ macro_rules! rpcs {
     ($($name:ident $(($request:ty))? $(= $path:expr)? => $row:expr,)*) => {
         /// A gRPC method.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[non_exhaustive]
+        #[allow(missing_docs)]
         pub enum Rpc {
             $($name,)*
         }

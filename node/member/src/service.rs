@@ -12,20 +12,16 @@ pub mod authorization;
 pub mod call;
 pub mod cluster;
 pub mod grant;
-#[doc(hidden)]
 pub mod io;
 pub mod kv;
 pub mod lease;
 pub mod maintenance;
-#[doc(hidden)]
 pub mod overrun;
-#[doc(hidden)]
 pub mod quota;
 mod range_stream;
 mod reply_size;
 pub mod subject;
 mod upgrade;
-#[doc(hidden)]
 pub mod usage;
 pub mod watch;
 
@@ -230,7 +226,6 @@ pub trait Method: prost::Message + Default + 'static {
     }
 
     /// Returns the reason why a prefix quota forbids the request in the state `view`, if it does.
-    #[doc(hidden)]
     fn overrun(&self, _view: &View) -> Option<overrun::Overrun> {
         None
     }
@@ -251,7 +246,6 @@ pub trait Method: prost::Message + Default + 'static {
 
     /// Whether a call without a request to consensus first tries to get a read index, because `view` may lack a write that
     /// another member has acknowledged. If that fails, the call uses the local state, as it always does in etcd.
-    #[doc(hidden)]
     fn tries_read_index(_: &Self::Context, _view: &View) -> bool {
         false
     }
@@ -323,7 +317,6 @@ pub fn admit(is_for_learners: bool, state: &ServerState<'_>) -> Result<(), Error
 ///
 /// # Errors
 /// See [`admit`].
-#[doc(hidden)]
 pub fn admit_without_index(is_for_learners: bool, state: &ServerState<'_>) -> Result<(), Error> {
     check_not_diverged(state.status)?;
     if state.is_learner() && !is_for_learners {
@@ -352,7 +345,6 @@ pub fn check_not_diverged(status: &MemberStatus) -> Result<(), Error> {
 
 /// Returns whether `view` lacks an index that a call of the method at `path` needs. A large delete must not let healthy leases
 /// expire, so a renewal waits only if its permission depends on the lease's keys.
-#[doc(hidden)]
 pub fn waits_for_index(path: &str, view: &View, author: &dyn Fn() -> Result<Author, Error>) -> bool {
     let may_renew_all = || author().is_ok_and(|author| view.authorize(&author, &Need::Root).is_ok());
     view.is_unloaded() && !(path == <pb::LeaseKeepAliveRequest as Method>::PATH && may_renew_all())

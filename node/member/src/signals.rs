@@ -18,7 +18,6 @@ const DIVERGED: &str = "serves no clients, because its state is wrong or lost";
 
 /// Why a member is not ready for clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Absence {
     /// The member has not caught up. It may be waiting for a quorum, for room or for a snapshot.
     Starting,
@@ -46,7 +45,6 @@ pub struct Condition<'a> {
 
 /// What a member shows. The checks that need a quorum also make a linearizable read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Signals {
     /// If set, `/health` and `/readyz` fail. gRPC health and `/version` need no state, so the gate decides them in the same
     /// way, with [`Gate::is_healthy`] and [`Gate::admit_version`].

@@ -102,7 +102,6 @@ impl Sizing {
 
 impl<B: Backends> Applier<B> {
     /// Adopts the limits in `sizes`. Call it before the first turn, and whenever the memory has changed.
-    #[doc(hidden)]
     pub fn resize(&mut self, sizes: &Sizes) {
         /// A reply and its plain encoding are in memory at the same time.
         const COPIES: u64 = 2;

@@ -41,14 +41,12 @@ const BACKUP_BYTES_PER_SECOND: u64 = 10_000_000;
 
 /// Returns the *margin* of a disk: the free space below which its member is short. Writes may use the first half. The
 /// second half is for deletes, and for the defragmentation that frees their space.
-#[doc(hidden)]
 #[must_use]
 pub fn margin_bytes(disk_bytes: u64) -> u64 {
     (disk_bytes / MARGIN_PART).min(MARGIN_BYTES_MAX)
 }
 
 /// Returns the limit for a table or a segment of the log on a disk of this size, so that several fit in the margin.
-#[doc(hidden)]
 #[must_use]
 pub fn file_bytes_max(disk_bytes: u64) -> u64 {
     (disk_bytes / MARGIN_PART / 4).max(1 << 20)
@@ -56,7 +54,6 @@ pub fn file_bytes_max(disk_bytes: u64) -> u64 {
 
 /// Returns the free space with which any merge fits while clients write, or 0 if the free space is unknown. With less, the
 /// operator is warned and optional work waits, but no request is refused.
-#[doc(hidden)]
 #[must_use]
 pub fn warning_bytes(usage: DiskUsage) -> u64 {
     let merge_bytes = (stored_bytes(usage) / 4 * 5).max(usage.margin_bytes / 2);
@@ -100,7 +97,6 @@ fn compressed_bytes(usage: DiskUsage, logical_bytes: u64) -> u64 {
 }
 
 /// Classifies a member's disk. Call [`Monitor::measure`] every [`Monitor::interval`], and pass the result to the replica.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Monitor {
     room: Room,

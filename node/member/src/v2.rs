@@ -4,18 +4,15 @@
 //! the result as an event. [`quorate_core::v2`] holds the data.
 
 mod access;
-#[doc(hidden)] // Internal to Quorate's packages.
 pub mod backup;
 mod call;
 mod form;
-#[doc(hidden)]
 pub mod io;
 mod json;
 mod keys;
 mod members;
 mod reply;
 mod route;
-#[doc(hidden)]
 pub mod summary;
 mod users;
 

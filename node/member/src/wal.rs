@@ -155,7 +155,6 @@ impl Inspected {
     }
 
     /// Reads the log on `disk`, but keeps only `bytes_max` of its committed entries. See [`Recovery::abridged`].
-    #[doc(hidden)]
     pub fn read_abridged<D: Disk>(disk: &mut D, bytes_max: u64) -> Result<Self, WalError> {
         let sequences = sequences(&disk.list()?);
         let (stale, chain) = sequences.split_at(chain_start(&sequences));
@@ -420,7 +419,6 @@ impl<D: Disk> Wal<D> {
     }
 
     /// Returns the disk, to change its settings.
-    #[doc(hidden)]
     pub fn disk_mut(&mut self) -> &mut D {
         &mut self.disk
     }

@@ -85,7 +85,6 @@ pub trait Observer: Send + Sync + 'static {
     /// The applier finished a turn. `counts` describes its work, and `reports` are its messages to the driver.
     fn applier_reported(&self, took: Duration, counts: &applier::Figures, reports: &[replica::io::Input]);
     /// A snapshot transfer has started, is still running, or has ended.
-    #[doc(hidden)]
     fn transfer_reported(&self, _report: &replica::TransferReport) {}
     /// All rows made obsolete by the last compaction have been removed from disk.
     fn compacted(&self);
@@ -282,7 +281,6 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
     /// # Errors
     /// Returns etcd's error for the request. [`Error::Stopped`] means that the member stopped first, and the outcome is
     /// unknown.
-    #[doc(hidden)]
     pub async fn submit(&self, request: Request) -> Result<Response, Error> {
         self.submit_as(self.next_request(), request).await
     }

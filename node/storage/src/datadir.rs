@@ -33,7 +33,6 @@ use tracing::warn;
 
 use self::choice::check_no_etcd_data;
 pub use self::difference::DifferenceMark;
-#[doc(hidden)]
 pub use self::expendable::ExpendableMark;
 pub(crate) use self::lock::FlockGuard;
 use self::lock::{LOCK, Lock};
@@ -258,7 +257,6 @@ impl DataDir {
     }
 
     /// Returns the options for the log, whose segments are smaller on a small disk.
-    #[doc(hidden)]
     #[must_use]
     pub fn log_options(&self) -> quorate_member::wal::Options {
         log_options(disk_bytes(&self.log_path()))

@@ -82,7 +82,6 @@ impl FileDisk {
 
     /// Makes later writes wait for space instead of failing. Returns a flag that is set while a write waits. Repeating a
     /// write is safe, unlike repeating a sync, because it supplies the data again.
-    #[doc(hidden)]
     pub fn wait_when_full(&mut self) -> Arc<AtomicBool> {
         Arc::clone(self.is_waiting.get_or_insert_default())
     }

@@ -105,7 +105,6 @@ impl Options {
 }
 
 /// Begins the message of the panic with which a failed read of the tables stops the process. Its cause is the disk.
-#[doc(hidden)]
 pub const UNREADABLE: &str = "the backend cannot be read";
 
 /// The row cache has the size of the block cache divided by this number.

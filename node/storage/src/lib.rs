@@ -14,20 +14,15 @@ pub mod conversion;
 pub mod datadir;
 pub mod etcd_snapshot;
 pub mod file_disk;
-#[doc(hidden)]
 pub mod file_system;
 pub mod fjall;
 mod format_file;
-#[doc(hidden)]
 pub mod histories;
-#[doc(hidden)]
 pub mod misplaced;
 pub mod offline;
 pub mod parallel;
 mod read_ahead;
 pub mod restore;
-#[doc(hidden)]
 pub mod room;
-#[doc(hidden)]
 pub mod scratch;
 pub mod snapshot_file;

@@ -24,11 +24,8 @@ mod overlay;
 mod rollback;
 pub(crate) mod stopped;
 
-#[doc(hidden)]
 pub use export::write_snapshot;
-#[doc(hidden)]
 pub use rollback::finish_rollback;
-#[doc(hidden)]
 pub use stopped::{Reading, Stopped, salvage_members};
 
 /// Why an offline operation failed.

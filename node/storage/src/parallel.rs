@@ -52,7 +52,6 @@ impl Parallel for Readers {
 }
 
 /// The rows for a call that may read the whole store. Its jobs run on several threads, and stop when the caller has gone.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct LongRead<'a, R> {
     /// The rows to read.

@@ -133,7 +133,6 @@ pub fn restore(
 ///
 /// # Errors
 /// See [`RestoreError`]. The partial result is removed.
-#[doc(hidden)]
 pub fn restore_with(
     options: &Restore,
     progress: &mut dyn FnMut(u64, u64) -> ControlFlow<()>,

@@ -7,24 +7,17 @@
 mod address;
 pub mod argv;
 pub mod bounded;
-#[doc(hidden)]
 pub mod commit;
 pub mod dns;
 pub mod fd_limits;
-#[doc(hidden)]
 pub mod heap;
 pub mod memory;
-#[doc(hidden)]
 pub mod net;
-#[doc(hidden)]
 pub mod platform;
 pub mod priority;
 pub mod private;
-#[doc(hidden)]
 pub mod process;
-#[doc(hidden)]
 pub mod secrets;
 pub mod service_manager;
 pub mod signals;
-#[doc(hidden)]
 pub mod task;

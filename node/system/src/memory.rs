@@ -9,7 +9,6 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The memory of a process, from which the sizes of its buffers and caches are derived.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Memory {
     /// See [`limit_bytes`].
@@ -116,7 +115,6 @@ pub fn limit_bytes() -> Option<u64> {
 }
 
 /// Measures the memory of this process. It keeps its file open, because a leak may use up the file descriptors.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Meter(Option<File>);
 

@@ -18,10 +18,8 @@ use tokio::net::TcpStream;
 
 pub use self::dial::{Dialer, dial};
 pub use self::http_proxy::ProxyVariable;
-#[doc(hidden)]
 pub use self::listen::pause_listening;
 pub use self::listen::{BACKLOG, accept, listen, listen_at, until_accepted};
-#[doc(hidden)]
 pub use self::peer_socket::PeerSocket;
 pub use self::resolve::{LookupError, names_of, resolve};
 pub use crate::address::{split_host_port, without_zone};

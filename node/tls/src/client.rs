@@ -100,7 +100,6 @@ impl Connector {
     ///
     /// # Errors
     /// See [`TlsError`].
-    #[doc(hidden)]
     pub fn for_proxy(files: &Files, trust: Trust) -> Result<Self, TlsError> {
         Self::checking(files, trust, Options::versions(TlsVersion::Tls12, TlsVersion::Tls13), refuse_common_name)
     }
@@ -141,7 +140,6 @@ impl Connector {
 
     /// Dials as a member dials its peers: from `source` if that is set, and with `timeout` for the name lookup and
     /// for the connection.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_peers(mut self, timeout: Duration, source: Option<IpAddr>) -> Self {
         (self.dialer.connect_timeout, self.dialer.source) = (timeout, source);
@@ -149,7 +147,6 @@ impl Connector {
     }
 
     /// Waits at most `timeout` for the addresses of a host name.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_lookup_timeout(mut self, timeout: Duration) -> Self {
         self.dialer.lookup_timeout = timeout;
@@ -157,7 +154,6 @@ impl Connector {
     }
 
     /// Returns the time limit for a TCP connection, which excludes the name lookup and the TLS handshake.
-    #[doc(hidden)]
     #[must_use]
     pub fn dial_timeout(&self) -> Duration {
         self.dialer.connect_timeout
@@ -175,7 +171,6 @@ impl Connector {
     ///
     /// # Errors
     /// The connection fails, or the certificate is rejected.
-    #[doc(hidden)]
     pub async fn server_certificates(&self, uri: Uri) -> io::Result<Vec<InUse>> {
         match self.clone().open(uri).await? {
             Opened::Plain(_) => Ok(Vec::new()),
@@ -184,7 +179,6 @@ impl Connector {
     }
 
     /// Returns the chain and the trusted CAs that a new connection would use. The system's CAs are omitted.
-    #[doc(hidden)]
     pub async fn certificates(&self) -> Arc<[InUse]> {
         match &self.tls {
             Some(tls) => tls.certificates().await,

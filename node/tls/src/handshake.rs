@@ -9,7 +9,6 @@ use crate::refusal::Refusal;
 
 /// Why a TLS handshake failed. It travels inside an [`io::Error`]; use [`HandshakeError::of`] to extract it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum HandshakeError {
     /// This side rejected the other side's certificate.
     #[error("tls: failed to verify certificate: {0}")]

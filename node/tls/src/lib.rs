@@ -16,7 +16,6 @@ mod files;
 mod handshake;
 mod name;
 pub mod pem;
-#[doc(hidden)]
 pub mod pki;
 mod read_ahead;
 mod refusal;
@@ -48,7 +47,6 @@ use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// The time limit of a TLS handshake, on both sides.
-#[doc(hidden)]
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A connection of any kind: over TCP or a unix socket, with or without TLS.

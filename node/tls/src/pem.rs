@@ -31,7 +31,6 @@ const DEPTH_MAX: u32 = 32;
 
 /// Why PEM data cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum PemError {
     /// The text starts with a UTF-16 byte order mark.
     #[error("the file is encoded as UTF-16: save it as ASCII or UTF-8")]

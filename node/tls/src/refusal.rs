@@ -7,7 +7,6 @@ use x509_parser::time::ASN1Time;
 
 /// Why a certificate is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Refusal {
     /// The certificate cannot be parsed.
     #[error("x509: {0}")]

@@ -90,13 +90,11 @@ impl Acceptor {
     }
 
     /// Returns the chain and the trusted CAs that a new connection would use.
-    #[doc(hidden)]
     pub async fn certificates(&self) -> Arc<[InUse]> {
         self.config.certificates().await
     }
 
     /// Returns up to `limit` certificates of the clients that are connected, in the order of their expiry.
-    #[doc(hidden)]
     #[must_use]
     pub fn client_certificates(&self, limit: usize) -> Vec<InUse> {
         self.connected.earliest(limit)

@@ -9,7 +9,6 @@ const ENCRYPTED: &[u8] = b"k8s:enc:";
 
 /// The form of a decoded text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Format {
     /// A Kubernetes object, or other CBOR, as YAML.
     Yaml,
@@ -34,7 +33,6 @@ pub enum ManagedFields {
 
 /// A value as text.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Decoded {
     /// The form of `text`.
     pub format: Format,

@@ -13,7 +13,6 @@ const LINES_MAX: usize = 100_000;
 
 /// A line of a unified diff.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Line {
     /// `-` for a removed line, `+` for an added one, a space for an unchanged one, and `@` for a heading or a note.
     pub mark: char,

@@ -15,11 +15,7 @@ mod tree;
 mod wire;
 mod yaml;
 
-#[doc(hidden)]
 pub use decode::{Decoded, Format, ManagedFields, decode, decode_start, decode_within, is_binary_object};
-#[doc(hidden)]
 pub use diff::{Line, diff};
-#[doc(hidden)]
 pub use text::is_control;
-#[doc(hidden)]
 pub use tree::{ITEMS_MAX, VALUE_BYTES_MAX};

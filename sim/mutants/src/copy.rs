@@ -138,10 +138,10 @@ mod tests {
 
     #[test]
     fn only_marked_modules_are_copied() {
-        let lib = format!("pub mod a;\n{MARKER}\n#[doc(hidden)]\npub mod b;\n{MARKER}\nuse c;\n{MARKER}\nmod d;");
+        let lib = format!("pub mod a;\n{MARKER}\n#[macro_use]\npub mod b;\n{MARKER}\nuse c;\n{MARKER}\nmod d;");
         let modules = marked_modules(&lib);
         let found: Vec<_> = modules.iter().map(|module| (module.name, module.declaration)).collect();
-        assert_eq!(found, [("b", "#[doc(hidden)]\npub mod b"), ("d", "mod d")]);
+        assert_eq!(found, [("b", "#[macro_use]\npub mod b"), ("d", "mod d")]);
         let contained = ["b.rs", "b/c.rs", "bc.rs", "a/b.rs"].map(|file| modules[0].contains(Path::new(file)));
         assert_eq!(contained, [true, true, false, false]);
     }

@@ -277,7 +277,6 @@ impl Network {
 
     /// Limits all traffic from `machine` to its peers to `bandwidth` bytes per second, or ends the limit. Messages that
     /// are already queued keep their times.
-    #[doc(hidden)]
     pub fn limit_uplink(&mut self, machine: usize, bandwidth: Option<u64>) {
         self.uplinks[machine] = bandwidth.map(|bandwidth| Uplink::new(bandwidth, FLOWS * self.members));
     }

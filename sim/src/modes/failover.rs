@@ -14,7 +14,6 @@ const CANDIDATES: u64 = 256;
 
 /// Returns the seed of the main run that `seed` selects. `quorate-sim --scheduler queue --seed` repeats and shrinks that run.
 #[must_use]
-#[doc(hidden)]
 pub fn main_seed(seed: u64) -> u64 {
     let matches = |candidate: &u64| {
         let setup = Setup::generate(*candidate, Choices::default());

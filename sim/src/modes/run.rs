@@ -46,12 +46,10 @@ pub type FirstHits = Vec<(Mark, Nanos)>;
 /// # Panics
 /// Panics if a thread cannot be started.
 #[must_use]
-#[doc(hidden)]
 pub fn run_with_situations(setup: Setup) -> (Report, FirstHits, Vec<Situation>) {
     Scheduler::Queue.run_with_situations(setup)
 }
 
-#[doc(hidden)]
 impl Scheduler {
     /// Runs `setup`. If `log` is true, the report includes one line per event.
     #[must_use]

@@ -22,7 +22,6 @@ pub enum Class {
 
 impl Class {
     /// Returns one sentence that explains the class.
-    #[doc(hidden)]
     #[must_use]
     pub fn meaning(self) -> &'static str {
         match self {

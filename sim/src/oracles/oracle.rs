@@ -27,7 +27,6 @@ macro_rules! oracles {
             }
 
             /// Returns the promise, in a few sentences.
-            #[doc(hidden)]
             #[must_use]
             pub fn promise(self) -> &'static str {
                 match self {

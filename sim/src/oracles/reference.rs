@@ -344,7 +344,9 @@ impl Reference {
                         }
                         // The archive's oracle checks the effects.
                         Operation::Archive(_) => Ok(V3(Outcome::Done)),
-                        other => return Err(Oracle::Reference.violation(format!("the model lacks {other:?}"))),
+                        other @ (Operation::Quota(_) | _) => {
+                            return Err(Oracle::Reference.violation(format!("the model lacks {other:?}")));
+                        }
                     };
                     self.results.insert(origin, (entry.index, result));
                 }

@@ -94,7 +94,6 @@ pub struct LogContents {
 
 impl LogContents {
     /// Returns whether the newest segment, `bytes`, still has intact frames from `proven` to `end`.
-    #[doc(hidden)]
     pub fn is_tail_intact(&self, bytes: &mut dyn SegmentBytes) -> bool {
         Header::read(self.sequence, bytes).is_ok_and(|header| {
             let mut frames = Frames { bytes, sequence: self.sequence, header_crc: header.crc };
@@ -134,7 +133,6 @@ impl Recovery {
 
     /// Creates a reader whose result is *abridged*: [`Recovered::entries`] omits the oldest entries beyond `bytes_max`.
     /// It still has all configurations, the last entry, and all entries from the commit index on.
-    #[doc(hidden)]
     #[must_use]
     pub fn abridged(bytes_max: u64) -> Self {
         Self { state: None, bytes_max: Some(bytes_max) }
@@ -150,7 +148,6 @@ impl Recovery {
     }
 
     /// Replays a segment as [`Recovery::segment`] does, but reads it in pieces.
-    #[doc(hidden)]
     pub fn stream(&mut self, sequence: u64, bytes: &mut dyn SegmentBytes, newest: bool) -> Result<(), Damage> {
         let header = Header::read(sequence, bytes)?;
         let state = match &mut self.state {
@@ -301,7 +298,6 @@ impl SalvagedLog {
     }
 
     /// Returns the readable configurations that may be active, even if others are missing.
-    #[doc(hidden)]
     pub fn readable_configs(&self) -> impl Iterator<Item = &Configuration> {
         let since = self.configs.range(..=self.commit).next_back().map_or(LogIndex(0), |(index, _)| *index);
         self.configs.range(since..).map(|(_, config)| config)

@@ -74,7 +74,6 @@ impl Segment {
     }
 
     /// Returns the position of the next frame.
-    #[doc(hidden)]
     #[must_use]
     pub fn position(&self) -> Position {
         Position { sequence: self.sequence, header_crc: self.header_crc, offset: self.end }
@@ -171,13 +170,11 @@ impl Layout {
     }
 
     /// Records the position of `record`, for [`Layout::runs`].
-    #[doc(hidden)]
     pub fn note_position(&mut self, record: &Record, at: Position) {
         self.runs.note(record, at);
     }
 
     /// Returns the parts of the segments that contain the entries `first ..= last`.
-    #[doc(hidden)]
     pub fn runs(&self, first: LogIndex, last: LogIndex) -> impl Iterator<Item = Run> {
         self.runs.covering(first, last)
     }

@@ -11,7 +11,6 @@ const INTERVAL: Duration = Duration::from_secs(5);
 
 /// The state of a snapshot transfer, as one of its sides sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct TransferReport {
     /// The other side.
     pub peer: NodeId,
@@ -29,7 +28,6 @@ pub struct TransferReport {
 
 /// The occasion of a [`TransferReport`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum TransferStage {
     /// The transfer has started.
     Started,

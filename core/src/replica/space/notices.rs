@@ -53,7 +53,6 @@ impl Notices {
 impl Replica {
     /// Returns whether `alarm` excludes a member that has no room for a second copy, and whose state was not wrong.
     #[must_use]
-    #[doc(hidden)]
     pub fn is_exclusion_for_room(&self, alarm: Alarm) -> bool {
         self.space.notices.by_alarm.get(&alarm).is_some_and(|notice| !notice.is_withdrawn)
     }

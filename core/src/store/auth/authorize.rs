@@ -94,7 +94,6 @@ impl View {
     ///
     /// # Errors
     /// See [`View::authorize`].
-    #[doc(hidden)]
     pub fn authorize_call(&self, author: &Author, need: &Need) -> Result<(), Error> {
         match author {
             Author::User { name, revision } if self.is_identity_enough(name, *revision, need) => Ok(()),

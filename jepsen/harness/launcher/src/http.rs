@@ -6,7 +6,6 @@ use std::time::Duration;
 
 /// Sends a GET request over HTTP/1.1 to `host:port`, and returns the raw status line, headers and body. Fails if the
 /// server is silent for `timeout`.
-#[doc(hidden)]
 pub fn http_get(address: &str, path: &str, timeout: Duration) -> io::Result<String> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(timeout))?;

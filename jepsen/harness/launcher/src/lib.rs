@@ -16,11 +16,8 @@ mod http;
 mod member;
 mod ports;
 mod process;
-#[doc(hidden)]
 pub mod programs;
-#[doc(hidden)]
 pub mod relay;
-#[doc(hidden)]
 pub mod sockets;
 pub mod test_program;
 mod usage;
@@ -29,7 +26,6 @@ pub use rustix::process::Signal;
 
 pub use self::cluster::Cluster;
 pub use self::error::{Error, Result};
-#[doc(hidden)]
 pub use self::http::http_get;
 pub use self::member::{ClusterState, Flag, Member, arguments, initial_cluster};
 pub use self::ports::{free_address, free_port};

@@ -65,7 +65,6 @@ impl Member {
     }
 
     /// Returns the arguments that make a server the only member of a new cluster.
-    #[doc(hidden)]
     pub fn arguments_alone(&self) -> Vec<String> {
         arguments(self.flags(&initial_cluster([self]), ClusterState::New))
     }

@@ -29,7 +29,6 @@ pub fn start_cluster(test: &str, dir: &Path, size: usize) -> Result<Cluster> {
 }
 
 /// Starts a member that runs the test named `test`, without waiting for it.
-#[doc(hidden)]
 pub fn start_member(test: &str, process: &mut Process, arguments: &[String]) -> Result<()> {
     let program = std::env::current_exe().map_err(|error| Error::Start { program: test.into(), error })?;
     let mut command = programs::command(program);

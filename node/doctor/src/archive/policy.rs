@@ -13,6 +13,7 @@ const DAY_MS: u64 = 86_400_000;
 /// An X25519 key has this length. A post-quantum key has about 2,000 characters.
 const KEY_CHARS_MAX: usize = 62;
 
+/// Where the archive's keys and retention come from.
 pub enum Policy {
     /// The settings in effect, and each member's flags.
     Replicated(Settings, BTreeMap<u64, Settings>),

@@ -4,6 +4,7 @@ use super::{Cause, DISK_SPACE, SHORT_OF_DISK, SHORT_OF_MEMORY};
 
 /// A known reason why an endpoint cannot be used. The strings are details that appear in the message.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
 pub enum Problem {
     ConnectionRefused,
     UnresolvedHost,

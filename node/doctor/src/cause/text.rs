@@ -5,13 +5,11 @@ use super::{Cause, Problem};
 
 impl Cause {
     /// Diagnoses the message of a failed connection or call.
-    #[doc(hidden)]
     pub fn of(error: &str) -> Self {
         Self::known(error).unwrap_or_else(|| Self::unknown(innermost(error)))
     }
 
     /// Diagnoses the message of a failed connection or call. Returns `None` if the message is not recognised.
-    #[doc(hidden)]
     pub fn known(error: &str) -> Option<Self> {
         let after = |text: &str| error.split_once(text).map(|(_, rest)| rest.trim_end_matches('"').to_owned());
         let problem = after("has expired or is not yet valid: valid until ")

@@ -24,8 +24,6 @@ const DOUBLINGS_MAX: u32 = 4;
 
 /// An etcd cannot win an election, because its log is behind this member's and this member cannot send it the rest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-#[doc(hidden)]
 pub enum Stalemate {
     /// This member does not have the originals of all the entries that this etcd lacks.
     #[error("etcd member {:x} lacks entries whose originals this member does not have", .0.0)]

@@ -21,7 +21,6 @@ pub(super) const OTHER_HISTORY: &str = "etcd's leader lacks entries that this me
 ///
 /// A member that was forced to continue alone has removed that etcd, whose cluster may still be serving. A member without a
 /// leader may be the last one of a cluster that was restored with etcd.
-#[doc(hidden)]
 #[must_use]
 pub fn is_left_behind(etcd: NodeId, status: &raft::Status) -> bool {
     status.leader.is_some() && status.config.members().any(|(id, _)| id == etcd)

@@ -77,7 +77,6 @@ pub fn try_parse_duration(text: &str) -> Result<Duration, DurationError> {
 ///
 /// # Errors
 /// See [`try_parse_duration`].
-#[doc(hidden)]
 pub fn try_parse_days(text: &str) -> Result<Duration, DurationError> {
     parse(text, &[("d", 86_400_000_000_000)])
 }

@@ -44,7 +44,6 @@ pub fn is_supported(command: &Command, version: Version) -> bool {
 /// Returns `None` unless the command [`is_supported`]. It also returns `None` for two commands that a replica never
 /// proposes: the grant of lease 0, and the publication of another member.
 #[must_use]
-#[doc(hidden)]
 pub fn encode_command(origin: Origin, command: &Command, author: &Author, version: Version) -> Option<Bytes> {
     if !is_supported(command, version) {
         return None;

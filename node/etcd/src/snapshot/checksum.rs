@@ -15,7 +15,6 @@ type State = aws_lc_rs::digest::Context;
 type State = sha2::Sha256;
 
 /// The checksum of the bytes so far.
-#[doc(hidden)]
 #[cfg_attr(not(feature = "assembly-sha"), derive(Default))]
 pub struct Checksum(State);
 

@@ -131,7 +131,6 @@ impl<R: Rows> Export<R> {
 
     /// Returns the next piece, and reads ahead in large windows that are charged to `client`. The previous piece is hashed
     /// meanwhile, because SHA-256 is slow on a CPU without instructions for it.
-    #[doc(hidden)]
     pub fn next_piece_within(
         &mut self,
         budget: &Budget,
@@ -161,7 +160,6 @@ impl<R: Rows> Export<R> {
 
     /// Renders the next pages. While the budget has no room for a window, this reads one page of changes at a time, so a
     /// backup never waits for memory. The caller must compute the [`Checksum`] of all pages, and append it.
-    #[doc(hidden)]
     pub fn render_within(&mut self, budget: &Budget, client: &Client, parallel: &impl Parallel) -> Option<Vec<u8>>
     where
         R: Sync,

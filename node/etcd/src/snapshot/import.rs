@@ -103,7 +103,6 @@ impl<S: Source> EtcdFile<S> {
     ///
     /// # Errors
     /// Part of the file is malformed.
-    #[doc(hidden)]
     pub fn sizes(&self) -> Result<Sizes, SnapshotError> {
         let plan = self.import(LogIndex(1), Term(1))?;
         self.is_importing.set(false); // No value will be looked up.

@@ -17,7 +17,6 @@ mod tests;
 
 /// Why a snapshot is not known to continue an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Discontinuity {
     /// No voter's incarnation is in both snapshots.
     #[error("all members have new data directories")]
@@ -81,7 +80,6 @@ impl<S: Source> EtcdFile<S> {
     ///
     /// # Errors
     /// Part of a file is malformed.
-    #[doc(hidden)]
     pub fn discontinuity_since(&self, old: &Self) -> Result<Option<Discontinuity>, SnapshotError> {
         let (old_voters, voters) = (old.incarnations()?, self.incarnations()?);
         let shares_voter = !voters.is_disjoint(&old_voters);

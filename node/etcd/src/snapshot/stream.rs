@@ -83,7 +83,6 @@ impl<S: Rows> SnapshotStream<S> {
     ///
     /// # Panics
     /// If a row is missing, which means that the backend is corrupt.
-    #[doc(hidden)]
     pub fn next_message_within(
         &mut self,
         budget: &Budget,

@@ -11,7 +11,6 @@ use super::{Figures, HistoryRead, Published};
 use crate::backend::{Defragmentation, Verification};
 
 /// The results of one turn. [`Effects::outputs`] orders those that clients can observe.
-#[non_exhaustive]
 pub struct Effects<S> {
     /// The newest state. It must be visible to readers before `driver` is delivered.
     pub published: Option<Arc<Published<S>>>,
@@ -58,7 +57,6 @@ pub trait Recorder: Send + Sync {
 }
 
 /// A result of the applier that clients can observe.
-#[doc(hidden)]
 pub enum Output<S> {
     /// Replace the state that readers see.
     Publish(Arc<Published<S>>),
@@ -81,7 +79,6 @@ impl<S> Effects<S> {
     ///
     /// The state is published first. A client that has seen an event, or the reply to a write, may read at that
     /// revision next, and that read must not find an older state.
-    #[doc(hidden)]
     pub fn outputs(&mut self) -> impl Iterator<Item = Output<S>> {
         let published = self.published.take().map(Output::Publish);
         let responses = self.watch.drain(..).map(|(stream, response)| Output::Respond(stream, response));

@@ -22,7 +22,6 @@ const MEMORY_PER_COMMAND_BYTE: u64 = 32;
 impl<B: Backends> Applier<B> {
     /// Sets the limit of [`View::index_bytes`](quorate_core::store::View::index_bytes). A turn may then leave inputs for the
     /// next one, and publish an unloaded state as in [`Applier::unload_above`].
-    #[doc(hidden)]
     pub fn limit_index(&mut self, bytes: u64) {
         self.index_limit_bytes = bytes;
     }

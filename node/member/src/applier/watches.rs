@@ -23,7 +23,6 @@ impl<S: Rows> watch::Previous for PreviousIn<'_, S> {
 
 impl<B: Backends> Applier<B> {
     /// Limits the memory that a large revision takes while it is applied and sent to watchers.
-    #[doc(hidden)]
     pub fn limit_revisions(&mut self, limits: watch::RevisionLimits) {
         self.delete_bytes_max = limits.small_bytes;
         self.revision_limits = limits;

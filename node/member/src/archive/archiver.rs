@@ -70,7 +70,6 @@ pub struct Order {
 
 /// The state of the archive, as its writer knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Report {
     /// The timeline, once it is chosen.
     pub timeline: Option<Id>,

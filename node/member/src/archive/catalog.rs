@@ -11,7 +11,6 @@ use super::object::{Id, Kind, Link, Name, Point, WallTime};
 
 /// The state to restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Target {
     /// The newest state that was archived.
     Latest,
@@ -49,7 +48,6 @@ impl fmt::Display for Target {
 
 /// Consecutive restorable states.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Range {
     /// The oldest state.
     pub first: Point,
@@ -229,7 +227,6 @@ impl Timeline {
     }
 
     /// Returns the name of a segment that creates `revision`.
-    #[doc(hidden)]
     #[must_use]
     pub fn segment_with(&self, revision: Revision) -> Option<String> {
         self.creators(revision).first().map(Name::to_string)

@@ -25,7 +25,6 @@ type Reading = (WallTime, Instant);
 
 /// The objects that a pass has found expired.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Preview {
     /// Their number.
     pub objects: u64,

@@ -29,7 +29,6 @@ pub struct Ticket(u64);
 
 /// A request for the caller to carry out once. The archiver decides about retries.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Request {
     /// The value to return with the reply.
     pub ticket: Ticket,

@@ -74,7 +74,6 @@ impl fmt::Display for WallTime {
 
 /// The state after one entry of the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct Point {
     /// The entry's index.
     pub index: LogIndex,
@@ -253,7 +252,6 @@ pub(super) fn decode_segment(name: &str, object: &Bytes) -> Result<Vec<Batch>, D
 
 /// Returns the state before a segment, and the state after each of its batches. Returns `None` for any other object, and
 /// for a damaged one.
-#[doc(hidden)]
 #[must_use]
 pub fn dated_states(name: &str, object: &Bytes) -> Option<Vec<Point>> {
     let start = Name::parse(name).filter(Name::is_segment)?.start();

@@ -30,7 +30,6 @@ pub trait Source {
 /// An object that cannot be used.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("cannot use {name}: {reason}")]
-#[non_exhaustive]
 pub struct Problem {
     /// The object's name.
     pub name: String,
@@ -40,7 +39,6 @@ pub struct Problem {
 
 /// Two histories in one timeline, from two copies of a cluster.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Fork {
     /// The first entry in which they are known to differ.
     pub index: LogIndex,
@@ -58,7 +56,6 @@ impl std::fmt::Display for Fork {
 
 /// Why an archive cannot be read.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ReadError {
     /// The [`Source`] has failed.
     #[error("cannot read the archive: {0}")]

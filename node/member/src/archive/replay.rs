@@ -33,7 +33,6 @@ pub(super) enum ReplayError {
 }
 
 /// A state that was rebuilt from an archive.
-#[non_exhaustive]
 pub struct Restored<B> {
     /// The store.
     pub store: Store,

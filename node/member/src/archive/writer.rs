@@ -22,7 +22,6 @@ const FUTILE_MERGES_MAX: usize = 4;
 
 /// A kind of work that can fail by itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Task {
     /// Uploading the latest changes.
     Changes,
@@ -45,7 +44,6 @@ impl Task {
 
 /// Work that an operator can order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Job {
     /// Takes a base of the current state.
     Base,

@@ -32,14 +32,12 @@ pub struct Stamp {
 
 impl Stamp {
     /// Returns the incarnation of `raft` and its last entry that is committed and durable, for [`Stamp::advanced`].
-    #[doc(hidden)]
     #[must_use]
     pub fn position_of(raft: &Raft) -> (Incarnation, LogIndex) {
         (raft.identity().incarnation, raft.status().commit.min(raft.durable()))
     }
 
     /// Returns the stamp that a member stores when it stops at `commit`, unless this stamp is of another incarnation.
-    #[doc(hidden)]
     #[must_use]
     pub fn advanced(self, incarnation: Incarnation, commit: LogIndex) -> Option<Self> {
         (self.incarnation == incarnation).then(|| Self { commit: commit.max(self.commit), ..self })

@@ -50,7 +50,6 @@ impl BootOptions {
     }
 
     /// Whether the other members can restore `member` according to `active_configs`, or `None` if no member was asked.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_restorable(&self, member: NodeId) -> Option<bool> {
         let configs = self.active_configs.as_ref()?;

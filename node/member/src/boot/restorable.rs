@@ -16,7 +16,6 @@ pub(super) fn can_restore<'a>(voters: impl Iterator<Item = &'a NodeId>, member: 
 }
 
 /// Whether the members in `sound`, which have answered with an intact log, are a majority of each of `active_configs`.
-#[doc(hidden)]
 #[must_use]
 pub fn is_sound_quorum(active_configs: &[Vec<NodeId>], sound: &[NodeId]) -> bool {
     active_configs.iter().all(|voters| 2 * voters.iter().filter(|id| sound.contains(id)).count() > voters.len())

@@ -95,7 +95,6 @@ impl Client {
 
     /// Records that the server has yet to encode data that is charged as unread. The client does not count as stalled
     /// until the result is dropped.
-    #[doc(hidden)]
     #[must_use]
     pub fn delay(&self) -> impl Send + '_ {
         self.0.delays.fetch_add(1, Ordering::Relaxed);

@@ -17,7 +17,6 @@ use crate::applier;
 
 /// Something that happened to this member.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum Event {
     /// A frame from a peer. It may be late, duplicated or out of order.
     Frame(NodeId, Bytes),
@@ -29,7 +28,6 @@ pub enum Event {
 
 /// The results of one turn. The caller may carry them out concurrently and in any order, unless a field says otherwise.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Effects {
     /// Frames to send.
     pub frames: Vec<Frame>,

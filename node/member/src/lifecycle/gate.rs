@@ -92,7 +92,6 @@ impl Gate {
     }
 
     /// Whether the member was told to stop.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_stopping(self) -> bool {
         self.is_stopping
@@ -117,7 +116,6 @@ impl Gate {
     }
 
     /// Whether the member turns clients away for good.
-    #[doc(hidden)]
     #[must_use]
     pub fn closes_ports(self) -> bool {
         self.is_stopping && self.phase >= Phase::Draining
@@ -125,7 +123,6 @@ impl Gate {
 
     /// Whether the member has just stepped aside, and does not listen on its client ports. They then reopen for health checks
     /// and metrics.
-    #[doc(hidden)]
     #[must_use]
     pub fn pauses_ports(self) -> bool {
         self.pauses_ports && !self.closes_ports()
@@ -154,7 +151,6 @@ impl Gate {
     }
 
     /// Decides whether to answer `/version`. Some clients take any response for health, so a refusal must close the connection.
-    #[doc(hidden)]
     #[must_use]
     pub fn admit_version(self, follows_etcd: bool) -> Admission {
         match self.phase {
@@ -171,7 +167,6 @@ impl Gate {
     /// # Errors
     /// The member was removed or has left. After this status, unlike [`Error::Stopped`], clients repeat even a write on another
     /// member.
-    #[doc(hidden)]
     pub fn check_in_service(self) -> Result<(), Status> {
         if self.is_removed || self.has_left() { Err(Status::new(Code::Unavailable, UNREACHABLE)) } else { Ok(()) }
     }

@@ -161,7 +161,6 @@ impl Cache {
     }
 
     /// Keeps the cached replies within `bytes`, if that is below the default.
-    #[doc(hidden)]
     #[must_use]
     pub fn within(self, bytes: usize) -> Self {
         Self { bytes_max: Some(bytes.min(BYTES_MAX)), ..self }

@@ -87,13 +87,11 @@ impl Namespace {
     }
 
     /// Adds the prefix to the prefix of `request`, which may be empty.
-    #[doc(hidden)]
     pub fn enter_usage(&self, request: &mut UsageRequest) {
         self.enter_prefix(&mut request.prefix);
     }
 
     /// Removes the prefix from all names in `reply`.
-    #[doc(hidden)]
     pub fn leave_usage(&self, reply: &mut UsageResponse) {
         let lists = [&mut reply.prefixes, &mut reply.largest_keys, &mut reply.most_rewritten_keys];
         lists.into_iter().flatten().chain(&mut reply.total).for_each(|entry| self.leave_key(&mut entry.name));

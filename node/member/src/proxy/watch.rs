@@ -205,7 +205,6 @@ impl Watches {
     }
 
     /// Lowers each client's limit to a sixteenth while all clients together have `bytes` of unread replies.
-    #[doc(hidden)]
     #[must_use]
     pub fn within(self, bytes: u64) -> Self {
         Self { unread_max: bytes, ..self }

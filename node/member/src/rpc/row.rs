@@ -4,7 +4,6 @@ use crate::client::Kind;
 
 /// The properties of a gRPC method.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Row {
     /// Decides whether `quoratectl` and the proxy may repeat a call.
     pub kind: Kind,

@@ -79,7 +79,6 @@ pub fn signed_author(
 }
 
 /// Returns the author of a call that has no token, but a verified certificate with the common name `name`.
-#[doc(hidden)]
 #[must_use]
 pub fn certificate_author(name: &str, auth: &Auth) -> Author {
     if auth.is_enabled() { Author::User { name: name.to_owned(), revision: auth.revision() } } else { Author::Nobody }
@@ -126,7 +125,6 @@ impl Authorization {
     }
 
     /// Returns the first step.
-    #[doc(hidden)]
     pub fn begin(&mut self, authorizer: &Authorizer<'_, impl Fn() -> Result<Author, Error>>) -> io::Next {
         if self.request == Some(Request::ReadIndex) {
             return io::Next::Request(Request::ReadIndex); // The state that is read authorizes the caller.
@@ -148,7 +146,6 @@ impl Authorization {
     ///
     /// # Errors
     /// The rejection, or the reason why it could not be confirmed.
-    #[doc(hidden)]
     pub fn resume(
         &mut self,
         answer: Result<Response, Status>,

@@ -44,7 +44,6 @@ impl RangeStream {
     ///
     /// # Errors
     /// The status with which etcd would reject the request.
-    #[doc(hidden)]
     pub fn begin(request: pb::RangeRequest, settings: &Settings) -> Result<(Option<Request>, Self), Status> {
         // A negative limit is none, and the first chunk then has all keys. (etcd)
         let chunk = if request.limit < 0 { 0 } else { Self::FIRST_CHUNK };
@@ -66,7 +65,6 @@ impl RangeStream {
     }
 
     /// Whether to send [`Request::TryReadIndex`] if [`RangeStream::begin`] has returned no request. Ignore its result.
-    #[doc(hidden)]
     #[must_use]
     pub fn tries_read_index(&self, view: &View) -> bool {
         <pb::RangeRequest as Method>::tries_read_index(&self.request, view)
@@ -79,7 +77,6 @@ impl RangeStream {
     }
 
     /// Returns the keys that the call reads.
-    #[doc(hidden)]
     #[must_use]
     pub fn keys(&self) -> &KeyRange {
         &self.request.range

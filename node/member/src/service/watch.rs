@@ -15,7 +15,6 @@ use quorate_core::request::KeyRange;
 use quorate_core::watch::{Create, Delivered, Input, Response};
 use quorate_core::{Blob, Revision, StreamId, Term, WatchId};
 
-#[doc(hidden)]
 pub use self::stream::Encode;
 pub use self::stream::{ACCESS_ENDED, REPLIES_AHEAD, Stream};
 use crate::status::Status;

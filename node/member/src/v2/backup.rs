@@ -14,7 +14,6 @@ pub const BACKUP_DENIED: &str = "the snapshot contains data that v2 authenticati
 
 /// A comparison that must succeed before a snapshot is sent.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct PasswordCheck {
     /// The password that the client sent.
     pub password: String,

@@ -57,21 +57,18 @@ impl Call {
     }
 
     /// Returns the parts of the request that may be logged.
-    #[doc(hidden)]
     #[must_use]
     pub fn summary(&self) -> Summary {
         summary::of(&self.route.operation)
     }
 
     /// Returns the identity that the client claims.
-    #[doc(hidden)]
     #[must_use]
     pub fn credentials(&self) -> &Credentials {
         &self.credentials
     }
 
     /// Handles `event`, and returns the next step. `state` is the member's state after the event.
-    #[doc(hidden)]
     pub fn advance(&mut self, event: Event, state: &ServerState<'_>) -> Step {
         match self.next_step(event, state).unwrap_or_else(|status| Step::Reply(self.failed(&status))) {
             Step::Reply(reply) if self.route.names_cluster => {

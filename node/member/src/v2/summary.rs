@@ -11,7 +11,6 @@ type Details = Vec<(&'static str, Value)>;
 
 /// The parts of a request that may be logged.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Summary {
     /// The name of the operation, such as `Put` or `MemberAdd`.
     pub method: &'static str,

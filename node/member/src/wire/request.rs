@@ -23,7 +23,6 @@ const ENVELOPE_BYTES: u64 = 17;
 
 /// Decodes the field `hashedPassword`, or returns `None` if it is not base64. A hash that is not text matches no
 /// password, so it becomes the empty hash.
-#[doc(hidden)]
 #[must_use]
 pub fn password_hash(encoded: &str) -> Option<String> {
     // Go's decoder ignores unused bits and line breaks. The `base64` command breaks every bcrypt hash into two lines.

@@ -90,12 +90,14 @@ pub(super) fn options(flags: &Flags, warnings: &mut Vec<String>) -> Result<Optio
     }
 
     let path = |name| Some(flags.text(name)).filter(|path| !path.is_empty()).map(PathBuf::from);
-    let mut access = Access::default();
-    access.credentials_file = path("archive-credentials-file");
-    access.uses_instance_role = flags.bool("archive-instance-role");
-    access.ca_file = path("archive-ca-file");
     let recipients = flags.text("archive-recipients").parse();
-    access.recipients = recipients.map_err(|error| ConfigError::invalid(format!("--archive-recipients: {error}")))?;
+    let access = Access {
+        credentials_file: path("archive-credentials-file"),
+        uses_instance_role: flags.bool("archive-instance-role"),
+        ca_file: path("archive-ca-file"),
+        recipients: recipients.map_err(|error| ConfigError::invalid(format!("--archive-recipients: {error}")))?,
+        ..Access::default()
+    };
     Ok(Some(Options { location, access, config }))
 }
 

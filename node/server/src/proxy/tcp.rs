@@ -186,9 +186,7 @@ async fn read_hello(client: &mut TcpStream, hello: &mut Vec<u8>) -> io::Result<b
 
 async fn connect(address: &str) -> io::Result<TcpStream> {
     let (host, port) = net::split_host_port(address)?;
-    let mut dialer = Dialer::default();
-    dialer.connect_timeout = CONNECT_TIMEOUT;
-    dialer.dial(host, port).await
+    Dialer { connect_timeout: CONNECT_TIMEOUT, ..Dialer::default() }.dial(host, port).await
 }
 
 async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {

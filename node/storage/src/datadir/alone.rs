@@ -19,7 +19,6 @@ const PREFIX: &str = "alone-";
 impl DataDir {
     /// Replaces the markers after a new stamp. Only a member that `is_alone` in its cluster gets one. A failure is only
     /// logged, because a member must be able to start on a full disk.
-    #[doc(hidden)]
     pub fn mark_alone(&self, is_alone: bool) {
         let replace = || {
             for name in names(&self.member)?.iter().filter(|name| name.starts_with(PREFIX)) {
@@ -36,7 +35,6 @@ impl DataDir {
     }
 
     /// Returns whether an older copy of this single member's directory was copied over it.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_copied_over(&self) -> bool {
         let Ok(Some(stamp)) = self.read_stamp() else { return false };

@@ -17,7 +17,6 @@ use crate::file_disk::{sync_dir, write_atomically};
 const KEPT_LOGS: &str = "kept-logs";
 
 /// The mark that a member's data may be deleted once its incarnation has ended.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct ExpendableMark(PathBuf);
 
@@ -42,7 +41,6 @@ impl ExpendableMark {
 
 impl DataDir {
     /// Returns the mark of this directory, whether or not it is set.
-    #[doc(hidden)]
     #[must_use]
     pub fn expendable_mark(&self) -> ExpendableMark {
         ExpendableMark(self.member.join("expendable"))
@@ -52,7 +50,6 @@ impl DataDir {
     ///
     /// # Errors
     /// The file system failed.
-    #[doc(hidden)]
     pub fn confirm_expendable(&self) -> io::Result<()> {
         let ExpendableMark(mark) = self.expendable_mark();
         if !mark.exists() {

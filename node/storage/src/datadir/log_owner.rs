@@ -30,7 +30,6 @@ impl DataDir {
     ///
     /// # Errors
     /// This directory is a copy, and the original still links to the same log.
-    #[doc(hidden)]
     pub fn check_log_is_not_shared(&self) -> Result<(), DataDirError> {
         let log = |member: &Path| member.join("wal").canonicalize().ok();
         match self.original() {

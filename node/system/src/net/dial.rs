@@ -36,7 +36,6 @@ pub async fn dial(host: &str, port: u16) -> io::Result<TcpStream> {
 
 /// The settings for outgoing connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Dialer {
     /// How long to wait for the addresses of a name. The default is 30 s.
     pub lookup_timeout: Duration,

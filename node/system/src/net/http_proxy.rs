@@ -17,7 +17,6 @@ const RESPONSE_BYTES_MAX: usize = 16 << 10;
 
 /// The environment variable that names a proxy. If it is unset or empty, its lowercase form applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ProxyVariable {
     /// `HTTP_PROXY`.
     Http,

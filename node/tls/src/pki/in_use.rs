@@ -11,7 +11,6 @@ use crate::files::Contents;
 
 /// A certificate's position in a chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Kind {
     /// The certificate of a server or a client.
     Leaf,
@@ -35,7 +34,6 @@ impl Kind {
 
 /// A certificate whose expiry would make new connections fail.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct InUse {
     /// The position in its chain.
     pub kind: Kind,

@@ -32,7 +32,6 @@ const ALGORITHMS: [(SignatureScheme, AlgorithmIdentifier); 5] = [
 
 /// Why a certificate cannot be signed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum IssueError {
     /// The CA's key is not an ECDSA, Ed25519 or RSA key.
     #[error("the type of the CA's key is not supported")]
@@ -70,7 +69,6 @@ impl Key {
 
 /// The purpose of a new certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Profile {
     /// For a member's client port. It is also a client certificate, because etcd's JSON gateway presents it to its own
     /// server. It has no common name, so it cannot log in as a user.

@@ -13,7 +13,6 @@ const CAS_MAX: usize = 16;
 
 /// Who rejects a certificate, and why. Each message completes the sentence "The certificate is ...".
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Rejection {
     /// The certificate is invalid even if its issuer is trusted directly. Members accept it in all other variants.
     #[error("rejected by members and Go clients ({0})")]

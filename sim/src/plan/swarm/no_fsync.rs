@@ -10,7 +10,6 @@ use crate::devices::time::MICRO;
 
 impl Classes {
     /// Returns those of these classes that a run without syncs supports.
-    #[doc(hidden)]
     #[must_use]
     pub fn without_fsync(self) -> Self {
         let Self { kill, power, pause, partition, lossy_links, clock, transfer, .. } = self;

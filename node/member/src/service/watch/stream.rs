@@ -95,7 +95,6 @@ impl Stream {
 
     /// Takes a request as [`Stream::request`] does. For a create, `decide` receives the size of the request. It returns
     /// the refusal, or the memory to hold until the watcher ends.
-    #[doc(hidden)]
     pub fn admit(
         &mut self,
         request: pb::WatchRequest,
@@ -165,7 +164,6 @@ impl Stream {
     ///
     /// # Panics
     /// If a reply from [`Stream::fill`] is still waiting.
-    #[doc(hidden)]
     pub fn write<E>(
         &mut self,
         encoder: &mut Encoder,

@@ -138,6 +138,5 @@ pub(crate) fn task_name(task: Task) -> &'static str {
         Task::Head => "head",
         Task::Merge => "merge",
         Task::Deletion => "deletion",
-        _ => "other",
     }
 }
