@@ -168,7 +168,10 @@ async fn the_recommended_command_restores_users_leases_and_v2_data() {
     let reply: Value = serde_json::from_str(&out).unwrap_or_else(|_| panic!("{error}"));
     assert_eq!(reply["header"]["revision"], 1_000_000_000 + LAST);
     assert!(reply["kvs"][0]["lease"].is_i64());
-    let v2 = quoratectl(&server.endpoint, &["get", "/old/key"]).env("ETCDCTL_API", "2").output().unwrap();
+    let v2 = quoratectl(&server.endpoint, &["--username=root:golden", "get", "/old/key"])
+        .env("ETCDCTL_API", "2")
+        .output()
+        .unwrap();
     assert_eq!(v2.stdout, b"v2-value\n", "{v2:?}");
     server.stop().await;
 }

@@ -69,7 +69,10 @@ async fn the_archive_of_a_release_restores_its_recorded_states() {
         assert_eq!(format!("{:x}", Sha256::digest(get("simple"))), plain_sum, "revision {revision}");
         let kvs = kvs_as_jq_prints_them(&String::from_utf8(get("json")).unwrap());
         assert_eq!(format!("{:x}", Sha256::digest(kvs)), json_sum, "revision {revision}");
-        let v2 = quoratectl(&server.endpoint, &["get", "/old/key"]).env("ETCDCTL_API", "2").output().unwrap();
+        let v2 = quoratectl(&server.endpoint, &["--username=root:sample", "get", "/old/key"])
+            .env("ETCDCTL_API", "2")
+            .output()
+            .unwrap();
         assert_eq!(v2.stdout, b"v2-value\n", "revision {revision}: {v2:?}");
         server.stop().await;
     }

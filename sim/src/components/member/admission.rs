@@ -143,7 +143,9 @@ fn check_late_divergence(member: &mut Standalone, request: impl Method, expected
 
 /// v2 data fills the quota. That stops v3 writes only if v3 has no authentication, and never stops deletes.
 fn check_v2_quota(member: &mut Standalone, rng: &mut Rng) -> Outcome {
-    let (has_auth, write) = (rng.chance(1, 2), || http("PUT", "/v2/keys/k", format!("value={:01000}", 0)));
+    let has_auth = rng.chance(1, 2);
+    let as_root = |request| v2::Request { credentials: v2::Credentials::Certificate("root".into()), ..request };
+    let write = || as_root(http("PUT", "/v2/keys/k", format!("value={:01000}", 0)));
     if has_auth {
         enable_auth(member)?;
     }
@@ -156,7 +158,7 @@ fn check_v2_quota(member: &mut Standalone, rng: &mut Rng) -> Outcome {
     same!("the alarms after a v2 write", member.store.view().alarms().count(), usize::from(!has_auth));
     let found = member.call(pb::PutRequest { key: "k".into(), ..Default::default() });
     same!("a v3 write beside v2 data", found.err(), (!has_auth).then(|| Error::NoSpace.into()));
-    let page = member.call_v2(http("DELETE", "/v2/keys/k", ""));
+    let page = member.call_v2(as_root(http("DELETE", "/v2/keys/k", "")));
     same!("a v2 delete beyond the quota", page.json()["action"].as_str(), Some("delete"));
     Ok(())
 }
