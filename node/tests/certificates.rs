@@ -10,6 +10,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, CustomExtension, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, NameConstraints, SanType, SerialNumber, date_time_ymd,
 };
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tower_service::Service as _;
 
 use crate::authority::{Authority, connector, flags};
@@ -66,6 +67,48 @@ async fn names_and_revoked_certificates_are_checked() {
         assert!(Instant::now() < until, "{}", node.log());
     }
     is_accepted(node.client_port, first).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revocation_ends_the_open_connections_of_that_certificate() {
+    let folder = tempfile::tempdir().unwrap();
+    let ours = Authority::new(folder.path(), "ours");
+    let list = folder.path().join("revoked");
+    std::fs::write(&list, ours.revoke(&[300]).pem().unwrap()).unwrap();
+    let numbered = |serial: u64| ours.sign(&serial.to_string(), |it| it.serial_number = Some(serial.into()));
+    let node = serving(folder.path(), &numbered(100), &[("--client-crl-file", list.display().to_string())]);
+    let open = async |serial, crl| {
+        let options = Options { crl, ..Options::versions(TlsVersion::Tls12, TlsVersion::Tls13) };
+        let mut connector = Connector::with_options(&numbered(serial), Trust::Verified, options).unwrap().for_http1();
+        let url = format!("https://127.0.0.1:{}", node.client_port).parse().unwrap();
+        let stream = connector.call(url).await.unwrap().into_inner();
+        (connector, stream)
+    };
+    // The last client checks the server's certificate against the list, as a member checks its peers.
+    let mut clients = [open(200, None).await, open(201, None).await, open(202, Some(list.clone())).await];
+    for (_, stream) in &mut clients {
+        assert!(is_answered(stream).await);
+    }
+    for (serial, client) in [(201, 1), (100, 2)] {
+        std::fs::write(&list, ours.revoke(&[serial]).pem().unwrap()).unwrap();
+        let until = Instant::now() + Duration::from_secs(30);
+        while is_answered(&mut clients[client].1).await {
+            assert!(Instant::now() < until, "{}", node.log());
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        assert!(is_answered(&mut clients[0].1).await);
+    }
+}
+
+/// Returns whether a request on this open connection gets its response.
+async fn is_answered(stream: &mut quorate_tls::Stream) -> bool {
+    let exchange = async {
+        stream.write_all(b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n").await?;
+        stream.flush().await?;
+        while stream.read_u8().await? != b'}' {}
+        std::io::Result::Ok(())
+    };
+    tokio::time::timeout(Duration::from_secs(30), exchange).await.unwrap().is_ok()
 }
 
 #[tokio::test(flavor = "multi_thread")]

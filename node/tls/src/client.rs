@@ -26,7 +26,7 @@ use crate::files::{Contents, revoked};
 use crate::pki::in_use::{self, InUse};
 use crate::reload::Reloading;
 use crate::verifier::{Verifier, observe};
-use crate::{Files, HANDSHAKE_TIMEOUT, Options, Stream, TlsError, TlsVersion, handshake};
+use crate::{Files, HANDSHAKE_TIMEOUT, Options, Stream, TlsError, TlsVersion, handshake, revocable};
 
 /// Which servers are trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -221,10 +221,12 @@ impl Connector {
         let (connected, _) = timeout(HANDSHAKE_TIMEOUT, observe(connector.connect(name, stream)))
             .await
             .map_err(|_| handshake::timed_out())?;
-        match connected {
-            Ok(stream) => Ok(Opened::Tls(Box::new(stream))),
-            Err(error) => Err(handshake::translate(&error)),
+        let mut stream = connected.map_err(|error| handshake::translate(&error))?;
+        let (socket, session) = stream.get_mut();
+        if let Some((chain, revoked)) = session.peer_certificates().zip(tls.revocations()) {
+            revocable::guard(socket, chain, revoked);
         }
+        Ok(Opened::Tls(Box::new(stream)))
     }
 }
 

@@ -20,6 +20,7 @@ pub mod pki;
 mod read_ahead;
 mod refusal;
 mod reload;
+mod revocable;
 mod revocation;
 mod self_signed;
 mod server;

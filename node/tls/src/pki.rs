@@ -139,6 +139,6 @@ pub fn revoked(path: &Path) -> Result<Vec<String>, TlsError> {
     Ok(files::revoked_serials(path, &read(path)?)?.iter().map(|serial| hex(serial)).collect())
 }
 
-fn hex(bytes: &[u8]) -> String {
+pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -1,14 +1,17 @@
 //! Rebuilds a TLS configuration when its files change.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, Once, PoisonError};
 use std::time::{Duration, Instant};
 
+use tokio::sync::watch;
 use tracing::{info, warn};
 
 use crate::TlsError;
-use crate::files::Contents;
+use crate::files::{Contents, revoked};
 use crate::pki::{InUse, in_use};
+use crate::revocable::Revoked;
 
 /// The minimum interval between checks of the files. A check costs less than a handshake.
 const FRESH: Duration = Duration::from_millis(250);
@@ -18,6 +21,8 @@ const SETTLE: Duration = Duration::from_millis(50);
 const SETTLE_TIMES: u32 = 20;
 /// How long a caller waits for a check. The files may be on a disk that hangs.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+/// The interval between checks for the sake of open connections, if there is a revocation list.
+const POLL: Duration = Duration::from_millis(500);
 
 /// Builds a configuration from the contents of its files.
 type Make<T> = dyn Fn(&Contents) -> Result<T, TlsError> + Send + Sync;
@@ -31,6 +36,9 @@ pub(crate) struct Reloading<T> {
     paths: Vec<Option<PathBuf>>,
     make: Box<Make<T>>,
     state: Mutex<State<T>>,
+    /// The serial numbers in the revocation list of the current configuration.
+    revoked: watch::Sender<BTreeSet<Vec<u8>>>,
+    polling: Once,
 }
 
 struct State<T> {
@@ -52,9 +60,10 @@ impl<T: Send + Sync + 'static> Reloading<T> {
     ) -> Result<Arc<Self>, TlsError> {
         let contents = Contents::read(&paths)?;
         let value = Arc::new(make(&contents)?);
+        let revoked = watch::Sender::new(revoked(crl(&paths), &contents)?);
         let (certificates, contents) = (in_use::loaded(&paths, &contents), Arc::new(contents));
         let state = State { value, contents, certificates, read_at: Instant::now(), is_checking: false, problem: None };
-        Ok(Arc::new(Self { paths, make: Box::new(make), state: Mutex::new(state) }))
+        Ok(Arc::new(Self { paths, make: Box::new(make), state: Mutex::new(state), revoked, polling: Once::new() }))
     }
 
     /// Returns the current configuration. When a check is due, the first caller waits for it on a blocking thread, and
@@ -79,6 +88,23 @@ impl<T: Send + Sync + 'static> Reloading<T> {
         Arc::clone(&self.state.lock().unwrap_or_else(PoisonError::into_inner).certificates)
     }
 
+    /// Subscribes to the revocation list, or returns `None` if there is none. From then on, the files are checked even if no
+    /// new connection needs them.
+    pub(crate) fn revocations(self: &Arc<Self>) -> Option<Revoked> {
+        crl(&self.paths)?;
+        self.polling.call_once(|| {
+            let this = Arc::downgrade(self);
+            tokio::spawn(async move {
+                while let Some(this) = this.upgrade() {
+                    this.current().await;
+                    drop(this);
+                    tokio::time::sleep(POLL).await;
+                }
+            });
+        });
+        Some(self.revoked.subscribe())
+    }
+
     fn refresh(&self) {
         let known = Arc::clone(&self.state.lock().unwrap_or_else(PoisonError::into_inner).contents);
         let mut found = Contents::read(&self.paths);
@@ -96,8 +122,10 @@ impl<T: Send + Sync + 'static> Reloading<T> {
         }
         let made = match found {
             Ok(found) if found == *known => Ok(None),
-            Ok(found) => (self.make)(&found)
-                .map(|value| Some((Arc::new(value), in_use::loaded(&self.paths, &found), Arc::new(found)))),
+            Ok(found) => (self.make)(&found).and_then(|value| {
+                self.revoked.send_replace(revoked(crl(&self.paths), &found)?);
+                Ok(Some((Arc::new(value), in_use::loaded(&self.paths, &found), Arc::new(found))))
+            }),
             Err(error) => Err(error),
         };
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
@@ -124,6 +152,11 @@ impl<T: Send + Sync + 'static> Reloading<T> {
         let names = self.paths.iter().flatten().map(|path| path.display().to_string());
         names.collect::<Vec<_>>().join(", ")
     }
+}
+
+/// Returns the revocation list among the paths of [`crate::Files::paths`].
+fn crl(paths: &[Option<PathBuf>]) -> Option<&PathBuf> {
+    paths.get(3)?.as_ref()
 }
 
 #[cfg(test)]

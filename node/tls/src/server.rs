@@ -18,10 +18,10 @@ use crate::pki::in_use::{Connected, InUse};
 use crate::read_ahead::ReadAhead;
 use crate::reload::Reloading;
 use crate::verifier::{Verifier, observe};
-use crate::{Files, HANDSHAKE_TIMEOUT, Options, Stream, TlsError, TlsVersion, handshake, name};
+use crate::{Files, HANDSHAKE_TIMEOUT, Options, Stream, TlsError, TlsVersion, handshake, name, revocable};
 
 /// Performs the server's side of TLS handshakes. New connections use the current contents of the certificate,
-/// certificate authority (CA) and revocation list files.
+/// certificate authority (CA) and revocation list files. An open connection fails once its certificate is revoked.
 #[derive(Clone)]
 pub struct Acceptor {
     config: Arc<Reloading<ServerConfig>>,
@@ -125,12 +125,16 @@ impl Acceptor {
         let (ended, shown) = observe(StartHandshake::from_parts(hello, io).into_stream(config)).await;
         client.ip_addresses = shown.ips.iter().map(IpAddr::to_string).collect();
         client.dns_names = shown.dns_names;
-        let stream = ended?;
+        let mut stream = ended?;
         if let Some(address) = address.filter(|_| self.checks_address) {
             name::check_address(&shown.ips, &client.dns_names, address).await.map_err(io::Error::other)?;
         }
-        if let Some(chain) = stream.get_ref().1.peer_certificates() {
+        let (socket, session) = stream.get_mut();
+        if let Some(chain) = session.peer_certificates() {
             listing.get_or_init(|| self.connected.add(chain));
+            if let Some(revoked) = self.config.revocations() {
+                revocable::guard(socket, chain, revoked);
+            }
         }
         Ok(Accepted { stream, common_name: shown.common_name })
     }

@@ -3,7 +3,6 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::fmt::Write as _;
 use std::future::Future;
 use std::io;
 use std::net::IpAddr;
@@ -20,6 +19,7 @@ use crate::chain::{self, Authorities, Purpose};
 use crate::der::{Der, SEQUENCE};
 use crate::handshake::HandshakeError;
 use crate::name::AllowedNames;
+use crate::pki::hex;
 use crate::provider_algorithms;
 use crate::refusal::Refusal;
 
@@ -126,10 +126,7 @@ impl Verifier {
         self.allowed.check(leaf)?;
         let mut serials = others.iter().chain([leaf]).map(Certificate::serial);
         match serials.find(|serial| self.revoked.contains(*serial)) {
-            Some(serial) => Err(Refusal::Revoked(serial.iter().fold(String::new(), |mut text, byte| {
-                let _ = write!(text, "{byte:02x}"); // Never fails.
-                text
-            }))),
+            Some(serial) => Err(Refusal::Revoked(hex(serial))),
             None => Ok(()),
         }
     }
