@@ -195,6 +195,36 @@ async fn origins_and_sizes_are_limited_and_a_closed_socket_ends_its_call() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_large_request_is_charged_while_it_arrives() {
+    let server = Listening::member(&quorate(), "http", &[]).await;
+    let await_charge = async |is_charged: bool| {
+        let until = tokio::time::Instant::now() + TIMEOUT;
+        while http_get(server.port, "/metrics").contains("\nquorate_request_bytes 0\n") == is_charged {
+            assert!(tokio::time::Instant::now() < until, "expected a charge: {is_charged}");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let start = format!(r#"{{"progress_request":{{}},"padding":"{}"#, "x".repeat(100_000));
+    let mut watch = Socket::open(&server, "/v3/watch", "").await;
+    // The request is split into the frames of one message, and then into two messages.
+    for is_message in [false, true] {
+        let first = Frame::message(start.clone(), OpCode::Data(Data::Text), is_message);
+        watch.0.send(Message::Frame(first)).await.unwrap();
+        await_charge(true).await;
+        let last = Frame::message("\"}", OpCode::Data(if is_message { Data::Text } else { Data::Continue }), true);
+        watch.0.send(Message::Frame(last)).await.unwrap();
+        await_charge(false).await;
+    }
+    let mut http = server.connect().await;
+    let head = "POST /v3/watch HTTP/1.1\r\nHost: localhost\r\nContent-Length: 200000\r\n\r\n";
+    http.write_all(format!("{head}{start}").as_bytes()).await.unwrap();
+    await_charge(true).await;
+    drop(http);
+    await_charge(false).await;
+    assert_eq!(watch.ask(WATCH_K).await["result"]["header"]["revision"], "2");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: waits for timeouts"]
 async fn a_socket_without_a_call_does_not_hold_up_the_stop() {
     // With this election timeout, a stopping member waits up to 25 seconds for calls in flight.

@@ -5,6 +5,7 @@
 //!
 // Differs from etcd: the messages for malformed JSON.
 
+mod arrival;
 mod exchange;
 mod json;
 mod message;
@@ -31,6 +32,7 @@ use quorate_member::status::{Code, Status};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
+use self::arrival::Arrival;
 use self::exchange::{Exchange, Reply};
 use self::json::Converter;
 use self::paths::METHODS;
@@ -151,8 +153,8 @@ impl Gateway {
                 (converter.decode(text).await?, charge)
             }
             Framing::WebSocket => {
-                let message = self.messages(converter.clone(), body).next().await?;
-                (message.ok_or_else(|| Status::new(Code::Cancelled, "gone"))?, None)
+                let message = self.messages(converter.clone(), body, &parts.extensions).next().await?;
+                message.ok_or_else(|| Status::new(Code::Cancelled, "gone"))?
             }
         };
         let frame = exchange::frame(&message);
@@ -179,20 +181,27 @@ impl Gateway {
         Converter { method: method.clone(), workers, client }
     }
 
-    fn messages(&self, converter: Converter, body: Body) -> Messages {
-        Messages { body, splitter: Splitter::new(self.json_bytes_max()), converter }
+    fn arrival(&self, extensions: &Extensions) -> Arrival {
+        Arrival::new(self.resources.clone(), self.resources.client(extensions).clone(), self.json_bytes_max())
+    }
+
+    fn messages(&self, converter: Converter, body: Body, extensions: &Extensions) -> Messages {
+        // A WebSocket has already begun to charge for its call.
+        let arrival = extensions.get().cloned().unwrap_or_else(|| self.arrival(extensions));
+        Messages { body, splitter: Splitter::new(self.json_bytes_max()), converter, arrival }
     }
 
     /// Handles a client-streaming call, whose body is a sequence of JSON objects.
     async fn stream(&self, method: &MethodDescriptor, request: Request) -> Result<Response, Status> {
         let (parts, body) = request.into_parts();
         let converter = self.converter(method, &parts.extensions);
-        let mut messages = self.messages(converter.clone(), body);
+        let mut messages = self.messages(converter.clone(), body, &parts.extensions);
         // Read the first message before responding, so that an error in it can set the HTTP status.
         let mut next = messages.next().await?;
         let (sender, frames) = mpsc::channel(1);
         task::spawn(async move {
-            while let Some(message) = next {
+            while let Some((message, charge)) = next {
+                drop(charge); // The call charges for the converted message.
                 if sender.send(Ok::<_, Infallible>(exchange::frame(&message))).await.is_err() {
                     return;
                 }
@@ -229,14 +238,19 @@ struct Messages {
     body: Body,
     splitter: Splitter,
     converter: Converter,
+    arrival: Arrival,
 }
 
 impl Messages {
-    /// Returns the next message as protobuf, or `None` at the end of the body.
-    async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+    /// Returns the next message as protobuf, with its charge if it is large. Returns `None` at the end of the body.
+    async fn next(&mut self) -> Result<Option<(Bytes, Option<Charge>)>, Status> {
         loop {
             if let Some(text) = self.splitter.next().inspect_err(count_oversized)? {
-                return self.converter.decode(text).await.map(Some);
+                let charge = self.arrival.complete(text.len());
+                return Ok(Some((self.converter.decode(text).await?, charge)));
+            }
+            if self.arrival.is_due(self.splitter.buffered_bytes()) {
+                self.arrival.clone().charge().await?;
             }
             match self.body.frame().await {
                 Some(Ok(frame)) => self.splitter.push(frame.data_ref().map_or(&[][..], |data| data)),

@@ -36,6 +36,11 @@ impl Splitter {
         self.buffer.extend_from_slice(bytes);
     }
 
+    /// Returns the number of bytes that have been added, but not yet returned as an object.
+    pub(super) fn buffered_bytes(&self) -> usize {
+        self.buffer.len()
+    }
+
     /// The next object, once it is complete.
     pub(super) fn next(&mut self) -> Result<Option<Bytes>, Status> {
         while let Some(&byte) = self.buffer.get(self.seen) {

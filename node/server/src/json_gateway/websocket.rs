@@ -4,6 +4,7 @@
 //! response becomes a text message.
 
 use std::convert::Infallible;
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +27,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, O
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message};
 
+use super::arrival::Metered;
 use super::{Framing, Gateway, InPieces};
 use crate::listener::Successor;
 use crate::listener::fallback::plain_text;
@@ -35,8 +37,10 @@ use crate::telemetry::metrics::refusals::Limit;
 const LINGER: Duration = Duration::from_secs(5);
 /// The subprotocol that announces a token: browsers cannot set an `Authorization` header.
 const BEARER: &str = "Bearer";
+/// The size of the header of a client's ping or pong.
+const CONTROL_HEADER_BYTES: usize = 6;
 
-type Socket = WebSocketStream<TokioIo<Upgraded>>;
+type Socket = WebSocketStream<Metered<TokioIo<Upgraded>>>;
 
 /// Returns whether a request with these headers asks for a WebSocket.
 pub(super) fn is_requested(headers: &HeaderMap) -> bool {
@@ -81,7 +85,10 @@ pub(super) fn accept(gateway: Arc<Gateway>, mut request: Request) -> Response {
         let Ok(connection) = upgrade.await else { return }; // The client has disconnected.
         let limit = Some(gateway.json_bytes_max());
         let config = WebSocketConfig::default().read_buffer_size(4096).max_message_size(limit).max_frame_size(limit);
-        let mut socket = Socket::from_raw_socket(TokioIo::new(connection), Role::Server, Some(config)).await;
+        let arrival = gateway.arrival(request.extensions());
+        request.extensions_mut().insert(arrival.clone());
+        let connection = Metered::new(TokioIo::new(connection), arrival);
+        let mut socket = Socket::from_raw_socket(connection, Role::Server, Some(config)).await;
         let ended = relay(&gateway, request, &mut socket).await;
         close(socket, ended).await;
     }));
@@ -120,10 +127,18 @@ async fn relay(gateway: &Gateway, request: Request, socket: &mut Socket) -> Resu
     loop {
         tokio::select! {
             message = socket.next(), if held.is_none() => match message.transpose()? {
-                Some(message @ (Message::Text(_) | Message::Binary(_))) => held = Some(message.into_data()),
-                // Send the pong now. Otherwise pongs would pile up for a client that does not read.
-                Some(Message::Ping(_)) => socket.flush().await?,
-                Some(Message::Pong(_) | Message::Frame(_)) => {}
+                Some(message @ (Message::Text(_) | Message::Binary(_))) => {
+                    socket.get_mut().buffered_bytes = 0;
+                    held = Some(message.into_data());
+                }
+                Some(Message::Ping(data) | Message::Pong(data)) => {
+                    // These can arrive between the frames of a message, so only their own bytes leave the buffer.
+                    let buffered = &mut socket.get_mut().buffered_bytes;
+                    *buffered = buffered.saturating_sub(CONTROL_HEADER_BYTES + data.len());
+                    // Send the pong now. Otherwise pongs would pile up for a client that does not read.
+                    socket.flush().await?;
+                }
+                Some(Message::Frame(_)) => {}
                 Some(Message::Close(_)) | None => return Ok(()),
             },
             room = requests.reserve(), if held.is_some() => {
@@ -172,6 +187,7 @@ async fn close(mut socket: Socket, ended: Result<(), Error>) {
             Limit::RequestBytes.count();
             (CloseCode::Size, "the message exceeds the maximum request size")
         }
+        Err(Error::Io(error)) if error.kind() == ErrorKind::OutOfMemory => (CloseCode::Again, "too many requests"),
         Err(Error::Utf8(_)) => (CloseCode::Invalid, "a text message is not valid UTF-8"),
         Err(Error::Protocol(_)) => (CloseCode::Protocol, "invalid WebSocket frame"),
         Err(_) => return,
@@ -182,7 +198,7 @@ async fn close(mut socket: Socket, ended: Result<(), Error>) {
         let _ = socket.flush().await;
         // Closing a socket with unread input resets the connection, which can discard the last replies.
         socket.get_mut().shutdown().await?;
-        tokio::io::copy(socket.get_mut(), &mut tokio::io::sink()).await
+        tokio::io::copy(&mut socket.get_mut().stream, &mut tokio::io::sink()).await
     };
     let _ = tokio::time::timeout(LINGER, closing).await; // There is nobody left to report an error to.
 }
