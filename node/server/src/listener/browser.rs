@@ -175,7 +175,9 @@ impl Guard {
         let has_browser_agent = headers.get(header::USER_AGENT).is_some_and(|agent| {
             agent.as_bytes().starts_with(b"Mozilla/") && !agent.to_str().is_ok_and(|it| it.contains("PowerShell/"))
         });
-        has_browser_agent
+        // Many health checkers have that prefix as well, and these pages reveal no data.
+        let is_probe = || matches!(request.uri().path(), "/health" | "/livez" | "/readyz");
+        (has_browser_agent && !is_probe())
             || [&header::ORIGIN, &header::REFERER, &FETCH_SITE].into_iter().any(|name| headers.contains_key(name))
             || self.audience == Audience::Browsers
             || request.uri().path().starts_with("/console/")

@@ -64,6 +64,14 @@ async fn a_browser_is_recognized_without_an_origin() {
     assert_eq!(send(&Guard::of_playground(), "any.example", &[]).await.0, 421);
 }
 
+#[test]
+fn a_health_checker_may_have_the_user_agent_of_a_browser() {
+    for (path, is_guarded) in [("/health", false), ("/readyz?verbose", false), ("/metrics", true), ("/v2/keys", true)] {
+        let request = Request::get(path).header(FIREFOX.0, FIREFOX.1).body(()).unwrap();
+        assert_eq!(member(&[], &["*"]).applies_to(&request), is_guarded, "{path}");
+    }
+}
+
 #[tokio::test]
 async fn members_and_listed_sites_are_allowed() {
     let (default, all) = (member(&[], &["*"]), member(&["*"], &["*"]));
