@@ -49,7 +49,7 @@ const FLAGS: [&str; 31] = [
 ];
 
 /// Parts of a name, without separators, that reveal which flag is meant: the one for clients, or the one for peers.
-const TELLING_PARTS: [(&str, &str, &str); 12] = [
+const TELLING_PARTS: [(&str, &str, &str); 15] = [
     ("allowedcn", "client-cert-allowed-cn", "peer-cert-allowed-cn"),
     ("allowedhost", "client-cert-allowed-hostname", "peer-cert-allowed-hostname"),
     ("auditlog", "audit-log", "audit-log"),
@@ -57,9 +57,12 @@ const TELLING_PARTS: [(&str, &str, &str); 12] = [
     ("certauth", "client-cert-auth", "peer-client-cert-auth"),
     ("ciphersuite", "cipher-suites", "cipher-suites"),
     ("clientauth", "client-cert-auth", "peer-client-cert-auth"),
+    ("clientcafile", "trusted-ca-file", "peer-trusted-ca-file"),
     ("crlfile", "client-crl-file", "peer-crl-file"),
     ("hostallowlist", "host-whitelist", "host-whitelist"),
     ("mintls", "tls-min-version", "tls-min-version"),
+    ("servercertfile", "cert-file", "peer-cert-file"),
+    ("serverkeyfile", "key-file", "peer-key-file"),
     ("tlsmin", "tls-min-version", "tls-min-version"),
     ("trustedca", "trusted-ca-file", "peer-trusted-ca-file"),
 ];
@@ -68,7 +71,8 @@ const TELLING_PARTS: [(&str, &str, &str); 12] = [
 #[derive(Debug)]
 pub(super) struct Skipped {
     flag: &'static str,
-    value: String,
+    /// The value that the flag must have. `None` accepts any value.
+    value: Option<String>,
     /// The setting and the reason, as the subject of a sentence.
     source: String,
 }
@@ -79,11 +83,16 @@ impl Skipped {
         let flag = flag_meant(name).filter(|flag| FLAGS.contains(&flag.name))?;
         let is_value = match flag.kind {
             Kind::Bool => boolean(value).is_some(),
+            // TLS 1.2 is the default minimum.
+            _ if flag.name == "tls-min-version" => value.ends_with('3'),
             _ => !value.is_empty() && boolean(value) != Some(false),
         };
+        // Scripts keep the files of etcd's clients in variables such as ETCD_CERTFILE, beside the server's own settings.
+        let is_file_of_others = !name.replace('_', "-").eq_ignore_ascii_case(flag.name)
+            && ["cert-file", "key-file", "ca-file"].iter().any(|ending| flag.name.ends_with(ending));
         (is_value && !is_same(flag, value, flag.default)).then(|| Self {
             flag: flag.name,
-            value: value.to_owned(),
+            value: (!is_file_of_others).then(|| value.to_owned()),
             source,
         })
     }
@@ -91,7 +100,10 @@ impl Skipped {
 
 /// Fails if `flags` lack the value of a setting that was skipped.
 pub(super) fn check(flags: &Flags) -> Result<(), ConfigError> {
-    let is_met = |it: &&Skipped| find(it.flag).is_some_and(|flag| is_same(flag, &it.value, flags.text(it.flag)));
+    let is_met = |it: &&Skipped| match &it.value {
+        Some(value) => find(it.flag).is_some_and(|flag| is_same(flag, value, flags.text(it.flag))),
+        None => flags.differs_from_default(it.flag),
+    };
     let Some(Skipped { flag, source, .. }) = flags.skipped.iter().find(|it| !is_met(it)) else { return Ok(()) };
     let remedy = match flags.is_file {
         true => format!("set {} once in the configuration file", file::key_of(flag)),

@@ -235,8 +235,8 @@ impl<'a> Side<'a> {
         if files.trusted_ca.is_some() {
             return self.tls.self_signed.is_some().then(|| {
                 format!(
-                    "--{prefix}auto-tls verifies no certificates, so --{prefix}trusted-ca-file would be ignored: use \
-                     --{prefix}cert-file and --{prefix}key-file instead"
+                    "--{prefix}auto-tls verifies no certificates, so --{prefix}trusted-ca-file would be ignored: remove \
+                     it, or use --{prefix}cert-file and --{prefix}key-file instead"
                 )
             });
         }
@@ -247,7 +247,15 @@ impl<'a> Side<'a> {
             AllowedNames::Host(_) => format!("{endpoint}-cert-allowed-hostname"),
             AllowedNames::Any => return None,
         };
-        Some(format!("--{flag} needs --{prefix}trusted-ca-file, with the CAs that sign the {endpoint} certificates"))
+        Some(match self.tls.self_signed {
+            Some(_) => format!(
+                "--{prefix}auto-tls verifies no certificates: remove --{flag}, or use --{prefix}cert-file, \
+                 --{prefix}key-file and --{prefix}trusted-ca-file instead"
+            ),
+            None => {
+                format!("--{flag} needs --{prefix}trusted-ca-file, with the CAs that sign the {endpoint} certificates")
+            }
+        })
     }
 
     /// Returns the reason why a URL without TLS defeats the flags, if one does.

@@ -39,6 +39,9 @@ fn a_skipped_flag_or_variable_stops_the_start() {
         ("ETCD_CLIENT_CERT_AUTHENTICATION=1", "", "--client-cert-auth"),
         ("ETCD_PEER_CERT_AUTH=true", "", "--peer-client-cert-auth"),
         ("ETCD_PEER_CA_FILE=ca", "", "--peer-trusted-ca-file"),
+        ("ETCD_CLIENT_CA_FILE=ca", "", "--trusted-ca-file"),
+        ("ETCD_SERVER_CERT_FILE=c", "", "--cert-file"),
+        ("ETCD_MIN_TLS_VERSION=TLS1.3", "", "--tls-min-version"),
         ("ETCD_CRL_FILE=crl", "", "--client-crl-file"),
         ("ETCD_AUDIT_LOG_PATH=log", "", "--audit-log"),
         ("QUORATE_CLIENT_CERT_AUTH=true", "", "--client-cert-auth"),
@@ -56,6 +59,18 @@ fn a_skipped_flag_or_variable_stops_the_start() {
     ] {
         parse(line, file).unwrap();
     }
+}
+
+#[test]
+fn the_variables_of_other_programs_do_not_stop_the_start() {
+    for variables in [
+        "ETCD_SERVICE_HOST=10.0.0.1 ETCD_PORT=tcp://10.0.0.1:2379 ETCD_PORT_2379_TCP_ADDR=10.0.0.1 ETCD_CLIENT_PORT=2379",
+        "ETCD_TLS_SERVICE_PORT=2379 ETCD_ADMIN_TLS_SERVICE_PORT=2379 QUORATE_SERVICE_HOST=10.0.0.1",
+        "ETCD_CERTFILE=client.crt ETCD_KEYFILE=client.key ETCD_CAFILE=server-ca ETCD_SERVER_CERT_FILE=c",
+    ] {
+        parse(&format!("{HTTPS} {KEYS} --trusted-ca-file=ca {variables}"), "").unwrap();
+    }
+    parse("ETCD_TLS_MIN_VERSION=TLS1.2", "name: a").unwrap();
 }
 
 #[test]
@@ -86,7 +101,7 @@ fn a_flag_that_cannot_take_effect_stops_the_start() {
         (format!("{HTTPS} {KEYS} --client-cert-allowed-hostname=a"), "needs --trusted-ca-file"),
         (format!("{HTTPS} {KEYS} --client-crl-file=crl"), "needs --trusted-ca-file"),
         (format!("{HTTPS} --auto-tls --trusted-ca-file=ca"), "--cert-file"),
-        (format!("{peer} --peer-cert-allowed-cn=a"), "needs --peer-trusted-ca-file"),
+        (format!("{peer} --peer-cert-allowed-cn=a"), "remove --peer-cert-allowed-cn"),
         (format!("{peer} --peer-trusted-ca-file=ca"), "--peer-cert-file"),
         (KEYS.to_owned(), "--allow-plaintext-urls"),
         ("--peer-auto-tls".to_owned(), "--allow-plaintext-urls"),
