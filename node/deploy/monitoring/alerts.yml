@@ -56,7 +56,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "keys below {{ $labels.prefix }} in {{ $labels.job }} have used {{ $value | humanizePercentage }} of their quota"
+          summary: "a prefix in {{ $labels.job }} has used {{ $value | humanizePercentage }} of its quota; run quoratectl quota list"
 
       - alert: QuorateMemoryNearLimit
         expr: quorate_memory_held_bytes > 0.8 * quorate_memory_limit_bytes

@@ -257,7 +257,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: quorate, each: "false", prefix: /jobs/, severity: warning}
             exp_annotations:
-              summary: "keys below /jobs/ in quorate have used 90% of their quota"
+              summary: "a prefix in quorate has used 90% of its quota; run quoratectl quota list"
 
   # QuorateSyncSlow
   - interval: 1m
