@@ -14,7 +14,8 @@ use std::ffi::OsString;
 use std::io::{self, IoSliceMut};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd as _, OwnedFd};
-use std::process::Command;
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
 use quorate_system::process::{Reaper, descendants};
@@ -26,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::net::UnixStream;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::timeout;
 
 pub(crate) use self::holder::Guard;
 use super::deadlines::{Deadlines, now, sleep_until};
@@ -36,8 +38,10 @@ pub const NAME: &str = "quorate-lock-guard";
 
 /// The time between SIGTERM and SIGKILL if the lock is already lost, or `lock` has died.
 const LOST_GRACE: Duration = Duration::from_secs(1);
-/// The time between SIGTERM and SIGKILL for the descendants that an interrupted program leaves behind.
+/// The time between SIGTERM and SIGKILL for the descendants that an interrupted or killed program leaves behind.
 const LEFTOVER_GRACE: Duration = Duration::from_secs(10);
+/// How long `lock` may take to report a signal.
+const REPORT_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A message from `lock` to its guard.
 #[derive(Debug, Deserialize, Serialize)]
@@ -127,7 +131,9 @@ async fn guard(mut command: Command, mut deadlines: Deadlines, link: &mut Link) 
                 _ if is_lost => {}
                 None => {}
                 // A daemon that the program has started on purpose keeps running.
-                Some(status) if !is_interrupted => return Ok(Outcome::Ended(status)),
+                Some(status) if !is_interrupted && program.has_ended_by_itself(link).await => {
+                    return Ok(Outcome::Ended(status));
+                }
                 Some(_) => deadlines = deadlines.stopping_within(LEFTOVER_GRACE),
             }
             is_stopping = is_lost || program.status.is_some();
@@ -194,6 +200,14 @@ impl Program {
                 self.status.get_or_insert(status.as_raw());
             }
         }
+    }
+
+    /// Whether the program has exited without a signal. If `lock` and the program get a signal together, as with Ctrl-C, the
+    /// program may exit before `lock` has reported it, so this waits for that report if there are descendants left.
+    async fn has_ended_by_itself(&self, link: &mut Link) -> bool {
+        let interruption = async { while let Some(Order::Extend(_)) = link.receive().await {} };
+        self.status.is_some_and(|status| ExitStatus::from_raw(status).code().is_some())
+            && (self.processes().is_empty() || timeout(REPORT_TIMEOUT, interruption).await.is_err())
     }
 
     /// Returns the processes, with each parent before its children. Without a table of processes, it knows only the program.

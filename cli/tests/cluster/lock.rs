@@ -105,6 +105,22 @@ fn a_program_outlives_neither_its_holder_nor_its_guard() {
 }
 
 #[test]
+fn descendants_outlive_only_a_program_that_ends_by_itself() {
+    let scenario = |shell: Shell| {
+        for (end, is_left) in [("exit 0", true), ("kill -KILL $$", false)] {
+            let program = format!("sleep 120 >/dev/null 2>&1 & echo $!; {end}");
+            let output = run(shell.0, &["lock", "l", "--", "sh", "-c", &program]).1;
+            let descendant = Pid::from_raw(output.trim().parse().unwrap()).unwrap();
+            assert_eq!(test_kill_process(descendant).is_ok(), is_left, "{end}");
+            if is_left {
+                rustix::process::kill_process(descendant, Signal::KILL).unwrap();
+            }
+        }
+    };
+    on_quorate(scenario, &[]);
+}
+
+#[test]
 fn a_signal_reaches_the_program_which_keeps_the_lock_until_it_ends() {
     let scenario = |shell: Shell| {
         for signal in [Signal::TERM, Signal::INT] {
