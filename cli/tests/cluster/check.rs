@@ -6,15 +6,16 @@ use super::command::{Going, run, wait_for};
 use super::server::Server;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_key_stays_when_a_check_is_interrupted() {
+async fn an_interrupted_check_deletes_exactly_its_own_keys() {
     let folder = tempfile::tempdir().unwrap();
     let server = Server::start(folder.path()).await;
     for words in [&["check", "datascale", "--load", "l", "--prefix", "t/"][..], &["check", "perf", "--prefix", "t/"]] {
         let mut check = Going::start(&server.endpoint, words);
         while run(&server.endpoint, &["get", "t/", "--prefix", "--keys-only", "--limit=1"]).1.is_empty() {}
+        run(&server.endpoint, &["put", "t/001", "of another client", "--command-timeout=60s"]);
         assert_eq!(check.end(Signal::INT), -Signal::INT.as_raw(), "{words:?}");
-        let found = run(&server.endpoint, &["get", "t/", "--prefix", "--keys-only", "--limit=1"]);
-        assert_eq!((found.0, found.1.as_str()), (Some(0), ""), "{words:?}");
+        let left = run(&server.endpoint, &["del", "t/", "--prefix", "--prev-kv"]).1;
+        assert_eq!(left, "1\nt/001\nof another client\n", "{words:?}");
     }
 }
 

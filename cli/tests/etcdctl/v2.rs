@@ -148,6 +148,20 @@ fn a_redirect_does_not_pass_on_the_password_and_status_500_shows_its_reason() {
     assert_eq!(server.join().unwrap().map(|request| request.contains("Basic dTpw")), [true, false]);
 }
 
+#[test]
+fn a_watch_fails_if_its_interruption_may_have_hidden_changes() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = format!("http://{}", listener.local_addr().unwrap());
+    let responses = [
+        "HTTP/1.1 200 \r\nX-Etcd-Index: 5\r\n\r\n",
+        "HTTP/1.1 400 \r\n\r\n{\"errorCode\":401,\"message\":\"the index is cleared\"}",
+        "HTTP/1.1 200 \r\n\r\n{\"action\":\"set\",\"node\":{\"key\":\"/k\",\"value\":\"later\"}}",
+    ];
+    std::thread::spawn(move || responses.map(|response| respond(&listener, response)));
+    let outcome = run_v2(quoratectl(), &endpoint, &format!("--no-sync {LONG_TIMEOUTS} watch k"));
+    assert!(outcome.code == Some(4) && outcome.error.contains("the index is cleared"), "{outcome:?}");
+}
+
 /// Accepts one connection, sends `response`, and returns the request.
 fn respond(listener: &TcpListener, response: &str) -> String {
     let (mut stream, _) = listener.accept().unwrap();

@@ -53,6 +53,7 @@ fn nothing_that_a_command_would_ignore_is_accepted() {
     ] {
         shell.fails(line, 128, "takes at most");
     }
+    shell.fails("user add ann --no-password --new-user-password=pw", 128, "exclude each other");
     shell.fails("watch -i k", 128, "on its line");
     shell.fails("defrag --cluster --data-dir=d", 128, "excludes --cluster");
     shell.fails("doctor --max-backup-age=1h", 128, "add --backups");
