@@ -155,7 +155,7 @@ async fn a_restore_reuses_no_revision_unless_a_flag_asks_for_that() {
         revision_of(shell, &format!("{base}/{target}"))
     };
     let (first, second) = (restore("first", ""), restore("second", ""));
-    assert!(1_000_000_000 < first && first + 1_000 < second && second < 1 << 53, "{first} {second}");
+    assert!(1_000_000_000 < first && first + 100 < second && second < 10_i64.pow(14), "{first} {second}");
     assert_eq!(restore("kept", " --bump-revision=0"), 2);
     assert_eq!(restore("uncompacted", " --mark-compacted=false"), 2);
     assert_eq!(restore("chosen", " --bump-revision=10"), 12);

@@ -6,7 +6,7 @@
 //! bump, and refuse it if the data that they replace has already passed it.
 
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_core::Revision;
 use quorate_core::store::History as _;
@@ -18,6 +18,9 @@ use crate::snapshot_file::DiskFile;
 
 /// More revisions than a cluster creates between a backup and its restore: 1,000 writes per second for 11 days.
 const MARGIN: u64 = 1_000_000_000;
+/// The clock stays ahead of a store that averages fewer than 100,000 writes per second between two restores.
+const TICK: Duration = Duration::from_micros(10);
+const START_OF_2020: Duration = Duration::from_secs(1_577_836_800);
 
 /// Returns the amount to add to the revision of `file`, which is compacted at `floor`.
 pub(super) fn choose(file: &EtcdFile<DiskFile>, floor: Revision, options: &Restore) -> Result<u64, RestoreError> {
@@ -39,10 +42,11 @@ pub(super) fn choose(file: &EtcdFile<DiskFile>, floor: Revision, options: &Resto
     }
 }
 
-/// Returns the bump that raises `revision` to the Unix time in microseconds, which grows faster than any store's revision.
-/// That number is below 2^53, so JSON parsers that use floating point still read it exactly.
+/// Returns the bump that raises `revision` to the number of ticks since 2020. That number has at most 14 digits until 2051.
+/// Lua's JSON encoders round longer numbers, so their clients would resume a watch at a wrong revision.
 fn up_to_clock(revision: i64, now: SystemTime) -> u64 {
-    let now = now.duration_since(UNIX_EPOCH).ok().and_then(|time| i64::try_from(time.as_micros()).ok());
+    let now = now.duration_since(UNIX_EPOCH + START_OF_2020).ok();
+    let now = now.and_then(|time| i64::try_from(time.as_micros() / TICK.as_micros()).ok());
     now.filter(|now| *now > revision).map_or(MARGIN, |now| now.abs_diff(revision))
 }
 
@@ -58,14 +62,13 @@ fn replaced(target: &Path) -> Option<(PathBuf, i64)> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[test]
     fn the_revision_rises_even_if_the_clock_is_behind_it() {
-        let now = UNIX_EPOCH + Duration::from_secs(5_000);
+        let now = UNIX_EPOCH + START_OF_2020 + Duration::from_secs(50_000);
         assert_eq!(up_to_clock(7, now), 5_000_000_000 - 7);
         assert_eq!(up_to_clock(5_000_000_000, now), MARGIN);
+        assert_eq!(up_to_clock(7, UNIX_EPOCH), MARGIN);
     }
 }
