@@ -159,6 +159,29 @@ async fn a_survivor_goes_on_alone_and_grows_again() {
     assert_eq!(members(&survivor).await.len(), 1);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_is_not_forced_while_the_others_have_a_quorum() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut nodes = cluster(folder.path(), 3);
+    nodes.iter_mut().for_each(Node::start);
+    nodes.iter_mut().for_each(|node| node.wait_ready(1));
+    put(&nodes[0], "k1").await;
+    nodes[0].terminate();
+    put(&nodes[1], "k2").await;
+
+    nodes[0].add_flags(&["--force-new-cluster"]);
+    nodes[0].start();
+    assert_eq!(nodes[0].wait_end(Duration::from_secs(30)), Some(1));
+    assert!(nodes[0].log().contains("stop them first"), "{}", nodes[0].log());
+    assert_eq!((members(&nodes[1]).await.len(), count(&nodes[1]).await), (3, 2));
+
+    // A copy at another address does not disturb them.
+    nodes[0].moves();
+    nodes[0].start();
+    nodes[0].wait_ready(2);
+    assert_eq!((members(&nodes[0]).await.len(), members(&nodes[1]).await.len()), (1, 3));
+}
+
 /// A client ends its watch for good when it is told that there is no leader, so a member that starts must not say that.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_that_wants_a_leader_waits_for_a_starting_member() {

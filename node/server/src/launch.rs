@@ -106,6 +106,12 @@ pub enum LaunchError {
     /// The member has no data, and its archive does not show that the cluster is new.
     #[error("{0}")]
     Archived(String),
+    /// The start has `--force-new-cluster`, but the other members have a quorum.
+    #[error(
+        "the other members are running and have a quorum. --force-new-cluster would remove them, and lose the writes that \
+         only they have"
+    )]
+    QuorumNotLost,
     /// This member was removed from its cluster.
     #[error("server is stopping: the member has been permanently removed from the cluster")]
     Removed,

@@ -34,6 +34,8 @@ const ID_FROM_LOG: NodeId = NodeId(0);
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(4);
 /// The additional wait for a quorum if the log is damaged, because an operator cannot put the log back.
 const DAMAGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a forced start waits for answers from the other members, which should all be stopped.
+const FORCE_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The IDs and peer URLs of the other members.
 pub(super) type Others = Vec<(NodeId, Vec<Url>)>;
@@ -53,6 +55,9 @@ pub(super) async fn recover(
         true => data_dir.refusal(&error).into(),
         false => LaunchError::Boot(error),
     };
+    if config.forces_new_cluster && !data_dir.was_forced_here() {
+        check_quorum_is_lost(config, data_dir, connector).await?;
+    }
     let (boot, others) = configured(config, data_dir, connector).await?;
     let wal = data_dir.log_options();
     let sizes = sizes(config.sizing(wal), Memory::of_process());
@@ -95,6 +100,23 @@ pub(super) async fn recover(
         }
     };
     Ok((start(options).map_err(refusal)?, others))
+}
+
+/// Refuses `--force-new-cluster` while the other members run without this one. That also catches a flag left over from a
+/// recovery under an earlier release, which has not marked it as spent. A copy with other peer URLs may be forced, because the
+/// members never contact it.
+async fn check_quorum_is_lost(
+    config: &MemberConfig,
+    data_dir: &DataDir,
+    connector: &Connector,
+) -> Result<(), LaunchError> {
+    let (members, own_urls) = (salvage_members(data_dir), texts(&config.advertise_peer_urls));
+    match members.iter().find(|member| member.peer_urls.iter().any(|url| own_urls.contains(url))) {
+        Some(own) if join::has_quorum_without(own.id, &members, connector, FORCE_CHECK_TIMEOUT).await => {
+            Err(LaunchError::QuorumNotLost)
+        }
+        _ => Ok(()),
+    }
 }
 
 fn log(event: StartEvent) {

@@ -1,6 +1,9 @@
 //! Asks a running cluster for its membership and for this member's ID. (etcd: `--initial-cluster-state`)
 
+use std::time::Duration;
+
 use futures_util::StreamExt as _;
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use quorate_api::quorate::peer::v1 as pb;
 use quorate_api::quorate::peer::v1::peer_client::PeerClient;
@@ -108,6 +111,25 @@ pub async fn has_quorum_of_others(joined: &Joined, connector: &Connector) -> boo
         }
     }
     joined.active_configs.as_ref().is_some_and(|configs| is_sound_quorum(configs, &sound))
+}
+
+/// Returns whether those of `members` that answer within `timeout` count `own` as a voter, and form a quorum without it.
+pub(crate) async fn has_quorum_without(
+    own: NodeId,
+    members: &[Member],
+    connector: &Connector,
+    timeout: Duration,
+) -> bool {
+    let others = members.iter().filter(|member| member.id != own);
+    let urls = others.flat_map(|member| member.peer_urls.iter().map(|url| (member.id, url)));
+    let answers = urls.map(|(id, url)| async move {
+        let url: Url = url.parse().ok()?;
+        let answer = tokio::time::timeout(timeout, ask(&url, Some(inquiry::NO_INCARNATION), connector)).await;
+        let configs = inquiry::active_configs(&answer.ok()?.ok()?)?;
+        configs.iter().any(|voters| voters.contains(&own)).then_some((id, configs))
+    });
+    let (running, reports): (Vec<_>, Vec<_>) = join_all(answers).await.into_iter().flatten().unzip();
+    reports.iter().any(|configs| is_sound_quorum(configs, &running))
 }
 
 async fn ask_all<F: Future<Output = Result<Joined, JoinError>>>(

@@ -65,6 +65,11 @@ impl Failure {
                 );
                 ("refusing to force a new cluster again", Some(advice))
             }
+            LaunchError::QuorumNotLost => {
+                let advice =
+                    "Remove the flag, and start again. If you mean to remove the other members, stop them first.";
+                ("refusing to force a new cluster", Some(advice.to_owned()))
+            }
             LaunchError::Boot(BootError::TooNew(_)) => ("the data needs a newer version of Quorate", None),
             LaunchError::DataDir(_) | LaunchError::Boot(_) => (DATA_DIR, None),
             LaunchError::Takeover(_) => ("cannot convert etcd's data", None),
