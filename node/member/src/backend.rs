@@ -152,25 +152,19 @@ pub enum BackendError {
     /// The stored data is corrupt and must be restored from another source.
     #[error("{0}")]
     Damaged(String),
-    /// The operating system failed, for example because it ran out of file descriptors, memory or disk space. The
-    /// stored data may be intact and must not be discarded.
+    /// The operating system failed, for example because it ran out of file descriptors or memory. The stored data
+    /// may be intact and must not be discarded.
     #[error("{0}")]
     Failed(String),
+    /// A write has failed for this reason, because the disk is full.
+    #[error("{0}; the disk is full")]
+    OutOfSpace(String),
 }
 
 impl BackendError {
-    /// Ends the text of an error for a full disk. The released enum cannot gain a variant.
-    const OUT_OF_SPACE: &str = "; the disk is full";
-
-    /// Returns the error for a write that has failed with `cause` because the disk is full.
-    #[must_use]
-    pub fn out_of_space(cause: &str) -> Self {
-        Self::Failed(format!("{cause}{}", Self::OUT_OF_SPACE))
-    }
-
-    /// Whether [`BackendError::out_of_space`] has created this error.
+    /// Whether a write has failed because the disk is full.
     #[must_use]
     pub fn is_out_of_space(&self) -> bool {
-        matches!(self, Self::Failed(text) if text.ends_with(Self::OUT_OF_SPACE))
+        matches!(self, Self::OutOfSpace(_))
     }
 }

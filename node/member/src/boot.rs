@@ -240,7 +240,7 @@ impl From<BackendError> for BootError {
     fn from(error: BackendError) -> Self {
         match error {
             BackendError::Damaged(why) => Self::State(why),
-            BackendError::Failed(why) => Self::Backend(why),
+            BackendError::Failed(_) | BackendError::OutOfSpace(_) => Self::Backend(error.to_string()),
         }
     }
 }

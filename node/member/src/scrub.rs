@@ -46,7 +46,7 @@ impl Scrub {
         let was_suspect = std::mem::take(&mut self.is_suspect);
         match result {
             Ok(()) => Finding::Intact,
-            Err(BackendError::Failed(why)) => Finding::Unverified(why),
+            Err(BackendError::Failed(why) | BackendError::OutOfSpace(why)) => Finding::Unverified(why),
             Err(BackendError::Damaged(damage)) if was_suspect => Finding::Damaged(damage),
             Err(BackendError::Damaged(damage)) => {
                 self.is_suspect = true;

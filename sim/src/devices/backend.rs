@@ -519,7 +519,7 @@ impl Backend for SimBackend {
             let Some(tables) = &mut state.tables else { return Ok(bytes) };
             let bytes_left = tables.defragment(rows, free_bytes);
             if bytes_left >= bytes && free_bytes < bytes_left {
-                return Err(BackendError::out_of_space("not enough disk space to defragment"));
+                return Err(BackendError::OutOfSpace("not enough disk space to defragment".into()));
             }
             Ok(bytes_left)
         }))
@@ -553,7 +553,7 @@ impl Filling for SimFilling {
         state.rows.insert(key, vec![(0, Some(Blob::copy(value)))]);
         state.tables.iter_mut().for_each(Tables::load_row);
         if state.tables.as_ref().is_some_and(|tables| tables.bytes() > self.room) {
-            return Err(BackendError::out_of_space("cannot write a table"));
+            return Err(BackendError::OutOfSpace("cannot write a table".into()));
         }
         Ok(())
     }

@@ -24,7 +24,7 @@ pub(super) fn failed_at(path: &Path, error: &io::Error) -> BackendError {
 /// that the files are damaged.
 fn blame(error: &(dyn Error + 'static), text: String) -> BackendError {
     if system_error(error).is_some_and(crate::file_disk::is_out_of_space) {
-        return BackendError::out_of_space(&text);
+        return BackendError::OutOfSpace(text);
     }
     if is_damage(error) { BackendError::Damaged(text) } else { BackendError::Failed(text) }
 }

@@ -95,7 +95,7 @@ fn reclaim(shared: &Shared, enough_bytes: u64) -> Result<(), BackendError> {
     } else {
         let (path, free, needed) = (shared.folder.path.display(), free(), needed(kept));
         let why = format!("not enough disk space to defragment: {path} has {free} bytes free and needs {needed}");
-        Err(BackendError::out_of_space(&why))
+        Err(BackendError::OutOfSpace(why))
     }
 }
 

@@ -11,7 +11,8 @@ fn a_failure_of_the_system_is_not_taken_for_damage() {
     use std::io::ErrorKind::{InvalidData, NotFound, StorageFull, UnexpectedEof};
     let io = |kind: io::ErrorKind| fjall::Error::Io(kind.into());
     let too_many_files = fjall::Error::Io(io::Error::from_raw_os_error(24));
-    for error in [io(StorageFull), too_many_files, fjall::Error::Poisoned, fjall::Error::Locked] {
+    assert!(matches!(failed(io(StorageFull)), BackendError::OutOfSpace(_)));
+    for error in [too_many_files, fjall::Error::Poisoned, fjall::Error::Locked] {
         assert!(matches!(failed(error), BackendError::Failed(_)));
     }
     let unreadable = fjall::Error::Io(io::Error::from_raw_os_error(5));

@@ -85,7 +85,7 @@ fn a_defragmentation_needs_room_only_for_the_live_rows_and_is_refused_without_it
     commit(&mut backend, &mut model, &(0..400).map(|key| put(key, noise(&mut state))).collect::<Vec<_>>());
     flush(&mut backend, 1);
     let refusal = defragment(&mut backend, free).unwrap_err();
-    assert!(matches!(&refusal, BackendError::Failed(why) if why.contains("not enough disk space")), "{refusal}");
+    assert!(matches!(&refusal, BackendError::OutOfSpace(why) if why.contains("not enough disk space")), "{refusal}");
 
     let removals: Vec<_> = (10..400).map(|key| RowWrite { value: None, ..put(key, Vec::new()) }).collect();
     let reader = backend.snapshot();
