@@ -4,8 +4,8 @@
 use std::sync::Mutex;
 
 use quorate_core::mutant::{Mutant, plant, plant_in_checker};
+use quorate_sim::Scheduler::Queue;
 use quorate_sim::explore::{Scenario, explore};
-use quorate_sim::run::run;
 use quorate_sim::swarm::Setup;
 use quorate_sim::time::SECOND;
 
@@ -40,7 +40,7 @@ const CASES: [(Mutant, Mutant, u64, u64); 18] = [
 
 /// The oracle that reports a violation.
 fn noticed_by(seed: u64, seconds: u64) -> Option<&'static str> {
-    let report = run(Setup::draw_with(seed, Some(seconds * SECOND)), false);
+    let report = Queue.run(Setup::draw_with(seed, Some(seconds * SECOND)), false);
     report.violation.map(|(violation, _)| violation.oracle)
 }
 

@@ -1,7 +1,6 @@
 //! A seed determines a whole run: inputs, outputs, disk operations, messages and responses, and their times.
 
 use quorate_sim::Scheduler;
-use quorate_sim::run::run;
 use quorate_sim::swarm::Setup;
 use quorate_sim::time::SECOND;
 
@@ -14,7 +13,7 @@ fn setup(seed: u64) -> Setup {
 fn every_seed_run_twice_leaves_the_same_trace() {
     for (seed, scheduler) in (0..8).zip([Scheduler::Madsim, Scheduler::Queue].into_iter().cycle()) {
         let run = |setup, log| scheduler.run(setup, log);
-        let (one, two) = (run(setup(seed), false), run(setup(seed), true));
+        let (one, two) = (run(setup(seed), false), Scheduler::Queue.run(setup(seed), true));
         let first_difference = || {
             let again = run(setup(seed), true);
             let (two, again) = (two.log.clone().unwrap_or_default(), again.log.unwrap_or_default());
@@ -33,5 +32,5 @@ fn every_seed_run_twice_leaves_the_same_trace() {
 #[test]
 #[ignore = "slow: simulates several runs"]
 fn different_seeds_leave_different_traces() {
-    assert_ne!(run(setup(1), false).hash, run(setup(2), false).hash);
+    assert_ne!(Scheduler::Queue.run(setup(1), false).hash, Scheduler::Queue.run(setup(2), false).hash);
 }

@@ -1,12 +1,17 @@
 //! Simulated migrations from a running etcd.
 
 use quorate_sim::Totals;
-use quorate_sim::migrate::{Count, Counts, run, run_setup};
+use quorate_sim::migrate::{self, Count, Counts};
+use quorate_sim::report::Report;
 use quorate_sim::swarm::Setup;
+
+fn run(seed: u64, has_log: bool) -> (Report, Counts) {
+    migrate::run(Setup::draw_migration(seed), has_log)
+}
 
 #[test]
 fn one_seed_passes() {
-    assert_eq!(run(0, false).violation, None);
+    assert_eq!(run(0, false).0.violation, None);
 }
 
 #[test]
@@ -16,9 +21,9 @@ fn a_few_seeds_pass_and_reach_every_important_situation() {
     let mut missed = Count::ALL.to_vec();
     missed.retain(|it| ![Count::Stalemates, Count::Undecided].contains(it));
     for seed in 0..600 {
-        let report = run(seed, false);
+        let (report, own_counts) = run(seed, false);
         assert_eq!(report.violation, None, "seed {seed}");
-        counts.merge(&report.counts);
+        counts.merge(&own_counts);
         missed.retain(|it| counts.get(*it) == 0);
         if seed >= 50 && missed.is_empty() {
             return;
@@ -37,7 +42,7 @@ fn rare_situations_pass() {
         (32_300_000_569, "a proxy that awaits a silent member at the end"),
         (32_300_001_101, "an etcd learner whose leader has gone"),
     ] {
-        assert_eq!(run(seed, false).violation, None, "seed {seed}, with {situation}");
+        assert_eq!(run(seed, false).0.violation, None, "seed {seed}, with {situation}");
     }
 }
 
@@ -46,8 +51,8 @@ fn rare_situations_pass() {
 fn a_seed_gives_the_same_run_with_and_without_a_log() {
     for seed in 0..3 {
         let (plain, logged) = (run(seed, false), run(seed, true));
-        assert_eq!((plain.hash, plain.counts), (logged.hash, logged.counts), "seed {seed}");
-        assert_ne!(plain.hash, run(seed + 1, false).hash);
+        assert_eq!((plain.0.hash, plain.1), (logged.0.hash, logged.1), "seed {seed}");
+        assert_ne!(plain.0.hash, run(seed + 1, false).0.hash);
     }
 }
 
@@ -56,7 +61,7 @@ fn a_seed_gives_the_same_run_with_and_without_a_log() {
 fn migrations_have_the_workloads_of_other_runs() {
     let mut totals = Totals::default();
     let has_all = (0..200).any(|seed| {
-        totals.add(&run_setup(Setup::draw_migration(seed), false).0.totals);
+        totals.add(&run(seed, false).0.totals);
         let Totals { watch_events, renewals, commands_compared, audit, locks, caches, proxy, .. } = totals;
         let optional = [audit.requests_denied, locks.handovers, caches.caches_compared, proxy.watchers_created];
         ![watch_events, renewals, commands_compared].contains(&0) && !optional.contains(&0)

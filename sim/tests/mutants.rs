@@ -2,13 +2,14 @@
 //! may run at the same time.
 
 use quorate_core::mutant::{self, Mutant};
+use quorate_sim::Scheduler;
 use quorate_sim::mutants::{Effort, FirstSeeds, Ledger, matrix};
 
 #[test]
 fn a_mutant_is_killed_and_removed_again() {
     let effort = Effort { from: 0, tries: 1, cpu_seconds_max: 60.0 };
     let mut out = Vec::new();
-    let mut ledger = Ledger::open(None).unwrap();
+    let mut ledger = Ledger::open(Scheduler::Queue, None).unwrap();
     assert!(
         matrix(&[Mutant::ApplyDuplicates], &FirstSeeds::default(), effort, &mut ledger, &mut out).unwrap(),
         "{}",

@@ -4,11 +4,11 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use quorate_sim::Scheduler::Queue;
 use quorate_sim::causality::Point;
 use quorate_sim::check::Violation;
 use quorate_sim::page::page;
 use quorate_sim::report::Recording;
-use quorate_sim::run::run_recorded;
 use quorate_sim::swarm::Setup;
 use quorate_sim::time::{MILLI, SECOND};
 use quorate_sim::timeline::{TimedEvent, TimelineEvent};
@@ -132,14 +132,15 @@ fn open(browser: &str, path: &Path) -> String {
 fn a_browser_shows_the_page_and_its_controls_work() {
     let browser = browser();
     let setup = Setup::draw_with(4, Some(10 * SECOND));
-    let mut report = run_recorded(setup.clone(), Recording { timeline: true, frames: true, ..Recording::default() });
+    let mut report =
+        Queue.run_recorded(setup.clone(), Recording { timeline: true, frames: true, ..Recording::default() });
     let mut timeline = report.timeline.take().expect("asked for");
     let hostile = TimelineEvent::RequestSent { client: 0, call: u64::MAX, member: 0, text: HOSTILE.into() };
     timeline.events.push(TimedEvent { at: 5 * SECOND, event: hostile });
     report.violation = Some((Violation::new("liveness", "<b>nothing</b> moved"), 9 * SECOND));
     let curve = [(0, 1), (4_000, 2), (4_100, 6), (9_000, 6)];
     let curve = curve.map(|(at, failures)| Point { at: at * MILLI, samples: 6, failures });
-    let text = page(&setup, &report, &timeline, &curve);
+    let text = page(Queue, &setup.clone().into(), &report, &timeline, &curve);
     let (head, _) = text.rsplit_once("</html>").expect("a whole page");
     let path = std::env::temp_dir().join(format!("quorate-sim-{}.html", std::process::id()));
     fs::write(&path, format!("{head}{PROBE}")).expect("a temporary file");

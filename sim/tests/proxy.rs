@@ -1,7 +1,7 @@
 //! Clusters behind a gRPC proxy satisfy all invariants. One in five seeds of `quorate-sim --seeds` also has a proxy.
 
+use quorate_sim::Scheduler::Queue;
 use quorate_sim::report::Totals;
-use quorate_sim::run::run;
 use quorate_sim::swarm::Setup;
 use quorate_sim::time::SECOND;
 
@@ -9,7 +9,7 @@ use quorate_sim::time::SECOND;
 #[cfg_attr(debug_assertions, ignore = "slow: simulates several runs")]
 fn a_run_with_a_proxy_is_deterministic() {
     let setup = (0..).map(|seed| Setup::draw_with(seed, Some(10 * SECOND))).find(|setup| setup.proxy().is_some());
-    let hash = || run(setup.clone().unwrap(), false).hash;
+    let hash = || Queue.run(setup.clone().unwrap(), false).hash;
     assert_eq!(hash(), hash());
 }
 
@@ -26,7 +26,7 @@ fn clients_of_a_proxy_get_what_members_would_give_them() {
         if done >= seeds && totals.proxy.cache_hits > 0 {
             break;
         }
-        let report = run(setup, false);
+        let report = Queue.run(setup, false);
         if let Some((violation, at)) = report.violation {
             panic!("`--seed {} --duration 20` broke a promise after {at} ns: {violation}", report.seed);
         }

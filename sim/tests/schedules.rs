@@ -1,6 +1,6 @@
 //! Healing ends every fault that a schedule file can contain, so no single fault is reported as a violation.
 
-use quorate_sim::run::run;
+use quorate_sim::Scheduler::Queue;
 use quorate_sim::schedule;
 use quorate_sim::swarm::Setup;
 use quorate_sim::time::{MILLI, SECOND};
@@ -9,7 +9,7 @@ fn expect_no_violation(setup: Setup, lines: &str) {
     let file = schedule::parse(lines).expect("an accepted schedule");
     let setup = setup.with(file).expect("it fits");
     let seed = setup.seed;
-    if let Some((violation, at)) = run(setup, false).violation {
+    if let Some((violation, at)) = Queue.run(setup, false).violation {
         panic!("seed {seed} with {lines:?} broke a promise after {at} ns: {violation}");
     }
 }

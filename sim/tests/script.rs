@@ -1,8 +1,8 @@
 //! The clients' operations in a run can be recorded as a script, printed, parsed and replayed.
 
 use quorate_sim::Scheduler::Madsim;
+use quorate_sim::Scheduler::Queue;
 use quorate_sim::report::Recording;
-use quorate_sim::run::{run, run_recorded};
 use quorate_sim::schedule;
 use quorate_sim::script::ActionKind;
 use quorate_sim::swarm::Setup;
@@ -17,9 +17,9 @@ fn a_recorded_script_can_be_printed_parsed_and_repeated() {
         // The actions of contenders and controllers are not recorded.
         setup.control_plane.iter_mut().for_each(|plane| plane.controllers = 0);
         setup.contest.iter_mut().for_each(|contest| contest.contenders = 0);
-        let first =
-            run_recorded(setup.clone(), Recording { client_actions: true, timeline: true, ..Recording::default() });
-        assert_eq!(first.hash, run(setup.clone(), false).hash, "seed {seed}: recording changes nothing");
+        let first = Queue
+            .run_recorded(setup.clone(), Recording { client_actions: true, timeline: true, ..Recording::default() });
+        assert_eq!(first.hash, Queue.run(setup.clone(), false).hash, "seed {seed}: recording changes nothing");
         let client_actions = first.client_actions.expect("asked for");
         let asked =
             client_actions.iter().filter(|action| matches!(action.kind, ActionKind::Request { .. })).count() as u64;
@@ -37,7 +37,7 @@ fn a_recorded_script_can_be_printed_parsed_and_repeated() {
         let scripted = Setup { script: Some(client_actions.into()), ..setup.clone() };
         let read = schedule::parse(&scripted.file()).expect("a printed schedule is valid");
         assert_eq!(Setup::draw(seed).with(read).as_ref(), Ok(&scripted));
-        let again = run(scripted, false);
+        let again = Queue.run(scripted, false);
         assert_eq!(again.violation, None, "seed {seed}");
         // A request is sent at its time or when the last one has ended; some wait longer than in the first run.
         assert!(again.totals.operations * 3 > asked, "{} of {asked}", again.totals.operations);

@@ -1,7 +1,7 @@
 //! Runs a few seeds and checks all invariants. `quorate-sim --seeds` runs many more.
 
+use quorate_sim::Scheduler::Queue;
 use quorate_sim::report::Totals;
-use quorate_sim::run::run;
 use quorate_sim::swarm::{Classes, Setup};
 use quorate_sim::time::SECOND;
 use quorate_sim::workload::corrupt_alarm::CorruptAlarms;
@@ -9,7 +9,7 @@ use quorate_sim::workload::extremes::Extremes;
 
 fn run_without_violation(setup: Setup) -> Totals {
     let seed = setup.seed;
-    let report = run(setup, false);
+    let report = Queue.run(setup, false);
     if let Some((violation, at)) = report.violation {
         panic!("seed {seed} broke a promise after {at} ns: {violation}");
     }

@@ -7,6 +7,7 @@ use quorate_core::Ttl;
 use quorate_core::error::Error;
 use quorate_core::request::{PutRequest, RangeRequest, SortOrder, SortTarget};
 use quorate_jepsen::history::{Observation, Op, Response};
+use quorate_member::rpc::Rpc;
 
 use super::{Actor, Outgoing};
 use crate::devices::time::{Nanos, SECOND};
@@ -17,7 +18,7 @@ use crate::env::member::CallId;
 use crate::env::recorder::describe_answer;
 use crate::env::timeline::TimelineEvent;
 use crate::oracles::{Oracles, Verdict};
-use crate::plan::call::{Answer, CallError, Rpc};
+use crate::plan::call::{Answer, CallError, trace_number};
 use crate::plan::script::TokenChoice;
 use crate::plan::swarm::Stream;
 use crate::plan::wire;
@@ -169,7 +170,7 @@ impl KeyClients {
         let member = client.caller.member;
         let (rpc, bytes) = encode_request(&request);
         let text = if env.trace.has_log() { format!("asks {member} {request:?}") } else { String::new() };
-        env.trace.event(now, Kind::Client, number, rpc as u64, &bytes, || text);
+        env.trace.event(now, Kind::Client, number, trace_number(rpc), &bytes, || text);
         let call = CallId { client: number, call: client.caller.send(request.clone(), now) };
         if let ClientRequest::TimeToLive(id) = request {
             oracles.leases.observe_time_to_live_request(call, id, now, oracles.history.newest_revision);

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use quorate_core::rng::Rng;
-use quorate_member::rpc;
+use quorate_member::rpc::Rpc;
 
 use super::Env;
 use super::event::{Event, queue};
@@ -12,7 +12,7 @@ use super::member::{CallId, Subscription};
 use super::timeline::TimelineEvent;
 use crate::devices::time::{Nanos, long_tail};
 use crate::devices::trace::Kind;
-use crate::plan::call::{Answer, Rpc};
+use crate::plan::call::{Answer, trace_number};
 use crate::plan::script;
 use crate::plan::swarm::Stream;
 use crate::plan::workload::Token;
@@ -80,12 +80,12 @@ impl Env {
         now: Nanos,
         member: usize,
         call: CallId,
-        (rpc, bytes): (impl Into<rpc::Rpc>, Bytes),
+        (rpc, bytes): (Rpc, Bytes),
         token: Option<Token>,
         timeout: Nanos,
     ) {
         self.totals.operations += 1;
-        let (at, rpc) = (self.request_arrival(now, call.client), rpc.into());
+        let at = self.request_arrival(now, call.client);
         self.events.push(at, queue::client(call.client, 0), Event::Request { member, call, rpc, token, bytes });
         self.events.push(now + timeout, queue::client(call.client, 3), Event::RequestTimeout { call });
     }
@@ -107,7 +107,7 @@ impl Env {
     ) {
         let CallId { client, call: number } = call;
         let text = if self.trace.has_log() { script::describe(encoded.0, &encoded.1) } else { String::new() };
-        self.trace.event(now, Kind::Client, client, encoded.0 as u64, &encoded.1, || text);
+        self.trace.event(now, Kind::Client, client, trace_number(encoded.0), &encoded.1, || text);
         self.recorder.note(now, || {
             let text = script::describe(encoded.0, &encoded.1);
             TimelineEvent::RequestSent { client, call: number, member, text }

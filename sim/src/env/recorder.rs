@@ -5,12 +5,13 @@ use quorate_core::LeaseId;
 use quorate_core::entry::RecoveryState;
 use quorate_core::raft::Role;
 use quorate_jepsen::history::Op;
+use quorate_member::rpc::Rpc;
 
 use super::Env;
 use super::member::CallId;
 use super::timeline::{TimedEvent, Timeline, TimelineEvent};
 use crate::devices::time::{MICRO, Nanos};
-use crate::plan::call::{Answer, CallError, Rpc};
+use crate::plan::call::{Answer, CallError};
 use crate::plan::schedule::{Fault, ScheduledFault};
 use crate::plan::script::{ActionKind, ClientAction, TokenChoice};
 use crate::plan::{recorded, script, wire};

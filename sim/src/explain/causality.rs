@@ -13,7 +13,6 @@ use crate::modes::report::Report;
 use crate::modes::run::cpu_seconds;
 use crate::plan::run_plan::RunPlan;
 use crate::plan::scheduler::Scheduler;
-use crate::plan::swarm::Setup;
 
 /// The number of intervals that the run is divided into at first.
 const INTERVALS: u64 = 12;
@@ -48,13 +47,7 @@ impl Point {
 /// Computes the failure probability over time, using about `cpu_seconds_max` of CPU time. Returns `None` if the run had
 /// no violation. The points are densest where the curve is steepest. `tell` is called whenever a point has new samples.
 #[must_use]
-pub fn curve(setup: &Setup, report: &Report, cpu_seconds_max: f64, tell: &mut dyn FnMut(&Point)) -> Option<Vec<Point>> {
-    curve_on(Scheduler::Queue, &setup.clone().into(), report, cpu_seconds_max, tell)
-}
-
-/// Computes [`curve`] for a run on `scheduler`.
-#[must_use]
-pub fn curve_on(
+pub fn curve(
     scheduler: Scheduler,
     setup: &RunPlan,
     report: &Report,
@@ -130,7 +123,7 @@ mod tests {
     use super::*;
     use crate::devices::time::SECOND;
     use crate::modes::report::Recording;
-    use crate::modes::run::run_recorded;
+    use crate::plan::swarm::Setup;
 
     #[test]
     #[ignore = "slow: simulates several runs"]
@@ -138,7 +131,7 @@ mod tests {
         let setup = Setup::draw_with(3, Some(10 * SECOND));
         let log = |future| {
             let recording = Recording { log: true, ..Recording::default() };
-            run_recorded(Setup { future, ..setup.clone() }, recording).log.expect("asked for")
+            Scheduler::Queue.run_recorded(Setup { future, ..setup.clone() }, recording).log.expect("asked for")
         };
         let original = log(None);
         let late = log(Some((100_000 * SECOND, 1)));

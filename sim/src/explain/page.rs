@@ -33,13 +33,7 @@ const FRAMES_MAX: usize = 40_000;
 
 /// Renders the page for a run. Pass an empty `curve` unless [`crate::explain::causality`] has computed one.
 #[must_use]
-pub fn page(setup: &Setup, report: &Report, timeline: &Timeline, curve: &[Point]) -> String {
-    page_on(Scheduler::Queue, &setup.clone().into(), report, timeline, curve)
-}
-
-/// Renders [`page`] for a run on `scheduler`.
-#[must_use]
-pub fn page_on(scheduler: Scheduler, setup: &RunPlan, report: &Report, timeline: &Timeline, curve: &[Point]) -> String {
+pub fn page(scheduler: Scheduler, setup: &RunPlan, report: &Report, timeline: &Timeline, curve: &[Point]) -> String {
     page_with_log(scheduler, setup, report, timeline, curve, &[])
 }
 
@@ -170,20 +164,25 @@ mod tests {
     use super::*;
     use crate::devices::time::SECOND;
     use crate::modes::report::Recording;
-    use crate::modes::run::run_recorded;
 
     #[test]
     #[ignore = "slow: simulates a long run"]
     fn a_page_needs_no_network_and_its_data_cannot_become_markup() {
         let setup = Setup::draw_with(2, Some(10 * SECOND));
         let keep = Recording { timeline: true, frames: true, ..Recording::default() };
-        let report = run_recorded(setup.clone(), keep);
+        let report = Scheduler::Queue.run_recorded(setup.clone(), keep);
         let mut timeline = report.timeline.clone().expect("asked for");
         let text = "put </script><!--<script> \u{2028}\"'".to_owned();
         timeline
             .events
             .push(TimedEvent { at: 1, event: TimelineEvent::RequestSent { client: 0, call: 0, member: 0, text } });
-        let page = page(&setup, &report, &timeline, &[Point { at: 0, samples: 2, failures: 1 }]);
+        let page = page(
+            Scheduler::Queue,
+            &setup.clone().into(),
+            &report,
+            &timeline,
+            &[Point { at: 0, samples: 2, failures: 1 }],
+        );
         assert_eq!(page.matches("</script>").count(), 2, "the data's element and the page's own");
         assert!(!page.contains("<!--"));
         assert!(

@@ -13,12 +13,12 @@ use prost::Message as _;
 use quorate_core::Revision;
 use quorate_core::request::RangeRequest;
 use quorate_jepsen::history::Op;
+use quorate_member::rpc::Rpc;
 
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::modes::report::{Recording, Report};
 use crate::modes::run::cpu_seconds;
 use crate::oracles::{Class, Oracle, Violation, missed_write};
-use crate::plan::call::Rpc;
 use crate::plan::planned::Planned;
 use crate::plan::run_plan::RunPlan;
 use crate::plan::schedule::{Fault, ScheduledFault};
@@ -245,12 +245,7 @@ struct Search<'a> {
 
 /// Shrinks `setup`, whose run produced `report`, using at most about `cpu_seconds_max` of CPU time. Calls `tell` after
 /// each successful step. Returns `None` if the run had no violation.
-pub fn shrink(setup: Setup, report: &Report, cpu_seconds_max: f64, tell: &mut dyn FnMut(&Shrunk)) -> Option<Shrunk> {
-    shrink_on(Scheduler::Queue, setup.into(), report, cpu_seconds_max, &mut |shrunk, _| tell(shrunk)).map(|it| it.0)
-}
-
-/// Shrinks a run on `scheduler`. [`shrink`] describes the other arguments.
-pub fn shrink_on(
+pub fn shrink(
     scheduler: Scheduler,
     setup: RunPlan,
     report: &Report,

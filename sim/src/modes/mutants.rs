@@ -247,7 +247,7 @@ fn search_order(first: u64) -> impl Iterator<Item = (u64, bool)> {
 fn failing_oracle(scheduler: Scheduler, mutant: Mutant, seed: u64) -> Option<String> {
     let is_about_migration = mutant.id().starts_with('M');
     let violation = if is_about_migration {
-        migrate::run(seed, false).violation
+        migrate::run(Setup::draw_migration(seed), false).0.violation
     } else {
         scheduler.run(Setup::generate(seed, Choices::default()), false).violation
     };
@@ -274,7 +274,7 @@ mod tests {
     /// The matrix for tries that a ledger has already: each with its CPU seconds and whether it killed the mutant.
     fn matrix_of(cpu_seconds_max: f64, rows: &[(Mutant, &[(f64, bool)])]) -> (bool, String) {
         let effort = Effort { from: 0, tries: 3, cpu_seconds_max };
-        let mut ledger = Ledger::open(None).expect("in memory");
+        let mut ledger = Ledger::open(Scheduler::Queue, None).expect("in memory");
         for (mutant, tries) in rows {
             for (number, (cpu_seconds, killed)) in (0..).zip(*tries) {
                 let (mutant, oracle) = (mutant.id().into(), killed.then(|| "leader".into()));
@@ -335,7 +335,7 @@ mod tests {
     #[test]
     fn a_kill_by_a_component_test_names_the_test() {
         let (effort, mutant) = (Effort { from: 0, tries: 1, cpu_seconds_max: 9.0 }, Mutant::ApplyDuplicates);
-        let (mut ledger, mut out) = (Ledger::open(None).expect("in memory"), Vec::new());
+        let (mut ledger, mut out) = (Ledger::open(Scheduler::Queue, None).expect("in memory"), Vec::new());
         let oracle = Some(format!("{BY_TEST}exercise/duplicates"));
         let made = Try { mutant: mutant.id().into(), number: 0, oracle, seeds: 8, seed: 3, cpu_seconds: 2.0 };
         ledger.add(effort, made).expect("in memory");

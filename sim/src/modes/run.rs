@@ -1,6 +1,4 @@
 //! Runs a simulation on its own thread.
-//!
-//! The released functions of this module use [`Scheduler::Queue`]. The methods of [`Scheduler`] offer both schedulers.
 
 use quorate_core::reach::Mark;
 use rustix::time::{ClockId, clock_gettime};
@@ -14,41 +12,13 @@ use crate::oracles::Verdict;
 use crate::oracles::panics::{catch_panic, on_own_thread};
 use crate::plan::run_plan::RunPlan;
 use crate::plan::scheduler::Scheduler;
-use crate::plan::swarm::Setup;
 use crate::simulation::World;
 
 /// The highest seed at which a search may start. It leaves room for the seeds that follow.
 pub const FROM_MAX: u64 = u64::MAX / 2;
 
-/// Runs `setup`. If `log` is true, the report includes one line per event.
-///
-/// # Panics
-/// Panics if a thread cannot be started.
-#[must_use]
-pub fn run(setup: Setup, log: bool) -> Report {
-    Scheduler::Queue.run(setup, log)
-}
-
-/// Runs `setup` and records what is requested.
-///
-/// # Panics
-/// Panics if a thread cannot be started.
-#[must_use]
-pub fn run_recorded(setup: Setup, recording: Recording) -> Report {
-    Scheduler::Queue.run_recorded(setup, recording)
-}
-
 /// The coverage marks that a run has reached, each with the simulated time of its first hit.
 pub type FirstHits = Vec<(Mark, Nanos)>;
-
-/// Runs `setup`, and also returns its marks and the situations that it has reached.
-///
-/// # Panics
-/// Panics if a thread cannot be started.
-#[must_use]
-pub fn run_with_situations(setup: Setup) -> (Report, FirstHits, Vec<Situation>) {
-    Scheduler::Queue.run_with_situations(setup)
-}
 
 impl Scheduler {
     /// Runs `setup`. If `log` is true, the report includes one line per event.

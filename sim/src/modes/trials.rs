@@ -5,6 +5,7 @@ use crate::components::Body::{Plain, Seed};
 use crate::components::{COMPONENTS, Test};
 use crate::oracles::Verdict;
 use crate::oracles::panics::{catch_panic, on_own_thread};
+use crate::plan::scheduler::Scheduler;
 use crate::plan::swarm::{self, Choices, Setup};
 
 /// The trials that run a whole cluster with one feature.
@@ -22,7 +23,7 @@ const RUNS: &[Test] = tests! {
 /// Performs the main run of `seed` with small disks.
 fn with_small_disks(seed: u64) -> Verdict {
     let setup = Setup::generate(seed, Choices { has_small_disks: true, ..Choices::default() });
-    super::run::run(setup, false).violation.map_or(Ok(()), |(violation, _)| Err(violation))
+    Scheduler::Queue.run(setup, false).violation.map_or(Ok(()), |(violation, _)| Err(violation))
 }
 
 /// An entry of the catalogue of trials.
@@ -81,7 +82,7 @@ fn run(name: &str, seed: u64) -> Verdict {
 /// Runs the seed with this position among those that have the archiver.
 fn archive(position: u64) -> Verdict {
     let seed = swarm::archive::nth_seed(position);
-    let report = super::run::run(Setup::generate(seed, Choices::default()), false);
+    let report = Scheduler::Queue.run(Setup::generate(seed, Choices::default()), false);
     let Some((violation, _)) = report.violation else { return Ok(()) };
     Err(violation.redescribed(|text| format!("{text} (in the run of `quorate-sim --seed {seed} --scheduler queue`)")))
 }

@@ -81,7 +81,7 @@ pub(crate) fn impair(env: &mut Env, now: Nanos, member: usize, impairment: Impai
     }
 }
 
-/// Gives a member an ailment until it is healed. Returns the released fault that is most like it.
+/// Gives a member an ailment until it is healed. Returns the [`Fault`] that is most like it.
 pub(crate) fn afflict(env: &mut Env, now: Nanos, member: usize, ailment: Ailment) -> Fault {
     env.totals.faults += 1;
     let (machine, mut impairment) = (&mut env.machines[member], Impairment::Slow);

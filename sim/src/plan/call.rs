@@ -6,7 +6,7 @@ use prost::Message as _;
 use quorate_core::auth::Author;
 use quorate_core::error::Error;
 use quorate_core::store::Allowance;
-use quorate_member::rpc::{self, Handler};
+use quorate_member::rpc::{Handler, Rpc};
 use quorate_member::service::authenticate::AuthenticateCall;
 use quorate_member::service::call::{Attempt, Call, MethodCall};
 use quorate_member::service::{Method, ServerState, io};
@@ -16,32 +16,22 @@ mod streamed_range;
 
 use streamed_range::StreamedRange;
 
-/// Defines [`Rpc`] as a subset of the member's table.
-macro_rules! rpcs {
-    ($($name:ident,)*) => {
-        /// The gRPC methods that the released workloads call. Newer workloads use the member's table directly.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[allow(missing_docs)]
-        pub enum Rpc {
-            $($name,)*
-        }
+/// The methods that clients enter into the trace. A method's position is part of the trace hash, so add new ones at the end.
+#[rustfmt::skip]
+const TRACED: [Rpc; 40] = {
+    use Rpc::*;
+    [
+        Range, RangeStream, Put, DeleteRange, Txn, Compact, LeaseGrant, LeaseRevoke, LeaseTimeToLive, LeaseLeases,
+        LeaseKeepAlive, Authenticate, AuthStatus, AuthEnable, AuthDisable, UserAdd, UserDelete, UserChangePassword,
+        UserGrantRole, UserRevokeRole, UserGet, UserList, RoleAdd, RoleDelete, RoleGrantPermission, RoleRevokePermission,
+        RoleGet, RoleList, Alarm, HashKv, Defragment, MemberList, MemberAdd, MemberRemove, MemberUpdate, MemberPromote,
+        Status, Hash, Downgrade, MoveLeader,
+    ]
+};
 
-        impl From<Rpc> for rpc::Rpc {
-            fn from(rpc: Rpc) -> Self {
-                match rpc {
-                    $(Rpc::$name => Self::$name,)*
-                }
-            }
-        }
-    };
-}
-
-rpcs! {
-    Range, RangeStream, Put, DeleteRange, Txn, Compact, LeaseGrant, LeaseRevoke, LeaseTimeToLive, LeaseLeases,
-    LeaseKeepAlive, Authenticate, AuthStatus, AuthEnable, AuthDisable, UserAdd, UserDelete, UserChangePassword,
-    UserGrantRole, UserRevokeRole, UserGet, UserList, RoleAdd, RoleDelete, RoleGrantPermission, RoleRevokePermission,
-    RoleGet, RoleList, Alarm, HashKv, Defragment, MemberList, MemberAdd, MemberRemove, MemberUpdate, MemberPromote,
-    Status, Hash, Downgrade, MoveLeader,
+/// Returns the number of `rpc` in the trace, which does not depend on the order of the member's table.
+pub(crate) fn trace_number(rpc: Rpc) -> u64 {
+    TRACED.iter().position(|other| *other == rpc).unwrap_or(TRACED.len()) as u64
 }
 
 /// The reason why a call returned no reply.
@@ -151,10 +141,10 @@ impl Handler for Decoder {
 ///
 /// # Panics
 /// If only the server has a handler for `rpc`.
-pub(crate) fn decoder(rpc: rpc::Rpc) -> Decode {
+pub(crate) fn decoder(rpc: Rpc) -> Decode {
     match rpc {
-        rpc::Rpc::RangeStream => |request, _| Ok(Box::new(StreamedRange::new(decode(request)?))),
-        rpc::Rpc::Authenticate => |request, _| Ok(Box::new(AuthenticateCall::new(decode(request)?))),
+        Rpc::RangeStream => |request, _| Ok(Box::new(StreamedRange::new(decode(request)?))),
+        Rpc::Authenticate => |request, _| Ok(Box::new(AuthenticateCall::new(decode(request)?))),
         _ => rpc.handler::<Decoder>().unwrap_or_else(|| panic!("{rpc:?} is not simulated as a call")).0,
     }
 }

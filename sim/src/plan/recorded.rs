@@ -7,15 +7,14 @@ use quorate_core::auth::{Allows, AuthCommand, Permission};
 use quorate_core::{Blob, NodeId, Revision};
 use quorate_jepsen::history::Op;
 use quorate_jepsen::wire;
-use quorate_member::rpc;
+use quorate_member::rpc::Rpc;
 
-use crate::plan::call::Rpc;
 use crate::plan::workload::background_task::BackgroundTask;
 
 /// The operation that [`super::wire::encode`] encoded as these bytes; `None` if it is no request that `encode` makes.
 #[must_use]
 pub fn operation(rpc: Rpc, bytes: &Bytes) -> Option<Op> {
-    wire::operation(rpc::Rpc::from(rpc).path(), bytes)
+    wire::operation(rpc.path(), bytes)
 }
 
 /// The task that [`BackgroundTask::encode`] encoded as these bytes; `None` if it is no request that `encode` makes.

@@ -13,9 +13,9 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::LeaseId;
 use quorate_core::request::{Compare, CompareResult, CompareTarget, KeyRange, RangeRequest, RequestOp};
 use quorate_jepsen::history::Op;
+use quorate_member::rpc::Rpc;
 
 use crate::devices::time::{MICRO, MICROS_EXPECTED, Nanos, parse_micros};
-use crate::plan::call::Rpc;
 use crate::plan::workload::Token;
 use crate::plan::workload::client::{ClientRequest, lease_request};
 use crate::plan::workload::credentials::Credentials;

@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use quorate_core::rng::Rng;
 use quorate_member::applier::Slices;
+use quorate_member::rpc::Rpc;
 
 use crate::devices::clock::DRIFT_PPM_MAX;
 use crate::devices::network::{LinkSelector, Quality};
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
-use crate::plan::call::Rpc;
 use crate::plan::schedule::{Fault, ScheduleFile, ScheduledFault, Setting};
 use crate::plan::script::{ActionKind, ClientAction};
 
@@ -69,6 +69,7 @@ pub enum Stream {
     LateStart = 140,
     OldImage = 330,
     Proxy = 377,
+    Space = 470,
 }
 
 /// The stream of `seed` for a purpose and the number of a member, link or client.

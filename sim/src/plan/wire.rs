@@ -7,9 +7,8 @@ use quorate_core::Revision;
 use quorate_core::error::Error;
 use quorate_jepsen::history::Op;
 use quorate_jepsen::wire;
+use quorate_member::rpc::Rpc;
 use quorate_member::status::Status;
-
-use crate::plan::call::Rpc;
 
 pub use quorate_jepsen::wire::{decode, key_range, key_value, keys_of, message};
 

@@ -40,14 +40,14 @@ pub(crate) fn compare_again(mut run: impl FnMut() -> Report, out: &mut impl Writ
 
 #[cfg(test)]
 mod tests {
-    use quorate_sim::run::run;
+    use quorate_sim::Scheduler::Queue;
     use quorate_sim::swarm::Setup;
     use quorate_sim::time::SECOND;
 
     use super::*;
 
     fn compared(hashes: &[u64]) -> String {
-        let report = run(Setup::draw_with(1, Some(10 * SECOND)), false);
+        let report = Queue.run(Setup::draw_with(1, Some(10 * SECOND)), false);
         let mut hashes = hashes.iter();
         let mut out = Vec::new();
         let run = || Report { hash: hashes.next().copied().unwrap_or(1), ..report.clone() };

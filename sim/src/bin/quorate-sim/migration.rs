@@ -78,7 +78,7 @@ fn run_single(arguments: &MigrationArguments, seed: u64, out: &mut impl Write) -
         return Ok(true);
     }
     shrink.iter().chain(page).try_for_each(|path| output::check_writable(path))?;
-    let (report, counts) = migrate::run_setup(setup.clone(), run.log);
+    let (report, counts) = migrate::run(setup.clone(), run.log);
     report.log.iter().flatten().try_for_each(|line| writeln!(out, "{line}"))?;
     writeln!(out, "seed {seed}: trace hash {:016x}", report.hash)?;
     let failures = failure(run, &setup, &report).map(|text| (seed, text)).into_iter().collect();
@@ -100,7 +100,7 @@ fn run_range(arguments: &SeedArguments, seeds: Seeds, out: &mut impl Write) -> i
     let (progress, outcome) = (Progress::new(seeds.count()), Mutex::new(Outcome::default()));
     seeds.run_in_parallel(arguments.jobs, |seed| {
         let setup = RunPlan::from(Setup::draw_migration(seed)).complete();
-        let (report, own_counts) = migrate::run_setup(setup.clone(), false);
+        let (report, own_counts) = migrate::run(setup.clone(), false);
         let failure = failure(arguments, &setup, &report).inspect(|text| progress.failed(seed, text));
         progress.done();
         let (counts, failures) = &mut *outcome.lock().expect("no thread panics while it holds the lock");
@@ -119,7 +119,7 @@ fn run_range(arguments: &SeedArguments, seeds: Seeds, out: &mut impl Write) -> i
 fn failure(arguments: &SeedArguments, setup: &RunPlan, report: &Report) -> Option<String> {
     match &report.violation {
         Some((violation, at)) => Some(format!("at {} ms, {}", at / MILLI, verdict::with_class(violation))),
-        None => (arguments.check && migrate::run_setup(setup.clone(), false).0.hash != report.hash)
+        None => (arguments.check && migrate::run(setup.clone(), false).0.hash != report.hash)
             .then(|| "two runs of it differ".into()),
     }
 }

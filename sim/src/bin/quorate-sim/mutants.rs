@@ -55,7 +55,7 @@ mod enabled {
         };
         let path = ledger.as_deref();
         let context = || format!("opening the ledger {}", path.unwrap_or(Path::new("")).display());
-        let mut ledger = Ledger::open_on(*scheduler, path).with_context(context)?;
+        let mut ledger = Ledger::open(*scheduler, path).with_context(context)?;
         let effort = Effort { from: *from, tries: *tries, cpu_seconds_max: *cpu };
         let passed = matrix(&chosen, &first_seeds, effort, &mut ledger, out)?;
         crate::verdict::print_scheduler(*scheduler, out)?;

@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::Context as _;
 use quorate_sim::report::{Recording, Report};
 use quorate_sim::run_plan::RunPlan;
-use quorate_sim::shrink::{Shrunk, shrink_on};
+use quorate_sim::shrink::{Shrunk, shrink};
 use quorate_sim::time::{MILLI, SECOND};
 use quorate_sim::{Scheduler, timeline};
 
@@ -39,7 +39,7 @@ pub(crate) fn to_file(
         // Save the best result so far in case the search is interrupted. The final write reports any error.
         let _ = write(shrunk, setup);
     };
-    let result = shrink_on(scheduler, setup.clone(), report, cpu_seconds_max, &mut report_progress);
+    let result = shrink(scheduler, setup.clone(), report, cpu_seconds_max, &mut report_progress);
     if let Some((shrunk, small)) = &result {
         write(shrunk, small).with_context(|| format!("writing {}", path.display()))?;
     }

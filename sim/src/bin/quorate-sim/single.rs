@@ -6,8 +6,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use quorate_sim::causality::{Point, curve_on, plot};
-use quorate_sim::page::page_on;
+use quorate_sim::causality::{Point, curve, plot};
+use quorate_sim::page::page;
 use quorate_sim::report::{Recording, Report};
 use quorate_sim::run_plan::RunPlan;
 use quorate_sim::swarm::Choices;
@@ -83,7 +83,7 @@ pub(crate) fn write_page(scheduler: Scheduler, setup: &RunPlan, points: &[Point]
     let report =
         scheduler.run_recorded(setup.clone(), Recording { timeline: true, frames: true, ..Recording::default() });
     let timeline = report.timeline.as_ref().context("the run recorded no timeline")?;
-    fs::write(path, page_on(scheduler, setup, &report, timeline, points))
+    fs::write(path, page(scheduler, setup, &report, timeline, points))
         .with_context(|| format!("writing {}", path.display()))
 }
 
@@ -153,7 +153,7 @@ fn print_causality(
         let Point { at, samples, failures } = point;
         eprintln!("{failures} of {samples} futures from {} s fail", timeline::seconds(*at));
     };
-    let Some(points) = curve_on(scheduler, setup, report, cpu_seconds_max, &mut report_progress) else {
+    let Some(points) = curve(scheduler, setup, report, cpu_seconds_max, &mut report_progress) else {
         writeln!(out, "nothing was decided: every promise was kept")?;
         return Ok(Vec::new());
     };

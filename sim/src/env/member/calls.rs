@@ -5,7 +5,7 @@ use quorate_core::auth::Author;
 use quorate_core::error::Error;
 use quorate_core::replica::io::{Request, Response};
 use quorate_core::{Instant, RequestId, Revision, Term, replica};
-use quorate_member::rpc;
+use quorate_member::rpc::Rpc;
 use quorate_member::service::authorization::{certificate_author, session_author};
 use quorate_member::service::call;
 use quorate_member::service::io::{Event, Step};
@@ -43,7 +43,7 @@ enum Next {
 }
 
 /// How far a call has come.
-#[allow(clippy::large_enum_variant, reason = "a box would change a released type")]
+#[allow(clippy::large_enum_variant, reason = "the caller takes the value apart at once")]
 pub enum CallProgress {
     /// It has ended.
     Answered(Result<Bytes, Status>),
@@ -116,7 +116,7 @@ impl Process {
         &mut self,
         now: Instant,
         id: CallId,
-        rpc: rpc::Rpc,
+        rpc: Rpc,
         token: Option<Token>,
         request: Bytes,
         actions: &mut Actions,

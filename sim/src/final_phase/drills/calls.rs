@@ -14,6 +14,7 @@ use quorate_core::rng::Rng;
 use quorate_core::rows::Rows as _;
 use quorate_core::{NodeId, Revision};
 use quorate_jepsen::history::Op;
+use quorate_member::rpc::Rpc;
 use quorate_member::status::Status;
 
 use super::requests::{self, Required, encoded, op};
@@ -26,7 +27,7 @@ use crate::env::timeline::TimelineEvent;
 use crate::final_phase::probe::Probe;
 use crate::oracles::{Oracle, Oracles, Verdict};
 use crate::plan::addresses::peer_url;
-use crate::plan::call::{Answer, CallError, Rpc};
+use crate::plan::call::{Answer, CallError};
 use crate::plan::script::RequestKind;
 use crate::plan::swarm::{MACHINES_MAX, Stream, stream};
 use crate::plan::wire;

@@ -9,11 +9,11 @@ use quorate_core::error::Error;
 use quorate_core::request::{DeleteRangeRequest, KeyRange, RequestOp, TxnRequest};
 use quorate_core::{Blob, LeaseId, NodeId};
 use quorate_jepsen::history::Op;
+use quorate_member::rpc::Rpc;
 use quorate_member::service::DOWNGRADE_VERSION;
 use quorate_member::status::{Code, Status};
 
 use super::{KEY, put};
-use crate::plan::call::Rpc;
 use crate::plan::script::RequestKind;
 use crate::plan::workload::background_task::BackgroundTask;
 use crate::plan::workload::credentials::{PASSWORDS, ROOT, ROOT_PASSWORD};

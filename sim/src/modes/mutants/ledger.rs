@@ -100,19 +100,11 @@ pub struct Ledger {
 
 impl Ledger {
     /// A ledger in the file `path`, or in memory only. Lines of other builds stay in the file, but do not count for
-    /// this one.
+    /// this one. Tries on another `scheduler` do not count either.
     ///
     /// # Errors
     /// The file cannot be read or written, or is no ledger.
-    pub fn open(path: Option<&Path>) -> io::Result<Self> {
-        Self::open_on(Scheduler::Queue, path)
-    }
-
-    /// Opens a ledger for tries on `scheduler`. Those of the other scheduler do not count.
-    ///
-    /// # Errors
-    /// See [`Ledger::open`].
-    pub fn open_on(scheduler: Scheduler, path: Option<&Path>) -> io::Result<Self> {
+    pub fn open(scheduler: Scheduler, path: Option<&Path>) -> io::Result<Self> {
         match path {
             Some(path) => {
                 let build = Digest::default().number(this_build()?).text(&scheduler.to_string()).get();

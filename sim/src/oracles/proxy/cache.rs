@@ -9,7 +9,6 @@ use quorate_member::rpc::Rpc;
 use super::violation;
 use crate::devices::time::{Nanos, SECOND};
 use crate::oracles::Verdict;
-use crate::plan::call;
 use crate::plan::wire;
 use crate::plan::workload::Token;
 
@@ -89,11 +88,6 @@ impl CacheChecker {
     }
 
     /// Records a successful `reply` to a call other than a range.
-    pub fn observe_change(&mut self, now: Nanos, rpc: call::Rpc, request: &Bytes, reply: &Bytes) {
-        self.observe_reply(now, rpc.into(), request, reply);
-    }
-
-    /// Does the work of [`Self::observe_change`] for any method in the member's table.
     pub(crate) fn observe_reply(&mut self, now: Nanos, rpc: Rpc, request: &Bytes, reply: &Bytes) {
         let (request, reply) = (request.clone(), reply.clone());
         let mut writes = Vec::new();

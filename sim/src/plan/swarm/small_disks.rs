@@ -3,7 +3,7 @@
 use quorate_core::rng::Rng;
 
 use super::mode::Mode;
-use super::{Classes, Setup, pick};
+use super::{Classes, Setup, Stream, pick, stream};
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::devices::volume::MIB;
 use crate::plan::schedule::{Fault, ScheduledFault};
@@ -32,9 +32,9 @@ impl SmallDisks {
     }
 }
 
-/// Returns random stream `number` of the small disks. The released [`Stream`](super::Stream) cannot gain a variant.
+/// Returns random stream `number` of the small disks.
 pub(crate) fn space_stream(seed: u64, number: usize) -> Rng {
-    Rng::new(seed).split(470).split(number as u64 + 1)
+    stream(seed, Stream::Space, number)
 }
 
 /// Returns whether the default run of `seed` has small disks. A sixth of the seeds do.

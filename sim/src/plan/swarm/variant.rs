@@ -34,8 +34,8 @@ impl Setup {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Scheduler::Queue;
     use crate::devices::time::SECOND;
-    use crate::modes::run::run;
     use crate::plan::swarm::Choices;
 
     #[test]
@@ -43,7 +43,8 @@ mod tests {
     fn a_variant_has_the_same_past_and_another_future() {
         for seed in 0..4 {
             let setup = Setup::generate(seed, Choices::default());
-            let [own, varied] = [setup.clone(), setup.variant(3 * SECOND, 1)].map(|it| run(it, true).log.unwrap());
+            let [own, varied] =
+                [setup.clone(), setup.variant(3 * SECOND, 1)].map(|it| Queue.run(it, true).log.unwrap());
             let (first, _) = own.iter().zip(&varied).find(|(own, varied)| own != varied).expect("they differ");
             assert!(first.as_str() >= "   3.", "seed {seed}: {first}");
         }

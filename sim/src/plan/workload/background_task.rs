@@ -7,8 +7,8 @@ use quorate_core::auth::{Allows, AuthCommand, Permission};
 use quorate_core::command::Command;
 use quorate_core::request::{Alarm, AlarmKind};
 use quorate_core::{LeaseId, NodeId, Revision};
+use quorate_member::rpc::Rpc;
 
-use crate::plan::call::Rpc;
 use crate::plan::wire;
 
 /// A request that is not about keys.

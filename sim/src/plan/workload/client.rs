@@ -6,12 +6,12 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::request::{KeyRange, RangeRequest};
 use quorate_core::{Blob, LeaseId, Revision, Ttl};
 use quorate_jepsen::history::{Op, OpId};
+use quorate_member::rpc::Rpc;
 
 use super::background_task::BackgroundTask;
 use super::caller::Caller;
 use super::{Generator, Known};
 use crate::devices::time::{MILLI, Nanos, SECOND};
-use crate::plan::call::Rpc;
 use crate::plan::wire;
 
 /// A request of a client.

@@ -6,13 +6,13 @@ use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::NodeId;
 use quorate_core::rng::Rng;
+use quorate_member::rpc::Rpc;
 
 use super::caller::Caller;
 use super::caller::{below, one_of};
 use crate::devices::reseed::reseeded;
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::plan::addresses::peer_url;
-use crate::plan::call::Rpc;
 
 /// A request of an administrator.
 #[derive(Clone, Debug, PartialEq, Eq)]

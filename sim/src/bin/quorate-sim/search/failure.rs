@@ -1,6 +1,6 @@
 //! Shrinks and draws the run that has failed a search.
 
-use quorate_sim::page::page_on;
+use quorate_sim::page::page;
 use quorate_sim::report::{Recording, Report};
 use quorate_sim::run_plan::RunPlan;
 use quorate_sim::story::story;
@@ -104,6 +104,6 @@ impl Explanation {
         };
         self.violation = violation.clone();
         self.story = story(timeline, plan.duration, *at, STORY_LINES_MAX);
-        directory.write(directory::REPORT, page_on(scheduler, plan, run, timeline, &[]))
+        directory.write(directory::REPORT, page(scheduler, plan, run, timeline, &[]))
     }
 }
