@@ -71,15 +71,17 @@ pub use oracle::Oracle;
 pub struct Violation {
     /// The name of the oracle that found the violation. [`Violation::kind`] returns it as an [`Oracle`].
     pub oracle: &'static str,
-    /// A description of what happened. That of a [suspicion](Class::Suspicion) ends with ` (suspicion)`.
+    /// What the violation proves.
+    pub class: Class,
+    /// A description of what happened.
     pub text: String,
 }
 
 impl Violation {
-    /// Creates a violation for the oracle with this name.
+    /// Creates a [contradiction](Class::Contradiction) for the oracle with this name.
     #[must_use]
     pub fn new(oracle: &'static str, text: impl Into<String>) -> Self {
-        Self { oracle, text: text.into() }
+        Self { oracle, class: Class::Contradiction, text: text.into() }
     }
 
     /// Returns the oracle that found the violation, or `None` if the name is not one of the simulator's.
@@ -91,7 +93,7 @@ impl Violation {
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.oracle, self.description())
+        write!(f, "{}: {}", self.oracle, self.text)
     }
 }
 

@@ -6,9 +6,6 @@ use std::fmt;
 use super::{Oracle, Verdict, Violation};
 use crate::devices::time::Nanos;
 
-/// The end of a suspicion's text. The released [`Violation`] cannot gain a field for its class.
-const SUSPICION_SUFFIX: &str = " (suspicion)";
-
 /// What a [`Violation`] proves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
@@ -51,23 +48,22 @@ impl Violation {
     /// Returns what the violation proves.
     #[must_use]
     pub fn class(&self) -> Class {
-        if self.text.ends_with(SUSPICION_SUFFIX) { Class::Suspicion } else { Class::Contradiction }
+        self.class
     }
 
-    /// Returns what happened, without the class.
+    /// Returns what happened.
     #[must_use]
     pub fn description(&self) -> &str {
-        self.text.strip_suffix(SUSPICION_SUFFIX).unwrap_or(&self.text)
+        &self.text
     }
 
     pub(crate) fn with_class(self, class: Class) -> Self {
-        let suffix = if class == Class::Suspicion { SUSPICION_SUFFIX } else { "" };
-        Self { text: format!("{}{suffix}", self.description()), ..self }
+        Self { class, ..self }
     }
 
     /// Returns the same violation with another description, which `describe` derives from the present one.
     pub(crate) fn redescribed(self, describe: impl FnOnce(&str) -> String) -> Self {
-        Self { text: describe(self.description()), ..self }.with_class(self.class())
+        Self { text: describe(&self.text), ..self }
     }
 }
 

@@ -9,7 +9,7 @@ use super::{SEEDS_VARIABLE, print_now, test_name};
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::explain::page::page_with_log;
 use crate::explain::shrink::signature;
-use crate::oracles::{Oracle, Violation};
+use crate::oracles::{Class, Oracle, Violation};
 use crate::plan::scheduler::Scheduler;
 use crate::plan::swarm::Setup;
 
@@ -120,10 +120,11 @@ pub(super) fn explain(trial: Trial, outcome: Outcome) -> Failure {
 }
 
 fn message(violation: &Violation) -> String {
-    let Violation { oracle, text } = violation;
+    let Violation { oracle, class, text } = violation;
+    let text = if *class == Class::Suspicion { format!("{text} ({class})") } else { text.clone() };
     match (violation.kind(), HINTS.iter().find(|(symptom, _)| text.contains(symptom))) {
         (_, Some((_, hint))) => format!("{text}\nhint: {hint}"),
-        (None | Some(Oracle::Assertion | Oracle::TimeLimit | Oracle::Usage), None) => text.clone(),
+        (None | Some(Oracle::Assertion | Oracle::TimeLimit | Oracle::Usage), None) => text,
         (Some(_), None) => format!("the oracle `{oracle}` reports a bug in Quorate: {text}"),
     }
 }

@@ -112,12 +112,13 @@ impl Referee for Judge<'_> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_sim::Oracle;
+    use quorate_sim::{Oracle, Violation};
 
     use super::*;
 
-    fn failure(seed: u64, oracle: Oracle, text: &str) -> Failure {
-        Failure { seed, violation: Some(oracle.violation(text)), is_nondeterministic: false, side_run: None }
+    fn failure(seed: u64, oracle: Oracle, class: Class) -> Failure {
+        let violation = Violation { class, ..oracle.violation("it is late") };
+        Failure { seed, violation: Some(violation), is_nondeterministic: false, side_run: None }
     }
 
     /// Returns the first of 100,000 seeds at which the search fails, if `failure_of` returns the failure of each seed.
@@ -132,17 +133,17 @@ mod tests {
 
     #[test]
     fn a_contradiction_fails_at_once_and_a_suspicion_only_if_it_recurs() {
-        let each = |period: u64, text: &'static str| {
-            first_upheld(move |seed| seed.is_multiple_of(period).then(|| failure(seed, Oracle::Lease, text)))
+        let each = |period: u64, class: Class| {
+            first_upheld(move |seed| seed.is_multiple_of(period).then(|| failure(seed, Oracle::Lease, class)))
         };
-        assert_eq!(each(5_000, "it ended early"), Some(5_000));
-        assert_eq!(each(100, "it is late (suspicion)"), Some(400));
-        assert_eq!(each(1_000, "it is late (suspicion)"), None);
+        assert_eq!(each(5_000, Class::Contradiction), Some(5_000));
+        assert_eq!(each(100, Class::Suspicion), Some(400));
+        assert_eq!(each(1_000, Class::Suspicion), None);
     }
 
     #[test]
     fn the_suspicions_of_different_oracles_do_not_add_up() {
         let oracle = |seed: u64| Oracle::ALL.get(usize::try_from(seed).unwrap()).copied();
-        assert_eq!(first_upheld(|seed| Some(failure(seed, oracle(seed)?, "it is late (suspicion)"))), None);
+        assert_eq!(first_upheld(|seed| Some(failure(seed, oracle(seed)?, Class::Suspicion))), None);
     }
 }
