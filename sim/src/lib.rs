@@ -124,7 +124,7 @@ pub use self::{
     env::{member, timeline},
     explain::{causality, page, shrink, story},
     modes::{failover, liveness, migrate, report, run, side_runs::SideRun, trials},
-    plan::{call, run_plan, schedule, script, swarm, text_file, workload},
+    plan::{call, schedule, script, swarm, text_file, workload},
 };
 #[cfg(feature = "mutants")]
 pub use self::{modes::mutants, oracles::rules::ignore_rules};

@@ -26,7 +26,6 @@ pub(crate) mod former_member;
 pub(crate) mod late_frames;
 mod leader_disruption;
 mod leader_isolation;
-mod planned;
 mod remedies;
 pub(crate) mod state_damage;
 pub(crate) mod storage;
@@ -34,6 +33,7 @@ pub(crate) mod stragglers;
 pub(crate) mod traffic;
 mod transitions;
 pub(crate) mod upgrades;
+mod whole_run;
 
 /// All faults that keep state.
 pub(crate) struct Nemesis {
@@ -70,7 +70,8 @@ impl Nemesis {
         if env.is_healed {
             return;
         }
-        env.trace.event(now, Kind::Fault, 0, number as u64, &[], || scheduled.to_string());
+        let position = env.setup.schedule[..number].iter().filter(|it| !it.fault.needs_whole_run()).count();
+        env.trace.event(now, Kind::Fault, 0, position as u64, &[], || scheduled.to_string());
         self.inject(env, oracles, now, scheduled.fault);
     }
 

@@ -6,9 +6,8 @@
 pub(crate) mod addresses;
 pub mod call;
 pub(crate) mod migration;
-pub(crate) mod planned;
+mod planned;
 pub(crate) mod recorded;
-pub mod run_plan;
 pub mod schedule;
 pub(crate) mod scheduler;
 pub mod script;

@@ -27,9 +27,7 @@ use crate::oracles::class::Tolerance;
 use crate::oracles::divergence::check_divergence_detected;
 use crate::oracles::{Oracle, Oracles, Verdict, Violation};
 use crate::plan::call::Answer;
-use crate::plan::planned::{self, Planned};
-use crate::plan::run_plan::RunPlan;
-use crate::plan::schedule::Fault;
+use crate::plan::schedule::{Fault, ScheduledFault};
 use crate::plan::swarm::Setup;
 use crate::plan::swarm::small_disks::space_stream;
 
@@ -52,8 +50,6 @@ pub(crate) struct World {
     final_phase: FinalPhase,
     /// The etcd members and the operator, if the run is a migration.
     pub(crate) migration: Option<Box<Migration>>,
-    /// The simulator's own faults, until the run begins. `None` leaves them to the seed.
-    own_faults: Option<Vec<(Nanos, Planned)>>,
     /// The buffer for [`Host::actions`].
     actions: Option<Box<Actions>>,
     /// The current simulated second, and the number of events in it so far.
@@ -78,7 +74,6 @@ impl World {
             actors,
             final_phase,
             migration,
-            own_faults: None,
             actions: None,
             events_this_second: (0, 0),
             first_hits: Vec::new(),
@@ -88,14 +83,13 @@ impl World {
         world
     }
 
-    /// Sets up the simulation of `plan`. Its thresholds stay in effect on this thread, so the run needs a thread of its own.
-    pub(crate) fn planned(plan: RunPlan, recording: Recording) -> Self {
-        let extras = plan.extras();
-        if let Some(disks) = plan.setup.small_disks() {
+    /// Sets up the simulation of a whole run. Its thresholds stay in effect on this thread, so the run needs a thread of its own.
+    pub(crate) fn planned(setup: Setup, recording: Recording) -> Self {
+        if let Some(disks) = setup.small_disks() {
             Knob::SentByteWeight.set(disks.byte_weight());
         }
-        extras.thresholds.iter().for_each(|(knob, value)| knob.set(*value));
-        let mut world = Self { own_faults: Some(extras.faults), ..Self::new(Arc::new(plan.setup), recording) };
+        setup.thresholds.iter().for_each(|(knob, value)| knob.set(*value));
+        let mut world = Self::new(Arc::new(setup), recording);
         world.oracles.suspicions.tolerance =
             if world.env.setup.skips_fsync() { Tolerance::Internals } else { Tolerance::Suspicions };
         world
@@ -115,7 +109,7 @@ impl World {
             let at = space_stream(env.setup.seed, 1_200 + member).below(100 * MILLI);
             env.events.push(at, queue::member(member, 4), Event::CheckDisk { member });
         }
-        for (number, fault) in env.setup.schedule.iter().enumerate() {
+        for (number, fault) in env.setup.schedule.iter().enumerate().filter(|(_, it)| !it.fault.needs_whole_run()) {
             env.events.push(fault.at, queue::SCHEDULE, Event::ScheduledFault(number));
         }
         self.actors.schedule(env);
@@ -133,7 +127,7 @@ impl World {
 
     /// Returns the faults of the schedule and of the outage that have been injected so far.
     pub(crate) fn injected_faults(&self) -> Vec<Fault> {
-        let scheduled = self.env.setup.schedule.iter().filter(|it| it.at <= self.now()).map(|it| it.fault);
+        let scheduled = self.env.setup.basic_faults().filter(|it| it.at <= self.now()).map(|it| it.fault);
         scheduled.chain(self.final_phase.outage.faults.iter().copied()).collect()
     }
 
@@ -154,8 +148,9 @@ impl World {
         archive::begin(&mut self.env, &mut self.oracles);
         if !self.env.is_embedded {
             let now = self.now();
-            for (at, fault) in self.own_faults.take().unwrap_or_else(|| planned::draw(&self.env.setup)) {
-                self.env.events.push(at.max(now), queue::OWN_FAULTS, Event::PlannedFault(fault));
+            for &ScheduledFault { at, fault } in self.env.setup.schedule.iter().filter(|it| it.fault.needs_whole_run())
+            {
+                self.env.events.push(at.max(now), queue::WHOLE_RUN_FAULTS, Event::WholeRunFault(fault));
             }
             self.env.events.push(now, queue::TICKS, Event::Tick);
         }
@@ -352,8 +347,8 @@ impl World {
 
             // Faults
             Event::ScheduledFault(number) => nemesis.run_scheduled_fault(env, oracles, now, number),
-            Event::PlannedFault(fault) => {
-                if nemesis.inject_planned(env, oracles, now, fault)?
+            Event::WholeRunFault(fault) => {
+                if nemesis.inject_in_whole_run(env, oracles, now, fault)?
                     && let Some(proxy) = &mut actors.proxy
                 {
                     proxy.suffer(env, oracles, now, fault)?;

@@ -94,7 +94,7 @@ fn a_schedule_with_unknown_or_contradictory_entries_is_refused() {
         ("5us progress client=0", "client actions require the line `set clients-follow=script`"),
         ("set clients-follow=script\n5us progress client=77", "there are 3 such clients"),
         ("set clients-follow=script\n5us watch client=0 member=9", "there are"),
-        ("set clients-follow=dice", "unknown setting clients-follow"),
+        ("set clients-follow=dice", "set clients-follow=dice: expected script"),
         ("5us pause member=0 span=18446744073709551us", "line 1: span=18446744073709551us is longer than a day"),
         (
             "5us slow-disk member=0 factor=10000 span=9us\n6us slow-apply member=0 factor=10000 span=9us\n\
@@ -115,7 +115,7 @@ fn a_schedule_with_unknown_or_contradictory_entries_is_refused() {
         ("5us clock-rate member=0 ppm=-9223372036854775808", "line 1: ppm=-9223372036854775808 is not a number"),
         ("set clients-follow=script\n5us ask client=0 member=0 patience=18446744073709551us Put=", "line 2: "),
         ("set clients=1\nset clients=1", "line 2: set clients=1: it is set twice"),
-        ("set clients-from=70000000us", "out of range"),
+        ("set clients-from=70000000us", "expected 0us to 60000000us"),
         ("# seed 2: 3 members", "was made for seed 2"),
         (
             "# seed 1: 3 members\n# seed 9: 3 members",

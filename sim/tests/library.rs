@@ -8,7 +8,7 @@ use quorate_core::request::{KeyRange, PutRequest, RangeRequest};
 use quorate_core::{Revision, Ttl};
 use quorate_jepsen::history::{Op, Response};
 use quorate_sim::cluster::{Client, Cluster, Config, Ended, Failure, Watch, simulate};
-use quorate_sim::schedule::Fault;
+use quorate_sim::schedule::{Fault, ScheduledFault};
 
 #[path = "../examples/ticket_office.rs"]
 mod ticket_office;
@@ -41,6 +41,8 @@ fn a_cluster_that_makes_no_sense_is_refused_and_one_of_five_survives_two() {
     simulate(5, move || async move {
         assert!(Cluster::start(config(0)).is_err());
         assert!(Cluster::start(config(8)).is_err());
+        let schedule = vec![ScheduledFault { at: 0, fault: Fault::HugeEntries { span: 1_000 } }];
+        assert!(Cluster::start(Config { schedule, ..config(3) }).is_err(), "it needs a whole run");
         let cluster = Cluster::start(config(5)).expect("a sound configuration");
         sleep(Duration::from_secs(3)).await;
         let client = cluster.client().with_patience(Duration::from_secs(20));

@@ -140,7 +140,7 @@ fn a_browser_shows_the_page_and_its_controls_work() {
     report.violation = Some((Violation::new("liveness", "<b>nothing</b> moved"), 9 * SECOND));
     let curve = [(0, 1), (4_000, 2), (4_100, 6), (9_000, 6)];
     let curve = curve.map(|(at, failures)| Point { at: at * MILLI, samples: 6, failures });
-    let text = page(Queue, &setup.clone().into(), &report, &timeline, &curve);
+    let text = page(Queue, &setup, &report, &timeline, &curve);
     let (head, _) = text.rsplit_once("</html>").expect("a whole page");
     let path = std::env::temp_dir().join(format!("quorate-sim-{}.html", std::process::id()));
     fs::write(&path, format!("{head}{PROBE}")).expect("a temporary file");

@@ -1,13 +1,12 @@
 //! Healing ends every fault that a schedule file can contain, so no single fault is reported as a violation.
 
 use quorate_sim::Scheduler::Queue;
-use quorate_sim::schedule;
 use quorate_sim::swarm::Setup;
 use quorate_sim::time::{MILLI, SECOND};
 
-fn expect_no_violation(setup: Setup, lines: &str) {
-    let file = schedule::parse(lines).expect("an accepted schedule");
-    let setup = setup.with(file).expect("it fits");
+fn expect_no_violation(mut setup: Setup, lines: &str) {
+    setup.schedule = lines.lines().map(|line| line.parse().expect("a valid fault")).collect();
+    setup.check().expect("it fits");
     let seed = setup.seed;
     if let Some((violation, at)) = Queue.run(setup, false).violation {
         panic!("seed {seed} with {lines:?} broke a promise after {at} ns: {violation}");

@@ -3,9 +3,8 @@
 use quorate_sim::Scheduler::Madsim;
 use quorate_sim::Scheduler::Queue;
 use quorate_sim::report::Recording;
-use quorate_sim::schedule;
 use quorate_sim::script::ActionKind;
-use quorate_sim::swarm::Setup;
+use quorate_sim::swarm::{Choices, Setup};
 use quorate_sim::time::SECOND;
 use quorate_sim::timeline::TimelineEvent::RequestSent;
 
@@ -35,8 +34,9 @@ fn a_recorded_script_can_be_printed_parsed_and_repeated() {
         let grants: Vec<&String> = texts.iter().filter(|story| story.starts_with("lease grant")).collect();
         assert!(grants.len() > 3 && grants.iter().all(|grant| grant.contains(" as ")), "{grants:?}");
         let scripted = Setup { script: Some(client_actions.into()), ..setup.clone() };
-        let read = schedule::parse(&scripted.file()).expect("a printed schedule is valid");
-        assert_eq!(Setup::draw(seed).with(read).as_ref(), Ok(&scripted));
+        let (read, _) = Setup::from_text(None, seed, Choices::default(), &scripted.to_text(None))
+            .expect("a printed schedule is valid");
+        assert_eq!(read, scripted);
         let again = Queue.run(scripted, false);
         assert_eq!(again.violation, None, "seed {seed}");
         // A request is sent at its time or when the last one has ended; some wait longer than in the first run.

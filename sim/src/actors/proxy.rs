@@ -24,7 +24,7 @@ use crate::env::links::ClientLink;
 use crate::env::member::Subscription;
 use crate::oracles::proxy::{CacheChecker, StreamChecker};
 use crate::oracles::{Oracles, Verdict, Violation};
-use crate::plan::planned::Planned;
+use crate::plan::schedule::Fault;
 use crate::plan::swarm::Stream;
 use crate::plan::swarm::proxy::ProxySetup;
 
@@ -185,10 +185,10 @@ impl Proxy {
     }
 
     /// Applies `fault` if it concerns the proxy.
-    pub(crate) fn suffer(&mut self, env: &mut Env, oracles: &Oracles, now: Nanos, fault: Planned) -> Verdict {
+    pub(crate) fn suffer(&mut self, env: &mut Env, oracles: &Oracles, now: Nanos, fault: Fault) -> Verdict {
         match fault {
-            Planned::RestartProxy { down } => self.restart(env, now, env.setup.duration.min(now + down.0)),
-            Planned::BreakProxy { member } => {
+            Fault::RestartProxy { down } => self.restart(env, now, env.setup.duration.min(now + down)),
+            Fault::BreakProxy { member } => {
                 self.stream_checker.observe_member(now, member, false);
                 self.break_upstreams(env, oracles, now, member)?;
             }

@@ -218,8 +218,10 @@ impl Cluster {
     /// Injects a fault within the next simulated millisecond.
     ///
     /// # Panics
-    /// Panics if the fault is invalid for this cluster, for example if it names a member that does not exist.
+    /// Panics if the fault is invalid for this cluster, for example if it names a member that does not exist, or if it
+    /// [needs a whole run](Fault::needs_whole_run).
     pub fn strike(&self, fault: Fault) {
+        assert!(!fault.needs_whole_run(), "{fault}: only the runs of quorate-sim support this fault");
         let schedule = vec![ScheduledFault { at: 0, fault }];
         let setup = Setup { members: self.members, churn: None, schedule, ..Setup::draw(1) };
         assert_eq!(setup.check(), Ok(()), "{fault}");

@@ -13,7 +13,6 @@ use super::member::{CallId, ResumedCall, Subscription, v2};
 use super::migration;
 use crate::devices::time::Nanos;
 use crate::plan::call::Answer;
-use crate::plan::planned::Planned;
 use crate::plan::schedule::Fault;
 use crate::plan::workload::Token;
 
@@ -71,8 +70,8 @@ pub(crate) enum Event {
     ClientAction(usize),
     /// The nemesis injects this fault of the schedule.
     ScheduledFault(usize),
-    /// The nemesis injects one of the simulator's own faults.
-    PlannedFault(Planned),
+    /// The nemesis injects a fault that [needs a whole run](Fault::needs_whole_run).
+    WholeRunFault(Fault),
     /// The faults and the oracles that poll take their next step.
     Tick,
     /// A fault with a duration ends.
@@ -228,7 +227,7 @@ pub(crate) mod queue {
     pub(crate) const NEMESIS: usize = 1_000;
     /// The scheduled faults have their own number, so that adding a fault does not reorder earlier events.
     pub(crate) const SCHEDULE: usize = 999;
-    pub(crate) const OWN_FAULTS: usize = 998;
+    pub(crate) const WHOLE_RUN_FAULTS: usize = 998;
     pub(crate) const TICKS: usize = 997;
     pub(crate) const ARCHIVE: usize = 971;
     pub(crate) fn frame(from: usize, to: usize, lane: usize) -> usize {

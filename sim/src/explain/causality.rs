@@ -11,8 +11,8 @@ use crate::env::timeline::seconds;
 use crate::explain::shrink::signature;
 use crate::modes::report::Report;
 use crate::modes::run::cpu_seconds;
-use crate::plan::run_plan::RunPlan;
 use crate::plan::scheduler::Scheduler;
+use crate::plan::swarm::Setup;
 
 /// The number of intervals that the run is divided into at first.
 const INTERVALS: u64 = 12;
@@ -49,7 +49,7 @@ impl Point {
 #[must_use]
 pub fn curve(
     scheduler: Scheduler,
-    setup: &RunPlan,
+    setup: &Setup,
     report: &Report,
     cpu_seconds_max: f64,
     tell: &mut dyn FnMut(&Point),
@@ -123,7 +123,6 @@ mod tests {
     use super::*;
     use crate::devices::time::SECOND;
     use crate::modes::report::Recording;
-    use crate::plan::swarm::Setup;
 
     #[test]
     #[ignore = "slow: simulates several runs"]

@@ -13,7 +13,6 @@ use crate::explain::causality::Point;
 use crate::explain::story::explain_fault;
 use crate::modes::report::Report;
 use crate::oracles::Oracle;
-use crate::plan::run_plan::RunPlan;
 use crate::plan::scheduler::Scheduler;
 use crate::plan::swarm::Setup;
 
@@ -33,7 +32,7 @@ const FRAMES_MAX: usize = 40_000;
 
 /// Renders the page for a run. Pass an empty `curve` unless [`crate::explain::causality`] has computed one.
 #[must_use]
-pub fn page(scheduler: Scheduler, setup: &RunPlan, report: &Report, timeline: &Timeline, curve: &[Point]) -> String {
+pub fn page(scheduler: Scheduler, setup: &Setup, report: &Report, timeline: &Timeline, curve: &[Point]) -> String {
     page_with_log(scheduler, setup, report, timeline, curve, &[])
 }
 
@@ -48,7 +47,7 @@ pub(crate) struct LogLine {
 /// Renders the page for a run, with an application's log next to the faults.
 pub(crate) fn page_with_log(
     scheduler: Scheduler,
-    setup: &RunPlan,
+    setup: &Setup,
     report: &Report,
     timeline: &Timeline,
     curve: &[Point],
@@ -82,7 +81,7 @@ fn title(scheduler: Scheduler, setup: &Setup) -> String {
     format!("Seed {}: {members}{mode}, {clients}, scheduler {scheduler}", setup.seed)
 }
 
-fn data(scheduler: Scheduler, setup: &RunPlan, report: &Report, timeline: &Timeline, curve: &[Point]) -> Value {
+fn data(scheduler: Scheduler, setup: &Setup, report: &Report, timeline: &Timeline, curve: &[Point]) -> Value {
     let (mut faults, mut members, mut watches, mut frames) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     let mut requests: Vec<Request> = Vec::new();
     let mut pending: BTreeMap<(usize, u64), usize> = BTreeMap::new();
@@ -144,7 +143,7 @@ fn data(scheduler: Scheduler, setup: &RunPlan, report: &Report, timeline: &Timel
     });
     json!({
         "title": title(scheduler, setup),
-        "settings": setup.to_text_on(Some(scheduler)),
+        "settings": setup.to_text(Some(scheduler)),
         "totals": BTreeMap::from_iter(report.totals.labelled()),
         "lanes": (0..setup.machines()).map(|member| format!("member {member}")).collect::<Vec<_>>(),
         "end": micros(end).max(1),
@@ -176,13 +175,7 @@ mod tests {
         timeline
             .events
             .push(TimedEvent { at: 1, event: TimelineEvent::RequestSent { client: 0, call: 0, member: 0, text } });
-        let page = page(
-            Scheduler::Queue,
-            &setup.clone().into(),
-            &report,
-            &timeline,
-            &[Point { at: 0, samples: 2, failures: 1 }],
-        );
+        let page = page(Scheduler::Queue, &setup, &report, &timeline, &[Point { at: 0, samples: 2, failures: 1 }]);
         assert_eq!(page.matches("</script>").count(), 2, "the data's element and the page's own");
         assert!(!page.contains("<!--"));
         assert!(

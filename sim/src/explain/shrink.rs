@@ -19,8 +19,6 @@ use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::modes::report::{Recording, Report};
 use crate::modes::run::cpu_seconds;
 use crate::oracles::{Class, Oracle, Violation, missed_write};
-use crate::plan::planned::Planned;
-use crate::plan::run_plan::RunPlan;
 use crate::plan::schedule::{Fault, ScheduledFault};
 use crate::plan::scheduler::Scheduler;
 use crate::plan::script::{ActionKind, ClientAction};
@@ -55,16 +53,8 @@ pub struct Shrunk {
     pub cpu_seconds: f64,
 }
 
-impl Shrunk {
-    /// The number of faults and client actions that are left.
-    #[must_use]
-    pub fn events(&self) -> usize {
-        RunPlan::from(self.setup.clone()).events()
-    }
-}
-
-impl RunPlan {
-    /// Returns the number of listed faults and client actions.
+impl Setup {
+    /// Returns the number of faults and client actions.
     #[must_use]
     pub fn events(&self) -> usize {
         events(self).len()
@@ -74,7 +64,7 @@ impl RunPlan {
 /// An event that can be left out.
 #[derive(Clone, Debug, PartialEq)]
 enum Event {
-    Fault(Nanos, Planned),
+    Fault(Nanos, Fault),
     Client(ClientAction),
 }
 
@@ -147,9 +137,8 @@ impl Event {
     }
 }
 
-fn events(setup: &RunPlan) -> Vec<Event> {
-    let own = setup.extras.iter().flat_map(|it| &it.faults).map(|(at, fault)| Event::Fault(*at, *fault));
-    let faults = setup.schedule.iter().map(|it| Event::Fault(it.at, it.fault.into())).chain(own);
+fn events(setup: &Setup) -> Vec<Event> {
+    let faults = setup.schedule.iter().map(|it| Event::Fault(it.at, it.fault));
     let client_actions = setup.script.iter().flat_map(|script| script.iter().cloned()).map(Event::Client);
     let mut events: Vec<Event> = faults.chain(client_actions).collect();
     events.sort_by_key(Event::at);
@@ -157,15 +146,12 @@ fn events(setup: &RunPlan) -> Vec<Event> {
 }
 
 /// `setup` with these faults and client actions instead of its own.
-fn with(setup: &RunPlan, events: &[Event]) -> RunPlan {
+fn with(setup: &Setup, events: &[Event]) -> Setup {
     let mut setup = setup.clone();
     setup.schedule.clear();
-    setup.extras.iter_mut().for_each(|extras| extras.faults.clear());
     for event in events {
-        match *event {
-            Event::Fault(at, Planned::Released(fault)) => setup.schedule.push(ScheduledFault { at, fault }),
-            Event::Fault(at, fault) => setup.extras.get_or_insert_default().faults.push((at, fault)),
-            Event::Client(_) => {}
+        if let Event::Fault(at, fault) = *event {
+            setup.schedule.push(ScheduledFault { at, fault });
         }
     }
     if setup.script.is_some() {
@@ -179,7 +165,7 @@ fn with(setup: &RunPlan, events: &[Event]) -> RunPlan {
 
 /// `setup` with at most `gap_max` between two events; with `only`, just the gap before event number `only` is
 /// shortened.
-fn with_shorter_gaps(setup: &RunPlan, gap_max: Nanos, only: Option<usize>) -> RunPlan {
+fn with_shorter_gaps(setup: &Setup, gap_max: Nanos, only: Option<usize>) -> Setup {
     let mut events = events(setup);
     let (mut before, mut saved) = (0, 0);
     let mut duration = setup.duration;
@@ -200,7 +186,7 @@ fn with_shorter_gaps(setup: &RunPlan, gap_max: Nanos, only: Option<usize>) -> Ru
 
 /// `setup` with a recorded script. If leaders are disrupted or isolated, there is another candidate before it, in which
 /// the faults that they suffered stand in the schedule.
-fn with_script(scheduler: Scheduler, setup: &RunPlan) -> Vec<RunPlan> {
+fn with_script(scheduler: Scheduler, setup: &Setup) -> Vec<Setup> {
     let report = scheduler.run_recorded(setup.clone(), Recording { client_actions: true, ..Recording::default() });
     let scripted = setup.changed(|it| it.script = report.client_actions.map(Into::into));
     if report.leader_faults.is_empty() {
@@ -234,30 +220,28 @@ pub(crate) fn signature(violation: &Violation) -> (&'static str, Class, Option<S
 struct Search<'a> {
     scheduler: Scheduler,
     best: Shrunk,
-    /// The whole plan of `best`.
-    plan: RunPlan,
     began: f64,
     cpu_seconds_max: f64,
     /// In how many variations each candidate is tried.
     variations: u64,
-    tell: &'a mut dyn FnMut(&Shrunk, &RunPlan),
+    tell: &'a mut dyn FnMut(&Shrunk),
 }
 
-/// Shrinks `setup`, whose run produced `report`, using at most about `cpu_seconds_max` of CPU time. Calls `tell` after
-/// each successful step. Returns `None` if the run had no violation.
+/// Shrinks `setup`, whose run on `scheduler` produced `report`, using at most about `cpu_seconds_max` of CPU time.
+/// Calls `tell` after each successful step. Returns `None` if the run had no violation.
 pub fn shrink(
     scheduler: Scheduler,
-    setup: RunPlan,
+    setup: Setup,
     report: &Report,
     cpu_seconds_max: f64,
-    tell: &mut dyn FnMut(&Shrunk, &RunPlan),
-) -> Option<(Shrunk, RunPlan)> {
+    tell: &mut dyn FnMut(&Shrunk),
+) -> Option<Shrunk> {
     let violation = report.violation.clone()?;
     let began = cpu_seconds();
     let scripted = if setup.script.is_some() { vec![setup.clone()] } else { with_script(scheduler, &setup) };
     let events_before = scripted.first().map_or(0, |setup| events(setup).len());
-    let best = Shrunk { setup: setup.setup.clone(), violation, events_before, runs: 1, cpu_seconds: 0.0 };
-    let mut search = Search { scheduler, best, plan: setup, began, cpu_seconds_max, variations: 8, tell };
+    let best = Shrunk { setup, violation, events_before, runs: 1, cpu_seconds: 0.0 };
+    let mut search = Search { scheduler, best, began, cpu_seconds_max, variations: 8, tell };
     // If no scripted run fails, clients stay random and only faults are removed.
     let _ = scripted.iter().any(|scripted| search.fails(scripted));
     for variations in VARIATIONS {
@@ -279,11 +263,11 @@ pub fn shrink(
                 break;
             }
         }
-        if search.plan.script.is_some() && search.plan.events() <= EVENTS_ENOUGH {
+        if search.best.setup.script.is_some() && search.best.setup.events() <= EVENTS_ENOUGH {
             break;
         }
     }
-    Some((search.best, search.plan))
+    Some(search.best)
 }
 
 impl Search<'_> {
@@ -292,15 +276,15 @@ impl Search<'_> {
     }
 
     fn size(&self) -> (usize, usize, Nanos) {
-        let Setup { script, clients, watchers, duration, .. } = &*self.plan;
+        let Setup { script, clients, watchers, duration, .. } = &self.best.setup;
         let unscripted = if script.is_some() { 0 } else { clients + watchers };
-        let setup = &self.plan;
+        let setup = &self.best.setup;
         let never_scripted = setup.admins() + setup.contenders() + setup.controllers();
-        (self.plan.events(), unscripted + never_scripted, *duration)
+        (self.best.setup.events(), unscripted + never_scripted, *duration)
     }
 
     /// Returns whether `candidate` fails in the same way. If so, it becomes the best setup.
-    fn fails(&mut self, candidate: &RunPlan) -> bool {
+    fn fails(&mut self, candidate: &Setup) -> bool {
         for attempt in 0..self.variations {
             if self.is_over() {
                 return false;
@@ -312,8 +296,8 @@ impl Search<'_> {
             self.best.cpu_seconds = cpu_seconds() - self.began;
             match violation {
                 Some(violation) if signature(&violation.0) == signature(&self.best.violation.0) => {
-                    (self.best.setup, self.best.violation, self.plan) = (setup.setup.clone(), violation, setup);
-                    (self.tell)(&self.best, &self.plan);
+                    (self.best.setup, self.best.violation) = (setup, violation);
+                    (self.tell)(&self.best);
                     return true;
                 }
                 _ => {}
@@ -323,9 +307,9 @@ impl Search<'_> {
     }
 
     /// The best setup with its first `count` events only, which ends soon after them.
-    fn prefix(&self, count: usize) -> RunPlan {
-        let events = events(&self.plan);
-        let mut setup = with(&self.plan, &events[..count]);
+    fn prefix(&self, count: usize) -> Setup {
+        let events = events(&self.best.setup);
+        let mut setup = with(&self.best.setup, &events[..count]);
         let last = events[..count].last().map_or(0, Event::at);
         setup.duration = ((last + SECOND) / MILLI * MILLI).max(DURATION_MIN).min(setup.duration);
         setup.clients_from = setup.clients_from.min(setup.duration);
@@ -335,19 +319,19 @@ impl Search<'_> {
     /// Removes the end of the run. Nothing after the violation matters, and a shorter prefix often fails earlier.
     fn end_earlier(&mut self) {
         let at = self.best.violation.1;
-        let until = |setup: &RunPlan| events(setup).iter().filter(|event| event.at() <= at).count();
-        let (mut low, mut high) = (0, until(&self.plan));
-        if self.plan.script.is_none() {
+        let until = |setup: &Setup| events(setup).iter().filter(|event| event.at() <= at).count();
+        let (mut low, mut high) = (0, until(&self.best.setup));
+        if self.best.setup.script.is_none() {
             // Clients without a script run until the end, so only events after the violation can be removed.
             let mut candidate = self.prefix(high);
-            candidate.duration = ((at + SECOND) / MILLI * MILLI).max(DURATION_MIN).min(self.plan.duration);
-            if candidate != self.plan {
+            candidate.duration = ((at + SECOND) / MILLI * MILLI).max(DURATION_MIN).min(self.best.setup.duration);
+            if candidate != self.best.setup {
                 self.fails(&candidate);
             }
             return;
         }
         let whole = self.prefix(high);
-        if whole != self.plan && !self.fails(&whole) {
+        if whole != self.best.setup && !self.fails(&whole) {
             return;
         }
         while low < high && !self.is_over() {
@@ -362,35 +346,35 @@ impl Search<'_> {
 
     /// Leaves out all events of one kind or of one client.
     fn drop_groups(&mut self) {
-        let groups: BTreeSet<String> = events(&self.plan).iter().flat_map(Event::groups).collect();
+        let groups: BTreeSet<String> = events(&self.best.setup).iter().flat_map(Event::groups).collect();
         for group in groups {
-            let all = events(&self.plan);
+            let all = events(&self.best.setup);
             let rest: Vec<Event> = all.iter().filter(|event| !event.groups().contains(&group)).cloned().collect();
             if rest.len() < all.len() && !self.is_over() {
-                self.fails(&with(&self.plan, &rest));
+                self.fails(&with(&self.best.setup, &rest));
             }
         }
     }
 
     /// Leaves out parts of the list: first halves, last single events.
     fn drop_events(&mut self) {
-        let mut size = events(&self.plan).len().div_ceil(2);
+        let mut size = events(&self.best.setup).len().div_ceil(2);
         while size > 0 && !self.is_over() {
-            let mut end = events(&self.plan).len();
+            let mut end = events(&self.best.setup).len();
             let before = end;
             // From the end: later events depend on earlier ones.
             while end > 0 && !self.is_over() {
-                let mut rest = events(&self.plan);
+                let mut rest = events(&self.best.setup);
                 let from = end.saturating_sub(size);
                 let writes = rest.drain(from..end).filter(Event::writes).count();
-                if !self.fails(&with(&self.plan, &rest)) && (1..=LOWERED_MAX).contains(&writes) {
+                if !self.fails(&with(&self.best.setup, &rest)) && (1..=LOWERED_MAX).contains(&writes) {
                     // Later events that name a revision mean the same write, which has a lower revision now.
                     rest[from..].iter_mut().for_each(|event| event.lower_revision(writes as u64));
-                    self.fails(&with(&self.plan, &rest));
+                    self.fails(&with(&self.best.setup, &rest));
                 }
                 end = from;
             }
-            let after = events(&self.plan).len();
+            let after = events(&self.best.setup).len();
             if size == 1 && after == before {
                 return;
             }
@@ -400,23 +384,20 @@ impl Search<'_> {
 
     /// Changes settings so that rare events need fewer other events before them.
     fn simplify_settings(&mut self) {
-        let knobs = self.plan.knobs;
+        let knobs = self.best.setup.knobs;
         for simpler in [Knobs { catchup_entries: 1, ..knobs }, Knobs { flush_batches: 1, ..knobs }] {
-            if simpler != self.plan.knobs {
-                self.fails(&self.plan.changed(|it| it.knobs = simpler));
+            if simpler != self.best.setup.knobs {
+                self.fails(&self.best.setup.changed(|it| it.knobs = simpler));
             }
         }
     }
 
     /// Returns the thresholds to the server's values: all at once, or else one by one.
     fn drop_thresholds(&mut self) {
-        for only in [None].into_iter().chain(self.plan.extras().thresholds.into_iter().map(Some)) {
-            let mut candidate = self.plan.clone();
-            candidate
-                .extras
-                .iter_mut()
-                .for_each(|extras| extras.thresholds.retain(|it| only.is_some_and(|only| only != *it)));
-            if candidate != self.plan {
+        for only in [None].into_iter().chain(self.best.setup.thresholds.clone().into_iter().map(Some)) {
+            let candidate =
+                self.best.setup.changed(|it| it.thresholds.retain(|it| only.is_some_and(|only| only != *it)));
+            if candidate != self.best.setup {
                 self.fails(&candidate);
             }
         }
@@ -424,14 +405,14 @@ impl Search<'_> {
 
     /// Tries fewer clients, if they have no script.
     fn drop_clients(&mut self) {
-        if self.plan.script.is_some() {
+        if self.best.setup.script.is_some() {
             return;
         }
         for _ in 0..8 {
-            let Setup { clients, watchers, .. } = *self.plan;
+            let Setup { clients, watchers, .. } = self.best.setup;
             let fewer = [(clients / 2, watchers), (clients.saturating_sub(1), watchers), (clients, watchers / 2)];
             let smaller = fewer.into_iter().filter(|fewer| *fewer != (clients, watchers)).any(|(clients, watchers)| {
-                let candidate = self.plan.changed(|it| (it.clients, it.watchers) = (clients, watchers));
+                let candidate = self.best.setup.changed(|it| (it.clients, it.watchers) = (clients, watchers));
                 self.fails(&candidate)
             });
             if !smaller {
@@ -443,8 +424,8 @@ impl Search<'_> {
     /// Tries fewer administrators. They have no script, since what they may do depends on the state of the cluster.
     fn drop_admins(&mut self) {
         for admins in [0, 1] {
-            if self.plan.admins() > admins {
-                let mut candidate = self.plan.clone();
+            if self.best.setup.admins() > admins {
+                let mut candidate = self.best.setup.clone();
                 candidate.churn.iter_mut().for_each(|churn| churn.admins = admins);
                 self.fails(&candidate);
             }
@@ -454,8 +435,8 @@ impl Search<'_> {
     /// Tries fewer contenders. They have no script, since what they do depends on who is before them in the queue.
     fn drop_contenders(&mut self) {
         for contenders in [0, 1, 2, 3] {
-            if self.plan.contenders() > contenders {
-                let mut candidate = self.plan.clone();
+            if self.best.setup.contenders() > contenders {
+                let mut candidate = self.best.setup.clone();
                 candidate.contest.iter_mut().for_each(|contest| contest.contenders = contenders);
                 self.fails(&candidate);
             }
@@ -465,8 +446,8 @@ impl Search<'_> {
     /// Tries fewer controllers. They have no script, since what they do depends on the responses that they get.
     fn drop_controllers(&mut self) {
         for controllers in [0, 1, 2] {
-            if self.plan.controllers() > controllers {
-                let mut candidate = self.plan.clone();
+            if self.best.setup.controllers() > controllers {
+                let mut candidate = self.best.setup.clone();
                 candidate.control_plane.iter_mut().for_each(|plane| plane.controllers = controllers);
                 self.fails(&candidate);
             }
@@ -475,14 +456,14 @@ impl Search<'_> {
 
     /// Shortens the time between events.
     fn shorten_gaps(&mut self) {
-        if self.plan.script.is_none() {
+        if self.best.setup.script.is_none() {
             return;
         }
         let all = [SECOND / 5, SECOND, 4 * SECOND].map(|gap| (gap, None));
-        let single = (0..self.plan.events().min(40)).map(|n| (SECOND / 2, Some(n)));
+        let single = (0..self.best.setup.events().min(40)).map(|n| (SECOND / 2, Some(n)));
         for (gap, only) in all.into_iter().chain(single) {
-            let candidate = with_shorter_gaps(&self.plan, gap, only);
-            if candidate.duration + SECOND / 2 <= self.plan.duration {
+            let candidate = with_shorter_gaps(&self.best.setup, gap, only);
+            if candidate.duration + SECOND / 2 <= self.best.setup.duration {
                 self.fails(&candidate);
             }
         }
@@ -490,10 +471,10 @@ impl Search<'_> {
 
     /// Tries fewer watchers on each stream.
     fn drop_watchers(&mut self) {
-        for number in 0..self.plan.events() {
+        for number in 0..self.best.setup.events() {
             let mut left = usize::MAX;
             while !self.is_over() {
-                let mut events = events(&self.plan);
+                let mut events = events(&self.best.setup);
                 let Some(Event::Client(ClientAction { kind: ActionKind::Watch { new, .. }, .. })) =
                     events.get_mut(number)
                 else {
@@ -504,7 +485,7 @@ impl Search<'_> {
                 }
                 left = left.min(new.len()) - 1;
                 new.remove(left);
-                self.fails(&with(&self.plan, &events));
+                self.fails(&with(&self.best.setup, &events));
             }
         }
     }
@@ -519,8 +500,7 @@ mod tests {
         let action = |at| ClientAction { at, client: 0, kind: ActionKind::Progress };
         let script = [SECOND, 2 * SECOND, 20 * SECOND, 34 * SECOND].map(action).into();
         let setup = Setup { script: Some(script), schedule: Vec::new(), ..Setup::draw_with(0, Some(20 * SECOND)) };
-        let setup = RunPlan::from(setup);
-        let times = |setup: &RunPlan| events(setup).iter().map(|event| event.at() / MILLI).collect::<Vec<_>>();
+        let times = |setup: &Setup| events(setup).iter().map(|event| event.at() / MILLI).collect::<Vec<_>>();
 
         let shorter = with_shorter_gaps(&setup, SECOND / 5, None);
         assert_eq!(times(&shorter), [200, 400, 600, 800]);

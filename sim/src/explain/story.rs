@@ -2,7 +2,7 @@
 
 use crate::devices::time::{Nanos, format_seconds};
 use crate::env::timeline::{TimedEvent, Timeline, TimelineEvent};
-use crate::plan::planned::Planned;
+use crate::plan::schedule::ScheduledFault;
 
 /// The last lines of a story are always kept, because they lead to the violation.
 const LAST_LINES: usize = 2;
@@ -69,7 +69,7 @@ fn describe_fault(text: &str, span: Nanos) -> String {
 
 /// Describes the fault that a timeline names by its line in a schedule file. Returns `None` for any other text.
 pub(super) fn explain_fault(text: &str) -> Option<String> {
-    Planned::parse(&format!("0us {text}")).ok().map(|(_, fault)| fault.explain())
+    format!("0us {text}").parse::<ScheduledFault>().ok().map(|it| it.fault.explain())
 }
 
 #[cfg(test)]

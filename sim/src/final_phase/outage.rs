@@ -20,8 +20,7 @@ use crate::env::situations::Situation;
 use crate::nemesis::faults::heal_all;
 use crate::nemesis::stragglers::afflict;
 use crate::oracles::{Oracle, Oracles, Verdict, Violation};
-use crate::plan::planned::Ailment;
-use crate::plan::schedule::Fault;
+use crate::plan::schedule::{Ailment, Fault};
 use crate::plan::swarm::{Setup, Stream};
 
 /// The outage is skipped if the members have not caught up after this time. The later steps require that they do.

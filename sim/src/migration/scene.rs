@@ -53,7 +53,11 @@ impl Migration {
         env.events.push(0, queue::NEMESIS, Event::MigrationTimer(Timer::Operator));
         Some(Box::new(Self {
             checks: Checks::new(&plan),
-            operator: Operator::new(&plan, env.setup.schedule.is_empty(), env.setup.stream(Stream::Operator, STREAM)),
+            operator: Operator::new(
+                &plan,
+                env.setup.basic_faults().next().is_none(),
+                env.setup.stream(Stream::Operator, STREAM),
+            ),
             faults: Faults::new(env.setup.stream(Stream::Schedule, STREAM)),
             sites: plan.programs.iter().copied().map(Site::new).collect(),
             plan,

@@ -29,7 +29,7 @@ pub fn main_seed(seed: u64) -> u64 {
 pub fn run(seed: u64, flaw: Option<Flaw>) -> Result<Counts, (Violation, Vec<Fault>)> {
     let setup = Setup::generate(main_seed(seed), Choices::default());
     on_own_thread(move || {
-        let mut world = World::planned(setup.into(), Recording::default());
+        let mut world = World::planned(setup, Recording::default());
         world.failover_clients().flaw = flaw;
         let verdict = catch_panic(|| world.run());
         match world.conclude(verdict) {

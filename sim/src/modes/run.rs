@@ -10,8 +10,8 @@ use crate::modes::report::{Recording, Report};
 use crate::modes::{archive, disasters};
 use crate::oracles::Verdict;
 use crate::oracles::panics::{catch_panic, on_own_thread};
-use crate::plan::run_plan::RunPlan;
 use crate::plan::scheduler::Scheduler;
+use crate::plan::swarm::Setup;
 use crate::simulation::World;
 
 /// The highest seed at which a search may start. It leaves room for the seeds that follow.
@@ -23,30 +23,25 @@ pub type FirstHits = Vec<(Mark, Nanos)>;
 impl Scheduler {
     /// Runs `setup`. If `log` is true, the report includes one line per event.
     #[must_use]
-    pub fn run(self, setup: impl Into<RunPlan>, log: bool) -> Report {
+    pub fn run(self, setup: Setup, log: bool) -> Report {
         self.run_recorded(setup, Recording { log, ..Recording::default() })
     }
 
     /// Runs `setup` and records what is requested.
     #[must_use]
-    pub fn run_recorded(self, setup: impl Into<RunPlan>, recording: Recording) -> Report {
+    pub fn run_recorded(self, setup: Setup, recording: Recording) -> Report {
         self.run_counted(setup, recording).0
     }
 
     /// Runs `setup`, and also returns its marks and the situations that it has reached.
     #[must_use]
-    pub fn run_with_situations(self, setup: impl Into<RunPlan>) -> (Report, FirstHits, Vec<Situation>) {
+    pub fn run_with_situations(self, setup: Setup) -> (Report, FirstHits, Vec<Situation>) {
         let (report, first_hits, _, situations) = self.run_counted(setup, Recording::default());
         (report, first_hits, situations)
     }
 
     /// Runs `setup`, and also returns its marks, the counts of a migration, and the situations that it has reached.
-    pub(crate) fn run_counted(
-        self,
-        setup: impl Into<RunPlan>,
-        recording: Recording,
-    ) -> (Report, FirstHits, Counts, Vec<Situation>) {
-        let setup = setup.into();
+    pub(crate) fn run_counted(self, setup: Setup, recording: Recording) -> (Report, FirstHits, Counts, Vec<Situation>) {
         assert!(self == Self::Queue || !setup.is_migration(), "a migration runs only on the queue");
         on_own_thread(move || simulate(self, World::planned(setup, recording)))
     }

@@ -4,7 +4,7 @@ use crate::devices::network::{Deliveries, Flow};
 use crate::devices::time::Nanos;
 use crate::env::Env;
 use crate::env::situations::Situation;
-use crate::plan::schedule::Fault;
+use crate::plan::schedule::{Fault, whole_run_faults};
 
 /// Notes the immediate effect of a fault that is about to be applied, or expects its later effects.
 pub(super) fn observe_fault(env: &mut Env, now: Nanos, fault: Fault) {
@@ -48,7 +48,8 @@ pub(super) fn observe_fault(env: &mut Env, now: Nanos, fault: Fault) {
         | Fault::DisruptLeaders { .. }
         | Fault::IsolateLeaders { .. }
         | Fault::DisruptTransitions { .. }
-        | Fault::Straggler { .. } => {}
+        | Fault::Straggler { .. }
+        | whole_run_faults!() => {}
     }
 }
 

@@ -15,7 +15,7 @@ use crate::env::machine::CrashKind;
 use crate::env::member::sizes::Memory;
 use crate::oracles::Oracles;
 use crate::oracles::quorum_budget::{may_lose_disk, may_start_over};
-use crate::plan::schedule::Fault;
+use crate::plan::schedule::{Fault, whole_run_faults};
 
 /// Applies a fault to the machines or the network. Returns false if it is skipped, because the cluster could not survive
 /// it, or because it finds nothing to act on.
@@ -61,6 +61,8 @@ fn disturbed_by(fault: Fault) -> Option<Disturbed> {
         | Fault::IsolateLeaders { .. }
         | Fault::DisruptTransitions { .. }
         | Fault::Straggler { .. } => None,
+        // `whole_run.rs` records these.
+        whole_run_faults!() => None,
     }
 }
 
@@ -155,6 +157,7 @@ fn act(env: &mut Env, oracles: &mut Oracles, now: Nanos, fault: Fault) -> bool {
         | Fault::IsolateLeaders { .. }
         | Fault::DisruptTransitions { .. }
         | Fault::Straggler { .. } => {}
+        whole_run_faults!() => return false,
         Fault::Transfer { member } => {
             if let Some(leader) = env.leader()
                 && let Some(to) = env.machines[member].id

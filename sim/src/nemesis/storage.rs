@@ -8,7 +8,7 @@ use crate::devices::time::{Nanos, SECOND};
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::oracles::Oracles;
-use crate::plan::planned::Storage;
+use crate::plan::schedule::Storage;
 use crate::plan::swarm::Stream;
 
 /// The number of the random stream that chooses among a disk's errors.

@@ -1,222 +1,154 @@
-//! The faults of a schedule. [`Fault`] is released and cannot grow, so [`Planned`] adds the simulator's own kinds.
+//! The table of faults, from which they are parsed, printed and described.
 //!
 //! To add a fault:
-//! 1. Add a row to the table below. Schedule files, the shrinker and the report then know it.
-//! 2. Draw it in [`draw`], from a stream that has never been used.
-//! 3. Give it its effect in `nemesis/planned.rs`, and record whom it disturbs in `env/disturbances.rs`.
+//! 1. Add a variant to [`Fault`] and a row to the table below. Schedule files, the shrinker and the report then know it.
+//! 2. Draw it in `swarm/faults.rs` or `swarm/whole_run.rs`, from a stream that has never been used.
+//! 3. Give it its effect in `nemesis/faults.rs` or `nemesis/whole_run.rs`, and record whom it disturbs.
 
 use std::fmt;
 
-use quorate_core::rng::Rng;
+use super::schedule::Fault;
+use super::schedule::fields::{AtMost, Fields, Format, Impaired, Links, Number, Signed, Time, Word};
+use super::schedule::file::ParseError;
+use crate::devices::disk::DiskOperation;
+use crate::devices::network::LinkSelector;
 
-use super::schedule::file::{Fields, ParseError, Span};
-use super::schedule::{Fault, ScheduledFault};
-use super::swarm::{Setup, Stream, pick, stream};
-use super::words::words;
-use super::workload::caller::{below, one_of};
-use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
+/// The factor of a fault that slows something down. The maximum is ten times what a seed draws.
+const FACTOR: AtMost = AtMost(10_000);
+/// A rate of up to 100%, in parts per million.
+const PPM: AtMost = AtMost(1_000_000);
 
-/// Defines [`Planned`] from each fault's name and fields in a schedule file, and its description in a report.
-macro_rules! planned {
-    ($($variant:ident $name:literal { $($field:ident: $type:ty),* } => $text:literal,)*) => {
-        /// A fault of any kind.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub(crate) enum Planned {
-            Released(Fault),
-            $($variant { $($field: $type),* },)*
-        }
+/// Returns the name of a field in a schedule file.
+macro_rules! key {
+    ($field:ident) => {
+        stringify!($field)
+    };
+    ($field:ident $key:literal) => {
+        $key
+    };
+}
 
-        impl Planned {
-            /// The names of the simulator's own faults.
-            pub(super) const NAMES: &[&str] = &[$($name),*];
-
-            /// Reads one of the simulator's own faults, or returns `None` for another `name`.
-            fn from_fields(name: &str, fields: &Fields<'_>) -> Result<Option<Self>, ParseError> {
-                Ok(Some(match name {
-                    $($name => Self::$variant { $($field: fields.value(stringify!($field))?),* },)*
-                    _ => return Ok(None),
-                }))
+/// Each row has a fault's name in a schedule file, its variant, the [`Format`] of each field, and its description in a report.
+/// A field in brackets follows from the name.
+macro_rules! faults {
+    ($(
+        $name:literal $variant:ident { $($field:ident $(as $key:literal)?: $format:expr),* } $([$($fixed:tt)+])?
+            => $text:literal $(, $argument:expr)*;
+    )*) => {
+        impl Fault {
+            /// Reads the fault with this name.
+            pub(super) fn from_fields(name: &str, fields: &Fields<'_>) -> Result<Self, ParseError> {
+                match name {
+                    $($name => Ok(Self::$variant {
+                        $($field: $format.read(fields, key!($field $($key)?))?,)*
+                        $($($fixed)+)?
+                    }),)*
+                    _ => Err(ParseError(format!("unknown fault {name}"))),
+                }
             }
 
             /// Describes the fault in plain words, without its duration.
             #[allow(unused_variables, reason = "a description need not use every field")]
             pub(crate) fn explain(self) -> String {
                 match self {
-                    Self::Released(fault) => fault.explain(),
-                    $(Self::$variant { $($field),* } => format!($text),)*
+                    $(Self::$variant { $($field,)* $($($fixed)+)? } => format!($text $(, $argument)*),)*
                 }
             }
         }
 
-        impl fmt::Display for Planned {
+        impl fmt::Display for Fault {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                match self {
-                    Self::Released(fault) => fault.fmt(f),
-                    $(Self::$variant { $($field),* } => {
-                        write!(f, concat!($name $(, " ", stringify!($field), "={}")*) $(, $field)*)
+                match *self {
+                    $(Self::$variant { $($field,)* $($($fixed)+)? } => {
+                        f.write_str($name)?;
+                        $($format.write(f, key!($field $($key)?), $field)?;)*
                     })*
                 }
+                Ok(())
             }
         }
     };
 }
 
-planned! {
-    Bucket "bucket" { condition: Storage, span: Span } => "The archive's storage is {condition}",
-    LoseObject "lose-object" { position: usize } => "The archive's storage loses an object",
-    RestartProxy "restart-proxy" { down: Span } => "The proxy is down",
-    BreakProxy "break-proxy" { member: usize } => "The proxy's connection to member {member} breaks",
-    HugeEntries "huge-entries" { span: Span } => "Some entries take seconds to apply",
-    BlackHole "black-hole" { member: usize, span: Span } => "The links from member {member} drop large packets",
-    SlowCompaction "slow-compaction" { span: Span } => "Compactions delete no rows",
-    StallCopy "stall-copy" { member: usize, span: Span } => "Member {member} cannot copy its tables",
-    Reconfigure "reconfigure" { member: usize, variant: usize } => "Member {member} restarts with other limits",
-    Memory "memory" { member: usize, mebibytes: u64, span: Span } => "Member {member} has {mebibytes} MiB of memory",
-    Uplink "uplink" { member: usize, bandwidth: u64, span: Span } => "Member {member} can send {bandwidth} bytes/s",
-    Prioritize "prioritize" { member: usize, priority: u64 } => "Member {member} gets the priority {priority}",
-    // `place` counts the members from the one that leads when the outage begins.
-    Outage "outage" { place: usize, ailment: Ailment } => "An outage is planned: {ailment}",
+faults! {
+    // Processes and machines
+    "kill" Kill { member: Number, down: Time } => "Member {member} crashes and is down";
+    "upgrade" Upgrade { member: Number, level: Number, down: Time }
+        => "Member {member} gets a build of feature level {level} and is down";
+    "power" Power { member: Number, down: Time } => "Member {member} loses power";
+    "blackout" Blackout { down: Time } => "All members lose power";
+    "pause" Pause { member: Number, span: Time } => "Member {member} is paused";
+    "crash-point" CrashPoint { member: Number, changes: Number, down: Time } [power: false]
+        => "Member {member} will crash during a later write";
+    "crash-point-power" CrashPoint { member: Number, changes: Number, down: Time } [power: true]
+        => "Member {member} will crash during a later write";
+    "reconfigure" Reconfigure { member: Number, variant: Number } => "Member {member} restarts with other limits";
+    "memory" Memory { member: Number, mebibytes: Number, span: Time } => "Member {member} has {mebibytes} MiB of memory";
+    "clock-rate" ClockRate { member: Number, ppm: Signed }
+        => "The clock of member {member} drifts by {:.1}%", ppm as f64 / 1e4;
+    "wall-clock" WallClock { member: Number, by: Signed } => "The wall clock of member {member} jumps by {by} s";
+    "straggler" Straggler { member: Number, impairment: Impaired }
+        => "Member {member} will stay {impairment} when the others are healed";
+    "outage" Outage { place: Number, ailment: Word } => "An outage is planned: {ailment}";
+
+    // Disks and applied state
+    "wipe" Wipe { member: Number, down: Time } => "Member {member} loses its disk and is down";
+    "log-bit-rot" LogBitRot { member: Number, down: Time } => "Member {member} gets a damaged log and is down";
+    "divergence" Divergence { member: Number } => "Member {member} applies its next put incorrectly";
+    "state-bit-rot" StateBitRot { member: Number } => "Member {member} finds damage in its database";
+    "lose-state" LoseState { member: Number, down: Time } => "Member {member} loses its database and is down";
+    "slow-disk" SlowDisk { member: Number, factor: FACTOR, span: Time } => "Member {member} syncs {factor} times more slowly";
+    "disk-stall" DiskStall { member: Number, span: Time } => "Member {member} cannot sync";
+    "slow-apply" SlowApply { member: Number, factor: FACTOR, span: Time }
+        => "Member {member} applies entries {factor} times more slowly";
+    "fail-sync" DiskError { member: Number } [operation: DiskOperation::Sync]
+        => "Member {member} gets an error from its next sync";
+    "fail-write" DiskError { member: Number } [operation: DiskOperation::Write]
+        => "Member {member} gets an error from its next write";
+    "fail-read" DiskError { member: Number } [operation: DiskOperation::Read]
+        => "Member {member} gets an error from its next read";
+    "disk-full" DiskFull { member: Number, room: Number, span: Time } => "Member {member} has a nearly full disk";
+    "huge-entries" HugeEntries { span: Time } => "Some entries take seconds to apply";
+    "slow-compaction" SlowCompaction { span: Time } => "Compactions delete no rows";
+    "stall-copy" StallCopy { member: Number, span: Time } => "Member {member} cannot copy its tables";
+
+    // The network
+    "partition" Partition { side: Number, span: Time } => "{}", cut_off(side);
+    "cut" Cut { from: Number, to: Number, span: Time } => "Member {from} cannot reach member {to}";
+    "lossy-links" LossyLinks {
+        links: Links, loss_ppm as "loss": PPM, duplicate_ppm as "duplicate": PPM, reorder_ppm as "reorder": PPM,
+        reorder_delay_max as "reorder-delay": Time, span: Time
+    } => "{} may be lost, repeated or late", messages(links);
+    "throttle" Throttle { links: Links, bandwidth: Number, queue: Time, span: Time }
+        => "{} are limited to {} kB/s", messages(links), bandwidth / 1_000;
+    "black-hole" BlackHole { member: Number, span: Time } => "The links from member {member} drop large packets";
+    "uplink" Uplink { member: Number, bandwidth: Number, span: Time } => "Member {member} can send {bandwidth} bytes/s";
+
+    // Leadership and membership
+    "disrupt-leaders" DisruptLeaders { after: Time, span: Time } => "Each new leader gets a fault";
+    "isolate-leaders" IsolateLeaders { after: Time, span: Time } => "Each new leader is cut off";
+    "disrupt-transitions" DisruptTransitions { span: Time } => "Members get faults as they join or load a snapshot";
+    "transfer" Transfer { member: Number } => "The leadership is moved to or from member {member}";
+    "prioritize" Prioritize { member: Number, priority: Number } => "Member {member} gets the priority {priority}";
+
+    // The archive and the proxy
+    "bucket" Bucket { condition: Word, span: Time } => "The archive's storage is {condition}";
+    "lose-object" LoseObject { position: Number } => "The archive's storage loses an object";
+    "restart-proxy" RestartProxy { down: Time } => "The proxy is down";
+    "break-proxy" BreakProxy { member: Number } => "The proxy's connection to member {member} breaks";
 }
 
-words! {
-    /// A condition of the archive's storage. See [`crate::devices::bucket::Condition`].
-    Storage: Down "down", Hung "hung", Slow "slow", Locked "locked", Flaky "flaky", Inconsistent "inconsistent",
-    Full "full", WriteOnce "write-once", Unreadable "unreadable", HeadsOnly "heads-only"
-}
-
-words! {
-    /// The fault that a member keeps during an outage.
-    Ailment: Paused "paused", RestartedAlone "restarted-alone", Down "down", Isolated "isolated", Deaf "deaf", Mute "mute",
-    OutOfMemory "out-of-memory", SlowSyncs "slow-syncs", SlowApplier "slow-applier", HungSyncs "hung-syncs",
-    HungApplier "hung-applier", Hung "hung"
-}
-
-impl From<Fault> for Planned {
-    fn from(fault: Fault) -> Self {
-        Self::Released(fault)
+/// Describes a partition.
+fn cut_off(side: u64) -> String {
+    let members = Vec::from_iter((0..u64::BITS).filter(|it| side >> it & 1 == 1).map(|it| it.to_string()));
+    match &members[..] {
+        [member] => format!("Member {member} is cut off"),
+        _ => format!("Members {} are cut off from the rest", members.join(", ")),
     }
 }
 
-impl Planned {
-    /// Reads a line with a time and a fault.
-    pub(crate) fn parse(line: &str) -> Result<(Nanos, Self), ParseError> {
-        let (at, name, fields) = Fields::split(line)?;
-        match Self::from_fields(name, &fields)? {
-            Some(fault) => fields.check_known(name, &fault).map(|()| (at, fault)),
-            None => line.parse::<ScheduledFault>().map(|it| (it.at, it.fault.into())),
-        }
-    }
-
-    /// Whether the run has the part that this fault concerns.
-    pub(crate) fn fits(self, setup: &Setup) -> bool {
-        match self {
-            Self::Bucket { .. } | Self::LoseObject { .. } => setup.archive().is_some(),
-            Self::RestartProxy { .. } => setup.proxy().is_some(),
-            Self::BreakProxy { member } => setup.proxy().is_some() && member < setup.machines(),
-            _ if setup.is_migration() => false,
-            Self::BlackHole { member, .. } | Self::Reconfigure { member, .. } => member < setup.machines(),
-            Self::Memory { member, mebibytes, .. } => {
-                member < setup.machines() && (32..=1 << 20).contains(&mebibytes) && !setup.skips_fsync()
-            }
-            Self::Uplink { member, bandwidth, .. } => member < setup.machines() && bandwidth >= 1_000,
-            Self::Prioritize { member, .. } => member < setup.machines() && !setup.skips_fsync(),
-            Self::StallCopy { member, .. } => member < setup.machines() && setup.small_disks().is_some(),
-            Self::Outage { place, .. } => {
-                place < setup.members && setup.churn.is_none() && !setup.policies.restricts_clients()
-            }
-            _ => true,
-        }
-    }
-}
-
-/// Draws the simulator's own faults, in the order of their times.
-pub(crate) fn draw(setup: &Setup) -> Vec<(Nanos, Planned)> {
-    let (mut faults, classes) = (outage(setup), setup.classes);
-    let mut add = |number: usize, per_1000_seconds: u64, draw: &dyn Fn(&mut Rng) -> Planned| {
-        let Some(pause_max) = (2_000 * SECOND).checked_div(per_1000_seconds) else { return };
-        let rng = &mut stream(setup.seed, Stream::Schedule, 7_300 + number);
-        let mut at = rng.below(pause_max);
-        while at < setup.calm_from() {
-            faults.push((at / MICRO * MICRO, draw(rng)));
-            at += MILLI + rng.below(pause_max);
-        }
-    };
-    let span = |rng: &mut Rng| Span((500 + rng.below(5_000)) * MILLI);
-    let (restarts, breaks) = setup.proxy().map_or((0, 0), |proxy| (proxy.restarts, proxy.breaks));
-    add(0, 300, &|rng| {
-        use Storage::{Down, Flaky, Full, HeadsOnly, Hung, Inconsistent, Locked, Slow, Unreadable, WriteOnce};
-        let rare = one_of(rng, &[Inconsistent, Full, WriteOnce, Unreadable, HeadsOnly]);
-        let weights = [(2, Down), (2, Hung), (2, Slow), (2, Locked), (4, Flaky), (6, rare)];
-        Planned::Bucket { condition: pick(rng, &weights), span: span(rng) }
-    });
-    add(1, 30, &|rng| Planned::LoseObject { position: below(rng, 1_000) });
-    add(2, 2 * restarts, &|rng| Planned::RestartProxy { down: Span(rng.below(1_000) * MILLI) });
-    add(3, breaks, &|rng| Planned::BreakProxy { member: below(rng, setup.machines()) });
-    add(4, 200 * u64::from(classes.throttle), &|rng| Planned::BlackHole {
-        member: below(rng, setup.machines()),
-        span: span(rng),
-    });
-    add(5, 300 * u64::from(classes.slow_disk), &|rng| Planned::SlowCompaction { span: span(rng) });
-    let stall = |rng: &mut Rng| Planned::StallCopy { member: below(rng, setup.machines()), span: span(rng) };
-    add(6, 1_000 * u64::from(classes.slow_disk), &stall);
-    add(7, 150 * u64::from(classes.kill), &|rng| Planned::Reconfigure {
-        member: below(rng, setup.machines()),
-        variant: below(rng, 1_000),
-    });
-    add(8, 300 * u64::from(classes.slow_apply), &|rng| memory(below(rng, setup.machines()), span(rng), rng));
-    add(9, 300 * u64::from(classes.throttle), &|rng| uplink(below(rng, setup.machines()), span(rng), rng));
-    faults.extend(lasting_conditions(setup).into_iter().map(|condition| (0, condition)));
-    if stream(setup.seed, Stream::Extremes, 10).chance(1, 4) {
-        faults.push((0, Planned::HugeEntries { span: Span(setup.calm_from()) }));
-    }
-    faults.retain(|(_, fault)| fault.fits(setup));
-    faults.sort_by_key(|(at, _)| *at);
-    faults
-}
-
-/// Draws an amount of memory at which the index of a short run may be small, tight or too large.
-fn memory(member: usize, span: Span, rng: &mut Rng) -> Planned {
-    Planned::Memory { member, mebibytes: one_of(rng, &[32, 36, 48, 64, 96, 192]), span }
-}
-
-fn uplink(member: usize, span: Span, rng: &mut Rng) -> Planned {
-    Planned::Uplink { member, bandwidth: one_of(rng, &[5_000, 20_000, 80_000, 400_000]), span }
-}
-
-/// Draws the ways in which the machines differ from the start of the run.
-fn lasting_conditions(setup: &Setup) -> Vec<Planned> {
-    let (rng, classes, span) = (&mut stream(setup.seed, Stream::Schedule, 7_400), setup.classes, Span(setup.duration));
-    let mut conditions = Vec::new();
-    for member in 0..setup.machines() {
-        if classes.transfer && rng.chance(1, 2) {
-            conditions.push(Planned::Prioritize { member, priority: 1 + rng.below(2) });
-        }
-        if classes.slow_apply && rng.chance(1, 3) {
-            conditions.push(memory(member, span, rng));
-        }
-        if classes.throttle && rng.chance(1, 3) {
-            conditions.push(uplink(member, span, rng));
-        }
-    }
-    conditions
-}
-
-/// Gives the largest possible minority an ailment. Without failover clients, the leader becomes slow.
-fn outage(setup: &Setup) -> Vec<(Nanos, Planned)> {
-    use Ailment::{
-        Deaf, Down, Hung, HungApplier, HungSyncs, Isolated, Mute, OutOfMemory, Paused, RestartedAlone, SlowApplier,
-        SlowSyncs,
-    };
-    let (rng, has_clients) = (&mut stream(setup.seed, Stream::Schedule, 96), setup.requires_failover());
-    let first = if has_clients && rng.chance(1, 2) { below(rng, setup.members) } else { 0 };
-    let places = (first..first + (setup.members - 1) / 2).filter(|_| setup.has_outage());
-    let strike = |place: usize| {
-        let ailment = match (place == first && !has_clients) || rng.chance(1, 4) {
-            true if !has_clients && rng.chance(1, 2) => one_of(rng, &[SlowSyncs, SlowApplier]),
-            true => one_of(rng, &[HungSyncs, HungApplier, Hung]),
-            false => one_of(rng, &[Paused, RestartedAlone, Down, Isolated, Deaf, Mute, OutOfMemory, OutOfMemory]),
-        };
-        (0, Planned::Outage { place: place % setup.members, ailment })
-    };
-    places.map(strike).collect()
+/// Names the messages on these links.
+fn messages(LinkSelector { from, to }: LinkSelector) -> String {
+    let end = |word, end: Option<usize>| end.map_or(String::new(), |member| format!(" {word} member {member}"));
+    format!("Messages{}{}", end("from", from), end("to", to))
 }

@@ -1,15 +1,16 @@
 //! The schedule lists the faults that the nemesis injects, with their times. It is generated before the run, and can be
 //! printed, edited and replayed.
 
+use super::words::words;
 use crate::devices::disk::DiskOperation;
 use crate::devices::network::LinkSelector;
 use crate::devices::time::{MICRO, Nanos};
 
-mod explain;
+pub(super) mod fields;
 pub(crate) mod file;
 
-pub(crate) use file::normalize;
-pub use file::{FILE_BYTES_MAX, ParseError, ScheduleFile, parse};
+pub use file::{FILE_BYTES_MAX, ParseError};
+pub(crate) use file::{normalize, parse};
 
 /// The way in which a [straggler](Fault::Straggler) is impaired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,9 +27,23 @@ pub enum Impairment {
     Slow,
 }
 
+words! {
+    /// A condition of the archive's storage.
+    pub Storage: Down "down", Hung "hung", Slow "slow", Locked "locked", Flaky "flaky", Inconsistent "inconsistent",
+    Full "full", WriteOnce "write-once", Unreadable "unreadable", HeadsOnly "heads-only"
+}
+
+words! {
+    /// The fault that a member keeps during an outage.
+    pub Ailment: Paused "paused", RestartedAlone "restarted-alone", Down "down", Isolated "isolated", Deaf "deaf", Mute "mute",
+    OutOfMemory "out-of-memory", SlowSyncs "slow-syncs", SlowApplier "slow-applier", HungSyncs "hung-syncs",
+    HungApplier "hung-applier", Hung "hung"
+}
+
 /// A fault to inject. Members are numbered from 0, and durations are in nanoseconds. A fault with a `span` or `down`
 /// field ends automatically after that time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Fault {
     /// The process is killed and restarts after `down`. Unsynced writes stay in the page cache.
     Kill {
@@ -243,9 +258,121 @@ pub enum Fault {
         /// The way in which the member is impaired until it is healed.
         impairment: Impairment,
     },
+    /// The archive's storage is in a bad condition.
+    Bucket {
+        /// The condition.
+        condition: Storage,
+        /// The duration of the fault.
+        span: Nanos,
+    },
+    /// The archive's storage loses an object.
+    LoseObject {
+        /// Selects the object.
+        position: usize,
+    },
+    /// The proxy stops, and restarts after `down`.
+    RestartProxy {
+        /// The time until the proxy restarts.
+        down: Nanos,
+    },
+    /// The proxy's connection to a member breaks.
+    BreakProxy {
+        /// The member at the other end.
+        member: usize,
+    },
+    /// Some entries take seconds to apply.
+    HugeEntries {
+        /// The duration of the fault.
+        span: Nanos,
+    },
+    /// The links from a member drop large packets.
+    BlackHole {
+        /// The affected member.
+        member: usize,
+        /// The duration of the fault.
+        span: Nanos,
+    },
+    /// Compactions delete no rows.
+    SlowCompaction {
+        /// The duration of the fault.
+        span: Nanos,
+    },
+    /// A member cannot copy its tables.
+    StallCopy {
+        /// The affected member.
+        member: usize,
+        /// The duration of the fault.
+        span: Nanos,
+    },
+    /// A member restarts with other limits.
+    Reconfigure {
+        /// The affected member.
+        member: usize,
+        /// Selects the limits.
+        variant: usize,
+    },
+    /// A member has little memory.
+    Memory {
+        /// The affected member.
+        member: usize,
+        /// The amount of memory.
+        mebibytes: u64,
+        /// The duration of the fault.
+        span: Nanos,
+    },
+    /// All links from a member share a limited bandwidth.
+    Uplink {
+        /// The affected member.
+        member: usize,
+        /// The bandwidth in bytes per second.
+        bandwidth: u64,
+        /// The duration of the fault.
+        span: Nanos,
+    },
+    /// A member gets another leader priority.
+    Prioritize {
+        /// The affected member.
+        member: usize,
+        /// The new priority.
+        priority: u64,
+    },
+    /// A member gets a lasting fault after the cluster has been healed.
+    Outage {
+        /// Counts the members from the one that leads when the outage begins.
+        place: usize,
+        /// The lasting fault.
+        ailment: Ailment,
+    },
 }
 
+/// The pattern of the faults that [need a whole run](Fault::needs_whole_run).
+macro_rules! whole_run_faults {
+    () => {
+        Fault::Bucket { .. }
+            | Fault::LoseObject { .. }
+            | Fault::RestartProxy { .. }
+            | Fault::BreakProxy { .. }
+            | Fault::HugeEntries { .. }
+            | Fault::BlackHole { .. }
+            | Fault::SlowCompaction { .. }
+            | Fault::StallCopy { .. }
+            | Fault::Reconfigure { .. }
+            | Fault::Memory { .. }
+            | Fault::Uplink { .. }
+            | Fault::Prioritize { .. }
+            | Fault::Outage { .. }
+    };
+}
+pub(crate) use whole_run_faults;
+
 impl Fault {
+    /// Whether only the runs of `quorate-sim` can have this fault. A `Cluster` refuses it. These are the variants from
+    /// [`Fault::Bucket`] on, and they never outlast the run's duration.
+    #[must_use]
+    pub fn needs_whole_run(&self) -> bool {
+        matches!(self, whole_run_faults!())
+    }
+
     /// Returns this fault with all times rounded down to microseconds, the resolution of schedule files.
     #[must_use]
     pub fn in_micros(self) -> Self {
@@ -263,8 +390,16 @@ impl Fault {
             | Self::LogBitRot { down, .. }
             | Self::LoseState { down, .. }
             | Self::CrashPoint { down, .. }
+            | Self::RestartProxy { down }
             | Self::Blackout { down } => map(down),
             Self::Pause { span, .. }
+            | Self::Bucket { span, .. }
+            | Self::BlackHole { span, .. }
+            | Self::StallCopy { span, .. }
+            | Self::Memory { span, .. }
+            | Self::Uplink { span, .. }
+            | Self::HugeEntries { span }
+            | Self::SlowCompaction { span }
             | Self::Partition { span, .. }
             | Self::Cut { span, .. }
             | Self::DiskStall { span, .. }
@@ -287,7 +422,12 @@ impl Fault {
             | Self::StateBitRot { .. }
             | Self::Transfer { .. }
             | Self::Straggler { .. }
-            | Self::DiskError { .. } => {}
+            | Self::DiskError { .. }
+            | Self::LoseObject { .. }
+            | Self::BreakProxy { .. }
+            | Self::Reconfigure { .. }
+            | Self::Prioritize { .. }
+            | Self::Outage { .. } => {}
         }
         self
     }
@@ -302,8 +442,16 @@ impl Fault {
             | Self::Wipe { down, .. }
             | Self::LogBitRot { down, .. }
             | Self::LoseState { down, .. }
+            | Self::RestartProxy { down }
             | Self::Blackout { down } => down,
             Self::Pause { span, .. }
+            | Self::Bucket { span, .. }
+            | Self::BlackHole { span, .. }
+            | Self::StallCopy { span, .. }
+            | Self::Memory { span, .. }
+            | Self::Uplink { span, .. }
+            | Self::HugeEntries { span }
+            | Self::SlowCompaction { span }
             | Self::Partition { span, .. }
             | Self::Cut { span, .. }
             | Self::LossyLinks { span, .. }
@@ -322,7 +470,12 @@ impl Fault {
             | Self::ClockRate { .. }
             | Self::WallClock { .. }
             | Self::Transfer { .. }
-            | Self::Straggler { .. } => 0,
+            | Self::Straggler { .. }
+            | Self::LoseObject { .. }
+            | Self::BreakProxy { .. }
+            | Self::Reconfigure { .. }
+            | Self::Prioritize { .. }
+            | Self::Outage { .. } => 0,
         }
     }
 
@@ -348,6 +501,12 @@ impl Fault {
             | Self::ClockRate { member, .. }
             | Self::WallClock { member, .. }
             | Self::Straggler { member, .. }
+            | Self::BlackHole { member, .. }
+            | Self::StallCopy { member, .. }
+            | Self::Reconfigure { member, .. }
+            | Self::Memory { member, .. }
+            | Self::Uplink { member, .. }
+            | Self::Prioritize { member, .. }
             | Self::Transfer { member } => 1 << member,
             Self::Partition { side, .. } => side,
             Self::Cut { from, to, .. } => 1 << from | 1 << to,
@@ -357,7 +516,14 @@ impl Fault {
             Self::Blackout { .. }
             | Self::DisruptLeaders { .. }
             | Self::IsolateLeaders { .. }
-            | Self::DisruptTransitions { .. } => 0,
+            | Self::DisruptTransitions { .. }
+            | Self::Bucket { .. }
+            | Self::LoseObject { .. }
+            | Self::RestartProxy { .. }
+            | Self::BreakProxy { .. }
+            | Self::HugeEntries { .. }
+            | Self::SlowCompaction { .. }
+            | Self::Outage { .. } => 0,
         }
     }
 }
@@ -369,31 +535,4 @@ pub struct ScheduledFault {
     pub at: Nanos,
     /// The fault.
     pub fault: Fault,
-}
-
-/// A line of a schedule file that overrides one of the seed's settings.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Setting {
-    /// The time at which faults and clients stop.
-    Duration(Nanos),
-    /// The time at which clients start.
-    ClientsFrom(Nanos),
-    /// The number of clients of keys and leases.
-    Clients(usize),
-    /// The number of clients of watches.
-    Watchers(usize),
-    /// The number of administrators that change the membership.
-    Admins(usize),
-    /// The number of clients that contend for a lock or for leadership.
-    Contenders(usize),
-    /// The number of controllers of a control plane.
-    Controllers(usize),
-    /// See [`crate::plan::swarm::Setup::variation`].
-    Variation(u64),
-    /// Clients replay the file's script instead of choosing random actions.
-    Script,
-    /// Log entries kept for lagging followers.
-    CatchupEntries(u64),
-    /// Batches between two flushes of the backend, on average.
-    FlushBatches(u64),
 }

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use quorate_core::knob::Knob;
 use quorate_core::rng::Rng;
 use quorate_member::applier::Slices;
 use quorate_member::rpc::Rpc;
@@ -12,8 +13,9 @@ use quorate_member::rpc::Rpc;
 use crate::devices::clock::DRIFT_PPM_MAX;
 use crate::devices::network::{LinkSelector, Quality};
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
-use crate::plan::schedule::{Fault, ScheduleFile, ScheduledFault, Setting};
+use crate::plan::schedule::{Fault, ScheduledFault, whole_run_faults};
 use crate::plan::script::{ActionKind, ClientAction};
+use crate::plan::thresholds;
 
 pub(crate) mod archive;
 pub mod budget;
@@ -23,7 +25,6 @@ mod draw;
 mod failover;
 mod faults;
 mod migration;
-mod mode;
 mod no_fsync;
 mod pace;
 pub mod policies;
@@ -32,6 +33,7 @@ mod settings;
 pub(crate) mod small_disks;
 mod v2;
 mod variant;
+mod whole_run;
 
 pub use choices::Choices;
 pub(crate) use draw::pick;
@@ -261,11 +263,26 @@ pub struct Latencies {
     pub client: Nanos,
 }
 
+/// The kind of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// A run without any of the properties below.
+    Ordinary,
+    /// The members have small disks, and monitor them.
+    SmallDisks,
+    /// The run begins with etcd members.
+    Migration,
+    /// The members acknowledge writes without syncing them. (`--unsafe-no-fsync`)
+    NoFsync,
+}
+
 /// All inputs of a run that are chosen before it starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setup {
     /// The seed of all random streams.
     pub seed: u64,
+    /// The kind of the run.
+    pub mode: Mode,
     /// Selects other random streams for members, disks and the network. Faults and clients stay the same, but the
     /// timing differs slightly. The default is 0.
     pub variation: u64,
@@ -300,6 +317,8 @@ pub struct Setup {
     pub has_former_data: bool,
     /// Settings of the members.
     pub knobs: Knobs,
+    /// The thresholds that differ from the server's.
+    pub thresholds: Vec<(Knob, u32)>,
     /// Settings of the whole cluster.
     pub policies: Policies,
     /// Speed of the members.
@@ -312,7 +331,7 @@ pub struct Setup {
     pub clocks: Vec<(u64, i64)>,
     /// Per machine: how many seconds its wall clock is ahead.
     pub wall_clocks: Vec<i64>,
-    /// The faults that the nemesis injects.
+    /// The faults that the nemesis injects, in the order of their times.
     pub schedule: Vec<ScheduledFault>,
     /// The time at which all random streams are replaced, and the number that selects the new streams. See
     /// `explain/causality.rs`.
@@ -331,7 +350,32 @@ impl Setup {
     /// Draws the setup of `seed` for a run of this duration; `None`: a minute.
     #[must_use]
     pub fn draw_with(seed: u64, duration: Option<Nanos>) -> Self {
-        Self::draw_steady(seed, Choices { duration, ..Choices::default() })
+        Self::draw_steady(seed, Choices { duration, ..Choices::default() }).completed()
+    }
+
+    /// Adds the thresholds, and the faults that need a whole run. They are drawn last, because they depend on the rest.
+    fn completed(mut self) -> Self {
+        self.thresholds = thresholds::draw(&self);
+        self.add_faults(whole_run::draw(&self));
+        self
+    }
+
+    /// Adds faults to the schedule, each before the others of its time.
+    fn add_faults(&mut self, faults: Vec<(Nanos, Fault)>) {
+        self.schedule.splice(..0, faults.into_iter().map(|(at, fault)| ScheduledFault { at, fault }));
+        self.schedule.sort_by_key(|fault| fault.at);
+    }
+
+    /// Returns the faults of the schedule that do not [need a whole run](Fault::needs_whole_run).
+    pub(crate) fn basic_faults(&self) -> impl Iterator<Item = &ScheduledFault> {
+        self.schedule.iter().filter(|it| !it.fault.needs_whole_run())
+    }
+
+    /// Returns a copy that `change` has edited.
+    pub(crate) fn changed(&self, change: impl FnOnce(&mut Self)) -> Self {
+        let mut copy = self.clone();
+        change(&mut copy);
+        copy
     }
 
     /// Draws a run under full load.
@@ -343,7 +387,7 @@ impl Setup {
         let (churn, more_clocks) = draw::churn(seed, members);
         policies.leave_room_for_records(churn.is_some());
         if choices.has_small_disks {
-            policies.quota_bytes = Some(mode::SMALL_DISKS_QUOTA_BYTES);
+            policies.quota_bytes = Some(small_disks::QUOTA_BYTES);
             policies.uses_reference = true;
         }
         let supported = draw::supported_classes(members, churn.as_ref(), &policies);
@@ -356,6 +400,7 @@ impl Setup {
         let late_start = draw::late_start(seed, members, churn.as_ref(), &classes);
         let mut setup = Self {
             seed,
+            mode: if choices.has_small_disks { Mode::SmallDisks } else { Mode::Ordinary },
             variation: 0,
             members,
             churn,
@@ -372,6 +417,7 @@ impl Setup {
             late_start,
             has_former_data: late_start.is_some() && stream(seed, Stream::LateStart, 2).chance(1, 2),
             knobs: draw::knobs(rng, seed, election),
+            thresholds: Vec::new(),
             policies,
             latencies: Latencies {
                 turn: pick(rng, &[(3, 10), (1, 100)]) * MICRO,
@@ -495,6 +541,8 @@ impl Setup {
                 | Fault::DisruptLeaders { .. }
                 | Fault::DisruptTransitions { .. }
                 | Fault::IsolateLeaders { .. } => 0,
+                // `Fault::fits` checks their members.
+                whole_run_faults!() => 0,
             };
             let wrong = match scheduled.fault {
                 fault if self.is_migration() && self.needs_rebuild_or_upgrade(fault) => {
@@ -537,6 +585,9 @@ impl Setup {
                 }
                 Fault::Straggler { member, .. } if stragglers(Some(member)) > 1 => Some("it is a straggler already"),
                 _ if scheduled.at > self.duration => Some("the time is after the end of the run"),
+                fault if fault.needs_whole_run() && !fault.fits(self) => {
+                    Some("this run lacks the member or the feature")
+                }
                 _ => None,
             };
             if let Some(wrong) = wrong {
@@ -583,97 +634,6 @@ impl Setup {
         }
         Ok(())
     }
-
-    /// Replaces settings, faults and script by those of a schedule file.
-    ///
-    /// # Errors
-    /// The file contradicts itself, or does not fit the cluster.
-    pub fn with(mut self, file: ScheduleFile) -> Result<Self, String> {
-        for setting in file.settings {
-            self.set(setting)?;
-        }
-        if let (None, Some(action)) = (&self.script, file.client_actions.first()) {
-            return Err(format!("{action}: client actions require the line `{}`", Setting::Script));
-        }
-        if self.script.is_some() {
-            self.script = Some(file.client_actions.into());
-        }
-        self.schedule = file.faults;
-        self.check()?;
-        Ok(self)
-    }
-
-    /// The schedule file of this setup: the seed, the settings that differ from the seed's own, the faults and the
-    /// script. It covers only the settings in [`Setting`], and [`Setup::to_text`] covers all.
-    #[must_use]
-    pub fn file(&self) -> String {
-        let mut lines = vec![self.describe()];
-        let drawn = if self.is_migration() { Self::draw_migration(self.seed) } else { Self::draw(self.seed) };
-        lines.extend(self.differences(&drawn).iter().map(ToString::to_string));
-        lines.extend(self.timed_lines(Vec::new()));
-        lines.join("\n") + "\n"
-    }
-
-    /// Returns `timed` and the lines of the faults and the script, in the order of their times.
-    fn timed_lines(&self, mut timed: Vec<(Nanos, String)>) -> impl Iterator<Item = String> {
-        timed.extend(self.schedule.iter().map(|it| (it.at, it.to_string())));
-        let client_actions = self.script.iter().flat_map(|script| script.iter());
-        timed.extend(client_actions.map(|action| (action.at, format!("{action} # {}", action.describe()))));
-        timed.sort_by_key(|(at, _)| *at);
-        timed.into_iter().map(|(_, line)| line)
-    }
-
-    /// Overrides a setting.
-    ///
-    /// # Errors
-    /// Returns a message if the value is out of range.
-    pub fn set(&mut self, setting: Setting) -> Result<(), String> {
-        match setting {
-            Setting::Variation(variation) => self.variation = variation,
-            Setting::CatchupEntries(entries @ 1..) => self.knobs.catchup_entries = entries,
-            Setting::FlushBatches(batches @ 1..) => self.knobs.flush_batches = batches,
-            Setting::Script => self.script = Some(Arc::from([])),
-            Setting::Clients(clients @ 0..=100) => self.clients = clients,
-            Setting::Watchers(watchers @ 0..=100) => self.watchers = watchers,
-            Setting::Admins(admins @ 0..=8) if (self.churn.is_some() && !self.is_migration()) || admins == 0 => {
-                self.churn.iter_mut().for_each(|churn| churn.admins = admins);
-            }
-            Setting::Contenders(contenders @ 0..=8) if self.contest.is_some() || contenders == 0 => {
-                self.contest.iter_mut().for_each(|contest| contest.contenders = contenders);
-            }
-            Setting::Controllers(controllers @ 0..=8) if self.control_plane.is_some() || controllers == 0 => {
-                self.control_plane.iter_mut().for_each(|plane| plane.controllers = controllers);
-            }
-            Setting::ClientsFrom(from) if from <= self.duration => self.clients_from = from,
-            Setting::Duration(duration @ SECOND..=DURATION_MAX) => self.duration = duration,
-            other => return Err(format!("{other}: out of range")),
-        }
-        Ok(())
-    }
-
-    /// The settings that turn `other`, a setup of the same seed, into this one by [`Setup::set`].
-    #[must_use]
-    pub fn differences(&self, other: &Self) -> Vec<Setting> {
-        self.settings()
-            .filter(|ours| *ours == Setting::Script || other.settings().all(|theirs| theirs != *ours))
-            .collect()
-    }
-
-    fn settings(&self) -> impl Iterator<Item = Setting> {
-        let values = [
-            Setting::Duration(self.duration),
-            Setting::ClientsFrom(self.clients_from),
-            Setting::Clients(self.clients),
-            Setting::Watchers(self.watchers),
-            Setting::Admins(self.admins()),
-            Setting::Contenders(self.contenders()),
-            Setting::Controllers(self.controllers()),
-            Setting::Variation(self.variation),
-            Setting::CatchupEntries(self.knobs.catchup_entries),
-            Setting::FlushBatches(self.knobs.flush_batches),
-        ];
-        values.into_iter().chain(self.script.as_ref().map(|_| Setting::Script))
-    }
 }
 
 #[cfg(test)]
@@ -686,7 +646,7 @@ mod tests {
         for size in 1..=7 {
             assert!(setups.iter().any(|setup| setup.members == size), "size {size}");
         }
-        assert!(setups.iter().any(|setup| setup.schedule.is_empty() || setup.classes == Classes::default()));
+        assert!(setups.iter().any(|setup| setup.basic_faults().count() == 0 || setup.classes == Classes::default()));
         assert!(setups.iter().all(|setup| setup.schedule.is_sorted_by_key(|fault| fault.at)));
     }
 

@@ -2,10 +2,11 @@
 
 /// Defines an enum that is parsed from, and printed as, the given words.
 macro_rules! words {
-    ($(#[$doc:meta])* $name:ident: $($variant:ident $word:literal),+) => {
+    ($(#[$doc:meta])* $visibility:vis $name:ident: $($variant:ident $word:literal),+) => {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub(crate) enum $name { $($variant),+ }
+        #[allow(missing_docs)]
+        $visibility enum $name { $($variant),+ }
 
         impl std::str::FromStr for $name {
             type Err = String;

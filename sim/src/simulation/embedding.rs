@@ -36,7 +36,10 @@ pub(crate) fn embedded_setup(
     if !(1..=7).contains(&members) {
         return Err(format!("a cluster must have 1 to 7 members, not {members}"));
     }
-    let mut setup = Setup::draw(seed);
+    if let Some(scheduled) = schedule.iter().find(|it| it.fault.needs_whole_run()) {
+        return Err(format!("{scheduled}: only the runs of quorate-sim support this fault"));
+    }
+    let mut setup = Setup { thresholds: Vec::new(), ..Setup::draw(seed) };
     let policies =
         Policies { auth: false, quota_bytes: None, auto_compaction: None, lease_bursts: false, ..setup.policies };
     setup.knobs.heartbeat = 100 * MILLI;

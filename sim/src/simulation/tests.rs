@@ -141,7 +141,7 @@ fn a_step_of_the_final_phase_that_never_ends_is_a_violation() {
 /// Runs `seed` with deadlines that a correct cluster cannot meet. Returns its violation, and whether it has reached its end.
 fn run_impatiently(seed: u64) -> (Violation, bool) {
     on_own_thread(move || {
-        let mut world = World::planned(Setup::generate(seed, Choices::default()).into(), Recording::default());
+        let mut world = World::planned(Setup::generate(seed, Choices::default()), Recording::default());
         world.env.stall_timeout = seed % 4 * 100 * MILLI;
         let verdict = world.run();
         (world.conclude(verdict).expect("a deadline is missed").0, world.final_phase.is_over())
@@ -161,7 +161,7 @@ fn a_run_continues_after_a_missed_deadline_and_a_correct_cluster_has_no_contradi
 fn a_cluster_that_never_recovers_is_a_contradiction() {
     let mut setup = embedded_setup(0, 1, 1, Vec::new()).expect("a valid size");
     setup.duration = 2 * SECOND;
-    let mut world = World::planned(setup.into(), Recording::default());
+    let mut world = World::planned(setup, Recording::default());
     world.env.machines[0].applier_stalled_until = 10_000 * SECOND;
     let verdict = world.run();
     let (violation, _) = world.conclude(verdict).expect("the member applies nothing");

@@ -7,7 +7,6 @@ use std::sync::Mutex;
 use quorate_sim::Scheduler;
 use quorate_sim::migrate::{self, Count, Counts};
 use quorate_sim::report::Report;
-use quorate_sim::run_plan::RunPlan;
 use quorate_sim::swarm::{Choices, Setup};
 use quorate_sim::time::MILLI;
 
@@ -71,10 +70,10 @@ fn run_single(arguments: &MigrationArguments, seed: u64, out: &mut impl Write) -
     let MigrationArguments { run, print_schedule, schedule, shrink, shrink_cpu, report: page } = arguments;
     let mut setup = match schedule {
         Some(path) => single::read_schedule(None, seed, Choices::migration(), path)?.0,
-        None => RunPlan::from(Setup::draw_migration(seed)).complete(),
+        None => Setup::draw_migration(seed),
     };
     if *print_schedule {
-        write!(out, "{}", setup.to_text_on(None))?;
+        write!(out, "{}", setup.to_text(None))?;
         return Ok(true);
     }
     shrink.iter().chain(page).try_for_each(|path| output::check_writable(path))?;
@@ -84,10 +83,10 @@ fn run_single(arguments: &MigrationArguments, seed: u64, out: &mut impl Write) -
     let failures = failure(run, &setup, &report).map(|text| (seed, text)).into_iter().collect();
     let passed = print_outcome(run, schedule.as_deref(), (counts, failures), out)?;
     if let Some(path) = shrink
-        && let Some((_, small)) = shrink::and_print(Scheduler::Queue, &setup, &report, path, *shrink_cpu, out)?
+        && let Some(shrunk) = shrink::and_print(Scheduler::Queue, &setup, &report, path, *shrink_cpu, out)?
     {
         writeln!(out, "again: {}", command(run, seed, Some(path)))?;
-        setup = small;
+        setup = shrunk.setup;
     }
     if let Some(path) = page {
         single::write_page(Scheduler::Queue, &setup, &[], path)?;
@@ -99,7 +98,7 @@ fn run_single(arguments: &MigrationArguments, seed: u64, out: &mut impl Write) -
 fn run_range(arguments: &SeedArguments, seeds: Seeds, out: &mut impl Write) -> io::Result<Outcome> {
     let (progress, outcome) = (Progress::new(seeds.count()), Mutex::new(Outcome::default()));
     seeds.run_in_parallel(arguments.jobs, |seed| {
-        let setup = RunPlan::from(Setup::draw_migration(seed)).complete();
+        let setup = Setup::draw_migration(seed);
         let (report, own_counts) = migrate::run(setup.clone(), false);
         let failure = failure(arguments, &setup, &report).inspect(|text| progress.failed(seed, text));
         progress.done();
@@ -116,7 +115,7 @@ fn run_range(arguments: &SeedArguments, seeds: Seeds, out: &mut impl Write) -> i
 }
 
 /// Returns why the run has failed, if it has. With `--check`, runs the seed again to compare the traces.
-fn failure(arguments: &SeedArguments, setup: &RunPlan, report: &Report) -> Option<String> {
+fn failure(arguments: &SeedArguments, setup: &Setup, report: &Report) -> Option<String> {
     match &report.violation {
         Some((violation, at)) => Some(format!("at {} ms, {}", at / MILLI, verdict::with_class(violation))),
         None => (arguments.check && migrate::run(setup.clone(), false).0.hash != report.hash)

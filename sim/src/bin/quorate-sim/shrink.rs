@@ -6,8 +6,8 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use quorate_sim::report::{Recording, Report};
-use quorate_sim::run_plan::RunPlan;
 use quorate_sim::shrink::{Shrunk, shrink};
+use quorate_sim::swarm::Setup;
 use quorate_sim::time::{MILLI, SECOND};
 use quorate_sim::{Scheduler, timeline};
 
@@ -18,30 +18,30 @@ const PROGRESS_INTERVAL: f64 = 15.0;
 /// not fail.
 pub(crate) fn to_file(
     scheduler: Scheduler,
-    setup: &RunPlan,
+    setup: &Setup,
     report: &Report,
     path: &Path,
     cpu_seconds_max: f64,
-) -> anyhow::Result<Option<(Shrunk, RunPlan)>> {
-    let write = |shrunk: &Shrunk, setup: &RunPlan| {
-        let Shrunk { violation: (violation, at), .. } = shrunk;
+) -> anyhow::Result<Option<Shrunk>> {
+    let write = |shrunk: &Shrunk| {
+        let Shrunk { setup, violation: (violation, at), .. } = shrunk;
         let text = violation.to_string().replace('\n', "\n# ");
-        fs::write(path, format!("{}# breaks after {} ms: {text}\n", setup.to_text_on(Some(scheduler)), at / MILLI))
+        fs::write(path, format!("{}# breaks after {} ms: {text}\n", setup.to_text(Some(scheduler)), at / MILLI))
     };
     let mut next_line = PROGRESS_INTERVAL;
-    let mut report_progress = |shrunk: &Shrunk, setup: &RunPlan| {
-        let Shrunk { runs, cpu_seconds, .. } = shrunk;
+    let mut report_progress = |shrunk: &Shrunk| {
+        let Shrunk { setup, runs, cpu_seconds, .. } = shrunk;
         if *cpu_seconds >= next_line {
             next_line = cpu_seconds + PROGRESS_INTERVAL;
             let (events, seconds) = (setup.events(), setup.duration / SECOND);
             eprintln!("{events} events in {seconds} s, after {runs} runs and {cpu_seconds:.1} CPU s");
         }
         // Save the best result so far in case the search is interrupted. The final write reports any error.
-        let _ = write(shrunk, setup);
+        let _ = write(shrunk);
     };
     let result = shrink(scheduler, setup.clone(), report, cpu_seconds_max, &mut report_progress);
-    if let Some((shrunk, small)) = &result {
-        write(shrunk, small).with_context(|| format!("writing {}", path.display()))?;
+    if let Some(shrunk) = &result {
+        write(shrunk).with_context(|| format!("writing {}", path.display()))?;
     }
     Ok(result)
 }
@@ -49,17 +49,17 @@ pub(crate) fn to_file(
 /// Does the work of [`to_file`], and prints the timeline of the shrunk run.
 pub(crate) fn and_print(
     scheduler: Scheduler,
-    setup: &RunPlan,
+    setup: &Setup,
     report: &Report,
     path: &Path,
     cpu_seconds_max: f64,
     out: &mut impl Write,
-) -> anyhow::Result<Option<(Shrunk, RunPlan)>> {
-    let Some((shrunk, small)) = to_file(scheduler, setup, report, path, cpu_seconds_max)? else {
+) -> anyhow::Result<Option<Shrunk>> {
+    let Some(shrunk) = to_file(scheduler, setup, report, path, cpu_seconds_max)? else {
         writeln!(out, "nothing to shrink: every promise was kept")?;
         return Ok(None);
     };
-    let Shrunk { violation: (violation, at), events_before, runs, cpu_seconds, .. } = &shrunk;
+    let Shrunk { setup: small, violation: (violation, at), events_before, runs, cpu_seconds } = &shrunk;
     let timeline = scheduler
         .run_recorded(small.clone(), Recording { timeline: true, ..Recording::default() })
         .timeline
@@ -70,5 +70,5 @@ pub(crate) fn and_print(
     writeln!(out, "{:>12}  BROKEN     {violation}", timeline::seconds(*at))?;
     let events = small.events();
     writeln!(out, "{events_before} events came down to {events}, in {runs} runs and {cpu_seconds:.1} CPU s")?;
-    Ok(Some((shrunk, small)))
+    Ok(Some(shrunk))
 }

@@ -9,8 +9,7 @@ use anyhow::Context as _;
 use quorate_sim::causality::{Point, curve, plot};
 use quorate_sim::page::page;
 use quorate_sim::report::{Recording, Report};
-use quorate_sim::run_plan::RunPlan;
-use quorate_sim::swarm::Choices;
+use quorate_sim::swarm::{Choices, Setup};
 use quorate_sim::time::{MILLI, SECOND};
 use quorate_sim::{Scheduler, schedule, text_file, timeline};
 
@@ -26,11 +25,11 @@ pub(crate) fn run(arguments: &Arguments, seed: u64, out: &mut impl Write) -> any
     let replay = Replay::new(arguments);
     let (mut setup, scheduler) = match &arguments.schedule {
         Some(path) => read_schedule(arguments.shape.scheduler, seed, replay.choices(), path)?,
-        None => (RunPlan::from(replay.generate(seed)).complete(), replay.scheduler),
+        None => (replay.generate(seed), replay.scheduler),
     };
     let replay = Replay { scheduler, ..replay };
     if arguments.print_schedule {
-        write!(out, "{}", setup.to_text_on(Some(scheduler)))?;
+        write!(out, "{}", setup.to_text(Some(scheduler)))?;
         return Ok(true);
     }
     // A run can take a long time, so report an unwritable output file before it starts.
@@ -60,11 +59,11 @@ pub(crate) fn run(arguments: &Arguments, seed: u64, out: &mut impl Write) -> any
     results.finish(passed)?;
 
     if let Some(path) = &arguments.shrink
-        && let Some((shrunk, small)) = shrink::and_print(scheduler, &setup, &report, path, arguments.shrink_cpu, out)?
+        && let Some(shrunk) = shrink::and_print(scheduler, &setup, &report, path, arguments.shrink_cpu, out)?
     {
         writeln!(out, "again: {}", Replay { schedule: Some(path), ..replay }.seed_command(shrunk.setup.seed))?;
         report.violation = Some(shrunk.violation);
-        setup = small;
+        setup = shrunk.setup;
     }
     let points = if arguments.causality {
         print_causality(scheduler, &setup, &report, arguments.causality_cpu, out)?
@@ -79,7 +78,7 @@ pub(crate) fn run(arguments: &Arguments, seed: u64, out: &mut impl Write) -> any
 }
 
 /// Runs `setup` again to record its timeline, and writes the HTML report. `points` is the causality curve, if any.
-pub(crate) fn write_page(scheduler: Scheduler, setup: &RunPlan, points: &[Point], path: &Path) -> anyhow::Result<()> {
+pub(crate) fn write_page(scheduler: Scheduler, setup: &Setup, points: &[Point], path: &Path) -> anyhow::Result<()> {
     let report =
         scheduler.run_recorded(setup.clone(), Recording { timeline: true, frames: true, ..Recording::default() });
     let timeline = report.timeline.as_ref().context("the run recorded no timeline")?;
@@ -93,10 +92,10 @@ pub(crate) fn read_schedule(
     seed: u64,
     choices: Choices,
     path: &Path,
-) -> anyhow::Result<(RunPlan, Scheduler)> {
+) -> anyhow::Result<(Setup, Scheduler)> {
     let text = File::open(path).and_then(|file| text_file::read(file, schedule::FILE_BYTES_MAX));
     let text = text.with_context(|| format!("reading {}", path.display()))?;
-    let setup = RunPlan::from_text_on(chosen, seed, choices, &text).map_err(anyhow::Error::msg);
+    let setup = Setup::from_text(chosen, seed, choices, &text).map_err(anyhow::Error::msg);
     let (setup, scheduler) = setup.with_context(|| format!("in {}", path.display()))?;
     let warn = |text: &str| eprintln!("quorate-sim: warning: {}: {text}", path.display());
     if let Some(line) = setup.contradicted_comments(&text).first() {
@@ -105,14 +104,14 @@ pub(crate) fn read_schedule(
     if choices.duration.is_some_and(|duration| duration != setup.duration) {
         warn("`set duration` overrides --duration");
     }
-    Ok((setup.complete(), scheduler))
+    Ok((setup, scheduler))
 }
 
 /// Runs `setup`, and prints its statistics. With `--log`, prints its events first.
 fn run_and_print(
     arguments: &Arguments,
     scheduler: Scheduler,
-    setup: &RunPlan,
+    setup: &Setup,
     detail: Detail,
     out: &mut impl Write,
 ) -> io::Result<(Report, Duration)> {
@@ -144,7 +143,7 @@ fn run_and_print(
 /// Plots how the probability of the failure grows during the run, and returns the points of the plot.
 fn print_causality(
     scheduler: Scheduler,
-    setup: &RunPlan,
+    setup: &Setup,
     report: &Report,
     cpu_seconds_max: f64,
     out: &mut impl Write,

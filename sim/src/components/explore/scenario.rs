@@ -11,25 +11,25 @@ use crate::plan::words::words;
 
 words! {
     /// An action that concerns one member.
-    Verb: Put "put", Read "read", Renew "renew", Crash "crash", Wipe "wipe", Timer "timer", Suspect "suspect",
+    pub(crate) Verb: Put "put", Read "read", Renew "renew", Crash "crash", Wipe "wipe", Timer "timer", Suspect "suspect",
     Snapshot "snapshot", Transfer "transfer", Remove "remove", Cut "cut", Join "join", Revoke "revoke"
 }
 
 words! {
     /// The treatment of some events.
-    Fate: Hold "hold", Lose "lose", Repeat "repeat", Allow "allow", Resume "resume"
+    pub(crate) Fate: Hold "hold", Lose "lose", Repeat "repeat", Allow "allow", Resume "resume"
 }
 
 words! {
     /// The kind of an event.
-    Kind: Sync "sync", Apply "apply", Message "any", PreVote "pre-vote", Vote "vote", Voted "voted", Append "append",
+    pub(crate) Kind: Sync "sync", Apply "apply", Message "any", PreVote "pre-vote", Vote "vote", Voted "voted", Append "append",
     Accepted "accepted", Heartbeat "heartbeat", Alive "alive", Commit "commit", Offer "offer", Forward "forward",
     Ballot "ballot"
 }
 
 words! {
     /// An action without an argument.
-    Simple: Add "add", Heal "heal", Explore "explore", End "end", Delay "delay"
+    pub(crate) Simple: Add "add", Heal "heal", Explore "explore", End "end", Delay "delay"
 }
 
 impl Kind {

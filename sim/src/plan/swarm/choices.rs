@@ -111,7 +111,7 @@ mod tests {
         let choices = Choices::new(None, Some(5), Some("kill, pause".parse().unwrap()));
         let setups: Vec<_> = (0..100).map(|seed| Setup::generate(seed, choices)).collect();
         assert!(setups.iter().all(|setup| setup.members == 5 && setup.degraded_links.is_empty()));
-        let faults: Vec<_> = setups.iter().flat_map(|setup| &setup.schedule).map(|it| it.fault).collect();
+        let faults: Vec<_> = setups.iter().flat_map(Setup::basic_faults).map(|it| it.fault).collect();
         assert!(faults.iter().all(|fault| matches!(fault, Fault::Kill { .. } | Fault::Pause { .. })));
         assert!(faults.len() > 200, "{}", faults.len());
     }

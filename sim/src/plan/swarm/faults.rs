@@ -1,6 +1,6 @@
 //! Generates the fault schedule: single faults of each class, and patterns of several faults.
 //!
-//! These are the released faults. `plan/planned.rs` has the others, and explains how to add one.
+//! `whole_run.rs` draws the faults that need a whole run, and `plan/planned.rs` explains how to add a fault.
 
 use quorate_core::entry::COMPRESSED_TABLES;
 use quorate_core::rng::Rng;

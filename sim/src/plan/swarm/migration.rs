@@ -1,8 +1,7 @@
 //! The setup of a run that begins with etcd members and migrates them to Quorate.
 
 use super::faults::draw_schedule;
-use super::mode::{MIGRATION_ADMIN_PAUSE, Mode};
-use super::{Churn, Classes, Knobs, Latencies, Setup, Stream, pick, stream};
+use super::{Choices, Churn, Classes, Knobs, Latencies, Mode, Setup, Stream, pick, stream};
 use crate::devices::network::{LinkSelector, Quality};
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::plan::migration::{ELECTION_TIMEOUT, HEARTBEAT, Plan};
@@ -21,10 +20,11 @@ impl Setup {
     /// Draws the migration of `seed`. It has the workloads of [`Setup::draw`], except for a quota and v2 clients.
     #[must_use]
     pub fn draw_migration(seed: u64) -> Self {
-        let (mut setup, plan, rng) = (Self::draw(seed), Plan::draw(seed), &mut stream(seed, Stream::Setup, STREAM));
+        let mut setup = Self { mode: Mode::Migration, ..Self::draw_steady(seed, Choices::default()) };
+        let (plan, rng) = (Plan::draw(seed), &mut stream(seed, Stream::Setup, STREAM));
         let (machines, learners_max) = (plan.programs.len(), plan.learners_max);
         setup.members = plan.founders as usize;
-        setup.churn = Some(Churn { admins: 0, machines, pause: MIGRATION_ADMIN_PAUSE, strict: false, learners_max });
+        setup.churn = Some(Churn { admins: 0, machines, pause: 0, strict: false, learners_max });
         (setup.late_start, setup.has_former_data) = (None, false);
         setup.clocks = (0..machines).map(|_| (rng.below(1_000 * SECOND), 0)).collect();
         setup.wall_clocks.resize(machines, 0);
@@ -52,13 +52,13 @@ impl Setup {
             Latencies { turn: 100 * MICRO, sync: 400 * MICRO, apply: 200 * MICRO, restore: 0, ..setup.latencies };
         (setup.network, setup.degraded_links) = (Quality::HEALTHY, Vec::new());
         setup.draw_migration_faults(&plan);
-        Self { duration: DURATION, ..setup }
+        Self { duration: DURATION, ..setup }.completed()
     }
 
     /// Returns whether this run migrates from etcd.
     #[must_use]
     pub fn is_migration(&self) -> bool {
-        self.mode() == Mode::Migration
+        self.mode == Mode::Migration
     }
 
     fn draw_migration_faults(&mut self, plan: &Plan) {

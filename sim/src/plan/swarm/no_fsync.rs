@@ -3,9 +3,10 @@
 //! Such a cluster can lose committed entries, so the oracles that follow its log do not apply. The run has only the
 //! features that the clients' history can check alone.
 
-use super::mode::{Mode, NO_FSYNC_SESSION_TTL};
+use std::time::Duration;
+
 use super::policies::Policies;
-use super::{Classes, Mix, Setup};
+use super::{Classes, Mix, Mode, Setup};
 use crate::devices::time::MICRO;
 
 impl Classes {
@@ -20,14 +21,15 @@ impl Classes {
 impl Setup {
     /// Whether the members acknowledge writes without syncing them.
     pub(crate) fn skips_fsync(&self) -> bool {
-        self.mode() == Mode::NoFsync
+        self.mode == Mode::NoFsync
     }
 
     /// Turns a run that has no schedule yet into one without syncs. Unless the user has chosen its faults, it has power cuts.
     pub(super) fn skip_fsync(&mut self, are_faults_chosen: bool) {
+        self.mode = Mode::NoFsync;
         self.policies = Policies {
             auth: false,
-            session_ttl: NO_FSYNC_SESSION_TTL,
+            session_ttl: Duration::from_micros(470),
             quota_bytes: None,
             auto_compaction: None,
             lease_bursts: false,

@@ -42,7 +42,7 @@ impl Setup {
             // Seeds with v2 clients draw these faults without their class.
             setup.schedule.retain(|it| !matches!(it.fault, Fault::WallClock { .. }));
         }
-        setup
+        setup.completed()
     }
 
     /// Turns a steady run into a short one. This may change only the values that a schedule file can set.
@@ -169,7 +169,7 @@ mod tests {
         let steady: Vec<_> = short.iter().map(|setup| Setup::draw(setup.seed)).collect();
         let requests_per_fault = |setups: &[Setup]| {
             let requests: u64 = setups.iter().map(|it| it.clients as u64 * it.duration / it.think).sum();
-            requests / setups.iter().map(|it| it.schedule.len() as u64).sum::<u64>()
+            requests / setups.iter().map(|it| it.basic_faults().count() as u64).sum::<u64>()
         };
         assert!(5 * requests_per_fault(&short) < requests_per_fault(&steady));
     }

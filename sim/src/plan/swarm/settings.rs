@@ -1,16 +1,17 @@
 //! Writes and reads a whole setup as a schedule file, with one `set name=value` line for each setting.
-//!
-//! [`Setting`] is a released type and cannot grow, so this module handles all other
-//! settings, and leaves the remaining lines to [`schedule::parse`].
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Choices, Classes, DURATION_MAX, Setup};
-use crate::devices::time::{MICRO, MILLI, Nanos, SECOND, format_span, parse_span};
-use crate::plan::schedule::{self, Setting};
+use quorate_core::knob::Knob;
+
+use super::{Choices, Classes, DURATION_MAX, Setup, whole_run};
+use crate::devices::time::{MICRO, MILLI, Nanos, SECOND, format_span, parse_micros, parse_span};
+use crate::plan::schedule::{self, Fault, file};
 use crate::plan::scheduler::Scheduler;
+use crate::plan::thresholds;
 
 const MEMBERS: &str = "members";
 const FAULT_CLASSES: &str = "fault-classes";
@@ -19,6 +20,12 @@ const MODE: &str = "mode";
 const DISKS: &str = "disks";
 const FSYNC: &str = "fsync";
 const FUTURE: &str = "reseed";
+const DURATION: &str = "duration";
+const CLIENTS_FOLLOW: &str = "clients-follow";
+/// `set schedule=complete` says that a file lists all of its faults. The files of earlier releases leave some to the seed.
+const SCHEDULE: &str = "schedule";
+/// The prefix of the name of each threshold.
+const THRESHOLD: &str = "threshold.";
 /// The duration that the seed has chosen. `--duration` overrides it, and `set duration` overrides both.
 const DEFAULT_DURATION: &str = "default-duration";
 
@@ -37,28 +44,42 @@ enum Field<'a> {
     Number(&'a mut u64),
     Count(&'a mut usize),
     Span(&'a mut Nanos),
+    /// A span in whole microseconds.
+    Micros(&'a mut Nanos),
+    /// The count of something that the run does not have, which is always 0.
+    Absent,
 }
 
 impl Field<'_> {
     fn format(&self, value: u64) -> String {
-        if matches!(self, Self::Span(_)) { format_span(value) } else { value.to_string() }
+        match self {
+            Self::Span(_) => format_span(value),
+            Self::Micros(_) => file::Span(value).to_string(),
+            _ => value.to_string(),
+        }
     }
 
     fn text(&self) -> String {
         match self {
-            Self::Number(value) | Self::Span(value) => self.format(**value),
+            Self::Number(value) | Self::Span(value) | Self::Micros(value) => self.format(**value),
             Self::Count(value) => value.to_string(),
+            Self::Absent => "0".into(),
         }
     }
 
     fn set(self, text: &str, range: &RangeInclusive<u64>) -> Result<(), String> {
-        let value = if matches!(self, Self::Span(_)) { parse_span(text) } else { text.parse().ok() };
+        let value = match self {
+            Self::Span(_) => parse_span(text),
+            Self::Micros(_) => parse_micros(text),
+            _ => text.parse().ok(),
+        };
         let Some(value) = value.filter(|value| range.contains(value)) else {
             return Err(format!("expected {} to {}", self.format(*range.start()), self.format(*range.end())));
         };
         match self {
-            Self::Number(field) | Self::Span(field) => *field = value,
+            Self::Number(field) | Self::Span(field) | Self::Micros(field) => *field = value,
             Self::Count(field) => *field = usize::try_from(value).expect("the ranges are small"),
+            Self::Absent => {}
         }
         Ok(())
     }
@@ -75,7 +96,7 @@ impl<'a> SetLines<'a> {
         let (lines, mut values): (Vec<_>, BTreeMap<_, Vec<_>>) = (text.lines().collect(), BTreeMap::new());
         for (index, line) in lines.iter().enumerate() {
             if let Some((name, value)) = line.trim().strip_prefix("set ").and_then(|rest| rest.split_once('=')) {
-                values.entry(name.trim()).or_default().push((index, value.trim()));
+                values.entry(file::current_name(name.trim())).or_default().push((index, value.trim()));
             }
         }
         Self { lines, values }
@@ -91,17 +112,56 @@ impl<'a> SetLines<'a> {
         self.lines[index] = "";
         result.map(Some).map_err(|error| format!("line {}: set {name}={value}: {error}", index + 1))
     }
+
+    /// Takes a setting whose only valid value is `word`, and returns whether the file has it.
+    fn take_word(&mut self, name: &str, word: &str) -> Result<bool, String> {
+        Ok(self.take(name, |value| (value == word).then_some(()).ok_or(format!("expected {word}")))?.is_some())
+    }
+
+    /// Takes the thresholds that the file sets.
+    fn take_thresholds(&mut self) -> Result<Vec<(Knob, u32)>, String> {
+        let mut values = Vec::new();
+        for &knob in Knob::ALL.iter() {
+            let (low, high) = thresholds::range(knob).into_inner();
+            let value = self.take(&format!("{THRESHOLD}{knob:?}"), |value| {
+                value
+                    .parse()
+                    .ok()
+                    .filter(|value| (low..=high).contains(value))
+                    .ok_or(format!("expected {low} to {high}"))
+            })?;
+            values.extend(value.map(|value| (knob, value)));
+        }
+        Ok(values)
+    }
 }
 
 impl Setup {
     /// Returns the name, the place and the valid range of each setting that this run has.
     fn fields(&mut self) -> Vec<(&'static str, Field<'_>, RangeInclusive<u64>)> {
         let has_small_disks = self.small_disks().is_some();
-        use Field::{Count, Number, Span};
+        use Field::{Absent, Count, Micros, Number, Span};
         let is_migration = self.is_migration();
         let Self { knobs, latencies, mix, network, .. } = self;
         let pause = || MILLI..=10 * SECOND;
+        let (admins, admin_pause) = self.churn.as_mut().map(|it| (&mut it.admins, &mut it.pause)).unzip();
+        let (contenders, contender_pause) = self.contest.as_mut().map(|it| (&mut it.contenders, &mut it.pause)).unzip();
+        let (controllers, controller_pause) =
+            self.control_plane.as_mut().map(|it| (&mut it.controllers, &mut it.pause)).unzip();
+        let actors = |name, count| match count {
+            Some(count) => (name, Count(count), 0..=8),
+            None => (name, Absent, 0..=0),
+        };
         let mut fields = vec![
+            ("clients-from", Micros(&mut self.clients_from), 0..=self.duration),
+            ("clients", Count(&mut self.clients), 0..=100),
+            ("watchers", Count(&mut self.watchers), 0..=100),
+            actors("admins", admins.filter(|_| !is_migration)),
+            actors("contenders", contenders),
+            actors("controllers", controllers),
+            ("variation", Number(&mut self.variation), 0..=u64::MAX),
+            ("catchup-entries", Number(&mut knobs.catchup_entries), 1..=u64::MAX),
+            ("flush-batches", Number(&mut knobs.flush_batches), 1..=u64::MAX),
             ("keys", Number(&mut self.keys), 3..=1_000),
             ("client-pause", Span(&mut self.think), pause()),
             ("put-weight", Number(&mut mix.puts), 1..=1_000),
@@ -138,9 +198,9 @@ impl Setup {
             ("network-jitter", Span(&mut network.delay_tail), 0..=100 * MILLI),
         ];
         fields.extend(self.late_start.as_mut().map(|delay| ("late-start", Span(delay), 0..=30 * SECOND)));
-        fields.extend(self.churn.as_mut().map(|it| ("admin-pause", Span(&mut it.pause), pause())));
-        fields.extend(self.contest.as_mut().map(|it| ("contender-pause", Span(&mut it.pause), pause())));
-        fields.extend(self.control_plane.as_mut().map(|it| ("controller-pause", Span(&mut it.pause), pause())));
+        fields.extend(admin_pause.map(|it| ("admin-pause", Span(it), pause())));
+        fields.extend(contender_pause.map(|it| ("contender-pause", Span(it), pause())));
+        fields.extend(controller_pause.map(|it| ("controller-pause", Span(it), pause())));
         fields
             .extend(self.policies.quota_bytes.as_mut().map(|bytes| ("quota-bytes", Number(bytes), 1_000..=BYTES_MAX)));
         fields.retain(|(name, ..)| !has_small_disks || *name != "quota-bytes");
@@ -148,25 +208,10 @@ impl Setup {
         fields
     }
 
-    /// Returns a schedule file that lists every setting. [`Setup::from_text`] turns it into this setup again.
+    /// Returns a schedule file that lists every setting, and names `scheduler` if there is one. [`Setup::from_text`] turns
+    /// it into this setup again.
     #[must_use]
-    pub fn to_text(&self) -> String {
-        self.to_text_on(None)
-    }
-
-    /// Returns [`Setup::to_text`] with a line that names `scheduler`.
-    #[must_use]
-    pub fn to_text_on(&self, scheduler: Option<Scheduler>) -> String {
-        self.to_text_with(scheduler, Vec::new(), Vec::new())
-    }
-
-    /// Returns [`Setup::to_text_on`] with further `settings`, and further `timed` lines.
-    pub(crate) fn to_text_with(
-        &self,
-        scheduler: Option<Scheduler>,
-        settings: Vec<String>,
-        timed: Vec<(Nanos, String)>,
-    ) -> String {
+    pub fn to_text(&self, scheduler: Option<Scheduler>) -> String {
         let mut lines = vec![self.describe()];
         lines.push("# Comments have no effect. To change the run, edit the lines below.".into());
         lines.extend(scheduler.map(|scheduler| format!("set {SCHEDULER}={scheduler}")));
@@ -189,31 +234,40 @@ impl Setup {
             );
             lines.push(format!("set {FAULT_CLASSES}={}", self.classes));
         }
-        let is_generated = *self == Self::generate(self.seed, Choices::default());
-        lines.extend(self.settings().map(|setting| match setting {
-            Setting::Duration(span) if is_generated => format!("set {DEFAULT_DURATION}={}", format_span(span)),
-            _ => setting.to_string(),
-        }));
+        // The files of earlier releases differ from the generated run in these inputs alone.
+        let basics = |setup: &Self| {
+            setup.changed(|it| (it.thresholds, it.schedule) = (Vec::new(), setup.basic_faults().copied().collect()))
+        };
+        let is_generated = basics(self) == basics(&Self::generate(self.seed, Choices::default()));
+        lines.push(if is_generated {
+            format!("set {DEFAULT_DURATION}={}", format_span(self.duration))
+        } else {
+            format!("set {DURATION}={}", file::Span(self.duration))
+        });
         lines.extend(self.clone().fields().iter().map(|(name, field, _)| format!("set {name}={}", field.text())));
+        lines.extend(self.script.as_ref().map(|_| format!("set {CLIENTS_FOLLOW}=script")));
         lines.extend(self.future.map(|(at, sample)| format!("set {FUTURE}={sample}@{}", format_span(at))));
-        lines.extend(settings.into_iter().chain(self.timed_lines(timed)));
+        lines.push(format!("set {SCHEDULE}=complete"));
+        lines.extend(self.thresholds.iter().map(|(knob, value)| format!("set {THRESHOLD}{knob:?}={value}")));
+        lines.extend(self.timed_lines());
         lines.join("\n") + "\n"
     }
 
+    /// Returns the lines of the faults and the script, in the order of their times.
+    fn timed_lines(&self) -> impl Iterator<Item = String> {
+        let mut timed = Vec::from_iter(self.schedule.iter().map(|it| (it.at, it.to_string())));
+        let client_actions = self.script.iter().flat_map(|script| script.iter());
+        timed.extend(client_actions.map(|action| (action.at, format!("{action} # {}", action.describe()))));
+        timed.sort_by_key(|(at, _)| *at);
+        timed.into_iter().map(|(_, line)| line)
+    }
+
     /// Reads a schedule file for `seed`. A setting that the file omits comes from `choices`, or else from the steady
-    /// run of the seed.
+    /// run of the seed. Also returns the scheduler, which is `chosen`, or else the file's.
     ///
     /// # Errors
     /// Describes the first invalid line, or the values that contradict each other.
-    pub fn from_text(seed: u64, choices: Choices, text: &str) -> Result<Self, String> {
-        Self::from_text_on(Some(Scheduler::Queue), seed, choices, text).map(|(setup, _)| setup)
-    }
-
-    /// Reads a schedule file like [`Setup::from_text`], and also returns its scheduler. `chosen` overrides the file's.
-    ///
-    /// # Errors
-    /// See [`Setup::from_text`].
-    pub fn from_text_on(
+    pub fn from_text(
         chosen: Option<Scheduler>,
         seed: u64,
         mut choices: Choices,
@@ -232,8 +286,7 @@ impl Setup {
         let range = 6 * SECOND..=DURATION_MAX;
         let has_default = lines.take(DEFAULT_DURATION, |value| Field::Span(&mut default).set(value, &range))?;
         choices.duration = choices.duration.or(has_default.map(|()| default));
-        let mode = lines.take(MODE, |value| (value == "migration").then_some(()).ok_or("expected migration".into()))?;
-        choices.is_migration |= mode.is_some();
+        choices.is_migration |= lines.take_word(MODE, "migration")?;
         // Earlier releases had only the queue, so their files name no scheduler.
         let scheduler = lines.take(SCHEDULER, |value| chosen.map_or_else(|| value.parse(), Ok))?;
         let scheduler = scheduler.or(chosen).unwrap_or(Scheduler::Queue);
@@ -246,8 +299,7 @@ impl Setup {
             _ => Err("expected small".into()),
         })?;
         choices.has_small_disks |= disks.is_some();
-        let fsync = lines.take(FSYNC, |value| (value == "off").then_some(()).ok_or("expected off".into()))?;
-        choices.skips_fsync |= fsync.is_some();
+        choices.skips_fsync |= lines.take_word(FSYNC, "off")?;
         if choices.skips_fsync && (choices.has_small_disks || choices.is_migration) {
             return Err("a run without syncs can neither have small disks nor be a migration".into());
         }
@@ -258,6 +310,8 @@ impl Setup {
             true => Self::draw_migration(seed),
             false => Self::draw_steady(seed, choices),
         };
+        // The duration comes first, because the valid range of other settings depends on it.
+        lines.take(DURATION, |value| Field::Micros(&mut setup.duration).set(value, &(SECOND..=DURATION_MAX)))?;
         for (name, field, range) in setup.fields() {
             lines.take(name, |value| field.set(value, &range))?;
         }
@@ -268,6 +322,9 @@ impl Setup {
             let future = value.split_once('@').and_then(|(sample, at)| parse_span(at).zip(sample.parse().ok()));
             future.ok_or_else(|| "expected a number and a time, such as 7@1.5s".into())
         })?;
+        let has_script = lines.take_word(CLIENTS_FOLLOW, "script")?;
+        let is_complete = lines.take_word(SCHEDULE, "complete")?;
+        setup.thresholds = lines.take_thresholds()?;
         let file = schedule::parse(&lines.lines.join("\n")).map_err(|error| error.to_string())?;
         if let Some(other) = file.seed.filter(|other| *other != seed) {
             return Err(format!(
@@ -275,7 +332,25 @@ impl Setup {
             ));
         }
         setup.check_election_timeout()?;
-        Ok((setup.with(file)?, scheduler))
+        if let Some(action) = file.client_actions.first().filter(|_| !has_script) {
+            return Err(format!("{action}: client actions require the line `set {CLIENTS_FOLLOW}=script`"));
+        }
+        (setup.schedule, setup.script) = (file.faults, has_script.then(|| Arc::from(file.client_actions)));
+        setup.check()?;
+        if !is_complete && setup.thresholds.is_empty() && !setup.schedule.iter().any(|it| it.fault.needs_whole_run()) {
+            setup.add_unlisted_faults();
+        }
+        Ok((setup, scheduler))
+    }
+
+    /// Adds the kinds of faults that the seed added in the releases whose files did not list all faults.
+    fn add_unlisted_faults(&mut self) {
+        use Fault::{BlackHole, Memory, Prioritize, SlowCompaction, Uplink};
+        let mut faults = whole_run::draw(self);
+        faults.retain(|(_, it)| {
+            !matches!(it, BlackHole { .. } | SlowCompaction { .. } | Memory { .. } | Uplink { .. } | Prioritize { .. })
+        });
+        self.add_faults(faults);
     }
 
     /// Rejects timings with which a healthy cluster could not keep a leader.
@@ -314,7 +389,7 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Result<Setup, String> {
-        Setup::from_text(1, Choices::default(), text)
+        Setup::from_text(None, 1, Choices::default(), text).map(|(setup, _)| setup)
     }
 
     #[test]
@@ -328,8 +403,11 @@ mod tests {
         ];
         for (seed, choices) in (0..300).zip(all.into_iter().cycle()) {
             let setup = Setup { future: (seed % 2 == 0).then_some((seed, 7)), ..Setup::generate(seed, choices) };
-            assert_eq!(setup.contradicted_comments(&setup.to_text()), [0; 0]);
-            assert_eq!(Setup::from_text(seed, Choices::default(), &setup.to_text()), Ok(setup));
+            assert_eq!(setup.contradicted_comments(&setup.to_text(None)), [0; 0]);
+            assert_eq!(
+                Setup::from_text(None, seed, Choices::default(), &setup.to_text(None)),
+                Ok((setup, Scheduler::Queue))
+            );
         }
     }
 
@@ -338,15 +416,16 @@ mod tests {
         let setup =
             read("\u{feff}set members=7\r\nset election = 1.5s\rset keys=9\n1.5s kill member=6 down=20ms").unwrap();
         assert_eq!((setup.members, setup.clocks.len(), setup.knobs.election, setup.keys), (7, 7, 1_500 * MILLI, 9));
-        assert_eq!(setup.schedule[0].to_string(), "1500000us kill member=6 down=20000us");
+        assert_eq!(setup.basic_faults().next().unwrap().to_string(), "1500000us kill member=6 down=20000us");
+        assert_eq!(read("set fate=9").unwrap().variation, 9);
     }
 
     #[test]
     fn a_chosen_duration_overrides_only_that_of_the_seed() {
         let (text, chosen) =
-            (Setup::generate(1, Choices::default()).to_text(), Choices::new(Some(70 * SECOND), None, None));
-        assert_eq!(Setup::from_text(1, chosen, &text).unwrap().duration, 70 * SECOND);
-        assert_eq!(Setup::from_text(1, chosen, &(text + "set duration=80s")).unwrap().duration, 80 * SECOND);
+            (Setup::generate(1, Choices::default()).to_text(None), Choices::new(Some(70 * SECOND), None, None));
+        assert_eq!(Setup::from_text(None, 1, chosen, &text).unwrap().0.duration, 70 * SECOND);
+        assert_eq!(Setup::from_text(None, 1, chosen, &(text + "set duration=80s")).unwrap().0.duration, 80 * SECOND);
     }
 
     #[test]
@@ -369,7 +448,7 @@ mod tests {
 
     #[test]
     fn an_edited_comment_is_found() {
-        let text = Setup::draw(1).to_text().replacen("5 members", "3 members", 1) + "# my own: note";
+        let text = Setup::draw(1).to_text(None).replacen("5 members", "3 members", 1) + "# my own: note";
         assert_eq!(read(&text).unwrap().contradicted_comments(&text), [1]);
     }
 }

@@ -2,11 +2,14 @@
 
 use quorate_core::rng::Rng;
 
-use super::mode::Mode;
-use super::{Classes, Setup, Stream, pick, stream};
+use super::{Classes, Mode, Setup, Stream, pick, stream};
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::devices::volume::MIB;
 use crate::plan::schedule::{Fault, ScheduledFault};
+
+/// The backend quota. A run with any quota has an operator who frees space and clears alarms, and only clients that
+/// tolerate a refusal.
+pub(super) const QUOTA_BYTES: u64 = 64 * MIB + 470;
 
 /// The clients of a run write about this many bytes per second to each disk.
 const WRITE_RATE: u64 = 16 * MIB;
@@ -45,7 +48,7 @@ pub(super) fn is_drawn(seed: u64) -> bool {
 impl Setup {
     /// Returns the sizes of the members' disks, if they are small.
     pub(crate) fn small_disks(&self) -> Option<SmallDisks> {
-        (self.mode() == Mode::SmallDisks).then(|| self.draw_small_disks())
+        (self.mode == Mode::SmallDisks).then(|| self.draw_small_disks())
     }
 
     /// Draws the sizes that suit this run's load and duration.

@@ -18,7 +18,7 @@ impl Setup {
                 Fault::Straggler { .. } | Fault::Upgrade { .. } | Fault::SlowDisk { .. } | Fault::SlowApply { .. }
             )
         };
-        let faults: Vec<_> = self.schedule.iter().map(|it| it.fault).filter(is_repeatable).map(|it| (1, it)).collect();
+        let faults: Vec<_> = self.basic_faults().map(|it| it.fault).filter(is_repeatable).map(|it| (1, it)).collect();
         for _ in 0..rng.below(4) {
             let within = pick(rng, &[(1, MILLI), (1, 20 * MILLI), (1, self.knobs.election)]);
             let at = (at + 1 + rng.below(within)).next_multiple_of(MICRO);

@@ -11,7 +11,6 @@ use std::time::Duration;
 use anyhow::Context as _;
 use quorate_core::reach::Mark;
 use quorate_core::rng::Rng;
-use quorate_sim::run_plan::RunPlan;
 use quorate_sim::swarm::Setup;
 use quorate_sim::text_file;
 use quorate_sim::time::{Nanos, format_span, parse_span};
@@ -80,7 +79,7 @@ pub(super) fn check(
         crate::verdict::with_class(&violation)
     )?;
     let path = ledger.page_path(setup.seed).with_extension("schedule");
-    let text = RunPlan::from(setup.clone()).complete().to_text_on(Some(scheduler));
+    let text = setup.to_text(Some(scheduler));
     fs::write(&path, text).with_context(|| format!("writing {}", path.display()))?;
     let replay = Replay { scheduler, schedule: Some(&path), ..Replay::default() };
     results.add(&replay, &report, Duration::ZERO, false);

@@ -2,8 +2,8 @@
 
 use quorate_sim::page::page;
 use quorate_sim::report::{Recording, Report};
-use quorate_sim::run_plan::RunPlan;
 use quorate_sim::story::story;
+use quorate_sim::swarm::Setup;
 use quorate_sim::{Scheduler, SideRun, Violation, liveness};
 
 use super::directory::{self, Directory};
@@ -69,18 +69,18 @@ impl Explanation {
         match failure.side_run {
             None => {
                 let (scheduler, path) = (replay.scheduler, directory.path(directory::SCHEDULE));
-                let mut plan = RunPlan::from(replay.generate(failure.seed)).complete();
+                let mut plan = replay.generate(failure.seed);
                 let report = scheduler.run(plan.clone(), false);
-                if let Some((shrunk, small)) = shrink::to_file(scheduler, &plan, &report, &path, cpu_seconds)? {
-                    explanation.shrunk = Some((shrunk.events_before, small.events()));
+                if let Some(shrunk) = shrink::to_file(scheduler, &plan, &report, &path, cpu_seconds)? {
+                    explanation.shrunk = Some((shrunk.events_before, shrunk.setup.events()));
                     explanation.shortened = Some(replay.schedule_command(failure.seed, &path));
-                    plan = small;
+                    plan = shrunk.setup;
                 }
                 explanation.draw(scheduler, &plan, &scheduler.run_recorded(plan.clone(), recording), directory)?;
             }
             Some(SideRun::Liveness(seed)) => {
                 let (report, setup, _) = liveness::run_recorded(seed, recording);
-                explanation.draw(Scheduler::Queue, &setup.into(), &report, directory)?;
+                explanation.draw(Scheduler::Queue, &setup, &report, directory)?;
             }
             Some(_) => {}
         }
@@ -88,13 +88,7 @@ impl Explanation {
     }
 
     /// Takes the violation and the story from a recorded run, and writes its report.
-    fn draw(
-        &mut self,
-        scheduler: Scheduler,
-        plan: &RunPlan,
-        run: &Report,
-        directory: &Directory,
-    ) -> anyhow::Result<()> {
+    fn draw(&mut self, scheduler: Scheduler, plan: &Setup, run: &Report, directory: &Directory) -> anyhow::Result<()> {
         let (Some(timeline), Some((violation, at))) = (&run.timeline, &run.violation) else {
             eprintln!(
                 "quorate-sim: warning: seed {} has passed when it ran again, so it is not deterministic",
