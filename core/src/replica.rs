@@ -310,7 +310,7 @@ impl Replica {
         self
     }
 
-    /// Returns whether the applied state differs from the majority's, is lost or is [fenced](Replica::set_fenced). In
+    /// Returns whether the applied state differs from the majority's, is lost or is [fenced](Replica::fence). In
     /// each case, the replica rejects client requests.
     #[must_use]
     pub fn is_diverged(&self) -> bool {

@@ -38,7 +38,7 @@ pub enum Input {
     /// Appends commands to the log, in order. The result is [`Output::Rejected`] if this member is not the leader or is
     /// transferring its leadership.
     Propose {
-        /// Encoded [`crate::command::Envelope`]s.
+        /// Encoded [`crate::operation::Proposal`]s.
         commands: Vec<Blob>,
     },
     /// Requests the index for a linearizable read. The result is [`Output::ReadReady`] or [`Output::ReadLost`].

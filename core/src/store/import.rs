@@ -118,7 +118,7 @@ pub fn import<H: History>(
 /// Passes each row to `write` in ascending key order.
 ///
 /// Unlike with [`import`], the state hash starts at 0. The members may start from different entries of etcd's log, and
-/// their hashes must still agree. See [`Origin::in_etcd`](crate::command::Origin::in_etcd).
+/// their hashes must still agree. See [`Provenance::Converted`](crate::operation::Provenance::Converted).
 ///
 /// # Errors
 /// Any error from `history` or `write`, or [`ImportError`] if the input is inconsistent.
