@@ -44,10 +44,8 @@ pub use crate::datadir::is_etcd;
 use crate::datadir::{DataDir, DataDirError, unused_name, when_free};
 use crate::file_disk::sync_dir;
 use crate::fjall::{FjallBackends, Options};
-use crate::offline::{OfflineError, Reading, Stopped};
-use crate::restore::{UNNAMED, name_state};
+use crate::naming::{UNNAMED, name_state};
 use crate::room::{Room, Shortage};
-use crate::scratch::Scratch;
 use crate::snapshot_file::{DiskFile, FileError};
 
 /// The error of a failed conversion. etcd's data directory is unchanged.
@@ -214,34 +212,20 @@ pub(crate) fn peek_log(path: &Path) -> Option<WrittenLog> {
     Paths::of(path, None).read_log(peek(path)?.applied).ok()
 }
 
-/// Returns etcd's data in its directory `member` as a database that includes all entries of its log. etcd commits its
-/// database only every 100 ms, so after a crash the last acknowledged writes are only in the log. Temporary files go to
-/// the directory `near` if possible, and etcd's files are not changed.
-pub(crate) fn open_with_log(member: &Path, near: Option<&Path>) -> Result<DiskFile, OfflineError> {
+/// Converts `database` and the log in etcd's directory `member` to a data directory below `scratch`, and returns its path.
+/// Returns `None` if the log adds nothing to the database. etcd's files are not changed.
+pub(crate) fn replay(member: &Path, database: &EtcdFile<DiskFile>, scratch: &Path) -> Result<Option<PathBuf>, Reason> {
     /// The default of etcd's `--bcrypt-cost`.
     const BCRYPT_COST: u32 = 10;
-    let path = member.join("snap/db");
-    let database = EtcdFile::open(DiskFile::open(&path)?)?;
-    let scratch = Scratch::new(near)?;
-    let paths = Paths { member: member.to_owned(), ..Paths::of(scratch.path(), None) };
-    let unreadable = |reason: Reason| {
-        OfflineError::Io(io::Error::other(format!(
-            "cannot replay etcd's write-ahead log in {}, which may have the last acknowledged writes: {reason}. If etcd \
-             ran with --wal-dir, link that path to the log. To do without those writes, pass --skip-log to `snapshot \
-             restore`, or {} to another command",
-            member.join("wal").display(),
-            path.display()
-        )))
-    };
-    let Found { received, info, log } = paths.read(&database).map_err(unreadable)?;
+    let paths = Paths { member: member.to_owned(), ..Paths::of(scratch, None) };
+    let Found { received, info, log } = paths.read(database)?;
     // The v2 data is never in the database.
     if received.is_none() && log.last <= info.applied && !paths.has_v2_data(&info, &log) {
-        return Ok(DiskFile::open(&path)?);
+        return Ok(None);
     }
     let Replay { learners_max, ttl_min, .. } = Replay::default();
-    let flags = Flags { bcrypt_cost: BCRYPT_COST, learners_max, ttl_min };
-    paths.make(&database, flags, &AtomicU64::new(0)).map_err(unreadable)?;
-    Stopped::open(&paths.new, Reading::default())?.to_file(near)
+    paths.make(database, Flags { bcrypt_cost: BCRYPT_COST, learners_max, ttl_min }, &AtomicU64::new(0))?;
+    Ok(Some(paths.new))
 }
 
 /// Returns whether a running etcd has locked its database in the data directory at `path`.

@@ -19,6 +19,7 @@ pub mod fjall;
 mod format_file;
 pub mod histories;
 pub mod misplaced;
+mod naming;
 pub mod offline;
 pub mod parallel;
 mod read_ahead;

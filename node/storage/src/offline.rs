@@ -16,6 +16,7 @@ use crate::conversion;
 use crate::datadir::{DataDir, DataDirError};
 use crate::file_disk::sync_dir;
 use crate::fjall::{FjallBackends, Options};
+use crate::scratch::Scratch;
 use crate::snapshot_file::{DiskFile, FileError};
 
 mod export;
@@ -102,8 +103,30 @@ pub fn open(path: &Path) -> Result<DiskFile, OfflineError> {
         true if is_quorate(path) || data_dir_of_state(path).is_some() => {
             Stopped::open(path, Reading::default())?.to_file(None)
         }
-        true => conversion::open_with_log(&path.join("member"), None),
+        true => open_with_log(&path.join("member"), None),
         false => Ok(DiskFile::open(path)?),
+    }
+}
+
+/// Returns etcd's data in its directory `member` as a database that includes all entries of its log. etcd commits its
+/// database only every 100 ms, so after a crash the last acknowledged writes are only in the log. Temporary files go to
+/// the directory `near` if possible.
+pub(crate) fn open_with_log(member: &Path, near: Option<&Path>) -> Result<DiskFile, OfflineError> {
+    let path = member.join("snap/db");
+    let database = EtcdFile::open(DiskFile::open(&path)?)?;
+    let scratch = Scratch::new(near)?;
+    let replayed = conversion::replay(member, &database, scratch.path()).map_err(|reason| {
+        io::Error::other(format!(
+            "cannot replay etcd's write-ahead log in {}, which may have the last acknowledged writes: {reason}. If etcd \
+             ran with --wal-dir, link that path to the log. To do without those writes, pass --skip-log to `snapshot \
+             restore`, or {} to another command",
+            member.join("wal").display(),
+            path.display()
+        ))
+    })?;
+    match replayed {
+        Some(data_dir) => Stopped::open(&data_dir, Reading::default())?.to_file(near),
+        None => Ok(DiskFile::open(&path)?),
     }
 }
 

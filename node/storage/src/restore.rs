@@ -10,19 +10,17 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use quorate_core::entry::RESTORED_LOG_START;
-use quorate_core::raft::restored;
 use quorate_core::store::{Imported, import_with_v2};
-use quorate_core::{ClusterId, Generation, Incarnation};
 use quorate_etcd::config_error::ConfigError;
 use quorate_etcd::initial_cluster::InitialCluster;
 use quorate_etcd::snapshot::{EtcdFile, SnapshotError};
 use quorate_member::backend::{BackendError, Backends as _, Filling as _};
 use quorate_member::boot::{BootError, BootOptions, create_restored_log};
 
-use crate::conversion;
 use crate::datadir::{DataDir, DataDirError, RESTORING};
 use crate::file_disk::sync_dir;
 use crate::fjall::{FjallBackends, Options};
+use crate::naming::{UNNAMED, name_state};
 use crate::offline::{self, OfflineError, Reading, Stopped};
 use crate::room::{Room, Shortage};
 use crate::snapshot_file::{Check, DiskFile, FileError};
@@ -214,7 +212,7 @@ fn open(options: &Restore) -> Result<(DiskFile, Option<Check>), RestoreError> {
         return Ok((source.to_file(near)?, None));
     }
     let file = match etcd_member(path) {
-        Some(member) if !options.skip_log => conversion::open_with_log(&member, near)?,
+        Some(member) if !options.skip_log => offline::open_with_log(&member, near)?,
         Some(member) if path.is_dir() => DiskFile::open(&member.join("snap/db"))?,
         _ if options.skip_hash_check => DiskFile::open(path)?,
         _ => {
@@ -276,22 +274,4 @@ fn make(
     // The log says where the state is, so it comes last.
     create_restored_log(data_dir.wal()?, data_dir.log_options(), &boot, placeholder)?;
     Ok(imported)
-}
-
-/// The generation of a restored state until its digest, and therefore its incarnation, is known.
-pub(super) const UNNAMED: Generation = Generation(0);
-
-/// Moves the state in [`UNNAMED`] to the first generation of a new incarnation. Returns that incarnation, and the
-/// placeholder for the other members that are restored from a state with this `digest`.
-pub(super) fn name_state(
-    data_dir: &DataDir,
-    cluster: ClusterId,
-    digest: u64,
-) -> io::Result<(Incarnation, Incarnation)> {
-    let placeholder = restored::placeholder(cluster.0 ^ digest);
-    let incarnation = restored::incarnation(placeholder, getrandom::u32()?);
-    let kv = data_dir.kv();
-    fs::rename(kv.join(UNNAMED.to_string()), kv.join(Generation::first(incarnation).to_string()))?;
-    sync_dir(&kv)?;
-    Ok((incarnation, placeholder))
 }
