@@ -12,8 +12,8 @@ use quorate_core::rng::Rng;
 use self::standalone::Standalone;
 use crate::oracles::class::Contradiction;
 use crate::oracles::{Class, Oracle, Verdict, Violation};
+pub(crate) use crate::plan::draw::below;
 use crate::plan::swarm::named_stream;
-pub(crate) use crate::plan::workload::caller::below;
 
 /// Fails the test with this message unless the condition holds.
 macro_rules! require {

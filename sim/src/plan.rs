@@ -5,6 +5,7 @@
 
 pub(crate) mod addresses;
 pub mod call;
+pub(crate) mod draw;
 pub(crate) mod migration;
 mod planned;
 pub(crate) mod recorded;

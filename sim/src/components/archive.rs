@@ -12,7 +12,7 @@ use self::oracle::{Oracle, WrongClock};
 use super::{Outcome, below};
 use crate::devices::bucket::Condition;
 use crate::devices::time::{Nanos, SECOND};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 mod cluster;
 pub(super) mod deposed;

@@ -14,9 +14,9 @@ use crate::env::migration::Timer;
 use crate::env::timeline::TimelineEvent;
 use crate::nemesis::faults::apply_fault;
 use crate::plan::addresses::initial_member_id;
+use crate::plan::draw::one_of;
 use crate::plan::migration::place;
 use crate::plan::schedule::Fault;
-use crate::plan::workload::caller::one_of;
 
 /// The longest duration of an aimed fault, and the longest time between two of them.
 const SPAN_MAX: Nanos = 6 * SECOND;

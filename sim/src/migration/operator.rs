@@ -26,8 +26,8 @@ use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::env::event::{Event, queue};
 use crate::env::migration::Timer;
 use crate::oracles::{Oracle, Verdict, Violation};
+use crate::plan::draw::one_of;
 use crate::plan::migration::{Plan, Program, Step, place, removal};
-use crate::plan::workload::caller::one_of;
 
 /// The time between two looks at the cluster.
 const POLL: Nanos = 200 * MILLI;

@@ -25,9 +25,9 @@ use crate::nemesis::faults::heal_all;
 use crate::oracles::Verdict;
 use crate::oracles::archive::audit::Audit;
 use crate::oracles::archive::{ArchiveOracle, CATCH_UP_TIME_MAX, Checked, Failure, list};
+use crate::plan::draw::one_of;
 use crate::plan::swarm::archive::{AMPLE_BYTES, STREAM};
 use crate::plan::swarm::{Stream, pick};
-use crate::plan::workload::caller::one_of;
 use crate::simulation::World;
 
 mod drills;

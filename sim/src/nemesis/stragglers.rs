@@ -15,8 +15,8 @@ use crate::env::disturbances::{Disturbed, UNTIL_HEALED};
 use crate::env::machine::CrashKind;
 use crate::env::member::sizes::Memory;
 use crate::env::timeline::TimelineEvent;
+use crate::plan::draw::one_of;
 use crate::plan::schedule::{Ailment, Fault, Impairment};
-use crate::plan::workload::caller::one_of;
 
 /// A delay that outlasts the run.
 pub(crate) const HUNG: Nanos = 10_000 * SECOND;

@@ -10,7 +10,7 @@ use quorate_etcd::peer::Version;
 
 use super::addresses::peer_url;
 use crate::devices::time::{MILLI, Nanos, SECOND};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 pub(crate) const HEARTBEAT: Duration = Duration::from_millis(100);
 pub(crate) const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);

@@ -13,6 +13,7 @@ use quorate_jepsen::history::Op;
 
 use self::limits::TXN_OPS_MAX;
 use crate::devices::reseed::reseeded;
+use crate::plan::draw::below;
 use crate::plan::swarm::{self, Mix};
 
 pub mod background_task;
@@ -178,7 +179,7 @@ impl Generator {
             3 => RequestOp::Range(RangeRequest::new(no_key)),
             4 => RequestOp::DeleteRange(DeleteRangeRequest { range: no_key, prev_kv: false }),
             _ => {
-                let compare = vec![self.compare(known); TXN_OPS_MAX - 1 + caller::below(&mut self.rng, 3)];
+                let compare = vec![self.compare(known); TXN_OPS_MAX - 1 + below(&mut self.rng, 3)];
                 RequestOp::Txn(TxnRequest { compare, success: vec![RequestOp::Put(put)], failure: Vec::new() })
             }
         };
@@ -214,10 +215,10 @@ impl Generator {
             range.limit = rng.below(5);
         }
         if rng.chance(1, 4) {
-            range.sort_order = [SortOrder::None, SortOrder::Ascend, SortOrder::Descend][caller::below(rng, 3)];
+            range.sort_order = [SortOrder::None, SortOrder::Ascend, SortOrder::Descend][below(rng, 3)];
             let targets =
                 [SortTarget::Key, SortTarget::Mod, SortTarget::Value, SortTarget::Create, SortTarget::Version];
-            range.sort_target = targets[caller::below(rng, targets.len())];
+            range.sort_target = targets[below(rng, targets.len())];
         }
         if rng.chance(1, 4) {
             range.revision = Some(self.revision(known));
@@ -274,7 +275,7 @@ impl Generator {
     fn bulk_txn(&mut self, known: Known) -> TxnRequest {
         let keys = Vec::from_iter((0..12).map(|_| self.key()).collect::<BTreeSet<_>>());
         let mut success = Vec::new();
-        for part in keys.chunks(2 + caller::below(&mut self.rng, 4)) {
+        for part in keys.chunks(2 + below(&mut self.rng, 4)) {
             let range = KeyRange::Bounded { start: part[0].clone(), end: part[part.len() - 1].clone() };
             let mut ops = match self.rng.below(5) {
                 0 => vec![RequestOp::Range(RangeRequest { serializable: false, ..self.range(known) })],
@@ -342,12 +343,12 @@ impl Generator {
 
     /// A TTL to ask for.
     pub fn ttl(&mut self) -> Ttl {
-        Ttl([1, 2, 3, 5, 10][caller::below(&mut self.rng, 5)])
+        Ttl([1, 2, 3, 5, 10][below(&mut self.rng, 5)])
     }
 
     /// A TTL much longer than the shortest interval of lease checkpoints.
     pub fn long_ttl(&mut self) -> Ttl {
-        Ttl([6, 12, TTL_MAX.0][caller::below(&mut self.rng, 3)])
+        Ttl([6, 12, TTL_MAX.0][below(&mut self.rng, 3)])
     }
 
     /// The random stream.

@@ -9,7 +9,7 @@ use quorate_member::client::{Kind, Outcome, Report, UNREACHABLE};
 use quorate_member::status::{Code, Status};
 
 use crate::plan::call::{Answer, CallError};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 /// The errors with which a member gives up a request that may still take effect.
 const GIVEN_UP: [Error; 4] = [Error::Stopped, Error::Timeout, Error::TimeoutLeaderFailed, Error::TimeoutConnectionLost];

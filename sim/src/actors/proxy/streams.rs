@@ -19,9 +19,9 @@ use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::member::Subscription;
 use crate::oracles::{Oracles, Verdict, Violation};
+use crate::plan::draw::one_of;
 use crate::plan::wire;
 use crate::plan::workload::Token;
-use crate::plan::workload::caller::one_of;
 use crate::plan::workload::watcher::progress_request;
 
 pub(crate) struct ClientStream {

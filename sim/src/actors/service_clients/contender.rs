@@ -13,8 +13,8 @@ use super::{Context, OpenCall, name};
 use crate::devices::time::{MILLI, Nanos};
 use crate::oracles::{Oracle, Verdict, Violation};
 use crate::plan::call::{Answer, CallError};
+use crate::plan::draw::one_of;
 use crate::plan::wire::message;
-use crate::plan::workload::caller::one_of;
 use crate::plan::workload::contender::{LossEvidence, key_of};
 
 /// The TTL of a lease in seconds, which is short so that some leases expire in the queue.

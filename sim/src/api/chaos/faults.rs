@@ -8,8 +8,8 @@ use quorate_core::rng::Rng;
 use super::Chaos;
 use crate::api::cluster::nanos;
 use crate::devices::time::{MILLI, Nanos, SECOND};
+use crate::plan::draw::below;
 use crate::plan::swarm::{Stream, pick, stream};
-use crate::plan::workload::caller::below;
 use crate::{Fault, LinkSelector};
 
 /// Faults begin and end at multiples of this time.

@@ -15,7 +15,7 @@ use crate::components::{Outcome, below};
 use crate::devices::backend::SimBackends;
 use crate::devices::bucket::{Condition, Objects};
 use crate::devices::time::{Nanos, SECOND};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 /// The most names that an archiver may hold.
 const NAMES_MAX: usize = 500;

@@ -13,7 +13,7 @@ use super::{HOUR, MINUTE};
 use crate::components::{Outcome, below};
 use crate::devices::bucket::Condition;
 use crate::devices::time::SECOND;
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 fn finalized(days: u64, rng: &mut Rng) -> Cluster {
     let mut cluster = aged(days, rng.next_u64());

@@ -11,7 +11,7 @@ use super::cluster::{CLUSTER, MEMBERS};
 use super::scenes::aged;
 use crate::components::{Outcome, below};
 use crate::devices::bucket::{Bucket, Condition, Objects};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 fn start(cluster: ClusterId, bucket: &mut Bucket, is_running: bool, rng: &mut Rng) -> FirstStart {
     let storage = async |action| {

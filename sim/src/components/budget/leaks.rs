@@ -14,7 +14,7 @@ use quorate_member::status::Status;
 use crate::components::in_memory::fixtures::{MILLI, SECOND};
 use crate::components::standalone::Standalone;
 use crate::components::{Outcome, succeeds};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 const MEMORY: u64 = 16 << 20;
 const KEY_BYTES: usize = 5 << 10;

@@ -4,7 +4,7 @@ use quorate_core::rng::Rng;
 use quorate_member::budget::{Client, Cost, Turns};
 
 use crate::components::{Outcome, below};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 const CLIENTS: u64 = 3;
 

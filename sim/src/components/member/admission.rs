@@ -26,8 +26,8 @@ use super::logins::enable_auth;
 use crate::components::standalone::{ID, Standalone, http, put};
 use crate::components::{Outcome, succeeds};
 use crate::oracles::validation;
+use crate::plan::draw::one_of;
 use crate::plan::wire;
-use crate::plan::workload::caller::one_of;
 
 pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
     let (member, name) = (&mut member, "n".repeat(1 + rng.below(200) as usize));

@@ -29,7 +29,7 @@ use crate::devices::backend::SimBackends;
 use crate::devices::disk::SimDisk;
 use crate::env::member::SimStorage;
 use crate::plan::addresses::{CLUSTER, peer_url};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 pub(super) type Started = boot::Started<SimDisk, SimBackends>;
 

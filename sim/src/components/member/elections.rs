@@ -15,7 +15,7 @@ use quorate_member::wire::{request, response};
 
 use crate::components::standalone::Standalone;
 use crate::components::{Outcome, succeeds};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 const NAME: Bytes = Bytes::from_static(b"q");
 /// The clients' leases, each with its key in the queue.

@@ -9,7 +9,7 @@ use quorate_core::rng::Rng;
 
 use super::log_model::{self, configs_since, last_index};
 use crate::components::{Outcome, below};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 fn checkpoint(log: &Recovered) -> Checkpoint {
     let Recovered { identity, hard_state, start_index, start_term, config, generation, .. } = log.clone();

@@ -19,7 +19,7 @@ use super::log_model::{self, configs_since, describe, last_index};
 use super::segments::{SegmentDamage, segments};
 use crate::components::{Outcome, below};
 use crate::devices::disk::{DiskOperation, SimDisk};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 const STEPS: usize = 12;
 

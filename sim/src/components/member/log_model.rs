@@ -6,7 +6,7 @@ use quorate_core::{Generation, Incarnation, LogIndex, NodeId, Term};
 
 use crate::components::below;
 use crate::plan::addresses::CLUSTER;
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 /// Draws the contents of a new log.
 pub(super) fn empty(rng: &mut Rng) -> Recovered {

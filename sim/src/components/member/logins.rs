@@ -21,7 +21,7 @@ use quorate_member::status::Status;
 use crate::components::standalone::{Standalone, hash_of};
 use crate::components::{Outcome, succeeds};
 use crate::devices::time::SECOND;
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
     check_retries(&member)?;

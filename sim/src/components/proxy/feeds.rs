@@ -7,7 +7,7 @@ use quorate_member::proxy::watch::{ClientId, Input, Savings};
 
 use super::bench::{Proxy, created, keys, put, refused};
 use crate::components::Outcome;
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 pub(super) fn run(rng: &mut Rng) -> Outcome {
     sharing(&mut Proxy::new(), rng)?;

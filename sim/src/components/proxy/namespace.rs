@@ -12,8 +12,8 @@ use crate::components::Outcome;
 use crate::components::standalone::{Standalone, put};
 use crate::components::store::keys::{LEASE, MIX, known};
 use crate::components::store::replies::check_op;
+use crate::plan::draw::one_of;
 use crate::plan::workload::Generator;
-use crate::plan::workload::caller::one_of;
 
 /// Sends requests through a namespace. The client must see a store of its own, and leave the neighbouring keys alone.
 pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {

@@ -7,7 +7,7 @@ use quorate_member::proxy::watch::{ClientId, Input};
 
 use super::bench::{Proxy, created, keys, notification, progress, put};
 use crate::components::Outcome;
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 const PROGRESS: RequestUnion = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
 

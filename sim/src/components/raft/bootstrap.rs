@@ -10,7 +10,7 @@ use self::Peer::{Awaiting, Empty, Foreign, KnowsEarlierDisk, OtherBackup, SameBa
 use super::solo::{BEATS, Solo, id, settings};
 use crate::components::in_memory::fixtures::recovered;
 use crate::components::{Outcome, below};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 /// The situation of another initial member.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -9,7 +9,7 @@ use quorate_core::{Generation, Incarnation, Instant, LogIndex, Term};
 
 use super::solo::{BACKUP, Solo, TIMEOUT, answer, append, disk, entry, heartbeat, id, log, message, settings, voters};
 use crate::components::Outcome;
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 /// An incarnation that does not fit the placeholder of [`BACKUP`].
 const FOREIGN: Incarnation = Incarnation(1 << 50);

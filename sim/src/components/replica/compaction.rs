@@ -8,7 +8,7 @@ use super::steps::{ONE, put};
 use crate::components::Outcome;
 use crate::components::in_memory::fixtures::SECOND;
 use crate::components::in_memory::replica::Cluster;
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 /// Compaction retains the configured history, and at most one interval more. It appends nothing once the store is idle.
 pub(super) fn retention(rng: &mut Rng) -> Outcome {

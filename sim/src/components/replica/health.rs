@@ -13,7 +13,7 @@ use super::steps::{ONE, SHORT_LOG, THREE, put};
 use crate::components::Outcome;
 use crate::components::in_memory::fixtures::{SECOND, command};
 use crate::components::in_memory::replica::{APPLIES, Cluster, FORWARDS, HASHES, NOTHING, body};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 /// An alarm that has nothing to do with the defects.
 const NO_SPACE: Alarm = Alarm { kind: AlarmKind::NoSpace, member: NodeId(9) };

@@ -15,7 +15,7 @@ use super::steps::{NANO, ONE, THREE, TWO, any_member, proposal, put};
 use crate::components::Outcome;
 use crate::components::in_memory::fixtures::{REQUEST_TIMEOUT, SECOND};
 use crate::components::in_memory::replica::{APPENDS, APPLIES, Cluster, HEARTBEATS, NOTHING, TRANSFERS};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 const FOLLOWERS: [NodeId; 2] = [TWO, THREE];
 const LEASE: LeaseId = LeaseId(7);

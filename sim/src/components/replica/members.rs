@@ -13,7 +13,7 @@ use super::steps::{NANO, ONE, THREE, TWO, any_member, put, v2_command};
 use crate::components::Outcome;
 use crate::components::in_memory::fixtures::{MILLI, SECOND, command, record};
 use crate::components::in_memory::replica::{APPENDS, APPLIES, Cluster, HEARTBEATS, NOTHING, body};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 const LEARNER: NodeId = NodeId(4);
 

@@ -13,7 +13,7 @@ use super::steps::{ONE, SHORT_LOG, THREE, TWO};
 use crate::components::in_memory::fixtures::{MILLI, SECOND, command, put_request};
 use crate::components::in_memory::replica::{Cluster, RESTORES};
 use crate::components::{Outcome, below, succeeds};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 const LIMIT_BYTES: u64 = 16_000;
 

@@ -10,7 +10,7 @@ use super::steps::{ONE, SHORT_LOG, THREE, TWO, put};
 use crate::components::Outcome;
 use crate::components::in_memory::fixtures::{MILLI, SECOND, command};
 use crate::components::in_memory::replica::Cluster;
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 const MARGIN_MIB: u64 = 128;
 /// The size of the store until member 3 falls behind.

@@ -13,7 +13,7 @@ use super::steps::{ONE, SHORT_LOG, THREE, TWO, put};
 use crate::components::Outcome;
 use crate::components::in_memory::fixtures::{REQUEST_TIMEOUT, SECOND, command};
 use crate::components::in_memory::replica::{APPLIES, Cluster, FORWARDS, NOTHING, TRANSFERS};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 const BUSY: Option<Error> = Some(Error::TooManyRequests);
 const MIB: usize = 1 << 20;

@@ -10,7 +10,7 @@ use super::steps::{NANO, ONE, SHORT_LOG, THREE};
 use crate::components::Outcome;
 use crate::components::in_memory::fixtures::SECOND;
 use crate::components::in_memory::replica::{CHUNKS, Cluster, Filter, RESTORES};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 /// Selects all chunks except the first one, which has no rows and also serves as a probe.
 const ROWS: Filter = |it| chunk(it).is_some_and(|it| it.sequence > 0);

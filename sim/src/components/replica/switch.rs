@@ -19,7 +19,7 @@ use super::steps::{ONE, SHORT_LOG, THREE, TWO, config, proposal, put, v2_command
 use crate::components::Outcome;
 use crate::components::in_memory::fixtures::{SECOND, command, record, recovered};
 use crate::components::in_memory::replica::{APPLIES, Cluster, body};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 /// The etcd leader, which is the last of five voters.
 const ETCD: NodeId = NodeId(5);

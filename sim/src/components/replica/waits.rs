@@ -12,7 +12,7 @@ use super::steps::{NANO, ONE, THREE, TWO, put};
 use crate::components::in_memory::fixtures::{MILLI, SECOND, command};
 use crate::components::in_memory::replica::{APPLIES, Cluster, Filter, NOTHING};
 use crate::components::{Outcome, below};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 const READS: Filter = |it| {
     matches!(it, Output::Send { message: PeerMessage::ReadIndex { .. } | PeerMessage::FollowersReadIndex { .. }, .. })

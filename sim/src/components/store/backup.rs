@@ -17,7 +17,7 @@ use quorate_jepsen::model::{self, Model};
 
 use crate::components::standalone::ID;
 use crate::components::{Outcome, succeeds};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 /// The bytes that the quota counts for a lease, and for a change in addition to its key and value.
 pub(super) const QUOTA_BYTES: usize = 64;

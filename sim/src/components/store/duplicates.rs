@@ -10,7 +10,7 @@ use quorate_core::{Incarnation, store};
 
 use crate::components::Outcome;
 use crate::components::standalone::{ID, Standalone, put};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 /// A proposal that is this far behind the newest one of its process is never applied.
 const WINDOW: u64 = 1_024;

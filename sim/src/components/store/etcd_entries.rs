@@ -11,7 +11,7 @@ use quorate_core::{LeaseId, LogIndex, NodeId, Ttl, v2};
 use super::members::record;
 use crate::components::Outcome;
 use crate::components::standalone::{Standalone, hash_of, put};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 const FOLLOWED: Provenance = Provenance::Followed(LogIndex(1));
 const CONVERTED: Provenance = Provenance::Converted(LogIndex(1));

@@ -19,8 +19,8 @@ use super::replies::{check_events, check_op, check_reply_limit, check_stream};
 use super::usage::check_usage;
 use crate::components::Outcome;
 use crate::components::standalone::{Standalone, put};
+use crate::plan::draw::one_of;
 use crate::plan::swarm::{Mix, pick};
-use crate::plan::workload::caller::one_of;
 use crate::plan::workload::{Generator, Known};
 
 pub(in crate::components) const LEASE: LeaseId = LeaseId(7);

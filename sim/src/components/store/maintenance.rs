@@ -16,9 +16,9 @@ use quorate_member::status::{Code, Status};
 
 use crate::components::standalone::{ID, Standalone, put};
 use crate::components::{Outcome, succeeds};
+use crate::plan::draw::one_of;
 use crate::plan::swarm::pick;
 use crate::plan::wire;
-use crate::plan::workload::caller::one_of;
 
 /// The bytes that etcd adds to the key and value of a put when it checks the quota.
 const PUT_BYTES: u64 = 256;

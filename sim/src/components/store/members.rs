@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 
 use crate::components::standalone::{ID, Standalone, http};
 use crate::components::{Outcome, succeeds};
+use crate::plan::draw::one_of;
 use crate::plan::swarm::pick;
-use crate::plan::workload::caller::one_of;
 
 /// Valid URLs, each with its normal form. They are only parsed.
 const VALID: [(&str, &str); 7] = [

@@ -21,8 +21,8 @@ use super::backup::{expected_change, readable_revision};
 use crate::components::standalone::{Built, Standalone, put};
 use crate::components::{Outcome, succeeds};
 use crate::oracles::validation;
+use crate::plan::draw::one_of;
 use crate::plan::wire;
-use crate::plan::workload::caller::one_of;
 
 /// A thread that must not block handles at most this many pairs for one reply.
 const INLINE_PAIRS: usize = 128;

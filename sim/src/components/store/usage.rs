@@ -15,7 +15,7 @@ use quorate_member::service::usage::{DEPTH_MAX, LIMIT_MAX, Query};
 use super::backup::{QUOTA_BYTES, check_history, save};
 use crate::components::standalone::{Standalone, http, put};
 use crate::components::{Outcome, succeeds};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 /// Names in a reply are cut off after this many bytes.
 const NAME_BYTES: usize = 1_024;

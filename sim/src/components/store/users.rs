@@ -13,8 +13,8 @@ use quorate_member::status::Status;
 
 use crate::components::standalone::{Standalone, hash_of, put};
 use crate::components::{Outcome, succeeds};
+use crate::plan::draw::one_of;
 use crate::plan::swarm::pick;
-use crate::plan::workload::caller::one_of;
 
 const NAMES: [(u64, &str); 4] = [(4, "root"), (6, "a"), (2, "b"), (1, "")];
 const KEYS: [&str; 7] = ["", "\0", "a", "a\0", "b", "c", "d"];

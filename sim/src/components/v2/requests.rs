@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::components::Outcome;
 use crate::components::standalone::{Standalone, http};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 /// Pieces of values: their form in a request, and in the JSON of a reply.
 const ESCAPES: [(&str, &str); 10] = [

@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 
 use crate::components::Outcome;
 use crate::components::standalone::{ID, Standalone, hash_of, http};
+use crate::plan::draw::one_of;
 use crate::plan::swarm::pick;
-use crate::plan::workload::caller::one_of;
 
 const USERS: [&str; 3] = ["root", "ann", "bob"];
 const ROLES: [&str; 5] = ["root", "guest", "staff", "staff", "other"];

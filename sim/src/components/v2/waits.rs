@@ -8,7 +8,7 @@ use quorate_core::v2::{Action, Command, Expiry, Method, Path, State, Ticker, Wat
 
 use crate::components::{Outcome, succeeds};
 use crate::devices::time::{MILLI, SECOND};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 pub(super) fn exercise(rng: &mut Rng) -> Outcome {
     let (mut state, mut watchers, mut waiting) = (State::default(), Watchers::default(), BTreeMap::new());

@@ -16,8 +16,8 @@ use quorate_member::service::watch::{Encoder, Stream};
 
 use crate::components::standalone::{Standalone, put};
 use crate::components::{Outcome, succeeds};
+use crate::plan::draw::one_of;
 use crate::plan::wire;
-use crate::plan::workload::caller::one_of;
 
 const STREAM: StreamId = StreamId(1);
 

@@ -13,7 +13,7 @@ use quorate_core::{Instant, Revision, StreamId, WatchId};
 
 use crate::components::standalone::{Standalone, put};
 use crate::components::{Outcome, succeeds};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 const STREAM: StreamId = StreamId(1);
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -9,8 +9,8 @@ use quorate_member::wire::Limits;
 use quorate_member::{budget, memory};
 
 use super::Process;
+use crate::plan::draw::one_of;
 use crate::plan::swarm::Knobs;
-use crate::plan::workload::caller::one_of;
 
 /// A simulated store is about this many times smaller than a real one, so a member with 128 MiB has 17 KB for its index.
 const SHRINKAGE: u64 = 4_096;

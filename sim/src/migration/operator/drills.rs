@@ -12,8 +12,8 @@ use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::migration::counts::Count;
 use crate::migration::scene::Scene;
 use crate::oracles::{Oracle, Violation};
+use crate::plan::draw::one_of;
 use crate::plan::migration::{Program, Step, place};
-use crate::plan::workload::caller::one_of;
 
 /// The time after a single failure within which another leader must commit: ten election timeouts.
 pub(super) const FAILOVER_MAX: Nanos = 10 * SECOND;

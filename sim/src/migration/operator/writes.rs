@@ -15,8 +15,8 @@ use crate::devices::time::Nanos;
 use crate::env::member::following::Following;
 use crate::migration::guest::{Input, root};
 use crate::migration::scene::Scene;
+use crate::plan::draw::one_of;
 use crate::plan::migration::place;
-use crate::plan::workload::caller::one_of;
 
 /// The history's client ID for the first put. Puts overlap, so each has its own.
 const FIRST_CLIENT: u64 = 1 << 32;

@@ -12,7 +12,7 @@ use crate::devices::bucket::{Condition, UNREADABLE_HEAD};
 use crate::devices::time::{MILLI, SECOND};
 use crate::env::member::Process;
 use crate::oracles::archive::{Checked, dated_states};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 pub(super) const DRILLS: [Scene; 14] = [
     ("a steady load", |it| perform(it, steady_load)),

@@ -22,7 +22,7 @@ use crate::oracles::Oracles;
 use crate::oracles::archive::Checked;
 use crate::oracles::archive::audit::revision_in;
 use crate::plan::addresses::initial_member_id;
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 use crate::simulation::World;
 
 pub(super) const RESTORE: Scene = ("a restore", restore);

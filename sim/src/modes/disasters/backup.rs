@@ -16,7 +16,7 @@ use quorate_member::budget::{Budget, Client, Limits};
 
 use super::Outcome;
 use crate::env::member::Process;
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 pub(super) fn run(process: &Process, rng: &mut Rng) -> Outcome {
     let bump: u32 = one_of(rng, &[0, 0, 0, 1, 1_000]);

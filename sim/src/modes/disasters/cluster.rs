@@ -21,9 +21,9 @@ use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::env::member::{Actions, BrokenRule, CallId, CallProgress, Flags, Process, Start};
 use crate::host::start::{StartOptions, ask_members};
 use crate::plan::addresses::{initial_member_id, peer_url};
+use crate::plan::draw::one_of;
 use crate::plan::swarm::policies::Policies;
 use crate::plan::swarm::{Knobs, Setup};
-use crate::plan::workload::caller::one_of;
 
 const TICK: Nanos = 10 * MILLI;
 /// The maximum number of turns of one process in a tick.

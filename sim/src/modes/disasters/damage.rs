@@ -6,7 +6,7 @@ use quorate_core::rng::Rng;
 use super::cluster::Disks;
 use crate::components::member::segments::{SegmentDamage, segments};
 use crate::devices::disk::SimDisk;
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 /// Damage to a member's disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,7 +12,7 @@ use super::{Outcome, below};
 use crate::devices::time::SECOND;
 use crate::env::member::Process;
 use crate::oracles::memory;
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 pub(super) fn run(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcome {
     (cluster.knobs.catchup_entries, cluster.knobs.flush_batches) = (1, 1);

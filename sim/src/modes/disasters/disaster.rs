@@ -18,7 +18,7 @@ use crate::components::member::log_model::last_index;
 use crate::devices::time::{Nanos, SECOND};
 use crate::host::start::StartOptions;
 use crate::plan::addresses::peer_url;
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 /// How long a cluster that need not recover is observed. It is enough for a bootstrap and an election.
 pub(super) const OBSERVATION: Nanos = 4 * SECOND;

@@ -18,7 +18,7 @@ use super::{Outcome, backup, below};
 use crate::devices::backend::SimBackends;
 use crate::devices::disk::SimDisk;
 use crate::plan::addresses::CLUSTER;
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 /// Forces a new cluster from the best member. It must have all acknowledged data, or refuse because of damage.
 pub(super) fn from_survivor(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcome {

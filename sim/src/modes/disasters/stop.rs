@@ -7,7 +7,7 @@ use quorate_member::lifecycle::{Gate, Phase, StreamKind, admission_timeout};
 use super::cluster::{TIMEOUT, TrialCluster};
 use super::{Outcome, below};
 use crate::devices::time::{MILLI, Nanos, SECOND};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 pub(super) fn run(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcome {
     let members = one_of(rng, &[1, 2, 2]);

@@ -19,7 +19,7 @@ use self::model::{Model, Put};
 use super::cluster::{Stall, TIMEOUT, TrialCluster};
 use super::{Outcome, backup, below};
 use crate::env::member::Process;
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 const MEMBERS: usize = 3;
 const ROUNDS: usize = 40;

@@ -6,8 +6,8 @@ use quorate_jepsen::history::{Op, Response};
 use super::bench::{Bench, request};
 use crate::devices::time::{MILLI, SECOND};
 use crate::oracles::{Oracle, Verdict};
+use crate::plan::draw::one_of;
 use crate::plan::script::RequestKind;
-use crate::plan::workload::caller::one_of;
 
 /// The other members must accept large writes again, whether entries or forwarded proposals get stuck first. The
 /// former leader must still renew its clients' leases, as in etcd.

@@ -6,7 +6,7 @@ use quorate_member::peer::link::Kind;
 use super::bench::{Bench, request};
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::oracles::{Oracle, Verdict};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 /// The duration of a write that needs a detour.
 const DETOUR_TIME_MAX: Nanos = 2 * SECOND;

@@ -9,7 +9,7 @@ use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::modes::report::Recording;
 use crate::oracles::panics::{catch_panic, on_own_thread};
 use crate::oracles::{Oracle, Verdict, Violation};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 const DURATION: Nanos = 100 * SECOND;
 /// If calls fail anyway, all of them may fail for this long while another leader is tried.

@@ -6,7 +6,7 @@ use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::env::member::Process;
 use crate::nemesis::stragglers::{self, HUNG};
 use crate::oracles::{Oracle, Verdict};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 /// The time for which a settled cluster must keep its leader.
 const CALM: Nanos = 30 * SECOND;

@@ -12,7 +12,7 @@ use crate::devices::network::Network;
 use crate::devices::time::{Nanos, SECOND};
 use crate::nemesis::stragglers;
 use crate::oracles::{Oracle, Verdict};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 pub(super) const ALL: [fn(&mut Bench) -> Verdict; 4] = [slow_leader, overloaded, favourite, experiments::unequal_links];
 

@@ -8,7 +8,7 @@ use super::bench::{Bench, request};
 use crate::devices::network::{LinkSelector, Network, Quality};
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::oracles::{Oracle, Verdict};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 /// 256 kbit/s, 1 Mbit/s and 4 Mbit/s, in bytes per second.
 const BANDWIDTHS: [u64; 3] = [32_000, 125_000, 500_000];

@@ -10,7 +10,7 @@ use crate::devices::volume::MIB;
 use crate::env::machine::CrashKind;
 use crate::env::member::Process;
 use crate::oracles::{Oracle, Verdict};
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 fn measurement(room: Room, store_bytes: u64) -> Measurement {
     Measurement {

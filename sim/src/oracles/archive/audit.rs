@@ -18,7 +18,7 @@ use crate::devices::bucket::Objects;
 use crate::env::situations::{Situation, Situations};
 use crate::oracles::class::Contradiction;
 use crate::oracles::reference::Reference;
-use crate::plan::workload::caller::one_of;
+use crate::plan::draw::one_of;
 
 /// A copy of the bucket, with the histories of the clusters that have written to it.
 pub(crate) struct Audit<'a> {

@@ -4,8 +4,8 @@ use quorate_core::rng::Rng;
 
 use super::{Setup, Stream, pick, stream};
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
+use crate::plan::draw::{below, one_of};
 use crate::plan::schedule::{Ailment, Fault, Storage};
-use crate::plan::workload::caller::{below, one_of};
 
 impl Fault {
     /// Whether the run has the part that this fault concerns.

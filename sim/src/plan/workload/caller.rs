@@ -4,6 +4,7 @@ use quorate_core::rng::Rng;
 
 use super::client::{ClientRequest, Pending};
 use crate::devices::time::Nanos;
+use crate::plan::draw::one_of;
 
 /// The member that a client talks to, and what is kept of the request in flight: a [`Pending`], unless said otherwise.
 #[derive(Clone, Debug)]
@@ -57,14 +58,4 @@ impl Caller {
 /// Draws one of these members.
 pub fn pick(rng: &mut Rng, members: &[usize]) -> usize {
     one_of(rng, members)
-}
-
-/// Draws one of these choices.
-pub(crate) fn one_of<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
-    choices[below(rng, choices.len())]
-}
-
-/// Returns a random index below `len`.
-pub(crate) fn below(rng: &mut Rng, len: usize) -> usize {
-    usize::try_from(rng.below(len as u64)).expect("it is less than a length")
 }

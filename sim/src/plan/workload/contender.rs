@@ -16,12 +16,12 @@ use quorate_core::rng::Rng;
 use quorate_core::{Blob, LeaseId, Revision, Ttl};
 use quorate_jepsen::history::{Op, Response};
 
-use super::caller::one_of;
 use super::client::Pending;
 use super::watch_connection::WatchConnection;
 use super::watcher::Notification;
 use crate::devices::reseed::reseeded;
 use crate::devices::time::{MILLI, Nanos, SECOND};
+use crate::plan::draw::one_of;
 use crate::plan::swarm::Contest;
 
 /// The prefix of the queue. It sorts before all keys that other clients use.

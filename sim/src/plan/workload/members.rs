@@ -9,10 +9,10 @@ use quorate_core::rng::Rng;
 use quorate_member::rpc::Rpc;
 
 use super::caller::Caller;
-use super::caller::{below, one_of};
 use crate::devices::reseed::reseeded;
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::plan::addresses::peer_url;
+use crate::plan::draw::{below, one_of};
 
 /// A request of an administrator.
 #[derive(Clone, Debug, PartialEq, Eq)]

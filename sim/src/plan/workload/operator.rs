@@ -11,11 +11,11 @@ use quorate_jepsen::history::Op;
 
 use super::background_task::BackgroundTask;
 use super::caller::Caller;
-use super::caller::{below, one_of};
 use super::credentials::{Credentials, PASSWORDS, ROOT, ROOT_PASSWORD, USERS};
 use crate::devices::reseed::reseeded;
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::plan::call::CallError;
+use crate::plan::draw::{below, one_of};
 use crate::plan::swarm::policies::Policies;
 
 /// Roles beside root.
