@@ -83,8 +83,8 @@ test('the Keys page follows changes while the members fail in turn', async () =>
 
 test('another site cannot trigger an action, write, read or frame the console', async (t) => {
   const site = await startSite((_, response) => response.setHeader('content-type', 'text/html').end('<body>'));
-  // The same requests must succeed on a member without the console. Otherwise this test would prove nothing.
-  const control = await startCluster(['open'], () => ['--enable-console=false']);
+  // The same requests must succeed on a member that allows all origins. Otherwise this test would prove nothing.
+  const control = await startCluster(['open'], () => ['--enable-console=false', '--cors=*']);
   const page = await browser.newPage();
   t.after(() => Promise.all([page.close(), site.stop(), control.stop()]));
   const put = JSON.stringify({ key: base64('forged'), value: base64('v') });
