@@ -152,7 +152,11 @@ impl Generator {
     }
 
     fn call(&mut self, request: impl Into<Request>) {
-        let op = Op::Call { member: self.member, user: self.user, request: request.into() };
-        self.next.push_back(op);
+        let request = request.into();
+        // Quorate ends a watch that has lost its access, and etcd does not. `node/tests/revocation.rs` tests that.
+        if self.may_revoke(&request) {
+            self.close_streams();
+        }
+        self.next.push_back(Op::Call { member: self.member, user: self.user, request });
     }
 }

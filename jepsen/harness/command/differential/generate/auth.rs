@@ -5,6 +5,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use quorate_api::{authpb, etcdserverpb as pb};
 
 use super::Generator;
+use crate::api::Request;
 
 /// `ghost` never exists.
 const USERS: [&str; 4] = ["root", "alice", "bob", "ghost"];
@@ -26,6 +27,20 @@ impl Generator {
             2..6 => Some("alice"),
             6..9 => Some("bob"),
             _ => Some("root"),
+        }
+    }
+
+    /// Returns whether `request` may take access away from a client. A grant may replace a wider permission.
+    pub(super) fn may_revoke(&self, request: &Request) -> bool {
+        match request {
+            Request::AuthEnable(_) => true,
+            Request::UserDelete(_)
+            | Request::UserChangePassword(_)
+            | Request::UserRevokeRole(_)
+            | Request::RoleDelete(_)
+            | Request::RoleGrantPermission(_)
+            | Request::RoleRevokePermission(_) => self.enabled,
+            _ => false,
         }
     }
 

@@ -121,6 +121,12 @@ impl Generator {
         self.sync();
     }
 
+    pub(super) fn close_streams(&mut self) {
+        while let Some(&number) = self.streams.keys().next() {
+            self.close(number);
+        }
+    }
+
     fn close(&mut self, number: usize) {
         self.sync();
         self.streams.remove(&number);
