@@ -106,7 +106,7 @@ class Scenario:
         ids = {it["name"]: f"{it['ID']:x}" for it in json.loads(self.ask("member list -w json"))["members"]}
         self.variables |= {"victim_id": ids[f"m{self.victim}"], "good_id": ids[f"m{(self.victim + 1) % len(ids)}"]}
         setup = ["user add root:secret", "user grant-role root root", "v2 user add root:secret"]
-        for line in setup + ["auth enable", "v2 auth enable"] * has_auth:
+        for line in setup + ["v2 auth enable", "auth enable"] * has_auth:
             self.ask(line)
         self.has_auth = has_auth
         self.run(self.routes["direct"], Step(f"move-leader {ids['m0']}"))
