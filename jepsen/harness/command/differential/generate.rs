@@ -153,7 +153,7 @@ impl Generator {
 
     fn call(&mut self, request: impl Into<Request>) {
         let request = request.into();
-        // Quorate ends a watch that has lost its access, and etcd does not. `node/tests/revocation.rs` tests that.
+        // See "revoked-watches" in justified.rs.
         if self.may_revoke(&request) {
             self.close_streams();
         }

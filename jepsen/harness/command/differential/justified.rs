@@ -86,6 +86,16 @@ const LIST: &[Justified] = &[
         reason: "granting or revoking a lease needs an existing user, as in all our releases, because each member decides that when it applies the entry; etcd accepts any trusted certificate",
         how: How::Avoided,
     },
+    Justified {
+        name: "hashes-of-new-users",
+        reason: "a new user without a plain password gets the given hash, or cannot log in; etcd gives it the empty password, with which anybody can log in",
+        how: How::Avoided,
+    },
+    Justified {
+        name: "revoked-watches",
+        reason: "a watch stream ends when its user loses access; etcd keeps sending events",
+        how: How::Avoided,
+    },
 ];
 
 /// The intended differences from [`CURRENT`] alone.

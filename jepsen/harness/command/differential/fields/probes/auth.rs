@@ -85,7 +85,11 @@ fn passwords() -> Vec<Probe> {
     };
     let hash = BASE64_STANDARD.encode(HASH);
     let add = json!({"name": "ann", "password": "new", "hashedPassword": hash, "options": {"no_password": true}});
-    let mut probes = vec![probe("UserAdd", add), change(&hash, false)];
+    // Only the plain password is tried. See "hashes-of-new-users" in justified.rs.
+    let add = Probe::new(admin("UserAdd", add))
+        .before([admin("UserDelete", json!({"name": "ann"}))])
+        .after([login("ann", "new")]);
+    let mut probes = vec![add, change(&hash, false)];
     // The output of `htpasswd | base64` has another prefix, and line breaks inside and outside.
     let mut piped = BASE64_STANDARD.encode(HASH.replace("$2a$", "$2y$") + "\n");
     piped.insert(76, '\n');
