@@ -5,5 +5,5 @@ cd "$(dirname "$(realpath "$0")")/../.."
 . ci/lib/needs.sh
 
 release=$(ci/lib/releases.py last)
-need quorate quoratectl quorate-jepsen quorate-sim etcd-3.7 go-smoke python-etcd3 protoc curl ip jq openssl namespaces last-release
+need quorate quoratectl quorate-jepsen quorate-sim etcd-3.7 go-smoke protoc python-etcd3 curl ip jq openssl namespaces last-release
 PATH=${JEPSEN_BIN%/*}:${SIM_BIN%/*}:$etcds/3.7:$PATH ci/releases/compatibility.py "$release" "$target/releases/quorate-$release"
