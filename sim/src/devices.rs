@@ -7,6 +7,7 @@ pub mod backend;
 pub(crate) mod bucket;
 pub mod clock;
 pub mod disk;
+pub(crate) mod name;
 pub mod network;
 pub(crate) mod reseed;
 pub mod time;
