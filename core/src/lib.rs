@@ -171,7 +171,6 @@ pub mod error;
 pub mod format;
 pub mod knob;
 mod load;
-pub mod mutant;
 pub mod operation;
 pub mod parallel;
 pub mod quota;

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use quorate_core::auth::{Allows, local_hash};
 use quorate_core::format::codec;
-use quorate_core::mutant::{self, Mutant};
 use quorate_core::raft::{Body, Message};
 use quorate_core::reach::{self, Mark};
 use quorate_core::request::{ResponseOp, TxnResult};
@@ -58,25 +57,14 @@ fn messages_that_no_scenario_shows_are_printed_with_their_fields() {
 }
 
 #[test]
-fn marks_and_mutants_have_distinct_names_and_a_description() {
-    let marks = Mark::ALL.iter().map(|mark| (mark.name(), mark.text()));
-    let mutants = Mutant::ALL.iter().map(|mutant| (mutant.id(), mutant.text()));
+fn marks_have_distinct_names_and_a_description() {
     let mut names = BTreeSet::new();
-    for (name, text) in marks.chain(mutants) {
-        assert!(names.insert(name) && !text.is_empty(), "{name}");
+    for mark in Mark::ALL {
+        assert!(names.insert(mark.name()) && !mark.text().is_empty(), "{}", mark.name());
     }
 }
 
 #[test]
-fn a_build_without_the_features_counts_no_marks_and_has_no_mutants() {
+fn a_build_without_the_feature_counts_no_marks() {
     assert!(reach::COUNTED || Mark::ALL.iter().all(|mark| mark.count() == 0));
-    assert!(Mutant::ALL.iter().all(|it| !mutant::is_on(*it)));
-}
-
-#[test]
-fn a_mutant_in_a_checker_names_the_package_whose_tests_detect_it() {
-    for mutant in Mutant::ALL.iter().filter(|mutant| mutant.is_in_checker()) {
-        let package = if mutant.id().starts_with('J') { "-p quorate-jepsen" } else { "-p quorate-sim" };
-        assert!(mutant.test_command().contains(package), "{}", mutant.id());
-    }
 }

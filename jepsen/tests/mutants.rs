@@ -13,7 +13,7 @@ mod witness;
 use std::env;
 use std::process::Command;
 
-use quorate_core::mutant::{Mutant, plant};
+use quorate_mutant_switch::{Mutant, plant};
 
 const VARIABLE: &str = "QUORATE_MUTANT";
 

@@ -3,7 +3,7 @@
 
 use std::sync::Mutex;
 
-use quorate_core::mutant::{Mutant, plant, plant_in_checker};
+use quorate_mutant_switch::{Mutant, plant, plant_in_checker};
 use quorate_sim::Scheduler::Queue;
 use quorate_sim::explore::{Scenario, explore};
 use quorate_sim::swarm::Setup;

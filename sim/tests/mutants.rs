@@ -1,7 +1,7 @@
 //! Enables a mutant, checks that it is detected, and disables it. A mutant affects the whole process, so no other test
 //! may run at the same time.
 
-use quorate_core::mutant::{self, Mutant};
+use quorate_mutant_switch::{Mutant, is_on};
 use quorate_sim::Scheduler;
 use quorate_sim::mutants::{Effort, FirstSeeds, Ledger, matrix};
 
@@ -15,5 +15,5 @@ fn a_mutant_is_killed_and_removed_again() {
         "{}",
         String::from_utf8_lossy(&out)
     );
-    assert!(!mutant::is_on(Mutant::ApplyDuplicates));
+    assert!(!is_on(Mutant::ApplyDuplicates));
 }

@@ -9,7 +9,7 @@ from tree_sitter import Language, Node, Parser
 
 SOURCES = ["core/src", "node/member/src"]
 # The server does not run these modules. They contain tests, test instruments, and conversions for released types.
-EXCLUDED = {"tests", "mutant", "reach"}
+EXCLUDED = {"tests", "reach"}
 OBSERVER = Path("core/src/replica/observer.rs")
 OPERATORS = {
     "==": "!=",

@@ -56,7 +56,7 @@ pub struct Entry {
     pub table: String,
     /// The mutant's ID, such as `R01`.
     pub id: String,
-    /// The mutant's variant of `quorate_core::mutant::Mutant`.
+    /// The mutant's variant of `quorate_mutant_switch::Mutant`.
     pub name: String,
     /// A one-line description of the bug, unless the mutant's entry in another table has it.
     pub description: Option<String>,
@@ -75,7 +75,7 @@ pub struct Edit {
     pub table: String,
     /// The mutant's ID, such as `R01`.
     pub id: String,
-    /// The mutant's variant of `quorate_core::mutant::Mutant`.
+    /// The mutant's variant of `quorate_mutant_switch::Mutant`.
     pub name: String,
     /// The path of the source file, relative to the workspace root.
     pub file: String,
@@ -105,8 +105,7 @@ impl Edit {
         }
         let found = snippet::find(text, &self.original);
         let [range] = &found[..] else { return Err(Problem::Overlap(found.len())) };
-        let core = if self.file.starts_with("core/") { "crate" } else { "::quorate_core" };
-        let switch = format!("{core}::mutant::is_on({core}::mutant::Mutant::{})", self.name);
+        let switch = format!("::quorate_mutant_switch::is_on(::quorate_mutant_switch::Mutant::{})", self.name);
         snippet::replace(text, range.clone(), &snippet::split_at_word(&self.replacement, SWITCH).join(&switch));
         Ok(())
     }
@@ -209,12 +208,8 @@ mod tests {
 
     #[test]
     fn the_switch_needs_no_import() {
-        let edits = [("a", "!PLANTED")];
-        assert_eq!(mutate("core/src/x.rs", "a", &edits).0, "!crate::mutant::is_on(crate::mutant::Mutant::M0)");
-        assert_eq!(
-            mutate("sim/src/x.rs", "a", &edits).0,
-            "!::quorate_core::mutant::is_on(::quorate_core::mutant::Mutant::M0)"
-        );
+        let (text, _) = mutate("x.rs", "a", &[("a", "!PLANTED")]);
+        assert_eq!(text, "!::quorate_mutant_switch::is_on(::quorate_mutant_switch::Mutant::M0)");
     }
 
     #[test]

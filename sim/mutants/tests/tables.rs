@@ -1,9 +1,9 @@
 //! Checks the tables against the source tree without compiling the mutants.
 
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::{env, fs};
 
-use quorate_mutants::{Edit, Error, LIST_PATH, Tables, workspace_root};
+use quorate_mutants::{Edit, Error, Tables, workspace_root};
 
 fn tables() -> Tables {
     Tables::read(&workspace_root()).unwrap_or_else(|error| panic!("{error}"))
@@ -48,13 +48,8 @@ fn no_replacement_adds_an_or_to_a_chain_of_ands() {
 }
 
 #[test]
-fn the_generated_list_is_current() {
-    let (path, list) = (workspace_root().join(LIST_PATH), tables().list().unwrap_or_else(|error| panic!("{error}")));
-    if env::var_os("UPDATE").is_some() {
-        fs::write(&path, &list).unwrap();
-    }
-    let is_current = fs::read_to_string(&path).unwrap() == list;
-    assert!(is_current, "{LIST_PATH} is out of date: run `UPDATE=1 cargo test --workspace --test tables`");
+fn every_mutant_has_an_id_a_name_and_a_description() {
+    tables().list().unwrap_or_else(|error| panic!("{error}"));
 }
 
 #[test]
@@ -63,7 +58,11 @@ fn no_source_file_contains_a_mutant() {
     for file in
         ["core/src", "node", "jepsen/src", "sim/src"].iter().flat_map(|directory| sources(&root.join(directory)))
     {
-        let has_mutant = fs::read_to_string(&file).unwrap().contains("mutant::is_on");
-        assert!(!has_mutant, "{} calls mutant::is_on: move the mutant to a table in sim/mutants", file.display());
+        let has_mutant = fs::read_to_string(&file).unwrap().contains("switch::is_on");
+        assert!(
+            !has_mutant,
+            "{} asks whether a mutant is on: move the mutant to a table in sim/mutants",
+            file.display()
+        );
     }
 }

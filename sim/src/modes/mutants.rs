@@ -3,7 +3,7 @@
 
 use std::io::{self, Write};
 
-use quorate_core::mutant::{self, Mutant};
+use quorate_mutant_switch::{Mutant, plant};
 
 use crate::modes::run::cpu_seconds;
 use crate::modes::{liveness, migrate, trials};
@@ -214,7 +214,7 @@ fn attempt(scheduler: Scheduler, mutant: Mutant, number: u64, first: u64, cpu_se
     let mut made = Try { mutant: mutant.id().into(), number, oracle: None, seeds: 0, seed: first, cpu_seconds: 0.0 };
     for (seed, is_whole_run) in search_order(first) {
         made.oracle = killer(|is_planted| {
-            mutant::plant(is_planted.then_some(mutant));
+            plant(is_planted.then_some(mutant));
             if is_whole_run {
                 failing_oracle(scheduler, mutant, seed)
             } else {
@@ -226,7 +226,7 @@ fn attempt(scheduler: Scheduler, mutant: Mutant, number: u64, first: u64, cpu_se
             break;
         }
     }
-    mutant::plant(None);
+    plant(None);
     made
 }
 

@@ -8,7 +8,7 @@
 use std::env;
 use std::process::Command;
 
-use quorate_core::mutant::{Mutant, plant_in_checker};
+use quorate_mutant_switch::{Mutant, plant_in_checker};
 
 /// The environment variable with the ID of the mutant to plant.
 const MUTANT: &str = "QUORATE_BLINDNESS";

@@ -12,7 +12,7 @@ mod enabled {
     use std::path::Path;
 
     use anyhow::Context as _;
-    use quorate_core::mutant::Mutant;
+    use quorate_mutant_switch::Mutant;
     use quorate_sim::mutants::{Effort, FirstSeeds, Ledger, matrix};
     use quorate_sim::text_file;
 
@@ -31,7 +31,7 @@ mod enabled {
 
     /// Enables the mutant with this ID for the whole process.
     pub(crate) fn plant(name: &str) -> anyhow::Result<()> {
-        quorate_core::mutant::plant(Some(find(name)?));
+        quorate_mutant_switch::plant(Some(find(name)?));
         Ok(())
     }
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-use quorate_core::mutant::Mutant;
+use quorate_mutant_switch::Mutant;
 
 use crate::modes::run::FROM_MAX;
 

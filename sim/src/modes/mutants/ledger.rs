@@ -6,7 +6,7 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::str::FromStr;
 
-use quorate_core::mutant::Mutant;
+use quorate_mutant_switch::Mutant;
 
 use super::Effort;
 use crate::devices::trace::Digest;
